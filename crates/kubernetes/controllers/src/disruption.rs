@@ -4,6 +4,7 @@ mod decide;
 mod owners;
 
 use crate::context::Context;
+use crate::label_index::PodsByLabel;
 use crate::meta::{keys_in_cluster, labels, may_select};
 use crate::pod_control::write_status;
 use apimachinery::selector::LabelSelector;
@@ -23,7 +24,7 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
     let reconciler = BudgetReconciler {
         client: context.client.clone(),
         budgets: budgets.store().clone(),
-        pods: pods.store().clone(),
+        pods: PodsByLabel::new(pods.store()),
         scale_finder: ScaleFinder::new(context),
     };
     let (store_for_pods, store_for_crds) = (budgets.store().clone(), budgets.store().clone());
@@ -54,7 +55,7 @@ fn selector(budget: &PodDisruptionBudget) -> LabelSelector {
 struct BudgetReconciler {
     client: Client,
     budgets: Store<PodDisruptionBudget>,
-    pods: Store<Pod>,
+    pods: PodsByLabel,
     scale_finder: ScaleFinder,
 }
 
@@ -66,7 +67,8 @@ impl Reconciler for BudgetReconciler {
             return Ok(Action::Done);
         }
         let selector = selector(&budget);
-        let mut pods = self.pods.in_namespace(&key.cluster, &key.namespace);
+        let match_labels = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref()?.match_labels.as_ref());
+        let mut pods = self.pods.candidates(key, match_labels);
         pods.retain(|pod| selector.matches(labels(&pod.metadata)));
         let total_scale = match budget.spec.as_ref().is_some_and(needs_scale) {
             true => self.scale_finder.total_scale(key, &pods).await,

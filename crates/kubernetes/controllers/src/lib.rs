@@ -19,6 +19,7 @@ mod event;
 mod garbage;
 mod history;
 mod job;
+mod label_index;
 mod meta;
 mod namespaces;
 pub mod node_lifecycle;

@@ -8,6 +8,7 @@ use super::mirror::{MIRRORED_BY, mirror};
 use super::slices::{MANAGED_BY, MANAGED_BY_LABEL, Plan, SERVICE_LABEL, plan_slices};
 use super::subsets::{endpoints, mark_truncated};
 use super::trigger::{set_trigger_time, states_in_endpoints, states_in_slices, trigger_time};
+use crate::label_index::PodsByLabel;
 use async_trait::async_trait;
 use controller_runtime::{
     Action, Change, Client, ClientError, Controller, ControllerOptions, DeleteOptions, Informers, ObjectKey,
@@ -49,7 +50,7 @@ pub fn spawn(client: &Client, informers: &Informers, options: Options, tasks: &m
     let reconciler = EndpointsReconciler {
         client: client.clone(),
         services: services.store().clone(),
-        pods: pods.store().clone(),
+        pods: PodsByLabel::new(pods.store()),
         nodes: nodes.store().clone(),
         endpoints: endpoints_informer.store().clone(),
         slices: slices.store().clone(),
@@ -117,7 +118,7 @@ fn affects_endpoints(before: &Pod, after: &Pod) -> bool {
 struct EndpointsReconciler {
     client: Client,
     services: Store<Service>,
-    pods: Store<Pod>,
+    pods: PodsByLabel,
     nodes: Store<Node>,
     endpoints: Store<Endpoints>,
     slices: Store<EndpointSlice>,
@@ -263,7 +264,7 @@ impl Reconciler for EndpointsReconciler {
                 let endpoints = self.endpoints.get(key);
                 return self.write_slices(key, &mirror(&service, endpoints.as_deref(), &self.slices_of(key))).await;
             }
-            let mut pods = self.pods.in_namespace(&key.cluster, &key.namespace);
+            let mut pods = self.pods.candidates(key, selector(&service));
             pods.retain(|pod| selects_pod(&service, pod));
             let is_truncated = limit_pods(&service, &mut pods);
             self.write_endpoints(key, &service, &pods, is_truncated).await?;
@@ -309,7 +310,7 @@ mod tests {
         let reconciler = EndpointsReconciler {
             client: Client::new(Arc::new(FailingTransport(error)), "c"),
             services,
-            pods: Store::new(),
+            pods: PodsByLabel::new(&Store::new()),
             nodes: Store::new(),
             endpoints: Store::new(),
             slices: Store::new(),
