@@ -250,14 +250,15 @@ impl ShortNameReconciler {
         }
     }
 
-    /// Handles the reservations of this replica's present and deleted clusters.
+    /// Handles the reservations of all present and deleted clusters. They are stored by label and not by shard, so only
+    /// the leader reads them.
     async fn sweep(&self) -> Result<(), BoxError> {
         let (reservations, mut last_label) = (&self.options.reservations, String::new());
-        loop {
+        while self.context.is_local(ROOT) {
             let page = reservations.list_after(&last_label).await?;
             let Some((label, _)) = page.last() else { return Ok(()) };
             last_label.clone_from(label);
-            for (label, old) in page.iter().filter(|(_, old)| self.context.is_local(old.cluster())) {
+            for (label, old) in &page {
                 let holder = self.context.hosts.cluster(old.cluster());
                 let is_listed = holder.is_some_and(|holder| holder.short_hosts().any(|host| label_of(host) == label));
                 let new = old.after_sweep(is_listed, Timestamp::now());
@@ -266,5 +267,6 @@ impl ShortNameReconciler {
                 }
             }
         }
+        Ok(())
     }
 }

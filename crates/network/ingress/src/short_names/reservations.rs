@@ -8,7 +8,7 @@ use runtime::BoxError;
 use serde::{Deserialize, Serialize};
 
 const HOLD: SignedDuration = SignedDuration::from_hours(HOLD_DAYS * 24);
-/// A name is reserved before its Cluster lists it.
+/// How long the leader's cache of a Cluster may lag behind a reservation or a release.
 const LISTING_DELAY: SignedDuration = SignedDuration::from_mins(10);
 
 /// The cluster that has a short name, or had it last.
@@ -81,7 +81,10 @@ impl Reservation {
 
     /// Returns the reservation that agrees with its Cluster, or `None` if the name is free.
     pub(super) fn after_sweep(&self, is_listed: bool, now: Timestamp) -> Option<Self> {
-        if is_listed {
+        let is_recently_released = self.released_at.is_some_and(|time| now.duration_since(time) <= LISTING_DELAY);
+        if is_recently_released {
+            Some(self.clone())
+        } else if is_listed {
             Some(Self { released_at: None, ..self.clone() })
         } else if self.has_expired(now) {
             None
@@ -139,5 +142,11 @@ mod tests {
         assert_eq!(released.after_sweep(false, day(80)).unwrap(), held.released(day(50)));
         assert_eq!(released.after_sweep(false, day(81)), None);
         assert_eq!(released.after_sweep(true, day(81)).unwrap(), held);
+    }
+
+    #[test]
+    fn a_stale_cache_does_not_undo_a_release() {
+        let released = Reservation::new(SHOP, "shop", day(0)).released(day(1));
+        assert_eq!(released.after_sweep(true, day(1) + LISTING_DELAY).unwrap(), released);
     }
 }
