@@ -108,6 +108,11 @@ impl BoundGateway {
         let control_plane = Arc::new(LocalControlPlane {
             server: server.clone(),
             accounts: server.accounts(),
+            owned_accounts: webhooks
+                .as_ref()
+                .context("the webhooks of accounts have not started")?
+                .owned_accounts
+                .clone(),
             root: core.api.client.cluster(api::account::ROOT),
             usage: UsageReader { registry: server.registry(), state_dir: state_dir.clone() },
             api_origin: origin(&api_url),

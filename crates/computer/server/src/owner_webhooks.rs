@@ -10,6 +10,7 @@ mod sweep;
 pub(crate) use self::outbox::Notification;
 
 use self::outbox::{Kind, Outbox};
+use crate::accounts::OwnedAccounts;
 use crate::components::Core;
 use crate::webhook::WebhookClient;
 use anyhow::{Context, Result, bail};
@@ -48,6 +49,7 @@ struct Record {
 pub(crate) struct OwnerWebhooks {
     vault: Arc<dyn Vault>,
     accounts: apiserver::Accounts,
+    pub(crate) owned_accounts: OwnedAccounts,
     client: WebhookClient,
     /// By account ID. An account has an entry for a day after its last notification.
     outboxes: Mutex<BTreeMap<String, Outbox>>,
@@ -65,6 +67,7 @@ pub(crate) fn start(
     let webhooks = Arc::new(OwnerWebhooks {
         vault: core.application.component(names::GATEWAY)?.vault(core.storage.vault.clone()),
         accounts: core.api.server.accounts(),
+        owned_accounts: OwnedAccounts::new(informers),
         client: WebhookClient::new(config.http.clone()),
         outboxes: Mutex::default(),
         shutdown: tasks.shutdown().clone(),

@@ -27,6 +27,12 @@ pub trait ControlPlane: Send + Sync + 'static {
     /// Lists the DIDs of all accounts.
     async fn account_dids(&self) -> Result<Vec<Did>>;
 
+    /// Lists the DIDs of this replica's accounts, for periodic work. The result may come from a cache and may include
+    /// other accounts, because the gateway checks the ownership before each change. The default lists all accounts.
+    async fn owned_account_dids(&self) -> Result<Vec<Did>> {
+        self.account_dids().await
+    }
+
     /// Returns an account's limits and usage.
     async fn usage(&self, account: &Account) -> Result<AccountUsage>;
 

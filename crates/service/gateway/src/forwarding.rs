@@ -157,8 +157,13 @@ async fn forward(gateway: &Gateway, upstreams: &Upstreams<Body>, cluster: &str, 
 impl Gateway {
     /// Whether this replica is responsible for the account of a DID. The leader is, if there is no such account.
     pub(crate) async fn owns(&self, did: &Did) -> Result<bool> {
+        self.owns_workspace(&workspace_name(did.as_str())).await
+    }
+
+    /// Like [`Self::owns`], for the name of the account's Workspace.
+    pub(crate) async fn owns_workspace(&self, workspace: &str) -> Result<bool> {
         let Some(owners) = &self.options.owners else { return Ok(true) };
-        let account = self.account_id(&workspace_name(did.as_str())).await?;
+        let account = self.account_id(workspace).await?;
         Ok(owners.is_local(account.as_deref().unwrap_or(ROOT)))
     }
 

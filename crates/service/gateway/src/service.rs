@@ -99,44 +99,9 @@ pub async fn start_on(
     tasks: &mut TaskSet,
 ) -> Result<crate::Admission, StartError> {
     let tls = options.tls.as_ref().map(TlsFiles::load).transpose()?.map(Arc::new);
-    let site = Site::new(options.public_url.clone());
-    let resolver = Resolver::new(HttpClient::new(options.http.clone()), options.resolver.clone());
-    let oauth = match &options.renting {
-        Some(renting) => renting.oauth_client(),
-        None => crate::oauth_client(&options, resolver.clone(), vault.clone(), "").await?,
-    };
-    let sessions = Sessions::new(vault.clone());
-    let audiences = [site.audiences(), options.audiences.clone()].concat();
+    let gateway = Arc::new(Gateway::new(control_plane, vault, options, tasks.shutdown().clone()).await?);
     let address = listener.local_addr().ok().map(tracing::field::display);
-    tracing::info!(address, url = %site.origin, did = %site.did(), "serving the gateway");
-    let gateway = Arc::new(Gateway {
-        shutdown: tasks.shutdown().clone(),
-        verifier: Verifier::new(resolver.clone(), VerifierOptions::new(audiences)),
-        oauth,
-        policy: PolicyChecker::new(&options, resolver.clone(), vault.clone()),
-        sign_ins: PendingLogins::new(vault.clone(), SIGN_INS_PREFIX, &options.limits),
-        device_logins: PendingLogins::new(vault, DEVICE_LOGINS_PREFIX, &options.limits),
-        address_rates: RateLimiter::new(options.limits.requests_per_second),
-        routing_rates: RateLimiter::new(options.limits.requests_per_second),
-        account_rates: RateLimiter::new(options.limits.requests_per_second),
-        bidder_search_rates: RateLimiter::new(NonZeroU32::MIN),
-        calls: Leases::new(),
-        revocations: Leases::new(),
-        subscriptions: Leases::new(),
-        proxy_reads: Leases::new(),
-        terminals: Leases::new(),
-        registry_requests: Leases::new(),
-        image_searches: runtime::KeyedSemaphore::new(1),
-        registry_turns: runtime::KeyedSemaphore::new(options.limits.registry_requests_per_account),
-        sign_outs: KeyedRefs::default(),
-        account_locks: KeyedMutex::default(),
-        account_count: Mutex::default(),
-        options,
-        site,
-        control_plane,
-        resolver,
-        sessions,
-    });
+    tracing::info!(address, url = %gateway.site.origin, did = %gateway.site.did(), "serving the gateway");
     listener::serve_replicas(&gateway, listener.drain().clone(), tasks);
     spawn(tasks, "gateway", gateway.clone(), move |gateway| listener::serve(gateway, listener.clone(), tls.clone()));
     spawn(tasks, "gateway expiry", gateway.clone(), expire_periodically);
@@ -184,6 +149,50 @@ async fn expire_periodically(gateway: Arc<Gateway>) {
 }
 
 impl Gateway {
+    pub(crate) async fn new(
+        control_plane: Arc<dyn ControlPlane>,
+        vault: Arc<dyn Vault>,
+        options: Options,
+        shutdown: Shutdown,
+    ) -> Result<Self, StartError> {
+        let site = Site::new(options.public_url.clone());
+        let resolver = Resolver::new(HttpClient::new(options.http.clone()), options.resolver.clone());
+        let oauth = match &options.renting {
+            Some(renting) => renting.oauth_client(),
+            None => crate::oauth_client(&options, resolver.clone(), vault.clone(), "").await?,
+        };
+        let sessions = Sessions::new(vault.clone());
+        let audiences = [site.audiences(), options.audiences.clone()].concat();
+        Ok(Self {
+            shutdown,
+            verifier: Verifier::new(resolver.clone(), VerifierOptions::new(audiences)),
+            oauth,
+            policy: PolicyChecker::new(&options, resolver.clone(), vault.clone()),
+            sign_ins: PendingLogins::new(vault.clone(), SIGN_INS_PREFIX, &options.limits),
+            device_logins: PendingLogins::new(vault, DEVICE_LOGINS_PREFIX, &options.limits),
+            address_rates: RateLimiter::new(options.limits.requests_per_second),
+            routing_rates: RateLimiter::new(options.limits.requests_per_second),
+            account_rates: RateLimiter::new(options.limits.requests_per_second),
+            bidder_search_rates: RateLimiter::new(NonZeroU32::MIN),
+            calls: Leases::new(),
+            revocations: Leases::new(),
+            subscriptions: Leases::new(),
+            proxy_reads: Leases::new(),
+            terminals: Leases::new(),
+            registry_requests: Leases::new(),
+            image_searches: runtime::KeyedSemaphore::new(1),
+            registry_turns: runtime::KeyedSemaphore::new(options.limits.registry_requests_per_account),
+            sign_outs: KeyedRefs::default(),
+            account_locks: KeyedMutex::default(),
+            account_count: Mutex::default(),
+            options,
+            site,
+            control_plane,
+            resolver,
+            sessions,
+        })
+    }
+
     /// Serializes the issuing and revoking of one account's sessions and certificates.
     pub(crate) async fn lock_account(&self, did: &Did) -> KeyedGuard<Did> {
         self.account_locks.lock(did.clone()).await

@@ -19,6 +19,7 @@ use jiff::Timestamp;
 use runtime::BoxError;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use vault::{Expected, Vault};
 
@@ -26,6 +27,7 @@ pub(crate) const TOKEN_PREFIX: &str = "swc_";
 const SESSIONS_PREFIX: &str = "gateway/sessions/";
 const OAUTH_PREFIX: &str = "gateway/oauth/";
 const LEASE_PREFIX: &str = "gateway/refresh-leases/";
+const CREDENTIAL_PREFIXES: [&str; 3] = [SESSIONS_PREFIX, registry_tokens::PATH_PREFIX, api_tokens::PATH_PREFIX];
 const CLIENT_KEY_PATH: &str = "gateway/client-key";
 const ACCOUNT_KEY_BYTES: usize = 16;
 
@@ -78,7 +80,7 @@ impl Session {
 }
 
 /// The key is also the name of the account's Workspace, by which `forwarding` finds the replica for a token.
-fn account_key(did: &Did) -> String {
+pub(crate) fn account_key(did: &Did) -> String {
     HEXLOWER.encode(&atproto::sha256(did.as_str())[..ACCOUNT_KEY_BYTES])
 }
 
@@ -170,9 +172,7 @@ impl Sessions {
 
     /// Deletes the account's sessions and tokens.
     pub(crate) async fn delete_all(&self, did: &Did) -> Result<()> {
-        for path in
-            [self.paths(did).await?, self.registry_token_paths(did).await?, self.api_token_paths(did).await?].concat()
-        {
+        for path in self.credential_paths(&account_key(did)).await? {
             self.vault.delete(&path, Expected::Any).await?;
         }
         Ok(())
@@ -190,34 +190,35 @@ impl Sessions {
         Ok(self.vault.list(&format!("{SESSIONS_PREFIX}{}/", account_key(did))).await?)
     }
 
-    /// Lists the paths of all sessions and tokens.
-    pub(crate) async fn all_paths(&self) -> Result<Vec<String>> {
+    /// Lists the paths of an account's sessions, registry tokens and API tokens.
+    pub(crate) async fn credential_paths(&self, account_key: &str) -> Result<Vec<String>> {
         let mut paths = Vec::new();
-        for prefix in [SESSIONS_PREFIX, registry_tokens::PATH_PREFIX, api_tokens::PATH_PREFIX] {
-            paths.extend(self.vault.list(prefix).await?);
+        for prefix in CREDENTIAL_PREFIXES {
+            paths.extend(self.vault.list(&format!("{prefix}{account_key}/")).await?);
         }
         Ok(paths)
     }
 
-    pub(crate) async fn token_paths(&self) -> Result<Vec<String>> {
-        Ok(self.vault.list(OAUTH_PREFIX).await?)
-    }
-
-    pub(crate) async fn tokens_at(&self, path: &str) -> Result<Option<oauth::Session>> {
-        self.read(path).await
-    }
-
-    /// Lists the accounts that have OAuth tokens but no session.
-    pub(crate) async fn signed_out_with_tokens(&self) -> Result<Vec<Did>> {
-        let mut dids = Vec::new();
-        for path in self.token_paths().await? {
-            if let Some(tokens) = self.tokens_at(&path).await?
-                && self.paths(&tokens.did).await?.is_empty()
-            {
-                dids.push(tokens.did);
+    /// Lists the account keys that start with `key_prefix` and have a credential, a member or OAuth tokens.
+    pub(crate) async fn account_keys(&self, key_prefix: &str) -> Result<BTreeSet<String>> {
+        let mut keys = BTreeSet::new();
+        for prefix in CREDENTIAL_PREFIXES.into_iter().chain([memberships::PATH_PREFIX, OAUTH_PREFIX]) {
+            for path in self.vault.list(&format!("{prefix}{key_prefix}")).await? {
+                keys.extend(account_key_after(prefix, &path).map(str::to_owned));
             }
         }
-        Ok(dids)
+        Ok(keys)
+    }
+
+    pub(crate) async fn oauth_tokens(&self, account_key: &str) -> Result<Option<oauth::Session>> {
+        self.read(&format!("{OAUTH_PREFIX}{account_key}")).await
+    }
+
+    /// Returns the account's DID if it has OAuth tokens but no session.
+    pub(crate) async fn signed_out_with_tokens(&self, account_key: &str) -> Result<Option<Did>> {
+        let Some(tokens) = self.oauth_tokens(account_key).await? else { return Ok(None) };
+        let is_signed_out = self.paths(&tokens.did).await?.is_empty();
+        Ok(is_signed_out.then_some(tokens.did))
     }
 
     /// Returns whether the account's OAuth tokens permit writing records, which a gateway requests only if it rents.

@@ -9,6 +9,10 @@
 //! A tombstone is final. A PDS can restore an account, so its report has the effect of a sign-out everywhere
 //! (`Denial::User`): the owner's next sign-in lifts it, and it never replaces the operator's suspension.
 
+mod credentials;
+#[cfg(test)]
+mod tests;
+
 use crate::Result;
 use crate::service::Gateway;
 use api::account::Denial;
@@ -31,14 +35,8 @@ pub(crate) async fn run(gateway: Arc<Gateway>) {
         if let Err(error) = revoke_removed(&gateway, &mut removed).await {
             tracing::warn!(%error, "the tombstone sweep failed");
         }
-        if let Err(error) = delete_stale_sessions(&gateway).await {
-            tracing::warn!(%error, "cannot delete expired sessions");
-        }
-        if let Err(error) = delete_ended_memberships(&gateway).await {
-            tracing::warn!(%error, "cannot delete ended memberships");
-        }
-        if let Err(error) = revoke_unneeded_tokens(&gateway, &mut signed_out).await {
-            tracing::warn!(%error, "cannot revoke unneeded OAuth tokens");
+        if let Err(error) = credentials::sweep(&gateway, &mut signed_out).await {
+            tracing::warn!(%error, "cannot delete expired sessions, ended memberships and unneeded OAuth tokens");
         }
         if gateway.is_leader()
             && let Err(error) =
@@ -62,7 +60,7 @@ async fn revoke_removed(gateway: &Gateway, removed: &mut BTreeSet<Did>) -> Resul
     // A separate resolver keeps idle accounts out of the shared cache.
     let options = ResolverOptions { cache_capacity: NonZeroUsize::MIN, ..gateway.options.resolver.clone() };
     let network = Network::new(Resolver::new(gateway.resolver.http().clone(), options), None);
-    let mut dids = gateway.control_plane.account_dids().await?;
+    let mut dids = gateway.control_plane.owned_account_dids().await?;
     dids.retain(|did| did.as_str().starts_with("did:plc:"));
     // A random order lets interrupted sweeps reach every account eventually.
     dids.sort_by_cached_key(|_: &Did| atproto::random_bytes::<4>());
@@ -95,73 +93,6 @@ async fn revoke_removed(gateway: &Gateway, removed: &mut BTreeSet<Did>) -> Resul
     }
     if let Some(error) = last_error {
         tracing::warn!(unresolved, %error, "the tombstone sweep could not resolve some accounts; they stay active");
-    }
-    Ok(())
-}
-
-/// Revokes the tokens that were kept after a sign-out to rent and release nodes, once they are no longer needed.
-///
-/// A sign-in stores its tokens before its session, so it briefly looks like a sign-out. Tokens are therefore revoked
-/// only if two consecutive sweeps find no session. `signed_out` holds the previous sweep's accounts.
-async fn revoke_unneeded_tokens(gateway: &Gateway, signed_out: &mut BTreeSet<Did>) -> Result<()> {
-    let current = gateway.sessions.signed_out_with_tokens().await?.into_iter().collect();
-    let previous = std::mem::replace(signed_out, current);
-    for did in previous.intersection(signed_out) {
-        let sign_out = async {
-            let _lock = gateway.lock_account(did).await;
-            if gateway.owns(did).await? { gateway.finish_sign_out(did).await } else { Ok(()) }
-        };
-        isolate(did.as_str(), sign_out).await;
-    }
-    Ok(())
-}
-
-/// Deletes the sessions that have expired or whose account was deleted.
-async fn delete_stale_sessions(gateway: &Gateway) -> Result<()> {
-    for path in gateway.sessions.all_paths().await? {
-        isolate(&path, delete_if_stale(gateway, &path)).await;
-    }
-    Ok(())
-}
-
-async fn delete_if_stale(gateway: &Gateway, path: &str) -> Result<()> {
-    let Some(session) = gateway.sessions.get(path).await? else { return Ok(()) };
-    let account = gateway.control_plane.account(&session.did).await?;
-    if !account.is_some_and(|account| session.is_valid_for(&account)) && gateway.owns(&session.did).await? {
-        let _lock = gateway.lock_account(&session.did).await;
-        // The session of a suspended account grants nothing. It is kept, because its user gets the reason through it.
-        if crate::auth::reports_suspension(gateway, &session).await? {
-            return gateway.revoke_tokens_unless_needed(&session.did).await;
-        }
-        gateway.sessions.delete(&session).await?;
-        gateway.finish_sign_out(&session.did).await?;
-    }
-    Ok(())
-}
-
-async fn delete_ended_memberships(gateway: &Gateway) -> Result<()> {
-    for path in gateway.sessions.membership_paths().await? {
-        isolate(&path, delete_if_ended(gateway, &path)).await;
-    }
-    Ok(())
-}
-
-/// Deletes a membership whose owner's account was deleted or blocked, or whose clusters were all deleted.
-async fn delete_if_ended(gateway: &Gateway, path: &str) -> Result<()> {
-    let Some(found) = gateway.sessions.membership_at(path).await? else { return Ok(()) };
-    if !gateway.owns(&found.owner).await? {
-        return Ok(());
-    }
-    let _lock = gateway.lock_account(&found.owner).await;
-    let Some(mut membership) = gateway.sessions.membership_at(path).await? else { return Ok(()) };
-    match gateway.control_plane.account(&membership.owner).await? {
-        Some(owner) if owner.session_epoch == membership.owner_epoch => {
-            membership.retain_clusters(&gateway.clusters_of(&owner).await?);
-        }
-        _ => membership.grants.clear(),
-    }
-    if membership.grants.is_empty() {
-        gateway.sessions.save_membership(&membership).await?;
     }
     Ok(())
 }

@@ -1,11 +1,12 @@
 //! Keeps the OAuth tokens with which the gateway rents for its users valid, and reports when they need a new sign-in.
 //!
-//! An account's server ends a session that is not refreshed for some time. One task therefore visits the tokens of all
-//! accounts in turn, so that an idle account needs no task or timer of its own.
+//! An account's server ends a session that is not refreshed for some time. One task therefore visits the tokens of this
+//! replica's accounts in turn, so that an idle account needs no task or timer of its own.
 
 use crate::Result;
 use crate::cluster::name_of;
 use crate::service::Gateway;
+use crate::sessions::account_key;
 use api::market::NodeSource;
 use atproto::oauth::schedule::Schedule;
 use atproto::{Did, jwt, oauth};
@@ -27,26 +28,37 @@ pub(crate) async fn refresh_periodically(gateway: Arc<Gateway>) {
     let interval = configured.map_or(MAX_CHECK_INTERVAL, |interval| MAX_CHECK_INTERVAL.min(interval / 2));
     tokio::time::sleep(interval.min(MAX_INITIAL_DELAY)).await;
     loop {
-        match gateway.sessions.token_paths().await {
-            Ok(paths) => {
-                let refresh = |path| refresh_if_due(gateway.clone(), path);
-                futures_util::stream::iter(paths).for_each_concurrent(CONCURRENT_REFRESHES, refresh).await;
-            }
-            Err(error) => tracing::warn!(%error, "cannot list the OAuth sessions to refresh"),
+        if let Err(error) = refresh_owned(&gateway).await {
+            tracing::warn!(%error, "cannot list the OAuth sessions to refresh");
         }
         tokio::time::sleep(interval).await;
     }
 }
 
-async fn refresh_if_due(gateway: Arc<Gateway>, path: String) {
-    let tokens = match gateway.sessions.tokens_at(&path).await {
-        Ok(Some(tokens)) if jwt::now() >= gateway.schedule_of(&tokens).next_refresh() => tokens,
-        Ok(_) => return,
-        Err(error) => return tracing::warn!(path, %error, "cannot read an OAuth session"),
-    };
-    let did = &tokens.did;
-    if !gateway.owns(did).await.unwrap_or(false) {
-        return;
+/// Refreshes the tokens of this replica's accounts that are due.
+pub(crate) async fn refresh_owned(gateway: &Arc<Gateway>) -> Result<()> {
+    let dids = gateway.control_plane.owned_account_dids().await?;
+    let refreshes = futures_util::stream::iter(dids).map(|did| refresh_if_due(gateway.clone(), did));
+    let mut results = refreshes.buffer_unordered(CONCURRENT_REFRESHES);
+    let mut failed_accounts = 0;
+    let mut last_error = None;
+    while let Some(result) = results.next().await {
+        if let Err(error) = result {
+            failed_accounts += 1;
+            last_error = Some(error);
+        }
+    }
+    if let Some(error) = last_error {
+        tracing::warn!(failed_accounts, %error, "cannot read some OAuth sessions; the next check tries again");
+    }
+    Ok(())
+}
+
+async fn refresh_if_due(gateway: Arc<Gateway>, did: Did) -> Result<()> {
+    let Some(tokens) = gateway.sessions.oauth_tokens(&account_key(&did)).await? else { return Ok(()) };
+    let is_due = jwt::now() >= gateway.schedule_of(&tokens).next_refresh();
+    if !is_due || !gateway.owns(&did).await? {
+        return Ok(());
     }
     match gateway.oauth.refresh(&tokens).await {
         Ok(_) => tracing::debug!(%did, "refreshed an idle OAuth session"),
@@ -54,6 +66,7 @@ async fn refresh_if_due(gateway: Arc<Gateway>, path: String) {
         Err(error) => tracing::warn!(%did, %error, "cannot refresh an idle OAuth session; the next check tries again"),
     }
     tokio::time::sleep(PAUSE_AFTER_REFRESH).await;
+    Ok(())
 }
 
 impl Gateway {

@@ -3,7 +3,7 @@
 //! The gateway is the public API for users. Each account is stored as a Workspace object and identified by its owner's
 //! DID (AT Protocol user ID). To *deny* an account is to block it.
 
-use crate::accounts::UsageReader;
+use crate::accounts::{OwnedAccounts, UsageReader};
 use api::account::{
     AccountUsage, CertificateRecord, Denial, LimitStatus, MemberRole, MemoryUsage, Month, MonthlyUsage, NodeHistory,
     SUSPENDED_AT_ANNOTATION, cluster_path, workspace_name, workspace_path,
@@ -20,6 +20,7 @@ use std::time::Duration;
 pub(super) struct LocalControlPlane {
     pub(super) server: apiserver::Server,
     pub(super) accounts: apiserver::Accounts,
+    pub(super) owned_accounts: OwnedAccounts,
     pub(super) root: Client,
     pub(super) usage: UsageReader,
     pub(super) api_origin: String,
@@ -64,6 +65,10 @@ impl ControlPlane for LocalControlPlane {
 
     async fn account_dids(&self) -> Result<Vec<Did>> {
         Ok(self.accounts.list().await?.iter().filter_map(|workspace| workspace.did()?.parse().ok()).collect())
+    }
+
+    async fn owned_account_dids(&self) -> Result<Vec<Did>> {
+        Ok(self.owned_accounts.list().await.iter().filter_map(|workspace| workspace.did()?.parse().ok()).collect())
     }
 
     async fn usage(&self, account: &Account) -> Result<AccountUsage> {

@@ -1,7 +1,7 @@
-//! Periodically visits the accounts that have a webhook: reports a lost sign-in for renting, and deletes the webhooks
-//! of deleted accounts.
+//! Periodically reports a lost sign-in for renting to the webhooks of this replica's accounts. The leader also deletes
+//! the webhooks of deleted accounts.
 
-use super::{Notification, OwnerWebhooks, VAULT_PREFIX, vault_path};
+use super::{Notification, OwnerWebhooks, Record, VAULT_PREFIX, vault_path};
 use anyhow::Result;
 use api::Cluster;
 use api::account::workspace_of;
@@ -52,28 +52,57 @@ impl Sweep {
             outbox.expire(Instant::now());
             !outbox.is_empty()
         });
+        if let Some(renting) = &self.renting {
+            self.report_lost_sign_ins(&**renting).await;
+        }
+        if !self.ownership.owns(Shard::ROOT) {
+            return Ok(());
+        }
         for path in self.webhooks.vault.list(VAULT_PREFIX).await? {
             let account = path.trim_start_matches(VAULT_PREFIX);
-            if self.ownership.owns(Shard::of(account))
-                && let Err(error) = self.visit(account).await
-            {
+            if let Err(error) = self.delete_if_orphaned(account).await {
                 tracing::warn!(account, error = format!("{error:#}"), "the sweep skips a webhook until its next run");
             }
         }
         Ok(())
     }
 
-    async fn visit(&self, account: &str) -> Result<()> {
+    /// An account ID is never reused, so the deletion cannot conflict with the owner of the account's shard.
+    async fn delete_if_orphaned(&self, account: &str) -> Result<()> {
+        let Some((record, _)) = self.webhooks.read(account).await? else { return Ok(()) };
+        if self.is_orphaned(account, &record).await? {
+            self.webhooks.vault.delete(&vault_path(account), Expected::Any).await?;
+        }
+        Ok(())
+    }
+
+    async fn is_orphaned(&self, account: &str, record: &Record) -> Result<bool> {
+        let workspace = self.webhooks.accounts.get(record.did.as_str()).await?;
+        Ok(workspace.and_then(|workspace| workspace.spec.cluster).as_deref() != Some(account))
+    }
+
+    async fn report_lost_sign_ins(&self, renting: &dyn Renting) {
+        let mut failed_accounts = 0;
+        let mut last_error = None;
+        for workspace in self.webhooks.owned_accounts.list().await {
+            let Some(account) = &workspace.spec.cluster else { continue };
+            if let Err(error) = self.report_if_lost(renting, account).await {
+                failed_accounts += 1;
+                last_error = Some(format!("account {account}: {error:#}"));
+            }
+        }
+        if let Some(error) = last_error {
+            tracing::warn!(failed_accounts, error, "the sweep skips some webhooks until its next run");
+        }
+    }
+
+    async fn report_if_lost(&self, renting: &dyn Renting, account: &str) -> Result<()> {
         let webhooks = &self.webhooks;
         let Some((mut record, version)) = webhooks.read(account).await? else { return Ok(()) };
-        let workspace = webhooks.accounts.get(record.did.as_str()).await?;
-        if workspace.and_then(|workspace| workspace.spec.cluster).as_deref() != Some(account) {
-            webhooks.vault.delete(&vault_path(account), Expected::Any).await?;
+        if !self.ownership.owns(Shard::of(account)) || self.is_orphaned(account, &record).await? {
             return Ok(());
         }
-        let Some(renting) = &self.renting else { return Ok(()) };
-        let is_lost =
-            self.may_rent(&**renting, account, &record.did).await? && renting.needs_sign_in(&record.did).await;
+        let is_lost = self.may_rent(renting, account, &record.did).await? && renting.needs_sign_in(&record.did).await;
         if is_lost != record.is_sign_in_reported {
             record.is_sign_in_reported = is_lost;
             webhooks.write(account, &record, Expected::Version(version)).await?;

@@ -84,7 +84,7 @@ impl Sessions {
         Ok(tokens)
     }
 
-    pub(super) async fn api_token_paths(&self, did: &Did) -> Result<Vec<String>> {
+    async fn api_token_paths(&self, did: &Did) -> Result<Vec<String>> {
         Ok(self.vault.list(&format!("{PATH_PREFIX}{}/", account_key(did))).await?)
     }
 }

@@ -7,7 +7,7 @@ use crate::{Account, Result};
 use atproto::Did;
 use vault::Expected;
 
-const PATH_PREFIX: &str = "gateway/members/";
+pub(super) const PATH_PREFIX: &str = "gateway/members/";
 const INDEX_PREFIX: &str = "gateway/memberships/";
 
 fn path(prefix: &str, first: &Did, second: &Did) -> String {
@@ -51,7 +51,7 @@ impl Sessions {
 
     async fn stored_members(&self, owner: &Did) -> Result<Vec<Membership>> {
         let mut memberships = Vec::new();
-        for path in self.vault.list(&format!("{PATH_PREFIX}{}/", account_key(owner))).await? {
+        for path in self.membership_paths(&account_key(owner)).await? {
             memberships.extend(self.membership_at(&path).await?);
         }
         Ok(memberships)
@@ -68,8 +68,8 @@ impl Sessions {
         Ok(memberships)
     }
 
-    pub(crate) async fn membership_paths(&self) -> Result<Vec<String>> {
-        Ok(self.vault.list(PATH_PREFIX).await?)
+    pub(crate) async fn membership_paths(&self, owner_key: &str) -> Result<Vec<String>> {
+        Ok(self.vault.list(&format!("{PATH_PREFIX}{owner_key}/")).await?)
     }
 
     pub(crate) async fn membership_at(&self, path: &str) -> Result<Option<Membership>> {

@@ -95,7 +95,7 @@ impl Sessions {
         Ok(())
     }
 
-    pub(super) async fn registry_token_paths(&self, did: &Did) -> Result<Vec<String>> {
+    async fn registry_token_paths(&self, did: &Did) -> Result<Vec<String>> {
         Ok(self.vault.list(&format!("{PATH_PREFIX}{}/", account_key(did))).await?)
     }
 }

@@ -1,0 +1,305 @@
+//! Runs the periodic work of two replicas on one vault, and counts their reads.
+
+use super::{credentials, revoke_removed};
+use crate::members::{Grant, Membership};
+use crate::service::Gateway;
+use crate::sessions::{SessionKind, Sessions, account_key};
+use crate::{Account, ControlPlane, Limits, Options, Result, tokens};
+use api::account::{AccountUsage, CertificateRecord, Denial, MemberRole, NodeHistory, ROOT};
+use api::{Cluster, Workspace};
+use async_trait::async_trait;
+use atproto::oauth::SessionStore as _;
+use atproto::{Curve, Did, Handle, HandleResolution, ResolverOptions, Secret, SigningKey, Url};
+use controller_runtime::{Client, FakeApi};
+use parking_lot::Mutex;
+use runtime::Shutdown;
+use serde_json::json;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use transport::owners::testing::Replicas;
+use vault::{Expected, Vault, Versioned};
+
+const LEADER: &str = "leader";
+const FOLLOWER: &str = "follower";
+/// The tests make no request: their DIDs are not in the PLC directory, and their tokens are not due.
+const UNUSED_URL: &str = "https://gateway.test";
+
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Reads {
+    gets: usize,
+    /// The number of paths in each list.
+    list_lengths: Vec<usize>,
+}
+
+struct CountingVault {
+    inner: vault::Embedded,
+    reads: Mutex<Reads>,
+}
+
+#[async_trait]
+impl Vault for CountingVault {
+    async fn get(&self, path: &str) -> Result<Option<Versioned>, vault::Error> {
+        self.reads.lock().gets += 1;
+        self.inner.get(path).await
+    }
+
+    async fn put(&self, path: &str, value: &[u8], expected: Expected) -> Result<u64, vault::Error> {
+        self.inner.put(path, value, expected).await
+    }
+
+    async fn delete(&self, path: &str, expected: Expected) -> Result<bool, vault::Error> {
+        self.inner.delete(path, expected).await
+    }
+
+    async fn list(&self, prefix: &str) -> Result<Vec<String>, vault::Error> {
+        let paths = self.inner.list(prefix).await?;
+        self.reads.lock().list_lengths.push(paths.len());
+        Ok(paths)
+    }
+}
+
+struct FakeControlPlane {
+    root: Client,
+    cached_dids: Vec<Did>,
+}
+
+#[async_trait]
+impl ControlPlane for FakeControlPlane {
+    async fn account(&self, did: &Did) -> Result<Option<Account>> {
+        let workspace: Option<Workspace> = self.root.get("", &account_key(did)).await?;
+        Ok(workspace.map(|_| account(did)))
+    }
+
+    async fn account_dids(&self) -> Result<Vec<Did>> {
+        panic!("periodic work must not list all accounts")
+    }
+
+    async fn owned_account_dids(&self) -> Result<Vec<Did>> {
+        Ok(self.cached_dids.clone())
+    }
+
+    async fn denial(&self, _: &Did) -> Result<Option<Denial>> {
+        Ok(None)
+    }
+
+    fn root_client(&self) -> Option<Client> {
+        Some(self.root.clone())
+    }
+
+    fn workspace_client(&self, account: &Account) -> Client {
+        self.root.cluster(account_key(&account.did))
+    }
+
+    async fn ensure_account(&self, _: &Did, _: Option<&Handle>) -> Result<Account> {
+        unreachable!()
+    }
+
+    async fn usage(&self, _: &Account) -> Result<AccountUsage> {
+        unreachable!()
+    }
+
+    async fn deny(&self, _: &Did, _: Denial) -> Result<()> {
+        unreachable!()
+    }
+
+    async fn lift_user_denial(&self, _: &Did) -> Result<()> {
+        unreachable!()
+    }
+
+    fn owner_client(&self, _: &Account, _: &Cluster) -> Client {
+        unreachable!()
+    }
+
+    fn server_url(&self, _: &Account, _: &str) -> String {
+        unreachable!()
+    }
+
+    async fn issue_kubeconfig(
+        &self,
+        _: &Account,
+        _: &Cluster,
+        _: Option<Duration>,
+        _: &str,
+    ) -> Result<(Secret, CertificateRecord)> {
+        unreachable!()
+    }
+
+    async fn certificates(&self, _: &Cluster) -> Result<Vec<CertificateRecord>> {
+        unreachable!()
+    }
+
+    async fn revoke_certificate(&self, _: &Cluster, _: &str) -> Result<bool> {
+        unreachable!()
+    }
+
+    async fn node_history(&self, _: &Cluster) -> Result<NodeHistory> {
+        unreachable!()
+    }
+}
+
+fn did(number: usize) -> Did {
+    format!("did:web:user{number}.test").parse().unwrap()
+}
+
+fn account(did: &Did) -> Account {
+    Account { did: did.clone(), handle: None, session_epoch: String::new(), deleting: false }
+}
+
+struct Fixture {
+    root: Client,
+    replicas: Replicas,
+    vault: Arc<CountingVault>,
+    sessions: Sessions,
+}
+
+impl Fixture {
+    fn new() -> Self {
+        let inner = vault::Embedded::new(Arc::new(store::Memory::new(Default::default())));
+        let vault = Arc::new(CountingVault { inner, reads: Mutex::default() });
+        let replicas = Replicas::default();
+        replicas.assign(ROOT, LEADER);
+        let root = Client::new(Arc::new(FakeApi::default()), ROOT);
+        Self { root, replicas, sessions: Sessions::new(vault.clone()), vault }
+    }
+
+    async fn gateway(&self, replica: &str, cached_dids: Vec<Did>) -> Arc<Gateway> {
+        let url: Url = UNUSED_URL.parse().unwrap();
+        let mut options = Options::new(url.clone(), ResolverOptions::new(url.clone(), HandleResolution::Service(url)));
+        options.owners = Some(self.replicas.replica(replica));
+        let control_plane = Arc::new(FakeControlPlane { root: self.root.clone(), cached_dids });
+        Arc::new(Gateway::new(control_plane, self.vault.clone(), options, Shutdown::new()).await.unwrap())
+    }
+
+    /// Creates an account with a valid session, a member and OAuth tokens. Its ID is its key.
+    async fn add_account(&self, did: &Did, replica: &str) {
+        let mut workspace = Workspace::for_account(did.as_str());
+        workspace.spec.cluster = Some(account_key(did));
+        self.root.create(&workspace).await.unwrap();
+        self.replicas.assign(&account_key(did), replica);
+        self.add_session(did, Limits::default().cli_session_lifetime).await;
+        self.add_member(did).await;
+        self.add_tokens(did).await;
+    }
+
+    async fn add_session(&self, did: &Did, lifetime: Duration) {
+        let limits = Limits { cli_session_lifetime: lifetime, ..Limits::default() };
+        self.sessions.create(&account(did), SessionKind::Cli, &limits).await.unwrap();
+    }
+
+    async fn add_member(&self, owner: &Did) {
+        let grant =
+            Grant { role: MemberRole::Admin, cluster: None, created_at: jiff::Timestamp::now(), created_by: None };
+        let membership = Membership {
+            id: String::new(),
+            owner: owner.clone(),
+            owner_epoch: String::new(),
+            member: "did:web:member.test".parse().unwrap(),
+            handle: None,
+            grants: vec![grant],
+        };
+        self.sessions.save_membership(&membership).await.unwrap();
+    }
+
+    async fn add_tokens(&self, did: &Did) {
+        let server = json!({
+            "issuer": UNUSED_URL,
+            "authorization_endpoint": UNUSED_URL,
+            "pushed_authorization_request_endpoint": UNUSED_URL,
+            "token_endpoint": UNUSED_URL,
+        });
+        let tokens = json!({
+            "did": did,
+            "pds": UNUSED_URL,
+            "scope": "atproto repo:*",
+            "binding": {"server": server, "client_id": UNUSED_URL, "dpop_key": SigningKey::generate(Curve::P256)},
+            "access_token": "token",
+            "refreshed_at": atproto::jwt::now(),
+        });
+        self.sessions.save(&serde_json::from_value(tokens).unwrap()).await.unwrap();
+    }
+
+    /// Runs each periodic task once, and returns the reads of the vault.
+    async fn run(&self, gateway: &Arc<Gateway>) -> Reads {
+        *self.vault.reads.lock() = Reads::default();
+        revoke_removed(gateway, &mut BTreeSet::new()).await.unwrap();
+        credentials::sweep(gateway, &mut BTreeSet::new()).await.unwrap();
+        tokens::refresh_owned(gateway).await.unwrap();
+        std::mem::take(&mut *self.vault.reads.lock())
+    }
+}
+
+#[tokio::test]
+async fn the_reads_of_a_follower_do_not_grow_with_other_accounts() {
+    let fixture = Fixture::new();
+    fixture.add_account(&did(0), FOLLOWER).await;
+    let follower = fixture.gateway(FOLLOWER, vec![did(0)]).await;
+    let reads = fixture.run(&follower).await;
+    assert!(reads.gets > 0);
+
+    for number in 1..=64 {
+        fixture.add_account(&did(number), LEADER).await;
+    }
+    assert_eq!(fixture.run(&follower).await, reads);
+}
+
+#[tokio::test]
+async fn the_leader_lists_the_entries_of_other_accounts_once_and_in_pages() {
+    let fixture = Fixture::new();
+    for number in 0..64 {
+        fixture.add_account(&did(number), FOLLOWER).await;
+    }
+    let reads = fixture.run(&fixture.gateway(LEADER, Vec::new()).await).await;
+    assert_eq!(reads.gets, 0);
+    assert_eq!(reads.list_lengths.iter().sum::<usize>(), 3 * 64);
+    assert!(reads.list_lengths.iter().all(|length| *length <= 16), "{reads:?}");
+}
+
+#[tokio::test]
+async fn only_the_current_owner_deletes_an_expired_session() {
+    let fixture = Fixture::new();
+    fixture.add_account(&did(0), FOLLOWER).await;
+    fixture.add_session(&did(0), Duration::ZERO).await;
+    // The leader's cache still has the account, as it does directly after a move of the shard.
+    for (replica, remaining) in [(LEADER, 2), (FOLLOWER, 1)] {
+        fixture.run(&fixture.gateway(replica, vec![did(0)]).await).await;
+        assert_eq!(fixture.sessions.list(&did(0)).await.unwrap().len(), remaining, "{replica}");
+    }
+}
+
+#[tokio::test]
+async fn an_account_that_the_cache_lacks_keeps_its_entries() {
+    let fixture = Fixture::new();
+    fixture.add_account(&did(0), LEADER).await;
+    let leader = fixture.gateway(LEADER, Vec::new()).await;
+    let paths = fixture.vault.list("").await.unwrap();
+    fixture.run(&leader).await;
+    assert_eq!(fixture.vault.list("").await.unwrap(), paths);
+}
+
+#[tokio::test]
+async fn the_leader_deletes_the_entries_of_deleted_accounts() {
+    let fixture = Fixture::new();
+    fixture.add_session(&did(0), Limits::default().cli_session_lifetime).await;
+    fixture.add_member(&did(1)).await;
+    fixture.add_tokens(&did(2)).await;
+    let leader = fixture.gateway(LEADER, Vec::new()).await;
+    let mut signed_out = BTreeSet::new();
+
+    // The tokens may belong to a sign-in that has not stored its session yet.
+    credentials::sweep(&leader, &mut signed_out).await.unwrap();
+    assert_eq!(fixture.sessions.account_keys("").await.unwrap(), BTreeSet::from([account_key(&did(2))]));
+    credentials::sweep(&leader, &mut signed_out).await.unwrap();
+    assert_eq!(fixture.sessions.account_keys("").await.unwrap(), BTreeSet::new());
+}
+
+#[test]
+fn each_account_key_is_in_exactly_one_page() {
+    for (max_accounts, page_count) in [(0, 16), (100_000, 16), (1_000_000, 256), (usize::MAX, 4096)] {
+        let prefixes = credentials::page_prefixes(max_accounts);
+        assert_eq!(prefixes.len(), page_count);
+        for key in ["0000", "00a0", "7c3e", "ffff"] {
+            assert_eq!(prefixes.iter().filter(|prefix| key.starts_with(*prefix)).count(), 1, "{key} {max_accounts}");
+        }
+    }
+}
