@@ -17,6 +17,7 @@ mod claims;
 mod cluster_index;
 mod conditions;
 mod defaults;
+mod eviction;
 mod expiry;
 mod hibernation;
 mod lifecycle;

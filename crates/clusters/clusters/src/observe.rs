@@ -1,15 +1,20 @@
 //! Reads the input of a scaling decision. All lists are taken at the same revision.
 //!
-//! The node autoscaler calls this at the start of each reconcile. The `tenant` client reads the cluster that is being
+//! The node autoscaler calls this before it writes anything. The `tenant` client reads the cluster that is being
 //! scaled. The `workspace` client reads the owner's management API, which holds the NodeClaims (one request per
 //! machine). Both are backed by the same store, so a resource version from one is valid in the other.
 
+mod cached;
 mod convert;
+mod pods;
 #[cfg(test)]
 mod tests;
 mod view;
 
+pub(crate) use cached::Caches;
 pub(crate) use convert::{exhaustion_of, machine_type, summarize_claim};
+#[cfg(test)]
+pub(crate) use pods::POD_READS;
 pub(crate) use view::{Machine, View, is_ready};
 
 use crate::Options;
@@ -38,29 +43,16 @@ pub(crate) async fn observe(
 ) -> Result<View, BoxError> {
     // The claims come first. Only a list at the latest revision uses the list cache, and any other would read the claims
     // of all clusters in the workspace.
-    let (mut claims, revision) =
+    let (claims, revision) =
         list::<NodeClaim>(workspace, &format!("labelSelector={CLUSTER_LABEL}%3D{cluster}&"), None).await?;
     let at_revision = Some(revision.as_str());
     let nodes = list::<Node>(tenant, "", at_revision).await?.0;
-    claims.sort_by_cached_key(|claim| (claim.metadata.creation_timestamp.clone(), summarize_claim(claim).pod_range));
-    let machines = claims
-        .iter()
-        .map(|claim| Machine { claim: summarize_claim(claim), machine_type: machine_type(claim, options) })
-        .collect();
     let (mut finished, pods): (Vec<_>, _) =
         list::<Pod>(tenant, "", at_revision).await?.0.into_iter().partition(|pod| is_finished(pod));
-    let rented_claims = claims.iter().filter(|claim| claim.is_remote());
-    let rented_nodes = rented_claims.map(|claim| claim.spec.node_name.clone()).collect();
-    let replaced_node = |claim: &Arc<NodeClaim>| {
-        Some((claim.spec.node_name.clone(), annotation(&claim.metadata, REPLACES_ANNOTATION)?.to_owned()))
-    };
-    let replaced_nodes = claims.iter().filter_map(replaced_node).collect();
-    let bill_by_node = |claim: &Arc<NodeClaim>| Some((claim.spec.node_name.clone(), crate::bills::of_claim(claim)?));
-    let bills = claims.iter().filter_map(bill_by_node).collect();
-    let mut view = View { machines, nodes, pods, rented_nodes, bills, replaced_nodes, ..View::default() };
+    let mut view = View { nodes, pods: pods.into(), ..view_of_claims(claims, options) };
 
     // The other kinds are read only if they can affect the decision.
-    if !view.pods.is_empty() {
+    if !view.pods.all().is_empty() {
         view.daemon_sets = list(tenant, "", at_revision).await?.0;
     }
     if !view.daemon_sets.is_empty() {
@@ -69,15 +61,15 @@ pub(crate) async fn observe(
     let node_names: HashSet<&str> = view.nodes.iter().map(|node| name(&node.metadata)).collect();
     finished.retain(|pod| node_names.contains(node_of(pod)));
     view.finished_exhausted_pods = finished.iter().filter(|pod| exhaustion_of(pod).is_some()).cloned().collect();
-    if !view.pods.is_empty() || !view.finished_exhausted_pods.is_empty() {
+    if !view.pods.all().is_empty() || !view.finished_exhausted_pods.is_empty() {
         view.namespaces = list(tenant, "", at_revision).await?.0;
     }
-    if view.pods.iter().any(|pod| claims_of(pod).next().is_some()) {
+    if view.pods.all().iter().any(|pod| claims_of(pod).next().is_some()) {
         let (claims, volumes) = (list(tenant, "", at_revision).await?.0, list(tenant, "", at_revision).await?.0);
         view.storage = Storage::new(claims, volumes, list(tenant, "", at_revision).await?.0);
     }
     if view.nodes.len() > 1
-        || view.pods.iter().chain(&view.finished_exhausted_pods).any(|pod| exhaustion_of(pod).is_some())
+        || view.pods.all().iter().chain(&view.finished_exhausted_pods).any(|pod| exhaustion_of(pod).is_some())
     {
         view.budgets = list(tenant, "", at_revision).await?.0;
     }
@@ -92,6 +84,24 @@ pub(crate) async fn observe(
     }
     view.nodes_with_readers = options.traffic.nodes_with_readers(tenant.cluster_name());
     Ok(view)
+}
+
+/// Returns a view that has only the machines of a cluster.
+fn view_of_claims(mut claims: Vec<Arc<NodeClaim>>, options: &Options) -> View {
+    claims.sort_by_cached_key(|claim| (claim.metadata.creation_timestamp.clone(), summarize_claim(claim).pod_range));
+    let machines = claims
+        .iter()
+        .map(|claim| Machine { claim: summarize_claim(claim), machine_type: machine_type(claim, options) })
+        .collect();
+    let rented_claims = claims.iter().filter(|claim| claim.is_remote());
+    let rented_nodes = rented_claims.map(|claim| claim.spec.node_name.clone()).collect();
+    let replaced_node = |claim: &Arc<NodeClaim>| {
+        Some((claim.spec.node_name.clone(), annotation(&claim.metadata, REPLACES_ANNOTATION)?.to_owned()))
+    };
+    let replaced_nodes = claims.iter().filter_map(replaced_node).collect();
+    let bill_by_node = |claim: &Arc<NodeClaim>| Some((claim.spec.node_name.clone(), crate::bills::of_claim(claim)?));
+    let bills = claims.iter().filter_map(bill_by_node).collect();
+    View { machines, rented_nodes, bills, replaced_nodes, ..View::default() }
 }
 
 #[derive(Deserialize)]

@@ -6,6 +6,9 @@
 //!
 //! The scaler uses two partitions of the API server. The `workspace` client accesses the Cluster object and its
 //! NodeClaims. The `tenant` client accesses the Pods and Nodes, in the partition that `logical_cluster` names.
+//!
+//! A reconcile first decides from the informers' caches. Only if that decision would write something does it list the
+//! cluster at one revision and decide again.
 
 mod consolidation;
 mod decide;
@@ -22,14 +25,14 @@ mod tests;
 
 use crate::accounts::Accounts;
 use crate::defaults::Defaults;
-use crate::observe::observe;
+use crate::observe::{Caches, View, observe};
 use crate::options::Options;
 use crate::settings::Settings;
 use api::{Cluster, ClusterPhase};
 use async_trait::async_trait;
 use compute_api::NodeProvider;
-use controller_runtime::{Action, BoxError, Client, EventRecorder, Informer, ObjectKey, Reconciler};
-use decide::{State, decide};
+use controller_runtime::{Action, BoxError, Client, EventRecorder, Informer, Informers, ObjectKey, Reconciler};
+use decide::{Decision, State, decide};
 use execute::Executor;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -51,8 +54,8 @@ const MIN_PACED_PODS: usize = 1000;
 const PAUSE_FACTOR: u32 = 4;
 const MAX_PAUSE: Duration = Duration::from_secs(5);
 
-/// Returns the pause after a decision. Each decision reads all Pods, and each change of a Pod causes one, so a large and
-/// busy cluster would otherwise occupy a CPU.
+/// Returns the pause after a decision. A decision can list all Pods or simulate many pending ones, and each change of a
+/// Pod causes one, so a large and busy cluster would otherwise occupy a CPU.
 fn pause_after(pod_count: usize, decision_time: Duration) -> Option<Duration> {
     (pod_count >= MIN_PACED_PODS).then(|| decision_time.saturating_mul(PAUSE_FACTOR).min(MAX_PAUSE))
 }
@@ -60,6 +63,7 @@ fn pause_after(pod_count: usize, decision_time: Duration) -> Option<Duration> {
 pub(crate) struct Scaler {
     client: Client,
     clusters: Informer<Cluster>,
+    caches: Arc<Caches>,
     accounts: Accounts,
     options: Arc<Options>,
     defaults: watch::Receiver<Defaults>,
@@ -74,7 +78,7 @@ pub(crate) struct Scaler {
 impl Scaler {
     pub(crate) fn new(
         client: Client,
-        clusters: Informer<Cluster>,
+        informers: &Informers,
         accounts: Accounts,
         options: Arc<Options>,
         defaults: watch::Receiver<Defaults>,
@@ -83,7 +87,8 @@ impl Scaler {
     ) -> Self {
         Self {
             client,
-            clusters,
+            clusters: informers.of(),
+            caches: Arc::new(Caches::new(informers)),
             accounts,
             options,
             defaults,
@@ -93,6 +98,47 @@ impl Scaler {
             paused_until: StateMap::default(),
         }
     }
+
+    /// Decides from the informers' caches. Returns `None` if the decision has steps or changes a backoff, which needs a
+    /// consistent view.
+    async fn decide_from_caches(
+        &self,
+        key: &ObjectKey,
+        tenant: Arc<str>,
+        options: Options,
+        settings: Settings,
+        state: State,
+        now: i64,
+    ) -> Option<(Decision, View)> {
+        let caches = self.caches.clone();
+        let cluster_key = key.clone();
+        controller_runtime::compute(&key.cluster, move || {
+            let view = caches.view(&cluster_key, &tenant, &options)?;
+            let decision = decide(&view, &state, &settings, now);
+            (decision.steps.is_empty() && decision.state.failures == state.failures).then_some((decision, view))
+        })
+        .await
+    }
+
+    fn start_pause(&self, key: &ObjectKey, view: &View, started: Instant) {
+        let pause = pause_after(view.pods.count(), started.elapsed());
+        self.paused_until.set(key, pause.map(|pause| Instant::now() + pause));
+    }
+
+    fn save_state(&self, key: &ObjectKey, cluster: &Cluster, mut state: State, reported: ReportedObstacles) {
+        if state.failures.is_empty() {
+            state.failed_generation = None;
+            state.failed_retry_request = None;
+        } else {
+            state.failed_generation = cluster.metadata.generation;
+            state.failed_retry_request = api::market::retry_request(cluster).cloned();
+        }
+        self.states.set(key, (state, reported));
+    }
+}
+
+fn requeue_at(time: Option<i64>, now: i64) -> Action {
+    time.map_or(Action::Done, |time| Action::After(Duration::from_secs((time - now).unsigned_abs())))
 }
 
 /// Per-cluster state. A cluster in the default state has no entry.
@@ -119,6 +165,7 @@ impl<T: Clone + Default + PartialEq> StateMap<T> {
 impl Reconciler for Scaler {
     fn forget(&self, key: &ObjectKey) {
         self.states.set(key, Default::default());
+        self.paused_until.set(key, None);
     }
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
@@ -146,37 +193,54 @@ impl Reconciler for Scaler {
         let options = self.defaults.borrow().apply_to(&self.options);
         // This can wait for the cloud, so it precedes the snapshot.
         let offerings = if cluster.uses_cloud() { self.provider.cloud_offerings().await } else { None };
-        let view = observe(tenant, workspace, &key.name, &options).await?;
-        let mut settings = Settings::new(&options, &cluster.spec);
-        settings.architectures = self.provider.architectures();
-        settings.uses_cloud = cluster.uses_cloud();
-        if let Some(budget) = self.accounts.node_budget(key) {
-            settings.limit_to_account(&options, budget);
-        }
-        if let Some(offerings) = &offerings {
-            settings.use_offerings(offerings, &options, &cluster.spec);
-        }
-        let ((mut state, reported), now) = (self.states.get(key), jiff::Timestamp::now().as_second());
+        let read_settings = || {
+            let mut settings = Settings::new(&options, &cluster.spec);
+            settings.architectures = self.provider.architectures();
+            settings.uses_cloud = cluster.uses_cloud();
+            if let Some(budget) = self.accounts.node_budget(key) {
+                settings.limit_to_account(&options, budget);
+            }
+            if let Some(offerings) = &offerings {
+                settings.use_offerings(offerings, &options, &cluster.spec);
+            }
+            settings
+        };
+        let (mut state, reported) = self.states.get(key);
         // New settings, such as another node provider, are tried without waiting for the backoff.
         let retry_request = api::market::retry_request(&cluster).cloned();
         if state.failed_generation != cluster.metadata.generation || state.failed_retry_request != retry_request {
             state.failures.clear();
         }
+
+        let settings = read_settings();
+        let now = jiff::Timestamp::now().as_second();
+        let cached =
+            self.decide_from_caches(key, logical_cluster.into(), options.clone(), settings.clone(), state.clone(), now);
+        if let Some((decision, view)) = cached.await {
+            let report = Report { cluster: &cluster, view: &view, decision: &decision, settings: &settings };
+            if report.is_unchanged(workspace, &reported).await? {
+                self.start_pause(key, &view, started);
+                self.save_state(key, &cluster, decision.state, reported);
+                return Ok(requeue_at(decision.wake_at, now));
+            }
+        }
+
+        let view = observe(tenant, workspace, &key.name, &options).await?;
+        // The account's other clusters may have claimed nodes during the lists.
+        let settings = read_settings();
+        let now = jiff::Timestamp::now().as_second();
         // Simulating a large cluster takes too long for a thread that also serves requests.
         let decided =
             controller_runtime::compute(&key.cluster, move || (decide(&view, &state, &settings, now), view, settings))
                 .await;
         let ((decision, view, settings), cluster) = (&decided, &*cluster);
-        self.paused_until.set(key, pause_after(view.pods.len(), started.elapsed()).map(|pause| Instant::now() + pause));
+        self.start_pause(key, view, started);
         tracing::debug!(cluster = %key, steps = decision.steps.len(), status = ?decision.status, "scale");
 
         let report = Report { cluster, view, decision, settings };
         let reported = report.record_events(&self.events, &key.cluster, tenant.cluster_name(), reported);
         // The state holds only timers, which are valid whether or not the steps succeed.
-        let mut state = decision.state.clone();
-        state.failed_generation = cluster.metadata.generation.filter(|_| !state.failures.is_empty());
-        state.failed_retry_request = retry_request.filter(|_| !state.failures.is_empty());
-        self.states.set(key, (state, reported));
+        self.save_state(key, cluster, decision.state.clone(), reported);
         let executor = Executor { tenant, workspace, events: &self.events, cluster, view, settings, now };
         let mut retry_at = None;
         for steps in decision.steps.chunks(MAX_CONCURRENT_STEPS) {
@@ -190,6 +254,6 @@ impl Reconciler for Scaler {
         }
         report.write_status(workspace).await?;
         let wake_at = decision.wake_at.into_iter().chain(retry_at).min();
-        Ok(wake_at.map_or(Action::Done, |time| Action::After(Duration::from_secs((time - now).unsigned_abs()))))
+        Ok(requeue_at(wake_at, now))
     }
 }

@@ -220,7 +220,7 @@ impl Clusters {
             .watch(&self.informers.of::<Namespace>(), to_cluster_key(&cluster_index))
             .spawn(
                 tasks,
-                Arc::new(Scaler::new(self.client, clusters, accounts, options, defaults, self.provider, events)),
+                Arc::new(Scaler::new(self.client, &self.informers, accounts, options, defaults, self.provider, events)),
             );
     }
 }

@@ -126,7 +126,7 @@ mod tests {
         View {
             machines: vec![Machine { claim: summarize_claim(&claim), machine_type }],
             nodes: vec![Arc::new(test_support::from_value(node).unwrap())],
-            pods: pods.iter().copied().cloned().collect(),
+            pods: Vec::from_iter(pods.iter().copied().cloned()).into(),
             ..View::default()
         }
     }

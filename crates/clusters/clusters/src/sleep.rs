@@ -382,7 +382,8 @@ impl SleepReconciler {
             return Ok(false);
         }
         // The caches may not show a new Pod yet. When they do, it wakes the cluster.
-        if blockers::find(&cluster.sleep_options(), &[], &view.pods, &view.nodes, &view.storage, &stuck).is_none() {
+        if blockers::find(&cluster.sleep_options(), &[], view.pods.all(), &view.nodes, &view.storage, &stuck).is_none()
+        {
             self.release(&view, target).await?;
         }
         Ok(true)
@@ -396,7 +397,7 @@ impl SleepReconciler {
         }
         let mut view = observe(target.tenant, target.workspace, name(&cluster.metadata), &self.options).await?;
         // The caches may not show a new Pod yet.
-        let still_empty = empty_nodes::find(&view.nodes, &view.pods);
+        let still_empty = empty_nodes::find(&view.nodes, view.pods.all());
         names.retain(|node| still_empty.contains(node));
         view.machines.retain(|machine| names.contains(&machine.claim.node));
         let Err(error) = self.release(&view, target).await else { return Ok(true) };
@@ -415,13 +416,13 @@ impl SleepReconciler {
         let Target { key, workspace, tenant } = *target;
         let stuck = self.stuck.get(key);
         let mut to_stop = view.clone();
-        to_stop.pods.retain(|pod| !stuck.can_unbind(pod));
+        to_stop.pods.all_mut().retain(|pod| !stuck.can_unbind(pod));
         let backends = webhooks::backends(tenant, &self.informers).await?;
         let now = Timestamp::now().as_second();
         // The backends of webhooks stop last, because they may also review the deletion of the other Pods.
-        let mut other_pods = to_stop.pods.clone();
+        let mut other_pods = to_stop.pods.all().to_vec();
         other_pods.retain(|pod| !backends.iter().any(|backend| webhooks::selects(backend, pod)));
-        let step = match shutdown::next_step(&View { pods: other_pods, ..view.clone() }, now) {
+        let step = match shutdown::next_step(&View { pods: other_pods.into(), ..view.clone() }, now) {
             Step::Done => shutdown::next_step(&to_stop, now),
             step => step,
         };

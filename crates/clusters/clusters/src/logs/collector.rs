@@ -30,6 +30,8 @@ const COPY_TIMEOUT: Duration = Duration::from_secs(60);
 const BATCH_DURATION: Duration = Duration::from_secs(30);
 /// The logs of one Pod are buffered in memory. Their total size is limited to this multiple of the per-container limit.
 const FULL_LOGS_PER_POD: usize = 4;
+/// The index of finished Pods.
+const FINISHED_INDEX: &str = "logs.finished";
 
 pub(crate) fn spawn(
     client: &Client,
@@ -40,6 +42,7 @@ pub(crate) fn spawn(
     tasks: &mut TaskSet,
 ) {
     let (pods, nodes) = (informers.of::<Pod>(), informers.of::<Node>());
+    pods.store().add_index(FINISHED_INDEX, |pod| if is_finished(pod) { vec![String::new()] } else { Vec::new() });
     let controller = Controller::<Arc<str>>::new("pod-logs", ControllerOptions::default())
         .require(&informers.of::<Cluster>())
         .watch(&pods, |change| cluster_if_changed(change, |pod| is_finished(pod).then(|| pod.metadata.uid.clone())))
@@ -75,8 +78,7 @@ impl Reconciler<Arc<str>> for Collector {
             return Ok(Action::Done);
         }
         let started = tokio::time::Instant::now();
-        let mut pods = self.pods.in_cluster(cluster);
-        pods.retain(|pod| is_finished(pod));
+        let mut pods: Vec<_> = self.pods.indexed(FINISHED_INDEX, cluster, "").into_iter().map(|(_, pod)| pod).collect();
         let archived = self.delete_unused_logs(cluster, &pods).await?;
         pods.retain(|pod| {
             !archived.contains(uid(&pod.metadata))

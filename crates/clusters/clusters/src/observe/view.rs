@@ -1,8 +1,9 @@
-//! The objects of one cluster at one revision of the store.
+//! The objects of one cluster at one revision of the store, or in the informers' caches.
 //!
 //! The node autoscaler decides from this snapshot. A *machine* is a VM that it has requested with a NodeClaim object.
 //! The claim is `Coming` while the VM starts, and `Joined` once its Node has become Ready.
 
+use super::pods::Pods;
 use crate::machine_type::MachineType;
 use crate::scale::{Claim, ClaimState};
 use compute_api::pricing::Bill;
@@ -11,7 +12,6 @@ use k8s_openapi::api::core::v1::{LimitRange, Namespace, Node, Pod};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use scheduling::Storage;
 use scheduling::meta::name;
-use scheduling::pods::node_of;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ pub(crate) struct View {
     pub(crate) machines: Vec<Machine>,
     pub(crate) nodes: Vec<Arc<Node>>,
     /// Finished Pods are omitted.
-    pub(crate) pods: Vec<Arc<Pod>>,
+    pub(crate) pods: Pods,
     /// Finished Pods that have exhausted a node which still exists.
     pub(crate) finished_exhausted_pods: Vec<Arc<Pod>>,
     pub(crate) daemon_sets: Vec<Arc<DaemonSet>>,
@@ -55,7 +55,7 @@ impl View {
     }
 
     pub(crate) fn pods_on<'a>(&'a self, node: &'a str) -> impl Iterator<Item = &'a Arc<Pod>> {
-        self.pods.iter().filter(move |pod| node_of(pod) == node)
+        self.pods.on(node)
     }
 
     /// Machines that are starting or have joined.

@@ -4,19 +4,18 @@
 //! the machines that it has requested. `now` is a Unix time in seconds.
 
 use super::simulation::Simulation;
+use crate::eviction::{DO_NOT_DISRUPT, controller_uid, is_replaceable, may_lose_local_data, needs_replacement};
 use crate::observe::{View, is_ready};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use scheduling::meta::{annotation, controller_of, name};
-use scheduling::pods::{custom_scheduler, is_daemon, is_terminating, node_of};
+use scheduling::meta::{annotation, name};
+use scheduling::pods::{is_terminating, node_of};
 use scheduling::selects;
 use scheduling::taints::is_cordoned;
 use scheduling::volumes::claims_of;
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::sync::Arc;
 
-const SAFE_TO_EVICT: &str = "cluster-autoscaler.kubernetes.io/safe-to-evict";
-const DO_NOT_DISRUPT: &str = "karpenter.sh/do-not-disrupt";
 const SCALE_DOWN_DISABLED: &str = "cluster-autoscaler.kubernetes.io/scale-down-disabled";
 /// Maximum number of nodes for which one decision simulates a drain.
 const MAX_DRAIN_SIMULATIONS: usize = 16;
@@ -34,38 +33,24 @@ pub(super) fn drain_candidate(view: &View, now: i64) -> Option<&str> {
     }
     let nodes = view.active_machines().filter_map(|machine| view.node(&machine.claim.node));
     let usable = nodes.filter(|node| is_ready(node) && !is_cordoned(node) && !is_protected(node));
-    let mut names: Vec<&str> = usable.map(|node| name(&node.metadata)).collect();
-    // One pass over the Pods, because a pass per node or per Pod takes seconds in a large cluster.
-    let mut moved_pods: HashMap<&str, Vec<&Pod>> = HashMap::new();
-    let mut degraded_controllers = HashSet::new();
-    for pod in &view.pods {
-        if needs_replacement(pod) {
-            moved_pods.entry(node_of(pod)).or_default().push(pod);
-        }
-        if !is_available(pod) {
-            degraded_controllers.insert(controller_uid(pod));
-        }
-    }
-    let may_move = |pod: &&Pod| {
-        !degraded_controllers.contains(&controller_uid(pod))
-            && is_safe_to_move(view, pod)
-            && budget_allows_eviction(view, pod)
-    };
-    names.retain(|node| moved_pods.get(node).is_some_and(|pods| pods.iter().all(may_move)));
-    names.sort_by_cached_key(|node| {
-        let pods = &moved_pods[node];
-        (pods.iter().flat_map(|pod| claims_of(pod)).count(), pods.len())
+    let summaries = view.pods.by_node();
+    let degraded_controllers: HashSet<_> =
+        summaries.values().flat_map(|summary| &summary.degraded_controllers).cloned().collect();
+    let names = usable.map(|node| name(&node.metadata));
+    let mut candidates: Vec<_> = names.filter_map(|node| Some((node, &summaries.get(node)?.drain))).collect();
+    candidates.retain(|(_, drain)| {
+        drain.pod_count > 0 && !drain.has_irreplaceable_pod && drain.controllers.is_disjoint(&degraded_controllers)
     });
-    names.into_iter().take(MAX_DRAIN_SIMULATIONS).find(|node| can_drain(view, node, now))
+    candidates.sort_by_key(|(_, drain)| (drain.pvc_count, drain.pod_count));
+    // These checks read the Pods, so they run last and stop at the first node that can be drained.
+    let may_move = |pod: &Arc<Pod>| is_safe_to_move(view, pod) && budget_allows_eviction(view, pod);
+    let movable = candidates.into_iter().map(|(node, _)| node).filter(|node| pods_to_move(view, node).all(may_move));
+    movable.take(MAX_DRAIN_SIMULATIONS).find(|node| can_drain(view, node, now))
 }
 
 /// The Pods that need a replacement elsewhere if the node is removed.
 pub(super) fn pods_to_move<'a>(view: &'a View, node: &'a str) -> impl Iterator<Item = &'a Arc<Pod>> {
     view.pods_on(node).filter(|pod| needs_replacement(pod))
-}
-
-fn needs_replacement(pod: &Pod) -> bool {
-    !is_daemon(pod) && !is_terminating(pod)
 }
 
 /// Whether each Pod of the node may be evicted, and the scheduler would place its replacement.
@@ -95,22 +80,11 @@ pub(super) fn next_eviction(view: &View, node: &str) -> Option<Arc<Pod>> {
     pods_to_move(view, node).next().filter(|pod| previous_is_gone && availability_allows_eviction(view, pod)).cloned()
 }
 
-pub(super) fn controller_uid(pod: &Pod) -> Option<&str> {
-    controller_of(&pod.metadata).map(|owner| owner.uid.as_str())
-}
-
 /// Whether the Pod can move without losing work or data. This requires a controller that replaces it.
 pub(super) fn is_safe_to_move(view: &View, pod: &Pod) -> bool {
-    let is_replicated = controller_of(&pod.metadata)
-        .is_some_and(|owner| matches!(&*owner.kind, "ReplicaSet" | "StatefulSet" | "ReplicationController"));
-    let is_safe = annotation(&pod.metadata, SAFE_TO_EVICT).is_some() || !has_local_data(view, pod);
-    is_replicated && is_safe && may_be_disrupted(pod) && custom_scheduler(pod).is_none() && !shares_pvc(view, pod)
-}
-
-/// Whether no annotation forbids the Pod's eviction.
-pub(super) fn may_be_disrupted(pod: &Pod) -> bool {
-    annotation(&pod.metadata, SAFE_TO_EVICT).is_none_or(|value| value == "true")
-        && annotation(&pod.metadata, DO_NOT_DISRUPT) != Some("true")
+    is_replaceable(pod)
+        && (may_lose_local_data(pod) || !has_local_persistent_volume(view, pod))
+        && !shares_pvc(view, pod)
 }
 
 /// The PodDisruptionBudgets that select the Pod.
@@ -121,14 +95,9 @@ pub(super) fn budgets_of<'a>(view: &'a View, pod: &'a Pod) -> impl Iterator<Item
     })
 }
 
-fn has_local_data(view: &View, pod: &Pod) -> bool {
-    let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+fn has_local_persistent_volume(view: &View, pod: &Pod) -> bool {
     let mut persistent_volumes = view.storage.volumes_of(pod).filter_map(|volume| volume.spec.as_ref());
-    volumes.any(|volume| {
-        volume.host_path.is_some()
-            || volume.ephemeral.is_some()
-            || volume.empty_dir.as_ref().is_some_and(|dir| dir.medium.as_deref() != Some("Memory"))
-    }) || persistent_volumes.any(|spec| spec.host_path.is_some() || spec.local.is_some())
+    persistent_volumes.any(|spec| spec.host_path.is_some() || spec.local.is_some())
 }
 
 /// Whether another Pod on the node uses one of this Pod's PVCs. Such Pods would have to move together, but Pods are
@@ -156,10 +125,6 @@ pub(super) fn budget_allows_eviction(view: &View, pod: &Pod) -> bool {
 
 /// Whether all Pods of this Pod's controller are Ready.
 pub(super) fn replicas_are_available(view: &View, pod: &Pod) -> bool {
-    view.pods.iter().filter(|other| controller_uid(other) == controller_uid(pod)).all(|replica| is_available(replica))
-}
-
-pub(super) fn is_available(pod: &Pod) -> bool {
-    let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    !is_terminating(pod) && conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
+    let controller = controller_uid(pod).map(str::to_owned);
+    !view.pods.by_node().values().any(|summary| summary.degraded_controllers.contains(&controller))
 }

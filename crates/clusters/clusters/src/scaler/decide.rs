@@ -22,11 +22,11 @@ use crate::settings::Settings;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use scheduling::SCALE_IN_ANNOTATION;
 use scheduling::meta::{annotation, labels, name, namespace};
-use scheduling::pods::{is_daemon, is_terminating, node_of};
+use scheduling::pods::{is_daemon, is_terminating};
 use scheduling::sizing::UsageRecords;
 use scheduling::taints::{condition, draining_since, is_cordoned};
 use scheduling::volumes::claims_of;
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// A drain that still has Pods to evict after this time is cancelled.
@@ -319,7 +319,8 @@ impl Planner<'_> {
             }
             self.set_status(true, "Provisioning", message);
         }
-        let deadlines = self.view.pods.iter().filter_map(|pod| termination_deadline(pod));
+        let terminating = self.view.pods.by_node().values().flat_map(|summary| &summary.terminating);
+        let deadlines = terminating.filter_map(|pod| termination_deadline(pod));
         let pressures = self.view.nodes.iter().filter_map(|node| memory_pressure_since(node));
         let pressure_ends = pressures.map(|since| since + PRESSURE_WINDOW_SECONDS);
         for time in
@@ -334,11 +335,9 @@ impl Planner<'_> {
     fn release_empty_nodes(&mut self) {
         let (view, now) = (self.view, self.now);
         let previous = std::mem::take(&mut self.decision.state.empty_since);
-        let used_nodes: HashSet<&str> =
-            view.pods.iter().filter(|pod| keeps_node_in_use(pod, now)).map(|pod| node_of(pod)).collect();
         for Machine { claim, machine_type } in view.active_machines() {
             let node = view.node(&claim.node);
-            if used_nodes.contains(claim.node.as_str())
+            if view.pods_on(&claim.node).any(|pod| keeps_node_in_use(pod, now))
                 || self.decision.scale_out.receiving_nodes.contains(&claim.node)
                 || node.is_some_and(|node| is_protected(node))
             {
@@ -468,6 +467,8 @@ impl Planner<'_> {
     }
 }
 
+#[cfg(test)]
+mod cache_tests;
 #[cfg(test)]
 mod cloud_tests;
 #[cfg(test)]

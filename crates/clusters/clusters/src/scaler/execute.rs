@@ -128,7 +128,7 @@ impl Executor<'_> {
             }
         }
         let pods: Vec<Pod> = self.tenant.list_without_managed_fields("", &ListOptions::default()).await?;
-        let is_new = |pod: &Pod| !self.view.pods.iter().any(|known| known.metadata.uid == pod.metadata.uid);
+        let is_new = |pod: &Pod| !self.view.pods.all().iter().any(|known| known.metadata.uid == pod.metadata.uid);
         let is_needed = pods.iter().filter(|pod| !is_finished(pod) && !is_daemon(pod)).any(|pod| {
             (node_of(pod) == claim.node && keeps_node_in_use(pod, self.now)) || (is_pending(pod) && is_new(pod))
         });

@@ -5,11 +5,12 @@
 //! restart on the same node is *moved*: it is evicted once a node with room for it is Ready, so that the
 //! replacement does not return to the same node. Times are Unix times in seconds.
 
-use super::consolidation::{budgets_of, is_protected, is_safe_to_move, may_be_disrupted, pods_to_move};
+use super::consolidation::{budgets_of, is_protected, is_safe_to_move, pods_to_move};
 use super::decide::State;
 use super::explain::{self, Obstacle};
 use super::scale_out::{self, ScaleOut};
 use super::simulation::Simulation;
+use crate::eviction::may_be_disrupted;
 use crate::observe::{View, exhaustion_of};
 use crate::settings::Settings;
 use k8s_openapi::api::core::v1::Pod;
@@ -118,7 +119,7 @@ pub(super) fn plan(view: &View, state: &State, settings: &Settings, now: i64, sc
     }
     let is_moved = |pod: &Pod| to_move.iter().any(|report| report.pod.metadata.uid == pod.metadata.uid);
     let mut evicted = view.clone();
-    for pod in evicted.pods.iter_mut().filter(|pod| is_moved(pod)).map(Arc::make_mut) {
+    for pod in evicted.pods.all_mut().iter_mut().filter(|pod| is_moved(pod)).map(Arc::make_mut) {
         pod.spec.get_or_insert_default().node_name = None;
         pod.status = None;
     }
@@ -154,7 +155,8 @@ fn current_reports(view: &View, now: i64) -> Vec<Report> {
         let is_current = (now - time).abs() < REPORT_TTL_SECONDS;
         is_current.then(|| Report { pod: pod.clone(), exhaustion, time, size: machine.machine_type.size })
     };
-    let mut reports: Vec<_> = view.pods.iter().chain(&view.finished_exhausted_pods).filter_map(report).collect();
+    let unfinished = view.pods.select(|summary| &summary.exhausted);
+    let mut reports: Vec<_> = unfinished.iter().chain(&view.finished_exhausted_pods).filter_map(report).collect();
     reports.sort_by_key(|report| std::cmp::Reverse(report.time));
     reports.truncate(MAX_REPORTS);
     reports

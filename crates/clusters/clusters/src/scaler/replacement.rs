@@ -5,10 +5,9 @@
 //! evicted one at a time. Shortly before the expiry, the remaining Pods are deleted and the machine is released, so that
 //! its volumes are still flushed.
 
-use super::consolidation::{
-    budget_allows_eviction, controller_uid, is_available, may_be_disrupted, pods_to_move, replicas_are_available,
-};
+use super::consolidation::{budget_allows_eviction, pods_to_move, replicas_are_available};
 use super::decide::{State, Step, keeps_node_in_use};
+use crate::eviction::{controller_uid, is_available, may_be_disrupted};
 use crate::machine_type::MachineType;
 use crate::observe::{Machine, View, is_ready};
 use crate::scale::{Claim, ClaimState};
@@ -18,7 +17,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use node_api::kernel::LACKS_NBD;
 use node_api::size::NodeSize;
 use scheduling::meta::controller_of;
-use scheduling::pods::{is_pending, is_terminating};
+use scheduling::pods::is_terminating;
 use scheduling::taints::{condition, draining_since};
 use scheduling::volumes::claims_of;
 use std::collections::BTreeSet;
@@ -225,8 +224,8 @@ fn is_movable(pod: &Pod) -> bool {
 
 /// Whether a pending Pod uses one of this Pod's PVCs, and may therefore be unable to start until this Pod has moved.
 fn blocks_pending_pod(view: &View, pod: &Pod) -> bool {
-    let pending = view.pods.iter().filter(|other| is_pending(other));
-    pending
+    view.pods
+        .pending()
         .filter(|other| other.metadata.namespace == pod.metadata.namespace)
         .any(|other| claims_of(other).any(|pvc| claims_of(pod).any(|own| own == pvc)))
 }

@@ -13,6 +13,7 @@ use crate::update::update_object;
 use api::Cluster;
 use compute_api::NodeExpiry;
 use controller_runtime::{BoxError, Client, EventRecorder};
+use k8s_openapi::api::core::v1::Pod;
 use scheduling::meta::{name, namespace, uid};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,7 +32,42 @@ pub(super) struct Report<'a> {
     pub(super) settings: &'a Settings,
 }
 
+fn notice_key(pod: &Pod) -> String {
+    format!("{}/exhausted", uid(&pod.metadata))
+}
+
 impl Report<'_> {
+    /// Whether the decision would record no Event and leave the Cluster's status as it is.
+    pub(super) async fn is_unchanged(
+        &self,
+        workspace: &Client,
+        previous: &ReportedObstacles,
+    ) -> Result<bool, BoxError> {
+        if self.obstacles() != *previous {
+            return Ok(false);
+        }
+        // The cached Cluster may lack the scaler's last write, and a change of the status causes no further decision.
+        let Some(stored) = workspace.get::<Cluster>("", name(&self.cluster.metadata)).await? else { return Ok(false) };
+        let mut updated = stored.clone();
+        self.set_status(&mut updated);
+        Ok(updated == stored)
+    }
+
+    fn obstacles(&self) -> ReportedObstacles {
+        let Decision { scale_out, exhaustion, .. } = self.decision;
+        let mut obstacles = ReportedObstacles::new();
+        for pod in scale_out.waiting_pods.iter().take(MAX_REPORTED_PODS) {
+            obstacles.insert(uid(&pod.metadata).to_owned(), None);
+        }
+        for (pod, obstacle) in scale_out.blocked.iter().take(MAX_REPORTED_PODS) {
+            obstacles.insert(uid(&pod.metadata).to_owned(), Some(obstacle.to_string()));
+        }
+        for notice in &exhaustion.notices {
+            obstacles.insert(notice_key(&notice.pod), Some(notice.message.clone()));
+        }
+        obstacles
+    }
+
     /// Records Events for the Pods whose state differs from `previous`, and returns the new states.
     pub(super) fn record_events(
         &self,
@@ -46,18 +82,14 @@ impl Report<'_> {
             events.warning(workspace, self.cluster, status.reason, &status.message);
             return previous;
         }
-        let mut current = ReportedObstacles::new();
-        let mut is_new = |uid: &str, obstacle: Option<String>| {
-            let changed = previous.get(uid) != Some(&obstacle);
-            current.insert(uid.to_owned(), obstacle);
-            changed
-        };
+        let current = self.obstacles();
+        let is_new = |key: &str| previous.get(key) != current.get(key);
         let (cluster, active_count, max_nodes) =
             (name(&self.cluster.metadata), self.view.active_machines().count(), self.settings.max_nodes);
         let (current_nodes, target_nodes) =
             (active_count - self.view.starting_machines().count(), active_count + scale_out.types_to_launch.len());
         for pod in scale_out.waiting_pods.iter().take(MAX_REPORTED_PODS) {
-            if is_new(uid(&pod.metadata), None) {
+            if is_new(uid(&pod.metadata)) {
                 let message = format!(
                     "pod triggered scale-up: [{{{cluster} {current_nodes}->{target_nodes} (max: {max_nodes})}}]"
                 );
@@ -67,7 +99,7 @@ impl Report<'_> {
         // The Cluster gets one Event per obstacle, however many Pods it blocks.
         let mut reported_on_cluster: BTreeSet<String> = previous.values().flatten().cloned().collect();
         for (pod, obstacle) in scale_out.blocked.iter().take(MAX_REPORTED_PODS) {
-            if is_new(uid(&pod.metadata), Some(obstacle.to_string())) {
+            if is_new(uid(&pod.metadata)) {
                 events.warning(tenant, &**pod, "NotTriggerScaleUp", format!("pod didn't trigger scale-up: {obstacle}"));
             }
             if reported_on_cluster.insert(obstacle.to_string()) {
@@ -77,7 +109,7 @@ impl Report<'_> {
             }
         }
         for notice in &exhaustion.notices {
-            if is_new(&format!("{}/exhausted", uid(&notice.pod.metadata)), Some(notice.message.clone())) {
+            if is_new(&notice_key(&notice.pod)) {
                 let reason = if notice.is_blocked { "NodeTooSmall" } else { "NodeExhausted" };
                 events.warning(tenant, &*notice.pod, reason, &notice.message);
                 if notice.is_blocked && reported_on_cluster.insert(notice.message.clone()) {
@@ -90,6 +122,11 @@ impl Report<'_> {
 
     /// Writes the scaler's part of the Cluster's status, if it has changed.
     pub(super) async fn write_status(&self, workspace: &Client) -> Result<(), BoxError> {
+        let metadata = &self.cluster.metadata;
+        update_object(workspace, name(metadata), metadata.uid.as_deref(), |cluster| self.set_status(cluster)).await
+    }
+
+    fn set_status(&self, cluster: &mut Cluster) {
         let Status { is_scaling, reason, message } = &self.decision.status;
         // The earliest time at which the VM provider takes a machine back. Zero means never.
         let expiry =
@@ -97,12 +134,8 @@ impl Report<'_> {
                 NodeExpiry::Unlimited => 0,
                 NodeExpiry::At(at) => at,
             });
-        let metadata = &self.cluster.metadata;
-        update_object(workspace, name(metadata), metadata.uid.as_deref(), |cluster: &mut Cluster| {
-            cluster.status.nodes = Some(i32::try_from(self.view.nodes.len()).unwrap_or(i32::MAX));
-            cluster.status.node_expiry = expiry;
-            conditions::set(&mut cluster.status.conditions, "Scaling", *is_scaling, reason, message);
-        })
-        .await
+        cluster.status.nodes = Some(i32::try_from(self.view.nodes.len()).unwrap_or(i32::MAX));
+        cluster.status.node_expiry = expiry;
+        conditions::set(&mut cluster.status.conditions, "Scaling", *is_scaling, reason, message);
     }
 }

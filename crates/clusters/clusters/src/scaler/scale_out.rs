@@ -16,7 +16,7 @@ use crate::scale::ClaimState;
 use crate::settings::Settings;
 use k8s_openapi::api::core::v1::Pod;
 use node_api::Architecture;
-use scheduling::pods::{custom_scheduler, is_pending, nominated_node};
+use scheduling::pods::{custom_scheduler, nominated_node};
 use scheduling::{DISK_DRIVER, Resources, Snapshot, filter, requests, satisfies_node_affinity};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -57,7 +57,7 @@ pub(super) fn plan(view: &View, state: &State, settings: &Settings, now: i64) ->
     }
     planner.simulation.pending.extend(waiting_for_release);
     let mut plan = planner.finish();
-    for pod in view.pods.iter().filter(|pod| is_pending(pod) && !has_scheduler(pod)) {
+    for pod in view.pods.pending().filter(|pod| !has_scheduler(pod)) {
         let scheduler = custom_scheduler(pod).unwrap_or_default();
         let message =
             format!("its scheduler {scheduler:?} has not marked it unschedulable; check that the scheduler runs");

@@ -14,7 +14,7 @@ use node_api::size::SIZE_LABEL;
 use scheduling::Snapshot;
 use scheduling::daemons::Daemons;
 use scheduling::meta::name;
-use scheduling::pods::{custom_scheduler, equivalence_key, is_daemon, is_pending, node_of, queue_key};
+use scheduling::pods::{custom_scheduler, equivalence_key, is_daemon, queue_key};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
@@ -61,14 +61,16 @@ impl Simulation {
         let window = -TERMINATION_WINDOW_SECONDS..TERMINATION_WINDOW_SECONDS;
         let ready_nodes: HashSet<&str> =
             view.nodes.iter().filter(|node| is_ready(node)).map(|node| name(&node.metadata)).collect();
-        for pod in &view.pods {
-            let is_leaving = termination_deadline(pod).is_some_and(|deadline| window.contains(&(now - deadline)))
-                && ready_nodes.contains(node_of(pod));
-            if !is_leaving {
-                snapshot.place(pod.clone(), node_of(pod));
+        let is_leaving =
+            |pod: &Arc<Pod>| termination_deadline(pod).is_some_and(|deadline| window.contains(&(now - deadline)));
+        for (node, summary) in view.pods.by_node() {
+            if ready_nodes.contains(&**node) && summary.terminating.iter().any(is_leaving) {
+                view.pods_on(node).filter(|pod| !is_leaving(pod)).for_each(|pod| snapshot.place(pod.clone(), node));
+            } else {
+                snapshot.place_all(&summary.pods, node);
             }
         }
-        let mut queue: Vec<_> = view.pods.iter().filter(|pod| is_pending(pod) && has_scheduler(pod)).collect();
+        let mut queue: Vec<_> = view.pods.pending().filter(|pod| has_scheduler(pod)).collect();
         queue.sort_by_cached_key(|pod| queue_key(pod));
         let (mut pending, mut classes) = (Vec::new(), HashMap::new());
         let (daemon_pods, other_pods): (Vec<_>, Vec<_>) = queue.into_iter().partition(|pod| is_daemon(pod));
@@ -86,7 +88,8 @@ impl Simulation {
                 }
             }
         }
-        let daemons = Daemons::new(&view.daemon_sets, &view.limit_ranges, &view.pods);
+        let daemons =
+            Daemons::new(&view.daemon_sets, &view.limit_ranges, &view.pods.select(|summary| &summary.daemons));
         daemons.reserve_all(&mut snapshot);
         let mut simulation = Self { snapshot, daemons, pending, placed: Vec::new() };
         simulation.schedule_pending();

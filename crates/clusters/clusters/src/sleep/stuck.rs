@@ -109,7 +109,7 @@ impl Stuck {
 
     /// Returns the stuck Pods on the machines of `view` to the scheduler. Fails if one has changed since `view`.
     pub(super) async fn unbind(&self, tenant: &Client, view: &View) -> Result<(), ClientError> {
-        for pod in &view.pods {
+        for pod in view.pods.all() {
             let node = node_of(pod);
             let is_released = !node.is_empty() && view.machines.iter().any(|machine| machine.claim.node == node);
             if !is_released || !self.can_unbind(pod) {

@@ -72,7 +72,7 @@ fn billed_hours(period_seconds: i64, job_seconds: i64) -> u64 {
         if elapsed % period_seconds == 0 {
             cluster.deploy("job", 1, &spec(100, 64, json!({})));
         } else if elapsed % period_seconds == job_seconds {
-            cluster.view.pods.clear();
+            cluster.view.pods.all_mut().clear();
         }
         cluster.join_node(0);
         for step in cluster.step().steps {

@@ -27,7 +27,7 @@ fn small_pod() -> Value {
 }
 
 fn nodes_of_pods(cluster: &FakeCluster) -> Vec<&str> {
-    cluster.view.pods.iter().map(|pod| node_of(pod)).collect()
+    cluster.view.pods.all().iter().map(|pod| node_of(pod)).collect()
 }
 
 /// Starts the new node and cordons the old one.
@@ -138,7 +138,7 @@ fn the_old_node_keeps_its_pods_while_no_new_node_starts() {
 #[test]
 fn an_empty_node_is_released_without_a_replacement() {
     let mut cluster = expiring_cluster(1, &small_pod());
-    cluster.view.pods.clear();
+    cluster.view.pods.all_mut().clear();
     cluster.now = DUE;
     cluster.settle();
     assert_eq!((cluster.launched.len(), cluster.view.machines.len(), cluster.now), (1, 0, DUE));

@@ -74,7 +74,7 @@ impl FakeCluster {
 
     fn add_pod(&mut self, kind: &str, app: &str, name: &str, spec: &Value) {
         let owner = json!({"kind": kind, "name": app, "uid": app, "controller": true});
-        self.view.pods.push(object(json!({
+        self.view.pods.all_mut().push(object(json!({
             "metadata": {"name": name, "uid": name, "namespace": "ns", "labels": {"app": app}, "ownerReferences": [owner]},
             "spec": spec,
         })));
@@ -90,7 +90,7 @@ impl FakeCluster {
     }
 
     pub(super) fn pod_mut(&mut self, object_name: &str) -> &mut Pod {
-        Arc::make_mut(self.view.pods.iter_mut().find(|pod| name(&pod.metadata) == object_name).unwrap())
+        Arc::make_mut(self.view.pods.all_mut().iter_mut().find(|pod| name(&pod.metadata) == object_name).unwrap())
     }
 
     pub(super) fn node_mut(&mut self, object_name: &str) -> &mut Node {
@@ -98,7 +98,7 @@ impl FakeCluster {
     }
 
     pub(super) fn pending_pod_count(&self) -> usize {
-        self.view.pods.iter().filter(|pod| is_pending(pod) && !is_daemon(pod)).count()
+        self.view.pods.all().iter().filter(|pod| is_pending(pod) && !is_daemon(pod)).count()
     }
 
     /// The number of Pods on each node, without DaemonSet Pods.
@@ -111,10 +111,10 @@ impl FakeCluster {
         let mut snapshot = Snapshot::new(self.view.nodes.clone());
         snapshot.set_storage(self.view.storage.clone());
         self.view.namespaces.iter().for_each(|namespace| snapshot.add_namespace_object(namespace));
-        self.view.pods.iter().for_each(|pod| snapshot.place(pod.clone(), node_of(pod)));
-        self.view.pods.sort_by_cached_key(|pod| queue_key(pod));
+        self.view.pods.all().iter().for_each(|pod| snapshot.place(pod.clone(), node_of(pod)));
+        self.view.pods.all_mut().sort_by_cached_key(|pod| queue_key(pod));
         let mut bound_any = false;
-        for pod in self.view.pods.iter_mut().filter(|pod| is_pending(pod)) {
+        for pod in self.view.pods.all_mut().iter_mut().filter(|pod| is_pending(pod)) {
             if let Ok((node, _)) = snapshot.schedule(pod) {
                 let pod = Arc::make_mut(pod);
                 pod.spec.get_or_insert_default().node_name = Some(node);
@@ -173,7 +173,7 @@ impl FakeCluster {
                 assert!(matches!(step, Step::Abandon(_)) || pods_to_move(&self.view, &claim.node).next().is_none());
                 self.view.machines.retain(|machine| machine.claim != *claim);
                 self.view.nodes.retain(|node| name(&node.metadata) != claim.node);
-                self.view.pods.retain(|pod| node_of(pod) != claim.node);
+                self.view.pods.all_mut().retain(|pod| node_of(pod) != claim.node);
             }
             Step::Cordon(node) | Step::Uncordon(node) => {
                 let (node, cordon) = (self.node_mut(node), matches!(step, Step::Cordon(_)));
@@ -186,7 +186,7 @@ impl FakeCluster {
                 replacement.spec.get_or_insert_default().node_name = None;
                 replacement.status = None;
             }
-            Step::StopDaemon(pod) => self.view.pods.retain(|other| other != pod),
+            Step::StopDaemon(pod) => self.view.pods.all_mut().retain(|other| other != pod),
             Step::Nominate(pod, node) => {
                 self.pod_mut(name(&pod.metadata)).status.get_or_insert_default().nominated_node_name =
                     Some(node.clone());

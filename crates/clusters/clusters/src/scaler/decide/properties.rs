@@ -141,7 +141,7 @@ proptest! {
         // Keep all Pods in the first round, delete a random subset in the second, and delete the rest in the third.
         for survivors in [vec![true; 16], survivors, Vec::new()] {
             let mut survives = survivors.into_iter();
-            cluster.view.pods.retain(|pod| is_daemon(pod) || survives.next() == Some(true));
+            cluster.view.pods.all_mut().retain(|pod| is_daemon(pod) || survives.next() == Some(true));
             let decision = cluster.settle();
             prop_assert!(!cluster.pods_per_node().contains(&0), "empty nodes should be removed: {:?}", cluster.pods_per_node());
             prop_assert!(!one_more_node_helps(&cluster));

@@ -124,7 +124,7 @@ fn a_record_outlives_the_nodes_and_is_not_undone_by_consolidation() {
     exhaust(&mut cluster, "web-0", Resource::Memory, 50);
     cluster.settle();
     assert_eq!((cluster.pods_per_node(), cluster.evictions), (vec![2, 1], 1));
-    cluster.view.pods.clear();
+    cluster.view.pods.all_mut().clear();
     cluster.settle();
     assert_eq!(cluster.state, State::default());
     cluster.deploy("web", 1, &unsized_spec());
@@ -188,7 +188,7 @@ fn a_bare_pod_stays_and_the_next_pod_of_a_job_gets_a_larger_node() {
     assert_eq!((bare.launched.len(), bare.evictions), (1, 0));
 
     cluster.pod_mut("web-0").status.get_or_insert_default().phase = Some("Failed".to_owned());
-    cluster.view.finished_exhausted_pods = std::mem::take(&mut cluster.view.pods);
+    cluster.view.finished_exhausted_pods = std::mem::take(cluster.view.pods.all_mut());
     cluster.step();
     cluster.deploy("web", 1, &unsized_spec());
     cluster.settle();

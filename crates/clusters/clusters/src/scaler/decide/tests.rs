@@ -164,7 +164,7 @@ fn an_empty_node_waits_for_the_hold_and_a_limited_time_for_logs() {
     for (node_with_logs, delay) in [("other", HOLD_SECONDS), ("n00", HOLD_SECONDS + LOG_WAIT_SECONDS)] {
         let mut cluster = settled_cluster(json!({}), 1, &spec_requesting(0, 0));
         let start = cluster.now;
-        cluster.view.pods.clear();
+        cluster.view.pods.all_mut().clear();
         cluster.view.nodes_with_unarchived_logs.insert(node_with_logs.to_owned());
         cluster.settle();
         assert_eq!((cluster.view.machines.len(), cluster.now - start), (0, delay));
@@ -176,7 +176,7 @@ fn an_empty_node_waits_a_limited_time_for_its_readers() {
     for (node_with_reader, delay) in [("other", HOLD_SECONDS), ("n00", HOLD_SECONDS + READER_WAIT_SECONDS)] {
         let mut cluster = settled_cluster(json!({}), 1, &spec_requesting(0, 0));
         let start = cluster.now;
-        cluster.view.pods.clear();
+        cluster.view.pods.all_mut().clear();
         cluster.view.nodes_with_readers.insert(node_with_reader.to_owned());
         cluster.settle();
         assert_eq!((cluster.view.machines.len(), cluster.now - start), (0, delay));
@@ -189,7 +189,7 @@ fn a_daemon_pod_with_a_pvc_is_stopped_before_its_node() {
     cluster.add_daemon_set(&spec(0, 0, pvc_volume("disk")));
     cluster.deploy("web", 1, &spec_requesting(0, 0));
     cluster.settle();
-    cluster.view.pods.retain(|pod| is_daemon(pod));
+    cluster.view.pods.all_mut().retain(|pod| is_daemon(pod));
     cluster.now = cluster.step().wake_at.unwrap();
     let steps: Vec<_> = (0..3).flat_map(|_| cluster.step().steps).collect();
     assert!(matches!(steps[..], [Step::Cordon(_), Step::StopDaemon(_), Step::Release(_)]), "{steps:?}");
@@ -240,7 +240,7 @@ fn consolidation_leaves_protected_pods_alone() {
     clusters[1].view.budgets.push(object(budget));
     for change in changes {
         let mut cluster = underused_cluster(&spec_requesting(0, 0));
-        cluster.view.pods.iter_mut().map(Arc::make_mut).for_each(change);
+        cluster.view.pods.all_mut().iter_mut().map(Arc::make_mut).for_each(change);
         clusters.push(cluster);
     }
     for (index, mut cluster) in clusters.into_iter().enumerate() {
