@@ -9,6 +9,7 @@ mod backups;
 mod certificates;
 mod cluster_requests;
 mod lifecycle;
+mod links;
 mod requests;
 mod snapshot;
 mod store;
@@ -19,6 +20,7 @@ pub use backups::Backups;
 pub use certificates::Certificates;
 pub use cluster_requests::{ClusterRequestLabels, ClusterRequestTimer, ClusterRequests, OpenWatch};
 pub use lifecycle::{LabelledCounter, PhaseTracker, Phases, Stopwatches};
+pub use links::Links;
 pub use requests::{RequestTimer, Requests};
 pub use snapshot::Snapshot;
 pub use store::StoreOperations;
@@ -59,6 +61,8 @@ pub struct Metrics {
     pub bids: Phases,
     /// Certificates that the server obtains over ACME.
     pub certificates: Certificates,
+    /// The links of remote nodes.
+    pub links: Links,
     registry: Registry,
 }
 
@@ -89,6 +93,7 @@ impl Default for Metrics {
             ),
             bids: Phases::register(&mut registry, "market_bid", "bids on requests for VMs"),
             certificates: Certificates::register(&mut registry),
+            links: Links::register(&mut registry),
             registry,
         }
     }

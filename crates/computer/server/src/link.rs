@@ -1,13 +1,19 @@
 //! The server's endpoint for iroh, a peer-to-peer transport, through which nodes on other hosts reach the Kubernetes
 //! API.
 //!
-//! One endpoint serves all clusters. Its *ticket* (public key and relay servers) is published as a ClusterLink object.
-//! With several replicas, only the leader binds that key, and it forwards each stream to the owner of its cluster. A node
-//! therefore dials the same ticket before and after a failover.
+//! The server has one *ticket* (public key and relay servers), which is published as a ClusterLink object. With several
+//! replicas, the leader binds that key, and every replica binds a key of its own. A node dials the ticket, and then moves
+//! to the endpoint of its cluster's owner. Every endpoint forwards the streams of the other replicas' clusters, so a node
+//! of an earlier release can stay at the ticket.
 
+mod owners;
 mod reachability;
+mod usage;
+
+pub(crate) use self::owners::ACCEPTS_LINKS;
 
 use self::reachability::Reachability;
+use self::usage::Role;
 use crate::components::Core;
 use crate::config::Config;
 use anyhow::{Context, Result};
@@ -18,15 +24,23 @@ use links::{Endpoint, SecretKey, Ticket, Udp, dumbpipe};
 use ring::hmac;
 use runtime::TaskSet;
 use serde_json::json;
+use server_base::findings::Finding;
 use server_base::tasks::spawn_until_shutdown;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::io::ErrorKind;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
 
 /// The name of the ClusterLink and of its service.
 const LINK_NAME: &str = "apiserver";
+const CHECK: &str = "links";
+/// How long a replica waits for the endpoint of its previous lease to release the port.
+const PORT_TIMEOUT: Duration = Duration::from_secs(2);
+const PORT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The links of this process.
 pub(crate) struct Link {
-    /// Dials bidders and VMs. On a replica, it has a key of its own.
+    /// Dials bidders and VMs. On a replica, it has a key of its own, and accepts the nodes of its shards.
     pub(crate) endpoint: Endpoint,
     /// The ticket at which VMs reach the server.
     pub(crate) ticket: Ticket,
@@ -36,18 +50,18 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    /// Recognizes the endpoint of the ticket, and those with which the current replicas dial.
+    /// Recognizes the endpoint of the ticket, and those of the current replicas.
     pub(crate) fn own_endpoints(&self, core: &Core) -> OwnEndpoints {
         let (server_key, replica) = (self.server_key.clone(), core.ownership.replica().cloned());
         OwnEndpoints::new(move |id| {
-            let is_of_replica = |name: &String| dialing_key(&server_key, name).public() == id;
+            let is_of_replica = |name: &String| replica_key(&server_key, name).public() == id;
             id == server_key.public() || replica.iter().any(|replica| replica.table().members.keys().any(is_of_replica))
         })
     }
 }
 
-/// Returns the key with which a replica dials. It is derived, so that the leader's relay can recognize the replica.
-fn dialing_key(server_key: &SecretKey, replica_name: &str) -> SecretKey {
+/// Returns the key of a replica's own endpoint. It is derived, so that the other replicas know the endpoint's ID.
+fn replica_key(server_key: &SecretKey, replica_name: &str) -> SecretKey {
     let key = hmac::Key::new(hmac::HMAC_SHA256, &server_key.to_bytes());
     let tag = hmac::sign(&key, format!("dialing key of {replica_name}").as_bytes());
     SecretKey::from_bytes(tag.as_ref().try_into().expect("SHA-256 has the length of a key"))
@@ -89,13 +103,67 @@ pub(super) async fn open(core: &Core, tasks: &mut TaskSet) -> Result<Option<Link
         return Ok(Some(Link { ticket: endpoint.ticket(), endpoint, reachability: None, server_key }));
     };
     let ticket = Ticket::new(server_key.public(), options.relays.iter().cloned());
-    // The configured port is for the endpoint with the server's key, which the leader binds in addition.
+    let endpoint = bind_replica(core, replica_key(&server_key, &replica.options().name), options, tasks).await?;
+    let reachability = Some(Reachability::receive_reports(&core.peers, tasks));
+    Ok(Some(Link { endpoint, ticket, reachability, server_key }))
+}
+
+/// Binds a replica's own endpoint. A port in use is no error: replicas on one host may have the same `--link-udp`, and an
+/// SSH session can keep the endpoint of the previous lease.
+async fn bind_replica(
+    core: &Core,
+    key: SecretKey,
+    mut options: links::Options,
+    tasks: &mut TaskSet,
+) -> Result<Endpoint> {
+    let mut findings = Vec::new();
+    if let Udp::Bind(address) = options.udp
+        && stays_in_use(address).await
+    {
+        let message = format!("--link-udp {address} is in use, so this replica has a random port");
+        tracing::warn!("{message}");
+        findings.push(Finding::warning(CHECK, message, "restart this replica with a port that no other process uses"));
+        options = with_ephemeral_port(options);
+    }
+    core.checks.register("link port", move || std::future::ready(findings.clone()));
+    bind_own(core, key, options, tasks).await
+}
+
+async fn stays_in_use(address: SocketAddr) -> bool {
+    let is_in_use = || UdpSocket::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrInUse);
+    let released = async {
+        while is_in_use() {
+            sleep(PORT_POLL_INTERVAL).await;
+        }
+    };
+    timeout(PORT_TIMEOUT, released).await.is_err()
+}
+
+fn with_ephemeral_port(mut options: links::Options) -> links::Options {
     if let Udp::Bind(address) = &mut options.udp {
         address.set_port(0);
     }
-    let endpoint = bind_own(core, dialing_key(&server_key, &replica.options().name), options, tasks).await?;
-    let reachability = Some(Reachability::receive_reports(&core.peers, tasks));
-    Ok(Some(Link { endpoint, ticket, reachability, server_key }))
+    options
+}
+
+/// On a replica that has remote nodes, accepts connections at its own endpoint.
+pub(super) fn serve_replica(core: &Core, link: &Link, guest_routes: Option<axum::Router>, tasks: &TaskSet) {
+    if core.ownership.replica().is_some() && guest_routes.is_some() {
+        serve_protocols(core, link, &link.endpoint, guest_routes, tasks);
+        usage::observe(core, link.endpoint.clone(), Role::Replica, tasks);
+    }
+}
+
+fn serve_protocols(core: &Core, link: &Link, endpoint: &Endpoint, guest_routes: Option<axum::Router>, tasks: &TaskSet) {
+    let api_address = core.ports.api_only_address.unwrap_or(local_address(core.api.address));
+    // The dumbpipe protocol carries one TCP connection per stream.
+    endpoint.serve(dumbpipe::ALPN, dumbpipe::forward_to(api_address));
+    let Some(mut routes) = guest_routes else { return };
+    if let Some(replica) = core.ownership.replica() {
+        routes = owners::add_route(routes, replica.clone(), link.server_key.clone(), tasks.shutdown().clone());
+    }
+    endpoint.serve(links::http::ALPN, links::http::server(routes));
+    endpoint.serve(remote_disks::ALPN, core.nodes.rented_disks.handler());
 }
 
 /// Accepts connections at the server's ticket until `tasks` shuts down. With `guest_routes`, it also serves the calls
@@ -114,26 +182,24 @@ pub(super) async fn serve(
     };
     let endpoint = match core.ownership.replica() {
         Some(_) => {
-            let udp = core.config.link.as_ref().map_or(Udp::Off, |configured| configured.udp);
-            let options = links::Options { udp, ..link.endpoint.options().clone() };
+            // The configured port belongs to the replica's own endpoint, which carries the traffic.
+            let options = with_ephemeral_port(link.endpoint.options().clone());
             bind_own(core, link.server_key.clone(), options, tasks).await?
         }
         None => link.endpoint.clone(),
     };
     core.application.report_address(applications::names::API_LINK, endpoint.ticket());
-    let api_address = local_address(core.api.address);
-    // The dumbpipe protocol carries one TCP connection per stream.
-    endpoint.serve(dumbpipe::ALPN, dumbpipe::forward_to(core.ports.api_only_address.unwrap_or(api_address)));
-    if let Some(routes) = guest_routes {
-        endpoint.serve(links::http::ALPN, links::http::server(routes));
-        endpoint.serve(remote_disks::ALPN, core.nodes.rented_disks.handler());
-        if let Some(reachability) = &link.reachability {
-            reachability.send_reports(&endpoint, &core.peers, tasks);
-        }
+    if guest_routes.is_some()
+        && let Some(reachability) = &link.reachability
+    {
+        reachability.send_reports(&endpoint, &core.peers, tasks);
     }
+    serve_protocols(core, link, &endpoint, guest_routes, tasks);
+    usage::observe(core, endpoint.clone(), Role::Server, tasks);
+    let api_port = core.api.address.port();
     spawn_until_shutdown(tasks, "cluster link", move || {
         let (root, endpoint) = (root.clone(), endpoint.clone());
-        async move { Ok(publish(&root, &endpoint, api_address.port()).await?) }
+        async move { Ok(publish(&root, &endpoint, api_port).await?) }
     });
     Ok(())
 }
@@ -173,10 +239,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_dialing_key_depends_on_the_servers_key_and_the_replicas_name() {
+    fn a_replica_key_depends_on_the_servers_key_and_the_replicas_name() {
         let (key, other_key) = (SecretKey::generate(), SecretKey::generate());
-        let id = dialing_key(&key, "a").public();
-        assert_eq!(id, dialing_key(&key, "a").public());
-        assert!(![key.public(), dialing_key(&key, "b").public(), dialing_key(&other_key, "a").public()].contains(&id));
+        let id = replica_key(&key, "a").public();
+        assert_eq!(id, replica_key(&key, "a").public());
+        assert!(![key.public(), replica_key(&key, "b").public(), replica_key(&other_key, "a").public()].contains(&id));
     }
 }

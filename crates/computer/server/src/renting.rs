@@ -108,7 +108,7 @@ pub(super) async fn start(
     let network = Network::new(resolver, Some(link.endpoint.clone()));
     crate::settings::renting::follow_sources(&core.application, &network, tasks).await;
     warn_about_relays(&network, &network.sources().unwrap_or_default().relays, tasks);
-    bidder_check::register(&core.checks, &network);
+    bidder_check::register(&core.checks, &network, tasks);
     let root = client.cluster(api::account::ROOT);
     let contracts = match core.ownership.replica() {
         Some(replica) => {

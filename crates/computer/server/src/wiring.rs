@@ -63,6 +63,15 @@ pub(crate) struct Controllers {
 }
 
 impl Controllers {
+    /// Returns the routes that remote VMs call over links, if the server has such VMs.
+    fn guest_routes(&self) -> Option<axum::Router> {
+        let market_routes = self.market.as_ref().map(Market::link_routes);
+        match &self.cloud {
+            Some(cloud) => Some(cloud_nodes::link_routes(cloud, market_routes.unwrap_or_default())),
+            None => market_routes,
+        }
+    }
+
     /// Stops the contracts outside of `shards`. When it returns, no write of one is in progress or can begin.
     pub(crate) async fn shrink_contracts(&self, shards: Shards) {
         if let Some(market) = &self.market {
@@ -196,6 +205,9 @@ impl Core {
         crate::usage::start(self, informers, webhooks.clone(), tasks);
         informers.start(tasks);
         self.ownership.set_loaded(shards);
+        if let Some(link) = link {
+            link::serve_replica(self, link, controllers.guest_routes(), tasks);
+        }
         self.acme.start_delegation(&self.peers, tasks);
         crate::relays::start_forwarding(self, market.as_ref().map(|market| market.rentals.clone()), tasks);
         if let Some(gateway) = gateway {
@@ -230,12 +242,8 @@ impl Core {
     /// The third phase: starts the tasks that run once per store.
     pub(crate) async fn start_leader_tasks(&self, controllers: &Controllers, tasks: &mut TaskSet) -> Result<()> {
         let Self { application, storage, api, .. } = self;
-        let Controllers { link, market, cloud, .. } = controllers;
-        let mut guest_routes = market.as_ref().map(Market::link_routes);
-        if let Some(cloud) = cloud {
-            guest_routes = Some(cloud_nodes::link_routes(cloud, guest_routes.unwrap_or_default()));
-        }
-        link::serve(self, link.as_ref(), guest_routes, tasks).await?;
+        let Controllers { link, market, .. } = controllers;
+        link::serve(self, link.as_ref(), controllers.guest_routes(), tasks).await?;
         crate::relays::start(self, link.as_ref(), market.as_ref().map(|market| market.rentals.clone()), tasks)?;
         api.server.spawn_event_expiry(tasks);
         api.request_logs.spawn_sweep(tasks);

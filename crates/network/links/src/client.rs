@@ -8,6 +8,7 @@
 
 use parking_lot::Mutex;
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use iroh::EndpointAddr;
 use iroh::address_lookup::{AddressLookup, PkarrResolver};
 use iroh::endpoint::{ConnectOptions, Connection};
 use tokio::runtime::Handle;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::error::describe;
@@ -49,10 +50,47 @@ const RECOVERY_STEPS: u32 = 10;
 pub struct Client {
     pub(crate) endpoint: Endpoint,
     pub(crate) ticket: Ticket,
-    pub(crate) detects_restarts: bool,
+    /// The endpoint that new streams go to. Clones share it.
+    target: watch::Sender<Ticket>,
+    /// The number of failed dials since the last successful one. Clones share it.
+    failed_dials: Arc<AtomicUsize>,
+    detects_restarts: bool,
 }
 
 impl Client {
+    pub(crate) fn new(endpoint: Endpoint, ticket: Ticket) -> Self {
+        Self {
+            endpoint,
+            target: watch::Sender::new(ticket.clone()),
+            ticket,
+            failed_dials: Arc::default(),
+            detects_restarts: true,
+        }
+    }
+
+    /// Returns the number of consecutive dials that have failed since the last call.
+    pub(crate) fn take_failed_dials(&self) -> usize {
+        self.failed_dials.swap(0, Ordering::Relaxed)
+    }
+
+    fn record_dial(&self, result: &DialResult) {
+        if result.is_ok() {
+            self.failed_dials.store(0, Ordering::Relaxed);
+        } else {
+            self.failed_dials.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Sends new streams to `target`, and closes the connections to the former target after `grace_period`.
+    pub(crate) fn redirect(&self, target: Ticket, grace_period: Duration) {
+        if *self.target.borrow() == target {
+            return;
+        }
+        tracing::info!(peer = %target.id().fmt_short(), "connecting to another endpoint of the server");
+        let former = self.target.send_replace(target);
+        self.endpoint.pool().retire(&former, grace_period);
+    }
+
     /// The peer's ticket.
     pub fn ticket(&self) -> &Ticket {
         &self.ticket
@@ -83,9 +121,22 @@ impl Client {
     /// Returns a connection to the peer, which is not closed as idle while the caller holds it.
     pub(crate) async fn connection(&self, alpn: &'static [u8]) -> Result<Arc<SharedConnection>, Error> {
         let closed = || Error::Connect("the connection was closed".to_owned());
+        let mut target = self.target.subscribe();
         loop {
-            let (dial, is_new) = self.endpoint.pool().get_or_dial((self.ticket.clone(), alpn), self.detects_restarts);
-            match dial.await.map_err(|_| closed())??.upgrade() {
+            let (dial, is_new) = {
+                // The borrow excludes a redirect, which would miss this dial.
+                let ticket = target.borrow_and_update();
+                self.endpoint.pool().get_or_dial((ticket.clone(), alpn), self.detects_restarts)
+            };
+            let dialed = tokio::select! {
+                biased;
+                _ = target.changed() => continue,
+                dialed = dial => dialed.map_err(|_| closed())?,
+            };
+            if is_new {
+                self.record_dial(&dialed);
+            }
+            match dialed?.upgrade() {
                 connection if is_new => return connection.ok_or_else(closed),
                 Some(connection) if is_reusable(&connection.quic) => return Ok(connection),
                 _ => {}
@@ -140,6 +191,20 @@ impl Pool {
         dials.insert(key.clone(), dial.clone());
         self.runtime.spawn(Arc::clone(self).run_connection(key, detects_restarts, sender).boxed());
         (dial, true)
+    }
+
+    /// Removes the connections to a peer from the pool, and closes them after `grace_period`.
+    fn retire(&self, peer: &Ticket, grace_period: Duration) {
+        let mut dials = self.dials.lock();
+        for (_, dial) in dials.extract_if(|(ticket, _), _| ticket == peer) {
+            self.runtime.spawn(async move {
+                sleep(grace_period).await;
+                let Ok(Ok(connection)) = dial.await else { return };
+                if let Some(connection) = connection.upgrade() {
+                    connection.quic.close(0_u32.into(), b"");
+                }
+            });
+        }
     }
 
     /// Dials, reports the result, and owns the connection until it closes.

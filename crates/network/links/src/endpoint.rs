@@ -22,7 +22,7 @@ use crate::error::describe;
 use crate::guard::Guard;
 use crate::server::{Protocol, Server};
 use crate::stream::INITIAL_RECEIVE_WINDOW;
-use crate::{AbortOnDrop, Client, Error, Handler, Options, Ticket, Udp};
+use crate::{AbortOnDrop, Client, Error, Handler, Options, Ticket, Udp, Usage};
 
 /// The longest time that [`Endpoint::close`] waits for peers to acknowledge.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -135,7 +135,12 @@ impl Endpoint {
 
     /// Returns a client without connecting. Clients with equal tickets share connections.
     pub fn client(&self, ticket: Ticket) -> Client {
-        Client { endpoint: self.clone(), ticket, detects_restarts: true }
+        Client::new(self.clone(), ticket)
+    }
+
+    /// The incoming connections and streams that count against the endpoint's limits.
+    pub fn usage(&self) -> Usage {
+        self.0.server.usage()
     }
 
     /// Closes all connections and notifies the peers.

@@ -15,6 +15,7 @@ pub mod http;
 mod liveness;
 pub mod mesh;
 mod options;
+pub mod owner;
 #[cfg(feature = "relay")]
 pub mod relay;
 mod server;
@@ -27,7 +28,7 @@ pub use endpoint::Endpoint;
 pub use error::Error;
 pub use iroh::{EndpointId, RelayUrl, SecretKey};
 pub use options::{Limits, Options, Udp};
-pub use server::Handler;
+pub use server::{Handler, Usage};
 pub use stream::Stream;
 pub use ticket::Ticket;
 

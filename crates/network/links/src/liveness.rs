@@ -1,6 +1,12 @@
 //! Decides from a connection's frame counters whether its peer still responds.
 
+use std::time::Duration;
+
 use iroh::endpoint::{Connection, PathId};
+
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+/// These span two keep-alive intervals. A stall of this process counts as one sample.
+const SILENT_SAMPLES: u32 = 4;
 
 /// The counters of a connection at one moment.
 #[derive(Clone, Copy)]
@@ -28,6 +34,22 @@ impl FrameCounts {
             received: received.stream + received.ping + received.datagram,
         }
     }
+
+    fn is_silent_since(self, last: Self) -> bool {
+        self.acks == last.acks && self.received == last.received
+    }
+}
+
+/// Completes when the peer has sent nothing for [`SILENT_SAMPLES`] in a row.
+pub(crate) async fn until_silent(connection: &Connection) {
+    let mut silent_samples = 0;
+    let mut last = FrameCounts::of(connection);
+    while silent_samples < SILENT_SAMPLES {
+        tokio::time::sleep(SAMPLE_INTERVAL).await;
+        let now = FrameCounts::of(connection);
+        silent_samples = if now.is_silent_since(last) { silent_samples + 1 } else { 0 };
+        last = now;
+    }
 }
 
 /// Whether the peer has been silent since `last`, or has acknowledged nothing of what was sent between `before_last`
@@ -36,7 +58,7 @@ impl FrameCounts {
 /// Data alone does not show that the peer responds. When another process takes over its key, the relay delivers
 /// nothing more to the old process, but still forwards its data and pings.
 pub(crate) fn is_unresponsive(before_last: FrameCounts, last: FrameCounts, now: FrameCounts) -> bool {
-    let is_silent = now.acks == last.acks && now.received == last.received;
+    let is_silent = now.is_silent_since(last);
     let has_same_path = before_last.path == last.path && last.path == now.path;
     let is_ack_overdue = has_same_path && last.sent > before_last.sent && now.acks == before_last.acks;
     is_silent || is_ack_overdue

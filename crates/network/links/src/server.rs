@@ -52,6 +52,26 @@ pub(crate) enum Protocol {
     Connections(Arc<dyn Fn(Connection) -> BoxFuture<'static, ()> + Send + Sync>),
 }
 
+/// The current use of an endpoint's [`Limits`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Usage {
+    /// Incoming connections, including those in their handshake.
+    pub connections: usize,
+    /// Streams on these connections.
+    pub streams: usize,
+}
+
+/// Counts its clones.
+#[derive(Clone, Default)]
+struct Counter(Arc<()>);
+
+impl Counter {
+    fn count(&self) -> usize {
+        Arc::strong_count(&self.0) - 1
+    }
+}
+
 /// The accepting side of an endpoint.
 pub(crate) struct Server {
     iroh: iroh::Endpoint,
@@ -59,6 +79,8 @@ pub(crate) struct Server {
     protocols: Mutex<BTreeMap<&'static [u8], Protocol>>,
     connections_by_peer: KeyedRefs<EndpointId>,
     streams_by_peer: KeyedRefs<EndpointId>,
+    connections: Counter,
+    streams: Counter,
 }
 
 impl Server {
@@ -69,7 +91,13 @@ impl Server {
             protocols: Mutex::default(),
             connections_by_peer: KeyedRefs::default(),
             streams_by_peer: KeyedRefs::default(),
+            connections: Counter::default(),
+            streams: Counter::default(),
         })
+    }
+
+    pub(crate) fn usage(&self) -> Usage {
+        Usage { connections: self.connections.count(), streams: self.streams.count() }
     }
 
     pub(crate) fn register(&self, alpn: &'static [u8], protocol: Protocol) {
@@ -103,6 +131,7 @@ impl Server {
             }
             let server = Arc::clone(&self);
             connections.spawn(async move {
+                let _counted = server.connections.clone();
                 let handshake = timeout(HANDSHAKE_TIMEOUT, incoming).await;
                 drop(permit);
                 if let Ok(Ok(connection)) = handshake {
@@ -141,12 +170,14 @@ impl Server {
                 continue;
             };
             let (accept, handler) = (Stream::accept(Arc::clone(&connection), send, receive), Arc::clone(&handler));
+            let counted = self.streams.clone();
             // A handler is never cancelled. It sees an I/O error when the connection closes.
             runtime::spawn(async move {
                 if let Ok(Some(stream)) = timeout(HANDSHAKE_TIMEOUT, accept).await {
                     handler.handle(stream).await;
                 }
                 drop(permit);
+                drop(counted);
             });
         }
     }

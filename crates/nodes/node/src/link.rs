@@ -31,7 +31,7 @@ static CONTRACT_ENDED: Notify = Notify::const_new();
 /// The node's endpoint.
 pub(crate) struct NodeLink {
     pub(crate) endpoint: Endpoint,
-    /// The client for the gateway, on a rented node.
+    /// The client for the gateway, on a rented node. It follows the replica that owns the node's cluster.
     pub(crate) gateway: Option<links::Client>,
     /// The runtime that drives the connections. It serves network disks, so a task on it that accesses a file
     /// can deadlock.

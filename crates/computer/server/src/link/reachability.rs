@@ -1,7 +1,7 @@
 //! Tells each replica whether rented nodes can reach it.
 //!
-//! Their streams pass through the link relay and the leader. A replica that lacks either would otherwise take all its
-//! nodes for lost, and release them.
+//! New nodes, and those of earlier releases, reach it through the link relay and the leader. A replica that lacks either
+//! would otherwise take them for lost, and release them.
 
 use futures_util::future::join_all;
 use links::Endpoint;

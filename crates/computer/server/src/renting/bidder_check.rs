@@ -7,6 +7,7 @@ use atproto::Did;
 use jiff::Timestamp;
 use market::Network;
 use parking_lot::Mutex;
+use runtime::TaskSet;
 use server_base::findings::{Checks, Finding};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -27,13 +28,20 @@ struct Call {
 #[derive(Default)]
 struct History(HashMap<Did, Timestamp>);
 
-pub(super) fn register(checks: &Checks, network: &Network) {
-    let network = network.clone();
+/// The check outlives `tasks`, but must not keep the network's link endpoint, and with it the port of `--link-udp`.
+pub(super) fn register(checks: &Checks, network: &Network, tasks: &mut TaskSet) {
+    let owned_network = Arc::new(network.clone());
+    let network = Arc::downgrade(&owned_network);
+    tasks.on_shutdown("bidder check", async move { drop(owned_network) });
     let history = Arc::new(Mutex::new(History::default()));
     checks.register(CHECK, move || {
-        let network = network.clone();
+        let network = network.upgrade();
         let history = history.clone();
         async move {
+            let Some(network) = network else {
+                let message = "the bidders are not checked, because the controllers are not running";
+                return vec![Finding::warning(CHECK, message, "check that this replica can reach the store")];
+            };
             let mut calls = Vec::new();
             for probe in network.probe_bidders().await {
                 let market::BidderProbe { bidder, is_configured, heartbeat_at, failure, .. } = probe;

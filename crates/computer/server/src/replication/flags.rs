@@ -51,7 +51,7 @@ pub(super) fn shared(config: &Config, options: &Options) -> BTreeMap<String, Str
     for root in config.roots() {
         add_fields(&root, &mut flags);
     }
-    flags.extend([HAS_CHECKS, RELEASE].map(|key| (key.to_owned(), String::new())));
+    flags.extend([HAS_CHECKS, RELEASE, crate::link::ACCEPTS_LINKS].map(|key| (key.to_owned(), String::new())));
     if options.skipped_replica_checks.contains(&ReplicaCheck::Flags) {
         flags.insert(ACCEPTS_OTHER_FLAGS.to_owned(), String::new());
     }

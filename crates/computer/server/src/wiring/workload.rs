@@ -114,7 +114,7 @@ impl Workload for ShardWorkload {
     }
 
     async fn grow(&mut self, shards: Shards) -> Result<(), BoxError> {
-        // Rented nodes reach every replica through the leader, so its tasks come first.
+        // The nodes of all replicas may need the leader's endpoint and relay, so its tasks come first.
         self.start_leader(shards).await?;
         let (controllers, _) = self.running()?;
         let should_retry = |error: &anyhow::Error, attempts: Attempts| {

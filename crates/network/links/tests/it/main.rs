@@ -8,5 +8,6 @@ mod guard;
 mod hosted_relay;
 mod limits;
 mod mesh;
+mod owners;
 mod relay;
 mod support;

@@ -10,6 +10,7 @@ use super::{Bidder, CONTRACT_ENDED, NodeLink, contract};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use links::Ticket;
+use links::owner::Follower;
 use node_api::enrolment::ROUND_TRIP_HEADER;
 use node_api::rented::{SecretFile, parse_secret_files};
 use node_api::{BootConfig, JoinSecret, LinkBoot};
@@ -52,8 +53,8 @@ async fn connect(boot: &LinkBoot) -> Result<(&'static NodeLink, links::Client), 
     // A ticket is an iroh address, which includes a public key and relay servers.
     let ticket: Ticket = boot.ticket.parse().map_err(|error| format!("the gateway's ticket is invalid: {error}"))?;
     let relays = ticket.relays().cloned().collect();
-    let link = super::bind_with_gateway(relays, boot.relay_ca_pem.clone(), Some(ticket.clone())).await?;
-    let gateway = link.endpoint.client(ticket);
+    let link = super::bind_with_gateway(relays, boot.relay_ca_pem.clone(), Some(ticket)).await?;
+    let gateway = link.gateway.clone().ok_or("the node's endpoint was bound without a gateway")?;
     // The contract is the rental of this VM. The agent exits when it ends.
     let contract_ended = contract::wait_until_ended(gateway.clone(), boot.contract.clone(), contract::POLL_INTERVAL);
     link.runtime.spawn(contract_ended.map(|()| CONTRACT_ENDED.notify_one()));
@@ -66,6 +67,8 @@ async fn use_api_proxy(
     gateway: links::Client,
 ) -> Result<(BootConfig, JoinSecret), BoxError> {
     let (mut config, secret) = parse_secret_files(files)?;
+    let follower = Follower::start(gateway.clone(), config.cluster.clone()).await;
+    link.runtime.spawn(follower.run());
     // TLS runs through the proxy, and the API server's certificate is valid for 127.0.0.1.
     config.server = format!("https://{}", link.runtime.spawn(start_api_proxy(gateway)).await??);
     Ok((config, secret))

@@ -17,7 +17,7 @@ use std::os::unix::fs::PermissionsExt as _;
 pub(crate) const ON_CLOUD: &str = "--node-provider=cloud";
 
 /// A web server whose page is on a volume. Each start of the Pod adds a line to it.
-const WEB_WITH_VOLUME: &str = r#"
+pub(crate) const WEB_WITH_VOLUME: &str = r#"
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata: {name: site}

@@ -5,6 +5,7 @@ mod cloud_suite;
 mod features;
 pub(crate) mod fleet;
 mod kinds;
+mod links;
 mod load;
 pub(crate) mod logs;
 mod nfs;

@@ -4,6 +4,7 @@ use super::bidder::{BidderClient, parse_response};
 use super::loopback;
 use bytes::Bytes;
 use http::{Request, Response, StatusCode, header};
+use links::owner::Follower;
 use links::{Endpoint, SecretKey, Ticket, Udp};
 use node_api::enrolment::ROUND_TRIP_HEADER;
 use node_api::rented::{SecretFile, parse_secret_files};
@@ -77,6 +78,8 @@ impl Link {
 
     async fn use_api_proxy(&self, files: &[SecretFile]) -> Result<(BootConfig, JoinSecret), BoxError> {
         let (mut config, secret) = parse_secret_files(files)?;
+        let follower = Follower::start(self.gateway.clone(), config.cluster.clone()).await;
+        runtime::spawn(follower.run());
         let listener = tokio::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         config.server = format!("https://{}", listener.local_addr()?);
         runtime::spawn(links::dumbpipe::proxy(listener, self.gateway.clone()));

@@ -163,7 +163,7 @@ mod extended {
                 scenario.survive(fault, scenario.owner()?)?;
             }
             if owner == Owner::Follower {
-                // The leader has neither the contracts nor the disks, but all links end there.
+                // The owner becomes the leader, and then hands the shard to the restarted replica.
                 scenario.survive(Fault::Kill, 1 - scenario.owner()?)?;
             }
             scenario.finish()?;
@@ -194,8 +194,8 @@ mod extended {
             deployment.direct_clients_to(owner_index);
             owner.block(leader)?;
             std::thread::sleep(PARTITION_TIME);
-            owner.unblock(leader)?;
             scenario.rows.wait_for_new_row(WAIT_TIMEOUT)?;
+            owner.unblock(leader)?;
             scenario.load.wait_for_progress()?;
             assert_eq!(scenario.inventory()?, scenario.inventory);
             scenario.finish()?;

@@ -24,7 +24,7 @@ const INGRESS_PORT: u16 = 8080;
 /// Half of the accounts fit, so this many never fail to.
 const MAX_ACCOUNTS: usize = 40;
 
-/// The relation between the replica that owns the tenant's account and the leader, which accepts the nodes' links.
+/// The relation between the replica that owns the tenant's account and the leader, which new nodes dial first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Owner {
     Leader,

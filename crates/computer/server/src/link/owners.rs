@@ -1,0 +1,112 @@
+//! Tells each remote node the endpoint of the replica that owns its cluster. [`links::owner`] describes the protocol.
+
+use super::replica_key;
+use axum::Router;
+use axum::extract::State;
+use axum::routing::get;
+use http::{HeaderMap, StatusCode};
+use links::owner::{Assignment, KEY_HEADER, KNOWN_OWNER_HEADER, MAX_WAIT, PATH};
+use links::{EndpointId, SecretKey};
+use replicas::{Member, Replica, Shard, Table};
+use runtime::Shutdown;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// The key in [`Member::shared_flags`] of a replica whose own endpoint accepts nodes. Those of earlier releases only dial.
+pub(crate) const ACCEPTS_LINKS: &str = "accepts-links";
+/// How long this replica may take to see that it has received a shard. It reads the table every second.
+const HANDOVER_DELAY: Duration = Duration::from_secs(3);
+
+struct Owners {
+    replica: Replica,
+    server_key: SecretKey,
+    own_id: EndpointId,
+    shutdown: Shutdown,
+}
+
+/// Adds the route of [`PATH`] to `others`. Its requests end at `shutdown`, so that they do not keep the endpoint's port.
+pub(super) fn add_route(others: Router, replica: Replica, server_key: SecretKey, shutdown: Shutdown) -> Router {
+    let own_id = replica_key(&server_key, &replica.options().name).public();
+    let owners = Arc::new(Owners { replica, server_key, own_id, shutdown });
+    others.route(PATH, get(respond).with_state(owners))
+}
+
+async fn respond(State(owners): State<Arc<Owners>>, headers: HeaderMap) -> Result<String, StatusCode> {
+    let text_of = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
+    let shard = Shard::of(text_of(KEY_HEADER).ok_or(StatusCode::BAD_REQUEST)?);
+    if let Some(known_owner) = text_of(KNOWN_OWNER_HEADER) {
+        let known_owner = known_owner.parse().map_err(|_| StatusCode::BAD_REQUEST)?;
+        let wait = timeout(MAX_WAIT, owners.wait_for_other_owner(shard, known_owner));
+        let waited = owners.shutdown.unless_triggered(wait).await;
+        if waited.is_none() {
+            return Err(StatusCode::SERVICE_UNAVAILABLE);
+        }
+    }
+    let assignment = owners.current(shard).ok_or(StatusCode::SERVICE_UNAVAILABLE)?;
+    Ok(assignment.to_string())
+}
+
+impl Owners {
+    /// Returns `None` if the shard has no owner, or this replica has no lease and therefore no current table.
+    fn current(&self, shard: Shard) -> Option<Assignment> {
+        if !self.replica.has_lease() {
+            return None;
+        }
+        assignment(&self.replica.table(), shard, &self.server_key)
+    }
+
+    async fn wait_for_other_owner(&self, shard: Shard, known_owner: EndpointId) {
+        // The former owner sees a handover first. Without this wait, this replica would send the node back to it.
+        if known_owner == self.own_id {
+            let _ = timeout(HANDOVER_DELAY, self.wait_for_owner(shard, |owner| owner == known_owner)).await;
+        }
+        self.wait_for_owner(shard, |owner| owner != known_owner).await;
+    }
+
+    async fn wait_for_owner(&self, shard: Shard, is_wanted: impl Fn(EndpointId) -> bool) {
+        loop {
+            let route = self.replica.wait_for_route(shard).await;
+            if self.current(shard).is_some_and(|assignment| is_wanted(assignment.owner)) {
+                return;
+            }
+            route.ended.triggered().await;
+        }
+    }
+}
+
+/// The leader's endpoint stands in for an owner that accepts no nodes.
+fn assignment(table: &Table, shard: Shard, server_key: &SecretKey) -> Option<Assignment> {
+    let endpoint_of = |name: &str, member: &Member| {
+        let accepts_links = member.shared_flags.contains_key(ACCEPTS_LINKS);
+        accepts_links.then(|| replica_key(server_key, name).public())
+    };
+    let (name, member) = table.owner(shard)?;
+    let owner = endpoint_of(name, member).unwrap_or_else(|| server_key.public());
+    let replicas = table.members.iter().filter_map(|(name, member)| endpoint_of(name, member));
+    Some(Assignment::new(owner, replicas.collect()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn the_nodes_of_an_earlier_releases_replica_use_the_servers_ticket() {
+        let member = |shard: u8, flags| {
+            json!({
+                "process": "", "address": "", "leaseMillis": 1, "phase": "Ready", "shards": [shard],
+                "sharedSettings": {}, "sharedFlags": flags,
+            })
+        };
+        let members = json!({"new": member(0, json!({ACCEPTS_LINKS: ""})), "old": member(1, json!({}))});
+        let table = serde_json::from_value(json!({"format": "V1", "members": members})).unwrap();
+        let key = SecretKey::generate();
+        let new = replica_key(&key, "new").public();
+        let assignment_of = |shard: u8| assignment(&table, shard.try_into().unwrap(), &key);
+        assert_eq!(assignment_of(0), Some(Assignment::new(new, vec![new])));
+        assert_eq!(assignment_of(1), Some(Assignment::new(key.public(), vec![new])));
+        assert_eq!(assignment_of(2), None);
+    }
+}

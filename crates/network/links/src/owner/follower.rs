@@ -1,0 +1,175 @@
+//! Keeps a client directed at the owner of its key.
+//!
+//! The follower always has a request open at the owner. While that request fails, it also asks the other replicas.
+//!
+//! | Response | New streams go to | The former connections close |
+//! | --- | --- | --- |
+//! | From the owner | The owner that it names | After [`HANDOVER_GRACE_PERIOD`] |
+//! | From an owner that refuses further connections | The server's ticket | Immediately |
+//! | From another replica, with a new owner | That owner | Immediately, because a failed owner does not close them |
+//! | From another replica, with the same owner | The server's ticket, whose endpoint forwards them | Immediately |
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use http::{Request, StatusCode};
+use tokio::time::{sleep, timeout};
+
+use super::{Assignment, KEY_HEADER, KNOWN_OWNER_HEADER, PATH};
+use crate::{Client, EndpointId, Error, Ticket, liveness};
+
+/// The time that a former owner gets to finish its requests.
+const HANDOVER_GRACE_PERIOD: Duration = Duration::from_secs(10);
+/// A request fails if its dial takes this long. The dial continues, so the next request can use it.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(4);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Limits the rate of requests while two replicas name each other.
+const MIN_INTERVAL: Duration = Duration::from_millis(200);
+/// The interval between requests to a server without replicas. It can get some while the client runs.
+const INTERVAL_WITHOUT_REPLICAS: Duration = Duration::from_secs(60);
+/// If more dials fail during a request that succeeds, the owner is at its limit of connections.
+const MAX_FAILED_DIALS: usize = 1;
+/// Each return to an owner that is still at its limit interrupts the client.
+const INTERVAL_WITH_FULL_OWNER: Duration = Duration::from_secs(600);
+/// Enough for a thousand replicas.
+const MAX_RESPONSE_BYTES: usize = 64 << 10;
+
+/// Redirects a [`Client`] and its clones.
+#[derive(Debug)]
+pub struct Follower {
+    client: Client,
+    key: String,
+    assignment: Assignment,
+    /// The time until the next request.
+    pause: Duration,
+}
+
+impl Follower {
+    /// Asks the server once for the owner of `key`. If that fails, `client` keeps the server's ticket until
+    /// [`run`](Self::run) finds the owner.
+    pub async fn start(client: Client, key: String) -> Self {
+        let server = client.ticket().id();
+        let mut follower = Self { client, key, assignment: Assignment::new(server, Vec::new()), pause: MIN_INTERVAL };
+        if let Some(assignment) = follower.ask(server, None).await {
+            follower.accept(assignment, HANDOVER_GRACE_PERIOD);
+        }
+        follower
+    }
+
+    /// Follows the changes of the owner.
+    pub async fn run(mut self) -> Infallible {
+        loop {
+            sleep(self.pause).await;
+            self.client.take_failed_dials();
+            let owner = self.assignment.owner;
+            match self.ask(owner, Some(owner)).await {
+                Some(assignment) => {
+                    let failed_dials = self.client.take_failed_dials();
+                    if assignment.owner == owner && failed_dials > MAX_FAILED_DIALS {
+                        self.use_servers_ticket(assignment, INTERVAL_WITH_FULL_OWNER);
+                    } else {
+                        self.accept(assignment, HANDOVER_GRACE_PERIOD);
+                    }
+                }
+                None => self.recover().await,
+            }
+        }
+    }
+
+    /// Asks the owner and the other replicas, until one of them responds.
+    async fn recover(&mut self) {
+        tokio::select! {
+            biased;
+            assignment = self.ask_owner() => self.accept(assignment, HANDOVER_GRACE_PERIOD),
+            assignment = self.ask_others() => {
+                if assignment.owner == self.assignment.owner {
+                    self.use_servers_ticket(assignment, MIN_INTERVAL);
+                } else {
+                    self.accept(assignment, Duration::ZERO);
+                }
+            }
+        }
+    }
+
+    fn use_servers_ticket(&mut self, assignment: Assignment, pause: Duration) {
+        self.client.redirect(self.client.ticket().clone(), Duration::ZERO);
+        self.pause = pause;
+        self.assignment = assignment;
+    }
+
+    fn accept(&mut self, assignment: Assignment, grace_period: Duration) {
+        self.client.redirect(self.ticket_of(assignment.owner), grace_period);
+        self.pause = if assignment.replicas.is_empty() { INTERVAL_WITHOUT_REPLICAS } else { MIN_INTERVAL };
+        self.assignment = assignment;
+    }
+
+    /// Names no known owner, so that an owner that has recovered responds before the wait of another replica ends.
+    async fn ask_owner(&self) -> Assignment {
+        loop {
+            sleep(RETRY_INTERVAL).await;
+            if let Some(assignment) = self.ask(self.assignment.owner, None).await {
+                return assignment;
+            }
+        }
+    }
+
+    async fn ask_others(&self) -> Assignment {
+        let others = other_endpoints(&self.assignment, self.client.ticket().id(), self.client.endpoint.id());
+        loop {
+            for id in &others {
+                if let Some(assignment) = self.ask(*id, Some(self.assignment.owner)).await {
+                    return assignment;
+                }
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Returns `None` if the endpoint fails or is silent.
+    async fn ask(&self, id: EndpointId, known_owner: Option<EndpointId>) -> Option<Assignment> {
+        let result = self.request(id, known_owner).boxed().await;
+        result.inspect_err(|error| tracing::debug!(peer = %id.fmt_short(), %error, "cannot ask for the owner")).ok()
+    }
+
+    async fn request(&self, id: EndpointId, known_owner: Option<EndpointId>) -> Result<Assignment, Error> {
+        let mut request = Request::get(PATH).header(KEY_HEADER, &self.key);
+        if let Some(owner) = known_owner {
+            request = request.header(KNOWN_OWNER_HEADER, owner.to_string());
+        }
+        let request = request.body(Bytes::new()).map_err(|error| Error::Http(error.to_string()))?;
+        let client = self.client.endpoint.client(self.ticket_of(id));
+        let dial = timeout(DIAL_TIMEOUT, client.connection(crate::http::ALPN));
+        let connection = dial.await.map_err(|_| Error::Timeout)??;
+        let response = tokio::select! {
+            response = crate::http::send(&client, crate::http::ALPN, request, MAX_RESPONSE_BYTES) => response?,
+            () = liveness::until_silent(&connection.quic) => return Err(Error::Timeout),
+        };
+        match response.status() {
+            StatusCode::OK => String::from_utf8_lossy(response.body()).parse(),
+            StatusCode::NOT_FOUND => Ok(Assignment::new(self.client.ticket().id(), Vec::new())),
+            status => Err(Error::Http(format!("the server responded with {status}"))),
+        }
+    }
+
+    fn ticket_of(&self, id: EndpointId) -> Ticket {
+        let server = self.client.ticket();
+        if id == server.id() { server.clone() } else { Ticket::new(id, server.relays().cloned()) }
+    }
+}
+
+/// Returns the endpoints to ask while the owner fails. The first depends on the client, which spreads the requests. The
+/// server's is last, because it fails together with the owner if that is the leader.
+fn other_endpoints(assignment: &Assignment, server: EndpointId, client: EndpointId) -> Vec<EndpointId> {
+    let mut others = assignment.replicas.clone();
+    others.retain(|id| *id != assignment.owner);
+    if !others.is_empty() {
+        let first = usize::from(client.as_bytes()[0]) % others.len();
+        others.rotate_left(first);
+    }
+    if server != assignment.owner {
+        others.push(server);
+    }
+    others
+}
