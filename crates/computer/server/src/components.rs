@@ -4,6 +4,7 @@ use crate::api_server::Api;
 use crate::certificates::AutomaticCertificates;
 use crate::cloud_account::CloudAccount;
 use crate::config::{Config, UsageConfig};
+use crate::link::LinkHandover;
 use crate::listen::SharedPorts;
 use applications::Runtime;
 use remote_disks::RemoteDisks;
@@ -28,6 +29,7 @@ pub(crate) struct Core {
     pub(crate) storage: Storage,
     pub(crate) ports: SharedPorts,
     pub(crate) api: Api,
+    pub(crate) link_handover: Arc<LinkHandover>,
     pub(crate) ownership: Ownership,
     pub(crate) peers: Peers,
     pub(crate) nodes: NodeResources,

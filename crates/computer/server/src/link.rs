@@ -6,10 +6,12 @@
 //! to the endpoint of its cluster's owner. Every endpoint forwards the streams of the other replicas' clusters, so a node
 //! of an earlier release can stay at the ticket.
 
+mod handover;
 mod owners;
 mod reachability;
 mod usage;
 
+pub(crate) use self::handover::LinkHandover;
 pub(crate) use self::owners::ACCEPTS_LINKS;
 
 use self::reachability::Reachability;
@@ -20,7 +22,7 @@ use anyhow::{Context, Result};
 use api::cluster_link::{ClusterLink, ClusterLinkPhase, ClusterLinkStatus};
 use controller_runtime::{ApiKind, Client, ClientError, DeleteOptions, Patch};
 use links::relay::OwnEndpoints;
-use links::{Endpoint, SecretKey, Ticket, Udp, dumbpipe};
+use links::{Endpoint, SecretKey, Ticket, Udp};
 use ring::hmac;
 use runtime::TaskSet;
 use serde_json::json;
@@ -37,6 +39,8 @@ const CHECK: &str = "links";
 /// How long a replica waits for the endpoint of its previous lease to release the port.
 const PORT_TIMEOUT: Duration = Duration::from_secs(2);
 const PORT_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long a remote node may take to find an endpoint that has just been bound.
+const RECONNECT_PERIOD: Duration = Duration::from_secs(10);
 
 /// The links of this process.
 pub(crate) struct Link {
@@ -67,13 +71,23 @@ fn replica_key(server_key: &SecretKey, replica_name: &str) -> SecretKey {
     SecretKey::from_bytes(tag.as_ref().try_into().expect("SHA-256 has the length of a key"))
 }
 
-/// Binds an endpoint until `tasks` shuts down. It reaches the server's own relay without the public address.
-async fn bind_own(core: &Core, key: SecretKey, options: links::Options, tasks: &mut TaskSet) -> Result<Endpoint> {
-    let endpoint = match own_relay(&core.config) {
+/// Binds an endpoint that reaches the server's own relay without the public address.
+async fn bind(config: &Config, key: SecretKey, options: links::Options) -> Result<Endpoint> {
+    let endpoint = match own_relay(config) {
         Some((host, address)) => Endpoint::bind_with_local_relay(key, options, host, address).await,
         None => Endpoint::bind(key, options).await,
     };
-    let endpoint = endpoint.context("cannot start the link endpoint")?;
+    endpoint.context("cannot start the link endpoint")
+}
+
+/// Binds an endpoint until `tasks` shuts down.
+async fn bind_own(core: &Core, key: SecretKey, options: links::Options, tasks: &mut TaskSet) -> Result<Endpoint> {
+    let endpoint = bind(&core.config, key, options).await?;
+    if let Udp::Bind(address) = endpoint.options().udp
+        && address.port() != 0
+    {
+        core.link_handover.udp_address.get_or_init(|| address);
+    }
     let closing = endpoint.clone();
     tasks.on_shutdown("link endpoint", async move { closing.close().await });
     Ok(endpoint)
@@ -108,8 +122,7 @@ pub(super) async fn open(core: &Core, tasks: &mut TaskSet) -> Result<Option<Link
     Ok(Some(Link { endpoint, ticket, reachability, server_key }))
 }
 
-/// Binds a replica's own endpoint. A port in use is no error: replicas on one host may have the same `--link-udp`, and an
-/// SSH session can keep the endpoint of the previous lease.
+/// Binds a replica's own endpoint. A port in use is no error: replicas on one host may have the same `--link-udp`.
 async fn bind_replica(
     core: &Core,
     key: SecretKey,
@@ -156,9 +169,9 @@ pub(super) fn serve_replica(core: &Core, link: &Link, guest_routes: Option<axum:
 
 fn serve_protocols(core: &Core, link: &Link, endpoint: &Endpoint, guest_routes: Option<axum::Router>, tasks: &TaskSet) {
     let api_address = core.ports.api_only_address.unwrap_or(local_address(core.api.address));
-    // The dumbpipe protocol carries one TCP connection per stream.
-    endpoint.serve(dumbpipe::ALPN, dumbpipe::forward_to(api_address));
+    core.link_handover.serve(endpoint.clone(), api_address, tasks);
     let Some(mut routes) = guest_routes else { return };
+    core.api.tunnels.expect_reconnects(RECONNECT_PERIOD);
     if let Some(replica) = core.ownership.replica() {
         routes = owners::add_route(routes, replica.clone(), link.server_key.clone(), tasks.shutdown().clone());
     }

@@ -12,6 +12,7 @@ mod signals;
 pub(crate) use self::resources::Resources;
 pub(crate) use self::signals::{Request, Requests, forward_signals};
 
+use crate::link::LinkHandover;
 use crate::replication::Replication;
 use apiserver::streams::TunnelHub;
 use runtime::Shutdown;
@@ -45,6 +46,7 @@ pub(crate) struct Lifecycle {
 
 struct Serving {
     tunnels: Arc<TunnelHub>,
+    link_handover: Arc<LinkHandover>,
     replication: Option<Replication>,
 }
 
@@ -64,8 +66,13 @@ impl Lifecycle {
     }
 
     /// Makes later signals drain the server.
-    pub(crate) fn set_serving(&self, tunnels: Arc<TunnelHub>, replication: Option<Replication>) {
-        self.serving.get_or_init(|| Serving { tunnels, replication });
+    pub(crate) fn set_serving(
+        &self,
+        tunnels: Arc<TunnelHub>,
+        link_handover: Arc<LinkHandover>,
+        replication: Option<Replication>,
+    ) {
+        self.serving.get_or_init(|| Serving { tunnels, link_handover, replication });
     }
 
     async fn handle(self: Arc<Self>, mut requests: Receiver<Request>) {
@@ -96,6 +103,9 @@ impl Lifecycle {
         if let Some(replication) = departing_replica {
             replication.drain_before_exit().await;
         }
+        if has_successor {
+            serving.link_handover.migrate().await;
+        }
         let _ = timeout(KEEP_ALIVE_TIMEOUT, drain.disable_keep_alive()).await;
 
         tracing::info!("no longer accepting connections");
@@ -110,10 +120,17 @@ impl Lifecycle {
         }
         if has_successor {
             drain.hand_over();
-            serving.tunnels.hand_over();
+            // A remote node that misses this request would not notice the exit of the process for half a minute.
+            let responses = serving.tunnels.begin_handover();
+            let hold = drain.stream();
+            runtime::spawn(async move {
+                let _ = timeout(MAX_STREAM_DELAY, responses).await;
+                drop(hold);
+            });
         } else {
             let _ = timeout(FLUSH_TIMEOUT, drain.finish()).await;
         }
+        serving.link_handover.disconnect_nodes().await;
     }
 
     /// Lets the successor start, and waits for the open streams. The server's tasks must have stopped.
@@ -130,5 +147,8 @@ impl Lifecycle {
             }
         };
         let _ = timeout(time_left, self.interrupted.unless_triggered(self.drain.finish())).await;
+        if let Some(serving) = self.serving.get() {
+            serving.link_handover.close().await;
+        }
     }
 }

@@ -133,8 +133,10 @@ impl Core {
         let cloud = crate::cloud_account::open(options.cloud.as_ref(), &storage, &api.server, &checks).await?;
         let nodes = NodeResources { host: provider, machines, images, rented_disks, agent };
         let acme = AutomaticCertificates::new((&config, options), storage.vault.clone(), &api.server, &checks)?;
+        let config = Arc::new(config);
         Ok(Self {
-            config: Arc::new(config),
+            link_handover: link::LinkHandover::new(config.clone()),
+            config,
             operator_info: options.operator_info.clone(),
             no_short_names: options.no_short_names,
             application,

@@ -25,7 +25,8 @@ use tokio::time::{sleep, timeout};
 use crate::error::describe;
 use crate::guard::Guard;
 use crate::liveness::{self, FrameCounts};
-use crate::stream::{FULL_RECEIVE_WINDOW, SharedConnection};
+use crate::socket::Socket;
+use crate::stream::{FULL_RECEIVE_WINDOW, Notice, SharedConnection};
 use crate::{Endpoint, Error, Stream, Ticket, dumbpipe};
 
 /// The time limit for opening a stream, including the dial.
@@ -167,7 +168,7 @@ fn is_pending_or_reusable(dial: &Dial) -> bool {
 
 /// The outgoing connections of an endpoint.
 pub(crate) struct Pool {
-    iroh: iroh::Endpoint,
+    socket: Socket,
     guard: Option<Guard>,
     discovery: Option<PkarrResolver>,
     /// The runtime that bound the endpoint. It drives all connections.
@@ -176,8 +177,8 @@ pub(crate) struct Pool {
 }
 
 impl Pool {
-    pub(crate) fn new(iroh: iroh::Endpoint, guard: Option<Guard>, discovery: Option<PkarrResolver>) -> Arc<Self> {
-        Arc::new(Self { iroh, guard, discovery, runtime: Handle::current(), dials: Mutex::default() })
+    pub(crate) fn new(socket: Socket, guard: Option<Guard>, discovery: Option<PkarrResolver>) -> Arc<Self> {
+        Arc::new(Self { socket, guard, discovery, runtime: Handle::current(), dials: Mutex::default() })
     }
 
     /// Returns the dial for `key`, and whether this call started it.
@@ -218,8 +219,12 @@ impl Pool {
         let _ = result.send(connection.as_ref().map(Arc::downgrade).map_err(Error::clone));
         if let Ok(connection) = connection {
             connection.quic.set_receive_window(FULL_RECEIVE_WINDOW);
+            let closed = async {
+                connection.notice.send_replace(Notice::receive(&connection.quic).await);
+                connection.quic.closed().await
+            };
             tokio::select! {
-                error = connection.quic.closed() => connection.log_end(&describe(error)),
+                error = closed => connection.log_end(&describe(error)),
                 () = self.monitor(&key, &connection, detects_restarts) => {}
             }
         }
@@ -278,7 +283,9 @@ impl Pool {
             options = options.with_additional_alpns(vec![dumbpipe::MULTIPLEXED_ALPN.to_vec()]);
         }
         let dial = async {
-            let connecting = self.iroh.connect_with_opts(self.resolve(ticket).await?, alpn, options).await;
+            let peer = self.resolve(ticket).await?;
+            let iroh = self.socket.get().ok_or_else(|| Error::Connect("the endpoint is closed".to_owned()))?;
+            let connecting = iroh.connect_with_opts(peer, alpn, options).await;
             let handshake = connecting.map_err(|error| Error::Connect(describe(error)))?;
             handshake.await.map_err(|error| Error::Connect(describe(error)))
         };

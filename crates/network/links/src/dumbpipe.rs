@@ -3,6 +3,11 @@
 //! `dumbpipe` is a netcat-like tool built on iroh (a peer-to-peer QUIC library). A link is a QUIC connection between
 //! two iroh endpoints.
 
+mod migrating_stream;
+mod migration;
+
+pub use migration::Forwarder;
+
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -26,14 +31,16 @@ const HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns a handler that connects each stream to `target`, like `dumbpipe listen-tcp`.
 pub fn forward_to(target: SocketAddr) -> impl Handler {
-    move |stream: Stream| async move {
-        match TcpStream::connect(target).await {
-            Ok(socket) => {
-                let _ = socket.set_nodelay(true);
-                forward(stream, socket).await;
-            }
-            Err(error) => tracing::debug!(%target, %error, "cannot forward a link stream"),
+    move |stream: Stream| connect_and_forward(stream, target)
+}
+
+async fn connect_and_forward(stream: impl AsyncRead + AsyncWrite, target: SocketAddr) {
+    match TcpStream::connect(target).await {
+        Ok(socket) => {
+            let _ = socket.set_nodelay(true);
+            forward(stream, socket).await;
         }
+        Err(error) => tracing::debug!(%target, %error, "cannot forward a link stream"),
     }
 }
 
@@ -44,7 +51,7 @@ pub async fn proxy(listener: TcpListener, client: Client) {
         let client = client.clone();
         runtime::spawn(async move {
             match client.open(ALPN).await {
-                Ok(stream) => forward(socket, stream).await,
+                Ok(stream) => forward(socket, migration::follow(stream, client)).await,
                 Err(error) => tracing::warn!(%error, "cannot forward a connection over the link"),
             }
         });

@@ -21,6 +21,7 @@ use crate::client::{KEEP_ALIVE_INTERVAL, Pool};
 use crate::error::describe;
 use crate::guard::Guard;
 use crate::server::{Protocol, Server};
+use crate::socket::Socket;
 use crate::stream::INITIAL_RECEIVE_WINDOW;
 use crate::{AbortOnDrop, Client, Error, Handler, Options, Ticket, Udp, Usage};
 
@@ -36,7 +37,8 @@ const DATAGRAM_BUFFER_BYTES: usize = 256 << 10;
 pub struct Endpoint(Arc<Inner>);
 
 struct Inner {
-    iroh: iroh::Endpoint,
+    socket: Socket,
+    ticket: Ticket,
     options: Options,
     server: Arc<Server>,
     pool: Arc<Pool>,
@@ -88,15 +90,17 @@ impl Endpoint {
         let iroh = bind_boxed(builder).await?;
         let discovery = options.discovery.clone().map(PkarrResolver::builder);
         let discovery = discovery.map(|builder| builder.dns_resolver(resolver).build(iroh.tls_config().clone()));
-        let pool = Pool::new(iroh.clone(), guard, discovery);
-        let server = Server::new(iroh.clone(), options.limits);
+        let ticket = ticket_of(&iroh, &options);
+        let socket = Socket::new(iroh);
+        let pool = Pool::new(socket.clone(), guard, discovery);
+        let server = Server::new(socket.clone(), options.limits);
         let accept_task = AbortOnDrop(runtime::spawn(Arc::clone(&server).run()));
-        Ok(Self(Arc::new(Inner { iroh, options, server, pool, _accept_task: accept_task })))
+        Ok(Self(Arc::new(Inner { socket, ticket, options, server, pool, _accept_task: accept_task })))
     }
 
     /// The endpoint's public key.
     pub fn id(&self) -> EndpointId {
-        self.0.iroh.id()
+        self.0.ticket.id()
     }
 
     /// The options that the endpoint was bound with.
@@ -107,24 +111,23 @@ impl Endpoint {
     /// The ticket that peers dial. It depends only on the key and the relays, so it survives restarts. The ticket of an
     /// endpoint without relays holds its UDP address instead.
     pub fn ticket(&self) -> Ticket {
-        let mut ticket = Ticket::new(self.id(), self.options().relays.iter().cloned());
-        if ticket.0.is_empty() {
-            let sockets = self.0.iroh.bound_sockets().into_iter().filter(|socket| !socket.ip().is_unspecified());
-            ticket.0.addrs.extend(sockets.map(TransportAddr::Ip));
-        }
-        ticket
+        self.0.ticket.clone()
     }
 
     /// Waits until the endpoint is connected to one of its relays, if it has any. Dialing does not require this.
     pub async fn online(&self) {
-        if !self.options().relays.is_empty() {
-            self.0.iroh.online().await;
+        if self.options().relays.is_empty() {
+            return;
+        }
+        match self.0.socket.get() {
+            Some(iroh) => iroh.online().await,
+            None => std::future::pending().await,
         }
     }
 
     /// Waits until the endpoint is connected to none of its relays.
     pub async fn offline(&self) {
-        let mut relays = self.0.iroh.home_relay_status();
+        let Some(mut relays) = self.0.socket.get().map(|iroh| iroh.home_relay_status()) else { return };
         while relays.get().iter().any(|relay| relay.is_connected()) && relays.updated().await.is_ok() {}
     }
 
@@ -143,9 +146,17 @@ impl Endpoint {
         self.0.server.usage()
     }
 
-    /// Closes all connections and notifies the peers.
+    /// Closes the incoming connections, and ignores further ones. The endpoint can still dial.
+    pub fn disconnect_clients(&self) {
+        self.0.server.disconnect.trigger();
+    }
+
+    /// Closes all connections and notifies the peers. The UDP port is free once their streams are dropped.
     pub async fn close(&self) {
-        let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.0.iroh.close()).await;
+        if let Some(iroh) = self.0.socket.get() {
+            let _ = tokio::time::timeout(CLOSE_TIMEOUT, iroh.close()).await;
+        }
+        self.0.socket.release();
         self.0.server.clear();
     }
 
@@ -159,7 +170,7 @@ impl Endpoint {
 
     /// The port of the endpoint's IPv4 socket, if it has one.
     pub(crate) fn udp_port(&self) -> Option<u16> {
-        self.0.iroh.bound_sockets().iter().find(|socket| socket.is_ipv4()).map(|socket| socket.port())
+        self.0.socket.get()?.bound_sockets().iter().find(|socket| socket.is_ipv4()).map(|socket| socket.port())
     }
 }
 
@@ -174,6 +185,15 @@ fn bind_boxed(
     builder: iroh::endpoint::Builder,
 ) -> futures_util::future::BoxFuture<'static, Result<iroh::Endpoint, Error>> {
     Box::pin(async { builder.bind().await.map_err(|error| Error::Bind(describe(error))) })
+}
+
+fn ticket_of(iroh: &iroh::Endpoint, options: &Options) -> Ticket {
+    let mut ticket = Ticket::new(iroh.id(), options.relays.iter().cloned());
+    if ticket.0.is_empty() {
+        let sockets = iroh.bound_sockets().into_iter().filter(|socket| !socket.ip().is_unspecified());
+        ticket.0.addrs.extend(sockets.map(TransportAddr::Ip));
+    }
+    ticket
 }
 
 fn relay_mode(options: &Options) -> RelayMode {

@@ -19,6 +19,7 @@ pub mod owner;
 #[cfg(feature = "relay")]
 pub mod relay;
 mod server;
+mod socket;
 mod stream;
 pub mod testing;
 mod ticket;

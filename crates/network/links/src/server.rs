@@ -3,7 +3,7 @@
 //! The endpoint uses iroh (a peer-to-peer QUIC library), which identifies each peer by its public key (`EndpointId`).
 
 use parking_lot::Mutex;
-use runtime::{KeyedRefs, RefCounts};
+use runtime::{KeyedRefs, RefCounts, Shutdown};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +16,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::error::describe;
+use crate::socket::Socket;
 use crate::stream::SharedConnection;
 use crate::{Limits, Stream, dumbpipe};
 
@@ -74,7 +75,9 @@ impl Counter {
 
 /// The accepting side of an endpoint.
 pub(crate) struct Server {
-    iroh: iroh::Endpoint,
+    socket: Socket,
+    /// Closes all incoming connections.
+    pub(crate) disconnect: Shutdown,
     limits: Limits,
     protocols: Mutex<BTreeMap<&'static [u8], Protocol>>,
     connections_by_peer: KeyedRefs<EndpointId>,
@@ -84,9 +87,10 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    pub(crate) fn new(iroh: iroh::Endpoint, limits: Limits) -> Arc<Self> {
+    pub(crate) fn new(socket: Socket, limits: Limits) -> Arc<Self> {
         Arc::new(Self {
-            iroh,
+            socket,
+            disconnect: Shutdown::new(),
             limits,
             protocols: Mutex::default(),
             connections_by_peer: KeyedRefs::default(),
@@ -110,7 +114,9 @@ impl Server {
         // TLS selects the first entry that the client offers, so plain dumbpipe goes last.
         let mut alpns: Vec<_> = protocols.keys().map(|alpn| alpn.to_vec()).collect();
         alpns.sort_by_key(|alpn| alpn == dumbpipe::ALPN);
-        self.iroh.set_alpns(alpns);
+        if let Some(iroh) = self.socket.get() {
+            iroh.set_alpns(alpns);
+        }
     }
 
     /// Drops the handlers, which may hold clones of the endpoint and would otherwise keep it alive.
@@ -122,7 +128,13 @@ impl Server {
     pub(crate) async fn run(self: Arc<Self>) {
         let handshake_permits = Arc::new(Semaphore::new(self.limits.handshakes));
         let mut connections = JoinSet::new();
-        while let Some(incoming) = self.iroh.accept().await {
+        let Some(iroh) = self.socket.get() else { return };
+        while let Some(incoming) = iroh.accept().await {
+            if self.disconnect.is_triggered() {
+                // The client repeats its packet, which then reaches the next holder of the key.
+                incoming.ignore();
+                continue;
+            }
             while connections.try_join_next().is_some() {}
             let permit = Arc::clone(&handshake_permits).try_acquire_owned().ok();
             if permit.is_none() || connections.len() >= self.limits.connections {
@@ -135,7 +147,10 @@ impl Server {
                 let handshake = timeout(HANDSHAKE_TIMEOUT, incoming).await;
                 drop(permit);
                 if let Ok(Ok(connection)) = handshake {
-                    server.serve_connection(connection).await;
+                    tokio::select! {
+                        () = server.serve_connection(connection.clone()) => {}
+                        () = server.disconnect.triggered() => connection.close(0_u32.into(), b""),
+                    }
                 }
             });
         }

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use iroh::EndpointId;
 use iroh::endpoint::{Connection, ConnectionError, RecvStream, SendStream, VarInt};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// The first bytes of every stream. QUIC announces a stream only with its first data, so this lets the server speak
@@ -21,16 +22,43 @@ pub(crate) const INITIAL_RECEIVE_WINDOW: VarInt = VarInt::from_u32(512 << 10);
 /// The unread bytes that an outgoing or authenticated connection may buffer.
 pub(crate) const FULL_RECEIVE_WINDOW: VarInt = VarInt::from_u32(16 << 20);
 
+/// A server's request to migrate the streams of a connection.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Notice {
+    /// The endpoint at which the streams continue.
+    pub(crate) endpoint: EndpointId,
+    /// The server's number for the connection.
+    pub(crate) connection: u64,
+}
+
+impl Notice {
+    pub(crate) async fn send(self, connection: &Connection) -> io::Result<()> {
+        let (mut send, _) = connection.open_bi().await?;
+        send.write_all(self.endpoint.as_bytes()).await?;
+        send.write_u64(self.connection).await
+    }
+
+    /// Returns `None` if the connection closes or the notice is invalid.
+    pub(crate) async fn receive(connection: &Connection) -> Option<Self> {
+        let (_, mut receive) = connection.accept_bi().await.ok()?;
+        let mut key = [0; EndpointId::LENGTH];
+        receive.read_exact(&mut key).await.ok()?;
+        Some(Self { endpoint: EndpointId::from_bytes(&key).ok()?, connection: receive.read_u64().await.ok()? })
+    }
+}
+
 /// A connection that records when it was last used. The task that owns it and each of its streams hold one reference.
 #[derive(Debug)]
 pub(crate) struct SharedConnection {
     pub(crate) quic: Connection,
+    /// Set only on an outgoing connection.
+    pub(crate) notice: watch::Sender<Option<Notice>>,
     last_used: Mutex<Instant>,
 }
 
 impl SharedConnection {
     pub(crate) fn new(quic: Connection) -> Arc<Self> {
-        Arc::new(Self { quic, last_used: Mutex::new(Instant::now()) })
+        Arc::new(Self { quic, notice: watch::Sender::default(), last_used: Mutex::new(Instant::now()) })
     }
 
     /// Whether the caller holds the only reference, and no stream has been open for `duration`.
@@ -88,6 +116,21 @@ impl Stream {
         self.connection.quic.remote_id()
     }
 
+    pub(crate) fn connection(&self) -> &SharedConnection {
+        &self.connection
+    }
+
+    /// The number of the stream within its connection. It is the same on both sides.
+    pub(crate) fn index(&self) -> u64 {
+        self.send.id().index()
+    }
+
+    /// Ends the outgoing direction.
+    pub(crate) fn finish(&mut self) {
+        // This fails only if the stream is already finished.
+        let _ = self.send.finish();
+    }
+
     /// Lets the peer keep more data in flight. A handler that receives bulk data calls this after it has authenticated
     /// the peer.
     pub fn raise_receive_window(&self) {
@@ -121,8 +164,7 @@ impl AsyncWrite for Stream {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // `finish` fails only if the stream is already finished.
-        let _ = self.send.finish();
+        self.finish();
         Poll::Ready(Ok(()))
     }
 }

@@ -24,9 +24,11 @@ use serde::{Deserialize, Serialize};
 
 /// Upgrade token of the tunnel.
 pub const PROTOCOL: &str = "socialweb-node-tunnel/1";
-/// The header of the upgrade request with which an agent offers [`HANDOVER_PATH`]. A rented node does not, because its
-/// link ends with the server process's endpoint.
+/// The header of the upgrade request with which the agent of a local node offers [`HANDOVER_PATH`].
 pub const HANDOVER_HEADER: &str = "socialweb-tunnel-handover";
+/// The same for a remote node, whose tunnel outlasts a handover only if the server migrates its link stream. Servers of
+/// earlier releases do not, and ignore this header.
+pub const LINK_HANDOVER_HEADER: &str = "socialweb-link-handover";
 /// The request with which a server process that is being replaced sends the agent to its successor.
 pub const HANDOVER_PATH: &str = "/handover";
 /// The header that replaces the query if the URI would be longer than [`MAX_URI_BYTES`].

@@ -117,14 +117,13 @@ async fn open(config: &BootConfig, transport: &NodeTransport) -> Result<hyper::u
     let stream = TcpStream::connect((host.as_str(), port)).await?;
     stream.set_nodelay(true)?;
     let stream = tls::connect(tls, &host, stream).await?;
-    let mut request = http::Request::get(tunnel_path(&config.cluster, &config.node_name))
+    let handover_header = if crate::link::is_rented() { tunnel::LINK_HANDOVER_HEADER } else { tunnel::HANDOVER_HEADER };
+    let request = http::Request::get(tunnel_path(&config.cluster, &config.node_name))
         .header(header::HOST, uri.authority().map_or("", |authority| authority.as_str()))
         .header(header::CONNECTION, "Upgrade")
         .header(header::UPGRADE, tunnel::PROTOCOL)
+        .header(handover_header, "1")
         .body(Empty::<bytes::Bytes>::new())?;
-    if !crate::link::is_rented() {
-        request.headers_mut().insert(tunnel::HANDOVER_HEADER, http::HeaderValue::from_static("1"));
-    }
     let response = http1::send(stream, request).await?;
     if response.status() != http::StatusCode::SWITCHING_PROTOCOLS {
         return Err(format!("the API server answered {}", response.status()).into());

@@ -119,7 +119,13 @@ impl GatewayEnv {
 
     /// Connects to a server that was started with `--gateway-listen`.
     pub fn connect(env: TestEnv) -> Result<Self> {
-        let url: Url = std::fs::read_to_string(server::state(env.directory()).join("gateway-url"))?.trim().parse()?;
+        let state = server::state(env.directory());
+        Self::connect_to_state(env, &state)
+    }
+
+    /// Connects to the server of a state directory, which need not be that of `env`.
+    pub fn connect_to_state(env: TestEnv, state: &std::path::Path) -> Result<Self> {
+        let url: Url = std::fs::read_to_string(state.join("gateway-url"))?.trim().parse()?;
         let did_document = output(&send(Request::get(url.join("/.well-known/did.json")?))?)?;
         Ok(Self { env, url, did: string(&did_document["id"])?, http: http_options() })
     }

@@ -231,7 +231,8 @@ fn bidder_handle(index: usize) -> String {
     format!("bidder{}.test", index + 1)
 }
 
-fn sign_in(gateway: &GatewayEnv, network: &Network, handle: &str) -> Result<Credential> {
+/// Signs an existing account in to `gateway` with OAuth, and returns its browser session.
+pub fn sign_in(gateway: &GatewayEnv, network: &Network, handle: &str) -> Result<Credential> {
     let response = gateway.request_sign_in(&json!({"handle": handle}))?;
     let callback_url = block_on(network.approve(handle, &string(&output(&response)?["url"])?.parse()?))?;
     cookie(&gateway.get(&cookie(&response)?, callback_url.as_str())?)

@@ -36,8 +36,7 @@ impl Role {
     }
 }
 
-/// Samples `endpoint` until `tasks` shuts down. The check holds only the last sample, because a clone of the endpoint
-/// would keep its port.
+/// Samples `endpoint` until `tasks` shuts down.
 pub(super) fn observe(core: &Core, endpoint: Endpoint, role: Role, tasks: &TaskSet) {
     let limits = endpoint.options().limits;
     let (samples, last_sample) = watch::channel(Usage::default());

@@ -4,11 +4,12 @@
 //! long as it runs must be added here.
 
 use crate::components::Core;
+use crate::link::LinkHandover;
 use anyhow::{Context, Result, ensure};
 use remote_disks::RemoteDisks;
 use server_base::providers::NodeHost;
 use server_base::stores::OpenState;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::UdpSocket;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -21,17 +22,17 @@ pub(crate) struct Resources {
     state: OpenState,
     host: Arc<dyn NodeHost>,
     rented_disks: RemoteDisks,
-    /// The UDP address of the link endpoint, which stays bound until its last clone is dropped.
-    link_address: Option<SocketAddr>,
+    link_handover: Arc<LinkHandover>,
 }
 
 impl Resources {
     pub(crate) fn new(core: &Core, state: OpenState) -> Self {
-        let link_address = match core.config.link.as_ref().map(|link| &link.udp) {
-            Some(links::Udp::Bind(address)) => Some(*address),
-            _ => None,
-        };
-        Self { state, host: core.nodes.host.clone(), rented_disks: core.nodes.rented_disks.clone(), link_address }
+        Self {
+            state,
+            host: core.nodes.host.clone(),
+            rented_disks: core.nodes.rented_disks.clone(),
+            link_handover: core.link_handover.clone(),
+        }
     }
 
     /// Releases the locks, and tells the service manager. After an error, the process must exit.
@@ -53,7 +54,7 @@ impl Resources {
     }
 
     async fn wait_for_link_port(&self) -> Result<()> {
-        let Some(address) = self.link_address else { return Ok(()) };
+        let Some(address) = self.link_handover.udp_address.get() else { return Ok(()) };
         let is_free = wait_until(|| UdpSocket::bind(address).is_ok()).await;
         ensure!(is_free, "the link endpoint still uses {address}");
         Ok(())

@@ -33,6 +33,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 const NODE_USER_PREFIX: &str = "system:node:";
 const MAX_STATUS_BYTES: usize = 64 * 1024;
@@ -64,6 +65,7 @@ pub struct TunnelHub {
     tunnels: Mutex<HashMap<ClusterAndNode, Tunnel>>,
     /// Notified when a node connects.
     connected: Notify,
+    reconnect_deadline: Mutex<Instant>,
     next_id: AtomicU64,
     stream_observer: RwLock<Option<StreamObserver>>,
     read_observer: RwLock<Option<ReadObserver>>,
@@ -85,6 +87,7 @@ impl TunnelHub {
             options,
             tunnels: Mutex::default(),
             connected: Notify::new(),
+            reconnect_deadline: Mutex::new(Instant::now()),
             next_id: AtomicU64::new(0),
             stream_observer: RwLock::default(),
             read_observer: RwLock::default(),
@@ -135,7 +138,8 @@ impl TunnelHub {
                 connected.await;
             }
         };
-        tokio::time::timeout(self.options.tunnel_wait, wait).await.ok()
+        let reconnect_period = self.reconnect_deadline.lock().saturating_duration_since(Instant::now());
+        tokio::time::timeout(self.options.tunnel_wait.max(reconnect_period), wait).await.ok()
     }
 
     /// Sends a request to a node. The response body may still be streaming.

@@ -8,6 +8,7 @@ mod guard;
 mod hosted_relay;
 mod limits;
 mod mesh;
+mod migration;
 mod owners;
 mod relay;
 mod support;

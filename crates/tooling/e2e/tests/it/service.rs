@@ -2,6 +2,7 @@
 
 pub(crate) mod client;
 mod extended;
+mod remote_nodes;
 pub(crate) mod traffic;
 
 use self::client::Target;
@@ -54,6 +55,35 @@ fn container_status(kubectl: &Kubectl) -> Result<Value> {
     Ok(pods[0]["status"]["containerStatuses"][0].clone())
 }
 
+fn expect_same_container(kubectl: &Kubectl, before: &Value) -> Result<()> {
+    let after = container_status(kubectl)?;
+    ensure!(after["containerID"] == before["containerID"] && after["restartCount"] == 0, "restarted: {after}");
+    ensure!(after["state"] == before["state"], "the container's start time changed: {after}");
+    Ok(())
+}
+
+/// Installs a gateway, and returns the digest of its release. `settings` are further lines of the configuration file.
+fn install_with_nodes(artifacts: &Artifacts, gateway_address: &str, settings: &str) -> Result<(ServiceHost, String)> {
+    let agent = artifacts.agent.display();
+    let image = artifacts.image.display();
+    let config = format!(
+        "agent = '{agent}'\nimage = ['{image}']\ngateway-listen = '{gateway_address}'\n\
+         ingress-listen = '127.0.0.1:0'\n{settings}\n"
+    );
+    let host = ServiceHost::staged(artifacts.clone())?;
+    // A service does not inherit the proxy variables that the download of the kernel may need.
+    host.operate(&format!("prepare-host --agent {agent}"))?;
+    let config = host.write("gateway.toml", &config)?;
+    let installed =
+        host.json(&format!("install gateway --config-file {config} --cache {}", shared_cache()?.display()))?;
+    Ok((host, digest(&installed["current"])?))
+}
+
+fn deploy_site(kubectl: &Kubectl) -> Result<()> {
+    kubectl.apply(SITE)?;
+    kubectl.wait(&["deployment/site"], "--for=condition=Available")
+}
+
 /// An installed gateway whose cluster `shop` runs `site.yaml`.
 struct Shop {
     host: ServiceHost,
@@ -64,24 +94,32 @@ struct Shop {
 }
 
 impl Shop {
-    /// `settings` are further lines of the configuration file.
-    fn install(artifacts: Artifacts, settings: &str) -> Result<Self> {
-        let (agent, image) = (artifacts.agent.display(), artifacts.image.display());
-        let config = format!(
-            "agent = '{agent}'\nimage = ['{image}']\ngateway-listen = '127.0.0.1:0'\n\
-             ingress-listen = '127.0.0.1:0'\n{settings}\n"
-        );
-        let host = ServiceHost::staged(artifacts.clone())?;
-        // A service does not inherit the proxy variables that the download of the kernel may need.
-        host.operate(&format!("prepare-host --agent {agent}"))?;
-        let (config, cache) = (host.write("gateway.toml", &config)?, shared_cache()?);
-        let installed = host.json(&format!("install gateway --config-file {config} --cache {}", cache.display()))?;
-        host.operate("cluster create shop")?;
+    fn install(artifacts: &Artifacts, settings: &str) -> Result<Self> {
+        let (host, release) = install_with_nodes(artifacts, "127.0.0.1:0", settings)?;
+        Self::create(host, release, "")
+    }
+
+    fn create(host: ServiceHost, release: String, cluster_flags: &str) -> Result<Self> {
+        host.operate(&format!("cluster create shop {cluster_flags}"))?;
         let kubectl = host.kubectl("shop")?;
-        kubectl.apply(SITE)?;
-        kubectl.wait(&["deployment/site"], "--for=condition=Available")?;
+        deploy_site(&kubectl)?;
         let ingress = Site::of_cluster(&host.root_kubectl("gateway").get("cluster/shop")?)?;
-        Ok(Self { host, kubectl, ingress, release: digest(&installed["current"])? })
+        Ok(Self { host, kubectl, ingress, release })
+    }
+
+    /// Runs `command`, and checks that an `exec` session continues in the old process while `release` serves.
+    fn switch_with_session(&self, command: &str, release: &str) -> Result<()> {
+        let old_server = self.host.process("gateway", "Server")?;
+        let mut session = self.start_session()?;
+        self.host.run(command)?.ok()?;
+        self.host.expect_release(release)?;
+        self.kubectl.run_ok(&["exec", "deployment/site", "--", "true"])?;
+        expect_echo(&mut session, "the session has outlasted the upgrade")?;
+        session.close_stdin();
+        let (status, output) = session.wait(WAIT_TIMEOUT)?;
+        ensure!(status.success(), "the session failed: {output}");
+        ensure!(old_server.wait_ended(WAIT_TIMEOUT)?, "the old process has outlived its streams");
+        Ok(())
     }
 
     fn start_traffic(&self) -> Result<Traffic> {
@@ -234,7 +272,7 @@ mod long {
     #[test]
     fn upgrade_and_rollback_fail_no_request_and_restart_no_container() -> Result<()> {
         let settings = format!("load-balancer-ports = {}\ndrain-timeout = '10m'", free_port()?);
-        let shop = Shop::install(Artifacts::from_environment()?, &settings)?;
+        let shop = Shop::install(&Artifacts::from_environment()?, &settings)?;
         let Shop { host, kubectl, release: first, .. } = &shop;
         let (root_kubectl, cache, next) = (host.root_kubectl("gateway"), shared_cache()?, host.next_release()?);
         expose_load_balancer(kubectl, "public")?;
@@ -251,16 +289,9 @@ mod long {
             load.expect_no_errors()
         };
 
-        let (old_server, mut session) = (host.process("gateway", "Server")?, shop.start_session()?);
-        host.run(&next.upgrade())?.ok()?;
+        shop.switch_with_session(&next.upgrade(), &next.sha256)?;
         expect_serving(&next.sha256)?;
         kubectl.run_ok(&["create", "configmap", "written-by-next"])?;
-        // The new process serves while the old one finishes its last stream.
-        expect_echo(&mut session, "the session has outlasted the upgrade")?;
-        session.close_stdin();
-        let (status, output) = session.wait(WAIT_TIMEOUT)?;
-        ensure!(status.success(), "the session failed: {output}");
-        ensure!(old_server.wait_ended(WAIT_TIMEOUT)?, "the old process has outlived its streams");
 
         let crashing = host.faulty_release("crashing", "echo 'a bug at startup'; exit 7")?;
         let message = host.run(&crashing.upgrade())?.expect_error("The switch was undone")?;
@@ -275,9 +306,7 @@ mod long {
         load.finish()?;
 
         kubectl.get("configmap/written-by-next")?;
-        let after = container_status(kubectl)?;
-        ensure!(after["containerID"] == container["containerID"] && after["restartCount"] == 0, "restarted: {after}");
-        ensure!(after["state"] == container["state"], "the container's start time changed: {after}");
+        expect_same_container(kubectl, &container)?;
         ensure!(host.process("gateway", "VM")?.id() == vm.id(), "the VM was replaced");
         until("a clean audit", WAIT_TIMEOUT, || Ok(host.run("units audit")?.status.success()))
             .or_else(|_| host.run("units audit")?.ok().map(drop))?;

@@ -71,14 +71,13 @@ async fn open(transport: &NodeTransport, is_rented: bool) -> Result<Upgraded, Bo
     let stream = TcpStream::connect((host, authority.port_u16().unwrap_or(HTTPS_PORT))).await?;
     stream.set_nodelay(true)?;
     let stream = tls::connect(tls, host, stream).await?;
-    let mut request = Request::get(tunnel_path(&config.cluster, &config.node_name))
+    let handover_header = if is_rented { tunnel::LINK_HANDOVER_HEADER } else { tunnel::HANDOVER_HEADER };
+    let request = Request::get(tunnel_path(&config.cluster, &config.node_name))
         .header(header::HOST, authority.as_str())
         .header(header::CONNECTION, "Upgrade")
-        .header(header::UPGRADE, tunnel::PROTOCOL);
-    if !is_rented {
-        request = request.header(tunnel::HANDOVER_HEADER, "1");
-    }
-    let request = request.body(Empty::<Bytes>::new())?;
+        .header(header::UPGRADE, tunnel::PROTOCOL)
+        .header(handover_header, "1")
+        .body(Empty::<Bytes>::new())?;
     let response = http1::send(stream, request).await?;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         return Err(format!("the server responded with {}", response.status()).into());

@@ -3,8 +3,12 @@
 use super::{TunnelHub, empty};
 use crate::concurrency::socket::CloseHandle;
 use controller_runtime::Body;
+use futures_util::FutureExt as _;
+use futures_util::future::join_all;
 use http::Request;
-use node_api::tunnel::{HANDOVER_HEADER, HANDOVER_PATH};
+use node_api::tunnel::{HANDOVER_HEADER, HANDOVER_PATH, LINK_HANDOVER_HEADER};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// An extension of the request that opens a tunnel.
 #[derive(Clone)]
@@ -18,6 +22,8 @@ pub(crate) struct TunnelSocket {
 pub(super) enum Method {
     /// The node opens a second tunnel on request, so the streams of this one continue.
     SecondTunnel,
+    /// The same, unless the migration of the node's link stream has failed.
+    SecondTunnelOverLink,
     /// The node reconnects only after this tunnel has closed.
     Close(Option<CloseHandle>),
 }
@@ -26,13 +32,16 @@ impl Method {
     pub(super) fn of(request: &Request<Body>) -> Self {
         match request.extensions().get::<TunnelSocket>() {
             Some(tunnel) if tunnel.is_direct && request.headers().contains_key(HANDOVER_HEADER) => Self::SecondTunnel,
+            Some(tunnel) if tunnel.is_direct && request.headers().contains_key(LINK_HANDOVER_HEADER) => {
+                Self::SecondTunnelOverLink
+            }
             tunnel => Self::Close(tunnel.map(|tunnel| tunnel.socket.clone())),
         }
     }
 }
 
 impl TunnelHub {
-    /// Whether every open stream would continue after [`Self::hand_over`].
+    /// Whether every open stream is certain to continue after [`Self::hand_over`].
     #[must_use]
     pub fn can_keep_all_streams(&self) -> bool {
         self.tunnels().values().all(|tunnel| matches!(tunnel.handover, Method::SecondTunnel))
@@ -41,16 +50,32 @@ impl TunnelHub {
     /// Makes every node open a new tunnel. Call it after this process has stopped accepting connections. It does not
     /// wait for the nodes.
     pub fn hand_over(&self) {
+        drop(self.begin_handover());
+    }
+
+    /// Makes requests within `period` from now wait until its end for a node that has no tunnel. After a restart, a remote
+    /// node needs longer to reconnect than [`tunnel_wait`](super::StreamOptions::tunnel_wait).
+    pub fn expect_reconnects(&self, period: Duration) {
+        *self.reconnect_deadline.lock() = Instant::now() + period;
+    }
+
+    /// Like [`Self::hand_over`]. The returned future completes when each remote node has responded or lost its tunnel.
+    pub fn begin_handover(&self) -> impl Future<Output = ()> + Send + use<> {
+        let mut responses = Vec::new();
         for tunnel in self.tunnels().values() {
             match &tunnel.handover {
                 Method::Close(socket) => socket.iter().for_each(CloseHandle::close),
-                Method::SecondTunnel => {
+                Method::SecondTunnel | Method::SecondTunnelOverLink => {
                     let request = Request::post(format!("http://node{HANDOVER_PATH}")).body(empty());
                     let (mut sender, request) = (tunnel.sender.clone(), request.expect("the URL is valid"));
                     // After an error the tunnel is closed, so the node reconnects anyway.
-                    runtime::spawn(async move { drop(sender.send_request(request).await) });
+                    let response = runtime::spawn(async move { drop(sender.send_request(request).await) });
+                    if matches!(tunnel.handover, Method::SecondTunnelOverLink) {
+                        responses.push(response);
+                    }
                 }
             }
         }
+        join_all(responses).map(drop)
     }
 }
