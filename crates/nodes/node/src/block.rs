@@ -24,7 +24,15 @@ pub(crate) fn is_volume_device(path: &Path) -> bool {
 /// Registers an attached disk with the kernel and returns its device file.
 pub(crate) fn open(address: &DiskAddress) -> io::Result<PathBuf> {
     match address {
-        DiskAddress::Link { export } => nbd::open(export),
+        DiskAddress::Link { export } => nbd::open(export, nbd::Content::Volume),
+        _ => scsi::open(address),
+    }
+}
+
+/// Like [`open`], for a disk whose size and content never change.
+pub(crate) fn open_image(address: &DiskAddress) -> io::Result<PathBuf> {
+    match address {
+        DiskAddress::Link { export } => nbd::open(export, nbd::Content::Image),
         _ => scsi::open(address),
     }
 }

@@ -1,16 +1,23 @@
 //! Forwards the requests of the kernel's NBD driver to the server, and hides connection failures from the kernel.
 
+mod block_cache;
+mod image;
+mod profile;
 mod queue;
 
+pub use block_cache::BlockCache;
+
 use crate::protocol::{Command, ExportInfo, Request, STATUS_READ_ONLY, STATUS_READ_WRITE, STATUS_UNKNOWN_EXPORT};
-use bytes::{Buf, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
+use image::ImageReader;
 use queue::{CacheMode, Queue};
+use std::collections::VecDeque;
 use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(500);
-/// The longest time for which a cached write waits for a flush.
+/// The longest time for which a cached write or a change to a start profile waits for a flush.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(5);
 const READ_BUFFER_BYTES: usize = 64 << 10;
 
@@ -48,7 +55,7 @@ where
     S: AsyncRead + AsyncWrite + Unpin,
     F: Future<Output = io::Result<S>>,
 {
-    Forwarder::new(kernel, CacheMode::WriteThrough).run(token, connect).await
+    Forwarder::new(kernel, Queue::new(CacheMode::WriteThrough)).run(token, connect).await
 }
 
 /// Like [`forward`], for a writable disk that has a write cache: a write completes without a round trip, and is durable
@@ -66,7 +73,51 @@ where
     S: AsyncRead + AsyncWrite + Unpin,
     F: Future<Output = io::Result<S>>,
 {
-    Forwarder::new(kernel, CacheMode::WriteBack).run(token, connect).await
+    Forwarder::new(kernel, Queue::new(CacheMode::WriteBack)).run(token, connect).await
+}
+
+/// Like [`forward`], for an image of `size_bytes`, whose content never changes. Keeps its blocks in `cache`, and reads
+/// ahead those that the cluster's last node read after it mounted the image.
+///
+/// # Errors
+/// As for [`forward`].
+pub async fn forward_image<S, F>(
+    kernel: impl AsyncRead + AsyncWrite + Unpin,
+    token: &str,
+    size_bytes: u64,
+    cache: BlockCache,
+    connect: impl FnMut() -> F,
+) -> io::Result<()>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+    F: Future<Output = io::Result<S>>,
+{
+    Forwarder::new(kernel, ImageReader::new(size_bytes, cache)).run(token, connect).await
+}
+
+/// Turns the kernel's requests and the server's replies into [`Output`].
+trait Pipeline {
+    fn output(&mut self) -> &mut Output;
+    /// Adds a request of the kernel. Its queue depth limits the requests that have not completed.
+    fn push(&mut self, request: Request);
+    /// Removes the server's complete replies from `buffer`. An error closes the disk.
+    fn take_replies(&mut self, buffer: &mut BytesMut) -> io::Result<()>;
+    /// Replaces the data for the server with the requests that a new stream must start with.
+    fn resend_all(&mut self);
+    /// Whether a completed write is not known to be durable.
+    fn has_cached_writes(&self) -> bool;
+    /// Whether [`Self::flush`] must be called within [`FLUSH_INTERVAL`].
+    fn needs_flush(&self) -> bool;
+    /// Makes the server store the data that only this node is known to have.
+    fn flush(&mut self);
+}
+
+#[derive(Default)]
+struct Output {
+    /// The data for the current stream.
+    to_server: VecDeque<Bytes>,
+    /// Complete replies. The kernel must never receive part of one, because the stream may fail before the rest arrives.
+    to_kernel: BytesMut,
 }
 
 enum Failure {
@@ -75,16 +126,16 @@ enum Failure {
 }
 
 /// The state that survives a reconnect.
-struct Forwarder<K> {
+struct Forwarder<K, P> {
     kernel: K,
     /// An incomplete request.
     from_kernel: BytesMut,
-    queue: Queue,
+    pipeline: P,
 }
 
-impl<K: AsyncRead + AsyncWrite + Unpin> Forwarder<K> {
-    fn new(kernel: K, mode: CacheMode) -> Self {
-        Self { kernel, from_kernel: BytesMut::new(), queue: Queue::new(mode) }
+impl<K: AsyncRead + AsyncWrite + Unpin, P: Pipeline> Forwarder<K, P> {
+    fn new(kernel: K, pipeline: P) -> Self {
+        Self { kernel, from_kernel: BytesMut::new(), pipeline }
     }
 
     async fn run<S, F>(mut self, token: &str, mut connect: impl FnMut() -> F) -> io::Result<()>
@@ -101,7 +152,7 @@ impl<K: AsyncRead + AsyncWrite + Unpin> Forwarder<K> {
                 }
             };
             match session.await {
-                Ok(()) if self.queue.has_cached_writes() => {
+                Ok(()) if self.pipeline.has_cached_writes() => {
                     return Err(io::Error::other("the disk was disconnected with unflushed writes"));
                 }
                 Ok(()) => return Ok(()),
@@ -115,14 +166,15 @@ impl<K: AsyncRead + AsyncWrite + Unpin> Forwarder<K> {
     /// Resends the queued requests, and then forwards in both directions until the kernel disconnects.
     async fn run_session(&mut self, stream: impl AsyncRead + AsyncWrite) -> Result<(), Failure> {
         let (mut server_reader, mut server_writer) = tokio::io::split(stream);
-        let (mut from_server, queue) = (BytesMut::new(), &mut self.queue);
+        let mut from_server = BytesMut::new();
+        let pipeline = &mut self.pipeline;
         let mut flush_timer = std::pin::pin!(tokio::time::sleep(FLUSH_INTERVAL));
-        queue.resend_all();
+        pipeline.resend_all();
         loop {
             self.from_kernel.reserve(READ_BUFFER_BYTES);
             from_server.reserve(READ_BUFFER_BYTES);
-            let next_unsent = queue.to_server.front().cloned().unwrap_or_default();
-            let needed_flush = queue.needs_flush();
+            let next_unsent = pipeline.output().to_server.front().cloned().unwrap_or_default();
+            let needed_flush = pipeline.needs_flush();
             tokio::select! {
                 read = self.kernel.read_buf(&mut self.from_kernel) => {
                     if read.map_err(Failure::Fatal)? == 0 {
@@ -132,27 +184,27 @@ impl<K: AsyncRead + AsyncWrite + Unpin> Forwarder<K> {
                         if request.command == Command::Disconnect {
                             return Ok(());
                         }
-                        queue.push(request);
+                        pipeline.push(request);
                     }
                 }
                 written = server_writer.write(&next_unsent), if !next_unsent.is_empty() => {
                     match written.map_err(Failure::Retryable)? {
-                        count if count == next_unsent.len() => drop(queue.to_server.pop_front()),
-                        count => queue.to_server[0].advance(count),
+                        count if count == next_unsent.len() => drop(pipeline.output().to_server.pop_front()),
+                        count => pipeline.output().to_server[0].advance(count),
                     }
                 }
                 read = server_reader.read_buf(&mut from_server) => {
                     if read.map_err(Failure::Retryable)? == 0 {
                         return Err(Failure::Retryable(io::ErrorKind::UnexpectedEof.into()));
                     }
-                    queue.take_replies(&mut from_server).map_err(Failure::Fatal)?;
+                    pipeline.take_replies(&mut from_server).map_err(Failure::Fatal)?;
                 }
-                () = &mut flush_timer, if needed_flush => queue.flush(),
+                () = &mut flush_timer, if needed_flush => pipeline.flush(),
             }
-            if queue.needs_flush() && !needed_flush {
+            if pipeline.needs_flush() && !needed_flush {
                 flush_timer.as_mut().reset(tokio::time::Instant::now() + FLUSH_INTERVAL);
             }
-            self.kernel.write_all(&queue.to_kernel.split()).await.map_err(Failure::Fatal)?;
+            self.kernel.write_all(&pipeline.output().to_kernel.split()).await.map_err(Failure::Fatal)?;
         }
     }
 }

@@ -6,6 +6,9 @@
 //! The reply to a flush or to a write means that the server has fsynced that request and all earlier ones. The
 //! exception is a write with the *deferred sync* flag, an extension to NBD. A server that does not know the flag ignores
 //! it, and a client that does not know it never needs to flush, so the flag needs no negotiation.
+//!
+//! A read or a write at [`PROFILE_OFFSET`] loads or saves the *start profile* of an image, which lists the blocks to read
+//! ahead. A server without profiles rejects it like any request beyond the end of the file, and continues the session.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use std::io;
@@ -14,6 +17,9 @@ use std::io;
 pub const ALPN: &[u8] = b"socialweb/disk/1";
 /// The maximum length of one read or write.
 pub const MAX_PAYLOAD_BYTES: usize = 256 << 10;
+
+pub(crate) const PROFILE_OFFSET: u64 = u64::MAX;
+pub(crate) const PROFILE_BYTES: usize = 4096;
 
 pub(crate) const STATUS_UNKNOWN_EXPORT: u8 = 0;
 pub(crate) const STATUS_READ_ONLY: u8 = 1;
@@ -25,7 +31,6 @@ const FLAGS_RANGE: std::ops::Range<usize> = 4..6;
 /// NBD's "force unit access": the kernel needs this write to be durable when it completes.
 const FLAG_FUA: u16 = 1;
 const FLAG_DEFERRED_SYNC: u16 = 1 << 15;
-const COMMAND_FLUSH: u16 = 3;
 const REPLY_MAGIC: u32 = 0x6744_6698;
 pub(crate) const REPLY_HEADER_BYTES: usize = 16;
 
@@ -40,11 +45,11 @@ pub struct ExportInfo {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Command {
-    Read,
-    Write,
-    Disconnect,
-    Flush,
-    Trim,
+    Read = 0,
+    Write = 1,
+    Disconnect = 2,
+    Flush = 3,
+    Trim = 4,
 }
 
 /// An NBD request.
@@ -54,7 +59,6 @@ pub(crate) struct Request {
     flags: u16,
     /// An ID that the reply repeats.
     cookie: u64,
-    #[cfg_attr(not(feature = "server"), expect(dead_code))]
     pub offset: u64,
     pub length: usize,
     /// The header, followed by the data of a write.
@@ -74,7 +78,7 @@ impl Request {
             0 => Command::Read,
             1 => Command::Write,
             2 => Command::Disconnect,
-            COMMAND_FLUSH => Command::Flush,
+            3 => Command::Flush,
             4 => Command::Trim,
             _ => return invalid("unsupported NBD command"),
         };
@@ -89,14 +93,29 @@ impl Request {
         Ok(Some(Self { command, flags, cookie, offset, length, encoded: buffer.split_to(encoded_length).freeze() }))
     }
 
-    /// Creates a flush that the kernel has not sent.
     pub(crate) fn flush() -> Self {
-        let mut encoded = BytesMut::new();
+        Self::new(Command::Flush, 0, 0, &[])
+    }
+
+    pub(crate) fn read(offset: u64, length: usize) -> Self {
+        Self::new(Command::Read, offset, length, &[])
+    }
+
+    pub(crate) fn write(offset: u64, payload: &[u8]) -> Self {
+        Self::new(Command::Write, offset, payload.len(), payload)
+    }
+
+    /// Creates a request that the kernel has not sent. It has no flags and no cookie.
+    fn new(command: Command, offset: u64, length: usize, payload: &[u8]) -> Self {
+        let mut encoded = BytesMut::with_capacity(REQUEST_HEADER_BYTES + payload.len());
         encoded.put_u32(REQUEST_MAGIC);
         encoded.put_u16(0);
-        encoded.put_u16(COMMAND_FLUSH);
-        encoded.resize(REQUEST_HEADER_BYTES, 0);
-        Self { command: Command::Flush, flags: 0, cookie: 0, offset: 0, length: 0, encoded: encoded.freeze() }
+        encoded.put_u16(command as u16);
+        encoded.put_u64(0);
+        encoded.put_u64(offset);
+        encoded.put_u32(length as u32);
+        encoded.put_slice(payload);
+        Self { command, flags: 0, cookie: 0, offset, length, encoded: encoded.freeze() }
     }
 
     /// Returns a copy with or without the deferred sync flag. It shares no memory with the buffer that it was read into.
@@ -132,6 +151,16 @@ impl Request {
     /// The number of bytes that follow the header of a successful reply.
     pub(crate) fn reply_payload_length(&self) -> usize {
         if self.command == Command::Read { self.length } else { 0 }
+    }
+
+    /// Removes this request's reply from `buffer`, unless it is incomplete. Also returns whether it reports success.
+    pub(crate) fn take_reply(&self, buffer: &mut BytesMut) -> Option<(BytesMut, bool)> {
+        let succeeded = buffer.starts_with(&self.reply_header(0));
+        let length = REPLY_HEADER_BYTES + if succeeded { self.reply_payload_length() } else { 0 };
+        if buffer.len() < length {
+            return None;
+        }
+        Some((buffer.split_to(length), succeeded))
     }
 
     /// Encodes the header of the reply. `errno` is 0 for success.

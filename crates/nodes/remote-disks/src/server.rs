@@ -2,6 +2,7 @@
 
 mod copies;
 mod export;
+mod profiles;
 mod record;
 mod registry;
 mod replicas;
@@ -19,6 +20,7 @@ use export::Export;
 use futures_util::FutureExt;
 use node_api::disk::DiskAddress;
 use parking_lot::Mutex;
+use profiles::Profiles;
 use record::TOKEN_LENGTH;
 use registry::Registry;
 use replicas::SharedRecords;
@@ -63,7 +65,8 @@ impl RemoteDisks {
     /// When an attachment cannot be read, or another process has locked its file.
     pub async fn open_with(state_dir: impl AsRef<Path>, limits: BandwidthLimits) -> io::Result<Self> {
         let state_dir = state_dir.as_ref().to_owned();
-        let registry = blocking(move || Registry::open(&state_dir, limits)).await?;
+        let profiles = Profiles::start();
+        let registry = blocking(move || Registry::open(&state_dir, limits, profiles)).await?;
         Ok(Self {
             registry: Arc::new(Mutex::new(registry)),
             shared: Arc::default(),

@@ -11,6 +11,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
+use std::sync::LazyLock;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
@@ -20,6 +21,13 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_DIRTY_BYTES: u64 = 16 << 20;
 
 static DISKS_BY_TOKEN: Mutex<BTreeMap<String, Disk>> = Mutex::new(BTreeMap::new());
+static IMAGE_CACHE: LazyLock<client::BlockCache> = LazyLock::new(client::BlockCache::default);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Content {
+    Image,
+    Volume,
+}
 
 struct Disk {
     device: Device,
@@ -28,7 +36,7 @@ struct Disk {
 }
 
 /// Connects a device to a disk, unless it has one, and returns the device file.
-pub(super) fn open(token: &str) -> io::Result<PathBuf> {
+pub(super) fn open(token: &str, content: Content) -> io::Result<PathBuf> {
     if let Some(disk) = disks().get(token) {
         return Ok(disk.device.path());
     }
@@ -44,7 +52,9 @@ pub(super) fn open(token: &str) -> io::Result<PathBuf> {
         let connect = || async { Ok(server.open(ALPN).await?) };
         let forward = async {
             let kernel = tokio::net::UnixStream::from_std(agent_end)?;
-            if info.read_only {
+            if content == Content::Image {
+                client::forward_image(kernel, &task_token, info.size_bytes, IMAGE_CACHE.clone(), connect).await
+            } else if info.read_only {
                 client::forward(kernel, &task_token, connect).await
             } else {
                 client::forward_with_write_cache(kernel, &task_token, connect).await

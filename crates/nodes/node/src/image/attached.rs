@@ -102,7 +102,7 @@ impl AttachedImages {
 }
 
 fn mount(address: &DiskAddress, target: &Path) -> io::Result<()> {
-    let device = block::open(address)?;
+    let device = block::open_image(address)?;
     std::fs::create_dir_all(target)?;
     Ok(rustix::mount::mount(device, target, "erofs", MountFlags::RDONLY, c"")?)
 }

@@ -7,8 +7,9 @@
 //! Resending can briefly undo a write with an older one to the same block. Both are unflushed as far as the kernel
 //! knows, so it expects either after a crash.
 
-use crate::protocol::{Command, REPLY_HEADER_BYTES, Request};
-use bytes::{Buf, Bytes, BytesMut};
+use super::{Output, Pipeline};
+use crate::protocol::{Command, Request};
+use bytes::{Buf, BytesMut};
 use std::collections::VecDeque;
 use std::io;
 
@@ -61,10 +62,7 @@ pub(super) struct Queue {
     cached_bytes: usize,
     /// The size of the cacheable requests that no queued request makes durable.
     unflushed_bytes: usize,
-    /// The data for the current stream.
-    pub to_server: VecDeque<Bytes>,
-    /// Complete replies. The kernel must never receive part of one, because the stream may fail before the rest arrives.
-    pub to_kernel: BytesMut,
+    output: Output,
 }
 
 impl Queue {
@@ -75,28 +73,53 @@ impl Queue {
             in_flight: VecDeque::new(),
             cached_bytes: 0,
             unflushed_bytes: 0,
-            to_server: VecDeque::new(),
-            to_kernel: BytesMut::new(),
+            output: Output::default(),
         }
     }
 
-    /// Whether a completed write is not known to be durable.
-    pub(super) fn has_cached_writes(&self) -> bool {
+    fn send(&mut self, entry: Entry) {
+        if entry.request.needs_sync() {
+            self.unflushed_bytes = 0;
+        }
+        self.output.to_server.push_back(entry.request.encoded.clone());
+        self.in_flight.push_back(entry);
+    }
+
+    /// Removes the writes that an fsync has made durable, and gives their room to the waiting ones.
+    fn remove_synced(&mut self) {
+        for entry in self.unsynced.drain(..) {
+            if entry.completion == Completion::Cached {
+                self.cached_bytes -= entry.cache_bytes();
+            } else {
+                self.output.to_kernel.extend_from_slice(&entry.request.reply_header(0));
+            }
+        }
+        for entry in self.in_flight.iter_mut().filter(|entry| entry.completion == Completion::WhenCached) {
+            complete_if_cache_has_room(entry, &mut self.cached_bytes, &mut self.output.to_kernel);
+        }
+    }
+}
+
+impl Pipeline for Queue {
+    fn output(&mut self) -> &mut Output {
+        &mut self.output
+    }
+
+    fn has_cached_writes(&self) -> bool {
         self.cached_bytes > 0
     }
 
     /// Whether a write stays in the queue until another flush is added.
-    pub(super) fn needs_flush(&self) -> bool {
+    fn needs_flush(&self) -> bool {
         self.unflushed_bytes > 0
     }
 
-    /// Adds a request of the kernel. Its queue depth limits the requests that have not completed.
-    pub(super) fn push(&mut self, request: Request) {
+    fn push(&mut self, request: Request) {
         if self.mode == CacheMode::WriteThrough || !request.is_cacheable() {
             return self.send(Entry { request, completion: Completion::OnReply });
         }
         let mut entry = Entry { request: request.with_deferred_sync(true), completion: Completion::WhenCached };
-        complete_if_cache_has_room(&mut entry, &mut self.cached_bytes, &mut self.to_kernel);
+        complete_if_cache_has_room(&mut entry, &mut self.cached_bytes, &mut self.output.to_kernel);
         self.unflushed_bytes += entry.cache_bytes();
         self.send(entry);
         if self.unflushed_bytes >= FLUSH_INTERVAL_BYTES {
@@ -105,24 +128,16 @@ impl Queue {
     }
 
     /// Adds a flush of the client's own.
-    pub(super) fn flush(&mut self) {
+    fn flush(&mut self) {
         self.send(Entry { request: Request::flush(), completion: Completion::Never });
-    }
-
-    fn send(&mut self, entry: Entry) {
-        if entry.request.needs_sync() {
-            self.unflushed_bytes = 0;
-        }
-        self.to_server.push_back(entry.request.encoded.clone());
-        self.in_flight.push_back(entry);
     }
 
     /// Queues every request for a new stream, because the server may have lost all that it has not fsynced.
     ///
     /// The writes are resent without deferred sync. Each reply then shortens the queue, so that even a series of
     /// short-lived streams empties it.
-    pub(super) fn resend_all(&mut self) {
-        self.to_server.clear();
+    fn resend_all(&mut self) {
+        self.output.to_server.clear();
         let (unsynced, in_flight) = (std::mem::take(&mut self.unsynced), std::mem::take(&mut self.in_flight));
         for Entry { request, completion } in unsynced.into_iter().chain(in_flight) {
             self.send(Entry { request: request.with_deferred_sync(false), completion });
@@ -131,18 +146,13 @@ impl Queue {
 
     /// Removes the complete replies from `buffer`. Fails if the server could not store a write that the kernel may
     /// consider complete, because no later flush may succeed then.
-    pub(super) fn take_replies(&mut self, buffer: &mut BytesMut) -> io::Result<()> {
+    fn take_replies(&mut self, buffer: &mut BytesMut) -> io::Result<()> {
         while let Some(Entry { request, .. }) = self.in_flight.front() {
-            let succeeded = buffer.starts_with(&request.reply_header(0));
-            let length = REPLY_HEADER_BYTES + if succeeded { request.reply_payload_length() } else { 0 };
-            if buffer.len() < length {
-                break;
-            }
-            let reply = buffer.split_to(length);
+            let Some((reply, succeeded)) = request.take_reply(buffer) else { break };
             let entry = self.in_flight.pop_front().expect("the queue has a first entry");
             let is_durable = succeeded && entry.request.needs_sync();
             match entry.completion {
-                Completion::OnReply => self.to_kernel.unsplit(reply),
+                Completion::OnReply => self.output.to_kernel.unsplit(reply),
                 // A trim is only a hint.
                 _ if !succeeded && entry.request.command != Command::Trim => return Err(write_error(&reply)),
                 Completion::WhenCached | Completion::Cached => self.unsynced.push_back(entry),
@@ -153,20 +163,6 @@ impl Queue {
             }
         }
         Ok(())
-    }
-
-    /// Removes the writes that an fsync has made durable, and gives their room to the waiting ones.
-    fn remove_synced(&mut self) {
-        for entry in self.unsynced.drain(..) {
-            if entry.completion == Completion::Cached {
-                self.cached_bytes -= entry.cache_bytes();
-            } else {
-                self.to_kernel.extend_from_slice(&entry.request.reply_header(0));
-            }
-        }
-        for entry in self.in_flight.iter_mut().filter(|entry| entry.completion == Completion::WhenCached) {
-            complete_if_cache_has_room(entry, &mut self.cached_bytes, &mut self.to_kernel);
-        }
     }
 }
 

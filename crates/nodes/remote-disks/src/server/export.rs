@@ -5,7 +5,8 @@
 
 mod tracking;
 
-use crate::protocol::{Command, Request};
+use super::profiles::ProfileHandle;
+use crate::protocol::{Command, PROFILE_OFFSET, Request};
 use compute_api::Throttle;
 use parking_lot::{Mutex, MutexGuard};
 use runtime::Shutdown;
@@ -15,8 +16,8 @@ use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
 use tracking::Trackers;
 
@@ -29,6 +30,8 @@ pub(super) struct Export {
     pub read_only: bool,
     /// Shared by all exports of a machine.
     pub throttle: Arc<Throttle>,
+    /// Set on a read-only export that this process has attached for a cluster.
+    pub profile: OnceLock<ProfileHandle>,
     /// Triggered by [`Self::close`].
     pub closed: Shutdown,
     /// `None` before [`Self::install`] and after [`Self::close`]. The mutex is held during I/O.
@@ -60,6 +63,7 @@ impl Export {
         Self {
             read_only,
             throttle,
+            profile: OnceLock::new(),
             closed: Shutdown::new(),
             file: Mutex::default(),
             has_file: AtomicBool::new(false),
@@ -171,6 +175,11 @@ impl Export {
 
     /// Returns the data of a read, and an empty vector for other commands.
     fn execute_one(&self, file: &File, size_bytes: u64, request: &Request) -> io::Result<Vec<u8>> {
+        if request.offset == PROFILE_OFFSET
+            && let Some(profile) = self.profile.get()
+        {
+            return profile.execute(request);
+        }
         let (offset, length) = (request.offset, request.length as u64);
         if offset.saturating_add(length) > size_bytes {
             return Err(Errno::INVAL.into());

@@ -8,6 +8,7 @@ mod moves;
 
 use super::copies::{self, SHARED_DIRECTORY};
 use super::export::{Export, open_locked};
+use super::profiles::Profiles;
 use super::record::{Record, id_of};
 use compute_api::{BandwidthLimits, MachineId, Throttle};
 use durable_files::{AtomicFile, Durability};
@@ -34,6 +35,7 @@ pub(super) struct Registry {
     state_dir: PathBuf,
     records_dir: PathBuf,
     limits: BandwidthLimits,
+    profiles: Profiles,
     /// Keyed by ID.
     attachments: BTreeMap<String, Attachment>,
     /// An attach request can race with the release of its machine. If it succeeded, the file would stay locked forever.
@@ -45,7 +47,7 @@ pub(super) struct Registry {
 }
 
 impl Registry {
-    pub(super) fn open(state_dir: &Path, limits: BandwidthLimits) -> io::Result<Self> {
+    pub(super) fn open(state_dir: &Path, limits: BandwidthLimits, profiles: Profiles) -> io::Result<Self> {
         let records_dir = state_dir.join("remote-disks");
         DirBuilder::new().recursive(true).mode(0o700).create(&records_dir)?;
         durable_files::sync(state_dir)?;
@@ -53,6 +55,7 @@ impl Registry {
             state_dir: state_dir.canonicalize()?,
             records_dir,
             limits,
+            profiles,
             attachments: BTreeMap::new(),
             recently_revoked: VecDeque::new(),
             sharing: None,
@@ -99,6 +102,7 @@ impl Registry {
         if self.recently_revoked.contains(&machine) {
             return Err(io::Error::other("the machine has been released"));
         }
+        let profile = cluster.clone().map(|cluster| self.profiles.handle(cluster, file.to_owned()));
         let cluster = self.sharing.as_ref().map(|sharing| sharing.require_owned(cluster)).transpose()?;
         let path = self.relative_path(file);
         let existing = self.records_of(&machine).find(|record| record.path == path).cloned();
@@ -129,6 +133,9 @@ impl Registry {
                 return Err(error);
             }
             self.attachments.entry(id).and_modify(|attachment| attachment.is_stored = true);
+        }
+        if read_only && let Some(profile) = profile {
+            self.attachments[&record.id()].export.profile.get_or_init(|| profile);
         }
         Ok(record.token)
     }

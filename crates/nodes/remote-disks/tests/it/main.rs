@@ -1,6 +1,7 @@
 //! Tests the disk server and client on real files, over in-memory streams. The tests send the NBD requests that a
 //! kernel would send. The end-to-end tests of rented nodes use a real kernel.
 
+mod images;
 mod replicas;
 mod write_cache;
 
@@ -79,22 +80,36 @@ fn connect_with_byte_limit(disks: RemoteDisks, limit: u64) -> DuplexStream {
 
 /// Sends a request, and reads the header of its reply.
 async fn request(stream: &mut DuplexStream, command: u32, offset: u64, length: usize, data: &[u8]) -> io::Result<()> {
-    const REQUEST_MAGIC: u32 = 0x2560_9513;
-    const REPLY_MAGIC: u32 = 0x6744_6698;
-    let cookie = offset;
     let exchange = async {
-        stream.write_u32(REQUEST_MAGIC).await?;
-        stream.write_u32(command).await?;
-        stream.write_u64(cookie).await?;
-        stream.write_u64(offset).await?;
-        stream.write_u32(length as u32).await?;
-        stream.write_all(data).await?;
-        assert_eq!(stream.read_u32().await?, REPLY_MAGIC);
-        let errno = stream.read_i32().await?;
-        assert_eq!(stream.read_u64().await?, cookie);
-        if errno == 0 { Ok(()) } else { Err(io::Error::from_raw_os_error(errno)) }
+        send_request(stream, command, offset, length, data).await?;
+        read_reply_header(stream, offset).await
     };
     tokio::time::timeout(WAIT_TIMEOUT, exchange).await.expect("the request should not time out")
+}
+
+/// Sends a request whose cookie is its offset.
+async fn send_request(
+    stream: &mut DuplexStream,
+    command: u32,
+    offset: u64,
+    length: usize,
+    data: &[u8],
+) -> io::Result<()> {
+    const REQUEST_MAGIC: u32 = 0x2560_9513;
+    stream.write_u32(REQUEST_MAGIC).await?;
+    stream.write_u32(command).await?;
+    stream.write_u64(offset).await?;
+    stream.write_u64(offset).await?;
+    stream.write_u32(length as u32).await?;
+    stream.write_all(data).await
+}
+
+async fn read_reply_header(stream: &mut DuplexStream, cookie: u64) -> io::Result<()> {
+    const REPLY_MAGIC: u32 = 0x6744_6698;
+    assert_eq!(stream.read_u32().await?, REPLY_MAGIC);
+    let errno = stream.read_i32().await?;
+    assert_eq!(stream.read_u64().await?, cookie);
+    if errno == 0 { Ok(()) } else { Err(io::Error::from_raw_os_error(errno)) }
 }
 
 async fn write(stream: &mut DuplexStream, offset: u64, data: &[u8]) -> io::Result<()> {

@@ -135,6 +135,18 @@ async fn a_commit_takes_one_round_trip_and_one_with_a_journal_takes_two() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn sequential_writes_keep_8_mib_in_flight() {
+    let mut disk = CachedDisk::new().await;
+    let data = vec![1; MAX_PAYLOAD_BYTES];
+    let started_at = Instant::now();
+    for _ in 0..(31 << 20) / MAX_PAYLOAD_BYTES {
+        write(&mut disk.kernel, 0, &data).await.unwrap();
+    }
+    disk.flush().await.unwrap();
+    assert_eq!(started_at.elapsed(), 4 * ROUND_TRIP);
+}
+
+#[tokio::test(start_paused = true)]
 async fn power_failures_lose_no_write_and_a_flush_makes_all_durable() {
     const BLOCKS: u64 = 8;
     for seed in 1..=test_support::rounds(3, 20_u64) {
