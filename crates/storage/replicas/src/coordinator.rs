@@ -2,8 +2,9 @@
 //!
 //! Each *round* reads the table, the heartbeats and the fence keys from one snapshot, and commits one transaction. The
 //! transaction writes this replica's heartbeat, and any change to the table on the condition that the table is still as
-//! it was read.
+//! it was read. A round runs at each heartbeat, when the table changes, and when another replica's lease expires.
 
+use crate::arrivals::Arrivals;
 use crate::state::{Fence, State};
 use crate::table::Pins;
 use crate::{Error, Member, Options, Phase, Shards, Table, keys};
@@ -26,6 +27,7 @@ pub(crate) struct Coordinator {
     term: u64,
     has_joined: bool,
     observations: BTreeMap<String, Observation>,
+    arrivals: Arc<Arrivals>,
     last_read_at: Instant,
 }
 
@@ -33,10 +35,18 @@ pub(crate) struct Coordinator {
 #[derive(Default)]
 struct Observation {
     revision: Option<Revision>,
-    /// For how long the heartbeat has not changed.
+    /// For how long the heartbeat has not changed since a round first read it.
     silence: Duration,
+    /// How long before that read the watch had delivered the heartbeat.
+    initial_age: Duration,
     /// Whether the heartbeat has changed since it was first seen, which shows that the process is running.
     is_alive: bool,
+}
+
+impl Observation {
+    fn remaining_lease(&self, member: &Member) -> Duration {
+        Duration::from_millis(member.lease_millis).saturating_sub(self.initial_age + self.silence)
+    }
 }
 
 /// When to run the next round.
@@ -79,12 +89,22 @@ impl Coordinator {
             term: 0,
             has_joined: false,
             observations: BTreeMap::new(),
+            arrivals: Arc::default(),
             last_read_at: Instant::now(),
         }
     }
 
     /// Runs rounds until the replica leaves or fails. `wake` starts the next round early.
-    pub(crate) async fn run(mut self, wake: Arc<Notify>) {
+    pub(crate) async fn run(self, wake: Arc<Notify>) {
+        let store = self.store.clone();
+        let arrivals = self.arrivals.clone();
+        tokio::select! {
+            () = self.run_rounds(&wake) => {}
+            () = arrivals.follow(&*store, &wake) => {}
+        }
+    }
+
+    async fn run_rounds(mut self, wake: &Notify) {
         let interval = self.options.heartbeat_interval();
         loop {
             let started = Instant::now();
@@ -93,7 +113,7 @@ impl Coordinator {
             let next_round = match tokio::time::timeout_at(deadline, self.round()).await.unwrap_or(Err(Error::Timeout))
             {
                 Ok(Next::Soon) => Instant::now() + RETRY_DELAY,
-                Ok(Next::AfterInterval) => started + interval,
+                Ok(Next::AfterInterval) => self.before_other_lease_expires(started + interval),
                 Ok(Next::Never) => return self.stop(None),
                 Err(error @ (Error::Store(_) | Error::Timeout)) => {
                     tracing::warn!(error = runtime::error_chain(&error), "cannot renew this replica's lease");
@@ -115,6 +135,17 @@ impl Coordinator {
 
     fn before_lease_expires(&self, time: Instant) -> Instant {
         self.state.borrow().lease_deadline.map_or(time, |deadline| deadline.min(time))
+    }
+
+    fn before_other_lease_expires(&self, time: Instant) -> Instant {
+        let state = self.state.borrow();
+        let others = state.table.members.iter().filter(|(name, _)| **name != self.options.name);
+        others
+            .filter_map(|(name, member)| Some(self.observations.get(name)?.remaining_lease(member)))
+            // The last round has already tried to remove the replicas whose leases had expired.
+            .filter(|remaining| !remaining.is_zero())
+            .filter_map(|remaining| self.last_read_at.checked_add(remaining))
+            .fold(time, Instant::min)
     }
 
     fn stop(&self, failure: Option<Error>) {
@@ -209,31 +240,42 @@ impl Coordinator {
         let entries: BTreeMap<_, _> = found.entries.into_iter().map(|entry| (entry.key.clone(), entry)).collect();
         let table = entries.get(&keys::TABLE).map(keys::decode).transpose()?.unwrap_or_default();
         let snapshot = Snapshot { table, entries };
-        // A long gap means that the store was unavailable or this process was frozen. It counts only in part, so that
-        // the replicas do not remove each other after an outage of the store.
-        let elapsed = self.last_read_at.elapsed().min(2 * self.options.heartbeat_interval());
-        self.last_read_at = Instant::now();
+        self.observe(&snapshot);
+        Ok(snapshot)
+    }
+
+    fn observe(&mut self, snapshot: &Snapshot) {
+        let now = Instant::now();
+        let gap = now - self.last_read_at;
+        self.last_read_at = now;
+        // A long gap means that the store was unavailable or this process was frozen. It counts only in part, and the
+        // initial ages not at all, so that the replicas do not remove each other after an outage of the store.
+        let max_gap = 2 * self.options.heartbeat_interval();
         self.observations.retain(|name, _| snapshot.table.members.contains_key(name));
         for name in snapshot.table.members.keys() {
-            let revision = snapshot.revision_of(&keys::heartbeat(name));
-            let observe = |seen: &mut Observation| {
-                if seen.revision == revision {
-                    seen.silence += elapsed;
-                } else {
-                    *seen = Observation { revision, silence: Duration::ZERO, is_alive: true };
-                }
+            let key = keys::heartbeat(name);
+            let revision = snapshot.revision_of(&key);
+            let Some(seen) = self.observations.get_mut(name) else {
+                self.observations.insert(name.clone(), Observation { revision, ..Observation::default() });
+                continue;
             };
-            let first = Observation { revision, ..Observation::default() };
-            self.observations.entry(name.clone()).and_modify(observe).or_insert(first);
+            if seen.revision == revision {
+                seen.silence += gap.min(max_gap);
+            } else {
+                let arrived_at = revision.and_then(|revision| self.arrivals.time_of(&key, revision));
+                let initial_age = now - arrived_at.unwrap_or(now);
+                *seen = Observation { revision, silence: Duration::ZERO, initial_age, is_alive: true };
+            }
+            if gap > max_gap {
+                seen.initial_age = Duration::ZERO;
+            }
         }
-        Ok(snapshot)
     }
 
     /// Removes the other replicas whose leases have expired, on the condition that they send no heartbeat meanwhile.
     fn remove_expired(&self, snapshot: &Snapshot, table: &mut Table, txn: &mut Txn) {
         table.members.retain(|name, member| {
-            let lease_duration = Duration::from_millis(member.lease_millis);
-            let has_expired = self.observations.get(name).is_some_and(|seen| seen.silence >= lease_duration);
+            let has_expired = self.observations.get(name).is_some_and(|seen| seen.remaining_lease(member).is_zero());
             if !has_expired || *name == self.options.name {
                 return true;
             }

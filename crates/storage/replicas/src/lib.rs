@@ -13,6 +13,7 @@
 //! - [`Machines`] records the replica that runs each VM, so that no VM is started twice.
 
 mod admission;
+mod arrivals;
 mod coordinator;
 mod error;
 mod fence;

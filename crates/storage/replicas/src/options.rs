@@ -6,7 +6,7 @@ use std::time::Duration;
 
 /// The minimum number of heartbeats in one lease duration.
 const HEARTBEATS_PER_LEASE: u32 = 5;
-/// A replica also reads the table at each heartbeat, so this limits how long a handover takes.
+/// A replica also reads the table at each heartbeat, so this limits how long a handover takes if its watch fails.
 const MAX_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The identity and timing of a replica.

@@ -5,6 +5,7 @@ mod machines;
 
 use crate::{Options, Replica, Shard, Shards, Supervisor, Workload};
 use async_trait::async_trait;
+use futures_util::StreamExt as _;
 use parking_lot::Mutex;
 use runtime::{BoxError, Shutdown, TaskPolicy, TaskSet};
 use std::sync::Arc;
@@ -46,7 +47,15 @@ impl Store for Link {
     }
 
     async fn watch(&self, range: &KeyRange, after: Revision) -> Result<WatchStream, Error> {
-        self.wait().await.watch(range, after).await
+        let watch = self.wait().await.watch(range, after).await?;
+        let is_up = self.is_up.subscribe();
+        Ok(Box::pin(watch.then(move |item| {
+            let mut is_up = is_up.clone();
+            async move {
+                is_up.wait_for(|is_up| *is_up).await.map_err(|_| Error::Closed)?;
+                item
+            }
+        })))
     }
 
     async fn compact(&self, revision: Revision) -> Result<(), Error> {

@@ -17,14 +17,56 @@ async fn a_partitioned_replica_loses_its_shards_and_its_delayed_write_is_rejecte
     let store = a.replica.store();
     let delayed = runtime::spawn(async move { store.commit(put("delayed")).await });
     let failover = until_balanced(&[&b, &c]).await;
-    assert!((4..8).contains(&failover.as_secs()), "{failover:?}");
+    assert!((4..6).contains(&failover.as_secs()), "{failover:?}");
     assert!(local.ended.is_triggered() && remote.ended.is_triggered());
-    assert!(a.running().is_empty() && a.replica.route("root").is_none());
+    assert!(a.replica.route("root").is_none());
+    // The writer ignores the shutdown signal, so only the fence excludes it until the supervisor aborts it.
+    assert!(until("the controllers to stop", || a.running().is_empty()).await <= a.replica.options().stop_timeout);
 
     a.set_connected(true);
     assert!(matches!(delayed.await.unwrap(), Err(Error::Unavailable(_))));
     assert_eq!(network.store.get(b"delayed", None).await.unwrap(), None);
     until_balanced(&[&a, &b, &c]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn all_survivors_take_over_when_the_lease_expires_and_not_before() {
+    for offset in (0..1000).step_by(250).map(Duration::from_millis) {
+        let network = Network::default();
+        let a = network.start("a").await;
+        let b = network.start("b").await;
+        let c = network.start("c").await;
+        until_balanced(&[&a, &b, &c]).await;
+        // An early round shifts the heartbeats of `a` against those of the others.
+        sleep(offset).await;
+        a.replica.set_phase(crate::Phase::Ready);
+        sleep(Duration::from_millis(2500)).await;
+        a.set_connected(false);
+        let expiry = a.replica.state().borrow().lease_deadline.unwrap();
+        tokio::time::sleep_until(expiry).await;
+        assert!(network.store.get(&keys::fence("a"), None).await.unwrap().is_some());
+        let delay = until_balanced(&[&b, &c]).await;
+        assert!(delay <= Duration::from_millis(100), "{delay:?} with the offset {offset:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_stalls_for_less_than_its_lease_keeps_its_shards() {
+    let network = Network::default();
+    let a = network.start("a").await;
+    let b = network.start("b").await;
+    until_balanced(&[&a, &b]).await;
+    let before = network.store.get(&keys::TABLE, None).await.unwrap();
+    for _ in 0..10 {
+        sleep(Duration::from_millis(2300)).await;
+        a.set_connected(false);
+        let expiry = a.replica.state().borrow().lease_deadline.unwrap();
+        tokio::time::sleep_until(expiry - Duration::from_millis(50)).await;
+        a.set_connected(true);
+    }
+    sleep(Duration::from_secs(2)).await;
+    assert_eq!(network.store.get(&keys::TABLE, None).await.unwrap(), before);
+    assert_eq!(*a.starts.lock(), 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -95,7 +137,7 @@ async fn a_replica_that_leaves_hands_over_before_its_lease_expires() {
     a.shutdown.trigger();
     a.supervisor.await.unwrap().unwrap();
     a.replica.leave().await;
-    assert!(until_balanced(&[&b]).await < Duration::from_secs(2));
+    assert!(until_balanced(&[&b]).await < Duration::from_millis(100));
     assert!(b.replica.table().members.keys().eq(["b"]));
 }
 
