@@ -1,6 +1,6 @@
 //! Values that are read at each scrape, instead of being recorded as events occur.
 
-use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::counter::{ConstCounter, Counter};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
@@ -18,6 +18,11 @@ impl Snapshot {
         if let Ok(value) = value.try_into() {
             self.registry.register(name, help, ConstGauge::<i64>::new(value));
         }
+    }
+
+    /// Adds a counter without labels. Its name gets the suffix `_total`.
+    pub fn counter(&mut self, name: &str, help: &str, value: u64) {
+        self.registry.register(name, help, ConstCounter::new(value));
     }
 
     /// Adds a gauge with one label. Values with the same label value are summed.

@@ -100,4 +100,8 @@ impl Partition for ShardPartition {
     fn is_divided(&self, cluster: &str) -> bool {
         cluster == ROOT
     }
+
+    fn shard_mask(&self) -> Option<u64> {
+        Some(self.0.mask())
+    }
 }

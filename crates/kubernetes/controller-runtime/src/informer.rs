@@ -266,6 +266,7 @@ impl Informers {
             gate: self.gate.clone(),
             requested_lists: watch::Sender::new(0),
             finished_lists: watch::Sender::new(0),
+            partition_shrunk: tokio::sync::Notify::new(),
         });
         (objects, status)
     }

@@ -25,6 +25,12 @@ pub trait Partition: Send + Sync + 'static {
 
     /// Whether different objects of a cluster can belong to different partitions. All partitions must agree on this.
     fn is_divided(&self, cluster: &str) -> bool;
+
+    /// A bit mask of the store's shards that have the partition's clusters. The informers' watches then omit the other
+    /// shards, but never `root`. With `None`, they receive all clusters.
+    fn shard_mask(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// Decides which keys may be reconciled. Clones share the state. It admits every key until it is enabled.
@@ -121,6 +127,12 @@ impl Gate {
         let Some(shared) = self.0.get() else { return true };
         let state = shared.state.lock();
         state.next.as_ref().unwrap_or(&state.current).contains_object(cluster, object)
+    }
+
+    /// The shards that the informers watch. During a change, the new partition decides.
+    pub(crate) fn shard_mask(&self) -> Option<u64> {
+        let state = self.0.get()?.state.lock();
+        state.next.as_ref().unwrap_or(&state.current).shard_mask()
     }
 
     /// Whether the cluster is in the partition, and is neither joining nor leaving it.

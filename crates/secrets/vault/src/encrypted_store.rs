@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{TryStreamExt as _, stream};
 use std::sync::Arc;
+use store::shards::ShardMask;
 use store::{
     Change, Commit, Entry, Error, KeyRange, Op, RangeOptions, RangeResult, Revision, Store, Txn, WatchItem, WatchStream,
 };
@@ -69,6 +70,20 @@ impl EncryptedStore {
     pub fn new(inner: Arc<dyn Store>, key: Key, prefixes: Vec<String>) -> Self {
         Self { inner, cipher: Arc::new(Cipher { key, prefixes }) }
     }
+
+    fn decrypt_watch(&self, range: &KeyRange, watch: WatchStream) -> WatchStream {
+        if !self.cipher.overlaps(range) {
+            return watch;
+        }
+        // `try_unfold` ends the stream at the first error. Continuing would leave a gap.
+        Box::pin(stream::try_unfold((watch, self.cipher.clone()), |(mut watch, cipher)| async move {
+            let mut item = watch.try_next().await?;
+            if let Some(WatchItem::Changes { changes, .. }) = &mut item {
+                changes.iter_mut().try_for_each(|change| cipher.decrypt_change(change))?;
+            }
+            Ok(item.map(|item| (item, (watch, cipher))))
+        }))
+    }
 }
 
 #[async_trait]
@@ -106,17 +121,16 @@ impl Store for EncryptedStore {
 
     async fn watch(&self, range: &KeyRange, after: Revision) -> Result<WatchStream, Error> {
         let watch = self.inner.watch(range, after).await?;
-        if !self.cipher.overlaps(range) {
-            return Ok(watch);
-        }
-        // `try_unfold` ends the stream at the first error. Continuing would leave a gap.
-        Ok(Box::pin(stream::try_unfold((watch, self.cipher.clone()), |(mut watch, cipher)| async move {
-            let mut item = watch.try_next().await?;
-            if let Some(WatchItem::Changes { changes, .. }) = &mut item {
-                changes.iter_mut().try_for_each(|change| cipher.decrypt_change(change))?;
-            }
-            Ok(item.map(|item| (item, (watch, cipher))))
-        })))
+        Ok(self.decrypt_watch(range, watch))
+    }
+
+    async fn watch_shards(&self, range: &KeyRange, after: Revision, shards: ShardMask) -> Result<WatchStream, Error> {
+        let watch = self.inner.watch_shards(range, after, shards).await?;
+        Ok(self.decrypt_watch(range, watch))
+    }
+
+    fn received_changes(&self) -> Option<u64> {
+        self.inner.received_changes()
     }
 
     async fn compact(&self, revision: Revision) -> Result<(), Error> {

@@ -9,6 +9,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
+use store::shards::ShardMask;
 use store::{Commit, Condition, Entry, Error, KeyRange, RangeOptions, RangeResult, Revision, Store, Txn, WatchStream};
 use tokio::sync::watch;
 
@@ -58,6 +59,14 @@ impl Store for FencedStore {
 
     async fn watch(&self, range: &KeyRange, after: Revision) -> Result<WatchStream, Error> {
         self.inner.watch(range, after).await
+    }
+
+    async fn watch_shards(&self, range: &KeyRange, after: Revision, shards: ShardMask) -> Result<WatchStream, Error> {
+        self.inner.watch_shards(range, after, shards).await
+    }
+
+    fn received_changes(&self) -> Option<u64> {
+        self.inner.received_changes()
     }
 
     async fn compact(&self, revision: Revision) -> Result<(), Error> {

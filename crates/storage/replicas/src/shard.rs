@@ -85,6 +85,12 @@ impl Shards {
         self.0 & Self::from(shard).0 != 0
     }
 
+    /// The set as a bit mask, in which bit `n` stands for shard `n`.
+    #[must_use]
+    pub fn mask(self) -> u64 {
+        self.0
+    }
+
     /// The number of shards in the set.
     #[must_use]
     pub fn len(self) -> usize {
@@ -178,6 +184,20 @@ mod tests {
         };
         assert_eq!(shards(Some(account)), Shard::of(account).into());
         assert_eq!(shards(None), Shards::ALL);
+    }
+
+    #[test]
+    fn the_keys_of_a_cluster_have_its_shard() {
+        let shard_of_key = |cluster: &str| store::shards::of_key(format!("r/core/pods/{cluster}/_/web").as_bytes());
+        for length in 1..100 {
+            let account = format!("{length:016x}");
+            let name = "w".repeat(length);
+            let of_operator = logical_cluster_name(None, &name, "uid");
+            for cluster in [of_operator, logical_cluster_name(Some(&account), &name, "uid"), account] {
+                assert_eq!(shard_of_key(&cluster), Some(Shard::of(&cluster).into()), "{cluster}");
+            }
+        }
+        assert_eq!(shard_of_key(ROOT), None, "every replica watches `root`");
     }
 
     #[test]

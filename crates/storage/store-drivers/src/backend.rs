@@ -1,9 +1,12 @@
 //! The operations that differ between etcd and PostgreSQL. `Remote` implements the `Store` trait on top of them.
 
+use crate::demand::Demand;
 use async_trait::async_trait;
+use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
 use std::sync::Arc;
 use store::driver::Chunk;
+use store::shards::ShardMask;
 use store::{Commit, Error, KeyRange, RangeResult, Revision, Txn};
 
 /// The version of the layout of keys and tables. A store with another version is rejected.
@@ -50,6 +53,17 @@ pub(crate) trait Backend: Send + Sync + 'static {
     /// Streams all transactions after `after`, without gaps. Each chunk advances the revision. The stream waits for new
     /// commits without a timeout, and must be dropped after an error.
     fn changes(self: Arc<Self>, after: Revision) -> BoxStream<'static, Result<Chunk, Error>>;
+
+    /// Returns `Some` if [`Self::changes`] omits the keys that are not registered there. Only one such stream may then
+    /// exist at a time.
+    fn demand(&self) -> Option<&Arc<Demand>> {
+        None
+    }
+
+    /// Reads the next chunk after `after`, which the store has passed. It may omit other ranges and other shards.
+    async fn history(self: Arc<Self>, after: Revision, _range: &KeyRange, _shards: ShardMask) -> Result<Chunk, Error> {
+        self.changes(after).next().await.unwrap_or(Err(Error::Closed))
+    }
 
     /// Deletes all keys and history, and moves the store to `revision`, which must exceed the current one. All
     /// connections, including this one, must then be opened again.

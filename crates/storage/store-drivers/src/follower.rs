@@ -3,12 +3,11 @@
 use crate::Options;
 use crate::backend::{Backend, Status};
 use crate::failover::no_response;
-use async_trait::async_trait;
 use futures_util::StreamExt as _;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use store::driver::{ChangeLog, Chunk, Hub};
+use store::driver::{Chunk, Event, Hub};
 use store::{Error, Revision};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -28,6 +27,7 @@ pub(crate) struct Follower {
     /// The newest revision in any response. The hub may be behind it.
     revision: AtomicU64,
     compacted: AtomicU64,
+    received_changes: AtomicU64,
     /// The hub's revision, for callers that wait for it.
     published: watch::Sender<Revision>,
     /// Set once the server has lost commits that this process has seen.
@@ -42,6 +42,7 @@ impl Follower {
             options,
             revision: AtomicU64::new(status.revision.0),
             compacted: AtomicU64::new(status.compacted.0),
+            received_changes: AtomicU64::new(0),
             published: watch::Sender::new(status.revision),
             fatal_error: OnceLock::new(),
         }
@@ -53,6 +54,22 @@ impl Follower {
 
     pub(crate) fn compacted(&self) -> Revision {
         Revision(self.compacted.load(Ordering::Acquire))
+    }
+
+    pub(crate) fn received_changes(&self) -> u64 {
+        self.received_changes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn count_received(&self, chunk: &Chunk) {
+        let changes = chunk.events.iter().map(|event| event.changes.len() as u64).sum();
+        self.received_changes.fetch_add(changes, Ordering::Relaxed);
+    }
+
+    /// Ends the pause that a filtered feed makes after a read without changes.
+    pub(crate) fn resume_feed(&self) {
+        if let Some(demand) = self.backend.demand() {
+            demand.awaited.notify_one();
+        }
     }
 
     /// Returns the revision to pass to [`Self::observe`] after a request, or an error if the store is unusable.
@@ -102,6 +119,7 @@ impl Follower {
         if self.hub.revision() >= revision {
             return Ok(());
         }
+        self.resume_feed();
         match timeout(limit, self.published.subscribe().wait_for(|published| *published >= revision)).await {
             Ok(_) => Ok(()),
             Err(_) => {
@@ -173,23 +191,17 @@ impl Follower {
         }
     }
 
-    async fn publish(&self, chunk: Chunk) {
+    async fn publish(&self, mut chunk: Chunk) {
+        self.count_received(&chunk);
+        // The hub must also pass the revisions that a filter has omitted.
+        if chunk.events.last().is_none_or(|event| event.revision < chunk.through) {
+            chunk.events.push(Arc::new(Event::new(chunk.through, Vec::new())));
+        }
         self.advance(chunk.through);
         for events in chunk.events.chunks(PUBLISH_TRANSACTIONS) {
             self.hub.publish(events.to_vec(), || ());
             self.published.send_replace(self.hub.revision());
             tokio::task::yield_now().await;
-        }
-    }
-}
-
-#[async_trait]
-impl ChangeLog for Follower {
-    async fn read_after(&self, after: Revision) -> Result<Chunk, Error> {
-        let limit = self.options.request_timeout;
-        match timeout(limit, self.backend.clone().changes(after).next()).await {
-            Ok(chunk) => chunk.unwrap_or(Err(Error::Closed)),
-            Err(_) => Err(Error::Unavailable(no_response(limit))),
         }
     }
 }

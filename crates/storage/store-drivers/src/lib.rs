@@ -1,16 +1,19 @@
 //! The etcd and PostgreSQL drivers of the [`Store`] trait, and migration between stores.
 //!
 //! Any number of processes can open the same store. Reads and commits go to the server, so they are linearizable across
-//! processes. Each process follows all commits with one change feed, from which it serves its watches.
+//! processes. Each process has one change feed, from which it serves its watches. On PostgreSQL, the feed omits the
+//! objects that no watch covers.
 //!
 //! Every call has a timeout, after which it fails with [`Error::Unavailable`]. Reads are retried on the other
 //! endpoints. A commit is retried only if it certainly was not applied.
 
 mod backend;
+mod demand;
 #[cfg(feature = "etcd")]
 mod etcd;
 mod failover;
 mod follower;
+mod history;
 pub mod migrate;
 mod options;
 mod postgres;

@@ -4,10 +4,12 @@
 
 mod changes;
 mod client;
+mod shards;
 mod writer;
 
 use crate::Options;
 use crate::backend::{Backend, FORMAT, Status, not_initialized, unknown_format};
+use crate::demand::Demand;
 use crate::failover::{Failover, Failure, Kind};
 use crate::url::StoreUrl;
 use async_trait::async_trait;
@@ -16,8 +18,9 @@ use client::{PostgresConnector, classify};
 use futures_util::stream::BoxStream;
 use std::sync::Arc;
 use store::driver::Chunk;
+use store::shards::ShardMask;
 use store::{Commit, Entry, Error, KeyRange, RangeResult, Revision, Txn};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{Client, Row};
@@ -58,6 +61,11 @@ pub(crate) struct Postgres {
     writer: Writer,
     /// Notified when any process has committed.
     committed: Arc<Notify>,
+    /// `None` if the server cannot compute shards.
+    demand: Option<Arc<Demand>>,
+    /// Limits the reads of history to half of the pool. After a failover, thousands of watches resume at the same time,
+    /// and must not delay the renewal of the lease.
+    history_permits: Semaphore,
     options: Options,
 }
 
@@ -65,17 +73,28 @@ impl Postgres {
     pub(crate) async fn connect(url: &StoreUrl, options: &Options) -> Result<Self, Error> {
         let committed = Arc::new(Notify::new());
         let connector = PostgresConnector::new(url, options, committed.clone())?;
+        let history_permits = Semaphore::new(connector.pool_connections.div_ceil(2));
         let failover = Arc::new(Failover::new(connector, url.endpoints.clone(), options));
         let (schema, create) = (url.namespace.as_str(), options.create);
         let prepared = failover.call(Kind::Idempotent, |session| {
             Box::pin(async move {
                 // Without its `search_path`, a session would create the tables in another schema.
                 session.connection.require_sessions().await?;
-                prepare_schema(&session.connection.listener, schema, create).await
+                prepare_schema(&session.connection.listener, schema, create).await?;
+                let row = session.connection.listener.query_one(shards::IS_SUPPORTED, &[]).await;
+                row.and_then(|row| row.try_get::<_, bool>(0)).map_err(classify)
             })
         });
-        prepared.await?;
-        Ok(Self { writer: Writer::start(failover.clone(), options), failover, committed, options: *options })
+        let can_filter = prepared.await?;
+        let demand = can_filter.then(Arc::default);
+        Ok(Self {
+            writer: Writer::start(failover.clone(), options),
+            failover,
+            committed,
+            demand,
+            history_permits,
+            options: *options,
+        })
     }
 
     /// Runs a statement that is safe to repeat.
@@ -201,6 +220,14 @@ impl Backend for Postgres {
 
     fn changes(self: Arc<Self>, after: Revision) -> BoxStream<'static, Result<Chunk, Error>> {
         changes::stream(self, after)
+    }
+
+    fn demand(&self) -> Option<&Arc<Demand>> {
+        self.demand.as_ref()
+    }
+
+    async fn history(self: Arc<Self>, after: Revision, range: &KeyRange, shards: ShardMask) -> Result<Chunk, Error> {
+        changes::history(&self, after, range, shards).await
     }
 
     async fn reset(&self, revision: Revision) -> Result<(), Error> {

@@ -3,11 +3,13 @@
 use crate::Options;
 use crate::backend::Backend;
 use crate::follower::Follower;
+use crate::history::History;
 use async_trait::async_trait;
 use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
 use store::driver::{Limits, Watch, validate};
+use store::shards::ShardMask;
 use store::{Commit, Entry, Error, KeyRange, RangeOptions, RangeResult, Revision, Store, Txn, WatchStream};
 use tokio::task::JoinHandle;
 
@@ -37,6 +39,21 @@ impl Remote {
             None => self.follower.observe(before, page.revision)?,
         }
         Ok(page)
+    }
+
+    async fn start_watch(
+        &self,
+        range: &KeyRange,
+        after: Revision,
+        shards: Option<ShardMask>,
+    ) -> Result<WatchStream, Error> {
+        // Another process may have committed or compacted since the last health check.
+        let status = self.follower.refresh().await?;
+        status.resolve(Some(after))?;
+        let history = History::open(self.follower.clone(), range.clone(), shards).await?;
+        // The watch's first progress item must cover every commit that precedes this call.
+        self.follower.wait_for(status.revision, self.follower.options.request_timeout).await?;
+        Ok(Box::pin(Watch::new(self.follower.hub.clone(), Arc::new(history), range.clone(), after)))
     }
 }
 
@@ -84,6 +101,7 @@ impl Store for Remote {
         match &commit {
             Commit::Done { revision } => {
                 self.follower.observe(before, *revision)?;
+                self.follower.resume_feed();
                 // The transaction is durable even if the feed is late.
                 let _ =
                     self.follower.wait_for(Revision(revision.0.saturating_sub(MAX_FEED_LAG)), FEED_WAIT_TIMEOUT).await;
@@ -95,12 +113,15 @@ impl Store for Remote {
     }
 
     async fn watch(&self, range: &KeyRange, after: Revision) -> Result<WatchStream, Error> {
-        // Another process may have committed or compacted since the last health check.
-        let status = self.follower.refresh().await?;
-        status.resolve(Some(after))?;
-        // The watch's first progress item must cover every commit that precedes this call.
-        self.follower.wait_for(status.revision, self.follower.options.request_timeout).await?;
-        Ok(Box::pin(Watch::new(self.follower.hub.clone(), self.follower.clone(), range.clone(), after)))
+        self.start_watch(range, after, None).await
+    }
+
+    async fn watch_shards(&self, range: &KeyRange, after: Revision, shards: ShardMask) -> Result<WatchStream, Error> {
+        Ok(shards.filter(self.start_watch(range, after, Some(shards)).await?))
+    }
+
+    fn received_changes(&self) -> Option<u64> {
+        Some(self.follower.received_changes())
     }
 
     async fn compact(&self, revision: Revision) -> Result<(), Error> {

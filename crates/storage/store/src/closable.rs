@@ -3,6 +3,7 @@
 //! The embedded store unlocks its directory when it is dropped. Every client keeps the API server alive, and with it
 //! the store, so a client that outlived the shutdown would keep the directory locked without this indirection.
 
+use crate::shards::ShardMask;
 use crate::{Commit, Entry, Error, KeyRange, RangeOptions, RangeResult, Revision, Store, Txn, WatchStream};
 use async_trait::async_trait;
 use parking_lot::RwLock;
@@ -94,6 +95,14 @@ impl Store for Closable {
 
     async fn watch(&self, range: &KeyRange, after: Revision) -> Result<WatchStream, Error> {
         self.current()?.watch(range, after).await
+    }
+
+    async fn watch_shards(&self, range: &KeyRange, after: Revision, shards: ShardMask) -> Result<WatchStream, Error> {
+        self.current()?.watch_shards(range, after, shards).await
+    }
+
+    fn received_changes(&self) -> Option<u64> {
+        self.current().ok()?.received_changes()
     }
 
     async fn compact(&self, revision: Revision) -> Result<(), Error> {

@@ -9,6 +9,7 @@ pub mod driver;
 pub mod embedded;
 pub mod memory;
 mod model;
+pub mod shards;
 mod validate;
 mod watch;
 
@@ -19,6 +20,7 @@ pub use model::*;
 pub use watch::WatchOptions;
 
 use async_trait::async_trait;
+use shards::ShardMask;
 
 /// A revisioned, ordered key-value store with atomic transactions and gap-free watches.
 ///
@@ -71,6 +73,20 @@ pub trait Store: Send + Sync + 'static {
     /// # Errors
     /// [`Error::Compacted`] if `after` has been compacted, or [`Error::Future`] if it exceeds the current revision.
     async fn watch(&self, range: &KeyRange, after: Revision) -> Result<WatchStream, Error>;
+
+    /// Like [`Store::watch`], but streams only the changes to shared keys and to the keys of the given [`shards`]. A
+    /// driver may then avoid fetching the others, so a wrapper should forward this method.
+    ///
+    /// # Errors
+    /// As for [`Store::watch`].
+    async fn watch_shards(&self, range: &KeyRange, after: Revision, shards: ShardMask) -> Result<WatchStream, Error> {
+        Ok(shards.filter(self.watch(range, after).await?))
+    }
+
+    /// The number of changes that this process has fetched for its watches. `None` if the store has no server.
+    fn received_changes(&self) -> Option<u64> {
+        None
+    }
 
     /// Discards history older than `revision`. Current values are always retained. Does nothing if `revision` is
     /// already compacted.

@@ -54,6 +54,9 @@ fn add_storage(snapshot: &mut Snapshot, storage: &Storage) {
     let store = storage.store();
     snapshot.gauge("socialweb_store_revision", "The newest revision of the store", store.revision().0);
     snapshot.gauge("socialweb_store_compacted_revision", "The oldest readable revision", store.compacted().0);
+    if let Some(changes) = store.received_changes() {
+        snapshot.counter("socialweb_store_received_changes", "Changes fetched from the external store", changes);
+    }
     snapshot.gauge("socialweb_list_cache_bytes", "Size of the objects in the list cache", storage.list_cache_bytes());
     let charges = Purpose::ALL.map(|purpose| {
         let bytes = match purpose {

@@ -30,6 +30,7 @@ pub(crate) async fn stream(registry: &Registry, cluster: &str) -> Result<Body, A
         encoding: Encoding::Json,
         include: IncludeObject::None,
         bookmarks: true,
+        shards: None,
     };
     let watch = registry.watch(pods, Some(&cluster_record), options).await;
     let watch = watch.map_err(|(WatchError::Expired(error) | WatchError::Failed(error))| error)?;

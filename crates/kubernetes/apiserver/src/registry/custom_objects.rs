@@ -18,6 +18,7 @@ use futures_util::StreamExt as _;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::num::NonZeroUsize;
+use store::shards::ShardMask;
 use store::{Change, Entry, KeyRange, RangeOptions, Revision, WatchItem};
 
 /// The resource name, in the API group [`api::GROUP`].
@@ -76,9 +77,14 @@ pub(crate) async fn list(registry: &Registry, options: ListOptions) -> Result<Va
 }
 
 /// Streams JSON events for the changes after a revision, which defaults to the current one.
-pub(crate) async fn watch(registry: &Registry, after: Option<Revision>) -> Result<EventStream, WatchError> {
+pub(crate) async fn watch(
+    registry: &Registry,
+    after: Option<Revision>,
+    shards: Option<ShardMask>,
+) -> Result<EventStream, WatchError> {
     let after = after.unwrap_or_else(|| registry.store().revision());
-    let changes = registry.store().watch(&KeyRange::prefix(OBJECTS_PREFIX), after).await?;
+    let shards = shards.unwrap_or(ShardMask::ALL);
+    let changes = registry.store().watch_shards(&KeyRange::prefix(OBJECTS_PREFIX), after, shards).await?;
     let registry = registry.clone();
     Ok(changes.filter_map(move |item| std::future::ready(encode_events(&registry, item).map(Bytes::from))).boxed())
 }

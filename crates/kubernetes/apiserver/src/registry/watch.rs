@@ -27,6 +27,7 @@ use futures_util::{StreamExt as _, stream};
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
+use store::shards::ShardMask;
 use store::{Change, Entry, KeyRange, Revision, WatchItem, WatchStream};
 use tokio::time::Instant;
 
@@ -48,6 +49,7 @@ struct Watcher {
     /// Whether a Table with column definitions has been sent.
     columns_sent: bool,
     bookmarks: bool,
+    shards: Option<ShardMask>,
     /// When the next bookmark is due.
     next_bookmark: Instant,
     /// The latest revision that has been processed.
@@ -80,6 +82,8 @@ pub(crate) struct WatchOptions {
     pub(crate) encoding: Encoding,
     pub(crate) include: IncludeObject,
     pub(crate) bookmarks: bool,
+    /// Limits the changes, but not the initial events, to these shards and `root`.
+    pub(crate) shards: Option<ShardMask>,
 }
 
 /// Encoded watch events. Each item holds one or more complete events.
@@ -188,6 +192,7 @@ impl Watcher {
             include: options.include,
             columns_sent: false,
             bookmarks: options.bookmarks,
+            shards: options.shards,
             next_bookmark: Instant::now() + registry.options().bookmark_interval,
             last_revision: Revision(0),
             consumers: None,
@@ -231,6 +236,9 @@ impl Watcher {
 
     async fn watch_store(&self, range: &KeyRange, after: Revision) -> Result<WatchStream, store::Error> {
         let (selection, store) = (&self.pager.selection, self.registry.store());
+        if let Some(shards) = self.shards {
+            return store.watch_shards(range, after, shards).await;
+        }
         let has_all_pods = is_core(self.kind.resource(), "pods")
             && self.pager.cluster_record.is_some()
             && selection.namespace.is_none()

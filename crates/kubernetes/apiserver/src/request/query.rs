@@ -5,6 +5,7 @@ use apimachinery::status::{ApiError, FieldError, FieldErrorKind};
 use apimachinery::table::IncludeObject;
 use std::num::{IntErrorKind, ParseIntError};
 use store::Revision;
+use store::shards::ShardMask;
 
 /// Parses `includeObject`, which controls the objects in the rows of a Table.
 pub(crate) fn include_object(info: &RequestInfo) -> Result<IncludeObject, ApiError> {
@@ -71,6 +72,15 @@ pub(crate) fn parse_resource_version(text: &str) -> Result<Revision, ApiError> {
         let detail = format!("resourceVersion: Invalid value: {text:?}: {message}");
         ApiError::bad_request(format!("invalid resource version: {detail}"))
     })
+}
+
+/// Parses `shardMask`, with which a replica's informers limit a watch of all clusters to its own.
+pub(crate) fn shard_mask(info: &RequestInfo) -> Result<Option<ShardMask>, ApiError> {
+    let Some(text) = non_empty(info, "shardMask") else { return Ok(None) };
+    match u64::from_str_radix(text, 16) {
+        Ok(mask) => Ok(Some(ShardMask(mask))),
+        Err(_) => Err(ApiError::bad_request(format!("shardMask must be a hexadecimal number of 64 bits: {text:?}"))),
+    }
 }
 
 /// An integer parameter.

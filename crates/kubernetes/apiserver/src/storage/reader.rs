@@ -16,10 +16,11 @@ use api::account::CertificateRecord;
 use apimachinery::definition::GroupResource;
 use apimachinery::selector::LabelSelector;
 use apimachinery::status::ApiError;
+use futures_util::TryStreamExt as _;
 use jiff::Timestamp;
 use serde_json::Value;
 use std::sync::Arc;
-use store::{KeyRange, Revision, WatchStream};
+use store::{KeyRange, Revision, WatchItem, WatchStream};
 
 /// Looks up logical clusters and their objects, including those of the base layer. Cheap to clone.
 #[derive(Clone)]
@@ -312,9 +313,13 @@ impl Reader {
         Ok(self.0.store().get(&keys::admission(cluster), None).await.map_err(store_error)?.map(|entry| entry.modified))
     }
 
-    /// Watches the objects of an API group in all clusters, starting at the current revision.
+    /// Watches the objects of an API group in all clusters, from a revision that is current during the call.
+    ///
+    /// The watch has caught up, so a single poll returns each change that the process has received.
     pub(crate) async fn watch_group(&self, group: &str) -> Result<WatchStream, store::Error> {
         let store = self.0.store();
-        store.watch(&KeyRange::prefix(format!("r/{group}/")), store.revision()).await
+        let mut watch = store.watch(&KeyRange::prefix(format!("r/{group}/")), store.revision()).await?;
+        while let Some(WatchItem::Changes { .. }) = watch.try_next().await? {}
+        Ok(watch)
     }
 }

@@ -31,6 +31,19 @@ async fn watch_from_current_state_or_from_a_revision() {
 }
 
 #[tokio::test]
+async fn a_shard_mask_limits_only_a_watch_of_all_clusters() {
+    let harness = Harness::new().await;
+    let query = format!("{APP_SELECTOR}&shardMask={:x}", 1_u64 << store::shards::of_tenant(b"b"));
+    let mut of_all = harness.watch("*", &format!("/api/v1/configmaps?{query}")).await;
+    let mut of_one = harness.watch("a", &format!("{CONFIG_MAPS}?{query}")).await;
+    for cluster in ["a", "b"] {
+        harness.call(cluster, &format!("create {CONFIG_MAPS}"), labelled_config_map(cluster, "1")).await.expect(201);
+    }
+    assert_eq!(of_all.next_summary().await, "ADDED b");
+    assert_eq!(of_one.next_summary().await, "ADDED a");
+}
+
+#[tokio::test]
 async fn label_changes_produce_added_and_deleted_events() {
     let harness = Harness::new().await;
     let mut watch = harness.watch("a", &format!("{CONFIG_MAPS}?labelSelector=app=1")).await;

@@ -24,7 +24,7 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 use std::borrow::Cow;
 use std::sync::Arc;
-use tokio::sync::{RwLock, watch};
+use tokio::sync::{Notify, RwLock, watch};
 use tokio::time::Instant;
 
 /// Keeps the cache of one kind up to date. It is not generic, so it is compiled once instead of once per kind.
@@ -47,6 +47,8 @@ pub(crate) struct Reflector {
     pub(super) requested_lists: watch::Sender<u64>,
     /// The value of `requested_lists` at the start of the last list that succeeded.
     pub(super) finished_lists: watch::Sender<u64>,
+    /// Makes the loop resume its watch with fewer shards.
+    pub(super) partition_shrunk: Notify,
 }
 
 impl Reflector {
@@ -77,6 +79,7 @@ impl Reflector {
                 let result = tokio::select! {
                     result = self.watch(&mut resource_version) => result,
                     _ = list_requests.changed() => break,
+                    () = self.partition_shrunk.notified() => continue,
                 };
                 match result {
                     Ok(()) => backoff.reset(),
@@ -138,8 +141,9 @@ impl Reflector {
     /// Watches until the server ends the watch.
     async fn watch(&self, resource_version: &mut String) -> Result<(), ClientError> {
         let options = &self.options;
+        let shards = self.gate.shard_mask().map(|mask| format!("&shardMask={mask:x}")).unwrap_or_default();
         let path = format!(
-            "{}?watch=true&allowWatchBookmarks=true&resourceVersion={resource_version}&timeoutSeconds={}",
+            "{}?watch=true&allowWatchBookmarks=true&resourceVersion={resource_version}&timeoutSeconds={}{shards}",
             self.kind.path(""),
             options.watch_timeout.as_secs()
         );

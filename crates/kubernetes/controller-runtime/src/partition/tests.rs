@@ -18,12 +18,18 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-struct TwoClusters;
+#[derive(Default)]
+struct TwoClusters {
+    /// The shard mask of each watch request.
+    masks: Mutex<Vec<String>>,
+}
 
 #[async_trait]
 impl Transport for TwoClusters {
     async fn send(&self, request: http::Request<Bytes>) -> Result<http::Response<Body>, BoxError> {
-        if request.uri().query().is_some_and(|query| query.contains("watch=true")) {
+        let query = request.uri().query().unwrap_or_default();
+        if query.contains("watch=true") {
+            self.masks.lock().extend(query.split_once("shardMask=").map(|(_, mask)| mask.to_owned()));
             return std::future::pending().await;
         }
         let item = |cluster: &str| json!({"metadata": {"name": "map", "resourceVersion": "1", "annotations": {"kcp.io/cluster": cluster}}});
@@ -46,6 +52,10 @@ impl Partition for Only {
 
     fn is_divided(&self, _: &str) -> bool {
         false
+    }
+
+    fn shard_mask(&self) -> Option<u64> {
+        Some((1 << self.0.len()) - 1)
     }
 }
 
@@ -71,7 +81,8 @@ impl Reconciler for Slow {
 
 #[tokio::test(start_paused = true)]
 async fn a_cluster_joins_and_leaves_without_disturbing_another() {
-    let informers = Informers::new(&Client::new(Arc::new(TwoClusters), "root"), InformerOptions::default())
+    let server = Arc::new(TwoClusters::default());
+    let informers = Informers::new(&Client::new(server.clone(), "root"), InformerOptions::default())
         .with_partition(Arc::new(Only(&["a"])));
     let maps = informers.of::<ConfigMap>();
     let reconciler = Arc::new(Slow { maps: maps.store().clone(), log: Mutex::default() });
@@ -97,5 +108,7 @@ async fn a_cluster_joins_and_leaves_without_disturbing_another() {
     informers.shrink(Arc::new(Only(&["a"])), grace).await;
     assert_eq!(started.elapsed().as_secs(), grace.as_secs());
     assert_eq!(maps.store().len(), 1);
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(*server.masks.lock(), ["1", "3", "1"]);
     assert_eq!(log_after(120).await, ["forget b", "end a"]);
 }

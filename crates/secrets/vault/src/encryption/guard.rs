@@ -3,6 +3,7 @@
 use async_trait::async_trait;
 use bytes::Bytes;
 use std::sync::Arc;
+use store::shards::ShardMask;
 use store::{
     Commit, Condition, Entry, Error, KeyRange, Op, RangeOptions, RangeResult, Revision, Store, Txn, WatchStream,
 };
@@ -75,6 +76,14 @@ impl Store for LabelGuard {
 
     async fn watch(&self, range: &KeyRange, after: Revision) -> Result<WatchStream, Error> {
         self.inner.watch(&without_reserved(range), after).await
+    }
+
+    async fn watch_shards(&self, range: &KeyRange, after: Revision, shards: ShardMask) -> Result<WatchStream, Error> {
+        self.inner.watch_shards(&without_reserved(range), after, shards).await
+    }
+
+    fn received_changes(&self) -> Option<u64> {
+        self.inner.received_changes()
     }
 
     async fn compact(&self, revision: Revision) -> Result<(), Error> {

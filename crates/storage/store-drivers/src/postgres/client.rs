@@ -41,7 +41,7 @@ pub(super) struct PostgresConnector {
     set_statements: Arc<str>,
     tls: MakeRustlsConnect,
     schema: String,
-    pool_connections: usize,
+    pub(super) pool_connections: usize,
     committed: Arc<Notify>,
 }
 

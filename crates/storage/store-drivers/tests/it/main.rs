@@ -6,4 +6,5 @@ mod faults;
 mod fixture;
 mod migration;
 mod opening;
+mod shards;
 mod sharing;

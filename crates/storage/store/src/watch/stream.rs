@@ -24,6 +24,12 @@ pub trait ChangeLog: Send + Sync + 'static {
     /// # Errors
     /// [`Error::Compacted`] if they are no longer retained.
     async fn read_after(&self, after: Revision) -> Result<Chunk, Error>;
+
+    /// The revision after which the hub has every change that the watch needs. The watch reads the log up to it, even if
+    /// the ring reaches further back.
+    fn hub_complete_after(&self) -> Revision {
+        Revision(0)
+    }
 }
 
 /// A batch of consecutive transactions.
@@ -77,6 +83,10 @@ impl Watch {
 
     /// Subscribes to the hub at `cursor`, or reads more of the log if `cursor` is older than the ring.
     fn attach(&mut self) -> Result<(), Error> {
+        if self.cursor < self.log.hub_complete_after() {
+            self.phase = self.read_next_chunk();
+            return Ok(());
+        }
         match self.hub.attach(&self.range, self.cursor)? {
             Attach::Attached { subscriber, backlog } => {
                 self.ready = backlog;

@@ -3,6 +3,7 @@
 mod admission;
 mod cloud_suite;
 mod features;
+mod feed;
 pub(crate) mod fleet;
 mod kinds;
 mod links;

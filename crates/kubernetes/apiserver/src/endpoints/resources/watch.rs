@@ -33,7 +33,10 @@ pub(super) async fn serve(
     info: &RequestInfo,
     headers: &HeaderMap,
 ) -> Result<Response<Body>, ApiError> {
-    let options = watch_options(kind, request, info, headers)?;
+    let mut options = watch_options(kind, request, info, headers)?;
+    if cluster_record.is_none() {
+        options.shards = query::shard_mask(info)?;
+    }
     let encoding = options.encoding;
     respond_with_events(registry, info, encoding, registry.watch(kind, cluster_record, options).await)
 }
@@ -63,13 +66,15 @@ pub(super) fn watch_options(
         encoding,
         include: query::include_object(info)?,
         bookmarks: query::flag(info, "allowWatchBookmarks"),
+        shards: None,
     })
 }
 
 /// Watches the custom resources of all clusters.
 pub(super) async fn serve_custom_objects(registry: &Registry, info: &RequestInfo) -> Result<Response<Body>, ApiError> {
     let start_revision = query::non_empty(info, "resourceVersion").map(query::parse_resource_version).transpose()?;
-    respond_with_events(registry, info, Encoding::Json, custom_objects::watch(registry, start_revision).await)
+    let events = custom_objects::watch(registry, start_revision, query::shard_mask(info)?).await;
+    respond_with_events(registry, info, Encoding::Json, events)
 }
 
 pub(super) fn respond_with_events(

@@ -1,5 +1,5 @@
 //! The reflector's part of hibernation: it omits hibernated logical clusters from its lists, and evicts or loads one
-//! cluster at a time. The watch always covers all clusters, because hibernated ones produce no events.
+//! cluster at a time. The watch also covers hibernated clusters, because they produce no events.
 
 use super::super::wait_until_set;
 use super::Reflector;

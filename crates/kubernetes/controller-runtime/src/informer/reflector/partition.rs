@@ -22,5 +22,6 @@ impl Reflector {
         // This waits for a list that has filtered its objects by the previous partition.
         let _guard = self.update_lock.write().await;
         self.objects.retain(&|key, object| self.gate.contains_object(&key.cluster, object));
+        self.partition_shrunk.notify_one();
     }
 }
