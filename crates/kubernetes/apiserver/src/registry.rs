@@ -27,6 +27,7 @@ mod strategy;
 mod transaction;
 pub(crate) mod update;
 mod validation;
+pub(crate) mod view;
 pub(crate) mod watch;
 
 pub use crate::storage::{

@@ -3,16 +3,17 @@
 //! See "Server-Side Apply" in the Kubernetes documentation, and KEP-555.
 
 use super::accounts::Writer;
-use super::field_manager::FieldTracking;
+use super::field_manager::{FieldTracking, entries};
 use super::input::{self, Input};
 use super::update::{OnConflict, UpdateOptions, check_names};
+use super::view::ObjectView;
 use super::{Registry, WriteResult, scale};
 use crate::admission::{Operation, RequestScope};
 use crate::auth::author::Author;
 use crate::request::query::FieldValidation;
 use crate::storage::{Part, Target, meta};
 use apimachinery::definition::Scale;
-use apimachinery::managed::{ApplyError, Comparison, FieldSet, ManagedFields, Manager, Write, compare, fields_of};
+use apimachinery::managed::{ApplyError, Comparison, FieldSet, Manager, Write, compare, fields_of};
 use apimachinery::parse;
 use apimachinery::status::ApiError;
 use serde_json::{Value, json};
@@ -42,12 +43,13 @@ impl Registry {
         duplicates: &[String],
         dry_run: bool,
     ) -> Result<WriteResult, ApiError> {
-        let ApplyRequest { part, manager, .. } = *configuration;
+        let part = configuration.part;
         for _ in 0..self.options().attempts.max(1) {
             let exists = self.storage().read_raw_state(target).await?.object.is_some();
             let result = if exists {
-                let options = UpdateOptions { part, on_conflict: OnConflict::Retry, dry_run, manager };
-                self.replace(scope, target, options, |old| configuration.merge_into(target, old, duplicates)).await
+                let options =
+                    UpdateOptions { part, on_conflict: OnConflict::Retry, dry_run, tracking: &FieldTracking::Applied };
+                self.replace(scope, target, options, &mut |old| configuration.merge_into(target, old, duplicates)).await
             } else {
                 self.create_on_apply(scope, target, configuration, duplicates, dry_run).await
             };
@@ -72,12 +74,11 @@ impl Registry {
     ) -> Result<Value, ApiError> {
         let reviewer = self.reviewer(scope, Operation::Update, target.name).await?;
         for _ in 0..self.options().attempts.max(1) {
-            let current = self.storage().read_state(target).await?;
-            let old = current.value.as_ref().ok_or_else(|| target.not_found())?;
-            let mut input = configuration.merge_into(target, old, &[])?;
+            let mut current = self.storage().read_state(target).await?;
+            let old = current.value.as_mut().ok_or_else(|| target.not_found())?;
+            let mut input = configuration.merge_into(target, ObjectView::new(old), &[])?;
             scale::admit_scale(reviewer.as_ref(), target, scale, old, &mut input.object).await?;
-            let tracking = FieldTracking::Applied(input.managed_fields.unwrap_or_default());
-            let new = self.prepare_update(target, old, input.object, &tracking).await?;
+            let new = self.prepare_update(target, old, input.object, &FieldTracking::Applied).await?;
             let author = Author::of(scope.user, &target.record.name);
             if let Some(updated) = self.store_update(target, &current, new, Writer::Client, author, dry_run).await? {
                 return Ok(updated.object);
@@ -107,22 +108,25 @@ impl Registry {
                 format!("uid mismatch: the provided object specified uid {uid}, and no existing object was found");
             return Err(target.conflict(&message));
         }
-        let mut input = configuration.merge_into(target, &json!({}), duplicates)?;
-        // A manifest from a backup may carry the resource version of a deleted object.
-        meta::metadata_mut(&mut input.object).remove("resourceVersion");
-        let tracking = FieldTracking::Applied(input.managed_fields.take().unwrap_or_default());
-        self.create(scope, input, tracking, dry_run).await
+        let mut next_input = || {
+            let mut input = configuration.merge_into(target, ObjectView::new(&mut json!({})), duplicates)?;
+            // A manifest from a backup may carry the resource version of a deleted object.
+            meta::metadata_mut(&mut input.object).remove("resourceVersion");
+            Ok(input)
+        };
+        self.create(scope, &mut next_input, &FieldTracking::Applied, dry_run).await
     }
 }
 
 impl ApplyRequest<'_> {
-    /// Merges the configuration into `old`.
-    fn merge_into(&self, target: &Target<'_>, old: &Value, duplicates: &[String]) -> Result<Input, ApiError> {
+    /// Merges the configuration into `live`. The result has the new managed fields.
+    fn merge_into(
+        &self,
+        target: &Target<'_>,
+        mut live: ObjectView<'_>,
+        duplicates: &[String],
+    ) -> Result<Input, ApiError> {
         let kind = target.kind;
-        let mut live = old.clone();
-        let managed_fields =
-            live.get_mut("metadata").and_then(Value::as_object_mut).and_then(|m| m.remove("managedFields"));
-        let managed_fields = ManagedFields::decode(managed_fields.as_ref()).unwrap_or_default();
         let now = meta::rfc3339(meta::now());
         let write = Write {
             schema: kind.managed_schema(),
@@ -134,13 +138,20 @@ impl ApplyRequest<'_> {
         kind.normalise_apply_config(&mut desired);
         // The keys of list items include their defaults.
         kind.defaults_size(&desired)?;
-        kind.defaults_size(&live)?;
-        let applied = match write.apply(&live, &desired, managed_fields.clone(), self.force) {
+        live.hide_managed_fields();
+        // A stored object of a built-in kind already has its defaults.
+        if !kind.is_built_in() {
+            kind.defaults_size(&live)?;
+        }
+        live.hide_protected_fields(kind, self.part, &desired);
+        let (affected, unaffected) = entries::split(&mut live, self.manager);
+        let applied = match write.apply(&live, &desired, affected, self.force) {
             Err(ApplyError::Conflicts(conflicts)) if self.manager.name == KUBECTL_MANAGER => {
                 // Fields that kubectl set through client-side apply do not conflict.
                 match last_applied_fields(target, &live) {
                     Some(fields) if conflicts.clone().without(&fields).is_empty() => {
-                        write.apply(&live, &desired, managed_fields, true)
+                        let (affected, _) = entries::split(&mut live, self.manager);
+                        write.apply(&live, &desired, affected, true)
                     }
                     _ => Err(ApplyError::Conflicts(conflicts)),
                 }
@@ -156,7 +167,7 @@ impl ApplyRequest<'_> {
         }
         let mut input = input::decode(kind, applied.object, duplicates, self.validation)?;
         check_names(target, &input.object)?;
-        input.managed_fields = Some(applied.managed);
+        meta::set(meta::metadata_mut(&mut input.object), "managedFields", unaffected.encode_with(&applied.managed));
         Ok(input)
     }
 }

@@ -4,7 +4,7 @@
 
 use super::conventions::has_generation;
 use super::field_manager::{FieldTracking, update_managed_fields};
-use super::input::Input;
+use super::input::{Input, InputSource};
 use super::transaction::Outcome;
 use super::{Registry, Transaction, WriteContext, WriteResult, validation};
 use crate::admission::{Operation, Reinvocation, RequestScope, Reviewer};
@@ -27,40 +27,20 @@ impl Registry {
     pub(crate) async fn create(
         &self,
         scope: &RequestScope<'_>,
-        input: Input,
-        tracking: FieldTracking<'_>,
+        next_input: &mut InputSource<'_>,
+        tracking: &FieldTracking<'_>,
         dry_run: bool,
     ) -> Result<WriteResult, ApiError> {
-        let mut object = input.object;
         let RequestScope { cluster_record, kind, namespace, .. } = *scope;
-        let metadata = meta::metadata_mut(&mut object);
-        if let Some(namespace) = namespace {
-            let body_namespace = metadata.get("namespace").and_then(Value::as_str).unwrap_or_default();
-            if !body_namespace.is_empty() && body_namespace != namespace {
-                return Err(ApiError::bad_request(
-                    "the namespace of the provided object does not match the namespace sent on the request",
-                ));
-            }
-            metadata.insert("namespace".into(), namespace.into());
-        } else {
-            // Helm charts often set a namespace on cluster-scoped objects.
-            metadata.remove("namespace");
-        }
-        if metadata.remove("resourceVersion").is_some_and(|version| version.as_str().is_some_and(|v| !v.is_empty())) {
-            return Err(ApiError::bad_request("resourceVersion should not be set on objects to be created"));
-        }
-        for field in SYSTEM_FIELDS {
-            metadata.remove(field);
-        }
-        let name_prefix = if meta::field(&object, "name").is_empty() {
-            Some(meta::field(&object, "generateName").to_owned()).filter(|prefix| !prefix.is_empty())
-        } else {
-            None
-        };
+        let mut name_or_prefix = String::new();
         for _ in 0..self.options().attempts.max(1) {
-            let mut object = object.clone();
-            if let Some(prefix) = &name_prefix {
-                meta::metadata_mut(&mut object).insert("name".into(), meta::generate_name(prefix).into());
+            let Input { mut object, warnings } = next_input()?;
+            reset_metadata(&mut object, namespace)?;
+            let name_is_generated =
+                meta::field(&object, "name").is_empty() && !meta::field(&object, "generateName").is_empty();
+            name_or_prefix = meta::field(&object, if name_is_generated { "generateName" } else { "name" }).to_owned();
+            if name_is_generated {
+                meta::metadata_mut(&mut object).insert("name".into(), meta::generate_name(&name_or_prefix).into());
             }
             let name = meta::field(&object, "name").to_owned();
             if !kind.verbs.iter().any(|verb| verb == "create") {
@@ -73,10 +53,10 @@ impl Registry {
             };
             let mut context = WriteContext::new(self, scope, Part::Main, dry_run);
             context.namespace_object = active_namespace.as_ref().map(|active_namespace| &active_namespace.namespace);
-            context.warnings.clone_from(&input.warnings);
-            initialize(kind, &mut object, &tracking)?;
+            context.warnings = warnings;
+            initialize(kind, &mut object, tracking)?;
             offload::checkpoint().await?;
-            let requested_name = if name_prefix.is_some() { "" } else { &name };
+            let requested_name = if name_is_generated { "" } else { &name };
             let reviewer = self.reviewer(scope, Operation::Create, requested_name).await?;
             self.mutate_new(&mut context, reviewer.as_ref(), &mut object).await?;
             let name = meta::field(&object, "name").to_owned();
@@ -91,14 +71,11 @@ impl Registry {
             let mut transaction = Transaction::new(self, target, dry_run);
             transaction.extensions = extensions;
             transaction.author = author;
-            if let Some(created) = self.try_create(transaction, object, active_namespace, name_prefix.is_some()).await?
-            {
+            if let Some(created) = self.try_create(transaction, object, active_namespace, name_is_generated).await? {
                 return Ok(created.with_warnings(warnings));
             }
         }
-        let name = meta::field(&object, "name");
-        let name = if name.is_empty() { meta::field(&object, "generateName") } else { name };
-        Err(ApiError::too_many_requests(format!("{name:?} could not be created, please try again"), 1))
+        Err(ApiError::too_many_requests(format!("{name_or_prefix:?} could not be created, please try again"), 1))
     }
 
     /// Runs the strategies' mutations and mutating admission. Both run a second time if admission changed the object.
@@ -151,7 +128,7 @@ impl Registry {
         &self,
         mut transaction: Transaction<'_>,
         mut object: Value,
-        namespace: Option<ActiveNamespace>,
+        namespace: Option<ActiveNamespace<'_>>,
         name_is_generated: bool,
     ) -> Result<Option<WriteResult>, ApiError> {
         let target = transaction.target;
@@ -178,6 +155,30 @@ impl Registry {
     }
 }
 
+/// Sets the namespace of a new object, and removes the metadata that a client cannot choose.
+fn reset_metadata(object: &mut Value, namespace: Option<&str>) -> Result<(), ApiError> {
+    let metadata = meta::metadata_mut(object);
+    if let Some(namespace) = namespace {
+        let body_namespace = metadata.get("namespace").and_then(Value::as_str).unwrap_or_default();
+        if !body_namespace.is_empty() && body_namespace != namespace {
+            return Err(ApiError::bad_request(
+                "the namespace of the provided object does not match the namespace sent on the request",
+            ));
+        }
+        metadata.insert("namespace".into(), namespace.into());
+    } else {
+        // Helm charts often set a namespace on cluster-scoped objects.
+        metadata.remove("namespace");
+    }
+    if metadata.remove("resourceVersion").is_some_and(|version| version.as_str().is_some_and(|v| !v.is_empty())) {
+        return Err(ApiError::bad_request("resourceVersion should not be set on objects to be created"));
+    }
+    for field in SYSTEM_FIELDS {
+        metadata.remove(field);
+    }
+    Ok(())
+}
+
 /// Sets the system metadata, the defaults and the managed fields of a new object.
 pub(super) fn initialize(kind: &Kind, object: &mut Value, tracking: &FieldTracking<'_>) -> Result<(), ApiError> {
     let metadata = meta::metadata_mut(object);
@@ -188,9 +189,8 @@ pub(super) fn initialize(kind: &Kind, object: &mut Value, tracking: &FieldTracki
     }
     drop_status(kind, object);
     let added_bytes = kind.try_apply_defaults(object)?;
-    let client_managed_fields = meta::metadata_mut(object).remove("managedFields");
-    let track_fields =
-        || update_managed_fields(kind, tracking, Part::Main, None, object, client_managed_fields.as_ref());
+    let submitted = meta::metadata_mut(object).remove("managedFields");
+    let track_fields = || update_managed_fields(kind, tracking, Part::Main, None, object, submitted);
     offload::run_sized(added_bytes, track_fields);
     Ok(())
 }

@@ -227,7 +227,7 @@ impl Registry {
             let current = self.storage().read_state_for_deletion(target).await?;
             let old = current.value.as_ref().ok_or_else(|| target.not_found())?;
             target.check_uid(&options.expected_uid, old)?;
-            target.check_revision(&options.expected_version, &current)?;
+            target.check_revision(&options.expected_version, current.revision)?;
             self.strategies(target.kind).try_for_each(|strategy| strategy.validate_delete(target, old))?;
             let mut warnings = match reviewer {
                 Some(reviewer) => reviewer.admit_delete(old).await?,

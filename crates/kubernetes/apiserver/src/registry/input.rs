@@ -3,19 +3,18 @@
 use crate::request::query::FieldValidation;
 use crate::storage::encoding::CLUSTER_ANNOTATION;
 use crate::storage::{Kind, meta};
-use apimachinery::managed::ManagedFields;
 use apimachinery::parse;
 use apimachinery::status::ApiError;
 use serde_json::{Map, Value};
 
 /// A decoded object from a client, with the warnings from field validation.
-#[derive(Clone)]
 pub(crate) struct Input {
     pub(crate) object: Value,
     pub(crate) warnings: Vec<String>,
-    /// The managed fields, if server-side apply has already computed them.
-    pub(crate) managed_fields: Option<ManagedFields>,
 }
+
+/// Produces the input for one attempt of a write. A retry decodes the request again, so no attempt needs a copy.
+pub(crate) type InputSource<'a> = dyn FnMut() -> Result<Input, ApiError> + Send + 'a;
 
 /// Checks the object's `apiVersion`, `kind` and field types, applies `fieldValidation`, and prunes unknown fields.
 pub(crate) fn decode(
@@ -72,7 +71,7 @@ pub(crate) fn decode(
     if needs_pruning {
         kind.schema.prune(&mut object);
     }
-    Ok(Input { object, warnings, managed_fields: None })
+    Ok(Input { object, warnings })
 }
 
 /// Removes the annotation that names the object's cluster. The server adds it to reads across all hosted clusters, and

@@ -30,12 +30,12 @@ impl Registry {
     ) -> Result<Value, ApiError> {
         let reviewer = self.reviewer(scope, Operation::Update, target.name).await?;
         for _ in 0..self.options().attempts.max(1) {
-            let current = self.storage().read_state(target).await?;
-            let old = current.value.as_ref().ok_or_else(|| target.not_found())?;
+            let mut current = self.storage().read_state(target).await?;
+            let old = current.value.as_mut().ok_or_else(|| target.not_found())?;
             let desired = desired(old)?;
             check_names(target, &desired)?;
             target.check_uid(meta::field(&desired, "uid"), old)?;
-            target.check_revision(meta::field(&desired, "resourceVersion"), &current)?;
+            target.check_revision(meta::field(&desired, "resourceVersion"), current.revision)?;
             let mut new = old.clone();
             set_path(&mut new, &scale.spec_replicas, validate_replicas(target, &desired)?.into());
             admit_scale(reviewer.as_ref(), target, scale, old, &mut new).await?;

@@ -14,7 +14,7 @@ mod node_claims;
 mod nodes;
 pub(crate) mod pod_actions;
 mod pod_security;
-mod pods;
+pub(super) mod pods;
 mod quotas;
 pub(super) mod services;
 mod status_conditions;

@@ -147,7 +147,7 @@ pub struct WriteContext<'a> {
     pub(super) registry: &'a Registry,
     pub(super) scope: &'a RequestScope<'a>,
     /// The object's Namespace. Only set for a create, which has to read it anyway.
-    pub(super) namespace_object: Option<&'a Namespace>,
+    pub(super) namespace_object: Option<&'a Namespace<'a>>,
 }
 
 impl<'a> WriteContext<'a> {

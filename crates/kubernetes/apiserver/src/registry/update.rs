@@ -6,9 +6,10 @@
 
 use super::accounts::Writer;
 use super::conventions::{self, allows_unconditional_update, has_generation};
-use super::field_manager::{FieldTracking, differs_only_in_manager_times, update_managed_fields};
-use super::input::Input;
+use super::field_manager::{FieldTracking, is_no_op, update_managed_fields};
+use super::input::{Input, InputSource};
 use super::transaction::Outcome;
+use super::view::ObjectView;
 use super::{Registry, Transaction, WriteContext, WriteResult, validation};
 use crate::admission::{Operation, RequestScope};
 use crate::auth::author::Author;
@@ -17,9 +18,9 @@ use crate::request::GROUP_CONTROLLERS;
 use crate::storage::objects::{ObjectState, with_resource_version};
 use crate::storage::{Kind, Part, Target, meta};
 use apimachinery::managed::Manager;
-use apimachinery::size;
 use apimachinery::status::{ApiError, FieldError, FieldErrorKind};
-use serde_json::Value;
+use serde_json::{Map, Value};
+use store::Revision;
 
 /// Whether a write is retried after a conflict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,9 +37,11 @@ pub(crate) struct UpdateOptions<'a> {
     pub(crate) part: Part,
     pub(crate) on_conflict: OnConflict,
     pub(crate) dry_run: bool,
-    /// The field manager, unless the input already has its managed fields.
-    pub(crate) manager: &'a Manager,
+    pub(crate) tracking: &'a FieldTracking<'a>,
 }
+
+/// Computes the input of an update from the stored object. It may omit the fields that the update cannot change.
+type BuildUpdate<'a> = dyn FnMut(ObjectView<'_>) -> Result<Input, ApiError> + Send + 'a;
 
 /// Metadata fields that a client cannot change in an update.
 const IMMUTABLE_FIELDS: [&str; 7] =
@@ -51,24 +54,26 @@ impl Registry {
         scope: &RequestScope<'_>,
         target: &Target<'_>,
         part: Part,
-        input: Input,
+        next_input: &mut InputSource<'_>,
         manager: &Manager,
         dry_run: bool,
     ) -> Result<WriteResult, ApiError> {
+        let input = next_input()?;
         check_names(target, &input.object)?;
         let unconditional = matches!(meta::field(&input.object, "resourceVersion"), "" | "0");
         let on_conflict = if unconditional { OnConflict::Retry } else { OnConflict::Fail };
-        let options = UpdateOptions { part, on_conflict, dry_run, manager };
+        let options = UpdateOptions { part, on_conflict, dry_run, tracking: &FieldTracking::Update(manager) };
+        let mut first_input = Some(input);
+        let mut next_input = || first_input.take().map_or_else(&mut *next_input, Ok);
+        let needs_version = unconditional && !allows_unconditional_update(target.kind);
         let kind = target.kind.resource();
         let may_create = part == Part::Main
             && target.kind.is_built_in()
             && conventions::allows_create_on_update(&kind.group, &kind.resource);
         for _ in 0..self.options().attempts.max(1) {
-            let replaced = self.replace(scope, target, options, |_| {
-                let needs_version = unconditional && !allows_unconditional_update(target.kind);
-                if needs_version { Err(missing_resource_version(target)) } else { Ok(input.clone()) }
-            });
-            let replaced = replaced.await;
+            let mut build =
+                |_: ObjectView<'_>| if needs_version { Err(missing_resource_version(target)) } else { next_input() };
+            let replaced = self.replace(scope, target, options, &mut build).await;
             let needs_create = may_create && replaced.as_ref().is_err_and(|error| error.reason == "NotFound");
             if !needs_create {
                 return replaced;
@@ -76,7 +81,7 @@ impl Registry {
             if self.storage().read_state(target).await?.value.is_some() {
                 continue;
             }
-            match self.create_on_update(scope, target, input.clone(), options).await {
+            match self.create_on_update(scope, target, &mut next_input, options).await {
                 // The object was created concurrently. Retry the update.
                 Err(error) if error.reason == "AlreadyExists" => {}
                 result => return result,
@@ -90,15 +95,19 @@ impl Registry {
         &self,
         scope: &RequestScope<'_>,
         target: &Target<'_>,
-        mut input: Input,
+        next_input: &mut InputSource<'_>,
         options: UpdateOptions<'_>,
     ) -> Result<WriteResult, ApiError> {
         if let Some(error) = scope.create_refusal {
             return Err(error.clone());
         }
-        target.check_uid(meta::field(&input.object, "uid"), &Value::Null)?;
-        meta::metadata_mut(&mut input.object).remove("resourceVersion");
-        self.create(scope, input, FieldTracking::Update(options.manager), options.dry_run).await
+        let mut next_input = || {
+            let mut input = next_input()?;
+            target.check_uid(meta::field(&input.object, "uid"), &Value::Null)?;
+            meta::metadata_mut(&mut input.object).remove("resourceVersion");
+            Ok(input)
+        };
+        self.create(scope, &mut next_input, options.tracking, options.dry_run).await
     }
 
     /// Runs a read-modify-write loop with admission and validation. `build` computes the new object from the current
@@ -108,7 +117,7 @@ impl Registry {
         scope: &RequestScope<'_>,
         target: &Target<'_>,
         options: UpdateOptions<'_>,
-        build: impl Fn(&Value) -> Result<Input, ApiError>,
+        build: &mut BuildUpdate<'_>,
     ) -> Result<WriteResult, ApiError> {
         let attempts = match options.on_conflict {
             OnConflict::Fail => 1,
@@ -121,16 +130,16 @@ impl Registry {
         let writer = if is_trusted { Writer::Controller } else { Writer::Client };
         let author = Author::of(scope.user, &target.record.name);
         for _ in 0..attempts {
-            let current = self.storage().read_state(target).await?;
-            let old = current.value.as_ref().ok_or_else(|| target.not_found())?;
-            if size::exceeds(old, offload::MAX_INLINE_BYTES) {
+            let mut current = self.storage().read_state(target).await?;
+            let old = current.value.as_mut().ok_or_else(|| target.not_found())?;
+            if current.stored_bytes > offload::MAX_INLINE_BYTES {
                 offload::leave_worker().await?;
             }
-            let Input { object, mut warnings, managed_fields } = build(old)?;
+            let Input { object, mut warnings } = build(ObjectView::new(old))?;
             target.check_uid(meta::field(&object, "uid"), old)?;
-            target.check_revision(meta::field(&object, "resourceVersion"), &current)?;
-            let tracking = managed_fields.map_or(FieldTracking::Update(options.manager), FieldTracking::Applied);
-            let mut new = self.merge_update(target, old, object, options.part, &tracking)?;
+            target.check_revision(meta::field(&object, "resourceVersion"), current.revision)?;
+            let mut new = self.merge_update(target, old, object, options.part, options.tracking)?;
+            let old = &*old;
             offload::checkpoint().await?;
             for strategy in self.strategies(target.kind) {
                 strategy.mutate_update(options.part, old, &mut new);
@@ -159,11 +168,11 @@ impl Registry {
         Err(target.stale_version_error())
     }
 
-    /// Defaults and validates an update that the server computed. Does not run admission.
+    /// Defaults and validates an update that the server computed. Does not run admission. `old` is unchanged on return.
     pub(crate) async fn prepare_update(
         &self,
         target: &Target<'_>,
-        old: &Value,
+        old: &mut Value,
         new: Value,
         tracking: &FieldTracking<'_>,
     ) -> Result<Value, ApiError> {
@@ -181,23 +190,20 @@ impl Registry {
     fn merge_update(
         &self,
         target: &Target<'_>,
-        old: &Value,
+        old: &mut Value,
         mut new: Value,
         part: Part,
         tracking: &FieldTracking<'_>,
     ) -> Result<Value, ApiError> {
         let kind = target.kind;
-        let client_managed_fields = meta::metadata_mut(&mut new).remove("managedFields");
+        let submitted = meta::metadata_mut(&mut new).remove("managedFields");
         let mut new = self.restore_protected_fields(target, old, new, part);
         kind.normalise(&mut new);
         let (added_bytes, tracking) = match kind.apply_defaults_on_update(&mut new, old)? {
             Some(added_bytes) => (added_bytes, tracking),
             None => (0, &FieldTracking::Internal),
         };
-        let from_client = client_managed_fields.as_ref();
-        offload::run_sized(added_bytes, || {
-            update_managed_fields(kind, tracking, part, Some(old), &mut new, from_client)
-        });
+        offload::run_sized(added_bytes, || update_managed_fields(kind, tracking, part, Some(old), &mut new, submitted));
         Ok(new)
     }
 
@@ -207,7 +213,7 @@ impl Registry {
         let managed_fields = meta::metadata_mut(&mut new).remove("managedFields");
         match part {
             Part::Main => preserve_status(kind, &mut new, old),
-            Part::Status => new = with_status_from(kind, &new, old),
+            Part::Status => preserve_all_but_status(kind, &mut new, old),
             // `keep` restores every field that this subresource cannot change.
             Part::Edit(name) => kind.edit(name).into_iter().for_each(|edit| (edit.keep)(&mut new, old)),
             Part::Internal => {}
@@ -219,11 +225,11 @@ impl Registry {
         for field in IMMUTABLE_FIELDS {
             // The server's own writes may change these fields.
             if part != Part::Internal {
-                meta::set(metadata, field, old["metadata"].get(field).cloned());
+                restore_field(metadata, &old["metadata"], field);
             }
         }
         metadata.remove("selfLink");
-        meta::set(metadata, "resourceVersion", old["metadata"].get("resourceVersion").cloned());
+        restore_field(metadata, &old["metadata"], "resourceVersion");
         meta::set(metadata, "managedFields", managed_fields);
         new
     }
@@ -264,8 +270,9 @@ impl Registry {
     ) -> Result<Option<WriteResult>, ApiError> {
         let Some(old) = &current.value else { return Err(target.not_found()) };
         let removed = self.is_removable(target.kind, &new);
-        if !removed && (new == *old || differs_only_in_manager_times(&new, old)) {
-            return Ok(Some(WriteResult::updated(old.clone())));
+        if !removed && is_no_op(&new, old) {
+            restore_field(meta::metadata_mut(&mut new), &old["metadata"], "managedFields");
+            return Ok(Some(WriteResult::updated(new)));
         }
         let mut transaction = Transaction::new(self, *target, dry_run);
         transaction.writer = writer;
@@ -288,13 +295,13 @@ impl Registry {
         target: &Target<'_>,
         dry_run: bool,
         tracking: &FieldTracking<'_>,
-        mutate: impl Fn(&mut Value, &ObjectState) -> Result<(), ApiError>,
+        mutate: impl Fn(&mut Value, Revision) -> Result<(), ApiError>,
     ) -> Result<Value, ApiError> {
         for _ in 0..self.options().attempts.max(1) {
-            let current = self.storage().read_state(target).await?;
-            let old = current.value.as_ref().ok_or_else(|| target.not_found())?;
+            let mut current = self.storage().read_state(target).await?;
+            let old = current.value.as_mut().ok_or_else(|| target.not_found())?;
             let mut new = old.clone();
-            mutate(&mut new, &current)?;
+            mutate(&mut new, current.revision)?;
             let new = self.prepare_update(target, old, new, tracking).await?;
             if let Some(updated) =
                 self.store_update(target, &current, new, Writer::Server, Author::Other, dry_run).await?
@@ -341,22 +348,34 @@ fn preserve_status(kind: &Kind, new: &mut Value, old: &Value) {
     if kind.subresources.status
         && let Some(fields) = new.as_object_mut()
     {
-        meta::set(fields, "status", old.get("status").cloned());
+        restore_field(fields, old, "status");
     }
 }
 
-/// Returns `old` with the status of `new`. For a built-in kind, labels and annotations are also copied.
-fn with_status_from(kind: &Kind, new: &Value, old: &Value) -> Value {
-    let mut merged = old.clone();
-    if let Some(fields) = merged.as_object_mut() {
-        meta::set(fields, "status", new.get("status").cloned());
+/// Restores everything but the status and the managed fields. A built-in kind keeps its new labels and annotations.
+fn preserve_all_but_status(kind: &Kind, new: &mut Value, old: &Value) {
+    let kept_metadata: &[&str] =
+        if kind.is_built_in() { &["annotations", "labels", "managedFields"] } else { &["managedFields"] };
+    restore_fields_except(meta::metadata_mut(new), &old["metadata"], kept_metadata);
+    if let Some(fields) = new.as_object_mut() {
+        restore_fields_except(fields, old, &["metadata", "status"]);
     }
-    if kind.is_built_in() {
-        for field in ["labels", "annotations"] {
-            meta::set(meta::metadata_mut(&mut merged), field, new["metadata"].get(field).cloned());
-        }
+}
+
+fn restore_fields_except(fields: &mut Map<String, Value>, old: &Value, kept: &[&str]) {
+    fields.retain(|name, _| kept.contains(&name.as_str()) || old.get(name).is_some());
+    let old_names = old.as_object().into_iter().flat_map(Map::keys);
+    for name in old_names.filter(|name| !kept.contains(&name.as_str())) {
+        restore_field(fields, old, name);
     }
-    merged
+}
+
+/// Gives a field its value in `old`. Most clients send that value, and comparing it is cheaper than copying it.
+fn restore_field(fields: &mut Map<String, Value>, old: &Value, name: &str) {
+    let old_value = old.get(name);
+    if fields.get(name) != old_value {
+        meta::set(fields, name, old_value.cloned());
+    }
 }
 
 /// Rejects new finalizers on a terminating object.

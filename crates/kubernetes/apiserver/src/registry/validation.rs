@@ -1,6 +1,7 @@
 //! Validates an object against the rules and the schema of its kind.
 
 use super::ExpressionCheck;
+use super::strategies::pods;
 use super::{Registry, Strategy};
 use crate::storage::defaulting::to_storage_kind;
 use crate::storage::kinds::{StorageVersion, is_core};
@@ -76,7 +77,9 @@ fn violations(kind: &Kind, expression_checks: &[ExpressionCheck], new: &Value, o
     if kind.is_built_in() && validates_finalizers(kind.resource()) {
         errors.extend(validate_new_finalizers(&new["metadata"], old.map(|old| &old["metadata"])));
     }
-    if let Some(validate) = kind.rules.validate {
+    if let Some(validate) = kind.rules.validate
+        && !old.is_some_and(|old| pods::is_built_in_validation(validate) && pods::keeps_valid_spec(new, old))
+    {
         errors.extend(apimachinery::definition::new_violations(validate, new, old));
     }
     if kind.is_built_in() {

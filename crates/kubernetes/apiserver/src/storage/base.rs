@@ -111,13 +111,18 @@ impl Base {
     }
 
     pub(crate) fn contains(&self, kind: &Kind, relative_key: &str) -> bool {
-        self.objects_of(kind).is_some_and(|objects| objects.contains_key(relative_key))
+        self.template(kind, relative_key).is_some()
+    }
+
+    /// Returns a base object without its cluster-specific fields, such as the UID.
+    pub(crate) fn template(&self, kind: &Kind, relative_key: &str) -> Option<&Value> {
+        self.objects_of(kind)?.get(relative_key)
     }
 
     /// Returns a base object as it appears in one cluster.
     pub(crate) fn get(&self, kind: &Kind, cluster_record: &LogicalClusterRecord, relative_key: &str) -> Option<Object> {
-        let object = self.objects_of(kind)?.get(relative_key)?;
-        Some(self.instantiate(kind, cluster_record, relative_key, object))
+        let object = self.template(kind, relative_key)?;
+        Some(kind.encode(&self.instantiate(kind, cluster_record, relative_key, object)))
     }
 
     /// Returns a fresh copy of a deleted object if it is one of [`RECREATED_OBJECTS`].
@@ -154,7 +159,7 @@ impl Base {
         cluster_record: &LogicalClusterRecord,
         relative_key: &str,
         object: &Value,
-    ) -> Object {
+    ) -> Value {
         let mut object = object.clone();
         let cluster_uid = Uuid::try_parse(&cluster_record.uid).unwrap_or(Uuid::NAMESPACE_OID);
         let uid = Uuid::new_v5(&cluster_uid, format!("{}{relative_key}", kind.key_prefix()).as_bytes());
@@ -170,7 +175,7 @@ impl Base {
             condition["lastTransitionTime"] = created.clone();
         }
         object["metadata"]["creationTimestamp"] = created;
-        kind.encode(&object)
+        object
     }
 
     fn update_ca_bundle(&self, object: &mut Value) {

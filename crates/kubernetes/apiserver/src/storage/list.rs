@@ -112,8 +112,8 @@ impl Storage {
             grant.check_revision(revision)?;
         }
         let mut base = match cluster_record {
-            Some(cluster_record) => self.base_items(kind, cluster_record, &range),
-            None => VecDeque::new(),
+            Some(cluster_record) if !options.omits_base => self.base_items(kind, cluster_record, &range),
+            _ => VecDeque::new(),
         };
         let limit = options.limit.unwrap_or(usize::MAX);
         let batch_size = NonZeroUsize::new(self.limits().page_entries.min(limit.saturating_add(1)));
@@ -187,7 +187,7 @@ impl Storage {
             .range(kind, "", from)
             .filter(|(key, _)| range.contains(format!("{cluster_prefix}{key}").as_bytes()))
             .map(|(key, object)| Item {
-                object: self.base().instantiate(kind, cluster_record, key, object),
+                object: kind.encode(&self.base().instantiate(kind, cluster_record, key, object)),
                 revision: cluster_record.revision(),
                 key: format!("{}/{key}", cluster_record.name),
             })

@@ -17,9 +17,12 @@ const EXTRA_LEVELS: usize = 64;
 /// Refuses a write that nests an object deeper than [`MAX_DEPTH`] and deeper than it was, or that adds the key with
 /// which the parser starts a nested document.
 pub(crate) fn check(new: &Value, old: Option<&Value>) -> Result<(), ApiError> {
+    if is_storable(new, MAX_DEPTH) {
+        return Ok(());
+    }
     serde_json::check_value(new).map_err(|error| ApiError::new(422, "Invalid", error.to_string()))?;
     let new_depth = depth(new);
-    if new_depth <= MAX_DEPTH || old.is_some_and(|old| new_depth <= depth(old)) {
+    if old.is_some_and(|old| new_depth <= depth(old)) {
         return Ok(());
     }
     let message = format!(
@@ -27,6 +30,18 @@ pub(crate) fn check(new: &Value, old: Option<&Value>) -> Result<(), ApiError> {
          stored; flatten it, or store the nested part as a string"
     );
     Err(ApiError::new(422, "Invalid", message))
+}
+
+/// Whether `value` has at most `max_depth` levels and no reserved key, in one walk.
+fn is_storable(value: &Value, max_depth: usize) -> bool {
+    match value {
+        Value::Array(_) | Value::Object(_) if max_depth == 0 => false,
+        Value::Array(items) => items.iter().all(|item| is_storable(item, max_depth - 1)),
+        Value::Object(fields) => {
+            fields.iter().all(|(name, value)| name != serde_json::RESERVED_KEY && is_storable(value, max_depth - 1))
+        }
+        _ => true,
+    }
 }
 
 fn depth(value: &Value) -> usize {

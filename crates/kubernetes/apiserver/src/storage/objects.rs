@@ -67,20 +67,32 @@ impl Target<'_> {
     }
 
     /// Checks a resource version precondition. An empty one or `0` always holds.
-    pub(crate) fn check_revision(&self, expected: &str, current: &ObjectState) -> Result<(), ApiError> {
+    pub(crate) fn check_revision(&self, expected: &str, current: Revision) -> Result<(), ApiError> {
         if expected.is_empty() || expected == "0" {
             return Ok(());
         }
         let expected: u64 = expected.parse().map_err(|_| {
             ApiError::bad_request(format!("metadata.resourceVersion: Invalid value: {expected:?}: must be a number"))
         })?;
-        if Revision(expected) == current.revision { Ok(()) } else { Err(self.stale_version_error()) }
+        if Revision(expected) == current { Ok(()) } else { Err(self.stale_version_error()) }
     }
 }
 
 /// Like [`ObjectState`], but the object's JSON is not parsed.
 pub(crate) struct RawObjectState {
     pub(crate) object: Option<(Object, Revision)>,
+}
+
+/// An object in the form in which a read has found it.
+enum Source<'a> {
+    Encoded(Object, Revision),
+    /// A template of the base layer.
+    Template(&'a Value),
+}
+
+/// The result of looking up a key in the store and the base layer.
+struct Lookup<'a> {
+    source: Option<Source<'a>>,
     condition: Condition,
     in_base: bool,
 }
@@ -89,6 +101,8 @@ pub(crate) struct RawObjectState {
 pub(crate) struct ObjectState {
     /// `None` if the object does not exist.
     pub(crate) value: Option<Value>,
+    /// The size of its JSON in the store.
+    pub(crate) stored_bytes: usize,
     /// Its resource version.
     pub(crate) revision: Revision,
     /// The transaction condition that the key has not changed since this read.
@@ -98,30 +112,35 @@ pub(crate) struct ObjectState {
 }
 
 /// A Namespace that exists and is not terminating.
-pub(crate) struct ActiveNamespace {
-    pub(crate) namespace: Namespace,
+pub(crate) struct ActiveNamespace<'a> {
+    pub(crate) namespace: Namespace<'a>,
     /// The transaction condition that the Namespace has not changed.
     pub(crate) condition: (Bytes, Condition),
 }
 
 /// A Namespace that is parsed on first use, because most creates do not need its content.
-pub(crate) struct Namespace {
-    object: Object,
-    revision: Revision,
+pub(crate) struct Namespace<'a> {
+    source: Source<'a>,
     value: OnceLock<Value>,
 }
 
-impl Namespace {
+impl Namespace<'_> {
+    /// The content. A Namespace of the base layer lacks its UID, creation time and resource version.
     pub(crate) fn value(&self) -> Result<&Value, ApiError> {
-        if let Some(value) = self.value.get() {
-            return Ok(value);
+        match (&self.source, self.value.get()) {
+            (&Source::Template(value), _) | (_, Some(value)) => Ok(value),
+            (Source::Encoded(object, revision), None) => {
+                let value = object.value(*revision, None)?;
+                Ok(self.value.get_or_init(|| value))
+            }
         }
-        let value = self.object.value(self.revision, None)?;
-        Ok(self.value.get_or_init(|| value))
     }
 
     fn is_deleting(&self) -> Result<bool, ApiError> {
-        Ok(self.object.may_contain_field("deletionTimestamp") && meta::is_deleting(self.value()?))
+        match &self.source {
+            Source::Encoded(object, _) if !object.may_contain_field("deletionTimestamp") => Ok(false),
+            _ => Ok(meta::is_deleting(self.value()?)),
+        }
     }
 }
 
@@ -133,41 +152,63 @@ pub(crate) enum CommitResult {
 }
 
 impl Storage {
+    async fn look_up(&self, target: &Target<'_>) -> Result<Lookup<'_>, ApiError> {
+        let template = self.base().template(target.kind, &target.relative_key());
+        let entry = self.store_get(&target.key()).await.map_err(store_error)?;
+        let condition = entry.as_ref().map_or(Condition::Absent, |entry| Condition::ModifiedAt(entry.modified));
+        let source = match entry {
+            Some(entry) => match Stored::decode(&entry.value)?.object() {
+                Some(object) => {
+                    let object = self.convert_from_storage(target.kind, Some(target.record), object).await?;
+                    Some(Source::Encoded(object, entry.modified))
+                }
+                None => None,
+            },
+            None => template.map(Source::Template),
+        };
+        if let (Some(grant), Some(source)) = (target.kind.grant(), &source) {
+            let (object, _) = self.encode_source(target, source);
+            grant.check(target.kind.resource(), target.name, &object)?;
+        }
+        Ok(Lookup { source, condition, in_base: template.is_some() })
+    }
+
+    fn instantiate(&self, target: &Target<'_>, template: &Value) -> Value {
+        self.base().instantiate(target.kind, target.record, &target.relative_key(), template)
+    }
+
+    fn encode_source(&self, target: &Target<'_>, source: &Source<'_>) -> (Object, Revision) {
+        match source {
+            Source::Encoded(object, revision) => (object.clone(), *revision),
+            Source::Template(template) => {
+                (target.kind.encode(&self.instantiate(target, template)), target.record.revision())
+            }
+        }
+    }
+
     /// Reads an object without parsing it, falling back to the base layer.
     pub(crate) async fn read_raw_state(&self, target: &Target<'_>) -> Result<RawObjectState, ApiError> {
-        let relative_key = target.relative_key();
-        let in_base = self.base().contains(target.kind, &relative_key);
-        let entry = self.store_get(&target.key()).await.map_err(store_error)?;
-        let (object, condition) = match entry {
-            Some(entry) => {
-                let object = match Stored::decode(&entry.value)?.object() {
-                    Some(object) => Some((
-                        self.convert_from_storage(target.kind, Some(target.record), object).await?,
-                        entry.modified,
-                    )),
-                    None => None,
-                };
-                (object, Condition::ModifiedAt(entry.modified))
-            }
-            None => {
-                let object = self.base().get(target.kind, target.record, &relative_key);
-                (object.map(|object| (object, target.record.revision())), Condition::Absent)
-            }
-        };
-        if let (Some(grant), Some((object, _))) = (target.kind.grant(), &object) {
-            grant.check(target.kind.resource(), target.name, object)?;
-        }
-        Ok(RawObjectState { object, condition, in_base })
+        let source = self.look_up(target).await?.source;
+        Ok(RawObjectState { object: source.map(|source| self.encode_source(target, &source)) })
     }
 
     /// Reads and parses an object, falling back to the base layer.
     pub(crate) async fn read_state(&self, target: &Target<'_>) -> Result<ObjectState, ApiError> {
-        let RawObjectState { object, condition, in_base } = self.read_raw_state(target).await?;
-        let (value, revision) = match object {
-            Some((object, revision)) => (Some(object.value(revision, None)?), revision),
-            None => (None, Revision(0)),
-        };
-        Ok(ObjectState { value, revision, condition, in_base })
+        let Lookup { source, condition, in_base } = self.look_up(target).await?;
+        let mut state = ObjectState { value: None, stored_bytes: 0, revision: Revision(0), condition, in_base };
+        match source {
+            Some(Source::Encoded(object, revision)) => {
+                state.stored_bytes = object.len();
+                state.revision = revision;
+                state.value = Some(object.value(revision, None)?);
+            }
+            Some(Source::Template(template)) => {
+                state.revision = target.record.revision();
+                state.value = Some(with_resource_version(self.instantiate(target, template), state.revision));
+            }
+            None => {}
+        }
+        Ok(state)
     }
 
     /// Like [`Self::read_state`], but an unreadable object is represented by its name, so that it can be deleted.
@@ -193,6 +234,7 @@ impl Storage {
         meta::set(metadata, "namespace", target.namespace.map(Value::from));
         Ok(ObjectState {
             value: Some(with_resource_version(object, entry.modified)),
+            stored_bytes: entry.value.len(),
             revision: entry.modified,
             condition: Condition::ModifiedAt(entry.modified),
             in_base: self.base().contains(target.kind, &target.relative_key()),
@@ -209,13 +251,13 @@ impl Storage {
         namespace: &str,
         object_kind: &Kind,
         name: &str,
-    ) -> Result<Option<ActiveNamespace>, ApiError> {
+    ) -> Result<Option<ActiveNamespace<'_>>, ApiError> {
         let resource = GroupResource { group: String::new(), resource: "namespaces".into() };
         let Some(kind) = self.definitions().resource(&resource) else { return Ok(None) };
         let target = Target { record: cluster_record, kind, namespace: None, name: namespace };
-        let current = self.read_raw_state(&target).await?;
-        let (object, revision) = current.object.ok_or_else(|| target.not_found())?;
-        let found = Namespace { object, revision, value: OnceLock::new() };
+        let current = self.look_up(&target).await?;
+        let source = current.source.ok_or_else(|| target.not_found())?;
+        let found = Namespace { source, value: OnceLock::new() };
         if found.is_deleting()? {
             let message =
                 format!("unable to create new content in namespace {namespace} because it is being terminated");

@@ -174,6 +174,8 @@ pub(crate) struct ListOptions {
     pub(crate) limit: Option<usize>,
     /// Continues an earlier page.
     pub(crate) continue_token: Option<ContinueToken>,
+    /// Whether to list only stored objects, without those of the base layer.
+    pub(crate) omits_base: bool,
 }
 
 #[cfg(test)]

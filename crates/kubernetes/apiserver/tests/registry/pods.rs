@@ -341,3 +341,20 @@ async fn pods_are_resized_within_limits_and_quotas() {
         harness.patch("a", &path, "strategic", resize(resources("1", "3"))).await.expect_error(422, "Invalid");
     assert!(error_text.contains("Pod running on node without support for resize"), "{error_text}");
 }
+
+#[tokio::test]
+async fn an_apply_of_the_status_ignores_duplicate_keys_in_the_spec() {
+    let harness = Harness::new().await;
+    let mut object = pod("x");
+    object["spec"]["containers"][0]["env"] = json!([{"name": "A", "value": "1"}, {"name": "A", "value": "2"}]);
+    let created = harness.call("a", &format!("create {PODS}"), object).await.expect(201);
+    let path = format!("{PODS}/x/status?fieldManager=test");
+    // The second apply removes the field of the first.
+    for (field, absent_field) in [("message", "reason"), ("reason", "message")] {
+        let body = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "x"}, "status": {field: "a"}});
+        let applied = harness.patch("a", &path, "apply", body).await.expect(200);
+        assert_eq!(applied["status"][field], "a");
+        assert_eq!(applied["status"].get(absent_field), None);
+        assert_eq!(applied["spec"], created["spec"]);
+    }
+}

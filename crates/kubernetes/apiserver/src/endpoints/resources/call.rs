@@ -6,7 +6,8 @@ use crate::registry::Registry;
 use crate::registry::input::{self, Input};
 use crate::request::media_type;
 use crate::request::query::{self, FieldValidation};
-use crate::storage::decoded::{COPIES_PER_WRITE, DecodedSize};
+use crate::storage::decoded::{COPIES_PER_WRITE, value_bytes};
+use crate::storage::encoding::Stored;
 use crate::storage::{Target, store_error};
 use apimachinery::managed::{Manager, Operation};
 use apimachinery::parse;
@@ -64,10 +65,9 @@ impl ResourceCall<'_> {
     /// Charges the decoded copies of the stored object that a write changes. A small request can change a large object.
     pub(super) async fn reserve_stored(&self, target: &Target<'_>) -> Result<(), ApiError> {
         let Some(budget) = RequestBudget::current() else { return Ok(()) };
-        let key = target.key();
-        let entry = self.registry.store().get(&key, None).await.map_err(store_error)?;
-        let size = entry.map(|entry| DecodedSize::of_entry(self.registry.definitions(), &key, &entry.value));
-        budget.reserve(COPIES_PER_WRITE * size.unwrap_or_default().value).await
+        let entry = self.registry.store().get(&target.key(), None).await.map_err(store_error)?;
+        let object = entry.and_then(|entry| Stored::decode(&entry.value).ok()?.object());
+        budget.reserve(COPIES_PER_WRITE * object.map_or(0, |object| value_bytes(&object.json()))).await
     }
 
     /// Rejects a body that exceeds the size limit.

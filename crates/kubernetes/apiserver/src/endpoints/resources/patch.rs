@@ -5,8 +5,10 @@ use super::{APPLY_MEDIA_TYPE, render};
 use crate::concurrency::budget::request::RequestBudget;
 use crate::http_util::bodies;
 use crate::registry::apply::ApplyRequest;
+use crate::registry::field_manager::FieldTracking;
 use crate::registry::input;
 use crate::registry::update::{OnConflict, UpdateOptions, check_names};
+use crate::registry::view::ObjectView;
 use crate::request::media_type;
 use crate::request::query::{self, FieldValidation};
 use crate::storage::{Kind, Part, Target, meta};
@@ -45,6 +47,19 @@ impl<'a> Patch<'a> {
         }
     }
 
+    /// Hides the fields that the patch does not name and that the update takes from the stored object, so that they are
+    /// neither copied nor decoded. A JSON Patch can read any field.
+    fn hide_unused_fields(&self, object: &mut ObjectView<'_>, kind: &Kind, part: Part) {
+        let (Self::Merge(patch) | Self::Strategic(patch)) = self else { return };
+        if !has_directive(patch) {
+            object.hide_protected_fields(kind, part, patch);
+        }
+        let metadata = &patch["metadata"];
+        if !has_directive(metadata) && metadata.get("managedFields").is_none() {
+            object.hide_managed_fields();
+        }
+    }
+
     /// The object with the patch applied.
     pub(super) fn apply(&self, object: &Value, kind: &Kind) -> Result<Value, ApiError> {
         match self {
@@ -53,6 +68,11 @@ impl<'a> Patch<'a> {
             Self::Strategic(patch) => strategic_merge(object, patch, &kind.schema),
         }
     }
+}
+
+/// Whether an object of a strategic merge patch has a key such as `$setElementOrder/<field>`.
+fn has_directive(patch: &Value) -> bool {
+    patch.as_object().is_some_and(|fields| fields.keys().any(|key| key.starts_with('$')))
 }
 
 fn parse_json(call: &ResourceCall<'_>) -> Result<Value, ApiError> {
@@ -85,14 +105,16 @@ pub(super) async fn serve(
     let manager = call.update_manager()?;
     let validation = FieldValidation::parse(call.info)?;
     let patch = Patch::parse(call, call.kind.is_built_in())?;
-    let options = UpdateOptions { part, on_conflict: OnConflict::Retry, dry_run, manager: &manager };
-    let replaced = call.registry.replace(call, target, options, |old| {
-        let patched = patch.apply(old, call.kind)?;
+    let options =
+        UpdateOptions { part, on_conflict: OnConflict::Retry, dry_run, tracking: &FieldTracking::Update(&manager) };
+    let mut build = |mut old: ObjectView<'_>| {
+        patch.hide_unused_fields(&mut old, call.kind, part);
+        let patched = patch.apply(&old, call.kind)?;
         let input = input::decode(call.kind, patched, &[], validation).map_err(|error| invalid_patch(call, &error))?;
         check_names(target, &input.object)?;
         Ok(input)
-    });
-    render::write_result(call, replaced.await?)
+    };
+    render::write_result(call, call.registry.replace(call, target, options, &mut build).await?)
 }
 
 async fn serve_apply(call: &ResourceCall<'_>, target: &Target<'_>, part: Part) -> Result<Response<Body>, ApiError> {

@@ -27,8 +27,9 @@ const MAX_DECODED_FACTOR: u64 = 128;
 pub(super) async fn create(call: &ResourceCall<'_>) -> Result<Response<Body>, ApiError> {
     let dry_run = query::dry_run(call.info)?;
     let manager = call.update_manager()?;
-    let input = call.read_object()?;
-    render::write_result(call, call.registry.create(call, input, FieldTracking::Update(&manager), dry_run).await?)
+    let mut next_input = || call.read_object();
+    let created = call.registry.create(call, &mut next_input, &FieldTracking::Update(&manager), dry_run).await?;
+    render::write_result(call, created)
 }
 
 pub(super) async fn update(
@@ -38,8 +39,8 @@ pub(super) async fn update(
 ) -> Result<Response<Body>, ApiError> {
     let dry_run = query::dry_run(call.info)?;
     let manager = call.update_manager()?;
-    let input = call.read_object()?;
-    render::write_result(call, call.registry.update(call, target, part, input, &manager, dry_run).await?)
+    let mut next_input = || call.read_object();
+    render::write_result(call, call.registry.update(call, target, part, &mut next_input, &manager, dry_run).await?)
 }
 
 pub(super) async fn delete(call: &ResourceCall<'_>, target: &Target<'_>) -> Result<Response<Body>, ApiError> {

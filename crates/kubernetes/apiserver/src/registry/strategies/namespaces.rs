@@ -83,9 +83,9 @@ pub(crate) async fn finalize(
     }
     let finalizers = input.object["spec"].get("finalizers").cloned();
     let updated = registry
-        .modify(target, dry_run, &FieldTracking::Internal, |namespace, current| {
+        .modify(target, dry_run, &FieldTracking::Internal, |namespace, revision| {
             target.check_uid(meta::field(&input.object, "uid"), namespace)?;
-            target.check_revision(resource_version, current)?;
+            target.check_revision(resource_version, revision)?;
             meta::set(meta::object_mut(namespace, "spec"), "finalizers", finalizers.clone());
             Ok(())
         })

@@ -4,9 +4,10 @@
 //! Two writes therefore cannot both start from the same usage, and a new quota can count a stable set of objects. In a
 //! namespace without quotas, writes only require that the ledger is still absent.
 
+use super::pods;
 use crate::registry::{Registry, Strategy, Transaction};
 use crate::storage::encoding::Stored;
-use crate::storage::kinds::core;
+use crate::storage::kinds::{core, is_core};
 use crate::storage::objects::CommitResult;
 use crate::storage::selection::{ListOptions, Selection};
 use crate::storage::{Kind, LogicalClusterRecord, Target, keys, meta, store_error};
@@ -98,6 +99,7 @@ impl Strategy for Quotas {
         let is_locked = transaction.extensions.get::<LedgerLock>().is_some();
         let resource = kind.resource();
         let may_change_usage = match (old, new) {
+            (Some(old), Some(new)) if is_core(resource, "pods") && pods::keeps_quota_usage(new, old) => false,
             (Some(old), Some(new)) => quota::update_affects_usage(resource, old, new),
             _ => quota::is_tracked(resource),
         };
