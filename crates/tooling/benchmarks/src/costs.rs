@@ -3,6 +3,7 @@
 //! The API server runs in process, on the embedded store. Only allocations on the request's thread are counted.
 
 mod counting;
+mod pods;
 #[cfg(test)]
 mod tests;
 
@@ -85,6 +86,7 @@ pub(crate) fn measure() -> Result<Vec<Cost>> {
         allocated_bytes: full_list.allocated_bytes.saturating_sub(one_item_list.allocated_bytes).div_ceil(LIST_LENGTH),
         store_reads: full_list.store_reads,
     });
+    costs.extend(pods::measure(&server)?);
     Ok(costs)
 }
 
@@ -136,7 +138,11 @@ impl InProcessServer {
 
     fn measure_request(&self, operation: &'static str, method: &str, path: &str, body: &Value) -> Result<Cost> {
         let body = if body.is_null() { Bytes::new() } else { Bytes::from(body.to_string()) };
-        let content_type = if method == "PATCH" { "application/apply-patch+yaml" } else { "application/json" };
+        let content_type = match method {
+            "PATCH" if path.ends_with("/status") => "application/strategic-merge-patch+json",
+            "PATCH" => "application/apply-patch+yaml",
+            _ => "application/json",
+        };
         let request =
             http::Request::builder().method(method).uri(path).header("content-type", content_type).body(body)?;
         // Reset the counters.
