@@ -10,8 +10,8 @@ use std::process::Command;
 
 #[derive(Args)]
 pub(crate) struct Options {
-    /// The benchmark (`api`, `data`, `density`, `fairness`, `gateway`, `idunn`, `ingress`, `market`, `scale`, `wake`
-    /// or `workspaces`) and its options
+    /// The benchmark (`api`, `data`, `density`, `fairness`, `gateway`, `idunn`, `ingress`, `links`, `market`, `scale`,
+    /// `wake` or `workspaces`) and its options
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, default_values_t = ["density".to_owned()])]
     arguments: Vec<String>,
 }
@@ -26,7 +26,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let benchmark = options.arguments.first().map_or("", String::as_str);
     match benchmark {
         "idunn" => return run_idunn_benchmark(),
-        "data" | "ingress" | "market" | "wake" => return run_vm_benchmark(benchmark, &options.arguments),
+        "data" | "ingress" | "links" | "market" | "wake" => return run_vm_benchmark(benchmark, &options.arguments),
         _ => {}
     }
     run_step(

@@ -52,16 +52,30 @@ impl Site {
 
     /// Sends a GET request, and returns the connection without reading from it.
     pub fn send(&self, path: &str) -> Result<TcpStream> {
+        self.send_text(&format!("GET {path} HTTP/1.0\r\nHost: {}\r\n\r\n", self.host))
+    }
+
+    fn send_text(&self, request: &str) -> Result<TcpStream> {
         let mut socket = TcpStream::connect((Ipv4Addr::LOCALHOST, self.port))?;
         socket.set_read_timeout(Some(2 * WAIT_TIMEOUT))?;
-        socket.write_all(format!("GET {path} HTTP/1.0\r\nHost: {}\r\n\r\n", self.host).as_bytes())?;
+        socket.write_all(request.as_bytes())?;
         Ok(socket)
     }
 
     /// Sends a GET request, and requires a status code and a text in the body.
     pub fn expect(&self, path: &str, status: u16, text: &str) -> Result<()> {
+        self.expect_response(self.send(path)?, path, status, text)
+    }
+
+    /// Sends a PUT request, and requires the status 200.
+    pub fn put(&self, path: &str, body: &str) -> Result<()> {
+        let head = format!("PUT {path} HTTP/1.0\r\nHost: {}\r\nContent-Length: {}", self.host, body.len());
+        self.expect_response(self.send_text(&format!("{head}\r\n\r\n{body}"))?, path, 200, "")
+    }
+
+    fn expect_response(&self, mut socket: TcpStream, path: &str, status: u16, text: &str) -> Result<()> {
         let mut response = String::new();
-        self.send(path)?.read_to_string(&mut response)?;
+        socket.read_to_string(&mut response)?;
         let (head, body) = response.split_once("\r\n\r\n").unwrap_or_default();
         let matches = head.split(' ').nth(1) == Some(&status.to_string()) && body.contains(text);
         ensure!(matches, "expected {status} with {text:?} from {}{path}, got {response:?}", self.host);

@@ -150,6 +150,11 @@ impl LinkRelay {
         Ok(Self { url, service })
     }
 
+    /// The process ID.
+    pub fn pid(&self) -> Result<u32> {
+        self.service.pid().context("the relay is not running")
+    }
+
     /// Kills the relay with SIGKILL.
     pub fn crash(&self) {
         self.service.crash();

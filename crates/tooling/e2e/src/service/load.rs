@@ -25,10 +25,25 @@ pub struct Load {
 impl Load {
     /// Starts a client that calls `request` repeatedly.
     pub fn add(&mut self, name: impl Into<String>, request: impl FnMut() -> Result<()> + Send + 'static) {
+        self.add_with_interval(name, REQUEST_INTERVAL, request);
+    }
+
+    /// Like [`Self::add`], with another pause between the requests.
+    pub fn add_with_interval(
+        &mut self,
+        name: impl Into<String>,
+        interval: Duration,
+        request: impl FnMut() -> Result<()> + Send + 'static,
+    ) {
         let statistics = Arc::default();
         let weak = Arc::downgrade(&statistics);
-        std::thread::spawn(move || repeat(&weak, request));
+        std::thread::spawn(move || repeat(&weak, interval, request));
         self.clients.push((name.into(), statistics));
+    }
+
+    /// The duration of the slowest successful request so far.
+    pub fn slowest(&self) -> Duration {
+        self.clients.iter().map(|(_, statistics)| statistics.lock().slowest).max().unwrap_or_default()
     }
 
     /// Waits until each client has had another success, and checks that no connection has been refused so far. Other
@@ -69,7 +84,7 @@ impl Load {
     }
 }
 
-fn repeat(statistics: &Weak<Mutex<Statistics>>, mut request: impl FnMut() -> Result<()>) {
+fn repeat(statistics: &Weak<Mutex<Statistics>>, interval: Duration, mut request: impl FnMut() -> Result<()>) {
     loop {
         let started = Instant::now();
         let result = request();
@@ -83,6 +98,6 @@ fn repeat(statistics: &Weak<Mutex<Statistics>>, mut request: impl FnMut() -> Res
             Err(error) => statistics.errors.push(format!("{error:#}")),
         }
         drop(statistics);
-        std::thread::sleep(REQUEST_INTERVAL);
+        std::thread::sleep(interval);
     }
 }

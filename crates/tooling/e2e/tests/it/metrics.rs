@@ -4,6 +4,7 @@ use crate::{FAST_SCALE_DOWN, WEB};
 use anyhow::{Context, Result, ensure};
 use e2e::ingress::wait_until_asleep;
 use e2e::market::Market;
+use e2e::metrics::{scrape, value_of};
 use e2e::{IMAGE, Kubectl, Mode, TestEnv, WAIT_TIMEOUT, until};
 use regex::Regex;
 use std::fs::{self, File};
@@ -13,15 +14,11 @@ use std::process::Command;
 const ALERTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../examples/prometheus-alerts.yaml");
 const MANUAL: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/operations/monitoring.md");
 
-fn scrape(kubectl: &Kubectl) -> Result<String> {
-    kubectl.output(&["get", "--raw", "/metrics"])
-}
-
 /// Waits until a series, given with its labels, has a value that `is_expected` accepts.
 pub(crate) fn wait_for(kubectl: &Kubectl, series: &str, is_expected: fn(f64) -> bool) -> Result<()> {
     let mut value = None;
     until(series, WAIT_TIMEOUT, || {
-        value = scrape(kubectl)?.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok());
+        value = value_of(&scrape(kubectl)?, series);
         Ok(value.is_some_and(is_expected))
     })
     .with_context(|| format!("its value is {value:?}"))

@@ -3,7 +3,7 @@
 //! Under emulation, the guests' CPUs limit most rates. The host's CPU time per byte and the round trips per commit show
 //! the cost of a path anyway.
 
-mod cpu;
+pub(crate) mod cpu;
 mod report;
 mod servers;
 mod workload;

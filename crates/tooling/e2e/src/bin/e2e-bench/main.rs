@@ -1,8 +1,9 @@
-//! The benchmarks that run real VMs. `cargo xtask bench` builds the artifacts and runs this program.
+//! The benchmarks that need the end-to-end harness. `cargo xtask bench` builds the artifacts and runs this program.
 
 mod data;
 mod deploy;
 mod ingress;
+mod links;
 mod market;
 mod suspension;
 mod wake;
@@ -24,6 +25,10 @@ enum Benchmark {
     #[command(after_help = BUILD_FLAGS)]
     Ingress(ingress::Options),
     #[command(after_help = BUILD_FLAGS)]
+    Links(links::Options),
+    #[command(hide = true)]
+    Simulator(links::simulator::Options),
+    #[command(after_help = BUILD_FLAGS)]
     Market(market::Options),
     #[command(after_help = BUILD_FLAGS)]
     Wake(wake::Options),
@@ -33,6 +38,8 @@ fn main() -> Result<()> {
     match Benchmark::parse() {
         Benchmark::Data(options) => data::run(&options),
         Benchmark::Ingress(options) => ingress::run(&options),
+        Benchmark::Links(options) => links::run(&options),
+        Benchmark::Simulator(options) => links::simulator::run(&options),
         Benchmark::Market(options) => market::run(&options),
         Benchmark::Wake(options) => wake::run(&options),
     }

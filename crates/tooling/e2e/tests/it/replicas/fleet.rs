@@ -2,18 +2,19 @@
 
 use super::proxy::{Partition, Proxy};
 use anyhow::{Context, Result};
-use controller_runtime::{Client, HttpOptions, HttpTransport};
-use e2e::gateway::{block_on, string};
+use controller_runtime::Client;
+use e2e::gateway::block_on;
+use e2e::replication::{SharedFiles, api_address, wait_until_balanced};
 use e2e::{Artifacts, Kubectl, Mode, TestEnv, WAIT_TIMEOUT, until};
 use replicas::{Shard, Shards};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use tempfile::TempDir;
+
+pub(super) use e2e::replication::{clients_of, own_shards};
 
 /// A client gives up on a replica after this time, because the replica may be frozen.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -27,7 +28,7 @@ pub(crate) struct Fleet {
     pub(super) balancer: Proxy,
     /// The flags of the last replica.
     pub(super) flags: Vec<String>,
-    _shared_directory: TempDir,
+    _shared_files: SharedFiles,
 }
 
 pub(crate) struct Replica {
@@ -80,9 +81,8 @@ impl Fleet {
         store_url: impl Fn(&[SocketAddr]) -> String,
         extra_flags: &[&str],
     ) -> Result<Self> {
-        let (shared, balancer) = (tempfile::tempdir()?, Proxy::start(Vec::new(), Arc::default())?);
-        let (key_file, volumes) = (shared.path().join("key").display().to_string(), shared.path().join("clusters"));
-        fs::create_dir(&volumes)?;
+        let shared = SharedFiles::create()?;
+        let balancer = Proxy::start(Vec::new(), Arc::default())?;
         let (mut replicas, mut flags) = (Vec::new(), Vec::new());
         for (index, mount) in mounts.iter().enumerate() {
             let partition = Arc::<Partition>::default();
@@ -90,7 +90,7 @@ impl Fleet {
             let proxies = proxies.collect::<Result<Vec<_>>>()?;
             flags = vec![
                 format!("--store={}", store_url(&proxies.iter().map(|proxy| proxy.address).collect::<Vec<_>>())),
-                format!("--encryption-key-file={key_file}"),
+                shared.key_flag(),
                 format!("--control-plane-endpoint={}", balancer.address),
                 "--no-prepare".to_owned(),
             ];
@@ -99,17 +99,12 @@ impl Fleet {
             let mut env = TestEnv::without_server(Artifacts::from_environment()?, &arguments)?;
             env.set_launcher(launcher);
             env.set_mode(mode)?;
-            if index == 0 {
-                env.run(&["key", "generate", &key_file])?;
-            }
-            let state = env.directory().join("state");
-            std::os::unix::fs::symlink(mount.unwrap_or(&volumes), state.join("clusters"))?;
-            env.start()?;
-            let address = fs::read_to_string(state.join("address"))?.trim().trim_start_matches("https://").parse()?;
+            shared.start_replica(&env, *mount)?;
+            let address = api_address(&env)?;
             replicas.push(Replica { env, address, partition, _store_proxies: proxies });
         }
         balancer.set_backends(replicas.iter().map(|replica| replica.address).collect());
-        Ok(Self { replicas, balancer, flags, _shared_directory: shared })
+        Ok(Self { replicas, balancer, flags, _shared_files: shared })
     }
 
     /// Prepares a further replica in this process, with its own directory `clusters` and additional flags.
@@ -128,13 +123,7 @@ impl Fleet {
 
     /// Waits until all replicas report the same owners, and each owns its share of the shards.
     pub(crate) fn wait_until_balanced(&self) -> Result<()> {
-        let share = usize::from(Shard::COUNT) / self.replicas.len();
-        until("an even distribution of shards", WAIT_TIMEOUT, || {
-            let view = |replica: &Replica| status(&replica.env).iter().map(shards_in).collect::<Vec<_>>();
-            let views: Vec<_> = self.replicas.iter().map(view).collect();
-            let is_even = views[0].iter().all(|shards| (share..=share + 1).contains(&shards.len()));
-            Ok(is_even && views.iter().all(|view| view.len() == views.len() && *view == views[0]))
-        })
+        wait_until_balanced(&self.replicas.iter().map(|replica| &replica.env).collect::<Vec<_>>())
     }
 
     /// Waits until exactly one replica reports that it owns the cluster, and returns its index.
@@ -199,38 +188,6 @@ pub(super) fn own_ip(index: usize) -> Ipv4Addr {
 
 pub(super) fn signal(replica: &TestEnv, signal: Signal) -> Result<()> {
     Ok(kill_process(Pid::from_raw(replica.pid()?.try_into()?).context("the PID is zero")?, signal)?)
-}
-
-/// Returns one client for each address, with the cluster and the certificate of `kubectl`.
-pub(super) fn clients_of(kubectl: &Kubectl, addresses: &[SocketAddr]) -> Result<Vec<Client>> {
-    let config: Value = serde_json::from_str(&kubectl.output(&["config", "view", "--raw", "-o", "json"])?)?;
-    let (cluster, user) = (&config["clusters"][0]["cluster"], &config["users"][0]["user"]);
-    let decode = |value| anyhow::Ok(String::from_utf8(data_encoding::BASE64.decode(string(value)?.as_bytes())?)?);
-    let logical_name = &*kubectl.logical_cluster()?;
-    let client = |address: &SocketAddr| {
-        let ca = decode(&cluster["certificate-authority-data"])?;
-        let mut options = HttpOptions::new(format!("https://{address}"), ca);
-        options.client_certificate =
-            Some((decode(&user["client-certificate-data"])?, decode(&user["client-key-data"])?));
-        Ok(Client::new(Arc::new(HttpTransport::new(options)?), logical_name))
-    };
-    addresses.iter().map(client).collect()
-}
-
-/// The replicas that the `status` command lists, or none if it fails.
-fn status(replica: &TestEnv) -> Vec<Value> {
-    let status = replica.run(&["status", "-o", "json"]).unwrap_or_default();
-    let status: Value = serde_json::from_str(&status).unwrap_or_default();
-    status["replicas"].as_array().cloned().unwrap_or_default()
-}
-
-/// The shards that a replica reports as its own.
-pub(super) fn own_shards(replica: &TestEnv) -> Shards {
-    status(replica).iter().find(|replica| replica["local"] == true).map(shards_in).unwrap_or_default()
-}
-
-fn shards_in(status: &Value) -> Shards {
-    serde_json::from_value(status["shards"].clone()).unwrap_or_default()
 }
 
 impl Tenant {

@@ -6,14 +6,13 @@ use crate::metrics;
 use anyhow::{Context, Result, bail, ensure};
 use e2e::cloud::TestCloud;
 use e2e::ingress::{LISTEN_FLAG, Site, free_port};
+use e2e::metrics::{OWN_CONNECTIONS, TICKET_CONNECTIONS};
 use e2e::service::Load;
 use e2e::stores::Postgres;
 use e2e::{Mode, WAIT_TIMEOUT};
 use replicas::Shard;
 use rustix::process::Signal;
 
-const OWN_CONNECTIONS: &str = r#"socialweb_link_connections{endpoint="replica"}"#;
-const TICKET_CONNECTIONS: &str = r#"socialweb_link_connections{endpoint="server"}"#;
 /// Half of the clusters belong to the follower, so one of this many does.
 const MAX_CLUSTERS: usize = 30;
 

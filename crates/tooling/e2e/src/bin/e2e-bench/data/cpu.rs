@@ -1,6 +1,6 @@
 //! Measures the CPU time of the processes that the benchmark has started, directly or not.
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use std::collections::BTreeMap;
 use std::fs;
 
@@ -38,6 +38,29 @@ pub(super) fn measure<T>(work: impl FnOnce() -> Result<T>) -> Result<(T, CpuTime
         }
     }
     Ok((output, time))
+}
+
+/// The CPU time of every process at one moment.
+pub(crate) struct Snapshot(BTreeMap<u32, ProcessTime>);
+
+impl Snapshot {
+    pub(crate) fn take() -> Result<Self> {
+        read_processes().map(Self)
+    }
+
+    pub(crate) fn children_of(&self, parent: u32) -> impl Iterator<Item = u32> {
+        self.0.iter().filter(move |(_, process)| process.parent == parent).map(|(pid, _)| *pid)
+    }
+
+    /// The CPU time of these processes since `earlier`. Fails if one has exited.
+    pub(crate) fn milliseconds_since(&self, earlier: &Self, pids: &[u32]) -> Result<f64> {
+        let mut ticks = 0;
+        for pid in pids {
+            let process = self.0.get(pid).with_context(|| format!("process {pid} has exited"))?;
+            ticks += process.ticks.saturating_sub(earlier.0.get(pid).map_or(0, |process| process.ticks));
+        }
+        Ok(ticks as f64 * MILLISECONDS_PER_TICK)
+    }
 }
 
 fn is_vmm(pid: u32) -> bool {

@@ -11,12 +11,12 @@ use controller_runtime::Client;
 use e2e::gateway::{Credential, GatewayEnv, string};
 use e2e::hosts::{HUB_IP, Host, Hub};
 use e2e::market::{Account, Launch, LinkRelay, Market, MarketOptions, Network};
+use e2e::replication::SharedFiles;
 use e2e::stores::Postgres;
 use e2e::{Artifacts, Kubectl, TestEnv, WAIT_TIMEOUT, until};
 use replicas::{Shard, Shards};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
-use tempfile::TempDir;
 
 const API_PORT: u16 = 6443;
 const GATEWAY_PORT: u16 = 8000;
@@ -40,7 +40,7 @@ pub(super) struct Deployment {
     balancers: [Proxy; 3],
     _bidder_hosts: Vec<Host>,
     _store: (Proxy, Postgres),
-    _shared_directory: TempDir,
+    _shared_files: SharedFiles,
 }
 
 pub(super) struct Tenant {
@@ -65,12 +65,10 @@ impl Deployment {
         ];
         balancers.iter().for_each(|balancer| balancer.set_backends(vec![api_address(&hosts[0])]));
 
-        let shared = tempfile::tempdir()?;
-        let (key_file, volumes) = (shared.path().join("key").display().to_string(), shared.path().join("clusters"));
-        std::fs::create_dir(&volumes)?;
+        let shared = SharedFiles::create()?;
         let replica_flags = [
             &format!("--store={}", postgres.url_for(&[store_proxy.address], "renting")),
-            &format!("--encryption-key-file={key_file}"),
+            &shared.key_flag(),
             &format!("--control-plane-endpoint=127.0.0.1:{API_PORT}"),
             &format!("--gateway-listen=127.0.0.1:{GATEWAY_PORT}"),
             &format!("--ingress-listen=127.0.0.1:{INGRESS_PORT}"),
@@ -84,11 +82,7 @@ impl Deployment {
             flags.retain(|flag| *flag != "--gateway-listen=127.0.0.1:0");
             let mut env = TestEnv::without_server(artifacts.clone(), &flags)?;
             env.set_launcher(&host.launcher().iter().map(String::as_str).collect::<Vec<_>>());
-            if !std::fs::exists(&key_file)? {
-                env.run(&["key", "generate", &key_file])?;
-            }
-            std::os::unix::fs::symlink(&volumes, env.directory().join("state/clusters"))?;
-            env.start()?;
+            shared.start_replica(&env, None)?;
             anyhow::Ok(env)
         };
         let bidder = |host: &Host| Launch { launcher: host.launcher(), flags: vec!["--cpus=1".into()] };
@@ -112,7 +106,7 @@ impl Deployment {
             balancers,
             _bidder_hosts: bidder_hosts,
             _store: (store_proxy, postgres),
-            _shared_directory: shared,
+            _shared_files: shared,
         };
         deployment.wait_until_balanced()?;
         Ok(deployment)
