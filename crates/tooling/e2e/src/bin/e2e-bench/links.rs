@@ -8,7 +8,7 @@ pub(crate) mod simulator;
 mod usage;
 
 use accounts::Accounts;
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use clap::Args;
 use cluster::Cluster;
 use deployment::{Deployment, REPLICAS};
@@ -19,8 +19,6 @@ use usage::{CpuMeter, ReplicaUsage};
 
 /// The default limit of a cluster, and of an account.
 const MAX_NODES_PER_CLUSTER: usize = 10;
-/// More auctions at once would delay the heartbeats of the replicas, which share the CPUs.
-const MAX_JOINING_CLUSTERS: usize = 2;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Measures three replicas with many simulated rented nodes, and kills the leader
@@ -29,6 +27,12 @@ pub(crate) struct Options {
     /// The number of nodes
     #[arg(long, default_value_t = 1500, value_parser = clap::value_parser!(u16).range(3..=10_000))]
     nodes: u16,
+    /// Add no further nodes after this time, and continue with fewer than --nodes
+    #[arg(long, value_name = "SECONDS")]
+    join_seconds: Option<u64>,
+    /// The clusters that rent their nodes at the same time. Too many delay the heartbeats of the replicas
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]
+    parallel: u8,
     /// How long to measure the steady state
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..))]
     seconds: u64,
@@ -49,46 +53,55 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     }
     let saved = options.logs.as_deref().map_or(Ok(()), |directory| deployment.save_logs(directory));
     result.and(saved)?;
-    println!("\nAll checks passed with {} nodes.", options.nodes);
     deployment.teardown()
 }
 
 fn measure(deployment: &Deployment, options: &Options) -> Result<()> {
     let without_nodes = ReplicaUsage::read_all(deployment)?;
-    let clusters = join(deployment, options.nodes.into())?;
+    let clusters = join(deployment, options)?;
     usage::report_steady_state(deployment, &clusters, &without_nodes, Duration::from_secs(options.seconds))
-        .context("all nodes have joined, but the steady state has failed")?;
-    failover::run(deployment, &clusters).context("the replicas have held all nodes, but the failover has failed")
+        .context("the nodes have joined, but the steady state has failed")?;
+    failover::run(deployment, &clusters).context("the replicas have held the nodes, but the failover has failed")?;
+    let nodes: usize = clusters.iter().map(|cluster| cluster.nodes).sum();
+    println!("\nAll checks passed with {nodes} of {} nodes.", options.nodes);
+    Ok(())
 }
 
 /// Creates the clusters on each replica in turn, and waits until all their nodes run a Pod.
-fn join(deployment: &Deployment, nodes: usize) -> Result<Vec<Cluster>> {
-    let sizes = cluster_sizes(nodes);
+fn join(deployment: &Deployment, options: &Options) -> Result<Vec<Cluster>> {
+    let nodes = usize::from(options.nodes);
+    let time_limit = options.join_seconds.map_or(Duration::MAX, Duration::from_secs);
+    let mut sizes = cluster_sizes(nodes);
     let mut accounts = Accounts::new(deployment, sizes.len() / REPLICAS);
     let mut clusters = Vec::new();
     let mut joined_nodes = 0;
     let started_at = Instant::now();
     let mut meter = CpuMeter::start()?;
-    for (oldest, size) in sizes.iter().enumerate() {
+    let mut joined_clusters = 0;
+    while joined_clusters < sizes.len() {
         let progress = || format!("{joined_nodes} of {nodes} nodes had joined");
-        while clusters.len() < sizes.len().min(oldest + MAX_JOINING_CLUSTERS) {
+        while clusters.len() < sizes.len().min(joined_clusters + usize::from(options.parallel)) {
             let index = clusters.len();
             let tenant = accounts.next_of(index % REPLICAS).with_context(progress)?;
             let bidder = &deployment.hosts[index % deployment.hosts.len()].bidder;
             clusters.push(Cluster::create(deployment, &tenant, bidder, sizes[index]).with_context(progress)?);
         }
-        let cluster = &clusters[oldest];
+        let cluster = &clusters[joined_clusters];
         until(&format!("the Pods of {}", cluster.handle), WAIT_TIMEOUT, || cluster.is_ready())
             .with_context(progress)?;
-        joined_nodes += size;
+        joined_nodes += cluster.nodes;
+        joined_clusters += 1;
+        if started_at.elapsed() >= time_limit {
+            sizes.truncate(clusters.len().next_multiple_of(REPLICAS));
+        }
         if meter.elapsed() >= PROGRESS_INTERVAL {
             let cores = meter.read(deployment)?;
             eprintln!("==> {joined_nodes} of {nodes} nodes after {:.0?}; {cores}", started_at.elapsed());
             meter = CpuMeter::start()?;
         }
     }
-    println!("{nodes} nodes in {} clusters joined in {:.0?}.", clusters.len(), started_at.elapsed());
-    ensure!(deployment.has_initial_shards(), "shards have moved during the joins, so a replica has lost its lease");
+    println!("{joined_nodes} nodes in {} clusters joined in {:.0?}.", clusters.len(), started_at.elapsed());
+    deployment.check_no_lost_shards()?;
     Ok(clusters)
 }
 

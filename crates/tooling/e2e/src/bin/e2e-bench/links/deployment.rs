@@ -1,14 +1,15 @@
 //! Starts PostgreSQL, a link relay, an AT Protocol network, the bidders and the replicas, all on loopback.
 
 use super::simulator::SimulatorProcess;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use e2e::gateway::GatewayEnv;
 use e2e::ingress::free_port;
 use e2e::market::{Bidder, Launch, LinkRelay, Network};
-use e2e::replication::{SharedFiles, own_shards, wait_until_balanced};
+use e2e::replication::{SharedFiles, wait_until_balanced};
 use e2e::stores::Postgres;
 use e2e::{Artifacts, Mode, TestEnv};
 use replicas::{Shard, Shards};
+use server::ReplicaStatus;
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -82,7 +83,7 @@ impl Deployment {
         let replicas = addresses.into_iter().map(start_replica).collect::<Result<Vec<_>>>()?;
         let envs: Vec<_> = replicas.iter().map(Replica::env).collect();
         wait_until_balanced(&envs)?;
-        let shards = envs.into_iter().map(own_shards).collect();
+        let shards = envs.into_iter().map(read_shards).collect::<Result<_>>()?;
         Ok(Self { replicas, shards, hosts, relay, network, postgres, postgres_pid, _shared_files: shared_files })
     }
 
@@ -95,8 +96,13 @@ impl Deployment {
         self.shards.iter().position(|shards| shards.contains(shard)).context("a shard has no owner")
     }
 
-    pub(super) fn has_initial_shards(&self) -> bool {
-        self.replicas.iter().zip(&self.shards).all(|(replica, shards)| own_shards(replica.env()) == *shards)
+    /// Fails if a running replica has lost a shard that it owned at the start.
+    pub(super) fn check_no_lost_shards(&self) -> Result<()> {
+        for (index, replica) in self.running_replicas() {
+            let lost = self.shards[index] - read_shards(replica)?;
+            ensure!(lost.is_empty(), "replica {index} has lost {} shards; its lease may have expired", lost.len());
+        }
+        Ok(())
     }
 
     /// The replicas that the benchmark has not killed, with their indexes.
@@ -122,6 +128,13 @@ impl Deployment {
         self.replicas.into_iter().try_for_each(|replica| replica.gateway.env.discard())?;
         self.relay.teardown()
     }
+}
+
+/// Reads a replica's shards from its state directory, because the command `status` also lists every account's clusters.
+pub(super) fn read_shards(replica: &TestEnv) -> Result<Shards> {
+    let file = replica.directory().join("state").join(server::files::REPLICAS);
+    let members: Vec<ReplicaStatus> = serde_json::from_slice(&fs::read(file)?)?;
+    Ok(members.iter().find(|member| member.local).context("a replica has lost its lease")?.shards)
 }
 
 impl Addresses {

@@ -1,11 +1,10 @@
 //! Kills the leader, and checks that its nodes return and that the other nodes are not interrupted.
 
 use super::cluster::Cluster;
-use super::deployment::{Deployment, REPLICAS};
+use super::deployment::{Deployment, REPLICAS, read_shards};
 use super::usage::{self, CpuMeter};
 use anyhow::{Context, Result, ensure};
 use e2e::gateway::block_on;
-use e2e::replication::own_shards;
 use e2e::service::Load;
 use e2e::{WAIT_TIMEOUT, until};
 use futures_util::future::join_all;
@@ -27,14 +26,17 @@ pub(super) fn run(deployment: &Deployment, clusters: &[Cluster]) -> Result<()> {
     let pods_before = clusters.iter().map(Cluster::pods_by_node).collect::<Result<Vec<_>>>()?;
     let leader_writers = start_writers(&of_leader, WRITERS_PER_REPLICA)?;
     let follower_writers = start_writers(&of_followers, WRITERS_PER_REPLICA * (REPLICAS - 1))?;
-    ensure!(deployment.has_initial_shards(), "shards have moved before the leader was killed");
+    deployment.check_no_lost_shards()?;
 
     eprintln!("==> killing the leader, replica {leader}");
     let meter = CpuMeter::start()?;
     let killed_at = Instant::now();
     deployment.replicas[leader].env().crash();
     until("new owners of the leader's shards", WAIT_TIMEOUT, || {
-        let owned = deployment.running_replicas().fold(Shards::NONE, |owned, (_, env)| owned | own_shards(env));
+        let mut owned = Shards::NONE;
+        for (_, replica) in deployment.running_replicas() {
+            owned = owned | read_shards(replica)?;
+        }
         Ok(owned == Shards::ALL)
     })?;
     let taken_over_at = Timestamp::now();

@@ -86,9 +86,15 @@ impl CpuMeter {
     }
 }
 
+impl Cores {
+    fn total(&self) -> f64 {
+        self.0.iter().map(|(_, cores)| cores).sum()
+    }
+}
+
 impl fmt::Display for Cores {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let total: f64 = self.0.iter().map(|(_, cores)| cores).sum();
+        let total = self.total();
         let groups: Vec<_> = self.0.iter().map(|(name, cores)| format!("{name}: {cores:.2}")).collect();
         write!(formatter, "{total:.2} cores were busy ({})", groups.join(", "))
     }
@@ -183,6 +189,7 @@ fn print_cores(cores: &Cores, nodes: &[f64]) {
         let nodes = nodes.get(index).unwrap_or(&all_nodes);
         println!("| {name} | {cores:.3} | {:.3} |", 1000.0 * cores / nodes);
     }
+    println!("| all | {:.3} | {:.3} |", cores.total(), 1000.0 * cores.total() / all_nodes);
 }
 
 pub(super) fn print_replicas(deployment: &Deployment) {
