@@ -3,6 +3,7 @@
 
 mod cgroups;
 mod connections;
+mod free_memory;
 
 use crate::boot::{clock, drives, init, modprobe};
 use crate::identity::NodeTransport;
@@ -29,8 +30,6 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const FREEZE_TIMEOUT: Duration = Duration::from_secs(25);
 /// How long the containers stay frozen for the renewal of the certificate, and again for that of their tokens.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(5);
-/// The free memory that the balloon leaves to the kernel and the agent.
-const RESERVED_BYTES: u64 = 8 << 20;
 
 enum Command {
     Freeze(oneshot::Sender<Result<Frozen, BoxError>>),
@@ -198,7 +197,7 @@ impl ResumeDrive {
     }
 }
 
-/// Empties the page cache, and reports how much memory the host need not save. Blocks.
+/// Empties the page cache, and reports how much free memory the host has yet to discard. Blocks.
 fn release_memory() -> Result<Frozen, BoxError> {
     // Without the driver, the host also saves the free pages that have been used before.
     let has_balloon = modprobe::load_module("virtio_balloon").is_ok();
@@ -206,28 +205,7 @@ fn release_memory() -> Result<Frozen, BoxError> {
     fs::write("/proc/sys/vm/drop_caches", "1")?;
     let mut frozen = Frozen::default();
     if has_balloon {
-        frozen.free_bytes = free_bytes(&fs::read_to_string("/proc/meminfo")?).saturating_sub(RESERVED_BYTES);
+        frozen.free_bytes = free_memory::balloon_bytes()?;
     }
     Ok(frozen)
-}
-
-/// The memory that can be allocated without reclaiming any.
-fn free_bytes(meminfo: &str) -> u64 {
-    let kibibytes = |field: &str| {
-        let value = meminfo.lines().find_map(|line| line.strip_prefix(field)?.split_whitespace().next());
-        value.and_then(|value| value.parse::<u64>().ok()).unwrap_or(0)
-    };
-    kibibytes("MemFree:").min(kibibytes("MemAvailable:")) << 10
-}
-
-#[cfg(test)]
-mod tests {
-    use super::free_bytes;
-
-    #[test]
-    fn free_memory_excludes_the_page_cache_and_the_kernels_reserve() {
-        assert_eq!(free_bytes("MemTotal: 500 kB\nMemFree: 300 kB\nMemAvailable: 400 kB\n"), 300 << 10);
-        assert_eq!(free_bytes("MemFree: 300 kB\nMemAvailable: 280 kB\n"), 280 << 10);
-        assert_eq!(free_bytes(""), 0);
-    }
 }

@@ -1,7 +1,7 @@
 //! Removes the content of a guest's free memory, so that a suspension need not save it.
 //!
 //! The guest moves its free pages into the balloon, and QEMU discards them. They read as zeros from then on. The balloon
-//! is emptied again before the save, because that takes time in proportion to the guest's size.
+//! is emptied again before the save, because that takes time in proportion to its size.
 
 use crate::monitor::Monitor;
 use serde_json::json;
