@@ -12,9 +12,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 use transport::{http1, tls};
 
 const USER_AGENT: &str = "kube-probe/1.36";
+const MIN_EXTRA_PROBE_DELAY: Duration = Duration::from_millis(50);
 
 /// The container to probe.
 #[derive(Clone, Copy, Debug)]
@@ -57,6 +59,9 @@ impl ThresholdCounter {
 }
 
 /// Probes periodically until the report channel closes. A startup probe stops at its first verdict.
+///
+/// Until its first success, a readiness probe also runs between its periods, as Kubernetes permits. The failures of these
+/// extra probes are not reported.
 #[allow(clippy::too_many_arguments)]
 pub(crate) async fn run_periodically(
     engine: Arc<dyn Engine>,
@@ -78,14 +83,32 @@ pub(crate) async fn run_periodically(
     tokio::time::sleep(seconds_or(probe.initial_delay_seconds, 0)).await;
     let mut ticker = tokio::time::interval(seconds_or(probe.period_seconds, 10));
     ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let first_probe_at = Instant::now();
+    let mut needs_extra_probes = kind == ProbeKind::Readiness;
+    let mut extra_delay = MIN_EXTRA_PROBE_DELAY;
     loop {
-        ticker.tick().await;
+        let is_extra = tokio::select! {
+            biased;
+            _ = ticker.tick() => false,
+            () = tokio::time::sleep(extra_delay), if needs_extra_probes => true,
+        };
+        let started_at = Instant::now();
         let target = Target { container_id: &container_id, pod_ip: &pod_ip, ports: ports.as_deref() };
         let Some(result) = crate::suspension::unless_frozen(probe_once(&*engine, &probe, &target, timeout)).await
         else {
             ticker.reset();
             continue;
         };
+        extra_delay = extra_probe_delay(first_probe_at.elapsed(), started_at.elapsed());
+        if result.is_ok() {
+            needs_extra_probes = false;
+        }
+        if is_extra {
+            if result.is_err() {
+                continue;
+            }
+            ticker.reset();
+        }
         let verdict = thresholds.record(result.is_ok());
         let message = result.err().unwrap_or_default();
         let report = Report::Probe { name: container_name.clone(), id: container_id.clone(), kind, verdict, message };
@@ -93,6 +116,12 @@ pub(crate) async fn run_periodically(
             return;
         }
     }
+}
+
+/// The delay grows with the time that the container has been unready, until it exceeds the period. It also grows with the
+/// duration of a probe, so that costly probes do not slow the container's start.
+fn extra_probe_delay(unready_time: Duration, probe_duration: Duration) -> Duration {
+    (unready_time / 4).max(probe_duration * 4).max(MIN_EXTRA_PROBE_DELAY)
 }
 
 async fn probe_once(engine: &dyn Engine, probe: &Probe, target: &Target<'_>, timeout: Duration) -> Result<(), String> {
