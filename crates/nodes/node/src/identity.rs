@@ -5,11 +5,13 @@ use async_trait::async_trait;
 use controller_runtime::{Body, BoxError, HttpOptions, HttpTransport, Transport};
 use http_body_util::BodyExt;
 use node_api::{BootConfig, JoinRequest, JoinResponse, JoinSecret, join_path};
-use parking_lot::RwLock;
+use parking_lot::Mutex;
+use rustls::ClientConfig;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use transport::{roots, tls};
 
 /// Maximum size of a join response.
 const MAX_RESPONSE_BYTES: usize = 256 * 1024;
@@ -26,6 +28,8 @@ pub(crate) enum IdentityError {
     Key(#[source] rcgen::Error),
     #[error("the credential cannot be used")]
     Transport(#[from] controller_runtime::HttpTransportError),
+    #[error("the credential cannot be used")]
+    Tls(#[source] BoxError),
     #[error("cannot reach {server}")]
     Unreachable {
         server: String,
@@ -122,10 +126,29 @@ async fn read_body(mut body: Body) -> Result<bytes::Bytes, BoxError> {
     Ok(buffer.freeze())
 }
 
+/// An identity and the values derived from it, which a resumed node need not compute again before it opens its tunnel.
+struct Credentials {
+    identity: Identity,
+    /// In Unix seconds.
+    renewal_time: u64,
+    /// It also holds the TLS session, with which the next tunnel needs no signatures.
+    tunnel_tls: Arc<ClientConfig>,
+    /// Created by the first request, and again after a resume.
+    transport: Option<Arc<HttpTransport>>,
+}
+
+impl Credentials {
+    fn new(config: &BootConfig, identity: Identity) -> Result<Self, IdentityError> {
+        let (not_before, not_after) = validity_period(&identity.certificate).unwrap_or((0, 0));
+        let tunnel_tls = Arc::new(build_tunnel_tls(config, &identity).map_err(IdentityError::Tls)?);
+        Ok(Self { identity, renewal_time: renewal_time(not_before, not_after), tunnel_tls, transport: None })
+    }
+}
+
 /// A transport that authenticates with the node's current certificate.
 pub(crate) struct NodeTransport {
     config: BootConfig,
-    current: RwLock<(Arc<HttpTransport>, Identity)>,
+    current: Mutex<Credentials>,
 }
 
 impl std::fmt::Debug for NodeTransport {
@@ -136,36 +159,39 @@ impl std::fmt::Debug for NodeTransport {
 
 impl NodeTransport {
     pub(crate) fn new(config: BootConfig, identity: Identity) -> Result<Self, IdentityError> {
-        let current = RwLock::new((Arc::new(build_transport(&config, &identity)?), identity));
+        let current = Mutex::new(Credentials::new(&config, identity)?);
         Ok(Self { config, current })
     }
 
-    pub(crate) fn identity(&self) -> Identity {
-        self.current.read().1.clone()
+    pub(crate) fn tunnel_tls(&self) -> Arc<ClientConfig> {
+        self.current.lock().tunnel_tls.clone()
     }
 
-    fn current_transport(&self) -> Arc<HttpTransport> {
-        self.current.read().0.clone()
+    fn current_transport(&self) -> Result<Arc<HttpTransport>, IdentityError> {
+        let mut current = self.current.lock();
+        if let Some(transport) = &current.transport {
+            return Ok(transport.clone());
+        }
+        let transport = Arc::new(build_transport(&self.config, &current.identity)?);
+        current.transport = Some(transport.clone());
+        Ok(transport)
     }
 
     /// Obtains a new certificate and switches to it.
     async fn renew(&self) -> Result<(), IdentityError> {
-        let identity = request_certificate(&self.config, self.current_transport()).await?;
-        let transport = Arc::new(build_transport(&self.config, &identity)?);
-        *self.current.write() = (transport, identity);
+        let identity = request_certificate(&self.config, self.current_transport()?).await?;
+        *self.current.lock() = Credentials::new(&self.config, identity)?;
         Ok(())
     }
 
-    /// Replaces the connections after a suspension, and renews the certificate if it is due.
+    /// Discards the connections after a suspension, and renews the certificate if it is due.
     pub(crate) async fn reconnect(&self) -> Result<(), IdentityError> {
-        let transport = Arc::new(build_transport(&self.config, &self.identity())?);
-        self.current.write().0 = transport;
+        self.current.lock().transport = None;
         if wall_clock() >= self.renewal_time() { self.renew().await } else { Ok(()) }
     }
 
     fn renewal_time(&self) -> u64 {
-        let (not_before, not_after) = validity_period(&self.identity().certificate).unwrap_or((0, 0));
-        renewal_time(not_before, not_after)
+        self.current.lock().renewal_time
     }
 
     /// Renews whenever a third of the certificate's lifetime is left, or less. The API server also renews a certificate
@@ -224,11 +250,17 @@ fn build_transport(config: &BootConfig, identity: &Identity) -> Result<HttpTrans
     Ok(HttpTransport::new(options)?)
 }
 
+/// The configuration offers no ALPN, because only HTTP/1.1 supports upgrades.
+fn build_tunnel_tls(config: &BootConfig, identity: &Identity) -> Result<ClientConfig, BoxError> {
+    let roots = roots::from_pem(config.certificate_authority.as_bytes())?;
+    tls::client_with_certificate(roots, identity.certificate.as_bytes(), identity.key.as_bytes())
+}
+
 #[async_trait]
 impl Transport for NodeTransport {
     async fn send(&self, request: http::Request<bytes::Bytes>) -> Result<http::Response<Body>, BoxError> {
         suspension::until_online().await;
-        let transport = self.current_transport();
+        let transport = self.current_transport()?;
         tokio::select! {
             response = transport.send(request) => response,
             () = suspension::next_resume() => Err("the node was suspended during the request".into()),

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
-use transport::{http1, roots, tls};
+use transport::{http1, tls};
 
 /// The HTTP/2 receive window of one stream, which limits the data that is buffered for a slow Pod.
 const STREAM_WINDOW_BYTES: u32 = 256 << 10;
@@ -110,13 +110,9 @@ async fn open(config: &BootConfig, transport: &NodeTransport) -> Result<hyper::u
     let uri: http::Uri = config.server.parse()?;
     let host = uri.host().ok_or("the server's address has no host")?.trim_matches(['[', ']']).to_owned();
     let port = uri.port_u16().unwrap_or(443);
-    let identity = transport.identity();
-    let roots = roots::from_pem(config.certificate_authority.as_bytes())?;
-    // Offer no ALPN, because only HTTP/1.1 supports upgrades.
-    let tls = tls::client_with_certificate(roots, identity.certificate.as_bytes(), identity.key.as_bytes())?;
     let stream = TcpStream::connect((host.as_str(), port)).await?;
     stream.set_nodelay(true)?;
-    let stream = tls::connect(tls, &host, stream).await?;
+    let stream = tls::connect(transport.tunnel_tls(), &host, stream).await?;
     let handover_header = if crate::link::is_rented() { tunnel::LINK_HANDOVER_HEADER } else { tunnel::HANDOVER_HEADER };
     let request = http::Request::get(tunnel_path(&config.cluster, &config.node_name))
         .header(header::HOST, uri.authority().map_or("", |authority| authority.as_str()))

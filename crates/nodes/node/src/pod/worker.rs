@@ -195,7 +195,11 @@ pub(crate) async fn run(context: Arc<Context>, mut desired: watch::Receiver<Desi
                 worker.set_desired(next);
             }
             Some(_) = worker.tasks.join_next() => {}
-            Ok(guard) = resumes.recv() => worker.handle_resume(guard, Timestamp::now()),
+            Ok(guard) = resumes.recv() => {
+                worker.handle_resume(guard, Timestamp::now());
+                // The containers were frozen, so the reconcile is not urgent.
+                tokio::time::sleep(suspension::CATCH_UP_DELAY).await;
+            }
             () = tokio::time::sleep(sleep_time.max(Duration::from_millis(1))) => worker.handle_timers(Timestamp::now()),
         }
         // Handle all queued reports before reconciling.
