@@ -30,8 +30,11 @@ impl Platform {
     /// virtualisation.
     pub(crate) fn cpu_argument(self, acceleration: Acceleration, features: CpuFeatures) -> &'static str {
         match (self, acceleration) {
-            (Self::Q35, _) if features.nested_virtualization => "max,pmu=off",
-            (Self::Q35, _) => "max,svm=off,vmx=off,pmu=off",
+            (Self::Q35, Acceleration::Kvm) if features.nested_virtualization => "max,pmu=off",
+            (Self::Q35, Acceleration::Kvm) => "max,svm=off,vmx=off,pmu=off",
+            // With ERMS or FSRM, a guest clears and copies memory with instructions that QEMU emulates byte by byte.
+            (Self::Q35, Acceleration::Tcg) if features.nested_virtualization => "max,pmu=off,erms=off,fsrm=off",
+            (Self::Q35, Acceleration::Tcg) => "max,svm=off,vmx=off,pmu=off,erms=off,fsrm=off",
             (Self::Virt, Acceleration::Kvm) => "max,pmu=off",
             // Emulated pointer authentication runs a cipher in each function call of the kernel.
             (Self::Virt, Acceleration::Tcg) => "max,pauth=off,pmu=off",
