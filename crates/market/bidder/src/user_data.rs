@@ -29,6 +29,7 @@ const MAX_HOSTNAME_BYTES: usize = 63;
 const PEER_RESOLVER: &str = "nameserver 172.30.0.1";
 const OWN_RESOLVER: &str = "nameserver 10.0.2.3";
 
+/// A requester may also run this script and start the agent, before `runcmd` does.
 const SETUP_SCRIPT_PATH: &str = "/usr/local/bin/setup-guest-binaries.sh";
 const AGENT_UNIT: &str = "socialweb-guest-agent.service";
 /// Becomes active when the secrets are written. The units of other implementations are ordered after it.

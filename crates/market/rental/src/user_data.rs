@@ -5,6 +5,7 @@
 
 use crate::{Request, Result};
 use market_protocol::cloud_config::CloudConfig;
+use serde_json::json;
 
 /// sshd reads both files by default.
 const AUTHORIZED_KEYS_PATHS: [&str; 2] = ["/root/.ssh/authorized_keys", "/root/.ssh/authorized_keys2"];
@@ -14,6 +15,7 @@ const AUTHORIZED_KEYS_PATHS: [&str; 2] = ["/root/.ssh/authorized_keys", "/root/.
 const START_TRANSPORT: &str = ": > /var/lib/iroh-ssh.enabled; systemctl start --no-block iroh.service";
 
 const TRANSPORT_SCRIPT: &str = include_str!("user_data/iroh-ssh.sh");
+const EARLY_START_SCRIPT: &str = include_str!("user_data/start-early.sh");
 
 const TRANSPORT_UNIT: &str = "[Unit]
 Description=SSH over iroh
@@ -47,7 +49,17 @@ pub(crate) fn render(request: &Request, public_key: &str) -> Result<CloudConfig>
         // cloud-init joins all commands into one shell script, which the user's `exit` or `set -e` can end early.
         config.prepend_command(&["trap", START_TRANSPORT, "EXIT"]);
     }
+    if !needs_final_stage(request) {
+        let boot_commands = json!([["sh", "-c", EARLY_START_SCRIPT]]);
+        config.merge(CloudConfig::parse(&format!("#cloud-config\nbootcmd: {boot_commands}"))?);
+    }
     Ok(config)
+}
+
+/// Whether cloud-init's final stage may have work that must precede the first SSH session. A requester's own image can
+/// configure such work too, and `runcmd` starts the service of a VM that rents others.
+fn needs_final_stage(request: &Request) -> bool {
+    request.user_data.is_some() || request.image.is_some() || request.allow_renting
 }
 
 /// Adds a systemd unit that starts after each reboot. On the first boot, a command must start it.
@@ -102,6 +114,17 @@ mod tests {
         assert_eq!(run_transport(TICKETS).0, expected);
         let user_data = render(&Request::new("web"), "key").unwrap().render();
         assert!(user_data.contains(": > /var/lib/iroh-ssh.enabled") && !user_data.contains("guest-onnetwork.service"));
+    }
+
+    #[test]
+    fn the_transport_starts_early_only_if_the_final_stage_has_no_work() {
+        let starts_early = |request: Request| render(&request, "key").unwrap().render().contains("\nbootcmd:");
+        let plain = Request::new("web");
+        let image = serde_json::from_value(json!({"url": "https://images.test", "sha256": ""})).unwrap();
+        assert!(!starts_early(Request { user_data: Some("#cloud-config\npackages: [git]".into()), ..plain.clone() }));
+        assert!(!starts_early(Request { image: Some(image), ..plain.clone() }));
+        assert!(!starts_early(Request { allow_renting: true, ..plain.clone() }));
+        assert!(starts_early(plain));
     }
 
     #[test]

@@ -63,6 +63,7 @@ cloud_final_modules:
   - power-state-change
 END
 
+# Requesters recognize the image by this path, and order their transport after cloud-init.service.
 write /usr/local/lib/cloud-init-stages <<'END'
 #!/usr/bin/python3
 """Runs the stages of cloud-init. They share one import of its code, which takes longer than a stage."""
