@@ -1,7 +1,7 @@
 //! File helpers: atomic writes, locks, hashes and free space checks.
 
 use crate::Error;
-use durable_files::{AtomicFile, ignore_not_found};
+use durable_files::{AtomicFile, Durability, ignore_not_found};
 use ring::digest;
 use rustix::fs::FlockOperation;
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -63,8 +63,13 @@ pub(crate) fn create_dir(path: &Path) -> Result<(), Error> {
 
 /// Replaces a file atomically and durably.
 pub(crate) fn write_atomically(path: &Path, chunks: &[&[u8]]) -> Result<(), Error> {
+    write_with_durability(path, chunks, Durability::Full)
+}
+
+/// Replaces a file atomically, with the fsyncs that `durability` selects.
+pub(crate) fn write_with_durability(path: &Path, chunks: &[&[u8]], durability: Durability) -> Result<(), Error> {
     let write = || {
-        let staged = AtomicFile::new(path).temporary_affixes(TEMP_PREFIX, "").stage()?;
+        let staged = AtomicFile::new(path).durability(durability).temporary_affixes(TEMP_PREFIX, "").stage()?;
         chunks.iter().try_for_each(|chunk| staged.append(chunk))?;
         staged.commit().map(drop)
     };

@@ -9,8 +9,9 @@ use crate::platform::Platform;
 use crate::prepared::BootFiles;
 use crate::qemu::{Drive, Memory, VmConfig};
 use crate::{CpuFeatures, Error, HostOptions, files};
+use durable_files::Durability;
 use node_api::disk::{MODULES_DRIVE_SERIAL, NODE_DISK_SERIAL};
-use os_linux::ext4::{self, Durability};
+use os_linux::ext4;
 use std::path::Path;
 
 // The names of the files in a machine's directory.
@@ -47,7 +48,7 @@ pub(crate) fn create_disk(dir: &Path, disk_mib: u32) -> Result<(), Error> {
     let path = dir.join(DISK_FILE);
     files::create(&path, 0o600)?
         .set_len(u64::from(disk_mib) << 20)
-        .and_then(|()| ext4::format(&path, Durability::Scratch))
+        .and_then(|()| ext4::format(&path, ext4::Durability::Scratch))
         .map_err(Error::file("format", &path))
 }
 
@@ -56,10 +57,11 @@ pub(crate) fn process_name(dir: &Path) -> String {
     format!("sw-{}", &files::sha256(dir.as_os_str().as_encoded_bytes())[..24])
 }
 
-/// Writes the seed drive, which holds the boot configuration, and the join drive, which holds the join secret.
+/// Writes the seed drive, which holds the boot configuration, and the join drive, which holds the join secret. Only a
+/// suspended machine outlasts a power failure, and the suspension fsyncs the seed drive.
 pub(crate) fn write_drives(dir: &Path, seed_image: &[u8], join_drive: &[u8]) -> Result<(), Error> {
-    files::write_atomically(&dir.join(SEED_FILE), &[seed_image])?;
-    files::write_atomically(&dir.join(JOIN_FILE), &[join_drive])
+    files::write_with_durability(&dir.join(SEED_FILE), &[seed_image], Durability::None)?;
+    files::write_with_durability(&dir.join(JOIN_FILE), &[join_drive], Durability::None)
 }
 
 /// Builds the configuration of the VM in `dir`.

@@ -62,11 +62,16 @@ impl LaunchSpec {
                 template.as_ref().map_or(Memory::Anonymous, |template| Memory::Snapshot(template.memory_file.clone()));
             record.timings.started_ms = Some(now_ms());
             let guest = guest::node_vm_config(dir, *hardware, memory, boot_files, options);
-            vmm::start(dir, guest, links, log_writers, options)
+            let process = vmm::start(dir, guest, links, log_writers, options)?;
+            if let Some(template) = template {
+                template::load(template, dir, options).inspect_err(|_| kill(&process, options))?;
+            }
+            Ok::<_, Error>(process)
         };
         let (process, network_process) = start_processes(&request.id.0, &seed.network_name, links, start_vmm, options)?;
-        if let Some(template) = template {
-            template::resume(template, dir, options).inspect_err(|_| kill(&process, options))?;
+        if template.is_some() {
+            // The network drops the frames of a guest that it has only partly connected.
+            template::resume(dir, options).inspect_err(|_| kill(&process, options))?;
         }
         (record.process, record.network_process) = (Some(process.id().into()), Some(network_process.into()));
         Ok((record, process))
@@ -74,13 +79,13 @@ impl LaunchSpec {
 }
 
 /// Starts a machine's VMM, and meanwhile connects its links to the network process. Returns both processes.
-pub(crate) fn start_processes(
+pub(crate) fn start_processes<E: From<Error>>(
     machine_id: &str,
     network_name: &str,
     (vmm_links, network_links): (Links, Links),
-    start_vmm: impl FnOnce(Links) -> Result<Process, Error>,
+    start_vmm: impl FnOnce(Links) -> Result<Process, E>,
     options: &HostOptions,
-) -> Result<(Process, ProcessId), Error> {
+) -> Result<(Process, ProcessId), E> {
     let (process, network_process) = std::thread::scope(|scope| {
         let network_thread = scope.spawn(|| network::connect(options, network_name, machine_id, network_links));
         (start_vmm(vmm_links), network_thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))

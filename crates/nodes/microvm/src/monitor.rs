@@ -117,11 +117,10 @@ impl Monitor {
         self.wait_for_status("query-migrate", "completed", &MIGRATING)
     }
 
-    /// Restores the state that [`save`](Self::save) wrote, and resumes the VM.
+    /// Restores the state that [`save`](Self::save) wrote. The VM stays paused.
     pub(crate) fn load(&mut self, state_file: File) -> io::Result<()> {
         self.exclude_shared_memory(true)?;
-        self.load_paused(state_file)?;
-        self.unpause()
+        self.load_paused(state_file)
     }
 
     /// Loads a migration stream. The VM stays paused, as it was when it was saved.

@@ -20,6 +20,7 @@ mod process;
 pub(crate) mod switch;
 
 use crate::{Error, HostOptions, files};
+use durable_files::Durability;
 use egress::Rule;
 use ipnet::Ipv4Net;
 use node_api::BootConfig;
@@ -35,7 +36,7 @@ use std::{fs, io};
 /// Subdirectory of a network with one empty file per connected machine.
 const MEMBERS_DIR: &str = "members";
 /// The file in a machine's directory with the addresses that the switch assigns to it.
-const POD_CIDR_FILE: &str = "pod-cidr";
+pub(crate) const POD_CIDR_FILE: &str = "pod-cidr";
 
 /// The MTU between a cluster's machines. The sockets offer no segmentation offload, so the cost per byte falls with the
 /// size of a frame. A guest needs contiguous memory for each frame, which Linux provides reliably only up to 16 KiB.
@@ -76,9 +77,10 @@ fn filtered_socket_pair(filter: &[Instruction]) -> io::Result<(OwnedFd, OwnedFd)
     Ok((unfiltered_end.into(), filtered_end.into()))
 }
 
-/// Records the Pod range of the machine in `dir`, for [`connect`] at its start and at each resume.
+/// Records the Pod range of the machine in `dir`, for [`connect`] at its start and at each resume. Only a suspension
+/// makes the file durable.
 pub(crate) fn store_pod_cidr(dir: &Path, pod_cidr: Ipv4Net) -> Result<(), Error> {
-    files::write_atomically(&dir.join(POD_CIDR_FILE), &[pod_cidr.to_string().as_bytes()])
+    files::write_with_durability(&dir.join(POD_CIDR_FILE), &[pod_cidr.to_string().as_bytes()], Durability::None)
 }
 
 /// Returns `None` for a VM that is rented out, and for a node that an earlier release has suspended.

@@ -8,6 +8,7 @@ mod tests;
 
 use crate::{Error, files};
 use compute_api::VmEndReason;
+use durable_files::Durability;
 use os_linux::process::{self, ProcessId};
 use serde::{Deserialize, Serialize};
 use std::fs;
@@ -96,11 +97,15 @@ impl Record {
         Ok(Some(record))
     }
 
-    /// Writes the record atomically.
+    /// Writes the record atomically and durably.
     pub(crate) fn write(&self, path: &Path) -> Result<(), Error> {
+        self.write_with_durability(path, Durability::Full)
+    }
+
+    pub(crate) fn write_with_durability(&self, path: &Path, durability: Durability) -> Result<(), Error> {
         let json = serde_json::to_vec(self)
             .map_err(|error| Error::file("write", path)(std::io::Error::new(ErrorKind::InvalidData, error)))?;
-        files::write_atomically(path, &[&json])
+        files::write_with_durability(path, &[&json], durability)
     }
 }
 

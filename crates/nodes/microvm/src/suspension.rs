@@ -22,7 +22,7 @@ pub(crate) use setup::Setup;
 use crate::guest::{DISK_FILE, JOIN_FILE, SEED_FILE};
 use crate::monitor::Monitor;
 use crate::vmm::{self, LogWriters};
-use crate::{Error, HostOptions, files, hotplug, launch, seed};
+use crate::{Error, HostOptions, files, hotplug, launch, network, seed};
 use manifest::{Manifest, Stamp};
 use node_api::join_drive;
 use node_api::suspension::ResumeMessage;
@@ -153,6 +153,8 @@ fn describe(dir: &Path, setup: &Setup, devices: &[u8], disks: Vec<disks::SavedDi
         file.sync_all()?;
         stamps.push((name.into(), Stamp::of_private_file(&file.metadata()?)));
     }
+    // A machine of an earlier release may lack this file.
+    durable_files::ignore_not_found(durable_files::sync(&dir.join(network::POD_CIDR_FILE)))?;
     for path in setup.shared_files() {
         stamps.push((path.clone(), Stamp::of_shared_file(&fs::metadata(dir.join(path))?)));
     }
@@ -227,22 +229,23 @@ impl VerifiedState {
         let join_drive = files::create(&join_path, 0o600)?;
         join_drive.set_len(join_drive::SIZE as u64).map_err(Error::file("write", &join_path))?;
         let guest = setup.vm_config(dir, &dir.join(MEMORY_FILE), options);
-        let start_vmm = |links| vmm::start(dir, guest, links, log_writers, options);
-        let (process, network) = launch::start_processes(machine_id, &setup.network_name, links, start_vmm, options)?;
         let load_state = || {
             let mut monitor = Monitor::connect(dir, options.monitor_timeout)?;
             disks.into_iter().try_for_each(|disk| disk.attach(&mut monitor))?;
             monitor.load_paused(Cursor::new(devices))
         };
-        let loaded = match load_state() {
-            Ok(()) => write_resume_message(&join_drive, &join_path).map_err(LoadError::Other),
-            Err(error) => {
+        let start_vmm = |links| {
+            let process = vmm::start(dir, guest, links, log_writers, options)?;
+            if let Err(error) = load_state() {
+                launch::kill(&process, options);
                 let is_slow = matches!(error.kind(), io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock);
                 let error = Error::file("load the saved state in", dir)(error);
-                Err(if is_slow { LoadError::Other(error) } else { LoadError::Rejected(error) })
+                return Err(if is_slow { LoadError::Other(error) } else { LoadError::Rejected(error) });
             }
+            Ok(process)
         };
-        loaded.inspect_err(|_| launch::kill(&process, options))?;
+        let (process, network) = launch::start_processes(machine_id, &setup.network_name, links, start_vmm, options)?;
+        write_resume_message(&join_drive, &join_path).inspect_err(|_| launch::kill(&process, options))?;
         Ok((process, network))
     }
 }

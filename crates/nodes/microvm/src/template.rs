@@ -199,12 +199,17 @@ fn wait_for_agent(qemu: &mut Child, console: &Path, keep_waiting: &dyn Fn() -> b
     }
 }
 
-/// Loads the snapshot's device state into the VM in `dir` and resumes it.
-pub(crate) fn resume(template: &Template, dir: &Path, options: &HostOptions) -> Result<(), Error> {
+/// Loads the snapshot's device state into the VM in `dir`, which stays paused.
+pub(crate) fn load(template: &Template, dir: &Path, options: &HostOptions) -> Result<(), Error> {
     let device_state = File::open(&template.device_state_file).map_err(snapshot_error)?;
     Monitor::connect(dir, options.monitor_timeout)
         .and_then(|mut monitor| monitor.load(device_state))
         .map_err(snapshot_error)
+}
+
+/// Lets the VM in `dir` run after [`load`].
+pub(crate) fn resume(dir: &Path, options: &HostOptions) -> Result<(), Error> {
+    Monitor::connect(dir, options.monitor_timeout).and_then(|mut monitor| monitor.unpause()).map_err(snapshot_error)
 }
 
 #[cfg(test)]

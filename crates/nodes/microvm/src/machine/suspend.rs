@@ -8,6 +8,7 @@ use crate::record::Record;
 use crate::suspension::{self, LoadError, SavedSize, Setup, SuspensionError, VerifiedState};
 use crate::{Error, files, launch, monitor};
 use compute_api::MachineState;
+use durable_files::Durability;
 
 /// A VMM that was killed while it loaded a state looks like one that refused it, so one failure proves nothing.
 const MAX_REJECTED_LOADS: u32 = 3;
@@ -128,7 +129,8 @@ impl Machine {
         let (process, network_process) = verified.load(&self.id.0, &self.dir, &mut state.log_writers, &self.options)?;
         (record.process, record.network_process) = (Some(process.id().into()), Some(network_process.into()));
         state.vmm = VmmState::Open(process);
-        record.write(&self.dir.join(RECORD_FILE))?;
+        // After a power failure, the earlier record leads to the same result as this one.
+        record.write_with_durability(&self.dir.join(RECORD_FILE), Durability::Content)?;
         (state.record, state.record_dirty) = (Some(record), false);
         Ok(())
     }

@@ -26,14 +26,14 @@ fn fake_qemu(responses: &'static [&'static str]) -> (UnixStream, std::thread::Jo
 const SUCCESS: &str = r#"{"return": {}}"#;
 
 #[test]
-fn load_resumes_the_vm_after_migration() {
+fn load_waits_for_the_migration_and_leaves_the_vm_paused() {
     const LOADING: &str = concat!(r#"{"event": "MIGRATION"}"#, "\n", r#"{"return": {"status": "inmigrate"}}"#);
     const LOADED: &str = r#"{"return": {"status": "paused"}}"#;
-    let (socket, commands) = fake_qemu(&[SUCCESS, SUCCESS, SUCCESS, SUCCESS, LOADING, LOADED, SUCCESS]);
+    let (socket, commands) = fake_qemu(&[SUCCESS, SUCCESS, SUCCESS, SUCCESS, LOADING, LOADED]);
     let mut monitor = Monitor::new(socket, Duration::from_secs(10)).unwrap();
     monitor.load(File::open("/dev/null").unwrap()).unwrap();
     let commands = commands.join().unwrap();
-    assert_eq!(commands[2..], ["getfd", "migrate-incoming", "query-status", "query-status", "cont"]);
+    assert_eq!(commands[2..], ["getfd", "migrate-incoming", "query-status", "query-status"]);
 }
 
 #[test]

@@ -8,6 +8,7 @@ use crate::monitor::{self, Monitor};
 use crate::record::{Record, Recovery, Timings, plan_recovery};
 use crate::sandbox::cgroup;
 use crate::{Error, HostOptions, files, qemu};
+use durable_files::Durability;
 use os_linux::jail::{self, Confinement, Jail};
 use os_linux::process::{self, DetachedOptions, Process, ProcessId};
 use std::fs::File;
@@ -48,7 +49,9 @@ impl Helper {
         files::create_dir(&self.dir)?;
         files::create(&self.dir.join(self.log_file), 0o600)?;
         let id = start()?;
-        Record { process: Some(id.into()), ..Record::new(Timings::default())? }.write(&record_path)?;
+        let record = Record { process: Some(id.into()), ..Record::new(Timings::default())? };
+        // A power failure also ends the process, and a damaged record is treated like a missing one.
+        record.write_with_durability(&record_path, Durability::None)?;
         Ok(id)
     }
 
