@@ -6,7 +6,7 @@
 
 use crate::host::{self, JOIN_TOKEN};
 use compute_api::NodeProvider;
-use microvm::{Extra, HostProvider, Severity, Standalone, check_host};
+use microvm::{Extra, HostProvider, Severity, Standalone, SuspensionError, check_host};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use test_support::eventually;
@@ -83,6 +83,28 @@ async fn a_joined_machine_keeps_no_secret() {
         if host::vmm_pids(dir.path()).is_empty() { Ok(()) } else { Err(host::vmm_pids(dir.path())) }
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_saved_state_outlasts_a_resume_whose_network_fails() {
+    let dir = host::StateDir::new();
+    let provider = HostProvider::open(host::emulated_options(dir.path())).await.unwrap();
+    let machine = host::id("sleeps");
+    provider.provision(&host::request(&machine, "ready")).await.unwrap();
+    host::wait_until_running(&provider, &machine).await;
+    provider.suspend(&machine, 0).await.unwrap();
+
+    let pod_cidr = dir.path().join("machines/sleeps/pod-cidr");
+    let valid_content = fs::read(&pod_cidr).unwrap();
+    fs::write(&pod_cidr, "invalid").unwrap();
+    assert!(matches!(provider.resume(&machine).await, Err(SuspensionError::Failed(_))));
+    assert!(provider.is_suspended(&machine));
+    assert!(host::vmm_pids(dir.path()).is_empty());
+
+    fs::write(&pod_cidr, valid_content).unwrap();
+    provider.resume(&machine).await.unwrap();
+    host::wait_until_running(&provider, &machine).await;
+    provider.release(&machine).await.unwrap();
 }
 
 #[test]
