@@ -16,13 +16,15 @@ use bidder::Bidder;
 use bytes::Bytes;
 use controller_runtime::{Body, Client};
 use http_body_util::{BodyExt, Full};
-use runtime::{TaskPolicy, TaskSet};
+use runtime::TaskSet;
 use serde_json::{Value, json};
 use server_base::credential::{self, AdminKubeconfigIssuer};
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock, Weak};
 use store::Store;
 use tokio::net::TcpListener;
+use transport::drain::Drain;
+use transport::tcp::Listener;
 
 /// A subresource that the operator invokes with POST.
 #[derive(Clone, Copy)]
@@ -76,12 +78,17 @@ impl RootWriter {
 
 pub(super) struct ControlPlane {
     server: Server,
+    drain: Drain,
     bidder: BidderSlot,
 }
 
 impl ControlPlane {
-    pub(super) async fn open(store: Arc<dyn Store>, vault_kind: Option<ResourceDefinition>) -> Result<Self> {
-        let mut builder = api_profile::profile(vault_kind).open(store).await?;
+    pub(super) async fn open(
+        store: Arc<dyn Store>,
+        vault_kind: Option<ResourceDefinition>,
+        drain: Drain,
+    ) -> Result<Self> {
+        let mut builder = api_profile::profile(vault_kind).open(store).await?.drain(drain.clone());
         let bidder = BidderSlot::default();
         for action in OperatorAction::ALL.map(Some).into_iter().chain([None]) {
             let (resource, subresource) =
@@ -90,7 +97,7 @@ impl ControlPlane {
             builder =
                 builder.connect(resource, subresource, Arc::new(ActionHandler { action, bidder: bidder.clone() }));
         }
-        Ok(Self { server: builder.build(), bidder })
+        Ok(Self { server: builder.build(), drain, bidder })
     }
 
     /// Returns an in-process client.
@@ -117,15 +124,9 @@ impl ControlPlane {
         let root = Arc::new(RootWriter { application, client: self.client() });
         self.bidder.get_or_init(|| (Arc::downgrade(&bidder), Arc::downgrade(&root)));
         self.server.spawn_event_expiry(tasks);
-        let mut first_run = Some((self.server, root, listener, tasks.shutdown().clone()));
-        tasks.spawn("api server", TaskPolicy::Fail, move || {
-            let (server, root, listener, shutdown) = first_run.take().expect("this task is never restarted");
-            async move {
-                // The handlers have only a weak reference, because the writer refers to their server.
-                let _root = root;
-                Ok(server.serve(listener, shutdown).await?)
-            }
-        });
+        self.server.spawn_on(Listener::from(listener).with_drain(self.drain), tasks);
+        // The handlers have only a weak reference, because the writer refers to their server.
+        tasks.on_shutdown("MarketBidder writer", async move { drop(root) });
     }
 }
 

@@ -1,14 +1,15 @@
 //! A bidder that runs inside another program.
 
+use crate::shutdown::Lifecycle;
 use anyhow::{Context, Result};
-use runtime::Shutdown;
 use tokio::task::JoinHandle;
 
-/// A running bidder. Dropping the handle stops it in the background. Its VMs keep running, and the next start adopts them.
+/// A running bidder. Dropping the handle stops it in the background, as SIGINT does. Its VMs keep running, and the
+/// next start adopts them.
 #[derive(Debug)]
 #[must_use = "dropping the handle stops the bidder"]
 pub struct Handle {
-    pub(crate) shutdown: Shutdown,
+    pub(crate) lifecycle: Lifecycle,
     pub(crate) task: JoinHandle<Result<()>>,
 }
 
@@ -18,18 +19,19 @@ impl Handle {
         self.task.is_finished()
     }
 
-    /// Stops the bidder, as SIGTERM does. After it has succeeded, another bidder can start on the state directory.
+    /// Drains and stops the bidder, as SIGTERM does. After it has succeeded, another bidder can start on the
+    /// state directory.
     ///
     /// # Errors
     /// If a component has failed, or does not stop in time.
     pub async fn stop(mut self) -> Result<()> {
-        self.shutdown.trigger();
+        self.lifecycle.terminate.trigger();
         (&mut self.task).await.context("the bidder panicked")?
     }
 }
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        self.shutdown.trigger();
+        self.lifecycle.interrupt.trigger();
     }
 }

@@ -20,6 +20,7 @@ mod local_repository;
 mod monitoring;
 mod ports;
 mod public;
+mod shutdown;
 mod sign_in;
 mod trust;
 
@@ -50,16 +51,18 @@ use server_base::stores::OpenState;
 use server_base::tasks::SHUTDOWN_TIMEOUT;
 use server_base::{Providers, link_key};
 use server_base::{encryption, stores};
+use shutdown::Lifecycle;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use transport::drain::Drain;
 use vault::Vault;
 
 /// How long the operations that the stopped tasks have started may take.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Runs a bidder until SIGINT or SIGTERM. Its VMs keep running. The caller sets up the log, because one process can run
-/// several bidders.
+/// Runs a bidder until SIGINT, or until it has drained after SIGTERM. Its VMs keep running. The caller sets up the log,
+/// because one process can run several bidders.
 ///
 /// `parent` is the Component that represents the bidder in a MarketNetwork.
 pub async fn run(config: &Config, parent: Option<ComponentHandle>) -> Result<()> {
@@ -71,9 +74,10 @@ pub async fn run_with(config: &Config, options: &Options, parent: Option<Compone
     let providers = Providers::default().or_simulated(options.simulated_nodes.as_deref());
     config.validate_for(&providers)?;
     options.validate(config)?;
-    let shutdown = Shutdown::new();
-    shutdown.trigger_on_signals().context("cannot handle signals")?;
-    let Some(mut started) = Started::new(config, options, &providers, parent, shutdown).await? else { return Ok(()) };
+    let lifecycle = Lifecycle::default();
+    lifecycle.handle_signals().context("cannot handle signals")?;
+    let _stop_signal_task = lifecycle.interrupt.trigger_on_drop();
+    let Some(mut started) = Started::new(config, options, &providers, parent, lifecycle).await? else { return Ok(()) };
     socket_handover::notify_ready();
     server_base::tasks::spawn_heap_trimming(&mut started.tasks);
     started.join().await
@@ -86,32 +90,44 @@ pub async fn start(config: &Config, options: &Options, providers: Providers) -> 
     let providers = providers.or_simulated(options.simulated_nodes.as_deref());
     config.validate_for(&providers)?;
     options.validate(config)?;
-    let shutdown = Shutdown::new();
-    let started = Started::new(config, options, &providers, None, shutdown.clone()).await?;
+    let lifecycle = Lifecycle::default();
+    let started = Started::new(config, options, &providers, None, lifecycle.clone()).await?;
     let started = started.context("the bidder stopped while it was starting")?;
-    Ok(Handle { shutdown, task: runtime::spawn(started.join()) })
+    Ok(Handle { lifecycle, task: runtime::spawn(started.join()) })
 }
 
 /// A bidder whose components run.
 struct Started {
     tasks: TaskSet,
     connections: Connections,
+    lifecycle: Lifecycle,
 }
 
 impl Started {
-    /// Returns `None` if `shutdown` is triggered during the start.
+    /// Returns `None` if the bidder is stopped during the start.
     async fn new(
         config: &Config,
         options: &Options,
         providers: &Providers,
         parent: Option<ComponentHandle>,
-        shutdown: Shutdown,
+        lifecycle: Lifecycle,
     ) -> Result<Option<Self>> {
+        let shutdown = lifecycle.interrupt.child();
         let mut tasks = TaskSet::new(shutdown.clone());
         let mut connections = Connections::new();
-        let starting = Box::pin(start_components(config, options, providers, parent, &mut connections, &mut tasks));
-        match shutdown.unless_triggered(starting).await.transpose() {
-            Ok(Some(())) => Ok(Some(Self { tasks, connections })),
+        let starting = Box::pin(start_components(
+            config,
+            options,
+            providers,
+            parent,
+            &lifecycle.drain,
+            &mut connections,
+            &mut tasks,
+        ));
+        let starting = lifecycle.terminate.unless_triggered(starting);
+        let outcome = shutdown.unless_triggered(starting).await.flatten();
+        match outcome.transpose() {
+            Ok(Some(())) => Ok(Some(Self { tasks, connections, lifecycle })),
             result => {
                 // A task that still runs when the runtime shuts down can panic.
                 shutdown.trigger();
@@ -122,11 +138,19 @@ impl Started {
         }
     }
 
-    async fn join(self) -> Result<()> {
-        let result = self.tasks.join(SHUTDOWN_TIMEOUT).await.context("the bidder stopped");
+    async fn join(mut self) -> Result<()> {
+        let shutdown = self.tasks.shutdown().clone();
+        let drain = async {
+            shutdown.unless_triggered(self.lifecycle.drain_on_request()).await;
+            shutdown.trigger();
+        };
+        let (result, ()) = tokio::join!(self.tasks.join(SHUTDOWN_TIMEOUT), drain);
+        if let Some(repository) = self.connections.local_repository.take() {
+            self.lifecycle.stop_repository(repository).await;
+        }
         self.connections.close().await;
         tracing::info!("the bidder has stopped; its VMs keep running, and the next start adopts them");
-        result
+        result.context("the bidder stopped")
     }
 }
 
@@ -161,6 +185,7 @@ async fn start_components(
     options: &Options,
     providers: &Providers,
     parent: Option<ComponentHandle>,
+    drain: &Drain,
     connections: &mut Connections,
     tasks: &mut TaskSet,
 ) -> Result<()> {
@@ -173,7 +198,7 @@ async fn start_components(
     let store = state.store();
     let vaults = state.open_vaults(&selection).await?;
     let vault: Arc<dyn Vault> = vaults.vault(&store);
-    let control_plane = ControlPlane::open(store.clone(), vaults.definition()).await?;
+    let control_plane = ControlPlane::open(store.clone(), vaults.definition(), drain.clone()).await?;
     let client = control_plane.client();
     let application = Runtime::new(vec![component::root(config, &client).await?], parent);
     if let Account::Local(LocalRepositoryConfig { relay: Some(relay), .. }) = &config.identity.account {
@@ -219,6 +244,7 @@ async fn start_components(
     let guest_url = format!("http://{}", address_from_guest(guest_listener.local_addr()?));
     let mut bidder_options = component::options(&component.spec(), guest_url)?;
     bidder_options.handle = handle;
+    bidder_options.drain = drain.clone();
     let image_cache_bytes = u64::from(options.image_cache_mib.unwrap_or(ImageCacheOptions::DEFAULT_MIB)) << 20;
     bidder_options.image_cache = Some(ImageCacheOptions::new(state_dir.join("requested-images"), image_cache_bytes));
     bidder_options.public_url = public.as_ref().map(|public| public.url.clone());

@@ -5,25 +5,30 @@
 //! upgrades a connection must limit it by itself.
 
 use axum::Router;
+use axum::response::Response;
+use hyper::Request;
+use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use runtime::{BackoffOptions, TaskPolicy, TaskSet};
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::pin::pin;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::task::{AbortHandle, JoinSet};
+use tokio::task::{AbortHandle, JoinError, JoinSet};
 use tower_service::Service;
-use transport::tcp::Acceptor;
+use transport::drain::{Connection, Drain};
+use transport::tcp::Listener;
 
 const MAX_CONNECTIONS: usize = 256;
 const MAX_HEADER_BYTES: usize = 16 << 10;
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Serves `router` until the shutdown.
-pub(crate) fn spawn(tasks: &mut TaskSet, name: &str, listener: TcpListener, router: Router) {
-    let (listener, shutdown) = (Arc::new(listener), tasks.shutdown().clone());
+/// Serves `router` until the shutdown, and registers the connections and requests in `drain`.
+pub(crate) fn spawn(tasks: &mut TaskSet, drain: &Drain, name: &str, listener: TcpListener, router: Router) {
+    let listener = Listener::from(listener).with_drain(drain.clone());
+    let shutdown = tasks.shutdown().clone();
     tasks.spawn(name, TaskPolicy::Restart(BackoffOptions::default()), move || {
         let (server, shutdown) = (accept_connections(listener.clone(), router.clone()), shutdown.clone());
         async move {
@@ -33,10 +38,10 @@ pub(crate) fn spawn(tasks: &mut TaskSet, name: &str, listener: TcpListener, rout
     });
 }
 
-async fn accept_connections(listener: Arc<TcpListener>, router: Router) {
+async fn accept_connections(listener: Listener, router: Router) {
     let (mut connections, mut oldest_first) = (JoinSet::new(), VecDeque::<AbortHandle>::new());
     loop {
-        let (stream, _) = Acceptor::new(&listener, "the bidder").accept().await;
+        let (stream, _) = listener.acceptor("the bidder").accept().await;
         while connections.try_join_next().is_some() {}
         oldest_first.retain(|connection| !connection.is_finished());
         if oldest_first.len() == MAX_CONNECTIONS
@@ -44,19 +49,45 @@ async fn accept_connections(listener: Arc<TcpListener>, router: Router) {
         {
             oldest.abort();
         }
-        oldest_first.push_back(connections.spawn(serve_connection(stream, router.clone())));
+        oldest_first.push_back(connections.spawn(serve_connection(stream, router.clone(), listener.drain().clone())));
     }
 }
 
-async fn serve_connection(stream: TcpStream, router: Router) {
-    // A handler runs in its own task, so that a client cannot interrupt it between two writes by disconnecting.
-    let service = service_fn(move |request| {
-        let handler = runtime::spawn(router.clone().call(request));
-        async { handler.await.map(|Ok(response)| response) }
-    });
-    let connection =
-        http1::Builder::new().max_buf_size(MAX_HEADER_BYTES).serve_connection(TokioIo::new(stream), service);
-    if let Ok(Err(error)) = tokio::time::timeout(CONNECTION_TIMEOUT, connection.with_upgrades()).await {
-        tracing::debug!(%error, "an HTTP connection failed");
+fn serve_connection(stream: TcpStream, router: Router, drain: Drain) -> impl Future<Output = ()> {
+    let tracked = drain.connection();
+    async move {
+        let service = service_fn(|request| respond(request, router.clone(), &drain, &tracked));
+        let connection =
+            http1::Builder::new().max_buf_size(MAX_HEADER_BYTES).serve_connection(TokioIo::new(stream), service);
+        let serving = async {
+            let mut connection = pin!(connection.with_upgrades());
+            tokio::select! {
+                biased;
+                result = connection.as_mut() => return result,
+                () = tracked.closing() => connection.as_mut().graceful_shutdown(),
+            }
+            connection.await
+        };
+        if let Ok(Err(error)) = tokio::time::timeout(CONNECTION_TIMEOUT, tracked.run(serving)).await {
+            tracing::debug!(%error, "an HTTP connection failed");
+        }
     }
+}
+
+async fn respond(
+    request: Request<Incoming>,
+    mut router: Router,
+    drain: &Drain,
+    connection: &Connection,
+) -> Result<Response, JoinError> {
+    let hold = drain.request();
+    connection.begin_request(request.version());
+    // A handler runs in its own task, so that a client cannot interrupt it between two writes by disconnecting.
+    let handler = runtime::spawn(async move {
+        let _hold = hold;
+        router.call(request).await
+    });
+    let Ok(mut response) = handler.await?;
+    connection.finish_response(&mut response);
+    Ok(response)
 }

@@ -10,11 +10,14 @@
 //! VMs outlive the process, and the next [`Bidder::start`] on the same state adopts them. See
 //! `docs/operations/bidder.md`, and `docs/glossary.md` for the terms.
 
+#[cfg(test)]
+mod drain_tests;
 mod guest_api;
 mod guests;
 mod http_server;
 mod images;
 mod lifetimes;
+mod link_server;
 mod monitor;
 mod offering;
 mod options;

@@ -10,6 +10,7 @@ use market_protocol::policy::Perspective;
 use market_protocol::records::{Policy, Resources};
 use std::sync::Arc;
 use tokio::net::TcpListener;
+use transport::drain::Drain;
 use vault::Vault;
 
 /// Checks that the host can start a VM of this size now. The error is sent to the requester.
@@ -48,6 +49,9 @@ pub struct Options {
     pub public_url: Option<Url>,
     /// The connection to the ingress relay that serves `public_url`, if one does.
     pub public_relay_status: Option<tokio::sync::watch::Receiver<ingress_relay::Status>>,
+    /// The drain in which the bidder registers its requests and VM starts. Once it is withdrawn, the bidder leaves new
+    /// bids and VM starts to the next process.
+    pub drain: Drain,
 }
 
 impl Options {
@@ -69,6 +73,7 @@ impl Options {
             write_limits: WriteLimits::REFERENCE,
             public_url: None,
             public_relay_status: None,
+            drain: Drain::default(),
         }
     }
 

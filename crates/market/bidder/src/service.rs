@@ -6,7 +6,9 @@ use crate::monitor::Monitor;
 use crate::sign_in::SessionExpiry;
 use crate::user_data::PublicIssuer;
 use crate::vms::Vms;
-use crate::{Dependencies, IDENTITY_NAME, Options, Phase, Status, VmStatus, http_server, offering, write_budget};
+use crate::{
+    Dependencies, IDENTITY_NAME, Options, Phase, Status, VmStatus, http_server, link_server, offering, write_budget,
+};
 use axum::Router;
 use market::{Bids, DriverOptions, Kind, Network, Repository, Table, TokenIssuer};
 use market_protocol::records::{Policy, Resources, TerminationReason, WorkloadIdentity};
@@ -81,6 +83,7 @@ impl Bidder {
             relay_ca_pem: endpoint.options().relay_ca_pem.clone(),
             link_discovery: endpoint.options().discovery.clone(),
             issuer: PublicIssuer::of(&options),
+            drain: options.drain.clone(),
         });
         // The issuer of the VMs' tokens needs a URL. Without a public one, it is named after the link endpoint, at which
         // this program's requesters fetch the keys.
@@ -102,7 +105,8 @@ impl Bidder {
         let issuer = TokenIssuer::open(&*vault).await?;
 
         let issuer_routes = guest_api::issuer_routes(&issuer, &issuer_uri);
-        endpoint.serve(links::dumbpipe::ALPN, links::http::server(bids.router().merge(issuer_routes.clone())));
+        let link_routes = bids.router().merge(issuer_routes.clone());
+        endpoint.serve(links::dumbpipe::ALPN, link_server::handler(link_routes, options.drain.clone()));
         let subscriptions = guest_api::Subscriptions::new(tasks.shutdown().clone());
         let forwarded_ports = options.webrtc_address.map(|address| guest_api::ForwardedPorts {
             address,
@@ -110,9 +114,11 @@ impl Bidder {
         });
         let guest_routes =
             GuestApi { bids: bids.clone(), vms: vms.clone(), issuer, subscriptions, forwarded_ports }.into_router();
-        http_server::spawn(tasks, "guest control plane", guest_listener, guest_routes.merge(issuer_routes.clone()));
+        let guest_routes = guest_routes.merge(issuer_routes.clone());
+        http_server::spawn(tasks, &options.drain, "guest control plane", guest_listener, guest_routes);
         let (republish, session_expiry) = (Arc::new(Notify::new()), SessionExpiry::new(sign_in.as_ref()));
-        let sign_in_routes = sign_in.map(|sign_in| sign_in.spawn(repository.did(), republish.clone(), tasks));
+        let sign_in_routes =
+            sign_in.map(|sign_in| sign_in.spawn(repository.did(), republish.clone(), &options.drain, tasks));
         let public_routes = issuer_routes.merge(sign_in_routes.unwrap_or_default());
         let vm_objects = Table::new(client.clone(), Kind::ComputeVm);
         Monitor { bids: bids.clone(), vms, objects: Table::new(client, Kind::ComputeVm) }.spawn(tasks);
@@ -144,7 +150,7 @@ impl Bidder {
 
     /// Serves the requests for [`Options::public_url`] over plain HTTP, until the shutdown.
     pub fn serve_public(&self, listener: TcpListener, tasks: &mut TaskSet) {
-        http_server::spawn(tasks, "public URL", listener, self.public_routes.clone());
+        http_server::spawn(tasks, &self.options.drain, "public URL", listener, self.public_routes.clone());
     }
 
     /// Returns the driver that stores the bids.

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio::sync::Notify;
+use transport::drain::Drain;
 use vault::Vault;
 
 /// The annotation of the bidder's MarketIdentity with the time at which its OAuth session is expected to end.
@@ -58,9 +59,9 @@ impl SignIn {
     }
 
     /// Serves the page on its listener, and returns the routes to serve at the bidder's public URL.
-    pub(crate) fn spawn(self, account: &Did, signed_in: Arc<Notify>, tasks: &mut TaskSet) -> Router {
+    pub(crate) fn spawn(self, account: &Did, signed_in: Arc<Notify>, drain: &Drain, tasks: &mut TaskSet) -> Router {
         let router = self.page.router(account.clone(), move || signed_in.notify_one());
-        http_server::spawn(tasks, "sign-in page", self.listener, router.clone());
+        http_server::spawn(tasks, drain, "sign-in page", self.listener, router.clone());
         if self.url.scheme() == "https" { router } else { Router::new() }
     }
 }

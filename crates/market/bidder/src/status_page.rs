@@ -34,7 +34,7 @@ impl Bidder {
     pub fn serve_status_page(self: &Arc<Self>, listener: TcpListener, tasks: &mut TaskSet) {
         let style = || async { ([(header::CONTENT_TYPE, "text/css; charset=utf-8")], STYLE) };
         let router = Router::new().route("/", get(serve)).route("/style.css", get(style)).with_state(self.clone());
-        http_server::spawn(tasks, "status page", listener, router);
+        http_server::spawn(tasks, &self.options.drain, "status page", listener, router);
     }
 }
 

@@ -27,6 +27,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
+use transport::drain::Drain;
 
 /// How long a released plain VM may take to shut down. The protocol fixes it.
 const STOP_GRACE_PERIOD: Duration = Duration::from_secs(100);
@@ -48,6 +49,7 @@ pub(crate) struct Vms {
     /// The pkarr server at which VMs resolve tickets that hold only a key.
     pub(crate) link_discovery: Option<atproto::Url>,
     pub(crate) issuer: PublicIssuer,
+    pub(crate) drain: Drain,
 }
 
 /// The software that a request asks for.
@@ -90,6 +92,12 @@ impl VmHost for Vms {
             tracing::warn!(vm = id, error, "cannot obtain the image of a VM");
             ErrorKind::InvalidRequest.error(error)
         })?;
+        // A download can be repeated, so the drain does not wait for it. A partly started VM would be lost.
+        if self.is_draining() {
+            // The action stays in the bid's outbox. After an error, the next process would have to wait for the backoff.
+            return std::future::pending().await;
+        }
+        let _hold = self.drain.request();
         let guest = self.guests.register(id, bid.reference.uri.rkey.as_str(), &contract.accept).await?;
         let started = match workload {
             Workload::Node(link) => self.start_node(bid, guest, link).await,
@@ -111,6 +119,10 @@ impl VmHost for Vms {
         let has_booted = self.guests.find(|guest| guest.vm_id == id && guest.host_key.is_some()).await.is_some();
         let is_graceful = has_booted && VmKind::of(&bid.vm) == VmKind::General;
         self.stop(id, if is_graceful { STOP_GRACE_PERIOD } else { Duration::ZERO }).await
+    }
+
+    fn is_draining(&self) -> bool {
+        self.drain.is_withdrawn()
     }
 }
 

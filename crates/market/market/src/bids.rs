@@ -31,6 +31,11 @@ pub trait VmHost: Send + Sync + 'static {
     async fn release(&self, id: &str, _bid: &Bid) -> Result<()> {
         self.destroy(id).await
     }
+
+    /// Whether the process is about to stop. The driver then stores each new RFP, and the next process bids on it.
+    fn is_draining(&self) -> bool {
+        false
+    }
 }
 
 /// A bidder's account, configuration and VMs.
@@ -151,6 +156,10 @@ impl Role for Bidder {
 
     fn receive(inputs: Inputs<'_, Self>, object: &mut Option<Object<Bid>>, message: &Message) -> Result<()> {
         if object.is_none() && message.kind == MessageKind::Rfp {
+            if inputs.driver.role().host.is_draining() {
+                // The inbox stores a message whose error is retryable.
+                return Err(ErrorKind::Unavailable.error("the bidder is stopping"));
+            }
             inputs.driver.check_write_budget()?;
         }
         // An RFP creates the bid. A rejected accept closes it, so it is put back even after an error.

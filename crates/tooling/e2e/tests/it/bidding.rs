@@ -3,6 +3,7 @@
 //! These tests cover crashes and the operator's commands. The *tenant* is the account that rents. A bidder advertises
 //! itself with a public *offering* record, and publishes a *terminated* record for each VM that it destroys.
 
+mod drain;
 mod guest_api;
 mod identity;
 

@@ -4,6 +4,7 @@
 //! provider is a fake that records each VM's boot settings, with which the test acts as that guest: it *binds* an SSH
 //! key with the secret from those settings, and logs in with it.
 
+mod drain;
 mod general_vms;
 
 use anyhow::{Context, Result, ensure};
@@ -26,40 +27,48 @@ use ssh_key::private::Ed25519Keypair;
 use ssh_key::{HashAlg, LineEnding, PrivateKey};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use transport::drain::Drain;
 use vault::Vault;
 
 const GRANTED_AUDIENCE: &str = "api://secrets?actx=test";
 
 #[derive(Default)]
-struct FakeProvider(Mutex<BTreeMap<MachineId, NodeRequest>>);
+struct FakeProvider {
+    machines: Mutex<BTreeMap<MachineId, NodeRequest>>,
+    /// A test holds this lock to keep `provision` from returning.
+    start_lock: tokio::sync::Mutex<()>,
+}
 
 #[async_trait]
 impl NodeProvider for FakeProvider {
     async fn provision(&self, request: &NodeRequest) -> Result<Accepted, ProvisionError> {
-        self.0.lock().insert(request.id.clone(), request.clone());
+        self.machines.lock().insert(request.id.clone(), request.clone());
+        let _guard = self.start_lock.lock().await;
         Ok(Accepted { expiry: None })
     }
 
     async fn observe(&self, id: &MachineId) -> MachineState {
-        let exists = self.0.lock().contains_key(id);
+        let exists = self.machines.lock().contains_key(id);
         if exists { MachineState::Running } else { MachineState::Lost { reason: "it was removed".into() } }
     }
 
     async fn joined(&self, _: &MachineId) {}
 
     async fn release(&self, id: &MachineId) -> Result<(), String> {
-        self.0.lock().remove(id);
+        self.machines.lock().remove(id);
         Ok(())
     }
 
     async fn list(&self) -> Result<Vec<MachineId>, String> {
-        Ok(self.0.lock().keys().cloned().collect())
+        Ok(self.machines.lock().keys().cloned().collect())
     }
 }
 
 struct Fixture {
     provider: Arc<FakeProvider>,
     bidder_vault: Arc<dyn Vault>,
+    bidder_client: Client,
+    drain: Drain,
     contracts: Contracts,
     tenant: atproto::Did,
     ticket: String,
@@ -88,13 +97,15 @@ impl Fixture {
         let guest_listener = block_on(tokio::net::TcpListener::bind("127.0.0.1:0"))?;
         let capacity = Resources { cpus: 4, memory_mib: 8 << 10, disk_mib: 20 << 10 };
         let options = bidder::Options::new(capacity, format!("http://{}", guest_listener.local_addr()?));
+        let drain = options.drain.clone();
+        let bidder_client = new_client();
         let dependencies = bidder::Dependencies {
             repository: repository(host.did.clone()),
             sign_in: None,
             resolver: resolver.clone(),
             endpoint: bind_endpoint()?,
             guest_listener,
-            client: new_client(),
+            client: bidder_client.clone(),
             vault: bidder_vault.clone(),
             provider: provider.clone(),
             check_host: Box::new(|_| Ok(())),
@@ -115,7 +126,17 @@ impl Fixture {
         let (ticket, peers) = (endpoint.ticket().to_string(), market::Network::new(resolver, Some(endpoint)));
         let contracts = block_on(Contracts::open(role, peers, new_client(), Default::default()))?;
         block_on(async { contracts.start(&mut tasks) });
-        Ok(Self { provider, bidder_vault, contracts, tenant: tenant.did, ticket, _tasks: tasks, network })
+        Ok(Self {
+            provider,
+            bidder_vault,
+            bidder_client,
+            drain,
+            contracts,
+            tenant: tenant.did,
+            ticket,
+            _tasks: tasks,
+            network,
+        })
     }
 
     /// Requests a VM of the default size, which is half of the bidder's capacity.
@@ -140,7 +161,7 @@ impl Fixture {
         let contract = self.wait_for(name, |contract| contract.step() == Step::Receipt)?;
         let id = MachineId(contract.winner.and_then(|winner| winner.receipt).unwrap().uri.rkey.to_string());
         until("the VM", WAIT_TIMEOUT, || Ok(block_on(self.provider.observe(&id)) == MachineState::Running))?;
-        let request = self.provider.0.lock()[&id].clone();
+        let request = self.provider.machines.lock()[&id].clone();
         Ok(Guest {
             boot: serde_json::from_str(&request.boot_config)?,
             bind_secret: serde_json::from_str::<JoinSecret>(request.join_secret.expose())?.token,
@@ -282,6 +303,6 @@ fn an_exited_vm_frees_its_capacity_and_loses_its_credentials() -> Result<()> {
     assert_eq!(winner.termination.unwrap().reason, TerminationReason::VmmExited);
     expect_forbidden(exiting.request_token(&login_token, GRANTED_AUDIENCE)?, "no VM has this role")?;
     assert_eq!(block_on(fixture.bidder_vault.list("bidder/guests/"))?.len(), 1);
-    until("the orphan's removal", WAIT_TIMEOUT, || Ok(fixture.provider.0.lock().len() == 1))?;
+    until("the orphan's removal", WAIT_TIMEOUT, || Ok(fixture.provider.machines.lock().len() == 1))?;
     fixture.rent("replacement").map(drop)
 }
