@@ -76,6 +76,10 @@ impl Report {
             let case = format!("rented, {} ms, {name}", super::LINK_DELAY.as_millis());
             print_target(&format!("{case} / baseline"), self.ratio_to_baseline(&case, RATE), "at least 5");
         }
+        let (buffered_writes, _) = super::workload::SEQUENTIAL_WRITES[0];
+        let delayed = format!("rented, {} ms, {buffered_writes}", super::LINK_DELAY.as_millis());
+        let undelayed = format!("rented, 0 ms, {buffered_writes}");
+        print_target(&format!("{delayed} / 0 ms"), ratio(&delayed, &undelayed, RATE), "at least 0.8");
         for row in self.current.rows.iter().filter(|row| row.unit == ROUND_TRIPS) {
             print_target(&format!("{}, round trips", row.case), Some(row.value), "at most 2");
         }
