@@ -120,7 +120,7 @@ impl Lifecycle {
         }
         if has_successor {
             drain.hand_over();
-            // A remote node that misses this request would not notice the exit of the process for half a minute.
+            // A remote node that misses this request would not notice the exit of the process for several seconds.
             let responses = serving.tunnels.begin_handover();
             let hold = drain.stream();
             runtime::spawn(async move {

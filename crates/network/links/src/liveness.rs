@@ -5,8 +5,6 @@ use std::time::Duration;
 use iroh::endpoint::{Connection, PathId};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-/// These span two keep-alive intervals. A stall of this process counts as one sample.
-const SILENT_SAMPLES: u32 = 4;
 
 /// The counters of a connection at one moment.
 #[derive(Clone, Copy)]
@@ -40,11 +38,11 @@ impl FrameCounts {
     }
 }
 
-/// Completes when the peer has sent nothing for [`SILENT_SAMPLES`] in a row.
-pub(crate) async fn until_silent(connection: &Connection) {
+/// Completes when the peer has sent nothing for `period`. A stall of this process counts as one sample.
+pub(crate) async fn until_silent(connection: &Connection, period: Duration) {
     let mut silent_samples = 0;
     let mut last = FrameCounts::of(connection);
-    while silent_samples < SILENT_SAMPLES {
+    while SAMPLE_INTERVAL * silent_samples < period {
         tokio::time::sleep(SAMPLE_INTERVAL).await;
         let now = FrameCounts::of(connection);
         silent_samples = if now.is_silent_since(last) { silent_samples + 1 } else { 0 };

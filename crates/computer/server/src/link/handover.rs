@@ -2,14 +2,14 @@
 
 use super::bind;
 use crate::config::Config;
-use anyhow::Result;
+use anyhow::{Context, Result};
 use links::dumbpipe::{self, Forwarder};
 use links::{Endpoint, SecretKey, Udp};
 use runtime::{Shutdown, TaskSet};
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout_at};
 
 /// How long the nodes may take to migrate their streams. The server serves normally meanwhile.
 const MIGRATION_TIMEOUT: Duration = Duration::from_secs(3);
@@ -57,22 +57,24 @@ impl LinkHandover {
         if !self.forwarder.has_streams() {
             return;
         }
-        match timeout(MIGRATION_TIMEOUT, self.try_migrate(options.clone())).await {
-            Ok(Ok(())) => tracing::info!("migrated the streams of the remote nodes"),
-            Ok(Err(error)) => tracing::warn!(error = format!("{error:#}"), "the streams of remote nodes will end"),
-            Err(_) => tracing::warn!("some remote nodes have not migrated their streams, which may therefore end"),
+        match self.try_migrate(options.clone()).await {
+            Ok(()) => tracing::info!("migrated the streams of the remote nodes"),
+            Err(error) => {
+                tracing::warn!(error = format!("{error:#}"), "streams of remote nodes may end at the handover")
+            }
         }
     }
 
     async fn try_migrate(&self, mut options: links::Options) -> Result<()> {
+        let deadline = Instant::now() + MIGRATION_TIMEOUT;
         options.udp = Udp::Off;
         // All nodes dial at once.
         options.limits.handshakes = options.limits.connections;
         let endpoint = bind(&self.config, SecretKey::generate(), options).await?;
         let endpoint = self.temporary_endpoint.get_or_init(|| endpoint);
-        endpoint.online().await;
-        self.forwarder.migrate_to(endpoint).await;
-        Ok(())
+        timeout_at(deadline, endpoint.online()).await.context("the link relay is unreachable or full")?;
+        let migrated = timeout_at(deadline, self.forwarder.migrate_to(endpoint)).await;
+        migrated.context("a node does not respond, or has the agent of an earlier release")
     }
 
     /// Makes the nodes dial again. Without this, they would need several seconds to notice the restart.

@@ -11,6 +11,7 @@ use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
@@ -22,9 +23,11 @@ use tokio::sync::oneshot;
 
 use super::migrating_stream::{MigratingStream, Side};
 use crate::stream::Notice;
-use crate::{Client, Endpoint, EndpointId, Handler, Stream, Ticket};
+use crate::{Client, Endpoint, EndpointId, Handler, Stream, Ticket, liveness};
 
 const ALPN: &[u8] = b"socialweb/pipe-migration/1";
+/// A client gives up the other endpoint after this time, because its process can exit while the relay restarts.
+const MAX_SILENCE: Duration = Duration::from_secs(10);
 
 /// Identifies an incoming stream. The peer is not sent but authenticated, so a client can replace only its own streams.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -103,6 +106,10 @@ impl Forwarder {
 
     async fn forward(self, stream: Stream, target: SocketAddr) {
         let connection = stream.connection().quic.clone();
+        // The `dumbpipe` program cannot migrate.
+        if connection.alpn() == super::ALPN {
+            return super::connect_and_forward(stream, target).await;
+        }
         let name = StreamName { peer: stream.peer(), connection: connection.stable_id() as u64, index: stream.index() };
         let (sender, replacement) = oneshot::channel();
         let stream = MigratingStream::new(stream, Side::Server, replacement.map(Result::ok).boxed());
@@ -130,10 +137,16 @@ pub(super) fn follow(stream: Stream, client: Client) -> MigratingStream {
     MigratingStream::new(stream, Side::Client, replacement.boxed())
 }
 
+async fn close_when_silent(connection: Connection) {
+    liveness::until_silent(&connection, MAX_SILENCE).await;
+    connection.close(0_u32.into(), b"unresponsive");
+}
+
 async fn open_replacement(client: &Client, notice: Notice, index: u64) -> io::Result<Stream> {
     let ticket = Ticket::new(notice.endpoint, client.ticket().relays().cloned());
     // The relay may restart with the server, and no later process has this endpoint's key.
     let mut stream = client.endpoint.client(ticket).without_restart_detection().open(ALPN).await?;
+    runtime::spawn(close_when_silent(stream.connection().quic.clone()));
     stream.write_u64(notice.connection).await?;
     stream.write_u64(index).await?;
     Ok(stream)

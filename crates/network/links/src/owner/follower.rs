@@ -24,6 +24,8 @@ use crate::{Client, EndpointId, Error, Ticket, liveness};
 const HANDOVER_GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// A request fails if its dial takes this long. The dial continues, so the next request can use it.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(4);
+/// This spans two keep-alive intervals.
+const MAX_SILENCE: Duration = Duration::from_secs(4);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Limits the rate of requests while two replicas name each other.
 const MIN_INTERVAL: Duration = Duration::from_millis(200);
@@ -144,7 +146,7 @@ impl Follower {
         let connection = dial.await.map_err(|_| Error::Timeout)??;
         let response = tokio::select! {
             response = crate::http::send(&client, crate::http::ALPN, request, MAX_RESPONSE_BYTES) => response?,
-            () = liveness::until_silent(&connection.quic) => return Err(Error::Timeout),
+            () = liveness::until_silent(&connection.quic, MAX_SILENCE) => return Err(Error::Timeout),
         };
         match response.status() {
             StatusCode::OK => String::from_utf8_lossy(response.body()).parse(),

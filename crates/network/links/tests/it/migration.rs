@@ -14,7 +14,7 @@ use crate::support::{ANY_LOOPBACK_PORT, address_of, bind, open_echo, ping, relay
 
 /// A server that forwards its streams to a TCP echo server.
 struct Fixture {
-    _relay: Relay,
+    relay: Relay,
     forwarder: Forwarder,
     first: Endpoint,
     second: Endpoint,
@@ -36,7 +36,7 @@ impl Fixture {
         });
         let second = bind(relay_only(relay.url())).await;
         let client = bind(relay_only(relay.url())).await.client(first.ticket());
-        Self { _relay: relay, forwarder, first, second, client }
+        Self { relay, forwarder, first, second, client }
     }
 
     async fn connect_through_proxy(&self) -> TcpStream {
@@ -81,6 +81,17 @@ async fn busy_and_idle_streams_outlast_their_endpoint() {
         with_timeout(socket.read_to_end(&mut rest)).await.unwrap();
         assert_eq!(rest, b"last");
     }
+}
+
+#[tokio::test]
+async fn a_migrated_stream_ends_although_its_close_is_lost() {
+    let fixture = Fixture::start().await;
+    let mut socket = fixture.connect_through_proxy().await;
+    with_timeout(fixture.forwarder.migrate_to(&fixture.second)).await;
+    fixture.relay.shutdown().await;
+    fixture.second.close().await;
+    // QUIC alone would take 30 s.
+    tokio::time::timeout(Duration::from_secs(25), socket.read_u8()).await.unwrap().unwrap_err();
 }
 
 #[tokio::test]
