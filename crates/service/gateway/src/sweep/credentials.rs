@@ -1,6 +1,6 @@
 //! Deletes expired sessions, ended memberships and unneeded OAuth tokens from the vault.
 //!
-//! A replica reads the entries of its own accounts. A deleted account is in no replica's list, so the leader also lists
+//! A follower reads the entries of its own accounts. A deleted account is in no replica's list, so the leader instead lists
 //! the paths of all entries, one page at a time.
 
 use super::isolate;
@@ -9,7 +9,10 @@ use crate::service::Gateway;
 use crate::sessions::account_key;
 use atproto::Did;
 use std::collections::BTreeSet;
+use std::time::Duration;
 
+/// Limits the load on the vault. A follower also visits the accounts that have no entries.
+const VISIT_INTERVAL: Duration = Duration::from_millis(10);
 /// The expected number of accounts in a page, when the gateway is at its account limit.
 const MAX_PAGE_ACCOUNTS: usize = 8192;
 /// Limits the number of pages to 4,096.
@@ -21,17 +24,24 @@ pub(super) async fn sweep(gateway: &Gateway, signed_out: &mut BTreeSet<Did>) -> 
     let mut sweep = Sweep { gateway, previously_signed_out, signed_out };
     let owned_keys: BTreeSet<String> =
         gateway.control_plane.owned_account_dids().await?.iter().map(account_key).collect();
-    for key in &owned_keys {
-        sweep.visit(key).await?;
+    if !gateway.is_leader() {
+        for key in &owned_keys {
+            isolate(key, sweep.visit(key)).await;
+            tokio::time::sleep(VISIT_INTERVAL).await;
+        }
+        return Ok(());
     }
     let max_accounts = gateway.policy.rules().max_accounts;
     for prefix in page_prefixes(max_accounts) {
         if !gateway.is_leader() {
             break;
         }
-        let stored_keys = gateway.sessions.account_keys(&prefix).await?;
-        for key in stored_keys.difference(&owned_keys) {
-            isolate(key, sweep.visit_if_owned(key)).await;
+        for key in &gateway.sessions.account_keys(&prefix).await? {
+            if owned_keys.contains(key) {
+                isolate(key, sweep.visit(key)).await;
+            } else {
+                isolate(key, sweep.visit_if_owned(key)).await;
+            }
         }
     }
     Ok(())

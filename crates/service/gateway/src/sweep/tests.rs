@@ -256,6 +256,15 @@ async fn the_leader_lists_the_entries_of_other_accounts_once_and_in_pages() {
 }
 
 #[tokio::test]
+async fn the_leader_skips_its_accounts_without_entries() {
+    let fixture = Fixture::new();
+    let leader = fixture.gateway(LEADER, (0..8).map(did).collect()).await;
+    *fixture.vault.reads.lock() = Reads::default();
+    credentials::sweep(&leader, &mut BTreeSet::new()).await.unwrap();
+    assert_eq!(fixture.vault.reads.lock().gets, 0);
+}
+
+#[tokio::test]
 async fn only_the_current_owner_deletes_an_expired_session() {
     let fixture = Fixture::new();
     fixture.add_account(&did(0), FOLLOWER).await;
