@@ -8,6 +8,7 @@
 
 mod copies;
 mod counts;
+mod scan;
 mod sizes;
 
 pub(crate) use counts::Footprint;
@@ -27,10 +28,9 @@ use bytes::Bytes;
 use counts::Usage;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::num::NonZeroUsize;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use store::{Entry, KeyRange, Op, RangeOptions, Revision, Txn};
+use store::{Entry, Op, Revision, Txn};
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
@@ -38,10 +38,6 @@ use tokio::time::Instant;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a replica uses its count for an account whose writes go to another replica.
 const REMOTE_METER_TTL: Duration = Duration::from_secs(10);
-/// The number of entries per read during a scan. It is small, because each entry can have several megabytes.
-const SCAN_PAGE_ENTRIES: usize = 64;
-/// A scan yields to other tasks after this many bytes.
-const SCAN_YIELD_BYTES: u64 = 256 << 10;
 /// The reserve is a quarter of the limit, but at least this size.
 const MIN_RESERVE_BYTES: u64 = 1 << 20;
 
@@ -367,58 +363,6 @@ impl Storage {
         let size = key.len() + value.len();
         txn.ops.push(Op::Put { key, value: value.into() });
         Ok(size as u64)
-    }
-
-    async fn scan_account(&self, account: &str) -> Result<Meter, ApiError> {
-        let scanned_at = self.store().revision();
-        let members = Key::Member { account, workspace: "" };
-        let (entries, prefix_length) = (self.tenancy_entries(members).await?, members.bytes().len());
-        let mut usage = Usage::default();
-        usage.workspaces = entries.len() as u64;
-        let mut clusters = self.account_clusters(account).await?;
-        clusters.extend(entries.iter().map(|entry| String::from_utf8_lossy(&entry.key[prefix_length..]).into_owned()));
-        clusters.push(account.to_owned());
-        for cluster in clusters {
-            if self.has_logical_cluster(&cluster).await? {
-                for range in self.object_ranges(&cluster).await? {
-                    if metered_account(&cluster, &range.start).is_some() {
-                        self.scan_range(&cluster, range, scanned_at, &mut usage).await?;
-                    }
-                }
-            }
-        }
-        Ok(Meter { scanned_at, usage: Mutex::new(usage) })
-    }
-
-    async fn scan_range(
-        &self,
-        cluster: &str,
-        mut range: KeyRange,
-        at: Revision,
-        usage: &mut Usage,
-    ) -> Result<(), ApiError> {
-        let mut options = RangeOptions { at: Some(at), limit: NonZeroUsize::new(SCAN_PAGE_ENTRIES) };
-        loop {
-            let page = match self.store().range(&range, options).await {
-                // Other accounts' writes can discard the revision. This account's own writes wait for the scan.
-                Err(store::Error::Compacted { .. }) if options.at.take().is_some() => continue,
-                page => page.map_err(store_error)?,
-            };
-            let mut bytes_since_yield = 0;
-            for entry in &page.entries {
-                let (footprint, _) = self.measure(&entry.key, &entry.value);
-                usage.add(cluster, footprint);
-                usage.resize_entry(cluster, &entry.key, 0, footprint.stored);
-                bytes_since_yield += footprint.stored;
-                if bytes_since_yield >= SCAN_YIELD_BYTES {
-                    bytes_since_yield = 0;
-                    tokio::task::yield_now().await;
-                }
-            }
-            let Some(last) = page.entries.last().filter(|_| page.more) else { return Ok(()) };
-            range.start = [&last.key[..], &[0]].concat().into();
-            tokio::task::yield_now().await;
-        }
     }
 }
 
