@@ -8,7 +8,7 @@
 
 mod control_plane;
 
-use crate::accounts::UsageReader;
+use crate::accounts::{OwnedAccounts, UsageReader};
 use crate::components::Core;
 use crate::config::gateway::{GatewayConfig, host_of, resolve_api_url, resolve_public_url};
 use crate::config::{CloudConfig, Config};
@@ -21,6 +21,7 @@ use applications::names;
 use atproto::Url;
 use atproto::http::origin;
 use control_plane::LocalControlPlane;
+use controller_runtime::Informers;
 use durable_files::AtomicFile;
 use runtime::TaskSet;
 use server_base::files::{self, tolerate_full_disk};
@@ -95,6 +96,7 @@ impl BoundGateway {
     pub(super) async fn start(
         self,
         core: &Core,
+        informers: &Informers,
         market: Option<Market>,
         endpoint: Option<links::Endpoint>,
         webhooks: Option<Arc<OwnerWebhooks>>,
@@ -108,11 +110,7 @@ impl BoundGateway {
         let control_plane = Arc::new(LocalControlPlane {
             server: server.clone(),
             accounts: server.accounts(),
-            owned_accounts: webhooks
-                .as_ref()
-                .context("the webhooks of accounts have not started")?
-                .owned_accounts
-                .clone(),
+            owned_accounts: OwnedAccounts::new(informers),
             root: core.api.client.cluster(api::account::ROOT),
             usage: UsageReader { registry: server.registry(), state_dir: state_dir.clone() },
             api_origin: origin(&api_url),

@@ -49,7 +49,7 @@ struct Record {
 pub(crate) struct OwnerWebhooks {
     vault: Arc<dyn Vault>,
     accounts: apiserver::Accounts,
-    pub(crate) owned_accounts: OwnedAccounts,
+    owned_accounts: OwnedAccounts,
     client: WebhookClient,
     /// By account ID. An account has an entry for a day after its last notification.
     outboxes: Mutex<BTreeMap<String, Outbox>>,

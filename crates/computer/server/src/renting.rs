@@ -18,6 +18,7 @@ mod unknown_vms;
 use self::agent_download::Downloads;
 use self::guest_calls::GuestCalls;
 use self::sharding::ContractSharding;
+use crate::accounts::OwnedAccounts;
 use crate::components::Core;
 use crate::config::Config;
 use anyhow::{Context, Result, anyhow};
@@ -122,7 +123,7 @@ pub(super) async fn start(
     sharding::serve(contracts.clone(), &core.peers, tasks);
     super::monitoring::observe_contracts(&contracts, core.api.server.metrics());
     if config.release_unknown_vms {
-        unknown_vms::spawn(contracts.clone(), accounts.clone(), tasks);
+        unknown_vms::spawn(contracts.clone(), OwnedAccounts::new(informers), tasks);
     }
 
     let join_timeout = config.join_timeout();

@@ -214,7 +214,7 @@ impl Core {
         crate::relays::start_forwarding(self, market.as_ref().map(|market| market.rentals.clone()), tasks);
         if let Some(gateway) = gateway {
             let endpoint = link.as_ref().map(|link| link.endpoint.clone());
-            gateway.start(self, market.clone(), endpoint, webhooks, tasks).await?;
+            gateway.start(self, informers, market.clone(), endpoint, webhooks, tasks).await?;
         }
         self.application.finish_startup();
         Ok(controllers)

@@ -3,6 +3,7 @@
 //! That needs the account's OAuth tokens. Those of a backup are often outdated, so an account is tried again until its
 //! owner has signed in.
 
+use crate::accounts::OwnedAccounts;
 use atproto::Did;
 use futures_util::{StreamExt, stream};
 use market::{Contracts, catch_panic};
@@ -16,7 +17,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 const ACCOUNT_TIMEOUT: Duration = Duration::from_secs(60);
 const CONCURRENT_ACCOUNTS: usize = 8;
 
-pub(super) fn spawn(contracts: Contracts, accounts: apiserver::Accounts, tasks: &mut TaskSet) {
+pub(super) fn spawn(contracts: Contracts, accounts: OwnedAccounts, tasks: &mut TaskSet) {
     let shutdown = tasks.shutdown().clone();
     tasks.spawn("unknown VMs", TaskPolicy::Restart(BackoffOptions::default()), move || {
         let (work, shutdown) = (run(contracts.clone(), accounts.clone()), shutdown.clone());
@@ -25,10 +26,10 @@ pub(super) fn spawn(contracts: Contracts, accounts: apiserver::Accounts, tasks: 
 }
 
 /// Runs until shutdown, because an account that was created after the backup appears only when its owner signs in.
-async fn run(contracts: Contracts, accounts: apiserver::Accounts) -> Result<(), BoxError> {
+async fn run(contracts: Contracts, accounts: OwnedAccounts) -> Result<(), BoxError> {
     let mut finished = BTreeSet::<Did>::new();
     loop {
-        let workspaces = accounts.list().await?;
+        let workspaces = accounts.list().await;
         let mut pending: Vec<Did> = workspaces.iter().filter_map(|workspace| workspace.did()?.parse().ok()).collect();
         pending.retain(|did| !finished.contains(did));
         if !pending.is_empty() {
@@ -44,7 +45,7 @@ async fn run(contracts: Contracts, accounts: apiserver::Accounts) -> Result<(), 
 
 /// Returns the account if it has no unknown VM left.
 async fn release(contracts: Contracts, account: Did) -> Option<Did> {
-    // Another replica's account stays pending, because its shard may move here.
+    // The informer can have an account whose shard is moving. That account stays pending.
     if contracts.foreign_shard_of(&account).await != Ok(None) {
         return None;
     }
