@@ -1,7 +1,8 @@
 //! Hibernation: evicts idle logical clusters from all informers, and loads them again when they have work.
 //!
 //! A hibernated cluster has a *marker* in the store, which every write to the cluster deletes. Each process follows the
-//! markers with a watch, so it does not matter which process commits the write.
+//! markers with a watch, so it does not matter which process commits the write. A process ignores the markers of the
+//! clusters outside its [`Partition`](crate::Partition).
 //!
 //! ```text
 //! active --marker written--> hibernated --marker deleted--> loading --all informers loaded--> active
@@ -65,6 +66,10 @@ struct Shared {
     initialized: watch::Sender<bool>,
     /// The markers at startup, which all initial lists share. Dropped once the informers have synced.
     initial_snapshot: Mutex<Option<Arc<MarkerSnapshot>>>,
+    /// The number of calls of [`Hibernation::list_markers_again`].
+    requested_lists: watch::Sender<u64>,
+    /// The value of `requested_lists` at the start of the last list of markers that succeeded.
+    finished_lists: watch::Sender<u64>,
     /// The clusters to evict or load. The queue serializes these operations per cluster.
     transitions: Queue<Arc<str>>,
     loaded: Notify,
@@ -89,6 +94,8 @@ impl Hibernation {
             state: Mutex::default(),
             initialized: watch::Sender::new(false),
             initial_snapshot: Mutex::default(),
+            requested_lists: watch::Sender::new(0),
+            finished_lists: watch::Sender::new(0),
             // The number of clusters bounds this queue. A dropped key would leave its cluster loading forever.
             transitions: Queue::new(QueueOptions { max_keys: usize::MAX, ..QueueOptions::default() }),
             loaded: Notify::new(),
@@ -99,7 +106,8 @@ impl Hibernation {
         })))
     }
 
-    /// Whether the informers hold all objects of the cluster, provided that they have synced.
+    /// Whether the informers hold all objects of the cluster, provided that they have synced and that it is in their
+    /// partition.
     #[must_use]
     pub fn is_loaded(&self, cluster: &str) -> bool {
         self.phase(cluster) == Phase::Active
@@ -195,6 +203,25 @@ impl Hibernation {
         for controller in self.0.iter().flat_map(|shared| shared.controllers()) {
             controller.reset_backoffs(cluster);
         }
+    }
+
+    /// Reads the markers of the clusters that are joining the partition. It never completes after shutdown.
+    pub(crate) async fn list_markers_again(&self) {
+        let Some(shared) = &self.0 else { return };
+        shared.requested_lists.send_modify(|requests| *requests += 1);
+        let request = *shared.requested_lists.borrow();
+        // This cannot fail, because `shared` owns the sender.
+        let _ = shared.finished_lists.subscribe().wait_for(|finished| *finished >= request).await;
+    }
+
+    /// Forgets the hibernated clusters that have left the partition. The controllers then drop their parked keys.
+    pub(crate) fn forget_outside_partition(&self) {
+        let Some(shared) = &self.0 else { return };
+        let forgotten = shared.state().forget_hibernated(&|cluster| !shared.gate.may_cache(cluster));
+        for controller in shared.controllers() {
+            forgotten.iter().for_each(|cluster| controller.unpark(cluster));
+        }
+        shared.loaded.notify_waiters();
     }
 
     /// Waits until the markers have been read. Returns them as of startup, unless all informers have synced since.

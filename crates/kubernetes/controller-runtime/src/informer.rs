@@ -8,6 +8,7 @@ mod index;
 mod objects;
 mod reflector;
 mod sizes;
+mod sparse;
 mod store;
 
 pub use groups::Groups;
@@ -18,7 +19,8 @@ pub use store::{Change, Indexer, OWNER_INDEX, Store};
 use crate::client::decode;
 use crate::partition::Gate;
 use crate::{ApiKind, ApiResource, Client, Hibernation, HibernationStore, Partition};
-use futures_util::future::BoxFuture;
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, try_join};
 use parking_lot::Mutex;
 use runtime::{BackoffOptions, TaskPolicy, TaskSet};
 use serde_json::value::RawValue;
@@ -207,13 +209,21 @@ impl Informers {
         prepare: impl Future<Output = Result<(), E>>,
     ) -> Result<(), E> {
         self.gate.begin_change(partition);
+        try_join(self.list_again().map(Ok), prepare).await?;
+        self.gate.finish_change();
+        Ok(())
+    }
+
+    async fn list_again(&self) {
+        let is_started = self.registry.lock().is_started;
+        if is_started {
+            // A list loads each cluster that this process does not know to be hibernated.
+            self.hibernation.list_markers_again().await;
+        }
         let lists: Vec<_> = self.reflectors().iter().map(|reflector| reflector.list_again()).collect();
-        prepare.await?;
         for list in lists {
             list.await;
         }
-        self.gate.finish_change();
-        Ok(())
     }
 
     /// Changes the partition to a part of the current one. Reconciles of the other clusters are cancelled after `grace`,
@@ -224,6 +234,7 @@ impl Informers {
         for reflector in self.reflectors() {
             reflector.evict_outside_partition().await;
         }
+        self.hibernation.forget_outside_partition();
         self.gate.finish_change();
     }
 

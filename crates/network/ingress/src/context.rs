@@ -39,7 +39,7 @@ pub(crate) struct Context {
     pub(crate) clusters: Arc<dyn Clusters>,
     /// Reports changes to the Cluster objects.
     pub(crate) cluster_objects: Informer<Cluster>,
-    /// The host names and ports of all clusters, including those of other replicas.
+    /// Has every cluster that lists a host name or a port, including those of other replicas.
     pub(crate) directory: Informer<Cluster>,
     pub(crate) replicas: Option<Replicas>,
     pub(crate) services: Informer<Service>,

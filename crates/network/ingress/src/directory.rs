@@ -1,4 +1,7 @@
 //! Caches the host names and ports of all clusters on a replica, whose other caches hold only its own clusters.
+//!
+//! A cluster's subdomain follows from its name. Unless the cluster has another host name or a port, the directory
+//! therefore keeps only a hash of that name, with which a replica rejects unknown subdomains without a request.
 
 use api::Cluster;
 use api::ingress::{HOSTS_ANNOTATION, PENDING_HOSTS_ANNOTATION, VERIFIED_HOSTS_ANNOTATION};
@@ -13,6 +16,7 @@ pub(crate) fn start(client: &Client, own: &Informer<Cluster>, tasks: &mut TaskSe
     let informers = Informers::new(client, InformerOptions::default());
     let directory = informers.of::<Cluster>();
     directory.store().trim(keep_addresses);
+    directory.store().make_sparse(has_addresses, |cluster| cluster.status.logical_cluster.as_deref());
     let store = directory.store().clone();
     own.store().on_change(move |change| {
         if let Some(cluster) = &change.after {
@@ -21,6 +25,11 @@ pub(crate) fn start(client: &Client, own: &Informer<Cluster>, tasks: &mut TaskSe
     });
     informers.start(tasks);
     directory
+}
+
+/// Whether a cluster has a port, or has or claims a host name besides its subdomain.
+fn has_addresses(cluster: &Cluster) -> bool {
+    cluster.own_hosts().chain(cluster.pending_hosts()).next().is_some() || !cluster.status.load_balancers.is_empty()
 }
 
 /// Removes everything but the identity, the host names and the ports.

@@ -9,7 +9,7 @@ use crate::limits::tenant_of;
 use crate::{Clusters, Options};
 use api::Cluster;
 use api::ingress::{challenge_name, is_host_pattern};
-use controller_runtime::{ApiResource, EventRecorder, EventType, Informer, Informers, NewEvent};
+use controller_runtime::{ApiResource, EventRecorder, EventType, Informer, Informers, NewEvent, Store};
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::jiff::Timestamp;
 use parking_lot::RwLock;
@@ -91,8 +91,8 @@ struct Grants {
     short: Index,
     verified: Index,
     pending: Index,
-    /// The clusters of all replicas, by name. It is set only if there are replicas.
-    all_clusters: Option<HashMap<Box<str>, Arc<Cluster>>>,
+    /// The clusters that the directory caches. It is set only if there are replicas.
+    by_name: Option<HashMap<Box<str>, Arc<Cluster>>>,
 }
 
 impl Grants {
@@ -104,8 +104,8 @@ impl Grants {
             self.short.remove(name, cluster.short_hosts());
             self.verified.remove(name, cluster.verified_hosts());
             self.pending.remove(name, cluster.pending_hosts());
-            if let Some(all_clusters) = &mut self.all_clusters {
-                all_clusters.remove(name.as_str());
+            if let Some(by_name) = &mut self.by_name {
+                by_name.remove(name.as_str());
             }
         }
         if let Some(cluster) = after
@@ -115,8 +115,8 @@ impl Grants {
             self.short.insert(name, cluster.short_hosts());
             self.verified.insert(name, cluster.verified_hosts());
             self.pending.insert(name, cluster.pending_hosts());
-            if let Some(all_clusters) = &mut self.all_clusters {
-                all_clusters.insert(name.as_str().into(), cluster.clone());
+            if let Some(by_name) = &mut self.by_name {
+                by_name.insert(name.as_str().into(), cluster.clone());
             }
         }
     }
@@ -129,6 +129,8 @@ pub(crate) struct Hosts {
     server_names: ServerNames,
     allows_claims: bool,
     clusters: Arc<dyn Clusters>,
+    /// Set if there are replicas.
+    directory: Option<Store<Cluster>>,
     grants: Arc<RwLock<Grants>>,
 }
 
@@ -142,19 +144,26 @@ impl Hosts {
         informers: &Informers,
         directory: Option<&Informer<Cluster>>,
     ) -> Self {
-        let all_clusters = directory.map(|_| HashMap::new());
-        let grants = Arc::new(RwLock::new(Grants { all_clusters, ..Grants::default() }));
+        let by_name = directory.map(|_| HashMap::new());
+        let grants = Arc::new(RwLock::new(Grants { by_name, ..Grants::default() }));
         let watched_grants = grants.clone();
         directory.cloned().unwrap_or_else(|| informers.of()).store().on_change(move |change| {
             watched_grants.write().update(change.before.as_ref(), change.after.as_ref());
         });
         let (suffix, reserved) = (format!(".{}", options.domain), options.reserved_hosts.clone());
-        Self { suffix, reserved, server_names, allows_claims, clusters, grants }
+        let directory = directory.map(|directory| directory.store().clone());
+        Self { suffix, reserved, server_names, allows_claims, clusters, directory, grants }
     }
 
-    /// Returns a Cluster of any replica. That of another one has only its identity, host names and ports.
+    /// Whether any replica has a cluster of this name.
+    pub(crate) fn cluster_exists(&self, name: &str) -> bool {
+        self.cluster(name).is_some() || self.directory.as_ref().is_some_and(|directory| directory.has_id(name))
+    }
+
+    /// Returns a Cluster of this replica, or one of another replica that lists a host name or a port. The latter has only
+    /// its identity, host names and ports.
     pub(crate) fn cluster(&self, name: &str) -> Option<Arc<Cluster>> {
-        self.clusters.get(name).or_else(|| self.grants.read().all_clusters.as_ref()?.get(name).cloned())
+        self.clusters.get(name).or_else(|| self.grants.read().by_name.as_ref()?.get(name).cloned())
     }
 
     pub(crate) fn subdomain_of(&self, cluster: &str) -> String {
@@ -172,7 +181,7 @@ impl Hosts {
             return None;
         }
         if let Some(cluster) = host.strip_suffix(&self.suffix).and_then(|labels| labels.rsplit('.').next())
-            && self.cluster(cluster).is_some()
+            && self.cluster_exists(cluster)
         {
             return Some(cluster.into());
         }

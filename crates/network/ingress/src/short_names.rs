@@ -190,7 +190,7 @@ impl ShortNameReconciler {
         let old = reservations.get(label).await?;
         let new = Reservation::new(cluster, cluster_name, now);
         if let Some(old) = &old {
-            match old.check_takeover(&new, hosts.cluster(old.cluster()).is_some()) {
+            match old.check_takeover(&new, hosts.cluster_exists(old.cluster())) {
                 Ok(()) => {}
                 Err(Refusal::Held) if self.may_move(cluster, cluster_name, label).await? => {}
                 Err(refusal) => return Ok(Err(refusal)),

@@ -124,6 +124,20 @@ impl State {
         changes.filter(|(cluster, marker)| self.apply(cluster, *marker)).map(|(cluster, _)| cluster).collect()
     }
 
+    /// Removes the hibernated clusters that `is_selected` accepts, with their timers, and returns them.
+    pub(super) fn forget_hibernated(&mut self, is_selected: &dyn Fn(&str) -> bool) -> Vec<Arc<str>> {
+        self.timers.retain(|(_, cluster)| !is_selected(cluster));
+        let mut forgotten = Vec::new();
+        self.inactive.retain(|cluster, phase| {
+            let is_forgotten = *phase != Phase::Loading && is_selected(cluster);
+            if is_forgotten {
+                forgotten.push(cluster.clone());
+            }
+            !is_forgotten
+        });
+        forgotten
+    }
+
     pub(super) fn finish_loading(&mut self, cluster: &Arc<str>, now: Instant) {
         self.inactive.remove(cluster);
         self.record_change(cluster, now);

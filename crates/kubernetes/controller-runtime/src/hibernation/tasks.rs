@@ -45,22 +45,50 @@ impl Hibernation {
 impl Shared {
     /// Lists and watches the markers. After an error, the supervisor restarts the task.
     async fn follow_markers(self: Arc<Self>) -> Result<(), BoxError> {
+        let mut list_requests = self.requested_lists.subscribe();
+        loop {
+            let request = *list_requests.borrow_and_update();
+            let revision = self.list_markers().await?;
+            self.finished_lists.send_replace(request);
+            tokio::select! {
+                result = self.watch_markers(revision) => return result,
+                _ = list_requests.changed() => {}
+            }
+        }
+    }
+
+    /// Applies the markers of the partition, and returns their revision.
+    async fn list_markers(&self) -> Result<u64, BoxError> {
         let snapshot = self.store.snapshot().await?;
         let revision = snapshot.revision;
-        let changed = self.state().apply_all(&snapshot.markers);
+        let markers: Vec<_> =
+            snapshot.markers.iter().filter(|(cluster, _)| self.gate.may_cache(cluster)).cloned().collect();
+        let changed = self.state().apply_all(&markers);
         if *self.initialized.borrow() {
-            changed.into_iter().for_each(|cluster| _ = self.transitions.add(cluster));
-            drop(snapshot);
+            for cluster in changed {
+                // The informers have yet to list a cluster that is joining the partition, so it needs no eviction.
+                let phase = self.state().phase(&cluster);
+                if phase == Phase::Loading || self.gate.is_settled(&cluster) {
+                    self.transitions.add(cluster);
+                }
+            }
         } else {
             // The informers have not listed yet, so there is nothing to evict.
-            drop(changed);
             *self.initial_snapshot.lock() = Some(Arc::new(snapshot));
             self.initialized.send_replace(true);
         }
         self.timers_changed.notify_one();
-        let mut changes = self.store.watch(revision).await?;
+        Ok(revision)
+    }
+
+    async fn watch_markers(&self, after: u64) -> Result<(), BoxError> {
+        let mut changes = self.store.watch(after).await?;
         while let Some((cluster, marker)) = changes.try_next().await? {
-            if self.state().apply(&cluster, marker) {
+            if !self.gate.may_cache(&cluster) {
+                continue;
+            }
+            let needs_transition = self.state().apply(&cluster, marker);
+            if needs_transition {
                 self.transitions.add(cluster);
                 self.timers_changed.notify_one();
             }

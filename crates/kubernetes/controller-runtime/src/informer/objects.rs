@@ -6,6 +6,7 @@
 
 use super::index::{Entry, Indexer, Indexers};
 use super::sizes::Sizes;
+use super::sparse::Sparse;
 use crate::{ApiResource, ObjectKey};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -13,7 +14,7 @@ use runtime::Shrink;
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// The number of index entries that are added or removed under one lock.
 const INDEX_BATCH_SIZE: usize = 1024;
@@ -67,6 +68,7 @@ pub(crate) struct Objects {
     /// Update the [`Groups`](super::Groups). Unlike handlers, they run before a change is visible, and also when a
     /// cluster is hibernated.
     groupings: Mutex<Vec<Handler>>,
+    pub(super) sparse: OnceLock<Sparse>,
 }
 
 impl Objects {
@@ -236,7 +238,10 @@ impl Objects {
     pub(super) fn observe(&self, cluster: &Arc<str>, object: &dyn AnyObject) {
         let handlers = self.handlers();
         let watch_version = self.read().watch_version;
-        if version_of(object).is_some_and(|resource_version| resource_version > watch_version) {
+        // Another controller may have observed a later write.
+        let cached = self.get(&ObjectKey::of(cluster.clone(), object.meta()));
+        let is_outdated = cached.is_some_and(|cached| version_of(&*cached) > version_of(object));
+        if !is_outdated && version_of(object).is_some_and(|resource_version| resource_version > watch_version) {
             self.put(&handlers, cluster, self.stripped_copy(object));
         }
     }
@@ -272,6 +277,16 @@ impl Objects {
             return;
         }
         self.put(&handlers, cluster, object);
+    }
+
+    /// Applies an `ADDED` or `MODIFIED` event for an object that a sparse cache omits. A newer cached version stays.
+    pub(super) fn omit(&self, cluster: &Arc<str>, object: &dyn AnyObject) {
+        let handlers = self.handlers();
+        self.advance(version_of(object));
+        let key = ObjectKey::of(cluster.clone(), object.meta());
+        if self.get(&key).is_some_and(|existing| version_of(&*existing) <= version_of(object)) {
+            self.evict(&handlers, &key);
+        }
     }
 
     /// Applies a `DELETED` event, unless the cached object has a different uid.

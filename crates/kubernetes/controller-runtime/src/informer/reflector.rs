@@ -23,6 +23,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
 use std::borrow::Cow;
+use std::collections::HashSet;
 use std::sync::Arc;
 use tokio::sync::{Notify, RwLock, watch};
 use tokio::time::Instant;
@@ -129,12 +130,21 @@ impl Reflector {
 
     async fn list_all(&self) -> Result<(Vec<Decoded>, String), ClientError> {
         let mut objects = Vec::new();
+        let sparse = self.objects.sparse.get();
+        let mut id_hashes = HashSet::new();
         let mut collect = |item: &RawValue| {
-            objects.extend(self.decode_object(item));
+            let Some(decoded) = self.decode_object(item) else { return Ok(()) };
+            id_hashes.extend(sparse.and_then(|sparse| sparse.hash_of(&*decoded.object)));
+            if sparse.is_none_or(|sparse| sparse.is_cached(&*decoded.object)) {
+                objects.push(decoded);
+            }
             Ok(())
         };
         let resource = self.client.dynamic(self.kind.clone());
         let resource_version = resource.for_each("", &ListOptions::default(), &mut collect).await?;
+        if let Some(sparse) = sparse {
+            sparse.replace(id_hashes);
+        }
         Ok((objects, resource_version))
     }
 
@@ -197,9 +207,13 @@ impl Reflector {
                 ApiError::from_status(&status).unwrap_or_else(|| ApiError::internal("the watch failed")),
             ));
         }
+        let sparse = self.objects.sparse.get();
         let mut event_version = None;
         if event.type_ == "DELETED" {
             if let Some((cluster, object)) = self.decode_deleted_object(event.object) {
+                if let Some(sparse) = sparse {
+                    sparse.remove(&*object);
+                }
                 match self.hibernation.store() {
                     Some(_) => self.objects.report_deletion(&cluster, &object),
                     None => self.objects.remove(&cluster, &*object),
@@ -210,8 +224,15 @@ impl Reflector {
             && let Some(Decoded { cluster, object, json_bytes }) = self.decode_object(event.object)
         {
             event_version.clone_from(&object.meta().resource_version);
-            self.objects.record_size(&cluster, &*object, json_bytes);
-            self.objects.apply(&cluster, object);
+            if let Some(sparse) = sparse {
+                sparse.insert(&*object);
+            }
+            if sparse.is_none_or(|sparse| sparse.is_cached(&*object)) {
+                self.objects.record_size(&cluster, &*object, json_bytes);
+                self.objects.apply(&cluster, object);
+            } else {
+                self.objects.omit(&cluster, &*object);
+            }
             self.hibernation.record_change(&cluster);
         }
         let event_version = event_version.or_else(|| Identity::of(event.object).metadata.resource_version);

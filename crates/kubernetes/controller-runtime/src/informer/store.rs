@@ -4,6 +4,7 @@
 //! reconcile sees them even if the watch lags.
 
 use super::objects::{AnyObject, Object, Objects};
+use super::sparse::Sparse;
 use crate::key::{Key as _, WILDCARD};
 use crate::{ApiResource, ObjectKey};
 use std::any::Any;
@@ -128,6 +129,26 @@ impl<K: ApiResource> Store<K> {
                 trim(object);
             }
         }));
+    }
+
+    /// Makes the informer cache an object only while `is_cached` accepts it. Of every object, it keeps a 64-bit hash of
+    /// the ID for [`has_id`](Self::has_id). An ID must be unique, and must not change once it is set.
+    ///
+    /// Handlers see a deletion when an object stops being cached. An [observed](Self::observe) object is cached until
+    /// the watch reaches it. Call this once, before the informer starts. It does not support hibernation or partitions.
+    pub fn make_sparse(&self, is_cached: fn(&K) -> bool, id_of: fn(&K) -> Option<&str>) {
+        self.objects.sparse.get_or_init(|| {
+            Sparse::new(
+                Box::new(move |object| (object as &dyn Any).downcast_ref().is_some_and(is_cached)),
+                Box::new(move |object| (object as &dyn Any).downcast_ref().and_then(id_of)),
+            )
+        });
+    }
+
+    /// Whether a [sparse](Self::make_sparse) informer knows an object with this ID. It is false for any other store.
+    #[must_use]
+    pub fn has_id(&self, id: &str) -> bool {
+        self.objects.sparse.get().is_some_and(|sparse| sparse.contains(id))
     }
 
     /// Calls `handler` for each cached object, as an addition, and for every later change. The handler must not block

@@ -277,3 +277,47 @@ fn an_index_with_many_values_follows_each_version() {
     assert!(store.indexed("key", &"other".into(), "2500").is_empty() && store.owned_by(&cluster, "2500").is_empty());
     assert_eq!(store.objects().len_and_capacity(), (1, 3000));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_sparse_cache_holds_only_the_selected_objects_and_knows_all_ids() {
+    let map = |name: &str, version: u64, is_cached: bool| {
+        let mut map = config_map_json("c", name, version, name);
+        map["immutable"] = is_cached.into();
+        map
+    };
+    let list = |version: &str, items: Value| {
+        MockResponse::List(200, json!({"metadata": {"resourceVersion": version}, "items": items}))
+    };
+    let (watch, events) = mpsc::unbounded_channel();
+    let send = |type_: &str, object: Value| watch.send(json!({"type": type_, "object": object})).unwrap();
+    let responses = [
+        list("2", json!([map("a", 1, true), map("b", 2, false)])),
+        MockResponse::Watch(events),
+        list("20", json!([map("d", 10, false)])),
+    ];
+    let server = Arc::new(MockTransport { responses: Mutex::new(responses.into()), requests: Mutex::default() });
+    let informers = Informers::new(&Client::new(server, "root"), InformerOptions::default());
+    let store = informers.of::<ConfigMap>().store().clone();
+    store.make_sparse(|map| map.immutable == Some(true), |map| map.metadata.uid.as_deref());
+    let mut tasks = TaskSet::new(Shutdown::new());
+    informers.start(&mut tasks);
+    let ids = || ["a", "b", "c", "d"].into_iter().filter(|id| store.has_id(id)).collect::<String>();
+    wait_until("the list has arrived", || ids() == "ab").await;
+    assert_eq!(contents(&store), ["c|default/a@1"]);
+
+    store.observe(&"c".into(), &config_map("a", 6, "a"));
+    send("MODIFIED", map("a", 3, false));
+    send("MODIFIED", map("b", 4, true));
+    send("ADDED", map("c", 5, false));
+    wait_until("c is added", || ids() == "abc").await;
+    assert_eq!(contents(&store), ["c|default/a@6", "c|default/b@4"]);
+
+    send("MODIFIED", map("a", 6, false));
+    send("DELETED", map("c", 7, false));
+    wait_until("c is deleted", || ids() == "ab").await;
+    assert_eq!(contents(&store), ["c|default/b@4"]);
+
+    send("ERROR", json!({"kind": "Status", "code": 410, "reason": "Expired", "message": "too old"}));
+    wait_until("the second list has arrived", || ids() == "d").await;
+    assert!(store.is_empty());
+}

@@ -2,11 +2,12 @@
 
 use super::Partition;
 use crate::{
-    Action, Body, BoxError, Client, Controller, ControllerOptions, InformerOptions, Informers, ObjectKey, Reconciler,
-    Store, Transport,
+    Action, ApiKind, Body, BoxError, Client, Controller, ControllerOptions, HibernationStore, InformerOptions,
+    Informers, ListScope, Marker, MarkerChange, MarkerSnapshot, ObjectKey, Reconciler, Store, Transport,
 };
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::stream::{self, BoxStream};
 use http_body_util::{BodyExt, Full};
 use k8s_openapi::api::core::v1::ConfigMap;
 use parking_lot::Mutex;
@@ -16,6 +17,7 @@ use std::any::Any;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::broadcast;
 use tokio::time::{Instant, sleep};
 
 #[derive(Default)]
@@ -111,4 +113,75 @@ async fn a_cluster_joins_and_leaves_without_disturbing_another() {
     sleep(Duration::from_secs(1)).await;
     assert_eq!(*server.masks.lock(), ["1", "3", "1"]);
     assert_eq!(log_after(120).await, ["forget b", "end a"]);
+}
+
+/// The clusters `a`, `b` and `c` are hibernated and empty. It logs the loads of clusters.
+struct Markers {
+    wakes: broadcast::Sender<Arc<str>>,
+    loads: Mutex<Vec<String>>,
+}
+
+#[async_trait]
+impl HibernationStore for Markers {
+    async fn snapshot(&self) -> Result<MarkerSnapshot, BoxError> {
+        let marker = Marker { revision: 1, wake_at: None, is_staged: false };
+        let markers = ["a", "b", "c"].map(|cluster| (cluster.into(), marker)).into();
+        Ok(MarkerSnapshot { revision: 1, markers, spans: Vec::new() })
+    }
+
+    async fn watch(&self, _: u64) -> Result<BoxStream<'static, Result<MarkerChange, BoxError>>, BoxError> {
+        Ok(Box::pin(stream::unfold(self.wakes.subscribe(), |mut wakes| async move {
+            let cluster = wakes.recv().await.ok()?;
+            Some((Ok((cluster, None)), wakes))
+        })))
+    }
+
+    async fn prepare(&self, _: &str) -> Result<Option<u64>, BoxError> {
+        Ok(None)
+    }
+
+    async fn commit(&self, _: &str, _: u64, _: Option<jiff::Timestamp>) -> Result<bool, BoxError> {
+        Ok(false)
+    }
+
+    async fn wake(&self, cluster: &str) -> Result<(), BoxError> {
+        self.wakes.send(cluster.into())?;
+        Ok(())
+    }
+
+    async fn list(
+        &self,
+        _: &ApiKind,
+        scope: ListScope<'_>,
+        _: &mut (dyn for<'json> FnMut(&'json [u8]) + Send),
+    ) -> Result<u64, BoxError> {
+        if let ListScope::Cluster { name, .. } = scope {
+            self.loads.lock().push(name.to_owned());
+        }
+        Ok(1)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_hibernated_clusters_of_the_partition_are_tracked_and_loaded() {
+    let markers = Arc::new(Markers { wakes: broadcast::Sender::new(8), loads: Mutex::default() });
+    let informers = Informers::new(&Client::new(Arc::new(TwoClusters), "root"), InformerOptions::default())
+        .with_hibernation(markers.clone())
+        .with_partition(Arc::new(Only(&["a"])));
+    let maps = informers.of::<ConfigMap>();
+    let mut tasks = TaskSet::new(Shutdown::new());
+    informers.start(&mut tasks);
+    maps.synced().await;
+    let hibernated = || ["a", "b", "c"].map(|cluster| informers.hibernation().is_hibernated(cluster));
+    assert_eq!(hibernated(), [true, false, false]);
+
+    informers.grow(Arc::new(Only(&["a", "b"])), async { Ok::<_, Infallible>(()) }).await.unwrap();
+    assert_eq!(hibernated(), [true, true, false]);
+    informers.shrink(Arc::new(Only(&["b"])), Duration::ZERO).await;
+    assert_eq!(hibernated(), [false, true, false]);
+
+    markers.wake("a").await.unwrap();
+    markers.wake("c").await.unwrap();
+    informers.hibernation().wake("b").await.unwrap();
+    assert_eq!(*markers.loads.lock(), ["b"]);
 }

@@ -108,6 +108,26 @@ async fn requests_bodies_and_websockets_reach_the_owner_with_the_clients_address
 }
 
 #[tokio::test]
+async fn a_subdomain_is_forwarded_after_its_cluster_has_lost_its_other_names() {
+    let Pair { front, owner, .. } = Pair::start(FrontCaches::Nothing).await;
+    owner.expose("second", &["node"]).await;
+    for (cluster, hosts) in [("first", Value::Null), ("second", json!("*.test"))] {
+        let patch = Patch::Merge(json!({"metadata": {"annotations": {HOSTS_ANNOTATION: hosts}}}));
+        owner.client("root").patch::<Cluster>("", cluster, &patch).await.unwrap();
+    }
+    eventually("the wildcard", || async {
+        let mut socket = front.send("GET / HTTP/1.1\r\nHost: third.test\r\n\r\n").await;
+        let response = read_until(&mut socket, "\r\n").await;
+        if response.starts_with("HTTP/1.1 200") { Ok(()) } else { Err(response) }
+    })
+    .await;
+    front.expect("first.example", "/", "404 Not Found").await;
+    for host in ["first.test", "app.first.test"] {
+        front.expect(host, "/", "served by first/node").await;
+    }
+}
+
+#[tokio::test]
 async fn a_replica_terminates_tls_with_the_secret_that_the_owner_chooses() {
     let Pair { front, owner, .. } = Pair::start(FrontCaches::Nothing).await;
     let issued = rcgen::generate_simple_self_signed(["first.test".into()]).unwrap();

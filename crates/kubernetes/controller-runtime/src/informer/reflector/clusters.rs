@@ -57,7 +57,10 @@ impl Reflector {
         self.list_into(&mut objects, store, ListScope::Active(&snapshot)).await?;
         if !is_initial {
             // This process may still use a cluster that has a marker. Omitting its objects would look like deletion.
-            for (name, _) in snapshot.markers.iter().filter(|(name, _)| !self.hibernation.is_hibernated(name)) {
+            for (name, _) in &snapshot.markers {
+                if !self.gate.may_cache(name) || self.hibernation.is_hibernated(name) {
+                    continue;
+                }
                 let scope = ListScope::Cluster { name, revision: Some(snapshot.revision) };
                 self.list_into(&mut objects, store, scope).await?;
             }
