@@ -11,6 +11,7 @@ mod context;
 mod cronjob;
 mod custom_resources;
 mod daemonset;
+mod deferrals;
 mod deletion;
 mod deployment;
 mod disruption;

@@ -25,7 +25,7 @@ pub(crate) fn node(pod: &Pod) -> &str {
 }
 
 /// Returns `None` if the Pod is not ready, and otherwise the optional `lastTransitionTime` of its Ready condition.
-fn ready_since(pod: &Pod) -> Option<Option<Timestamp>> {
+pub(crate) fn ready_since(pod: &Pod) -> Option<Option<Timestamp>> {
     let conditions = pod.status.as_ref()?.conditions.as_ref()?;
     let ready = conditions.iter().find(|condition| condition.type_ == "Ready" && condition.status == "True")?;
     Some(ready.last_transition_time.as_ref().map(|time| time.0))

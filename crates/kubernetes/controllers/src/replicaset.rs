@@ -5,17 +5,22 @@ mod replicated;
 
 use crate::compact::unpacked;
 use crate::context::Context;
+use crate::deferrals::Deferrals;
 use crate::meta::{classify_ownership, controller_keys, selector, uid};
 use crate::pod_control::{PodControl, adopt, release, write_status};
 use crate::template;
 use async_trait::async_trait;
 use controller_runtime::{Action, BoxError, Client, Controller, ObjectKey, Reconciler, Store};
-use decide::{StatusUpdate, Step, decide, status};
+use decide::{StatusUpdate, Step, affects_owner, decide, is_partial_progress, status};
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec, ReplicationController};
 use replicated::Replicated;
 use runtime::TaskSet;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a status may omit partial progress. Each write of it also causes one of the Deployment's status.
+const PROGRESS_DELAY: Duration = Duration::from_millis(500);
 
 pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
     start_kind::<ReplicaSet>(context, tasks);
@@ -34,12 +39,18 @@ fn start_kind<K: Replicated>(context: &Context, tasks: &mut TaskSet) {
             context.recorder(K::COMPONENT, tasks),
         ),
         max_pods_per_step: context.options.max_pods_per_step,
+        progress: Deferrals::new(PROGRESS_DELAY),
     };
     let set_store = sets.store().clone();
     Controller::new(K::CONTROLLER, context.options.controller)
         .primary(&sets)
         .expand_wildcards(sets.store())
         .watch(&pods, move |change| {
+            if let (Some(before), Some(after)) = (&change.before, &change.after)
+                && !affects_owner(before, after)
+            {
+                return Vec::new();
+            }
             let mut keys = controller_keys(change, K::KIND);
             // Any set whose selector matches may adopt an orphan.
             if let Some(pod) = &change.after
@@ -63,12 +74,20 @@ struct ReplicaReconciler<K> {
     sets: Store<K>,
     pod_control: PodControl,
     max_pods_per_step: usize,
+    progress: Deferrals<ObjectKey>,
 }
 
 #[async_trait]
 impl<K: Replicated> Reconciler for ReplicaReconciler<K> {
+    fn forget(&self, key: &ObjectKey) {
+        self.progress.cancel(key);
+    }
+
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
-        let Some(owner) = self.sets.get(key).map(unpacked) else { return Ok(Action::Done) };
+        let Some(owner) = self.sets.get(key).map(unpacked) else {
+            self.forget(key);
+            return Ok(Action::Done);
+        };
         let set = owner.as_set();
         let Some(spec) = &set.spec else { return Ok(Action::Done) };
         let client = self.client.cluster(key.cluster.clone());
@@ -103,7 +122,16 @@ impl<K: Replicated> Reconciler for ReplicaReconciler<K> {
         let owned = self.pod_control.owned(&key.cluster, &*owner);
         let failure = outcome.as_ref().err().map(|(reason, error)| (*reason, error.to_string()));
         let StatusUpdate { status, requeue_after } = status(&set, &owned, failure, now);
-        if let Some(updated) = owner.with_status(status)
+        let is_partial = set.status.as_ref().is_some_and(|old| is_partial_progress(old, &status));
+        let updated = owner.with_status(status);
+        if updated.is_some() && is_partial && outcome.is_ok() {
+            let time_left = self.progress.defer(key);
+            if let Some(time_left) = time_left {
+                return Ok(Action::After(time_left.min(requeue_after.unwrap_or(time_left))));
+            }
+        }
+        self.progress.cancel(key);
+        if let Some(updated) = updated
             && !write_status(&client, &self.sets, &updated).await?
         {
             return Ok(Action::Done);

@@ -1,7 +1,7 @@
 //! Computes the Pods that a ReplicaSet creates or deletes, and its status.
 
 use crate::meta::labels;
-use crate::pods::{available_in, deletion_rank, is_active, is_finished, is_ready, node};
+use crate::pods::{available_in, deletion_rank, is_active, is_finished, is_ready, node, ready_since};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetStatus};
 use k8s_openapi::api::core::v1::Pod;
@@ -35,6 +35,34 @@ pub(super) fn decide(set: &ReplicaSet, owned: &[Arc<Pod>], max_pods: usize) -> S
         }
         _ => Step::Nothing,
     }
+}
+
+/// Whether an update of a Pod can change its owner, or the number of Pods in any field of the owner's status.
+pub(super) fn affects_owner(before: &Pod, after: &Pod) -> bool {
+    before.metadata.uid != after.metadata.uid
+        || before.metadata.labels != after.metadata.labels
+        || before.metadata.owner_references != after.metadata.owner_references
+        || is_active(before) != is_active(after)
+        || is_finished(before) != is_finished(after)
+        || ready_since(before) != ready_since(after)
+}
+
+/// Whether `new` only reports further ready, available or terminated Pods. The first and the last ready or available
+/// Pod and the last terminated one are never partial progress, because clients wait for them.
+pub(super) fn is_partial_progress(old: &ReplicaSetStatus, new: &ReplicaSetStatus) -> bool {
+    // A count of zero is `None`.
+    let is_partial = |before: Option<i32>, after: Option<i32>| {
+        before == after || (before.is_some() && before < after && after < Some(new.replicas))
+    };
+    let terminating_before = old.terminating_replicas.unwrap_or(0);
+    let terminating = new.terminating_replicas.unwrap_or(0);
+    old.replicas == new.replicas
+        && old.fully_labeled_replicas == new.fully_labeled_replicas
+        && old.observed_generation == new.observed_generation
+        && old.conditions == new.conditions
+        && is_partial(old.ready_replicas, new.ready_replicas)
+        && is_partial(old.available_replicas, new.available_replicas)
+        && (terminating == terminating_before || (1..terminating_before).contains(&terminating))
 }
 
 /// The status, and the delay until the next Pod becomes available.

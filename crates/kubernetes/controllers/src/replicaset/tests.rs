@@ -98,3 +98,14 @@ fn replication_controller_behaves_like_replica_set() {
     assert_eq!(written.conditions.unwrap()[0].type_, "ReplicaFailure");
     assert!(controller.with_status(failure_status(&controller).status).is_none(), "the status is unchanged");
 }
+
+#[test]
+fn the_first_ready_pod_the_last_one_and_a_lost_one_are_not_partial_progress() {
+    let status_with = |ready_count: usize| {
+        let pods: Vec<_> = (0..4).map(|index| pod("p", "Running", "n", index < ready_count)).collect();
+        status(&replica_set(4, 0), &pods, None, jiff::Timestamp::UNIX_EPOCH).status
+    };
+    for (before, after, expected) in [(0, 1, false), (1, 3, true), (3, 4, false), (3, 2, false), (1, 0, false)] {
+        assert_eq!(is_partial_progress(&status_with(before), &status_with(after)), expected, "{before} to {after}");
+    }
+}

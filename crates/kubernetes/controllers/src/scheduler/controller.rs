@@ -8,6 +8,7 @@ use super::bound::BoundPods;
 use super::preempt::Preemptions;
 use super::prepare::VolumePreparer;
 use crate::compact::unpacked;
+use crate::deferrals::Deferrals;
 use crate::node_lifecycle::taints_by_state;
 use crate::sleep::{SleepingClusters, is_exempt};
 use crate::volumes::claims_of;
@@ -19,7 +20,9 @@ use controller_runtime::{
 use futures_util::{StreamExt, stream};
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::core::v1::{LimitRange, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{
+    LimitRange, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, PodCondition,
+};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -40,6 +43,8 @@ use tokio::time::Instant;
 const PENDING_INDEX: &str = "scheduler.waiting";
 /// The index of Pods that a DaemonSet controls.
 const DAEMON_INDEX: &str = "scheduler.daemons";
+/// How long an unschedulable Pod may keep an outdated cause. Each node that joins changes the causes of all such Pods.
+const NEW_CAUSE_DELAY: Duration = Duration::from_secs(1);
 
 /// Limits of the scheduler.
 #[derive(Clone, Copy, Debug)]
@@ -112,6 +117,7 @@ pub(crate) fn spawn_with_sleep(
         recorder,
         options,
         assumed: Mutex::default(),
+        new_causes: Deferrals::new(NEW_CAUSE_DELAY),
     };
     sleeping
         .watch_clusters(Controller::new("scheduler", options.controller))
@@ -214,10 +220,21 @@ struct Scheduler {
     options: Options,
     /// Bounded, because entries expire after [`Options::assumed_for`] or [`Options::promised_for`].
     assumed: Mutex<HashMap<Arc<str>, HashMap<ObjectKey, AssumedPod>>>,
+    new_causes: Deferrals<Arc<str>>,
 }
 
 fn uid(pod: &Pod) -> &str {
     pod.metadata.uid.as_deref().unwrap_or_default()
+}
+
+fn unscheduled_condition(pod: &Pod) -> Option<&PodCondition> {
+    conditions::find_with_status(pod.status.as_ref()?.conditions.as_deref()?, "PodScheduled", "False")
+}
+
+/// The cause in the status of a Pod that is marked as unschedulable.
+fn reported_cause(pod: &Pod) -> Option<&str> {
+    let condition = unscheduled_condition(pod)?;
+    if condition.reason.as_deref() == Some("Unschedulable") { condition.message.as_deref() } else { None }
 }
 
 impl Scheduler {
@@ -366,15 +383,20 @@ impl Scheduler {
         }
     }
 
-    async fn mark_unschedulable(&self, key: ObjectKey, pod: Arc<Pod>, cause: String) -> Result<(), ClientError> {
-        let existing = pod.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
-        let existing = conditions::find_with_status(existing, "PodScheduled", "False");
-        if existing.is_some_and(|existing| {
-            existing.reason.as_deref() == Some("Unschedulable") && existing.message.as_deref() == Some(cause.as_str())
-        }) {
-            return Ok(());
+    /// Keeps the Pods whose cause must be written now. If it defers any, it returns the time until they are due.
+    fn retain_due_causes(&self, cluster: &Arc<str>, pods: &mut Vec<(ObjectKey, Arc<Pod>, String)>) -> Option<Duration> {
+        pods.retain(|(_, pod, cause)| reported_cause(pod) != Some(cause.as_str()));
+        if pods.iter().all(|(_, pod, _)| reported_cause(pod).is_none()) {
+            self.new_causes.cancel(cluster);
+            return None;
         }
-        let transition_time = existing
+        let time_left = self.new_causes.defer(cluster)?;
+        pods.retain(|(_, pod, _)| reported_cause(pod).is_none());
+        Some(time_left)
+    }
+
+    async fn mark_unschedulable(&self, key: ObjectKey, pod: Arc<Pod>, cause: String) -> Result<(), ClientError> {
+        let transition_time = unscheduled_condition(&pod)
             .and_then(|existing| existing.last_transition_time.clone())
             .unwrap_or_else(|| Time(jiff::Timestamp::now()));
         let patch = json!({
@@ -402,6 +424,7 @@ impl Scheduler {
 impl Reconciler<Arc<str>> for Scheduler {
     fn forget(&self, cluster: &Arc<str>) {
         self.assumed().remove(cluster);
+        self.new_causes.cancel(cluster);
     }
 
     async fn reconcile(&self, cluster: &Arc<str>) -> Result<Action, BoxError> {
@@ -422,6 +445,7 @@ impl Reconciler<Arc<str>> for Scheduler {
             |delay: Option<Duration>| delay.into_iter().chain(deferred_for).min().map_or(Action::Done, Action::After);
         let in_progress = assumed.len() > bindings.len();
         if pending.is_empty() && bindings.is_empty() {
+            self.new_causes.cancel(cluster);
             return Ok(requeue(in_progress.then_some(self.options.assumed_for)));
         }
         sort_queue(&mut pending);
@@ -473,6 +497,7 @@ impl Reconciler<Arc<str>> for Scheduler {
         while let Some(result) = prepared.next().await {
             first_error = first_error.or(result.err());
         }
+        let causes_due_in = self.retain_due_causes(cluster, &mut unschedulable);
         let mut patched = stream::iter(unschedulable)
             .map(|(key, pod, cause)| self.mark_unschedulable(key, pod, cause))
             .buffer_unordered(concurrency);
@@ -483,6 +508,7 @@ impl Reconciler<Arc<str>> for Scheduler {
         match first_error.or(preempted.err()) {
             Some(error) => Err(error.into()),
             None if hit_binding_limit => Ok(Action::After(Duration::ZERO)),
+            None if causes_due_in.is_some() => Ok(requeue(causes_due_in)),
             None if in_progress => Ok(requeue(Some(self.options.assumed_for))),
             None if has_unschedulable => Ok(requeue(Some(self.options.retry))),
             None => Ok(requeue(None)),

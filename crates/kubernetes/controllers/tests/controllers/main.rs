@@ -41,7 +41,10 @@ impl Transport for FakeApiWithBinding {
 
 impl TestEnv {
     fn start() -> Self {
-        let api = Arc::new(FakeApiWithBinding(FakeApi::default()));
+        Self::start_on(Arc::new(FakeApiWithBinding(FakeApi::default())))
+    }
+
+    fn start_on(api: Arc<dyn Transport>) -> Self {
         let client = Client::new(api, "one");
         let mut tasks = TaskSet::new(Shutdown::new());
         let options = controllers::Options::new(apimachinery::builtin::definitions(), "test-ca");
@@ -105,6 +108,7 @@ mod endpoints;
 mod jobs;
 mod large_templates;
 mod namespaces;
+mod requests;
 mod secrets;
 mod volumes;
 
