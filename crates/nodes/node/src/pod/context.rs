@@ -25,7 +25,7 @@ pub(crate) struct PodOptions {
     pub(crate) volume_refresh_interval: Duration,
     /// How often disk usage is checked.
     pub(crate) disk_check_interval: Duration,
-    /// Delay before retrying a write to the API server.
+    /// Delay before retrying a write to the API server, and before the first status of a Pod whose setup is slow.
     pub(crate) retry_delay: Duration,
     /// A container that runs for at least this long has its crash backoff reset.
     pub(crate) backoff_reset_after: Duration,

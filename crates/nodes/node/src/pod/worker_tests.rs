@@ -34,6 +34,7 @@ use tokio::sync::watch;
 #[derive(Default)]
 struct FakeApi {
     status: Mutex<Value>,
+    status_count: AtomicU32,
     /// Number of status writes to fail.
     remaining_failures: AtomicU32,
     /// If set, requests for the Pod are forbidden, and a list returns these Pods.
@@ -64,6 +65,7 @@ impl Transport for FakeApi {
             code = http::StatusCode::INTERNAL_SERVER_ERROR;
         } else {
             let patch: Value = serde_json::from_slice(request.body())?;
+            self.status_count.fetch_add(1, Ordering::Relaxed);
             *self.status.lock() = patch["status"].clone();
             self.status_updates.send_replace(patch["status"].clone());
             response = json!({"metadata": {"name": "p"}, "status": patch["status"]});
@@ -287,6 +289,13 @@ async fn a_pod_runs_restarts_and_is_deleted() {
     harness.desired.send_modify(|desired| desired.removed_from_api = true);
     tokio::time::timeout(WAIT_TIMEOUT, harness.task).await.unwrap().unwrap();
     assert!(!harness.dir.path().join("pods/u").exists());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_quick_start_writes_the_status_twice() {
+    let harness = start_worker(single_container_spec("Always"), false);
+    harness.wait_for_status("Running", |status| status["phase"] == "Running").await;
+    assert_eq!(harness.api.status_count.load(Ordering::Relaxed), 2);
 }
 
 #[tokio::test]

@@ -2,7 +2,7 @@
 
 use super::{Worker, to_signed};
 use crate::pod::ephemeral::{as_container, ephemeral_containers};
-use crate::pod::model::{Phase, Role, containers};
+use crate::pod::model::{Phase, Role, SandboxPhase, containers};
 use crate::pod::status::{build_status, waiting_reason};
 use crate::pod::views::{ContainerView, PodView};
 use controller_runtime::{ApiKind, ClientError, DeleteOptions, ListOptions, Patch};
@@ -56,12 +56,16 @@ impl Worker {
         if self.already_terminal || self.state.removed_from_api {
             return true;
         }
+        // The sandbox is usually ready within the delay, and the first write then includes the Pod's address.
+        let is_setting_up = self.written_status.is_none() && self.state.sandbox == SandboxPhase::Creating;
+        if is_setting_up && self.status_written_at.elapsed() < self.context.options.retry_delay {
+            return false;
+        }
         let status = build_status(&self.pod, &self.state, &self.context.host_ip, Timestamp::now());
-        // Ignore changes that affect only transition times.
         if self
             .written_status
             .as_ref()
-            .is_some_and(|written| without_transition_times(written) == without_transition_times(&status))
+            .is_some_and(|written| without_minor_fields(written) == without_minor_fields(&status))
         {
             if !self.is_wrongly_marked_not_ready(&status) {
                 return true;
@@ -150,10 +154,17 @@ impl Worker {
     }
 }
 
-fn without_transition_times(status: &Value) -> Value {
+/// Clears the fields whose change alone causes no write: transition times, and image IDs. The start or the failure of a
+/// container follows each pull, and that write includes the ID.
+fn without_minor_fields(status: &Value) -> Value {
     let mut status = status.clone();
     for condition in status["conditions"].as_array_mut().into_iter().flatten() {
         condition["lastTransitionTime"] = Value::Null;
+    }
+    for list in ["initContainerStatuses", "containerStatuses", "ephemeralContainerStatuses"] {
+        for container in status[list].as_array_mut().into_iter().flatten() {
+            container["imageID"] = Value::Null;
+        }
     }
     status
 }
