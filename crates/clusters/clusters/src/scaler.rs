@@ -73,6 +73,8 @@ pub(crate) struct Scaler {
     states: StateMap<(State, ReportedObstacles)>,
     /// For each large cluster, the earliest time of its next decision.
     paused_until: StateMap<Option<Instant>>,
+    /// Set if the outcome of the last status write is unknown, so that the cached Cluster may lack it.
+    has_unconfirmed_write: StateMap<bool>,
 }
 
 impl Scaler {
@@ -96,6 +98,7 @@ impl Scaler {
             events,
             states: StateMap::default(),
             paused_until: StateMap::default(),
+            has_unconfirmed_write: StateMap::default(),
         }
     }
 
@@ -166,6 +169,7 @@ impl Reconciler for Scaler {
     fn forget(&self, key: &ObjectKey) {
         self.states.set(key, Default::default());
         self.paused_until.set(key, None);
+        self.has_unconfirmed_write.set(key, false);
     }
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
@@ -180,8 +184,7 @@ impl Reconciler for Scaler {
                 && !self.accounts.is_out_of_node_hours(&key.cluster)
         };
         let Some(cluster) = self.clusters.store().get(key).filter(is_active) else {
-            self.states.set(key, Default::default());
-            self.paused_until.set(key, None);
+            self.forget(key);
             return Ok(Action::Done);
         };
         let Some(logical_cluster) = cluster.status.logical_cluster.as_deref() else { return Ok(Action::Done) };
@@ -218,7 +221,7 @@ impl Reconciler for Scaler {
             self.decide_from_caches(key, logical_cluster.into(), options.clone(), settings.clone(), state.clone(), now);
         if let Some((decision, view)) = cached.await {
             let report = Report { cluster: &cluster, view: &view, decision: &decision, settings: &settings };
-            if report.is_unchanged(workspace, &reported).await? {
+            if report.is_unchanged(&reported) && !self.has_unconfirmed_write.get(key) {
                 self.start_pause(key, &view, started);
                 self.save_state(key, &cluster, decision.state, reported);
                 return Ok(requeue_at(decision.wake_at, now));
@@ -252,7 +255,9 @@ impl Reconciler for Scaler {
                 retry_at = Some(now + RETRY_SECONDS);
             }
         }
-        report.write_status(workspace).await?;
+        self.has_unconfirmed_write.set(key, true);
+        report.write_status(workspace, self.clusters.store()).await?;
+        self.has_unconfirmed_write.set(key, false);
         let wake_at = decision.wake_at.into_iter().chain(retry_at).min();
         Ok(requeue_at(wake_at, now))
     }

@@ -9,6 +9,7 @@
 //! The `workspace` client accesses the owner's management API, which holds the Cluster and its NodeClaims (one per
 //! machine). The `tenant` client accesses the cluster itself, whose name on the server is `logical_cluster`.
 
+mod batching;
 mod blockers;
 mod decide;
 mod empty_nodes;
@@ -212,11 +213,18 @@ impl SleepReconciler {
     /// Enqueues a cluster that uses sleep whenever one of its objects of kind `K` changes.
     fn watch<K: ApiResource>(&self, controller: Controller) -> Controller {
         let (index, clusters) = (self.index.clone(), self.clusters.clone());
+        let queue = controller.queue().clone();
         controller.watch(&self.informers.of::<K>(), move |change| {
-            let needs_decision = |key: &ObjectKey| {
-                clusters.get(key).is_some_and(|cluster| uses_sleep(&cluster) || webhooks::has_condition(&cluster))
-            };
-            index.get(&change.key.cluster).filter(needs_decision).into_iter().collect()
+            let Some(key) = index.get(&change.key.cluster) else { return Vec::new() };
+            let Some(cluster) = clusters.get(&key) else { return Vec::new() };
+            if !uses_sleep(&cluster) && !webhooks::has_condition(&cluster) {
+                return Vec::new();
+            }
+            if !batching::can_wait(&cluster, change) {
+                return vec![key];
+            }
+            let is_queued = queue.add_within(key.clone(), batching::MAX_DELAY);
+            if is_queued { Vec::new() } else { vec![key] }
         })
     }
 

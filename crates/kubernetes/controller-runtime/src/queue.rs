@@ -66,9 +66,10 @@ enum State {
     Ready,
     /// Holds the position in `Inner::delayed`: the time at which the key becomes ready, and a tie-breaker.
     Delayed(Instant, u64),
-    /// `dirty` is set if the key was added again during processing.
+    /// `dirty` is set if the key was added again during processing, and `due_at` if it was added with a delay.
     Processing {
         dirty: bool,
+        due_at: Option<Instant>,
     },
 }
 
@@ -145,7 +146,7 @@ impl<K: Key> Queue<K> {
         let inner = &mut *guard;
         match inner.entries.get_mut(&key) {
             Some(Entry { state: State::Ready, .. }) => return true,
-            Some(Entry { state: State::Processing { dirty }, .. }) => {
+            Some(Entry { state: State::Processing { dirty, .. }, .. }) => {
                 *dirty = true;
                 return true;
             }
@@ -185,6 +186,38 @@ impl<K: Key> Queue<K> {
         true
     }
 
+    /// Like [`add`](Self::add), but the key may wait for up to `max_delay`, so that a burst of changes causes one
+    /// reconcile. It never postpones a key. Returns `false` if there is no room, and reports no overflow: the caller
+    /// must then use `add`.
+    #[must_use]
+    pub fn add_within(&self, key: K, max_delay: Duration) -> bool {
+        let deadline = Instant::now() + max_delay.min(MAX_DELAY);
+        let mut guard = self.lock();
+        let inner = &mut *guard;
+        let failures = match inner.entries.get_mut(&key) {
+            Some(Entry { state: State::Processing { due_at, .. }, .. }) => {
+                *due_at = Some(due_at.map_or(deadline, |earlier| earlier.min(deadline)));
+                return true;
+            }
+            Some(Entry { state: State::Delayed(ready_at, sequence), failures, .. }) if *ready_at > deadline => {
+                inner.delayed.remove(&(*ready_at, *sequence));
+                failures.saturating_sub(1)
+            }
+            Some(_) => return true,
+            None => {
+                let is_admitted = inner.admit(&key, false);
+                if !is_admitted {
+                    return false;
+                }
+                0
+            }
+        };
+        inner.delay(key, failures, max_delay);
+        drop(guard);
+        self.changed.notify_one();
+        true
+    }
+
     /// Waits for the next ready key, which the caller must pass to [`done`](Self::done). Returns `None` once the queue
     /// is closed. Cancel safe.
     pub async fn next(&self) -> Option<K> {
@@ -198,7 +231,7 @@ impl<K: Key> Queue<K> {
                 inner.promote_due_keys(Instant::now());
                 if let Some(key) = inner.ready.pop() {
                     if let Some(entry) = inner.entries.get_mut(&key) {
-                        entry.state = State::Processing { dirty: false };
+                        entry.state = State::Processing { dirty: false, due_at: None };
                     }
                     let has_more_keys = inner.ready.has_entries() || !inner.delayed.is_empty();
                     drop(inner);
@@ -224,7 +257,13 @@ impl<K: Key> Queue<K> {
         let mut guard = self.lock();
         let inner = &mut *guard;
         let Some(entry) = inner.entries.get_mut(&key) else { return };
-        let State::Processing { dirty } = entry.state else { return };
+        let State::Processing { dirty, due_at } = entry.state else { return };
+        let time_left = due_at.map(|due_at| due_at.saturating_duration_since(Instant::now()));
+        let outcome = match (outcome, time_left) {
+            (Outcome::Done, Some(time_left)) => Outcome::After(time_left),
+            (Outcome::After(delay), Some(time_left)) => Outcome::After(delay.min(time_left)),
+            _ => outcome,
+        };
         inner.ready.done(&key);
         let failures = if outcome == Outcome::Failed { entry.failures.saturating_add(1) } else { 0 };
         if dirty {

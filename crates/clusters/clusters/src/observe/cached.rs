@@ -21,6 +21,8 @@ use std::sync::Arc;
 const CLUSTER_INDEX: &str = "scaler.cluster";
 /// The index of the finished Pods that have exhausted their node.
 const EXHAUSTED_INDEX: &str = "scaler.exhausted";
+/// A decision that writes is made twice. This limits the pending Pods that it simulates twice during a scale-out.
+const MAX_PODS_WHILE_STARTING: usize = 100;
 
 /// The caches of all kinds in a `View`. The scaler must watch each of them.
 pub(crate) struct Caches {
@@ -64,20 +66,22 @@ impl Caches {
     /// Returns the view of the Cluster with this key, whose logical cluster is `tenant`. It omits unarchived logs and
     /// readers, which can only delay a step.
     ///
-    /// Returns `None` if the cluster has no node or is starting one, because most decisions then write something, and if
-    /// the cache lacks the template of a DaemonSet.
+    /// Returns `None` if the cluster has no machine, or is large and is starting one, because most decisions then write
+    /// something, and if the cache lacks the template of a DaemonSet.
     pub(crate) fn view(&self, key: &ObjectKey, tenant: &Arc<str>, options: &Options) -> Option<View> {
         let claims = self.node_claims.indexed(CLUSTER_INDEX, &key.cluster, &key.name);
         let mut view = view_of_claims(claims.into_iter().map(|(_, claim)| claim).collect(), options);
         view.nodes = self.nodes.in_cluster(tenant);
         view.daemon_sets = self.daemon_sets.in_cluster(tenant);
-        if view.nodes.is_empty()
-            || view.starting_machines().next().is_some()
-            || !view.daemon_sets.iter().all(|set| has_template(set))
+        if (view.machines.is_empty() && view.nodes.is_empty()) || !view.daemon_sets.iter().all(|set| has_template(set))
         {
             return None;
         }
         view.pods = Pods::from_summaries(self.pods_by_node.summaries(tenant));
+        let is_starting = view.nodes.is_empty() || view.starting_machines().next().is_some();
+        if is_starting && view.pods.count() > MAX_PODS_WHILE_STARTING {
+            return None;
+        }
         let exhausted = self.pods.indexed(EXHAUSTED_INDEX, tenant, "").into_iter().map(|(_, pod)| pod);
         view.finished_exhausted_pods = exhausted.filter(|pod| view.node(node_of(pod)).is_some()).collect();
         view.limit_ranges = self.limit_ranges.in_cluster(tenant);

@@ -9,10 +9,9 @@ use crate::conditions;
 use crate::observe::View;
 use crate::scale::earliest_expiry;
 use crate::settings::Settings;
-use crate::update::update_object;
 use api::Cluster;
 use compute_api::NodeExpiry;
-use controller_runtime::{BoxError, Client, EventRecorder};
+use controller_runtime::{BoxError, Client, EventRecorder, Store};
 use k8s_openapi::api::core::v1::Pod;
 use scheduling::meta::{name, namespace, uid};
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,19 +37,8 @@ fn notice_key(pod: &Pod) -> String {
 
 impl Report<'_> {
     /// Whether the decision would record no Event and leave the Cluster's status as it is.
-    pub(super) async fn is_unchanged(
-        &self,
-        workspace: &Client,
-        previous: &ReportedObstacles,
-    ) -> Result<bool, BoxError> {
-        if self.obstacles() != *previous {
-            return Ok(false);
-        }
-        // The cached Cluster may lack the scaler's last write, and a change of the status causes no further decision.
-        let Some(stored) = workspace.get::<Cluster>("", name(&self.cluster.metadata)).await? else { return Ok(false) };
-        let mut updated = stored.clone();
-        self.set_status(&mut updated);
-        Ok(updated == stored)
+    pub(super) fn is_unchanged(&self, previous: &ReportedObstacles) -> bool {
+        self.obstacles() == *previous && self.with_status(self.cluster).is_none()
     }
 
     fn obstacles(&self) -> ReportedObstacles {
@@ -120,10 +108,23 @@ impl Report<'_> {
         current
     }
 
-    /// Writes the scaler's part of the Cluster's status, if it has changed.
-    pub(super) async fn write_status(&self, workspace: &Client) -> Result<(), BoxError> {
+    /// Writes the scaler's part of the Cluster's status, if it has changed, and caches the stored Cluster.
+    pub(super) async fn write_status(&self, workspace: &Client, cache: &Store<Cluster>) -> Result<(), BoxError> {
         let metadata = &self.cluster.metadata;
-        update_object(workspace, name(metadata), metadata.uid.as_deref(), |cluster| self.set_status(cluster)).await
+        let stored = workspace.get::<Cluster>("", name(metadata)).await?;
+        let Some(mut stored) = stored.filter(|stored| stored.metadata.uid == metadata.uid) else { return Ok(()) };
+        if let Some(updated) = self.with_status(&stored) {
+            stored = workspace.update_status(&updated).await?;
+        }
+        cache.observe(workspace.cluster_name(), &stored);
+        Ok(())
+    }
+
+    /// Returns a copy with the decision's status, or `None` if the Cluster has that status.
+    fn with_status(&self, cluster: &Cluster) -> Option<Cluster> {
+        let mut updated = cluster.clone();
+        self.set_status(&mut updated);
+        (updated != *cluster).then_some(updated)
     }
 
     fn set_status(&self, cluster: &mut Cluster) {

@@ -139,7 +139,7 @@ impl Stuck {
     }
 }
 
-fn belongs_to_workload(metadata: &ObjectMeta) -> bool {
+pub(super) fn belongs_to_workload(metadata: &ObjectMeta) -> bool {
     controller_of(metadata)
         .is_some_and(|owner| matches!(&*owner.kind, "ReplicaSet" | "StatefulSet" | "ReplicationController"))
 }

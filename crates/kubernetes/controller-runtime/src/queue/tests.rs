@@ -265,3 +265,28 @@ proptest! {
         prop_assert_eq!(queue.lock().ready.member_count_and_capacity().0, 0);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_burst_of_delayed_additions_causes_one_reconcile() {
+    const SECOND: Duration = Duration::from_secs(1);
+    let queue = Queue::new(OPTIONS);
+    let started = Instant::now();
+    let second_of_next = async || next_within(&queue, 1000 * SECOND).await.map(|_| started.elapsed().as_secs());
+    for _ in 0..5 {
+        assert!(queue.add_within(1, 10 * SECOND));
+        tokio::time::advance(SECOND).await;
+    }
+    assert_eq!(second_of_next().await, Some(10));
+
+    for (outcome, expected) in [(Outcome::Done, 20), (Outcome::After(60 * SECOND), 30), (Outcome::After(SECOND), 31)] {
+        assert!(queue.add_within(1, 10 * SECOND));
+        queue.done(1, outcome);
+        assert_eq!(second_of_next().await, Some(expected), "{outcome:?}");
+    }
+
+    queue.done(1, Outcome::After(60 * SECOND));
+    assert!(queue.add_within(1, 10 * SECOND));
+    assert_eq!(second_of_next().await, Some(41));
+    queue.done(1, Outcome::Done);
+    assert_eq!(second_of_next().await, None);
+}

@@ -175,4 +175,11 @@ async fn the_scaler_lists_only_before_a_write_and_writes_nothing_for_an_outdated
     assert_eq!(claims_after_reconcile().await, 1, "a list would have found the Pod that needs a node");
     fixture.cache_pod(created);
     assert_eq!(claims_after_reconcile().await, 2);
+
+    for claim in workspace.list::<NodeClaim>("", &Default::default()).await.unwrap() {
+        informers.of::<NodeClaim>().store().apply(workspace.cluster_name(), claim);
+    }
+    assert_eq!(claims_after_reconcile().await, 2);
+    tenant.create(&replica("third", "", 0, affinity("podAntiAffinity", "web"))).await.unwrap();
+    assert_eq!(claims_after_reconcile().await, 2, "the caches also suffice while a node starts");
 }
