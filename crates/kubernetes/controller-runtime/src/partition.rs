@@ -135,17 +135,17 @@ impl Gate {
         state.next.as_ref().unwrap_or(&state.current).shard_mask()
     }
 
+    /// Whether the cluster is in the partition, and is neither joining nor leaving it.
+    pub(crate) fn is_settled(&self, cluster: &str) -> bool {
+        self.0.get().is_none_or(|shared| shared.state.lock().decide(cluster, false) == Admission::Run(()))
+    }
+
     /// Whether the informers may cache objects of a cluster. During a change, the new partition decides.
     pub(crate) fn may_cache(&self, cluster: &str) -> bool {
         let Some(shared) = self.0.get() else { return true };
         let state = shared.state.lock();
         let partition = state.next.as_ref().unwrap_or(&state.current);
         partition.contains_cluster(cluster) || partition.is_divided(cluster)
-    }
-
-    /// Whether the cluster is in the partition, and is neither joining nor leaving it.
-    pub(crate) fn is_settled(&self, cluster: &str) -> bool {
-        self.0.get().is_none_or(|shared| shared.state.lock().decide(cluster, false) == Admission::Run(()))
     }
 
     pub(crate) fn admit(&self, cluster: &Arc<str>, handles_divided_clusters: bool) -> Admission<Permit<'_>> {

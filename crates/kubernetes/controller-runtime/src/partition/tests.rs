@@ -2,7 +2,7 @@
 
 use super::Partition;
 use crate::{
-    Action, ApiKind, Body, BoxError, Client, Controller, ControllerOptions, HibernationStore, InformerOptions,
+    Action, ApiKind, Body, BoxError, Client, Controller, ControllerOptions, FakeApi, HibernationStore, InformerOptions,
     Informers, ListScope, Marker, MarkerChange, MarkerSnapshot, ObjectKey, Reconciler, Store, Transport,
 };
 use async_trait::async_trait;
@@ -165,7 +165,7 @@ impl HibernationStore for Markers {
 #[tokio::test(start_paused = true)]
 async fn only_the_hibernated_clusters_of_the_partition_are_tracked_and_loaded() {
     let markers = Arc::new(Markers { wakes: broadcast::Sender::new(8), loads: Mutex::default() });
-    let informers = Informers::new(&Client::new(Arc::new(TwoClusters), "root"), InformerOptions::default())
+    let informers = Informers::new(&Client::new(Arc::new(FakeApi::default()), "root"), InformerOptions::default())
         .with_hibernation(markers.clone())
         .with_partition(Arc::new(Only(&["a"])));
     let maps = informers.of::<ConfigMap>();
