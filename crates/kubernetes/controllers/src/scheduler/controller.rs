@@ -128,7 +128,7 @@ pub(crate) fn spawn_with_sleep(
         .watch(&claims, |change| cluster_if(change, true))
         .watch(&volumes, |change| cluster_if(change, true))
         .watch(&classes, |change| cluster_if(change, true))
-        .watch(&daemon_sets, |change| cluster_if(change, true))
+        .watch(&daemon_sets, |change| cluster_if(change, daemon_set_affects_scheduling(change)))
         .watch(&limit_ranges, |change| cluster_if(change, true))
         .require(&budgets)
         // The Pending Pods of a sleeping cluster are retried forever, which must not keep it from hibernating.
@@ -163,6 +163,15 @@ pub(super) fn node_affects_scheduling(change: &Change<Node>) -> bool {
         || before.metadata.deletion_timestamp.is_some() != after.metadata.deletion_timestamp.is_some()
         || allocatable(before) != allocatable(after)
         || taints(before) != taints(after)
+}
+
+/// Ignores a DaemonSet's status, which changes with each of its Pods.
+fn daemon_set_affects_scheduling(change: &Change<DaemonSet>) -> bool {
+    let (Some(before), Some(after)) = (&change.before, &change.after) else { return true };
+    before.metadata.generation != after.metadata.generation
+        || before.metadata.uid != after.metadata.uid
+        || before.metadata.annotations != after.metadata.annotations
+        || before.metadata.deletion_timestamp.is_some() != after.metadata.deletion_timestamp.is_some()
 }
 
 fn job_affects_scheduling(change: &Change<Job>) -> bool {
