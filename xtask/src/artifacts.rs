@@ -24,9 +24,8 @@ pub(crate) const IDUNN_PROGRAMS: [&str; 3] = ["idunn", "idunn-keeper", "idunn-pr
 pub(crate) fn build_all(build_mode: BuildMode) -> Result<Artifacts> {
     // The agent has its own compiler flags, so it shares no dependency with the program. The two builds run concurrently.
     let agent_build = std::thread::spawn(build_agent);
-    build_program(build_mode)?;
     let artifacts = Artifacts {
-        program: build_mode.directory().join(PROGRAM),
+        program: build_program(build_mode)?,
         agent: agent_build.join().map_err(|_| anyhow!("the thread that builds the node agent panicked"))??,
         image: build_busybox_image()?,
         kubectl: fetch_kubectl()?,
@@ -37,14 +36,17 @@ pub(crate) fn build_all(build_mode: BuildMode) -> Result<Artifacts> {
     Ok(artifacts)
 }
 
-/// Builds `socialweb-computer`.
-fn build_program(build_mode: BuildMode) -> Result<()> {
-    let mut build = build_mode.command(PROGRAM, &[PROGRAM]);
-    if matches!(build_mode, BuildMode::Release(_)) {
-        // Neither the demo nor the benchmarks with VMs use the etcd driver.
-        build.arg("--no-default-features");
-    }
-    run_step("building the program", &mut build, "Fix the compiler errors.")
+/// Builds `socialweb-computer`, and returns its path.
+pub(crate) fn build_program(build_mode: BuildMode) -> Result<PathBuf> {
+    run_step("building the program", &mut build_mode.command(PROGRAM, &[PROGRAM]), "Fix the compiler errors.")?;
+    Ok(build_mode.directory().join(PROGRAM))
+}
+
+/// Downloads the guest kernel and prepares the files from which nodes boot, unless they are cached.
+pub(crate) fn prepare_host(artifacts: &Artifacts) -> Result<()> {
+    let mut prepare = Command::new(&artifacts.program);
+    prepare.args(["host", "prepare"]).env("SOCIALWEB_AGENT", &artifacts.agent);
+    run_step("preparing this host for VMs", &mut prepare, "Try `socialweb-computer host check`.")
 }
 
 /// Builds the node agent. Tests also use the optimised profile, because an unoptimised agent is three
@@ -79,7 +81,7 @@ pub(crate) fn build_idunn(build_mode: BuildMode) -> Result<PathBuf> {
 pub(crate) enum BuildMode {
     /// A debug build of one product and the named program of `e2e`.
     Debug(&'static str),
-    /// A release build of the same, with only the features that they need.
+    /// A release build of one product with its default features, and the named program of `e2e` or `benchmarks`.
     Release(&'static str),
     /// A debug build of the end-to-end tests and the programs that they start.
     Tests,
@@ -102,7 +104,8 @@ impl BuildMode {
             }
             Self::Release(harness) => {
                 command.args(["--release", "--package", package]).args(program_flags);
-                command.args(["--package", "e2e", "--bin", harness]);
+                // Cargo resolves features by package, so selecting both gives all benchmarks one build of the product.
+                command.args(["--package", "benchmarks", "--package", "e2e", "--bin", harness]);
                 // `build_all` builds the agent separately.
                 command.env(EMBED_AGENT_VARIABLE, "off");
             }

@@ -1,23 +1,30 @@
 //! `cargo xtask bench`: runs the benchmarks of `docs/reference/performance.md`.
 
+mod headline;
+mod parts;
+mod peers;
+mod table;
+
 use crate::artifacts::{self, BuildMode};
 use crate::host;
-use crate::step::{cargo, run_step, target_directory};
-use anyhow::{Context, Result, bail, ensure};
-use clap::Args;
-use std::path::{Path, PathBuf};
+use crate::step::{cargo, run_step};
+use anyhow::{Result, ensure};
+use clap::{Args, Parser};
+use std::path::Path;
 use std::process::Command;
 
 #[derive(Args)]
 pub(crate) struct Options {
     /// The benchmark (`api`, `data`, `density`, `fairness`, `gateway`, `idunn`, `ingress`, `links`, `market`, `scale`,
-    /// `wake` or `workspaces`) and its options
+    /// `wake` or `workspaces`) and its options. `headline` measures all figures of the README
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, default_values_t = ["density".to_owned()])]
     arguments: Vec<String>,
 }
 
 /// The number of services in the benchmark of Idunn, the deployment daemon.
 const IDUNN_SERVICE_COUNT: &str = "100";
+/// The program with the benchmarks that need no VMs.
+const BENCHMARK_PROGRAM: &str = "benchmarks";
 /// The program of `crates/tooling/e2e` with the benchmarks that run VMs.
 const VM_BENCHMARK_PROGRAM: &str = "e2e-bench";
 
@@ -25,49 +32,32 @@ const VM_BENCHMARK_PROGRAM: &str = "e2e-bench";
 pub(crate) fn run(options: &Options) -> Result<()> {
     let benchmark = options.arguments.first().map_or("", String::as_str);
     match benchmark {
+        "headline" => return headline::run(&headline::Options::parse_from(&options.arguments)),
         "idunn" => return run_idunn_benchmark(),
-        "data" | "ingress" | "links" | "market" | "wake" => return run_vm_benchmark(benchmark, &options.arguments),
+        _ if runs_vms(benchmark) => return run_vm_benchmark(benchmark, &options.arguments),
         _ => {}
     }
-    run_step(
-        "building with optimisations",
-        cargo(&[
-            "build",
-            "--quiet",
-            "--release",
-            "-p",
-            "socialweb-computer",
-            "-p",
-            "benchmarks",
-            "--features",
-            "socialweb-computer/jemalloc",
-        ])
-        .env(artifacts::EMBED_AGENT_VARIABLE, "off"),
-        "Fix the compiler errors.",
-    )?;
-    let release_dir = target_directory().join("release");
-    let mut command = Command::new(release_dir.join("benchmarks"));
-    command.arg("--program").arg(release_dir.join("socialweb-computer")).args(&options.arguments);
-    if matches!(benchmark, "api" | "scale") {
-        match find_or_download_etcd(&target_directory().join("etcd")) {
-            Ok(program) => {
-                command.arg("--etcd").arg(program);
-                if !options.arguments.iter().any(|argument| argument.starts_with("--kube-apiserver")) {
-                    match find_or_install_kube_apiserver(&target_directory().join("kubernetes-server")) {
-                        Ok(program) => drop(command.arg("--kube-apiserver").arg(program)),
-                        Err(error) => eprintln!(
-                            "==> no comparison with kube-apiserver; install micromamba or pass --kube-apiserver: {error:#}"
-                        ),
-                    }
-                }
-            }
-            Err(error) => eprintln!("==> no comparison with etcd: {error:#}"),
-        }
+    host::install_build_packages()?;
+    let mut command = benchmark_command(&artifacts::build_program(BuildMode::Release(BENCHMARK_PROGRAM))?);
+    command.args(&options.arguments);
+    if peers::are_used_by(benchmark) {
+        peers::add_missing(&mut command);
     }
     run_step("benchmark", &mut command, "See the output above.")
 }
 
-/// Runs a benchmark with real VMs. `--release` and `--no-build` select the build; its program parses the other arguments.
+fn runs_vms(benchmark: &str) -> bool {
+    matches!(benchmark, "data" | "ingress" | "links" | "market" | "wake")
+}
+
+/// Returns a command for [`BENCHMARK_PROGRAM`] that measures `server`.
+fn benchmark_command(server: &Path) -> Command {
+    let mut command = Command::new(BuildMode::Release(BENCHMARK_PROGRAM).directory().join(BENCHMARK_PROGRAM));
+    command.arg("--program").arg(server);
+    command
+}
+
+/// Runs a benchmark with real VMs. Its program parses all arguments but `--no-build` and `--release`, which is the default.
 fn run_vm_benchmark(benchmark: &str, arguments: &[String]) -> Result<()> {
     let has_flag = |flag: &str| arguments.iter().any(|argument| argument == flag);
     ensure!(!(has_flag("--release") && has_flag("--no-build")), "`--release` cannot be used with `--no-build`");
@@ -77,8 +67,7 @@ fn run_vm_benchmark(benchmark: &str, arguments: &[String]) -> Result<()> {
     } else if needs_artifacts {
         host::install_cluster_demo_packages()?;
     }
-    let is_release = needs_artifacts && (has_flag("--release") || benchmark == "market");
-    let build_mode = if is_release { BuildMode::Release(VM_BENCHMARK_PROGRAM) } else { BuildMode::Tests };
+    let build_mode = if needs_artifacts { BuildMode::Release(VM_BENCHMARK_PROGRAM) } else { BuildMode::Tests };
     let mut command = Command::new(build_mode.directory().join(VM_BENCHMARK_PROGRAM));
     if needs_artifacts {
         command.envs([artifacts::build_all(build_mode)?.to_variable()?]);
@@ -106,47 +95,4 @@ fn run_idunn_benchmark() -> Result<()> {
         .args(["--", "performance::", "--nocapture", "--test-threads", "1"])
         .env("IDUNN_TARGETS", IDUNN_SERVICE_COUNT);
     run_step("benchmark", &mut command, "See the output above. The machine must be otherwise idle.")
-}
-
-/// Returns the installed etcd, or downloads Debian's `etcd-server`. The package is only unpacked, because installing it
-/// needs root and starts a service.
-fn find_or_download_etcd(directory: &Path) -> Result<PathBuf> {
-    let installed = Path::new("/usr/bin/etcd");
-    if installed.exists() {
-        return Ok(installed.to_owned());
-    }
-    let unpacked = directory.join("usr/bin/etcd");
-    if unpacked.exists() {
-        return Ok(unpacked);
-    }
-    std::fs::create_dir_all(directory)?;
-    eprintln!("==> downloading etcd-server");
-    run_quietly(Command::new("apt-get").args(["download", "-q", "etcd-server"]).current_dir(directory))?;
-    let package = std::fs::read_dir(directory)?
-        .filter_map(|entry| Some(entry.ok()?.path()))
-        .find(|path| path.extension().is_some_and(|extension| extension == "deb"))
-        .context("apt-get downloaded no package")?;
-    run_quietly(Command::new("dpkg-deb").arg("--extract").arg(package).arg(directory))?;
-    Ok(unpacked)
-}
-
-/// Returns kube-apiserver from conda-forge's `kubernetes-server`, which micromamba installs in `directory`.
-/// kube-controller-manager and kube-scheduler are beside it.
-fn find_or_install_kube_apiserver(directory: &Path) -> Result<PathBuf> {
-    let program = directory.join("bin/kube-apiserver");
-    if !program.exists() {
-        eprintln!("==> downloading kubernetes-server");
-        let arguments = ["create", "--yes", "--channel", "conda-forge", "kubernetes-server", "--prefix"];
-        run_quietly(Command::new("micromamba").args(arguments).arg(directory))?;
-    }
-    Ok(program)
-}
-
-/// Runs a command, and shows its stderr only if it fails.
-fn run_quietly(command: &mut Command) -> Result<()> {
-    let output = command.output().with_context(|| format!("{command:?} cannot be started"))?;
-    if !output.status.success() {
-        bail!("{command:?} failed:\n{}", String::from_utf8_lossy(&output.stderr));
-    }
-    Ok(())
 }

@@ -2,7 +2,7 @@
 
 use crate::artifacts::{self, BuildMode};
 use crate::host;
-use crate::step::{run_step, workspace_root};
+use crate::step::workspace_root;
 use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
 use std::os::unix::process::CommandExt;
@@ -41,9 +41,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         Scenario::Clusters => {
             host::install_cluster_demo_packages()?;
             let artifacts = artifacts::build_all(build_mode)?;
-            let mut prepare = Command::new(&artifacts.program);
-            prepare.args(["host", "prepare"]).env("SOCIALWEB_AGENT", &artifacts.agent);
-            run_step("preparing this host for VMs", &mut prepare, "Try `socialweb-computer host check`.")?;
+            artifacts::prepare_host(&artifacts)?;
             demo.args(["clusters", &options.runs.to_string()]).envs([artifacts.to_variable()?]);
         }
         Scenario::Idunn => {

@@ -85,11 +85,10 @@ const PACKAGES: &[Package] = &[
 ];
 
 /// The packages that the cluster demo needs.
-const CLUSTER_DEMO_PACKAGES: [&str; 6] =
-    [NATIVE_QEMU.name, "e2fsprogs", "make", "python3-pip", "busybox-static", "xz-utils"];
+const CLUSTER_DEMO_PACKAGES: [&str; 5] = [NATIVE_QEMU.name, "e2fsprogs", "python3-pip", "busybox-static", "xz-utils"];
 
-/// The packages that build the etcd driver, which is part of every build of the whole workspace.
-const PROTOBUF_PACKAGES: [&str; 2] = ["protobuf-compiler", "libprotobuf-dev"];
+/// The packages that build jemalloc and the etcd driver, which are part of every build of the whole workspace.
+const BUILD_PACKAGES: [&str; 3] = ["make", "protobuf-compiler", "libprotobuf-dev"];
 
 /// The packages for the demo of Idunn, the deployment daemon.
 const IDUNN_DEMO_PACKAGES: [&str; 3] = ["bubblewrap", "git", "nginx"];
@@ -139,9 +138,7 @@ pub(crate) fn install_test_packages() -> Result<()> {
 /// # Errors
 /// See [`install_test_packages`].
 pub(crate) fn install_cluster_demo_packages() -> Result<()> {
-    install_missing(|package| {
-        CLUSTER_DEMO_PACKAGES.contains(&package.name) || PROTOBUF_PACKAGES.contains(&package.name)
-    })
+    install_missing(|package| CLUSTER_DEMO_PACKAGES.contains(&package.name) || BUILD_PACKAGES.contains(&package.name))
 }
 
 /// Installs only the packages that compile the workspace and download the tools of `cargo xtask check`.
@@ -150,7 +147,7 @@ pub(crate) fn install_cluster_demo_packages() -> Result<()> {
 /// See [`install_test_packages`].
 pub(crate) fn install_build_packages() -> Result<()> {
     install_missing(|package| {
-        PROTOBUF_PACKAGES.contains(&package.name) || ["curl", "python3-pip", "zstd"].contains(&package.name)
+        BUILD_PACKAGES.contains(&package.name) || ["curl", "python3-pip", "zstd"].contains(&package.name)
     })
 }
 
@@ -159,7 +156,7 @@ pub(crate) fn install_build_packages() -> Result<()> {
 /// # Errors
 /// See [`install_test_packages`].
 pub(crate) fn install_idunn_demo_packages() -> Result<()> {
-    install_missing(|package| IDUNN_DEMO_PACKAGES.contains(&package.name))
+    install_missing(|package| IDUNN_DEMO_PACKAGES.contains(&package.name) || BUILD_PACKAGES.contains(&package.name))
 }
 
 /// Installs only the packages that build and boot a Debian VM.
@@ -169,7 +166,7 @@ pub(crate) fn install_idunn_demo_packages() -> Result<()> {
 pub(crate) fn install_debian_vm_packages() -> Result<()> {
     install_missing(|package| match package.name {
         "uidmap" => !is_root(),
-        name => name == NATIVE_QEMU.name || DEBIAN_VM_PACKAGES.contains(&name) || PROTOBUF_PACKAGES.contains(&name),
+        name => name == NATIVE_QEMU.name || DEBIAN_VM_PACKAGES.contains(&name) || BUILD_PACKAGES.contains(&name),
     })
 }
 

@@ -1,4 +1,4 @@
-//! `api`: compares the latency of API requests with raw etcd at the same durability, and their rate with
+//! `api`: compares the latency of API requests with raw etcd at the same durability, and their CPU time and rate with
 //! kube-apiserver (see [`throughput`]).
 //!
 //! The two servers are measured in alternating rounds, so that noise from the disk or the host affects both. Both use
@@ -16,6 +16,7 @@ mod throughput;
 pub(crate) mod tls;
 
 use crate::server::{Server, peak_rss_kib};
+use crate::targets::MissedTargets;
 use anyhow::{Context, Result, ensure};
 use api_server::ApiServerClient;
 use backend::{Backend, ObjectKey};
@@ -25,6 +26,7 @@ use latencies::Latencies;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use test_artifacts::{Bound, Figure};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -82,17 +84,15 @@ struct Measurement {
 }
 
 impl Measurement {
-    /// The API server's median latency divided by etcd's.
-    fn median_ratio(&self) -> f64 {
-        let median =
-            |index: usize| self.results.get(index).map_or(f64::NAN, |latencies| latencies.percentile(50).as_secs_f64());
-        median(0) / median(1)
+    /// The median latencies of the API server and of etcd, in milliseconds.
+    fn medians(&self) -> [f64; 2] {
+        [0, 1].map(|index| self.results.get(index).map_or(f64::NAN, |result| result.percentile(50).as_secs_f64() * 1e3))
     }
 }
 
 /// Runs the benchmark and prints the results. Fails if a target is missed.
 pub(crate) async fn run(program: &Path, options: &Options) -> Result<()> {
-    let mut missed = Vec::new();
+    let mut missed = MissedTargets::default();
     if let (Some(kube_program), Some(etcd_program)) = (&options.kube_apiserver, &options.etcd) {
         // Each kind gets new servers, so that the objects of another kind do not affect it.
         for kind in &options.kinds {
@@ -100,19 +100,21 @@ pub(crate) async fn run(program: &Path, options: &Options) -> Result<()> {
             let server = Server::start(program, &data_dir.path().join("server")).await?;
             let kube =
                 kube_apiserver::Process::start(kube_program, etcd_program, &data_dir.path().join("kube"), &[]).await?;
-            let servers = [server.admin_options()?, kube.admin.clone()];
-            missed.extend(throughput::run(servers, *kind, Duration::from_secs(options.seconds)).await?);
+            let sides = [
+                throughput::Side { admin: server.admin_options()?, pids: vec![server.id()] },
+                throughput::Side { admin: kube.admin.clone(), pids: vec![kube.id(), kube.etcd.id()] },
+            ];
+            throughput::run(&sides, *kind, Duration::from_secs(options.seconds), &mut missed).await?;
         }
     }
     if !options.only_kube_apiserver {
-        compare_with_etcd(program, options).await?;
+        compare_with_etcd(program, options, &mut missed).await?;
     }
-    ensure!(missed.is_empty(), "below the target against kube-apiserver: {}", missed.join("; "));
-    Ok(())
+    missed.into_result()
 }
 
-/// Fails if creating objects or listing the large namespace is slower than in etcd.
-async fn compare_with_etcd(program: &Path, options: &Options) -> Result<()> {
+/// The target is that creating objects and listing the large namespace are no slower than in etcd.
+async fn compare_with_etcd(program: &Path, options: &Options, missed: &mut MissedTargets) -> Result<()> {
     let Options { small_list_len, large_list_len, .. } = *options;
     // The default temporary directory may be a tmpfs, where fsync costs nothing.
     let data_dir = tempfile::tempdir_in(program.parent().context("the program has no directory")?)?;
@@ -206,14 +208,10 @@ async fn compare_with_etcd(program: &Path, options: &Options) -> Result<()> {
     }
     let comparisons = [(&sequential_creates, "put"), (&concurrent_creates, "put"), (&large_lists, "range")];
     for (measurement, etcd_operation) in comparisons {
-        println!(
-            "{}: median latency is {:.2}x etcd's {etcd_operation} (target: at most 1x)",
-            measurement.operation,
-            measurement.median_ratio()
-        );
-    }
-    for (measurement, etcd_operation) in comparisons {
-        ensure!(measurement.median_ratio() <= 1.0, "{}: slower than etcd's {etcd_operation}", measurement.operation);
+        let operation = &measurement.operation;
+        let [ours, theirs] = measurement.medians();
+        println!("{operation}: median latency is {:.2}x etcd's {etcd_operation} (target: at most 1x)", ours / theirs);
+        missed.check(&Figure::new(operation, ours).with_peer(theirs).with_target(Bound::RatioAtMost(1.0)))?;
     }
     Ok(())
 }

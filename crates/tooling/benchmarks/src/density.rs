@@ -13,11 +13,14 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use std::path::Path;
 use std::time::{Duration, Instant};
+use test_artifacts::{Bound, Figure};
 
 /// How long controllers and the allocator get to settle before memory is sampled.
 const SETTLE_TIME: Duration = Duration::from_secs(8);
 const WAIT_TIMEOUT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const TARGET_KIB_PER_CLUSTER: f64 = 32.0;
+const TARGET_CREATES_PER_SECOND: f64 = 500.0;
 
 /// Creates clusters up to each of `cluster_counts` and prints the server's resource usage. Then measures their
 /// deletion, and a restart after a crash.
@@ -40,14 +43,20 @@ pub(crate) async fn run(program: &Path, cluster_counts: &[usize], concurrency: u
         latencies.sort();
         wait_until_ready(&server.client, count).await?;
         let usage = settled_usage(&server).await?;
+        let rate = (count - previous_count) as f64 / elapsed.as_secs_f64();
         println!(
-            "{count} clusters: {:.0} creates/s, create p50 {:.2} ms, p99 {:.2} ms",
-            (count - previous_count) as f64 / elapsed.as_secs_f64(),
+            "{count} clusters: {rate:.0} creates/s, create p50 {:.2} ms, p99 {:.2} ms",
             millis(latencies[latencies.len() / 2]),
             millis(latencies[latencies.len() * 99 / 100])
         );
         let kib_per_cluster = (usage.rss_kib as f64 - previous_usage.rss_kib as f64) / (count - previous_count) as f64;
         println!("{count} clusters: {usage}; {kib_per_cluster:.1} KiB per added cluster");
+        let figure = |quantity, value| Figure::new(&format!("{count}/{quantity}"), value);
+        figure("rate", rate).with_target(Bound::AtLeast(TARGET_CREATES_PER_SECOND)).record()?;
+        figure("memory", kib_per_cluster).with_target(Bound::AtMost(TARGET_KIB_PER_CLUSTER)).record()?;
+        figure("threads", usage.threads as f64 - previous_usage.threads as f64).record()?;
+        figure("tasks", usage.tasks as f64 - previous_usage.tasks as f64).record()?;
+        figure("sockets", usage.sockets as f64 - previous_usage.sockets as f64).record()?;
         (previous_count, previous_usage) = (count, usage);
     }
 

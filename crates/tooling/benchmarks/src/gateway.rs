@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 use std::num::NonZeroUsize;
 use std::path::Path;
 use std::time::{Duration, Instant};
+use test_artifacts::{Bound, Figure};
 
 const CREATE_CLUSTER: &str = "com.publicdomainrelay.temp.cluster.createCluster";
 const GET_KUBECONFIG: &str = "com.publicdomainrelay.temp.cluster.getKubeconfig";
@@ -32,6 +33,7 @@ const PROBE_PATH: &str = "/api/v1/namespaces";
 const SETTLE_TIME: Duration = Duration::from_secs(12);
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
+const TARGET_FIRST_REQUEST_MILLIS: f64 = 50.0;
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
@@ -44,6 +46,9 @@ pub(crate) struct Options {
     /// Idle accounts that are created concurrently
     #[arg(long, default_value = "8")]
     concurrency: NonZeroUsize,
+    /// Skip the idle accounts
+    #[arg(long)]
+    only_latency: bool,
 }
 
 /// A server with a gateway, and the network that it resolves identities on.
@@ -59,6 +64,9 @@ struct Gateway {
 pub(crate) async fn run(program: &Path, options: &Options) -> Result<()> {
     let state = tempfile::tempdir()?;
     measure_latency(&Gateway::start(program, &state.path().join("latency")).await?, options.samples.get()).await?;
+    if options.only_latency {
+        return Ok(());
+    }
     measure_memory(&Gateway::start(program, &state.path().join("memory")).await?, options).await
 }
 
@@ -79,7 +87,10 @@ async fn measure_latency(gateway: &Gateway, samples: usize) -> Result<()> {
         let (client, _) = connect(&gateway.client_for(did, GET_KUBECONFIG).await?).await?;
         identity_revocations.push(gateway.time_revocation(did, &client, REVOKE_IDENTITY, json!({})).await?);
     }
-    report("createCluster to the first authenticated request (target: p50 50 ms)", creations);
+    let name =
+        format!("createCluster to the first authenticated request (target: p50 {TARGET_FIRST_REQUEST_MILLIS} ms)");
+    let median = report(&name, creations);
+    Figure::new("first-request", median).with_target(Bound::AtMost(TARGET_FIRST_REQUEST_MILLIS)).record()?;
     report("revokeKubeconfig to a closed watch and a 401 (target: 100 ms)", certificate_revocations);
     report("revokeIdentity to a closed watch and a 401 (target: 100 ms)", identity_revocations);
     Ok(())
@@ -193,8 +204,10 @@ async fn connect(issuer: &xrpc::Client) -> Result<(Client, Value)> {
     Ok((client, issued["serial"].clone()))
 }
 
-fn report(name: &str, mut samples: Vec<Duration>) {
+/// Prints the percentiles, and returns the median in milliseconds.
+fn report(name: &str, mut samples: Vec<Duration>) -> f64 {
     samples.sort_unstable();
     let millis = |percent: usize| samples[(samples.len() * percent).div_ceil(100) - 1].as_secs_f64() * 1000.0;
     println!("{name}: p50 {:.1} ms, p99 {:.1} ms, max {:.1} ms", millis(50), millis(99), millis(100));
+    millis(50)
 }

@@ -9,11 +9,15 @@ mod process;
 mod scale;
 mod server;
 mod stalls;
+mod targets;
 mod workspaces;
 
 use anyhow::Result;
 use clap::{Parser, Subcommand};
 use std::path::PathBuf;
+use std::process::ExitCode;
+use targets::MissedTargets;
+use test_artifacts::MISSED_TARGET_EXIT_CODE;
 
 #[derive(Parser)]
 #[command(about = "Benchmarks of socialweb-computer")]
@@ -27,7 +31,7 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Benchmark {
-    /// API requests compared with raw etcd and kube-apiserver: latency, throughput, memory, allocations
+    /// API requests compared with raw etcd and kube-apiserver: latency, throughput, CPU time, memory, allocations
     Api(api::Options),
     /// Idle clusters: create rate and latency, memory, threads, restart, deletion
     Density {
@@ -56,8 +60,17 @@ enum Benchmark {
     Flood(fairness::FloodOptions),
 }
 
-fn main() -> Result<()> {
-    let arguments = Arguments::parse();
+fn main() -> Result<ExitCode> {
+    match run(Arguments::parse()) {
+        Err(error) if error.is::<MissedTargets>() => {
+            eprintln!("{error}");
+            Ok(MISSED_TARGET_EXIT_CODE.into())
+        }
+        result => result.map(|()| ExitCode::SUCCESS),
+    }
+}
+
+fn run(arguments: Arguments) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     match arguments.benchmark {
         Benchmark::Api(options) => {

@@ -56,6 +56,13 @@ pub(crate) fn cpu_time(pid: u32) -> Result<Duration> {
     Ok(CPU_TICK * fields.skip(11).take(2).map(str::parse::<u32>).sum::<Result<u32, _>>()?)
 }
 
+/// Returns the number of sockets that a process has open.
+pub(crate) fn socket_count(pid: u32) -> Result<usize> {
+    // A descriptor may close while the directory is read.
+    let targets = fs::read_dir(format!("/proc/{pid}/fd"))?.flatten().flat_map(|entry| fs::read_link(entry.path()));
+    Ok(targets.filter(|target| target.to_string_lossy().starts_with("socket:")).count())
+}
+
 /// Returns a size in `/proc/PID/status`, such as `VmRSS`, in KiB.
 pub(crate) fn memory_kib(pid: u32, field: &str) -> Result<u64> {
     let status = fs::read_to_string(format!("/proc/{pid}/status"))?;

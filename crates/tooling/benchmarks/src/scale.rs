@@ -11,7 +11,8 @@ mod workload;
 use crate::density::cluster_name;
 use crate::density::used::tenant_client;
 use crate::server::Server;
-use anyhow::{Context, Result, ensure};
+use crate::targets::MissedTargets;
+use anyhow::{Context, Result};
 use clap::Args;
 use controller_runtime::{ApiKind, Client};
 use fleet::{Fleet, NODE_SIZE};
@@ -22,6 +23,7 @@ use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tempfile::TempDir;
+use test_artifacts::{Bound, Figure};
 use workload::{Deployment, Load};
 
 /// The replicas of each Deployment in the large cluster.
@@ -116,8 +118,13 @@ pub(crate) async fn run(program: &Path, options: &Options) -> Result<()> {
     let memory_ratio = own.resident_mib() / upstream.resident_mib();
     println!("time to schedule: {time_ratio:.2} of upstream's (target: at most {TARGET_TIME_RATIO})");
     println!("resident memory: {memory_ratio:.2} of upstream's (target: at most {TARGET_MEMORY_RATIO})");
-    ensure!(time_ratio <= TARGET_TIME_RATIO && memory_ratio <= TARGET_MEMORY_RATIO, "a target was missed");
-    Ok(())
+    let compare = |key, value: fn(&Measurement) -> f64| Figure::new(key, value(own)).with_peer(value(upstream));
+    compare("cpu", Measurement::cpu_millis_per_pod).record()?;
+    let mut missed = MissedTargets::default();
+    let time = compare("time", |result| result.scheduled_after.as_secs_f64());
+    missed.check(&time.with_target(Bound::RatioAtMost(TARGET_TIME_RATIO)))?;
+    missed.check(&compare("memory", Measurement::resident_mib).with_target(Bound::RatioAtMost(TARGET_MEMORY_RATIO)))?;
+    missed.into_result()
 }
 
 /// The default temporary directory may be a tmpfs, where fsync costs nothing.

@@ -22,11 +22,13 @@ pub(crate) struct Usage {
     pub(crate) threads: u64,
     /// The number of live tokio tasks.
     pub(crate) tasks: u64,
+    pub(crate) sockets: usize,
 }
 
 impl fmt::Display for Usage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} KiB resident, {} threads, {} tasks", self.rss_kib, self.threads, self.tasks)
+        let Self { rss_kib, threads, tasks, sockets } = self;
+        write!(f, "{rss_kib} KiB resident, {threads} threads, {tasks} tasks, {sockets} sockets")
     }
 }
 
@@ -97,6 +99,7 @@ impl Server {
             rss_kib: read_metric("process_resident_memory_bytes")? / 1024,
             threads: read_metric("process_threads")?,
             tasks: read_metric("tokio_alive_tasks")?,
+            sockets: crate::process::socket_count(self.id())?,
         })
     }
 

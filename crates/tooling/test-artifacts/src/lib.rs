@@ -1,9 +1,11 @@
 //! The programs, images and packages that xtask builds, and the environment variables that pass them to the end-to-end
-//! tests, the demo and the benchmarks.
+//! tests, the demo and the benchmarks. The benchmarks return their figures through it too.
 
+mod figure;
 mod package;
 mod target;
 
+pub use figure::{Bound, FIGURES_VARIABLE, Figure, MISSED_TARGET_EXIT_CODE};
 pub use package::PackageFormat;
 pub use target::Target;
 

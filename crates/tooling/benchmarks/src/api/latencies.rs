@@ -25,6 +25,10 @@ impl Latencies {
         self.samples.get(index).copied().unwrap_or_default()
     }
 
+    pub(crate) fn request_count(&self) -> usize {
+        self.samples.len()
+    }
+
     pub(crate) fn requests_per_second(&self) -> f64 {
         self.samples.len() as f64 / self.elapsed.as_secs_f64()
     }

@@ -1,4 +1,4 @@
-//! Compares the request rates of the API server and kube-apiserver.
+//! Compares the CPU time per request and the request rates of the API server and of kube-apiserver with its etcd.
 //!
 //! Both get the same requests from the same client: 16 connections with one request in flight each, authenticated by
 //! a ServiceAccount token and authorized by RBAC. Lists use `resourceVersion=0`, which lets kube-apiserver serve them
@@ -7,6 +7,8 @@
 use super::latencies::Latencies;
 use super::objects::{CUSTOM_GROUP, ObjectKind, custom_resource_definition};
 use super::{PAYLOAD_BYTES, ROUNDS};
+use crate::process::cpu_time;
+use crate::targets::MissedTargets;
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use controller_runtime::{HttpOptions, HttpTransport, Transport};
@@ -16,13 +18,15 @@ use http_body_util::BodyExt;
 use serde_json::{Value, json};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
+use test_artifacts::{Bound, Figure};
 
 const CONNECTIONS: usize = 16;
 const LISTED_OBJECTS: usize = 2_000;
 /// The number of values of the label `group`, so that each selects 20 of the listed objects.
 const GROUPS: usize = 100;
-/// The minimum ratio of the API server's rate to kube-apiserver's.
-const TARGET_RATIO: f64 = 10.0;
+/// The maximum ratio of the API server's CPU time per request to that of kube-apiserver and etcd. The rate has no target,
+/// because the client shares the CPUs with the servers.
+const TARGET_CPU_RATIO: f64 = 0.1;
 /// How long a new RoleBinding or object may take to reach kube-apiserver's caches.
 const CACHE_TIMEOUT: Duration = Duration::from_secs(30);
 /// kube-apiserver delays the creates of a custom resource during the first five seconds of its CRD.
@@ -84,22 +88,42 @@ impl Operation {
     }
 }
 
-/// Measures each operation for `duration` per server, and prints the table. `servers` holds the administrators of the
-/// API server and of kube-apiserver. Returns the operations that miss the target.
-pub(super) async fn run(servers: [HttpOptions; 2], kind: ObjectKind, duration: Duration) -> Result<Vec<String>> {
-    let mut clients = Vec::new();
-    for admin in servers {
-        clients.push(Clients::prepare(admin, kind).await?);
+/// One side of the comparison.
+pub(super) struct Side {
+    pub(super) admin: HttpOptions,
+    /// The processes that serve the requests.
+    pub(super) pids: Vec<u32>,
+}
+
+impl Side {
+    fn cpu_time(&self) -> Result<Duration> {
+        self.pids.iter().copied().map(cpu_time).sum()
     }
-    println!(
-        "{:<36} {:>26} {:>26}",
-        format!("{} ({CONNECTIONS} connections)", kind.plural()),
-        "API server",
-        "kube-apiserver"
-    );
-    println!("{:<36} {1:>8} {2:>8} {3:>8} {1:>8} {2:>8} {3:>8}    ratio", "", "p50 ms", "p99 ms", "ops/s");
-    let mut missed = Vec::new();
+
+    /// Divides the CPU time since the sample `before` among `requests`.
+    fn cpu_micros_per_request(&self, before: Duration, requests: &Latencies) -> Result<f64> {
+        Ok((self.cpu_time()? - before).as_secs_f64() * 1e6 / requests.request_count() as f64)
+    }
+}
+
+/// Measures each operation for `duration` per side, and prints the table. The first side is the API server.
+pub(super) async fn run(
+    sides: &[Side; 2],
+    kind: ObjectKind,
+    duration: Duration,
+    missed: &mut MissedTargets,
+) -> Result<()> {
+    let mut clients = Vec::new();
+    for side in sides {
+        clients.push(Clients::prepare(side.admin.clone(), kind).await?);
+    }
+    let title = format!("{} ({CONNECTIONS} connections)", kind.plural());
+    println!("{title:<30} {:>35} {:>35} {:>15}", "API server", "kube-apiserver and etcd", "ratios");
+    let columns = format!("{:>8} {:>8} {:>8} {:>8}", "p50 ms", "p99 ms", "ops/s", "CPU µs");
+    println!("{:<30} {columns} {columns} {:>7} {:>7}", "", "ops/s", "CPU");
     for operation in Operation::ALL {
+        // The samples span the other side's turns too, so that they include deferred work such as checkpoints.
+        let cpu_before = [sides[0].cpu_time()?, sides[1].cpu_time()?];
         let mut results = [Latencies::default(), Latencies::default()];
         for _ in 0..ROUNDS {
             for (clients, results) in clients.iter().zip(&mut results) {
@@ -109,12 +133,19 @@ pub(super) async fn run(servers: [HttpOptions; 2], kind: ObjectKind, duration: D
             }
         }
         let [ours, theirs] = results;
-        let ratio = ours.requests_per_second() / theirs.requests_per_second();
-        println!("{:<36} {ours} {theirs} {ratio:>8.2}", operation.name());
-        missed.extend((ratio < TARGET_RATIO).then(|| format!("{} of {}", operation.name(), kind.plural())));
+        let our_cpu = sides[0].cpu_micros_per_request(cpu_before[0], &ours)?;
+        let their_cpu = sides[1].cpu_micros_per_request(cpu_before[1], &theirs)?;
+        let cpu_ratio = our_cpu / their_cpu;
+        let rate_ratio = ours.requests_per_second() / theirs.requests_per_second();
+        let name = operation.name();
+        println!("{name:<30} {ours} {our_cpu:>8.0} {theirs} {their_cpu:>8.0} {rate_ratio:>7.2} {cpu_ratio:>7.3}");
+
+        let figure = |quantity, value| Figure::new(&format!("{}/{name}/{quantity}", kind.plural()), value);
+        figure("rate", ours.requests_per_second()).with_peer(theirs.requests_per_second()).record()?;
+        missed.check(&figure("cpu", our_cpu).with_peer(their_cpu).with_target(Bound::RatioAtMost(TARGET_CPU_RATIO)))?;
     }
-    println!("target: at least {TARGET_RATIO} times the rate of kube-apiserver\n");
-    Ok(missed)
+    println!("target: at most {TARGET_CPU_RATIO} times the CPU time per request of kube-apiserver and etcd\n");
+    Ok(())
 }
 
 /// The connections of a ServiceAccount to one server.

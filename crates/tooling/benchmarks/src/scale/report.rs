@@ -105,7 +105,7 @@ impl Measurement {
         self.latencies.len() as f64
     }
 
-    fn cpu_millis_per_pod(&self) -> f64 {
+    pub(super) fn cpu_millis_per_pod(&self) -> f64 {
         self.load_usage.cpu_seconds() * 1e3 / self.pods()
     }
 }

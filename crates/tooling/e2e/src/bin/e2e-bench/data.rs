@@ -61,7 +61,7 @@ struct Setup<'a> {
 
 pub(super) fn run(options: &Options) -> Result<()> {
     let (artifacts, registry) = (Artifacts::from_environment()?, Registry::start()?);
-    let image = DebianImage::LOAD_TOOLS.push(&registry, &cache_directory()?)?;
+    let image = DebianImage::LOAD_TOOLS.push(&registry, &DebianImage::cache_dir()?)?;
     let download_port = servers::start_download_server()?;
     let measure = |artifacts, mut host_flags: Vec<String>| {
         host_flags.push(format!("--node-allow-host-port={download_port}"));

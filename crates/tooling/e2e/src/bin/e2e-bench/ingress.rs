@@ -4,7 +4,6 @@
 //! proxy. The host has no route to Pods, so that proxy reaches the Pod through a LoadBalancer port. The rate of the
 //! port alone is measured too, as an upper bound for any HTTP proxy on this path.
 
-use crate::cache_directory;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use e2e::ingress::{LISTEN_FLAG, Site, free_port, single_port_flag, wait_until_asleep};
@@ -20,7 +19,7 @@ const CLUSTER: &str = "bench";
 pub(super) struct Options {
     /// Number of measured rounds. One additional round runs first, to fill the caches
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
-    runs: u32,
+    pub(super) runs: u32,
     /// Requests per round and proxy
     #[arg(long, default_value_t = 10_000)]
     requests: u32,
@@ -30,6 +29,9 @@ pub(super) struct Options {
     /// Measure only the sleep modes, with a PostgreSQL application
     #[arg(long)]
     only_sleep_modes: bool,
+    /// Skip the suspension of a 4Gi node
+    #[arg(long)]
+    pub(super) no_large_node: bool,
     /// Measure only `deploy`
     #[arg(long, conflicts_with = "only_sleep_modes")]
     only_deploy: bool,
@@ -43,13 +45,13 @@ pub(super) fn run(options: &Options) -> Result<()> {
         measure_nginx(options)?;
         crate::deploy::run(options.runs)?;
     }
-    crate::suspension::run(options.runs)
+    crate::suspension::run(options)
 }
 
 fn measure_nginx(options: &Options) -> Result<()> {
     let artifacts = Artifacts::from_environment()?;
     let registry = Registry::start()?;
-    let manifest = deployment(&DebianImage::NGINX.push(&registry, &cache_directory()?)?).to_string();
+    let manifest = deployment(&DebianImage::NGINX.push(&registry, &DebianImage::cache_dir()?)?).to_string();
     let env = TestEnv::new(artifacts, &[&registry.serve_flag(), LISTEN_FLAG, &single_port_flag()?])?;
     let kubectl = env.cluster(CLUSTER, &["--hold=1"])?;
     registry.create_secret(&kubectl, "registry")?;

@@ -10,11 +10,12 @@ mod wake;
 
 use anyhow::{Context, Result};
 use clap::Parser;
+use e2e::DebianImage;
 use std::path::PathBuf;
 
 /// The flags that xtask handles and removes.
 const BUILD_FLAGS: &str = "Build options:
-      --release   Build the control plane with optimisations. `market` and the node agent always have them
+      --release   Measure a release build. This is the default
       --no-build  Measure the programs in `E2E_ARTIFACTS` (see `cargo xtask artifacts`)";
 
 #[derive(Parser)]
@@ -32,6 +33,9 @@ enum Benchmark {
     Market(market::Options),
     #[command(after_help = BUILD_FLAGS)]
     Wake(wake::Options),
+    /// Build the Debian images of `cargo xtask bench headline`, unless they are cached
+    #[command(hide = true)]
+    BuildImages,
 }
 
 fn main() -> Result<()> {
@@ -42,10 +46,18 @@ fn main() -> Result<()> {
         Benchmark::Simulator(options) => links::simulator::run(&options),
         Benchmark::Market(options) => market::run(&options),
         Benchmark::Wake(options) => wake::run(&options),
+        Benchmark::BuildImages => build_images(),
     }
 }
 
-/// Returns `target/tmp`, in which the benchmarks cache their images.
+fn build_images() -> Result<()> {
+    for image in suspension::IMAGES {
+        image.build_layer(&DebianImage::cache_dir()?)?;
+    }
+    Ok(())
+}
+
+/// Returns `target/tmp`, which holds the cache directory of a baseline.
 fn cache_directory() -> Result<PathBuf> {
     let program = std::env::current_exe()?;
     Ok(program.ancestors().nth(2).context("this program is not in a target directory")?.join("tmp"))

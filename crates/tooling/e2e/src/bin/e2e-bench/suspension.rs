@@ -3,12 +3,12 @@
 //! The workload is PostgreSQL with a volume, and a CGI script that counts its rows. The memory in use is the node's size
 //! minus `MemAvailable`, just before the sleep.
 
-use crate::cache_directory;
-use crate::ingress::measure_medians;
+use crate::ingress::{Options, measure_medians};
 use anyhow::{Context, Result};
 use e2e::ingress::{LISTEN_FLAG, Site};
 use e2e::{Artifacts, DebianImage, Kubectl, Registry, TestEnv, WAIT_TIMEOUT, until};
 use std::time::{Duration, Instant};
+use test_artifacts::{Bound, Figure};
 
 const CLUSTER: &str = "bench";
 const MANIFESTS: [&str; 2] = [
@@ -17,21 +17,27 @@ const MANIFESTS: [&str; 2] = [
 ];
 /// Lets the work that follows a wake or a sleep end before the next measurement.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
+const TARGET_FIRST_BYTE_SECONDS: f64 = 0.4;
+pub(super) const IMAGES: [DebianImage; 2] = [DebianImage::POSTGRES, DebianImage::WEB];
 
-pub(super) fn run(runs: u32) -> Result<()> {
+pub(super) fn run(options: &Options) -> Result<()> {
+    let runs = options.runs;
     let registry = Registry::start()?;
-    for image in [DebianImage::POSTGRES, DebianImage::WEB] {
-        image.push(&registry, &cache_directory()?)?;
+    for image in IMAGES {
+        image.push(&registry, &DebianImage::cache_dir()?)?;
     }
     let env = TestEnv::new(Artifacts::from_environment()?, &[&registry.serve_flag(), LISTEN_FLAG])?;
     let [stop, ..] = measure(&env, &registry, "stop", 512, runs)?;
     let [small, small_saved, small_used] = measure(&env, &registry, "suspend", 512, runs)?;
-    let [large, large_saved, large_used] = measure(&env, &registry, "suspend", 4096, runs)?;
-    println!("first byte from suspension: {small:.2} s (target: at most 0.5)");
+    println!("first byte from suspension: {small:.2} s (target: at most {TARGET_FIRST_BYTE_SECONDS})");
     println!("suspend / stop: {:.2} (target: at most 0.2)", small / stop);
-    println!("4Gi / 512Mi: {:.2} (target: at most 1.5)", large / small);
-    let (small_ratio, large_ratio) = (small_saved / small_used, large_saved / large_used);
-    println!("saved / in use: {small_ratio:.2} at 512Mi, {large_ratio:.2} at 4Gi (target: at most 1.2)");
+    println!("saved / in use at 512Mi: {:.2} (target: at most 1.2)", small_saved / small_used);
+    Figure::new("first-byte", small).with_peer(stop).with_target(Bound::AtMost(TARGET_FIRST_BYTE_SECONDS)).record()?;
+    if !options.no_large_node {
+        let [large, large_saved, large_used] = measure(&env, &registry, "suspend", 4096, runs)?;
+        println!("4Gi / 512Mi: {:.2} (target: at most 1.5)", large / small);
+        println!("saved / in use at 4Gi: {:.2} (target: at most 1.2)", large_saved / large_used);
+    }
     env.teardown()
 }
 

@@ -7,6 +7,10 @@ use e2e::{Artifacts, DebianImage, IMAGE, Kubectl, Registry, TestEnv, WAIT_TIMEOU
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
+use test_artifacts::{Bound, Figure};
+
+/// The maximum ratio of the time with a large image and a volume to the time with busybox.
+const TARGET_POSTGRES_RATIO: f64 = 2.0;
 
 #[derive(Args)]
 pub(super) struct Options {
@@ -30,7 +34,7 @@ struct Case<'a> {
 pub(super) fn run(options: &Options) -> Result<()> {
     let artifacts = Artifacts::from_environment()?;
     let registry = Registry::start()?;
-    let postgres_image = DebianImage::POSTGRES.push(&registry, &cache_directory()?)?;
+    let postgres_image = DebianImage::POSTGRES.push(&registry, &DebianImage::cache_dir()?)?;
     let env = TestEnv::new(artifacts.clone(), &[&registry.serve_flag()])?;
     let baseline_cache_flag = format!("--cache={}", cache_directory()?.join("baseline-cache").display());
     let baseline_env = options.baseline.as_ref().map(|directory| {
@@ -68,7 +72,10 @@ pub(super) fn run(options: &Options) -> Result<()> {
         println!("{name:<22} {minimum:>8.2} {median:>8.2} {maximum:>8.2}");
         medians.push(median);
     }
-    println!("postgres-and-volume / busybox: {:.2} (target: at most 2)", medians[1] / medians[0]);
+    println!("postgres-and-volume / busybox: {:.2} (target: at most {TARGET_POSTGRES_RATIO})", medians[1] / medians[0]);
+    Figure::new("busybox", medians[0]).record()?;
+    let postgres = Figure::new("postgres", medians[1]).with_peer(medians[0]);
+    postgres.with_target(Bound::RatioAtMost(TARGET_POSTGRES_RATIO)).record()?;
     if let Some(baseline_median) = medians.get(2) {
         println!("busybox / baseline-busybox: {:.2} (target: at most 1.3)", medians[0] / baseline_median);
     }
