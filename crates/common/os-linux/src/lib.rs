@@ -1,4 +1,4 @@
-//! The only crate with `unsafe`: Linux calls that the safe wrappers leave out.
+//! Linux calls that the safe wrappers leave out. Only this crate and `allocator` have `unsafe`.
 
 pub mod child;
 mod deprecated;

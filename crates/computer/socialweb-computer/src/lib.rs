@@ -117,6 +117,9 @@ fn run(paths: &Paths, output: Format, command: Command) -> anyhow::Result<ExitCo
 const EVENT_INTERVAL: u32 = 4;
 
 fn block_on<T>(future: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    // Best effort: without these threads, an idle process keeps its unused pages.
+    #[cfg(feature = "jemalloc")]
+    let _ = allocator::start_background_threads();
     tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .event_interval(EVENT_INTERVAL)
