@@ -4,7 +4,7 @@ use crate::api_server::Api;
 use crate::certificates::AutomaticCertificates;
 use crate::cloud_account::CloudAccount;
 use crate::config::{Config, UsageConfig};
-use crate::link::LinkHandover;
+use crate::link_endpoint::LinkHandover;
 use crate::listen::SharedPorts;
 use applications::Runtime;
 use remote_disks::RemoteDisks;

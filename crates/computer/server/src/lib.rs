@@ -36,6 +36,7 @@ mod ingress;
 mod ingress_warnings;
 mod inventory;
 mod link;
+mod link_endpoint;
 mod listen;
 mod local_host;
 mod monitoring;

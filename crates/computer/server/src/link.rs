@@ -6,19 +6,15 @@
 //! to the endpoint of its cluster's owner. Every endpoint forwards the streams of the other replicas' clusters, so a node
 //! of an earlier release can stay at the ticket.
 
-mod handover;
 mod owners;
 mod reachability;
 mod usage;
 
-pub(crate) use self::handover::LinkHandover;
-pub(crate) use self::owners::ACCEPTS_LINKS;
-
 use self::reachability::Reachability;
 use self::usage::Role;
 use crate::components::Core;
-use crate::config::Config;
-use anyhow::{Context, Result};
+use crate::link_endpoint::{bind, local_address};
+use anyhow::Result;
 use api::cluster_link::{ClusterLink, ClusterLinkPhase, ClusterLinkStatus};
 use controller_runtime::{ApiKind, Client, ClientError, DeleteOptions, Patch};
 use links::relay::OwnEndpoints;
@@ -29,7 +25,7 @@ use serde_json::json;
 use server_base::findings::Finding;
 use server_base::tasks::spawn_until_shutdown;
 use std::io::ErrorKind;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -71,15 +67,6 @@ fn replica_key(server_key: &SecretKey, replica_name: &str) -> SecretKey {
     SecretKey::from_bytes(tag.as_ref().try_into().expect("SHA-256 has the length of a key"))
 }
 
-/// Binds an endpoint that reaches the server's own relay without the public address.
-async fn bind(config: &Config, key: SecretKey, options: links::Options) -> Result<Endpoint> {
-    let endpoint = match own_relay(config) {
-        Some((host, address)) => Endpoint::bind_with_local_relay(key, options, host, address).await,
-        None => Endpoint::bind(key, options).await,
-    };
-    endpoint.context("cannot start the link endpoint")
-}
-
 /// Binds an endpoint until `tasks` shuts down.
 async fn bind_own(core: &Core, key: SecretKey, options: links::Options, tasks: &mut TaskSet) -> Result<Endpoint> {
     let endpoint = bind(&core.config, key, options).await?;
@@ -91,19 +78,6 @@ async fn bind_own(core: &Core, key: SecretKey, options: links::Options, tasks: &
     let closing = endpoint.clone();
     tasks.on_shutdown("link endpoint", async move { closing.close().await });
     Ok(endpoint)
-}
-
-/// Returns the host name and the local address of the link relay on the gateway's port.
-fn own_relay(config: &Config) -> Option<(&str, IpAddr)> {
-    let (gateway, relay) = config.gateway.as_ref().zip(config.relays.link.as_ref())?;
-    // The URL has another port if a router forwards that one to the gateway.
-    let host = relay.host_str().filter(|_| relay.port_or_known_default() == Some(gateway.listen.port()))?;
-    Some((host, local_address(gateway.listen).ip()))
-}
-
-/// Returns the address at which this host reaches a listener.
-fn local_address(listen: SocketAddr) -> SocketAddr {
-    if listen.ip().is_unspecified() { (Ipv4Addr::LOCALHOST, listen.port()).into() } else { listen }
 }
 
 /// Binds the endpoint of this process, until `tasks` shuts down. Returns `None` if no relay is configured.

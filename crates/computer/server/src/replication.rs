@@ -11,6 +11,7 @@ mod locks;
 mod membership;
 mod migration;
 
+pub(crate) use self::flags::ACCEPTS_LINKS;
 pub(crate) use self::identity::shared_secret;
 pub(crate) use self::membership::Membership;
 pub use self::migration::reserve_first_start;

@@ -12,7 +12,7 @@ mod signals;
 pub(crate) use self::resources::Resources;
 pub(crate) use self::signals::{Request, Requests, forward_signals};
 
-use crate::link::LinkHandover;
+use crate::link_endpoint::LinkHandover;
 use crate::replication::Replication;
 use apiserver::streams::TunnelHub;
 use runtime::Shutdown;

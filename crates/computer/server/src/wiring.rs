@@ -21,6 +21,7 @@ use crate::components::{Core, NodeResources};
 use crate::config::UsageConfig;
 use crate::gateway::BoundGateway;
 use crate::ingress::Ingress;
+use crate::link_endpoint::LinkHandover;
 use crate::listen::SharedPorts;
 use crate::local_host::{self, LocalHost};
 use crate::node_hosts::NodeHosts;
@@ -135,7 +136,7 @@ impl Core {
         let acme = AutomaticCertificates::new((&config, options), storage.vault.clone(), &api.server, &checks)?;
         let config = Arc::new(config);
         Ok(Self {
-            link_handover: link::LinkHandover::new(config.clone()),
+            link_handover: LinkHandover::new(config.clone()),
             config,
             operator_info: options.operator_info.clone(),
             no_short_names: options.no_short_names,

@@ -1,6 +1,7 @@
 //! Tells each remote node the endpoint of the replica that owns its cluster. [`links::owner`] describes the protocol.
 
 use super::replica_key;
+use crate::replication::ACCEPTS_LINKS;
 use axum::Router;
 use axum::extract::State;
 use axum::routing::get;
@@ -13,8 +14,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// The key in [`Member::shared_flags`] of a replica whose own endpoint accepts nodes. Those of earlier releases only dial.
-pub(crate) const ACCEPTS_LINKS: &str = "accepts-links";
 /// How long this replica may take to see that it has received a shard. It reads the table every second.
 const HANDOVER_DELAY: Duration = Duration::from_secs(3);
 

@@ -4,7 +4,7 @@
 //! long as it runs must be added here.
 
 use crate::components::Core;
-use crate::link::LinkHandover;
+use crate::link_endpoint::LinkHandover;
 use anyhow::{Context, Result, ensure};
 use remote_disks::RemoteDisks;
 use server_base::providers::NodeHost;

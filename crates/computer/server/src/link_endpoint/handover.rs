@@ -39,7 +39,7 @@ impl LinkHandover {
     }
 
     /// Forwards each dumbpipe stream of `endpoint` to the API as a TCP connection.
-    pub(super) fn serve(&self, endpoint: Endpoint, api_address: SocketAddr, tasks: &TaskSet) {
+    pub(crate) fn serve(&self, endpoint: Endpoint, api_address: SocketAddr, tasks: &TaskSet) {
         endpoint.serve(dumbpipe::ALPN, self.forwarder.handler(api_address));
         let disconnect = self.disconnect.clone();
         let shutdown = tasks.shutdown().clone();

@@ -1,0 +1,32 @@
+//! Binds the link endpoints of this process, and hands them over to the next one.
+
+mod handover;
+
+pub(crate) use self::handover::LinkHandover;
+
+use crate::config::Config;
+use anyhow::{Context, Result};
+use links::{Endpoint, SecretKey};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+/// Binds an endpoint that reaches the server's own relay without the public address.
+pub(crate) async fn bind(config: &Config, key: SecretKey, options: links::Options) -> Result<Endpoint> {
+    let endpoint = match own_relay(config) {
+        Some((host, address)) => Endpoint::bind_with_local_relay(key, options, host, address).await,
+        None => Endpoint::bind(key, options).await,
+    };
+    endpoint.context("cannot start the link endpoint")
+}
+
+/// Returns the host name and the local address of the link relay on the gateway's port.
+fn own_relay(config: &Config) -> Option<(&str, IpAddr)> {
+    let (gateway, relay) = config.gateway.as_ref().zip(config.relays.link.as_ref())?;
+    // The URL has another port if a router forwards that one to the gateway.
+    let host = relay.host_str().filter(|_| relay.port_or_known_default() == Some(gateway.listen.port()))?;
+    Some((host, local_address(gateway.listen).ip()))
+}
+
+/// Returns the address at which this host reaches a listener.
+pub(crate) fn local_address(listen: SocketAddr) -> SocketAddr {
+    if listen.ip().is_unspecified() { (Ipv4Addr::LOCALHOST, listen.port()).into() } else { listen }
+}
