@@ -8,8 +8,9 @@ use rustix::io::Errno;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::task::JoinSet;
 
 const MAX_PROFILES: usize = 8192;
 const MAX_PROFILES_PER_CLUSTER: usize = 16;
@@ -59,25 +60,30 @@ fn oldest<'a>(profiles: impl Iterator<Item = (&'a Key, &'a Profile)>) -> Option<
 }
 
 #[derive(Clone)]
-pub(super) struct Profiles(Arc<Mutex<State>>);
+pub(super) struct Profiles {
+    state: Arc<Mutex<State>>,
+    /// Dropping it aborts the task.
+    _sweeper: Arc<JoinSet<()>>,
+}
 
 impl Profiles {
     /// Starts a task that removes the profiles of deleted images, and ends after the last clone is dropped.
     pub(super) fn start() -> Self {
         let state = Arc::default();
-        runtime::spawn(sweep_periodically(Arc::downgrade(&state)));
-        Self(state)
+        let mut sweeper = JoinSet::new();
+        sweeper.spawn(sweep_periodically(Arc::clone(&state)));
+        Self { state, _sweeper: Arc::new(sweeper) }
     }
 
     pub(super) fn handle(&self, cluster: String, image: PathBuf) -> ProfileHandle {
-        ProfileHandle { state: self.0.clone(), key: Key { cluster, image } }
+        ProfileHandle { state: self.state.clone(), key: Key { cluster, image } }
     }
 }
 
-async fn sweep_periodically(state: Weak<Mutex<State>>) {
+async fn sweep_periodically(state: Arc<Mutex<State>>) {
     loop {
         tokio::time::sleep(SWEEP_INTERVAL).await;
-        let Some(state) = state.upgrade() else { return };
+        let state = state.clone();
         let _ = runtime::spawn_blocking(move || sweep(&state)).await;
     }
 }
