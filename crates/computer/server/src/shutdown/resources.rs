@@ -16,6 +16,8 @@ use tokio::time::Instant;
 
 /// How long a component may take to finish the operations that the stopped tasks have started.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(1);
+/// QUIC keeps a connection for up to 3 s if its peer does not acknowledge the close.
+const LINK_PORT_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 pub(crate) struct Resources {
@@ -37,9 +39,9 @@ impl Resources {
 
     /// Releases the locks, and tells the service manager. After an error, the process must exit.
     pub(super) async fn hand_over(&mut self) -> Result<()> {
-        self.wait_for_link_port().await?;
         self.close_host().await?;
         self.close_disks().await?;
+        self.wait_for_link_port().await?;
         self.state.unlock(OPERATION_TIMEOUT).await?;
         runtime::spawn_blocking(socket_handover::successor::release).await?.context("cannot notify the service manager")
     }
@@ -55,13 +57,13 @@ impl Resources {
 
     async fn wait_for_link_port(&self) -> Result<()> {
         let Some(address) = self.link_handover.udp_address.get() else { return Ok(()) };
-        let is_free = wait_until(|| UdpSocket::bind(address).is_ok()).await;
+        let is_free = wait_until(LINK_PORT_TIMEOUT, || UdpSocket::bind(address).is_ok()).await;
         ensure!(is_free, "the link endpoint still uses {address}");
         Ok(())
     }
 
     async fn close_host(&self) -> Result<()> {
-        let is_closed = wait_until(|| self.host.try_close()).await;
+        let is_closed = wait_until(OPERATION_TIMEOUT, || self.host.try_close()).await;
         ensure!(is_closed, "an operation on a VM is still in progress");
         Ok(())
     }
@@ -71,9 +73,9 @@ impl Resources {
     }
 }
 
-/// Returns whether `condition` holds within [`OPERATION_TIMEOUT`].
-async fn wait_until(condition: impl Fn() -> bool) -> bool {
-    let deadline = Instant::now() + OPERATION_TIMEOUT;
+/// Returns whether `condition` holds within `timeout`.
+async fn wait_until(timeout: Duration, condition: impl Fn() -> bool) -> bool {
+    let deadline = Instant::now() + timeout;
     while !condition() {
         if Instant::now() >= deadline {
             return false;

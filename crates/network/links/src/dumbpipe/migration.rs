@@ -106,15 +106,21 @@ impl Forwarder {
 
     async fn forward(self, stream: Stream, target: SocketAddr) {
         let connection = stream.connection().quic.clone();
-        // The `dumbpipe` program cannot migrate.
-        if connection.alpn() == super::ALPN {
-            return super::connect_and_forward(stream, target).await;
-        }
         let name = StreamName { peer: stream.peer(), connection: connection.stable_id() as u64, index: stream.index() };
         let (sender, replacement) = oneshot::channel();
         let stream = MigratingStream::new(stream, Side::Server, replacement.map(Result::ok).boxed());
-        self.streams.lock().insert(name, OpenStream { connection, replacement: sender, released: stream.released() });
-        super::connect_and_forward(stream, target).await;
+        let released = stream.released();
+        // The `dumbpipe` program cannot migrate.
+        if connection.alpn() != super::ALPN {
+            let open = OpenStream { connection: connection.clone(), replacement: sender, released: released.clone() };
+            self.streams.lock().insert(name, open);
+        }
+        // A stream keeps its endpoint's port, so it must not wait for a target that has stopped accepting connections.
+        let lost = async move { released.unless_triggered(connection.closed()).await };
+        tokio::select! {
+            () = super::connect_and_forward(stream, target) => {}
+            Some(_) = lost => {}
+        }
         self.streams.lock().remove(&name);
     }
 }

@@ -117,6 +117,12 @@ async fn a_closed_endpoint_frees_its_port_while_it_has_clones() {
     let client = endpoint.client(peer.ticket());
     open_echo(&client).await.unwrap();
     let _incoming = open_echo(&peer.client(endpoint.ticket())).await.unwrap();
+    let silent_target = TcpListener::bind(ANY_LOOPBACK_PORT).await.unwrap();
+    endpoint.serve(dumbpipe::ALPN, Forwarder::default().handler(silent_target.local_addr().unwrap()));
+    let mut forwarded = peer.client(endpoint.ticket()).open(dumbpipe::ALPN).await.unwrap();
+    forwarded.shutdown().await.unwrap();
+    let (mut accepted, _) = with_timeout(Acceptor::new(&silent_target, "the target").accept()).await;
+    with_timeout(accepted.read_u8()).await.unwrap_err();
     let address = *address_of(&endpoint).ip_addrs().next().unwrap();
     endpoint.close().await;
     with_timeout(async {
