@@ -8,7 +8,6 @@
 
 use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -17,14 +16,15 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use iroh::EndpointAddr;
 use iroh::address_lookup::{AddressLookup, PkarrResolver};
-use iroh::endpoint::{ConnectOptions, Connection};
+use iroh::endpoint::{ConnectOptions, Connection, QuicTransportConfig};
+use runtime::{Backoff, BackoffOptions};
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::error::describe;
 use crate::guard::Guard;
-use crate::liveness::{self, FrameCounts};
+use crate::liveness::{self, FrameCounts, PingRate};
 use crate::socket::Socket;
 use crate::stream::{FULL_RECEIVE_WINDOW, Notice, SharedConnection};
 use crate::{Endpoint, Error, Stream, Ticket, dumbpipe};
@@ -35,10 +35,9 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(20);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection without streams is closed after this time.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The interval between QUIC pings on a quiet connection.
-pub(crate) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
-/// The interval between checks of a pooled connection. A healthy connection receives a packet in each interval.
-const CHECK_INTERVAL: Duration = Duration::from_millis(2500);
+/// Delays the dials that follow a failed one. Handshakes are expensive, and the peer may have refused because of overload.
+const DIAL_BACKOFF: BackoffOptions =
+    BackoffOptions { initial: Duration::from_millis(100), max: Duration::from_secs(2), factor: 2.0, jitter: 0.5 };
 /// The interval between the dials that check whether the peer of a silent connection has restarted.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// The time that an unresponsive connection gets to recover once its peer is known to be reachable.
@@ -53,8 +52,39 @@ pub struct Client {
     pub(crate) ticket: Ticket,
     /// The endpoint that new streams go to. Clones share it.
     target: watch::Sender<Ticket>,
-    /// The number of failed dials since the last successful one. Clones share it.
-    failed_dials: Arc<AtomicUsize>,
+    /// Clones share it.
+    dial_state: Arc<Mutex<DialState>>,
+    detects_restarts: bool,
+}
+
+#[derive(Debug)]
+struct DialState {
+    /// The number of failed dials since the last successful one.
+    failures: usize,
+    backoff: Backoff,
+    next_dial_at: Instant,
+    ping_rate: PingRate,
+}
+
+impl DialState {
+    fn new() -> Self {
+        Self {
+            failures: 0,
+            backoff: Backoff::new(DIAL_BACKOFF),
+            next_dial_at: Instant::now(),
+            ping_rate: PingRate::High,
+        }
+    }
+
+    fn reset(&mut self) {
+        *self = Self { ping_rate: self.ping_rate, ..Self::new() };
+    }
+}
+
+#[derive(Clone, Copy)]
+struct DialOptions {
+    start_at: Instant,
+    ping_rate: PingRate,
     detects_restarts: bool,
 }
 
@@ -64,22 +94,37 @@ impl Client {
             endpoint,
             target: watch::Sender::new(ticket.clone()),
             ticket,
-            failed_dials: Arc::default(),
+            dial_state: Arc::new(Mutex::new(DialState::new())),
             detects_restarts: true,
         }
     }
 
     /// Returns the number of consecutive dials that have failed since the last call.
     pub(crate) fn take_failed_dials(&self) -> usize {
-        self.failed_dials.swap(0, Ordering::Relaxed)
+        std::mem::take(&mut self.dial_state.lock().failures)
+    }
+
+    /// Applies to later connections, except those for HTTP, on which a follower observes the peer.
+    pub(crate) fn set_ping_rate(&self, rate: PingRate) {
+        self.dial_state.lock().ping_rate = rate;
     }
 
     fn record_dial(&self, result: &DialResult) {
-        if result.is_ok() {
-            self.failed_dials.store(0, Ordering::Relaxed);
-        } else {
-            self.failed_dials.fetch_add(1, Ordering::Relaxed);
+        let mut state = self.dial_state.lock();
+        match result {
+            Ok(_) => state.reset(),
+            Err(Error::Timeout) => state.failures += 1,
+            Err(_) => {
+                state.failures += 1;
+                state.next_dial_at = Instant::now() + state.backoff.next_delay();
+            }
         }
+    }
+
+    fn dial_options(&self, alpn: &[u8]) -> DialOptions {
+        let state = self.dial_state.lock();
+        let ping_rate = if alpn == crate::http::ALPN { PingRate::High } else { state.ping_rate };
+        DialOptions { start_at: state.next_dial_at, ping_rate, detects_restarts: self.detects_restarts }
     }
 
     /// Sends new streams to `target`, and closes the connections to the former target after `grace_period`.
@@ -88,6 +133,7 @@ impl Client {
             return;
         }
         tracing::info!(peer = %target.id().fmt_short(), "connecting to another endpoint of the server");
+        self.dial_state.lock().reset();
         let former = self.target.send_replace(target);
         self.endpoint.pool().retire(&former, grace_period);
     }
@@ -127,7 +173,7 @@ impl Client {
             let (dial, is_new) = {
                 // The borrow excludes a redirect, which would miss this dial.
                 let ticket = target.borrow_and_update();
-                self.endpoint.pool().get_or_dial((ticket.clone(), alpn), self.detects_restarts)
+                self.endpoint.pool().get_or_dial((ticket.clone(), alpn), self.dial_options(alpn))
             };
             let dialed = tokio::select! {
                 biased;
@@ -171,18 +217,25 @@ pub(crate) struct Pool {
     socket: Socket,
     guard: Option<Guard>,
     discovery: Option<PkarrResolver>,
+    /// Replaces the endpoint's configuration, which has the low rate.
+    high_ping_rate: QuicTransportConfig,
     /// The runtime that bound the endpoint. It drives all connections.
     runtime: Handle,
     dials: Mutex<HashMap<PoolKey, Dial>>,
 }
 
 impl Pool {
-    pub(crate) fn new(socket: Socket, guard: Option<Guard>, discovery: Option<PkarrResolver>) -> Arc<Self> {
-        Arc::new(Self { socket, guard, discovery, runtime: Handle::current(), dials: Mutex::default() })
+    pub(crate) fn new(
+        socket: Socket,
+        guard: Option<Guard>,
+        discovery: Option<PkarrResolver>,
+        high_ping_rate: QuicTransportConfig,
+    ) -> Arc<Self> {
+        Arc::new(Self { socket, guard, discovery, high_ping_rate, runtime: Handle::current(), dials: Mutex::default() })
     }
 
     /// Returns the dial for `key`, and whether this call started it.
-    fn get_or_dial(self: &Arc<Self>, key: PoolKey, detects_restarts: bool) -> (Dial, bool) {
+    fn get_or_dial(self: &Arc<Self>, key: PoolKey, options: DialOptions) -> (Dial, bool) {
         let mut dials = self.dials.lock();
         if let Some(dial) = dials.get(&key).filter(|dial| is_pending_or_reusable(dial)) {
             return (dial.clone(), false);
@@ -190,7 +243,7 @@ impl Pool {
         let (sender, receiver) = oneshot::channel();
         let dial = receiver.shared();
         dials.insert(key.clone(), dial.clone());
-        self.runtime.spawn(Arc::clone(self).run_connection(key, detects_restarts, sender).boxed());
+        self.runtime.spawn(Arc::clone(self).run_connection(key, options, sender).boxed());
         (dial, true)
     }
 
@@ -209,13 +262,9 @@ impl Pool {
     }
 
     /// Dials, reports the result, and owns the connection until it closes.
-    async fn run_connection(
-        self: Arc<Self>,
-        key: PoolKey,
-        detects_restarts: bool,
-        result: oneshot::Sender<DialResult>,
-    ) {
-        let connection = self.dial(&key).await.map(SharedConnection::new);
+    async fn run_connection(self: Arc<Self>, key: PoolKey, options: DialOptions, result: oneshot::Sender<DialResult>) {
+        sleep_until(options.start_at).await;
+        let connection = self.dial(&key, options.ping_rate).await.map(SharedConnection::new);
         let _ = result.send(connection.as_ref().map(Arc::downgrade).map_err(Error::clone));
         if let Ok(connection) = connection {
             connection.quic.set_receive_window(FULL_RECEIVE_WINDOW);
@@ -225,7 +274,7 @@ impl Pool {
             };
             tokio::select! {
                 error = closed => connection.log_end(&describe(error)),
-                () = self.monitor(&key, &connection, detects_restarts) => {}
+                () = self.monitor(&key, &connection, options) => {}
             }
         }
         // The entry may already belong to a newer dial.
@@ -239,14 +288,14 @@ impl Pool {
     ///
     /// A restarted peer ignores the packets of its old connections, which looks the same as a network outage. If a
     /// second connection succeeds while the first stays unresponsive, the peer has restarted.
-    async fn monitor(&self, key: &PoolKey, connection: &Arc<SharedConnection>, detects_restarts: bool) {
+    async fn monitor(&self, key: &PoolKey, connection: &Arc<SharedConnection>, options: DialOptions) {
         let mut last = FrameCounts::of(&connection.quic);
         while !connection.is_idle_for(IDLE_TIMEOUT) {
             let before_last = last;
             last = FrameCounts::of(&connection.quic);
-            sleep(CHECK_INTERVAL).await;
+            sleep(options.ping_rate.check_interval()).await;
             let is_unresponsive = || liveness::is_unresponsive(before_last, last, FrameCounts::of(&connection.quic));
-            if detects_restarts && self.accepts_connection_while(key, is_unresponsive).await {
+            if options.detects_restarts && self.accepts_connection_while(key, is_unresponsive).await {
                 for _ in 0..RECOVERY_STEPS {
                     sleep(RECOVERY_PERIOD / RECOVERY_STEPS).await;
                 }
@@ -268,7 +317,7 @@ impl Pool {
         let probe = async {
             while is_wanted() {
                 tokio::select! {
-                    _ = ticks.tick() => dials.push(self.dial(key)),
+                    _ = ticks.tick() => dials.push(self.dial(key, PingRate::Low)),
                     Some(Ok(_)) = dials.next() => return true,
                 }
             }
@@ -277,8 +326,11 @@ impl Pool {
         timeout(DIAL_TIMEOUT, probe).await.unwrap_or(false)
     }
 
-    async fn dial(&self, (ticket, alpn): &PoolKey) -> Result<Connection, Error> {
+    async fn dial(&self, (ticket, alpn): &PoolKey, ping_rate: PingRate) -> Result<Connection, Error> {
         let mut options = ConnectOptions::new();
+        if ping_rate == PingRate::High {
+            options = options.with_transport_config(self.high_ping_rate.clone());
+        }
         if *alpn == dumbpipe::ALPN {
             options = options.with_additional_alpns(vec![dumbpipe::MULTIPLEXED_ALPN.to_vec()]);
         }

@@ -17,9 +17,10 @@ use iroh::{EndpointId, NetReportConfig, RelayConfig, RelayMode, SecretKey, Trans
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
-use crate::client::{KEEP_ALIVE_INTERVAL, Pool};
+use crate::client::Pool;
 use crate::error::describe;
 use crate::guard::Guard;
+use crate::liveness::PingRate;
 use crate::server::{Protocol, Server};
 use crate::socket::Socket;
 use crate::stream::INITIAL_RECEIVE_WINDOW;
@@ -79,7 +80,7 @@ impl Endpoint {
             .ca_tls_config(trusted_roots(&options)?)
             .dns_resolver(resolver.clone())
             .net_report_config(net_report)
-            .transport_config(transport_config(&options));
+            .transport_config(transport_config(&options, PingRate::Low));
         let builder = match options.udp {
             Udp::Auto if options.prefers_udp() => builder,
             Udp::Auto | Udp::Off => builder.clear_ip_transports(),
@@ -92,7 +93,7 @@ impl Endpoint {
         let discovery = discovery.map(|builder| builder.dns_resolver(resolver).build(iroh.tls_config().clone()));
         let ticket = ticket_of(&iroh, &options);
         let socket = Socket::new(iroh);
-        let pool = Pool::new(socket.clone(), guard, discovery);
+        let pool = Pool::new(socket.clone(), guard, discovery, transport_config(&options, PingRate::High));
         let server = Server::new(socket.clone(), options.limits);
         let accept_task = AbortOnDrop(runtime::spawn(Arc::clone(&server).run()));
         Ok(Self(Arc::new(Inner { socket, ticket, options, server, pool, _accept_task: accept_task })))
@@ -222,9 +223,9 @@ fn trusted_roots(options: &Options) -> Result<CaTlsConfig, Error> {
     }
 }
 
-fn transport_config(options: &Options) -> QuicTransportConfig {
+fn transport_config(options: &Options, ping_rate: PingRate) -> QuicTransportConfig {
     QuicTransportConfig::builder()
-        .keep_alive_interval(KEEP_ALIVE_INTERVAL)
+        .keep_alive_interval(ping_rate.ping_interval())
         .max_concurrent_bidi_streams(options.limits.streams_per_connection.into())
         .max_concurrent_uni_streams(0_u32.into())
         .receive_window(INITIAL_RECEIVE_WINDOW)

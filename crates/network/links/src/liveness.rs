@@ -6,6 +6,29 @@ use iroh::endpoint::{Connection, PathId};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
+/// How often the dialing side pings a quiet connection. Pings are most of the cost of an idle link.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PingRate {
+    High,
+    /// For a connection whose peer another connection observes at the high rate.
+    Low,
+}
+
+impl PingRate {
+    pub(crate) fn ping_interval(self) -> Duration {
+        match self {
+            Self::High => Duration::from_secs(2),
+            // iroh allows no longer interval.
+            Self::Low => Duration::from_secs(5),
+        }
+    }
+
+    /// A healthy connection receives a packet in each such interval.
+    pub(crate) fn check_interval(self) -> Duration {
+        self.ping_interval() * 5 / 4
+    }
+}
+
 /// The counters of a connection at one moment.
 #[derive(Clone, Copy)]
 pub(crate) struct FrameCounts {

@@ -18,6 +18,7 @@ use http::{Request, StatusCode};
 use tokio::time::{sleep, timeout};
 
 use super::{Assignment, KEY_HEADER, KNOWN_OWNER_HEADER, PATH};
+use crate::liveness::PingRate;
 use crate::{Client, EndpointId, Error, Ticket, liveness};
 
 /// The time that a former owner gets to finish its requests.
@@ -96,12 +97,15 @@ impl Follower {
     }
 
     fn use_servers_ticket(&mut self, assignment: Assignment, pause: Duration) {
+        self.client.set_ping_rate(PingRate::High);
         self.client.redirect(self.client.ticket().clone(), Duration::ZERO);
         self.pause = pause;
         self.assignment = assignment;
     }
 
     fn accept(&mut self, assignment: Assignment, grace_period: Duration) {
+        let observes_owner = assignment.replicas.contains(&assignment.owner);
+        self.client.set_ping_rate(if observes_owner { PingRate::Low } else { PingRate::High });
         self.client.redirect(self.ticket_of(assignment.owner), grace_period);
         self.pause = if assignment.replicas.is_empty() { INTERVAL_WITHOUT_REPLICAS } else { MIN_INTERVAL };
         self.assignment = assignment;

@@ -54,3 +54,15 @@ async fn one_peer_cannot_take_all_streams() {
     assert_eq!(open_echo(&client).await.unwrap_err().kind(), ErrorKind::ConnectionReset);
     open_echo(&testing::endpoint().await.client(server.ticket())).await.unwrap();
 }
+
+#[tokio::test]
+async fn a_client_slows_down_while_its_dials_fail() {
+    let server = bind(links::testing::options()).await;
+    let client = links::testing::endpoint().await.client(server.ticket());
+    let started_at = std::time::Instant::now();
+    for _ in 0..6 {
+        client.open(b"test/unserved").await.unwrap_err();
+    }
+    assert!(started_at.elapsed().as_millis() >= 1500);
+    open_echo(&client).await.unwrap();
+}
