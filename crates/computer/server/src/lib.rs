@@ -64,6 +64,7 @@ mod takedowns;
 mod usage;
 mod validation;
 mod volume_flush;
+mod volume_sizes;
 mod webhook;
 mod wiring;
 

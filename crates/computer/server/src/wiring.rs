@@ -311,6 +311,7 @@ impl Core {
         tasks: &mut TaskSet,
     ) {
         let Self { config, api, nodes, .. } = self;
+        crate::volume_sizes::start(informers, api.tunnels.clone(), tasks);
         let copier = self.transfers.volume_copier();
         let options = config.volumes.clone().with_inventory(api.inventory.clone());
         let hosts = self.node_hosts();

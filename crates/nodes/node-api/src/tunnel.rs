@@ -10,6 +10,7 @@
 //! | `POST /portforward/<ns>/<pod>/<uid>?port=N` | raw bytes both ways |
 //! | `CONNECT <address>:<port>` | a TCP connection from the node, to a Pod or to the node itself |
 //! | `POST /flush` | `ok`, after the cached data of all persistent volumes is on their disks |
+//! | `POST /check-sizes` | `ok`. The agent soon asks for the sizes of its volumes, which it otherwise does once a minute |
 //! | `POST /freeze` | [`Frozen`](crate::suspension::Frozen), once the node is ready to be [suspended](crate::suspension) |
 //! | `POST /thaw` | `ok`, once the containers run again |
 //! | `POST /handover` | `ok`. The agent opens another tunnel, and serves this one until the server closes it. See [`HANDOVER_HEADER`] |

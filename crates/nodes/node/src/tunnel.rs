@@ -85,6 +85,7 @@ async fn serve_and_reconnect(
         match tokio::time::timeout(options.open_timeout, open(config, transport)).await {
             Ok(Ok(upgraded)) => {
                 backoff.reset();
+                crate::pod::persistent::request_size_check();
                 let (handed_over, (closed_sender, closed)) = (Shutdown::new(), tokio::sync::oneshot::channel::<()>());
                 let serving = serve(upgraded, handler.clone(), options, handed_over.clone());
                 tunnels.spawn(async move {

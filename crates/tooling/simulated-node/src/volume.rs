@@ -21,10 +21,13 @@ use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// How often mounted volumes are checked for expansion, and failed detachments are retried.
 const SYNC_INTERVAL: Duration = Duration::from_secs(3);
+/// As in the agent.
+const SYNCS_PER_SIZE_CHECK: u64 = 20;
 
 /// A persistent volume that a machine has open for writing.
 ///
@@ -91,6 +94,7 @@ pub(crate) struct Volumes {
     /// Serves the disks of a rented node.
     gateway: Option<links::Client>,
     by_handle: Mutex<BTreeMap<String, Volume>>,
+    is_size_check_requested: AtomicBool,
 }
 
 #[derive(Default)]
@@ -103,7 +107,19 @@ struct Volume {
 impl Volumes {
     pub(crate) fn new(client: Client, node_name: &str, guest: Arc<Guest>, gateway: Option<links::Client>) -> Self {
         let service_path = format!("/nodes/{node_name}/{SERVICE}");
-        Self { client, service_path, guest, gateway, by_handle: Mutex::default() }
+        Self {
+            client,
+            service_path,
+            guest,
+            gateway,
+            by_handle: Mutex::default(),
+            is_size_check_requested: AtomicBool::new(false),
+        }
+    }
+
+    /// Makes the next sync check all mounted volumes for expansion.
+    pub(crate) fn request_size_check(&self) {
+        self.is_size_check_requested.store(true, Ordering::Relaxed);
     }
 
     /// Mounts a volume for a Pod. The caller calls [`release`](Self::release) even on failure, because a request may
@@ -122,6 +138,7 @@ impl Volumes {
         let attachment: Attachment = self.call(&Request::Attach { handle: claim.handle.clone() }).await?;
         let device = Device::open(&attachment.address, &self.guest, self.gateway.as_ref())?;
         let mounted = MountedVolume::open(device, attachment, claim, self.guest.clone()).await?;
+        self.request_size_check();
         Ok(mount.insert(mounted).clone())
     }
 
@@ -151,8 +168,14 @@ impl Volumes {
     }
 
     pub(crate) async fn sync_periodically(&self) -> Infallible {
+        let mut round = 0_u64;
         loop {
             tokio::time::sleep(SYNC_INTERVAL).await;
+            round += 1;
+            let is_requested = self.is_size_check_requested.swap(false, Ordering::Relaxed);
+            if !is_requested && !round.is_multiple_of(SYNCS_PER_SIZE_CHECK) {
+                continue;
+            }
             let handles: Vec<String> = self.by_handle.lock().keys().cloned().collect();
             for handle in handles {
                 self.sync(&handle).await;
@@ -176,6 +199,7 @@ impl Volumes {
         };
         if let Err(error) = result {
             tracing::debug!(handle, error = error_chain(&error), "a simulated node cannot sync a volume");
+            self.request_size_check();
         }
     }
 

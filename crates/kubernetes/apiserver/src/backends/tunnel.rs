@@ -209,6 +209,17 @@ impl TunnelHub {
         self.command(cluster, node, "flush").await.map(drop)
     }
 
+    /// Makes the connected nodes of a cluster compare their file systems with the sizes of their volumes. It does not wait
+    /// for them. An agent of an earlier release rejects the request, and polls instead.
+    pub fn request_size_checks(&self, cluster: &str) {
+        for (_, tunnel) in self.tunnels().iter().filter(|((owner, _), _)| owner == cluster) {
+            let request = Request::post("http://node/check-sizes").body(empty()).expect("the URL is valid");
+            let mut sender = tunnel.sender.clone();
+            let limit = self.options.answer_timeout;
+            runtime::spawn(async move { drop(tokio::time::timeout(limit, sender.send_request(request)).await) });
+        }
+    }
+
     async fn command(&self, cluster: &str, node: &str, name: &str) -> Result<Response<Incoming>, ApiError> {
         let request = Request::post(format!("http://node/{name}")).body(empty()).map_err(ApiError::internal)?;
         self.send_to_agent(cluster, node, request).await

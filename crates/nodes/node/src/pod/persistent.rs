@@ -23,12 +23,22 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// The parent of all volume mount points. It is outside the Pod directories, because those are removed recursively.
 const MOUNT_ROOT: &str = "/run/volumes";
-/// How often mounted volumes are checked for expansion, and failed detachments are retried.
+/// How often requested size checks run, and failed detachments are retried.
 const SYNC_INTERVAL: Duration = Duration::from_secs(3);
+/// Sizes are also checked without a request, because a server of an earlier release sends none.
+const SYNCS_PER_SIZE_CHECK: u64 = 20;
+
+static IS_SIZE_CHECK_REQUESTED: AtomicBool = AtomicBool::new(false);
+
+/// Makes the next sync check all mounted volumes for expansion.
+pub(crate) fn request_size_check() {
+    IS_SIZE_CHECK_REQUESTED.store(true, Ordering::Relaxed);
+}
 
 /// The persistent volumes that this node uses.
 pub(crate) struct PersistentVolumes {
@@ -116,9 +126,11 @@ impl PersistentVolumes {
         let volumes = Arc::new(Self { control_plane, recorder, volumes: Mutex::default() });
         let task_volumes = volumes.clone();
         runtime::spawn(async move {
-            loop {
+            for round in 1_u64.. {
                 tokio::time::sleep(SYNC_INTERVAL).await;
-                for handle in task_volumes.matching_handles(|_| true) {
+                let is_requested = IS_SIZE_CHECK_REQUESTED.swap(false, Ordering::Relaxed);
+                let checks_sizes = is_requested || round.is_multiple_of(SYNCS_PER_SIZE_CHECK);
+                for handle in task_volumes.matching_handles(|volume| checks_sizes || volume.pods.is_empty()) {
                     task_volumes.sync(&handle).await;
                 }
             }
@@ -149,6 +161,7 @@ impl PersistentVolumes {
             let disk = OpenDisk::open(address, &handle, &mode)?;
             // If growing fails, record size 0, so that the next sync tries again and reports the error.
             state.size_bytes = disk.grow(bytes).map_or(0, |()| bytes);
+            request_size_check();
             state.disk.insert(disk).path(&mode)
         })
         .await
@@ -181,6 +194,7 @@ impl PersistentVolumes {
         if !self.volumes().get(handle).is_some_and(is_unused) {
             if let Err(error) = self.expand(handle, &mut state).await {
                 self.record_warning(handle, "FileSystemResizeFailed", &error);
+                request_size_check();
             }
             return;
         }
@@ -229,7 +243,11 @@ impl PersistentVolumes {
     /// Reports the file system's size. Returns the size of the underlying volume, or `None` if the control plane is
     /// unavailable.
     async fn report_size(&self, handle: &str, bytes: u64) -> Option<u64> {
-        self.control_plane.call(SERVICE, &Request::ReportSize { handle: handle.to_owned(), bytes }).await.ok()
+        let size = self.control_plane.call(SERVICE, &Request::ReportSize { handle: handle.to_owned(), bytes }).await;
+        if size.is_err() {
+            request_size_check();
+        }
+        size.ok()
     }
 
     fn record_warning(&self, handle: &str, reason: &'static str, error: &BoxError) {

@@ -20,6 +20,8 @@ pub(super) enum Route {
     Health,
     /// Writes the cached data of all persistent volumes to their disks.
     Flush,
+    /// Announces that a volume of the cluster has been expanded.
+    CheckSizes,
     /// Prepares the node for its suspension.
     Freeze,
     /// Lets frozen containers run again.
@@ -51,6 +53,7 @@ pub(super) fn parse_route(path: &str) -> Option<Route> {
         ["stats"] | ["kubelet", "usage"] => Some(Route::Stats),
         ["kubelet", ..] => Endpoint::from_path(path.strip_prefix("/kubelet")?).map(Route::Kubelet),
         ["flush"] => Some(Route::Flush),
+        ["check-sizes"] => Some(Route::CheckSizes),
         ["freeze"] => Some(Route::Freeze),
         ["thaw"] => Some(Route::Thaw),
         ["handover"] => Some(Route::Handover),

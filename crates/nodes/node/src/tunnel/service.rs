@@ -54,6 +54,10 @@ impl TunnelHandler {
         let result = match parse_route(parts.uri.path()) {
             Some(Route::Health | Route::Handover) => Ok(full_response(StatusCode::OK, "text/plain", "ok")),
             Some(Route::Flush) => ok_response(crate::pod::persistent::flush_all().await),
+            Some(Route::CheckSizes) => {
+                crate::pod::persistent::request_size_check();
+                Ok(full_response(StatusCode::OK, "text/plain", "ok"))
+            }
             Some(Route::Freeze) => json_response(self.freezer.freeze().await),
             Some(Route::Thaw) => ok_response(self.freezer.thaw().await),
             Some(Route::Stats) => json_response(Ok(self.kubelet.usage().await)),

@@ -39,6 +39,7 @@ async fn route(node: &Node, request: Request<Incoming>) -> HandlerResult {
     match segments[..] {
         ["healthz" | "handover"] | ["kubelet", "healthz"] => {}
         ["flush"] => node.volumes.flush().await,
+        ["check-sizes"] => node.volumes.request_size_check(),
         ["freeze"] => {
             node.guest.power.change(State::Running, State::Frozen);
             node.volumes.flush().await;

@@ -47,6 +47,7 @@ async fn serve_and_reconnect(node: &Arc<Node>, transport: &NodeTransport, is_ren
         match opened.unwrap_or_else(|timeout| Err(timeout.into())) {
             Ok(connection) => {
                 backoff.reset();
+                node.volumes.request_size_check();
                 let handed_over = Shutdown::new();
                 let closed = Shutdown::new();
                 tunnels.spawn(serve(connection, node.clone(), handed_over.clone(), closed.clone()));
