@@ -13,6 +13,8 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long the server may take to write its list of replicas after it has removed the request.
+const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs the command.
 pub(crate) async fn run(paths: &Paths, output: Format, options: DrainOptions) -> Result<ExitCode> {
@@ -24,11 +26,8 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DrainOptions) ->
     let request = state_dir.join(server::files::DRAIN_REQUEST);
     std::fs::write(&request, "").with_context(|| format!("cannot create {}", request.display()))?;
     let deadline = Instant::now() + Duration::from_secs(options.timeout.into());
-    let mut is_done = false;
-    // The server writes its list of replicas independently, so the list is read one interval after the request is done.
-    while !is_done {
-        is_done = !request.exists();
-        if !is_done && Instant::now() >= deadline {
+    while request.exists() {
+        if Instant::now() >= deadline {
             let _ = std::fs::remove_file(&request);
             bail!(
                 "the replica has not drained within {} s. Check with `socialweb-computer admin status` that it is \
@@ -38,8 +37,7 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DrainOptions) ->
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    let local = read_replicas(paths)?.into_iter().find(|replica| replica.local);
-    let local = local.context("the replica has lost its lease; see its log")?;
+    let local = read_outcome(paths).await?;
     ensure!(
         local.phase == Phase::Leaving,
         "the drain was cancelled, because no other replica is left to take the clusters. Start one, and try again"
@@ -52,6 +50,20 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DrainOptions) ->
         ),
     })?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the status of the local replica once it shows a complete drain, or after [`LIST_TIMEOUT`].
+async fn read_outcome(paths: &Paths) -> Result<ReplicaStatus> {
+    let deadline = Instant::now() + LIST_TIMEOUT;
+    loop {
+        let local = read_replicas(paths)?.into_iter().find(|replica| replica.local);
+        let local = local.context("the replica has lost its lease; see its log")?;
+        let is_drained = local.phase == Phase::Leaving && local.shards.is_empty();
+        if is_drained || Instant::now() >= deadline {
+            return Ok(local);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }
 
 fn check_successor(replicas: &[ReplicaStatus]) -> Result<()> {
