@@ -65,7 +65,7 @@ impl RemoteDisks {
     /// When an attachment cannot be read, or another process has locked its file.
     pub async fn open_with(state_dir: impl AsRef<Path>, limits: BandwidthLimits) -> io::Result<Self> {
         let state_dir = state_dir.as_ref().to_owned();
-        let profiles = Profiles::start();
+        let profiles = Profiles::new();
         let registry = blocking(move || Registry::open(&state_dir, limits, profiles)).await?;
         Ok(Self {
             registry: Arc::new(Mutex::new(registry)),

@@ -8,8 +8,9 @@ use rustix::io::Errno;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
+use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
 const MAX_PROFILES: usize = 8192;
@@ -31,6 +32,8 @@ struct Profile {
 
 #[derive(Default)]
 struct State {
+    /// Dropping it aborts the task.
+    sweeper: JoinSet<()>,
     last_sequence: u64,
     profiles: BTreeMap<Key, Profile>,
 }
@@ -62,28 +65,33 @@ fn oldest<'a>(profiles: impl Iterator<Item = (&'a Key, &'a Profile)>) -> Option<
 #[derive(Clone)]
 pub(super) struct Profiles {
     state: Arc<Mutex<State>>,
-    /// Dropping it aborts the task.
-    _sweeper: Arc<JoinSet<()>>,
+    runtime: Handle,
 }
 
 impl Profiles {
-    /// Starts a task that removes the profiles of deleted images, and ends after the last clone is dropped.
-    pub(super) fn start() -> Self {
-        let state = Arc::default();
-        let mut sweeper = JoinSet::new();
-        sweeper.spawn(sweep_periodically(Arc::clone(&state)));
-        Self { state, _sweeper: Arc::new(sweeper) }
+    pub(super) fn new() -> Self {
+        Self { state: Arc::default(), runtime: Handle::current() }
     }
 
+    /// The first call starts the task that removes the profiles of deleted images.
     pub(super) fn handle(&self, cluster: String, image: PathBuf) -> ProfileHandle {
+        let mut state = self.state.lock();
+        if state.sweeper.is_empty() {
+            state.sweeper.spawn_on(sweep_periodically(Arc::downgrade(&self.state)), &self.runtime);
+        }
         ProfileHandle { state: self.state.clone(), key: Key { cluster, image } }
+    }
+
+    /// Removes all profiles, and stops that task.
+    pub(super) fn clear(&self) {
+        *self.state.lock() = State::default();
     }
 }
 
-async fn sweep_periodically(state: Arc<Mutex<State>>) {
+async fn sweep_periodically(state: Weak<Mutex<State>>) {
     loop {
         tokio::time::sleep(SWEEP_INTERVAL).await;
-        let state = state.clone();
+        let Some(state) = state.upgrade() else { return };
         let _ = runtime::spawn_blocking(move || sweep(&state)).await;
     }
 }

@@ -213,6 +213,7 @@ impl Registry {
 
     /// Keeps the records.
     pub(super) fn close(&mut self) {
+        self.profiles.clear();
         self.is_closed = true;
         self.attachments.values().for_each(|attachment| attachment.export.close());
     }
