@@ -22,7 +22,11 @@ pub(crate) async fn bind(config: &Config, key: SecretKey, options: links::Option
 fn own_relay(config: &Config) -> Option<(&str, IpAddr)> {
     let (gateway, relay) = config.gateway.as_ref().zip(config.relays.link.as_ref())?;
     // The URL has another port if a router forwards that one to the gateway.
-    let host = relay.host_str().filter(|_| relay.port_or_known_default() == Some(gateway.listen.port()))?;
+    let has_gateway_port = relay.port_or_known_default() == Some(gateway.listen.port());
+    if !has_gateway_port {
+        return None;
+    }
+    let host = relay.host_str()?;
     Some((host, local_address(gateway.listen).ip()))
 }
 

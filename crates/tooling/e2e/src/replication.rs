@@ -64,7 +64,8 @@ pub fn wait_until_balanced(replicas: &[&TestEnv]) -> Result<()> {
 /// Returns one client for each address, with the cluster and the certificate of `kubectl`.
 pub fn clients_of(kubectl: &Kubectl, addresses: &[SocketAddr]) -> Result<Vec<Client>> {
     let config: Value = serde_json::from_str(&kubectl.output(&["config", "view", "--raw", "-o", "json"])?)?;
-    let (cluster, user) = (&config["clusters"][0]["cluster"], &config["users"][0]["user"]);
+    let cluster = &config["clusters"][0]["cluster"];
+    let user = &config["users"][0]["user"];
     let decode = |value| anyhow::Ok(String::from_utf8(data_encoding::BASE64.decode(string(value)?.as_bytes())?)?);
     let logical_name = &*kubectl.logical_cluster()?;
     let client = |address: &SocketAddr| {
