@@ -83,6 +83,13 @@ impl NodeClaimReconciler {
     /// Requests the machine. The request is idempotent, so it is safe to repeat after a crash.
     async fn provision(&self, workspace: &Client, claim: &NodeClaim, id: &MachineId) -> Result<Action, BoxError> {
         let spec = &claim.spec;
+        // The scaler may have created the claim after the deletion of its cluster listed the claims.
+        let cluster = workspace.get::<Cluster>("", &spec.cluster_name).await?;
+        if cluster.is_none_or(|cluster| cluster.metadata.deletion_timestamp.is_some()) {
+            let name = claim.metadata.name.as_deref().unwrap_or_default();
+            workspace.delete::<NodeClaim>("", name, &DeleteOptions::of_uid(&id.0)).await?;
+            return Ok(Action::Done);
+        }
         let lifetime = self.options.join_token_lifetime;
         let token = self.logical_clusters.issue_join_token(&spec.logical_cluster, &spec.node_name, lifetime).await?;
         let defaults = *self.defaults.borrow();

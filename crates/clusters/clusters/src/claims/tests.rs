@@ -100,6 +100,21 @@ async fn a_node_is_revoked_even_if_its_machine_cannot_be_destroyed() {
 }
 
 #[tokio::test]
+async fn a_pending_claim_of_a_deleted_cluster_gets_no_machine() {
+    let workspace = joined_node().await;
+    let mut claim = workspace.get::<NodeClaim>("", "n").await.unwrap().unwrap();
+    claim.spec.cluster_name = "dev".into();
+    let mut claim = workspace.update(&claim).await.unwrap();
+    claim.status.phase = NodeClaimPhase::Pending;
+    workspace.update_status(&claim).await.unwrap();
+
+    reconcile(&workspace).await.unwrap();
+
+    let claim = workspace.get::<NodeClaim>("", "n").await.unwrap().unwrap();
+    assert!(claim.metadata.deletion_timestamp.is_some());
+}
+
+#[tokio::test]
 async fn a_rented_node_that_removed_its_labels_gets_them_back() {
     let workspace = joined_node().await;
     reconcile(&workspace).await.unwrap();

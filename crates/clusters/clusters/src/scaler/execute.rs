@@ -95,22 +95,10 @@ impl Executor<'_> {
             claim.metadata.annotations = Some([(REPLACES_ANNOTATION.to_owned(), node.clone())].into());
         }
         for (claim, MachineType { size, architecture }) in claims.iter().zip(types) {
-            let created = self.workspace.create(claim).await?;
-            // A deletion of the cluster that has already listed its claims would leave this one behind.
-            let is_deleted = self.is_cluster_deleted().await?;
-            if is_deleted {
-                self.workspace.delete::<NodeClaim>("", name(&created.metadata), &DeleteOptions::default()).await?;
-                return Ok(());
-            }
+            self.workspace.create(claim).await?;
             tracing::info!(cluster, node = claim.spec.node_name, size = size.to_label(), %architecture, "claimed");
         }
         Ok(())
-    }
-
-    async fn is_cluster_deleted(&self) -> Result<bool, ClientError> {
-        let known = &self.cluster.metadata;
-        let Some(current) = self.workspace.get::<Cluster>("", name(known)).await? else { return Ok(true) };
-        Ok(current.metadata.deletion_timestamp.is_some() || current.metadata.uid != known.uid)
     }
 
     async fn delete(&self, pod: &Pod) -> Result<(), ClientError> {
