@@ -20,7 +20,7 @@ use iroh::endpoint::{ConnectOptions, Connection, QuicTransportConfig};
 use runtime::{Backoff, BackoffOptions};
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, MissedTickBehavior, sleep, sleep_until, timeout};
 
 use crate::error::describe;
 use crate::guard::Guard;
@@ -38,8 +38,6 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Delays the dials that follow a failed one. Handshakes are expensive, and the peer may have refused because of overload.
 const DIAL_BACKOFF: BackoffOptions =
     BackoffOptions { initial: Duration::from_millis(100), max: Duration::from_secs(2), factor: 2.0, jitter: 0.5 };
-/// The interval between the dials that check whether the peer of a silent connection has restarted.
-const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// The time that an unresponsive connection gets to recover once its peer is known to be reachable.
 const RECOVERY_PERIOD: Duration = Duration::from_secs(1);
 /// That time passes in steps, so that a stall of this process does not use it up before the queued packets are read.
@@ -295,7 +293,11 @@ impl Pool {
             last = FrameCounts::of(&connection.quic);
             sleep(options.ping_rate.check_interval()).await;
             let is_unresponsive = || liveness::is_unresponsive(before_last, last, FrameCounts::of(&connection.quic));
-            if options.detects_restarts && self.accepts_connection_while(key, is_unresponsive).await {
+            if !options.detects_restarts {
+                continue;
+            }
+            let is_reachable = self.accepts_connection_while(key, options.ping_rate, is_unresponsive).await;
+            if is_reachable {
                 for _ in 0..RECOVERY_STEPS {
                     sleep(RECOVERY_PERIOD / RECOVERY_STEPS).await;
                 }
@@ -310,10 +312,12 @@ impl Pool {
 
     /// Dials until a connection succeeds or `is_wanted` is false, and for at most [`DIAL_TIMEOUT`].
     ///
-    /// The dials overlap. QUIC doubles the pause between the packets of each, so a single one would find a peer that
+    /// The dials can overlap. QUIC doubles the pause between the packets of each, so a single one finds a peer that
     /// takes over after seven seconds up to four seconds late.
-    async fn accepts_connection_while(&self, key: &PoolKey, is_wanted: impl Fn() -> bool) -> bool {
-        let (mut dials, mut ticks) = (FuturesUnordered::new(), tokio::time::interval(PROBE_INTERVAL));
+    async fn accepts_connection_while(&self, key: &PoolKey, rate: PingRate, is_wanted: impl Fn() -> bool) -> bool {
+        let mut dials = FuturesUnordered::new();
+        let mut ticks = tokio::time::interval(rate.probe_interval());
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let probe = async {
             while is_wanted() {
                 tokio::select! {

@@ -23,6 +23,15 @@ impl PingRate {
         }
     }
 
+    /// The interval between the dials that check whether the peer of a silent connection has restarted.
+    pub(crate) fn probe_interval(self) -> Duration {
+        match self {
+            Self::High => Duration::from_secs(2),
+            // A failed peer's clients are about to be redirected, and an overloaded peer needs no further handshakes.
+            Self::Low => Duration::from_secs(15),
+        }
+    }
+
     /// A healthy connection receives a packet in each such interval.
     pub(crate) fn check_interval(self) -> Duration {
         self.ping_interval() * 5 / 4

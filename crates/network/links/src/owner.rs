@@ -21,7 +21,7 @@ pub const PATH: &str = "/owner";
 /// The request header that names the client's work, such as its cluster.
 pub const KEY_HEADER: &str = "socialweb-owner-key";
 /// The request header with the owner that the client knows. The server delays its response until the owner differs, or
-/// for [`MAX_WAIT`].
+/// for [`MAX_WAIT`]. If many clients have a new owner, it spreads their responses over some further seconds.
 pub const KNOWN_OWNER_HEADER: &str = "socialweb-known-owner";
 /// It is well below the time limit of [`http::send`](crate::http::send).
 pub const MAX_WAIT: Duration = Duration::from_secs(15);
