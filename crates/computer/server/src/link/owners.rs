@@ -1,5 +1,8 @@
 //! Tells each remote node the endpoint of the replica that owns its cluster. [`links::owner`] describes the protocol.
 
+mod pacer;
+
+use self::pacer::Pacer;
 use super::replica_key;
 use crate::replication::ACCEPTS_LINKS;
 use axum::Router;
@@ -8,26 +11,34 @@ use axum::routing::get;
 use http::{HeaderMap, StatusCode};
 use links::owner::{Assignment, KEY_HEADER, KNOWN_OWNER_HEADER, MAX_WAIT, PATH};
 use links::{EndpointId, SecretKey};
+use parking_lot::Mutex;
 use replicas::{Member, Replica, Shard, Table};
 use runtime::Shutdown;
+use std::collections::HashMap;
+use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
 /// How long this replica may take to see that it has received a shard. It reads the table every second.
 const HANDOVER_DELAY: Duration = Duration::from_secs(3);
+/// Together with [`MAX_WAIT`], it is below the time limit of a node's request.
+const MAX_PACING_DELAY: Duration = Duration::from_secs(13);
 
 struct Owners {
     replica: Replica,
-    server_key: SecretKey,
+    endpoint_ids: Mutex<EndpointIds>,
     own_id: EndpointId,
+    pacer: Pacer,
     shutdown: Shutdown,
 }
 
 /// Adds the route of [`PATH`] to `others`. Its requests end at `shutdown`, so that they do not keep the endpoint's port.
 pub(super) fn add_route(others: Router, replica: Replica, server_key: SecretKey, shutdown: Shutdown) -> Router {
     let own_id = replica_key(&server_key, &replica.options().name).public();
-    let owners = Arc::new(Owners { replica, server_key, own_id, shutdown });
+    let endpoint_ids = Mutex::new(EndpointIds::new(server_key));
+    let pacer = Pacer::new(std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN));
+    let owners = Arc::new(Owners { replica, endpoint_ids, own_id, pacer, shutdown });
     others.route(PATH, get(respond).with_state(owners))
 }
 
@@ -36,8 +47,7 @@ async fn respond(State(owners): State<Arc<Owners>>, headers: HeaderMap) -> Resul
     let shard = Shard::of(text_of(KEY_HEADER).ok_or(StatusCode::BAD_REQUEST)?);
     if let Some(known_owner) = text_of(KNOWN_OWNER_HEADER) {
         let known_owner = known_owner.parse().map_err(|_| StatusCode::BAD_REQUEST)?;
-        let wait = timeout(MAX_WAIT, owners.wait_for_other_owner(shard, known_owner));
-        let waited = owners.shutdown.unless_triggered(wait).await;
+        let waited = owners.shutdown.unless_triggered(owners.wait_for_move(shard, known_owner)).await;
         if waited.is_none() {
             return Err(StatusCode::SERVICE_UNAVAILABLE);
         }
@@ -52,7 +62,15 @@ impl Owners {
         if !self.replica.has_lease() {
             return None;
         }
-        assignment(&self.replica.table(), shard, &self.server_key)
+        let table = self.replica.table();
+        self.endpoint_ids.lock().assignment(&table, shard)
+    }
+
+    async fn wait_for_move(&self, shard: Shard, known_owner: EndpointId) {
+        let changed = timeout(MAX_WAIT, self.wait_for_other_owner(shard, known_owner)).await;
+        if changed.is_ok() {
+            let _ = timeout(MAX_PACING_DELAY, self.pacer.wait()).await;
+        }
     }
 
     async fn wait_for_other_owner(&self, shard: Shard, known_owner: EndpointId) {
@@ -74,16 +92,33 @@ impl Owners {
     }
 }
 
-/// The leader's endpoint stands in for an owner that accepts no nodes.
-fn assignment(table: &Table, shard: Shard, server_key: &SecretKey) -> Option<Assignment> {
-    let endpoint_of = |name: &str, member: &Member| {
-        let accepts_links = member.shared_flags.contains_key(ACCEPTS_LINKS);
-        accepts_links.then(|| replica_key(server_key, name).public())
-    };
-    let (name, member) = table.owner(shard)?;
-    let owner = endpoint_of(name, member).unwrap_or_else(|| server_key.public());
-    let replicas = table.members.iter().filter_map(|(name, member)| endpoint_of(name, member));
-    Some(Assignment::new(owner, replicas.collect()))
+/// Caches the endpoint ID of each replica, because deriving it costs more than the rest of a request.
+struct EndpointIds {
+    server_key: SecretKey,
+    by_replica: HashMap<String, EndpointId>,
+}
+
+impl EndpointIds {
+    fn new(server_key: SecretKey) -> Self {
+        Self { server_key, by_replica: HashMap::new() }
+    }
+
+    /// The leader's endpoint stands in for an owner that accepts no nodes.
+    fn assignment(&mut self, table: &Table, shard: Shard) -> Option<Assignment> {
+        self.by_replica.retain(|name, _| table.members.contains_key(name));
+        let (name, member) = table.owner(shard)?;
+        let owner = self.of_replica(name, member).unwrap_or_else(|| self.server_key.public());
+        let replicas = table.members.iter().filter_map(|(name, member)| self.of_replica(name, member));
+        Some(Assignment::new(owner, replicas.collect()))
+    }
+
+    fn of_replica(&mut self, name: &str, member: &Member) -> Option<EndpointId> {
+        if !member.shared_flags.contains_key(ACCEPTS_LINKS) {
+            return None;
+        }
+        let entry = self.by_replica.entry(name.to_owned());
+        Some(*entry.or_insert_with(|| replica_key(&self.server_key, name).public()))
+    }
 }
 
 #[cfg(test)]
@@ -103,7 +138,7 @@ mod tests {
         let table = serde_json::from_value(json!({"format": "V1", "members": members})).unwrap();
         let key = SecretKey::generate();
         let new = replica_key(&key, "new").public();
-        let assignment_of = |shard: u8| assignment(&table, shard.try_into().unwrap(), &key);
+        let assignment_of = |shard: u8| EndpointIds::new(key.clone()).assignment(&table, shard.try_into().unwrap());
         assert_eq!(assignment_of(0), Some(Assignment::new(new, vec![new])));
         assert_eq!(assignment_of(1), Some(Assignment::new(key.public(), vec![new])));
         assert_eq!(assignment_of(2), None);
