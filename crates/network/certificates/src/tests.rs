@@ -1,47 +1,17 @@
 //! Tests the component against Pebble and BIND.
 
 use crate::{Cause, Certificates, DnsProvider, Options};
-use async_trait::async_trait;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use rustls::sign::CertifiedKey;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use test_support::{Named, Pebble, PebbleOptions, eventually};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use transport::certificates::{CertificateSource, Holder};
-use vault::{Expected, Vault, Versioned};
-
-/// A vault whose reads can be made to hang.
-struct TestVault {
-    inner: vault::Embedded,
-    is_stalled: AtomicBool,
-}
-
-#[async_trait]
-impl Vault for TestVault {
-    async fn get(&self, path: &str) -> Result<Option<Versioned>, vault::Error> {
-        if self.is_stalled.load(Ordering::Relaxed) {
-            std::future::pending::<()>().await;
-        }
-        self.inner.get(path).await
-    }
-
-    async fn put(&self, path: &str, value: &[u8], expected: Expected) -> Result<u64, vault::Error> {
-        self.inner.put(path, value, expected).await
-    }
-
-    async fn delete(&self, path: &str, expected: Expected) -> Result<bool, vault::Error> {
-        self.inner.delete(path, expected).await
-    }
-
-    async fn list(&self, prefix: &str) -> Result<Vec<String>, vault::Error> {
-        self.inner.list(prefix).await
-    }
-}
+use vault::testing::TestVault;
 
 /// A CA, a DNS zone in which `a.test` and the names below it point at this test, and a vault.
 struct Fixture {
@@ -68,7 +38,7 @@ impl Fixture {
         let http_port = listener.local_addr().unwrap().port();
         let pebble = Pebble::start(&named, &PebbleOptions { http_port, validity, ..Default::default() }).unwrap();
         let inner = vault::Embedded::new(Arc::new(store::Memory::default()));
-        let vault = Arc::new(TestVault { inner, is_stalled: AtomicBool::new(false) });
+        let vault = Arc::new(TestVault::new(inner));
         Self { named, pebble, listener, vault, tasks: JoinSet::new() }
     }
 
@@ -205,13 +175,13 @@ async fn a_cached_certificate_serves_at_once_and_is_removed_after_its_expiry() {
     let mut fixture = Fixture::with_validity(Duration::from_secs(9));
     let source = fixture.start(|_| {}).await;
     let key = get(&source, "dev.a.test", "alice").await.unwrap();
-    fixture.vault.is_stalled.store(true, Ordering::Relaxed);
+    fixture.vault.set_stalled(true);
     // This includes the last third of the lifetime, in which the renewal hangs.
     while let Some(result) = get(&source, "dev.a.test", "alice").now_or_never() {
         assert_eq!(result.unwrap().cert, key.cert);
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    fixture.vault.is_stalled.store(false, Ordering::Relaxed);
+    fixture.vault.set_stalled(false);
     source.sweep(crate::now()).await.unwrap();
     assert!(!source.status().await.unwrap().tenants[0].is_valid);
     source.sweep(crate::now() + crate::MINUTE).await.unwrap();

@@ -16,6 +16,7 @@ mod key_file;
 mod keyring;
 mod model;
 mod sealing;
+pub mod testing;
 mod wrapping;
 
 pub use embedded::Embedded;

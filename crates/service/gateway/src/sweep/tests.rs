@@ -11,53 +11,19 @@ use async_trait::async_trait;
 use atproto::oauth::SessionStore as _;
 use atproto::{Curve, Did, Handle, HandleResolution, ResolverOptions, Secret, SigningKey, Url};
 use controller_runtime::{Client, FakeApi};
-use parking_lot::Mutex;
 use runtime::Shutdown;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use transport::owners::testing::Replicas;
-use vault::{Expected, Vault, Versioned};
+use vault::Vault;
+use vault::testing::{Reads, TestVault};
 
 const LEADER: &str = "leader";
 const FOLLOWER: &str = "follower";
 /// The tests make no request: their DIDs are not in the PLC directory, and their tokens are not due.
 const UNUSED_URL: &str = "https://gateway.test";
-
-#[derive(Debug, Default, PartialEq, Eq)]
-struct Reads {
-    gets: usize,
-    /// The number of paths in each list.
-    list_lengths: Vec<usize>,
-}
-
-struct CountingVault {
-    inner: vault::Embedded,
-    reads: Mutex<Reads>,
-}
-
-#[async_trait]
-impl Vault for CountingVault {
-    async fn get(&self, path: &str) -> Result<Option<Versioned>, vault::Error> {
-        self.reads.lock().gets += 1;
-        self.inner.get(path).await
-    }
-
-    async fn put(&self, path: &str, value: &[u8], expected: Expected) -> Result<u64, vault::Error> {
-        self.inner.put(path, value, expected).await
-    }
-
-    async fn delete(&self, path: &str, expected: Expected) -> Result<bool, vault::Error> {
-        self.inner.delete(path, expected).await
-    }
-
-    async fn list(&self, prefix: &str) -> Result<Vec<String>, vault::Error> {
-        let paths = self.inner.list(prefix).await?;
-        self.reads.lock().list_lengths.push(paths.len());
-        Ok(paths)
-    }
-}
 
 struct FakeControlPlane {
     root: Client,
@@ -149,14 +115,14 @@ fn account(did: &Did) -> Account {
 struct Fixture {
     root: Client,
     replicas: Replicas,
-    vault: Arc<CountingVault>,
+    vault: Arc<TestVault>,
     sessions: Sessions,
 }
 
 impl Fixture {
     fn new() -> Self {
         let inner = vault::Embedded::new(Arc::new(store::Memory::new(Default::default())));
-        let vault = Arc::new(CountingVault { inner, reads: Mutex::default() });
+        let vault = Arc::new(TestVault::new(inner));
         let replicas = Replicas::default();
         replicas.assign(ROOT, LEADER);
         let root = Client::new(Arc::new(FakeApi::default()), ROOT);
@@ -221,11 +187,11 @@ impl Fixture {
 
     /// Runs each periodic task once, and returns the reads of the vault.
     async fn run(&self, gateway: &Arc<Gateway>) -> Reads {
-        *self.vault.reads.lock() = Reads::default();
+        self.vault.take_reads();
         revoke_removed(gateway, &mut BTreeSet::new()).await.unwrap();
         credentials::sweep(gateway, &mut BTreeSet::new()).await.unwrap();
         tokens::refresh_owned(gateway).await.unwrap();
-        std::mem::take(&mut *self.vault.reads.lock())
+        self.vault.take_reads()
     }
 }
 
@@ -259,9 +225,9 @@ async fn the_leader_lists_the_entries_of_other_accounts_once_and_in_pages() {
 async fn the_leader_skips_its_accounts_without_entries() {
     let fixture = Fixture::new();
     let leader = fixture.gateway(LEADER, (0..8).map(did).collect()).await;
-    *fixture.vault.reads.lock() = Reads::default();
+    fixture.vault.take_reads();
     credentials::sweep(&leader, &mut BTreeSet::new()).await.unwrap();
-    assert_eq!(fixture.vault.reads.lock().gets, 0);
+    assert_eq!(fixture.vault.take_reads().gets, 0);
 }
 
 #[tokio::test]
