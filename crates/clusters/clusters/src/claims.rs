@@ -79,13 +79,19 @@ impl Reconciler for NodeClaimReconciler {
     }
 }
 
+/// A cluster that was created again under the same name has another logical cluster.
+fn accepts_claim(cluster: &Cluster, claim: &NodeClaim) -> bool {
+    let is_same_cluster = cluster.status.logical_cluster.as_ref() == Some(&claim.spec.logical_cluster);
+    is_same_cluster && cluster.metadata.deletion_timestamp.is_none()
+}
+
 impl NodeClaimReconciler {
     /// Requests the machine. The request is idempotent, so it is safe to repeat after a crash.
     async fn provision(&self, workspace: &Client, claim: &NodeClaim, id: &MachineId) -> Result<Action, BoxError> {
         let spec = &claim.spec;
         // The scaler may have created the claim after the deletion of its cluster listed the claims.
         let cluster = workspace.get::<Cluster>("", &spec.cluster_name).await?;
-        if cluster.is_none_or(|cluster| cluster.metadata.deletion_timestamp.is_some()) {
+        if !cluster.is_some_and(|cluster| accepts_claim(&cluster, claim)) {
             let name = claim.metadata.name.as_deref().unwrap_or_default();
             workspace.delete::<NodeClaim>("", name, &DeleteOptions::of_uid(&id.0)).await?;
             return Ok(Action::Done);

@@ -123,6 +123,19 @@ async fn a_rented_node_that_removed_its_labels_gets_them_back() {
 }
 
 #[test]
+fn a_cluster_accepts_only_its_own_claims_until_its_deletion() {
+    let mut claim = NodeClaim::default();
+    claim.spec.logical_cluster = "first".into();
+    let mut cluster = Cluster::default();
+    cluster.status.logical_cluster = Some("second".into());
+    assert!(!accepts_claim(&cluster, &claim));
+    cluster.status.logical_cluster = Some("first".into());
+    assert!(accepts_claim(&cluster, &claim));
+    cluster.metadata.deletion_timestamp = Some(Time(jiff::Timestamp::UNIX_EPOCH));
+    assert!(!accepts_claim(&cluster, &claim));
+}
+
+#[test]
 fn only_a_rented_node_gets_ten_minutes_to_flush() {
     let at_minute = |minute: i64| jiff::Timestamp::from_second(minute * 60).unwrap();
     let mut claim = NodeClaim::default();
