@@ -12,7 +12,7 @@ use http::{HeaderMap, StatusCode};
 use links::owner::{Assignment, KEY_HEADER, KNOWN_OWNER_HEADER, MAX_WAIT, PATH};
 use links::{EndpointId, SecretKey};
 use parking_lot::Mutex;
-use replicas::{Member, Replica, Shard, Table};
+use replicas::{Member, Phase, Replica, Shard, Table};
 use runtime::Shutdown;
 use std::collections::HashMap;
 use std::num::NonZeroUsize;
@@ -68,9 +68,18 @@ impl Owners {
 
     async fn wait_for_move(&self, shard: Shard, known_owner: EndpointId) {
         let changed = timeout(MAX_WAIT, self.wait_for_other_owner(shard, known_owner)).await;
-        if changed.is_ok() {
-            let _ = timeout(MAX_PACING_DELAY, self.pacer.wait()).await;
+        // A replica that is about to exit would disconnect the nodes that still wait.
+        if changed.is_err() || self.is_leaving() {
+            return;
         }
+        // With one limit, the end of a long queue would move at once.
+        let limit = MAX_PACING_DELAY.mul_f64(rand::random_range(0.5..1.0));
+        let _ = timeout(limit, self.pacer.wait()).await;
+    }
+
+    fn is_leaving(&self) -> bool {
+        let table = self.replica.table();
+        table.members.get(&self.replica.options().name).is_some_and(|member| member.phase == Phase::Leaving)
     }
 
     async fn wait_for_other_owner(&self, shard: Shard, known_owner: EndpointId) {
