@@ -18,12 +18,12 @@ use std::collections::HashMap;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 /// How long this replica may take to see that it has received a shard. It reads the table every second.
 const HANDOVER_DELAY: Duration = Duration::from_secs(3);
-/// Together with [`MAX_WAIT`], it is below the time limit of a node's request.
-const MAX_PACING_DELAY: Duration = Duration::from_secs(13);
+/// It is below the time limit of a node's request.
+const MAX_RESPONSE_DELAY: Duration = Duration::from_secs(28);
 
 struct Owners {
     replica: Replica,
@@ -67,14 +67,15 @@ impl Owners {
     }
 
     async fn wait_for_move(&self, shard: Shard, known_owner: EndpointId) {
+        let started_at = Instant::now();
         let changed = timeout(MAX_WAIT, self.wait_for_other_owner(shard, known_owner)).await;
         // A replica that is about to exit would disconnect the nodes that still wait.
         if changed.is_err() || self.is_leaving() {
             return;
         }
         // With one limit, the end of a long queue would move at once.
-        let limit = MAX_PACING_DELAY.mul_f64(rand::random_range(0.5..1.0));
-        let _ = timeout(limit, self.pacer.wait()).await;
+        let limit = MAX_RESPONSE_DELAY.mul_f64(rand::random_range(0.6..1.0));
+        let _ = timeout_at(started_at + limit, self.pacer.wait()).await;
     }
 
     fn is_leaving(&self) -> bool {
