@@ -5,7 +5,7 @@
 //! private addresses.
 
 use std::fmt;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,6 +32,9 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 const SEND_WINDOW_BYTES: u64 = 2 << 20;
 /// The datagrams that one connection may buffer in each direction.
 const DATAGRAM_BUFFER_BYTES: usize = 256 << 10;
+/// The address that an endpoint without UDP offers for NAT traversal. With no address, iroh retries the traversal to each
+/// peer ten times a second for as long as they are connected. The peer's probes stay on its host, at the discard port.
+const PLACEHOLDER_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V6(Ipv6Addr::LOCALHOST), 9);
 
 /// One end of any number of links. Clones share the endpoint.
 #[derive(Clone)]
@@ -83,7 +86,7 @@ impl Endpoint {
             .transport_config(transport_config(&options, PingRate::Low));
         let builder = match options.udp {
             Udp::Auto if options.prefers_udp() => builder,
-            Udp::Auto | Udp::Off => builder.clear_ip_transports(),
+            Udp::Auto | Udp::Off => builder.clear_ip_transports().external_addr(PLACEHOLDER_ADDRESS),
             Udp::Bind(address) => {
                 builder.clear_ip_transports().bind_addr(address).map_err(|error| Error::Bind(describe(error)))?
             }
