@@ -83,6 +83,7 @@ impl DialState {
 struct DialOptions {
     start_at: Instant,
     ping_rate: PingRate,
+    probe_interval: Duration,
     detects_restarts: bool,
 }
 
@@ -102,7 +103,7 @@ impl Client {
         std::mem::take(&mut self.dial_state.lock().failures)
     }
 
-    /// Applies to later connections, except those for HTTP, on which a follower observes the peer.
+    /// Applies to later connections. Those for HTTP keep the high rate of pings, because a follower observes the peer on them.
     pub(crate) fn set_ping_rate(&self, rate: PingRate) {
         self.dial_state.lock().ping_rate = rate;
     }
@@ -122,7 +123,8 @@ impl Client {
     fn dial_options(&self, alpn: &[u8]) -> DialOptions {
         let state = self.dial_state.lock();
         let ping_rate = if alpn == crate::http::ALPN { PingRate::High } else { state.ping_rate };
-        DialOptions { start_at: state.next_dial_at, ping_rate, detects_restarts: self.detects_restarts }
+        let probe_interval = state.ping_rate.probe_interval();
+        DialOptions { start_at: state.next_dial_at, ping_rate, probe_interval, detects_restarts: self.detects_restarts }
     }
 
     /// Sends new streams to `target`, and closes the connections to the former target after `grace_period`.
@@ -296,7 +298,7 @@ impl Pool {
             if !options.detects_restarts {
                 continue;
             }
-            let is_reachable = self.accepts_connection_while(key, options.ping_rate, is_unresponsive).await;
+            let is_reachable = self.accepts_connection_while(key, options.probe_interval, is_unresponsive).await;
             if is_reachable {
                 for _ in 0..RECOVERY_STEPS {
                     sleep(RECOVERY_PERIOD / RECOVERY_STEPS).await;
@@ -314,9 +316,9 @@ impl Pool {
     ///
     /// The dials can overlap. QUIC doubles the pause between the packets of each, so a single one finds a peer that
     /// takes over after seven seconds up to four seconds late.
-    async fn accepts_connection_while(&self, key: &PoolKey, rate: PingRate, is_wanted: impl Fn() -> bool) -> bool {
+    async fn accepts_connection_while(&self, key: &PoolKey, interval: Duration, is_wanted: impl Fn() -> bool) -> bool {
         let mut dials = FuturesUnordered::new();
-        let mut ticks = tokio::time::interval(rate.probe_interval());
+        let mut ticks = tokio::time::interval(interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let probe = async {
             while is_wanted() {

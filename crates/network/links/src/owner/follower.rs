@@ -146,6 +146,9 @@ impl Follower {
         }
         let request = request.body(Bytes::new()).map_err(|error| Error::Http(error.to_string()))?;
         let client = self.client.endpoint.client(self.ticket_of(id));
+        if self.assignment.replicas.contains(&id) {
+            client.set_ping_rate(PingRate::Low);
+        }
         let dial = timeout(DIAL_TIMEOUT, client.connection(crate::http::ALPN));
         let connection = dial.await.map_err(|_| Error::Timeout)??;
         let response = tokio::select! {
