@@ -49,9 +49,10 @@ const COUNT_AT: &str = "SELECT revision, compacted, (
     WHERE key >= $1 AND key < $2 AND modified + 0 <= $3 AND coalesce(replaced > $3, true)) FROM store_meta";
 const SET_COMPACTED: &str = "UPDATE store_meta SET compacted = $1 WHERE compacted < $1 AND revision >= $1";
 // `SKIP LOCKED` lets several processes compact at once without a deadlock.
-const DELETE_COMPACTED: &str = "WITH deleted AS (DELETE FROM store_entries WHERE (key, modified) IN (
-    SELECT key, modified FROM store_entries WHERE replaced <= (SELECT compacted FROM store_meta)
-    LIMIT $1 FOR UPDATE SKIP LOCKED) RETURNING 1) SELECT count(*) FROM deleted";
+// The array keeps the planner from choosing a join, which could read the whole store.
+const DELETE_COMPACTED: &str = "WITH deleted AS (DELETE FROM store_entries WHERE ctid = ANY (ARRAY(
+    SELECT ctid FROM store_entries WHERE replaced <= (SELECT compacted FROM store_meta)
+    LIMIT $1 FOR UPDATE SKIP LOCKED)) RETURNING 1) SELECT count(*) FROM deleted";
 const RESET: &str = "WITH deleted AS (DELETE FROM store_entries) UPDATE store_meta SET revision = $1, compacted = $1";
 
 type Parameters<'a> = &'a [&'a (dyn ToSql + Sync)];

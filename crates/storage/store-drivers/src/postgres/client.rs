@@ -5,7 +5,7 @@ use crate::failover::{Connector, Failure};
 use crate::url::{Endpoint, StoreUrl};
 use crate::{Options, tls};
 use async_trait::async_trait;
-use deadpool_postgres::{ClientWrapper, Hook, HookError, Manager, Object, Pool, PoolError};
+use deadpool_postgres::{ClientWrapper, Hook, HookError, Manager, Object, Pool, PoolError, QueueMode};
 use runtime::error_chain;
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -20,6 +20,11 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 
 /// How often a request tries to get a connection while the server refuses further ones.
 const CONNECTION_RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// Keeps the pool's unused connections open through firewalls.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(60);
+/// Otherwise PostgreSQL plans each read of a range again, which costs more than a short read. Version 11 lacks the setting.
+const REUSE_PLANS: &str =
+    "SELECT set_config(name, 'force_generic_plan', false) FROM pg_settings WHERE name = 'plan_cache_mode';";
 const TRANSACTION_POOLER: &str = "the URL leads to a pooler in transaction mode, which keeps neither session settings nor \
                                   LISTEN; use the provider's direct URL, or a pooler in session mode";
 /// The text that identifies a rejected certificate in an error, and its fix.
@@ -85,6 +90,7 @@ impl PostgresConnector {
             .ssl_mode(if url.tls.is_some() { SslMode::Require } else { SslMode::Disable })
             // A standby would serve stale reads.
             .target_session_attrs(TargetSessionAttrs::ReadWrite)
+            .keepalives_idle(KEEPALIVE_INTERVAL)
             .tcp_user_timeout(options.request_timeout);
         if let Some(password) = url.password()? {
             config.password(password);
@@ -95,7 +101,8 @@ impl PostgresConnector {
             Some(files) => tls::rustls_config(files)?,
         });
         let pool_connections = url.pool_size.unwrap_or(options.pool_connections).max(1);
-        let set_statements = settings.map(|setting| format!("SET {setting};")).concat().into();
+        let assignments = settings.map(|setting| format!("SET {setting};")).concat();
+        let set_statements = format!("{assignments}{REUSE_PLANS}").into();
         Ok(Self { config, set_statements, tls, schema: url.namespace.clone(), pool_connections, committed })
     }
 }
@@ -129,6 +136,8 @@ impl Connector for PostgresConnector {
         });
         let pool = Pool::builder(Manager::new(config, self.tls.clone()))
             .post_create(configure)
+            // The server process that ran the last statement is still in the CPU's caches.
+            .queue_mode(QueueMode::Lifo)
             .max_size(self.pool_connections)
             .build()
             .expect("a pool without timeouts needs no runtime");
