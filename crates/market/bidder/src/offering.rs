@@ -12,6 +12,7 @@ use tokio::time::{Instant, timeout};
 
 const INITIAL_RETRY_DELAY: Duration = Duration::from_secs(1);
 const RELAY_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const RELAY_RECONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Keeps the records current until the shutdown, and then withdraws the offering.
@@ -33,7 +34,23 @@ async fn publish_periodically(bidder: &Bidder) -> Result<()> {
         let next_checks = published.registrations.iter().map(|registration| registration.next_check() - Instant::now());
         let delay = if result.is_ok() { next_checks.fold(interval, Duration::min) } else { retry_delay };
         retry_delay = if result.is_ok() { INITIAL_RETRY_DELAY } else { interval.min(retry_delay * 2) };
-        let _ = timeout(delay, bidder.republish.notified()).await;
+        let is_on_link_relay = result.is_ok() && !bidder.endpoint.options().relays.is_empty();
+        tokio::select! {
+            _ = timeout(delay, bidder.republish.notified()) => {}
+            () = until_link_relay_is_lost(bidder), if is_on_link_relay => {}
+        }
+    }
+}
+
+/// Ignores a short outage, because each refresh writes to the account's repository.
+async fn until_link_relay_is_lost(bidder: &Bidder) {
+    loop {
+        bidder.endpoint.offline().await;
+        tokio::time::sleep(INITIAL_RETRY_DELAY).await;
+        let reconnected = timeout(RELAY_RECONNECT_TIMEOUT, bidder.endpoint.online()).await;
+        if reconnected.is_err() {
+            return;
+        }
     }
 }
 

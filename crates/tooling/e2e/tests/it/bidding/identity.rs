@@ -109,8 +109,9 @@ mod long {
     fn the_status_reports_an_unreachable_link_relay() -> Result<()> {
         let market = Market::with_mode(Mode::ChildProcess, 1, &[])?;
         let bidder = &market.bidders[0];
-        bidder.stop()?;
         market.relay.crash();
+        e2e::until("the loss of the relay", e2e::WAIT_TIMEOUT, || Ok(bidder.status()?["phase"] == "Unavailable"))?;
+        bidder.stop()?;
         bidder.start_until("no link relay is reachable")?;
         ensure!(bidder.status()?["phase"] == "Unavailable" && is_offering_withdrawn(bidder)?);
         market.relay.restart()?;
