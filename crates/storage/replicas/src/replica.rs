@@ -148,6 +148,12 @@ impl Replica {
         self.0.state.borrow().table.clone()
     }
 
+    /// Whether this replica is draining, drained or about to exit.
+    #[must_use]
+    pub fn is_leaving(&self) -> bool {
+        self.0.state.borrow().phase == Phase::Leaving
+    }
+
     /// Waits until the table differs from `known`.
     ///
     /// # Errors

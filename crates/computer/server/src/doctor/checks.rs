@@ -12,6 +12,7 @@ use async_trait::async_trait;
 use controller_runtime::Body;
 use http::{Request, Response, header};
 use http_body_util::{BodyExt, Full};
+use replicas::Replica;
 use runtime::TaskSet;
 use serde_json::Value;
 use server_base::tasks::spawn_until_shutdown;
@@ -60,6 +61,13 @@ fn check_backup_schedule(config: &Config) -> Vec<Finding> {
     config.backups.is_none().then(|| Finding::warning("backups", "no backups are scheduled", fix)).into_iter().collect()
 }
 
+fn check_drain(replica: &Replica) -> Vec<Finding> {
+    if !replica.is_leaving() {
+        return Vec::new();
+    }
+    vec![Finding::warning("replica", "this replica is drained, and fails /readyz", "restart it to cancel the drain")]
+}
+
 /// Makes the checks that need no running server.
 pub async fn check_offline(config: Config) -> Vec<Finding> {
     let (config, checks) = (Arc::new(config), Checks::default());
@@ -98,6 +106,9 @@ pub(crate) fn start(core: &Core, notifications: Option<NotificationConfig>, task
     add(checks, "oauth", config, |config| async move { oauth::check_metadata(&config).await });
     add(checks, "relay-urls", config, |config| async move { relays::check(&config, Scope::All).await });
     add_blocking(checks, "host", config, host::check_machines);
+    if let Some(replica) = core.ownership.replica().cloned() {
+        checks.register("replica", move || std::future::ready(check_drain(&replica)));
+    }
     if let Some(settings) = notifications {
         let notifier = Notifier::new(settings, config, checks);
         let checks = checks.clone();

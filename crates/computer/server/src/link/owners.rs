@@ -12,7 +12,7 @@ use http::{HeaderMap, StatusCode};
 use links::owner::{Assignment, KEY_HEADER, KNOWN_OWNER_HEADER, MAX_WAIT, PATH};
 use links::{EndpointId, SecretKey};
 use parking_lot::Mutex;
-use replicas::{Member, Phase, Replica, Shard, Table};
+use replicas::{Member, Replica, Shard, Table};
 use runtime::Shutdown;
 use std::collections::HashMap;
 use std::num::NonZeroUsize;
@@ -70,17 +70,12 @@ impl Owners {
         let started_at = Instant::now();
         let changed = timeout(MAX_WAIT, self.wait_for_other_owner(shard, known_owner)).await;
         // A replica that is about to exit would disconnect the nodes that still wait.
-        if changed.is_err() || self.is_leaving() {
+        if changed.is_err() || self.replica.is_leaving() {
             return;
         }
         // With one limit, the end of a long queue would move at once.
         let limit = MAX_RESPONSE_DELAY.mul_f64(rand::random_range(0.6..1.0));
         let _ = timeout_at(started_at + limit, self.pacer.wait()).await;
-    }
-
-    fn is_leaving(&self) -> bool {
-        let table = self.replica.table();
-        table.members.get(&self.replica.options().name).is_some_and(|member| member.phase == Phase::Leaving)
     }
 
     async fn wait_for_other_owner(&self, shard: Shard, known_owner: EndpointId) {

@@ -48,6 +48,10 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DoctorOptions) -
             let fix = "upgrade it; until then, only its configuration is checked";
             (Finding::warning(SERVER_CHECK, message, fix), check_configuration(&target).await)
         }
+        Answer::NotReady(reason) => {
+            let message = format!("{subject} is running, but responds with an error: {reason}");
+            (Finding::error(SERVER_CHECK, message, "check its log and its store"), check_configuration(&target).await)
+        }
         Answer::Down(reason) => {
             let hint = if target.config_file.is_some() { "" } else { ". Pass --state if it has another directory" };
             let fix =
@@ -65,6 +69,7 @@ enum Answer {
     Findings(Vec<Finding>),
     /// The server is a release without the route.
     NoChecks,
+    NotReady(String),
     Down(String),
 }
 
@@ -75,6 +80,7 @@ async fn ask_server(kubeconfig_file: &Path) -> Result<Answer> {
     Ok(match kubeconfig::client(kubeconfig_file)?.get_text(doctor::PATH).await {
         Ok(json) => Answer::Findings(serde_json::from_str::<Report>(&json).context("invalid response")?.findings),
         Err(error) if error.is_not_found() => Answer::NoChecks,
+        Err(error) if error.api().is_some() => Answer::NotReady(runtime::error_chain(&error)),
         Err(error) => Answer::Down(runtime::error_chain(&error)),
     })
 }

@@ -66,6 +66,9 @@ pub(crate) async fn run(paths: &Paths, output: Format) -> Result<ExitCode> {
     // A drained replica fails the check `shutdown`, and is still running.
     if let Err(error) = client.get_text("/readyz?exclude=shutdown").await {
         output.print(&json!({"running": false, "state": state_dir, "address": address}), || {
+            if error.api().is_some() {
+                return format!("not ready: {address} responds with an error ({error:#}). Check its log and its store");
+            }
             format!(
                 "not running: {address} is not responding ({error:#}). Check its log, or start it with \
                  `socialweb-computer serve`"
@@ -77,20 +80,24 @@ pub(crate) async fn run(paths: &Paths, output: Format) -> Result<ExitCode> {
     let mut machine_count = 0;
     let mut suspended_count = 0;
     let all = ListOptions::default();
-    let mut replicas = read_replicas(paths)?;
+    let mut cluster_shards = Vec::new();
+    let replicas = read_replicas(paths)?;
     // The operator and each account have a separate API (workspace) for their Clusters.
     let workspaces = super::account::workspace_clients(&client).await;
     for workspace in workspaces.with_context(|| describe_list_failure(&replicas))? {
         let clusters = workspace.list::<Cluster>("", &all).await.context("cannot list clusters")?;
         cluster_count += clusters.len();
-        for replica in &mut replicas {
-            let names = clusters.iter().filter_map(|cluster| cluster.status.logical_cluster.as_deref());
-            replica.clusters += names.filter(|name| replica.shards.contains(Shard::of(name))).count();
-        }
+        let names = clusters.iter().filter_map(|cluster| cluster.status.logical_cluster.as_deref());
+        cluster_shards.extend(names.map(Shard::of));
         // Each NodeClaim represents one VM. A suspended one does not run.
         let claims = workspace.list::<NodeClaim>("", &all).await.context("cannot list NodeClaims")?;
         machine_count += claims.iter().filter(|claim| !claim.is_suspended()).count();
         suspended_count += claims.iter().filter(|claim| claim.is_suspended()).count();
+    }
+    // The lists may have waited for a failover.
+    let mut replicas = read_replicas(paths)?;
+    for replica in &mut replicas {
+        replica.clusters = cluster_shards.iter().filter(|shard| replica.shards.contains(**shard)).count();
     }
     let acceleration = microvm::selected_acceleration(&state_dir).map(|acceleration| match acceleration {
         Acceleration::Kvm => "kvm",

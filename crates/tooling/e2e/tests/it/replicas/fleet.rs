@@ -173,7 +173,9 @@ impl Replica {
 
     /// Whether `/readyz` fails because the replica has no lease.
     pub(super) fn reports_lost_store(&self) -> bool {
-        self.env.run(&["status"]).is_err_and(|error| error.to_string().contains("cannot reach the store"))
+        let Err(error) = self.env.run(&["status"]) else { return false };
+        let message = error.to_string();
+        message.contains("not ready") && message.contains("cannot reach the store")
     }
 
     pub(super) fn signal(&self, signal: Signal) -> Result<()> {

@@ -31,6 +31,9 @@ mod long {
 
         let output = owner.env.run(&["admin", "drain"])?;
         ensure!(output.contains("is drained") && owner.shards().is_empty(), "the replica has kept shards: {output}");
+        // Other checks may fail on this host.
+        let report = owner.env.run(&["doctor"]).unwrap_or_else(|error| error.to_string());
+        ensure!(report.contains("this replica is drained"), "doctor does not report the drain: {report}");
         let mut client = at_owner.client(Version::HTTP_2);
         ensure!(client.get("/readyz").is_err(), "a drained replica reports that it is ready");
         client.get("/api/v1/namespaces/default")?;
