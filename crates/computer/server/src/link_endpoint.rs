@@ -6,16 +6,20 @@ pub(crate) use self::handover::LinkHandover;
 
 use crate::config::Config;
 use anyhow::{Context, Result};
-use links::{Endpoint, SecretKey};
+use links::{Endpoint, SecretKey, Udp};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 /// Binds an endpoint that reaches the server's own relay without the public address.
 pub(crate) async fn bind(config: &Config, key: SecretKey, options: links::Options) -> Result<Endpoint> {
+    let context = match options.udp {
+        Udp::Bind(address) => format!("cannot start the link endpoint on --link-udp {address}"),
+        Udp::Auto | Udp::Off => "cannot start the link endpoint".to_owned(),
+    };
     let endpoint = match own_relay(config) {
         Some((host, address)) => Endpoint::bind_with_local_relay(key, options, host, address).await,
         None => Endpoint::bind(key, options).await,
     };
-    endpoint.context("cannot start the link endpoint")
+    endpoint.context(context)
 }
 
 /// Returns the host name and the local address of the link relay on the gateway's port.

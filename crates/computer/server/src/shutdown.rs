@@ -146,7 +146,10 @@ impl Lifecycle {
                 FLUSH_TIMEOUT
             }
         };
-        let _ = timeout(time_left, self.interrupted.unless_triggered(self.drain.finish())).await;
+        let finished = timeout(time_left, self.interrupted.unless_triggered(self.drain.finish())).await;
+        if finished.is_err() {
+            tracing::info!("closing the streams that are still open after {time_left:?}");
+        }
         if let Some(serving) = self.serving.get() {
             serving.link_handover.close().await;
         }

@@ -378,8 +378,8 @@ pub(crate) struct ServeOptions {
     pub(crate) notifications: notifications::NotificationFlags,
     #[command(flatten)]
     pub(crate) link: link::LinkArguments,
-    /// Maximum number of incoming link connections. A rented node has three [default: one per 2 MiB of this host's memory,
-    /// from 2048 to 8192]
+    /// Maximum number of incoming link connections, from 16 to 65535. A rented node has three [default: one per 2 MiB
+    /// of this host's memory, from 2048 to 8192]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(16..), help_heading = "Links")]
     pub(crate) link_max_connections: Option<u16>,
     #[command(flatten)]
