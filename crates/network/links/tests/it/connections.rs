@@ -27,6 +27,27 @@ async fn concurrent_streams_share_one_connection() {
 }
 
 #[tokio::test]
+async fn an_idle_connection_without_udp_rarely_wakes_its_thread() {
+    let relay = start_relay().await;
+    let server = bind(relay_only(relay.url())).await;
+    let client = bind(relay_only(relay.url())).await.client(server.ticket());
+    let mut stream = open_echo(&client).await.unwrap();
+    let metrics = tokio::runtime::Handle::current().metrics();
+    // The retries of a NAT traversal would wake it at least ten times in every second.
+    with_timeout(async {
+        loop {
+            let parks_before = metrics.worker_park_count(0);
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            if metrics.worker_park_count(0) - parks_before < 10 {
+                return;
+            }
+        }
+    })
+    .await;
+    ping(&mut stream).await.unwrap();
+}
+
+#[tokio::test]
 async fn server_can_speak_first_and_drop_the_stream() {
     const LENGTH: usize = 3 << 20;
     let relay = start_relay().await;
