@@ -141,8 +141,12 @@ impl Started {
     async fn join(mut self) -> Result<()> {
         let shutdown = self.tasks.shutdown().clone();
         let drain = async {
-            shutdown.unless_triggered(self.lifecycle.drain_on_request()).await;
-            shutdown.trigger();
+            // An interrupt cancels the open requests, which must not advance the drain.
+            tokio::select! {
+                biased;
+                () = shutdown.triggered() => {}
+                () = self.lifecycle.drain_on_request() => shutdown.trigger(),
+            }
         };
         let (result, ()) = tokio::join!(self.tasks.join(SHUTDOWN_TIMEOUT), drain);
         if let Some(repository) = self.connections.local_repository.take() {
