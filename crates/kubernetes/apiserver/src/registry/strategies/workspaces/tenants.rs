@@ -26,7 +26,18 @@ const GROUPS: [&str; 6] = [
     "rbac.authorization.k8s.io",
 ];
 /// The resources of the server's own group that tenants can write, apart from their subresources.
-const OWN_RESOURCES: [&str; 4] = ["clusters", "ephemeralinfras", "infracollections", "infras"];
+const OWN_RESOURCES: [&str; 8] = [
+    "atprotorecords",
+    "atprotorecordwatches",
+    "clusters",
+    "computecontracts",
+    "ephemeralinfras",
+    "eventsources",
+    "infracollections",
+    "infras",
+];
+/// The prefix of the resources whose validation refuses every object, with a message that names the alternative.
+const UNSUPPORTED_PREFIX: &str = "unsupported";
 const ADMISSION_GROUP: &str = "admissionregistration.k8s.io";
 
 fn is_tenant(user: &UserInfo, record: &LogicalClusterRecord) -> bool {
@@ -49,7 +60,8 @@ pub(crate) fn check_tenant_write(
     if !is_tenant(user, record) {
         return Ok(());
     }
-    let is_writable = group == api::GROUP && OWN_RESOURCES.contains(&&**resource) && subresource.is_none();
+    let is_own = group == api::GROUP && OWN_RESOURCES.contains(&&**resource);
+    let is_writable = (is_own || resource.starts_with(UNSUPPORTED_PREFIX)) && subresource.is_none();
     let is_workload = kind.is_built_in()
         && if group.is_empty() { !CORE_RESOURCES.contains(&&**resource) } else { !GROUPS.contains(&&**group) };
     let reason = if is_management && !is_writable && !group.ends_with(".kcp.io") {
