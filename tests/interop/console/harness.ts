@@ -1,10 +1,9 @@
 // Runs a console scenario in headless Chromium. Script errors, CSP violations and external requests fail the scenario.
 
 import assert from "node:assert/strict";
-import { existsSync } from "node:fs";
-import { delimiter, join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { type BrowserContext, type Page, chromium } from "playwright-core";
+import { OFFLINE_FLAGS, findChromium } from "../chromium.ts";
 import { readInput } from "../input.ts";
 
 interface Input {
@@ -35,14 +34,7 @@ const POLL_INTERVAL_MS = 200;
 const ALLOWED_HOSTS = ["localhost", "127.0.0.1", ...(input.hosts ?? [])];
 
 const CHROMIUM_FLAGS = [
-  "--disable-background-networking",
-  "--disable-component-update",
-  "--disable-gpu",
-  "--disable-quic",
-  "--disable-sync",
-  "--no-proxy-server",
-  // Without it, WebRTC needs a default route.
-  "--allow-loopback-in-peer-connection",
+  ...OFFLINE_FLAGS,
   // WebRTC then announces no local address with multicast DNS.
   "--force-webrtc-ip-handling-policy=default_public_interface_only",
   "--webrtc-ip-handling-policy=default_public_interface_only",
@@ -51,11 +43,6 @@ const CHROMIUM_FLAGS = [
 
 /** Chromium logs every failed request, including the 401 that tells the console to show the sign-in page. */
 const SIGNED_OUT_MESSAGE = /Failed to load resource: .* status of 401/;
-
-function findChromium(): string {
-  const candidates = (process.env.PATH ?? "").split(delimiter).map((directory) => join(directory, "chromium"));
-  return process.env.CHROMIUM ?? candidates.find(existsSync) ?? assert.fail("install chromium, or set CHROMIUM");
-}
 
 function recordProblems(context: BrowserContext): string[] {
   const problems: string[] = [];

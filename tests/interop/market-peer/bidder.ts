@@ -42,9 +42,9 @@ export class Bidder {
     return { market: await serve(this.routes()), guest: await this.controlPlane.listen() };
   }
 
-  /** Publishes an offering whose only endpoint is an iroh ticket. */
-  async offer(ticket: string): Promise<void> {
-    const fields = { appliesTo: [NSID.vm], endpoints: [{ kind: "iroh", address: ticket }], maxCpus: 4, maxMem: "8G" };
+  /** Publishes an offering with one endpoint. */
+  async offer(address: string, kind = "iroh"): Promise<void> {
+    const fields = { appliesTo: [NSID.vm], endpoints: [{ kind, address }], maxCpus: 4, maxMem: "8G" };
     const beat = () => this.account.write(NSID.heartbeat, "self", { offering });
     const offering = `at://${this.account.did}/${NSID.offering}/self`;
     await beat();

@@ -10,6 +10,7 @@ import { Bidder } from "./bidder.ts";
 import { type Order, Requester } from "./requester.ts";
 import { type Image, Sandbox } from "./sandbox.ts";
 import { faults, until } from "./support.ts";
+import { dialWebRtc, listenWebRtc } from "./webrtc.ts";
 
 interface Input extends Login {
   role: "bidder" | "requester";
@@ -24,11 +25,13 @@ type Commands = Record<string, (argument: never) => unknown>;
 const input = readInput<Input>();
 
 async function requesterCommands(): Promise<Commands> {
-  const requester = new Requester(await Account.open(input, "market_requester"));
+  const account = await Account.open(input, "market_requester");
+  const requester = new Requester(account);
   requester.hostAddress = input.hostAddress;
   return {
     listen: () => requester.listen(),
     setClusterTicket: (ticket: string) => (requester.cluster.ticket = ticket),
+    dialWebRtc: (bidder: string) => dialWebRtc(account, bidder),
     rent: (order: Order) => requester.rent(order),
     // The VM belongs to the other party, whose own provider is a fake.
     boot: ({ userData, ...image }: Image & { userData: string }) => new Sandbox(input.directory, userData, image).root,
@@ -39,11 +42,14 @@ async function requesterCommands(): Promise<Commands> {
 }
 
 async function bidderCommands(): Promise<Commands> {
-  const bidder = new Bidder(await Account.open(input, "bidder_attestation"));
+  const account = await Account.open(input, "bidder_attestation");
+  const bidder = new Bidder(account);
   bidder.controlPlane.hostAddress = input.hostAddress;
   return {
     listen: () => bidder.listen(),
     offer: (ticket: string) => bidder.offer(ticket),
+    offerWebRtc: async ({ relayUrl, port }: { relayUrl: string; port: number }) =>
+      bidder.offer(await listenWebRtc(account, relayUrl, port), "webrtc"),
     delayEvents: (milliseconds: number) => (bidder.eventDelayMs = milliseconds),
     setReporterTimeout: (seconds: number) => (bidder.controlPlane.reporterTimeoutSeconds = seconds),
     withholdReceipt: (role: string) => void bidder.withheldReceipts.add(role),

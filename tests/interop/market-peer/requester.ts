@@ -33,7 +33,7 @@ jobs:
 export interface Order {
   name: string;
   bidder: string;
-  /** A local proxy for the iroh endpoint in the bidder's offering. */
+  /** A local proxy for an endpoint in the bidder's offering. */
   bidderUrl: string;
   /** With `fallback`, `getSecrets` is unavailable. With `sealed`, the VM does not try it. */
   secrets?: "direct" | "fallback" | "sealed";

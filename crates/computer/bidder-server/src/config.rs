@@ -47,7 +47,7 @@ pub struct Config {
     pub machines: MachineConfig,
     /// The image of plain VMs. Without it, the bidder runs only the nodes of clusters.
     pub guest_image: Option<GuestImageConfig>,
-    /// The address of this host on which VMs get UDP ports for their terminals.
+    /// The address of this host on which the bidder and its VMs get UDP ports for WebRTC.
     pub webrtc_address: Option<Ipv4Addr>,
 }
 
@@ -65,6 +65,8 @@ pub struct Options {
     pub write_limits: Option<WriteLimits>,
     /// The loopback port of the status page. The default is the port of the last run, or else a free one.
     pub status_port: Option<u16>,
+    /// The `HOST:PORT` at which the bidder learns the public address of its WebRTC endpoint.
+    pub stun_server: Option<String>,
     /// The Firecracker that runs new VMs. Without one, QEMU does.
     pub firecracker: Option<Firecracker>,
     /// The directory through which another program simulates the machines. They then get no VM.

@@ -258,6 +258,7 @@ async fn start_components(
     bidder_options.write_limits = options.write_limits.unwrap_or(default_write_limits);
     bidder_options.lifetimes = options.lifetimes;
     bidder_options.webrtc_address = config.webrtc_address;
+    bidder_options.stun_server.clone_from(&options.stun_server);
     bidder_options.relays.clone_from(&config.relays);
     bidder_options.jetstreams.clone_from(&config.jetstreams);
     bidder_options.full_firehose = config.full_firehose;

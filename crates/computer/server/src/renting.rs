@@ -107,6 +107,7 @@ pub(super) async fn start(
     };
     let driver_options = DriverOptions { sources: Vec::new(), public_url: Some(gateway.public_url.clone()) };
     let network = Network::new(resolver, Some(link.endpoint.clone()));
+    network.set_stun_server(config.stun_server.clone());
     crate::settings::renting::follow_sources(&core.application, &network, tasks).await;
     warn_about_relays(&network, &network.sources().unwrap_or_default().relays, tasks);
     bidder_check::register(&core.checks, &network, tasks);

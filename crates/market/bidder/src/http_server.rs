@@ -15,11 +15,11 @@ use runtime::{BackoffOptions, TaskPolicy, TaskSet};
 use std::collections::VecDeque;
 use std::pin::pin;
 use std::time::Duration;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::task::{AbortHandle, JoinError, JoinSet};
 use tower_service::Service;
 use transport::drain::{Connection, Drain};
-use transport::tcp::Listener;
+use transport::tcp::{Listener, Stream};
 
 const MAX_CONNECTIONS: usize = 256;
 const MAX_HEADER_BYTES: usize = 16 << 10;
@@ -53,7 +53,7 @@ async fn accept_connections(listener: Listener, router: Router) {
     }
 }
 
-fn serve_connection(stream: TcpStream, router: Router, drain: Drain) -> impl Future<Output = ()> {
+pub(crate) fn serve_connection(stream: impl Stream, router: Router, drain: Drain) -> impl Future<Output = ()> {
     let tracked = drain.connection();
     async move {
         let service = service_fn(|request| respond(request, router.clone(), &drain, &tracked));

@@ -27,6 +27,7 @@ mod status;
 mod status_page;
 mod user_data;
 mod vms;
+mod webrtc;
 mod write_budget;
 
 pub use lifetimes::Lifetimes;

@@ -19,7 +19,7 @@ const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) async fn run(bidder: Arc<Bidder>, shutdown: Shutdown) -> Result<(), BoxError> {
     shutdown.unless_triggered(publish_periodically(&bidder)).await.transpose()?;
     // If this fails, requesters notice the stale heartbeat instead.
-    let _ = timeout(WITHDRAW_TIMEOUT, publish_offering(&bidder, Availability::Withdrawn)).await;
+    let _ = timeout(WITHDRAW_TIMEOUT, publish_offering(&bidder, Availability::Withdrawn, None)).await;
     Ok(())
 }
 
@@ -56,8 +56,8 @@ async fn until_link_relay_is_lost(bidder: &Bidder) {
 
 /// The writes that this process has completed and does not need to repeat.
 struct Published {
-    /// The suspension and the capacity in the published offering. `None` if the offering must be written.
-    settings: Option<(bool, Resources)>,
+    /// The suspension, the capacity and the WebRTC endpoint in the published offering. `None` if it must be written.
+    settings: Option<(bool, Resources, Option<Endpoint>)>,
     registrations: Vec<RelayRegistration>,
 }
 
@@ -71,11 +71,17 @@ impl Published {
         }
         // The heartbeat comes first, so that a new offering never appears stale.
         put(bidder, &Heartbeat { offering: RecordUri::new::<Offering>(did, rkey::singleton()) }).await?;
+        let webrtc = match &bidder.webrtc {
+            Some(webrtc) => webrtc.endpoint().await,
+            None => None,
+        };
         let Status { suspended, capacity, .. } = bidder.status().await;
         let availability = if suspended { Availability::Withdrawn } else { Availability::Open };
+        let settings = Some((suspended, capacity, webrtc.clone()));
+        let previous = self.settings.take();
         // This write comes first, so that an unresponsive relay cannot delay it.
-        if self.settings.take() != Some((suspended, capacity)) {
-            publish_offering(bidder, availability).await?;
+        if previous != settings {
+            publish_offering(bidder, availability, webrtc.clone()).await?;
         }
         let mut is_unlisted = false;
         for registration in &mut self.registrations {
@@ -84,9 +90,9 @@ impl Published {
             }
         }
         if is_unlisted {
-            publish_offering(bidder, availability).await?;
+            publish_offering(bidder, availability, webrtc).await?;
         }
-        self.settings = Some((suspended, capacity));
+        self.settings = settings;
         Ok(())
     }
 }
@@ -97,11 +103,12 @@ enum Availability {
     Withdrawn,
 }
 
-async fn publish_offering(bidder: &Bidder, availability: Availability) -> Result<()> {
+async fn publish_offering(bidder: &Bidder, availability: Availability, webrtc: Option<Endpoint>) -> Result<()> {
     let mut options = Arc::unwrap_or_clone(bidder.bids.role().options());
     options.suspended = availability == Availability::Withdrawn;
-    let endpoint = Endpoint { kind: "iroh".into(), address: bidder.endpoint.ticket().to_string() };
-    put(bidder, &options.offering(vec![endpoint], Timestamp::now())).await
+    let mut endpoints = vec![Endpoint { kind: "iroh".into(), address: bidder.endpoint.ticket().to_string() }];
+    endpoints.extend(webrtc);
+    put(bidder, &options.offering(endpoints, Timestamp::now())).await
 }
 
 /// Replaces the repository's only record of type `T`.

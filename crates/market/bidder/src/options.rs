@@ -36,8 +36,11 @@ pub struct Options {
     pub full_firehose: bool,
     /// Whether the bidder starts suspended. By default, it keeps the setting of its last run.
     pub suspended: Option<bool>,
-    /// The host's address on which VMs get UDP ports for WebRTC. Without it, they can only connect outward.
+    /// The host's address on which the bidder and its VMs get UDP ports for WebRTC. Without it, they
+    /// can only connect outward.
     pub webrtc_address: Option<std::net::Ipv4Addr>,
+    /// The `HOST:PORT` at which the bidder learns the public address of its WebRTC endpoint.
+    pub stun_server: Option<String>,
     /// The cache of the guest images that requesters name. Without it, the bidder declines such requests.
     pub image_cache: Option<ImageCacheOptions>,
     /// The limits on the time for which VMs run.
@@ -68,6 +71,7 @@ impl Options {
             full_firehose: false,
             suspended: None,
             webrtc_address: None,
+            stun_server: None,
             image_cache: None,
             lifetimes: Lifetimes::default(),
             write_limits: WriteLimits::REFERENCE,

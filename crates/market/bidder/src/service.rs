@@ -6,6 +6,7 @@ use crate::monitor::Monitor;
 use crate::sign_in::SessionExpiry;
 use crate::user_data::PublicIssuer;
 use crate::vms::Vms;
+use crate::webrtc::WebRtc;
 use crate::{
     Dependencies, IDENTITY_NAME, Options, Phase, Status, VmStatus, http_server, link_server, offering, write_budget,
 };
@@ -23,6 +24,7 @@ pub struct Bidder {
     pub(crate) bids: Bids,
     pub(crate) repository: Repository,
     pub(crate) endpoint: links::Endpoint,
+    pub(crate) webrtc: Option<WebRtc>,
     pub(crate) options: Options,
     /// Makes the offering's task publish immediately.
     pub(crate) republish: Arc<Notify>,
@@ -106,6 +108,7 @@ impl Bidder {
 
         let issuer_routes = guest_api::issuer_routes(&issuer, &issuer_uri);
         let link_routes = bids.router().merge(issuer_routes.clone());
+        let webrtc = WebRtc::start(&bids, &options, link_routes.clone())?;
         endpoint.serve(links::dumbpipe::ALPN, link_server::handler(link_routes, options.drain.clone()));
         let subscriptions = guest_api::Subscriptions::new(tasks.shutdown().clone());
         let forwarded_ports = options.webrtc_address.map(|address| guest_api::ForwardedPorts {
@@ -132,6 +135,7 @@ impl Bidder {
             bids,
             repository,
             endpoint,
+            webrtc,
             options,
             republish,
             session_expiry,

@@ -30,6 +30,7 @@ pub mod rkey;
 pub mod sealing;
 pub mod terminal;
 pub mod tunnels;
+pub mod webrtc;
 
 pub use attestation::Signer;
 pub use error::{Error, ErrorKind, Result};

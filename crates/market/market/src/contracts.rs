@@ -330,6 +330,7 @@ impl Role for Requester {
     }
 
     async fn run(contracts: Contracts) {
+        contracts.spawn(contracts.clone().sweep_inherited_offers());
         let contracts = &contracts;
         let release = move |name: String, request| async move {
             contracts.end(&name, None).await?;

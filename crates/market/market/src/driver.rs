@@ -147,7 +147,11 @@ impl<R: Role> Driver<R> {
         let (driver, shutdown) = (self.clone(), tasks.shutdown().clone());
         tasks.spawn("market", TaskPolicy::Fail, move || {
             let (driver, shutdown) = (driver.clone(), shutdown.clone());
-            async move { shutdown.unless_triggered(driver.supervise()).await.unwrap_or(Ok(())) }
+            async move {
+                let result = shutdown.unless_triggered(driver.supervise()).await;
+                driver.network().webrtc.dialer.close().await;
+                result.unwrap_or(Ok(()))
+            }
         });
     }
 

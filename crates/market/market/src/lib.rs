@@ -30,6 +30,7 @@ mod table;
 mod tokens;
 pub mod trust;
 mod unknown_vms;
+mod webrtc;
 mod write_budget;
 
 pub use bids::{Bidder, Bids, VmHost};
@@ -46,6 +47,7 @@ pub use secrets::VaultSessions;
 pub use sign_in_page::SignInPage;
 pub use table::{Object, ReleaseRequest, Table};
 pub use tokens::{TOKEN_KEYS_PATH, TokenIssuer};
+pub use webrtc::WebRtcListener;
 
 /// Converts an I/O failure to the protocol's retryable error.
 fn unavailable(error: impl std::error::Error + 'static) -> Error {

@@ -39,6 +39,7 @@ const MAX_PAGES: usize = 100;
 pub struct Network {
     resolver: Resolver,
     endpoint: Option<links::Endpoint>,
+    pub(crate) webrtc: Arc<crate::webrtc::WebRtc>,
     directory: Arc<discovery::Directory>,
     invitations: Arc<invitations::InvitationCache>,
     pub(crate) traffic: Arc<traffic::Traffic>,
@@ -46,11 +47,12 @@ pub struct Network {
 }
 
 impl Network {
-    /// Creates a client. Without a link `endpoint`, it can call only the peers that have an HTTPS address.
+    /// Creates a client. Without a link `endpoint`, it can call peers only over WebRTC and HTTPS.
     pub fn new(resolver: Resolver, endpoint: Option<links::Endpoint>) -> Self {
         Self {
             resolver,
             endpoint,
+            webrtc: Arc::default(),
             directory: Arc::default(),
             invitations: Arc::default(),
             traffic: Arc::default(),
@@ -61,6 +63,11 @@ impl Network {
     /// Returns the resolver.
     pub fn resolver(&self) -> &Resolver {
         &self.resolver
+    }
+
+    /// Returns the private networks that WebRTC connections may reach: those in the guard of the link endpoint.
+    pub fn allowed_networks(&self) -> Vec<atproto::Network> {
+        self.endpoint.as_ref().and_then(|endpoint| endpoint.options().guard.clone()).unwrap_or_default()
     }
 
     /// Reads a record, without a cache. Returns `None` only if the PDS confirms its absence or the DID was deleted.

@@ -108,6 +108,14 @@ impl Repository {
         self.pauses.observe(&self.did, CallKind::Query, self.check_session(required_scopes).await)
     }
 
+    /// Returns whether the account is signed in and has granted the optional `scopes`.
+    pub(crate) async fn has_scopes(&self, scopes: &str) -> Result<bool> {
+        match self.check_access(scopes).await {
+            Err(error) if error.kind == ErrorKind::Forbidden => Ok(false),
+            result => result.map(|()| true),
+        }
+    }
+
     async fn check_session(&self, required_scopes: &str) -> Result<()> {
         let did = &self.did;
         let granted = match &self.credential {

@@ -9,11 +9,11 @@ use market_protocol::records::{
     Accept, Association, Bid, Delete, Endorsement, Event, FreeBid, Grant, Heartbeat, HostKeys, KeyBinding, Offering,
     OnNetwork, Policy, Receipt, Relays, Rfp, Terminated, Vm, Vouch, WorkloadIdentity,
 };
-use market_protocol::{MessageKind, RecordType};
+use market_protocol::{MessageKind, RecordType, webrtc};
 
-/// Returns the scopes to request for renting VMs: [`required_of_requester`], and those for sending guest events.
+/// Returns the scopes to request for renting VMs: [`required_of_requester`], and those for guest events and WebRTC.
 pub fn requester() -> String {
-    format!("{} {}", required_of_requester(), guest_events(Sender::Requester))
+    format!("{} {} {}", required_of_requester(), guest_events(Sender::Requester), webrtc_offers())
 }
 
 /// Returns the scopes without which a requester must sign in again: those for renting VMs, and those of [`trust`].
@@ -21,13 +21,13 @@ pub fn required_of_requester() -> String {
     format!("{} {}", renting(), trust())
 }
 
-/// Returns the scopes to request for bidding, including those for publishing guest events and those of [`trust`].
+/// Returns the scopes to request for bidding, including those for guest events and WebRTC, and those of [`trust`].
 pub fn bidder() -> String {
     let identity = [KeyBinding::NSID, Offering::NSID, Heartbeat::NSID, Relays::NSID];
     let contracts = [WorkloadIdentity::NSID, FreeBid::NSID, Bid::NSID, Receipt::NSID];
     let events = [Event::NSID, OnNetwork::NSID, HostKeys::NSID, Terminated::NSID];
     let bidding = join(&[identity, contracts, events].concat(), &[MessageKind::Bid, MessageKind::Event]);
-    format!("{bidding} {} {}", trust(), guest_events(Sender::Guest))
+    format!("{bidding} {} {} {}", trust(), guest_events(Sender::Guest), webrtc_answers())
 }
 
 /// Returns the scopes for the records of the [`trust`](crate::trust) module.
@@ -47,7 +47,17 @@ fn guest_events(sender: Sender) -> String {
     join(&sender.collections().collect::<Vec<_>>(), &[])
 }
 
-fn join(collections: &[&str], calls: &[MessageKind]) -> String {
+/// Without this optional scope, a requester uses a bidder's other endpoints.
+pub(crate) fn webrtc_offers() -> String {
+    join(&[webrtc::Offer::NSID], &[])
+}
+
+/// Without these optional scopes, a bidder offers no WebRTC endpoint.
+pub(crate) fn webrtc_answers() -> String {
+    join(&[webrtc::Listen::NSID, webrtc::Answer::NSID], &[])
+}
+
+pub(crate) fn join(collections: &[&str], calls: &[MessageKind]) -> String {
     let writes = collections.iter().map(|collection| format!("repo:{collection}"));
     let calls = calls.iter().filter_map(|kind| kind.method()).map(|method| format!("rpc:{method}?aud=*"));
     writes.chain(calls).collect::<Vec<_>>().join(" ")
@@ -76,6 +86,13 @@ mod tests {
         assert!(!required_of_requester().contains(".guest."));
         assert_eq!(first_missing(&guest_events(Sender::Requester), &requester()), None);
         assert_eq!(first_missing(&guest_events(Sender::Guest), &bidder()), None);
+    }
+
+    #[test]
+    fn webrtc_scopes_are_requested_but_not_required() {
+        assert!(!required_of_requester().contains(".ingress."));
+        assert_eq!(first_missing(&webrtc_offers(), &requester()), None);
+        assert_eq!(first_missing(&webrtc_answers(), &bidder()), None);
     }
 
     #[test]

@@ -6,7 +6,7 @@ use atproto::xrpc::Call;
 use jiff::Timestamp;
 use market_protocol::bidder::Retention;
 use market_protocol::outbox::Action;
-use market_protocol::{Facts, Record, RecordUri};
+use market_protocol::{Facts, Record, RecordType, RecordUri, webrtc};
 use serde::Deserialize;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -51,6 +51,9 @@ impl Bids {
         for collection in Retention::COLLECTIONS {
             deleted += self.sweep_collection(collection).await?;
         }
+        let answers = self.network().expired_signals(&self.role().repository, webrtc::Answer::NSID).await?;
+        deleted += answers.len();
+        self.delete_records(answers).await?;
         Ok(deleted)
     }
 

@@ -5,6 +5,7 @@ use market_protocol::records::guest::{SignalKind, SignalWebRtc};
 use market_protocol::requester::Contract;
 use market_protocol::sealing::Identity;
 use market_protocol::terminal::{self, Answer, Offer};
+use market_protocol::webrtc::has_fingerprint;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -94,26 +95,6 @@ impl Signalling {
     }
 }
 
-/// Returns whether a session description names this certificate, and no other.
-fn has_fingerprint(sdp: &str, fingerprint: &str) -> bool {
-    let mut named = sdp.lines().filter_map(|line| line.strip_prefix("a=fingerprint:")).peekable();
-    named.peek().is_some() && named.all(|named| named.eq_ignore_ascii_case(fingerprint))
-}
-
 pub(crate) fn ended() -> crate::Error {
     invalid("the rental has ended")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_answer_must_name_only_the_reported_certificate() {
-        let [reported, other] = ["a=fingerprint:sha-256 0a:1b\r\n", "a=fingerprint:sha-256 FF:FF\r\n"];
-        assert!(has_fingerprint(&format!("v=0\r\n{reported}"), "sha-256 0A:1B"));
-        for sdp in ["v=0\r\n", other, &format!("{reported}{other}")] {
-            assert!(!has_fingerprint(sdp, "sha-256 0A:1B"), "{sdp}");
-        }
-    }
 }

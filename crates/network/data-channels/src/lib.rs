@@ -1,4 +1,4 @@
-//! WebRTC data channels, for the terminal and the tunnels of a rented VM.
+//! WebRTC data channels, for the terminal and the tunnels of a rented VM, and for calls to a bidder.
 //!
 //! One end creates an [`Offer`], and the other calls [`Peer::answer`]. The caller carries the two session descriptions,
 //! which hold all ICE candidates. A [`Peer`] then carries either [the messages of one channel](Peer::carry_messages),

@@ -58,7 +58,12 @@ pub struct Socket {
 impl Socket {
     /// Binds a port on all interfaces. With the `HOST:PORT` of a STUN server, it also learns its public address.
     pub async fn bind(stun_server: Option<&str>) -> Result<Self> {
-        let udp = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?;
+        Self::bind_to(None, stun_server).await
+    }
+
+    /// Like [`Self::bind`]. With `ip`, it binds only that address, and offers it to the other end.
+    pub async fn bind_to(ip: Option<Ipv4Addr>, stun_server: Option<&str>) -> Result<Self> {
+        let udp = UdpSocket::bind((ip.unwrap_or(Ipv4Addr::UNSPECIFIED), 0)).await?;
         let mut public = None;
         if let Some(server) = stun_server {
             public = tokio::time::timeout(STUN_TIMEOUT, stun::public_address(&udp, server)).await.ok().flatten();
@@ -66,7 +71,7 @@ impl Socket {
                 tracing::warn!(server, "the STUN server did not return an address");
             }
         }
-        Ok(Self { address: (LOCAL_IP, udp.local_addr()?.port()).into(), udp, public })
+        Ok(Self { address: (ip.unwrap_or(LOCAL_IP), udp.local_addr()?.port()).into(), udp, public })
     }
 
     /// Uses a socket that is bound to a specific address, and offers that address to the other end.
@@ -81,6 +86,8 @@ pub struct Peer {
     socket: Socket,
     forwarded: Option<ForwardedPort>,
     guard: Option<Guard>,
+    /// The number of bytes that the other end may still send, if there is a limit.
+    receive_allowance: Option<usize>,
     /// Discards large packets of the data channels. SCTP retransmits them, so this slows the sender down.
     pub(crate) is_congested: bool,
 }
@@ -104,7 +111,7 @@ impl Offer {
     /// Limits the other end's addresses to the internet and the `allowed` networks.
     #[must_use]
     pub fn guarded(mut self, allowed: Vec<Network>) -> Self {
-        self.peer.guard = Some(Guard { allowed, verdicts: BTreeMap::new() });
+        self.peer = self.peer.guarded(allowed);
         self
     }
 
@@ -136,7 +143,7 @@ impl Peer {
         for candidate in candidates {
             rtc.add_local_candidate(candidate);
         }
-        Ok(Self { rtc, socket, forwarded, guard: None, is_congested: false })
+        Ok(Self { rtc, socket, forwarded, guard: None, receive_allowance: None, is_congested: false })
     }
 
     /// Accepts an offer, and returns the answer with all candidates.
@@ -154,6 +161,20 @@ impl Peer {
         let mut peer = Self::new(certificate, socket, forwarded)?;
         let answer = peer.rtc.sdp_api().accept_offer(offer)?.to_sdp_string();
         Ok((peer, without_own_candidate(&answer)))
+    }
+
+    /// Limits the other end's addresses to the internet and the `allowed` networks.
+    #[must_use]
+    pub fn guarded(mut self, allowed: Vec<Network>) -> Self {
+        self.guard = Some(Guard { allowed, verdicts: BTreeMap::new() });
+        self
+    }
+
+    /// Ends the connection when the other end's packets exceed `max_bytes` in total.
+    #[must_use]
+    pub fn with_receive_limit(mut self, max_bytes: usize) -> Self {
+        self.receive_allowance = Some(max_bytes);
+        self
     }
 
     /// Sends the pending packets, and returns the next event.
@@ -192,6 +213,9 @@ impl Peer {
         if let Ok(packet) = Receive::new(Protocol::Udp, source, destination, &contents) {
             let input = Input::Receive(Instant::now(), packet);
             if self.rtc.accepts(&input) {
+                if let Some(allowance) = &mut self.receive_allowance {
+                    *allowance = allowance.checked_sub(contents.len()).ok_or("the other end has sent too much data")?;
+                }
                 self.rtc.handle_input(input)?;
             }
         }

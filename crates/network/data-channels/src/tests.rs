@@ -63,6 +63,34 @@ async fn each_channel_is_a_stream_that_ends_after_its_last_byte() {
     within(server).await.unwrap();
 }
 
+#[tokio::test]
+async fn a_connection_ends_at_its_receive_limit() {
+    const LIMIT: usize = 32 << 10;
+    let (client, server) = negotiate(&Network::LOOPBACK).await;
+    let client = client.into_streams("web", WAIT_TIMEOUT);
+    let server = server.with_receive_limit(LIMIT).into_streams("web", WAIT_TIMEOUT);
+    let mut stream = within(client.accept()).await.unwrap();
+    stream.write_all(&[0; LIMIT]).await.unwrap();
+    assert_eq!(within(server.closed()).await, "the other end has sent too much data");
+}
+
+#[tokio::test]
+async fn a_guarded_answerer_sends_nothing_to_a_private_candidate() {
+    let (_offer, sdp) = Offer::new(loopback_socket().await, "web").unwrap();
+    let (server, _) = Peer::answer(&sdp, generate_certificate().unwrap(), loopback_socket().await, None).unwrap();
+    let mut server = server.guarded(Vec::new());
+    let until_refused = async {
+        while server.refused_address().is_none() {
+            if let Step::Idle(deadline) = server.poll().await.unwrap() {
+                let packet = server.wait(deadline).await.unwrap();
+                server.handle(packet).unwrap();
+            }
+        }
+    };
+    within(Box::pin(until_refused)).await;
+    assert_eq!(server.refused_address(), Some([127, 0, 0, 1].into()));
+}
+
 async fn run_until_channel_opens(peer: &mut Peer) {
     loop {
         match peer.poll().await.unwrap() {

@@ -77,9 +77,13 @@ pub(crate) struct BidderOptions {
     /// The port of the status page on 127.0.0.1 [default: the port of the last run, else a free one]
     #[arg(long, value_name = "PORT", help_heading = "Status page")]
     pub(crate) status_port: Option<u16>,
-    /// An IPv4 address of this host on which VMs get UDP ports, so that browsers can reach their terminals directly
+    /// An IPv4 address of this host on which the bidder and its VMs get UDP ports for WebRTC
     #[arg(long, value_name = "IP", value_parser = parse_host_address, help_heading = "VMs")]
     pub(crate) webrtc_address: Option<std::net::Ipv4Addr>,
+    /// The STUN server at which the bidder learns its public address, so that requesters can call it over WebRTC
+    #[arg(long, value_name = "HOST:PORT", value_parser = super::renting::parse_stun_server)]
+    #[arg(help_heading = "Compute market")]
+    pub(crate) stun_server: Option<String>,
     /// The virtual machine monitor of new VMs. Firecracker needs an x86-64 host with KVM
     #[arg(long = "vmm", value_name = "VMM", value_enum, default_value = "qemu", help_heading = "VMs")]
     vmm_kind: VmmKind,

@@ -63,7 +63,7 @@ pub(crate) struct RentingFlags {
     /// Maximum number of plain VMs that one account rents at a time. 0 disables them
     #[arg(long, value_name = "N", default_value_t = 10)]
     pub(crate) account_max_vms: usize,
-    /// The STUN server at which clients and rented VMs learn their public addresses for WebRTC terminals and tunnels
+    /// The STUN server at which this server, its clients and rented VMs learn their public addresses for WebRTC
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_stun_server)]
     pub(crate) stun_server: Option<String>,
     /// After a restore, release the VMs that were rented through this --public-url but have no contract here

@@ -31,6 +31,7 @@ pub(crate) fn optional_settings(flags: &BidderOptions) -> Options {
     options.firecracker = flags.firecracker();
     options.simulated_nodes.clone_from(&flags.test_simulated_nodes);
     options.status_port = flags.status_port;
+    options.stun_server.clone_from(&flags.stun_server);
     options.write_limits = flags.pds_write_limits;
     options.public = relay.or(flags.public.public_listen.map(listen));
     options

@@ -4,8 +4,9 @@
 //! terminations of contracts, are never refused. Bids, guest events and the deletion of old records are admitted only
 //! while the bucket stays above a floor, not counting the points that open bids and contracts will need.
 //!
-//! Each guest also has a *share*, a small bucket of its own, and so has the deletion of records. A write within its
-//! share has a lower floor than a bid, and any other a higher one. A flood therefore gets only the unused points.
+//! Each guest also has a *share*, a small bucket of its own, as do the deletion of records and WebRTC answers. A write
+//! within its share has a lower floor than a bid, and any other a higher one. A flood therefore gets only the unused
+//! points.
 
 use super::{Bid, Context, Phase};
 use crate::error::ensure;
@@ -39,6 +40,8 @@ const GUEST_SHARE: f64 = 0.25;
 const GUEST_BURST_POINTS: u32 = 20 * EVENT_POINTS;
 /// Deleting a record costs a third of creating it, so this fraction of the rate keeps up with any load.
 const CLEANUP_SHARE: f64 = 0.25;
+/// The fraction of the rate for the answers to WebRTC offers.
+const WEBRTC_SHARE: f64 = 0.125;
 
 /// The write points that the PDS allows the bidder's account.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -138,6 +141,7 @@ pub struct WriteBudget {
     size: Size,
     account: Bucket,
     cleanup: Bucket,
+    webrtc: Bucket,
     /// The shares that are not full, by the name of the guest's bid.
     guests: BTreeMap<RecordKey, Bucket>,
 }
@@ -146,7 +150,7 @@ impl WriteBudget {
     /// Creates a full budget.
     pub fn new(limits: WriteLimits) -> Self {
         let full = Bucket::default();
-        Self { size: limits.bucket_size(), account: full, cleanup: full, guests: BTreeMap::new() }
+        Self { size: limits.bucket_size(), account: full, cleanup: full, webrtc: full, guests: BTreeMap::new() }
     }
 
     /// Continues a budget from an earlier result of [`Self::full_at`]. The shares start full.
@@ -213,6 +217,16 @@ impl WriteBudget {
         let mut share = self.cleanup;
         let is_admitted = self.admit(&mut share, size, records.saturating_mul(DELETE_POINTS), commitments, now);
         self.cleanup = share;
+        is_admitted
+    }
+
+    /// Returns whether the bidder may publish the answer to a WebRTC offer now, and delete it later.
+    pub fn admit_webrtc_answer(&mut self, commitments: Commitments, now: Timestamp) -> bool {
+        let points_per_hour = self.size.points_per_hour * WEBRTC_SHARE;
+        let size = Size { points_per_hour, capacity: points_per_hour };
+        let mut share = self.webrtc;
+        let is_admitted = self.admit(&mut share, size, CREATE_POINTS + DELETE_POINTS, commitments, now);
+        self.webrtc = share;
         is_admitted
     }
 

@@ -5,14 +5,14 @@ use market_protocol::outbox::Action;
 use market_protocol::records::{Grant, Vouch};
 use serde_json::Value;
 
-fn main_definition(nsid: &str) -> Value {
+pub(crate) fn main_definition(nsid: &str) -> Value {
     let path = format!("{}/../../../lexicons/{}.json", env!("CARGO_MANIFEST_DIR"), nsid.replace('.', "/"));
     let mut lexicon: Value = serde_json::from_str(&std::fs::read_to_string(&path).expect(&path)).unwrap();
     assert_eq!(lexicon["id"], nsid);
     lexicon["defs"]["main"].take()
 }
 
-fn assert_matches(schema: &Value, value: &Value) {
+pub(crate) fn assert_matches(schema: &Value, value: &Value) {
     for name in schema["required"].as_array().unwrap() {
         assert!(value.get(name.as_str().unwrap()).is_some(), "{name} is missing from {value}");
     }

@@ -9,3 +9,4 @@ mod records;
 mod sealing;
 mod simulation;
 mod support;
+mod webrtc;

@@ -93,7 +93,7 @@ impl<R: Role> Driver<R> {
         self.role().single_account().unwrap_or(&rfp.uri.repo).clone()
     }
 
-    pub(super) fn is_known_peer(&self, peer: &Did) -> bool {
+    pub(crate) fn is_known_peer(&self, peer: &Did) -> bool {
         self.list().iter().any(|object| R::involves(&object.state, peer))
     }
 

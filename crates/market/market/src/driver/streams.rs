@@ -19,7 +19,7 @@ use futures_util::stream::FuturesOrdered;
 use futures_util::{FutureExt, StreamExt, future};
 use jiff::{SignedDuration, Timestamp};
 use lag::Lag;
-use market_protocol::{Message, MessageKind, StrongRef};
+use market_protocol::{Message, MessageKind, RecordType, StrongRef, webrtc};
 use runtime::{Backoff, BackoffOptions};
 use serde::{Deserialize, Serialize};
 use source::Event;
@@ -216,9 +216,14 @@ impl<R: Role> Driver<R> {
             _ if replays_recent_events => (Timestamp::now() - JETSTREAM_REPLAY).as_microsecond().try_into().ok(),
             _ => None,
         };
-        let collections = R::MESSAGES.map(|kind| kind.collection());
+        let mut collections = R::MESSAGES.map(|kind| kind.collection()).to_vec();
+        let offer_queue = self.network().webrtc.offers.get();
+        if offer_queue.is_some() {
+            collections.push(webrtc::Offer::NSID);
+        }
         let mut connection = source.connect(self.network(), &collections, cursor).await?;
         lag.restart(cursor);
+        let offers = offer_queue.map(|queue| queue.register_stream());
         let mut unacknowledged = FuturesOrdered::new();
         let mut unsaved_cursor = None;
         let mut newest_event_time: Option<Timestamp> = None;
@@ -228,6 +233,9 @@ impl<R: Role> Driver<R> {
                 event = connection.next(), if unacknowledged.len() < MAX_UNACKNOWLEDGED_EVENTS => {
                     match event? {
                         Event::Records { cursor, time, created, .. } => {
+                            if let Some(offers) = &offers {
+                                offers.announce(&created);
+                            }
                             unacknowledged.push_back(self.announce(cursor, created));
                             newest_event_time = newest_event_time.max(time);
                             if time.is_some_and(|time| lag.record(time, Timestamp::now())) {

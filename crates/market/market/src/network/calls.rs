@@ -1,7 +1,7 @@
 //! Sends HTTP requests to a peer.
 //!
-//! A bidder's offering lists its addresses, each an HTTPS URL or a ticket. A requester's records name its callback: a
-//! URL, or `DID#service` for a URL in a DID document.
+//! A bidder's offering lists its addresses, each a ticket, a WebRTC listener or an HTTPS URL. A requester's records name
+//! its callback: a URL, or `DID#service` for a URL in a DID document.
 
 use super::{Network, pds_url};
 use crate::{Error, ErrorKind, Repository, Result, unavailable};
@@ -12,7 +12,7 @@ use axum::http::{self, header};
 use futures_util::FutureExt;
 use market_protocol::outbox::Call;
 use market_protocol::records::Offering;
-use market_protocol::{Message, MessageKind, RecordUri, rkey};
+use market_protocol::{Message, MessageKind, RecordUri, rkey, webrtc};
 use serde_json::Value;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -25,13 +25,22 @@ const JSON: &str = "application/json";
 
 enum Address {
     Iroh(links::Client),
+    WebRtc(webrtc::Address),
     Https(Url),
 }
 
 /// The content of a POST request.
-struct Post {
+struct Post<'a> {
+    sender: &'a Repository,
+    kind: MessageKind,
     token: Secret,
     body: String,
+}
+
+impl Post<'_> {
+    fn authorization(&self) -> String {
+        format!("Bearer {}", self.token.expose())
+    }
 }
 
 impl Network {
@@ -39,10 +48,23 @@ impl Network {
     pub async fn deliver(&self, sender: &Repository, call: &Call) -> Result<()> {
         let Some(method) = call.message.kind.method() else { return Ok(()) };
         let (addresses, token) = tokio::join!(self.recipient_addresses(call), self.service_token(sender, call, method));
-        let post = Post { token: token?, body: call.message.body().to_string() };
+        let post = Post { sender, kind: call.message.kind, token: token?, body: call.message.body().to_string() };
         let mut failures = Vec::new();
-        for address in addresses? {
+        let mut addresses = addresses?;
+        addresses.retain(|address| !matches!(address, Address::WebRtc(listener) if listener.did != call.peer));
+        // An open WebRTC connection means that the link has just failed, so the call does not wait for it again.
+        if self.webrtc.dialer.is_connected(sender.did(), &call.peer) {
+            addresses.sort_by_key(|address| !matches!(address, Address::WebRtc(_)));
+        }
+        let mut has_responded = false;
+        for address in addresses {
+            let is_webrtc = matches!(address, Address::WebRtc(_));
+            // Signalling costs writes, and the peer would repeat its response.
+            if is_webrtc && has_responded {
+                continue;
+            }
             let response = self.send(&address, &format!("/xrpc/{method}"), Some(&post)).await;
+            has_responded |= response.is_ok();
             let failure = match response.map(|(status, body)| Message::parse_response(status, &body)) {
                 // The peer's own text must not pass for a failure on this side.
                 Ok(Err(error)) if error.is_unsent() => error.kind.error(format!("the peer replied: {error}")),
@@ -56,9 +78,11 @@ impl Network {
                 Err(error) if call.message.kind == MessageKind::Accept => unavailable(error),
                 Err(error) => error,
             };
-            failures.push(failure);
+            failures.push((failure, is_webrtc));
         }
-        let failure = failures.into_iter().max_by_key(Error::is_retryable);
+        // The error of another address is more specific than a missing WebRTC answer.
+        let failure = failures.into_iter().max_by_key(|(error, is_webrtc)| (error.is_retryable(), !is_webrtc));
+        let failure = failure.map(|(error, _)| error);
         Err(failure
             .unwrap_or_else(|| ErrorKind::Unavailable.error(format!("{} publishes no usable address", call.peer))))
     }
@@ -156,6 +180,7 @@ impl Network {
     fn offered_addresses(&self, offering: &Offering) -> Vec<Address> {
         let addresses = offering.preferred_endpoints().into_iter().filter_map(|offered| match offered.kind.as_str() {
             "iroh" => Some(Address::Iroh(self.endpoint.as_ref()?.client(offered.address.parse().ok()?))),
+            "webrtc" => webrtc::Address::parse(&offered.address).map(Address::WebRtc),
             "https" => offered.address.parse().ok().map(Address::Https),
             _ => None,
         });
@@ -163,20 +188,21 @@ impl Network {
     }
 
     /// Sends a GET or POST request. Returns the status and the body, which is null unless it is JSON.
-    async fn send(&self, address: &Address, path: &str, post: Option<&Post>) -> Result<(u16, Value)> {
-        let authorization = |post: &Post| format!("Bearer {}", post.token.expose());
+    async fn send(&self, address: &Address, path: &str, post: Option<&Post<'_>>) -> Result<(u16, Value)> {
         let (status, body) = match address {
             Address::Iroh(client) => {
-                let request = match post {
-                    Some(post) => http::Request::post(path)
-                        .header(header::CONTENT_TYPE, JSON)
-                        .header(header::AUTHORIZATION, authorization(post))
-                        .body(Bytes::from(post.body.clone())),
-                    None => http::Request::get(path).body(Bytes::new()),
+                let sending =
+                    links::http::send(client, links::dumbpipe::ALPN, stream_request(path, post)?, MAX_RESPONSE_BYTES);
+                let response = Box::pin(sending).await.map_err(unavailable)?;
+                (response.status(), response.into_body())
+            }
+            Address::WebRtc(listener) => {
+                let Some(&Post { sender, kind, .. }) = post else {
+                    return Err(ErrorKind::InvalidRequest.error("a call over WebRTC needs an account"));
                 };
                 let sending =
-                    links::http::send(client, links::dumbpipe::ALPN, request.map_err(unavailable)?, MAX_RESPONSE_BYTES);
-                let response = Box::pin(sending).await.map_err(unavailable)?;
+                    self.send_over_webrtc(sender, listener, kind, stream_request(path, post)?, MAX_RESPONSE_BYTES);
+                let response = sending.boxed().await?;
                 (response.status(), response.into_body())
             }
             Address::Https(base) => {
@@ -184,7 +210,7 @@ impl Network {
                 let url = if base.path().ends_with(path) { base.clone() } else { append_path(base, path) };
                 let request = match post {
                     Some(post) => {
-                        Request::post(url, JSON, post.body.clone()).header(header::AUTHORIZATION, authorization(post))
+                        Request::post(url, JSON, post.body.clone()).header(header::AUTHORIZATION, post.authorization())
                     }
                     None => Request::get(url),
                 };
@@ -195,6 +221,18 @@ impl Network {
         };
         Ok((status.as_u16(), serde_json::from_slice(&body).unwrap_or_default()))
     }
+}
+
+/// Builds the request for a link or a data channel.
+fn stream_request(path: &str, post: Option<&Post<'_>>) -> Result<http::Request<Bytes>> {
+    let request = match post {
+        Some(post) => http::Request::post(path)
+            .header(header::CONTENT_TYPE, JSON)
+            .header(header::AUTHORIZATION, post.authorization())
+            .body(Bytes::from(post.body.clone())),
+        None => http::Request::get(path).body(Bytes::new()),
+    };
+    request.map_err(unavailable)
 }
 
 /// Converts a failed request. It is not retried if the HTTP client refused the URL, for example for a private address.

@@ -5,6 +5,7 @@
 pub(crate) mod driver;
 mod extended;
 mod guest_features;
+pub(crate) mod webrtc;
 
 use anyhow::{Result, ensure};
 use driver::{Guests, Peer};

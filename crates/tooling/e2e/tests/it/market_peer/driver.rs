@@ -42,6 +42,14 @@ impl Peer {
         Ok(peer)
     }
 
+    /// Like [`Self::bidder`], with WebRTC as the only endpoint.
+    pub(crate) fn webrtc_bidder(network: &Network, relay: &LinkRelay, account: &Account) -> Result<Self> {
+        let mut peer = Self::start("bidder", network, relay, account, Guests::Sandboxes)?;
+        peer.call("offerWebRtc", json!({"relayUrl": network.local.relay_url(), "port": peer.port("market")?}))?;
+        network.wait_for_offering(&account.did)?;
+        Ok(peer)
+    }
+
     /// Starts the peer as a requester with a cluster.
     pub(crate) fn requester(network: &Network, relay: &LinkRelay, account: &Account, guests: Guests) -> Result<Self> {
         let mut peer = Self::start("requester", network, relay, account, guests)?;

@@ -41,6 +41,7 @@ impl Runner {
         let mut tasks = TaskSet::new(shutdown.clone());
         let requester = EmbeddedRequester::start(slot.directory(), repository.clone(), options, &mut tasks).await?;
         let rentals = requester.rentals.clone();
+        rentals.contracts().network().set_stun_server(network.stun_server.clone());
         let rental = match request {
             // `Rentals` would explain a wrong password as an expired sign-in to the web console.
             Some((request, secrets)) => {

@@ -56,6 +56,7 @@ pub(super) struct NetworkSettings {
     pub(super) relays: Vec<Url>,
     pub(super) jetstreams: Vec<Url>,
     pub(super) links: LinkSettings,
+    pub(super) stun_server: Option<String>,
 }
 
 impl NetworkSettings {
@@ -66,6 +67,7 @@ impl NetworkSettings {
             relays: flags.relays.clone(),
             jetstreams: flags.jetstreams.clone(),
             links: LinkSettings::from_flags(flags)?,
+            stun_server: flags.ssh.stun_server.clone(),
         })
     }
 

@@ -5,6 +5,7 @@
 
 mod foreign_secrets;
 mod market_peer;
+mod webrtc;
 
 use super::super::FakeProvider;
 use super::{FakeVms, GuestRoot, Running};
@@ -97,7 +98,8 @@ impl Fixture {
     }
 
     fn bind(&self, key: links::SecretKey) -> Result<links::Endpoint> {
-        let options = links::Options { relays: vec![self.relay.url.parse()?], ..links::Options::default() };
+        let guard = Some(atproto::Network::LOOPBACK.into());
+        let options = links::Options { relays: vec![self.relay.url.parse()?], guard, ..links::Options::default() };
         let endpoint = block_on(links::Endpoint::bind(key, options))?;
         wait(endpoint.online())?;
         Ok(endpoint)
@@ -108,12 +110,20 @@ impl Fixture {
     }
 
     fn start_bidder(&self) -> Result<(links::Endpoint, TaskSet)> {
+        self.start_bidder_with(|_| {}).map(|(_, running)| running)
+    }
+
+    fn start_bidder_with(
+        &self,
+        configure: impl FnOnce(&mut bidder::Options),
+    ) -> Result<(Arc<bidder::Bidder>, (links::Endpoint, TaskSet))> {
         let (host, mut tasks) = (&self.host, TaskSet::new(Shutdown::new()));
         let endpoint = self.bind(host.key.clone())?;
         let capacity = Resources { cpus: 4, memory_mib: 4 << 10, disk_mib: 40 << 10 };
         let mut options = bidder::Options::new(capacity, format!("http://{}", host.listener.local_addr()?));
         let public_listener = block_on(tokio::net::TcpListener::bind("127.0.0.1:0"))?;
         options.public_url = Some(format!("http://{}", public_listener.local_addr()?).parse()?);
+        configure(&mut options);
         let dependencies = bidder::Dependencies {
             repository: self.repository(&host.account),
             sign_in: None,
@@ -129,7 +139,7 @@ impl Fixture {
         let bidder = block_on(bidder::Bidder::start(dependencies, options, &mut tasks))?;
         block_on(async { bidder.serve_public(public_listener, &mut tasks) });
         self.network.wait_for_offering(&host.account.did)?;
-        Ok((endpoint, tasks))
+        Ok((bidder, (endpoint, tasks)))
     }
 
     /// Starts a requester. Its guests can call it only if `is_reachable`.
