@@ -25,6 +25,7 @@ pub(crate) struct Core {
     pub(crate) config: Arc<Config>,
     pub(crate) operator_info: ::gateway::OperatorInfo,
     pub(crate) no_short_names: bool,
+    pub(crate) record_collections: Vec<atproto::Nsid>,
     pub(crate) application: Runtime,
     pub(crate) storage: Storage,
     pub(crate) ports: SharedPorts,

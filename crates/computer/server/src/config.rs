@@ -105,6 +105,8 @@ pub struct Options {
     pub operator_info: ::gateway::OperatorInfo,
     /// Whether the requests to clusters are only counted, and not logged.
     pub no_access_log: bool,
+    /// The collections besides vouches for which a sign-in requests write access, so that AtprotoRecords can use them.
+    pub record_collections: Vec<atproto::Nsid>,
     /// The checks that do not refuse the start of this replica.
     pub skipped_replica_checks: Vec<ReplicaCheck>,
     /// The addresses on which the server answers its own DNS-01 challenges. They replace [`CertificateConfig::dns`].

@@ -21,6 +21,25 @@ pub(super) fn start(
     infra::start(infra::Dependencies { client, informers, rentals, public_url }, options, tasks)
 }
 
+/// Returns the OAuth scopes for Infra records, and for the AtprotoRecords of the operator's `collections`.
+pub(super) fn scopes(collections: &[atproto::Nsid]) -> anyhow::Result<String> {
+    let mut scopes = vec![infra::scopes()];
+    for collection in collections {
+        if let Some(advice) = infra::reserved_collection_advice(collection.as_str()) {
+            anyhow::bail!(
+                "remove --record-collection {collection}, because the server manages these records; users {advice}"
+            );
+        }
+        let scope = format!("repo:{collection}");
+        // An authorization server refuses a client that lists a scope twice.
+        let is_requested = scopes.contains(&scope) || market::scopes::trust().split(' ').any(|other| other == scope);
+        if !is_requested {
+            scopes.push(scope);
+        }
+    }
+    Ok(scopes.join(" "))
+}
+
 /// Rejects the objects that the controller could not serve.
 #[derive(Debug)]
 pub(super) struct InfraRules {

@@ -140,6 +140,7 @@ impl Core {
             config,
             operator_info: options.operator_info.clone(),
             no_short_names: options.no_short_names,
+            record_collections: options.record_collections.clone(),
             application,
             storage,
             ports,

@@ -14,6 +14,7 @@ mod watched;
 use crate::Options;
 use crate::index::Writer;
 use crate::kinds::Kind;
+use crate::records::Records;
 use api::Workspace;
 use api::account::{ROOT, workspace_name};
 use async_trait::async_trait;
@@ -50,14 +51,17 @@ pub struct Dependencies<'a> {
 
 /// Answers queries about a running controller.
 #[derive(Clone)]
-pub struct Handle(Arc<State>);
+pub struct Handle(Arc<State>, Arc<Records>);
 
 impl Handle {
     /// Returns whether the controller may have to write the account's records, and so needs its OAuth tokens.
     pub fn needs_repository(&self, did: &Did) -> bool {
         let state = &self.0;
         let has_synced = state.workspaces.has_synced() && state.caches.has_synced();
-        !has_synced || state.account_of(did).is_some_and(|account| !state.caches.syncing_keys(&account).is_empty())
+        !has_synced
+            || state.account_of(did).is_some_and(|account| {
+                !state.caches.syncing_keys(&account).is_empty() || self.1.needs_repository(&account)
+            })
     }
 }
 
@@ -76,7 +80,10 @@ pub fn start(dependencies: Dependencies<'_>, options: Options, tasks: &mut TaskS
     let state = Arc::new(State { client: client.clone(), rentals, workspaces, caches, queue, public_url, options });
     controller.spawn(tasks, state.clone());
     triggers::spawn(&state, tasks);
-    Handle(state)
+    let accounts = state.clone();
+    let find_owner = Box::new(move |account: &str| accounts.owner_of(account));
+    let records = Records::start(client, informers, &state.rentals, find_owner, tasks);
+    Handle(state, records)
 }
 
 /// A unit of work.
@@ -104,10 +111,10 @@ impl controller_runtime::Key for Key {
 }
 
 /// The user to whom an account belongs.
-struct Owner {
-    did: Did,
+pub(crate) struct Owner {
+    pub(crate) did: Did,
     /// Whether the account is suspended or being deleted.
-    is_suspended: bool,
+    pub(crate) is_suspended: bool,
 }
 
 struct State {

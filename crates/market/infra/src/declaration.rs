@@ -270,7 +270,7 @@ impl VmSettings {
     }
 }
 
-fn decode<T: serde::de::DeserializeOwned>(value: &Value) -> Result<T, Vec<FieldError>> {
+pub(crate) fn decode<T: serde::de::DeserializeOwned>(value: &Value) -> Result<T, Vec<FieldError>> {
     serde_path_to_error::deserialize(value).map_err(|error| {
         let field = error.path().to_string();
         let detail = error.inner().to_string();

@@ -111,7 +111,7 @@ impl Kind {
 }
 
 const SYNCED_PATH: &str = r#".status.conditions[?(@.type=="Synced")].status"#;
-const READY_PATH: &str = r#".status.conditions[?(@.type=="Ready")].status"#;
+pub(crate) const READY_PATH: &str = r#".status.conditions[?(@.type=="Ready")].status"#;
 
 static SCHEMAS: LazyLock<Components> = LazyLock::new(|| {
     let mut converter = Converter::default();
@@ -121,18 +121,19 @@ static SCHEMAS: LazyLock<Components> = LazyLock::new(|| {
     converter.finish()
 });
 
-/// Returns the definitions of Infra, EphemeralInfra and InfraCollection, to register with the API server.
+/// Returns the definitions of this crate's kinds, to register with the API server.
 #[must_use]
 pub fn definitions() -> Vec<ResourceDefinition> {
     static DEFINITIONS: LazyLock<[ResourceDefinition; 3]> =
         LazyLock::new(|| [Kind::Infra.definition(), Kind::EphemeralInfra.definition(), collection_definition()]);
-    DEFINITIONS.to_vec()
+    [DEFINITIONS.to_vec(), crate::records::definitions()].concat()
 }
 
 /// Returns whether [`definitions`] contains the resource.
 #[must_use]
 pub fn is_own_resource(resource: &GroupResource) -> bool {
-    resource.group == api::GROUP && RESOURCES.contains(&resource.resource.as_str())
+    let is_record_kind = crate::max_objects_per_account(resource).is_some();
+    is_record_kind || (resource.group == api::GROUP && RESOURCES.contains(&resource.resource.as_str()))
 }
 
 /// Returns the space-separated OAuth scopes for writing the records.
@@ -152,7 +153,12 @@ fn collection_definition() -> ResourceDefinition {
     definition(COLLECTION_KIND, object_schema(description, spec, "CollectionStatus"), columns, rules::COLLECTION)
 }
 
-fn definition(kind: &str, schema: Schema, mut columns: Vec<PrinterColumn>, rules: Rules) -> ResourceDefinition {
+pub(crate) fn definition(
+    kind: &str,
+    schema: Schema,
+    mut columns: Vec<PrinterColumn>,
+    rules: Rules,
+) -> ResourceDefinition {
     columns.push(PrinterColumn { type_: "date".into(), ..column("Age", ".metadata.creationTimestamp") });
     let verbs = ["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
     ResourceDefinition {
@@ -178,7 +184,10 @@ fn definition(kind: &str, schema: Schema, mut columns: Vec<PrinterColumn>, rules
 }
 
 fn object_schema(description: &str, spec: Schema, status_type: &str) -> Schema {
-    let mut status = (*SCHEMAS[status_type]).clone();
+    schema_with_status(description, spec, (*SCHEMAS[status_type]).clone())
+}
+
+pub(crate) fn schema_with_status(description: &str, spec: Schema, mut status: Schema) -> Schema {
     key_list(&mut status, "conditions", "type");
     let properties = [
         ("apiVersion", Arc::new(of_type("string", "The API group and version."))),
@@ -201,16 +210,16 @@ fn key_list(schema: &mut Schema, field: &str, key: &str) {
     }
 }
 
-fn of_type(type_: &str, description: &str) -> Schema {
+pub(crate) fn of_type(type_: &str, description: &str) -> Schema {
     Schema { type_: type_.into(), description: description.into(), ..Schema::default() }
 }
 
 /// Returns a column that only `kubectl get -o wide` shows.
-fn wide_column(name: &str, path: &str) -> PrinterColumn {
+pub(crate) fn wide_column(name: &str, path: &str) -> PrinterColumn {
     PrinterColumn { priority: 1, ..column(name, path) }
 }
 
-fn column(name: &str, path: &str) -> PrinterColumn {
+pub(crate) fn column(name: &str, path: &str) -> PrinterColumn {
     PrinterColumn {
         name: name.into(),
         type_: "string".into(),
@@ -228,8 +237,9 @@ mod tests {
 
     #[test]
     fn all_resources_are_listed() {
-        let plurals: Vec<_> = definitions().into_iter().map(|definition| definition.names.plural).collect();
-        assert_eq!(plurals, RESOURCES);
+        for definition in definitions() {
+            assert!(is_own_resource(&definition.group_resource()), "{}", definition.names.plural);
+        }
     }
 
     #[test]

@@ -4,6 +4,8 @@
 //! also has a time limit. Both exist twice: as an object in an account's workspace, and as a public record in the
 //! owner's AT Protocol repository. The controller keeps the two equal, and rents through [`rental::Rentals`].
 //!
+//! The crate also serves AtprotoRecord, AtprotoRecordWatch and EventSource, which publish and mirror other records.
+//!
 //! To serve the API, register [`definitions`] with the API server, request [`scopes`] at sign-in, and call [`start`].
 //! See `docs/guides/infra.md`, and `docs/glossary.md` for the terms.
 
@@ -13,6 +15,7 @@ mod index;
 mod kinds;
 mod lifecycle;
 mod record;
+mod records;
 mod request;
 mod rules;
 mod status;
@@ -20,6 +23,7 @@ mod sync;
 
 pub use controller::{Dependencies, Handle, start};
 pub use kinds::{definitions, is_own_resource, scopes};
+pub use records::{max_objects_per_account, publishes_as_owner, reserved_collection_advice};
 
 use std::time::Duration;
 

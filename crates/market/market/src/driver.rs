@@ -14,7 +14,7 @@ mod xrpc;
 
 pub use role::{Inputs, Role};
 pub use sharding::{Location, Sharding};
-pub use streams::{RecordChanges, Source};
+pub use streams::{AccountStream, AccountStreams, RecordChanges, Source, StreamEvent};
 
 use crate::network::Reads;
 use crate::pauses::Pauses;

@@ -35,7 +35,10 @@ mod write_budget;
 
 pub use bids::{Bidder, Bids, VmHost};
 pub use contracts::{Accounts, Contracts, Requester};
-pub use driver::{Driver, DriverOptions, Inputs, Location, RecordChanges, Role, Sharding, Source};
+pub use driver::{
+    AccountStream, AccountStreams, Driver, DriverOptions, Inputs, Location, RecordChanges, Role, Sharding, Source,
+    StreamEvent,
+};
 pub use kinds::{GROUP, Kind, definitions};
 pub use market_protocol::{Error, ErrorKind, Result};
 pub use network::{AccountStatus, BidderProbe, Network, RelayRegistration, Sources};

@@ -32,6 +32,7 @@ use tokio::sync::watch;
 /// Exceeds the largest valid record, with room for a less compact JSON encoding.
 const MAX_RECORD_RESPONSE_BYTES: usize = 256 << 10;
 const RECORDS_PER_PAGE: usize = 100;
+const MAX_PAGE_BYTES: usize = 4 << 20;
 const MAX_PAGES: usize = 100;
 
 /// A client for other accounts' records and for the market's peers. Clones share connections.
@@ -112,6 +113,17 @@ impl Network {
         &self,
         did: &Did,
         collection: &str,
+        visit: impl FnMut(Record) -> ControlFlow<()>,
+    ) -> Result<bool> {
+        self.scan_within(did, collection, MAX_PAGE_BYTES, visit).await
+    }
+
+    /// Like [`Self::scan`], but fails if a page of 100 records is larger than `max_page_bytes`.
+    pub async fn scan_within(
+        &self,
+        did: &Did,
+        collection: &str,
+        max_page_bytes: usize,
         mut visit: impl FnMut(Record) -> ControlFlow<()>,
     ) -> Result<bool> {
         #[derive(Deserialize)]
@@ -123,7 +135,8 @@ impl Network {
         let first_page = Call::query("com.atproto.repo.listRecords")
             .param("repo", did)
             .param("collection", collection)
-            .param("limit", RECORDS_PER_PAGE);
+            .param("limit", RECORDS_PER_PAGE)
+            .max_response_bytes(max_page_bytes);
         let mut call = first_page.clone();
         for _ in 0..MAX_PAGES {
             let Page { records, cursor } = pds.call(&call).await.map_err(unavailable)?;

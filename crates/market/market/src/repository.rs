@@ -11,7 +11,7 @@ use jiff::Timestamp;
 use market_protocol::bidder::{WriteBudget, WriteLimits};
 use market_protocol::outbox::Action;
 use market_protocol::pause::{self, CallKind};
-use market_protocol::{Record, RecordUri};
+use market_protocol::{Record, RecordUri, StrongRef};
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -156,9 +156,18 @@ impl Repository {
                 Some(cid) => Ok(Some(cid.into())),
                 None => Err(ErrorKind::Unavailable.error("the PDS returned no CID")),
             },
-            Err(error) if error.kind == ErrorKind::InvalidRequest && error.message.contains("(InvalidSwap,") => {
-                Ok(None)
-            }
+            Err(error) if is_failed_swap(&error) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Deletes one version of a record. Returns false if the record has another version.
+    pub async fn delete_version(&self, version: &StrongRef) -> Result<bool> {
+        let RecordUri { repo, collection, rkey } = &version.uri;
+        let input = json!({"repo": repo, "collection": collection, "rkey": rkey, "swapRecord": version.cid});
+        match self.call_write("deleteRecord", DELETE_POINTS, &input).await {
+            Ok(_) => Ok(true),
+            Err(error) if is_failed_swap(&error) => Ok(false),
             Err(error) => Err(error),
         }
     }
@@ -237,6 +246,10 @@ impl Repository {
         }
         self.call_write(method, points, &input).await.map(drop)
     }
+}
+
+fn is_failed_swap(error: &crate::Error) -> bool {
+    error.kind == ErrorKind::InvalidRequest && error.message.contains("(InvalidSwap,")
 }
 
 pub(crate) fn token_field(output: &Value, name: &str) -> Result<Secret> {

@@ -13,6 +13,7 @@ use crate::config::{Config, Options};
 use crate::infra::InfraRules;
 use crate::ingress_warnings::{GatewayWarnings, IngressWarnings};
 use crate::node_services::{self, NodeServicePublisher};
+use crate::record_rules::RecordRules;
 use crate::replication::Replication;
 use crate::request_log::RequestLogs;
 use crate::retained_logs::ArchiveReader;
@@ -179,8 +180,13 @@ fn server_options(
 
 fn registry_options(config: &Config, tunnels: Arc<TunnelHub>) -> registry::Options {
     let infra_rules = InfraRules { is_renting_enabled: config.renting.is_enabled() };
-    let mut strategies: Vec<Arc<dyn registry::Strategy>> =
-        vec![Arc::new(OperatorRules), Arc::new(infra_rules), Arc::new(ClaimWarnings), Arc::new(SleepWarnings)];
+    let mut strategies: Vec<Arc<dyn registry::Strategy>> = vec![
+        Arc::new(OperatorRules),
+        Arc::new(infra_rules),
+        Arc::new(ClaimWarnings),
+        Arc::new(SleepWarnings),
+        Arc::new(RecordRules::default()),
+    ];
     if config.ingress.is_some() {
         strategies.push(Arc::new(IngressWarnings));
         strategies.push(Arc::new(GatewayWarnings));

@@ -63,6 +63,9 @@ pub(crate) struct RentingFlags {
     /// Maximum number of plain VMs that one account rents at a time. 0 disables them
     #[arg(long, value_name = "N", default_value_t = 10)]
     pub(crate) account_max_vms: usize,
+    /// A collection besides vouches that accounts can publish with AtprotoRecords. Each sign-in asks for access to it
+    #[arg(long = "record-collection", value_name = "NSID", value_delimiter = ',')]
+    pub(crate) record_collections: Vec<atproto::Nsid>,
     /// The STUN server at which this server, its clients and rented VMs learn their public addresses for WebRTC
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_stun_server)]
     pub(crate) stun_server: Option<String>,

@@ -33,6 +33,7 @@ pub(crate) fn server_options(flags: &ServeOptions) -> Result<server::Options> {
     let mut options = server::Options::default();
     flags.abuse.apply(&mut options);
     options.skipped_replica_checks = flags.replicas.skipped_checks();
+    options.record_collections.clone_from(&flags.renting.record_collections);
     options.notifications = flags.notifications.config()?;
     options.acme_dns_listen.clone_from(&flags.certificates.acme_dns_listen);
     options.no_short_names = flags.ingress.no_short_names;

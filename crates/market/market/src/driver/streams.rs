@@ -4,10 +4,12 @@
 //! acknowledged the event's messages, so a restart may repeat messages but does not lose them. The
 //! exception is a backlog that cannot be read in time: the consumer then skips to the present.
 
+mod account;
 mod changes;
 mod lag;
 mod source;
 
+pub use account::{AccountStream, AccountStreams, StreamEvent};
 pub use changes::RecordChanges;
 pub use source::Source;
 

@@ -16,14 +16,24 @@ pub(crate) const REQUESTER_BYTES_PER_HOUR: usize = 256 << 10;
 /// The allowance of a bidder, per firehose. It covers a relay that carries only the market.
 pub(crate) const BIDDER_BYTES_PER_HOUR: usize = 64 << 20;
 
-/// The meters of the configured streams.
+/// The meters of the configured streams, and of the accounts that follow their own.
 #[derive(Default)]
 pub(crate) struct Traffic(Mutex<HashMap<String, Meter>>);
 
 impl Traffic {
     pub(crate) fn meter(&self, source: &Source) -> Meter {
+        self.named_meter(source.to_string())
+    }
+
+    /// Also evicts the meters that are unused and whose hour has ended.
+    pub(crate) fn account_meter(&self, account: &str) -> Meter {
+        self.0.lock().retain(|_, meter| meter.0.sender_count() > 1 || Instant::now() < meter.0.borrow().end);
+        self.named_meter(format!("account {account}"))
+    }
+
+    fn named_meter(&self, name: String) -> Meter {
         let new_meter = || Meter(watch::Sender::new(Window::new()));
-        self.0.lock().entry(source.to_string()).or_insert_with(new_meter).clone()
+        self.0.lock().entry(name).or_insert_with(new_meter).clone()
     }
 }
 

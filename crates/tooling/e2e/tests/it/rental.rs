@@ -12,6 +12,7 @@ mod infra_records;
 mod infra_sync;
 mod nested;
 mod public_urls;
+mod records;
 mod request_command;
 mod requested_image;
 mod secrets;

@@ -20,6 +20,10 @@ use std::time::{Duration, Instant};
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
 /// A frame's type is within this many bytes of its start.
 const MAX_HEADER_BYTES: usize = 16;
+/// A larger frame of a tenant's stream is skipped, because decoding can take a hundred times its size.
+const MAX_TENANT_FRAME_BYTES: usize = 256 << 10;
+/// The minimum charge for a frame of a tenant's stream, so that the allowance also limits their number.
+const MIN_TENANT_FRAME_CHARGE_BYTES: usize = 256;
 
 /// An event stream. Its URL may use `http`, `https`, `ws` or `wss`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,6 +53,8 @@ pub(super) enum Event {
 pub(super) struct Connection {
     pub(super) meter: Meter,
     is_firehose: bool,
+    max_frame_bytes: usize,
+    min_charge_bytes: usize,
     subscription: Subscription,
     collections: Vec<Finder<'static>>,
     next_sample: Instant,
@@ -68,6 +74,17 @@ impl Source {
     pub(super) async fn connect(
         &self,
         network: &Network,
+        collections: &[&str],
+        cursor: Option<u64>,
+    ) -> Result<Connection> {
+        self.connect_with_meter(network, network.traffic.meter(self), collections, cursor).await
+    }
+
+    /// Like [`Self::connect`], but charges the traffic to `meter` instead of the stream's own.
+    pub(super) async fn connect_with_meter(
+        &self,
+        network: &Network,
+        meter: Meter,
         collections: &[&str],
         cursor: Option<u64>,
     ) -> Result<Connection> {
@@ -92,7 +109,9 @@ impl Source {
             }
         };
         Ok(Connection {
-            meter: network.traffic.meter(self),
+            meter,
+            max_frame_bytes: usize::MAX,
+            min_charge_bytes: 0,
             is_firehose: matches!(self, Self::Firehose(_)),
             subscription: result.map_err(unavailable)?,
             collections: collections.iter().map(|collection| Finder::new(collection).into_owned()).collect(),
@@ -102,6 +121,11 @@ impl Source {
 }
 
 impl Connection {
+    /// Applies the limits for a server that a tenant has chosen.
+    pub(super) fn for_tenant(self) -> Self {
+        Self { max_frame_bytes: MAX_TENANT_FRAME_BYTES, min_charge_bytes: MIN_TENANT_FRAME_CHARGE_BYTES, ..self }
+    }
+
     /// Returns the next event. Cancel safe.
     pub(super) async fn next(&mut self) -> Result<Event> {
         let closed = || ErrorKind::Unavailable.error("the server closed the stream");
@@ -109,7 +133,10 @@ impl Connection {
             // Buffered messages are returned without yielding, which would delay the pause of the stream.
             tokio::task::coop::consume_budget().await;
             let bytes = self.subscription.next_message().await.map_err(unavailable)?.ok_or_else(closed)?;
-            self.meter.record(bytes.len());
+            self.meter.record(bytes.len().max(self.min_charge_bytes));
+            if bytes.len() > self.max_frame_bytes {
+                continue;
+            }
             // A malformed event is skipped, because reconnecting would only receive it again.
             let event = if !self.is_firehose {
                 serde_json::from_slice(&bytes).ok().and_then(|event| jetstream_event(&event))

@@ -6,6 +6,7 @@ use crate::deployment::{BIDDER_HANDLES, Deployment, Host};
 use crate::gateway::{REQUEST_TIMEOUT, Session, with_timeout};
 use crate::journal::Journal;
 use crate::moments::wait_for_continuous_backup;
+use crate::records::publish_and_withdraw;
 use crate::sharing::{share_with_member, share_with_token};
 use anyhow::{Context, Result, bail, ensure};
 use atproto::http::Request;
@@ -53,6 +54,8 @@ enum Step {
     Preview,
     /// Gives a token and a member access, and ends it.
     Share,
+    /// Publishes, mirrors and withdraws a record.
+    Record,
     Snapshot,
     BackUp,
     /// Restores the last moment of the continuous backup, as a copy.
@@ -63,9 +66,10 @@ enum Step {
     Delete,
 }
 
-const STEP_WEIGHTS: [(Step, u32); 17] = [
+const STEP_WEIGHTS: [(Step, u32); 18] = [
     (Step::Create, 2),
     (Step::Write, 2),
+    (Step::Record, 2),
     (Step::SecondNode, 2),
     (Step::Sleep, 4),
     (Step::SleepAndWork, 2),
@@ -165,6 +169,7 @@ impl<'a> Account<'a> {
                 | Step::SleepAndWork
                 | Step::SleepAfterQuota
                 | Step::SleepWithWaitingJob
+                | Step::Record
                 | Step::Preview
                 | Step::Share
         );
@@ -207,6 +212,10 @@ impl<'a> Account<'a> {
                 let cluster = &self.applications[index].cluster;
                 share_with_token(self.journal, self.session, cluster)?;
                 share_with_member(self.journal, self.session, self.probe_session, cluster)
+            }
+            Step::Record => {
+                let name = self.new_name("vouch");
+                publish_and_withdraw(self.deployment, self.journal, self.session, &name)
             }
             Step::Snapshot => self.applications[index].move_to_snapshot(),
             Step::TakeOffline => {

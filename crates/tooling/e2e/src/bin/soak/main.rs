@@ -18,6 +18,7 @@ mod journal;
 mod moments;
 mod namespace;
 mod process;
+mod records;
 mod run;
 mod samples;
 mod sharing;

@@ -17,6 +17,10 @@ APIResourceSchema.spec.versions[].selectableFields:
 APIService:
   metadata: {name: "v1.{name}.example.com"}
   spec: {group: "{name}.example.com", version: v1}
+AtprotoRecord:
+  spec: {collection: com.example.note, rkey: "{name}", record: {}}
+AtprotoRecordWatch:
+  spec: {collection: com.example.note}
 CSIStorageCapacity.nodeTopology.matchExpressions:
   nodeTopology: {matchExpressions: [{key: "n{i}", operator: In, values: ["n{i}"]}]}
 CertificateSigningRequest:
@@ -54,6 +58,8 @@ EndpointSlice:
   endpoints: [{addresses: ["10.{ip}"]}]
 EndpointSlice.ports:
   ports: [{name: "n{i}", port: 80}]
+EventSource:
+  spec: {type: Firehose, url: "https://absent.invalid", suspend: true}
 HorizontalPodAutoscaler.spec.metrics:
   spec: {metrics: [{type: Resource, resource: {name: cpu, target: {type: Utilization, averageUtilization: 50}}}]}
 InfraCollection:
