@@ -3,6 +3,8 @@
 //! The agent calls the requester over a link, or leaves the call to a script in the user data. If the call fails and the
 //! requester has allowed it, the agent publishes a key, and the requester publishes the secrets sealed to it.
 
+pub(crate) mod updates;
+
 use crate::{Agent, files};
 use bytes::Bytes;
 use durable_files::{AtomicFile, Durability};
@@ -23,6 +25,8 @@ use std::path::{Component, Path};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
+/// Exists once this boot's first report is published. The requester could mistake a copy for the report of a change.
+const REPORTED_PATH: &str = "/run/socialweb-guest-agent/secrets.reported";
 const FALLBACK_DELAY: Duration = Duration::from_secs(90);
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 const MAX_MODE: u32 = 0o600;
@@ -37,7 +41,7 @@ struct SecretFile {
     mode: Option<String>,
 }
 
-/// Writes the secrets once per boot, so that a restart of the agent keeps the changes that users have made to them.
+/// Writes the secrets once per boot and after each change. A restart of the agent keeps the edits that users have made.
 pub(crate) async fn run(agent: Agent, config: Config) -> Result<(), BoxError> {
     if config.relies_on_script() {
         tokio::select! {
@@ -53,13 +57,22 @@ pub(crate) async fn run(agent: Agent, config: Config) -> Result<(), BoxError> {
                 return Ok(());
             };
             write_with_retries(&agent, &secrets).await;
-            let source = if via == SecretsSource::Sealed { FALLBACK_SEALED } else { "getSecrets" };
-            files::write_with_parents(&agent.path(READY_PATH), format!("{source} {}\n", secrets.len()).as_bytes())?;
-            tracing::info!(count = secrets.len(), source, "wrote the VM's secrets");
-            SecretsApplied { via, count: secrets.len().try_into().ok() }
+            mark_ready(&agent, via, secrets.len())?
         }
     };
-    Ok(agent.control_plane().publish(&report).await?)
+    if !agent.path(REPORTED_PATH).try_exists()? {
+        agent.control_plane().publish(&report).await?;
+        files::write_with_parents(&agent.path(REPORTED_PATH), b"")?;
+    }
+    updates::follow(&agent, &config).await
+}
+
+/// Writes [`READY_PATH`], and returns the report for the requester.
+fn mark_ready(agent: &Agent, via: SecretsSource, count: usize) -> io::Result<SecretsApplied> {
+    let source = if via == SecretsSource::Sealed { FALLBACK_SEALED } else { "getSecrets" };
+    files::write_with_parents(&agent.path(READY_PATH), format!("{source} {count}\n").as_bytes())?;
+    tracing::info!(count, source, "wrote the VM's secrets");
+    Ok(SecretsApplied { via, count: count.try_into().ok() })
 }
 
 /// Waits until the agent or the requester's script has written the secrets.

@@ -19,6 +19,7 @@ pub fn start_service(agent: &Agent, tasks: &mut TaskSet) {
     service.task("login", stay_logged_in);
     service.task("address reporter", reporter::report_address);
     service.task("image reporter", reporter::report_image);
+    service.task("secrets script", crate::secrets::updates::follow_without_config);
     service.task("relay forwarder", forward_relays);
     service.feature(market_protocol::guest_secrets::CONFIG_FILE_NAME, crate::secrets::run);
     service.feature(market_protocol::terminal::CONFIG_FILE_NAME, crate::terminal::run);

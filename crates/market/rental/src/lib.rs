@@ -25,6 +25,7 @@ pub use market::{Error, ErrorKind, Result};
 pub use nested::{GuestAccountConfig, MarketServers};
 pub use options::{Admission, Options};
 pub use request::{Image, Request, SecretFile, Tunnel, WebRtcTunnel};
+pub use secrets::updates::SecretsProgress;
 pub use service::{ID_PREFIX, Rentals};
 pub use status::{End, Phase, Rental};
 

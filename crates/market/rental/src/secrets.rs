@@ -5,6 +5,7 @@
 
 pub(crate) mod guest_api;
 pub(crate) mod sealed;
+pub(crate) mod updates;
 
 use crate::stored::vault_path;
 use crate::{Options, Rentals, Request, Result, SecretFile, invalid, unavailable};
@@ -56,6 +57,23 @@ impl SecretFile {
     }
 }
 
+/// Whether the secrets of a VM can change while it runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Mutability {
+    Fixed,
+    Changing,
+}
+
+impl Mutability {
+    /// Returns the content of a new rental's [`VAULT_ENTRY`].
+    pub(crate) fn encode(self, files: &[SecretFile]) -> String {
+        match self {
+            Self::Fixed => json!(files).to_string(),
+            Self::Changing => updates::encode(files, jiff::Timestamp::now()),
+        }
+    }
+}
+
 /// The way in which one VM gets its secrets.
 pub(crate) struct Delivery(Config);
 
@@ -103,15 +121,16 @@ impl Delivery {
     }
 
     /// Adds the agent's configuration to the VM's cloud-config, and makes the user's commands wait for the secrets.
-    pub(crate) fn extend_user_data(&self, request: &Request, user_data: &mut CloudConfig) {
+    pub(crate) fn extend_user_data(&self, request: &Request, mutability: Mutability, user_data: &mut CloudConfig) {
         user_data.add_file(&format!("{CONFIG_DIRECTORY}/{CONFIG_FILE_NAME}"), 0o644, json!(self.0).to_string());
         if request.user_data.is_some() {
             user_data.prepend_command(&["sh", "-c", &format!("until [ -e {READY_PATH} ]; do sleep 0.2; done")]);
         }
         if self.0.get_secrets {
+            let argument = if mutability == Mutability::Changing { " watch" } else { "" };
             // Only this program's bidder writes `linkRelays`, and only its agent is known to read the configuration.
             let command = format!(
-                "grep -qs linkRelays {BIDDER_CONFIG_PATH} || systemd-run --no-block /bin/sh {FETCH_SCRIPT_PATH}"
+                "grep -qs linkRelays {BIDDER_CONFIG_PATH} || systemd-run --no-block /bin/sh {FETCH_SCRIPT_PATH}{argument}"
             );
             user_data.add_file(FETCH_SCRIPT_PATH, 0o755, include_str!("secrets/fetch-secrets.sh"));
             user_data.prepend_command(&["sh", "-c", &command]);
@@ -188,7 +207,7 @@ mod tests {
             let options = Options { ticket: ticket.cloned(), ..Options::default() };
             let (request, mut user_data) = (Request { sealed_secrets, ..Request::default() }, CloudConfig::default());
             let delivery = Delivery::new(&options, &"did:plc:a".parse().unwrap(), "vm-1", &request).unwrap();
-            delivery.extend_user_data(&request, &mut user_data);
+            delivery.extend_user_data(&request, Mutability::Fixed, &mut user_data);
             let file = user_data.file("/etc/socialweb-guest-agent/secrets.json").unwrap();
             let file: serde_json::Value = serde_json::from_str(file).unwrap();
             assert_eq!(json!([file["fallback"], file["getSecrets"]]), expected);

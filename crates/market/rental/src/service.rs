@@ -1,5 +1,6 @@
 //! Creates, finds and releases rentals.
 
+use crate::secrets::Mutability;
 use crate::stored::{self, EXPIRES_AT, RELEASE_REASON, StoredRental, vault_path};
 use crate::{
     ErrorKind, Options, Rental, Request, Result, SecretFile, explain, invalid, secrets, supervisor, unavailable,
@@ -14,7 +15,6 @@ use runtime::TaskSet;
 use russh::keys::PrivateKey;
 use russh::keys::ssh_key::LineEnding;
 use russh::keys::ssh_key::private::Ed25519Keypair;
-use serde_json::json;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -89,6 +89,26 @@ impl Rentals {
     /// owner's limit or with [too many unfinished rentals](Self::has_too_many_unfinished), and with `Forbidden` if the
     /// owner may not rent or must sign in again.
     pub async fn request(&self, owner: &Did, request: Request, secrets: Vec<SecretFile>) -> Result<Rental> {
+        self.submit(owner, request, secrets, Mutability::Fixed).await
+    }
+
+    /// Like [`Self::request`], for a VM whose secrets [`Self::sync_secrets`] can change.
+    pub async fn request_with_changing_secrets(
+        &self,
+        owner: &Did,
+        request: Request,
+        secrets: Vec<SecretFile>,
+    ) -> Result<Rental> {
+        self.submit(owner, request, secrets, Mutability::Changing).await
+    }
+
+    async fn submit(
+        &self,
+        owner: &Did,
+        request: Request,
+        secrets: Vec<SecretFile>,
+        mutability: Mutability,
+    ) -> Result<Rental> {
         request.validate()?;
         SecretFile::validate_all(&secrets)?;
         if self.0.is_suspended.load(Ordering::SeqCst) {
@@ -100,7 +120,7 @@ impl Rentals {
         let task = runtime::spawn(async move {
             let Reservation { rentals, key: (owner, _) } = &reservation;
             let id = format!("{ID_PREFIX}{}", HEXLOWER.encode(&random_bytes::<10>()));
-            let result = rentals.create(&id, owner, &request, &secrets).await;
+            let result = rentals.create(&id, owner, &request, &secrets, mutability).await;
             if result.is_err() && rentals.stored(&id).is_none() {
                 // The next start deletes the entries if this fails.
                 let _ = rentals.delete_vault_entries(&id).await;
@@ -151,7 +171,14 @@ impl Rentals {
         self.max_per_account().saturating_add(MAX_CLEANUP_BACKLOG)
     }
 
-    async fn create(&self, id: &str, owner: &Did, request: &Request, secrets: &[SecretFile]) -> Result<Rental> {
+    async fn create(
+        &self,
+        id: &str,
+        owner: &Did,
+        request: &Request,
+        secrets: &[SecretFile],
+        mutability: Mutability,
+    ) -> Result<Rental> {
         let key = PrivateKey::from(Ed25519Keypair::from_seed(&random_bytes()));
         let mut config = user_data::render(request, &key.public_key().to_openssh().map_err(unavailable)?)?;
         crate::tunnels::configure(&mut config, request, self.options().ingress_relay.as_ref())?;
@@ -160,7 +187,7 @@ impl Rentals {
         }
         let delivery = secrets::Delivery::plan(self, owner, id, request, secrets).await?;
         if let Some(delivery) = &delivery {
-            delivery.extend_user_data(request, &mut config);
+            delivery.extend_user_data(request, mutability, &mut config);
         }
         let mut spec = request.spec(id, config.render())?;
         if let Some(delivery) = &delivery {
@@ -168,7 +195,7 @@ impl Rentals {
         }
         self.put_vault_entry(id, SSH_KEY_ENTRY, &key.to_openssh(LineEnding::LF).map_err(unavailable)?).await?;
         if !secrets.is_empty() {
-            self.put_vault_entry(id, secrets::VAULT_ENTRY, &json!(secrets).to_string()).await?;
+            self.put_vault_entry(id, secrets::VAULT_ENTRY, &mutability.encode(secrets)).await?;
         }
         match self.contracts().request(owner, spec, stored::annotations(request)).await {
             Err(error) if error.kind == ErrorKind::Forbidden => {
@@ -329,7 +356,7 @@ impl Rentals {
         self.contracts().discard(id).await
     }
 
-    async fn put_vault_entry(&self, id: &str, entry: &str, value: &str) -> Result<()> {
+    pub(crate) async fn put_vault_entry(&self, id: &str, entry: &str, value: &str) -> Result<()> {
         self.vault().put(&vault_path(id, entry), value.as_bytes(), Expected::Any).await.map(drop).map_err(unavailable)
     }
 

@@ -1,6 +1,9 @@
 #!/bin/sh
 # Fetches this VM's secret files from its renter, and reports them to the VM's host. It replaces
-# socialweb-computer's guest agent on other hosts, and needs only curl, jq, dumbpipe and the host's guest-login.sh.
+# socialweb-computer's guest agent on other hosts, and needs curl, jq, flock, dumbpipe and the host's guest-login.sh.
+#
+# With the argument "watch", it then polls for changes, because the host's agent may not be running. An agent that is
+# running also starts it as setup-secrets.sh when the renter announces a change.
 set -eu
 root=${SOCIALWEB_GUEST_ROOT:-}
 config=$root/etc/socialweb-guest-agent
@@ -24,7 +27,7 @@ fetch() {
         call "$(setting audience)" --output "$files" "$(setting url)"
         return
     fi
-    (umask 077; exec dumbpipe connect-unix --socket-path "$socket" "$(setting ticket)" > /dev/null) &
+    (umask 077; exec dumbpipe connect-unix --socket-path "$socket" "$(setting ticket)" > /dev/null 9>&-) &
     link=$!
     for _ in $(seq 150); do
         if [ -S "$socket" ] || ! kill -0 "$link" 2> /dev/null; then break; fi
@@ -39,11 +42,21 @@ fetch() {
     return $status
 }
 
+if [ "${1:-}" = watch ]; then
+    ln -sf "$0" "$root/usr/local/bin/setup-secrets.sh"
+    sh "$0" || true
+    while sleep 30; do sh "$0" poll || true; done
+    exit
+fi
+
 mkdir -p "${ready%/*}"
+exec 9> "$ready.lock"
+flock 9
 files=$(mktemp "$ready.XXXXXX")
 trap 'rm -f "$files"' EXIT
 fallback_time=$(($(date +%s) + 90))
 until fetch; do
+    if [ "${1:-}" = poll ]; then exit 1; fi
     if [ "$(setting fallback)" = sealed ] && [ "$(date +%s)" -ge $fallback_time ]; then
         # The host's own agent now asks for a sealed copy.
         : > "${ready%/*}/secrets.request"
@@ -51,6 +64,9 @@ until fetch; do
     fi
     sleep 2
 done
+
+revision=$(jq -r '.[0].revision' "$files")
+if [ "${1:-}" = poll ] && grep -qsxF "$revision" "$ready.revision"; then exit 0; fi
 
 count=$(jq length "$files")
 for index in $(seq 0 $((count - 1))); do
@@ -73,3 +89,4 @@ until call "$(jq -r .audience "$config/bidder.json")" --header 'Content-Type: ap
     --output /dev/null "$(jq -r .base "$config/bidder.json")/v1/events"; do
     sleep 2
 done
+echo "$revision" > "$ready.revision"

@@ -40,6 +40,8 @@ async fn get_secrets(
     }
     let files = super::read(&rentals, &id).await.map_err(|_| Rejection::NotReady("cannot read the vault".into()))?;
     let files = files.ok_or(Rejection::NotFound)?;
+    let marked = super::updates::mark_served(&rentals, &id, &files).await;
+    marked.map_err(|_| Rejection::NotReady("cannot write to the store".into()))?;
     // The VM reports next that it has written the files. After a failure, a slower poll finds that report.
     if stored.contract().guest_events().latest::<SecretsApplied>().is_none() {
         let _ = rentals.contracts().expect_guest_event(&id, &Topic::of::<SecretsApplied>()).await;

@@ -3,6 +3,7 @@
 //! Anyone can keep a copy of that record. It is therefore published only if the rental's request allows it, and only
 //! after the VM has asked for it.
 
+use super::updates::{self, Marker};
 use crate::stored::StoredRental;
 use crate::{Rentals, Result};
 use market::restart_on_panic;
@@ -13,9 +14,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// The annotation with the VM's keys that have been answered, separated by spaces.
+/// The annotation with the VM's keys that have been answered, separated by spaces. Each has a [`key_suffix`].
 const ANSWERED_KEYS: &str = "rental.socialweb.computer/sealed-to";
-/// Limits the records that a VM can cause in its owner's repository. A VM has a new key when its agent restarts.
+/// Limits the records that a VM can cause for each revision of its secrets. A VM has a new key when its agent restarts.
 const MAX_ANSWERED_KEYS: usize = 8;
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
@@ -62,11 +63,27 @@ async fn answer_requests(rentals: Rentals) -> Result<(), BoxError> {
 /// Returns the key to which the VM wants its secrets sealed, if the rental allows that and has not done it.
 fn unanswered_key(stored: &StoredRental) -> Option<String> {
     let events = stored.contract().guest_events();
-    events.latest::<SecretsRequested>()?;
+    // The VM must ask again after each change.
+    let announced_seq = Marker::announced(stored).map_or(0, |announced| announced.seq);
+    if !updates::has_event_after::<SecretsRequested>(events, announced_seq) {
+        return None;
+    }
     let key = events.public_key(Secrets::KEY_TAG)?;
-    let answered: Vec<_> = stored.annotation(ANSWERED_KEYS).unwrap_or_default().split_whitespace().collect();
-    let is_new = answered.len() < MAX_ANSWERED_KEYS && !answered.contains(&key.as_str());
+    let answered = answered_keys(stored);
+    let is_new = answered.len() < MAX_ANSWERED_KEYS && !answered.iter().any(|entry| entry.starts_with(&key));
     (is_new && stored.is_active() && stored.request().sealed_secrets).then_some(key)
+}
+
+/// Names the last announced revision, if there is one. The guests of other implementations keep their key.
+fn key_suffix(stored: &StoredRental) -> String {
+    Marker::announced(stored).map(|announced| format!("@{}", announced.revision)).unwrap_or_default()
+}
+
+/// Returns the entries of [`ANSWERED_KEYS`] for the last announced revision.
+fn answered_keys(stored: &StoredRental) -> Vec<&str> {
+    let suffix = key_suffix(stored);
+    let entries = stored.annotation(ANSWERED_KEYS).unwrap_or_default().split_whitespace();
+    entries.filter(|entry| entry.ends_with(&suffix)).collect()
 }
 
 /// Makes one attempt, and returns the rental's ID.
@@ -83,7 +100,7 @@ async fn answer(rentals: Rentals, stored: StoredRental, key: String) -> String {
             if let Err(error) = outcome {
                 tracing::warn!(rental = id, %error, "cannot publish sealed secrets");
             }
-            let answered = format!("{} {key}", stored.annotation(ANSWERED_KEYS).unwrap_or_default());
+            let answered = format!("{} {key}{}", answered_keys(&stored).join(" "), key_suffix(&stored));
             rentals.contracts().annotate(id, ANSWERED_KEYS, answered.trim().into()).await
         }
     };
@@ -97,5 +114,6 @@ async fn answer(rentals: Rentals, stored: StoredRental, key: String) -> String {
 async fn publish(rentals: &Rentals, id: &str, key: &str) -> Result<()> {
     let Some(files) = super::read(rentals, id).await? else { return Ok(()) };
     let ciphertext = sealing::seal(key, &files, Secrets::MAX_CIPHERTEXT_BYTES)?;
+    updates::mark_served(rentals, id, &files).await?;
     rentals.contracts().send_guest_event(id, &Secrets { ciphertext }).await
 }
