@@ -10,9 +10,10 @@ use apimachinery::definition::ResourceDefinition;
 /// Returns the definitions of the resources that the control plane serves.
 pub(crate) fn definitions() -> Vec<ResourceDefinition> {
     let mut definitions = builtin::definitions();
+    // Two groups have `computecontracts`, and kubectl takes the first for that name.
+    definitions.extend(market::definitions());
     definitions.extend(api::definitions());
     definitions.extend(api::kcp::apis::definitions());
-    definitions.extend(market::definitions());
     definitions.extend(applications::definitions());
     definitions.extend(infra::definitions());
     definitions.push(api::host_process::definition());

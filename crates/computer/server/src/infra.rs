@@ -1,5 +1,6 @@
 //! Connects the server to the `infra` crate, which rents the VMs that Infra objects and records declare.
 
+use apimachinery::auth::GROUP_MASTERS;
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
 use apiserver::registry::{Strategy, WriteContext};
@@ -13,12 +14,18 @@ pub(super) fn start(
     client: &Client,
     informers: &Informers,
     rentals: rental::Rentals,
+    vaults: vault::clusters::ClusterVaults,
     gateway: &gateway::Options,
     tasks: &mut TaskSet,
 ) -> infra::Handle {
     let options = infra::Options::new(rentals.contracts().network().sources().unwrap_or_default().streams());
     let public_url = atproto::http::origin(&gateway.public_url);
-    infra::start(infra::Dependencies { client, informers, rentals, public_url }, options, tasks)
+    infra::start_with_vaults(
+        infra::Dependencies { client, informers, rentals, public_url },
+        Some(vaults),
+        options,
+        tasks,
+    )
 }
 
 /// Returns the OAuth scopes for Infra records, and for the AtprotoRecords of the operator's `collections`.
@@ -68,8 +75,23 @@ impl Strategy for InfraRules {
         } else if !api::account::is_account_id(&context.record.name) {
             "this kind exists only in an account's top workspace; `socialweb-computer workspace kubeconfig` opens it"
         } else {
-            return Ok(());
+            return check_access_to_secrets(context, object);
         };
         Err(context.forbidden(object, reason))
     }
+
+    async fn admit_update(&self, context: &mut WriteContext<'_>, old: &Value, new: &mut Value) -> Result<(), ApiError> {
+        if old["spec"] == new["spec"] { Ok(()) } else { check_access_to_secrets(context, new) }
+    }
+}
+
+/// The writer of a spec can log in to its VM, and so read any secret that the spec names.
+fn check_access_to_secrets(context: &WriteContext<'_>, object: &Value) -> Result<(), ApiError> {
+    let has_secrets = !object["spec"]["secrets"][0].is_null() || !object["spec"]["secretsRef"].is_null();
+    if has_secrets && !context.user.in_group(GROUP_MASTERS) {
+        let reason =
+            "only the account's owner can write a spec with secrets; use `socialweb-computer workspace kubeconfig`";
+        return Err(context.forbidden(object, reason));
+    }
+    Ok(())
 }

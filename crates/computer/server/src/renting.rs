@@ -156,7 +156,8 @@ pub(super) async fn start(
     });
     crate::settings::renting::follow_defaults(&core.application, requester.clone(), rentals.clone(), tasks);
     component.report_address(names::REQUESTER, &link.ticket);
-    let infra = super::infra::start(client, informers, rentals.clone(), gateway, tasks);
+    let infra =
+        super::infra::start(client, informers, rentals.clone(), core.api.secrets.vaults.clone(), gateway, tasks);
     let guest_calls =
         GuestCalls::start(contracts.clone(), requester.guest_api(), rentals.guest_api(), core.peers.clone(), tasks);
     let gateway_service = Arc::new(GatewayRenting {

@@ -8,6 +8,7 @@ mod object;
 mod publish;
 mod reconcile;
 mod repository;
+mod secrets;
 mod triggers;
 mod watched;
 
@@ -30,6 +31,7 @@ use repository::Repository;
 use runtime::{BackoffOptions, TaskSet};
 use std::sync::Arc;
 use std::time::Duration;
+use vault::clusters::ClusterVaults;
 use watched::Caches;
 
 /// The name of the index of Workspaces by their logical cluster.
@@ -67,6 +69,16 @@ impl Handle {
 
 /// Starts the controller, which runs until `tasks` shuts down. Stopping it releases no VM.
 pub fn start(dependencies: Dependencies<'_>, options: Options, tasks: &mut TaskSet) -> Handle {
+    start_with_vaults(dependencies, None, options, tasks)
+}
+
+/// Like [`start`]. With `vaults`, a VM can also take its secrets from the vault of one of its owner's clusters.
+pub fn start_with_vaults(
+    dependencies: Dependencies<'_>,
+    vaults: Option<ClusterVaults>,
+    options: Options,
+    tasks: &mut TaskSet,
+) -> Handle {
     let Dependencies { client, informers, rentals, public_url } = dependencies;
     let workspaces = informers.of::<Workspace>();
     workspaces.store().add_index(ACCOUNT_INDEX, |workspace| workspace.spec.cluster.iter().cloned().collect());
@@ -76,8 +88,10 @@ pub fn start(dependencies: Dependencies<'_>, options: Options, tasks: &mut TaskS
     let queue = QueueOptions { per_cluster: 1, backoff, ..QueueOptions::default() };
     let controller = Controller::new("infra", ControllerOptions { workers: 2, queue, ..ControllerOptions::default() });
     let controller = caches.watch(controller, &workspaces);
+    let controller = caches.watch_secrets(controller, &informers.of());
     let queue = controller.queue().clone();
-    let state = Arc::new(State { client: client.clone(), rentals, workspaces, caches, queue, public_url, options });
+    let state =
+        Arc::new(State { client: client.clone(), rentals, vaults, workspaces, caches, queue, public_url, options });
     controller.spawn(tasks, state.clone());
     triggers::spawn(&state, tasks);
     let accounts = state.clone();
@@ -120,6 +134,7 @@ pub(crate) struct Owner {
 struct State {
     client: Client,
     rentals: Rentals,
+    vaults: Option<ClusterVaults>,
     workspaces: Informer<Workspace>,
     caches: Caches,
     queue: Queue<Key>,

@@ -213,7 +213,7 @@ impl Declaration {
         hash(&json!(self).to_string(), 32)
     }
 
-    fn validate(&self, kind: Kind) -> Vec<FieldError> {
+    pub(crate) fn validate(&self, kind: Kind) -> Vec<FieldError> {
         let mut errors = Vec::new();
         let mut reject = |kind, field: String, value: Option<Value>, detail: String| {
             errors.push(FieldError { kind, field, value, detail });

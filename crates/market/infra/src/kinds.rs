@@ -1,7 +1,9 @@
 //! The resource definitions: names, schemas and printer columns.
 
+use crate::compute_contract::{ComputeContractSpec, ComputeContractStatus};
 use crate::declaration::{Declaration, EPHEMERAL_FIELDS};
 use crate::rules;
+use crate::secrets::ContractSecrets;
 use crate::status::{CollectionStatus, Status};
 use apimachinery::definition::{
     Audience, Cell, GroupResource, GroupVersionKind, Names, PrinterColumn, ResourceDefinition, Rules, Scope,
@@ -13,15 +15,14 @@ use controller_runtime::ApiKind;
 use std::fmt;
 use std::sync::{Arc, LazyLock};
 
-const RESOURCES: [&str; 3] = ["infras", "ephemeralinfras", "infracollections"];
+const RESOURCES: [&str; 4] = ["infras", "ephemeralinfras", "infracollections", "computecontracts"];
 pub(crate) const COLLECTION_KIND: &str = "InfraCollection";
 /// The key of the index record, and the name of the only InfraCollection.
 pub(crate) const SELF: &str = "self";
 
 /// The fields of another implementation's `spec` that are refused, each with its replacement. The schema declares them,
 /// because the API server would otherwise drop them and rent the VMs anyway.
-pub(crate) const UNSUPPORTED_FIELDS: [(&str, &str); 4] = [
-    ("secrets", "rent a VM that needs secrets with `socialweb-computer vm run --secrets`"),
+pub(crate) const UNSUPPORTED_FIELDS: [(&str, &str); 3] = [
     ("record", "remove it, because the gateway publishes each object in its owner's repository"),
     ("nodes", "remove it, because a cluster rents its own nodes"),
     ("clusterRef", "remove it, because a cluster rents its own nodes"),
@@ -32,6 +33,7 @@ pub(crate) const UNSUPPORTED_FIELDS: [(&str, &str); 4] = [
 pub(crate) enum Kind {
     Infra,
     EphemeralInfra,
+    ComputeContract,
 }
 
 impl fmt::Display for Kind {
@@ -41,10 +43,15 @@ impl fmt::Display for Kind {
 }
 
 impl Kind {
+    /// All kinds that have records.
     pub(crate) const ALL: [Self; 2] = [Self::Infra, Self::EphemeralInfra];
 
     pub(crate) fn named(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|kind| kind.to_string() == name)
+        Self::ALL.into_iter().chain([Self::ComputeContract]).find(|kind| kind.to_string() == name)
+    }
+
+    pub(crate) fn has_record(self) -> bool {
+        Self::ALL.contains(&self)
     }
 
     pub(crate) fn of_collection(collection: &str) -> Option<Self> {
@@ -56,6 +63,7 @@ impl Kind {
         match self {
             Self::Infra => "computer.socialweb.infra",
             Self::EphemeralInfra => "computer.socialweb.ephemeralInfra",
+            Self::ComputeContract => unreachable!("a ComputeContract has no record"),
         }
     }
 
@@ -79,6 +87,14 @@ impl Kind {
         schema
     }
 
+    fn description(self) -> &'static str {
+        match self {
+            Self::Infra => "VMs to rent from the compute market. It is published in the owner's repository.",
+            Self::EphemeralInfra => "An Infra with a time limit.",
+            Self::ComputeContract => "One VM to rent from the compute market.",
+        }
+    }
+
     fn definition(self) -> ResourceDefinition {
         let mut spec = self.declaration_schema();
         let sync = Schema {
@@ -87,6 +103,10 @@ impl Kind {
             ..of_type("string", "With Both, changes to the record also change this object. With Publish, they do not.")
         };
         spec.properties.insert("sync".into(), Arc::new(sync));
+        let description = "The secrets of the contracts. They are not published. With any, sync acts as Publish.";
+        let secrets = Schema { items: Some(SCHEMAS["ContractSecrets"].clone()), ..of_type("array", description) };
+        spec.properties.insert("secrets".into(), Arc::new(secrets));
+        key_list(&mut spec, "secrets", "contract");
         for (field, advice) in UNSUPPORTED_FIELDS {
             let schema = Schema { preserve_unknown_fields: true, ..of_type("", &format!("Not supported; {advice}.")) };
             spec.properties.insert(field.into(), Arc::new(schema));
@@ -100,17 +120,14 @@ impl Kind {
             columns.push(column("Expires", ".status.expiresAt"));
         }
         columns.extend([wide_column("Record", ".status.record.uri"), wide_column("Message", ".status.message")]);
-        let description = match self {
-            Self::Infra => "VMs to rent from the compute market. It is published in the owner's repository.",
-            Self::EphemeralInfra => "An Infra with a time limit.",
-        };
-        let mut schema = object_schema(description, spec, "Status");
+        let mut schema = object_schema(self.description(), spec, "Status");
         schema.required.push("spec".into());
         definition(&self.to_string(), schema, columns, rules::INFRA)
     }
 }
 
 const SYNCED_PATH: &str = r#".status.conditions[?(@.type=="Synced")].status"#;
+const SECRETS_PATH: &str = r#".status.conditions[?(@.type=="SecretsApplied")].reason"#;
 pub(crate) const READY_PATH: &str = r#".status.conditions[?(@.type=="Ready")].status"#;
 
 static SCHEMAS: LazyLock<Components> = LazyLock::new(|| {
@@ -118,14 +135,23 @@ static SCHEMAS: LazyLock<Components> = LazyLock::new(|| {
     converter.add::<Declaration>();
     converter.add::<Status>();
     converter.add::<CollectionStatus>();
+    converter.add::<ContractSecrets>();
+    converter.add::<ComputeContractSpec>();
+    converter.add::<ComputeContractStatus>();
     converter.finish()
 });
 
 /// Returns the definitions of this crate's kinds, to register with the API server.
 #[must_use]
 pub fn definitions() -> Vec<ResourceDefinition> {
-    static DEFINITIONS: LazyLock<[ResourceDefinition; 3]> =
-        LazyLock::new(|| [Kind::Infra.definition(), Kind::EphemeralInfra.definition(), collection_definition()]);
+    static DEFINITIONS: LazyLock<[ResourceDefinition; 4]> = LazyLock::new(|| {
+        [
+            Kind::Infra.definition(),
+            Kind::EphemeralInfra.definition(),
+            collection_definition(),
+            compute_contract_definition(),
+        ]
+    });
     [DEFINITIONS.to_vec(), crate::records::definitions()].concat()
 }
 
@@ -140,6 +166,24 @@ pub fn is_own_resource(resource: &GroupResource) -> bool {
 #[must_use]
 pub fn scopes() -> String {
     Kind::ALL.map(|kind| format!("repo:{}", kind.collection())).join(" ")
+}
+
+fn compute_contract_definition() -> ResourceDefinition {
+    let kind = Kind::ComputeContract;
+    let columns = vec![
+        column("Phase", ".status.phase"),
+        column("Secrets", SECRETS_PATH),
+        column("Expires", ".status.expiresAt"),
+        wide_column("Winner", ".status.winner"),
+        wide_column("Message", ".status.message"),
+    ];
+    let mut schema =
+        object_schema(kind.description(), (*SCHEMAS["ComputeContractSpec"]).clone(), "ComputeContractStatus");
+    schema.required.push("spec".into());
+    let mut definition = definition(&kind.to_string(), schema, columns, rules::INFRA);
+    // The operator's kind in `market.socialweb.computer` has the same plural.
+    definition.names.short_names = vec!["contract".into(), "contracts".into()];
+    definition
 }
 
 fn collection_definition() -> ResourceDefinition {

@@ -3,12 +3,14 @@
 //! An *Infra* lists *contracts*, each of which describes one VM to rent from the compute market. An *EphemeralInfra*
 //! also has a time limit. Both exist twice: as an object in an account's workspace, and as a public record in the
 //! owner's AT Protocol repository. The controller keeps the two equal, and rents through [`rental::Rentals`].
+//! A *ComputeContract* is a single contract that has no record.
 //!
 //! The crate also serves AtprotoRecord, AtprotoRecordWatch and EventSource, which publish and mirror other records.
 //!
 //! To serve the API, register [`definitions`] with the API server, request [`scopes`] at sign-in, and call [`start`].
 //! See `docs/guides/infra.md`, and `docs/glossary.md` for the terms.
 
+mod compute_contract;
 mod controller;
 mod declaration;
 mod index;
@@ -18,10 +20,11 @@ mod record;
 mod records;
 mod request;
 mod rules;
+mod secrets;
 mod status;
 mod sync;
 
-pub use controller::{Dependencies, Handle, start};
+pub use controller::{Dependencies, Handle, start, start_with_vaults};
 pub use kinds::{definitions, is_own_resource, scopes};
 pub use records::{max_objects_per_account, publishes_as_owner, reserved_collection_advice};
 

@@ -50,9 +50,12 @@ impl Origin {
         [(ORIGIN_LABEL.into(), format!("{account}/{kind}/{object}/{uid}/{contract}/{attempt}"))].into()
     }
 
-    /// Returns `OBJECT-CONTRACT`, with a hash appended if that name is too long or in use.
+    /// Returns `OBJECT-CONTRACT` or the name of a ComputeContract, with a hash appended if that is too long or in use.
     pub(crate) fn rental_name(&self, is_in_use: impl Fn(&str) -> bool) -> String {
-        let name = format!("{}-{}", self.object, self.contract);
+        let name = match self.kind {
+            Kind::ComputeContract => self.object.clone(),
+            Kind::Infra | Kind::EphemeralInfra => format!("{}-{}", self.object, self.contract),
+        };
         if is_dns_label(&name) && !is_in_use(&name) {
             return name;
         }

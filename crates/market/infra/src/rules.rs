@@ -1,8 +1,10 @@
 //! The defaults and the validation that the API server applies to the objects.
 
-use crate::declaration::Declaration;
+use crate::compute_contract::ComputeContractSpec;
+use crate::declaration::{Declaration, VmSettings, decode};
 use crate::is_dns_label;
 use crate::kinds::{Kind, SELF, UNSUPPORTED_FIELDS};
+use crate::secrets::{self, ContractSecrets};
 use crate::sync::{RESOLVE_ANNOTATION, Side};
 use apimachinery::definition::Rules;
 use apimachinery::status::{FieldError, FieldErrorKind};
@@ -31,7 +33,11 @@ fn set_defaults(object: &mut Value) {
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     if new["spec"].is_object() {
-        errors = Declaration::parse(kind_of(new), &new["spec"]).err().unwrap_or_default();
+        let result = match kind_of(new) {
+            Kind::ComputeContract => validate_compute_contract(&new["spec"]),
+            kind => validate_infra(kind, &new["spec"]),
+        };
+        errors = result.err().unwrap_or_default();
         errors.iter_mut().for_each(|error| error.field.insert_str(0, "spec."));
     }
     for (field, advice) in UNSUPPORTED_FIELDS {
@@ -42,7 +48,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         }
     }
     let name = &new["metadata"]["name"];
-    if name == SELF {
+    if name == SELF && kind_of(new).has_record() {
         errors.push(invalid("metadata.name", name, "is reserved for the index record"));
     } else if !name.as_str().is_some_and(is_dns_label) {
         errors.push(invalid("metadata.name", name, "must be a DNS label of up to 63 characters"));
@@ -51,11 +57,37 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     if side.as_str().is_some_and(|side| Side::parse(side).is_none()) {
         errors.push(invalid(&format!("metadata.annotations[{RESOLVE_ANNOTATION}]"), side, "must be object or record"));
     }
+    if side == "record" && !new["spec"]["secrets"][0].is_null() {
+        let detail = "must be object, because a record cannot change an object that has spec.secrets";
+        errors.push(invalid(&format!("metadata.annotations[{RESOLVE_ANNOTATION}]"), side, detail));
+    }
     if old.is_some_and(|old| old["status"]["endReason"].is_string() && old["spec"] != new["spec"]) {
         let detail = "cannot change after the object has ended; delete it and create a new one".into();
         errors.push(FieldError { kind: FieldErrorKind::Forbidden, field: "spec".into(), value: None, detail });
     }
     errors
+}
+
+fn validate_infra(kind: Kind, spec: &Value) -> Result<(), Vec<FieldError>> {
+    #[derive(serde::Deserialize)]
+    struct PrivateFields {
+        secrets: Option<Vec<ContractSecrets>>,
+    }
+    let declaration = Declaration::parse(kind, spec)?;
+    let errors = secrets::validate(&decode::<PrivateFields>(spec)?.secrets.unwrap_or_default(), &declaration);
+    if errors.is_empty() { Ok(()) } else { Err(errors) }
+}
+
+fn validate_compute_contract(spec: &Value) -> Result<(), Vec<FieldError>> {
+    // Serde reports no path for an error inside a flattened struct.
+    decode::<VmSettings>(spec)?;
+    let spec: ComputeContractSpec = decode(spec)?;
+    let mut errors = spec.declaration("unnamed").validate(Kind::ComputeContract);
+    for error in &mut errors {
+        error.field = error.field.trim_start_matches("contracts[0].").to_owned();
+    }
+    errors.extend(spec.secrets_ref.and_then(|reference| reference.validate("secretsRef")));
+    if errors.is_empty() { Ok(()) } else { Err(errors) }
 }
 
 fn validate_collection(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
@@ -113,7 +145,22 @@ mod tests {
         );
         let mut object = object();
         object["spec"]["secrets"] = json!([{"contract": "a", "secretsRef": {"path": "a"}}]);
-        assert!(validate(&object, None)[0].to_string().starts_with("spec.secrets: Forbidden: is not supported"));
+        let fields: Vec<_> = validate(&object, None).into_iter().map(|error| error.field).collect();
+        let annotation = format!("metadata.annotations[{RESOLVE_ANNOTATION}]");
+        assert_eq!(fields, ["spec.secrets[0].contract", "spec.secrets[0].secretsRef", &annotation]);
+    }
+
+    #[test]
+    fn the_errors_of_a_compute_contract_name_its_own_fields() {
+        for (spec, field) in [
+            (json!({"ttlSeconds": 5}), "spec.ttlSeconds"),
+            (json!({"bidderDids": ["alice.test"]}), "spec.bidderDids[0]"),
+            (json!({"userData": "x".repeat(70_000)}), "spec.userData"),
+            (json!({"secretsRef": {}}), "spec.secretsRef"),
+        ] {
+            let errors = validate(&json!({"kind": "ComputeContract", "metadata": {"name": "web"}, "spec": spec}), None);
+            assert!(matches!(&errors[..], [error] if error.field == field), "{errors:?}");
+        }
     }
 
     #[test]

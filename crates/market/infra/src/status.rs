@@ -46,7 +46,7 @@ pub(crate) struct Status {
     /// The record in the owner's repository.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) record: Option<Binding>,
-    /// Ready and Synced.
+    /// Ready, Synced, and SecretsApplied if a VM has secrets.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) conditions: Vec<Condition>,
 }
@@ -115,6 +115,9 @@ pub(crate) struct ContractStatus {
     /// The AT URI of the bidder's receipt.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) receipt: Option<String>,
+    /// The version of the secret that the VM has last confirmed. For a Secret, it is the resourceVersion.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) secrets_version: Option<String>,
     /// The addresses that the VM has reported.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) addresses: Vec<Address>,

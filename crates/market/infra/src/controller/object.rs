@@ -1,11 +1,13 @@
-//! Reads and writes one Infra or EphemeralInfra object.
+//! Reads and writes one Infra, EphemeralInfra or ComputeContract.
 //!
 //! A reconcile reads the object from the API server, because a stale status could make it rent a second VM.
 
 use super::watched::Summary;
 use crate::IMPORTED_ANNOTATION;
+use crate::compute_contract::{ComputeContractSpec, ComputeContractStatus};
 use crate::declaration::Declaration;
 use crate::kinds::Kind;
+use crate::secrets::ContractSecrets;
 use crate::status::Status;
 use crate::sync::Mode;
 use controller_runtime::{BoxError, Client, ClientError, DeleteOptions, ListOptions, Patch};
@@ -36,6 +38,22 @@ struct Spec {
     declaration: Declaration,
     #[serde(skip_serializing_if = "Option::is_none")]
     sync: Option<Mode>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    secrets: Option<Vec<ContractSecrets>>,
+}
+
+impl Manifest {
+    fn of_compute_contract(object: &Value, name: &str) -> Result<Self, BoxError> {
+        let spec = ComputeContractSpec::deserialize(&object["spec"])?;
+        let status = Option::<ComputeContractStatus>::deserialize(&object["status"])?;
+        Ok(Self {
+            api_version: api::API_VERSION.into(),
+            kind: Kind::ComputeContract.to_string(),
+            metadata: ObjectMeta::deserialize(&object["metadata"])?,
+            spec: Spec { declaration: spec.declaration(name), sync: None, secrets: Some(spec.secrets(name)) },
+            status: status.map(|status| status.into_status(name)),
+        })
+    }
 }
 
 /// An object, with the status that a reconcile is computing.
@@ -45,8 +63,9 @@ pub(super) struct Object {
     pub(super) metadata: ObjectMeta,
     pub(super) mode: Mode,
     pub(super) declaration: Declaration,
+    pub(super) secrets: Vec<ContractSecrets>,
     pub(super) status: Status,
-    stored_status: Option<Status>,
+    stored_status: Value,
 }
 
 /// Lists the objects of a kind in the client's workspace. A deleted workspace has none.
@@ -64,7 +83,7 @@ pub(super) fn imported(kind: Kind, name: String, rkey: &str, declaration: Declar
         api_version: api::API_VERSION.into(),
         kind: kind.to_string(),
         metadata: ObjectMeta { name: Some(name), annotations: Some(annotations), ..ObjectMeta::default() },
-        spec: Spec { declaration, sync: None },
+        spec: Spec { declaration, sync: None, secrets: None },
         status: None,
     })
 }
@@ -72,15 +91,22 @@ pub(super) fn imported(kind: Kind, name: String, rkey: &str, declaration: Declar
 impl Object {
     pub(super) async fn get(client: Client, kind: Kind, name: &str) -> Result<Option<Self>, BoxError> {
         let Some(object) = client.dynamic(kind.api_kind()).get("", name).await? else { return Ok(None) };
-        let Manifest { metadata, spec, status, .. } = Manifest::deserialize(&object)?;
+        let Manifest { metadata, spec, status, .. } = match kind {
+            Kind::ComputeContract => Manifest::of_compute_contract(&object, name)?,
+            Kind::Infra | Kind::EphemeralInfra => Manifest::deserialize(&object)?,
+        };
+        let secrets = spec.secrets.unwrap_or_default();
+        // An application that may write the record could otherwise choose the bidder, or add its own SSH key.
+        let mode = if secrets.is_empty() { spec.sync.unwrap_or_default() } else { Mode::Publish };
         Ok(Some(Self {
             client,
             kind,
             metadata,
-            mode: spec.sync.unwrap_or_default(),
+            mode,
+            secrets,
             declaration: spec.declaration,
-            status: status.clone().unwrap_or_default(),
-            stored_status: status,
+            status: status.unwrap_or_default(),
+            stored_status: object["status"].clone(),
         }))
     }
 
@@ -116,17 +142,21 @@ impl Object {
     /// Stores the status if it has changed. Only the controller writes it, so a concurrent edit of the spec is no
     /// conflict.
     pub(super) async fn save_status(&mut self) -> Result<(), ClientError> {
-        if self.stored_status.as_ref() != Some(&self.status) {
-            let patch = self.json_patch([json!({"op": "add", "path": "/status", "value": self.status})]);
+        let status = match self.kind {
+            Kind::ComputeContract => json!(ComputeContractStatus::of(&self.status)),
+            Kind::Infra | Kind::EphemeralInfra => json!(self.status),
+        };
+        if self.stored_status != status {
+            let patch = self.json_patch([json!({"op": "add", "path": "/status", "value": status})]);
             self.client.dynamic(self.kind.api_kind()).patch_subresource("", self.name(), "status", &patch).await?;
-            self.stored_status = Some(self.status.clone());
+            self.stored_status = status;
         }
         Ok(())
     }
 
-    /// Replaces the declaration in the spec. Fails if the spec has changed since it was read.
+    /// Replaces the spec of an object without secrets. Fails if the spec has changed since it was read.
     pub(super) async fn set_declaration(&mut self, declaration: Declaration) -> Result<(), ClientError> {
-        let spec = Spec { declaration, sync: Some(self.mode) };
+        let spec = Spec { declaration, sync: Some(self.mode), secrets: None };
         let is_unchanged = json!({"op": "test", "path": "/metadata/generation", "value": self.metadata.generation});
         let updated = self.patch([is_unchanged, json!({"op": "replace", "path": "/spec", "value": spec})]).await?;
         self.declaration = spec.declaration;

@@ -1,4 +1,4 @@
-//! Reconciles one Infra or EphemeralInfra: syncs it with its record, applies the plan for its VMs, and reports both.
+//! Reconciles one object: syncs it with its record if it has one, applies the plan for its VMs, and reports both.
 //!
 //! A failure of the sync is only reported. The object's spec still applies, so releases and time limits do not depend
 //! on reading the record.
@@ -6,7 +6,7 @@
 use super::object::Object;
 use super::publish::{self, Synced};
 use super::repository::{SIGN_IN_REQUIRED, UNAVAILABLE};
-use super::{Owner, REJECTION_RETRY_DELAY, State};
+use super::{Owner, REJECTION_RETRY_DELAY, State, secrets};
 use crate::kinds::Kind;
 use crate::lifecycle::{self, Effect, Permission};
 use crate::request::Origin;
@@ -16,6 +16,10 @@ use jiff::Timestamp;
 use rental::Rental;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// Limits the requests that one account makes the controller repeat. The index record does that for Infra objects.
+const MAX_COMPUTE_CONTRACTS: usize = 256;
+const NO_SECRETS_MESSAGE: &str = "the VM's secrets cannot be read; see the object's condition SecretsApplied";
 
 pub(super) async fn reconcile(state: &State, account: &Arc<str>, kind: Kind, name: &str) -> Result<Action, BoxError> {
     let object = Object::get(state.client.cluster(account.clone()), kind, name).await?;
@@ -78,6 +82,14 @@ impl Pass<'_> {
         if owner.is_suspended {
             return Err(Problem::new("Suspended", "the account is suspended"));
         }
+        if !self.object.kind.has_record() {
+            if self.state.caches.compute_contract_count(self.account) > MAX_COMPUTE_CONTRACTS {
+                let message =
+                    format!("the account has more than {MAX_COMPUTE_CONTRACTS} ComputeContracts; delete some");
+                return Err(Problem::new("TooMany", message));
+            }
+            return Ok(Synced::default());
+        }
         let repository = self.state.repository(self.account, &owner.did);
         publish::bind_imported(&repository, &mut self.object)?;
         if self.object.deleted_at().is_some() || self.object.status.end_reason.is_some() {
@@ -98,6 +110,7 @@ impl Pass<'_> {
         let permission = match &self.owner {
             Some(owner) if owner.is_suspended => Permission::Suspended,
             Some(_) if status.record.as_ref().is_some_and(|binding| binding.claimed) => Permission::Rent,
+            Some(_) if !self.object.kind.has_record() && problem.is_none() => Permission::Rent,
             _ => Permission::Keep,
         };
         let plan = lifecycle::plan(lifecycle::Input {
@@ -112,6 +125,10 @@ impl Pass<'_> {
         let mut message = plan.status.message.clone();
         self.object.status = plan.status;
         self.wake_at = plan.wake_at;
+        let secrets_due_at = secrets::sync(self.state, &mut self.object, &rentals).await;
+        if let Some(due_at) = secrets_due_at {
+            self.wake_after(due_at, Duration::ZERO);
+        }
         self.report(problem, message.clone()).await?;
         for effect in plan.effects {
             if let Some((contract, rejection)) = self.perform(effect, &all).await? {
@@ -139,7 +156,15 @@ impl Pass<'_> {
                 request.name =
                     origin.rental_name(|name| all.iter().any(|other| other.is_active() && other.name == name));
                 request.labels = origin.labels();
-                let result = rentals.request(&owner.did, *request, Vec::new()).await;
+                let mut files = Vec::new();
+                if let Some(entry) = object.secrets.iter().find(|entry| entry.contract == origin.contract) {
+                    let Ok(bundle) = secrets::read(self.state, object.client(), &entry.secrets_ref).await else {
+                        return Ok(Some((origin.contract, NO_SECRETS_MESSAGE.into())));
+                    };
+                    request.sealed_secrets = entry.secrets_ref.allows_sealed();
+                    files = bundle.files;
+                }
+                let result = rentals.request_with_changing_secrets(&owner.did, *request, files).await;
                 return Ok(result.err().map(|error| (origin.contract, truncate(&error.message))));
             }
         }
@@ -148,6 +173,9 @@ impl Pass<'_> {
 
     /// Writes the status to the record, which is final once the object has ended.
     async fn publish(&mut self, synced: &Synced) -> Result<(), Problem> {
+        if !self.object.kind.has_record() {
+            return Ok(());
+        }
         let Some(owner) = &self.owner else { return Ok(()) };
         let repository = self.state.repository(self.account, &owner.did);
         if self.object.status.ended_at.is_some() {
@@ -167,7 +195,9 @@ impl Pass<'_> {
         status.message = problem.map(|problem| problem.message.clone()).or(contracts_message);
         let not_ready = Problem::new("NotDeployed", status.message.as_deref().unwrap_or_default());
         set_condition(&mut status.conditions, "Ready", (status.phase != Phase::Deployed).then_some(&not_ready), now);
-        set_condition(&mut status.conditions, "Synced", problem, now);
+        if self.object.kind.has_record() {
+            set_condition(&mut status.conditions, "Synced", problem, now);
+        }
         Ok(self.object.save_status().await?)
     }
 

@@ -1,8 +1,9 @@
-//! The tasks that enqueue keys when a rental or a record changes. All accounts share them.
+//! The tasks that enqueue keys when a rental, a record or a vault changes. All accounts share them.
 
 use super::{Key, State, Target};
 use crate::kinds::{Kind, SELF};
 use crate::request::Origin;
+use crate::secrets;
 use market::Source;
 use market_protocol::RecordUri;
 use rental::Rental;
@@ -35,6 +36,7 @@ pub(super) fn spawn(state: &Arc<State>, tasks: &mut TaskSet) {
     state.caches.on_change(move || sender.send_replace(()));
 
     spawn_until_shutdown(tasks, "infra rentals".into(), state, follow_rentals);
+    spawn_until_shutdown(tasks, "infra vaults".into(), state, follow_vaults);
     let stream_polling = polling.clone();
     spawn_until_shutdown(tasks, "infra streams".into(), state, move |state| {
         follow_streams(state, object_changes.clone(), stream_polling.clone())
@@ -73,6 +75,28 @@ async fn follow_rentals(state: Arc<State>) {
             Ok(id) => state.rentals.by_id(&id).iter().for_each(enqueue),
             Err(RecvError::Lagged(_)) => state.rentals.list_all().iter().for_each(enqueue),
             Err(RecvError::Closed) => return,
+        }
+    }
+}
+
+/// Enqueues the objects that may use a changed secret. The next poll finds the changes that this task misses.
+async fn follow_vaults(state: Arc<State>) {
+    let Some(vaults) = &state.vaults else { return std::future::pending().await };
+    let mut changes = vaults.subscribe();
+    loop {
+        let change = match changes.recv().await {
+            Ok(change) => change,
+            Err(RecvError::Lagged(_)) => continue,
+            Err(RecvError::Closed) => return,
+        };
+        let account = api::account::workspace_of(&change.cluster).into();
+        let keys = state.caches.object_keys(&account, |_, object| {
+            object
+                .secret_sources()
+                .any(|source| matches!(source, secrets::Source::Vault { path, .. } if path == change.path))
+        });
+        for key in keys {
+            state.queue.add(key);
         }
     }
 }
@@ -175,7 +199,11 @@ fn enqueue_record(state: &State, uri: RecordUri) {
     let keys = state.caches.object_keys(&account, |object_kind, object| {
         let Some(record_key) = object.record_key() else { return false };
         // Another writer may have given up the record of an unclaimed object.
-        if is_index { !object.is_claimed() } else { object_kind == kind && record_key == rkey }
+        if is_index {
+            object_kind.has_record() && !object.is_claimed()
+        } else {
+            object_kind == kind && record_key == rkey
+        }
     });
     if has_collection && is_index {
         state.queue.add_after(Key { account, target: Target::Collection }, SCAN_DELAY);

@@ -1,12 +1,14 @@
-//! The informer caches. They only trigger reconciles, so they hold no specs.
+//! The informer caches. They only trigger reconciles, so of a spec they hold only the references to secrets.
 
 use super::{Key, Target};
 use crate::IMPORTED_ANNOTATION;
 use crate::kinds::{Kind, SELF};
+use crate::secrets::{ContractSecrets, SecretsRef, Source};
 use crate::status::Binding;
 use api::Workspace;
 use api::account::ROOT;
 use controller_runtime::{Change, Controller, Informer, Informers, ObjectKey};
+use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::{ClusterResourceScope, Metadata, Resource};
 use market_protocol::RecordUri;
@@ -18,7 +20,16 @@ use std::sync::Arc;
 pub(super) struct Summary {
     pub(super) metadata: ObjectMeta,
     #[serde(default)]
+    spec: SummarySpec,
+    #[serde(default)]
     status: SummaryStatus,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct SummarySpec {
+    secrets: Option<Vec<ContractSecrets>>,
+    secrets_ref: Option<SecretsRef>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -43,6 +54,11 @@ impl Summary {
 
     pub(super) fn is_claimed(&self) -> bool {
         self.status.record.as_ref().is_some_and(|binding| binding.claimed)
+    }
+
+    pub(super) fn secret_sources(&self) -> impl Iterator<Item = Source<'_>> {
+        let references = self.spec.secrets.iter().flatten().map(|entry| &entry.secrets_ref);
+        references.chain(&self.spec.secrets_ref).filter_map(SecretsRef::source)
     }
 
     fn open_record(&self) -> Option<RecordUri> {
@@ -93,6 +109,7 @@ macro_rules! watched_kind {
 
 watched_kind!(Infra, "infras");
 watched_kind!(EphemeralInfra, "ephemeralinfras");
+watched_kind!(ComputeContract, "computecontracts");
 watched_kind!(InfraCollection, "infracollections");
 
 /// The objects of all accounts. Clones share the caches.
@@ -100,12 +117,18 @@ watched_kind!(InfraCollection, "infracollections");
 pub(super) struct Caches {
     infras: Informer<Infra>,
     ephemeral: Informer<EphemeralInfra>,
+    contracts: Informer<ComputeContract>,
     collections: Informer<InfraCollection>,
 }
 
 impl Caches {
     pub(super) fn new(informers: &Informers) -> Self {
-        Self { infras: informers.of(), ephemeral: informers.of(), collections: informers.of() }
+        Self {
+            infras: informers.of(),
+            ephemeral: informers.of(),
+            contracts: informers.of(),
+            collections: informers.of(),
+        }
     }
 
     /// Makes `controller` react to changes of the objects and of their accounts.
@@ -114,6 +137,7 @@ impl Caches {
         controller
             .watch(&self.infras, |change| keys_of(change, |name| Target::Object(Kind::Infra, name)))
             .watch(&self.ephemeral, |change| keys_of(change, |name| Target::Object(Kind::EphemeralInfra, name)))
+            .watch(&self.contracts, |change| keys_of(change, |name| Target::Object(Kind::ComputeContract, name)))
             .watch(&self.collections, |change| keys_of(change, |_| Target::Collection))
             .watch(workspaces, move |change| match change.object().spec.cluster.as_deref() {
                 Some(account) if &*change.key.cluster == ROOT => caches.syncing_keys(&account.into()),
@@ -121,7 +145,20 @@ impl Caches {
             })
     }
 
-    /// Calls `handler` after each change of an object.
+    /// Makes `controller` react to changes of the Secrets that the objects use.
+    pub(super) fn watch_secrets(&self, controller: Controller<Key>, secrets: &Informer<Secret>) -> Controller<Key> {
+        let caches = self.clone();
+        controller.watch(secrets, move |change| {
+            let changed = Source::Secret { namespace: &change.key.namespace, name: &change.key.name };
+            caches.object_keys(&change.key.cluster, |_, object| object.secret_sources().any(|source| source == changed))
+        })
+    }
+
+    pub(super) fn compute_contract_count(&self, account: &str) -> usize {
+        self.contracts.store().in_cluster(account).len()
+    }
+
+    /// Calls `handler` after each change of an object that depends on records.
     pub(super) fn on_change(&self, handler: impl Fn() + Clone + Send + Sync + 'static) {
         let (first, second) = (handler.clone(), handler.clone());
         self.infras.store().on_change(move |_| first());
@@ -130,9 +167,13 @@ impl Caches {
     }
 
     pub(super) fn has_synced(&self) -> bool {
-        self.infras.has_synced() && self.ephemeral.has_synced() && self.collections.has_synced()
+        self.infras.has_synced()
+            && self.ephemeral.has_synced()
+            && self.contracts.has_synced()
+            && self.collections.has_synced()
     }
 
+    /// Returns whether no object depends on records.
     pub(super) fn is_empty(&self) -> bool {
         self.infras.store().is_empty() && self.ephemeral.store().is_empty() && self.collections.store().is_empty()
     }
@@ -142,7 +183,8 @@ impl Caches {
         let infras = self.infras.store().all().into_iter().map(|(key, _)| key.cluster);
         let ephemeral = self.ephemeral.store().all().into_iter().map(|(key, _)| key.cluster);
         let collections = self.collections.store().all().into_iter().map(|(key, _)| key.cluster);
-        infras.chain(ephemeral).chain(collections).collect()
+        let contracts = self.contracts.store().all().into_iter().map(|(key, _)| key.cluster);
+        infras.chain(ephemeral).chain(contracts).chain(collections).collect()
     }
 
     pub(super) fn has_collection(&self, account: &Arc<str>) -> bool {
@@ -153,9 +195,11 @@ impl Caches {
     pub(super) fn object_keys(&self, account: &Arc<str>, filter: impl Fn(Kind, &Summary) -> bool) -> Vec<Key> {
         let infras = self.infras.store().in_cluster(account);
         let ephemeral = self.ephemeral.store().in_cluster(account);
+        let contracts = self.contracts.store().in_cluster(account);
         let infras = infras.iter().map(|object| (Kind::Infra, &object.0));
         let all = infras.chain(ephemeral.iter().map(|object| (Kind::EphemeralInfra, &object.0)));
-        all.filter(|(kind, object)| filter(*kind, object))
+        all.chain(contracts.iter().map(|object| (Kind::ComputeContract, &object.0)))
+            .filter(|(kind, object)| filter(*kind, object))
             .map(|(kind, object)| Key { account: account.clone(), target: Target::Object(kind, object.name().into()) })
             .collect()
     }
