@@ -36,6 +36,7 @@ async function requesterCommands(): Promise<Commands> {
     // The VM belongs to the other party, whose own provider is a fake.
     boot: ({ userData, ...image }: Image & { userData: string }) => new Sandbox(input.directory, userData, image).root,
     waitUntilHeld: (name: string) => requester.waitUntilHeld(name),
+    changeSecret: ({ name, value }: { name: string; value: string }) => requester.changeSecret(name, value),
     release: (name: string) => requester.release(name),
     waitUntilTerminated: (name: string) => requester.waitUntilTerminated(name),
   };

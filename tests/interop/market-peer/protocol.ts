@@ -25,6 +25,7 @@ export const NSID = {
   delete: `${PREFIX}compute.events.vm.delete`,
   publicKey: `${PREFIX}compute.events.guest.publicKey`,
   secrets: `${PREFIX}compute.events.guest.secrets`,
+  secretsUpdated: `${PREFIX}compute.events.guest.secretsUpdated`,
   secretsRequested: `${PREFIX}compute.events.guest.secretsRequested`,
   secretsApplied: `${PREFIX}compute.events.guest.secretsApplied`,
   submitRfp: `${PREFIX}market.submitRfp`,

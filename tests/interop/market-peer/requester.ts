@@ -54,7 +54,8 @@ interface Contract {
   events: Map<string, Fields>;
   /** The secret as the VM has sent it back. */
   echo?: unknown;
-  isSealed?: boolean;
+  /** The key to which the current secrets have been sealed. */
+  sealedTo?: unknown;
 }
 
 /** Requires the formats that the peer checks before it believes an event. */
@@ -139,6 +140,17 @@ export class Requester {
     assert.equal(await until(`the secret from ${name}`, () => contract.echo), contract.secrets[0].value);
     if (contract.order.node) await until(`${name} to join`, () => this.cluster.joined.has(name) || undefined);
     return applied.via;
+  }
+
+  /** Announces a new value of the secret, and returns the source that the VM reports for it. */
+  async changeSecret(name: string, value: string): Promise<unknown> {
+    const contract = this.contract(name);
+    contract.secrets[0].value = value;
+    contract.sealedTo = undefined;
+    for (const type of [NSID.secretsRequested, NSID.secretsApplied]) contract.events.delete(type);
+    const keys = ["contract-event", "contract-event-envelope"].map((stem) => requesterKey(stem, randomUUID()));
+    await this.sendEvent(contract, NSID.secretsUpdated, keys, {});
+    return (await this.waitForEvent(name, NSID.secretsApplied)).via;
   }
 
   /** Sends the delete event, and deletes all records of the contract as soon as the call has succeeded. */
@@ -229,8 +241,8 @@ export class Requester {
 
   private async sealIfRequested(contract: Contract): Promise<void> {
     const key = contract.events.get(NSID.publicKey);
-    if (contract.isSealed || key?.tag !== "secrets" || !contract.events.has(NSID.secretsRequested)) return;
-    contract.isSealed = true;
+    if (key?.tag !== "secrets" || contract.sealedTo === key.key || !contract.events.has(NSID.secretsRequested)) return;
+    contract.sealedTo = key.key;
     const encrypter = new Encrypter();
     encrypter.addRecipient(key.key as string);
     const ciphertext = armor.encode(await encrypter.encrypt(JSON.stringify(contract.secrets)));

@@ -1,6 +1,7 @@
 //! The providers of a server's machines. By default they are the microVMs of this host.
 
 use crate::simulated_nodes::SimulatedNodes;
+use crate::simulated_nodes::plain_vms::SimulatedVms;
 use async_trait::async_trait;
 use compute_api::changes::{ChangeRequest, Changes};
 use compute_api::{DiskAttacher, DiskError, MachineId, NodeProvider, VmProvider};
@@ -20,7 +21,11 @@ impl Providers {
     /// Returns the providers of the machines that another program simulates through `directory`.
     #[must_use]
     pub fn simulated(directory: &Path) -> Self {
-        Self::default().with_nodes(Arc::new(SimulatedNodes::new(directory)))
+        let providers = Self::default().with_nodes(Arc::new(SimulatedNodes::new(directory)));
+        match SimulatedVms::open(directory) {
+            Some(vms) => providers.with_vms(Arc::new(vms)),
+            None => providers,
+        }
     }
 
     /// Runs the nodes of this host on `nodes`. The server then starts no microVM.

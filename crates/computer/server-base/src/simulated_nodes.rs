@@ -8,7 +8,9 @@
 //! | `machines/<ID>` | Empty while the machine runs. The simulator may write the reason why it has ended |
 //! | `suspended/<ID>` | Empty. The simulator creates it for a suspended machine |
 //! | `control.sock` | The simulator's socket, for disks and suspension. A simulator without it must poll the files |
+//! | `vms/<ID>` | The user data of a running plain VM. A bidder offers plain VMs only if `vms` exists at its start |
 
+pub(crate) mod plain_vms;
 pub mod protocol;
 
 use crate::providers::NodeHost;

@@ -1,6 +1,6 @@
 //! Replaces the VMs of a test's server with simulated nodes.
 
-use crate::Machine;
+use crate::{Machine, SimulatedGuests};
 use anyhow::{Result, ensure};
 use simulated_node::Simulator;
 use std::fs::File;
@@ -43,6 +43,11 @@ impl SimulatedHost {
     /// Lists the machines, oldest first.
     pub fn machines(&self) -> Result<Vec<Machine>> {
         crate::machines::list_simulated(&self.directory, &self.simulator)
+    }
+
+    /// Makes a bidder offer plain VMs from its next start on. `program` is their guest agent.
+    pub fn guests(&self, program: &Path) -> Result<SimulatedGuests> {
+        SimulatedGuests::new(&self.directory, program)
     }
 
     /// Fails if a Pod has used a command or a feature that is not simulated.

@@ -4,6 +4,7 @@ set -eu
 umask 077
 state=/run/socialweb-guest-agent
 mkdir -p $state
+if [ -e $state/secrets.ready ] && [ "${SECRETS_REFETCH:-}" != 1 ]; then exit; fi
 token=$(/usr/local/bin/guest-login.sh token "${audience:?}")
 if ! files=$(curl --fail --silent --show-error --oauth2-bearer "$token" "${url:?}"); then
     : > $state/secrets.request

@@ -5,6 +5,7 @@
 
 mod bidder_image;
 mod browser_terminal;
+mod compute_contracts;
 mod extended;
 mod gateway_methods;
 pub(crate) mod host_vms;

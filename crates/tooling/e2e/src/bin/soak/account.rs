@@ -2,6 +2,7 @@
 
 use crate::application::{Application, Content};
 use crate::atproto_network;
+use crate::contracts::Contracts;
 use crate::deployment::{BIDDER_HANDLES, Deployment, Host};
 use crate::gateway::{REQUEST_TIMEOUT, Session, with_timeout};
 use crate::journal::Journal;
@@ -56,6 +57,8 @@ enum Step {
     Share,
     /// Publishes, mirrors and withdraws a record.
     Record,
+    /// Rents a plain VM with a ComputeContract, changes its secret, and suspends a component.
+    RentVm,
     Snapshot,
     BackUp,
     /// Restores the last moment of the continuous backup, as a copy.
@@ -66,7 +69,7 @@ enum Step {
     Delete,
 }
 
-const STEP_WEIGHTS: [(Step, u32); 18] = [
+const STEP_WEIGHTS: [(Step, u32); 19] = [
     (Step::Create, 2),
     (Step::Write, 2),
     (Step::Record, 2),
@@ -79,6 +82,7 @@ const STEP_WEIGHTS: [(Step, u32); 18] = [
     (Step::Fork, 2),
     (Step::Preview, 1),
     (Step::Share, 2),
+    (Step::RentVm, 3),
     (Step::Snapshot, 2),
     (Step::BackUp, 1),
     (Step::RestoreMoment, 1),
@@ -171,6 +175,7 @@ impl<'a> Account<'a> {
                 | Step::SleepWithWaitingJob
                 | Step::Record
                 | Step::Preview
+                | Step::RentVm
                 | Step::Share
         );
         if needs_this_release && self.deployment.has_other_gateway {
@@ -216,6 +221,10 @@ impl<'a> Account<'a> {
             Step::Record => {
                 let name = self.new_name("vouch");
                 publish_and_withdraw(self.deployment, self.journal, self.session, &name)
+            }
+            Step::RentVm => {
+                let prefix = self.new_name("secret");
+                self.contracts()?.rent_and_release(&prefix)
             }
             Step::Snapshot => self.applications[index].move_to_snapshot(),
             Step::TakeOffline => {
@@ -275,6 +284,9 @@ impl<'a> Account<'a> {
         while let Some(last) = self.applications.last() {
             self.journal.record(self.name, format!("Delete {}", last.cluster));
             self.delete(self.applications.len() - 1)?;
+        }
+        if !self.deployment.has_other_gateway {
+            self.contracts()?.delete_all()?;
         }
         // A copy can complete after its request has timed out, even after a later attempt was deleted.
         self.journal.retry("see that all clusters are gone", || {
@@ -409,6 +421,10 @@ impl<'a> Account<'a> {
     fn connect(&mut self, cluster: &str, content: Content) -> Result<usize> {
         self.applications.push(Application::connect(self.journal, self.session, self.deployment, cluster, content)?);
         Ok(self.applications.len() - 1)
+    }
+
+    fn contracts(&self) -> Result<Contracts<'a>> {
+        Contracts::connect(self.deployment, self.journal, self.session, self.name)
     }
 
     fn call(&self, method: &str, input: &Value) -> Result<Value> {

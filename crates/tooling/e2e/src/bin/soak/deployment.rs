@@ -11,10 +11,10 @@ use crate::process::Process;
 use crate::{Options, StoreKind, atproto_network, namespace};
 use anyhow::{Context, Result, ensure};
 use controller_runtime::Client;
-use e2e::Artifacts;
 use e2e::cloud::TestCloud;
 use e2e::gateway::{PASSWORD, block_on};
 use e2e::stores::Postgres;
+use e2e::{Artifacts, SimulatedGuests};
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
@@ -86,6 +86,8 @@ pub(crate) struct Deployment {
     /// Whether the replicas run the program of `--gateway-program`, which may lack the newer features.
     pub(crate) has_other_gateway: bool,
     pub(crate) bidders: Vec<Host>,
+    /// The plain VMs of each bidder.
+    pub(crate) guests: Vec<SimulatedGuests>,
     pub(crate) cloud: TestCloud,
     /// The directory `clusters` of all replicas.
     pub(crate) volumes: Disk,
@@ -164,12 +166,14 @@ impl Deployment {
 
         fs::write(directory.join("password"), PASSWORD)?;
         let mut bidders = Vec::new();
+        let mut guests = Vec::new();
         for handle in BIDDER_HANDLES {
             let mut command = Command::new(program);
             command.args(["bidder", "run", "--cpus=256", "--memory=512Gi", "--disk=1Ti", "--pds-write-limits=none"]);
             command.args(&shared_flags).args(["--account", handle, "--password-file", &path("password")]);
             let name = handle.trim_end_matches(".test");
             command.args(["--state-dir", &path(name)]);
+            guests.push(SimulatedGuests::new(&directory.join(format!("{name}-machines")), program)?);
             bidders.push(new_host(directory, name, command, "the bidder is ready", true)?);
         }
 
@@ -184,6 +188,7 @@ impl Deployment {
             replicas,
             has_other_gateway: gateway_program.is_some(),
             bidders,
+            guests,
             cloud,
             volumes,
             repository,

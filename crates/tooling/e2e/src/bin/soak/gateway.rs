@@ -1,10 +1,12 @@
 //! An account's browser session on the gateway. Each request uses a new connection through the load balancer.
 
 use crate::deployment::{DOMAIN, read_roots};
+use crate::journal::Journal;
 use anyhow::{Context, Result};
 use atproto::http::{Request, Response, origin};
 use atproto::{HttpClient, HttpOptions, Url};
 use atproto_server::submit_sign_in_form;
+use controller_runtime::Client;
 use e2e::gateway::{PASSWORD, block_on, output, string, xrpc_request};
 use http::header;
 use serde_json::{Value, json};
@@ -43,6 +45,14 @@ impl Session {
         let callback = Request::get(callback_url).header(header::COOKIE, cookie_of(&response)?);
         session.cookie = cookie_of(&session.send(callback)?)?;
         Ok(session)
+    }
+
+    /// Returns a client for the account's top workspace. `directory` is that of the deployment.
+    pub(crate) fn workspace_client(&self, journal: &Journal, directory: &Path) -> Result<Client> {
+        let issued = journal.retry("get a workspace kubeconfig", || self.call("getWorkspaceKubeconfig", &json!({})))?;
+        let kubeconfig = tempfile::NamedTempFile::new_in(directory)?;
+        std::fs::write(&kubeconfig, string(&issued["kubeconfig"])?)?;
+        server::kubeconfig::client(kubeconfig.path())
     }
 
     /// Sends a request without the session's cookie.

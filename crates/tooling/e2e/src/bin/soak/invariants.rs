@@ -30,6 +30,9 @@ impl Observer {
         for bidder in &deployment.bidders {
             self.rented.extend(bidder.simulator.machines().into_iter().map(|machine| machine.id.0));
         }
+        for guests in &deployment.guests {
+            self.rented.extend(guests.reconcile()?);
+        }
         for simulator in deployment.simulators() {
             let unsupported = simulator.unsupported();
             ensure!(unsupported.is_empty(), "the simulator does not support {unsupported:?}");
@@ -97,6 +100,10 @@ pub(crate) fn wait_for_no_machines(deployment: &Deployment, journal: &Journal) -
     journal.retry("see that all machines are released", || {
         let remaining = machines(deployment);
         ensure!(remaining.is_empty(), "these remain without a cluster: {remaining:?}");
+        for guests in &deployment.guests {
+            let vms = guests.reconcile()?;
+            ensure!(vms.is_empty(), "these plain VMs remain without a ComputeContract: {vms:?}");
+        }
         let vm_count = deployment.cloud.api.vms().len();
         ensure!(vm_count == 0, "{vm_count} cloud VM(s) remain without a cluster");
         Ok(())

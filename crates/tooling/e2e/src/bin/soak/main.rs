@@ -7,6 +7,7 @@ mod account;
 mod application;
 mod atproto_network;
 mod balancer;
+mod contracts;
 mod deployment;
 mod disk;
 mod faults;

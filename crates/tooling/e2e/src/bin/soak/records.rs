@@ -19,10 +19,7 @@ pub(crate) fn publish_and_withdraw(
     session: &Session,
     name: &str,
 ) -> Result<()> {
-    let issued = journal.retry("get a workspace kubeconfig", || session.call("getWorkspaceKubeconfig", &json!({})))?;
-    let kubeconfig = tempfile::NamedTempFile::new_in(&deployment.directory)?;
-    std::fs::write(&kubeconfig, string(&issued["kubeconfig"])?)?;
-    let workspace = Workspace { client: server::kubeconfig::client(kubeconfig.path())?, journal };
+    let workspace = Workspace { client: session.workspace_client(journal, &deployment.directory)?, journal };
     let account = journal.retry("sign in to the PDS", || {
         atproto_network::sign_in(&string(&session.call("getSession", &json!({}))?["did"])?)
     })?;

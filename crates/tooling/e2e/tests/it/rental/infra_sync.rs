@@ -41,7 +41,7 @@ pub(super) fn wait_for_record(
 }
 
 /// Creates or edits a record by compare-and-swap, because the gateway writes it too.
-fn edit_record(account: &Account, collection: &str, rkey: &str, edit: impl Fn(&mut Value)) -> Result<()> {
+pub(super) fn edit_record(account: &Account, collection: &str, rkey: &str, edit: impl Fn(&mut Value)) -> Result<()> {
     until("a write without a conflict", WAIT_TIMEOUT, || {
         let current = record(account, collection, rkey)?;
         let mut value = current["value"].clone();

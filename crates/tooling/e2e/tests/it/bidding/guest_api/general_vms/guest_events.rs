@@ -5,6 +5,7 @@
 
 mod foreign_secrets;
 mod market_peer;
+mod secret_changes;
 mod webrtc;
 
 use super::super::FakeProvider;
@@ -181,6 +182,11 @@ impl Fixture {
     fn rent_without_agent(&self, rentals: &Rentals, request: Request) -> Result<Guest> {
         let secret = SecretFile { path: SECRET_PATH.into(), value: SECRET.into(), mode: Some("0400".into()) };
         let id = block_on(rentals.request(&self.tenant.did, request, vec![secret]))?.id;
+        self.guest_of(rentals, id)
+    }
+
+    /// Waits for the VM of a rental, and writes its files.
+    fn guest_of(&self, rentals: &Rentals, id: String) -> Result<Guest> {
         let rental = wait(rentals.wait_for(&id, |rental| rental.phase != Phase::Requesting))?.context("no rental")?;
         let receipt = rental.receipt.with_context(|| format!("{:?}", rental.end))?;
         let vm_id = compute_api::MachineId(receipt.rsplit('/').next().unwrap().into());

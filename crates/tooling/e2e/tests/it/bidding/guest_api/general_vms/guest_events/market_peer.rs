@@ -35,8 +35,11 @@ fn the_peer_rents_a_node_and_vms_with_secrets_from_our_bidder() -> Result<()> {
         let id = MachineId(peer.rent(&host.account, order)?);
         until("the VM", WAIT_TIMEOUT, || Ok(host.vms.vms.lock().contains_key(&id)))?;
         let user_data = host.vms.vms.lock()[&id].0.user_data.expose().to_owned();
-        peer.call("boot", json!({"userData": user_data, "programs": {TOOLS_PROGRAM: fixture.artifacts.program}}))?;
+        let root =
+            peer.call("boot", json!({"userData": user_data, "programs": {TOOLS_PROGRAM: fixture.artifacts.program}}))?;
         assert_eq!(peer.call("waitUntilHeld", name)?, source, "{name}");
+        assert_eq!(peer.call("changeSecret", json!({"name": name, "value": SECRET}))?, source, "{name}");
+        assert_eq!(fs::read_to_string(e2e::gateway::string(&root)? + "/etc/peer/secret")?, SECRET);
         peer.call("release", name)?;
         assert_eq!(peer.call("waitUntilTerminated", name)?, "deleted_on_request", "{name}");
     }

@@ -1,0 +1,148 @@
+//! Rents VMs with secrets through kubectl. The guests are simulated, and run the real guest agent.
+
+mod long;
+
+use super::infra_sync::{INFRA, edit_record, wait_for_record, workspace_kubectl};
+use anyhow::{Context, Result, ensure};
+use e2e::gateway::string;
+use e2e::market::{Market, MarketOptions};
+use e2e::{Artifacts, Kubectl, SimulatedGuests, WAIT_TIMEOUT, until};
+use market_protocol::RecordType;
+use market_protocol::guest_events::Sender;
+use market_protocol::records::{Accept, Event, Rfp, Vm};
+use serde_json::{Value, json};
+use std::fs;
+
+const EXAMPLE: &str = include_str!("../../../../../../examples/compute-contract.yaml");
+const CONTRACT: &str = "contract/web";
+const TOKEN_PATH: &str = "/etc/app/token";
+/// Every secret value contains this text.
+const SECRET_MARKER: &str = "hunter";
+
+struct Fixture {
+    guests: SimulatedGuests,
+    market: Market,
+    kubectl: Kubectl,
+}
+
+fn manifest(kind: &str, name: &str, spec: &Value) -> String {
+    json!({"apiVersion": api::API_VERSION, "kind": kind, "metadata": {"name": name}, "spec": spec}).to_string()
+}
+
+fn has_secrets_reason(status: &Value, reason: &str) -> bool {
+    let mut conditions = status["conditions"].as_array().into_iter().flatten();
+    conditions.any(|condition| condition["type"] == "SecretsApplied" && condition["reason"] == reason)
+}
+
+impl Fixture {
+    fn start(options: MarketOptions) -> Result<Self> {
+        let market = Market::with_options(options)?;
+        let bidder = &market.bidders[0];
+        let guests = bidder.simulated_host()?.guests(&Artifacts::from_environment()?.program)?;
+        bidder.stop()?;
+        bidder.start()?;
+        Ok(Self { guests, kubectl: workspace_kubectl(&market)?, market })
+    }
+
+    /// Runs the guests until the status satisfies `predicate`, and returns it.
+    fn wait_for(&self, resource: &str, predicate: impl Fn(&Value) -> bool) -> Result<Value> {
+        let mut status = Value::Null;
+        until(resource, WAIT_TIMEOUT, || {
+            ensure!(self.guests.reconcile()?.len() <= 1, "there are two VMs");
+            status = self.kubectl.get(resource)?["status"].take();
+            ensure!(!status.to_string().contains(SECRET_MARKER), "the status has the secret");
+            Ok(predicate(&status))
+        })
+        .with_context(|| format!("the status is {status}"))?;
+        Ok(status)
+    }
+
+    /// Returns the new version of the Secret.
+    fn write_secret(&self, token: &str) -> Result<Value> {
+        let secret =
+            json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "app"}, "stringData": {"token": token}});
+        self.kubectl.apply(&secret.to_string())?;
+        Ok(self.kubectl.get("secret/app")?["metadata"]["resourceVersion"].take())
+    }
+
+    /// Requires that the VM has `token` as soon as the status confirms `version`. Returns the VM's receipt.
+    fn expect_secret(&self, version: &Value, token: &str) -> Result<String> {
+        let status =
+            self.wait_for(CONTRACT, |status| status["phase"] == "Held" && status["secretsVersion"] == *version)?;
+        ensure!(has_secrets_reason(&status, "SecretsApplied"), "{status}");
+        let receipt = string(&status["receipt"])?;
+        assert_eq!(fs::read_to_string(self.guests.path(&receipt, TOKEN_PATH))?, token);
+        ensure!(!json!(self.contract_records()?).to_string().contains(SECRET_MARKER), "a record has the secret");
+        Ok(receipt)
+    }
+
+    fn contract_records(&self) -> Result<Vec<Value>> {
+        let others = [Vm::NSID, Rfp::NSID, Accept::NSID, Event::NSID, "com.fedproxy.rbac"];
+        let records = Sender::Requester.collections().chain(others).map(|nsid| self.market.tenant.records(nsid));
+        Ok(records.collect::<Result<Vec<_>>>()?.concat())
+    }
+
+    fn release(&self) -> Result<()> {
+        self.kubectl.run_ok(&["patch", CONTRACT, "--type=merge", "-p", r#"{"spec": {"release": true}}"#])
+    }
+
+    fn teardown(self) -> Result<()> {
+        until("the end of the VM", WAIT_TIMEOUT, || Ok(self.guests.reconcile()?.is_empty()))?;
+        until("the deletion of the records", WAIT_TIMEOUT, || Ok(self.contract_records()?.is_empty()))?;
+        self.market.teardown()
+    }
+}
+
+#[test]
+fn a_compute_contract_rents_a_vm_that_follows_its_secret() -> Result<()> {
+    let fixture = Fixture::start(MarketOptions::simulated(1))?;
+    let Fixture { guests, market, kubectl } = &fixture;
+    kubectl.apply(EXAMPLE)?;
+    fixture.wait_for(CONTRACT, |status| status["phase"] == "Failed" && has_secrets_reason(status, "SecretNotFound"))?;
+    ensure!(fixture.contract_records()?.is_empty(), "a VM was requested without its secret");
+    let receipt = fixture.expect_secret(&fixture.write_secret("hunter1")?, "hunter1")?;
+    assert_eq!(market.gateway.env.root_kubectl().names(&["computecontracts"])?.len(), 1);
+    ensure!(market.tenant.records(INFRA)?.is_empty());
+
+    kubectl.run_ok(&["create", "clusterrolebinding", "ci", "--clusterrole=cluster-admin", "--user=ci"])?;
+    for edited in [EXAMPLE.replace("name: web", "name: other"), EXAMPLE.replace("cpus: 1", "cpus: 2")] {
+        kubectl.run_with(&["apply", "--as=ci", "-f", "-"], edited)?.expect_error("only the account's owner")?;
+    }
+
+    kubectl.run_ok(&["delete", "secret/app"])?;
+    fixture.wait_for(CONTRACT, |status| has_secrets_reason(status, "SecretNotFound"))?;
+    assert_eq!(fs::read_to_string(guests.path(&receipt, TOKEN_PATH))?, "hunter1");
+    assert_eq!(fixture.expect_secret(&fixture.write_secret("hunter2")?, "hunter2")?, receipt);
+    kubectl.run_ok(&["delete", CONTRACT])?;
+    fixture.teardown()
+}
+
+#[test]
+fn an_infra_takes_secrets_from_a_vault_and_ignores_edits_of_its_record() -> Result<()> {
+    let fixture = Fixture::start(MarketOptions::simulated(1))?;
+    let Fixture { guests, market, kubectl } = &fixture;
+    kubectl.apply(&manifest("Cluster", "requester", &json!({})))?;
+    fixture.wait_for("cluster/requester", |status| status["logicalCluster"].is_string())?;
+    let secrets = json!([{"contract": "web", "secretsRef": {"mount": "requester", "path": "private/web"}}]);
+    let spec = json!({"contracts": [{"name": "web", "state": "Requested"}], "secrets": secrets});
+    kubectl.apply(&manifest("Infra", "shop", &spec))?;
+    wait_for_record(&market.tenant, INFRA, "shop", |record| record["status"]["phase"] == "degraded")?;
+    edit_record(&market.tenant, INFRA, "shop", |record| {
+        record["contracts"][0]["bidderDids"] = json!([market.tenant.did])
+    })?;
+    let record =
+        wait_for_record(&market.tenant, INFRA, "shop", |record| record["contracts"][0]["bidderDids"].is_null())?;
+    ensure!(!record.to_string().contains("private/web"), "{record}");
+
+    let url = format!("/apis/{}/clusters/requester/vault?method=putSecret", api::API_VERSION);
+    for (version, token) in [("1", "hunter1"), ("2", "hunter2")] {
+        let bundle = json!([{"path": TOKEN_PATH, "value": token}]).to_string();
+        let input = json!({"path": "private/web", "data": {"bundle": bundle}});
+        kubectl.run_with(&["create", "-f", "-", "--raw", &url], input.to_string())?.ok()?;
+        let status = fixture.wait_for("infra/shop", |status| status["contracts"][0]["secretsVersion"] == version)?;
+        assert_eq!(fs::read_to_string(guests.path(&string(&status["contracts"][0]["receipt"])?, TOKEN_PATH))?, token);
+    }
+    kubectl.run_ok(&["delete", "infra/shop"])?;
+    ensure!(!json!(market.tenant.records(INFRA)?).to_string().contains(SECRET_MARKER));
+    fixture.teardown()
+}
