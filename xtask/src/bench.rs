@@ -15,8 +15,8 @@ use std::process::Command;
 
 #[derive(Args)]
 pub(crate) struct Options {
-    /// The benchmark (`api`, `data`, `density`, `fairness`, `gateway`, `idunn`, `ingress`, `links`, `market`, `scale`,
-    /// `wake` or `workspaces`) and its options. `headline` measures all figures of the README
+    /// The benchmark (`api`, `data`, `density`, `fairness`, `gateway`, `idunn`, `ingress`, `links`, `market`, `relay`,
+    /// `scale`, `wake` or `workspaces`) and its options. `headline` measures all figures of the README
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, default_values_t = ["density".to_owned()])]
     arguments: Vec<String>,
 }
@@ -34,6 +34,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     match benchmark {
         "headline" => return headline::run(&headline::Options::parse_from(&options.arguments)),
         "idunn" => return run_idunn_benchmark(),
+        "relay" => return run_relay_benchmark(&options.arguments[1..]),
         _ if runs_vms(benchmark) => return run_vm_benchmark(benchmark, &options.arguments),
         _ => {}
     }
@@ -77,6 +78,12 @@ fn run_vm_benchmark(benchmark: &str, arguments: &[String]) -> Result<()> {
     }
     command.args(arguments.iter().filter(|argument| !["--release", "--no-build"].contains(&argument.as_str())));
     run_step("benchmark", &mut command, "See the output above.")
+}
+
+/// Runs the benchmark of the AT Protocol relay. Its only argument is the number of commits.
+fn run_relay_benchmark(arguments: &[String]) -> Result<()> {
+    let mut command = cargo(&["run", "--release", "--package", "atproto-server", "--example", "relay_bench", "--"]);
+    run_step("benchmark", command.args(arguments), "See the output above. The machine must be otherwise idle.")
 }
 
 /// Runs the Idunn benchmark. It is part of Idunn's integration tests, because they have the host fixtures.

@@ -8,6 +8,7 @@
 //! | `pds/repos/DID/` | tree nodes, records and blobs |
 //! | `pds/events/`, `relay/events/` | event logs |
 //! | `relay/hosts/NAME`, `relay/repos/DID`, `relay/collections/NSID/DID` | cursors, repository state, index |
+//! | `relay/shared-hosts/NAME` | URL of a host that the relay of a gateway crawls |
 //! | `secrets/credentials/DID`, `secrets/sessions/ID` | keys and password hash; token hashes |
 
 use crate::error::{Error, Result};

@@ -1,7 +1,7 @@
 //! An embedded AT Protocol network for development and tests: a PLC directory, a PDS and an AT Protocol relay.
 //!
 //! [`LocalNetwork`] runs all three on one [`store::Store`]. See `docs/guides/local-network.md` for methods and limits,
-//! and `docs/glossary.md` for the terms.
+//! and `docs/glossary.md` for the terms. [`MarketRelay`] runs only the relay, for the accounts of other PDSes.
 
 mod db;
 mod error;
@@ -20,3 +20,4 @@ pub use network::{Account, LocalNetwork, submit_sign_in_form};
 pub use options::{Listener, Listeners, Options};
 pub use pds::AccountState;
 pub use pds::rate_limits::{RateLimitUsage, RateLimits};
+pub use relay::{MarketRelay, RelayOptions};

@@ -26,21 +26,25 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The result of a handler that returns JSON.
 pub(crate) type JsonResult = Result<Json<Value>>;
 
-/// Serves `router` in a new task until the shutdown.
-pub(crate) fn serve(socket: TcpListener, router: Router, shutdown: &Shutdown) {
+/// Adds the health checks, the limits and the response headers.
+pub(crate) fn with_common_routes(router: Router) -> Router {
     let health = get(async || Json(json!({"version": env!("CARGO_PKG_VERSION")})));
-    let router = router
+    router
         .route("/_health", health.clone())
         .route("/xrpc/_health", health)
         .fallback(unknown_route)
         .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
-        .layer(middleware::from_fn(with_timeout_and_headers));
+        .layer(middleware::from_fn(with_timeout_and_headers))
+}
+
+/// Serves `router` in a new task until the shutdown.
+pub(crate) fn serve(socket: TcpListener, router: Router, shutdown: &Shutdown) {
     let socket = socket.tap_io(|stream| {
         // A failure only adds latency.
         let _ = stream.set_nodelay(true);
     });
     let shutdown = shutdown.clone();
-    let service = router.into_make_service_with_connect_info::<SocketAddr>();
+    let service = with_common_routes(router).into_make_service_with_connect_info::<SocketAddr>();
     runtime::spawn(
         axum::serve(socket, service).with_graceful_shutdown(async move { shutdown.triggered().await }).into_future(),
     );

@@ -11,10 +11,11 @@ use atproto::{Did, Nsid, Tid};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
+pub(super) const REPOS: &str = "relay/repos/";
 const MAX_COLLECTIONS: usize = 1000;
 
 pub(super) fn repo_key(did: &Did) -> String {
-    format!("relay/repos/{did}")
+    format!("{REPOS}{did}")
 }
 
 pub(super) fn collection_prefix(collection: &str) -> String {
@@ -32,6 +33,7 @@ pub(super) struct RepoState {
     /// The commit that `record_counts` describes. After the relay has downloaded the whole repository, it can be newer
     /// than `forwarded_rev`.
     indexed: Option<Commit>,
+    /// After [`Self::set_collections`], the counts are lower bounds.
     record_counts: BTreeMap<String, u64>,
 }
 
@@ -65,6 +67,18 @@ impl RepoState {
             commit,
             &records.iter().map(|(path, cid)| RecordOp::new(path, None, Some(*cid))).collect::<Vec<_>>(),
         )
+    }
+
+    /// Replaces the counts with the collections that had a record at or after `commit`.
+    pub(super) fn set_collections(&mut self, commit: Option<&Commit>, collections: Vec<String>) {
+        self.record_counts = collections.into_iter().map(|collection| (collection, 1)).collect();
+        self.indexed = commit.cloned();
+    }
+
+    /// Adds the deletion of the state and its index entries to `batch`.
+    pub(super) fn delete(&self, batch: &mut Batch, did: &Did) {
+        self.index_keys(did).iter().for_each(|key| batch.delete(key));
+        batch.delete(&repo_key(did));
     }
 
     /// Adds the state to `batch`, with the index entries that differ from those of `previous`.

@@ -4,32 +4,45 @@
 //! *proven* if undoing them yields the previous root. A `#sync` event tells consumers to fetch the whole repository
 //! again.
 
-use super::Relay;
 use super::crawler::Host;
-use super::index::{RepoState, repo_key};
-use crate::db::Batch;
+use super::index::RepoState;
+use super::options::Scope;
+use super::{MAX_RESPONSE_BYTES, Relay, host_error};
 use crate::error::{Error, Result};
-use crate::repo::{Blocks, Commit, CommitEvent, MAX_COMMIT_BYTES, Nodes, RecordOp, tree};
+use crate::repo::{Blocks, Commit, CommitEvent, Nodes, RecordOp, collection_of, tree};
 use atproto::data::{self, Ipld};
 use atproto::event_stream::Frame;
-use atproto::xrpc::{self, Call};
+use atproto::xrpc::Call;
 use atproto::{Did, DidDocument, ResolveError};
 use serde::Deserialize;
 
-/// The largest commit with its list of operations. An event must fit in one store value.
-const MAX_EVENT_BYTES: usize = MAX_COMMIT_BYTES + 200_000;
 const MAX_REPO_BYTES: usize = 64 << 20;
+const MAX_STATUS_BYTES: usize = 32;
 
+/// The fields of an `#account` event, and of the output of `getRepoStatus`.
 #[derive(Deserialize)]
-struct AnyEvent {
-    #[serde(alias = "repo")]
-    did: Did,
+struct AccountStatus {
+    active: bool,
+    status: Option<String>,
+}
+
+impl AccountStatus {
+    fn inactive_status(self) -> Option<String> {
+        if self.active {
+            return None;
+        }
+        Some(self.status.filter(|status| status.len() <= MAX_STATUS_BYTES).unwrap_or_else(|| "deactivated".into()))
+    }
 }
 
 #[derive(Deserialize)]
-struct AccountEvent {
-    active: bool,
-    status: Option<String>,
+struct RecordList {
+    records: Vec<ListedRecord>,
+}
+
+#[derive(Deserialize)]
+struct ListedRecord {
+    uri: String,
 }
 
 #[derive(Deserialize)]
@@ -38,47 +51,84 @@ struct SyncEvent {
     blocks: Vec<u8>,
 }
 
-/// Returns the changes to the index, and the event to forward.
-pub(super) async fn event(relay: &Relay, host: &Host, kind: &str, body: &Ipld) -> Result<(Batch, Option<Frame>)> {
-    let encoded = data::encode(body)?;
-    if encoded.len() > MAX_EVENT_BYTES {
-        return Err(Error::invalid("the event is too large"));
-    }
-    let AnyEvent { did } = data::decode(&encoded)?;
-    let mut batch = Batch::default();
-    let previous: RepoState = relay.db.get_for_update(&mut batch, &repo_key(&did)).await?.unwrap_or_default();
-    let mut verifier = Verifier { relay, host, did: &did, state: previous.clone() };
-    verifier.check_host(kind).await?;
-    let original = Frame::Message { kind: kind.into(), body: body.clone() };
-    let forward = match kind {
-        "#commit" => Some(verifier.commit(data::decode(&encoded)?, original).await?),
-        "#sync" => Some(verifier.sync(data::decode(&encoded)?).await?),
-        "#account" => {
-            let AccountEvent { active, status } = data::decode(&encoded)?;
-            verifier.state.inactive_status = (!active).then(|| status.unwrap_or_else(|| "deactivated".into()));
-            Some(original)
-        }
-        "#identity" => Some(original),
-        _ => None,
-    };
-    verifier.state.save(&mut batch, &did, &previous)?;
-    Ok((batch, forward))
-}
-
-struct Verifier<'a> {
-    relay: &'a Relay,
-    host: &'a Host,
-    did: &'a Did,
-    state: RepoState,
+/// Updates the `state` of one account. The caller must discard it after an error.
+pub(super) struct Verifier<'a> {
+    pub(super) relay: &'a Relay,
+    pub(super) host: &'a Host,
+    pub(super) did: &'a Did,
+    pub(super) state: RepoState,
 }
 
 impl Verifier<'_> {
-    /// Checks that the host is the account's PDS.
+    /// Applies an event, and returns the event to forward.
+    pub(super) async fn event(&mut self, kind: &str, body: &Ipld) -> Result<Option<Frame>> {
+        self.check_host(kind).await?;
+        let encoded = data::encode(body)?;
+        let original = Frame::Message { kind: kind.into(), body: body.clone() };
+        Ok(match kind {
+            "#commit" => Some(self.commit(data::decode(&encoded)?, original).await?),
+            "#sync" => Some(self.sync(data::decode(&encoded)?).await?),
+            "#account" => {
+                self.state.inactive_status = data::decode::<AccountStatus>(&encoded)?.inactive_status();
+                Some(original)
+            }
+            "#identity" => Some(original),
+            _ => None,
+        })
+    }
+
+    /// Reads the state from the host. A new account without a listed record is left unchanged.
+    pub(super) async fn backfill(&mut self) -> Result<()> {
+        let is_new = self.state.host.is_empty();
+        if !is_new {
+            self.read_status().await?;
+        }
+        if self.state.inactive_status.is_none() {
+            let collections = self.find_collections().await?;
+            if is_new && collections.is_empty() {
+                return Ok(());
+            }
+            self.state.set_collections(None, collections);
+        }
+        self.check_host("#account").await
+    }
+
+    async fn read_status(&mut self) -> Result<()> {
+        let call = query("com.atproto.sync.getRepoStatus").param("did", self.did);
+        self.state.inactive_status = match self.relay.client(&self.host.url).call::<AccountStatus>(&call).await {
+            Err(error) if error.name() == Some("RepoNotFound") => Some("deleted".into()),
+            status => status.map_err(host_error)?.inactive_status(),
+        };
+        Ok(())
+    }
+
+    /// Returns the listed collections in which the host proves one record with a signed commit.
+    async fn find_collections(&self) -> Result<Vec<String>> {
+        let client = self.relay.client(&self.host.url);
+        let listed: Vec<_> = self.relay.options.listed_collections().collect();
+        let mut collections = Vec::new();
+        for collection in listed {
+            let list = query("com.atproto.repo.listRecords").param("repo", self.did).param("collection", collection);
+            let RecordList { records } = client.call(&list.param("limit", 1)).await.map_err(host_error)?;
+            let Some((_, rkey)) = records.first().and_then(|record| record.uri.rsplit_once('/')) else { continue };
+            let prove = query("com.atproto.sync.getRecord").param("did", self.did).param("collection", collection);
+            let car = client.call_bytes(&prove.param("rkey", rkey)).await.map_err(host_error)?;
+            let (commit, blocks) = self.read_signed(&car).await?;
+            let proof = tree::walk(&Nodes::in_memory(blocks), commit.data).await?;
+            if proof.records.keys().any(|path| collection_of(path) == collection) {
+                collections.push(collection.to_owned());
+            }
+        }
+        Ok(collections)
+    }
+
+    /// Checks that the host is the account's PDS. An `#identity` or `#account` event can follow a key rotation or a
+    /// migration, so it bypasses the cache.
     async fn check_host(&mut self, kind: &str) -> Result<()> {
         let names_host =
             |document: &DidDocument| document.pds().is_some_and(|pds| pds.origin() == self.host.url.origin());
         let document = match self.relay.resolver.resolve_did(self.did).await {
-            Ok(document) if kind != "#identity" && names_host(&document) => Ok(document),
+            Ok(document) if !matches!(kind, "#identity" | "#account") && names_host(&document) => Ok(document),
             _ => self.relay.resolver.refresh_did(self.did).await,
         };
         let is_authoritative = match document {
@@ -100,6 +150,11 @@ impl Verifier<'_> {
         if commit.cid() != event.commit || commit.rev != event.rev {
             return Err(Error::invalid("the event does not match its commit"));
         }
+        let options = &self.relay.options;
+        if self.state.inactive_status.is_some() && options.scope == Scope::Market {
+            // The relay may have missed the reactivation.
+            self.read_status().await?;
+        }
         if self.state.inactive_status.is_some() || self.state.forwarded_rev.as_ref() >= Some(&commit.rev) {
             return Err(Error::invalid("the account is inactive or the commit is not new"));
         }
@@ -111,10 +166,14 @@ impl Verifier<'_> {
         let is_proven = event.ops.iter().all(is_consistent)
             && tree::invert(blocks, commit.data, &event.ops).await == Ok(previous_root);
         if !self.state.has_indexed(&commit.rev) {
-            if is_proven && previous_root == self.state.indexed_root() {
-                self.state.advance(&commit, &event.ops)?;
+            let mut ops = event.ops;
+            ops.retain(|op| options.lists(collection_of(&op.path)));
+            // A lower bound does not show whether a deletion has emptied its collection.
+            let is_countable = options.scope == Scope::All || ops.iter().all(|op| op.cid.is_some());
+            if is_proven && is_countable && previous_root == self.state.indexed_root() {
+                self.state.advance(&commit, &ops)?;
             } else {
-                self.reindex().await?;
+                self.reindex(&commit).await?;
             }
         }
         if is_proven { Ok(original) } else { commit.sync_event() }
@@ -126,22 +185,25 @@ impl Verifier<'_> {
             return Err(Error::invalid("the commit is older than the last one"));
         }
         if !self.state.has_indexed(&commit.rev) {
-            self.reindex().await?;
+            self.reindex(&commit).await?;
         }
         self.state.forwarded_rev = Some(commit.rev.clone());
         commit.sync_event()
     }
 
-    /// Downloads the repository and counts its records, after a gap in its history.
-    async fn reindex(&mut self) -> Result<()> {
-        let call = Call::query("com.atproto.sync.getRepo").param("did", self.did).max_response_bytes(MAX_REPO_BYTES);
-        let car = self.relay.client(&self.host.url).call_bytes(&call).await.map_err(|error| match &error {
-            xrpc::Error::Status { status, .. } if status.is_client_error() => Error::invalid(error),
-            xrpc::Error::Http(cause) if matches!(cause.kind, atproto::http::ErrorKind::TooLarge(_)) => {
-                Error::invalid(error)
+    /// Reads the account's collections from the host, after a gap in the history before `latest`.
+    async fn reindex(&mut self, latest: &Commit) -> Result<()> {
+        if self.relay.options.scope == Scope::Market {
+            match self.find_collections().await {
+                Ok(collections) => self.state.set_collections(Some(latest), collections),
+                Err(error) if error.status.is_server_error() => return Err(error),
+                // The account may have become inactive since this commit. Its next commit repeats the read.
+                Err(error) => tracing::debug!(did = %self.did, %error, "the relay cannot index an account"),
             }
-            _ => Error::unavailable(error),
-        })?;
+            return Ok(());
+        }
+        let call = Call::query("com.atproto.sync.getRepo").param("did", self.did).max_response_bytes(MAX_REPO_BYTES);
+        let car = self.relay.client(&self.host.url).call_bytes(&call).await.map_err(host_error)?;
         let (commit, blocks) = self.read_signed(&car).await?;
         let contents = tree::walk(&Nodes::in_memory(blocks), commit.data).await?;
         if contents.has_missing_nodes {
@@ -159,4 +221,8 @@ impl Verifier<'_> {
         }
         Ok((commit, blocks))
     }
+}
+
+fn query(method: &str) -> Call {
+    Call::query(method).max_response_bytes(MAX_RESPONSE_BYTES)
 }

@@ -6,6 +6,7 @@ mod dpop;
 mod firehose;
 mod http;
 mod identity;
+mod market_relay;
 mod mocks;
 mod oauth;
 mod rate_limits;
