@@ -57,6 +57,8 @@ pub struct Config {
 pub struct Options {
     /// The bidder's public URL. Without one, the bidder declines the requesters that cannot call it over a link.
     pub public: Option<PublicConfig>,
+    /// The key of an [`AdmissionToken`](crate::AdmissionToken) for [`PublicConfig::Relay`]. The default is in the vault.
+    pub ingress_key: Option<atproto::SigningKey>,
     /// The size of the cache of the guest images that requesters name, in MiB. The default is 16 GiB.
     pub image_cache_mib: Option<u32>,
     /// The limits on the time for which VMs run.

@@ -8,6 +8,7 @@
 //!
 //! This crate is internal. The module `server::bidder` re-exports the items that other programs may rely on.
 
+mod admission_token;
 mod api_profile;
 mod component;
 mod config;
@@ -24,6 +25,7 @@ mod shutdown;
 mod sign_in;
 mod trust;
 
+pub use admission_token::AdmissionToken;
 pub use api_profile::definitions;
 pub use config::{Config, Options};
 pub use control_plane::OperatorAction;
@@ -218,7 +220,7 @@ async fn start_components(
     vaults.spawn_controller(&client, "bidder", tasks);
 
     let mut public = match &options.public {
-        Some(public) => Some(Public::open(public, &*vault, &mut ports.public).await?),
+        Some(public) => Some(Public::open(public, options.ingress_key.clone(), &*vault, &mut ports.public).await?),
         None => None,
     };
     let public_url = public.as_ref().map(|public| &public.url);

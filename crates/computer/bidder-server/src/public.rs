@@ -2,8 +2,8 @@
 
 use super::ports::bind_preferred;
 use anyhow::{Context, Result, ensure};
-use atproto::Url;
-use ingress_relay::RelayUrl;
+use atproto::{SigningKey, Url};
+use ingress_relay::{Client, ClientOptions, RelayUrl};
 use server_base::relay_exposure;
 use std::net::{Ipv4Addr, SocketAddr};
 use tokio::net::TcpListener;
@@ -52,12 +52,17 @@ impl PublicConfig {
 pub(super) struct Public {
     pub(super) url: Url,
     pub(super) listener: TcpListener,
-    pub(super) relay_client: Option<ingress_relay::Client>,
+    pub(super) relay_client: Option<Client>,
 }
 
 impl Public {
     /// Binds the listener, without waiting for the network. For a free port, prefers and updates `last_port`.
-    pub(super) async fn open(config: &PublicConfig, vault: &dyn Vault, last_port: &mut u16) -> Result<Self> {
+    pub(super) async fn open(
+        config: &PublicConfig,
+        ingress_key: Option<SigningKey>,
+        vault: &dyn Vault,
+        last_port: &mut u16,
+    ) -> Result<Self> {
         let (url, listener, relay_client) = match config {
             PublicConfig::Listen { address, url } => {
                 let listener = match address.port() {
@@ -72,7 +77,10 @@ impl Public {
             }
             PublicConfig::Relay(relay) => {
                 let listener = bind_preferred(Ipv4Addr::LOCALHOST.into(), last_port)?;
-                let client = relay_exposure::start(vault, EXPOSURE, relay.clone(), listener.local_addr()?).await?;
+                let client = match ingress_key {
+                    Some(key) => Client::start(ClientOptions::new(relay.clone(), key, listener.local_addr()?)),
+                    None => relay_exposure::start(vault, EXPOSURE, relay.clone(), listener.local_addr()?).await?,
+                };
                 (client.url().clone(), listener, Some(client))
             }
         };

@@ -14,7 +14,7 @@ pub(crate) fn definitions() -> Vec<ResourceDefinition> {
     definitions.extend(market::definitions());
     definitions.extend(api::definitions());
     definitions.extend(api::kcp::apis::definitions());
-    definitions.extend(applications::definitions());
+    definitions.extend(applications::definitions().into_iter().map(crate::admitted_bidders::with_subresource));
     definitions.extend(infra::definitions());
     definitions.push(api::host_process::definition());
     definitions.push(api::takedown::definition());

@@ -1,6 +1,7 @@
 //! The components that run once per process. Those that start later get their dependencies from here.
 
 use crate::api_server::Api;
+use crate::atproto_relay::AtprotoRelay;
 use crate::certificates::AutomaticCertificates;
 use crate::cloud_account::CloudAccount;
 use crate::config::{Config, UsageConfig};
@@ -31,6 +32,7 @@ pub(crate) struct Core {
     pub(crate) ports: SharedPorts,
     pub(crate) api: Api,
     pub(crate) link_handover: Arc<LinkHandover>,
+    pub(crate) atproto_relay: Option<AtprotoRelay>,
     pub(crate) ownership: Ownership,
     pub(crate) peers: Peers,
     pub(crate) nodes: NodeResources,

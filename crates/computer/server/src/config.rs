@@ -111,6 +111,8 @@ pub struct Options {
     pub skipped_replica_checks: Vec<ReplicaCheck>,
     /// The addresses on which the server answers its own DNS-01 challenges. They replace [`CertificateConfig::dns`].
     pub acme_dns_listen: Vec<SocketAddr>,
+    /// The host names of the PDSes that the server's own AT Protocol relay may crawl. Empty allows any.
+    pub atproto_relay_hosts: Vec<String>,
     /// Whether accounts can take no new short names.
     pub no_short_names: bool,
     /// The cloud account in which clusters can run their nodes.

@@ -124,6 +124,7 @@ impl BoundGateway {
         // `gateway::Options` is non-exhaustive, so its services cannot be set in a struct expression.
         options.certificates = core.certificates.clone().filter(|_| terminates_tls);
         options.operator_info = core.operator_info.clone();
+        options.atproto_relay = core.atproto_relay.as_ref().map(|relay| relay.router.subscribe());
         options.owners = core.peers.owners();
         options.access_updates = Some(core.api.settings.gateway_access());
         options.transfers = Some(Arc::new(core.transfers.clone()));

@@ -14,8 +14,10 @@
 //! server in another program, use the crate `control-plane`.
 
 mod accounts;
+pub mod admitted_bidders;
 mod api_server;
 mod application;
+mod atproto_relay;
 mod audit;
 mod certificates;
 mod claim_warnings;

@@ -8,8 +8,9 @@ pub mod backups {
 /// The server that rents out this host's VMs on the compute market.
 pub mod bidder {
     pub use bidder_server::{
-        Account, Config, GuestImageConfig, Handle, IdentityConfig, LocalRepository, LocalRepositoryConfig,
-        OperatorAction, Options, PublicConfig, change_trust, manifest_version, run, run_with, start,
+        Account, AdmissionToken, Config, GuestImageConfig, Handle, IdentityConfig, LocalRepository,
+        LocalRepositoryConfig, OperatorAction, Options, PublicConfig, change_trust, manifest_version, run, run_with,
+        start,
     };
 }
 

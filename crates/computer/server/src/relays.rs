@@ -1,10 +1,12 @@
 //! The link relay and the ingress relay that run in the server's process, on the gateway's port.
 
 mod certificates;
+mod owners;
 mod replicas;
 mod vm_hosts;
 
 use self::certificates::RelayCertificates;
+use self::owners::SubscriberOwners;
 use self::replicas::SharedRelay;
 use self::vm_hosts::VmHosts;
 use crate::components::Core;
@@ -48,9 +50,12 @@ fn shared_relays(core: &Core) -> Vec<SharedRelay> {
     link.into_iter().chain(ingress).map(relay).collect()
 }
 
-/// Starts the relays on the leader. The ingress relay serves only the VMs of `rentals`
+/// Starts the relays on the leader. The ingress relay serves only the admitted bidders, the VMs of `rentals`
 /// and those that the other replicas report.
 pub(super) fn start(core: &Core, link: Option<&Link>, rentals: Option<Rentals>, tasks: &mut TaskSet) -> Result<()> {
+    if let Some(relay) = &core.atproto_relay {
+        relay.start(core.storage.store.clone(), tasks);
+    }
     let relays = &core.config.relays;
     let Some(gateway) = core.config.gateway.as_ref().filter(|_| !relays.hosts().is_empty()) else { return Ok(()) };
     let open = |service| core.ports.open(service, gateway.listen).context("the gateway's port is not shared");
@@ -72,7 +77,9 @@ pub(super) fn start(core: &Core, link: Option<&Link>, rentals: Option<Rentals>, 
             share_of_address(MAX_INGRESS_RELAY_CONNECTIONS_PER_ADDRESS, limits.connections);
         // With a lower limit, a few strangers could register enough keys to exclude the VMs.
         limits.subscribers = limits.connections;
-        let (listener, owners) = (open(Service::IngressRelay)?, VmHosts::start(rentals, &core.peers, tasks));
+        let listener = open(Service::IngressRelay)?;
+        let vms = VmHosts::start(rentals, &core.peers, tasks);
+        let owners = SubscriberOwners::start(core.storage.store.clone(), url.clone(), vms, tasks);
         let relay = ingress_relay::Server::start_hosted(listener, url, limits, certificates.clone(), owners)?;
         tasks.on_shutdown("ingress relay", async move { relay.shutdown().await });
     }

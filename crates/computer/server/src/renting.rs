@@ -106,7 +106,10 @@ pub(super) async fn start(
         bidders: Vec::new(),
     };
     let driver_options = DriverOptions { sources: Vec::new(), public_url: Some(gateway.public_url.clone()) };
-    let network = Network::new(resolver, Some(link.endpoint.clone()));
+    let mut network = Network::new(resolver, Some(link.endpoint.clone()));
+    if let Some(relay) = &core.atproto_relay {
+        network = relay.add_to(network);
+    }
     network.set_stun_server(config.stun_server.clone());
     crate::settings::renting::follow_sources(&core.application, &network, tasks).await;
     warn_about_relays(&network, &network.sources().unwrap_or_default().relays, tasks);

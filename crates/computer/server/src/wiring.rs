@@ -15,6 +15,7 @@ pub(crate) use self::workload::ShardWorkload;
 
 use crate::api_server::{self, Api, Listener};
 use crate::application::SuspendableNodes;
+use crate::atproto_relay::AtprotoRelay;
 use crate::certificates::AutomaticCertificates;
 use crate::cloud_nodes::{self, CloudRouter};
 use crate::components::{Core, NodeResources};
@@ -137,6 +138,7 @@ impl Core {
         let config = Arc::new(config);
         Ok(Self {
             link_handover: LinkHandover::new(config.clone()),
+            atproto_relay: AtprotoRelay::new(&config, options, &checks),
             config,
             operator_info: options.operator_info.clone(),
             no_short_names: options.no_short_names,

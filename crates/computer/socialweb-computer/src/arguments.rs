@@ -6,8 +6,10 @@
 pub(crate) mod abuse;
 pub(crate) mod account;
 mod accounts;
+pub(crate) mod admitted_bidders;
 mod aliases;
 pub(crate) mod app;
+pub(crate) mod atproto_relay;
 pub(crate) mod backup;
 pub(crate) mod bidder;
 mod certificates;
@@ -145,7 +147,7 @@ pub(crate) enum Command {
     #[command(mut_args(help::hide_unless_common))]
     #[command(after_help = "These are the common flags. --help lists all.", after_long_help = "")]
     Serve(Box<serve::ServeCommand>),
-    /// Run a relay for hosts that have no inbound port
+    /// Run a link relay, an ingress relay or an AT Protocol relay
     #[command(subcommand)]
     Relay(RelayCommand),
     /// Install, upgrade and inspect the gateway or the bidder as a service of this host
@@ -201,6 +203,8 @@ pub(crate) enum RelayCommand {
     Link(Box<relay::RelayOptions>),
     /// Run an ingress relay, which gives public HTTPS URLs to servers and VMs that have no inbound port
     Ingress(Box<ingress_relay::IngressRelayOptions>),
+    /// Run an AT Protocol relay, which lists bidders and streams the market's records
+    Atproto(Box<atproto_relay::AtprotoRelayOptions>),
 }
 
 #[derive(Subcommand, Debug)]
@@ -230,6 +234,9 @@ pub(crate) enum AdminCommand {
     /// Grant host names to the Ingresses of clusters
     #[command(subcommand)]
     Ingress(ingress::IngressCommand),
+    /// Admit bidders to the server's relays
+    #[command(subcommand)]
+    Bidder(admitted_bidders::AdmissionCommand),
     /// Back up the running server to an encrypted file, or manage the backups in its repository
     Backup(backup::BackupOptions),
     /// Verify a backup, and restore it into an empty state directory

@@ -2,8 +2,10 @@
 
 pub(crate) mod abuse;
 pub(crate) mod account;
+pub(crate) mod admitted_bidders;
 mod answers;
 pub(crate) mod app;
+pub(crate) mod atproto_relay;
 pub(crate) mod backup;
 pub(crate) mod bidder;
 pub(crate) mod check_host;

@@ -78,6 +78,7 @@ fn run(paths: &Paths, output: Format, command: Command) -> anyhow::Result<ExitCo
         }
         Command::Relay(RelayCommand::Link(options)) => block_on(commands::relay::run(output, *options)),
         Command::Relay(RelayCommand::Ingress(options)) => block_on(commands::ingress_relay::run(output, *options)),
+        Command::Relay(RelayCommand::Atproto(flags)) => block_on(commands::atproto_relay::run(paths, output, *flags)),
         Command::Service(command) => commands::service::run(paths, output, command),
         Command::Doctor(options) => block_on(commands::doctor::run(paths, output, options)),
         Command::Cloud(command) => block_on(commands::cloud::run(paths, output, command)),
@@ -90,6 +91,7 @@ fn run(paths: &Paths, output: Format, command: Command) -> anyhow::Result<ExitCo
             AdminCommand::Abuse(command) => block_on(commands::abuse::run(paths, output, command)),
             AdminCommand::Image(command) => commands::image::run(paths, output, command),
             AdminCommand::Ingress(command) => block_on(commands::ingress::run(paths, output, command)),
+            AdminCommand::Bidder(command) => block_on(commands::admitted_bidders::run(paths, output, command)),
             AdminCommand::Backup(options) => block_on(commands::backup::backup(paths, output, options)),
             AdminCommand::Restore(options) => block_on(commands::backup::restore(paths, output, options)),
             AdminCommand::MissingFiles(options) => block_on(commands::missing_files::run(paths, output, options)),

@@ -39,6 +39,7 @@ const MAX_PAGES: usize = 100;
 #[derive(Clone)]
 pub struct Network {
     resolver: Resolver,
+    own_relay: Option<Arc<(atproto::Url, atproto::HttpClient)>>,
     endpoint: Option<links::Endpoint>,
     pub(crate) webrtc: Arc<crate::webrtc::WebRtc>,
     directory: Arc<discovery::Directory>,
@@ -52,6 +53,7 @@ impl Network {
     pub fn new(resolver: Resolver, endpoint: Option<links::Endpoint>) -> Self {
         Self {
             resolver,
+            own_relay: None,
             endpoint,
             webrtc: Arc::default(),
             directory: Arc::default(),

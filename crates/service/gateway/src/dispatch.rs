@@ -11,7 +11,8 @@ use crate::methods::{AnonymousCall, Call, Input};
 use crate::routes::{self, Handler, MAX_BODY_BYTES};
 use crate::service::Gateway;
 use crate::{
-    Error, ErrorKind, Result, audit, console, forwarding, output, proxy, renting, sign_in, ssh, subscription, transfers,
+    Error, ErrorKind, Result, atproto_relay, audit, console, forwarding, output, proxy, renting, sign_in, ssh,
+    subscription, transfers,
 };
 use atproto::Did;
 use axum::Json;
@@ -73,6 +74,10 @@ async fn route(gateway: Arc<Gateway>, address: IpAddr, request: Request) -> Resu
         gateway.address_rates.check(address_key(address), 1, Instant::now())?;
         let Ok(response) = downloads.clone().call(Request::from_parts(parts, Body::empty())).await;
         return Ok(response);
+    }
+    if atproto_relay::is_route(&gateway, parts.uri.path()) {
+        gateway.address_rates.check(address_key(address), 1, Instant::now())?;
+        return atproto_relay::serve(&gateway, address, Request::from_parts(parts, body)).await;
     }
     if ssh::is_route(parts.uri.path()) {
         gateway.address_rates.check(address_key(address), 1, Instant::now())?;

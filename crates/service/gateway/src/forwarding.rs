@@ -11,7 +11,7 @@ use crate::members::selection;
 use crate::routes::{self, Handler};
 use crate::service::Gateway;
 use crate::site::CookieKind;
-use crate::{ErrorKind, Result, registry, renting, sessions, ssh};
+use crate::{ErrorKind, Result, atproto_relay, registry, renting, sessions, ssh};
 use api::Workspace;
 use api::account::{ROOT, workspace_name};
 use atproto::Did;
@@ -61,6 +61,9 @@ pub(crate) async fn route(
     address: IpAddr,
     request: Request,
 ) -> Result<Routed> {
+    if atproto_relay::is_route(gateway, request.uri().path()) {
+        return forward(gateway, upstreams, ROOT, request).await;
+    }
     let (parts, body) = request.into_parts();
     let subject = find_subject(gateway, address, &parts).await?;
     let request = Request::from_parts(parts, body);

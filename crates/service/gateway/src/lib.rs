@@ -6,6 +6,7 @@
 //! gateway stores sessions in a [`vault::Vault`], and everything else through a [`ControlPlane`]. The schemas of its
 //! methods are in `lexicons/`.
 
+mod atproto_relay;
 mod audit;
 mod auth;
 mod backups;

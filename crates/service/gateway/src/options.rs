@@ -51,6 +51,8 @@ pub struct Options {
     pub renting: Option<Arc<dyn Renting>>,
     /// Serves the downloads below [`AGENT_PATH`](crate::AGENT_PATH) to cloud VMs, if `renting` is not set.
     pub agent_downloads: Option<axum::Router>,
+    /// The methods of the server's AT Protocol relay, if it has one. The leader sets them while it runs the relay.
+    pub atproto_relay: Option<tokio::sync::watch::Receiver<Option<axum::Router>>>,
     /// The accounts that may run nodes in the operator's cloud account.
     pub cloud_accounts: Vec<Did>,
     /// Whether all accounts may.
@@ -89,6 +91,7 @@ impl Options {
             limits: Limits::default(),
             renting: None,
             agent_downloads: None,
+            atproto_relay: None,
             cloud_accounts: Vec::new(),
             offers_cloud_to_all: false,
             ingress_listener: None,

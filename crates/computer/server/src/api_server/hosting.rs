@@ -4,6 +4,7 @@
 
 use super::definitions;
 use crate::accounts::UsageReader;
+use crate::admitted_bidders;
 use crate::audit;
 use crate::claim_warnings::ClaimWarnings;
 use crate::cluster_files::ClusterFileCleanup;
@@ -108,6 +109,7 @@ impl Api {
         let announcements = replication.map(|_| Announcements::start(storage.store.clone(), vaults.clone(), tasks));
         let secrets = ClusterSecrets { vaults: vaults.clone(), registry, announcements };
         let (node_services, node_requests) = node_services::channel();
+        let bidders = admitted_bidders::Handler::new(config, storage.store.clone());
         let server = builder
             .url(&url)
             .connect(workspaces(), api::USAGE, usage)
@@ -115,6 +117,7 @@ impl Api {
             .connect(cluster_objects(), api::KUBECONFIG, kubeconfigs)
             .connect(cluster_objects(), api::VAULT, Arc::new(secrets.clone()))
             .connect(cluster_objects(), api::requests::SUBRESOURCE, request_logs.clone())
+            .connect(admitted_bidders::resource(), admitted_bidders::SUBRESOURCE, bidders)
             .connect(pods(), "log", streams::log_with_retained(&tunnels, Arc::new(ArchiveReader(logs.clone()))))
             .connect(pods(), "exec", streams::exec(&tunnels))
             .connect(pods(), "attach", streams::attach(&tunnels))

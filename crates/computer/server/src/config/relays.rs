@@ -30,3 +30,11 @@ impl RelayConfig {
         self.link_host().into_iter().chain(ingress_host).map(str::to_owned).collect()
     }
 }
+
+impl Config {
+    /// Returns the gateway's URL if that is among the market's relays. The server then runs that relay itself.
+    pub(crate) fn own_atproto_relay(&self) -> Option<&atproto::Url> {
+        self.domain.as_ref()?;
+        self.gateway.as_ref()?.public_url.as_ref().filter(|url| self.renting.relays.contains(url))
+    }
+}

@@ -11,7 +11,8 @@ use std::time::Duration;
 
 /// The configuration of renting. It is enabled if there is a relay or a bidder.
 pub struct RentingConfig {
-    /// The AT Protocol relays that list bidders and stream their records.
+    /// The AT Protocol relays that list bidders and stream their records. With a domain, the gateway's public URL stands
+    /// for a relay that the server runs itself.
     pub relays: Vec<Url>,
     /// The Jetstream servers to stream records from, instead of the relays.
     pub jetstreams: Vec<Url>,

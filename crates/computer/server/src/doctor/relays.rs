@@ -49,7 +49,9 @@ pub(super) async fn check_market(config: &Config) -> Vec<Finding> {
     let Some(gateway) = &config.gateway else { return Vec::new() };
     let client = HttpClient::new(gateway.http.clone());
     let mut checks = Vec::new();
-    for url in config.renting.relays.clone() {
+    let mut relays = config.renting.relays.clone();
+    relays.retain(|url| Some(url) != config.own_atproto_relay());
+    for url in relays {
         let client = client.clone();
         let network = market::Network::new(Resolver::new(client.clone(), gateway.resolver.clone()), None);
         checks.push(async move {

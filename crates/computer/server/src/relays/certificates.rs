@@ -1,5 +1,6 @@
 //! Finds a relay's certificate in the operator's files, or else among the automatic certificates.
 
+use super::owners::OPERATOR;
 use crate::components::Core;
 use anyhow::Result;
 use gateway::TlsFiles;
@@ -10,7 +11,7 @@ use transport::certificates::{CertificateSource, Holder, PendingCertificate, Una
 use transport::key_pair;
 use transport::tls::ReloadingConfig;
 
-/// The certificates of both relays. A [`Holder::Tenant`] is the DID of a VM's owner.
+/// The certificates of both relays. A [`Holder::Tenant`] is the DID of a VM's owner, or [`OPERATOR`].
 pub(super) struct RelayCertificates {
     files: Vec<CertificateFile>,
     automatic: Option<Arc<dyn CertificateSource>>,
@@ -31,7 +32,10 @@ impl RelayCertificates {
         }
         let automatic = self.automatic.as_ref();
         let automatic = automatic.ok_or_else(|| Unavailable("no certificate file has this name".to_owned()))?;
-        let Holder::Tenant(owner) = holder else { return automatic.certificate(name, holder).await };
+        let owner = match holder {
+            Holder::Tenant(owner) if owner != OPERATOR => owner,
+            _ => return automatic.certificate(name, Holder::Operator).await,
+        };
         // The account's VMs and Ingresses share one allowance, which the ingress knows by the account's ID.
         let workspace = self.accounts.get(owner).await.map_err(|error| Unavailable(error.to_string()))?;
         let account = workspace.and_then(|workspace| workspace.spec.cluster);

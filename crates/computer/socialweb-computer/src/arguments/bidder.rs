@@ -37,7 +37,7 @@ impl StateDirFlag {
 }
 
 #[derive(Args, Clone, Debug)]
-#[command(args_override_self = true, mut_arg("link_relay", |flag| flag.required(true)))]
+#[command(args_override_self = true, mut_arg("link_relay", |flag| flag.required_unless_present("join")))]
 pub(crate) struct BidderOptions {
     #[command(flatten)]
     pub(crate) state_dir: StateDirFlag,
@@ -143,6 +143,17 @@ impl BidderOptions {
         (self.vmm_kind == VmmKind::Firecracker).then(|| Firecracker::new(program))
     }
 
+    /// Adds the relays of `--join`.
+    pub(crate) fn with_joined_relays(mut self) -> Self {
+        let Some(token) = self.public.join.clone() else { return self };
+        self.public.ingress_relay = Some(token.ingress_relay);
+        self.link.link_relay.retain(|url| !token.link_relays.contains(url));
+        self.link.link_relay.extend(token.link_relays.into_iter().map(links::RelayUrl::from));
+        self.relays.retain(|url| !token.market_relays.contains(url));
+        self.relays.extend(token.market_relays);
+        self
+    }
+
     pub(crate) fn capacity(&self) -> Resources {
         Resources { cpus: self.cpus, memory_mib: self.memory.mib, disk_mib: self.disk.mib }
     }
@@ -170,6 +181,10 @@ impl BidderOptions {
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Public URL")]
 pub(crate) struct PublicFlags {
+    /// Use a gateway's relays and get a public URL there, with a token from its `admin bidder admit`
+    #[arg(long, value_name = "TOKEN", env = "SOCIALWEB_JOIN", hide_env_values = true)]
+    #[arg(conflicts_with_all = ["ingress_relay", "public_listen", "public_url"])]
+    pub(crate) join: Option<server::bidder::AdmissionToken>,
     /// Get a public URL from this ingress relay. Other implementations need one for their secrets and nodes
     #[arg(long, value_name = "URL", conflicts_with_all = ["public_listen", "public_url"])]
     pub(crate) ingress_relay: Option<ingress_relay::RelayUrl>,

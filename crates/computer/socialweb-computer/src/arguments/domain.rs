@@ -27,6 +27,13 @@ pub(crate) struct DomainFlags {
     /// A second domain for the tenants' pages. Use one if you do not trust every account [default: --domain]
     #[arg(long, value_name = "NAME", value_parser = parse_domain, requires = "domain")]
     pages_domain: Option<String>,
+    /// Also run an AT Protocol relay at the gateway's URL, and rent from the bidders that it lists
+    #[arg(long, requires = "domain")]
+    pub(crate) atproto_relay: bool,
+    /// Let that relay crawl only this PDS. A name such as *.example.com matches all subdomains [default: any PDS]
+    #[arg(long, value_name = "HOST", value_delimiter = ',', requires = "atproto_relay")]
+    #[arg(value_parser = super::atproto_relay::parse_pds_host)]
+    pub(crate) atproto_relay_allow_pds: Vec<String>,
 }
 
 impl DomainFlags {

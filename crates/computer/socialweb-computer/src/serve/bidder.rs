@@ -21,6 +21,7 @@ pub(crate) async fn run(paths: &Paths, options: BidderOptions) -> Result<ExitCod
 
 /// Returns the settings that are not part of [`bidder_config`]. They are not validated yet.
 pub(crate) fn optional_settings(flags: &BidderOptions) -> Options {
+    let flags = flags.clone().with_joined_relays();
     let mut options = Options::default();
     options.image_cache_mib = flags.image.image_cache_size;
     let listen = |address| PublicConfig::Listen { address, url: flags.public.public_url.clone() };
@@ -30,6 +31,7 @@ pub(crate) fn optional_settings(flags: &BidderOptions) -> Options {
     options.lifetimes.inactive_renter_timeout = duration(flags.inactive_renter_timeout);
     options.firecracker = flags.firecracker();
     options.simulated_nodes.clone_from(&flags.test_simulated_nodes);
+    options.ingress_key = flags.public.join.as_ref().map(|token| token.key.clone());
     options.status_port = flags.status_port;
     options.stun_server.clone_from(&flags.stun_server);
     options.write_limits = flags.pds_write_limits;
@@ -39,6 +41,7 @@ pub(crate) fn optional_settings(flags: &BidderOptions) -> Options {
 
 /// Returns the configuration of the bidder whose state is in `paths`. It is not validated yet.
 pub(crate) fn bidder_config(paths: &Paths, flags: BidderOptions) -> Result<Config> {
+    let flags = flags.with_joined_relays();
     let state_dir = paths.state()?;
     flags.print_warnings();
     Ok(Config {

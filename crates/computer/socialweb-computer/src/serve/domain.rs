@@ -36,6 +36,9 @@ pub(super) fn derive(flags: &mut ServeOptions, domain: &Domain, all_addresses: I
     // A router may forward the port of an explicit URL to another one.
     let public_url = flags.gateway.public_url.get_or_insert(url(&domain.name, https.port())?);
     let public_port = public_url.port_or_known_default().unwrap_or(HTTPS_PORT);
+    if flags.domain.atproto_relay && !flags.renting.market_relays.contains(public_url) {
+        flags.renting.market_relays.push(public_url.clone());
+    }
     // Without a URL, the gateway rejects an API that users cannot reach.
     if !api.ip().is_loopback() || https.ip().is_loopback() {
         let api_port = if api == https { public_port } else { api.port() };

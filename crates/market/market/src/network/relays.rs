@@ -4,7 +4,7 @@ use super::{Network, pds_url};
 use crate::{Error, ErrorKind, Result, unavailable};
 use atproto::http::origin;
 use atproto::xrpc::{self, Call};
-use atproto::{Did, Url};
+use atproto::{Did, HttpClient, Url};
 use market_protocol::RecordType;
 use market_protocol::records::Offering;
 use serde::Deserialize;
@@ -36,6 +36,12 @@ pub(super) struct Listing {
 }
 
 impl Network {
+    /// Uses `client` for the AT Protocol relay at `url`, and for nothing else. The relay may then be on this host.
+    #[must_use]
+    pub fn with_own_relay(self, url: Url, client: HttpClient) -> Self {
+        Self { own_relay: Some((url, client).into()), ..self }
+    }
+
     /// Asks an AT Protocol relay to crawl the PDS of `account`. A refusal is not retryable.
     pub async fn request_crawl(&self, relay: &Url, account: &Did) -> Result<()> {
         let pds = pds_url(&self.resolver, account).await.map_err(unavailable)?;
@@ -94,8 +100,12 @@ impl Network {
         Err(ErrorKind::Unavailable.error(format!("cannot list the bidders on the AT Protocol relay {name}: {cause}")))
     }
 
-    fn relay_client(&self, relay: &Url) -> xrpc::Client {
-        xrpc::Client::new(self.resolver.http().clone(), relay.clone())
+    pub(crate) fn relay_client(&self, relay: &Url) -> xrpc::Client {
+        let http = match self.own_relay.as_deref() {
+            Some((url, client)) if url == relay => client,
+            _ => self.resolver.http(),
+        };
+        xrpc::Client::new(http.clone(), relay.clone())
     }
 }
 

@@ -103,7 +103,9 @@ pub(super) async fn serve(relay: &Relay, socket: Socket, key: &PublicKey, suppor
                 () = sleep(limits.keepalive_interval) => session.send_control(&keepalive_request()),
             }
             if registered_at.elapsed() >= limits.claim_timeout && !relay.serves(&subdomain) {
-                return Close::new(Close::POLICY_VIOLATION, "this relay serves only VMs that its gateway has rented");
+                let reason =
+                    "this relay serves only VMs that its gateway has rented, and bidders with a valid --join token";
+                return Close::new(Close::POLICY_VIOLATION, reason);
             }
         }
     };

@@ -63,6 +63,7 @@ mod network_rules;
 mod node_system;
 mod oidc_proxy;
 mod openbao;
+mod own_market;
 mod pipelines;
 mod pod_features;
 mod preemption;

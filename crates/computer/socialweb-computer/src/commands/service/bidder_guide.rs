@@ -102,6 +102,9 @@ async fn ask_for_settings(config: &toml::Table, answers: &mut Answers) -> Result
         ]);
     }
     questions.retain(|(key, ..)| *key != "ingress-relay" || !config.contains_key("public-listen"));
+    if config.contains_key("join") {
+        questions.retain(|(key, ..)| !key.ends_with("-relay"));
+    }
     let mut settings = Vec::new();
     for (key, question, default) in questions.into_iter().filter(|(key, ..)| !config.contains_key(*key)) {
         loop {

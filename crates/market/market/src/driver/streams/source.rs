@@ -8,7 +8,7 @@ use crate::{ErrorKind, Network, Result, unavailable};
 use atproto::Url;
 use atproto::data::Ipld;
 use atproto::event_stream::{Frame, Subscription};
-use atproto::xrpc::{self, Call};
+use atproto::xrpc::Call;
 use jiff::Timestamp;
 use market_protocol::{RecordUri, StrongRef};
 use memchr::memmem::{self, Finder};
@@ -95,7 +95,7 @@ impl Source {
                 if let Some(cursor) = cursor {
                     call = call.param("cursor", cursor);
                 }
-                Subscription::open(&xrpc::Client::new(http.clone(), http_url(url)), &call).await
+                Subscription::open(&network.relay_client(&http_url(url)), &call).await
             }
             Self::Jetstream(url) => {
                 let mut url = http_url(url);

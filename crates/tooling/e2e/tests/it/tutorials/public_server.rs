@@ -7,7 +7,6 @@ use super::{check_output, code_blocks};
 use anyhow::{Context, Result, ensure};
 use e2e::hosts::{HUB_IP, Hub, with_hub};
 use e2e::interop::{ReferenceNetwork, run_script};
-use e2e::market::{Account, Bidder, Launch};
 use e2e::service::ServiceHost;
 use e2e::stores::Certificates;
 use e2e::{Artifacts, IMAGE, Named, Pebble, PebbleOptions, Streaming, WAIT_TIMEOUT, until};
@@ -24,6 +23,7 @@ const PAGE: &str = include_str!("../../../../../../docs/tutorials/public-server.
 const DOMAIN: &str = "k8s.example.internal";
 const PDS_HOST: &str = "pds.atproto.internal";
 const OWN_DOMAIN: &str = "shop.example.org";
+const GATEWAY_STATE: &str = "/var/lib/socialweb-computer/gateway";
 const USER: &str = "account1.test";
 const BIDDER: &str = "bidder1.test";
 /// Longer than the `--timeout` of the tutorial's commands.
@@ -92,6 +92,14 @@ fn trust_in_browser(home: &Path, roots: &str) -> Result<()> {
 struct Step(String);
 
 impl Step {
+    fn of(script: &str) -> Self {
+        Self(format!("```sh\n{script}\n```\n"))
+    }
+
+    fn replace(&self, placeholder: &str, value: &str) -> Self {
+        Self(self.0.replace(placeholder, value))
+    }
+
     fn script(&self) -> &str {
         code_blocks(&self.0, "sh").next().unwrap_or_default().trim_end()
     }
@@ -120,7 +128,6 @@ impl Reader {
             .replace("k8s.example.com", DOMAIN)
             .replace("you.example.com", USER)
             .replace("host.example.com", BIDDER)
-            .replace("host.password", &home.join("host.password").to_string_lossy())
             .replace("busybox:1.37", IMAGE)
             .replace("sudo ", "");
         let steps = page.split("```sh\n").skip(1).map(|text| Step(format!("```sh\n{text}"))).collect();
@@ -165,42 +172,54 @@ impl Reader {
     }
 }
 
+/// Runs a browser script that opens `link` and signs in as `handle`.
+fn approve_in_browser(reader: &Reader, script: &str, link: &str, handle: &str) -> Result<()> {
+    let link: atproto::Url = link.parse()?;
+    let input = json!({
+        "origin": format!("https://{DOMAIN}"),
+        "verificationUrl": link,
+        "pds": "reference",
+        "handle": handle,
+        "password": ReferenceNetwork::PASSWORD,
+        "hosts": [DOMAIN, PDS_HOST, link.domain()],
+        "home": reader.home,
+        "screenshots": format!("{}/console/public-server", env!("CARGO_TARGET_TMPDIR")),
+    });
+    run_script(script, &input).map(drop)
+}
+
 /// Runs `login`, and approves it in Chromium.
 fn sign_in(reader: &mut Reader) -> Result<()> {
     let step = reader.next("login")?;
     let login = reader.start(&step, &[])?;
     let origin = format!("https://{DOMAIN}");
     let path = login.wait_for_rest_of_line(&origin, WAIT_TIMEOUT)?;
-    let input = json!({
-        "origin": origin,
-        "verificationUrl": format!("{origin}{path}"),
-        "pds": "reference",
-        "handle": USER,
-        "password": ReferenceNetwork::PASSWORD,
-        "hosts": [DOMAIN, PDS_HOST],
-        "home": reader.home,
-        "screenshots": format!("{}/console/public-server", env!("CARGO_TARGET_TMPDIR")),
-    });
-    run_script("console/approve-login.ts", &input)?;
+    approve_in_browser(reader, "console/approve-login.ts", &format!("{origin}{path}"), USER)?;
     check_output(&step.0, &finish(login)?)
 }
 
-/// Follows the section on the other machine.
-fn add_bidder(reader: &mut Reader, internet: &Internet, launcher: Vec<String>) -> Result<Bidder> {
-    fs::write(reader.home.join("host.password"), ReferenceNetwork::PASSWORD)?;
-    let vouch = reader.next("market vouch add")?.with_flags(&internet.atproto_flags());
-    reader.run(&vouch, &launcher)?;
-
-    // The harness starts this command, so that it can kill the VMs after a failure.
-    let step = reader.next("bidder run")?.with_flags(&internet.atproto_flags()).with_flags(&internet.link_flag());
-    let flags = step.script().split_whitespace().skip_while(|word| !word.starts_with("--"));
-    let launch = Launch { launcher, flags: flags.filter(|word| *word != "\\").map(str::to_owned).collect() };
-    let account = &internet.atproto.accounts[1];
-    let account = Account { did: account.did.clone(), handle: BIDDER.into(), pds: internet.atproto.client(account) };
-    let bidder = Bidder::new(&Artifacts::from_environment()?, account, &launch)?;
-    bidder.start()?;
-    reader.run_next("--node-provider market")?;
-    Ok(bidder)
+/// Installs the bidder in the network of `launcher`, signs it in, and answers its questions.
+fn add_bidder(
+    reader: &mut Reader,
+    internet: &Internet,
+    token: &str,
+    host: &ServiceHost,
+    launcher: &[String],
+) -> Result<()> {
+    let step = reader.next("service install bidder")?.replace("TOKEN", token).with_flags(&format!(
+        "--root={} --cache={} --agent={} {} {}",
+        host.path("/").display(),
+        crate::service::shared_cache()?.display(),
+        Artifacts::from_environment()?.agent.display(),
+        internet.atproto_flags(),
+        internet.link_flag(),
+    ));
+    let mut install = reader.start(&step, launcher)?;
+    let link_start = "https://did-key-";
+    let link_end = install.wait_for_rest_of_line(link_start, STEP_TIMEOUT)?;
+    approve_in_browser(reader, "console/approve-bidder.ts", &format!("{link_start}{link_end}"), BIDDER)?;
+    install.write_stdin(&format!("none\n{USER}\n\n"))?;
+    check_output(&step.0, &finish(install)?)
 }
 
 mod long {
@@ -222,7 +241,7 @@ mod long {
             let root_flag = format!("--root={}", installation.path("/").display());
             let install = reader.next("service install gateway")?.with_flags(&format!(
                 "{root_flag} --cache={} --agent={} --image={} --acme-directory={} --acme-ca-file={} {} {} \
-                 --market-bidder={}",
+                 --atproto-relay",
                 crate::service::shared_cache()?.display(),
                 artifacts.agent.display(),
                 artifacts.image.display(),
@@ -230,7 +249,6 @@ mod long {
                 internet.pebble.ca_file().display(),
                 internet.atproto_flags(),
                 internet.link_flag(),
-                internet.atproto.accounts[1].did,
             ));
             reader.run(&install, &on_server)?;
             let doctor = reader.next("doctor")?.with_flags(&root_flag);
@@ -238,9 +256,28 @@ mod long {
 
             sign_in(&mut reader)?;
             reader.run_next("cluster create")?;
-            let bidder = add_bidder(&mut reader, &internet, bidder_host.launcher())?;
+            let admit = reader
+                .next("admin bidder admit")?
+                .replace(GATEWAY_STATE, &installation.state("gateway").to_string_lossy());
+            let admission = reader.run(&admit, &on_server)?;
+            let token = admission.lines().last().context("the command printed no token")?;
+            add_bidder(&mut reader, &internet, token, &installation, &bidder_host.launcher())?;
+            // The sign-in and the listing survive a restart of both services.
+            reader.run(&Step::of(&format!("socialweb-computer service restart gateway {root_flag}")), &on_server)?;
+            reader.run(
+                &Step::of(&format!("socialweb-computer service restart bidder {root_flag}")),
+                &bidder_host.launcher(),
+            )?;
+            let status = Step::of(&format!(
+                "socialweb-computer bidder status --state-dir={}",
+                installation.state("bidder").display()
+            ));
+            until("the bidder's offering", WAIT_TIMEOUT, || {
+                Ok(reader.run(&status, &bidder_host.launcher())?.contains("Ready"))
+            })?;
+            reader.run_next("--node-provider market")?;
             reader.run_next("kubectl create deployment")?;
-            ensure!(bidder.machines()?.len() == 1, "the bidder does not run the node");
+            ensure!(installation.processes("bidder", "VM")?.len() == 1, "the bidder does not run the node");
             reader.run_next("curl")?;
 
             internet.dns.set(OWN_DOMAIN, "A", &[&server_ip])?;
@@ -257,8 +294,7 @@ mod long {
 
             reader.run_next("cluster delete")?;
             ensure!(reader.steps.is_empty(), "the tutorial has further steps");
-            until("the release of the VM", WAIT_TIMEOUT, || Ok(bidder.machines()?.is_empty()))?;
-            bidder.teardown()
+            until("the release of the VM", WAIT_TIMEOUT, || Ok(installation.processes("bidder", "VM")?.is_empty()))
         })
     }
 }
