@@ -45,6 +45,8 @@ pub(crate) struct Options {
     ///
     /// `real-dumbpipe` compiles dumbpipe from crates.io, and connects it to the guest's. It needs root.
     ///
+    /// `real-opentunnel` compiles opentunnel from crates.io, and runs it against the tests' opentunnel server.
+    ///
     /// `fuzz` runs each fuzz target for ten seconds.
     ///
     /// `install` runs `cargo install --git` and `cargo xtask dist`, then a Pod from each result. It needs a release build.

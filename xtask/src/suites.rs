@@ -11,11 +11,11 @@ use anyhow::{Result, bail};
 use clap::{Args, ValueEnum};
 use std::env;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
 use table::Row;
-use test_artifacts::{DUMBPIPE_VARIABLE, FIRECRACKER_VARIABLE, GUEST_IMAGE_VARIABLE, Target};
+use test_artifacts::{DUMBPIPE_VARIABLE, FIRECRACKER_VARIABLE, GUEST_IMAGE_VARIABLE, OPENTUNNEL_VARIABLE, Target};
 
 /// The part of a test's path that puts it into the `extended` suite.
 const EXTENDED_TESTS: &str = "::extended::";
@@ -23,9 +23,10 @@ const CLOUD_TESTS: &str = "cloud_suite::";
 const CLOUD_INIT_TESTS: &str = "cloud_init::";
 const NFS_TESTS: &str = "replicas::nfs::";
 const REAL_DUMBPIPE_TESTS: &str = "real_dumbpipe::";
+const REAL_OPENTUNNEL_TESTS: &str = "real_opentunnel::";
 const SEARCH_TESTS: &str = "tenants::search::extended::";
 /// The end-to-end tests that run only in a suite, by a part of their path. The first match decides.
-const SUITE_TESTS: [(&str, Suite); 10] = [
+const SUITE_TESTS: [(&str, Suite); 11] = [
     (kvm::FIRECRACKER_TESTS, Suite::Firecracker),
     (kvm::TESTS, Suite::Kvm),
     (cross::ARM64_SUITE, Suite::Arm64),
@@ -34,6 +35,7 @@ const SUITE_TESTS: [(&str, Suite); 10] = [
     (CLOUD_INIT_TESTS, Suite::CloudInit),
     (NFS_TESTS, Suite::Nfs),
     (REAL_DUMBPIPE_TESTS, Suite::RealDumbpipe),
+    (REAL_OPENTUNNEL_TESTS, Suite::RealOpentunnel),
     (SEARCH_TESTS, Suite::TenantSearch),
     (EXTENDED_TESTS, Suite::Extended),
 ];
@@ -41,6 +43,7 @@ const SUITE_TESTS: [(&str, Suite); 10] = [
 const CLOUD_PACKAGES: [&str; 5] = ["hcloud>=2.27", "pydo>=0.44", "awscli>=1.46", "moto[server]>=5.2", "ruff"];
 /// The release that other implementations of the market run in their guests.
 const DUMBPIPE_VERSION: &str = "0.39.0";
+const OPENTUNNEL_VERSION: &str = "0.6.1";
 /// The time for each fuzz target. `cargo xtask fuzz` searches for longer.
 const FUZZ_SECONDS: u32 = 10;
 const SEARCH_PROGRAM_VARIABLE: &str = "E2E_SEARCH_PROGRAM";
@@ -56,6 +59,7 @@ pub(crate) struct Options {
 pub(crate) enum Suite {
     IdunnExtended,
     RealDumbpipe,
+    RealOpentunnel,
     CloudInit,
     Cloud,
     Nfs,
@@ -173,6 +177,7 @@ impl Suite {
         match self {
             Self::IdunnExtended => run_extended_idunn_tests(),
             Self::RealDumbpipe => run_real_dumbpipe_test(),
+            Self::RealOpentunnel => run_real_opentunnel_tests(),
             Self::CloudInit => with_artifacts(CLOUD_INIT_TESTS)?.run("a rented node on Debian"),
             Self::Cloud => run_cloud_tests(),
             Self::Nfs => run_nfs_tests(),
@@ -252,12 +257,23 @@ fn run_extended_idunn_tests() -> Result<Report> {
     tests.env("IDUNN_CRASHES", "1").env("IDUNN_CONTAINERS", "1").run("Idunn's extended tests")
 }
 
-/// No distribution packages dumbpipe, so it is compiled once into the cache, with its own lock file.
 fn run_real_dumbpipe_test() -> Result<Report> {
-    let root = cache_directory().join(format!("dumbpipe-{DUMBPIPE_VERSION}"));
-    let mut install = cargo(&["install", "dumbpipe", "--version", DUMBPIPE_VERSION, "--locked", "--debug", "--root"]);
-    run_step("building dumbpipe", install.arg(&root).env_remove("CARGO_TARGET_DIR"), "This needs crates.io.")?;
-    with_artifacts(REAL_DUMBPIPE_TESTS)?.env(DUMBPIPE_VARIABLE, root.join("bin/dumbpipe")).run("the original dumbpipe")
+    let program = install_crate("dumbpipe", DUMBPIPE_VERSION)?.join("dumbpipe");
+    with_artifacts(REAL_DUMBPIPE_TESTS)?.env(DUMBPIPE_VARIABLE, program).run("the original dumbpipe")
+}
+
+fn run_real_opentunnel_tests() -> Result<Report> {
+    let program = install_crate("opentunnel-cli", OPENTUNNEL_VERSION)?.join("opentunnel");
+    with_artifacts(REAL_OPENTUNNEL_TESTS)?.env(OPENTUNNEL_VARIABLE, program).run("the original opentunnel")
+}
+
+/// Compiles a program that no distribution packages into the cache, once and with its own lock file. Returns its
+/// directory.
+fn install_crate(name: &str, version: &str) -> Result<PathBuf> {
+    let root = cache_directory().join(format!("{name}-{version}"));
+    let mut install = cargo(&["install", name, "--version", version, "--locked", "--debug", "--root"]);
+    run_step(&format!("building {name}"), install.arg(&root).env_remove("CARGO_TARGET_DIR"), "This needs crates.io.")?;
+    Ok(root.join("bin"))
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ import { SignJWT, jwtVerify } from "jose";
 import type { Account } from "./account.ts";
 import { AGENT_CONFIG_DIRECTORY, CloudConfig, guestScript, oneshot } from "./cloud-config.ts";
 import { type Channel, runAgent } from "./guest-agent.ts";
+import { tunnelPrograms } from "./opentunnel.ts";
 import { type Grant, NSID, type Ref, type Stored, type Vm, bidderEventKeys, link, parseUri } from "./protocol.ts";
 import { tokenSubject } from "./protocol.ts";
 import { Sandbox } from "./sandbox.ts";
@@ -39,6 +40,8 @@ export class ControlPlane {
   port = 0;
   /** How long the reporter of a new VM waits for its address. */
   reporterTimeoutSeconds = 90;
+  /** The client for the VMs that ask for opentunnel. */
+  opentunnelProgram?: string;
   private readonly keys = generateKeyPairSync("ec", { namedCurve: "P-256" });
 
   constructor(readonly account: Account) {}
@@ -138,7 +141,7 @@ export class Machine implements Channel {
     if (!vm.value.user_data.includes(REPORTER_UNIT)) {
       const timeout_seconds = String(this.controlPlane.reporterTimeoutSeconds);
       const settings = { bidder, audience, accept_path: ACCEPT_PATH, record_type: NSID.onNetwork, timeout_seconds };
-      const reporter = oneshot(config.addScript("guest-onnetwork.sh", settings));
+      const reporter = oneshot(config.addScript("send-onnetwork.sh", settings));
       // The unit starts the requester's transport, ahead of the requester's own commands.
       config.prepend(config.addUnit(REPORTER_UNIT, reporter, ["iroh.service", "guest-login.service"]));
     }
@@ -151,7 +154,8 @@ export class Machine implements Channel {
   boot(parent: string, ticket: string): string {
     const dumbpipe = guestScript("dumbpipe.sh", { ticket });
     const scripts = { "/usr/local/bin/dumbpipe": dumbpipe, "/usr/local/bin/dumbpipe.version": "0.39.0\n" };
-    this.sandbox = new Sandbox(parent, this.userData(), { scripts });
+    const programs = tunnelPrograms(this.terms.vm.value.user_data, this.controlPlane.opentunnelProgram);
+    this.sandbox = new Sandbox(parent, this.userData(), { scripts, programs });
     if (this.hasAgent()) runAgent(this.sandbox, this).catch(reportFault);
     return this.sandbox.root;
   }

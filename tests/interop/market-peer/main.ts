@@ -7,6 +7,7 @@ import { createInterface } from "node:readline";
 import { readInput } from "../input.ts";
 import { Account, type Login } from "./account.ts";
 import { Bidder } from "./bidder.ts";
+import { opentunnelCommands } from "./opentunnel.ts";
 import { type Order, Requester } from "./requester.ts";
 import { type Image, Sandbox } from "./sandbox.ts";
 import { faults, until } from "./support.ts";
@@ -37,6 +38,7 @@ async function requesterCommands(): Promise<Commands> {
     boot: ({ userData, ...image }: Image & { userData: string }) => new Sandbox(input.directory, userData, image).root,
     waitUntilHeld: (name: string) => requester.waitUntilHeld(name),
     changeSecret: ({ name, value }: { name: string; value: string }) => requester.changeSecret(name, value),
+    waitForUrl: (name: string) => requester.waitForUrl(name),
     release: (name: string) => requester.release(name),
     waitUntilTerminated: (name: string) => requester.waitUntilTerminated(name),
   };
@@ -59,6 +61,7 @@ async function bidderCommands(): Promise<Commands> {
     boot: async ({ role, ticket }: { role: string; ticket: string }) =>
       (await bidder.machine(role)).boot(input.directory, ticket),
     firstUserData: async () => (await bidder.machine()).userData(),
+    setOpentunnelProgram: (path: string) => (bidder.controlPlane.opentunnelProgram = path),
     expire: (hours: number) => bidder.expire(hours),
     waitUntilTerminated: async (role: string) => {
       const machine = await bidder.machine(role);
@@ -74,6 +77,7 @@ const firstFault = new Promise((_, reject) => {
 firstFault.catch(() => {});
 
 const commands: Commands = await (input.role === "bidder" ? bidderCommands() : requesterCommands());
+Object.assign(commands, opentunnelCommands(input.directory));
 commands.faults = () => faults;
 // A command may still be waiting when the test is killed.
 process.stdin.on("end", () => process.exit());

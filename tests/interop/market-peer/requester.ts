@@ -6,6 +6,7 @@ import { Encrypter, armor } from "age-encryption";
 import { type Account, receiptBinding } from "./account.ts";
 import { AGENT_CONFIG_DIRECTORY, CloudConfig, oneshot } from "./cloud-config.ts";
 import { Cluster, type Identity, nodeAudience, verifyToken } from "./cluster.ts";
+import { type Tunnel, addTunnel } from "./opentunnel.ts";
 import { NSID, type Ref, type SecretFile, type Stored, link, parseUri } from "./protocol.ts";
 import { bidKey, receiptKey, requesterKey, tokenSubject } from "./protocol.ts";
 import { type Fields, HttpError, type Routes, serve, sha256, until } from "./support.ts";
@@ -39,6 +40,7 @@ export interface Order {
   secrets?: "direct" | "fallback" | "sealed";
   /** Whether the VM joins the peer's cluster. */
   node?: boolean;
+  tunnel?: Tunnel;
   disk?: string;
   expiresAt?: string;
 }
@@ -56,6 +58,8 @@ interface Contract {
   echo?: unknown;
   /** The key to which the current secrets have been sealed. */
   sealedTo?: unknown;
+  /** The URL of the order's tunnel. */
+  url?: string;
 }
 
 /** Requires the formats that the peer checks before it believes an event. */
@@ -153,6 +157,10 @@ export class Requester {
     return (await this.waitForEvent(name, NSID.secretsApplied)).via;
   }
 
+  waitForUrl(name: string): Promise<string> {
+    return until(`the URL of ${name}`, () => this.contract(name).url);
+  }
+
   /** Sends the delete event, and deletes all records of the contract as soon as the call has succeeded. */
   async release(name: string): Promise<void> {
     const contract = this.contract(name);
@@ -182,6 +190,8 @@ export class Requester {
         assert.equal(parseUri(event.payload.uri).repo, contract.order.bidder);
         const payload = (await account.resolveSigned(event.payload)).value;
         checkPayload(payload);
+        const isUrl = payload.$type === NSID.onNetwork && payload.kind === "https";
+        if (isUrl && payload.tag === contract.order.tunnel?.tag) contract.url = payload.address as string;
         contract.events.set(payload.$type as string, payload);
         await this.sealIfRequested(contract);
       },
@@ -197,7 +207,7 @@ export class Requester {
     };
   }
 
-  private userData({ name, secrets, node }: Order): string {
+  private userData({ name, secrets, node, tunnel }: Order): string {
     const base = `http://${this.hostAddress}:${this.ports.requester}`;
     const settings = { apt: { preserve_sources_list: true }, disable_root: false, ssh_pwauth: false };
     const config = new CloudConfig({ ...settings, packages: ["openssh-server", "jq", "curl"] });
@@ -205,6 +215,7 @@ export class Requester {
     const port = this.ports.cluster;
     const listener = config.addScript("iroh-listener.sh", { target: `127.0.0.1:${port}` });
     config.append(config.addUnit("iroh.service", [`ExecStart=${listener}`]));
+    if (tunnel) addTunnel(config, tunnel);
     if (!secrets) return config.render();
 
     const getSecrets = secrets !== "sealed";

@@ -4,6 +4,7 @@
 //! here. All of the programs are symbolic links to the bidder's own executable, which the guest mounts from a read-only
 //! drive.
 
+mod opentunnel;
 mod requirements;
 #[cfg(test)]
 mod tests;
@@ -115,6 +116,7 @@ impl UserData {
         for (name, unit) in UNITS {
             config.add_file(&format!("/etc/systemd/system/{name}"), 0o644, unit);
         }
+        opentunnel::add_programs(&mut config);
         let mut start_units = vec!["systemctl", "start", "--no-block", AGENT_UNIT];
         if requirements.needs_secrets_unit {
             let unit = include_str!("user_data/socialweb-guest-secrets.service");

@@ -1,6 +1,6 @@
 //! The command lines of the programs that run in a rented VM. They are links to one executable.
 
-use crate::{Agent, dumbpipe, secrets, start_service};
+use crate::{Agent, dumbpipe, opentunnel, reporter, secrets, start_service};
 use clap::Parser;
 use runtime::{BoxError, Shutdown, TaskSet, logging};
 use std::io::{self, Write};
@@ -27,6 +27,13 @@ enum Command {
         /// An audience that the VM's requester has granted, such as api://NAME?actx=ID
         audience: String,
     },
+    /// Report the URL of a tunnel to the VM's requester. Only the first report for a tag has an effect
+    ReportUrl {
+        /// The tunnel's tag
+        tag: String,
+        /// Its HTTPS URL
+        url: String,
+    },
     /// Wait until the VM's secret files are written
     WaitSecrets,
 }
@@ -41,6 +48,7 @@ pub fn run_if_invoked() -> Option<ExitCode> {
         "dumbpipe" => {
             block_on("error,links::dumbpipe=warn,guest_agent=warn", dumbpipe::run(dumbpipe::Command::parse(), &root))
         }
+        "opentunnel" => block_on("info", opentunnel::run(opentunnel::Command::parse())),
         _ => return None,
     };
     Some(result.map_or_else(
@@ -73,6 +81,7 @@ async fn run(command: Command, root: &Path) -> Result<(), BoxError> {
             Ok(tasks.join(SHUTDOWN_TIMEOUT).await?)
         }
         Command::Login => Ok(with_timeout(agent.control_plane().log_in()).await??),
+        Command::ReportUrl { tag, url } => Ok(reporter::report_url(&agent, &tag, &url).await?),
         Command::Token { audience } => {
             let token = with_timeout(agent.control_plane().token(&audience)).await??;
             Ok(writeln!(io::stdout(), "{}", token.expose())?)

@@ -1,10 +1,11 @@
 //! The agent that runs in a plain VM.
 //!
-//! The bidder attaches its own executable to the VM and links it under two names:
+//! The bidder attaches its own executable to the VM and links it under these names:
 //!
 //! - `socialweb-guest-agent` logs in to the guest control plane, prints workload tokens, and runs a service that
 //!   reports the VM's address to the requester.
 //! - `dumbpipe` forwards links to a TCP port of the guest, and local connections to a link.
+//! - `opentunnel` gives a port of the guest a public HTTPS URL.
 //!
 //! The requester enables each further feature of the service with a file in `/etc/socialweb-guest-agent`.
 //! `docs/glossary.md` defines the terms.
@@ -16,6 +17,7 @@ mod dumbpipe;
 mod events;
 mod files;
 mod loopback;
+mod opentunnel;
 mod reporter;
 mod secrets;
 mod service;

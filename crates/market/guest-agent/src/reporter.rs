@@ -61,6 +61,12 @@ pub(crate) async fn report_address(agent: Agent) -> Result<(), BoxError> {
     }
 }
 
+/// Publishes the URL of the tunnel `tag`.
+pub(crate) async fn report_url(agent: &Agent, tag: &str, url: &str) -> Result<(), ControlPlaneError> {
+    let record = OnNetwork { address: url.into(), kind: Some("https".into()), tag: Some(tag.into()) };
+    agent.control_plane().publish(&record).await
+}
+
 /// Removes the IP addresses from a ticket that also names a link relay. The original `dumbpipe` prints those of the VM
 /// and its host, and a report is public.
 fn without_ip_addresses(address: &str) -> String {

@@ -2,10 +2,9 @@
 
 mod webrtc;
 
-use crate::{Agent, files};
+use crate::{Agent, files, reporter};
 use atproto::{Curve, SigningKey};
 use ingress_relay::{Client, ClientOptions};
-use market_protocol::records::OnNetwork;
 use market_protocol::tunnels::{Config, Tunnel};
 use runtime::BoxError;
 use serde_json::json;
@@ -45,7 +44,6 @@ pub(crate) async fn run(agent: Agent, config: Config) -> Result<(), BoxError> {
 
 /// Publishes an HTTP port through the ingress relay `server`, and reports its URL. `tag` is a DNS label.
 async fn publish(agent: Agent, tag: &str, port: u16, server: &str) -> Result<(), BoxError> {
-    let report = |address: String| OnNetwork { address, kind: Some("https".into()), tag: Some(tag.into()) };
     let key = load_or_create_key(&agent.path(KEY_DIRECTORY).join(format!("{tag}.key")))?;
     let mut options = ClientOptions::new(server.parse()?, key, (Ipv4Addr::LOCALHOST, port).into());
     options.localhost = agent.control_plane().address().ip();
@@ -53,7 +51,7 @@ async fn publish(agent: Agent, tag: &str, port: u16, server: &str) -> Result<(),
 
     // The URL is reported only once it works.
     let url = atproto::http::origin(client.registered().await);
-    match agent.control_plane().publish(&report(url.clone())).await {
+    match reporter::report_url(&agent, tag, &url).await {
         Ok(()) => tracing::info!(tag, url, "reported a tunnel's URL"),
         Err(error) => tracing::error!(tag, url, %error, "cannot report a tunnel's URL"),
     }

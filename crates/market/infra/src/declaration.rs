@@ -147,11 +147,12 @@ pub(crate) struct Tunnel {
     pub(crate) tag: String,
     /// The port on the VM's loopback interface.
     pub(crate) port: u16,
-    /// With webrtc, the owner reaches any TCP port. The default, opentunnel, gives an HTTP port a public URL, for which
-    /// this gateway uses an ingress relay.
+    /// With webrtc, the owner reaches any TCP port. With opentunnel, an HTTP port gets a public URL from the server.
+    /// By default, it gets one from an ingress relay.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) transport: Option<String>,
-    /// The URL of the ingress relay. Defaults to the gateway's.
+    /// The URL of the opentunnel server or ingress relay. Defaults to the gateway's ingress relay. Without one, the
+    /// transport opentunnel uses opentunnel.xyz.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) server: Option<String>,
     /// Not supported. Use the contract's field terminal.

@@ -4,6 +4,7 @@ use crate::declaration::{Tunnel, VmSettings};
 use crate::kinds::Kind;
 use crate::{is_dns_label, label_with_hash};
 use jiff::Timestamp;
+use market_protocol::opentunnel::DEFAULT_SERVER;
 use market_protocol::records::{Architecture, Vm};
 use rental::{Rental, Request, WebRtcTunnel};
 use serde_json::{Map, Value};
@@ -94,24 +95,31 @@ pub(crate) fn build(vm: &VmSettings, expires_at: Option<Timestamp>) -> Result<Re
 fn add_tunnel(request: &mut Request, tunnel: &Tunnel) -> Result<(), String> {
     let Tunnel { tag, port, transport, server, .. } = tunnel.clone();
     match transport.as_deref() {
-        None | Some(OPENTUNNEL) => request.tunnels.push(rental::Tunnel { tag, port, server }),
+        None if server.as_deref() != Some(DEFAULT_SERVER) => request.tunnels.push(rental::Tunnel { tag, port, server }),
+        // The controller then reassigns the tunnels that lead to an ingress relay.
+        None | Some(OPENTUNNEL) => request.opentunnels.push(rental::Tunnel { tag, port, server }),
         Some("webrtc") if server.is_some() => {
             return Err(format!("tunnels[].server does not apply to the WebRTC tunnel {tag}; remove it"));
         }
         Some("webrtc") => request.webrtc_tunnels.push(WebRtcTunnel::new(tag, port)),
         Some(other) => {
             return Err(format!(
-                "tunnels[].transport \"{other:.40}\" is not supported; use webrtc, or remove it to get a public URL"
+                "tunnels[].transport \"{other:.40}\" is not supported; use opentunnel or webrtc, or remove it"
             ));
         }
     }
     Ok(())
 }
 
-/// Returns a notice if the contract names a transport for which this gateway uses another.
-pub(crate) fn substitution(vm: &VmSettings) -> Option<String> {
-    let tunnel = vm.tunnels.iter().find(|tunnel| tunnel.transport.as_deref() == Some(OPENTUNNEL))?;
-    Some(format!("the tunnel {} uses an ingress relay instead of {OPENTUNNEL}", tunnel.tag))
+/// Returns a notice if a tunnel with the transport opentunnel has got its URL from an ingress relay.
+pub(crate) fn substitution(vm: &VmSettings, rental: &Rental) -> Option<String> {
+    let has_relay_url = |tag: &str| rental.address(Some(tag)).is_some_and(|url| url.contains("://did-key-z"));
+    let mut tunnels = vm.tunnels.iter().filter(|tunnel| tunnel.transport.as_deref() == Some(OPENTUNNEL));
+    let tag = &tunnels.find(|tunnel| has_relay_url(&tunnel.tag))?.tag;
+    Some(format!(
+        "the tunnel {tag} uses an ingress relay instead of {OPENTUNNEL}; to change that, set its server to \
+         {DEFAULT_SERVER} or another {OPENTUNNEL} server"
+    ))
 }
 
 fn unsupported(vm: &VmSettings, expires_at: Option<Timestamp>) -> Option<&'static str> {
@@ -177,7 +185,7 @@ mod tests {
             "name": "unnamed", "vmName": "db", "cpus": 2, "memory": "2G", "disk": "20G",
             "userData": "#cloud-config\npackages: [jq]\n", "bidders": ["did:web:a.example"],
             "deniedBidders": ["did:web:b.example"], "policy": "under-4-cpus", "policyArgs": {"maxCpus": "3"},
-            "readyTimeoutSeconds": 90, "tunnels": [{"tag": "web", "port": 80}], "terminal": true,
+            "readyTimeoutSeconds": 90, "opentunnels": [{"tag": "web", "port": 80}], "terminal": true,
             "allowRenting": true, "expiresAt": expires_at,
         });
         assert_eq!(request(settings, Some(expires_at)), Ok(serde_json::from_value(expected).unwrap()));

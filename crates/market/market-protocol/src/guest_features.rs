@@ -27,7 +27,7 @@ impl GuestFeature {
 
     fn description(self) -> &'static str {
         match self {
-            Self::IngressTunnel => "a tunnel through an ingress relay; request a WebRTC tunnel instead",
+            Self::IngressTunnel => "a tunnel through an ingress relay; use the transport opentunnel or webrtc",
             Self::Terminal => "a terminal; request the VM without one",
             Self::WebrtcTunnel => "a WebRTC tunnel; its operator must upgrade it",
             Self::Unknown => "a feature that the request needs",

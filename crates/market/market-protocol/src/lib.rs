@@ -20,6 +20,7 @@ pub mod guest_events;
 pub mod guest_features;
 pub mod guest_secrets;
 mod message;
+pub mod opentunnel;
 pub mod outbox;
 pub mod pause;
 pub mod policy;

@@ -7,6 +7,7 @@
 
 mod explain;
 mod nested;
+mod opentunnel;
 mod options;
 mod request;
 mod secrets;

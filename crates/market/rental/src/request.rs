@@ -52,8 +52,11 @@ pub struct Request {
     /// or to 40 with an `image`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ready_timeout_seconds: Option<u32>,
-    /// Ports of the VM to publish.
+    /// Ports of the VM to publish through ingress relays.
     pub tunnels: Vec<Tunnel>,
+    /// Ports of the VM to publish through opentunnel servers.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub opentunnels: Vec<Tunnel>,
     /// TCP ports of the VM that the owner reaches over WebRTC.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub webrtc_tunnels: Vec<WebRtcTunnel>,
@@ -85,7 +88,7 @@ pub struct Image {
     pub sha256: String,
 }
 
-/// An HTTP port of the VM that gets a public URL from an ingress relay.
+/// An HTTP port of the VM that gets a public URL from an ingress relay or an opentunnel server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Tunnel {
@@ -93,7 +96,7 @@ pub struct Tunnel {
     pub tag: String,
     /// The port on the VM's loopback interface.
     pub port: u16,
-    /// The URL of the ingress relay. Defaults to the requester's.
+    /// The URL of that server. Defaults to the requester's ingress relay, or to `https://opentunnel.xyz`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub server: Option<String>,
 }

@@ -112,6 +112,9 @@ impl Request {
             }
         }
         self.webrtc_entries().try_for_each(|tunnel| tunnel.validate())?;
+        for tunnel in &self.opentunnels {
+            crate::opentunnel::check(tunnel)?;
+        }
         for tunnel in &self.tunnels {
             if tunnel.port == 0 {
                 return Err(invalid(format!("the port of the tunnel {} must be 1 to 65535", tunnel.tag)));
@@ -207,6 +210,9 @@ mod tests {
             (json!({"tunnels": [tunnel, tunnel]}), "two tunnels have the tag web"),
             (json!({"tunnels": [tunnel], "webrtcTunnels": [tunnel]}), "two tunnels have the tag web"),
             (json!({"webrtcTunnels": [{"tag": "secrets", "port": 1}]}), "the tag secrets is reserved"),
+            (json!({"tunnels": [tunnel], "opentunnels": [tunnel]}), "two tunnels have the tag web"),
+            (json!({"opentunnels": [{"tag": "web", "port": 0}]}), "must be 1 to 65535"),
+            (json!({"opentunnels": [{"tag": "web", "port": 80, "server": "a.test"}]}), "server must be a URL"),
             (json!({"image": {"url": "http://image.test", "sha256": ""}}), "an https URL"),
             (json!({"readyTimeoutSeconds": 1}), "10 to 3600 seconds"),
             (json!({"expiresAt": "2001-01-01T00:00:00Z"}), "in the past"),

@@ -34,6 +34,8 @@ pub(crate) fn annotations(request: &Request) -> BTreeMap<String, String> {
     // The contract has the architecture. Release d549371 cannot read settings with that field.
     let settings = Request {
         architecture: None,
+        // Earlier releases cannot read this field either, and only the user data needs it.
+        opentunnels: Vec::new(),
         user_data: None,
         authorized_keys: Vec::new(),
         policy: None,

@@ -26,7 +26,12 @@ impl Tunnel {
 impl Request {
     /// Returns the tags of all tunnels.
     pub fn tunnel_tags(&self) -> impl Iterator<Item = &String> {
-        self.tunnels.iter().map(|tunnel| &tunnel.tag).chain(self.webrtc_tunnels.iter().map(|tunnel| &tunnel.tag))
+        self.url_tags().chain(self.webrtc_tunnels.iter().map(|tunnel| &tunnel.tag))
+    }
+
+    /// Returns the tags of the tunnels that get a URL.
+    pub fn url_tags(&self) -> impl Iterator<Item = &String> {
+        self.tunnels.iter().chain(&self.opentunnels).map(|tunnel| &tunnel.tag)
     }
 
     /// Returns the entries of the WebRTC tunnels in the guest agent's file.
@@ -35,13 +40,16 @@ impl Request {
     }
 }
 
-/// Adds the file from which the guest agent starts the tunnels.
+/// Adds the file from which the guest agent starts its tunnels, and the units for opentunnel.
 pub(crate) fn configure(config: &mut CloudConfig, request: &Request, default_relay: Option<&RelayUrl>) -> Result<()> {
     let mut file = tunnels::Config::default();
     for tunnel in &request.tunnels {
         let Tunnel { tag, port, .. } = tunnel.clone();
         let server = tunnel.relay()?.or_else(|| default_relay.cloned()).ok_or_else(|| {
-            invalid(format!("the tunnel {tag} names no ingress relay and there is no default; set --ingress-relay"))
+            invalid(format!(
+                "the tunnel {tag} names no ingress relay and there is no default; set --ingress-relay, or use the \
+                 transport opentunnel"
+            ))
         })?;
         file.tunnels.push(tunnels::Tunnel::new(tag, port, Some(server.to_string())));
     }
@@ -49,7 +57,7 @@ pub(crate) fn configure(config: &mut CloudConfig, request: &Request, default_rel
     if !file.tunnels.is_empty() {
         config.add_file(&format!("{CONFIG_DIRECTORY}/{CONFIG_FILE_NAME}"), 0o644, json!(file).to_string());
     }
-    Ok(())
+    crate::opentunnel::configure(config, request)
 }
 
 /// Makes the contract poll for the tunnels' reports, and exclude the bidders that cannot serve them.

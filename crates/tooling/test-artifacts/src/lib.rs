@@ -26,6 +26,8 @@ pub const ARM64_AGENT_VARIABLE: &str = "E2E_ARM64_AGENT";
 pub const CLIENTS_VARIABLE: &str = "E2E_CLIENTS";
 /// The environment variable with the path of the original `dumbpipe`.
 pub const DUMBPIPE_VARIABLE: &str = "E2E_DUMBPIPE";
+/// The environment variable with the path of the original `opentunnel`.
+pub const OPENTUNNEL_VARIABLE: &str = "E2E_OPENTUNNEL";
 /// The environment variable with the absolute path of Firecracker, of which no registry has a build.
 pub const FIRECRACKER_VARIABLE: &str = "E2E_FIRECRACKER";
 /// The environment variable that names the directory of a Debian image, to use instead of the minimal one.

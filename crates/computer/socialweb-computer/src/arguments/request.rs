@@ -91,12 +91,15 @@ pub(crate) struct VmFlags {
     /// If the VM cannot fetch --secrets, publish them in a record that is encrypted to the VM's key
     #[arg(long, requires = "secrets")]
     pub(crate) sealed_secrets: bool,
-    /// Publish an HTTP port of the VM at an https URL, as in web:8080, or open any TCP port to `port-forward`, as in db:5432:webrtc
-    #[arg(long = "tunnel", value_name = "TAG:PORT[:webrtc]", value_parser = parse_tunnel)]
+    /// Publish an HTTP port of the VM at an https URL, as in web:8080 or web:8080:opentunnel, or open any TCP port to `port-forward`, as in db:5432:webrtc
+    #[arg(long = "tunnel", value_name = "TAG:PORT[:TRANSPORT]", value_parser = parse_tunnel)]
     pub(crate) tunnels: Vec<TunnelFlag>,
     /// The ingress relay that serves the URLs of --tunnel [default: the gateway's]
     #[arg(long, value_name = "URL", value_parser = parse_origin, requires = "tunnels")]
     pub(crate) ingress_relay: Option<Url>,
+    /// The server for `--tunnel TAG:PORT:opentunnel` [default: opentunnel.xyz]
+    #[arg(long, value_name = "URL", value_parser = parse_origin, requires = "tunnels")]
+    pub(crate) opentunnel_server: Option<Url>,
     /// The policy that bids must satisfy: a built-in name or a workflow file [default: requester-tangled-vouch]
     #[arg(long, value_name = "NAME|FILE", value_parser = parse_policy, help_heading = "Compute market")]
     pub(crate) policy: Option<String>,
@@ -128,7 +131,14 @@ pub(crate) struct VmFlags {
 pub(crate) struct TunnelFlag {
     pub(crate) tag: String,
     pub(crate) port: u16,
-    pub(crate) is_webrtc: bool,
+    pub(crate) transport: TunnelTransport,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum TunnelTransport {
+    IngressRelay,
+    Opentunnel,
+    Webrtc,
 }
 
 /// Selects the way in which the command reaches a VM.
@@ -287,12 +297,17 @@ fn parse_tunnel(text: &str) -> Result<TunnelFlag, String> {
     let (tag, rest) = text.split_once(':').ok_or(EXPECTED)?;
     let (port, transport) = rest.split_once(':').unwrap_or((rest, "https"));
     let port = port.parse().ok().filter(|port| *port > 0).ok_or(EXPECTED)?;
-    if !["https", "webrtc"].contains(&transport) {
-        return Err(format!(
-            "the transport {transport:?} is not supported; use https, which gets a URL from an ingress relay, or webrtc"
-        ));
-    }
-    Ok(TunnelFlag { tag: tag.to_owned(), port, is_webrtc: transport == "webrtc" })
+    let transport = match transport {
+        "https" => TunnelTransport::IngressRelay,
+        "opentunnel" => TunnelTransport::Opentunnel,
+        "webrtc" => TunnelTransport::Webrtc,
+        _ => {
+            return Err(format!(
+                "the transport {transport:?} is not supported; use https (an ingress relay), opentunnel or webrtc"
+            ));
+        }
+    };
+    Ok(TunnelFlag { tag: tag.to_owned(), port, transport })
 }
 
 fn parse_listen(text: &str) -> Result<SocketAddr, &'static str> {

@@ -10,11 +10,8 @@ use tokio::sync::watch;
 const GUEST_TOOLS_DIRECTORY: &str = "/etc/socialweb-computer/guest-tools/";
 const GUEST_TOOLS: [&str; 1] = ["socialweb-computer"];
 /// The prefixes of the files that ask for a program that this bidder does not have, and that program.
-const UNSUPPORTED_FILES: [(&str, &str); 3] = [
-    ("/etc/systemd/system/guest-tunnel-", "opentunnel"),
-    ("/etc/systemd/system/wootty-", "wootty"),
-    ("/etc/socialweb-guest-agent/agent.json", "atirc"),
-];
+const UNSUPPORTED_FILES: [(&str, &str); 2] =
+    [("/etc/systemd/system/wootty-", "wootty"), ("/etc/socialweb-guest-agent/agent.json", "atirc")];
 /// The script with which the guests of other implementations call `getSecrets`.
 const PEER_SECRETS_SCRIPT_PATH: &str = "/usr/local/bin/setup-secrets.sh";
 /// The settings of another implementation's node. It logs in to its cluster's vault with a workload token.

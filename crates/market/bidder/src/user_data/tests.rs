@@ -53,6 +53,17 @@ fn the_bidders_files_and_commands_come_with_the_requesters() {
 }
 
 #[test]
+fn only_a_tunnel_unit_gets_opentunnel_and_its_reporter() {
+    let unit = ("/etc/systemd/system/guest-tunnel-web.service", "");
+    let reporter = "/usr/local/bin/send-onnetwork.sh";
+    let config = render(&with_files(&[unit]));
+    assert!(config.file(reporter).unwrap().contains("report-url"));
+    assert!(config.render().contains("/usr/local/bin/opentunnel"));
+    assert_eq!(render(&with_files(&[unit, (reporter, "own")])).file(reporter), Some("own"));
+    assert!(!render(&with_files(&[("/etc/motd", "")])).render().contains("opentunnel"));
+}
+
+#[test]
 fn preinstalled_packages_are_not_installed_again() {
     let packages = |list: &str| {
         let text = render(&format!("#cloud-config\npackages: {list}\n")).render();
@@ -73,7 +84,6 @@ fn unservable_requests_name_their_cause() {
         ("#!/bin/sh\ntrue\n".into(), "#cloud-config"),
         ("#cloud-config\nruncmd: true\n".into(), "runcmd must be a list"),
         (with_file("/etc/socialweb-computer/guest-tools/vim"), "no guest tool \"vim\""),
-        (with_file("/etc/systemd/system/guest-tunnel-web.service"), "needs opentunnel"),
         (with_file("/etc/socialweb-guest-agent/agent.json"), "needs atirc"),
         (with_file("/etc/systemd/system/wootty-shell.service"), "needs wootty"),
         (with_file("/etc/socialweb-guest-agent/association.json"), "association.json, which this bidder's guest agent"),

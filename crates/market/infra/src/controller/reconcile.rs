@@ -149,6 +149,7 @@ impl Pass<'_> {
             Effect::SetExpiry(id, expires_at) => rentals.set_expiry(&id, Some(expires_at)).await?,
             Effect::Request { contract, attempt, mut request } => {
                 let Some(owner) = &self.owner else { return Ok(None) };
+                rentals.reassign_relay_tunnels(&mut request).await;
                 let account = self.account.into();
                 let uid = object.uid().into();
                 let origin =

@@ -102,7 +102,7 @@ fn advance(
         let is_replaceable = rental.phase == Phase::Requesting && is_outdated;
         if rental.phase != Phase::Ended && !is_replaceable {
             status.message = (is_outdated && rental.is_active()).then(|| OUTDATED_MESSAGE.into());
-            status.message = status.message.take().or_else(|| request::substitution(&contract.vm));
+            status.message = status.message.take().or_else(|| request::substitution(&contract.vm, rental));
             return None;
         }
     }

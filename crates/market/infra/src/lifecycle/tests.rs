@@ -278,7 +278,12 @@ fn the_status_names_the_transport_that_replaces_opentunnel() {
     world.set_phase(Ready);
     world.reconcile();
     assert_eq!(world.status.phase, Phase::Deployed);
-    assert_eq!(world.status.message.unwrap(), "web: the tunnel site uses an ingress relay instead of opentunnel");
+    for (url, has_notice) in [("https://site.id.tunnel.test", false), ("https://did-key-zq3s.relay.test", true)] {
+        world.rental().addresses = serde_json::from_value(json!([{"tag": "site", "address": url}])).unwrap();
+        world.reconcile();
+        let message = world.status.message.clone().unwrap_or_default();
+        assert_eq!(message.starts_with("web: the tunnel site uses an ingress relay instead"), has_notice, "{message}");
+    }
 }
 
 #[test]

@@ -5,6 +5,7 @@
 pub(crate) mod driver;
 mod extended;
 mod guest_features;
+mod opentunnel;
 pub(crate) mod webrtc;
 
 use anyhow::{Result, ensure};

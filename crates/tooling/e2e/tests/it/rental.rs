@@ -10,7 +10,7 @@ mod extended;
 mod gateway_methods;
 pub(crate) mod host_vms;
 mod infra_records;
-mod infra_sync;
+pub(crate) mod infra_sync;
 mod nested;
 mod public_urls;
 mod records;

@@ -50,7 +50,7 @@ impl<'a> Lifecycle<'a> {
 
     /// Rents a VM, runs the command, and releases the VM unless it is held.
     pub(super) async fn rent(self, Plan { request, secrets }: Plan, command: &Command) -> Result<ExitCode> {
-        let tags: Vec<_> = request.tunnels.iter().map(|tunnel| tunnel.tag.clone()).collect();
+        let tags: Vec<_> = request.url_tags().cloned().collect();
         // A cancelled request could still start a rental, so the first signal takes effect only after the response.
         let mut response = pin!(self.backend.request(request, secrets));
         let (rental, signal) = match self.signals.unless_received(&mut response).await {

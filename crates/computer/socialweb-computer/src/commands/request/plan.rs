@@ -4,7 +4,7 @@ use super::files;
 use super::lease::Terms;
 use super::webrtc::SSH_PORT;
 use crate::account_names::Directory;
-use crate::arguments::request::{Transport, TunnelFlag, VmFlags};
+use crate::arguments::request::{Transport, TunnelFlag, TunnelTransport, VmFlags};
 use crate::output::Format;
 use anyhow::{Context, Result, ensure};
 use atproto::{AtIdentifier, Did};
@@ -42,9 +42,14 @@ impl Plan {
             !is_standalone || flags.terminal != Some(true),
             "--terminal needs a gateway's web console, so it cannot be used with --account"
         );
+        let has_tunnel = |transport| flags.tunnels.iter().any(|tunnel| tunnel.transport == transport);
         ensure!(
-            !is_standalone || flags.tunnels.iter().all(|tunnel| tunnel.is_webrtc) || flags.ingress_relay.is_some(),
-            "with --account, --tunnel needs --ingress-relay"
+            !is_standalone || !has_tunnel(TunnelTransport::IngressRelay) || flags.ingress_relay.is_some(),
+            "with --account, --tunnel needs --ingress-relay, or the form TAG:PORT:opentunnel"
+        );
+        ensure!(
+            flags.opentunnel_server.is_none() || has_tunnel(TunnelTransport::Opentunnel),
+            "--opentunnel-server needs a --tunnel of the form TAG:PORT:opentunnel"
         );
         let random_name = || format!("vm-{}", data_encoding::HEXLOWER.encode(&atproto::random_bytes::<4>()));
         let mut request = Request::new(flags.name.clone().unwrap_or_else(random_name));
@@ -60,12 +65,17 @@ impl Plan {
         request.terminal = flags.terminal.unwrap_or(flags.hold && !is_standalone);
         request.allow_renting = flags.allow_renting;
         request.sealed_secrets = flags.sealed_secrets;
-        let server = flags.ingress_relay.as_ref().map(atproto::http::origin);
-        for TunnelFlag { tag, port, is_webrtc } in flags.tunnels.iter().cloned() {
-            if is_webrtc {
-                request.webrtc_tunnels.push(WebRtcTunnel::new(tag, port));
-            } else {
-                request.tunnels.push(Tunnel { tag, port, server: server.clone() });
+        for TunnelFlag { tag, port, transport } in flags.tunnels.iter().cloned() {
+            match transport {
+                TunnelTransport::IngressRelay => {
+                    let server = flags.ingress_relay.as_ref().map(atproto::http::origin);
+                    request.tunnels.push(Tunnel { tag, port, server });
+                }
+                TunnelTransport::Opentunnel => {
+                    let server = flags.opentunnel_server.as_ref().map(atproto::http::origin);
+                    request.opentunnels.push(Tunnel { tag, port, server });
+                }
+                TunnelTransport::Webrtc => request.webrtc_tunnels.push(WebRtcTunnel::new(tag, port)),
             }
         }
         if transport == Transport::Webrtc && !request.webrtc_tunnels.iter().any(|tunnel| tunnel.port == SSH_PORT) {
@@ -110,7 +120,7 @@ mod tests {
 
     #[test]
     fn a_conflict_with_the_implicit_ssh_tunnel_is_explained() {
-        let tunnel = TunnelFlag { tag: "ssh".into(), port: 80, is_webrtc: false };
+        let tunnel = TunnelFlag { tag: "ssh".into(), port: 80, transport: TunnelTransport::IngressRelay };
         let flags = VmFlags { tunnels: vec![tunnel], ..VmFlags::default() };
         let bidders = Bidders { allowed: Vec::new(), denied: Vec::new() };
         let error = Plan::new(&flags, bidders, false, Transport::Webrtc).err().unwrap();

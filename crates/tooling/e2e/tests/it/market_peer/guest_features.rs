@@ -1,4 +1,4 @@
-//! The peer's guests serve WebRTC tunnels, but neither a terminal nor a tunnel with a URL.
+//! The peer's guests serve WebRTC tunnels, but neither a terminal nor a tunnel through an ingress relay.
 
 use super::{ACCEPT, start};
 use anyhow::{Result, ensure};

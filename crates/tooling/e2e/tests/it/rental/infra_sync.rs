@@ -14,7 +14,7 @@ pub(super) const COLLECTION: &str =
 const EXAMPLE: &str = include_str!("../../../../../../examples/infra.yaml");
 
 /// Returns a kubectl for the tenant's workspace.
-pub(super) fn workspace_kubectl(market: &Market) -> Result<Kubectl> {
+pub(crate) fn workspace_kubectl(market: &Market) -> Result<Kubectl> {
     market.cli.output("workspace kubeconfig --file workspace.kubeconfig")?;
     Ok(market.gateway.env.root_kubectl().with_kubeconfig(market.cli.home().join("workspace.kubeconfig")))
 }

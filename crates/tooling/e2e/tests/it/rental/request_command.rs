@@ -156,7 +156,7 @@ mod long {
         requests.expect_exit("--user-data good.yaml --dry-run", 0, "copies outlast the rental")?;
         fs::write(home.join("bad.json"), r#"[{"path": "relative", "value": "x"}]"#)?;
         requests.expect_exit("--secrets bad.json", 2, "must be absolute")?;
-        requests.expect_exit("--tunnel web:80:opentunnel", 2, "the transport \"opentunnel\" is not supported")?;
+        requests.expect_exit("--tunnel web:80:ngrok", 2, "the transport \"ngrok\" is not supported")?;
         requests.expect_exit("ssh missing", 1, "you have no VM named missing")?;
         assert_eq!((env.tenant.records(Rfp::NSID)?.len(), env.tenant.records(Vm::NSID)?.len()), (0, 0));
 

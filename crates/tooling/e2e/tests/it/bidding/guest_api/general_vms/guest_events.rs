@@ -5,6 +5,7 @@
 
 mod foreign_secrets;
 mod market_peer;
+mod opentunnel;
 mod secret_changes;
 mod webrtc;
 
