@@ -4,13 +4,15 @@ use super::{Account, Config};
 use anyhow::{Context, Result};
 use applications::{
     BidderIdentity, BidderProfile, BidderSettings, ComponentHandle, ComponentSpec, Health, MarketBidderSpec, Root,
+    Setting,
 };
-use bidder::{Bidder, IDENTITY_NAME, Phase, Status};
+use bidder::{Bidder, IDENTITY_NAME, Phase, Status, Tuning};
 use controller_runtime::Client;
 use market::{Kind, Table};
 use market_protocol::records::{Policy, Resources};
 use runtime::{BackoffOptions, TaskPolicy, TaskSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Returns the MarketBidder that `config` defines.
 pub(super) async fn root(config: &Config, client: &Client) -> Result<Root> {
@@ -45,6 +47,13 @@ fn settings(spec: &ComponentSpec) -> Result<(Resources, Policy)> {
     Ok((settings.capacity.into(), settings.policy.load().context("invalid spec.policy of the MarketBidder")?))
 }
 
+fn tuning(spec: &ComponentSpec) -> Tuning {
+    let mut tuning = Tuning::default();
+    tuning.heartbeat_interval = Setting::HEARTBEAT_INTERVAL.get(spec).map(Duration::from_secs);
+    tuning.max_open_bids = Setting::MAX_OPEN_BIDS.get(spec).and_then(|count| count.try_into().ok());
+    tuning
+}
+
 /// Applies each change of the Component to the bidder, and reports the bidder's health.
 pub(super) fn connect(component: &ComponentHandle, bidder: &Arc<Bidder>, tasks: &mut TaskSet) {
     let task_bidder = bidder.clone();
@@ -52,6 +61,7 @@ pub(super) fn connect(component: &ComponentHandle, bidder: &Arc<Bidder>, tasks: 
         let bidder = task_bidder.clone();
         async move {
             let (capacity, policy) = settings(&spec)?;
+            bidder.tune(tuning(&spec)).await;
             Ok(bidder.configure(capacity, policy, spec.suspend).await?)
         }
     });

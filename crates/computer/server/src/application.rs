@@ -12,7 +12,8 @@ use compute_api::{
 };
 use std::sync::Arc;
 
-const NODES_SUSPENDED: &str = "the operator has suspended the start of new nodes (spec.suspend of the Gateway)";
+const NODES_SUSPENDED: &str =
+    "the operator has suspended the start of new nodes (spec.components or spec.suspend of the Gateway)";
 
 impl Config {
     /// Returns the root objects that describe this server.

@@ -161,6 +161,7 @@ pub(super) async fn start(
     component.report_address(names::REQUESTER, &link.ticket);
     let infra =
         super::infra::start(client, informers, rentals.clone(), core.api.secrets.vaults.clone(), gateway, tasks);
+    crate::settings::renting::follow_infra(&core.application, infra.clone(), tasks).await;
     let guest_calls =
         GuestCalls::start(contracts.clone(), requester.guest_api(), rentals.guest_api(), core.peers.clone(), tasks);
     let gateway_service = Arc::new(GatewayRenting {

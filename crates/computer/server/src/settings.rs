@@ -4,6 +4,7 @@
 //! roots are followed by the task set of the component that uses them.
 
 pub(crate) mod renting;
+pub(crate) mod replicas;
 pub(crate) mod ssh;
 
 use crate::config::Config;

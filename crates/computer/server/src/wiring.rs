@@ -111,6 +111,7 @@ impl Core {
             Ownership::new(replication.map(|replication| replication.replica.clone()), api.server.accounts());
         let services = replication.map(|replication| replication.services.clone()).unwrap_or_default();
         let peers = Peers { server: api.server.clone(), ownership: ownership.clone(), services };
+        crate::settings::replicas::serve(&application, &peers, tasks);
         disks::share(&rented_disks, &config.state_dir, &storage, &api.client, &peers, tasks).await?;
         let LocalHost { provider, agent } = local_host::start(&config, providers, tasks).await?;
         let node_disks = NodeDisks {
@@ -253,6 +254,7 @@ impl Core {
         crate::relays::start(self, link.as_ref(), market.as_ref().map(|market| market.rentals.clone()), tasks)?;
         api.server.spawn_event_expiry(tasks);
         api.request_logs.spawn_sweep(tasks);
+        crate::settings::replicas::await_confirmations(application, &self.peers, tasks);
         application.attach(api.client.cluster(ROOT), tasks).await;
         application.report_address(names::API, api.address);
         storage.vaults.report_health(application, tasks);

@@ -25,6 +25,7 @@ mod service;
 mod sign_in;
 mod status;
 mod status_page;
+mod tuning;
 mod user_data;
 mod vms;
 mod webrtc;
@@ -35,6 +36,7 @@ pub use options::{Dependencies, GeneralVms, HostCheck, ImageCacheOptions, Option
 pub use service::Bidder;
 pub use sign_in::{SIGN_IN_EXPIRY_ANNOTATION, SignIn};
 pub use status::{IDENTITY_NAME, Phase, REQUESTER_HANDLE, Status, VmKind, VmStatus};
+pub use tuning::Tuning;
 
 /// Converts a failure of the host to the protocol's retryable error.
 fn unavailable(error: impl ToString) -> market_protocol::Error {

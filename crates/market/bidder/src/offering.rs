@@ -24,7 +24,7 @@ pub(crate) async fn run(bidder: Arc<Bidder>, shutdown: Shutdown) -> Result<(), B
 }
 
 async fn publish_periodically(bidder: &Bidder) -> Result<()> {
-    let interval = Heartbeat::INTERVAL.unsigned_abs();
+    let max_retry_delay = Heartbeat::INTERVAL.unsigned_abs();
     let registrations = bidder.options.relays.iter().cloned().map(RelayRegistration::new).collect();
     let mut published = Published { settings: None, registrations };
     let mut retry_delay = INITIAL_RETRY_DELAY;
@@ -32,8 +32,9 @@ async fn publish_periodically(bidder: &Bidder) -> Result<()> {
         let result = published.refresh(bidder).await;
         report(bidder, &result).await?;
         let next_checks = published.registrations.iter().map(|registration| registration.next_check() - Instant::now());
-        let delay = if result.is_ok() { next_checks.fold(interval, Duration::min) } else { retry_delay };
-        retry_delay = if result.is_ok() { INITIAL_RETRY_DELAY } else { interval.min(retry_delay * 2) };
+        let delay =
+            if result.is_ok() { next_checks.fold(bidder.heartbeat_interval(), Duration::min) } else { retry_delay };
+        retry_delay = if result.is_ok() { INITIAL_RETRY_DELAY } else { max_retry_delay.min(retry_delay * 2) };
         let is_on_link_relay = result.is_ok() && !bidder.endpoint.options().relays.is_empty();
         tokio::select! {
             _ = timeout(delay, bidder.republish.notified()) => {}

@@ -32,7 +32,8 @@ pub struct Bidder {
     /// A copy of the stored status.
     status: watch::Sender<Status>,
     /// Held while the status or the bidding options change.
-    update_lock: Mutex<()>,
+    pub(crate) update_lock: Mutex<()>,
+    pub(crate) tuning: watch::Sender<crate::Tuning>,
     identities: Table<Status>,
     pub(crate) vm_objects: Table<VmStatus>,
     /// The routes of the public URL.
@@ -141,6 +142,7 @@ impl Bidder {
             session_expiry,
             status,
             update_lock,
+            tuning: watch::Sender::default(),
             identities,
             vm_objects,
             public_routes,

@@ -3,6 +3,7 @@
 //! One controller serves all accounts, and reconciles one key per account at a time. The objects of an account
 //! therefore never race with each other, or with the import of its records.
 
+mod controls;
 mod import;
 mod object;
 mod publish;
@@ -24,6 +25,7 @@ use controller_runtime::{
     Action, BoxError, Client, Controller, ControllerOptions, Informer, Informers, ObjectKey, Queue, QueueOptions,
     Reconciler,
 };
+use controls::Controls;
 use market::Contracts;
 use market_protocol::RecordUri;
 use rental::Rentals;
@@ -51,7 +53,7 @@ pub struct Dependencies<'a> {
     pub public_url: String,
 }
 
-/// Answers queries about a running controller.
+/// Queries and configures a running controller.
 #[derive(Clone)]
 pub struct Handle(Arc<State>, Arc<Records>);
 
@@ -90,8 +92,18 @@ pub fn start_with_vaults(
     let controller = caches.watch(controller, &workspaces);
     let controller = caches.watch_secrets(controller, &informers.of());
     let queue = controller.queue().clone();
-    let state =
-        Arc::new(State { client: client.clone(), rentals, vaults, workspaces, caches, queue, public_url, options });
+    let controls = Controls::new(&options);
+    let state = Arc::new(State {
+        client: client.clone(),
+        rentals,
+        vaults,
+        workspaces,
+        caches,
+        queue,
+        public_url,
+        options,
+        controls,
+    });
     controller.spawn(tasks, state.clone());
     triggers::spawn(&state, tasks);
     let accounts = state.clone();
@@ -140,6 +152,7 @@ struct State {
     queue: Queue<Key>,
     public_url: String,
     options: Options,
+    controls: Controls,
 }
 
 impl State {

@@ -39,7 +39,8 @@ const ACCOUNT_INDEX: &str = "requester.account";
 const NO_OWNER: &str = "this cluster has no owner, and nodes are rented under the owner's atproto account. Create the \
                         cluster through the gateway after `socialweb-computer login`, or use `--node-provider local`";
 
-const SUSPENDED: &str = "the operator has suspended the renting of nodes (spec.suspend of the MarketRequester)";
+const SUSPENDED: &str =
+    "the operator has suspended the renting of nodes (spec.components or spec.suspend of the MarketRequester)";
 
 /// Rents nodes from the compute market.
 pub struct Requester {

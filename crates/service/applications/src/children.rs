@@ -3,6 +3,7 @@
 use crate::roots::{BidderSettings, RequesterSettings};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// The desired state of one part of a process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -20,11 +21,14 @@ pub struct ComponentSpec {
     /// The settings of a Requester.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requester: Option<RequesterSettings>,
+    /// The settings from the root's spec.components.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) settings: BTreeMap<String, i64>,
 }
 
 impl ComponentSpec {
     pub(crate) fn new(type_: ComponentType) -> Self {
-        Self { type_, suspend: false, bidder: None, requester: None }
+        Self { type_, suspend: false, bidder: None, requester: None, settings: BTreeMap::new() }
     }
 }
 
@@ -62,6 +66,8 @@ pub enum ComponentType {
     IngressRelay,
     /// The SSH server that rents a VM for each session.
     SshGateway,
+    /// Rents the VMs that the accounts' objects declare.
+    Infra,
 }
 
 /// An API that a component serves.

@@ -35,6 +35,30 @@ impl ComponentHandle {
         self.runtime.0.state.borrow().component(&self.name).cloned().expect("the profile is fixed while a process runs")
     }
 
+    /// Returns the name of the Component.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Returns the current spec if each task that [follows](Self::follow) it has tried to apply it.
+    #[must_use]
+    pub fn applied_spec(&self) -> Option<ComponentSpec> {
+        let state = self.runtime.0.state.borrow();
+        let mut tasks = state.applied.iter().filter(|((name, _), _)| *name == self.name);
+        if tasks.any(|(_, applied)| applied.revision != state.revision) {
+            return None;
+        }
+        state.component(&self.name).cloned()
+    }
+
+    /// Whether the root's `spec.components` has an entry for this Component.
+    #[must_use]
+    pub fn is_overridden(&self) -> bool {
+        let state = self.runtime.0.state.borrow();
+        state.applications.iter().any(|application| application.overrides.components.contains_key(self.name()))
+    }
+
     /// Returns the name and requested address of each of the component's Exposures that has one.
     #[must_use]
     pub fn listeners(&self) -> Vec<(String, SocketAddr)> {

@@ -3,6 +3,7 @@
 //! This is a three-way merge, like that of `kubectl apply`: an edit lasts until the flag for the same field changes.
 //! Server-side apply cannot express this, because it either always or never overrides another manager's value.
 
+use crate::overrides;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 
@@ -10,7 +11,7 @@ use std::collections::BTreeSet;
 pub(crate) const ANNOTATION: &str = "apps.socialweb.computer/last-applied-flags";
 
 /// The fields that have no flag.
-const OPERATOR_FIELDS: [&str; 2] = ["suspend", "disabledLinks"];
+const OPERATOR_FIELDS: [&str; 3] = ["suspend", "disabledLinks", overrides::FIELD];
 /// The objects in which each field has its own flag.
 const GROUPS: [&str; 6] = ["capacity", "signIn", "accountLimits", "scaling", "sources", "sessions"];
 /// The annotation holds the digest of a longer list, because the size of annotations is limited.
@@ -98,6 +99,9 @@ pub(crate) fn merge(flags: &Value, stored: &Value) -> Value {
     }
     for (group, value) in groups_without_flags(flags, &stored["spec"]) {
         merged[group] = value;
+    }
+    if let Some(components) = stored["spec"].get(overrides::FIELD) {
+        merged[overrides::FIELD] = components.clone();
     }
     merged
 }

@@ -6,6 +6,7 @@ mod tests;
 
 use crate::children::LinkSpec;
 use crate::objects::{self, Objects, ROOT_LABEL, root_key};
+use crate::overrides::StoredSpec;
 use crate::render::Application;
 use crate::{Kind, RootSpec, Runtime, flags};
 use controller_runtime::{Client, ClientError};
@@ -99,9 +100,9 @@ impl Follower {
     /// `select_spec` receives the spec from the flags, and the stored object.
     fn publish(&self, stored: &Objects, select_spec: fn(&Value, &Value) -> Value) -> serde_json::Result<()> {
         let mut roots = Vec::new();
-        for (declared, current) in self.runtime.0.declared.iter().zip(self.runtime.roots()) {
+        for (declared, current) in self.runtime.0.declared.iter().zip(self.runtime.stored_specs()) {
             roots.push(match stored.get(&root_key(declared.kind())) {
-                Some(object) => RootSpec::from_json(declared.kind(), &select_spec(&declared.to_json(), object))?,
+                Some(object) => StoredSpec::from_json(declared.kind(), &select_spec(&declared.to_json(), object))?,
                 // The controller restores a deleted root with its edits, so the flags must not apply meanwhile.
                 None => current,
             });

@@ -1,6 +1,7 @@
 //! The resource definitions of the API group: names, schemas and printer columns.
 
 use crate::children::{ComponentSpec, ExposureSpec, LinkSpec, ServiceSpec};
+use crate::overrides::Overrides;
 use crate::root_spec::{GatewayRoot, RequesterRoot, SshGatewayRoot};
 use crate::roots::{MarketBidderSpec, MarketNetworkSpec};
 use crate::rules;
@@ -53,6 +54,7 @@ pub fn definitions() -> Vec<ResourceDefinition> {
         converter.add::<RequesterRoot>();
         converter.add::<SshGatewayRoot>();
         converter.add::<MarketBidderSpec>();
+        converter.add::<Overrides>();
         converter.add::<RootStatus>();
         converter.add::<ComponentSpec>();
         converter.add::<ComponentStatus>();
@@ -179,6 +181,11 @@ impl Kind {
             description: description.into(),
             ..Schema::default()
         };
+        let mut spec = (*schemas[spec]).clone();
+        // The members of a MarketNetwork have roots of their own.
+        if self.is_root() && self != Self::MarketNetwork {
+            spec.properties.extend(schemas["Overrides"].properties.clone());
+        }
         let mut status = (*schemas[status]).clone();
         if let Some(conditions) = status.properties.get_mut("conditions").map(Arc::make_mut) {
             conditions.list_type = Some(ListType::Map);
@@ -188,7 +195,7 @@ impl Kind {
             ("apiVersion", Arc::new(of_type("string", "The API group and version."))),
             ("kind", Arc::new(of_type("string", "The kind."))),
             ("metadata", object_meta().clone()),
-            ("spec", schemas[spec].clone()),
+            ("spec", Arc::new(spec)),
             ("status", Arc::new(status)),
         ];
         Schema {

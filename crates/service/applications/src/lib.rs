@@ -21,6 +21,7 @@ mod kinds;
 mod links;
 pub mod names;
 mod objects;
+mod overrides;
 mod process;
 mod render;
 mod root_spec;
@@ -33,6 +34,7 @@ pub use children::{ComponentSpec, ComponentType};
 pub use component::{ComponentHandle, Health};
 pub use kinds::{GROUP, Kind, definitions};
 pub use links::{Link, LinkDenied};
+pub use overrides::Setting;
 pub use process::Runtime;
 pub use root_spec::{GatewayRoot, RequesterRoot, RootSpec, SshGatewayRoot, SshProfile};
 pub use roots::{

@@ -16,6 +16,8 @@ pub const GATEWAY: &str = "gateway";
 pub const INGRESS: &str = "ingress";
 /// The Component that rents VMs, and its peer-to-peer Exposure.
 pub const REQUESTER: &str = "requester";
+/// The Component that rents the VMs that the accounts' objects declare.
+pub const INFRA: &str = "infra";
 /// The Component and Exposure of the SSH gateway.
 pub const SSH: &str = "ssh";
 /// The Component that rents out VMs, and its peer-to-peer Exposure.

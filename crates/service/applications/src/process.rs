@@ -5,6 +5,7 @@ use crate::component::{ComponentHandle, Health};
 use crate::controller::Controller;
 use crate::follower::Follower;
 use crate::objects::Objects;
+use crate::overrides::{self, StoredSpec};
 use crate::render::{Application, Parent, add_exposures, render_all};
 use crate::{Kind, Root, RootSpec};
 use controller_runtime::{Client, ClientError, Patch};
@@ -148,6 +149,15 @@ impl Runtime {
         self.0.state.borrow().applications.iter().map(|application| application.root.clone()).collect()
     }
 
+    /// Like [`roots`](Self::roots), with their `spec.components`.
+    pub(crate) fn stored_specs(&self) -> Vec<StoredSpec> {
+        let spec = |application: &Application| StoredSpec {
+            root: application.root.clone(),
+            overrides: application.overrides.clone(),
+        };
+        self.0.state.borrow().applications.iter().map(spec).collect()
+    }
+
     /// Applies the roots and their children through `client`, and keeps them reconciled until `tasks` shuts down. Only
     /// one process may do so for a store at a time.
     ///
@@ -165,6 +175,14 @@ impl Runtime {
     pub fn component(&self, name: &str) -> Option<ComponentHandle> {
         let exists = self.0.state.borrow().component(name).is_some();
         exists.then(|| ComponentHandle { runtime: self.clone(), name: name.into() })
+    }
+
+    /// Returns the Components of all roots.
+    #[must_use]
+    pub fn components(&self) -> Vec<ComponentHandle> {
+        let state = self.0.state.borrow();
+        let names = state.applications.iter().flat_map(|application| application.components.keys());
+        names.map(|name| ComponentHandle { runtime: self.clone(), name: name.as_str().into() }).collect()
     }
 
     /// Adds the Exposure `name`, which publishes a Service through the ingress relay at the URL `relay`.
@@ -196,11 +214,18 @@ impl Runtime {
     /// Sets `spec.suspend` of a root, and waits until its components have applied the change.
     ///
     /// # Errors
-    /// If the root cannot be written, or a component fails to apply the change in time.
+    /// If the root cannot be written, a component fails to apply the change in time, or `spec.components` keeps a
+    /// component from resuming.
     pub async fn set_suspended(&self, client: &Client, kind: Kind, suspend: bool) -> Result<(), BoxError> {
         let name = kind.root_name().ok_or_else(|| format!("a {kind} cannot be suspended"))?;
         let patch = Patch::Merge(json!({"spec": {"suspend": suspend}}));
         let root = client.dynamic(kind.api_kind()).patch("", name, &patch).await?;
+        for (component, entry) in root["spec"][overrides::FIELD].as_object().into_iter().flatten() {
+            if !suspend && entry["suspend"] == true {
+                let field = format!("spec.components.{component}.suspend");
+                return Err(format!("{field} of the {kind} is still true; remove it with kubectl").into());
+            }
+        }
         let generation = root["metadata"]["generation"].as_i64().unwrap_or_default();
         let is_applied = |state: &State| {
             state.generations.get(&kind).is_some_and(|observed| *observed >= generation) && state.is_settled()
@@ -212,11 +237,15 @@ impl Runtime {
         state.applied.values().find_map(|applied| applied.error.clone()).map_or(Ok(()), |error| Err(error.into()))
     }
 
-    /// Computes the children of `roots` in this process.
-    pub(crate) fn render(&self, roots: &[RootSpec]) -> Vec<Application> {
+    /// Computes the children of `specs` in this process.
+    pub(crate) fn render(&self, specs: &[StoredSpec]) -> Vec<Application> {
         let is_parent_suspended = self.0.parent.as_ref().is_some_and(|parent| parent.spec().suspend);
         let parent = if is_parent_suspended { Parent::Suspended } else { Parent::Active };
-        let mut applications = render_all(roots, parent);
+        let roots: Vec<RootSpec> = specs.iter().map(|spec| spec.root.clone()).collect();
+        let mut applications = render_all(&roots, parent);
+        for (application, spec) in applications.iter_mut().zip(specs) {
+            application.apply_overrides(&spec.overrides);
+        }
         add_exposures(&mut applications, &self.0.state.borrow().relay_exposures);
         applications
     }

@@ -1,6 +1,7 @@
 //! Computes the children of the roots of one process. Nothing here performs I/O.
 
 use crate::children::{ComponentSpec, ComponentType, ExposureSpec, LinkSpec, ServiceSpec, Transport};
+use crate::overrides::Overrides;
 use crate::roots::{BidderIdentity, GatewayProfile, MarketBidderSpec};
 use crate::{Kind, RootSpec, names};
 use serde_json::{Value, json};
@@ -10,6 +11,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Application {
     pub(crate) root: RootSpec,
+    pub(crate) overrides: Overrides,
     /// Whether the root that this one belongs to is suspended.
     pub(crate) is_parent_suspended: bool,
     pub(crate) components: BTreeMap<String, ComponentSpec>,
@@ -69,6 +71,7 @@ pub(crate) fn add_exposures(applications: &mut [Application], exposures: &BTreeM
 pub(crate) fn render(root: &RootSpec, parent: Parent) -> Application {
     let mut application = Application {
         root: root.clone(),
+        overrides: Overrides::default(),
         is_parent_suspended: parent == Parent::Suspended,
         components: BTreeMap::new(),
         services: BTreeMap::new(),
@@ -81,6 +84,7 @@ pub(crate) fn render(root: &RootSpec, parent: Parent) -> Application {
         RootSpec::Requester(spec) => {
             let component = application.add_party(names::REQUESTER, ComponentType::Requester);
             component.requester = Some(spec.base.settings);
+            application.add_suspendable(names::INFRA, ComponentType::Infra);
         }
         RootSpec::Bidder(spec) => application.add_bidder(spec),
         RootSpec::Ssh(spec) => application.add_ssh_gateway(&spec.profile.listen),
@@ -91,6 +95,17 @@ pub(crate) fn render(root: &RootSpec, parent: Parent) -> Application {
 impl Application {
     pub(crate) fn is_suspended(&self) -> bool {
         self.is_parent_suspended || self.root.suspend()
+    }
+
+    /// Applies the root's `spec.components`. An entry for a Component that this process lacks has no effect.
+    pub(crate) fn apply_overrides(&mut self, overrides: &Overrides) {
+        for (name, entry) in &overrides.components {
+            if let Some(component) = self.components.get_mut(name) {
+                component.suspend |= entry.suspend;
+                component.settings.clone_from(&entry.settings);
+            }
+        }
+        self.overrides.clone_from(overrides);
     }
 
     /// Returns the objects to store.
@@ -254,9 +269,9 @@ mod tests {
     #[test]
     fn a_suspension_reaches_only_the_roots_below() {
         for (kind, expected) in [
-            (Kind::MarketNetwork, &["bidder1.test", "nodes", "requester", "ssh"][..]),
-            (Kind::Gateway, &["nodes", "requester", "ssh"]),
-            (Kind::MarketRequester, &["requester", "ssh"]),
+            (Kind::MarketNetwork, &["bidder1.test", "nodes", "infra", "requester", "ssh"][..]),
+            (Kind::Gateway, &["nodes", "infra", "requester", "ssh"]),
+            (Kind::MarketRequester, &["infra", "requester", "ssh"]),
             (Kind::SshGateway, &["ssh"]),
         ] {
             let applications = render_all(&dev_roots(kind), Parent::Active);

@@ -1,5 +1,6 @@
 //! Validates the objects of the API group, and limits the changes that the operator may make to them.
 
+use crate::overrides::{self, StoredSpec};
 use crate::render::{Parent, render};
 use crate::roots::{MAX_BIDDER_CPUS, PolicySource};
 use crate::{Kind, RootSpec, SshSessions};
@@ -113,8 +114,14 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     {
         errors.push(invalid("spec.policy", Some(&policy.name.into()), error.message));
     }
-    match RootSpec::from_json(kind, &new["spec"]) {
-        Ok(root) => errors.extend(check_disabled_links(&root, old)),
+    match StoredSpec::from_json(kind, &new["spec"]) {
+        Ok(spec) => {
+            errors.extend(check_disabled_links(&spec.root, old));
+            // Only the controller creates a root, with entries that were checked before.
+            if let Some(old) = old {
+                errors.extend(overrides::check(&spec, &old["spec"]));
+            }
+        }
         Err(error) if errors.is_empty() => errors.push(invalid("spec", None, error.to_string())),
         Err(_) => {}
     }
@@ -136,7 +143,7 @@ fn check_disabled_links(root: &RootSpec, old: Option<&Value>) -> Option<FieldErr
     Some(invalid(path, Some(&unknown.as_str().into()), detail))
 }
 
-fn invalid(field: &str, value: Option<&Value>, detail: String) -> FieldError {
+pub(crate) fn invalid(field: &str, value: Option<&Value>, detail: String) -> FieldError {
     FieldError { kind: FieldErrorKind::Invalid, field: field.to_owned(), value: value.cloned(), detail }
 }
 

@@ -40,6 +40,9 @@ pub(crate) struct RootStatus {
     message: String,
     /// The number of ready components, and of all components, such as 3/4.
     ready_components: String,
+    /// The Components that are in the phase Suspended.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    suspended_components: Vec<String>,
     /// The bound address of each Exposure.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     addresses: BTreeMap<String, String>,
@@ -55,7 +58,7 @@ pub(crate) struct ComponentStatus {
     /// The reason why the component is not ready.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     message: String,
-    /// Ready.
+    /// Ready and Suspended.
     conditions: Vec<Condition>,
 }
 
@@ -100,7 +103,13 @@ pub(crate) fn compute(state: &State, kind: Kind, name: &str, object: &Value, now
             let application = applications.find(|application| application.components.contains_key(name))?;
             let problem = component_problem(state, application, name);
             let (phase, message) = summarize(problem.as_ref(), application.components[name].suspend);
-            json!(ComponentStatus { phase, message, conditions: vec![ready(problem.as_ref(), object, now)] })
+            let reason = match phase {
+                Phase::Suspended => "Suspended",
+                _ if application.components[name].suspend => "NotConfirmed",
+                _ => "NotSuspended",
+            };
+            let suspended = condition("Suspended", phase == Phase::Suspended, reason, "", object, now);
+            json!(ComponentStatus { phase, message, conditions: vec![ready(problem.as_ref(), object, now), suspended] })
         }
         Kind::Service => {
             let exposures = &applications.find(|application| application.services.contains_key(name))?.exposures;
@@ -175,7 +184,21 @@ fn running_root(state: &State, application: &Application, object: &Value, now: T
     let mut addresses = state.addresses.clone();
     addresses.retain(|name, _| application.exposures.contains_key(name));
     let conditions = vec![ready(problem.as_ref(), object, now), suspended];
-    RootStatus { observed_generation: generation(object), phase, message, ready_components, addresses, conditions }
+    let mut suspended_components = Vec::new();
+    for (name, spec) in &application.components {
+        if spec.suspend && component_problem(state, application, name).is_none() {
+            suspended_components.push(name.clone());
+        }
+    }
+    RootStatus {
+        observed_generation: generation(object),
+        phase,
+        message,
+        ready_components,
+        suspended_components,
+        addresses,
+        conditions,
+    }
 }
 
 fn stopped_root(kind: Kind, object: &Value, now: Timestamp) -> RootStatus {
@@ -187,6 +210,7 @@ fn stopped_root(kind: Kind, object: &Value, now: Timestamp) -> RootStatus {
         conditions: vec![ready(Some(&problem), object, now)],
         message: problem.message,
         ready_components: "0/0".into(),
+        suspended_components: Vec::new(),
         addresses: BTreeMap::new(),
     }
 }

@@ -1,7 +1,7 @@
 //! Passes the sources and defaults of the MarketRequester to the components that rent.
 
 use crate::config::RentingConfig;
-use applications::{MarketSources, RequesterRoot, RootSpec, Runtime, names};
+use applications::{MarketSources, RequesterRoot, RootSpec, Runtime, Setting, names};
 use atproto::{AtIdentifier, Did};
 use market::{Network, Sources};
 use rental::Rentals;
@@ -9,6 +9,7 @@ use requester::Requester;
 use runtime::{BoxError, TaskSet, error_chain};
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::Mutex;
 
 /// Sets the live fields of a MarketRequester to the values of the flags.
@@ -96,5 +97,20 @@ pub(crate) fn follow_defaults(application: &Runtime, requester: Arc<Requester>, 
     component.follow(tasks, move |_| {
         apply();
         std::future::ready(Ok(()))
+    });
+}
+
+/// Applies the Component `infra` now, and after each change until `tasks` shuts down. The controller's informers must
+/// not have started yet, or it could rent a VM although it is suspended.
+pub(crate) async fn follow_infra(application: &Runtime, controller: infra::Handle, tasks: &mut TaskSet) {
+    let Some(component) = application.component(names::INFRA) else { return };
+    controller.set_suspended(component.spec().suspend).await;
+    component.follow(tasks, move |spec| {
+        let controller = controller.clone();
+        async move {
+            controller.set_poll_interval(Setting::POLL_INTERVAL.get(&spec).map(Duration::from_secs));
+            controller.set_suspended(spec.suspend).await;
+            Ok(())
+        }
     });
 }

@@ -165,7 +165,7 @@ impl Pass<'_> {
                     request.sealed_secrets = entry.secrets_ref.allows_sealed();
                     files = bundle.files;
                 }
-                let result = rentals.request_with_changing_secrets(&owner.did, *request, files).await;
+                let result = self.state.request_vm(&owner.did, *request, files).await;
                 return Ok(result.err().map(|error| (origin.contract, truncate(&error.message))));
             }
         }

@@ -103,8 +103,9 @@ async fn follow_vaults(state: Arc<State>) {
 
 /// Makes the controller read all records, in case no stream has announced a change.
 async fn poll(state: Arc<State>, polling: Arc<Polling>) {
-    let interval = state.options.poll_interval;
+    let mut intervals = state.controls.poll_interval.subscribe();
     loop {
+        let interval = *intervals.borrow_and_update();
         let started = Instant::now();
         let due = async {
             loop {
@@ -117,6 +118,7 @@ async fn poll(state: Arc<State>, polling: Arc<Polling>) {
         };
         tokio::select! {
             () = due => {}
+            _ = intervals.changed() => continue,
             () = polling.now.notified() => {}
         }
         for account in state.caches.accounts() {

@@ -109,3 +109,37 @@ async fn a_sole_process_merges_its_flags_before_it_attaches() {
         assert_eq!(process.account(), expected);
     }
 }
+
+#[tokio::test]
+async fn a_suspended_component_is_reported_once_applied_and_outlasts_its_root() {
+    let client = root_client();
+    let mut leader = Replica::start(&client, "flag.test").await;
+    let leadership = leader.lead().await;
+    let nodes = leader.runtime.component(names::NODES).unwrap();
+    let proceed = Shutdown::new();
+    let task_proceed = proceed.clone();
+    nodes.follow(&mut leader.tasks, move |spec| {
+        let proceed = task_proceed.clone();
+        async move {
+            if spec.suspend {
+                proceed.triggered().await;
+            }
+            Ok(())
+        }
+    });
+    edit(&client, json!({"components": {"nodes": {"suspend": true}}, "signIn": {"accounts": ["edit.test"]}})).await;
+    leader.wait_for_account("edit.test").await;
+    assert_eq!(nodes.applied_spec(), None);
+    proceed.trigger();
+    let mut state = leader.runtime.0.state.subscribe();
+    tokio::time::timeout(WAIT_TIMEOUT, state.wait_for(|state| state.is_settled())).await.unwrap().unwrap();
+    assert!(nodes.applied_spec().unwrap().suspend);
+
+    let follower = Replica::start(&client, "flag.test").await;
+    resign(leadership).await;
+    client.dynamic(Kind::Gateway.api_kind()).delete("", "gateway", &DeleteOptions::default()).await.unwrap();
+    resign(follower.lead().await).await;
+    let restarted = Replica::declare(&client, "changed.test");
+    resign(restarted.lead().await).await;
+    assert!(restarted.runtime.component(names::NODES).unwrap().spec().suspend);
+}

@@ -1,6 +1,7 @@
 //! Tests the objects that describe the servers: the *roots* Gateway, MarketRequester, SshGateway, MarketBidder and
 //! MarketNetwork, and the Components, Services, Exposures and ComponentLinks that they own.
 
+mod components;
 mod market;
 mod settings;
 

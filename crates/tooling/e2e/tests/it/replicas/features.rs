@@ -6,6 +6,7 @@ use e2e::ingress::free_port;
 use e2e::stores::Etcd;
 use e2e::{Artifacts, Mode, TestEnv, WAIT_TIMEOUT, until};
 use replicas::Shard;
+use rustix::process::Signal;
 use serde_json::json;
 use std::os::unix::net::UnixDatagram;
 
@@ -92,5 +93,24 @@ fn a_follower_obeys_the_suspension_of_the_gateway_object() -> Result<()> {
     root.wait(&["gateway/gateway"], "--for=condition=Suspended")?;
     crate::applications::create_pod(&tenant.kubectl)?;
     crate::applications::wait_for_event(&tenant.kubectl, "NotTriggerScaleUp", "spec.suspend of the Gateway")?;
+    fleet.teardown()
+}
+
+#[test]
+fn a_component_is_reported_as_suspended_only_when_every_replica_has_confirmed_it() -> Result<()> {
+    let etcd = Etcd::start(1)?;
+    let fleet = start_pair(Mode::ChildProcess, &etcd, &[])?;
+    let leader =
+        fleet.replicas.iter().position(|replica| replica.shards().contains(Shard::ROOT)).context("no leader")?;
+    let follower = &fleet.replicas[fleet.other(leader)];
+    let root = fleet.replicas[leader].env.root_kubectl();
+    crate::applications::wait_for_phase(&root, "gateway/gateway", "Running")?;
+
+    follower.signal(Signal::STOP)?;
+    crate::applications::patch(&root, "gateway/gateway", json!({"components": {"nodes": {"suspend": true}}}))?;
+    let status = crate::applications::wait_for_phase(&root, "gateway/gateway", "Degraded")?["status"].take();
+    ensure!(status.to_string().contains("has not confirmed") && status["suspendedComponents"].is_null(), "{status}");
+    follower.signal(Signal::CONT)?;
+    root.wait(&["component/nodes"], "--for=condition=Suspended")?;
     fleet.teardown()
 }
