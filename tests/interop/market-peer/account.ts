@@ -16,6 +16,7 @@ export interface Login {
 }
 
 interface DidDocument {
+  alsoKnownAs?: string[];
   verificationMethod: { id: string; publicKeyMultibase: string }[];
   service: { id: string; serviceEndpoint: string }[];
 }
@@ -157,7 +158,7 @@ export class Account {
     return isForMarket && binding?.keyId === key && binding.challenge === repo;
   }
 
-  private document(did: string): Promise<DidDocument> {
+  document(did: string): Promise<DidDocument> {
     return fetchJson(new URL(`/${did}`, this.login.plcUrl).href);
   }
 

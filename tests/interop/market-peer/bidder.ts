@@ -4,11 +4,12 @@
 
 import assert from "node:assert/strict";
 import { setTimeout as sleep } from "node:timers/promises";
-import { load } from "js-yaml";
 import { type Account, receiptBinding } from "./account.ts";
 import { CloudConfig } from "./cloud-config.ts";
 import { type Accept, ControlPlane, Machine, type Terms } from "./machine.ts";
+import { findViolations } from "./policy.ts";
 import { type Event, NSID, type Ref, type Stored, type Vm, bidKey, link, parseUri, receiptKey } from "./protocol.ts";
+import type { Consumer } from "./stream.ts";
 import { type Routes, reportFault, serve, until } from "./support.ts";
 
 const HOUR_MS = 3_600_000;
@@ -30,7 +31,9 @@ export class Bidder {
   readonly withheldReceipts = new Set<string>();
   /** The roles of the VMs whose accepts the bidder has verified. */
   readonly accepted = new Set<string>();
-  private readonly bids = new Map<string, Omit<Terms, "accept" | "receipt">>();
+  /** The violations of the policy, by the role of the denied VM. */
+  readonly denials = new Map<string, string>();
+  private readonly bids = new Map<string, Omit<Terms, "accept" | "receipt"> & { rfp: Stored<Rfp> }>();
   private readonly queued = new Set<string>();
 
   constructor(private readonly account: Account) {
@@ -67,6 +70,32 @@ export class Bidder {
     });
     await Promise.all(expired.map((machine) => machine.terminate("expired")));
     return expired.map(({ terms }) => terms.vm.value.role);
+  }
+
+  /** Removes the offering's endpoints and stops all calls. Returns the handler for the stream's records. */
+  async useStreamOnly(): Promise<Consumer> {
+    const { account } = this;
+    this.controlPlane.isStreamOnly = true;
+    await account.write(NSID.offering, "self", { appliesTo: [NSID.vm], endpoints: [] });
+    return (collection, ref) =>
+      this.enqueue(ref, async () => {
+        if (collection === NSID.rfp) await this.bid(ref);
+        if (collection === NSID.accept) await this.provision(ref);
+        if (collection === NSID.event) await this.applyEvent(await account.resolveSigned<Event>(ref));
+      });
+  }
+
+  /** With only the stream, the key is one that the requester cannot compute, so that polling finds nothing. */
+  private recordKey(derived: string): string {
+    return this.controlPlane.isStreamOnly ? `${derived}-streamed` : derived;
+  }
+
+  private async isAllowed(rfp: Stored<Rfp>, vm: Stored<Vm>): Promise<boolean> {
+    const violations = await findViolations(this.account, rfp.value.policies ?? [], "bidder", parseUri(rfp.uri).repo);
+    if (!violations) return true;
+    console.log(`denied ${vm.value.role}: ${violations}`);
+    this.denials.set(vm.value.role, violations);
+    return false;
   }
 
   private routes(): Routes {
@@ -106,12 +135,8 @@ export class Bidder {
     assert.match(vm.value.mem ?? "4G", /^\d+[MG]/);
     assert(vm.value.expiresAt === undefined || Date.parse(vm.value.expiresAt) > Date.now(), "the VM has expired");
     CloudConfig.parse(vm.value.user_data);
-    for (const reference of rfp.value.policies ?? []) {
-      const { $type, workflow } = (await account.resolve(reference)).value;
-      assert.equal($type, NSID.policy);
-      assert.match(JSON.stringify(typeof workflow === "string" ? load(workflow) : workflow), /"uses":"tangy\/policy-/);
-    }
-    const key = bidKey(account.did, rfp);
+    if (!(await this.isAllowed(rfp, vm))) return;
+    const key = this.recordKey(bidKey(account.did, rfp));
     const config = await account.write(NSID.identity, `${key}-config`, this.controlPlane.identity());
     const price = await account.writeSigned(NSID.freeBid, `${key}-payload`, { reason: "free", cost: 0 });
     const uri = `at://${account.did}/${NSID.bid}/${key}`;
@@ -127,6 +152,7 @@ export class Bidder {
     assert(bid, "the accept is for an unknown bid");
     assert.deepEqual(link(accept.value.rfp), link(bid.rfp));
     assert.equal(parseUri(accept.uri).repo, parseUri(bid.rfp.uri).repo);
+    if (!(await this.isAllowed(bid.rfp, bid.vm))) return;
     const { role } = bid.vm.value;
     this.accepted.add(role);
     await until(`the permission to confirm ${role}`, () => !this.withheldReceipts.has(role) || undefined);
@@ -140,7 +166,7 @@ export class Bidder {
       ...(accept.value.submitEvent && { submitEvent: accept.value.submitEvent }),
     };
     const bound = { ...fields, cid: receiptBinding(fields, accept) };
-    const receipt = await this.account.writeSigned(NSID.receipt, receiptKey(accept), bound);
+    const receipt = await this.account.writeSigned(NSID.receipt, this.recordKey(receiptKey(accept)), bound);
     this.controlPlane.machines.push(new Machine(this.controlPlane, { ...bid, accept, receipt }));
   }
 

@@ -34,6 +34,8 @@ export interface Terms {
 
 /** The HTTP server that issues tokens to VMs and takes their events. */
 export class ControlPlane {
+  /** Whether the bidder makes no calls. */
+  isStreamOnly = false;
   readonly machines: Machine[] = [];
   /** The address at which VMs reach this host's loopback interface. */
   hostAddress = "127.0.0.1";
@@ -84,7 +86,7 @@ export class ControlPlane {
 
   /** Calls a requester's callback, if it has one. The requester may already have seen the record and moved on. */
   async notify(callback: string | undefined, requester: string, method: string, record: Stored): Promise<void> {
-    if (!callback) return;
+    if (!callback || this.isStreamOnly) return;
     await this.account.submit(callback, requester, method, record).catch((error: unknown) => {
       if (error instanceof HttpError && error.status === 401) throw error;
       console.log(`${method} failed: ${String(error)}`);

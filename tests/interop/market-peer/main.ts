@@ -10,6 +10,7 @@ import { Bidder } from "./bidder.ts";
 import { opentunnelCommands } from "./opentunnel.ts";
 import { type Order, Requester } from "./requester.ts";
 import { type Image, Sandbox } from "./sandbox.ts";
+import { follow } from "./stream.ts";
 import { faults, until } from "./support.ts";
 import { dialWebRtc, listenWebRtc } from "./webrtc.ts";
 
@@ -33,6 +34,7 @@ async function requesterCommands(): Promise<Commands> {
     listen: () => requester.listen(),
     setClusterTicket: (ticket: string) => (requester.cluster.ticket = ticket),
     dialWebRtc: (bidder: string) => dialWebRtc(account, bidder),
+    followStream: (url: string) => follow(url, input.plcUrl, account.did, requester.useStreamOnly()),
     rent: (order: Order) => requester.rent(order),
     // The VM belongs to the other party, whose own provider is a fake.
     boot: ({ userData, ...image }: Image & { userData: string }) => new Sandbox(input.directory, userData, image).root,
@@ -57,6 +59,8 @@ async function bidderCommands(): Promise<Commands> {
     setReporterTimeout: (seconds: number) => (bidder.controlPlane.reporterTimeoutSeconds = seconds),
     withholdReceipt: (role: string) => void bidder.withheldReceipts.add(role),
     waitForAccept: (role: string) => until(`the accept of ${role}`, () => bidder.accepted.has(role) || undefined),
+    waitForDenial: (role: string) => until(`the denial of ${role}`, () => bidder.denials.get(role)),
+    followStream: async (url: string) => follow(url, input.plcUrl, account.did, await bidder.useStreamOnly()),
     issueReceipt: (role: string) => bidder.withheldReceipts.delete(role),
     boot: async ({ role, ticket }: { role: string; ticket: string }) =>
       (await bidder.machine(role)).boot(input.directory, ticket),

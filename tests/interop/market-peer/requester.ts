@@ -7,9 +7,11 @@ import { type Account, receiptBinding } from "./account.ts";
 import { AGENT_CONFIG_DIRECTORY, CloudConfig, oneshot } from "./cloud-config.ts";
 import { Cluster, type Identity, nodeAudience, verifyToken } from "./cluster.ts";
 import { type Tunnel, addTunnel } from "./opentunnel.ts";
-import { NSID, type Ref, type SecretFile, type Stored, link, parseUri } from "./protocol.ts";
+import { findViolations } from "./policy.ts";
+import { type Event, NSID, type Ref, type SecretFile, type Stored, link, parseUri } from "./protocol.ts";
 import { bidKey, receiptKey, requesterKey, tokenSubject } from "./protocol.ts";
-import { type Fields, HttpError, type Routes, serve, sha256, until } from "./support.ts";
+import type { Consumer } from "./stream.ts";
+import { type Fields, HttpError, type Routes, reportFault, serve, sha256, until } from "./support.ts";
 
 const SECRET_PATH = "/etc/peer/secret";
 
@@ -90,12 +92,25 @@ export class Requester {
   /** The address at which VMs reach this host's loopback interface. */
   hostAddress = "127.0.0.1";
   private readonly contracts = new Map<string, Contract>();
+  /** The records that the stream has announced, by URI. If it is set, the requester makes and takes no calls. */
+  private streamed?: Map<string, Ref>;
 
   constructor(private readonly account: Account) {}
 
   async listen() {
     this.ports = { requester: await serve(this.routes()), cluster: await serve(this.cluster.routes) };
     return this.ports;
+  }
+
+  /** Stops all calls. Returns the handler for the stream's records. */
+  useStreamOnly(): Consumer {
+    const streamed = new Map<string, Ref>();
+    this.streamed = streamed;
+    return (collection, ref) => {
+      streamed.set(ref.uri, ref);
+      if (collection !== NSID.event) return;
+      this.account.resolveSigned<Event>(ref).then((event) => this.applyEvent(event)).catch(reportFault);
+    };
   }
 
   /** Rents a VM, and returns the record key of the receipt. */
@@ -105,31 +120,35 @@ export class Requester {
     const secrets = [{ path: SECRET_PATH, value: `${randomUUID()}\n` }];
     const contract: Contract = { order, records: [], secrets, events: new Map() };
     this.contracts.set(name, contract);
-    const callback = `http://127.0.0.1:${this.ports.requester}`;
+    const callback = this.streamed ? undefined : `http://127.0.0.1:${this.ports.requester}`;
 
     const size = { cpus: 1, mem: "1G", disk, network: "500G" };
     const request = { role: name, user_data: this.userData(order), ...size, expiresAt };
     const vm = await account.write(NSID.vm, undefined, request);
     const policy = await account.write(NSID.policy, undefined, { name: "requester-tangled-vouch", workflow: WORKFLOW });
-    const terms = { payload: link(vm), policies: [link(policy)], domain: "compute", submitBid: callback };
+    const terms = { payload: link(vm), policies: [link(policy)], domain: "compute", ...(callback && { submitBid: callback }) };
     const rfp = await account.writeSigned(NSID.rfp, undefined, terms);
-    const reply = await account.call<Fields>(bidderUrl, bidder, NSID.submitRfp, { rfpUri: rfp.uri, rfpCid: rfp.cid });
-    assert(!reply.declined, JSON.stringify(reply));
-    const findBid = () => account.find<{ rfp: Ref; payload: Ref; config: Ref }>(bidder, NSID.bid, bidKey(bidder, rfp));
+    if (!this.streamed) {
+      const reply = await account.call<Fields>(bidderUrl, bidder, NSID.submitRfp, { rfpUri: rfp.uri, rfpCid: rfp.cid });
+      assert(!reply.declined, JSON.stringify(reply));
+    }
+    const findBid = () => this.findReply<{ rfp: Ref; payload: Ref; config: Ref }>(bidder, NSID.bid, bidKey(bidder, rfp));
     const bid = await account.verify(await until(`a bid for ${name}`, findBid));
     assert.deepEqual(link(bid.value.rfp), link(rfp));
     assert.equal((await account.resolveSigned(bid.value.payload)).value.$type, NSID.freeBid);
+    const violations = await findViolations(account, [policy], "requester", bidder);
+    assert(!violations, `the policy denies the bid: ${violations}`);
 
     const acceptKey = requesterKey("accept", account.did, name, rfp.uri, rfp.cid, bid.uri, bid.cid);
     if (order.secrets) await this.grantTokens(contract, bid.value.config, acceptKey);
-    const choice = { rfp: link(rfp), bid: link(bid), submitEvent: callback };
+    const choice = { rfp: link(rfp), bid: link(bid), ...(callback && { submitEvent: callback }) };
     const accept = await account.writeSigned(NSID.accept, acceptKey, choice);
     contract.records.push(accept, rfp, vm, policy);
     // A requester repeats the call until it sees the receipt, so a bidder must expect copies.
     const submit = () =>
       account.call(bidderUrl, bidder, NSID.submitAccept, { acceptUri: accept.uri, acceptCid: accept.cid });
-    await Promise.all([submit(), submit()]);
-    const receipt = await until(`a receipt for ${name}`, () => account.find(bidder, NSID.receipt, receiptKey(accept)));
+    if (!this.streamed) await Promise.all([submit(), submit()]);
+    const receipt = await until(`a receipt for ${name}`, () => this.findReply(bidder, NSID.receipt, receiptKey(accept)));
     assert.equal(receipt.value.cid, receiptBinding(receipt.value, accept), "the receipt is not bound to the accept");
     contract.receipt = await account.verify(receipt);
     return parseUri(receipt.uri).rkey;
@@ -166,6 +185,8 @@ export class Requester {
     const contract = this.contract(name);
     const keys = ["delete", "event"].map((stem) => requesterKey(stem, contract.receipt?.uri ?? ""));
     await this.sendEvent(contract, NSID.delete, keys, { reason: "released" });
+    // Without a call, only the end of the VM shows that the bidder has read the event.
+    if (this.streamed) await this.waitUntilTerminated(name);
     await Promise.all(contract.records.map((record) => this.account.delete(record)));
   }
 
@@ -182,18 +203,7 @@ export class Requester {
         await account.verify({ uri, cid, value: record } as Stored);
       },
       [`/xrpc/${NSID.submitEvent}`]: async ({ bearer, body }) => {
-        const event = (await account.receiveEvent(bearer, body)).value;
-        // An event can arrive before the requester has read the receipt.
-        const contract = await until(`the contract of ${event.payload.uri}`, () =>
-          [...this.contracts.values()].find(({ receipt }) => receipt?.uri === event.receipt.uri),
-        );
-        assert.equal(parseUri(event.payload.uri).repo, contract.order.bidder);
-        const payload = (await account.resolveSigned(event.payload)).value;
-        checkPayload(payload);
-        const isUrl = payload.$type === NSID.onNetwork && payload.kind === "https";
-        if (isUrl && payload.tag === contract.order.tunnel?.tag) contract.url = payload.address as string;
-        contract.events.set(payload.$type as string, payload);
-        await this.sealIfRequested(contract);
+        await this.applyEvent(await account.receiveEvent(bearer, body));
       },
       [`/xrpc/${NSID.getSecrets}/`]: async ({ rest, bearer }) => {
         const { order, identity, secrets } = this.contract(rest);
@@ -205,6 +215,27 @@ export class Requester {
         this.contract(rest).echo = body.value;
       },
     };
+  }
+
+  private async applyEvent({ value: event }: Stored<Event>): Promise<void> {
+    // An event can arrive before the requester has read the receipt.
+    const contract = await until(`the contract of ${event.payload.uri}`, () =>
+      [...this.contracts.values()].find(({ receipt }) => receipt?.uri === event.receipt.uri),
+    );
+    assert.equal(parseUri(event.payload.uri).repo, contract.order.bidder);
+    const payload = (await this.account.resolveSigned(event.payload)).value;
+    checkPayload(payload);
+    const isUrl = payload.$type === NSID.onNetwork && payload.kind === "https";
+    if (isUrl && payload.tag === contract.order.tunnel?.tag) contract.url = payload.address as string;
+    contract.events.set(payload.$type as string, payload);
+    await this.sealIfRequested(contract);
+  }
+
+  /** Reads a bidder's record. With only the stream, the record must have appeared there. */
+  private async findReply<T>(bidder: string, collection: string, rkey: string): Promise<Stored<T> | undefined> {
+    if (!this.streamed) return this.account.find<T>(bidder, collection, rkey);
+    const ref = this.streamed.get(`at://${bidder}/${collection}/${rkey}`);
+    return ref && this.account.resolve<T>(ref);
   }
 
   private userData({ name, secrets, node, tunnel }: Order): string {
@@ -266,7 +297,7 @@ export class Requester {
     assert(receipt, `${order.name} has no receipt`);
     const { payload, event } = await this.account.writeEvent(receipt, type, keys, fields);
     records.push(payload, event);
-    await this.account.submit(order.bidderUrl, order.bidder, NSID.submitEvent, event);
+    if (!this.streamed) await this.account.submit(order.bidderUrl, order.bidder, NSID.submitEvent, event);
   }
 
   private waitForEvent(name: string, type: string): Promise<Fields> {

@@ -84,6 +84,11 @@ impl UserData {
         self.requirements.check_issuer(issuer)
     }
 
+    /// Whether the VM dials tickets that hold only a key, as another implementation's node does to reach its cluster.
+    pub(crate) fn needs_link_discovery(&self) -> bool {
+        self.config.has_file(PEER_NODE_CONFIG_PATH)
+    }
+
     /// Returns the user data that the guest boots with. It contains the bind secret.
     pub(crate) fn render(self, additions: &Additions<'_>) -> market_protocol::Result<String> {
         let Self { mut config, requirements } = self;

@@ -52,6 +52,9 @@ pub(crate) struct Vms {
     pub(crate) drain: Drain,
 }
 
+const NO_LINK_DISCOVERY: &str = "the node finds its cluster through link discovery, which this bidder lacks; its \
+                                 operator can set --link-discovery or --market-preset";
+
 /// The software that a request asks for.
 #[derive(Debug)]
 enum Workload {
@@ -71,6 +74,9 @@ impl VmHost for Vms {
             Workload::Plain(user_data) => {
                 let check_host = &self.plain_vms()?.check_host;
                 user_data.check_issuer(&self.issuer)?;
+                if user_data.needs_link_discovery() && self.link_discovery.is_none() {
+                    return Err(NO_LINK_DISCOVERY.into());
+                }
                 check_host
             }
         };

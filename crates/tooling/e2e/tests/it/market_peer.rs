@@ -6,6 +6,7 @@ pub(crate) mod driver;
 mod extended;
 mod guest_features;
 mod opentunnel;
+mod stream;
 pub(crate) mod webrtc;
 
 use anyhow::{Result, ensure};

@@ -41,6 +41,8 @@ fn the_peers_node_joins_from_our_vm_and_another_vm_gets_sealed_secrets() -> Resu
     let mut flags = network.flags();
     flags.extend([
         format!("--link-relay={}", relay.url),
+        // The peer's tickets name their relay, so no lookup is made.
+        format!("--link-discovery={}", relay.url),
         format!("--guest-image={}", rental::guest_image()?.display()),
         format!("--node-allow-host-port={}", peer.port("requester")?),
         "--public-listen=127.0.0.1:0".into(),

@@ -5,6 +5,7 @@
 
 mod foreign_secrets;
 mod market_peer;
+mod market_peer_stream;
 mod opentunnel;
 mod secret_changes;
 mod webrtc;
@@ -77,6 +78,8 @@ struct Fixture {
     relay: LinkRelay,
     tenant: Account,
     host: Host,
+    /// The bidder needs one to bid on the peer's node. All tickets name their relay, so no lookup is made.
+    link_discovery: Option<atproto::Url>,
 }
 
 struct Guest {
@@ -96,12 +99,18 @@ impl Fixture {
         listener.set_nonblocking(true)?;
         let host =
             Host { account, listener, key, client: block_on(new_client())?, vault: new_vault(), vms: Arc::default() };
-        Ok(Self { artifacts, network, relay, tenant, host })
+        let link_discovery = Some(relay.url.parse()?);
+        Ok(Self { artifacts, network, relay, tenant, host, link_discovery })
     }
 
     fn bind(&self, key: links::SecretKey) -> Result<links::Endpoint> {
         let guard = Some(atproto::Network::LOOPBACK.into());
-        let options = links::Options { relays: vec![self.relay.url.parse()?], guard, ..links::Options::default() };
+        let options = links::Options {
+            relays: vec![self.relay.url.parse()?],
+            guard,
+            discovery: self.link_discovery.clone(),
+            ..links::Options::default()
+        };
         let endpoint = block_on(links::Endpoint::bind(key, options))?;
         wait(endpoint.online())?;
         Ok(endpoint)
