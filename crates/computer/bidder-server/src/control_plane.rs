@@ -19,6 +19,7 @@ use http_body_util::{BodyExt, Full};
 use runtime::TaskSet;
 use serde_json::{Value, json};
 use server_base::credential::{self, AdminKubeconfigIssuer};
+use server_base::findings::Checks;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock, Weak};
 use store::Store;
@@ -116,6 +117,10 @@ impl ControlPlane {
         issuer.refresh(&file).await?;
         credential::spawn_renewal(tasks, issuer, file);
         Ok(())
+    }
+
+    pub(super) fn serve_checks(&self, checks: &Checks, tasks: &mut TaskSet) {
+        checks.serve(&self.server, tasks);
     }
 
     /// Accepts the operator's connections until the shutdown.

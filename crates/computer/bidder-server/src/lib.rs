@@ -13,6 +13,7 @@ mod api_profile;
 mod component;
 mod config;
 mod control_plane;
+mod doctor;
 mod guest_image;
 mod handle;
 mod host;
@@ -29,6 +30,7 @@ pub use admission_token::AdmissionToken;
 pub use api_profile::definitions;
 pub use config::{Config, Options};
 pub use control_plane::OperatorAction;
+pub use doctor::check_offline;
 pub use guest_image::{GuestImageConfig, manifest_version};
 pub use handle::Handle;
 pub use identity::{Account, IdentityConfig};
@@ -296,6 +298,7 @@ async fn start_components(
     bidder.serve_status_page(status_listener, tasks);
     component::connect(&component, &bidder, tasks);
     application.finish_startup();
+    control_plane.serve_checks(&doctor::checks(config, options, &bidder), tasks);
     control_plane.serve(api_listener, bidder, application, tasks);
     Ok(())
 }

@@ -1,5 +1,9 @@
 //! The findings of `doctor`, and the registry of the checks that the running components contribute.
 
+pub mod probe;
+mod route;
+pub mod servers;
+
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -72,6 +76,14 @@ impl Finding {
         Self { check: check.to_owned(), severity: Severity::Ok, message: message.into(), fix: None }
     }
 
+    /// Reports the validation of a configuration file.
+    pub fn of_configuration(validation: anyhow::Result<()>) -> Self {
+        match validation {
+            Ok(()) => Self::ok("configuration", "it is valid"),
+            Err(error) => Self::error("configuration", format!("{error:#}"), "correct the configuration file"),
+        }
+    }
+
     /// Reports a problem that does not affect users yet.
     pub fn warning(check: &str, message: impl Into<String>, fix: impl Into<String>) -> Self {
         Self { severity: Severity::Warning, fix: Some(fix.into()), ..Self::ok(check, message) }
@@ -98,6 +110,15 @@ impl Checks {
         let mut checks = self.0.lock();
         checks.retain(|(registered, _)| *registered != name);
         checks.push((name, Box::new(move || Box::pin(check()))));
+    }
+
+    /// Like [`Self::register`], and passes a clone of `input` to each run.
+    pub fn register_with<T, F>(&self, name: &'static str, input: T, check: impl Fn(T) -> F + Send + Sync + 'static)
+    where
+        T: Clone + Send + Sync + 'static,
+        F: Future<Output = Vec<Finding>> + Send + 'static,
+    {
+        self.register(name, move || check(input.clone()));
     }
 
     /// Runs all checks concurrently. A check that exceeds its time limit yields an error.

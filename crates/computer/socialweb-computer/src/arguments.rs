@@ -30,6 +30,7 @@ pub(crate) mod link;
 pub(crate) mod member;
 mod notifications;
 pub(crate) mod pki;
+mod preset;
 #[cfg(test)]
 mod reference;
 pub(crate) mod registry;
@@ -310,7 +311,6 @@ fn certificate_name(text: &str) -> Result<String, &'static str> {
 }
 
 #[derive(Args, Clone, Debug)]
-#[command(mut_args(domain::accept_derived_link_relay))]
 pub(crate) struct ServeOptions {
     #[command(flatten)]
     pub(crate) domain: domain::DomainFlags,

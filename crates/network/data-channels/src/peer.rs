@@ -74,6 +74,11 @@ impl Socket {
         Ok(Self { address: (ip.unwrap_or(LOCAL_IP), udp.local_addr()?.port()).into(), udp, public })
     }
 
+    /// Returns the address that the STUN server has reported.
+    pub fn public_address(&self) -> Option<SocketAddr> {
+        self.public
+    }
+
     /// Uses a socket that is bound to a specific address, and offers that address to the other end.
     pub fn advertised(udp: UdpSocket) -> Result<Self> {
         Ok(Self { address: udp.local_addr()?, udp, public: None })

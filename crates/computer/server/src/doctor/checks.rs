@@ -1,23 +1,15 @@
-//! The checks that belong to no single component, and the route through which the operator runs all checks.
+//! The checks that belong to no single component.
 
 use super::notifications::Notifier;
 use super::relays::Scope;
-use super::{Checks, Finding, Report, Severity, bucket, certificate_files, dns, host, nfs, oauth, ports, relays};
+use super::{Checks, Finding, Severity, bucket, certificate_files, dns, host, nfs, oauth, ports, relays};
 use crate::components::Core;
 use crate::config::{Config, NotificationConfig};
-use apimachinery::status::ApiError;
-use apiserver::connect::ConnectHandler;
-use apiserver::request::RequestContext;
-use async_trait::async_trait;
-use controller_runtime::Body;
-use http::{Request, Response, header};
-use http_body_util::{BodyExt, Full};
 use replicas::Replica;
 use runtime::TaskSet;
-use serde_json::Value;
 use server_base::tasks::spawn_until_shutdown;
 use std::os::unix::fs::MetadataExt as _;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 /// The servers reload their certificate files as often.
@@ -28,8 +20,7 @@ fn add<F>(checks: &Checks, name: &'static str, config: &Arc<Config>, check: fn(A
 where
     F: Future<Output = Vec<Finding>> + Send + 'static,
 {
-    let config = config.clone();
-    checks.register(name, move || check(config.clone()));
+    checks.register_with(name, config.clone(), check);
 }
 
 /// Like [`add`], for a check that blocks.
@@ -50,6 +41,8 @@ fn add_offline(checks: &Checks, config: &Arc<Config>) {
     add_blocking(checks, "certificate-files", config, certificate_files::check);
     add_blocking(checks, "oauth-settings", config, oauth::check_settings);
     add(checks, "market-relay", config, |config| async move { relays::check_market(&config).await });
+    add(checks, "link-discovery", config, |config| async move { relays::check_link_discovery(&config).await });
+    add(checks, "stun-server", config, |config| async move { relays::check_stun(&config).await });
     add_blocking(checks, "disk", config, host::check_disk);
     add_blocking(checks, "backup-schedule", config, check_backup_schedule);
     add(checks, "backup-bucket", config, |config| async move { bucket::check(&config).await });
@@ -71,10 +64,7 @@ fn check_drain(replica: &Replica) -> Vec<Finding> {
 /// Makes the checks that need no running server.
 pub async fn check_offline(config: Config) -> Vec<Finding> {
     let (config, checks) = (Arc::new(config), Checks::default());
-    add_blocking(&checks, "configuration", &config, |config| match config.validate() {
-        Ok(()) => vec![Finding::ok("configuration", "it is valid")],
-        Err(error) => vec![Finding::error("configuration", format!("{error:#}"), "correct the configuration file")],
-    });
+    add_blocking(&checks, "configuration", &config, |config| vec![Finding::of_configuration(config.validate())]);
     add_offline(&checks, &config);
     add(&checks, "relay-urls", &config, |config| async move { relays::check(&config, Scope::External).await });
     // Under another account, the results would be wrong, and the server could not use the files that the check creates.
@@ -122,13 +112,13 @@ pub(crate) fn start(core: &Core, notifications: Option<NotificationConfig>, task
         });
     }
 
-    // A check may hold the API server, so the task owns the checks, and the API server does not.
-    let (checks, config, metrics) = (Arc::new(checks.clone()), config.clone(), api.server.metrics());
-    api.server.serve_doctor(Arc::new(Route(Arc::downgrade(&checks))));
+    checks.serve(&api.server, tasks);
+    let config = config.clone();
+    let metrics = api.server.metrics();
     spawn_until_shutdown(tasks, "doctor", move || {
-        let (checks, config, metrics) = (checks.clone(), config.clone(), metrics.clone());
+        let config = config.clone();
+        let metrics = metrics.clone();
         async move {
-            let _checks = checks;
             while certificate_files::has_files(&config) {
                 let config = config.clone();
                 if let Some(expiry) =
@@ -145,17 +135,4 @@ pub(crate) fn start(core: &Core, notifications: Option<NotificationConfig>, task
             std::future::pending().await
         }
     });
-}
-
-/// Serves `GET /clusters/root/doctor`. The API server has authorized the request.
-struct Route(Weak<Checks>);
-
-#[async_trait]
-impl ConnectHandler for Route {
-    async fn connect(&self, _: &RequestContext, _: Value, _: Request<Body>) -> Result<Response<Body>, ApiError> {
-        let checks = self.0.upgrade().ok_or_else(|| ApiError::unavailable("the server is stopping"))?;
-        let json = serde_json::to_vec(&Report::new(checks.run().await)).map_err(ApiError::internal)?;
-        let body = Full::from(json).map_err(|never| match never {}).boxed_unsync();
-        Response::builder().header(header::CONTENT_TYPE, "application/json").body(body).map_err(ApiError::internal)
-    }
 }

@@ -7,6 +7,7 @@
 use super::encryption::EncryptionFlags;
 use super::gateway::parse_origin;
 use super::link::LinkArguments;
+use super::preset::MarketPreset;
 use super::{CpuFlags, MachineOptions, egress, existing_file, units};
 use crate::commands::guest_image::GuestImageCommand;
 use crate::commands::refresh_kernel::KernelFlags;
@@ -23,7 +24,7 @@ use std::path::PathBuf;
 pub(crate) struct StateDirFlag {
     /// The bidder's state directory [default: `bidder` in the directory of --state]
     #[arg(long, global = true, value_name = "DIR", help_heading = "Bidder")]
-    state_dir: Option<PathBuf>,
+    pub(crate) state_dir: Option<PathBuf>,
 }
 
 impl StateDirFlag {
@@ -37,7 +38,8 @@ impl StateDirFlag {
 }
 
 #[derive(Args, Clone, Debug)]
-#[command(args_override_self = true, mut_arg("link_relay", |flag| flag.required_unless_present("join")))]
+#[command(args_override_self = true)]
+#[command(mut_arg("link_relay", |flag| flag.required_unless_present_any(["join", "market_preset"])))]
 pub(crate) struct BidderOptions {
     #[command(flatten)]
     pub(crate) state_dir: StateDirFlag,
@@ -53,6 +55,9 @@ pub(crate) struct BidderOptions {
     /// The policy that decides which accounts may rent VMs: a built-in name or a workflow file
     #[arg(long, value_name = "NAME|FILE", default_value = "bidder-tangled-vouch", help_heading = "Compute market")]
     pub(crate) policy: String,
+    /// Use the relays, streams and discovery of this market, unless a flag sets them
+    #[arg(long, value_name = "NAME", help_heading = "Compute market")]
+    pub(crate) market_preset: Option<MarketPreset>,
     /// An AT Protocol relay that lists this bidder and streams requests to it
     #[arg(long = "market-relay", value_name = "URL", value_parser = parse_origin, help_heading = "Compute market")]
     pub(crate) relays: Vec<Url>,

@@ -1,8 +1,7 @@
 //! The flags from which `serve` derives the addresses and host names of a public server.
 
 use super::ingress::parse_host;
-use clap::builder::Resettable;
-use clap::{Arg, ArgGroup, Args};
+use clap::{ArgGroup, Args};
 use server::config::Domain;
 
 /// Leaves room for `vms.` and a label of 63 characters in a DNS name of 253 characters.
@@ -15,7 +14,6 @@ const MAX_DOMAIN_LENGTH: usize = 185;
     group(ArgGroup::new("has_gateway").args(["gateway_listen", "domain"]).multiple(true)),
     group(ArgGroup::new("has_public_url").args(["public_url", "domain"]).multiple(true)),
     group(ArgGroup::new("has_ingress").args(["ingress_listen", "domain"]).multiple(true)),
-    group(ArgGroup::new("has_link").args(["link_relay", "domain"]).multiple(true)),
 )]
 pub(crate) struct DomainFlags {
     /// Serve the console, the Kubernetes API, Ingresses and the relays under this domain, with automatic certificates
@@ -39,15 +37,6 @@ pub(crate) struct DomainFlags {
 impl DomainFlags {
     pub(crate) fn get(&self) -> Option<Domain> {
         Some(Domain { name: self.domain.clone()?, pages: self.pages_domain.clone() })
-    }
-}
-
-/// Lets `--domain` stand in for `--link-relay`. The link flags cannot say so themselves, because commands without
-/// `--domain` share them.
-pub(super) fn accept_derived_link_relay(flag: Arg) -> Arg {
-    match flag.get_long() {
-        Some("link-relay-ca" | "link-udp" | "link-discovery") => flag.requires(Resettable::Reset).requires("has_link"),
-        _ => flag,
     }
 }
 

@@ -29,6 +29,7 @@ const COMMON_SERVE_FLAGS: &[&str] = &[
     "gateway-listen",
     "public-url",
     "allow-account",
+    "market-preset",
     "market-relay",
     "link-relay",
     "ssh-listen",

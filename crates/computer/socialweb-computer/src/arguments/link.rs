@@ -23,15 +23,15 @@ pub(crate) struct LinkArguments {
     #[arg(long, value_name = "URL", value_parser = parse_relay)]
     pub(crate) link_relay: Vec<RelayUrl>,
     /// PEM certificate of a private CA that signed the relay's certificate. It is published to rented nodes
-    #[arg(long, value_name = "FILE", value_parser = read_certificates, requires = "link_relay")]
+    #[arg(long, value_name = "FILE", value_parser = read_certificates)]
     link_relay_ca: Option<String>,
     /// UDP address for direct connections that bypass the relay. Any peer can then make this host send NAT traversal
     /// probes to any address
-    #[arg(long, value_name = "ADDRESS:PORT", value_parser = super::units::address, requires = "link_relay")]
+    #[arg(long, value_name = "ADDRESS:PORT", value_parser = super::units::address)]
     link_udp: Option<SocketAddr>,
     /// pkarr server for finding peers whose tickets name no relay, such as `https://dns.iroh.link/pkarr`
-    #[arg(long, value_name = "URL", value_parser = parse_http_url, requires = "link_relay")]
-    link_discovery: Option<Url>,
+    #[arg(long, value_name = "URL", value_parser = parse_http_url)]
+    pub(super) link_discovery: Option<Url>,
 }
 
 impl LinkArguments {
@@ -39,8 +39,19 @@ impl LinkArguments {
         !self.link_relay.is_empty()
     }
 
+    /// The parser cannot check this, because `--domain` and `--market-preset` supply a relay later.
+    fn check_relay_is_set(&self) -> Result<()> {
+        let needs_relay = self.link_relay_ca.is_some() || self.link_udp.is_some() || self.link_discovery.is_some();
+        ensure!(
+            !needs_relay || self.is_configured(),
+            "--link-relay-ca, --link-udp and --link-discovery need --link-relay"
+        );
+        Ok(())
+    }
+
     /// Returns the options of an endpoint that dials private addresses only in `allowed_networks`.
     pub(crate) fn options(&self, allowed_networks: &[Network]) -> Result<links::Options> {
+        self.check_relay_is_set()?;
         ensure!(self.link_relay.len() <= MAX_RELAYS, "pass --link-relay at most {MAX_RELAYS} times");
         Ok(links::Options {
             relays: self.link_relay.clone(),
@@ -59,6 +70,7 @@ impl LinkArguments {
         max_connections: Option<u16>,
     ) -> Result<Option<links::Options>> {
         if !self.is_configured() {
+            self.check_relay_is_set()?;
             ensure!(max_connections.is_none(), "--link-max-connections needs --link-relay or --domain");
             return Ok(None);
         }

@@ -3,6 +3,7 @@
 //!
 //! Bidders are identified by DID, the permanent ID of an AT Protocol (atproto) account.
 
+use super::preset::MarketPreset;
 use super::units;
 use api::market::{MarketSettings, NodeSource};
 use atproto::{AtIdentifier, Url};
@@ -15,6 +16,9 @@ const SHORT_LIFETIME_SECONDS: u32 = 300;
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Compute market")]
 pub(crate) struct RentingFlags {
+    /// Use the relays, streams and discovery of this market, unless a flag sets them. Enables renting
+    #[arg(long, value_name = "NAME", requires = "has_gateway")]
+    pub(crate) market_preset: Option<MarketPreset>,
     /// An AT Protocol relay that lists bidders and streams their records. Enables renting
     #[arg(long = "market-relay", value_name = "URL", requires = "has_gateway", value_parser = super::gateway::parse_origin)]
     pub(crate) market_relays: Vec<Url>,

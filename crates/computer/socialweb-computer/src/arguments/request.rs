@@ -5,6 +5,7 @@
 
 use super::gateway::parse_origin;
 use super::link::LinkArguments;
+use super::preset::MarketPreset;
 use super::remote::RemoteFlags;
 use super::renting::{parse_policy, parse_stun_server};
 use super::units;
@@ -193,6 +194,9 @@ pub(crate) struct BackendFlags {
     /// With --account: a file with its password or an app password [default: the session of `market sign-in`]
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) password_file: Option<PathBuf>,
+    /// With --account: use the relays, streams and discovery of this market, unless a flag sets them
+    #[arg(long, global = true, value_name = "NAME")]
+    pub(crate) market_preset: Option<MarketPreset>,
     /// With --account: an AT Protocol relay that lists bidders and streams their records
     #[arg(long = "market-relay", global = true, value_name = "URL", value_parser = parse_origin)]
     pub(crate) relays: Vec<Url>,

@@ -4,7 +4,7 @@ use crate::arguments::doctor::DoctorOptions;
 use crate::output::{self, Format};
 use crate::paths::Paths;
 use crate::{kubeconfig, serve};
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result, anyhow, ensure};
 use host::{Installation, Layout, Role};
 use server::doctor::{self, Finding, Report, Severity};
 use std::path::{Path, PathBuf, absolute};
@@ -14,25 +14,34 @@ const SERVER_CHECK: &str = "server";
 
 /// The server to examine.
 struct Target {
+    role: Role,
     paths: Paths,
     config_file: Option<PathBuf>,
     /// The command that starts it.
-    start_command: &'static str,
+    start_command: String,
 }
 
-/// Chooses the server of `--state`, or else the installed gateway, or else that of the default state directory.
+/// Chooses the server of `--state`, or else the installed one, or else that of the default state directory.
 fn find_target(paths: &Paths, options: DoctorOptions) -> Result<Target> {
-    let layout = Layout { root: absolute(&options.root).context("invalid --root")?, role: Role::Gateway };
-    let chosen_state = paths.explicit_state().map(absolute).transpose()?;
+    let role = options.role;
+    let bidder_state = options.bidder_state.state_dir.as_deref();
+    ensure!(role == Role::Bidder || bidder_state.is_none(), "--state-dir needs `doctor bidder`; a gateway has --state");
+    let layout = Layout { root: absolute(&options.root).context("invalid --root")?, role };
+    let chosen_state = bidder_state.or(paths.explicit_state()).map(absolute).transpose()?;
     let is_chosen = |service: &Installation| chosen_state.as_deref().is_none_or(|state| state == service.state_dir());
-    Ok(match Installation::open(&layout)?.filter(is_chosen) {
-        Some(service) => Target {
+    if let Some(service) = Installation::open(&layout)?.filter(is_chosen) {
+        return Ok(Target {
+            role,
             paths: paths.with_state(service.state_dir().to_owned()).with_cache(service.cache_dir().to_owned()),
             config_file: options.config_file.or(Some(layout.config_file())),
-            start_command: "service restart gateway",
-        },
-        None => Target { paths: paths.clone(), config_file: options.config_file, start_command: "serve" },
-    })
+            start_command: format!("service restart {role}"),
+        });
+    }
+    let (paths, start_command) = match role {
+        Role::Gateway => (paths.clone(), "serve"),
+        Role::Bidder => (options.bidder_state.apply(paths)?, "bidder run"),
+    };
+    Ok(Target { role, paths, config_file: options.config_file, start_command: start_command.to_owned() })
 }
 
 /// Runs the command. The exit code is 1 if a finding is an error.
@@ -53,7 +62,11 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DoctorOptions) -
             (Finding::error(SERVER_CHECK, message, "check its log and its store"), check_configuration(&target).await)
         }
         Answer::Down(reason) => {
-            let hint = if target.config_file.is_some() { "" } else { ". Pass --state if it has another directory" };
+            let hint = match target.role {
+                _ if target.config_file.is_some() => "",
+                Role::Gateway => ". Pass --state if it has another directory",
+                Role::Bidder => ". Pass --state-dir if it has another directory",
+            };
             let fix =
                 format!("run `socialweb-computer {}`, which reports why it cannot start{hint}", target.start_command);
             let message = format!("{subject} is not responding: {reason}");
@@ -86,13 +99,17 @@ async fn ask_server(kubeconfig_file: &Path) -> Result<Answer> {
 }
 
 async fn check_configuration(target: &Target) -> Vec<Finding> {
-    match target.config_file.as_ref().map(|file| serve::read_config(&target.paths, file)) {
-        Some(Ok(config)) => doctor::check_offline(config).await,
-        Some(Err(error)) => {
-            vec![Finding::error("configuration", format!("{error:#}"), "correct the configuration file")]
-        }
-        None => Vec::new(),
-    }
+    let Some(file) = &target.config_file else { return Vec::new() };
+    let check = async {
+        anyhow::Ok(match target.role {
+            Role::Gateway => doctor::check_offline(serve::read_config(&target.paths, file)?).await,
+            Role::Bidder => {
+                let (config, options) = serve::bidder::read_config(&target.paths, file)?;
+                doctor::check_bidder_offline(&config, &options).await
+            }
+        })
+    };
+    check.await.unwrap_or_else(|error| vec![Finding::of_configuration(Err(error))])
 }
 
 fn render(report: &Report) -> String {

@@ -65,6 +65,7 @@ async fn dispatch(paths: &Paths, output: Format, options: VmOptions) -> Result<E
         VmCommand::Run(options) => return rent(paths, output, quiet, flags, *options).await,
         VmCommand::Existing(command) => command,
     };
+    flags.apply_preset(None).map_err(refused)?;
     let guest_paths = guest::apply(&mut flags, None).await?;
     let paths = guest_paths.as_ref().unwrap_or(paths);
     // An existing rental has its own network flags, so its handle must not be resolved with the default ones.
@@ -86,6 +87,7 @@ async fn rent(
     mut flags: BackendFlags,
     NewVmOptions { mut vm, session }: NewVmOptions,
 ) -> Result<ExitCode> {
+    flags.apply_preset(Some(&mut vm)).map_err(refused)?;
     let guest_paths = guest::apply(&mut flags, Some(&mut vm)).await?;
     let paths = guest_paths.as_ref().unwrap_or(paths);
     let bidders = resolve_bidders(paths, &flags, &vm).await?;

@@ -1,12 +1,15 @@
 //! Runs the bidder, and converts its flags to its configuration.
 
 use super::config::{log, machines, resolver, vault};
+use super::config_file;
 use crate::arguments::bidder::{BidderOptions, IdentityFlags};
 use crate::paths::Paths;
 use anyhow::{Context, Result};
 use atproto::HttpOptions;
+use clap::FromArgMatches;
 use server::bidder::{Account, Config, GuestImageConfig, IdentityConfig, LocalRepositoryConfig, Options, PublicConfig};
 use server::config::MachineConfig;
+use std::path::Path;
 use std::process::ExitCode;
 
 /// Runs the bidder until SIGINT or SIGTERM.
@@ -19,9 +22,19 @@ pub(crate) async fn run(paths: &Paths, options: BidderOptions) -> Result<ExitCod
     Ok(ExitCode::SUCCESS)
 }
 
+/// Returns the configuration in a bidder's file, and changes to the file's directory.
+pub(crate) fn read_config(paths: &Paths, file: &Path) -> Result<(Config, Options)> {
+    let paths = paths.to_absolute()?;
+    let file = std::path::absolute(file)?;
+    let keys = config_file::read(&file, host::Role::Bidder)?;
+    let flags = BidderOptions::from_arg_matches(&config_file::load(&file, &keys, &[])?)?;
+    let options = optional_settings(&flags);
+    Ok((bidder_config(&paths, flags)?, options))
+}
+
 /// Returns the settings that are not part of [`bidder_config`]. They are not validated yet.
 pub(crate) fn optional_settings(flags: &BidderOptions) -> Options {
-    let flags = flags.clone().with_joined_relays();
+    let flags = flags.clone().with_preset().with_joined_relays();
     let mut options = Options::default();
     options.image_cache_mib = flags.image.image_cache_size;
     let listen = |address| PublicConfig::Listen { address, url: flags.public.public_url.clone() };
@@ -41,7 +54,7 @@ pub(crate) fn optional_settings(flags: &BidderOptions) -> Options {
 
 /// Returns the configuration of the bidder whose state is in `paths`. It is not validated yet.
 pub(crate) fn bidder_config(paths: &Paths, flags: BidderOptions) -> Result<Config> {
-    let flags = flags.with_joined_relays();
+    let flags = flags.with_preset().with_joined_relays();
     let state_dir = paths.state()?;
     flags.print_warnings();
     Ok(Config {

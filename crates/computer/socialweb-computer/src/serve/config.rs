@@ -45,6 +45,7 @@ pub(crate) fn server_options(flags: &ServeOptions) -> Result<server::Options> {
 
 /// Returns the configuration that `flags` describe. It is not validated yet.
 pub(crate) fn server_config(paths: &Paths, mut flags: ServeOptions) -> Result<Config> {
+    flags.apply_preset();
     let domain = flags.domain.get();
     let relays = match &domain {
         Some(domain) => super::domain::derive(&mut flags, domain, super::domain::all_addresses())?,

@@ -2,6 +2,7 @@
 
 mod certificates;
 mod domain;
+mod preset;
 
 use super::bidder::bidder_config;
 use super::config_file::{merge, read};

@@ -1,5 +1,7 @@
 //! `service install --domain` and `doctor`. No node starts.
 
+mod market;
+
 use crate::confinement::is_root;
 use anyhow::{Context, Result, ensure};
 use e2e::hosts::with_hub_without_vms;

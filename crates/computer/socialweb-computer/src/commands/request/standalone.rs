@@ -203,7 +203,7 @@ impl Standalone {
         let repository = self.repository(&settings)?;
         ensure!(
             !network.relays.is_empty() || !request.bidders.is_empty(),
-            "renting with --account needs --market-relay or --bidder"
+            "renting with --account needs --market-relay or --bidder, or --market-preset public"
         );
         ensure!(
             !network.links.relays.is_empty() || secrets.is_empty() || request.sealed_secrets,

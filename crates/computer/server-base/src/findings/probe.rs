@@ -21,22 +21,30 @@ const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(8);
 const MAX_RESPONSE_BYTES: usize = 64 << 10;
 const MAX_ADDRESSES: usize = 8;
 
-async fn within<T>(limit: Duration, operation: impl Future<Output = Result<T>>) -> Result<T> {
+/// Returns a client that trusts the public CAs, and that of `--link-relay-ca`.
+pub fn client_tls(link: Option<&links::Options>) -> Arc<ClientConfig> {
+    let mut roots = transport::roots::public();
+    let private_ca = link.and_then(|link| link.relay_ca_pem.as_deref()).unwrap_or_default();
+    roots.extend(transport::roots::from_pem_lossy(private_ca.as_bytes()).roots);
+    Arc::new(transport::tls::client(roots))
+}
+
+pub(super) async fn within<T>(limit: Duration, operation: impl Future<Output = Result<T>>) -> Result<T> {
     tokio::time::timeout(limit, operation).await.map_err(|_| anyhow!("no response in {} s", limit.as_secs()))?
 }
 
 /// Returns the host of a URL, without the brackets of an IPv6 address.
-pub(super) fn host_of(url: &Url) -> &str {
+pub fn host_of(url: &Url) -> &str {
     url.host_str().unwrap_or_default().trim_matches(['[', ']'])
 }
 
 /// Whether a name stands for this host without any DNS record (RFC 6761).
-pub(super) fn is_localhost(host: &str) -> bool {
+pub fn is_localhost(host: &str) -> bool {
     host.rsplit('.').next() == Some("localhost")
 }
 
 /// Resolves a host name with this host's resolver. The result is not empty.
-pub(super) async fn resolve(host: &str) -> Result<Vec<IpAddr>> {
+pub async fn resolve(host: &str) -> Result<Vec<IpAddr>> {
     if is_localhost(host) {
         return Ok(vec![Ipv4Addr::LOCALHOST.into()]);
     }
@@ -52,19 +60,19 @@ async fn connect(address: SocketAddr) -> Result<TcpStream> {
 }
 
 /// Connects to each of a name's addresses, because a client may choose any of them.
-pub(super) async fn connect_to_all(addresses: &[IpAddr], port: u16) -> Result<Vec<TcpStream>> {
+pub async fn connect_to_all(addresses: &[IpAddr], port: u16) -> Result<Vec<TcpStream>> {
     try_join_all(addresses.iter().map(|address| connect(SocketAddr::new(*address, port)))).await
 }
 
 /// Performs a TLS handshake with the server `host`.
-pub(super) async fn handshake(tls: &Arc<ClientConfig>, host: &str, stream: TcpStream) -> Result<Box<dyn Stream>> {
+pub async fn handshake(tls: &Arc<ClientConfig>, host: &str, stream: TcpStream) -> Result<Box<dyn Stream>> {
     let connecting =
         async { transport::tls::connect(tls.clone(), host, stream).await.map_err(anyhow::Error::from_boxed) };
     Ok(Box::new(within(EXCHANGE_TIMEOUT, connecting).await.context("the TLS handshake failed")?))
 }
 
 /// Requests `url` from the first of its addresses that accepts a connection.
-pub(super) async fn get(tls: &Arc<ClientConfig>, url: &Url) -> Result<Response<Bytes>> {
+pub async fn get(tls: &Arc<ClientConfig>, url: &Url) -> Result<Response<Bytes>> {
     let (host, port) = (host_of(url), url.port_or_known_default().unwrap_or_default());
     let addresses = resolve(host).await.with_context(|| format!("{host} does not resolve"))?;
     let attempts = addresses.into_iter().map(|address| Box::pin(connect(SocketAddr::new(address, port))));
