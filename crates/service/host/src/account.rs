@@ -1,6 +1,7 @@
 //! The account under which a server runs.
 
 use crate::error::{Error, Result};
+use crate::service_id::ServerKind;
 use runtime::IoContext;
 use std::path::Path;
 use std::process::Command;
@@ -24,15 +25,15 @@ impl Account {
     }
 }
 
-/// Creates a system account without a login, unless it exists. It may use KVM if the host has the group `kvm`.
-pub(crate) fn create(name: &str, home: &Path) -> Result<()> {
+/// Creates a system account without a login, unless it exists. If it runs VMs, it joins the host's group `kvm`.
+pub(crate) fn create(name: &str, home: &Path, kind: ServerKind) -> Result<()> {
     if Account::find(name)?.is_some() {
         return Ok(());
     }
     let mut command = Command::new("/usr/sbin/useradd");
     command.args(["--system", "--user-group", "--no-create-home", "--shell", "/usr/sbin/nologin", "--home-dir"]);
     command.arg(home);
-    if accounts::group("kvm").context("read /etc/group")?.is_some() {
+    if kind.runs_vms() && accounts::group("kvm").context("read /etc/group")?.is_some() {
         command.args(["--groups", "kvm"]);
     }
     run(command.arg(name), &format!("create the account {name}"))

@@ -6,7 +6,7 @@
 use crate::account::Account;
 use crate::error::{Error, Result};
 use crate::files;
-use crate::layout::{Layout, PROGRAM};
+use crate::layout::{PROGRAM, ServiceLayout};
 use runtime::IoContext;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -18,10 +18,10 @@ const PARSER: &str = "/usr/sbin/apparmor_parser";
 
 /// Writes and loads the profile if the account needs one. Returns whether it changed, in which case a running server
 /// does not have it yet.
-pub(crate) fn install(layout: &Layout, account: Account) -> Result<bool> {
+pub(crate) fn install(layout: &ServiceLayout, account: Account) -> Result<bool> {
     let is_restricted =
         files::read(&layout.root.join(RESTRICTION_FILE))?.is_some_and(|value| value.trim_ascii() == b"1");
-    if account.uid == 0 || !is_restricted || !layout.root.join(ABI_FILE).exists() {
+    if !layout.id.kind().runs_vms() || account.uid == 0 || !is_restricted || !layout.root.join(ABI_FILE).exists() {
         return Ok(false);
     }
     let (file, text) = (profile_file(layout), profile_text(layout));
@@ -37,7 +37,7 @@ pub(crate) fn install(layout: &Layout, account: Account) -> Result<bool> {
         return Err(Error::Refused(format!(
             "cannot load the AppArmor profile that lets the {} confine its VMs: {}\nInstall the package apparmor, or \
              install the service with --user root, which needs no profile",
-            layout.role,
+            layout.id,
             runtime::error_chain(&error)
         )));
     }
@@ -45,7 +45,7 @@ pub(crate) fn install(layout: &Layout, account: Account) -> Result<bool> {
 }
 
 /// Unloads and removes the profile, if there is one.
-pub(crate) fn uninstall(layout: &Layout) -> Result<()> {
+pub(crate) fn uninstall(layout: &ServiceLayout) -> Result<()> {
     let file = profile_file(layout);
     if layout.is_system() && file.exists() {
         // This fails if the profile is not loaded. One that stays loaded matches no executable.
@@ -54,24 +54,26 @@ pub(crate) fn uninstall(layout: &Layout) -> Result<()> {
     files::remove(&file).map(drop)
 }
 
-fn profile_file(layout: &Layout) -> PathBuf {
-    layout.root.join(format!("etc/apparmor.d/{PROGRAM}-{}", layout.role))
+fn profile_file(layout: &ServiceLayout) -> PathBuf {
+    layout.root.join(format!("etc/apparmor.d/{PROGRAM}-{}", layout.id.label()))
 }
 
 /// The profile covers all releases. AppArmor matches the path of an executable after resolving symbolic links.
-fn profile_text(layout: &Layout) -> String {
-    let (role, releases) = (layout.role, layout.releases_dir());
+fn profile_text(layout: &ServiceLayout) -> String {
+    let id = &layout.id;
+    let label = id.label();
+    let releases = layout.releases_dir();
     let releases = releases.canonicalize().unwrap_or(releases);
     let releases = releases.display();
     format!(
-        "# Written by `{PROGRAM} install {role}`. It lets the server confine its VMs in user namespaces.
+        "# Written by `{PROGRAM} install {id}`. It lets the server confine its VMs in user namespaces.
 abi <abi/4.0>,
 include <tunables/global>
 
-profile {PROGRAM}-{role} \"{releases}/*/{PROGRAM}\" flags=(unconfined) {{
+profile {PROGRAM}-{label} \"{releases}/*/{PROGRAM}\" flags=(unconfined) {{
   userns,
 
-  include if exists <local/{PROGRAM}-{role}>
+  include if exists <local/{PROGRAM}-{label}>
 }}
 "
     )
@@ -89,12 +91,12 @@ fn run_parser(action: &str, file: &Path) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Role;
+    use crate::ServerKind;
 
     #[test]
     fn a_profile_is_written_only_where_it_is_needed() {
         let root = tempfile::tempdir().unwrap();
-        let layout = Layout { root: root.path().into(), role: Role::Bidder };
+        let layout = ServiceLayout::new(root.path(), ServerKind::Bidder);
         let write = |name: &str, content: &str| {
             let path = root.path().join(name);
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();

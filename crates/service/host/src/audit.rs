@@ -38,7 +38,9 @@ pub fn audit(installation: &Installation, list_children: ListChildren) -> Result
 }
 
 fn audit_files(installation: &Installation) -> Result<Vec<Finding>> {
-    let (layout, role, current) = (&installation.layout, installation.layout.role, installation.current());
+    let layout = &installation.layout;
+    let id = &layout.id;
+    let current = installation.current();
     let mut findings = Vec::new();
     for release in [current].into_iter().chain(installation.previous()) {
         let problem = format!("its file is missing or changed; run `{PROGRAM} service upgrade` with a good copy");
@@ -51,7 +53,7 @@ fn audit_files(installation: &Installation) -> Result<Vec<Finding>> {
         releases::selected(layout) == Some(current.sha256),
         problem,
     ));
-    let problem = format!("it is missing, disabled or changed; run `{PROGRAM} service install {role}`");
+    let problem = format!("it is missing, disabled or changed; run `{PROGRAM} service install {id}`");
     findings.push(finding("service definition", installation.manager.is_registered(&installation.spec())?, problem));
     for path in [&layout.config_file(), installation.state_dir()] {
         let is_private = path.metadata().is_ok_and(|metadata| metadata.mode() & 0o027 == 0);
@@ -70,7 +72,7 @@ fn audit_processes(installation: &Installation, children: &[Child]) -> Result<Ve
     let (status, current) = (installation.manager.status()?, installation.current());
     let digest = |path: &Path| Sha256::of_file(path).ok();
     let executable = |pid| fs::read_link(executable_link(pid)).unwrap_or_default().display().to_string();
-    let restart = format!("run `{PROGRAM} service restart {}`", installation.layout.role);
+    let restart = format!("run `{PROGRAM} service restart {}`", installation.layout.id);
     let mut findings = vec![match status.pid.filter(|_| status.phase == Phase::Running) {
         Some(pid) => {
             let problem = format!("it runs {}, which is not release {current}; {restart}", executable(pid));

@@ -6,14 +6,17 @@ use crate::account::{self, Account};
 use crate::config::{Setting, edit};
 use crate::error::{Error, Result};
 use crate::installation::{self, Installation, RECORD_FORMAT, Record, Settings};
-use crate::layout::{Layout, PROGRAM, Role};
+use crate::layout::{PROGRAM, ServiceLayout};
 use crate::manager::{ManagerKind, Phase};
 use crate::releases::{self, Release};
-use crate::{apparmor, config, files, upgrade};
+use crate::service_id::ServerKind;
+use crate::{apparmor, config, conflicts, files, upgrade, vm_resources};
 use runtime::IoContext;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+pub use crate::roles::{install, install_with};
 
 /// The configuration of a gateway that is installed without one.
 const DEFAULT_GATEWAY_CONFIG: &str = r#"# Each key is a flag of `socialweb-computer serve`, without the leading dashes.
@@ -51,97 +54,114 @@ pub struct Options {
     pub timeout: Duration,
 }
 
-/// Installs this executable, unless a release is installed already. `flags` are the server's flags. Returns the
-/// installation, and whether the server was started or restarted.
-///
-/// # Errors
-/// If an option or the configuration is invalid, or the server does not become ready. A running server then keeps its
-/// configuration.
-pub fn install(layout: &Layout, options: &Options, flags: &clap::Command) -> Result<(Installation, bool)> {
-    install_with(layout, options, &[], flags)
-}
-
-/// Like [`install`], but writes `overrides` to the configuration file. Their paths start at the working directory.
-///
-/// # Errors
-/// As for [`install`].
-pub fn install_with(
-    layout: &Layout,
-    options: &Options,
-    overrides: &[Setting],
-    flags: &clap::Command,
-) -> Result<(Installation, bool)> {
-    let config = choose_config(layout, options.config_file.as_deref(), overrides, flags)?;
-    let _lock = installation::lock(layout)?;
-    let existing = Installation::open(layout)?;
-    let settings = choose_settings(layout, options, existing.as_ref().map(|existing| &existing.record.settings))?;
-    if layout.is_system() && settings.user == layout.role.default_user() {
-        account::create(&settings.user, &settings.state_dir)?;
-    }
-    let account = Account::get(&settings.user)?;
-    create_owned_directory(&settings.state_dir, account, &settings.user)?;
-    create_owned_directory(&settings.cache_dir, account, &settings.user)?;
-
-    let (digest, previous) = match existing {
-        Some(mut existing) => {
-            upgrade::finish_interrupted(&mut existing, options.timeout)?;
-            (existing.record.current.sha256, existing.record.previous)
+impl ServiceLayout {
+    /// Installs this executable, unless a release is installed already. `flags` are the server's flags. Returns the
+    /// installation, and whether the server was started or restarted.
+    ///
+    /// `overrides` are written to the configuration file. Their paths start at the working directory.
+    ///
+    /// # Errors
+    /// If an option or the configuration is invalid, or the server does not become ready. A running server then keeps its
+    /// configuration.
+    pub fn install(
+        &self,
+        options: &Options,
+        overrides: &[Setting],
+        flags: &clap::Command,
+    ) -> Result<(Installation, bool)> {
+        let config = choose_config(self, options.config_file.as_deref(), overrides, flags)?;
+        let _lock = installation::lock(self)?;
+        let host_lock = installation::lock_host(self)?;
+        let existing = self.open()?;
+        let settings = choose_settings(self, options, existing.as_ref().map(|existing| &existing.record.settings))?;
+        conflicts::check_directory(self, &settings.state_dir, "pass another --state")?;
+        conflicts::check_account(self, &config)?;
+        vm_resources::reserve_uids(self)?;
+        if self.is_system() && settings.user == self.id.default_user() {
+            account::create(&settings.user, &settings.state_dir, self.id.kind())?;
         }
-        None => (releases::add(layout, Path::new("/proc/self/exe"), None)?, None),
-    };
-    // The release's check depends on the profile.
-    let is_profile_changed = apparmor::install(layout, account)?;
-    let config_file = layout.config_file();
-    let old_config = files::read(&config_file)?;
-    let staged = stage_config(layout, &config, account)?;
-    let current: Release = settings.check(layout, digest, &staged)?.or_else(|output| {
-        files::remove(&staged)?;
-        let source = options.config_file.as_deref().unwrap_or(&config_file);
-        Err(Error::Refused(output.replace(&*staged.to_string_lossy(), &source.to_string_lossy())))
-    })?;
-    files::rename(&staged, &config_file)?;
-    releases::select(layout, digest)?;
-    let installation = Installation::new(layout.clone(), Record { format: RECORD_FORMAT, settings, current, previous });
-    installation.save()?;
-    installation.prune()?;
+        let account = Account::get(&settings.user)?;
+        create_owned_directory(&settings.state_dir, account, &settings.user)?;
+        create_owned_directory(&settings.cache_dir, account, &settings.user)?;
 
-    let (manager, spec) = (&installation.manager, installation.spec());
-    let (was_running, was_registered) = (manager.status()?.phase == Phase::Running, manager.is_registered(&spec)?);
-    if was_running && was_registered && !is_profile_changed && old_config.as_ref() == Some(&config) {
-        return Ok((installation, false));
-    }
-    manager.register(&spec)?;
-    match (installation.restart(options.timeout), old_config.filter(|_| was_running)) {
-        (Err(Error::NotReady(reason)), Some(old_config)) => {
-            files::rename(&stage_config(layout, &old_config, account)?, &config_file)?;
-            installation.restart(options.timeout)?;
-            Err(Error::NotReady(format!("the previous configuration was restored, because {reason}")))
+        let (digest, previous) = match existing {
+            Some(mut existing) => {
+                upgrade::finish_interrupted(&mut existing, options.timeout)?;
+                (existing.record.current.sha256, existing.record.previous)
+            }
+            None => (releases::add(self, Path::new("/proc/self/exe"), None)?, None),
+        };
+        // The release's check depends on the profile.
+        let is_profile_changed = apparmor::install(self, account)?;
+        let config_file = self.config_file();
+        let old_config = files::read(&config_file)?;
+        let staged = stage_config(self, &config, account)?;
+        let current: Release = settings.check(self, digest, &staged)?.or_else(|output| {
+            files::remove(&staged)?;
+            let source = options.config_file.as_deref().unwrap_or(&config_file);
+            Err(Error::Refused(output.replace(&*staged.to_string_lossy(), &source.to_string_lossy())))
+        })?;
+        files::rename(&staged, &config_file)?;
+        releases::select(self, digest)?;
+        let installation =
+            Installation::new(self.clone(), Record { format: RECORD_FORMAT, settings, current, previous });
+        installation.save()?;
+        drop(host_lock);
+        installation.prune()?;
+
+        let (manager, spec) = (&installation.manager, installation.spec());
+        let (was_running, was_registered) = (manager.status()?.phase == Phase::Running, manager.is_registered(&spec)?);
+        if was_running && was_registered && !is_profile_changed && old_config.as_ref() == Some(&config) {
+            return Ok((installation, false));
         }
-        (Err(Error::NotReady(reason)), None) => {
-            manager.stop()?;
-            let (role, file) = (layout.role, config_file.display());
-            Err(Error::NotReady(format!(
-                "the {role} is installed but stopped, because {reason}\nFix {file}, and run \
-                 `{PROGRAM} service install {role}`"
-            )))
+        manager.register(&spec)?;
+        match (installation.restart(options.timeout), old_config.filter(|_| was_running)) {
+            (Err(Error::NotReady(reason)), Some(old_config)) => {
+                files::rename(&stage_config(self, &old_config, account)?, &config_file)?;
+                installation.restart(options.timeout)?;
+                Err(Error::NotReady(format!("the previous configuration was restored, because {reason}")))
+            }
+            (Err(Error::NotReady(reason)), None) => {
+                manager.stop()?;
+                let id = &self.id;
+                let file = config_file.display();
+                Err(Error::NotReady(format!(
+                    "the {id} is installed but stopped, because {reason}\nFix {file}, and run \
+                 `{PROGRAM} service install {id}`"
+                )))
+            }
+            (result, _) => result.map(|()| (installation, true)),
         }
-        (result, _) => result.map(|()| (installation, true)),
     }
 }
 
 /// Returns the content of the configuration file. Its syntax and keys are checked before anything is created.
 fn choose_config(
-    layout: &Layout,
+    layout: &ServiceLayout,
     source: Option<&Path>,
     overrides: &[Setting],
     flags: &clap::Command,
 ) -> Result<Vec<u8>> {
     let installed = layout.config_file();
     let path = source.unwrap_or(&installed);
-    let mut content = match layout.role {
+    let mut content = match layout.id.kind() {
         _ if source.is_some() || installed.exists() => config::read(path)?,
-        Role::Gateway => DEFAULT_GATEWAY_CONFIG.into(),
-        Role::Bidder => {
+        ServerKind::Gateway => DEFAULT_GATEWAY_CONFIG.into(),
+        kind if !overrides.is_empty() => format!(
+            "# Each key is a flag of `{PROGRAM} {} run`, without the leading dashes.\n\
+             # Apply changes with `{PROGRAM} service restart {}`.\n\n",
+            kind.as_str(),
+            layout.id
+        )
+        .into_bytes(),
+        ServerKind::Requester => {
+            return Err(Error::Refused(
+                "a requester has no default configuration. Pass --account and the other flags of `requester run`, or \
+                 --config-file"
+                    .to_owned(),
+            ));
+        }
+        ServerKind::Bidder => {
             return Err(Error::Refused(
                 "a bidder has no default configuration. Pass --guided, or --config-file with a TOML file such as:\n\n    \
                  cpus = 8\n    memory = \"16Gi\"\n    disk = \"200Gi\"\n    link-relay = \"https://relay.example.com\"\n    \
@@ -168,7 +188,7 @@ fn choose_config(
 }
 
 /// Writes a configuration beside the installed one. It may hold credentials, so only the server's group can read it.
-fn stage_config(layout: &Layout, content: &[u8], account: Account) -> Result<PathBuf> {
+fn stage_config(layout: &ServiceLayout, content: &[u8], account: Account) -> Result<PathBuf> {
     let staged = files::staging_path(&layout.config_file());
     files::create_directory(staged.parent().expect("the file is in a directory"), 0o755)?;
     files::write_new(&staged, content, 0o640)?;
@@ -178,12 +198,12 @@ fn stage_config(layout: &Layout, content: &[u8], account: Account) -> Result<Pat
     Ok(staged)
 }
 
-fn choose_settings(layout: &Layout, options: &Options, installed: Option<&Settings>) -> Result<Settings> {
+fn choose_settings(layout: &ServiceLayout, options: &Options, installed: Option<&Settings>) -> Result<Settings> {
     let has_systemd = layout.is_system() && Path::new("/run/systemd/system").is_dir();
     let caller = || supervision::accounts::login(rustix::process::geteuid().as_raw());
     let defaults = installed.cloned().unwrap_or_else(|| Settings {
         manager: if has_systemd { ManagerKind::Systemd } else { ManagerKind::Supervisor },
-        user: if layout.is_system() { layout.role.default_user() } else { caller() },
+        user: if layout.is_system() { layout.id.default_user() } else { caller() },
         state_dir: layout.default_state_dir(),
         cache_dir: layout.default_cache_dir(),
     });
@@ -196,10 +216,10 @@ fn choose_settings(layout: &Layout, options: &Options, installed: Option<&Settin
     if let Some(Settings { manager, user, state_dir, cache_dir }) =
         installed.filter(|installed| **installed != settings)
     {
-        let (role, state_dir, cache_dir) = (layout.role, state_dir.display(), cache_dir.display());
+        let (id, state_dir, cache_dir) = (&layout.id, state_dir.display(), cache_dir.display());
         return Err(Error::Refused(format!(
-            "the {role} is installed with --manager {manager} --user {user} --state {state_dir} --cache {cache_dir}. To \
-             change these, run `{PROGRAM} service uninstall {role}` first, which keeps the data"
+            "the {id} is installed with --manager {manager} --user {user} --state {state_dir} --cache {cache_dir}. To \
+             change these, run `{PROGRAM} service uninstall {id}` first, which keeps the data"
         )));
     }
     if settings.manager == ManagerKind::Systemd && !has_systemd {

@@ -2,9 +2,10 @@
 
 use crate::error::{Error, Result};
 use crate::files;
-use crate::layout::{Layout, PROGRAM};
+use crate::layout::{PROGRAM, ServiceLayout, programs_dir};
 use crate::manager::{self, ManagerKind, ServiceManager, ServiceSpec};
 use crate::releases::{self, BuildInfo, Release, Sha256};
+use crate::roles::Layout;
 use crate::supervisor::launcher;
 use runtime::IoContext;
 use serde::{Deserialize, Serialize};
@@ -51,13 +52,13 @@ struct CheckReport {
 
 impl Settings {
     /// Returns the command that runs `program` as the server.
-    fn spec(&self, layout: &Layout, program: PathBuf, config_file: &Path) -> ServiceSpec {
-        let mut arguments = vec!["run".to_owned(), "service".to_owned(), layout.role.to_string()];
+    fn spec(&self, layout: &ServiceLayout, program: PathBuf, config_file: &Path) -> ServiceSpec {
+        let mut arguments = vec!["run".to_owned(), "service".to_owned(), layout.id.to_string()];
         for (flag, path) in [("--config-file", config_file), ("--state", &self.state_dir), ("--cache", &self.cache_dir)]
         {
             arguments.extend([flag.to_owned(), path.display().to_string()]);
         }
-        let vm_resources = layout.is_system().then_some(layout.role);
+        let vm_resources = (layout.is_system() && layout.id.kind().runs_vms()).then(|| layout.id.clone());
         ServiceSpec { program, arguments, user: self.user.clone(), home: self.state_dir.clone(), vm_resources }
     }
 
@@ -65,7 +66,7 @@ impl Settings {
     /// directory. This changes no file, and works while the server is running. The inner error is the release's output.
     pub(crate) fn check(
         &self,
-        layout: &Layout,
+        layout: &ServiceLayout,
         digest: Sha256,
         config_file: &Path,
     ) -> Result<std::result::Result<Release, String>> {
@@ -75,7 +76,7 @@ impl Settings {
 
     fn run_check(
         &self,
-        layout: &Layout,
+        layout: &ServiceLayout,
         digest: Sha256,
         config_file: &Path,
     ) -> Result<std::result::Result<CheckReport, String>> {
@@ -94,6 +95,9 @@ impl Settings {
         Ok(match report {
             Some(report) if status.success() => Ok(report),
             _ if status.success() => Err(format!("it is not a build of {PROGRAM}")),
+            _ if status.code() == Some(2) && layout.id.role().is_none() => {
+                Err(format!("it is not {PROGRAM}, or it is a release that cannot run the {} yet", layout.id))
+            }
             // The argument parser of a build that predates `run service` exits with this code.
             _ if status.code() == Some(2) => Err(format!(
                 "it has no `run service` command, so it is not {PROGRAM}, or it is a build such as 0.1.0 that can \
@@ -105,49 +109,66 @@ impl Settings {
     }
 }
 
-/// An installed server.
-pub struct Installation {
-    pub(crate) layout: Layout,
-    pub(crate) record: Record,
-    pub(crate) manager: Box<dyn ServiceManager>,
-}
-
-impl Installation {
-    pub(crate) fn new(layout: Layout, record: Record) -> Self {
-        Self { manager: manager::open(record.settings.manager, &layout), layout, record }
-    }
-
-    /// Reads an installation. Returns `None` if the role is not installed.
+impl ServiceLayout {
+    /// Reads an installation. Returns `None` if the service is not installed.
     ///
     /// # Errors
     /// If the record is unreadable, or has an unknown format.
-    pub fn open(layout: &Layout) -> Result<Option<Self>> {
-        let path = layout.record_file();
+    pub fn open(&self) -> Result<Option<Installation>> {
+        let path = self.record_file();
         let Some(bytes) = files::read(&path)? else { return Ok(None) };
         let record = serde_json::from_slice::<Record>(&bytes).ok().filter(|record| record.format == RECORD_FORMAT);
         let record = record.ok_or_else(|| {
-            let program = layout.current_link().join(PROGRAM);
+            let program = self.current_link().join(PROGRAM);
             Error::Refused(format!(
                 "{} is damaged or from a newer release; run this command with {}, or remove the file and install again",
                 path.display(),
                 program.display()
             ))
         })?;
-        Ok(Some(Self::new(layout.clone(), record)))
+        Ok(Some(Installation::new(self.clone(), record)))
+    }
+
+    /// Stops an installed server and closes its ports. Its VMs keep running.
+    ///
+    /// # Errors
+    /// If the service is not installed, or the server does not stop.
+    pub fn stop(&self) -> Result<()> {
+        let (installation, _lock) = Installation::open_locked(self)?;
+        installation.manager.stop()
+    }
+}
+
+/// An installed server.
+pub struct Installation {
+    pub(crate) layout: ServiceLayout,
+    /// The result of [`Self::layout`].
+    pub(crate) role_layout: Option<Layout>,
+    pub(crate) record: Record,
+    pub(crate) manager: Box<dyn ServiceManager>,
+}
+
+impl Installation {
+    pub(crate) fn new(layout: ServiceLayout, record: Record) -> Self {
+        Self {
+            manager: manager::open(record.settings.manager, &layout),
+            role_layout: Layout::of(&layout),
+            layout,
+            record,
+        }
     }
 
     /// Opens an installation for a command that changes it. The file holds the lock.
-    pub(crate) fn open_locked(layout: &Layout) -> Result<(Self, File)> {
-        let missing =
-            || Error::Refused(format!("no {0} is installed; run `{PROGRAM} service install {0}`", layout.role));
-        Self::open(layout)?.ok_or_else(missing)?;
+    pub(crate) fn open_locked(layout: &ServiceLayout) -> Result<(Self, File)> {
+        let missing = || Error::Refused(format!("no {0} is installed; run `{PROGRAM} service install {0}`", layout.id));
+        layout.open()?.ok_or_else(missing)?;
         let lock = lock(layout)?;
-        Ok((Self::open(layout)?.ok_or_else(missing)?, lock))
+        Ok((layout.open()?.ok_or_else(missing)?, lock))
     }
 
     /// The installation's paths.
     #[must_use]
-    pub fn layout(&self) -> &Layout {
+    pub fn service(&self) -> &ServiceLayout {
         &self.layout
     }
 
@@ -196,15 +217,6 @@ impl Installation {
         Ok(report.ok().and_then(|report| report.confinement))
     }
 
-    /// Stops an installed server and closes its ports. Its VMs keep running.
-    ///
-    /// # Errors
-    /// If the role is not installed, or the server does not stop.
-    pub fn stop(layout: &Layout) -> Result<()> {
-        let (installation, _lock) = Self::open_locked(layout)?;
-        installation.manager.stop()
-    }
-
     pub(crate) fn spec(&self) -> ServiceSpec {
         let layout = &self.layout;
         self.record.settings.spec(layout, layout.current_link().join(PROGRAM), &layout.config_file())
@@ -231,8 +243,8 @@ impl Installation {
     }
 }
 
-/// Checks the caller's privileges, and excludes other commands that change the role's installation.
-pub(crate) fn lock(layout: &Layout) -> Result<File> {
+/// Checks the caller's privileges, and excludes other commands that change the service's installation.
+pub(crate) fn lock(layout: &ServiceLayout) -> Result<File> {
     if layout.is_system() && !rustix::process::geteuid().is_root() {
         return Err(Error::Refused(
             "this command needs root; use sudo, or pass --root with a directory of yours".into(),
@@ -244,8 +256,16 @@ pub(crate) fn lock(layout: &Layout) -> Result<File> {
     match lock.try_lock() {
         Ok(()) => Ok(lock),
         Err(TryLockError::WouldBlock) => {
-            Err(Error::Refused(format!("another command is changing the {}; wait for it to finish", layout.role)))
+            Err(Error::Refused(format!("another command is changing the {}; wait for it to finish", layout.id)))
         }
         Err(TryLockError::Error(error)) => Err(error).path_context("lock", &directory).map_err(Error::from),
     }
+}
+
+/// Waits until no other command is choosing the directories and the uids of a service. The caller holds [`lock`].
+pub(crate) fn lock_host(layout: &ServiceLayout) -> Result<File> {
+    let directory = programs_dir(&layout.root);
+    let lock = File::open(&directory).path_context("open", &directory)?;
+    lock.lock().path_context("lock", &directory)?;
+    Ok(lock)
 }

@@ -1,58 +1,58 @@
 //! The names and paths of an installation.
 
-use serde::{Deserialize, Serialize};
-use std::fmt;
+use crate::error::Result;
+use crate::service_id::ServiceId;
+use runtime::IoContext;
 use std::path::{Path, PathBuf};
 
 /// The file name of the executable, and the name of this product's directories.
 pub(crate) const PROGRAM: &str = "socialweb-computer";
 
-/// The server that an installation runs. A host can have one of each.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
-#[serde(rename_all = "lowercase")]
-pub enum Role {
-    /// The control plane, `serve`
-    Gateway,
-    /// The server that rents out this host, `bidder run`
-    Bidder,
+/// The parent of each service's program directory.
+pub(crate) fn programs_dir(root: &Path) -> PathBuf {
+    root.join("opt").join(PROGRAM)
 }
 
-impl Role {
-    /// All roles.
-    pub const ALL: [Self; 2] = [Self::Gateway, Self::Bidder];
-
-    /// The system account that `service install` creates.
-    pub(crate) fn default_user(self) -> String {
-        format!("socialweb-{self}")
-    }
-}
-
-impl fmt::Display for Role {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Gateway => "gateway",
-            Self::Bidder => "bidder",
-        })
-    }
-}
-
-/// The paths of one role's installation.
+/// The paths of one service. Its methods install, upgrade and remove the service.
 #[derive(Clone, Debug)]
-pub struct Layout {
+#[non_exhaustive]
+pub struct ServiceLayout {
     /// The absolute directory that stands for `/`.
     pub root: PathBuf,
-    /// The server.
-    pub role: Role,
+    /// The service.
+    pub id: ServiceId,
 }
 
-impl Layout {
+impl ServiceLayout {
+    /// Returns the paths of a service below the absolute directory `root`.
+    pub fn new(root: impl Into<PathBuf>, id: impl Into<ServiceId>) -> Self {
+        Self { root: root.into(), id: id.into() }
+    }
+
+    /// Lists the services whose installation has begun, in the order of their IDs.
+    ///
+    /// # Errors
+    /// If the directory of the programs is unreadable.
+    pub fn list(root: &Path) -> Result<Vec<Self>> {
+        let directory = programs_dir(root);
+        let entries =
+            durable_files::ignore_not_found(std::fs::read_dir(&directory)).path_context("read", &directory)?;
+        let mut ids = Vec::new();
+        for entry in entries.into_iter().flatten() {
+            let label = entry.path_context("read", &directory)?.file_name();
+            ids.extend(ServiceId::from_label(&label.to_string_lossy()));
+        }
+        ids.sort();
+        Ok(ids.into_iter().map(|id| Self::new(root, id)).collect())
+    }
+
     /// Whether this is the host's real root directory. Only then are accounts and systemd units created.
     pub(crate) fn is_system(&self) -> bool {
         self.root == Path::new("/")
     }
 
     fn below(&self, directory: &str) -> PathBuf {
-        self.root.join(directory).join(PROGRAM).join(self.role.to_string())
+        self.root.join(directory).join(PROGRAM).join(self.id.label())
     }
 
     /// The TOML configuration file.
@@ -63,11 +63,16 @@ impl Layout {
 
     /// The directory of the releases and the installation's record.
     pub(crate) fn program_dir(&self) -> PathBuf {
-        self.below("opt")
+        programs_dir(&self.root).join(self.id.label())
     }
 
     pub(crate) fn record_file(&self) -> PathBuf {
         self.program_dir().join("installation.json")
+    }
+
+    /// The file with the number of a named bidder's range of uids.
+    pub(crate) fn uid_range_file(&self) -> PathBuf {
+        self.program_dir().join("uid-range")
     }
 
     pub(crate) fn releases_dir(&self) -> PathBuf {
@@ -98,7 +103,7 @@ impl Layout {
     }
 
     pub(crate) fn unit_name(&self) -> String {
-        format!("{PROGRAM}-{}.service", self.role)
+        format!("{PROGRAM}-{}.service", self.id.label())
     }
 
     pub(crate) fn unit_file(&self, unit: &str) -> PathBuf {

@@ -1,6 +1,6 @@
 //! Installs, supervises and upgrades the server on a host.
 //!
-//! An [`Installation`] runs one server, the gateway or the bidder, under a *service manager*: systemd, or the
+//! An [`Installation`] runs one [kind of server](ServerKind) under a *service manager*: systemd, or the
 //! [`supervisor`] on hosts without it. The manager restarts the server and holds its listening sockets in between. VMs
 //! are detached from the server, so they keep running. A *release* is one executable, identified by its SHA-256.
 //!
@@ -17,6 +17,7 @@ mod account;
 mod apparmor;
 pub mod audit;
 pub mod config;
+mod conflicts;
 mod error;
 mod files;
 pub mod install;
@@ -26,6 +27,8 @@ mod manager;
 pub mod mirror;
 pub mod process;
 mod releases;
+mod roles;
+mod service_id;
 pub mod supervisor;
 pub mod uninstall;
 pub mod upgrade;
@@ -33,6 +36,8 @@ pub mod vm_resources;
 
 pub use error::Error;
 pub use installation::Installation;
-pub use layout::{Layout, Role};
+pub use layout::ServiceLayout;
 pub use manager::{ManagerKind, Phase};
 pub use releases::{BuildInfo, Release, Sha256};
+pub use roles::{Layout, Role};
+pub use service_id::{ServerKind, ServiceId};

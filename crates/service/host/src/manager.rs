@@ -4,7 +4,8 @@ mod supervised;
 mod systemd;
 
 use crate::error::{Error, Result};
-use crate::layout::{Layout, Role};
+use crate::layout::ServiceLayout;
+use crate::service_id::ServiceId;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::path::PathBuf;
@@ -59,9 +60,9 @@ pub(crate) struct ServiceSpec {
     pub(crate) arguments: Vec<String>,
     pub(crate) user: String,
     pub(crate) home: PathBuf,
-    /// The role whose [VM resources](crate::vm_resources) the server gets. An installation with `--root` has none.
+    /// The service whose [VM resources](crate::vm_resources) the server gets. An installation with `--root` has none.
     #[serde(default)]
-    pub(crate) vm_resources: Option<Role>,
+    pub(crate) vm_resources: Option<ServiceId>,
 }
 
 /// The state of a server, as its manager reports it.
@@ -110,7 +111,7 @@ pub(crate) trait ServiceManager {
     fn log_tail(&self) -> String;
 }
 
-pub(crate) fn open(kind: ManagerKind, layout: &Layout) -> Box<dyn ServiceManager> {
+pub(crate) fn open(kind: ManagerKind, layout: &ServiceLayout) -> Box<dyn ServiceManager> {
     match kind {
         ManagerKind::Systemd => Box::new(systemd::Systemd::new(layout.clone())),
         ManagerKind::Supervisor => Box::new(supervised::Supervised::new(layout.clone())),

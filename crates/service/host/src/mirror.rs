@@ -5,9 +5,9 @@ mod restart;
 #[cfg(test)]
 mod tests;
 
-use crate::layout::Role;
 use crate::manager::{ManagerKind, Phase};
-use crate::process::{Child, HostProcess, ListChildren, Processes, host_name};
+use crate::process::{Child, ListChildren, Processes, ServiceProcess, host_name};
+use crate::service_id::ServiceId;
 use api::host_process::{GROUP, KIND, PLURAL, VERSION};
 use controller_runtime::{ApiKind, Client, ClientError, DeleteOptions, ListOptions, Patch};
 use runtime::BoxError;
@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+pub use crate::roles::run;
 pub use api::host_process::definition;
 
 /// How often the processes are compared with their objects.
@@ -32,8 +33,8 @@ const REPLICA_ANNOTATION: &str = "host.socialweb.computer/replica";
 /// API, and may fail while the server is starting.
 ///
 /// When the server's own object is deleted, the calling process gets SIGTERM, and its service manager starts it again.
-pub async fn run(
-    role: Role,
+pub async fn run_for_service(
+    id: ServiceId,
     state_dir: PathBuf,
     list_children: ListChildren,
     connect: impl Fn() -> Result<Client, BoxError>,
@@ -42,14 +43,15 @@ pub async fn run(
     let has_systemd = std::env::var_os("INVOCATION_ID").is_some();
     let manager = if has_systemd { ManagerKind::Systemd } else { ManagerKind::Supervisor };
     let supervisor_pid = (!has_systemd).then(std::os::unix::process::parent_id);
-    let mut mirror = Mirror::new(role);
+    let mut mirror = Mirror::new(id.clone());
     let mut connection: Option<Client> = None;
     loop {
         tokio::time::sleep(if mirror.published.is_empty() { STARTUP_POLL_INTERVAL } else { POLL_INTERVAL }).await;
         let state_dir = state_dir.clone();
+        let id = id.clone();
         let observe = move || {
             let (server, children) = ((Phase::Running, Some(std::process::id())), list_children(&state_dir)?);
-            let processes = Processes { role, manager, supervisor_pid, server, children: &children }.describe();
+            let processes = Processes { service: &id, manager, supervisor_pid, server, children: &children }.describe();
             let replica = std::fs::read_to_string(state_dir.join(REPLICA_NAME_FILE)).ok();
             std::io::Result::Ok(Observation { processes, children, replica: replica.map(|name| name.trim().into()) })
         };
@@ -76,7 +78,7 @@ pub async fn run(
 
 /// The processes of the installation at one time.
 struct Observation {
-    processes: Vec<HostProcess>,
+    processes: Vec<ServiceProcess>,
     children: Vec<Child>,
     /// The name of the replica, with an external store.
     replica: Option<String>,
@@ -86,7 +88,7 @@ struct Observation {
 type Objects = BTreeMap<String, Value>;
 
 struct Mirror {
-    role: Role,
+    id: ServiceId,
     /// The UID of each object that has been published, and the PID that it has reported.
     published: BTreeMap<String, (Value, Option<u32>)>,
 }
@@ -102,13 +104,13 @@ fn api_kind() -> ApiKind {
 }
 
 impl Mirror {
-    fn new(role: Role) -> Self {
-        Self { role, published: BTreeMap::new() }
+    fn new(id: ServiceId) -> Self {
+        Self { id, published: BTreeMap::new() }
     }
 
     /// Returns the objects of this installation.
     async fn list(&self, client: &Client, observation: &Observation) -> Result<Objects, ClientError> {
-        let prefix = format!("{}.{}-", host_name(), self.role);
+        let prefix = format!("{}.{}-", host_name(), self.id.label());
         let mut objects = Objects::new();
         for object in client.dynamic(api_kind()).list("", &ListOptions::default()).await? {
             let name = object["metadata"]["name"].as_str().unwrap_or_default().to_owned();
@@ -123,12 +125,12 @@ impl Mirror {
     }
 
     /// Returns the running processes whose published object has been deleted. It reports each deletion once.
-    fn take_deleted<'a>(&mut self, processes: &'a [HostProcess], stored: &Objects) -> Vec<&'a HostProcess> {
+    fn take_deleted<'a>(&mut self, processes: &'a [ServiceProcess], stored: &Objects) -> Vec<&'a ServiceProcess> {
         let is_deleted = |name: &String, (uid, _): &mut (Value, Option<u32>)| {
             stored.get(name).is_none_or(|object| object["metadata"]["uid"] != *uid)
         };
         let deleted: BTreeMap<_, _> = self.published.extract_if(.., is_deleted).collect();
-        let had_object = |process: &&HostProcess| {
+        let had_object = |process: &&ServiceProcess| {
             deleted.get(&process.object_name()).is_some_and(|(_, pid)| pid.is_some() && *pid == process.pid)
         };
         processes.iter().filter(had_object).collect()

@@ -5,8 +5,8 @@
 
 use crate::error::Result;
 use crate::installation::Installation;
-use crate::layout::Role;
 use crate::manager::{ManagerKind, Phase};
+use crate::service_id::ServiceId;
 use api::host_process::{GROUP, KIND, Report, VERSION};
 use os_linux::process::{Process, ProcessId, start_ticks};
 use runtime::IoContext;
@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+pub use crate::roles::{HostProcess, list};
 pub use api::host_process::ProcessType;
 
 /// A process that the server has started and recorded, and that outlives it.
@@ -41,11 +42,12 @@ pub type ListChildren = fn(&Path) -> io::Result<Vec<Child>>;
 
 /// One long-lived process.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HostProcess {
+#[non_exhaustive]
+pub struct ServiceProcess {
     /// A name that is unique on the host, such as `gateway-server`.
     pub name: String,
     /// The installation to which it belongs.
-    pub role: Role,
+    pub service: ServiceId,
     /// The manager of that installation.
     pub manager: ManagerKind,
     /// Its purpose.
@@ -58,7 +60,7 @@ pub struct HostProcess {
     pub executable: Option<PathBuf>,
 }
 
-impl HostProcess {
+impl ServiceProcess {
     /// Returns the name of the object. It starts with the host's, because several hosts can share one store.
     pub(crate) fn object_name(&self) -> String {
         format!("{}.{}", host_name(), self.name)
@@ -69,7 +71,7 @@ impl HostProcess {
     pub fn to_object(&self) -> Value {
         let mut report = Report::new(self.kind);
         report.spec.host = host_name();
-        report.spec.role = self.role.to_string();
+        report.spec.role = self.service.kind().as_str().to_owned();
         report.spec.manager = self.manager.to_string();
         report.status.phase = format!("{:?}", self.phase);
         report.status.pid = self.pid;
@@ -86,7 +88,7 @@ impl HostProcess {
 
 /// The processes of one installation.
 pub(crate) struct Processes<'a> {
-    pub(crate) role: Role,
+    pub(crate) service: &'a ServiceId,
     pub(crate) manager: ManagerKind,
     pub(crate) supervisor_pid: Option<u32>,
     pub(crate) server: (Phase, Option<u32>),
@@ -94,10 +96,10 @@ pub(crate) struct Processes<'a> {
 }
 
 impl Processes<'_> {
-    pub(crate) fn describe(&self) -> Vec<HostProcess> {
-        let describe = |kind, name: &str, (phase, pid): (Phase, Option<u32>)| HostProcess {
-            name: format!("{}-{}", self.role, dns_label(name)),
-            role: self.role,
+    pub(crate) fn describe(&self) -> Vec<ServiceProcess> {
+        let describe = |kind, name: &str, (phase, pid): (Phase, Option<u32>)| ServiceProcess {
+            name: format!("{}-{}", self.service.label(), dns_label(name)),
+            service: self.service.clone(),
             manager: self.manager,
             kind,
             phase,
@@ -123,11 +125,11 @@ impl Processes<'_> {
 ///
 /// # Errors
 /// If the service manager or the state directory cannot be read.
-pub fn list(installation: &Installation, list_children: ListChildren) -> Result<Vec<HostProcess>> {
+pub fn list_of_service(installation: &Installation, list_children: ListChildren) -> Result<Vec<ServiceProcess>> {
     let status = installation.manager.status()?;
     let state_dir = installation.state_dir();
     let processes = Processes {
-        role: installation.layout.role,
+        service: &installation.layout.id,
         manager: installation.manager_kind(),
         supervisor_pid: status.supervisor_pid,
         server: (status.phase, status.pid),

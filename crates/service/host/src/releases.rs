@@ -2,7 +2,7 @@
 
 use crate::error::{Error, Result};
 use crate::files;
-use crate::layout::{Layout, PROGRAM};
+use crate::layout::{PROGRAM, ServiceLayout};
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use runtime::IoContext;
 use rustix::fs::{Mode, OFlags};
@@ -82,18 +82,18 @@ impl fmt::Display for Release {
     }
 }
 
-pub(crate) fn executable(layout: &Layout, digest: Sha256) -> PathBuf {
+pub(crate) fn executable(layout: &ServiceLayout, digest: Sha256) -> PathBuf {
     layout.releases_dir().join(digest.to_string()).join(PROGRAM)
 }
 
 /// Whether a release's file exists and has its digest.
-pub(crate) fn is_intact(layout: &Layout, digest: Sha256) -> bool {
+pub(crate) fn is_intact(layout: &ServiceLayout, digest: Sha256) -> bool {
     Sha256::of_file(&executable(layout, digest)).is_ok_and(|actual| actual == digest)
 }
 
 /// Copies an executable into the installation, and returns its digest. It hashes the copy, which other users cannot
 /// change afterwards.
-pub(crate) fn add(layout: &Layout, source: &Path, expected: Option<Sha256>) -> Result<Sha256> {
+pub(crate) fn add(layout: &ServiceLayout, source: &Path, expected: Option<Sha256>) -> Result<Sha256> {
     if !source.metadata().path_context("read", source)?.is_file() {
         return Err(Error::Refused(format!("{} is not a file; pass the {PROGRAM} executable", source.display())));
     }
@@ -129,17 +129,17 @@ fn add_agent(source: &Path, installed: &Path) -> Result<()> {
 }
 
 /// Makes a release the one that the service manager starts.
-pub(crate) fn select(layout: &Layout, digest: Sha256) -> Result<()> {
+pub(crate) fn select(layout: &ServiceLayout, digest: Sha256) -> Result<()> {
     files::replace_link(&layout.current_link(), &Path::new("releases").join(digest.to_string()))
 }
 
 /// Returns the release that the service manager starts.
-pub(crate) fn selected(layout: &Layout) -> Option<Sha256> {
+pub(crate) fn selected(layout: &ServiceLayout) -> Option<Sha256> {
     fs::read_link(layout.current_link()).ok()?.file_name()?.to_str()?.parse().ok()
 }
 
 /// Removes all releases except those in `keep`. A process that still runs a removed one is not affected.
-pub(crate) fn prune(layout: &Layout, keep: &[Sha256]) -> Result<()> {
+pub(crate) fn prune(layout: &ServiceLayout, keep: &[Sha256]) -> Result<()> {
     let directory = layout.releases_dir();
     for entry in fs::read_dir(&directory).path_context("list", &directory)? {
         let entry = entry.path_context("list", &directory)?;

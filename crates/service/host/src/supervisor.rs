@@ -10,8 +10,7 @@ mod service;
 
 use crate::error::{Error, Result};
 use crate::manager::ServiceSpec;
-use crate::{Role, vm_resources};
-use clap::ValueEnum;
+use crate::vm_resources;
 use os_linux::isolation::{Fork, fork};
 use runtime::IoContext;
 use rustix::process::{Resource, Rlimit};
@@ -33,7 +32,7 @@ use tokio::signal::unix::{SignalKind, signal};
 pub const SUBCOMMAND: &str = "supervise";
 /// The argument that starts a supervisor.
 pub(crate) const START: &str = "start";
-/// The argument with which systemd grants a role its [`vm_resources`]. The role and the account follow.
+/// The argument with which systemd grants a service its [`vm_resources`]. The service and the account follow.
 pub(crate) const GRANT: &str = "grant-vm-resources";
 
 const MAX_LOG_BYTES: u64 = 64 << 20;
@@ -70,9 +69,7 @@ pub fn run(arguments: &[String]) -> ExitCode {
     let result = match arguments {
         [mode] if mode == START => start(),
         [mode, spec] if mode == launcher::LAUNCH => launcher::run(spec),
-        [mode, role, user] if mode == GRANT => {
-            Role::from_str(role, false).map_err(Error::Refused).and_then(|role| vm_resources::grant(role, user))
-        }
+        [mode, id, user] if mode == GRANT => id.parse().and_then(|id| vm_resources::grant(&id, user)),
         _ => Err(Error::Refused("this command is internal; use `service install` or `service restart`".to_owned())),
     };
     match result {

@@ -2,15 +2,18 @@
 
 use crate::account::{self, Account};
 use crate::error::{Error, Result};
-use crate::installation::{self, Installation};
-use crate::layout::{Layout, PROGRAM, Role};
+use crate::installation;
+use crate::layout::{PROGRAM, ServiceLayout};
 use crate::manager::STOP_TIMEOUT;
 use crate::process::{self, ListChildren, ProcessType};
-use crate::{apparmor, files, vm_resources};
+use crate::service_id::{ServerKind, ServiceId};
+use crate::{apparmor, conflicts, files, vm_resources};
 use os_linux::process::Process;
 use runtime::IoContext;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
+
+pub use crate::roles::uninstall;
 
 /// The choices of `service uninstall`.
 #[derive(Clone, Copy, Debug, Default)]
@@ -25,65 +28,67 @@ pub struct Options {
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Outcome {
-    /// Whether the role was installed.
+    /// Whether the service was installed.
     pub was_installed: bool,
     /// The files and directories that remain.
     pub kept: Vec<PathBuf>,
 }
 
-/// Uninstalls a role. It succeeds if the role is not installed, so that kept data can be purged later.
-///
-/// # Errors
-/// If VMs are running, a purge would destroy data that other servers may use, or a file cannot be removed.
-pub fn uninstall(layout: &Layout, options: Options, list_children: ListChildren) -> Result<Outcome> {
-    let _lock = installation::lock(layout)?;
-    let installation = Installation::open(layout)?;
-    let default_paths =
-        [layout.config_file(), layout.default_state_dir(), layout.default_cache_dir(), layout.log_dir()];
-    if options.purge {
-        ensure_no_mounts(&default_paths)?;
-        ensure_no_shared_key(&layout.default_state_dir())?;
-    }
-    let mut kept = default_paths.to_vec();
-    if let Some(installation) = &installation {
-        let settings = &installation.record.settings;
-        let uid = Account::find(&settings.user)?.map(|account| account.uid);
-        if !options.kill_vms {
-            ensure_no_vms(layout.role, &settings.state_dir, list_children)?;
+impl ServiceLayout {
+    /// Uninstalls a service. It succeeds if the service is not installed, so that kept data can be purged later.
+    ///
+    /// # Errors
+    /// If VMs are running, a purge would destroy data that other servers may use, or a file cannot be removed.
+    pub fn uninstall(&self, options: Options, list_children: ListChildren) -> Result<Outcome> {
+        let _lock = installation::lock(self)?;
+        let installation = self.open()?;
+        let default_paths = [self.config_file(), self.default_state_dir(), self.default_cache_dir(), self.log_dir()];
+        if options.purge {
+            conflicts::check_directory(self, &self.default_state_dir(), "omit --purge")?;
+            ensure_no_mounts(&default_paths)?;
+            ensure_no_shared_key(&self.default_state_dir())?;
         }
-        installation.manager.stop()?;
-        // The server may have started a VM since the check.
-        if !options.kill_vms {
-            ensure_no_vms(layout.role, &settings.state_dir, list_children)?;
+        let mut kept = default_paths.to_vec();
+        if let Some(installation) = &installation {
+            let settings = &installation.record.settings;
+            let uid = Account::find(&settings.user)?.map(|account| account.uid);
+            if !options.kill_vms {
+                ensure_no_vms(&self.id, &settings.state_dir, list_children)?;
+            }
+            installation.manager.stop()?;
+            // The server may have started a VM since the check.
+            if !options.kill_vms {
+                ensure_no_vms(&self.id, &settings.state_dir, list_children)?;
+            }
+            kill_children(self, &settings.state_dir, uid, list_children)?;
+            installation.manager.unregister()?;
+            kept.extend(
+                [&settings.state_dir, &settings.cache_dir]
+                    .into_iter()
+                    .filter(|path| !default_paths.contains(path))
+                    .cloned(),
+            );
         }
-        kill_children(layout.role, &settings.state_dir, uid, list_children)?;
-        installation.manager.unregister()?;
-        kept.extend(
-            [&settings.state_dir, &settings.cache_dir]
-                .into_iter()
-                .filter(|path| !default_paths.contains(path))
-                .cloned(),
-        );
-    }
-    let has_custom_directory = kept.len() > default_paths.len();
-    if options.purge {
-        default_paths.iter().try_for_each(|path| files::remove(path).map(drop))?;
-        // A later account with the same UID would own the directories that remain.
-        if layout.is_system() && !has_custom_directory {
-            account::delete(&layout.role.default_user())?;
+        let has_custom_directory = kept.len() > default_paths.len();
+        if options.purge {
+            default_paths.iter().try_for_each(|path| files::remove(path).map(drop))?;
+            // A later account with the same UID would own the directories that remain.
+            if self.is_system() && !has_custom_directory {
+                account::delete(&self.id.default_user())?;
+            }
         }
+        if self.is_system() {
+            vm_resources::revoke(&self.id)?;
+        }
+        apparmor::uninstall(self)?;
+        files::remove(&self.program_dir())?;
+        for path in default_paths.iter().chain(&[self.program_dir(), self.runtime_dir()]) {
+            // This fails if the directory has other content, such as the other service's.
+            let _ = std::fs::remove_dir(path.parent().expect("the path is below the root"));
+        }
+        kept.retain(|path| path.exists());
+        Ok(Outcome { was_installed: installation.is_some(), kept })
     }
-    if layout.is_system() {
-        vm_resources::revoke(layout.role)?;
-    }
-    apparmor::uninstall(layout)?;
-    files::remove(&layout.program_dir())?;
-    for path in default_paths.iter().chain(&[layout.program_dir(), layout.runtime_dir()]) {
-        // This fails if the directory has other content, such as the other role's.
-        let _ = std::fs::remove_dir(path.parent().expect("the path is below the root"));
-    }
-    kept.retain(|path| path.exists());
-    Ok(Outcome { was_installed: installation.is_some(), kept })
 }
 
 /// Refuses to delete a mounted file system, such as the volumes that all replicas of a server share.
@@ -122,28 +127,34 @@ fn ensure_no_shared_key(state_dir: &Path) -> Result<()> {
     )))
 }
 
-fn ensure_no_vms(role: Role, state_dir: &Path, list_children: ListChildren) -> Result<()> {
+fn ensure_no_vms(id: &ServiceId, state_dir: &Path, list_children: ListChildren) -> Result<()> {
     let children = list_children(state_dir).path_context("list the VMs in", state_dir)?;
     let count = children.iter().filter(|child| child.kind == ProcessType::Vm && child.is_running()).count();
     if count == 0 {
         return Ok(());
     }
-    let fix = match role {
-        Role::Gateway => "Stop or delete their clusters".to_owned(),
-        Role::Bidder => format!("Run `{PROGRAM} bidder drain --state-dir {}`", state_dir.display()),
+    let fix = match id.kind() {
+        ServerKind::Gateway => "Stop or delete their clusters".to_owned(),
+        _ => format!("Run `{PROGRAM} bidder drain --state-dir {}`", state_dir.display()),
     };
     Err(Error::Refused(format!(
-        "the {role} has running VMs ({count}). {fix}, or pass --kill-vms, which loses their unflushed writes"
+        "the {id} has running VMs ({count}). {fix}, or pass --kill-vms, which loses their unflushed writes"
     )))
 }
 
-fn kill_children(role: Role, state_dir: &Path, uid: Option<u32>, list_children: ListChildren) -> Result<()> {
+fn kill_children(
+    layout: &ServiceLayout,
+    state_dir: &Path,
+    uid: Option<u32>,
+    list_children: ListChildren,
+) -> Result<()> {
+    let vm_uids = vm_resources::uids(layout)?.unwrap_or_default();
     for child in list_children(state_dir).path_context("list the VMs in", state_dir)? {
         let kill = || -> std::io::Result<()> {
             let Some(handle) = Process::open(child.id)? else { return Ok(()) };
             // The account can write the records, so root must not kill other users' processes on its behalf.
             let owner = process::status_field(child.id.pid, "Uid");
-            if uid == Some(0) || owner == uid || owner.is_some_and(|owner| vm_resources::uids(role).contains(&owner)) {
+            if uid == Some(0) || owner == uid || owner.is_some_and(|owner| vm_uids.contains(&owner)) {
                 handle.kill()?;
                 handle.wait_ended(STOP_TIMEOUT)?;
             }

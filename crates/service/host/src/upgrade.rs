@@ -5,15 +5,17 @@
 //! the record differ, and the next command repeats the switch.
 
 use crate::account::Account;
-use crate::apparmor;
 use crate::error::{Error, Result};
 use crate::installation::Installation;
-use crate::layout::{Layout, PROGRAM};
+use crate::layout::{PROGRAM, ServiceLayout};
 use crate::releases::{self, Release, Sha256};
+use crate::{apparmor, config, conflicts};
 use serde::Serialize;
 use std::cmp::Ordering;
 use std::path::Path;
 use std::time::Duration;
+
+pub use crate::roles::{restart, rollback, upgrade};
 
 /// The minimum time that the old release gets to become ready again, however short the timeout of the new one was.
 const MIN_UNDO_TIMEOUT: Duration = Duration::from_secs(120);
@@ -38,49 +40,52 @@ pub struct Outcome {
     pub previous: Option<Release>,
 }
 
-/// Switches to the executable `binary`, which must have the digest `sha256`.
-///
-/// # Errors
-/// If the executable is refused, in which case the server is not restarted, or if it does not become ready.
-pub fn upgrade(layout: &Layout, binary: &Path, sha256: Sha256, options: Options) -> Result<Outcome> {
-    let (mut installation, _lock) = Installation::open_locked(layout)?;
-    finish_interrupted(&mut installation, options.timeout)?;
-    releases::add(layout, binary, Some(sha256))?;
-    let changed = sha256 != installation.current().sha256;
-    let result = if changed { check_and_switch(&mut installation, sha256, options) } else { Ok(()) };
-    result.and(installation.prune()).map(|()| outcome(installation, changed))
-}
-
-/// Switches to the previous release. A second rollback reverses the first.
-///
-/// # Errors
-/// See [`upgrade`].
-pub fn rollback(layout: &Layout, options: Options) -> Result<Outcome> {
-    let (mut installation, _lock) = Installation::open_locked(layout)?;
-    finish_interrupted(&mut installation, options.timeout)?;
-    let fix = format!("run `{PROGRAM} service upgrade` with the executable that you want");
-    let Some(previous) = installation.previous().cloned() else {
-        return Err(Error::Refused(format!("the {} has no previous release; {fix}", layout.role)));
-    };
-    if !releases::is_intact(layout, previous.sha256) {
-        return Err(Error::Refused(format!(
-            "the file of the previous release {previous} is missing or changed; {fix}"
-        )));
+impl ServiceLayout {
+    /// Switches to the executable `binary`, which must have the digest `sha256`.
+    ///
+    /// # Errors
+    /// If the executable is refused, in which case the server is not restarted, or if it does not become ready.
+    pub fn upgrade(&self, binary: &Path, sha256: Sha256, options: Options) -> Result<Outcome> {
+        let (mut installation, _lock) = Installation::open_locked(self)?;
+        finish_interrupted(&mut installation, options.timeout)?;
+        releases::add(self, binary, Some(sha256))?;
+        let changed = sha256 != installation.current().sha256;
+        let result = if changed { check_and_switch(&mut installation, sha256, options) } else { Ok(()) };
+        result.and(installation.prune()).map(|()| outcome(installation, changed))
     }
-    check_and_switch(&mut installation, previous.sha256, options)?;
-    Ok(outcome(installation, true))
-}
 
-/// Checks the configuration file, and then starts or restarts the server.
-///
-/// # Errors
-/// If the configuration is invalid, in which case the server is not restarted, or if it does not become ready.
-pub fn restart(layout: &Layout, timeout: Duration) -> Result<()> {
-    let (mut installation, _lock) = Installation::open_locked(layout)?;
-    finish_interrupted(&mut installation, timeout)?;
-    let checked = installation.check(installation.current().sha256)?;
-    checked.map_err(|output| Error::Refused(format!("the {} was not restarted: {output}", layout.role)))?;
-    installation.restart(timeout)
+    /// Switches to the previous release. A second rollback reverses the first.
+    ///
+    /// # Errors
+    /// See [`Self::upgrade`].
+    pub fn rollback(&self, options: Options) -> Result<Outcome> {
+        let (mut installation, _lock) = Installation::open_locked(self)?;
+        finish_interrupted(&mut installation, options.timeout)?;
+        let fix = format!("run `{PROGRAM} service upgrade` with the executable that you want");
+        let Some(previous) = installation.previous().cloned() else {
+            return Err(Error::Refused(format!("the {} has no previous release; {fix}", self.id)));
+        };
+        if !releases::is_intact(self, previous.sha256) {
+            return Err(Error::Refused(format!(
+                "the file of the previous release {previous} is missing or changed; {fix}"
+            )));
+        }
+        check_and_switch(&mut installation, previous.sha256, options)?;
+        Ok(outcome(installation, true))
+    }
+
+    /// Checks the configuration file, and then starts or restarts the server.
+    ///
+    /// # Errors
+    /// If the configuration is invalid, in which case the server is not restarted, or if it does not become ready.
+    pub fn restart(&self, timeout: Duration) -> Result<()> {
+        let (mut installation, _lock) = Installation::open_locked(self)?;
+        finish_interrupted(&mut installation, timeout)?;
+        let checked = installation.check(installation.current().sha256)?;
+        checked.map_err(|output| Error::Refused(format!("the {} was not restarted: {output}", self.id)))?;
+        conflicts::check_account(self, &config::read(&self.config_file())?)?;
+        installation.restart(timeout)
+    }
 }
 
 /// Completes a switch that an earlier command began, or undoes it if its release does not become ready.
@@ -105,14 +110,14 @@ fn outcome(installation: Installation, changed: bool) -> Outcome {
 }
 
 fn check_and_switch(installation: &mut Installation, digest: Sha256, options: Options) -> Result<()> {
-    let (role, state_dir, current) = (installation.layout.role, installation.state_dir(), installation.current());
+    let (id, state_dir, current) = (&installation.layout.id, installation.state_dir(), installation.current());
     let way_back = format!(
-        "To return to a release that cannot read the state, run `{PROGRAM} service stop {role}`, replace {} with a \
+        "To return to a release that cannot read the state, run `{PROGRAM} service stop {id}`, replace {} with a \
          backup that this release wrote, and repeat this command with --allow-format-change. Later changes are then lost",
         state_dir.display()
     );
     let refuse = |reason: String, fix: &str| {
-        Error::Refused(format!("release {digest:.12} is refused: {reason}\nThe {role} stays on {current}. {fix}"))
+        Error::Refused(format!("release {digest:.12} is refused: {reason}\nThe {id} stays on {current}. {fix}"))
     };
     // The host, or the release that installed the service, may have had no need for the profile.
     apparmor::install(&installation.layout, Account::get(installation.user())?)?;
@@ -139,14 +144,14 @@ fn check_and_switch(installation: &mut Installation, digest: Sha256, options: Op
 fn switch(installation: &mut Installation, release: Release, timeout: Duration) -> Result<()> {
     releases::select(&installation.layout, release.sha256)?;
     if let Err(error) = installation.restart(timeout) {
-        let (role, old, reason) = (installation.layout.role, installation.current(), runtime::error_chain(&error));
+        let (id, old, reason) = (&installation.layout.id, installation.current(), runtime::error_chain(&error));
         let undone = releases::select(&installation.layout, old.sha256)
             .and_then(|()| installation.restart(timeout.max(MIN_UNDO_TIMEOUT)));
         let result = match undone {
-            Ok(()) => format!("The switch was undone, and the {role} runs {old} again"),
+            Ok(()) => format!("The switch was undone, and the {id} runs {old} again"),
             Err(error) => format!(
-                "The {role} is DOWN. The previous release {old} failed too: {}\nFix the cause, or restore a backup of {}, \
-                 and run `{PROGRAM} service restart {role}`",
+                "The {id} is DOWN. The previous release {old} failed too: {}\nFix the cause, or restore a backup of {}, \
+                 and run `{PROGRAM} service restart {id}`",
                 runtime::error_chain(&error),
                 installation.state_dir().display()
             ),

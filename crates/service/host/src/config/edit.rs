@@ -20,6 +20,18 @@ impl Setting {
         Self { key: key.to_owned(), values }
     }
 
+    /// The name of the flag.
+    #[must_use]
+    pub fn key(&self) -> &str {
+        &self.key
+    }
+
+    /// The values of the flag.
+    #[must_use]
+    pub fn values(&self) -> &[String] {
+        &self.values
+    }
+
     fn toml_value(&self) -> String {
         match &self.values[..] {
             [] => "true".to_owned(),
@@ -95,7 +107,7 @@ pub(crate) fn apply(path: &Path, mut content: Vec<u8>, settings: &[Setting]) -> 
     Ok(content)
 }
 
-fn parse(content: &[u8]) -> Option<(&str, DeTable<'_>)> {
+pub(crate) fn parse(content: &[u8]) -> Option<(&str, DeTable<'_>)> {
     let text = std::str::from_utf8(content).ok()?.trim_start_matches('\u{feff}');
     Some((text, DeTable::parse(text).ok()?.into_inner()))
 }

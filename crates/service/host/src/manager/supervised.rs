@@ -2,7 +2,7 @@
 
 use super::{STOP_TIMEOUT, ServiceManager, ServiceSpec, Status};
 use crate::error::{Error, Result};
-use crate::layout::Layout;
+use crate::layout::ServiceLayout;
 use crate::supervisor::{self, Request, StartRequest};
 use crate::{files, process};
 use runtime::IoContext;
@@ -18,11 +18,11 @@ const LOG_TAIL_BYTES: usize = 8 << 10;
 const LOG_TAIL_LINES: usize = 15;
 
 pub(super) struct Supervised {
-    layout: Layout,
+    layout: ServiceLayout,
 }
 
 impl Supervised {
-    pub(super) fn new(layout: Layout) -> Self {
+    pub(super) fn new(layout: ServiceLayout) -> Self {
         Self { layout }
     }
 

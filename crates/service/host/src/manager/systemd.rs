@@ -4,7 +4,7 @@ mod units;
 
 use super::{POLL_INTERVAL, Phase, STOP_TIMEOUT, ServiceManager, ServiceSpec, Status};
 use crate::error::{Error, Result};
-use crate::layout::Layout;
+use crate::layout::ServiceLayout;
 use crate::{files, process, vm_resources};
 use runtime::IoContext;
 use socket_handover::successor;
@@ -22,25 +22,27 @@ const CGROUP_MOUNT: &str = "/sys/fs/cgroup";
 const EARLIER_VMS_CGROUP: &str = "earlier";
 
 pub(super) struct Systemd {
-    layout: Layout,
+    layout: ServiceLayout,
     unit: String,
     vm_unit: String,
     bus: Bus,
 }
 
 impl Systemd {
-    pub(super) fn new(layout: Layout) -> Self {
-        let (unit, vm_unit) = (layout.unit_name(), vm_resources::unit_name(layout.role));
+    pub(super) fn new(layout: ServiceLayout) -> Self {
+        let (unit, vm_unit) = (layout.unit_name(), vm_resources::unit_name(&layout.id));
         Self { unit, vm_unit, layout, bus: Bus::new(REQUEST_TIMEOUT) }
     }
 
     /// The path and the content of each unit file.
-    fn unit_files(&self, spec: &ServiceSpec) -> [(PathBuf, String); 2] {
-        let role = self.layout.role;
-        [
-            (self.layout.unit_file(&self.vm_unit), units::vm_unit(role, spec)),
-            (self.layout.unit_file(&self.unit), units::server_unit(role, spec)),
-        ]
+    fn unit_files(&self, spec: &ServiceSpec) -> Vec<(PathBuf, String)> {
+        let id = &self.layout.id;
+        let mut files = Vec::new();
+        if id.kind().runs_vms() {
+            files.push((self.layout.unit_file(&self.vm_unit), units::vm_unit(id, spec)));
+        }
+        files.push((self.layout.unit_file(&self.unit), units::server_unit(id, spec)));
+        files
     }
 
     fn has_current_files(&self, spec: &ServiceSpec) -> Result<bool> {
@@ -79,7 +81,7 @@ impl Systemd {
     /// Moves the VMs out of the cgroup in which an earlier definition has started the server. systemd keeps a unit in
     /// its old slice until its cgroup is empty, and the server cannot limit new VMs from there.
     fn empty_earlier_cgroup(&self) -> Result<()> {
-        let (server, role) = (self.state(&self.unit)?, self.layout.role);
+        let server = self.state(&self.unit)?;
         let server_dir = PathBuf::from(format!("{CGROUP_MOUNT}{}", server.control_group));
         let is_earlier = server_dir == Path::new(CGROUP_MOUNT).join("system.slice").join(&self.unit);
         if !is_earlier || !server_dir.exists() || !self.layout.unit_file(&self.vm_unit).exists() {
@@ -90,7 +92,7 @@ impl Systemd {
         while self.state(&self.vm_unit)?.has_job && started.elapsed() < REQUEST_TIMEOUT {
             std::thread::sleep(POLL_INTERVAL);
         }
-        let target = vm_resources::cgroup_dir(role).join(EARLIER_VMS_CGROUP);
+        let target = vm_resources::delegated_cgroup(&self.layout.id).join(EARLIER_VMS_CGROUP);
         if !target.exists() {
             fs::create_dir(&target).path_context("create the cgroup", &target)?;
         }
@@ -137,7 +139,7 @@ impl ServiceManager for Systemd {
             files::remove(&self.layout.unit_file(unit))?;
             self.bus.reset_failed(unit)?;
         }
-        self.bus.stop(&vm_resources::slice_name(self.layout.role))?;
+        self.bus.stop(&vm_resources::slice_name(&self.layout.id))?;
         Ok(self.bus.reload()?)
     }
 

@@ -1,7 +1,7 @@
 //! Restarts the process of a deleted HostProcess, and records the outcome as an Event.
 
-use crate::layout::Role;
-use crate::process::{Child, HostProcess, ProcessType};
+use crate::process::{Child, ProcessType, ServiceProcess};
+use crate::service_id::ServerKind;
 use api::host_process::{GROUP, KIND, VERSION};
 use controller_runtime::{ApiKind, Client};
 use os_linux::process::Process;
@@ -22,11 +22,11 @@ pub(super) enum Restart {
 }
 
 /// Decides how to restart a process. The error explains why nothing would start it again.
-pub(super) fn plan(role: Role, kind: ProcessType) -> Result<Restart, &'static str> {
-    match (kind, role) {
+pub(super) fn plan(server: ServerKind, kind: ProcessType) -> Result<Restart, &'static str> {
+    match (kind, server) {
         (ProcessType::Server, _) => Ok(Restart::Server),
-        (ProcessType::Vm, Role::Gateway) => Ok(Restart::Node),
-        (ProcessType::Vm, Role::Bidder) => {
+        (ProcessType::Vm, ServerKind::Gateway) => Ok(Restart::Node),
+        (ProcessType::Vm, _) => {
             Err("a rented VM and its disk end with this process; use `bidder terminate` to end its contract")
         }
         (ProcessType::Network, _) => Err("running VMs cannot connect to another network process; replace the VMs"),
@@ -36,9 +36,9 @@ pub(super) fn plan(role: Role, kind: ProcessType) -> Result<Restart, &'static st
     }
 }
 
-pub(super) async fn handle_deletion(client: &Client, process: &HostProcess, children: &[Child]) {
+pub(super) async fn handle_deletion(client: &Client, process: &ServiceProcess, children: &[Child]) {
     let name = process.object_name();
-    let restart = match plan(process.role, process.kind) {
+    let restart = match plan(process.service.kind(), process.kind) {
         Ok(restart) => restart,
         Err(reason) => {
             let message = format!("Recreated the deleted object without a restart, because {reason}");
@@ -61,7 +61,7 @@ fn restart_server() -> io::Result<()> {
 }
 
 /// Opens the process by its recorded start time, so that a reused PID is never signalled.
-fn terminate_child(process: &HostProcess, children: &[Child]) -> io::Result<()> {
+fn terminate_child(process: &ServiceProcess, children: &[Child]) -> io::Result<()> {
     for child in children.iter().filter(|child| Some(child.id.pid) == process.pid && child.kind == process.kind) {
         if let Some(running) = Process::open(child.id)? {
             running.terminate()?;

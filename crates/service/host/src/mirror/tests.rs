@@ -1,13 +1,14 @@
 use super::restart::{Restart, plan};
 use super::*;
 use crate::process::ProcessType;
+use crate::service_id::ServerKind;
 use controller_runtime::FakeApi;
 use std::sync::Arc;
 
 fn observation(replica: &str, vms: &[(&str, u32)]) -> Observation {
-    let describe = |(name, pid): &(&str, u32)| HostProcess {
+    let describe = |(name, pid): &(&str, u32)| ServiceProcess {
         name: format!("gateway-vm-{name}"),
-        role: Role::Gateway,
+        service: ServerKind::Gateway.into(),
         manager: ManagerKind::Supervisor,
         kind: ProcessType::Vm,
         phase: Phase::Running,
@@ -25,13 +26,14 @@ async fn update(mirror: &mut Mirror, client: &Client, observation: &Observation)
     deleted.iter().filter_map(|process| process.pid).collect()
 }
 
-async fn delete(client: &Client, process: &HostProcess) {
+async fn delete(client: &Client, process: &ServiceProcess) {
     client.dynamic(api_kind()).delete("", &process.object_name(), &DeleteOptions::default()).await.unwrap();
 }
 
 #[tokio::test]
 async fn a_deletion_restarts_only_the_process_that_the_object_reported_and_only_once() {
-    let (client, mut mirror) = (Client::new(Arc::new(FakeApi::default()), "root"), Mirror::new(Role::Gateway));
+    let (client, mut mirror) =
+        (Client::new(Arc::new(FakeApi::default()), "root"), Mirror::new(ServerKind::Gateway.into()));
     let running = observation("a", &[("first", 1), ("second", 2)]);
     assert!(update(&mut mirror, &client, &running).await.is_empty());
     delete(&client, &running.processes[0]).await;
@@ -48,7 +50,7 @@ async fn a_deletion_restarts_only_the_process_that_the_object_reported_and_only_
 async fn replicas_with_the_same_host_name_leave_each_others_objects() {
     let client = Client::new(Arc::new(FakeApi::default()), "root");
     let observations = [observation("a", &[("first", 1)]), observation("b", &[("second", 2)])];
-    let mut mirrors = [Mirror::new(Role::Gateway), Mirror::new(Role::Gateway)];
+    let mut mirrors = [Mirror::new(ServerKind::Gateway.into()), Mirror::new(ServerKind::Gateway.into())];
     for _ in 0..2 {
         for (mirror, observation) in mirrors.iter_mut().zip(&observations) {
             assert!(update(mirror, &client, observation).await.is_empty());
@@ -59,6 +61,6 @@ async fn replicas_with_the_same_host_name_leave_each_others_objects() {
 
 #[test]
 fn a_rented_vm_is_never_stopped() {
-    assert_eq!(plan(Role::Gateway, ProcessType::Vm), Ok(Restart::Node));
-    assert!(plan(Role::Bidder, ProcessType::Vm).unwrap_err().contains("bidder terminate"));
+    assert_eq!(plan(ServerKind::Gateway, ProcessType::Vm), Ok(Restart::Node));
+    assert!(plan(ServerKind::Bidder, ProcessType::Vm).unwrap_err().contains("bidder terminate"));
 }

@@ -57,9 +57,9 @@ pub(crate) fn spawn(
 pub(super) fn run(spec: &str) -> Result<()> {
     let spec: ServiceSpec = serde_json::from_str(spec).context("parse the service definition")?;
     let (names, sockets) = receive_sockets().context("receive the stored sockets")?;
-    if let Some(role) = spec.vm_resources {
+    if let Some(id) = &spec.vm_resources {
         // This fails in most containers. The server then reports the weaker confinement that it has.
-        let _ = vm_resources::grant(role, &spec.user);
+        let _ = vm_resources::grant(id, &spec.user);
     }
     switch_account(&spec.user)?;
     // This follows the switch, which clears the setting.

@@ -1,31 +1,37 @@
-//! The unit files of a role: one for the server, and one that holds the cgroups of its VMs.
+//! The unit files of a service: one for the server, and one that holds the cgroups of its VMs.
 
-use crate::layout::Role;
 use crate::manager::{MAX_STORED_SOCKETS, RESTART_DELAY, STOP_TIMEOUT, ServiceSpec};
+use crate::service_id::ServiceId;
 use crate::supervisor::{GRANT, SUBCOMMAND};
 use crate::vm_resources;
 
-pub(super) fn server_unit(role: Role, spec: &ServiceSpec) -> String {
+pub(super) fn server_unit(id: &ServiceId, spec: &ServiceSpec) -> String {
     let program = spec.program.to_string_lossy();
     let words = std::iter::once(&*program).chain(spec.arguments.iter().map(String::as_str));
     let command = words.map(quote).collect::<Vec<_>>().join(" ");
     let (user, restart_delay, stop_timeout) = (&spec.user, RESTART_DELAY.as_secs(), STOP_TIMEOUT.as_secs());
-    let (vm_unit, slice) = (vm_resources::unit_name(role), vm_resources::slice_name(role));
-    let grant_command = [&*program, SUBCOMMAND, GRANT, &role.to_string(), user].map(quote).join(" ");
+    let slice = vm_resources::slice_name(id);
+    let mut dependencies = "network-online.target".to_owned();
+    let mut grant = String::new();
+    if id.kind().runs_vms() {
+        dependencies = format!("{dependencies} {}", vm_resources::unit_name(id));
+        let command = [&*program, SUBCOMMAND, GRANT, &id.to_string(), user].map(quote).join(" ");
+        grant = format!(
+            "# Only this command runs as root. It fails with a release that lacks it.\nExecStartPre=-+{command}\n"
+        );
+    }
     format!(
-        "# Written by `socialweb-computer install {role}`. To change it, use `systemctl edit`.
+        "# Written by `socialweb-computer install {id}`. To change it, use `systemctl edit`.
 [Unit]
-Description=socialweb-computer {role}
-Wants=network-online.target {vm_unit}
-After=network-online.target {vm_unit}
+Description=socialweb-computer {id}
+Wants={dependencies}
+After={dependencies}
 # Never stop restarting: systemd closes the stored sockets of a failed unit.
 StartLimitIntervalSec=0
 
 [Service]
 Type=notify
-# Only this command runs as root. It fails with a release that lacks it.
-ExecStartPre=-+{grant_command}
-ExecStart={command}
+{grant}ExecStart={command}
 User={user}
 Slice={slice}
 AmbientCapabilities=CAP_NET_BIND_SERVICE
@@ -48,12 +54,12 @@ WantedBy=multi-user.target
     )
 }
 
-pub(super) fn vm_unit(role: Role, spec: &ServiceSpec) -> String {
-    let (user, slice) = (&spec.user, vm_resources::slice_name(role));
+pub(super) fn vm_unit(id: &ServiceId, spec: &ServiceSpec) -> String {
+    let (user, slice) = (&spec.user, vm_resources::slice_name(id));
     format!(
-        "# Written by `socialweb-computer install {role}`. To change it, use `systemctl edit`.
+        "# Written by `socialweb-computer install {id}`. To change it, use `systemctl edit`.
 [Unit]
-Description=VMs of the socialweb-computer {role}
+Description=VMs of the socialweb-computer {id}
 # systemd cannot start this unit again while a VM runs in it.
 RefuseManualStop=yes
 
@@ -90,6 +96,27 @@ mod tests {
         let (program, user) = ("/opt/server".into(), "server".into());
         let spec = ServiceSpec { program, arguments, user, home: "/".into(), vm_resources: None };
         let expected = r#"ExecStart=/opt/server --state "/srv/50%% of \"$$HOME\"\\x""#;
-        assert!(server_unit(Role::Gateway, &spec).lines().any(|line| line == expected));
+        assert!(server_unit(&"gateway".parse().unwrap(), &spec).lines().any(|line| line == expected));
+    }
+
+    #[test]
+    fn a_named_bidder_has_its_own_slice_and_a_requester_has_no_vm_unit() {
+        let spec = ServiceSpec {
+            program: "/p".into(),
+            arguments: Vec::new(),
+            user: "u".into(),
+            home: "/".into(),
+            vm_resources: None,
+        };
+        let bidder = server_unit(&"bidder@large-2".parse().unwrap(), &spec);
+        for line in [
+            "Slice=system-socialweb-bidder_large_2.slice",
+            "Wants=network-online.target socialweb-computer-bidder-large-2-vms.service",
+            r#"ExecStartPre=-+/p supervise grant-vm-resources "bidder@large-2" u"#,
+        ] {
+            assert!(bidder.lines().any(|actual| actual == line), "{bidder}");
+        }
+        let requester = server_unit(&"requester".parse().unwrap(), &spec);
+        assert!(!requester.contains("vms.service") && !requester.contains("ExecStartPre"), "{requester}");
     }
 }
