@@ -59,6 +59,8 @@ pub struct Options {
     pub public: Option<PublicConfig>,
     /// The key of an [`AdmissionToken`](crate::AdmissionToken) for [`PublicConfig::Relay`]. The default is in the vault.
     pub ingress_key: Option<atproto::SigningKey>,
+    /// The image of plain VMs, if the bidder downloads it. It replaces [`Config::guest_image`].
+    pub remote_image: Option<bidder::RemoteImage>,
     /// The size of the cache of the guest images that requesters name, in MiB. The default is 16 GiB.
     pub image_cache_mib: Option<u32>,
     /// The limits on the time for which VMs run.

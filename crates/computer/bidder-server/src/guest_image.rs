@@ -2,10 +2,13 @@
 //!
 //! A *bidder* rents out this host's VMs. Without an image, it runs only the nodes of clusters.
 
+use crate::Config;
 use anyhow::{Context, Result};
+use atproto::HttpClient;
+use bidder::RemoteImage;
 use market_protocol::records::Resources;
 use microvm::{GuestImage, HostProvider};
-use runtime::{BackoffOptions, TaskPolicy, TaskSet};
+use runtime::{Backoff, BackoffOptions, TaskPolicy, TaskSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -14,6 +17,9 @@ use tokio::sync::watch;
 /// The memory that systemd, cloud-init and the guest agent need together.
 const MIN_MEMORY_MIB: u32 = 256;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The location of a downloaded image in the state directory.
+const DOWNLOAD_DIRECTORY: &str = "downloaded-image";
+const MAX_DOWNLOAD_DELAY: Duration = Duration::from_secs(3600);
 
 // Requesters see these messages, so they name no path.
 const NOT_CONFIGURED: &str = "this bidder runs only cluster nodes, because it has no guest image; its operator can \
@@ -21,6 +27,7 @@ const NOT_CONFIGURED: &str = "this bidder runs only cluster nodes, because it ha
 const NOT_BUILT: &str = "this bidder has no guest image yet; build one with `socialweb-computer bidder image build`";
 /// Requesters repeat their invitation after a refusal that contains "try again".
 const LOADING: &str = "this bidder is loading its guest image; try again in a few seconds";
+const NOT_DOWNLOADED: &str = "this bidder has not downloaded its guest image yet";
 const UNUSABLE: &str = "this bidder's guest image is unusable; the bidder's log has the cause";
 const CHANGED: &str = "this bidder's guest image has changed; its operator must restart the bidder";
 
@@ -63,6 +70,44 @@ impl CurrentImage {
             loaded => current.set(loaded),
         }
         Ok(current)
+    }
+
+    /// Verifies the stored copy of `remote`. If there is no intact one, a task downloads the image while the bidder
+    /// serves its nodes and its running VMs.
+    pub(super) async fn open_remote(
+        remote: RemoteImage,
+        config: &Config,
+        provider: &Arc<HostProvider>,
+        tasks: &mut TaskSet,
+    ) -> Self {
+        let current = Self(watch::Sender::new(Err(NOT_DOWNLOADED)));
+        let path = config.state_dir.join(DOWNLOAD_DIRECTORY);
+        let loader = Loader { path, sha256: Some(remote.sha256().to_owned()), provider: provider.clone() };
+        if let Ok(image) = loader.load().await {
+            current.set(Ok(image));
+            return current;
+        }
+        let http = HttpClient::new(config.identity.http.clone());
+        let target = current.clone();
+        server_base::tasks::spawn_until_shutdown(tasks, "guest image", move || {
+            let download = target.clone().download(remote.clone(), http.clone(), loader.clone());
+            async move {
+                download.await;
+                Ok(())
+            }
+        });
+        current
+    }
+
+    async fn download(self, remote: RemoteImage, http: HttpClient, loader: Loader) {
+        tracing::info!(sha256 = remote.sha256(), "downloading the guest image; declining plain VMs meanwhile");
+        let options = BackoffOptions { initial: Duration::from_secs(1), max: MAX_DOWNLOAD_DELAY, ..Default::default() };
+        let mut backoff = Backoff::new(options);
+        while let Err(error) = remote.download(&http, &loader.path).await {
+            tracing::warn!(%error, "cannot download --guest-image; retrying");
+            tokio::time::sleep(backoff.next_delay()).await;
+        }
+        self.set(loader.load().await);
     }
 
     /// Checks that a VM of this size can boot the image. The error is sent to the requester.

@@ -56,7 +56,10 @@ impl Host {
                 "--memory exceeds the memory that this host has for VMs; lower it, or set --memory-overcommit"
             );
         }
-        let image = CurrentImage::open(config.guest_image.as_ref(), &provider, has_vms, tasks).await?;
+        let image = match &options.remote_image {
+            Some(remote) => CurrentImage::open_remote(remote.clone(), config, &provider, tasks).await,
+            None => CurrentImage::open(config.guest_image.as_ref(), &provider, has_vms, tasks).await?,
+        };
         let mut can_start_vms = true;
         if config.machines.prepare {
             tracing::info!("preparing the guest image");

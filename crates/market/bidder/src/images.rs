@@ -4,10 +4,12 @@
 //! is a directory named after its digest, which appears atomically once the files are verified. To make room, the cache
 //! evicts the least recently used images that no VM uses.
 
+mod remote;
 mod source;
 #[cfg(test)]
 mod tests;
 
+pub use remote::RemoteImage;
 pub(crate) use source::Source;
 
 use crate::ImageCacheOptions;

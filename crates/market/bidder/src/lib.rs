@@ -31,6 +31,7 @@ mod vms;
 mod webrtc;
 mod write_budget;
 
+pub use images::RemoteImage;
 pub use lifetimes::Lifetimes;
 pub use options::{Dependencies, GeneralVms, HostCheck, ImageCacheOptions, Options};
 pub use service::Bidder;

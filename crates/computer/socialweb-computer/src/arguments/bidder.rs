@@ -204,15 +204,34 @@ pub(crate) struct PublicFlags {
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Guest image")]
 pub(crate) struct GuestImageFlags {
-    /// The directory of an image from `bidder image build`. Without it, the bidder runs only the nodes of clusters
-    #[arg(long, value_name = "DIR")]
+    /// The directory of an image from `bidder image build`, or its URL. Without it, the bidder runs only the nodes of clusters
+    #[arg(long, value_name = "DIR|URL")]
     pub(crate) guest_image: Option<PathBuf>,
-    /// The digest that `bidder image build` printed. The bidder refuses any other image
+    /// The digest that `bidder image build` printed. The bidder refuses any other image. A URL needs it, or the suffix #DIGEST
     #[arg(long, value_name = "HEX", value_parser = parse_sha256, requires = "guest_image")]
     pub(crate) guest_image_sha256: Option<String>,
     /// The disk space for images that requesters name by URL. With 0, the bidder declines them [default: 16Gi]
     #[arg(long, value_name = "SIZE", value_parser = parse_cache_size, requires = "guest_image")]
     pub(crate) image_cache_size: Option<u32>,
+}
+
+impl GuestImageFlags {
+    /// Returns the image to download, if `--guest-image` is a URL.
+    pub(crate) fn remote_image(&self) -> anyhow::Result<Option<bidder::RemoteImage>> {
+        let location = self.guest_image.as_deref().and_then(|path| path.to_str());
+        let Some(url) = location.filter(|text| text.contains("://")) else { return Ok(None) };
+        let (url, digest) = match (url.split_once('#'), self.guest_image_sha256.as_deref()) {
+            (Some((url, digest)), None) => (url, digest.trim_start_matches("sha256:")),
+            (None, Some(digest)) => (url, digest),
+            (None, None) => {
+                anyhow::bail!("a --guest-image URL needs --guest-image-sha256, which `bidder image build` prints")
+            }
+            (Some(_), Some(_)) => anyhow::bail!("--guest-image already has a digest; omit --guest-image-sha256"),
+        };
+        bidder::RemoteImage::new(url, digest)
+            .map(Some)
+            .map_err(|error| anyhow::anyhow!("invalid --guest-image: {error}"))
+    }
 }
 
 fn parse_write_limits(text: &str) -> Result<WriteLimits, String> {

@@ -36,6 +36,8 @@ pub(crate) fn read_config(paths: &Paths, file: &Path) -> Result<(Config, Options
 pub(crate) fn optional_settings(flags: &BidderOptions) -> Options {
     let flags = flags.clone().with_preset().with_joined_relays();
     let mut options = Options::default();
+    // `bidder_config` reports an invalid URL.
+    options.remote_image = flags.image.remote_image().unwrap_or_default();
     options.image_cache_mib = flags.image.image_cache_size;
     let listen = |address| PublicConfig::Listen { address, url: flags.public.public_url.clone() };
     let relay = flags.public.ingress_relay.clone().map(PublicConfig::Relay);
@@ -57,6 +59,7 @@ pub(crate) fn bidder_config(paths: &Paths, flags: BidderOptions) -> Result<Confi
     let flags = flags.with_preset().with_joined_relays();
     let state_dir = paths.state()?;
     flags.print_warnings();
+    let image_directory = if flags.image.remote_image()?.is_some() { None } else { flags.image.guest_image.clone() };
     Ok(Config {
         log: log(&flags.log_format, flags.log.as_deref())?,
         policy: market::policy::load(&flags.policy).context("invalid --policy")?,
@@ -73,7 +76,7 @@ pub(crate) fn bidder_config(paths: &Paths, flags: BidderOptions) -> Result<Confi
         relays: flags.relays,
         jetstreams: flags.jetstreams,
         full_firehose: flags.market_full_firehose,
-        guest_image: flags.image.guest_image.map(|directory| GuestImageConfig {
+        guest_image: image_directory.map(|directory| GuestImageConfig {
             directory,
             sha256: flags.image.guest_image_sha256,
             reload: false,

@@ -29,11 +29,14 @@ pub(crate) struct Source {
 }
 
 /// The files of an image, with the sizes that its server has announced.
-pub(super) struct Listing(Vec<(PinnedFile, u64)>);
+pub(super) struct Listing {
+    pub(super) manifest: Vec<u8>,
+    files: Vec<(PinnedFile, u64)>,
+}
 
 impl Listing {
     pub(super) fn bytes(&self) -> u64 {
-        self.0.iter().fold(0, |sum, (_, bytes)| sum.saturating_add(*bytes))
+        self.files.iter().fold(0, |sum, (_, bytes)| sum.saturating_add(*bytes))
     }
 }
 
@@ -41,14 +44,19 @@ impl Source {
     /// Returns the image that a request names, if any.
     pub(crate) fn of(vm: &Vm) -> Result<Option<Self>, ImageError> {
         let Some(image) = &vm.image else { return Ok(None) };
-        let sha256 = image["sha256"].as_str().filter(|text| is_digest(text));
-        let sha256 = sha256.ok_or_else(|| refused("its sha256 must be 64 lower-case hexadecimal digits"))?;
-        let url = image["url"].as_str().filter(|text| text.len() <= MAX_URL_BYTES);
+        Self::parse(image["url"].as_str().unwrap_or_default(), image["sha256"].as_str().unwrap_or_default()).map(Some)
+    }
+
+    pub(super) fn parse(url: &str, sha256: &str) -> Result<Self, ImageError> {
+        if !is_digest(sha256) {
+            return Err(refused("its sha256 must be 64 lower-case hexadecimal digits"));
+        }
+        let url = Some(url).filter(|text| text.len() <= MAX_URL_BYTES);
         let url = url.map(|text| text.strip_suffix("/image.json").unwrap_or(text));
         let is_plain = |url: &Url| matches!(url.scheme(), "https" | "http") && url.query().is_none();
         let directory = url.and_then(|text| text.parse().ok()).filter(is_plain);
         let directory = directory.ok_or_else(|| refused("its url must be an https URL without a query"))?;
-        Ok(Some(Self { directory, sha256: sha256.into() }))
+        Ok(Self { directory, sha256: sha256.into() })
     }
 
     /// Verifies the manifest, and checks that the server has each file. Does not download them.
@@ -75,12 +83,12 @@ impl Source {
         if files[0].1.saturating_add(files[1].1) > MAX_BOOT_BYTES {
             return Err(refused(format!("its kernel and initramfs exceed {} MiB", MAX_BOOT_BYTES >> 20)));
         }
-        Ok(Listing(files))
+        Ok(Listing { manifest: response.body.to_vec(), files })
     }
 
     /// Downloads the files into `dir`, verifies them and fsyncs them. Writes no more than the listed sizes.
     pub(super) async fn download(&self, http: &HttpClient, listing: &Listing, dir: &Path) -> Result<(), ImageError> {
-        for (PinnedFile { file: name, sha256: expected, .. }, bytes) in &listing.0 {
+        for (PinnedFile { file: name, sha256: expected, .. }, bytes) in &listing.files {
             let mut body = self.open(http, name).await?;
             let mut file = BufWriter::with_capacity(WRITE_BUFFER_BYTES, tokio::fs::File::create(dir.join(name)).await?);
             let (mut digest, mut remaining) = (Context::new(&SHA256), *bytes);
