@@ -5,10 +5,11 @@
 use anyhow::{Context, Result, ensure};
 use durable_files::AtomicFile;
 use serde::{Deserialize, Serialize};
-use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 use tokio::net::TcpListener;
+
+pub(super) use server_base::ports::bind_preferred;
 
 const FILE_NAME: &str = "bidder.json";
 const FORMAT_VERSION: u32 = 1;
@@ -81,15 +82,4 @@ impl Ports {
     pub(super) fn bind_api_port(&mut self) -> Result<TcpListener> {
         bind_preferred(LOOPBACK, &mut self.api)
     }
-}
-
-/// Binds `port` if it is free and otherwise any port, and updates `port`.
-pub(super) fn bind_preferred(ip: IpAddr, port: &mut u16) -> Result<TcpListener> {
-    let listener = match socket_handover::bind((ip, *port).into()) {
-        Err(error) if error.kind() == ErrorKind::AddrInUse => socket_handover::bind((ip, 0).into()),
-        listener => listener,
-    };
-    let listener = listener.with_context(|| format!("cannot listen on {ip}"))?;
-    *port = listener.local_addr()?.port();
-    Ok(listener)
 }

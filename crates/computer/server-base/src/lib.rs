@@ -18,6 +18,7 @@ pub mod log;
 pub mod machines;
 pub mod ownership;
 pub mod peers;
+pub mod ports;
 pub mod providers;
 pub mod relay_exposure;
 pub mod simulated_nodes;

@@ -2,7 +2,7 @@
 
 mod hosting;
 
-pub(crate) use hosting::{Api, Listener};
+pub(crate) use hosting::{Api, Listener, base_params, cluster_objects, workspaces};
 
 use apimachinery::builtin;
 use apimachinery::definition::ResourceDefinition;

@@ -51,7 +51,7 @@ impl EmbeddedRequester {
     pub async fn start(
         directory: &Path,
         repository: Repository,
-        Options { resolver, relays, jetstreams, bidders, links }: Options,
+        options: Options,
         tasks: &mut TaskSet,
     ) -> Result<Self> {
         private_directory(directory)?;
@@ -63,6 +63,18 @@ impl EmbeddedRequester {
                 .await?
                 .build(),
         );
+        Self::start_on(client, vault, repository, options, rental::Options::default(), tasks).await
+    }
+
+    /// Like [`Self::start`], with the contracts in the API server of `client`.
+    pub(crate) async fn start_on(
+        client: controller_runtime::Client,
+        vault: Arc<dyn Vault>,
+        repository: Repository,
+        Options { resolver, relays, jetstreams, bidders, links }: Options,
+        rental_options: rental::Options,
+        tasks: &mut TaskSet,
+    ) -> Result<Self> {
         let endpoint = link_key::bind(&*vault, links).await?;
 
         let sources = market::Sources::new(relays.clone(), jetstreams, Vec::new()).streams();
@@ -76,7 +88,7 @@ impl EmbeddedRequester {
         let contracts = contracts.context("cannot load the market contracts")?;
         contracts.start(tasks);
 
-        let mut options = rental::Options::default();
+        let mut options = rental_options;
         options.ticket = (!endpoint.options().relays.is_empty()).then(|| endpoint.ticket().to_string());
         options.relay_ca_pem.clone_from(&endpoint.options().relay_ca_pem);
         let rentals = Rentals::start(contracts, vault, options, tasks).await.context("cannot load the rentals")?;

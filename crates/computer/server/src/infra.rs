@@ -14,18 +14,12 @@ pub(super) fn start(
     client: &Client,
     informers: &Informers,
     rentals: rental::Rentals,
-    vaults: vault::clusters::ClusterVaults,
-    gateway: &gateway::Options,
+    vaults: Option<vault::clusters::ClusterVaults>,
+    public_url: String,
     tasks: &mut TaskSet,
 ) -> infra::Handle {
     let options = infra::Options::new(rentals.contracts().network().sources().unwrap_or_default().streams());
-    let public_url = atproto::http::origin(&gateway.public_url);
-    infra::start_with_vaults(
-        infra::Dependencies { client, informers, rentals, public_url },
-        Some(vaults),
-        options,
-        tasks,
-    )
+    infra::start_with_vaults(infra::Dependencies { client, informers, rentals, public_url }, vaults, options, tasks)
 }
 
 /// Returns the OAuth scopes for Infra records, and for the AtprotoRecords of the operator's `collections`.

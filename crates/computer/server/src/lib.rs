@@ -5,7 +5,7 @@
 //! | --- | --- |
 //! | The control plane, with its optional gateway and SSH gateway | [`run`] as a process, [`start`] inside another program |
 //! | The bidder, which rents out this host's VMs | [`bidder::run`], [`bidder::start`] |
-//! | The requester of one account, without a gateway | [`embedded_requester`] |
+//! | The requester of one account, without a gateway | [`requester_server::run`] as a process, [`embedded_requester`] inside a command |
 //!
 //! To add a component to the control plane, give it a module with a `start` function, add its
 //! configuration to [`Options`], and call `start` in `wiring.rs`.
@@ -55,6 +55,7 @@ mod rentals;
 mod renting;
 mod replication;
 mod request_log;
+pub mod requester_server;
 mod retained_logs;
 #[cfg(test)]
 mod schemas;

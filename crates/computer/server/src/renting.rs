@@ -159,8 +159,15 @@ pub(super) async fn start(
     });
     crate::settings::renting::follow_defaults(&core.application, requester.clone(), rentals.clone(), tasks);
     component.report_address(names::REQUESTER, &link.ticket);
-    let infra =
-        super::infra::start(client, informers, rentals.clone(), core.api.secrets.vaults.clone(), gateway, tasks);
+    let public_url = atproto::http::origin(&gateway.public_url);
+    let infra = super::infra::start(
+        client,
+        informers,
+        rentals.clone(),
+        Some(core.api.secrets.vaults.clone()),
+        public_url,
+        tasks,
+    );
     crate::settings::renting::follow_infra(&core.application, infra.clone(), tasks).await;
     let guest_calls =
         GuestCalls::start(contracts.clone(), requester.guest_api(), rentals.guest_api(), core.peers.clone(), tasks);

@@ -39,6 +39,7 @@ pub(crate) mod remote;
 pub(crate) mod renting;
 pub(crate) mod replicas;
 pub(crate) mod request;
+pub(crate) mod requester;
 pub(crate) mod secret;
 pub(crate) mod serve;
 mod server_settings;
@@ -49,7 +50,7 @@ pub(crate) mod store;
 mod tests;
 pub(crate) mod token;
 pub(crate) mod trust;
-mod units;
+pub(crate) mod units;
 pub(crate) mod vault;
 pub(crate) mod vmm;
 pub(crate) mod webhook;
@@ -144,6 +145,9 @@ pub(crate) enum Command {
     Market(MarketCommand),
     /// Rent out this host's VMs on the compute market
     Bidder(bidder::BidderArguments),
+    /// Keep your Infra objects and rented VMs on this host, without a gateway
+    #[command(subcommand)]
+    Requester(requester::RequesterCommand),
     /// Run the control plane: API server, controllers and this host's microVMs
     #[command(mut_args(help::hide_unless_common))]
     #[command(after_help = "These are the common flags. --help lists all.", after_long_help = "")]
@@ -151,7 +155,7 @@ pub(crate) enum Command {
     /// Run a link relay, an ingress relay or an AT Protocol relay
     #[command(subcommand)]
     Relay(RelayCommand),
-    /// Install, upgrade and inspect the gateway or the bidder as a service of this host
+    /// Install, upgrade and inspect a gateway, bidder or requester as a service of this host
     #[command(subcommand)]
     Service(service::ServiceCommand),
     /// Check the DNS records, ports, certificates, relays, host and backups of a server, and suggest fixes

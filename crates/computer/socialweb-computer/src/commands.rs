@@ -29,6 +29,7 @@ pub(crate) mod refresh_kernel;
 pub(crate) mod registry;
 pub(crate) mod relay;
 pub(crate) mod request;
+pub(crate) mod requester;
 mod requests;
 pub(crate) mod secret;
 pub(crate) mod service;

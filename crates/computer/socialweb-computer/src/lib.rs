@@ -70,6 +70,7 @@ fn run(paths: &Paths, output: Format, command: Command) -> anyhow::Result<ExitCo
             }
             BidderCommand::Image(command) => commands::guest_image::run(paths, output, command),
         },
+        Command::Requester(command) => block_on(commands::requester::run(paths, output, command)),
         Command::Serve(command) => {
             serve::withhold_capabilities_from_children();
             // Best effort: `SCHED_BATCH` keeps woken controllers from preempting request handlers.

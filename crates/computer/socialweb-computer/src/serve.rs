@@ -5,6 +5,7 @@ mod config;
 mod config_file;
 mod domain;
 pub(crate) mod guest_account;
+pub(crate) mod requester;
 pub(crate) mod service;
 mod setup;
 #[cfg(test)]
@@ -19,7 +20,7 @@ use crate::arguments::{MachineOptions, ServeOptions};
 use crate::paths::Paths;
 use anyhow::Result;
 use clap::FromArgMatches;
-use host::Role;
+use host::ServerKind;
 use microvm::HostOptions;
 use std::path::Path;
 use std::process::ExitCode;
@@ -56,7 +57,7 @@ pub(crate) fn read_setup(paths: &Paths, file: &Path) -> Result<Option<Setup>> {
 
 fn read_flags(paths: &Paths, file: &Path) -> Result<(Paths, ServeOptions)> {
     let (paths, file) = (paths.to_absolute()?, std::path::absolute(file)?);
-    let matches = config_file::load(&file, &config_file::read(&file, Role::Gateway)?, &[])?;
+    let matches = config_file::load(&file, &config_file::read(&file, ServerKind::Gateway)?, &[])?;
     Ok((paths, ServeOptions::from_arg_matches(&matches)?))
 }
 

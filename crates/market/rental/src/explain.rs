@@ -7,8 +7,8 @@ use market_protocol::requester::{Contract, Outcome};
 /// The number of bidders whose responses are quoted.
 const MAX_RESPONSES: usize = 3;
 
-pub(crate) const SIGN_IN_REQUIRED: &str =
-    "the account's sign-in has expired or does not permit renting; sign in to the web console again";
+pub(crate) const SIGN_IN_REQUIRED: &str = "the account's sign-in has expired or does not permit renting; sign in to the web console again, or run \
+     `requester sign-in`";
 
 pub(crate) fn outcome(contract: &Contract, outcome: Outcome) -> String {
     let cause = &contract.message;

@@ -222,11 +222,13 @@ impl ServiceHost {
 
 impl Drop for ServiceHost {
     fn drop(&mut self) {
-        for role in ["gateway", "bidder"] {
+        for entry in fs::read_dir(self.path("/opt/socialweb-computer")).into_iter().flatten().flatten() {
+            let role = entry.file_name().display().to_string();
+            let id = role.replacen('-', "@", 1);
             if let Ok(log) = fs::read_to_string(self.path(&format!("/var/log/socialweb-computer/{role}/server.log"))) {
                 eprintln!("--- log of the {role}:\n{log}");
             }
-            if let Err(error) = self.run(&format!("uninstall {role} --kill-vms")).and_then(CommandOutput::ok) {
+            if let Err(error) = self.run(&format!("uninstall {id} --kill-vms")).and_then(CommandOutput::ok) {
                 eprintln!("cannot uninstall the {role}: {error:#}");
             }
         }

@@ -210,24 +210,28 @@ fn registry_options(config: &Config, tunnels: Arc<TunnelHub>) -> registry::Optio
 fn base_objects(config: &Config, advertised: SocketAddr) -> BaseObjects {
     let ingress_class = config.ingress.is_some().then(ingress::default_class);
     Box::new(move |ca_pem| {
-        let mut objects = base::objects(&BaseParams {
-            root_ca_pem: ca_pem.to_owned(),
-            kubernetes_ip: KUBERNETES_SERVICE_IP,
-            dns_ip: DNS_SERVICE_IP,
-            api_server: address_from_guest(advertised),
-            service_network: registry::Options::default().service_network,
-        });
+        let mut objects = base::objects(&base_params(ca_pem, advertised));
         objects.extend(ingress_class);
         external_secrets::add_roles(&mut objects);
         objects
     })
 }
 
-fn cluster_objects() -> GroupResource {
+pub(crate) fn base_params(ca_pem: &str, advertised: SocketAddr) -> BaseParams {
+    BaseParams {
+        root_ca_pem: ca_pem.to_owned(),
+        kubernetes_ip: KUBERNETES_SERVICE_IP,
+        dns_ip: DNS_SERVICE_IP,
+        api_server: address_from_guest(advertised),
+        service_network: registry::Options::default().service_network,
+    }
+}
+
+pub(crate) fn cluster_objects() -> GroupResource {
     GroupResource { group: api::GROUP.to_owned(), resource: "clusters".to_owned() }
 }
 
-fn workspaces() -> GroupResource {
+pub(crate) fn workspaces() -> GroupResource {
     GroupResource { group: api::TENANCY_GROUP.to_owned(), resource: "workspaces".to_owned() }
 }
 

@@ -10,6 +10,9 @@ pub(crate) struct DoctorOptions {
     /// The server to check
     #[arg(default_value = "gateway")]
     pub(crate) role: Role,
+    /// The name of the bidder, if it was installed with one
+    #[arg(long, value_name = "NAME", conflicts_with = "state_dir")]
+    pub(crate) name: Option<String>,
     /// The configuration to check if the server is down [default: that of the installed server]
     #[arg(long, value_name = "FILE", value_parser = super::existing_file)]
     pub(crate) config_file: Option<PathBuf>,

@@ -80,7 +80,7 @@ impl LinkArguments {
 }
 
 /// Returns the memory of this host, or the limit of the container in which this process runs.
-fn memory_bytes() -> u64 {
+pub(crate) fn memory_bytes() -> u64 {
     let host = rustix::system::sysinfo();
     let container_limit = std::fs::read_to_string("/sys/fs/cgroup/memory.max").unwrap_or_default();
     let container_bytes = container_limit.trim().parse().unwrap_or(u64::MAX);

@@ -4,6 +4,7 @@ use super::ServeOptions;
 use super::bidder::BidderOptions;
 use super::link::LinkArguments;
 use super::request::{BackendFlags, VmFlags};
+use super::requester::RequesterOptions;
 use clap::ValueEnum;
 use std::fmt::Debug;
 use std::str::FromStr;
@@ -87,6 +88,18 @@ impl BidderOptions {
     }
 }
 
+impl RequesterOptions {
+    pub(crate) fn apply_preset(&mut self) {
+        let Some(servers) = self.market_preset.map(MarketPreset::servers) else { return };
+        servers.fill_link(&mut self.link);
+        fill_list(&mut self.relays, servers.market_relays);
+        fill_list(&mut self.jetstreams, servers.jetstreams);
+        fill(&mut self.stun_server, servers.stun_server);
+        fill(&mut self.ingress_relay, servers.ingress_relay);
+        fill(&mut self.sign_in_relay, servers.ingress_relay);
+    }
+}
+
 impl BackendFlags {
     /// `vm` is the VM that the command rents, if it rents one.
     pub(crate) fn apply_preset(&mut self, vm: Option<&mut VmFlags>) -> anyhow::Result<()> {
@@ -132,6 +145,19 @@ mod tests {
         let VmCommand::Run(mut new) = options.command else { panic!("not run") };
         options.backend.apply_preset(Some(&mut new.vm))?;
         Ok((options.backend, new.vm))
+    }
+
+    #[test]
+    fn a_requester_takes_its_servers_from_the_preset() {
+        let words = "socialweb-computer requester run --account a.test --market-preset public".split(' ');
+        let (_, command) = arguments::parse(words.map(std::ffi::OsString::from)).unwrap();
+        let Command::Requester(arguments::requester::RequesterCommand::Run(flags)) = command else {
+            panic!("{command:?}")
+        };
+        let config = crate::serve::requester::config("/state".into(), *flags).unwrap();
+        assert_eq!(config.relays.len(), PUBLIC.market_relays.len());
+        assert_eq!(config.links.relays.len(), PUBLIC.link_relays.len());
+        assert_eq!(config.sign_in_relay, Some(parse(PUBLIC.ingress_relay)));
     }
 
     #[test]

@@ -188,6 +188,9 @@ pub(crate) struct SessionFlags {
 pub(crate) struct BackendFlags {
     #[command(flatten)]
     pub(crate) remote: RemoteFlags,
+    /// Rent through the requester on this host, from `requester run` or `service install requester`
+    #[arg(long, global = true, conflicts_with_all = ["gateway", "account", "password_file", "relays", "jetstreams", "market_preset"])]
+    pub(crate) requester: bool,
     /// Rent as this handle or DID, without a gateway [default: the account of `login`]
     #[arg(long, global = true, value_name = "ACCOUNT", value_parser = AtIdentifier::from_input, conflicts_with = "gateway")]
     pub(crate) account: Option<AtIdentifier>,

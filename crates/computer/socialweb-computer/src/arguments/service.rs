@@ -3,7 +3,7 @@
 use super::ingress::parse_positive_duration;
 use super::server_settings::ServerSettings;
 use clap::{Args, Subcommand};
-use host::{ManagerKind, Role, Sha256};
+use host::{ManagerKind, ServerKind, ServiceId, Sha256};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ pub(crate) enum ServiceCommand {
     Rollback(SwitchFlags),
     #[command(flatten)]
     Units(UnitsCommand),
-    /// Run the gateway or the bidder from a configuration file, as an installed service does
+    /// Run a server from a configuration file, as an installed service does
     Run(RunServiceOptions),
 }
 
@@ -45,14 +45,39 @@ impl TimeoutFlag {
 
 #[derive(Args, Debug)]
 pub(crate) struct OptionalRole {
-    /// The service. Required only if both are installed
-    pub(crate) role: Option<Role>,
+    /// The service: gateway, requester, bidder or bidder@NAME. Required only if several are installed
+    role: Option<ServiceId>,
+    /// The name of the bidder, if it was installed with one
+    #[arg(long, value_name = "NAME", help_heading = "Service")]
+    name: Option<String>,
+}
+
+impl OptionalRole {
+    pub(crate) fn id(&self) -> Result<Option<ServiceId>, host::Error> {
+        let Some(name) = &self.name else { return Ok(self.role.clone()) };
+        self.role.as_ref().unwrap_or(&ServerKind::Bidder.into()).with_name(name).map(Some)
+    }
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct RequiredRole {
+    /// The service: gateway, requester, bidder or bidder@NAME
+    role: ServiceId,
+    /// The name of the bidder, if it was installed with one
+    #[arg(long, value_name = "NAME", help_heading = "Service")]
+    name: Option<String>,
+}
+
+impl RequiredRole {
+    pub(crate) fn id(&self) -> Result<ServiceId, host::Error> {
+        self.name.as_ref().map_or_else(|| Ok(self.role.clone()), |name| self.role.with_name(name))
+    }
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct InstallOptions {
-    /// The server to install
-    pub(crate) role: Role,
+    /// The server to install: gateway, requester, bidder or bidder@NAME
+    pub(crate) role: ServiceId,
     /// TOML file to install as the configuration. Its keys are the server's flags
     #[arg(long, value_name = "FILE", help_heading = "Service")]
     pub(crate) config_file: Option<PathBuf>,
@@ -75,12 +100,12 @@ pub(crate) struct InstallOptions {
 
 #[derive(Args, Debug)]
 pub(crate) struct UninstallOptions {
-    /// The service to remove
-    pub(crate) role: Role,
+    #[command(flatten)]
+    pub(crate) service: RequiredRole,
     /// Also delete its configuration, account, logs, and default state and cache directories, with all clusters in them
     #[arg(long, help_heading = "Removal")]
     pub(crate) purge: bool,
-    /// Kill its running VMs instead of refusing. Their unflushed writes are lost
+    /// Kill its running VMs, or release those of a requester, instead of refusing. Their unflushed writes are lost
     #[arg(long, help_heading = "Removal")]
     pub(crate) kill_vms: bool,
     #[command(flatten)]
@@ -140,9 +165,9 @@ pub(crate) enum UnitsCommand {
 /// The arguments of `service run`. Every later release must accept them, because installed units contain them.
 #[derive(Args, Debug)]
 pub(crate) struct RunServiceOptions {
-    /// The server to run
-    pub(crate) role: Role,
-    /// TOML file whose keys are the flags of `serve` or `bidder run`
+    #[command(flatten)]
+    pub(crate) service: RequiredRole,
+    /// TOML file whose keys are the flags of `serve`, `bidder run` or `requester run`
     #[arg(long, value_name = "FILE", help_heading = "Service")]
     pub(crate) config_file: PathBuf,
     /// Only check the file and the store's format and key, and print this build's version, state format and confinement of VMs as JSON

@@ -41,7 +41,7 @@ pub(crate) struct SignInOptions {
     pub(crate) ingress_relay: Option<ingress_relay::RelayUrl>,
 }
 
-fn parse_https_relay(text: &str) -> Result<ingress_relay::RelayUrl, String> {
+pub(super) fn parse_https_relay(text: &str) -> Result<ingress_relay::RelayUrl, String> {
     let relay: ingress_relay::RelayUrl = text.parse().map_err(|error| format!("{error}"))?;
     if relay.is_https() { Ok(relay) } else { Err("OAuth needs a relay that uses https".to_owned()) }
 }

@@ -5,7 +5,7 @@ use crate::output::{self, Format};
 use crate::paths::Paths;
 use crate::{kubeconfig, serve};
 use anyhow::{Context, Result, anyhow, ensure};
-use host::{Installation, Layout, Role};
+use host::{Installation, Role, ServiceId, ServiceLayout};
 use server::doctor::{self, Finding, Report, Severity};
 use std::path::{Path, PathBuf, absolute};
 use std::process::ExitCode;
@@ -26,17 +26,22 @@ fn find_target(paths: &Paths, options: DoctorOptions) -> Result<Target> {
     let role = options.role;
     let bidder_state = options.bidder_state.state_dir.as_deref();
     ensure!(role == Role::Bidder || bidder_state.is_none(), "--state-dir needs `doctor bidder`; a gateway has --state");
-    let layout = Layout { root: absolute(&options.root).context("invalid --root")?, role };
+    let mut id = ServiceId::from(role);
+    if let Some(name) = &options.name {
+        id = id.with_name(name)?;
+    }
+    let layout = ServiceLayout::new(absolute(&options.root).context("invalid --root")?, id.clone());
     let chosen_state = bidder_state.or(paths.explicit_state()).map(absolute).transpose()?;
     let is_chosen = |service: &Installation| chosen_state.as_deref().is_none_or(|state| state == service.state_dir());
-    if let Some(service) = Installation::open(&layout)?.filter(is_chosen) {
+    if let Some(service) = layout.open()?.filter(is_chosen) {
         return Ok(Target {
             role,
             paths: paths.with_state(service.state_dir().to_owned()).with_cache(service.cache_dir().to_owned()),
             config_file: options.config_file.or(Some(layout.config_file())),
-            start_command: format!("service restart {role}"),
+            start_command: format!("service restart {id}"),
         });
     }
+    ensure!(options.name.is_none(), "no {id} is installed, or --state is not its directory; see `service list`");
     let (paths, start_command) = match role {
         Role::Gateway => (paths.clone(), "serve"),
         Role::Bidder => (options.bidder_state.apply(paths)?, "bidder run"),

@@ -1,11 +1,11 @@
 //! The `vm` commands, which rent plain VMs on the compute market and connect to them with SSH.
 //!
-//! A [`Backend`] keeps the rental: either the gateway that the user is logged in to, or this process. In both cases
-//! the command dials the VM itself, so the gateway does not carry the session.
+//! A [`Backend`] keeps the rental: the gateway that the user is logged in to, this host's requester, or this process.
+//! In each case the command dials the VM itself, so the gateway does not carry the session.
 
 mod backend;
 mod dialer;
-mod files;
+pub(crate) mod files;
 mod gateway;
 pub(crate) mod guest;
 mod lease;
@@ -14,6 +14,7 @@ mod link_settings;
 mod list;
 mod openssh;
 mod plan;
+mod requester;
 mod session;
 mod standalone;
 mod tracker;
@@ -90,6 +91,14 @@ async fn rent(
     flags.apply_preset(Some(&mut vm)).map_err(refused)?;
     let guest_paths = guest::apply(&mut flags, Some(&mut vm)).await?;
     let paths = guest_paths.as_ref().unwrap_or(paths);
+    if flags.requester {
+        if vm.terminal == Some(true) {
+            return Err(refused(anyhow::anyhow!(
+                "--terminal needs a gateway's web console; omit it, and use `vm ssh`"
+            )));
+        }
+        vm.terminal = Some(false);
+    }
     let bidders = resolve_bidders(paths, &flags, &vm).await?;
     let plan = Plan::new(&vm, bidders, flags.account.is_some(), flags.ssh.transport).map_err(refused)?;
     if vm.user_data.is_some() && !quiet {
@@ -118,6 +127,7 @@ async fn resolve_bidders(paths: &Paths, flags: &BackendFlags, vm: &VmFlags) -> R
 async fn open_backend(paths: &Paths, flags: &BackendFlags) -> Result<Box<dyn Backend>> {
     Ok(match &flags.account {
         Some(account) => Box::new(standalone::Standalone::open(paths, flags, account).await?),
+        None if flags.requester => Box::new(requester::LocalRequester::open(paths, flags).await?),
         None => Box::new(gateway::Gateway::new(flags).map_err(refused)?),
     })
 }

@@ -26,7 +26,7 @@ pub(crate) async fn run(paths: &Paths, options: BidderOptions) -> Result<ExitCod
 pub(crate) fn read_config(paths: &Paths, file: &Path) -> Result<(Config, Options)> {
     let paths = paths.to_absolute()?;
     let file = std::path::absolute(file)?;
-    let keys = config_file::read(&file, host::Role::Bidder)?;
+    let keys = config_file::read(&file, host::ServerKind::Bidder)?;
     let flags = BidderOptions::from_arg_matches(&config_file::load(&file, &keys, &[])?)?;
     let options = optional_settings(&flags);
     Ok((bidder_config(&paths, flags)?, options))

@@ -9,7 +9,7 @@ use crate::arguments::serve::ServeCommand;
 use anyhow::{Context, Result};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, FromArgMatches};
-use host::Role;
+use host::ServerKind;
 use host::config::{self, Config};
 use std::path::{Path, absolute};
 
@@ -23,9 +23,9 @@ pub(super) fn resolve(command: ServeCommand) -> Result<ServeOptions> {
     Ok(ServeOptions::from_arg_matches(&load(&file, &config, &[])?)?)
 }
 
-/// Reads the configuration file of `role`.
-pub(super) fn read(file: &Path, role: Role) -> Result<Config> {
-    Ok(Config::parse(file, &config::read(file)?, &flags(role))?)
+/// Reads the configuration file of a server.
+pub(super) fn read(file: &Path, kind: ServerKind) -> Result<Config> {
+    Ok(Config::parse(file, &config::read(file)?, &flags(kind))?)
 }
 
 /// Changes to the directory of `file`, at which its relative paths start, and parses its values.
@@ -36,8 +36,8 @@ pub(super) fn load(file: &Path, config: &Config, extra_arguments: &[String]) -> 
 
 /// Reads `file`, and replaces the keys for which `command_line` has a value other than the default.
 pub(super) fn merge(file: &Path, command_line: &ArgMatches) -> Result<Config> {
-    let mut config = read(file, Role::Gateway)?;
-    for flag in flags(Role::Gateway).get_arguments() {
+    let mut config = read(file, ServerKind::Gateway)?;
+    for flag in flags(ServerKind::Gateway).get_arguments() {
         let id = flag.get_id().as_str();
         let is_given =
             matches!(command_line.value_source(id), Some(ValueSource::CommandLine | ValueSource::EnvVariable));

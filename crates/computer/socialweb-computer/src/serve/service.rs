@@ -1,8 +1,9 @@
-//! `service run`: runs the gateway or the bidder from a configuration file. An installed service runs this command.
+//! `service run`: runs a server from a configuration file. An installed service runs this command.
 
-use super::{bidder, config_file, server_config};
+use super::{bidder, config_file, requester, server_config};
 use crate::arguments::ServeOptions;
 use crate::arguments::bidder::{BidderOptions, StateDirFlag};
+use crate::arguments::requester::RequesterOptions;
 use crate::arguments::service::RunServiceOptions;
 use crate::arguments::vault::OPENBAO_DIRECTORY;
 use crate::paths::Paths;
@@ -10,7 +11,7 @@ use crate::{kubeconfig, output};
 use anyhow::{Context, Result};
 use clap::{Args, FromArgMatches};
 use host::process::{Child, ProcessType};
-use host::{BuildInfo, Role, vm_resources};
+use host::{BuildInfo, ServerKind, ServiceId, vm_resources};
 use server::encryption;
 use std::path::Path;
 use std::process::ExitCode;
@@ -23,19 +24,20 @@ const STATE_FORMAT: u32 = 2;
 /// Runs the command.
 pub(crate) fn run(paths: &Paths, options: &RunServiceOptions) -> Result<ExitCode> {
     super::withhold_capabilities_from_children();
-    let role = options.role;
+    let id = &options.service.id()?;
     let mut delegation = microvm::Delegation::default();
-    delegation.user_namespace = Some(vm_resources::user_namespace_file(role));
-    delegation.cgroup = Some(vm_resources::cgroup_dir(role));
+    delegation.user_namespace = Some(vm_resources::delegated_user_namespace(id));
+    delegation.cgroup = Some(vm_resources::delegated_cgroup(id));
     delegation.apply();
+    let has_explicit_state = paths.explicit_state().is_some();
     // The default state directory may belong to `serve`, which says nothing about a bidder's file.
-    let uses_bidder_default = role == Role::Bidder && options.check && paths.explicit_state().is_none();
+    let uses_bidder_default = id.kind() == ServerKind::Bidder && options.check && !has_explicit_state;
     let paths =
         if uses_bidder_default { StateDirFlag::default().apply(paths)? } else { paths.clone() }.to_absolute()?;
     let file = std::path::absolute(&options.config_file)?;
-    let keys = config_file::read(&file, role)?;
-    match role {
-        Role::Gateway => {
+    let keys = config_file::read(&file, id.kind())?;
+    match id.kind() {
+        ServerKind::Gateway => {
             let flags = ServeOptions::from_arg_matches(&config_file::load(&file, &keys, &[])?)?;
             if options.check {
                 let server_options = super::server_options(&flags)?;
@@ -52,9 +54,9 @@ pub(crate) fn run(paths: &Paths, options: &RunServiceOptions) -> Result<ExitCode
             }
             // Best effort: `SCHED_BATCH` keeps woken controllers from preempting request handlers.
             let _ = os_linux::sched::set_batch_policy();
-            crate::block_on(with_mirror(&paths, role, super::run(&paths, flags.into())))
+            crate::block_on(with_mirror(&paths, id, super::run(&paths, flags.into())))
         }
-        Role::Bidder => {
+        ServerKind::Bidder => {
             let state_flag = format!("--state-dir={}", paths.state()?.display());
             let flags = BidderOptions::from_arg_matches(&config_file::load(&file, &keys, &[state_flag])?)?;
             if options.check {
@@ -64,16 +66,29 @@ pub(crate) fn run(paths: &Paths, options: &RunServiceOptions) -> Result<ExitCode
                 settings.validate(&config)?;
                 return check(&paths, config.key_file.as_deref());
             }
-            crate::block_on(with_mirror(&paths, role, bidder::run(&paths, flags)))
+            crate::block_on(with_mirror(&paths, id, bidder::run(&paths, flags)))
         }
+        ServerKind::Requester => {
+            let flags = RequesterOptions::from_arg_matches(&config_file::load(&file, &keys, &[])?)?;
+            let paths = if has_explicit_state { paths } else { paths.with_state(requester::state_dir(&paths)?) };
+            let config = requester::config(paths.state()?, flags)?;
+            if options.check {
+                config.validate()?;
+                return check(&paths, config.key_file.as_deref());
+            }
+            crate::block_on(with_mirror(&paths, id, requester::run(config)))
+        }
+        other => unreachable!("{other:?} has no server"),
     }
 }
 
 /// Returns the flags of a server, which are the keys of its configuration file.
-pub(crate) fn flags(role: Role) -> clap::Command {
-    match role {
-        Role::Gateway => ServeOptions::augment_args(clap::Command::new("serve")),
-        Role::Bidder => BidderOptions::augment_args(clap::Command::new("bidder run")),
+pub(crate) fn flags(kind: ServerKind) -> clap::Command {
+    match kind {
+        ServerKind::Gateway => ServeOptions::augment_args(clap::Command::new("serve")),
+        ServerKind::Bidder => BidderOptions::augment_args(clap::Command::new("bidder run")),
+        ServerKind::Requester => RequesterOptions::augment_args(clap::Command::new("requester run")),
+        other => unreachable!("{other:?} has no flags"),
     }
 }
 
@@ -120,11 +135,15 @@ fn print_build() -> Result<ExitCode> {
 }
 
 /// Runs a server, and publishes its HostProcess objects meanwhile.
-async fn with_mirror(paths: &Paths, role: Role, server: impl Future<Output = Result<ExitCode>>) -> Result<ExitCode> {
+async fn with_mirror(
+    paths: &Paths,
+    id: &ServiceId,
+    server: impl Future<Output = Result<ExitCode>>,
+) -> Result<ExitCode> {
     let admin_kubeconfig = paths.admin_kubeconfig()?;
     let connect = move || Ok(kubeconfig::client(&admin_kubeconfig)?);
     // The vault's controller publishes the OpenBao process, also for a server that is not installed.
-    let mirror = host::mirror::run(role, paths.state()?, list_qemu_processes, connect);
+    let mirror = host::mirror::run_for_service(id.clone(), paths.state()?, list_qemu_processes, connect);
     let mirror = runtime::spawn(async move {
         tokio::select! {
             _ = mirror => {}

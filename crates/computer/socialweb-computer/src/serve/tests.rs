@@ -12,7 +12,7 @@ use crate::arguments::{self, Command, ServeOptions};
 use crate::paths::Paths;
 use anyhow::Result;
 use clap::FromArgMatches;
-use host::Role;
+use host::ServerKind;
 use server::Config;
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -42,7 +42,7 @@ impl Directory {
     }
 
     fn bidder(&self) -> Result<server::bidder::Config> {
-        let matches = read(&self.path("config.toml"), Role::Bidder)?.matches(&[])?;
+        let matches = read(&self.path("config.toml"), ServerKind::Bidder)?.matches(&[])?;
         bidder_config(&self.parse(&[])?.0, BidderOptions::from_arg_matches(&matches)?)
     }
 
@@ -133,7 +133,7 @@ fn the_check_rejects_an_unusable_firecracker() {
     let check = |keys: &str| {
         let base = "cpus = 1\nmemory = '1Gi'\ndisk = '20Gi'\nlink-relay = 'https://link.test'\naccount = 'bidder.test'";
         let directory = Directory::with_file(&format!("{base}\nfirecracker = '/bin/echo'\n{keys}"));
-        let matches = read(&directory.path("config.toml"), Role::Bidder)?.matches(&[])?;
+        let matches = read(&directory.path("config.toml"), ServerKind::Bidder)?.matches(&[])?;
         super::bidder::optional_settings(&BidderOptions::from_arg_matches(&matches)?).validate(&directory.bidder()?)
     };
     check("vmm = 'qemu'").unwrap();

@@ -18,9 +18,10 @@ pub(super) const SIGN_IN_REQUIRED: &str = "SignInRequired";
 impl From<market::Error> for Problem {
     fn from(error: market::Error) -> Self {
         match error.kind {
-            ErrorKind::Forbidden => {
-                Self::new(SIGN_IN_REQUIRED, format!("sign in to the web console again to sync records ({error})"))
-            }
+            ErrorKind::Forbidden => Self::new(
+                SIGN_IN_REQUIRED,
+                format!("sign in to the web console again to sync records, or run `requester sign-in` ({error})"),
+            ),
             _ => Self::new(UNAVAILABLE, error.message),
         }
     }

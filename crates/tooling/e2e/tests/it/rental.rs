@@ -16,6 +16,7 @@ mod public_urls;
 mod records;
 mod request_command;
 mod requested_image;
+mod requester_server;
 mod secrets;
 mod ssh_gateway;
 mod termination;

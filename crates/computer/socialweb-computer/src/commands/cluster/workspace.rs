@@ -13,6 +13,7 @@ use api::kcp::tenancy::is_path;
 use atproto::xrpc::Call;
 use controller_runtime::ApiKind;
 use serde_json::{Value, json};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 /// Runs one of the commands.
@@ -33,10 +34,15 @@ pub(crate) async fn run(paths: &Paths, output: Format, command: WorkspaceCommand
     let access = response["kubeconfig"].as_str().and_then(Access::parse);
     let access = access.context("the response contains no valid kubeconfig")?;
     let text = kubeconfig::render(&context, &access.url, &access.ca_pem, user, &access.credential);
+    write_kubeconfig(output, &text, file, lifetime)
+}
+
+/// Prints a kubeconfig that is valid for `lifetime` seconds, or merges it into `file`.
+pub(crate) fn write_kubeconfig(output: Format, text: &str, file: Option<PathBuf>, lifetime: u32) -> Result<ExitCode> {
     match file {
-        None => output.print(&json!({"kubeconfig": text}), || printable(&text))?,
+        None => output.print(&json!({"kubeconfig": text}), || printable(text))?,
         Some(file) => {
-            let context = kubeconfig::merge_into_file(&file, &text)?;
+            let context = kubeconfig::merge_into_file(&file, text)?;
             output.print(&json!({"file": file.to_string_lossy(), "context": context}), || {
                 let (file, minutes) = (file.display(), lifetime.div_ceil(60));
                 printable(&format!("wrote {file}, valid for {minutes} minutes; its current context is {context}"))

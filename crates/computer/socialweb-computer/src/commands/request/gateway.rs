@@ -22,7 +22,7 @@ use std::time::Duration;
 /// The time for which the gateway holds a poll. It is below the HTTP client's timeout.
 const POLL_SECONDS: u32 = 10;
 /// Limits the request rate if the gateway answers polls at once.
-const MIN_POLL_INTERVAL: Duration = Duration::from_millis(500);
+pub(super) const MIN_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) struct Gateway {
     session: Session,

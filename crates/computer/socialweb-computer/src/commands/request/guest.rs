@@ -97,9 +97,9 @@ pub(crate) fn allowed_network(config: &GuestAccountConfig) -> Option<&'static st
 
 /// In a VM that may rent, replaces `flags` with those of the VM's account, and returns the paths of its state.
 ///
-/// Does nothing if the user has selected an account or a gateway.
+/// Does nothing if the user has selected an account, a requester or a gateway.
 pub(super) async fn apply(flags: &mut BackendFlags, vm: Option<&mut VmFlags>) -> Result<Option<Paths>> {
-    if flags.account.is_some() || flags.remote.selected_gateway()?.is_some() {
+    if flags.requester || flags.account.is_some() || flags.remote.selected_gateway()?.is_some() {
         return Ok(None);
     }
     let Some(config) = read_config()? else { return Ok(None) };

@@ -8,8 +8,8 @@ use crate::serve::service::flags;
 use anyhow::{Context, Result};
 use atproto::AtIdentifier;
 use host::config::Setting;
-use host::install::{Options, install_with};
-use host::{Installation, Layout, Role};
+use host::install::Options;
+use host::{Installation, ServerKind, ServiceLayout};
 use market::trust::Change;
 use microvm::GuestImage;
 use std::io::IsTerminal;
@@ -18,58 +18,58 @@ use std::path::Path;
 const GUEST_IMAGE_DIRECTORY: &str = "var/lib/socialweb-computer/guest-image";
 const INGRESS_RELAY_QUESTION: &str = "An ingress relay gives the bidder a public URL. You can then sign in by QR code, for 2 \
     years instead of 14 days, and other implementations can rent VMs with secrets.\nURL of an ingress relay (optional)";
-const NEW_CONFIG: &str = "# Each key is a flag of `socialweb-computer bidder run`, without the leading dashes.
-# Apply changes with `socialweb-computer service restart bidder`.
-
-";
 
 /// Returns whether to ask questions. Without `--guided`, that is only where the command would otherwise fail.
-pub(super) fn is_wanted(options: &InstallOptions, layout: &Layout) -> bool {
-    let has_config = options.config_file.is_some() || layout.config_file().exists();
+pub(super) fn is_wanted(options: &InstallOptions, layout: &ServiceLayout, settings: &[Setting]) -> bool {
+    let has_config = options.config_file.is_some() || layout.config_file().exists() || !settings.is_empty();
     let has_terminal = std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
-    layout.role == Role::Bidder && (options.guided || has_terminal && !has_config)
+    layout.id.kind() == ServerKind::Bidder && (options.guided || has_terminal && !has_config)
 }
 
 /// Installs the bidder. Returns the installation, and whether the server was started or restarted.
-pub(super) fn install(paths: &Paths, layout: &Layout, options: &Options) -> Result<(Installation, bool)> {
+pub(super) fn install(
+    paths: &Paths,
+    layout: &ServiceLayout,
+    options: &Options,
+    mut settings: Vec<Setting>,
+) -> Result<(Installation, bool)> {
     let (mut answers, mut options, installed_file) = (Answers::default(), options.clone(), layout.config_file());
-    let new_config = tempfile::NamedTempFile::new()?;
-    if options.config_file.is_none() && !installed_file.exists() {
-        std::fs::write(&new_config, NEW_CONFIG)?;
-        options.config_file = Some(new_config.path().to_owned());
-    }
-    let config = read_config(options.config_file.as_ref().unwrap_or(&installed_file));
-    let settings = block_on(ask_for_settings(&config, &mut answers))?;
-    let (mut installation, mut is_changed) = install_with(layout, &options, &settings, &flags(Role::Bidder))?;
+    let mut config = read_config(options.config_file.as_ref().unwrap_or(&installed_file));
+    config.extend(settings.iter().map(|setting| (setting.key().to_owned(), setting.values().to_vec().into())));
+    settings.extend(block_on(ask_for_settings(&config, &mut answers))?);
+    let (mut installation, mut is_changed) = layout.install(&options, &settings, &flags(ServerKind::Bidder))?;
     let paths = paths.with_state(installation.state_dir().to_owned());
-    let resume = "the bidder is installed; `service install bidder --guided` continues its setup";
+    let resume = || format!("the bidder is installed; `service install {} --guided` continues its setup", layout.id);
 
-    block_on(sign_in(&paths, &mut answers)).context(resume)?;
+    block_on(sign_in(&paths, &mut answers)).with_context(resume)?;
     if !config.contains_key("guest-image")
-        && let Some(image) = choose_image(layout, &mut answers).context(resume)?
+        && let Some(image) = choose_image(layout, &mut answers).with_context(resume)?
     {
         let settings = [
             Setting::new("guest-image", vec![image.dir().to_string_lossy().into_owned()]),
             Setting::new("guest-image-sha256", vec![image.sha256().to_string()]),
         ];
         options.config_file = None;
-        (installation, _) = install_with(layout, &options, &settings, &flags(Role::Bidder)).context(resume)?;
+        (installation, _) = layout.install(&options, &settings, &flags(ServerKind::Bidder)).with_context(resume)?;
         is_changed = true;
     }
-    block_on(vouch(&paths, &mut answers)).context(resume)?;
+    block_on(vouch(&paths, &mut answers)).with_context(resume)?;
     Ok((installation, is_changed))
 }
 
 /// Returns the commands that complete the setup of a bidder that was installed without questions.
 pub(super) fn next_steps(installation: &Installation) -> String {
-    let config = read_config(&installation.layout().config_file());
+    let config = read_config(&installation.service().config_file());
     let state = installation.state_dir().display();
     let mut steps = Vec::new();
     if config.contains_key("account") && !config.contains_key("password-file") {
         steps.push(format!("sign in:          socialweb-computer bidder sign-in --state-dir {state}"));
     }
     if !config.contains_key("guest-image") {
-        steps.push("offer plain VMs:  socialweb-computer service install bidder --guided".to_owned());
+        steps.push(format!(
+            "offer plain VMs:  socialweb-computer service install {} --guided",
+            installation.service().id
+        ));
     }
     steps.push(format!("trust a tenant:   socialweb-computer bidder vouch ACCOUNT --state-dir {state}"));
     format!("\n\nnext steps\n  {}", steps.join("\n  "))
@@ -81,7 +81,7 @@ fn block_on<T>(step: impl Future<Output = Result<T>>) -> Result<T> {
 }
 
 /// Returns no keys for an invalid file, which the installation then reports.
-fn read_config(file: &Path) -> toml::Table {
+pub(super) fn read_config(file: &Path) -> toml::Table {
     std::fs::read_to_string(file).ok().and_then(|text| text.parse().ok()).unwrap_or_default()
 }
 
@@ -102,7 +102,7 @@ async fn ask_for_settings(config: &toml::Table, answers: &mut Answers) -> Result
         ]);
     }
     questions.retain(|(key, ..)| *key != "ingress-relay" || !config.contains_key("public-listen"));
-    if config.contains_key("join") {
+    if config.contains_key("join") || config.contains_key("market-preset") {
         questions.retain(|(key, ..)| !key.ends_with("-relay"));
     }
     let mut settings = Vec::new();
@@ -126,7 +126,7 @@ async fn ask_for_settings(config: &toml::Table, answers: &mut Answers) -> Result
 
 /// Applies the parser of the flag `key`.
 fn check_value(key: &'static str, value: &str) -> Result<(), clap::Error> {
-    let command = flags(Role::Bidder);
+    let command = flags(ServerKind::Bidder);
     let flag = command.get_arguments().find(|flag| flag.get_long() == Some(key));
     let parser = flag.expect("each question sets a flag").get_value_parser().clone();
     let command = clap::Command::new("").arg(clap::Arg::new(key).long(key).value_parser(parser));
@@ -145,13 +145,16 @@ async fn sign_in(paths: &Paths, answers: &mut Answers) -> Result<()> {
     Ok(())
 }
 
-fn choose_image(layout: &Layout, answers: &mut Answers) -> Result<Option<GuestImage>> {
+fn choose_image(layout: &ServiceLayout, answers: &mut Answers) -> Result<Option<GuestImage>> {
     eprintln!("\nWithout a guest image, the bidder runs the nodes of clusters, but no plain VMs.");
     let question = "Guest image: `build` (needs mmdebstrap and some minutes), the directory of an image, or `none`";
+    // A build must not replace the image that another bidder has pinned.
+    let suffix = layout.id.name().map(|name| format!("-{name}")).unwrap_or_default();
+    let build_directory = layout.root.join(format!("{GUEST_IMAGE_DIRECTORY}{suffix}"));
     loop {
         let image = match block_on(answers.ask(question, "none"))?.as_str() {
             "none" => return Ok(None),
-            "build" => guest_image::build_default(&layout.root.join(GUEST_IMAGE_DIRECTORY)),
+            "build" => guest_image::build_default(&build_directory),
             directory => GuestImage::load(&std::path::absolute(directory)?, None).map_err(Into::into),
         };
         match image {

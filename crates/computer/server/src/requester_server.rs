@@ -1,0 +1,198 @@
+//! The server that keeps the Infra objects and the rented VMs of one account, without a gateway.
+//!
+//! It adds an API server on loopback and the `infra` controllers to the [embedded requester](crate::embedded_requester).
+//! The account has a workspace, as on a gateway, but no clusters.
+
+mod account;
+mod calls;
+mod handler;
+mod profile;
+mod state_file;
+
+pub use self::calls::{Call, Connection, NotRunning, Servers, Status};
+pub use self::state_file::is_state_dir;
+
+use self::account::Account;
+use self::handler::{CallHandler, Running};
+use self::state_file::StateFile;
+use crate::embedded_requester::{self, EmbeddedRequester};
+use anyhow::{Context, Result, ensure};
+use atproto::{AtIdentifier, Secret, Url};
+use controller_runtime::{Client, InformerOptions, Informers, LogicalClusters};
+use ingress_relay::RelayUrl;
+use runtime::{Shutdown, TaskSet};
+use server_base::api_profile::{controller_user, root_client};
+use server_base::credential::{self, AdminKubeconfigIssuer};
+use server_base::log::LogConfig;
+use server_base::tasks::SHUTDOWN_TIMEOUT;
+use server_base::{addresses, encryption, files, ports, stores};
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use transport::tcp::Listener;
+use vault::Vault;
+
+/// Stands for a gateway's URL in the account's public index of Infra records. It does not reveal the host.
+const WRITER_URL: &str = "urn:socialweb-computer:requester";
+
+/// The configuration of a requester.
+#[non_exhaustive]
+pub struct Config {
+    /// The absolute path of the requester's own state directory.
+    pub state_dir: PathBuf,
+    /// The log.
+    pub log: LogConfig,
+    /// The file with the keys that encrypt the store. The default is generated in the state directory.
+    pub key_file: Option<PathBuf>,
+    /// The account that rents.
+    pub account: AtIdentifier,
+    /// Its password. Without one, its owner signs in with OAuth.
+    pub password: Option<Secret>,
+    /// The ingress relay that publishes the sign-in page, which makes the requester a confidential OAuth client.
+    pub sign_in_relay: Option<RelayUrl>,
+    /// The collections besides vouches to which a sign-in requests access, for AtprotoRecords.
+    pub record_collections: Vec<atproto::Nsid>,
+    /// The servers that commands use too.
+    pub servers: Servers,
+    /// The AT Protocol relays that list bidders and stream their records.
+    pub relays: Vec<Url>,
+    /// The Jetstream servers to stream records from, instead of the relays.
+    pub jetstreams: Vec<Url>,
+    /// The bidders to invite even if no relay lists them.
+    pub bidders: Vec<AtIdentifier>,
+    /// The iroh endpoint, at which VMs fetch their secrets.
+    pub links: links::Options,
+    /// The defaults and limits of rentals.
+    pub rentals: rental::Options,
+}
+
+impl Config {
+    /// Returns a configuration that knows no bidder yet.
+    pub fn new(
+        state_dir: PathBuf,
+        log: LogConfig,
+        account: AtIdentifier,
+        servers: Servers,
+        links: links::Options,
+    ) -> Self {
+        Self {
+            state_dir,
+            log,
+            key_file: None,
+            account,
+            password: None,
+            sign_in_relay: None,
+            record_collections: Vec::new(),
+            servers,
+            relays: Vec::new(),
+            jetstreams: Vec::new(),
+            bidders: Vec::new(),
+            links,
+            rentals: rental::Options::default(),
+        }
+    }
+
+    /// Makes the checks that need no network. It writes no file.
+    pub fn validate(&self) -> Result<()> {
+        self.log.validate()?;
+        crate::infra::scopes(&self.record_collections)?;
+        ensure!(
+            !self.relays.is_empty() || !self.bidders.is_empty(),
+            "a requester needs --market-preset, --market-relay or --market-bidder to find bidders"
+        );
+        StateFile::read(&self.state_dir).map(drop)
+    }
+}
+
+/// Runs a requester until SIGINT or SIGTERM. Its VMs keep running, and the next start adopts them.
+pub async fn run(config: Config) -> Result<()> {
+    config.log.init()?;
+    config.validate()?;
+    let shutdown = Shutdown::new();
+    shutdown.trigger_on_signals().context("cannot handle signals")?;
+    let mut tasks = TaskSet::new(shutdown.clone());
+    let started = shutdown.unless_triggered(Box::pin(start(config, &mut tasks))).await.transpose();
+    if matches!(started, Ok(Some(()))) {
+        socket_handover::notify_ready();
+        server_base::tasks::spawn_heap_trimming(&mut tasks);
+        tracing::info!("the requester is ready");
+    } else {
+        shutdown.trigger();
+    }
+    let stopped = tasks.join(SHUTDOWN_TIMEOUT).await.context("the requester stopped");
+    started.and(stopped)
+}
+
+async fn start(config: Config, tasks: &mut TaskSet) -> Result<()> {
+    let state_dir = &config.state_dir;
+    files::private_directory(state_dir)?;
+    let mut state = StateFile::read(state_dir)?;
+    // The file must precede the store, which would otherwise look like that of another server.
+    state.save(state_dir)?;
+    let store =
+        encryption::open_store_with(state_dir, config.key_file.as_deref(), stores::small_store_options()).await?;
+    let vault: Arc<dyn Vault> = Arc::new(vault::Embedded::new(store.clone()));
+    let resolver = config.servers.resolver()?;
+    let account = Account::open(&config, &mut state, &resolver, &vault, tasks).await?;
+    let mut bidders = Vec::new();
+    for bidder in &config.bidders {
+        bidders.push(state.resolve(&resolver, bidder).await.context("invalid --market-bidder")?);
+    }
+    let listener = ports::bind_preferred(Ipv4Addr::LOCALHOST.into(), &mut state.api_port)?;
+    let address = listener.local_addr()?;
+    state.save(state_dir)?;
+
+    let handler = Arc::new(CallHandler::default());
+    let server = profile::open(store, address, handler.clone()).await?;
+    let workspace = server.accounts().ensure(account.did().as_str(), None).await?;
+    let options = embedded_requester::Options {
+        resolver,
+        relays: config.relays,
+        jetstreams: config.jetstreams,
+        bidders,
+        links: config.links,
+    };
+    let sources = market::Sources::new(options.relays.clone(), options.jetstreams.clone(), options.bidders.clone());
+    let mut rental_options = config.rentals;
+    rental_options.market_servers = Some(rental::MarketServers {
+        plc_url: config.servers.plc_url.clone(),
+        handle_resolver: config.servers.handle_resolver.clone(),
+        relays: sources.relays.clone(),
+        jetstreams: sources.jetstreams.clone(),
+        bidders: sources.bidders.clone(),
+    });
+    let repository = account.repository.clone();
+    let EmbeddedRequester { rentals, endpoint } =
+        EmbeddedRequester::start_on(root_client(&server), vault, repository, options, rental_options, tasks).await?;
+    tasks.on_shutdown("link endpoint", async move { endpoint.close().await });
+    rentals.contracts().network().set_sources(sources);
+    rentals.contracts().network().set_stun_server(config.servers.stun_server.clone());
+    start_controllers(&server, rentals.clone(), tasks);
+
+    let kubeconfig = state_dir.join(files::ADMIN_KUBECONFIG);
+    let issuer = AdminKubeconfigIssuer::new(&server, address);
+    files::tolerate_full_disk(issuer.refresh(&kubeconfig).await)?;
+    credential::spawn_renewal(tasks, issuer, kubeconfig);
+    handler.start(Running {
+        account,
+        account_id: workspace.spec.cluster.context("the account's workspace has no logical cluster")?,
+        rentals,
+        servers: config.servers,
+        server: server.clone(),
+        api_url: addresses::local_url(address),
+    });
+    server.spawn_on(Listener::from(listener), tasks);
+    Ok(())
+}
+
+fn start_controllers(server: &apiserver::Server, rentals: rental::Rentals, tasks: &mut TaskSet) {
+    let client = Client::wildcard(Arc::new(server.local(controller_user())));
+    let informers = Arc::new(Informers::new(&client, InformerOptions::default()));
+    crate::infra::start(&client, &informers, rentals, None, WRITER_URL.to_owned(), tasks);
+    // A workspace needs the standard controllers for namespaces, CRDs and owner references.
+    let ca_pem = server.administration().certificate_authority();
+    controllers::run(&client, &informers, controllers::Options::new(crate::api_server::definitions(), ca_pem), tasks);
+    server.observe_controllers(&informers, tasks);
+    informers.start(tasks);
+    server.spawn_event_expiry(tasks);
+}

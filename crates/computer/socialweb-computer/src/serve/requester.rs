@@ -1,0 +1,46 @@
+//! Runs the requester, and converts its flags to its configuration.
+
+use super::config::log;
+use crate::arguments::requester::RequesterOptions;
+use crate::commands::request::files;
+use crate::paths::Paths;
+use anyhow::Result;
+use server::requester_server::{self, Config, Servers};
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+/// Runs the requester until SIGINT or SIGTERM.
+pub(crate) async fn run(config: Config) -> Result<ExitCode> {
+    requester_server::run(config).await?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the state directory itself if it is a requester's, as that of a service is. Otherwise it may belong to
+/// `serve`, so the requester uses a subdirectory.
+pub(crate) fn state_dir(paths: &Paths) -> Result<PathBuf> {
+    let state = paths.state()?;
+    Ok(if requester_server::is_state_dir(&state) { state } else { state.join("requester-server") })
+}
+
+/// Returns the configuration. It is not validated yet.
+pub(crate) fn config(state_dir: PathBuf, mut flags: RequesterOptions) -> Result<Config> {
+    flags.apply_preset();
+    let links = flags.link.options(&flags.allowed_networks)?;
+    let mut servers = Servers::new(flags.plc_url, flags.handle_resolver, &links);
+    servers.stun_server.clone_from(&flags.stun_server);
+    let mut config =
+        Config::new(state_dir, log(&flags.log_format, flags.log.as_deref())?, flags.account, servers, links);
+    if let Some(file) = &flags.password_file {
+        config.password = Some(files::read("--password-file", file, files::parse_password)?);
+    }
+    config.key_file = flags.encryption.encryption_key_file;
+    config.sign_in_relay = flags.sign_in_relay;
+    config.record_collections = flags.record_collections;
+    config.relays = flags.relays;
+    config.jetstreams = flags.jetstreams;
+    config.bidders = flags.bidders;
+    config.rentals.ingress_relay = flags.ingress_relay;
+    config.rentals.stun_server = flags.stun_server;
+    config.rentals.max_per_account = flags.account_max_vms;
+    Ok(config)
+}
