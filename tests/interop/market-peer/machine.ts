@@ -7,6 +7,7 @@ import type { Account } from "./account.ts";
 import { AGENT_CONFIG_DIRECTORY, CloudConfig, guestScript, oneshot } from "./cloud-config.ts";
 import { type Channel, runAgent } from "./guest-agent.ts";
 import { tunnelPrograms } from "./opentunnel.ts";
+import { hasServices, runServices, supportServices } from "./guest-services.ts";
 import { type Grant, NSID, type Ref, type Stored, type Vm, bidderEventKeys, link, parseUri } from "./protocol.ts";
 import { tokenSubject } from "./protocol.ts";
 import { Sandbox } from "./sandbox.ts";
@@ -15,7 +16,7 @@ import { type Fields, HttpError, reportFault, serve, sha256 } from "./support.ts
 const ACCEPT_PATH = "/root/secrets/publicdomainrelay.com/market/accept.json";
 const ISSUER_PATH = "/v1/identity/oidc";
 const REPORTER_UNIT = "guest-onnetwork.service";
-const GUEST_EVENTS = [NSID.publicKey, NSID.secretsRequested, NSID.secretsApplied];
+const GUEST_EVENTS = [NSID.publicKey, NSID.secretsRequested, NSID.secretsApplied, NSID.requesterDid, NSID.r2Released];
 
 export interface Accept {
   rfp: Ref;
@@ -40,6 +41,8 @@ export class ControlPlane {
   /** The address at which VMs reach this host's loopback interface. */
   hostAddress = "127.0.0.1";
   port = 0;
+  /** The text of the guest tool `socialweb-computer`. */
+  program = "";
   /** How long the reporter of a new VM waits for its address. */
   reporterTimeoutSeconds = 90;
   /** The client for the VMs that ask for opentunnel. */
@@ -135,6 +138,7 @@ export class Machine implements Channel {
     const references = { accept: link(accept), rfp: accept.value.rfp, bid: accept.value.bid };
     const contract = { $type: NSID.accept, ...references, bid_config: identity, vm };
     config.addFile(ACCEPT_PATH, JSON.stringify({ ...contract, guest_onnetwork_url: `${bidder}/v1/events` }), "0600");
+    supportServices(config, this.controlPlane.program);
     const audience = this.eventsAudience;
     if (this.hasAgent()) {
       const settings = { base: bidder, audience, acceptPath: ACCEPT_PATH };
@@ -159,6 +163,7 @@ export class Machine implements Channel {
     const programs = tunnelPrograms(this.terms.vm.value.user_data, this.controlPlane.opentunnelProgram);
     this.sandbox = new Sandbox(parent, this.userData(), { scripts, programs });
     if (this.hasAgent()) runAgent(this.sandbox, this).catch(reportFault);
+    runServices(this.sandbox, this).catch(reportFault);
     return this.sandbox.root;
   }
 
@@ -188,7 +193,7 @@ export class Machine implements Channel {
 
   private hasAgent(): boolean {
     const config = CloudConfig.parse(this.terms.vm.value.user_data);
-    return config.file(`${AGENT_CONFIG_DIRECTORY}/secrets.json`) !== undefined;
+    return hasServices(config) || config.file(`${AGENT_CONFIG_DIRECTORY}/secrets.json`) !== undefined;
   }
 
   /** Publishes an event, unless one with this stem exists. */

@@ -9,6 +9,8 @@ import { Account, type Login } from "./account.ts";
 import { Bidder } from "./bidder.ts";
 import { opentunnelCommands } from "./opentunnel.ts";
 import { type Order, Requester } from "./requester.ts";
+import { NestedRequester } from "./nested-requester.ts";
+import { NSID } from "./protocol.ts";
 import { type Image, Sandbox } from "./sandbox.ts";
 import { follow } from "./stream.ts";
 import { faults, until } from "./support.ts";
@@ -25,6 +27,7 @@ interface Input extends Login {
 type Commands = Record<string, (argument: never) => unknown>;
 
 const input = readInput<Input>();
+const nested = new NestedRequester();
 
 async function requesterCommands(): Promise<Commands> {
   const account = await Account.open(input, "market_requester");
@@ -42,6 +45,8 @@ async function requesterCommands(): Promise<Commands> {
     changeSecret: ({ name, value }: { name: string; value: string }) => requester.changeSecret(name, value),
     waitForUrl: (name: string) => requester.waitForUrl(name),
     release: (name: string) => requester.release(name),
+    startAgent: (name: string) => requester.tellGuest(name, NSID.agentStart),
+    startNested: async (name: string) => (nested.target = await requester.startNested(name)),
     waitUntilTerminated: (name: string) => requester.waitUntilTerminated(name),
   };
 }
@@ -66,6 +71,10 @@ async function bidderCommands(): Promise<Commands> {
       (await bidder.machine(role)).boot(input.directory, ticket),
     firstUserData: async () => (await bidder.machine()).userData(),
     setOpentunnelProgram: (path: string) => (bidder.controlPlane.opentunnelProgram = path),
+    hostNested: ({ program, ...target }: Pick<Order, "bidder" | "bidderUrl"> & { program: string }) => {
+      bidder.controlPlane.program = program;
+      nested.target = target;
+    },
     expire: (hours: number) => bidder.expire(hours),
     waitUntilTerminated: async (role: string) => {
       const machine = await bidder.machine(role);
@@ -82,6 +91,8 @@ firstFault.catch(() => {});
 
 const commands: Commands = await (input.role === "bidder" ? bidderCommands() : requesterCommands());
 Object.assign(commands, opentunnelCommands(input.directory));
+commands.openNested = (handle: string) => nested.open({ ...input, handle });
+commands.nestedRentals = () => nested.rentals();
 commands.faults = () => faults;
 // A command may still be waiting when the test is killed.
 process.stdin.on("end", () => process.exit());

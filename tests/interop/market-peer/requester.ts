@@ -1,7 +1,7 @@
 // The peer as a requester.
 
 import assert from "node:assert/strict";
-import { randomUUID } from "node:crypto";
+import { randomBytes, randomUUID } from "node:crypto";
 import { Encrypter, armor } from "age-encryption";
 import { type Account, receiptBinding } from "./account.ts";
 import { AGENT_CONFIG_DIRECTORY, CloudConfig, oneshot } from "./cloud-config.ts";
@@ -10,9 +10,11 @@ import { type Tunnel, addTunnel } from "./opentunnel.ts";
 import { findViolations } from "./policy.ts";
 import { type Event, NSID, type Ref, type SecretFile, type Stored, link, parseUri } from "./protocol.ts";
 import { bidKey, receiptKey, requesterKey, tokenSubject } from "./protocol.ts";
+import { REFERENCE_PATH, REQUEST_PATH, type Services, addServices } from "./guest-services.ts";
 import type { Consumer } from "./stream.ts";
 import { type Fields, HttpError, type Routes, reportFault, serve, sha256, until } from "./support.ts";
 
+const ASSOCIATION_LIFETIME_MS = 24 * 3_600_000;
 const SECRET_PATH = "/etc/peer/secret";
 
 const WORKFLOW = `name: requester-tangled-vouch
@@ -33,7 +35,7 @@ jobs:
           mode: \${{ inputs.mode }}
 `;
 
-export interface Order {
+export interface Order extends Services {
   name: string;
   bidder: string;
   /** A local proxy for an endpoint in the bidder's offering. */
@@ -123,7 +125,9 @@ export class Requester {
     const callback = this.streamed ? undefined : `http://127.0.0.1:${this.ports.requester}`;
 
     const size = { cpus: 1, mem: "1G", disk, network: "500G" };
-    const request = { role: name, user_data: this.userData(order), ...size, expiresAt };
+    const config = CloudConfig.parse(this.userData(order));
+    addServices(config, order);
+    const request = { role: name, user_data: config.render(), ...size, expiresAt };
     const vm = await account.write(NSID.vm, undefined, request);
     const policy = await account.write(NSID.policy, undefined, { name: "requester-tangled-vouch", workflow: WORKFLOW });
     const terms = { payload: link(vm), policies: [link(policy)], domain: "compute", ...(callback && { submitBid: callback }) };
@@ -141,6 +145,11 @@ export class Requester {
 
     const acceptKey = requesterKey("accept", account.did, name, rfp.uri, rfp.cid, bid.uri, bid.cid);
     if (order.secrets) await this.grantTokens(contract, bid.value.config, acceptKey);
+    if (order.nested) {
+      const uri = `at://${account.did}/${NSID.accept}/${acceptKey}`;
+      const challenge = { principal: account.did, contract: uri, nonce: randomBytes(24).toString("hex") };
+      secrets.push({ path: REQUEST_PATH, value: JSON.stringify(challenge) });
+    }
     const choice = { rfp: link(rfp), bid: link(bid), ...(callback && { submitEvent: callback }) };
     const accept = await account.writeSigned(NSID.accept, acceptKey, choice);
     contract.records.push(accept, rfp, vm, policy);
@@ -171,8 +180,7 @@ export class Requester {
     contract.secrets[0].value = value;
     contract.sealedTo = undefined;
     for (const type of [NSID.secretsRequested, NSID.secretsApplied]) contract.events.delete(type);
-    const keys = ["contract-event", "contract-event-envelope"].map((stem) => requesterKey(stem, randomUUID()));
-    await this.sendEvent(contract, NSID.secretsUpdated, keys, {});
+    await this.tellGuest(name, NSID.secretsUpdated);
     return (await this.waitForEvent(name, NSID.secretsApplied)).via;
   }
 
@@ -180,13 +188,43 @@ export class Requester {
     return until(`the URL of ${name}`, () => this.contract(name).url);
   }
 
+  /** Sends an event to the VM's guest agent. */
+  async tellGuest(name: string, type: string, fields: Fields = {}): Promise<void> {
+    const id = randomUUID();
+    const keys = ["contract-event", "contract-event-envelope"].map((stem) => requesterKey(stem, id));
+    await this.sendEvent(this.contract(name), type, keys, fields);
+  }
+
+  /** Starts the VM's nested requester, verifies its account, and delivers the association as a secret. */
+  async startNested(name: string): Promise<Order> {
+    const { account } = this;
+    const { order, secrets, records, receipt } = this.contract(name);
+    await this.tellGuest(name, NSID.r2Start, { name: "nested", hold: true });
+    const agent = (await this.waitForEvent(name, NSID.requesterDid)).did as string;
+    const proof = (await account.find(agent, NSID.associationRequest, account.did))?.value;
+    const challenge: unknown = JSON.parse(secrets.find(({ path }) => path === REQUEST_PATH)?.value ?? "");
+    assert.deepEqual({ principal: proof?.principal, contract: proof?.contract, nonce: proof?.nonce }, challenge);
+    const expiresAt = new Date(Date.now() + ASSOCIATION_LIFETIME_MS).toISOString();
+    const grant = await account.write(NSID.association, agent, { agent, contract: receipt?.value.accept, expiresAt });
+    records.push(grant, await account.write(NSID.endorsement, agent, { agent }));
+    secrets.push({ path: REFERENCE_PATH, value: `${grant.uri}#${grant.cid}\n` });
+    await this.tellGuest(name, NSID.secretsUpdated);
+    return order;
+  }
+
   /** Sends the delete event, and deletes all records of the contract as soon as the call has succeeded. */
-  async release(name: string): Promise<void> {
+  async release(name: string, { awaitsTermination = false } = {}): Promise<void> {
     const contract = this.contract(name);
+    if (contract.order.nested) {
+      await this.tellGuest(name, NSID.r2Release);
+      const { ok, message } = await this.waitForEvent(name, NSID.r2Released);
+      assert.equal(ok, true, message as string);
+    }
     const keys = ["delete", "event"].map((stem) => requesterKey(stem, contract.receipt?.uri ?? ""));
     await this.sendEvent(contract, NSID.delete, keys, { reason: "released" });
     // Without a call, only the end of the VM shows that the bidder has read the event.
     if (this.streamed) await this.waitUntilTerminated(name);
+    if (awaitsTermination) assert.equal(await this.waitUntilTerminated(name), "deleted_on_request");
     await Promise.all(contract.records.map((record) => this.account.delete(record)));
   }
 
@@ -288,9 +326,7 @@ export class Requester {
     const encrypter = new Encrypter();
     encrypter.addRecipient(key.key as string);
     const ciphertext = armor.encode(await encrypter.encrypt(JSON.stringify(contract.secrets)));
-    const id = randomUUID();
-    const keys = ["contract-event", "contract-event-envelope"].map((stem) => requesterKey(stem, id));
-    await this.sendEvent(contract, NSID.secrets, keys, { ciphertext });
+    await this.tellGuest(contract.order.name, NSID.secrets, { ciphertext });
   }
 
   private async sendEvent({ order, receipt, records }: Contract, type: string, keys: string[], fields: Fields) {

@@ -65,6 +65,8 @@ pub struct Options {
     pub image_cache_mib: Option<u32>,
     /// The limits on the time for which VMs run.
     pub lifetimes: bidder::Lifetimes,
+    /// The programs that requesters may ask for.
+    pub guest_tools: Vec<bidder::GuestTool>,
     /// The write limits of the PDS. The default is the reference's, and no limit for a local repository.
     pub write_limits: Option<WriteLimits>,
     /// The loopback port of the status page. The default is the port of the last run, or else a free one.
@@ -83,6 +85,7 @@ impl Options {
         if let Some(public) = &self.public {
             public.validate(&config.identity.resolver.plc_url)?;
         }
+        bidder::GuestTools::verify(&self.guest_tools).context("invalid --guest-tool")?;
         if let Some(firecracker) = &self.firecracker {
             ensure!(
                 config.machines.acceleration != AccelerationChoice::Fixed(Acceleration::Tcg),

@@ -252,6 +252,8 @@ async fn start_components(
     let guest_url = format!("http://{}", address_from_guest(guest_listener.local_addr()?));
     let mut bidder_options = component::options(&component.spec(), guest_url)?;
     bidder_options.handle = handle;
+    let pins = options.guest_tools.clone();
+    bidder_options.guest_tools = runtime::spawn_blocking(move || bidder::GuestTools::verify(&pins)).await??;
     bidder_options.drain = drain.clone();
     let image_cache_bytes = u64::from(options.image_cache_mib.unwrap_or(ImageCacheOptions::DEFAULT_MIB)) << 20;
     bidder_options.image_cache = Some(ImageCacheOptions::new(state_dir.join("requested-images"), image_cache_bytes));

@@ -181,7 +181,7 @@ pub(crate) enum Command {
     },
     /// The hidden `run guest-account`
     #[command(skip)]
-    GuestAccount,
+    GuestAccount { release: bool },
     /// The hidden `supervise`, with its arguments
     #[command(skip)]
     Supervise(Vec<String>),

@@ -110,7 +110,7 @@ fn run(paths: &Paths, output: Format, command: Command) -> anyhow::Result<ExitCo
             output::write_line(String::from_utf8_lossy(&script).trim_end())?;
             Ok(ExitCode::SUCCESS)
         }
-        Command::GuestAccount => block_on(serve::guest_account::run()),
+        Command::GuestAccount { release } => block_on(serve::guest_account::run(release)),
         Command::Supervise(arguments) => Ok(host::supervisor::run(&arguments)),
     }
 }

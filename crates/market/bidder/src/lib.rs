@@ -13,6 +13,7 @@
 #[cfg(test)]
 mod drain_tests;
 mod guest_api;
+mod guest_tools;
 mod guests;
 mod http_server;
 mod images;
@@ -31,6 +32,7 @@ mod vms;
 mod webrtc;
 mod write_budget;
 
+pub use guest_tools::{GuestTool, GuestToolError, GuestTools};
 pub use images::RemoteImage;
 pub use lifetimes::Lifetimes;
 pub use options::{Dependencies, GeneralVms, HostCheck, ImageCacheOptions, Options};

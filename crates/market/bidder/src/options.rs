@@ -43,6 +43,8 @@ pub struct Options {
     pub stun_server: Option<String>,
     /// The cache of the guest images that requesters name. Without it, the bidder declines such requests.
     pub image_cache: Option<ImageCacheOptions>,
+    /// The programs that requesters may ask for.
+    pub guest_tools: crate::GuestTools,
     /// The limits on the time for which VMs run.
     pub lifetimes: Lifetimes,
     /// The write points that the account's PDS allows.
@@ -73,6 +75,7 @@ impl Options {
             webrtc_address: None,
             stun_server: None,
             image_cache: None,
+            guest_tools: crate::GuestTools::default(),
             lifetimes: Lifetimes::default(),
             write_limits: WriteLimits::REFERENCE,
             public_url: None,

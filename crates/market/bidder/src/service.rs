@@ -79,6 +79,7 @@ impl Bidder {
             check_host,
             plain_vms: general_vms,
             images: Vms::open_image_cache(&options, &resolver).await?,
+            tools: options.guest_tools.clone(),
             terminating: watch::Sender::default(),
             guests: Guests::load(vault.clone()).await?,
             guest_url: options.guest_url.clone(),
@@ -118,7 +119,7 @@ impl Bidder {
         });
         let guest_routes =
             GuestApi { bids: bids.clone(), vms: vms.clone(), issuer, subscriptions, forwarded_ports }.into_router();
-        let guest_routes = guest_routes.merge(issuer_routes.clone());
+        let guest_routes = guest_routes.merge(issuer_routes.clone()).merge(options.guest_tools.router());
         http_server::spawn(tasks, &options.drain, "guest control plane", guest_listener, guest_routes);
         let (republish, session_expiry) = (Arc::new(Notify::new()), SessionExpiry::new(sign_in.as_ref()));
         let sign_in_routes =

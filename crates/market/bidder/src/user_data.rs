@@ -1,20 +1,23 @@
 //! Checks the user data of a plain VM, and adds the bidder's part to it.
 //!
 //! The requester may be another implementation, which relies on the files, programs and systemd units that are added
-//! here. All of the programs are symbolic links to the bidder's own executable, which the guest mounts from a read-only
-//! drive.
+//! here. Except for pinned guest tools, the programs are symbolic links to the bidder's own executable, which the guest
+//! mounts from a read-only drive.
 
 mod opentunnel;
 mod requirements;
+mod services;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use requirements::PublicIssuer;
 
+use crate::{GuestToolError, GuestTools};
 use atproto::Secret;
 use compute_api::vm::{MAX_USER_DATA_BYTES, TOOLS_PROGRAM};
 use market_protocol::bidder::guest::{BIDDER_CONFIG_PATH, BIND_SECRET_PATH, BidderConfig};
 use market_protocol::cloud_config::CloudConfig;
+use market_protocol::guest_tools::Download;
 use market_protocol::records::{Accept, Vm, WorkloadIdentity};
 use market_protocol::{Record, RecordType, StrongRef};
 use requirements::{PEER_NODE_CONFIG_PATH, Requirements};
@@ -89,6 +92,11 @@ impl UserData {
         self.config.has_file(PEER_NODE_CONFIG_PATH)
     }
 
+    /// Returns the pinned tools that the VM needs.
+    pub(crate) fn downloads(&self, tools: &GuestTools) -> Result<Vec<Download>, GuestToolError> {
+        services::required_pins(&self.config).iter().map(|name| tools.find(name)).collect()
+    }
+
     /// Returns the user data that the guest boots with. It contains the bind secret.
     pub(crate) fn render(self, additions: &Additions<'_>) -> market_protocol::Result<String> {
         let Self { mut config, requirements } = self;
@@ -116,7 +124,10 @@ impl UserData {
         config.add_file(BIND_SECRET_PATH, 0o600, additions.bind_secret.expose());
         config.add_file(BIDDER_CONFIG_PATH, 0o644, json!(bidder_config).to_string());
         config.add_file("/usr/local/bin/guest-login.sh", 0o755, include_str!("user_data/guest-login.sh"));
-        let setup_script = include_str!("user_data/setup-guest-binaries.sh").replace("@PROGRAM@", TOOLS_PROGRAM);
+        let mut setup_script = include_str!("user_data/setup-guest-binaries.sh").replace("@PROGRAM@", TOOLS_PROGRAM);
+        if !bidder_config.tools.is_empty() {
+            setup_script.push_str("\n./socialweb-guest-agent install-tools\n");
+        }
         config.add_file(SETUP_SCRIPT_PATH, 0o755, setup_script);
         for (name, unit) in UNITS {
             config.add_file(&format!("/etc/systemd/system/{name}"), 0o644, unit);

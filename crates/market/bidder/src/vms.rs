@@ -38,6 +38,7 @@ pub(crate) struct Vms {
     pub(crate) check_host: HostCheck,
     pub(crate) plain_vms: Option<GeneralVms>,
     pub(crate) images: Option<Arc<ImageCache>>,
+    pub(crate) tools: crate::GuestTools,
     /// The IDs of the VMs whose contracts are ending. Their downloads are cancelled.
     pub(crate) terminating: watch::Sender<BTreeSet<String>>,
     pub(crate) guests: Guests,
@@ -72,6 +73,7 @@ impl VmHost for Vms {
                 return Err("this bidder emulates its VMs' architecture, so it runs only nodes".into());
             }
             Workload::Plain(user_data) => {
+                user_data.downloads(&self.tools).map_err(|error| error.to_string())?;
                 let check_host = &self.plain_vms()?.check_host;
                 user_data.check_issuer(&self.issuer)?;
                 if user_data.needs_link_discovery() && self.link_discovery.is_none() {
@@ -243,6 +245,7 @@ impl Vms {
         config.base.clone_from(&self.guest_url);
         config.audience = format!("{EVENTS_AUDIENCE_PREFIX}{}", guest.role);
         config.role = guest.role;
+        config.tools = user_data.downloads(&self.tools).map_err(|error| error.to_string())?;
         config.link_relays = self.relay_urls();
         config.link_relay_ca_pem.clone_from(&self.relay_ca_pem);
         config.link_discovery.clone_from(&self.link_discovery);

@@ -36,6 +36,8 @@ enum Command {
     },
     /// Wait until the VM's secret files are written
     WaitSecrets,
+    /// Download and verify the guest tools that the requester has asked for
+    InstallTools,
 }
 
 /// Runs a guest program if this process was started under its name, and returns its exit code.
@@ -86,6 +88,7 @@ async fn run(command: Command, root: &Path) -> Result<(), BoxError> {
             let token = with_timeout(agent.control_plane().token(&audience)).await??;
             Ok(writeln!(io::stdout(), "{}", token.expose())?)
         }
+        Command::InstallTools => crate::tools::install(&agent).await,
         Command::WaitSecrets => Ok(secrets::wait_until_written(&agent).await?),
     }
 }

@@ -14,6 +14,7 @@ use data_encoding::HEXLOWER;
 use http::{Request, StatusCode, header};
 use market_protocol::RecordType;
 use market_protocol::bidder::guest::{BIDDER_CONFIG_PATH, BIND_SECRET_PATH, BidderConfig};
+use market_protocol::guest_tools::{CHUNK_BYTES, DOWNLOAD_PATH};
 use runtime::{Attempts, BackoffOptions, BoxError};
 use serde_json::{Value, json};
 use ssh_key::{HashAlg, LineEnding, PrivateKey};
@@ -125,6 +126,12 @@ impl ControlPlane {
     /// Reads `accept.json`, which refers to the contract's records as `accept`, `rfp`, `bid`, `bid_config` and `vm`.
     pub fn contract(&self) -> Result<Value> {
         files::read_json(&self.path(&self.config.accept_path)).map_err(invalid)
+    }
+
+    /// Downloads one chunk of a guest tool.
+    pub(crate) async fn tool_chunk(&self, sha256: &str, offset: u64) -> Result<bytes::Bytes> {
+        let path = format!("{DOWNLOAD_PATH}/{sha256}/{offset}");
+        retry(|| transport::fetch(self.address, Request::get(path.as_str()), None, CHUNK_BYTES)).await
     }
 
     async fn try_token(&self, audience: &str) -> Result<Secret> {

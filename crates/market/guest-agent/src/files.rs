@@ -39,7 +39,7 @@ pub(crate) async fn wait_until_exists(path: PathBuf) -> io::Result<()> {
     Ok(())
 }
 
-fn create_parents(path: &Path) -> io::Result<()> {
+pub(crate) fn create_parents(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(parent(path)?)
 }
 

@@ -17,13 +17,16 @@ mod dumbpipe;
 mod events;
 mod files;
 mod loopback;
+mod nested_requester;
 mod opentunnel;
 mod reporter;
 mod secrets;
 mod service;
 mod signalling;
 mod terminal;
+mod tools;
 mod tunnels;
+mod units;
 
 pub use agent::Agent;
 pub use command::run_if_invoked;

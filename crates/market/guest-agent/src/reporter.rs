@@ -39,6 +39,8 @@ pub(crate) async fn report_image(agent: Agent) -> Result<(), BoxError> {
 
 /// Publishes the first valid address that the requester's transport writes to its file. A contract has one address.
 pub(crate) async fn report_address(agent: Agent) -> Result<(), BoxError> {
+    // The address makes the VM ready.
+    crate::tools::wait_until_installed(&agent).await?;
     let mut file = FileWatch::new(agent.path(ADDRESS_PATH))?;
     loop {
         let content = String::from_utf8_lossy(file.next().await?);

@@ -21,6 +21,8 @@ pub fn start_service(agent: &Agent, tasks: &mut TaskSet) {
     service.task("image reporter", reporter::report_image);
     service.task("secrets script", crate::secrets::updates::follow_without_config);
     service.task("relay forwarder", forward_relays);
+    service.feature(market_protocol::guest_services::AGENT_FILE_NAME, crate::units::run_agent);
+    service.feature(market_protocol::guest_services::ASSOCIATION_FILE_NAME, crate::nested_requester::run);
     service.feature(market_protocol::guest_secrets::CONFIG_FILE_NAME, crate::secrets::run);
     service.feature(market_protocol::terminal::CONFIG_FILE_NAME, crate::terminal::run);
     service.feature(market_protocol::tunnels::CONFIG_FILE_NAME, crate::tunnels::run);

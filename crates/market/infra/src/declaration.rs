@@ -129,13 +129,13 @@ pub(crate) struct VmSettings {
     /// Whether the VM serves a terminal in the web console.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) terminal: Option<bool>,
-    /// Not supported.
+    /// A program that the VM runs when it is started.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) agent: Option<Program>,
+    pub(crate) agent: Option<Agent>,
     /// Lets the VM rent further VMs as an agent of the owner.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) association: Option<Association>,
-    /// Not supported. Install programs with userData.
+    /// The programs that the bidder must install in /usr/local/bin.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) guest_tools: Vec<String>,
 }
@@ -169,6 +169,29 @@ pub(crate) struct Program {
     pub(crate) env_file: Option<String>,
 }
 
+/// A program that runs as root, and again after each failure.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Agent {
+    /// A shell command. It is required and public.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) command: Option<String>,
+    /// The path of a file in the VM with environment variables, usually one of its secrets.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) env_file: Option<String>,
+    /// Starts the agent when the VM is ready. It can be set while the VM runs. Clearing it stops nothing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) start: Option<bool>,
+}
+
+/// A requester in the VM that rents one further VM.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct NestedRequester {
+    /// Starts the requester when the VM is ready. It can be set while the VM runs. Clearing it stops nothing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) start: Option<bool>,
+}
+
 /// The account that may rent as an agent of the owner.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -176,10 +199,13 @@ pub(crate) struct Association {
     /// Whether the agent is the account that the VM reports. It requires an EphemeralInfra.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) from_guest: Option<bool>,
-    /// Not supported.
+    /// Adds a requester that rents one further VM when it is started. It requires fromGuest.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) nested_requester: Option<NestedRequester>,
+    /// The DID of an existing account, instead of fromGuest. It requires an EphemeralInfra.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) subject: Option<String>,
-    /// Not supported.
+    /// Only the default, /etc/socialweb-computer/association-ref, is supported, and only with fromGuest.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) ref_file: Option<String>,
 }
@@ -265,9 +291,9 @@ impl Declaration {
 }
 
 impl VmSettings {
-    /// Returns a hash that changes with every field.
+    /// Returns a hash that changes with every field that only a new VM can apply.
     pub(crate) fn hash(&self) -> String {
-        hash(&json!(self).to_string(), 16)
+        hash(&json!(crate::guest_services::without_starts(self.clone())).to_string(), 16)
     }
 }
 

@@ -13,6 +13,7 @@
 mod compute_contract;
 mod controller;
 mod declaration;
+mod guest_services;
 mod index;
 mod kinds;
 mod lifecycle;

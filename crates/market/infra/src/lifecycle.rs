@@ -55,6 +55,8 @@ pub(crate) enum Effect {
     Release(String),
     /// Sets the expiry of the rental with this ID.
     SetExpiry(String, Timestamp),
+    /// Starts a service of the rental with this ID.
+    StartService(String, rental::GuestService),
 }
 
 pub(crate) fn plan(input: Input<'_>) -> Plan {

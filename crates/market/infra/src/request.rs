@@ -66,7 +66,7 @@ impl Origin {
 
 /// Returns a valid request with a placeholder for its name, or the reason that this gateway cannot rent the VM.
 pub(crate) fn build(vm: &VmSettings, expires_at: Option<Timestamp>) -> Result<Request, String> {
-    if let Some(reason) = unsupported(vm, expires_at) {
+    if let Some(reason) = unsupported(vm) {
         return Err(reason.into());
     }
     let mut request = Request::new("unnamed");
@@ -86,8 +86,8 @@ pub(crate) fn build(vm: &VmSettings, expires_at: Option<Timestamp>) -> Result<Re
     request.ready_timeout_seconds = vm.vm_ready_timeout_sec.filter(|seconds| *seconds > 0);
     vm.tunnels.iter().try_for_each(|tunnel| add_tunnel(&mut request, tunnel))?;
     request.terminal = vm.terminal == Some(true);
-    request.allow_renting = vm.association.as_ref().is_some_and(|association| association.from_guest == Some(true));
     request.expires_at = expires_at;
+    crate::guest_services::configure(vm, &mut request).map_err(|error| error.message)?;
     request.validate().map_err(|error| error.message)?;
     Ok(request)
 }
@@ -122,8 +122,7 @@ pub(crate) fn substitution(vm: &VmSettings, rental: &Rental) -> Option<String> {
     ))
 }
 
-fn unsupported(vm: &VmSettings, expires_at: Option<Timestamp>) -> Option<&'static str> {
-    let association = vm.association.as_ref();
+fn unsupported(vm: &VmSettings) -> Option<&'static str> {
     let checks = [
         (
             Vm::architecture_of(vm.compute_kind.as_deref()).is_none(),
@@ -133,19 +132,9 @@ fn unsupported(vm: &VmSettings, expires_at: Option<Timestamp>) -> Option<&'stati
             vm.net.as_ref().is_some_and(|net| *net != false),
             "net is not supported; remove it, because every VM can reach the internet",
         ),
-        (vm.agent.is_some(), "agent is not supported; start programs with userData"),
-        (!vm.guest_tools.is_empty(), "guestTools is not supported; install programs with userData"),
         (
             vm.tunnels.iter().any(|tunnel| tunnel.shell.is_some()),
             "tunnels[].shell is not supported; set the contract's field terminal to true",
-        ),
-        (
-            association.is_some_and(|association| association.subject.is_some() || association.ref_file.is_some()),
-            "association.subject and association.refFile are not supported; use association.fromGuest",
-        ),
-        (
-            expires_at.is_none() && association.is_some_and(|association| association.from_guest == Some(true)),
-            "association.fromGuest needs a time limit; use an EphemeralInfra",
         ),
     ];
     checks.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
@@ -205,12 +194,14 @@ mod tests {
         for (settings, expected) in [
             (json!({"computeKind": "deno"}), "computeKind"),
             (json!({"net": true}), "net is"),
-            (json!({"agent": {}}), "agent is"),
-            (json!({"guestTools": ["gh"]}), "guestTools"),
+            (json!({"agent": {}}), "agent.command is required"),
+            (json!({"guestTools": ["GH"]}), "guest tool"),
+            (json!({"association": {"nestedRequester": {}}}), "needs association.fromGuest"),
+            (json!({"association": {"fromGuest": true, "refFile": "/a"}}), "association.refFile"),
             (json!({"tunnels": [{"tag": "a", "port": 1, "shell": {}}]}), "tunnels[].shell"),
             (json!({"tunnels": [{"tag": "a", "port": 1, "transport": "ngrok"}]}), "transport \"ngrok\" is not"),
             (json!({"tunnels": [{"tag": "a", "port": 1, "transport": "webrtc", "server": "x"}]}), "tunnels[].server"),
-            (json!({"association": {"subject": "did:web:a.example"}}), "association.subject"),
+            (json!({"association": {"subject": "a.example"}}), "association.subject"),
             (json!({"association": {"fromGuest": true}}), "EphemeralInfra"),
             (json!({"policyArgs": "[1]"}), "policyArgs"),
             (json!({"mem": "lots"}), "\"lots\" is not a size"),

@@ -19,6 +19,8 @@ pub mod facts;
 pub mod guest_events;
 pub mod guest_features;
 pub mod guest_secrets;
+pub mod guest_services;
+pub mod guest_tools;
 mod message;
 pub mod opentunnel;
 pub mod outbox;

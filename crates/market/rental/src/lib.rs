@@ -6,6 +6,7 @@
 //! See `docs/guides/rental.md`, and `docs/glossary.md` for the terms.
 
 mod explain;
+mod guest_services;
 mod nested;
 mod opentunnel;
 mod options;
@@ -22,6 +23,7 @@ pub mod terminal;
 mod tunnels;
 mod user_data;
 
+pub use guest_services::{Agent, GuestService, ServiceState, ServiceStatus};
 pub use market::{Error, ErrorKind, Result};
 pub use nested::{GuestAccountConfig, MarketServers};
 pub use options::{Admission, Options};

@@ -7,40 +7,37 @@
 //! guest does not, their bidders notice that the association has ended.
 
 use crate::stored::{self, StoredRental};
-use crate::{ErrorKind, Options, Rentals, Result, invalid};
+use crate::{ErrorKind, Options, Rentals, Request, Result, invalid};
 use atproto::{Did, Url};
 use ingress_relay::RelayUrl;
 use jiff::{SignedDuration, Timestamp};
 use market::{Repository, trust};
+use market_protocol::bidder::guest::CONFIG_DIRECTORY;
 use market_protocol::cloud_config::CloudConfig;
-use market_protocol::records::AssociationRequest;
+use market_protocol::guest_services::{
+    ACCOUNT_CONFIG_PATH, ASSOCIATION_FILE_NAME, AssociationConfig, RELEASE_UNIT, REQUESTER_UNIT,
+};
+use market_protocol::guest_tools::{CLI, REQUEST_DIRECTORY};
 use market_protocol::records::guest::{R2Release, R2Released, RequesterDid};
+use market_protocol::records::{Association, AssociationRequest};
 use market_protocol::{RecordUri, StrongRef, rkey};
 use runtime::{Backoff, BackoffOptions};
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::timeout;
 
 /// The annotation with the guest's DID, from before the association is written until it is deleted.
 pub(crate) const AGENT: &str = "rental.socialweb.computer/agent";
+/// The annotation with the account that the owner has named in place of the guest's.
+pub(crate) const SUBJECT: &str = "rental.socialweb.computer/subject";
 /// The annotation with the time at which draining began.
 pub(crate) const DRAINING_SINCE: &str = "rental.socialweb.computer/draining-since";
 
 const DRAIN_TIMEOUT: SignedDuration = SignedDuration::from_mins(2);
 
-/// An empty file with this path asks the bidder to install the program.
-const PROGRAM_REQUEST_PATH: &str = "/etc/socialweb-computer/guest-tools/socialweb-computer";
 const UNIT_NAME: &str = "socialweb-guest-account.service";
-const UNIT: &str = "[Unit]
-Description=Account with which this VM rents further VMs
-StartLimitIntervalSec=0
-
-[Service]
-ExecStart=/usr/local/bin/socialweb-computer run guest-account
-Restart=always
-RestartSec=2
-";
+const SCRIPT_PATH: &str = "/usr/local/lib/nested-requester.sh";
 
 /// The public servers through which a guest finds bidders and resolves accounts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,12 +70,13 @@ pub struct GuestAccountConfig {
 
 impl GuestAccountConfig {
     /// The path of the file in the guest.
-    pub const PATH: &'static str = "/etc/socialweb-computer/guest-account.json";
+    pub const PATH: &'static str = ACCOUNT_CONFIG_PATH;
 }
 
 /// Adds the service that hosts the guest's account. `sources` replace those in the options.
 pub(crate) fn configure(
     config: &mut CloudConfig,
+    request: &Request,
     owner: &Did,
     options: &Options,
     sources: Option<market::Sources>,
@@ -94,14 +92,57 @@ pub(crate) fn configure(
     }
     let file = GuestAccountConfig { principal: owner.clone(), ingress_relay, servers };
     config.add_file(GuestAccountConfig::PATH, 0o644, json!(file).to_string());
-    config.add_file(PROGRAM_REQUEST_PATH, 0o644, "");
-    crate::user_data::add_service(config, UNIT_NAME, UNIT);
+    config.add_file(&format!("{REQUEST_DIRECTORY}{CLI}"), 0o644, "");
+    let command = if request.nested_requester {
+        add_requester(config);
+        format!("{SCRIPT_PATH} account")
+    } else {
+        format!("/usr/local/bin/{CLI} run guest-account")
+    };
+    let unit = format!(
+        "[Unit]\nDescription=Account with which this VM rents further VMs\nStartLimitIntervalSec=0\n\n\
+         [Service]\nExecStart={command}\nRestart=always\nRestartSec=2\n"
+    );
+    crate::user_data::add_service(config, UNIT_NAME, &unit);
     // It starts first, so that the user's own commands can rent.
     config.prepend_command(&["systemctl", "start", "--no-block", UNIT_NAME]);
     Ok(())
 }
 
+/// Adds the units that the bidder's guest agent runs on `r2Start` and `r2Release`. Earlier releases decline them.
+fn add_requester(config: &mut CloudConfig) {
+    let settings = json!(AssociationConfig::default()).to_string();
+    config.add_file(&format!("{CONFIG_DIRECTORY}/{ASSOCIATION_FILE_NAME}"), 0o644, settings);
+    config.add_file(SCRIPT_PATH, 0o755, include_str!("nested/nested-requester.sh"));
+    for (name, verb, settings) in
+        [(REQUESTER_UNIT, "start", "RemainAfterExit=yes\nKillMode=mixed"), (RELEASE_UNIT, "release", "Type=oneshot")]
+    {
+        let unit = format!(
+            "[Unit]\nDescription=Nested requester: {verb}\nAfter=setup-guest-binaries.service\n\n\
+             [Service]\nUser=root\nExecStart={SCRIPT_PATH} {verb}\n{settings}\n"
+        );
+        config.add_file(&format!("/etc/systemd/system/{name}"), 0o644, unit);
+    }
+}
+
+/// Returns whether an [`AssociationRequest`] is for this contract. Other implementations name it by its URI alone.
+fn is_request_for(request: &Value, accept: &StrongRef) -> bool {
+    let contract = &request["contract"];
+    let uri = accept.uri.to_string();
+    request["principal"] == accept.uri.repo.as_str()
+        && (*contract == uri || (contract["uri"] == uri && contract["cid"] == accept.cid))
+}
+
 impl StoredRental {
+    pub(crate) fn subject(&self) -> Option<Did> {
+        self.annotation(SUBJECT)?.parse().ok()
+    }
+
+    /// Returns whether the request lets another account act for the owner.
+    pub(crate) fn has_association(&self) -> bool {
+        self.subject().is_some() || self.request().allow_renting
+    }
+
     pub(crate) fn agent(&self) -> Option<Did> {
         self.annotation(AGENT)?.parse().ok()
     }
@@ -112,7 +153,7 @@ impl StoredRental {
 
     /// Returns whether [`supervise`] has work to do, now or later.
     pub(crate) fn needs_association_task(&self) -> bool {
-        self.agent().is_some() || (self.contract().outcome.is_none() && self.request().allow_renting)
+        self.agent().is_some() || (self.contract().outcome.is_none() && self.has_association())
     }
 
     fn accept(&self) -> Option<StrongRef> {
@@ -154,9 +195,21 @@ impl Task {
             (Some(agent), _) if stored.contract().outcome.is_some() => self.dissociate(stored, &agent).await?,
             (_, Some(since)) => return self.drain(stored, since).await,
             (Some(agent), None) => self.associate(stored, &agent).await?,
-            (None, None) => self.verify_agent(stored).await?,
+            (None, None) => match stored.subject() {
+                Some(subject) => self.adopt_subject(stored, &subject).await?,
+                None => self.verify_agent(stored).await?,
+            },
         }
         Ok(Duration::MAX)
+    }
+
+    /// Stores the DID that the owner has named, once the winner can no longer be replaced.
+    async fn adopt_subject(&self, stored: &StoredRental, subject: &Did) -> Result<()> {
+        if stored.phase() == crate::Phase::Requesting {
+            return Ok(());
+        }
+        self.rentals.check_subject(stored.owner(), subject).await?;
+        self.rentals.contracts().annotate(stored.id(), AGENT, subject.to_string()).await
     }
 
     /// Stores the DID that the guest has reported, if that account confirms that it is this guest.
@@ -165,9 +218,8 @@ impl Task {
         let key = rkey::subject(stored.owner()).ok_or_else(|| invalid("the owner's DID is not a valid record key"))?;
         let contracts = self.rentals.contracts();
         let record = contracts.network().record(&RecordUri::new::<AssociationRequest>(&did, key)).await?;
-        let request = record.and_then(|record| record.parse::<AssociationRequest>().ok());
-        let is_confirmed = request
-            .is_some_and(|request| request.principal == *stored.owner() && Some(request.contract) == stored.accept());
+        let is_confirmed =
+            record.zip(stored.accept()).is_some_and(|(record, accept)| is_request_for(&record.value, &accept));
         if !is_confirmed {
             return Err(invalid(format!("{did} has not requested an association for this contract")));
         }
@@ -216,6 +268,18 @@ impl Task {
 }
 
 impl Rentals {
+    /// Refuses an account that already has an association, which the rental would replace and then delete.
+    pub(crate) async fn check_subject(&self, owner: &Did, subject: &Did) -> Result<()> {
+        if subject == owner {
+            return Err(invalid(format!("{subject} is your own account; associate another one")));
+        }
+        let key = rkey::subject(subject).ok_or_else(|| invalid(format!("{subject} is not a valid record key")))?;
+        match self.contracts().network().record(&RecordUri::new::<Association>(owner, key)).await? {
+            Some(_) => Err(invalid(format!("{subject} is already associated with you; remove it from the request"))),
+            None => Ok(()),
+        }
+    }
+
     /// Stores the start of a release that waits for the guest to release its own VMs.
     pub(crate) async fn start_draining(&self, id: &str, reason: Option<&str>) -> Result<()> {
         if let Some(reason) = reason {

@@ -64,6 +64,18 @@ pub struct Request {
     pub terminal: bool,
     /// Whether the VM may rent further VMs as an agent of the owner. It requires `expires_at`.
     pub allow_renting: bool,
+    /// Whether the VM has a requester that rents one further VM when it is started. It requires `allow_renting`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub nested_requester: bool,
+    /// An existing account that may act for the owner while the rental lasts. It requires `expires_at`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub associate: Option<Did>,
+    /// A program that the VM runs when it is started.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub agent: Option<crate::Agent>,
+    /// The programs that the bidder must install in `/usr/local/bin`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub guest_tools: Vec<String>,
     /// Whether a VM that cannot reach the requester may get its secrets in a public record, encrypted to its key.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub sealed_secrets: bool,

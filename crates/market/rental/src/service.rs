@@ -183,7 +183,16 @@ impl Rentals {
         let mut config = user_data::render(request, &key.public_key().to_openssh().map_err(unavailable)?)?;
         crate::tunnels::configure(&mut config, request, self.options().ingress_relay.as_ref())?;
         if request.allow_renting {
-            crate::nested::configure(&mut config, owner, self.options(), self.0.contracts.network().sources())?;
+            crate::nested::configure(
+                &mut config,
+                request,
+                owner,
+                self.options(),
+                self.contracts().network().sources(),
+            )?;
+        }
+        if let Some(subject) = &request.associate {
+            self.check_subject(owner, subject).await?;
         }
         let delivery = secrets::Delivery::plan(self, owner, id, request, secrets).await?;
         if let Some(delivery) = &delivery {
@@ -252,7 +261,7 @@ impl Rentals {
     /// Like [`release`](Self::release), with a reason that replaces the usual message.
     pub(crate) async fn end(&self, id: &str, reason: Option<&str>) -> Result<()> {
         let Some(stored) = self.stored(id).filter(StoredRental::is_active) else { return Ok(()) };
-        if stored.agent().is_some() {
+        if stored.agent().is_some() && stored.subject().is_none() {
             return self.start_draining(id, reason).await;
         }
         self.contracts().end(id, reason.map(|reason| (RELEASE_REASON, reason))).await
@@ -271,7 +280,7 @@ impl Rentals {
     /// ended.
     pub async fn set_expiry(&self, id: &str, expires_at: Option<Timestamp>) -> Result<()> {
         let stored = self.stored(id).filter(StoredRental::is_active).ok_or_else(|| has_ended(id))?;
-        if expires_at.is_none() && stored.request().allow_renting {
+        if expires_at.is_none() && stored.has_association() {
             return Err(invalid("a VM that may rent further VMs needs an expiry time"));
         }
         self.contracts().annotate(id, EXPIRES_AT, stored::time(expires_at)).await
@@ -368,6 +377,6 @@ impl Rentals {
     }
 }
 
-fn has_ended(id: &str) -> crate::Error {
+pub(crate) fn has_ended(id: &str) -> crate::Error {
     invalid(format!("the rental {id} has ended"))
 }

@@ -43,6 +43,7 @@ impl Request {
         self.vm("unnamed", String::new()).validate()?;
         self.cloud_config()?;
         self.public_keys()?;
+        self.check_services()?;
         self.parse_policy()?;
         self.check_tunnels()?;
         check_count("bidders", self.bidders.len(), MAX_BIDDERS)?;
@@ -66,6 +67,9 @@ impl Request {
         }
         if self.allow_renting && self.expires_at.is_none() {
             return Err(invalid("a VM that may rent further VMs needs an expiry time"));
+        }
+        if self.associate.is_some() && (self.allow_renting || self.expires_at.is_none()) {
+            return Err(invalid("an associated account needs an expiry time, and excludes renting from inside the VM"));
         }
         Ok(())
     }
@@ -176,7 +180,7 @@ fn check_label(subject: &str, text: &str, max_bytes: usize) -> Result<()> {
     Ok(())
 }
 
-fn check_count(things: &str, count: usize, limit: usize) -> Result<()> {
+pub(crate) fn check_count(things: &str, count: usize, limit: usize) -> Result<()> {
     if count > limit {
         return Err(invalid(format!("the request has {count} {things}; the limit is {limit}")));
     }
@@ -217,6 +221,11 @@ mod tests {
             (json!({"readyTimeoutSeconds": 1}), "10 to 3600 seconds"),
             (json!({"expiresAt": "2001-01-01T00:00:00Z"}), "in the past"),
             (json!({"allowRenting": true}), "needs an expiry time"),
+            (json!({"associate": "did:plc:a"}), "needs an expiry time"),
+            (json!({"nestedRequester": true}), "needs allowRenting"),
+            (json!({"agent": {"command": " "}}), "command is empty"),
+            (json!({"agent": {"command": "true", "envFile": "/a\nUser=b"}}), "environment file must be"),
+            (json!({"guestTools": ["../gh"]}), "name of a guest tool"),
         ] {
             let error = request(fields).validate().unwrap_err();
             assert!(error.message.contains(expected), "{expected}: {error}");

@@ -37,6 +37,9 @@ pub struct Rental {
     /// The VM's WebRTC tunnels.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub webrtc_tunnels: Vec<crate::WebRtcTunnel>,
+    /// The services that the owner can start in the VM.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub services: BTreeMap<crate::GuestService, crate::ServiceStatus>,
     /// The steps of the contract so far, oldest first.
     pub steps: Vec<Transition>,
     /// The bidder whose bid was accepted.

@@ -40,11 +40,18 @@ pub(crate) fn annotations(request: &Request) -> BTreeMap<String, String> {
         authorized_keys: Vec::new(),
         policy: None,
         expires_at: None,
+        // Earlier releases reject these fields too.
+        nested_requester: false,
+        associate: None,
+        agent: None,
+        guest_tools: Vec::new(),
         ..request.clone()
     };
     let annotations =
         [(NAME, request.name.clone()), (REQUEST, json!(settings).to_string()), (EXPIRES_AT, time(request.expires_at))];
-    annotations.map(|(key, value)| (key.to_owned(), value)).into()
+    let subject = request.associate.as_ref().map(|did| (crate::nested::SUBJECT, did.to_string()));
+    let all = annotations.into_iter().chain(subject).chain(crate::guest_services::annotations(request));
+    all.map(|(key, value)| (key.to_owned(), value)).collect()
 }
 
 /// Formats the value of an annotation that holds a time.
@@ -140,6 +147,7 @@ impl StoredRental {
             expires_at: self.expires_at().into_iter().chain(contract.expires_at()).min(),
             terminal: self.request().terminal,
             webrtc_tunnels: self.request().webrtc_tunnels,
+            services: self.services(),
             steps: contract.history.clone(),
             bidder: winner.map(|winner| winner.bid.bidder().clone()),
             receipt: winner.and_then(|winner| Some(winner.receipt.as_ref()?.uri.to_string())),
@@ -166,5 +174,14 @@ mod tests {
         let request = Request { architecture: Some(Architecture::Arm64), cpus: Some(2), ..Request::default() };
         let settings = &annotations(&request)[REQUEST];
         assert!(settings.contains("cpus") && !settings.contains("architecture"), "{settings}");
+    }
+
+    #[test]
+    fn guest_services_do_not_change_the_settings_that_earlier_releases_read() {
+        let fields = json!({
+            "agent": {"command": "true"}, "guestTools": ["gh"], "nestedRequester": true, "associate": "did:plc:a",
+        });
+        let request = serde_json::from_value(fields).unwrap();
+        assert_eq!(annotations(&request)[REQUEST], annotations(&Request::default())[REQUEST]);
     }
 }

@@ -3,7 +3,7 @@
 //! One task serves all rentals. It has no timer while there are none.
 
 use crate::stored::{EXPIRED, StoredRental};
-use crate::{ErrorKind, Phase, Rentals, Result, explain, nested};
+use crate::{ErrorKind, Phase, Rentals, Result, explain, guest_services, nested};
 use atproto::Did;
 use jiff::{SignedDuration, Timestamp};
 use market::{catch_panic, restart_on_panic};
@@ -31,8 +31,8 @@ pub(crate) fn spawn(rentals: Rentals, tasks: &mut TaskSet) {
             rentals: rentals.clone(),
             cleaned: BTreeSet::new(),
             owners_checked_at: None,
-            association_tasks: JoinSet::new(),
-            has_association_task: BTreeSet::new(),
+            rental_tasks: JoinSet::new(),
+            has_rental_task: BTreeSet::new(),
         };
         let shutdown = shutdown.clone();
         async move {
@@ -47,9 +47,9 @@ struct Supervisor {
     /// The ended rentals whose vault entries are deleted.
     cleaned: BTreeSet<String>,
     owners_checked_at: Option<Instant>,
-    /// The tasks of the VMs that may rent further VMs. Each returns its rental's ID.
-    association_tasks: JoinSet<String>,
-    has_association_task: BTreeSet<String>,
+    /// The tasks of the VMs that have an association or a service to start. Each returns its rental's ID.
+    rental_tasks: JoinSet<String>,
+    has_rental_task: BTreeSet<String>,
 }
 
 impl Supervisor {
@@ -67,7 +67,7 @@ impl Supervisor {
     async fn pass(&mut self) -> Option<Duration> {
         let all = self.rentals.all_stored();
         let now = Timestamp::now();
-        self.start_association_tasks(&all);
+        self.start_rental_tasks(&all);
         let refusals = self.check_owners(&all).await;
         let mut ended_counts = BTreeMap::<&Did, usize>::new();
         let mut next_pass = None::<Duration>;
@@ -99,15 +99,19 @@ impl Supervisor {
         next_pass
     }
 
-    fn start_association_tasks(&mut self, all: &[StoredRental]) {
-        while let Some(Ok(id)) = self.association_tasks.try_join_next() {
-            self.has_association_task.remove(&id);
+    fn start_rental_tasks(&mut self, all: &[StoredRental]) {
+        while let Some(Ok(id)) = self.rental_tasks.try_join_next() {
+            self.has_rental_task.remove(&id);
         }
-        for id in all.iter().filter(|stored| stored.needs_association_task()).map(|stored| stored.id().to_owned()) {
-            if self.has_association_task.insert(id.clone()) {
+        let needs_task = |stored: &&StoredRental| stored.needs_association_task() || stored.needs_service_task();
+        for id in all.iter().filter(needs_task).map(|stored| stored.id().to_owned()) {
+            if self.has_rental_task.insert(id.clone()) {
                 let rentals = self.rentals.clone();
-                self.association_tasks.spawn(async move {
-                    restart_on_panic(&id, || nested::supervise(rentals.clone(), id.clone())).await;
+                self.rental_tasks.spawn(async move {
+                    tokio::join!(
+                        restart_on_panic(&id, || nested::supervise(rentals.clone(), id.clone())),
+                        restart_on_panic(&id, || guest_services::supervise(rentals.clone(), id.clone())),
+                    );
                     id
                 });
             }

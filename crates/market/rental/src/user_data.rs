@@ -43,6 +43,7 @@ pub(crate) fn render(request: &Request, public_key: &str) -> Result<CloudConfig>
     config.add_file(keys_path, 0o600, keys);
     config.add_file("/usr/local/lib/iroh-ssh.sh", 0o755, TRANSPORT_SCRIPT);
     add_service(&mut config, "iroh.service", TRANSPORT_UNIT);
+    crate::guest_services::configure(request, &mut config);
     crate::terminal::configure(request, &mut config);
     config.append_command(&["eval", START_TRANSPORT]);
     if request.user_data.is_some() {
@@ -57,9 +58,9 @@ pub(crate) fn render(request: &Request, public_key: &str) -> Result<CloudConfig>
 }
 
 /// Whether cloud-init's final stage may have work that must precede the first SSH session. A requester's own image can
-/// configure such work too, and `runcmd` starts the service of a VM that rents others.
+/// configure such work too, and `runcmd` installs guest tools and starts the service of a VM that rents others.
 fn needs_final_stage(request: &Request) -> bool {
-    request.user_data.is_some() || request.image.is_some() || request.allow_renting
+    request.user_data.is_some() || request.image.is_some() || request.allow_renting || !request.guest_tools.is_empty()
 }
 
 /// Adds a systemd unit that starts after each reboot. On the first boot, a command must start it.

@@ -190,6 +190,7 @@ pub static ROUTES: &[Route] = &[
     xrpc!(GET, "computer.socialweb.vm.listVms", Cleanup, vms::list),
     xrpc!(POST, "computer.socialweb.vm.releaseVm", Cleanup, vms::release),
     xrpc!(POST, "computer.socialweb.vm.renewVm", Full, vms::renew),
+    xrpc!(POST, "computer.socialweb.vm.startService", Full, vms::start_service),
     xrpc!(POST, "computer.socialweb.vm.getSshKey", Full, vms::ssh_key),
     xrpc!(GET, "computer.socialweb.vm.getStunServer", Full, vms::stun_server),
     xrpc!(POST, "computer.socialweb.vm.connectTunnel", Full, vms::connect_tunnel),

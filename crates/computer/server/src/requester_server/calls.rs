@@ -47,6 +47,8 @@ pub enum Call {
     Release { id: String },
     /// Sets the time at which a rental is released.
     SetExpiry { id: String, time: Timestamp },
+    /// Stores the start of a service in the VM, and returns the rental.
+    StartService { id: String, service: rental::GuestService },
     /// Returns the OpenSSH private key for root.
     SshKey { id: String },
     /// Sends an offer to a WebRTC tunnel, and returns the answer.

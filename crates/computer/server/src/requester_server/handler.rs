@@ -87,6 +87,10 @@ impl Running {
             }
             Call::Release { id } => rentals.release(&id).await?.into(),
             Call::SetExpiry { id, time } => rentals.renew(&id, Some(time)).await?.into(),
+            Call::StartService { id, service } => {
+                rentals.start_service(&id, service).await?;
+                json!(rentals.by_id(&id))
+            }
             Call::SshKey { id } => rentals.ssh_key(&id).await?.expose().into(),
             Call::ConnectTunnel { id, tag, sdp, stun_server } => {
                 rentals.connect_tunnel(&id, &tag, sdp, stun_server).await?.into()

@@ -120,7 +120,11 @@ pub(super) enum RunAlias {
     Service(RunServiceOptions),
     /// Host the account with which this VM rents further VMs. `vm run --allow-renting` starts it in the VM
     #[command(hide = true)]
-    GuestAccount,
+    GuestAccount {
+        /// Release the account's VMs, and exit
+        #[arg(long)]
+        release: bool,
+    },
 }
 
 #[derive(Args)]
@@ -175,7 +179,7 @@ impl Alias {
             Self::Run(RunAlias::IngressRelay(options)) => Command::Relay(RelayCommand::Ingress(options)),
             Self::Run(RunAlias::Expose(options)) => Command::Expose(options),
             Self::Run(RunAlias::Service(options)) => Command::Service(ServiceCommand::Run(options)),
-            Self::Run(RunAlias::GuestAccount) => Command::GuestAccount,
+            Self::Run(RunAlias::GuestAccount { release }) => Command::GuestAccount { release },
             Self::Market(command) => Command::Market(command),
             Self::Admin(command) => Command::Admin(command),
             Self::GuestImage(command) => {

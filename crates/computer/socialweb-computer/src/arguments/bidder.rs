@@ -89,6 +89,9 @@ pub(crate) struct BidderOptions {
     #[arg(long, value_name = "HOST:PORT", value_parser = super::renting::parse_stun_server)]
     #[arg(help_heading = "Compute market")]
     pub(crate) stun_server: Option<String>,
+    /// A program that renters may ask for in their VMs: its name there, its absolute path here, and its digest
+    #[arg(long = "guest-tool", value_name = "NAME=PATH#SHA256", help_heading = "VMs")]
+    pub(crate) guest_tools: Vec<::bidder::GuestTool>,
     /// The virtual machine monitor of new VMs. Firecracker needs an x86-64 host with KVM
     #[arg(long = "vmm", value_name = "VMM", value_enum, default_value = "qemu", help_heading = "VMs")]
     vmm_kind: VmmKind,

@@ -119,6 +119,18 @@ pub(crate) struct VmFlags {
     /// Let the VM rent further VMs as your agent until it expires. They are released with it
     #[arg(long, requires = "expires_in")]
     pub(crate) allow_renting: bool,
+    /// Add a requester that rents one further VM after `vm start-requester`
+    #[arg(long, requires = "allow_renting")]
+    pub(crate) nested_requester: bool,
+    /// A shell command that the VM runs as a service after `vm start-agent`. It is public
+    #[arg(long, value_name = "COMMAND")]
+    pub(crate) agent: Option<String>,
+    /// A file in the VM with the agent's environment variables, usually one of --secrets
+    #[arg(long, value_name = "PATH", requires = "agent")]
+    pub(crate) agent_env_file: Option<String>,
+    /// A program that the bidder must install in /usr/local/bin
+    #[arg(long = "guest-tool", value_name = "NAME", value_delimiter = ',')]
+    pub(crate) guest_tools: Vec<String>,
     /// How long the VM may take to boot [default: 10m, or 40m with --image]
     #[arg(long, value_name = "DURATION", value_parser = parse_positive_seconds)]
     pub(crate) ready_timeout: Option<u32>,
@@ -255,6 +267,10 @@ pub(crate) enum ExistingVmCommand {
     },
     /// Print an OpenSSH configuration for a VM, for use with ssh, scp and rsync
     SshConfig(VmName),
+    /// Start the agent of a VM from `vm run --agent`
+    StartAgent(VmName),
+    /// Start the nested requester of a VM from `vm run --nested-requester`
+    StartRequester(VmName),
     /// Continue a request whose command was killed: wait for the VM, run a command or shell, and release the VM unless
     /// it is held
     Resume {

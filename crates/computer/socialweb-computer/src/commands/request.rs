@@ -15,6 +15,7 @@ mod list;
 mod openssh;
 mod plan;
 mod requester;
+mod services;
 mod session;
 mod standalone;
 mod tracker;
@@ -35,6 +36,7 @@ use backend::{Backend, Refused, refused};
 use lifecycle::Lifecycle;
 use openssh::KeyFiles;
 use plan::{Bidders, Plan};
+use rental::GuestService;
 use session::Command;
 use std::process::ExitCode;
 
@@ -160,6 +162,10 @@ async fn run_subcommand(
         }
         ExistingVmCommand::SshConfig(vm) => {
             openssh::print_config(backend, &flags.ssh, &vm.name, &key_files()?, output).await?
+        }
+        ExistingVmCommand::StartAgent(vm) => services::start(backend, &vm.name, GuestService::Agent, output).await?,
+        ExistingVmCommand::StartRequester(vm) => {
+            services::start(backend, &vm.name, GuestService::NestedRequester, output).await?;
         }
         ExistingVmCommand::Resume { vm, session } => {
             let rental = backend.get(&vm.name).await?;

@@ -47,6 +47,7 @@ pub(crate) fn optional_settings(flags: &BidderOptions) -> Options {
     options.firecracker = flags.firecracker();
     options.simulated_nodes.clone_from(&flags.test_simulated_nodes);
     options.ingress_key = flags.public.join.as_ref().map(|token| token.key.clone());
+    options.guest_tools.clone_from(&flags.guest_tools);
     options.status_port = flags.status_port;
     options.stun_server.clone_from(&flags.stun_server);
     options.write_limits = flags.pds_write_limits;

@@ -11,6 +11,8 @@ use atproto::{Did, HandleResolution, HttpClient, HttpOptions, Resolver, Resolver
 use guest_agent::Agent;
 use jiff::Timestamp;
 use market::{Network, trust};
+use market_protocol::bidder::guest::CONFIG_DIRECTORY;
+use market_protocol::guest_services::ASSOCIATION_FILE_NAME;
 use market_protocol::records::guest::{R2Release, R2Released, RequesterDid};
 use market_protocol::records::{Association, AssociationRequest};
 use market_protocol::{Record, RecordUri, rkey};
@@ -28,12 +30,15 @@ const HANDLE: &str = "guest.test";
 const ASSOCIATION_POLL: BackoffOptions =
     BackoffOptions { initial: Duration::from_millis(250), max: Duration::from_secs(5), factor: 1.5, jitter: 0.0 };
 
-/// Serves the account until the process is killed.
-pub(crate) async fn run() -> Result<ExitCode> {
+/// Serves the account until the process is killed. With `release`, it only releases the account's VMs.
+pub(crate) async fn run(release: bool) -> Result<ExitCode> {
     logging::init(logging::Format::Human, &logging::filter_from_env(None))?;
     let Some(config) = guest::read_config()? else {
         bail!("this command runs only in a VM that was rented with `vm run --allow-renting`");
     };
+    if release {
+        return guest::release_all().await.map(|()| ExitCode::SUCCESS);
+    }
     let agent = Agent::open(Path::new("/")).map_err(anyhow::Error::from_boxed)?;
     let (servers, ingress_relay) = (&config.servers, config.ingress_relay.to_string().parse()?);
     let urls = servers.relays.iter().chain(&servers.jetstreams).chain(&servers.handle_resolver);
@@ -59,6 +64,10 @@ pub(crate) async fn run() -> Result<ExitCode> {
     Account { did: did.clone(), link_relays }.write(&local.password, agent.config().link_relay_ca_pem.as_deref())?;
     tracing::info!(%did, principal = %config.principal, "this VM can rent further VMs");
 
+    if Path::new(CONFIG_DIRECTORY).join(ASSOCIATION_FILE_NAME).try_exists()? {
+        // The guest agent handles the release, because it must first stop the nested requester.
+        return std::future::pending().await;
+    }
     // The owner sends this event before it releases the guest.
     agent.events().next_of::<R2Release>().await;
     let message = guest::release_all().await.err().map(|error| format!("{:.256}", format!("{error:#}")));

@@ -3,15 +3,12 @@
 use crate::Options;
 use market_protocol::bidder::guest::{BIDDER_CONFIG_PATH, CONFIG_DIRECTORY};
 use market_protocol::cloud_config::CloudConfig;
+use market_protocol::guest_services::{AGENT_FILE_NAME, ASSOCIATION_FILE_NAME};
 use market_protocol::{guest_secrets, terminal, tunnels};
 use tokio::sync::watch;
 
-/// An empty file in this directory asks for the program of the same name.
-const GUEST_TOOLS_DIRECTORY: &str = "/etc/socialweb-computer/guest-tools/";
-const GUEST_TOOLS: [&str; 1] = ["socialweb-computer"];
 /// The prefixes of the files that ask for a program that this bidder does not have, and that program.
-const UNSUPPORTED_FILES: [(&str, &str); 2] =
-    [("/etc/systemd/system/wootty-", "wootty"), ("/etc/socialweb-guest-agent/agent.json", "atirc")];
+const UNSUPPORTED_FILES: [(&str, &str); 1] = [("/etc/systemd/system/wootty-", "wootty")];
 /// The script with which the guests of other implementations call `getSecrets`.
 const PEER_SECRETS_SCRIPT_PATH: &str = "/usr/local/bin/setup-secrets.sh";
 /// The settings of another implementation's node. It logs in to its cluster's vault with a workload token.
@@ -46,6 +43,7 @@ pub(super) struct Requirements {
 impl Requirements {
     /// Reads the needs of `config`, or explains to the requester which of them no setting of this bidder can meet.
     pub(super) fn of(config: &CloudConfig) -> Result<Self, String> {
+        super::services::check(config).map_err(|error| error.message)?;
         let mut secrets = None;
         for path in config.file_paths() {
             check_programs(path)?;
@@ -56,7 +54,7 @@ impl Requirements {
             match name {
                 guest_secrets::CONFIG_FILE_NAME => secrets = Some(read_secrets(content)?),
                 tunnels::CONFIG_FILE_NAME => drop(tunnels::Config::parse(content).map_err(|error| error.message)?),
-                terminal::CONFIG_FILE_NAME => {}
+                terminal::CONFIG_FILE_NAME | AGENT_FILE_NAME | ASSOCIATION_FILE_NAME => {}
                 // The bidder replaces its own file.
                 _ if path == BIDDER_CONFIG_PATH => {}
                 _ => {
@@ -86,11 +84,6 @@ impl Requirements {
 }
 
 fn check_programs(path: &str) -> Result<(), String> {
-    if let Some(tool) = path.strip_prefix(GUEST_TOOLS_DIRECTORY)
-        && !GUEST_TOOLS.contains(&tool)
-    {
-        return Err(format!("this bidder has no guest tool \"{tool:.64}\"; it has {}", GUEST_TOOLS.join(", ")));
-    }
     match UNSUPPORTED_FILES.iter().find(|(prefix, _)| path.starts_with(prefix)) {
         Some((_, program)) => {
             Err(format!("user_data writes {path:.128}, which needs {program}; this bidder does not have it"))

@@ -145,6 +145,7 @@ impl Pass<'_> {
         let rentals = &self.state.rentals;
         let object = &self.object;
         match effect {
+            Effect::StartService(id, service) => rentals.start_service(&id, service).await?,
             Effect::Release(id) => rentals.release(&id).await?,
             Effect::SetExpiry(id, expires_at) => rentals.set_expiry(&id, Some(expires_at)).await?,
             Effect::Request { contract, attempt, mut request } => {

@@ -5,6 +5,7 @@
 
 use super::{Effect, Input, Permission, add};
 use crate::declaration::{ContractSpec, State};
+use crate::guest_services;
 use crate::request;
 use crate::status::{Address, Attempt, ContractPhase, ContractStatus, truncate, whole_seconds};
 use jiff::{SignedDuration, Timestamp};
@@ -69,6 +70,13 @@ pub(super) fn plan(
         && rental.expires_at != Some(expires_at)
     {
         effects.push(Effect::SetExpiry(rental.id.clone(), expires_at));
+    }
+    if let (Some(rental), Some(contract)) = (current.filter(|rental| rental.is_active()), requested) {
+        let due = guest_services::due_starts(&contract.vm, rental);
+        effects.extend(due.into_iter().map(|service| Effect::StartService(rental.id.clone(), service)));
+        if let Some(failure) = guest_services::failure(rental) {
+            status.message = Some(truncate(&failure));
+        }
     }
     let repeats_release = observe_release_request(contract, &mut status);
     for (_, rental) in rentals() {

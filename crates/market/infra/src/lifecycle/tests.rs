@@ -76,6 +76,7 @@ impl World {
                 self.rentals.push((origin, serde_json::from_value(rental).unwrap()));
                 "request"
             }
+            Effect::StartService(..) => "start",
             Effect::Release(id) => {
                 self.rentals[id.parse::<usize>().unwrap()].1.phase = Releasing;
                 "release"
@@ -120,6 +121,23 @@ fn a_crash_before_or_after_the_request_yields_one_vm() {
         assert_eq!((world.reconcile().len(), world.status.phase), (0, Phase::Deploying));
     }
     assert_eq!(world.contract().attempt, attempt);
+}
+
+#[test]
+fn a_start_applies_once_to_the_running_vm() {
+    let mut world = World::new(None);
+    world.edit("agent", json!({"command": "true"}));
+    assert_eq!(world.reconcile(), ["request"]);
+    world.set_phase(Ready);
+    let services = |status: Value| serde_json::from_value(json!({"agent": status})).unwrap();
+    world.rental().services = services(json!({"state": "Installed"}));
+    assert!(world.reconcile().is_empty());
+    world.edit("agent", json!({"command": "true", "start": true}));
+    assert_eq!(world.reconcile(), ["start"]);
+    assert_eq!(world.contract().message, None);
+    world.rental().services = services(json!({"state": "StartRequested", "error": "sign in"}));
+    assert!(world.reconcile().is_empty());
+    assert_eq!(world.contract().message.as_deref(), Some("cannot start the agent: sign in"));
 }
 
 #[test]

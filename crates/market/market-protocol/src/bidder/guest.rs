@@ -26,6 +26,9 @@ pub struct BidderConfig {
     pub token_path: String,
     /// The guest's login name.
     pub role: String,
+    /// The pinned guest tools that the requester has asked for.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub tools: Vec<crate::guest_tools::Download>,
     /// The URLs of the bidder's link relays.
     pub link_relays: Vec<String>,
     /// CA certificates of the link relays, in addition to the public roots.

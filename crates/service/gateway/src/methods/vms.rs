@@ -114,6 +114,19 @@ pub(crate) async fn renew(Call { caller, input }: Call) -> Result<Value> {
     Ok(json!(rentals.by_id(&rental.id).unwrap_or(rental)))
 }
 
+/// `startService`: stores the start of the VM's agent or nested requester.
+pub(crate) async fn start_service(Call { caller, input }: Call) -> Result<Value> {
+    #[derive(Deserialize)]
+    struct Start {
+        service: rental::GuestService,
+    }
+    let rentals = caller.rentals()?;
+    let rental = caller.vm(input.parse()?)?;
+    let Start { service } = input.parse()?;
+    rentals.start_service(&rental.id, service).await.map_err(rental_error)?;
+    Ok(json!(rentals.by_id(&rental.id).unwrap_or(rental)))
+}
+
 /// `getSshKey`: returns the private key that logs in to the VM as root.
 pub(crate) async fn ssh_key(Call { caller, input }: Call) -> Result<Value> {
     let (rentals, rental) = (caller.rentals()?, caller.vm(input.parse()?)?);

@@ -2,6 +2,7 @@
 //!
 //! The tests of secrets, and those in which the peer is the requester, are in `guest_events::market_peer`.
 
+pub(crate) mod agents;
 pub(crate) mod driver;
 mod extended;
 mod guest_features;

@@ -30,6 +30,9 @@ pub(super) trait Backend {
     /// Sets the time at which the rental is released.
     async fn set_expiry(&self, rental: &Rental, time: Timestamp) -> Result<()>;
 
+    /// Requests the start of a service unless that has been done, and returns the rental's current state.
+    async fn start_service(&self, rental: &Rental, service: rental::GuestService) -> Result<Rental>;
+
     /// Returns the OpenSSH private key for root.
     async fn ssh_key(&self, rental: &Rental) -> Result<Secret>;
 

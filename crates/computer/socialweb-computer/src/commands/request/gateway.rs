@@ -112,6 +112,10 @@ impl Backend for Gateway {
         self.procedure::<Value>("renewVm", input).await.map(drop)
     }
 
+    async fn start_service(&self, rental: &Rental, service: rental::GuestService) -> Result<Rental> {
+        self.procedure("startService", json!({"name": rental.name, "id": rental.id, "service": service})).await
+    }
+
     async fn ssh_key(&self, rental: &Rental) -> Result<Secret> {
         #[derive(Deserialize)]
         #[serde(rename_all = "camelCase")]

@@ -118,7 +118,9 @@ pub(super) async fn apply(flags: &mut BackendFlags, vm: Option<&mut VmFlags>) ->
 
 /// Releases all VMs that this VM has rented.
 pub(crate) async fn release_all() -> Result<()> {
-    let (config, account) = (read_config()?.context("this VM may not rent")?, Account::wait().await?);
+    let config = read_config()?.context("this VM may not rent")?;
+    // No command can rent before this file exists.
+    let Some(account) = read_json::<Account>(ACCOUNT_PATH)? else { return Ok(()) };
     let Arguments { paths, backend } = account.arguments(&config)?;
     let backend = Standalone::open(&paths, &backend, &account.did.into()).await?;
     let active = backend.list().await?.into_iter().filter(Rental::is_active);

@@ -64,6 +64,9 @@ impl Plan {
         request.ready_timeout_seconds = flags.ready_timeout;
         request.terminal = flags.terminal.unwrap_or(flags.hold && !is_standalone);
         request.allow_renting = flags.allow_renting;
+        request.nested_requester = flags.nested_requester;
+        request.agent = flags.agent.as_ref().map(|command| rental::Agent::new(command, flags.agent_env_file.clone()));
+        request.guest_tools.clone_from(&flags.guest_tools);
         request.sealed_secrets = flags.sealed_secrets;
         for TunnelFlag { tag, port, transport } in flags.tunnels.iter().cloned() {
             match transport {

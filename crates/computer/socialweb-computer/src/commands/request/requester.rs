@@ -73,6 +73,10 @@ impl Backend for LocalRequester {
         self.connection.call(Call::SetExpiry { id: rental.id.clone(), time }).await
     }
 
+    async fn start_service(&self, rental: &Rental, service: rental::GuestService) -> Result<Rental> {
+        self.connection.call(Call::StartService { id: rental.id.clone(), service }).await
+    }
+
     async fn ssh_key(&self, rental: &Rental) -> Result<Secret> {
         self.connection.call(Call::SshKey { id: rental.id.clone() }).await
     }

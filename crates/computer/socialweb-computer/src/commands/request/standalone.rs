@@ -284,6 +284,11 @@ impl Backend for Standalone {
         Ok(())
     }
 
+    async fn start_service(&self, rental: &Rental, service: rental::GuestService) -> Result<Rental> {
+        self.find(rental)?.0.order_start(&rental.id, service)?;
+        self.poll(rental).await
+    }
+
     async fn ssh_key(&self, rental: &Rental) -> Result<Secret> {
         self.find(rental)?.1.ssh_keys.remove(&rental.id).with_context(|| format!("VM {} has ended", rental.name))
     }

@@ -29,7 +29,7 @@ fn rentals_are_private_limited_and_end_at_expiry_or_suspension() -> Result<()> {
 
     let (stranger, nsid) = (env.sign_in("second.test")?, |method| format!("computer.socialweb.vm.{method}"));
     let input = json!({"name": "web", "id": id});
-    let procedures = ["releaseVm", "renewVm", "getSshKey", "connectTunnel"]
+    let procedures = ["releaseVm", "renewVm", "getSshKey", "connectTunnel", "startService"]
         .map(|method| Call::procedure(&nsid(method)).json(&input));
     for call in procedures.into_iter().chain([Call::query(&nsid("getVm")).param("name", "web").param("id", &id)]) {
         assert_eq!(outcome(&env.send_as(&stranger, &call)?), "404 NotFound");

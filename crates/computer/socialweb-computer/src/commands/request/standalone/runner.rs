@@ -95,6 +95,11 @@ async fn synchronize(slot: &Slot, rentals: &Rentals) -> Result<()> {
         {
             rentals.set_expiry(&id, Some(time)).await?;
         }
+        if let Some((id, service)) = slot.ordered_start()?
+            && active(&id).is_some_and(|rental| rental.services.contains_key(&service))
+        {
+            rentals.start_service(&id, service).await?;
+        }
         let status = read_status(rentals).await?;
         if status != written {
             slot.write_status(&status)?;

@@ -6,7 +6,7 @@
 //! | `store/`, `encryption.key` | That process | The requester's contracts and keys |
 //! | `settings.json` | The command that rents | The account and the network flags |
 //! | `status.json` | The process with the lock | The rentals, and the SSH key of the active one |
-//! | `release.json`, `expiry.json` | Any command | Orders for the process with the lock |
+//! | `release.json`, `expiry.json`, `start.json` | Any command | Orders for the process with the lock |
 //! | `signals/` | Both | WebRTC offers and their answers |
 
 use crate::arguments::request::BackendFlags;
@@ -16,7 +16,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use atproto::{AtIdentifier, Did, HandleResolution, HttpClient, HttpOptions, Resolver, ResolverOptions, Secret, Url};
 use durable_files::AtomicFile;
 use jiff::Timestamp;
-use rental::Rental;
+use rental::{GuestService, Rental};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -31,6 +31,7 @@ const SETTINGS_FILE: &str = "settings.json";
 const STATUS_FILE: &str = "status.json";
 const RELEASE_FILE: &str = "release.json";
 const EXPIRY_FILE: &str = "expiry.json";
+const START_FILE: &str = "start.json";
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a command watches for a late receipt. It is enough to read the bidder's repository once.
 const WATCH_DURATION: Duration = Duration::from_secs(3);
@@ -166,6 +167,15 @@ impl Slot {
 
     pub(super) fn order_expiry(&self, id: &str, time: Timestamp) -> Result<()> {
         self.write(EXPIRY_FILE, json!([id, time]))
+    }
+
+    pub(super) fn order_start(&self, id: &str, service: GuestService) -> Result<()> {
+        self.write(START_FILE, json!([id, service]))
+    }
+
+    /// Returns the rental ID and the service of the last start order.
+    pub(super) fn ordered_start(&self) -> Result<Option<(String, GuestService)>> {
+        self.read(START_FILE)
     }
 
     /// Returns the ID of the rental whose release was last ordered.

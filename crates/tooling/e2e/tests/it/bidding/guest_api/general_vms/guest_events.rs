@@ -3,6 +3,7 @@
 //! The requester, the host (bidder) and the agent run in this process, and a directory stands in for each guest's file
 //! system. The requester has neither a callback nor an event stream, and its regular polls are an hour apart.
 
+mod agents;
 mod foreign_secrets;
 mod market_peer;
 mod market_peer_stream;
@@ -155,6 +156,15 @@ impl Fixture {
 
     /// Starts a requester. Its guests can call it only if `is_reachable`.
     fn start_requester(&self, is_reachable: bool, tasks: &mut TaskSet) -> Result<Rentals> {
+        self.start_requester_with(rental::Options::default(), is_reachable, tasks)
+    }
+
+    fn start_requester_with(
+        &self,
+        mut options: rental::Options,
+        is_reachable: bool,
+        tasks: &mut TaskSet,
+    ) -> Result<Rentals> {
         let mut role = market::Requester {
             accounts: Arc::new(self.repository(&self.tenant)),
             vault: new_vault(),
@@ -165,7 +175,6 @@ impl Fixture {
         role.options.poll_interval = jiff::SignedDuration::from_millis(500);
         role.options.held_poll_interval = jiff::SignedDuration::from_hours(1);
         let endpoint = self.bind(links::SecretKey::generate())?;
-        let mut options = rental::Options::default();
         options.ticket = is_reachable.then(|| endpoint.ticket().to_string());
         let listener = block_on(tokio::net::TcpListener::bind("127.0.0.1:0"))?;
         options.public_url = is_reachable.then_some(format!("http://{}", listener.local_addr()?).parse()?);
