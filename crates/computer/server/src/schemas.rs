@@ -47,7 +47,7 @@ fn own_definitions() -> Vec<ResourceDefinition> {
         let group = format!(".{}", definition.gvk.group);
         let is_foreign = FOREIGN_DOMAINS.iter().any(|domain| group.ends_with(&format!(".{domain}")));
         // Built-in groups such as `apps` are not domain names.
-        if definition.gvk.group.contains('.') && !is_foreign {
+        if definition.gvk.group.contains('.') && !is_foreign && !definition.names.plural.starts_with("unsupported") {
             by_name.entry(definition.gvk.clone()).or_insert(definition);
         }
     }

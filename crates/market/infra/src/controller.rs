@@ -5,6 +5,7 @@
 
 mod controls;
 mod import;
+mod nodes;
 mod object;
 mod publish;
 mod reconcile;
@@ -90,6 +91,7 @@ pub fn start_with_vaults(
     let queue = QueueOptions { per_cluster: 1, backoff, ..QueueOptions::default() };
     let controller = Controller::new("infra", ControllerOptions { workers: 2, queue, ..ControllerOptions::default() });
     let controller = caches.watch(controller, &workspaces);
+    let controller = caches.watch_nodes(controller, informers);
     let controller = caches.watch_secrets(controller, &informers.of());
     let queue = controller.queue().clone();
     let controls = Controls::new(&options);

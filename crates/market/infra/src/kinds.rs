@@ -2,6 +2,7 @@
 
 use crate::compute_contract::{ComputeContractSpec, ComputeContractStatus};
 use crate::declaration::{Declaration, EPHEMERAL_FIELDS};
+use crate::nodes::ClusterRef;
 use crate::rules;
 use crate::secrets::ContractSecrets;
 use crate::status::{CollectionStatus, Status};
@@ -22,10 +23,9 @@ pub(crate) const SELF: &str = "self";
 
 /// The fields of another implementation's `spec` that are refused, each with its replacement. The schema declares them,
 /// because the API server would otherwise drop them and rent the VMs anyway.
-pub(crate) const UNSUPPORTED_FIELDS: [(&str, &str); 3] = [
+pub(crate) const UNSUPPORTED_FIELDS: [(&str, &str); 2] = [
     ("record", "remove it, because the gateway publishes each object in its owner's repository"),
-    ("nodes", "remove it, because a cluster rents its own nodes"),
-    ("clusterRef", "remove it, because a cluster rents its own nodes"),
+    ("nodes", "remove it, because a cluster rents its own nodes; spec.clusterRef publishes them"),
 ];
 
 /// A kind that declares VMs.
@@ -107,6 +107,7 @@ impl Kind {
         let secrets = Schema { items: Some(SCHEMAS["ContractSecrets"].clone()), ..of_type("array", description) };
         spec.properties.insert("secrets".into(), Arc::new(secrets));
         key_list(&mut spec, "secrets", "contract");
+        spec.properties.insert("clusterRef".into(), SCHEMAS["ClusterRef"].clone());
         for (field, advice) in UNSUPPORTED_FIELDS {
             let schema = Schema { preserve_unknown_fields: true, ..of_type("", &format!("Not supported; {advice}.")) };
             spec.properties.insert(field.into(), Arc::new(schema));
@@ -135,6 +136,7 @@ static SCHEMAS: LazyLock<Components> = LazyLock::new(|| {
     converter.add::<Declaration>();
     converter.add::<Status>();
     converter.add::<CollectionStatus>();
+    converter.add::<ClusterRef>();
     converter.add::<ContractSecrets>();
     converter.add::<ComputeContractSpec>();
     converter.add::<ComputeContractStatus>();
@@ -152,7 +154,7 @@ pub fn definitions() -> Vec<ResourceDefinition> {
             compute_contract_definition(),
         ]
     });
-    [DEFINITIONS.to_vec(), crate::records::definitions()].concat()
+    [DEFINITIONS.to_vec(), crate::records::definitions(), crate::unsupported::definitions()].concat()
 }
 
 /// Returns whether [`definitions`] contains the resource.
@@ -281,7 +283,7 @@ mod tests {
 
     #[test]
     fn all_resources_are_listed() {
-        for definition in definitions() {
+        for definition in definitions().iter().filter(|kind| !kind.names.plural.starts_with("unsupported")) {
             assert!(is_own_resource(&definition.group_resource()), "{}", definition.names.plural);
         }
     }

@@ -17,6 +17,7 @@ mod guest_services;
 mod index;
 mod kinds;
 mod lifecycle;
+mod nodes;
 mod record;
 mod records;
 mod request;
@@ -24,6 +25,7 @@ mod rules;
 mod secrets;
 mod status;
 mod sync;
+mod unsupported;
 
 pub use controller::{Dependencies, Handle, start, start_with_vaults};
 pub use kinds::{definitions, is_own_resource, scopes};

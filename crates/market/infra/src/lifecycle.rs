@@ -145,7 +145,7 @@ fn is_complete(input: Input<'_>, contracts: &[ContractStatus]) -> bool {
         && contracts.iter().all(is_over)
 }
 
-fn summarize(contracts: &[ContractStatus]) -> Phase {
+pub(crate) fn summarize(contracts: &[ContractStatus]) -> Phase {
     const BY_PRIORITY: [(ContractPhase, Phase); 6] = [
         (ContractPhase::Failed, Phase::Degraded),
         (ContractPhase::Releasing, Phase::Releasing),

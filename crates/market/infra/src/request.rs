@@ -126,7 +126,7 @@ fn unsupported(vm: &VmSettings) -> Option<&'static str> {
     let checks = [
         (
             Vm::architecture_of(vm.compute_kind.as_deref()).is_none(),
-            "computeKind must be vm or vm-arm64 on this gateway",
+            "computeKind must be vm or vm-arm64 on this gateway; start a program in such a VM with userData",
         ),
         (
             vm.net.as_ref().is_some_and(|net| *net != false),

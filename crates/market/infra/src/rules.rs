@@ -47,6 +47,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
             errors.push(FieldError { kind: FieldErrorKind::Forbidden, field, value: None, detail });
         }
     }
+    errors.extend(validate_cluster_ref(new, old));
     let name = &new["metadata"]["name"];
     if name == SELF && kind_of(new).has_record() {
         errors.push(invalid("metadata.name", name, "is reserved for the index record"));
@@ -76,6 +77,26 @@ fn validate_infra(kind: Kind, spec: &Value) -> Result<(), Vec<FieldError>> {
     let declaration = Declaration::parse(kind, spec)?;
     let errors = secrets::validate(&decode::<PrivateFields>(spec)?.secrets.unwrap_or_default(), &declaration);
     if errors.is_empty() { Ok(()) } else { Err(errors) }
+}
+
+fn validate_cluster_ref(new: &Value, old: Option<&Value>) -> Option<FieldError> {
+    let reference = &new["spec"]["clusterRef"];
+    let detail = if old.is_some_and(|old| old["spec"]["clusterRef"] != *reference) {
+        "cannot change; delete the object and create a new one"
+    } else if reference.is_null() {
+        return None;
+    } else if !reference["name"].as_str().is_some_and(is_dns_label) {
+        "must have the name of a Cluster"
+    } else if kind_of(new) != Kind::Infra {
+        "needs an Infra, because the cluster decides when its nodes end"
+    } else if !new["spec"]["contracts"][0].is_null() {
+        "cannot be combined with spec.contracts; declare other VMs in another Infra"
+    } else if new["metadata"]["annotations"][RESOLVE_ANNOTATION] == "record" {
+        "makes the record follow the cluster; resolve a conflict with the value object"
+    } else {
+        return None;
+    };
+    Some(invalid("spec.clusterRef", reference, detail))
 }
 
 fn validate_compute_contract(spec: &Value) -> Result<(), Vec<FieldError>> {

@@ -7,6 +7,7 @@ use crate::IMPORTED_ANNOTATION;
 use crate::compute_contract::{ComputeContractSpec, ComputeContractStatus};
 use crate::declaration::Declaration;
 use crate::kinds::Kind;
+use crate::nodes::ClusterRef;
 use crate::secrets::ContractSecrets;
 use crate::status::Status;
 use crate::sync::Mode;
@@ -64,6 +65,7 @@ pub(super) struct Object {
     pub(super) mode: Mode,
     pub(super) declaration: Declaration,
     pub(super) secrets: Vec<ContractSecrets>,
+    pub(super) cluster_ref: Option<ClusterRef>,
     pub(super) status: Status,
     stored_status: Value,
 }
@@ -96,14 +98,17 @@ impl Object {
             Kind::Infra | Kind::EphemeralInfra => Manifest::deserialize(&object)?,
         };
         let secrets = spec.secrets.unwrap_or_default();
+        let cluster_ref = Option::<ClusterRef>::deserialize(&object["spec"]["clusterRef"])?;
         // An application that may write the record could otherwise choose the bidder, or add its own SSH key.
-        let mode = if secrets.is_empty() { spec.sync.unwrap_or_default() } else { Mode::Publish };
+        let may_follow_record = secrets.is_empty() && cluster_ref.is_none();
+        let mode = if may_follow_record { spec.sync.unwrap_or_default() } else { Mode::Publish };
         Ok(Some(Self {
             client,
             kind,
             metadata,
             mode,
             secrets,
+            cluster_ref,
             declaration: spec.declaration,
             status: status.unwrap_or_default(),
             stored_status: object["status"].clone(),

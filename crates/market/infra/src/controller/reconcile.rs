@@ -6,9 +6,10 @@
 use super::object::Object;
 use super::publish::{self, Synced};
 use super::repository::{SIGN_IN_REQUIRED, UNAVAILABLE};
-use super::{Owner, REJECTION_RETRY_DELAY, State, secrets};
+use super::{Owner, REJECTION_RETRY_DELAY, State, nodes, secrets};
 use crate::kinds::Kind;
 use crate::lifecycle::{self, Effect, Permission};
+use crate::nodes::Nodes;
 use crate::request::Origin;
 use crate::status::{EndReason, Phase, Problem, set_condition, truncate};
 use controller_runtime::{Action, BoxError};
@@ -34,7 +35,13 @@ pub(super) async fn reconcile(state: &State, account: &Arc<str>, kind: Kind, nam
     if object.deleted_at().is_none() {
         object.add_finalizer().await?;
     }
-    Pass { state, account, owner: state.owner_of(account), object, wake_at: None }.run().await
+    let mut published_nodes = None;
+    if let Some(cluster) = &object.cluster_ref {
+        let nodes = nodes::read(state, object.client(), cluster).await?;
+        object.declaration.contracts = nodes.contracts();
+        published_nodes = Some(nodes);
+    }
+    Pass { state, account, owner: state.owner_of(account), object, published_nodes, wake_at: None }.run().await
 }
 
 fn is_at(origin: &Origin, account: &str, kind: Kind, name: &str) -> bool {
@@ -47,6 +54,7 @@ struct Pass<'a> {
     account: &'a str,
     owner: Option<Owner>,
     object: Object,
+    published_nodes: Option<Nodes>,
     wake_at: Option<Timestamp>,
 }
 
@@ -113,7 +121,7 @@ impl Pass<'_> {
             Some(_) if !self.object.kind.has_record() && problem.is_none() => Permission::Rent,
             _ => Permission::Keep,
         };
-        let plan = lifecycle::plan(lifecycle::Input {
+        let input = lifecycle::Input {
             declaration: &self.object.declaration,
             status,
             rentals: &rentals,
@@ -121,7 +129,12 @@ impl Pass<'_> {
             is_deleted: self.object.deleted_at().is_some(),
             permission,
             now: Timestamp::now(),
-        });
+        };
+        if let Some(nodes) = &self.published_nodes {
+            self.object.status = nodes.status(input);
+            return Ok(self.object.status.message.clone());
+        }
+        let plan = lifecycle::plan(input);
         let mut message = plan.status.message.clone();
         self.object.status = plan.status;
         self.wake_at = plan.wake_at;

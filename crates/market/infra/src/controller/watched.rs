@@ -1,12 +1,13 @@
-//! The informer caches. They only trigger reconciles, so of a spec they hold only the references to secrets.
+//! The informer caches. They only trigger reconciles, so of a spec they hold only the references to other objects.
 
 use super::{Key, Target};
 use crate::IMPORTED_ANNOTATION;
 use crate::kinds::{Kind, SELF};
+use crate::nodes::{ClusterRef, Node};
 use crate::secrets::{ContractSecrets, SecretsRef, Source};
 use crate::status::Binding;
-use api::Workspace;
 use api::account::ROOT;
+use api::{Cluster, NodeClaim, Workspace};
 use controller_runtime::{Change, Controller, Informer, Informers, ObjectKey};
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -30,6 +31,7 @@ pub(super) struct Summary {
 struct SummarySpec {
     secrets: Option<Vec<ContractSecrets>>,
     secrets_ref: Option<SecretsRef>,
+    cluster_ref: Option<ClusterRef>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -151,6 +153,30 @@ impl Caches {
         controller.watch(secrets, move |change| {
             let changed = Source::Secret { namespace: &change.key.namespace, name: &change.key.name };
             caches.object_keys(&change.key.cluster, |_, object| object.secret_sources().any(|source| source == changed))
+        })
+    }
+
+    /// Makes `controller` react to changes of the clusters whose nodes the objects publish.
+    pub(super) fn watch_nodes(&self, controller: Controller<Key>, informers: &Informers) -> Controller<Key> {
+        let caches = self.clone();
+        let controller = controller.watch(&informers.of::<NodeClaim>(), move |change| {
+            if change.before.as_deref().and_then(Node::of) == change.after.as_deref().and_then(Node::of) {
+                return Vec::new();
+            }
+            caches.publisher_keys(&change.key.cluster, &change.object().spec.cluster_name)
+        });
+        let caches = self.clone();
+        controller.watch(&informers.of::<Cluster>(), move |change| {
+            if change.before.is_some() && change.after.is_some() {
+                return Vec::new();
+            }
+            caches.publisher_keys(&change.key.cluster, &change.key.name)
+        })
+    }
+
+    fn publisher_keys(&self, account: &Arc<str>, cluster_name: &str) -> Vec<Key> {
+        self.object_keys(account, |_, object| {
+            object.spec.cluster_ref.as_ref().is_some_and(|cluster| cluster.name == cluster_name)
         })
     }
 

@@ -9,6 +9,7 @@ mod compute_contracts;
 mod extended;
 mod gateway_methods;
 pub(crate) mod host_vms;
+mod infra_nodes;
 mod infra_records;
 pub(crate) mod infra_sync;
 mod nested;

@@ -205,6 +205,25 @@ impl Fixture<'_> {
         Ok(())
     }
 
+    fn kinds_of_the_other_implementation_are_refused_with_their_alternative(&self) -> Result<()> {
+        for (group, kind, alternative) in [
+            ("socialweb.computer", "AtircNode", "agent.command"),
+            ("socialweb.computer", "ContractEvent", "agent.start"),
+            ("socialweb.computer", "HostProcess", "service install"),
+            ("exposure.socialweb.computer", "ComponentLink", "OAuth scopes"),
+        ] {
+            let version = format!("{group}/v1alpha1");
+            let object = json!({"apiVersion": version, "kind": kind, "metadata": {"name": "a"}, "spec": {"any": 1}});
+            let error = format!("{:#}", self.kubectl.apply(&object.to_string()).err().context("it was accepted")?);
+            ensure!(error.contains(&format!("{kind} is not supported")) && error.contains(alternative), "{error}");
+        }
+        for name in ["hostprocess", "hostprocesses", "componentlink", "componentlinks"] {
+            let explanation = self.market.gateway.env.root_kubectl().output(&["explain", name])?;
+            ensure!(!explanation.contains("Not supported"), "{explanation}");
+        }
+        Ok(())
+    }
+
     fn problems_are_reported(&self) -> Result<()> {
         let invalid = self.apply("bad", json!({"contracts": [{"name": "Web", "state": "staged"}]}));
         ensure!(invalid.is_err_and(|error| format!("{error:#}").contains("spec.contracts[0].name")));
@@ -248,6 +267,7 @@ fn objects_and_records_stay_in_sync() -> Result<()> {
     fixture.an_ended_record_stays_and_publish_is_one_way()?;
     fixture.records_are_imported_after_the_account_has_opted_in()?;
     fixture.capitalized_values_are_published_in_lower_case()?;
+    fixture.kinds_of_the_other_implementation_are_refused_with_their_alternative()?;
     fixture.problems_are_reported()?;
     fixture.the_sync_continues_after_a_sign_out()?;
     market.teardown()
