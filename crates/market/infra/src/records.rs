@@ -99,6 +99,8 @@ impl Records {
         let options = ControllerOptions { workers: 2, queue, ..ControllerOptions::default() };
         let controller = caches.watch(Controller::new("records", options), &informers.of());
         let ticket = rentals.options().ticket.as_ref().and_then(|ticket| ticket.parse::<links::Ticket>().ok());
+        // A requester without a link relay gives its VMs no ticket.
+        let ticket = ticket.or_else(|| rentals.contracts().network().link_ticket());
         let records = Arc::new(Self {
             client: client.clone(),
             contracts: rentals.contracts().clone(),

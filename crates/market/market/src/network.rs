@@ -63,6 +63,11 @@ impl Network {
         }
     }
 
+    /// Returns the ticket of the link endpoint, if there is one.
+    pub fn link_ticket(&self) -> Option<links::Ticket> {
+        self.endpoint.as_ref().map(links::Endpoint::ticket)
+    }
+
     /// Returns the resolver.
     pub fn resolver(&self) -> &Resolver {
         &self.resolver
