@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { type AddressInfo, type Socket, connect, createServer } from "node:net";
-import type { JSHandle, Page } from "playwright-core";
+import type { Browser, JSHandle, Page } from "playwright-core";
 import { OFFLINE_FLAGS, findChromium } from "../chromium.ts";
 import { reportFault, serve } from "./support.ts";
 
@@ -12,6 +12,16 @@ const LOOPBACK = "127.0.0.1";
 const MAX_MESSAGE_BYTES = 16_384;
 
 type Connection = JSHandle<RTCPeerConnection>;
+
+const browsers: Browser[] = [];
+
+export async function closeBrowsers(): Promise<void> {
+  await Promise.all(browsers.splice(0).map((browser) => browser.close()));
+}
+
+function reportUnlessClosed(error: unknown): void {
+  if (browsers.length > 0) reportFault(error);
+}
 
 /** Runs in the page. It reports the events of each channel to `notify`, and returns the operations of the stack. */
 async function createStack(label: string) {
@@ -64,6 +74,7 @@ async function openPage(): Promise<Page> {
     `--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE ${LOOPBACK}`,
   ];
   const browser = await chromium.launch({ executablePath: findChromium(), args, timeout: 0 });
+  browsers.push(browser);
   // Chromium lists the loopback interface only for a page with a media permission.
   const page = await browser.newPage({ permissions: ["microphone"] });
   page.on("pageerror", reportFault);
@@ -127,9 +138,11 @@ export class DataChannels {
       );
     socket.on("data", (data) => {
       for (let start = 0; start < data.length; start += MAX_MESSAGE_BYTES)
-        send([...data.subarray(start, start + MAX_MESSAGE_BYTES)]).catch(reportFault);
+        send([...data.subarray(start, start + MAX_MESSAGE_BYTES)]).catch(reportUnlessClosed);
     });
     socket.on("error", () => socket.destroy());
-    socket.on("close", () => void this.stack.evaluate(({ channels }, id) => channels[id].close(), id).catch(reportFault));
+    socket.on("close", () => {
+      this.stack.evaluate(({ channels }, id) => channels[id].close(), id).catch(reportUnlessClosed);
+    });
   }
 }

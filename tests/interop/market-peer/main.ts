@@ -7,6 +7,7 @@ import { createInterface } from "node:readline";
 import { readInput } from "../input.ts";
 import { Account, type Login } from "./account.ts";
 import { Bidder } from "./bidder.ts";
+import { closeBrowsers } from "./data-channels.ts";
 import { opentunnelCommands } from "./opentunnel.ts";
 import { type Order, Requester } from "./requester.ts";
 import { NestedRequester } from "./nested-requester.ts";
@@ -59,7 +60,7 @@ async function bidderCommands(): Promise<Commands> {
     listen: () => bidder.listen(),
     offer: (ticket: string) => bidder.offer(ticket),
     offerWebRtc: async ({ relayUrl, port }: { relayUrl: string; port: number }) =>
-      bidder.offer(await listenWebRtc(account, relayUrl, port), "webrtc"),
+      bidder.offer(await listenWebRtc(account, relayUrl, input.plcUrl, port), "webrtc"),
     delayEvents: (milliseconds: number) => (bidder.eventDelayMs = milliseconds),
     setReporterTimeout: (seconds: number) => (bidder.controlPlane.reporterTimeoutSeconds = seconds),
     withholdReceipt: (role: string) => void bidder.withheldReceipts.add(role),
@@ -93,7 +94,8 @@ const commands: Commands = await (input.role === "bidder" ? bidderCommands() : r
 Object.assign(commands, opentunnelCommands(input.directory));
 commands.openNested = (handle: string) => nested.open({ ...input, handle });
 commands.nestedRentals = () => nested.rentals();
-commands.faults = () => faults;
+// The test kills the peer after this command, which would leave the profile of a running browser behind.
+commands.faults = () => closeBrowsers().then(() => faults);
 // A command may still be waiting when the test is killed.
 process.stdin.on("end", () => process.exit());
 for await (const line of createInterface(process.stdin)) {

@@ -6,15 +6,17 @@ import { type Event, Firehose, MemoryRunner } from "@atproto/sync";
 import { NSID, type Ref } from "./protocol.ts";
 import { reportFault } from "./support.ts";
 
+const MESSAGES = [NSID.rfp, NSID.bid, NSID.accept, NSID.receipt, NSID.event];
+
 export type Consumer = (collection: string, record: Ref) => void;
 
-/** Passes each message that another account creates to `consumer`, from the start of the stream. */
-export function follow(relayUrl: string, plcUrl: string, ownDid: string, consumer: Consumer): void {
+/** Passes each record of `types` that another account creates to `consumer`, from the start of the stream. */
+export function follow(relayUrl: string, plcUrl: string, ownDid: string, consumer: Consumer, types = MESSAGES): void {
   assert(relayUrl && plcUrl, "without these URLs the libraries would contact public servers");
   const firehose = new Firehose({
     service: new URL(relayUrl).origin.replace("http", "ws"),
     idResolver: new IdResolver({ plcUrl, timeout: 60_000 }),
-    filterCollections: [NSID.rfp, NSID.bid, NSID.accept, NSID.receipt, NSID.event],
+    filterCollections: types,
     // Verifying the handle of an identity event would query the public DNS.
     excludeIdentity: true,
     runner: new MemoryRunner({ startCursor: 0 }),

@@ -1,11 +1,11 @@
 // The signalling records of a bidder's `webrtc` endpoint, for both of the peer's roles.
 
 import assert from "node:assert/strict";
-import { Subscription } from "@atproto/xrpc-server";
 import { Decrypter, Encrypter, armor, generateX25519Identity, identityToRecipient } from "age-encryption";
 import type { Account } from "./account.ts";
 import { DataChannels } from "./data-channels.ts";
 import { NSID, parseUri } from "./protocol.ts";
+import { follow } from "./stream.ts";
 import { type Fields, reportFault, until } from "./support.ts";
 
 const LISTEN = "computer.socialweb.ingress.listen";
@@ -14,11 +14,6 @@ const ANSWER = "computer.socialweb.ingress.answer";
 const LISTEN_KEY = "market";
 const OFFER_LIFETIME_MS = 120_000;
 const TID_DIGITS = "234567abcdefghijklmnopqrstuvwxyz";
-
-interface Commit {
-  repo: string;
-  ops?: { action: string; path: string }[];
-}
 
 interface Sealed {
   ciphertext: string;
@@ -67,15 +62,15 @@ export async function dialWebRtc(account: Account, bidder: string): Promise<stri
 }
 
 /** Answers the offers in a relay's stream, and connects their channels to `port`. Returns the endpoint's address. */
-export async function listenWebRtc(account: Account, relayUrl: string, port: number): Promise<string> {
+export async function listenWebRtc(account: Account, relayUrl: string, plcUrl: string, port: number): Promise<string> {
   const channels = await DataChannels.start(port);
   const identity = await generateX25519Identity();
   const keys = { key: await identityToRecipient(identity), fingerprint: await channels.fingerprint() };
   await account.write(LISTEN, LISTEN_KEY, keys);
 
   const answer = async (uri: string) => {
-    const { repo, collection, rkey } = parseUri(uri);
-    if (collection !== OFFER || !rkey.startsWith(`${account.did}.`)) return;
+    const { repo, rkey } = parseUri(uri);
+    if (!rkey.startsWith(`${account.did}.`)) return;
     const tid = rkey.slice(account.did.length + 1);
     assert.match(tid, /^[2-7a-z]{13}$/);
     const offer = (await account.find<Sealed>(repo, OFFER, rkey))?.value;
@@ -84,16 +79,6 @@ export async function listenWebRtc(account: Account, relayUrl: string, port: num
     const { sdp, replyTo } = await unseal(identity, offer);
     await account.write(ANSWER, `${repo}.${tid}`, await seal(replyTo, { sdp: await channels.answer(sdp) }));
   };
-  const follow = async () => {
-    const commits = new Subscription<Commit>({
-      service: new URL(relayUrl).origin.replace(/^http/, "ws"),
-      method: "com.atproto.sync.subscribeRepos",
-      getParams: () => ({ cursor: 0 }),
-      validate: (event: unknown) => event as Commit,
-    });
-    for await (const { repo, ops = [] } of commits)
-      for (const { action, path } of ops) if (action === "create") await answer(`at://${repo}/${path}`);
-  };
-  follow().catch(reportFault);
+  follow(relayUrl, plcUrl, account.did, (_, { uri }) => void answer(uri).catch(reportFault), [OFFER]);
   return Buffer.from(JSON.stringify({ did: account.did, listen: LISTEN_KEY })).toString("base64url");
 }
