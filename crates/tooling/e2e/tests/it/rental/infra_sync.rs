@@ -232,8 +232,8 @@ impl Fixture<'_> {
         let status = ["patch", "infra/shop", "--subresource=status", "--type=merge", "-p", "{}"];
         self.kubectl.run(&status)?.expect_error("only the server's operator")?;
 
-        let refused = self.apply("secretive", json!({"secrets": [{"name": "token"}]}));
-        ensure!(refused.is_err_and(|error| format!("{error:#}").contains("spec.secrets: Forbidden: is not supported")));
+        let refused = self.apply("foreign", json!({"record": {"rkey": "other"}}));
+        ensure!(refused.is_err_and(|error| format!("{error:#}").contains("spec.record: Forbidden: is not supported")));
         let tunnels = json!([{"tag": "web", "port": 80, "transport": "ngrok"}]);
         self.apply("ngrok", json!({"contracts": [{"name": "web", "state": "Requested", "tunnels": tunnels}]}))?;
         self.kubectl.until("infra/ngrok", |object| message(object).contains(r#""ngrok" is not supported"#))?;
