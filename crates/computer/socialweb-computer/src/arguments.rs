@@ -97,7 +97,7 @@ pub(crate) fn parse(words: impl IntoIterator<Item = OsString>) -> Result<(Global
     let matches = serve::match_words(|| aliases::add_to(command_tree()), &words)
         .map_err(|error| aliases::suggest_commands(error, &words))?;
     let mut command = match matches.subcommand_name() {
-        Some(name) if Alias::has_subcommand(name) => Alias::from_arg_matches(&matches)?.resolve()?,
+        Some(name) if !Command::has_subcommand(name) => Alias::from_arg_matches(&matches)?.resolve()?,
         _ => Command::from_arg_matches(&matches)?,
     };
     if let Command::Serve(command) = &mut command {
@@ -222,7 +222,7 @@ pub(crate) enum HostCommand {
     RefreshKernel(KernelFlags),
 }
 
-// Each of these is also a top-level alias, so its name must differ from those in `Command`.
+// Each of these is also a top-level alias, unless `Command` has its name.
 #[derive(Subcommand, Debug)]
 pub(crate) enum AdminCommand {
     /// List, limit, suspend and delete the accounts of the gateway

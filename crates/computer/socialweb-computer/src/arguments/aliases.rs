@@ -142,7 +142,8 @@ pub(super) struct RequestAlias {
 /// Adds the aliases to the root command, and hides them.
 pub(super) fn add_to(root: clap::Command) -> clap::Command {
     let aliases = Alias::augment_subcommands(clap::Command::default());
-    root.subcommands(aliases.get_subcommands().map(|alias| alias.clone().hide(true)))
+    let aliases = aliases.get_subcommands().filter(|alias| !Command::has_subcommand(alias.get_name()));
+    root.subcommands(aliases.map(|alias| alias.clone().hide(true)))
 }
 
 /// Replaces the aliases that clap suggests for a mistyped first word with their commands.
