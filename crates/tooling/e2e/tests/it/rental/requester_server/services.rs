@@ -26,7 +26,7 @@ fn named_bidders_share_neither_state_nor_an_account() -> Result<()> {
     for (service, handle, expected) in [
         (bidder("b", ""), "first.test", "the bidder@a already bids as first.test"),
         (bidder("b", &shared_state), "second.test", "overlaps the state directory of the bidder@a"),
-        (bidder("../b", ""), "second.test", "invalid name"),
+        (bidder("b.c", ""), "second.test", "invalid name"),
         (bidder("b", "--allow-anyone"), "second.test", "does not apply to the bidder"),
         ("requester --name b".into(), TENANT_HANDLE, "only one requester"),
     ] {
