@@ -52,7 +52,8 @@ mod long {
         let host = ServiceHost::staged(fixture.artifacts.clone())?;
         let image = ServedImage::start()?.reference();
         let flags = format!(
-            "--guest-image {}#{} --cache {}",
+            "--agent {} --guest-image {}#{} --cache {}",
+            fixture.artifacts.agent.display(),
             string(&image["url"])?,
             string(&image["sha256"])?,
             e2e::rental::cache_dir()?.display()
