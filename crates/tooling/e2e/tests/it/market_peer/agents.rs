@@ -89,6 +89,5 @@ fn we_rent_an_agent_and_a_nested_requester_from_the_peer() -> Result<()> {
         Ok(market.tenant.records(Association::NSID)?.is_empty())
     })?;
     peer.teardown()?;
-    relay_cli.teardown()?;
     market.teardown()
 }

@@ -152,7 +152,6 @@ mod long {
         cli.output(&format!("{vm} release job"))?;
         fixture.wait_for_vms(0, &peer)?;
         peer.teardown()?;
-        cli.teardown()?;
         fixture.relay.teardown()
     }
 
@@ -190,7 +189,6 @@ mod long {
         assert_eq!(values(R2Released::NSID, "ok")?, [true], "{}", peer.output());
         assert_eq!(values(Terminated::NSID, "reason")?, ["deleted_on_request"; 2]);
         peer.teardown()?;
-        cli.teardown()?;
         fixture.relay.teardown()
     }
 }
