@@ -12,8 +12,17 @@ use std::sync::LazyLock;
 const HEADING: &str =
     "Server (any flag of `serve`, `bidder run` or `requester run` is written to the configuration file)";
 /// The flags that the help shows.
-const COMMON_FLAGS: &[&str] =
-    &["name", "market-preset", "domain", "pages-domain", "allow-account", "allow-vouched-by", "allow-anyone"];
+const COMMON_FLAGS: &[&str] = &[
+    "name",
+    "market-preset",
+    "join",
+    "domain",
+    "atproto-relay",
+    "pages-domain",
+    "allow-account",
+    "allow-vouched-by",
+    "allow-anyone",
+];
 const NAME_HELP: &str =
     "For a bidder, its name among the host's bidders. For a gateway, a further name in its API's certificate";
 

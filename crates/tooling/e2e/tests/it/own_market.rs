@@ -109,7 +109,7 @@ fn only_an_admitted_bidder_has_a_public_url_and_it_stays_signed_in() -> Result<(
     let authorization_url = get(link)?.header("location").context("the page does not redirect")?.parse()?;
     ensure!(get(block_on(network.approve(BIDDER, &authorization_url))?)?.status == 200);
     wait_for_bidders(&network.http, &relay_url, &[&bidder.account.did])?;
-    let findings = env.root_kubectl().output(&["get", "--raw", "/clusters/root/doctor"])?;
+    let findings = env.root_kubectl().output(&["get", "--raw", "/doctor"])?;
     assert!(findings.contains("own AT Protocol relay responds") && !findings.contains("market-relay"), "{findings}");
 
     // A restored server and a new leader both start without the relay's own store.
