@@ -1,4 +1,4 @@
-//! Limits who can write AtprotoRecords, and how many of them, of their watches and of EventSources an account can have.
+//! Limits who can write AtprotoRecords, and enforces [`infra::max_objects_per_account`].
 
 use apimachinery::auth::GROUP_MASTERS;
 use apimachinery::definition::GroupResource;

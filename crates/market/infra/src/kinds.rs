@@ -17,6 +17,8 @@ use std::fmt;
 use std::sync::{Arc, LazyLock};
 
 const RESOURCES: [&str; 4] = ["infras", "ephemeralinfras", "infracollections", "computecontracts"];
+/// Limits the requests that one account makes the controller repeat. The index record does that for Infra objects.
+const MAX_COMPUTE_CONTRACTS: usize = 256;
 pub(crate) const COLLECTION_KIND: &str = "InfraCollection";
 /// The key of the index record, and the name of the only InfraCollection.
 pub(crate) const SELF: &str = "self";
@@ -160,8 +162,17 @@ pub fn definitions() -> Vec<ResourceDefinition> {
 /// Returns whether [`definitions`] contains the resource.
 #[must_use]
 pub fn is_own_resource(resource: &GroupResource) -> bool {
-    let is_record_kind = crate::max_objects_per_account(resource).is_some();
+    let is_record_kind = crate::records::max_objects_per_account(resource).is_some();
     is_record_kind || (resource.group == api::GROUP && RESOURCES.contains(&resource.resource.as_str()))
+}
+
+/// Returns the number of objects of a resource that the API server must allow an account at most, if there is a limit.
+#[must_use]
+pub fn max_objects_per_account(resource: &GroupResource) -> Option<usize> {
+    if resource.group == api::GROUP && resource.resource == "computecontracts" {
+        return Some(MAX_COMPUTE_CONTRACTS);
+    }
+    crate::records::max_objects_per_account(resource)
 }
 
 /// Returns the space-separated OAuth scopes for writing the records.

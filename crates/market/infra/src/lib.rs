@@ -28,8 +28,8 @@ mod sync;
 mod unsupported;
 
 pub use controller::{Dependencies, Handle, start, start_with_vaults};
-pub use kinds::{definitions, is_own_resource, scopes};
-pub use records::{max_objects_per_account, publishes_as_owner, reserved_collection_advice};
+pub use kinds::{definitions, is_own_resource, max_objects_per_account, scopes};
+pub use records::{publishes_as_owner, reserved_collection_advice};
 
 use std::time::Duration;
 

@@ -10,8 +10,8 @@ mod rules;
 mod stream;
 mod types;
 
-pub(crate) use kinds::definitions;
-pub use kinds::{max_objects_per_account, publishes_as_owner};
+pub use kinds::publishes_as_owner;
+pub(crate) use kinds::{definitions, max_objects_per_account};
 pub use rules::reserved_collection_advice;
 
 use crate::controller::Owner;

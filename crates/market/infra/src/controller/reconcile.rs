@@ -18,8 +18,6 @@ use rental::Rental;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Limits the requests that one account makes the controller repeat. The index record does that for Infra objects.
-const MAX_COMPUTE_CONTRACTS: usize = 256;
 const NO_SECRETS_MESSAGE: &str = "the VM's secrets cannot be read; see the object's condition SecretsApplied";
 
 pub(super) async fn reconcile(state: &State, account: &Arc<str>, kind: Kind, name: &str) -> Result<Action, BoxError> {
@@ -91,11 +89,6 @@ impl Pass<'_> {
             return Err(Problem::new("Suspended", "the account is suspended"));
         }
         if !self.object.kind.has_record() {
-            if self.state.caches.compute_contract_count(self.account) > MAX_COMPUTE_CONTRACTS {
-                let message =
-                    format!("the account has more than {MAX_COMPUTE_CONTRACTS} ComputeContracts; delete some");
-                return Err(Problem::new("TooMany", message));
-            }
             return Ok(Synced::default());
         }
         let repository = self.state.repository(self.account, &owner.did);

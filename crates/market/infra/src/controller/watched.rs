@@ -180,10 +180,6 @@ impl Caches {
         })
     }
 
-    pub(super) fn compute_contract_count(&self, account: &str) -> usize {
-        self.contracts.store().in_cluster(account).len()
-    }
-
     /// Calls `handler` after each change of an object that depends on records.
     pub(super) fn on_change(&self, handler: impl Fn() + Clone + Send + Sync + 'static) {
         let (first, second) = (handler.clone(), handler.clone());

@@ -25,9 +25,8 @@ pub(crate) fn definitions() -> Vec<ResourceDefinition> {
     DEFINITIONS.to_vec()
 }
 
-/// Returns the number of objects of a resource that the API server must allow an account at most, if there is a limit.
-#[must_use]
-pub fn max_objects_per_account(resource: &GroupResource) -> Option<usize> {
+/// Returns `None` unless the resource is one of these kinds.
+pub(crate) fn max_objects_per_account(resource: &GroupResource) -> Option<usize> {
     match (resource.group.as_str(), resource.resource.as_str()) {
         (api::GROUP, RecordSpec::PLURAL) => Some(RecordSpec::MAX_PER_ACCOUNT),
         (api::GROUP, WatchSpec::PLURAL) => Some(WatchSpec::MAX_PER_ACCOUNT),

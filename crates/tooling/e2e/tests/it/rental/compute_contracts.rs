@@ -146,3 +146,15 @@ fn an_infra_takes_secrets_from_a_vault_and_ignores_edits_of_its_record() -> Resu
     ensure!(!json!(market.tenant.records(INFRA)?).to_string().contains(SECRET_MARKER));
     fixture.teardown()
 }
+
+#[test]
+fn an_account_has_a_limited_number_of_compute_contracts() -> Result<()> {
+    const LIMIT: usize = 256;
+    let market = Market::simulated(0, &[])?;
+    let kubectl = workspace_kubectl(&market)?;
+    let released = |index| manifest("ComputeContract", &format!("vm-{index}"), &json!({"release": true}));
+    let create = ["create", "--validate=false", "-f", "-"];
+    kubectl.run_with(&create, (0..LIMIT).map(released).collect::<String>())?.ok()?;
+    kubectl.run_with(&create, released(LIMIT))?.expect_error("at most 256 computecontracts")?;
+    market.teardown()
+}
