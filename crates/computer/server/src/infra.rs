@@ -75,7 +75,12 @@ impl Strategy for InfraRules {
     }
 
     async fn admit_update(&self, context: &mut WriteContext<'_>, old: &Value, new: &mut Value) -> Result<(), ApiError> {
-        if old["spec"] == new["spec"] { Ok(()) } else { check_access_to_secrets(context, new) }
+        if old["spec"] == new["spec"] {
+            return Ok(());
+        }
+        // An edit could remove the secrets and add an SSH key, which the owner's next `kubectl apply` would keep.
+        check_access_to_secrets(context, old)?;
+        check_access_to_secrets(context, new)
     }
 }
 

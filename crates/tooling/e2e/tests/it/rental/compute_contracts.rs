@@ -108,6 +108,8 @@ fn a_compute_contract_rents_a_vm_that_follows_its_secret() -> Result<()> {
     for edited in [EXAMPLE.replace("name: web", "name: other"), EXAMPLE.replace("cpus: 1", "cpus: 2")] {
         kubectl.run_with(&["apply", "--as=ci", "-f", "-"], edited)?.expect_error("only the account's owner")?;
     }
+    let removal = ["patch", "--as=ci", CONTRACT, "--type=merge", "-p", r#"{"spec": {"secretsRef": null}}"#];
+    kubectl.run_with(&removal, String::new())?.expect_error("only the account's owner")?;
 
     kubectl.run_ok(&["delete", "secret/app"])?;
     fixture.wait_for(CONTRACT, |status| has_secrets_reason(status, "SecretNotFound"))?;
