@@ -67,8 +67,9 @@ case $1 in
         ;;
     release)
         rentals=$(request list --json)
+        names=$(printf %s "$rentals" | jq -r '. // [] | map(select(.phase != "Released").name)[]')
         status=0
-        for name in $(printf %s "$rentals" | jq -r 'map(select(.phase != "Released").name)[]'); do
+        for name in $names; do
             (request release "$name") || status=1
         done
         exit $status
