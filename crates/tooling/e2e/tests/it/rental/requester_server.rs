@@ -82,6 +82,7 @@ fn a_requester_keeps_its_objects_and_vms_across_a_crash() -> Result<()> {
     let Fixture { cli, tenant, .. } = &fixture;
     let bidder = fixture.bidder(Mode::InProcess, &[])?;
     let guests = bidder.simulated_host()?.guests(&fixture.artifacts.program)?;
+    bidder.stop()?;
     bidder.start()?;
     cli.run("vm list --requester")?.expect_error("no requester is running")?;
     let requester = fixture.requester("")?;
@@ -167,6 +168,7 @@ mod long {
         let fixture = Fixture::start()?;
         let bidder = fixture.bidder(Mode::InProcess, &[])?;
         let guests = bidder.simulated_host()?.guests(&fixture.artifacts.program)?;
+        bidder.stop()?;
         bidder.start()?;
         fixture.tenant.vouch_for(&bidder.account.did)?;
         let _requester = fixture.requester("--password-file password")?;
