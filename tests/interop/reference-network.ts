@@ -8,7 +8,7 @@ import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { once } from "node:events";
 import { readFileSync } from "node:fs";
-import type { RequestListener } from "node:http";
+import type { Server as HttpServer, RequestListener } from "node:http";
 import { createServer as createHttpsServer } from "node:https";
 import { type AddressInfo, type Server, createServer } from "node:net";
 import { join } from "node:path";
@@ -39,8 +39,10 @@ async function bind(port = 0): Promise<{ socket: Server; port: number }> {
 }
 
 /** Serves an HTTPS server or an Express app, whose type declarations are not installed. */
-function serve(app: unknown, socket: Server): void {
-  (app as { listen(socket: Server): { keepAliveTimeout: number } }).listen(socket).keepAliveTimeout = 90_000;
+function serve(app: unknown, socket: Server): HttpServer {
+  const server = (app as { listen(socket: Server): HttpServer }).listen(socket);
+  server.keepAliveTimeout = 90_000;
+  return server;
 }
 
 async function startPlc(): Promise<string> {
@@ -71,7 +73,12 @@ pds.ctx.idResolver.handle.resolve = () => Promise.resolve(undefined);
 pds.ctx.mailer.sendPlcOperation = ({ token }) => Promise.resolve(console.log(`emailed code ${token}`));
 await pds.ctx.sequencer.start();
 const tls = https && { cert: readFileSync(https.certificate), key: readFileSync(https.key) };
-serve(tls ? createHttpsServer(tls, pds.app as RequestListener) : pds.app, pdsListener.socket);
+const server = serve(tls ? createHttpsServer(tls, pds.app as RequestListener) : pds.app, pdsListener.socket);
+if (tls) {
+  // The PDS adds its WebSocket handler only to a server that its own `listen` has created.
+  const plain = serve(pds.app, (await bind()).socket);
+  server.on("upgrade", (request, socket, head) => plain.emit("upgrade", request, socket, head));
+}
 const pdsUrl = pds.ctx.cfg.service.publicUrl;
 
 const accounts = [];
