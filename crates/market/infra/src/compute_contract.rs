@@ -36,6 +36,16 @@ impl ComputeContractSpec {
         }
     }
 
+    /// Returns the reason that no VM with these settings can be rented. A release is always possible.
+    pub(crate) fn settings_error(&self) -> Option<String> {
+        if self.release == Some(true) {
+            return None;
+        }
+        // The settings depend only on whether there is a time limit.
+        let expires_at = self.ttl_seconds.map(|_| Timestamp::MAX);
+        crate::request::build(&self.vm, expires_at).err()
+    }
+
     pub(crate) fn secrets(&self, name: &str) -> Vec<ContractSecrets> {
         Vec::from_iter(
             self.secrets_ref.clone().map(|secrets_ref| ContractSecrets { contract: name.into(), secrets_ref }),

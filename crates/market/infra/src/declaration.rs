@@ -93,7 +93,7 @@ pub(crate) struct VmSettings {
     /// The disk size. Defaults to 10G.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) disk: Option<String>,
-    /// Only vm, the default, is supported.
+    /// vm, the default, or vm-arm64.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) compute_kind: Option<String>,
     /// Network access for the compute kind deno. Not supported.

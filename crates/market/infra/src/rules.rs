@@ -40,6 +40,9 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         errors = result.err().unwrap_or_default();
         errors.iter_mut().for_each(|error| error.field.insert_str(0, "spec."));
     }
+    if errors.is_empty() {
+        errors.extend(validate_vm_settings(new, old));
+    }
     for (field, advice) in UNSUPPORTED_FIELDS {
         let value = &new["spec"][field];
         if !value.is_null() && !value.as_array().is_some_and(Vec::is_empty) {
@@ -109,6 +112,16 @@ fn validate_compute_contract(spec: &Value) -> Result<(), Vec<FieldError>> {
     }
     errors.extend(spec.secrets_ref.and_then(|reference| reference.validate("secretsRef")));
     if errors.is_empty() { Ok(()) } else { Err(errors) }
+}
+
+/// Refuses a ComputeContract that could only fail. An Infra stores such a contract, because it must mirror its record.
+fn validate_vm_settings(new: &Value, old: Option<&Value>) -> Option<FieldError> {
+    let is_unchanged = old.is_some_and(|old| old["spec"] == new["spec"]);
+    if kind_of(new) != Kind::ComputeContract || is_unchanged {
+        return None;
+    }
+    let detail = decode::<ComputeContractSpec>(&new["spec"]).ok()?.settings_error()?;
+    Some(FieldError { kind: FieldErrorKind::Invalid, field: "spec".into(), value: None, detail })
 }
 
 fn validate_collection(new: &Value, _: Option<&Value>) -> Vec<FieldError> {

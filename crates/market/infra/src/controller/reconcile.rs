@@ -166,8 +166,12 @@ impl Pass<'_> {
                 request.labels = origin.labels();
                 let mut files = Vec::new();
                 if let Some(entry) = object.secrets.iter().find(|entry| entry.contract == origin.contract) {
-                    let Ok(bundle) = secrets::read(self.state, object.client(), &entry.secrets_ref).await else {
-                        return Ok(Some((origin.contract, NO_SECRETS_MESSAGE.into())));
+                    let bundle = match secrets::read(self.state, object.client(), &entry.secrets_ref).await {
+                        Ok(bundle) => bundle,
+                        Err(_) if object.kind.has_record() => {
+                            return Ok(Some((origin.contract, NO_SECRETS_MESSAGE.into())));
+                        }
+                        Err(problem) => return Ok(Some((origin.contract, problem.message))),
                     };
                     request.sealed_secrets = entry.secrets_ref.allows_sealed();
                     files = bundle.files;

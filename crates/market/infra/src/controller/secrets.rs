@@ -1,6 +1,6 @@
 //! Reads the secrets of an object's contracts, passes them to the running VMs, and reports the result.
 //!
-//! Only the condition `SecretsApplied` explains a failure, because the contracts' messages are published.
+//! In an Infra, only the condition `SecretsApplied` explains a failure, because the contracts' messages are published.
 
 use super::object::Object;
 use super::repository::UNAVAILABLE;

@@ -97,8 +97,17 @@ impl Fixture {
 fn a_compute_contract_rents_a_vm_that_follows_its_secret() -> Result<()> {
     let fixture = Fixture::start(MarketOptions::simulated(1))?;
     let Fixture { guests, market, kubectl } = &fixture;
+    let dry_run = |spec: Value| {
+        kubectl.run_with(&["create", "--dry-run=server", "-f", "-"], manifest("ComputeContract", "web", &spec))
+    };
+    dry_run(json!({"mem": "lots"}))?.expect_error("is not a size")?;
+    dry_run(json!({"association": {"fromGuest": true}}))?.expect_error("set ttlSeconds")?;
+    dry_run(json!({"association": {"fromGuest": true}, "ttlSeconds": 60}))?.ok()?;
+
     kubectl.apply(EXAMPLE)?;
-    fixture.wait_for(CONTRACT, |status| status["phase"] == "Failed" && has_secrets_reason(status, "SecretNotFound"))?;
+    let status = fixture
+        .wait_for(CONTRACT, |status| status["phase"] == "Failed" && has_secrets_reason(status, "SecretNotFound"))?;
+    assert_eq!(status["message"], "create the Secret default/app in this workspace");
     ensure!(fixture.contract_records()?.is_empty(), "a VM was requested without its secret");
     let receipt = fixture.expect_secret(&fixture.write_secret("hunter1")?, "hunter1")?;
     assert_eq!(market.gateway.env.root_kubectl().names(&["computecontracts"])?.len(), 1);
