@@ -8,6 +8,8 @@ use apimachinery::schema::Schema;
 use apimachinery::schema::convert::Converter;
 use std::sync::{Arc, LazyLock};
 
+const REASON_PATH: &str = r#".status.conditions[?(@.type=="Ready")].reason"#;
+
 pub(crate) fn definitions() -> Vec<ResourceDefinition> {
     static DEFINITIONS: LazyLock<[ResourceDefinition; 3]> = LazyLock::new(|| {
         let collection = || column("Collection", ".spec.collection");
@@ -55,7 +57,11 @@ fn define<S: Validate>(mut columns: Vec<PrinterColumn>) -> ResourceDefinition {
     let description = spec.description.clone();
     let mut schema = schema_with_status(&description, spec, Schema::clone(&schemas["Status"]));
     schema.required.push("spec".into());
-    columns.extend([column("Ready", READY_PATH), wide_column("Message", ".status.message")]);
+    columns.extend([
+        column("Ready", READY_PATH),
+        wide_column("Reason", REASON_PATH),
+        wide_column("Message", ".status.message"),
+    ]);
     let rules = Rules { default: None, prepare: None, validate: Some(rules::validate::<S>) };
     let mut definition = definition(S::KIND, schema, columns, rules);
     definition.names.plural = S::PLURAL.into();

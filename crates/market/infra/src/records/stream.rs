@@ -4,7 +4,7 @@
 
 use super::object::Object;
 use super::types::{Position, Protocol, SourceSpec};
-use super::{Key, Records, unavailable};
+use super::{Key, Records, UNAVAILABLE, unavailable};
 use crate::status::{Problem, whole_seconds};
 use atproto::Did;
 use controller_runtime::{Action, BoxError, Queue};
@@ -196,7 +196,9 @@ impl Follower {
             collections.push(Vouch::NSID);
         }
         let cursor = self.progress.lock().position.cursor.and_then(|cursor| cursor.try_into().ok());
-        let mut connection = self.streams.connect(source, &collections, cursor).await.map_err(unavailable)?;
+        let mut connection = self.streams.connect(source, &collections, cursor).await.map_err(|error| {
+            Problem::new(UNAVAILABLE, format!("cannot connect; check spec.type and spec.url: {}", error.message))
+        })?;
         self.set_problem(None);
         // The stream may lack the changes since a watch's last read.
         for watch in subscribers {
