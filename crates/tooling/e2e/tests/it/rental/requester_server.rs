@@ -91,6 +91,8 @@ fn a_requester_keeps_its_objects_and_vms_across_a_crash() -> Result<()> {
 
     let kubectl = fixture.kubectl()?;
     kubectl.run_with(&["create", "-f", "-"], object("Cluster", &json!({})))?.expect_error("no clusters")?;
+    kubectl.apply(&object("ComputeContract", &json!({"release": true})))?;
+    kubectl.run_ok(&["delete", "computecontract/shop"])?;
     let vouch = json!({"collection": Vouch::NSID, "rkey": bidder.account.did, "record": {"kind": "vouch"}});
     kubectl.apply(&object("AtprotoRecord", &vouch))?;
     until("the vouch", WAIT_TIMEOUT, || Ok(tenant.records(Vouch::NSID)?.len() == 1))?;
