@@ -148,6 +148,18 @@ pub struct Installation {
     pub(crate) manager: Box<dyn ServiceManager>,
 }
 
+/// Lists the other services, because the user may have omitted or misspelled a bidder's name.
+fn not_installed(layout: &ServiceLayout) -> Error {
+    let id = &layout.id;
+    let services = ServiceLayout::list(&layout.root).unwrap_or_default();
+    let others: Vec<_> = services.iter().filter(|other| other.id != *id).map(|other| other.id.to_string()).collect();
+    let advice = format!("no {id} is installed; run `{PROGRAM} service install {id}`");
+    if others.is_empty() {
+        return Error::Refused(advice);
+    }
+    Error::Refused(format!("{advice}, or name an installed service: {}", others.join(", ")))
+}
+
 impl Installation {
     pub(crate) fn new(layout: ServiceLayout, record: Record) -> Self {
         Self {
@@ -160,7 +172,7 @@ impl Installation {
 
     /// Opens an installation for a command that changes it. The file holds the lock.
     pub(crate) fn open_locked(layout: &ServiceLayout) -> Result<(Self, File)> {
-        let missing = || Error::Refused(format!("no {0} is installed; run `{PROGRAM} service install {0}`", layout.id));
+        let missing = || not_installed(layout);
         layout.open()?.ok_or_else(missing)?;
         let lock = lock(layout)?;
         Ok((layout.open()?.ok_or_else(missing)?, lock))
