@@ -9,12 +9,14 @@ use atproto_server::submit_sign_in_form;
 use controller_runtime::Client;
 use e2e::gateway::{PASSWORD, block_on, output, string, xrpc_request};
 use http::header;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// A request to a frozen process gets no response.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+const KUBECONFIG_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
 /// Runs a request until it completes or `timeout` expires.
 pub(crate) fn with_timeout<T, E>(timeout: Duration, request: impl Future<Output = Result<T, E>>) -> Result<T>
@@ -29,6 +31,8 @@ pub(crate) struct Session {
     url: Url,
     http: HttpOptions,
     cookie: String,
+    /// The workspace's kubeconfig and the time of its issue. It is reused, because the store keeps a record of each.
+    workspace_kubeconfig: Mutex<Option<(String, Instant)>>,
 }
 
 impl Session {
@@ -36,7 +40,12 @@ impl Session {
     pub(crate) fn sign_in(directory: &Path, handle: &str) -> Result<Self> {
         let extra_roots = read_roots(directory)?;
         let http = HttpOptions { extra_roots, timeout: REQUEST_TIMEOUT, ..HttpOptions::loopback() };
-        let mut session = Self { url: format!("https://{DOMAIN}").parse()?, http, cookie: String::new() };
+        let mut session = Self {
+            url: format!("https://{DOMAIN}").parse()?,
+            http,
+            cookie: String::new(),
+            workspace_kubeconfig: Mutex::default(),
+        };
         let input = json!({"handle": handle}).to_string();
         let response = session.send(Request::post(session.url.join("/oauth/login")?, "application/json", input))?;
         let authorization_url = string(&output(&response)?["url"])?.parse()?;
@@ -49,10 +58,23 @@ impl Session {
 
     /// Returns a client for the account's top workspace. `directory` is that of the deployment.
     pub(crate) fn workspace_client(&self, journal: &Journal, directory: &Path) -> Result<Client> {
-        let issued = journal.retry("get a workspace kubeconfig", || self.call("getWorkspaceKubeconfig", &json!({})))?;
+        let text = journal.retry("get a workspace kubeconfig", || self.workspace_kubeconfig())?;
         let kubeconfig = tempfile::NamedTempFile::new_in(directory)?;
-        std::fs::write(&kubeconfig, string(&issued["kubeconfig"])?)?;
+        std::fs::write(&kubeconfig, text)?;
         server::kubeconfig::client(kubeconfig.path())
+    }
+
+    fn workspace_kubeconfig(&self) -> Result<String> {
+        let mut cached = self.workspace_kubeconfig.lock();
+        if let Some((text, issued_at)) = &*cached
+            && issued_at.elapsed() < KUBECONFIG_LIFETIME / 2
+        {
+            return Ok(text.clone());
+        }
+        let issued = self.call("getWorkspaceKubeconfig", &json!({"ttlSeconds": KUBECONFIG_LIFETIME.as_secs()}))?;
+        let text = string(&issued["kubeconfig"])?;
+        *cached = Some((text.clone(), Instant::now()));
+        Ok(text)
     }
 
     /// Sends a request without the session's cookie.

@@ -70,12 +70,17 @@ impl Gauge {
         }
     }
 
-    /// The number of keys or records that an account adds once, and keeps after it has deleted its clusters.
+    /// The amount that an account adds once, and keeps after it has deleted its clusters.
     fn retained_per_account(&self) -> u64 {
         match (self.kind, self.group.as_str()) {
             // A released short name stays reserved for its account. Each account uses one, which has two keys.
             (Kind::StoreKeys, "short-names") => 2,
-            (Kind::StoreKeys, "backups" | "tenancy" | "vault" | "r/market.socialweb.computer/marketidentities") => 1,
+            // One of them is the record of the workspace's certificate.
+            (Kind::StoreKeys, "tenancy") => 2,
+            (Kind::StoreKeys, "r/socialweb.computer/atprotorecordwatches" | "r/socialweb.computer/eventsources") => 1,
+            // The account's EventSource stays connected.
+            (Kind::Tasks | Kind::Descriptors, _) => 1,
+            (Kind::StoreKeys, "backups" | "vault" | "r/market.socialweb.computer/marketidentities") => 1,
             (Kind::Records, "com.publicdomainrelay.temp.badgeBlueKeys") if self.owner != BIDDERS => 1,
             _ => 0,
         }
