@@ -48,6 +48,11 @@ pub(super) trait Backend {
     /// Returns the flags that select this backend in another process, regardless of its environment.
     fn flags(&self) -> Vec<String>;
 
+    /// Returns the `vm` command with these arguments that a message suggests to the user.
+    fn suggest(&self, arguments: &str) -> String {
+        format!("socialweb-computer vm {arguments}")
+    }
+
     /// Returns the party that looks up other accounts.
     fn directory(&self) -> Directory<'_>;
 
@@ -75,6 +80,6 @@ pub(super) fn refused(error: anyhow::Error) -> anyhow::Error {
     Refused(format!("{error:#}")).into()
 }
 
-pub(super) fn not_found(name: &str) -> anyhow::Error {
-    anyhow!("you have no VM named {name}; `socialweb-computer vm list` shows your VMs")
+pub(super) fn not_found(backend: &dyn Backend, name: &str) -> anyhow::Error {
+    anyhow!("you have no VM named {name}; `{}` shows your VMs", backend.suggest("list"))
 }

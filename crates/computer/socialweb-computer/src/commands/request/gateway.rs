@@ -87,7 +87,7 @@ impl Backend for Gateway {
     async fn get(&self, name: &str) -> Result<Rental> {
         let result = self.session.call(&Call::query(&nsid("getVm")).param("name", name)).await;
         result.map_err(|error| match status(&error) {
-            Some((_, "NotFound")) => not_found(name),
+            Some((_, "NotFound")) => not_found(self, name),
             _ => error,
         })
     }

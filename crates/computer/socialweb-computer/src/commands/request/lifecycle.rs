@@ -102,9 +102,9 @@ impl<'a> Lifecycle<'a> {
         let initial = tracker.current();
         let work = async {
             tracker.ready().await?;
-            let rental = show_tunnels(tracker, tags).await;
+            let rental = show_tunnels(self.backend, tracker, tags).await;
             if command.line.is_none() && !command.wants_terminal && Terms::from_labels(&rental.labels).is_held {
-                self.output.print(&rental, || printable(&describe_held(&rental)))?;
+                self.output.print(&rental, || printable(&describe_held(self.backend, &rental)))?;
                 return Ok(ExitCode::SUCCESS);
             }
             self.run_session(tracker, &rental, command).await
@@ -161,7 +161,8 @@ impl<'a> Lifecycle<'a> {
                 result
             }
             Err(signal) => {
-                note("warning: the release is not confirmed; check it with `socialweb-computer vm list`");
+                let list = self.backend.suggest("list");
+                note(&format!("warning: the release is not confirmed; check it with `{list}`"));
                 self.backend.abandon();
                 Ok(signal)
             }
@@ -179,14 +180,14 @@ pub(super) async fn release(backend: &dyn Backend, rental: Rental, quiet: bool) 
 async fn release_and_wait(backend: &dyn Backend, tracker: &Tracker<'_>) -> Result<Rental> {
     let rental = tracker.current();
     let name = &rental.name;
-    let hint = || format!("cannot release VM {name}; try `socialweb-computer vm release {name}` later");
+    let hint = || format!("cannot release VM {name}; try `{}` later", backend.suggest(&format!("release {name}")));
     backend.release(&rental).await.with_context(hint)?;
     let released = timeout(RELEASE_TIMEOUT, tracker.released()).await;
     released.unwrap_or_else(|_| Err(anyhow!("its bidder does not respond"))).with_context(hint)
 }
 
 /// Waits for the tunnels with these tags, and shows the URLs of all tunnels.
-async fn show_tunnels(tracker: &Tracker<'_>, tags: &[String]) -> Rental {
+async fn show_tunnels(backend: &dyn Backend, tracker: &Tracker<'_>, tags: &[String]) -> Rental {
     let missing = |rental: &Rental| tags.iter().filter(|tag| rental.address(Some(tag)).is_none()).collect::<Vec<_>>();
     let _ = timeout(TUNNEL_TIMEOUT, tracker.wait_for(|rental| missing(rental).is_empty() || !rental.is_active())).await;
     let rental = tracker.current();
@@ -194,13 +195,14 @@ async fn show_tunnels(tracker: &Tracker<'_>, tags: &[String]) -> Rental {
         note(&printable(&format!("Tunnel {tag}: {url}")));
     }
     for tag in missing(&rental) {
-        note(&format!("warning: the tunnel {tag} has no URL yet; `socialweb-computer vm list` shows it later"));
+        note(&format!("warning: the tunnel {tag} has no URL yet; `{}` shows it later", backend.suggest("list")));
     }
     rental
 }
 
-fn describe_held(rental: &Rental) -> String {
+fn describe_held(backend: &dyn Backend, rental: &Rental) -> String {
     let name = &rental.name;
     let limit = rental.expires_at.map(|time| format!(", and at most until {time:.0}")).unwrap_or_default();
-    format!("VM {name} is held until you release it{limit}. Connect with `socialweb-computer vm ssh {name}`")
+    let ssh = backend.suggest(&format!("ssh {name}"));
+    format!("VM {name} is held until you release it{limit}. Connect with `{ssh}`")
 }

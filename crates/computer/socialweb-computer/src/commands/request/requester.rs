@@ -53,7 +53,7 @@ impl Backend for LocalRequester {
 
     async fn get(&self, name: &str) -> Result<Rental> {
         let rental: Option<Rental> = self.connection.call(Call::Get { name: name.to_owned() }).await?;
-        rental.ok_or_else(|| not_found(name))
+        rental.ok_or_else(|| not_found(self, name))
     }
 
     async fn poll(&self, seen: &Rental) -> Result<Rental> {
@@ -62,7 +62,7 @@ impl Backend for LocalRequester {
         if rental.as_ref() == Some(seen) {
             tokio::time::sleep(super::gateway::MIN_POLL_INTERVAL).await;
         }
-        rental.ok_or_else(|| not_found(&seen.name))
+        rental.ok_or_else(|| not_found(self, &seen.name))
     }
 
     async fn release(&self, rental: &Rental) -> Result<()> {
@@ -96,6 +96,10 @@ impl Backend for LocalRequester {
 
     fn flags(&self) -> Vec<String> {
         vec!["--requester".to_owned(), format!("--state={}", self.state_dir.display())]
+    }
+
+    fn suggest(&self, arguments: &str) -> String {
+        format!("socialweb-computer vm {arguments} --requester")
     }
 
     fn directory(&self) -> Directory<'_> {

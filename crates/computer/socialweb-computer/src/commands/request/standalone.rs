@@ -138,7 +138,7 @@ impl Standalone {
 
     fn find(&self, rental: &Rental) -> Result<(Slot, Status)> {
         let found = self.slots()?.into_iter().find(|(_, status)| status.rental(&rental.id).is_some());
-        found.ok_or_else(|| not_found(&rental.name))
+        found.ok_or_else(|| not_found(self, &rental.name))
     }
 
     /// Starts the slot's requester, unless this or another process runs it.
@@ -245,7 +245,7 @@ impl Backend for Standalone {
     async fn get(&self, name: &str) -> Result<Rental> {
         let newest = || {
             let rentals = self.rentals()?.into_iter().filter(|rental| rental.name == name);
-            rentals.max_by_key(|rental| (rental.is_active(), rental.created_at)).ok_or_else(|| not_found(name))
+            rentals.max_by_key(|rental| (rental.is_active(), rental.created_at)).ok_or_else(|| not_found(self, name))
         };
         if slot::has_expired(&newest()?) {
             self.settle().await;
@@ -263,7 +263,7 @@ impl Backend for Standalone {
             note(&printable(&format!("warning: cannot follow VM {}: {error:#}", seen.name)));
         }
         sleep(if seen.phase == Phase::Ready { READY_POLL_INTERVAL } else { POLL_INTERVAL }).await;
-        let current = slot.status()?.rental(&seen.id).cloned().ok_or_else(|| not_found(&seen.name))?;
+        let current = slot.status()?.rental(&seen.id).cloned().ok_or_else(|| not_found(self, &seen.name))?;
         if current == *seen { started.map(|()| current) } else { Ok(current) }
     }
 

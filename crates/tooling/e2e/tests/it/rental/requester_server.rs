@@ -125,6 +125,7 @@ fn a_requester_keeps_its_objects_and_vms_across_a_crash() -> Result<()> {
     deliver("second")?;
     assert_eq!(bidder.account.records(Receipt::NSID)?.len(), 1);
     assert_eq!(cli.json("vm list --requester")?[0]["name"], "shop-web");
+    cli.run("vm ssh --requester other")?.expect_error("vm list --requester")?;
     cli.output("vm release --requester shop-web")?;
     kubectl.run_ok(&["delete", "infra/shop"])?;
     until("the end of the VM", WAIT_TIMEOUT, || Ok(guests.reconcile()?.is_empty()))?;
