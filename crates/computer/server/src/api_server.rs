@@ -10,7 +10,7 @@ use apimachinery::definition::ResourceDefinition;
 /// Returns the definitions of the resources that the control plane serves.
 pub(crate) fn definitions() -> Vec<ResourceDefinition> {
     let mut definitions = builtin::definitions();
-    // Two groups have `computecontracts`, and kubectl takes the first for that name.
+    // Two groups have `computecontracts`, and kubectl takes the first for that name in `root`.
     definitions.extend(market::definitions());
     definitions.extend(api::definitions());
     definitions.extend(api::kcp::apis::definitions());

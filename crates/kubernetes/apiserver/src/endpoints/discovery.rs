@@ -1,6 +1,6 @@
 //! Builds and caches the discovery and OpenAPI documents.
 //!
-//! Two document sets are built at startup: one for all workspaces and one for all clusters. A cluster with CRDs gets
+//! Three document sets are built at startup: for `root`, for other workspaces and for clusters. A cluster with CRDs gets
 //! its set on demand. Clusters with identical CRDs share a set, and unused sets are evicted.
 //!
 //! A *workspace* is an API endpoint through which clusters are managed. It needs its own documents because it serves
@@ -15,6 +15,7 @@ pub(crate) use documents::Document;
 use crate::cache::compiled::{Compiled, Footprint};
 use crate::concurrency::offload;
 use crate::registry::Registry;
+use crate::request::ROOT_CLUSTER;
 use crate::storage::{Kind, LogicalClusterKind, LogicalClusterRecord};
 use apimachinery::definition::{Audience, ConnectSubresource, GroupResource, GroupVersionKind, ResourceDefinition};
 use apimachinery::openapi::OpenApi;
@@ -60,10 +61,10 @@ impl Compiled for ApiDocuments {
 }
 
 impl ApiDocuments {
-    fn from_parts(definitions: Vec<Arc<ResourceDefinition>>, openapi: OpenApi) -> Self {
+    fn from_parts(definitions: Vec<Arc<ResourceDefinition>>, openapi: impl Into<Arc<OpenApi>>) -> Self {
         Self {
             documents: Documents::new(&definitions),
-            openapi: Arc::new(openapi),
+            openapi: openapi.into(),
             footprint: Footprint::new(definitions.len() * DISCOVERY_BYTES_PER_KIND),
             openapi_footprint: Footprint::default(),
             definitions,
@@ -99,6 +100,14 @@ impl ApiDocuments {
         Self::from_parts(definitions, openapi)
     }
 
+    /// Lists the operator's groups last. If two groups have a resource of the same name, kubectl uses the first.
+    fn for_tenants(&self) -> Self {
+        let operator_suffix = format!(".{}", api::GROUP);
+        let mut definitions = self.definitions.clone();
+        definitions.sort_by_key(|definition| definition.gvk.group.ends_with(operator_suffix.as_str()));
+        Self::from_parts(definitions, Arc::clone(&self.openapi))
+    }
+
     /// Builds the documents for these kinds plus `custom`, of which `default_kinds` have no stored CRD.
     fn with_custom_kinds(&self, custom: &[Arc<ResourceDefinition>], default_kinds: BTreeSet<GroupVersionKind>) -> Self {
         // A cluster's own CRD replaces a kcp kind of the same name.
@@ -129,6 +138,7 @@ impl ApiDocuments {
 /// The document sets of all logical clusters.
 #[derive(Debug)]
 pub(crate) struct Catalog {
+    root: Arc<ApiDocuments>,
     workspaces: Arc<ApiDocuments>,
     clusters: Arc<ApiDocuments>,
 }
@@ -145,8 +155,9 @@ impl Catalog {
             .collect();
         // `Audience::Every` marks the kinds that clusters serve as well as workspaces.
         let clusters = visible.iter().filter(|d| d.audience == Audience::Every).cloned().collect();
-        let (workspaces, clusters) = (Arc::new(ApiDocuments::new(visible)), Arc::new(ApiDocuments::new(clusters)));
-        Self { workspaces, clusters }
+        let root = Arc::new(ApiDocuments::new(visible));
+        let workspaces = Arc::new(root.for_tenants());
+        Self { root, workspaces, clusters: Arc::new(ApiDocuments::new(clusters)) }
     }
 
     /// The documents of a workspace or a cluster without CRDs.
@@ -161,13 +172,15 @@ impl Catalog {
         cluster_record: &LogicalClusterRecord,
     ) -> Result<Arc<ApiDocuments>, ApiError> {
         let is_workspace = cluster_record.kind == LogicalClusterKind::Workspace;
+        let is_root = is_workspace && cluster_record.name == ROOT_CLUSTER;
+        let built_in = Arc::clone(if is_root { &self.root } else { self.built_in(is_workspace) });
         let (mut kinds, digest) = registry.storage().custom_kinds(cluster_record).await?;
         let stored_count = kinds.len();
         registry.storage().append_default_kinds(cluster_record, &mut kinds);
         if kinds.is_empty() {
-            return Ok(Arc::clone(self.built_in(is_workspace)));
+            return Ok(built_in);
         }
-        let key = format!("{is_workspace}{digest}");
+        let key = format!("{is_root}{is_workspace}{digest}");
         if let Some(cached) = registry.storage().compiled().get(&key) {
             return Ok(cached);
         }
@@ -176,7 +189,7 @@ impl Catalog {
         // All versions of a CRD report its whole size.
         let crd_sizes: BTreeMap<_, _> =
             kinds.iter().map(|kind| (kind.resource().to_string(), kind.crd_size_bytes())).collect();
-        let (built_in, kind_count) = (Arc::clone(self.built_in(is_workspace)), kinds.len());
+        let kind_count = kinds.len();
         let build = move || ApiDocuments { _kinds: kinds, ..built_in.with_custom_kinds(&custom, default_kinds) };
         build_and_cache(registry, &cluster_record.name, &key, kind_count, crd_sizes.values().sum(), build).await
     }

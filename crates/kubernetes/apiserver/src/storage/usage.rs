@@ -43,8 +43,15 @@ const MIN_RESERVE_BYTES: u64 = 1 << 20;
 
 /// The objects in a workspace that do not count. Other limits bound their number, and the server writes most of them.
 const UNMETERED_PREFIXES: [&str; 2] = ["r/socialweb.computer/", "r/core.kcp.io.internal.socialweb.computer/"];
-/// The exceptions to [`UNMETERED_PREFIXES`]: Infra objects, which tenants write and no other limit bounds.
-const METERED_PREFIXES: [&str; 2] = ["r/socialweb.computer/infras/", "r/socialweb.computer/ephemeralinfras/"];
+/// The exceptions to [`UNMETERED_PREFIXES`]: the objects of the market that tenants write.
+const METERED_PREFIXES: [&str; 6] = [
+    "r/socialweb.computer/atprotorecords/",
+    "r/socialweb.computer/atprotorecordwatches/",
+    "r/socialweb.computer/computecontracts/",
+    "r/socialweb.computer/ephemeralinfras/",
+    "r/socialweb.computer/eventsources/",
+    "r/socialweb.computer/infras/",
+];
 
 /// The account that pays for the object or the resource with this key in a logical cluster.
 pub(crate) fn metered_account<'a>(cluster: &'a str, key: &[u8]) -> Option<&'a str> {

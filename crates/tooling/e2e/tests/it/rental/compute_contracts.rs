@@ -111,6 +111,7 @@ fn a_compute_contract_rents_a_vm_that_follows_its_secret() -> Result<()> {
     ensure!(fixture.contract_records()?.is_empty(), "a VM was requested without its secret");
     let receipt = fixture.expect_secret(&fixture.write_secret("hunter1")?, "hunter1")?;
     assert_eq!(market.gateway.env.root_kubectl().names(&["computecontracts"])?.len(), 1);
+    assert_eq!(kubectl.get("computecontract/web")?["status"]["phase"], "Held");
     ensure!(market.tenant.records(INFRA)?.is_empty());
 
     kubectl.run_ok(&["create", "clusterrolebinding", "ci", "--clusterrole=cluster-admin", "--user=ci"])?;
