@@ -19,8 +19,7 @@ url=https://$tag.${hostname:?}
 printf '[routes]\n%s = "127.0.0.1:%s"\n' "$tag" "$port" > "$XDG_CONFIG_HOME/opentunnel/default.toml"
 
 report() {
-    # The wait is limited, because another version of the program may print another text.
-    for _ in $(seq 30); do
+    while true; do
         case $(client status) in *"Service: connected"*) break ;; esac
         sleep 1
     done
