@@ -40,6 +40,17 @@ impl ServiceLayout {
     /// # Errors
     /// If VMs are running, a purge would destroy data that other servers may use, or a file cannot be removed.
     pub fn uninstall(&self, options: Options, list_children: ListChildren) -> Result<Outcome> {
+        self.uninstall_after(|_| Ok(()), options, list_children)
+    }
+
+    /// Like [`uninstall`](Self::uninstall). Calls `prepare` with the state directory of an installed service, after the
+    /// checks of the caller's privileges and of `--purge`.
+    pub fn uninstall_after(
+        &self,
+        prepare: impl FnOnce(&Path) -> Result<()>,
+        options: Options,
+        list_children: ListChildren,
+    ) -> Result<Outcome> {
         let _lock = installation::lock(self)?;
         let installation = self.open()?;
         let default_paths = [self.config_file(), self.default_state_dir(), self.default_cache_dir(), self.log_dir()];
@@ -51,6 +62,7 @@ impl ServiceLayout {
         let mut kept = default_paths.to_vec();
         if let Some(installation) = &installation {
             let settings = &installation.record.settings;
+            prepare(&settings.state_dir)?;
             let uid = Account::find(&settings.user)?.map(|account| account.uid);
             if !options.kill_vms {
                 ensure_no_vms(&self.id, &settings.state_dir, list_children)?;

@@ -166,12 +166,14 @@ fn describe_confinement(name: Option<&str>) -> &str {
 fn uninstall(output: Format, options: &UninstallOptions) -> Result<()> {
     let choices = host::uninstall::Options { purge: options.purge, kill_vms: options.kill_vms };
     let layout = layout(&options.root, options.service.id()?)?;
-    if layout.id.kind() == ServerKind::Requester
-        && let Some(installation) = layout.open()?
-    {
-        crate::block_on(super::requester::prepare_uninstall(installation.state_dir(), choices))?;
-    }
-    let outcome = layout.uninstall(choices, list_children)?;
+    let release_rentals = |state_dir: &Path| {
+        if layout.id.kind() != ServerKind::Requester {
+            return Ok(());
+        }
+        let result = crate::block_on(super::requester::prepare_uninstall(state_dir, choices));
+        result.map_err(|error| host::Error::Refused(format!("{error:#}")))
+    };
+    let outcome = layout.uninstall_after(release_rentals, choices, list_children)?;
     output.print(&outcome, || {
         let kept: String = outcome.kept.iter().map(|path| format!("\nkept {}", path.display())).collect();
         format!("the {} {}{kept}", layout.id, if outcome.was_installed { "is uninstalled" } else { "is not installed" })
