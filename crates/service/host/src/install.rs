@@ -109,19 +109,21 @@ impl ServiceLayout {
         drop(host_lock);
         installation.prune()?;
 
-        let (manager, spec) = (&installation.manager, installation.spec());
-        let (was_running, was_registered) = (manager.status()?.phase == Phase::Running, manager.is_registered(&spec)?);
+        let manager = &installation.manager;
+        let spec = installation.spec();
+        let was_running = manager.status()?.phase == Phase::Running;
+        let was_registered = manager.is_registered(&spec)?;
         if was_running && was_registered && !is_profile_changed && old_config.as_ref() == Some(&config) {
             return Ok((installation, false));
         }
         manager.register(&spec)?;
-        match (installation.restart(options.timeout), old_config.filter(|_| was_running)) {
-            (Err(Error::NotReady(reason)), Some(old_config)) => {
+        match (installation.restart(options.timeout), old_config) {
+            (Err(Error::NotReady(reason)), Some(old_config)) if was_running => {
                 files::rename(&stage_config(self, &old_config, account)?, &config_file)?;
                 installation.restart(options.timeout)?;
                 Err(Error::NotReady(format!("the previous configuration was restored, because {reason}")))
             }
-            (Err(Error::NotReady(reason)), None) => {
+            (Err(Error::NotReady(reason)), _) => {
                 manager.stop()?;
                 let id = &self.id;
                 let file = config_file.display();
@@ -216,7 +218,9 @@ fn choose_settings(layout: &ServiceLayout, options: &Options, installed: Option<
     if let Some(Settings { manager, user, state_dir, cache_dir }) =
         installed.filter(|installed| **installed != settings)
     {
-        let (id, state_dir, cache_dir) = (&layout.id, state_dir.display(), cache_dir.display());
+        let id = &layout.id;
+        let state_dir = state_dir.display();
+        let cache_dir = cache_dir.display();
         return Err(Error::Refused(format!(
             "the {id} is installed with --manager {manager} --user {user} --state {state_dir} --cache {cache_dir}. To \
              change these, run `{PROGRAM} service uninstall {id}` first, which keeps the data"

@@ -110,7 +110,9 @@ fn outcome(installation: Installation, changed: bool) -> Outcome {
 }
 
 fn check_and_switch(installation: &mut Installation, digest: Sha256, options: Options) -> Result<()> {
-    let (id, state_dir, current) = (&installation.layout.id, installation.state_dir(), installation.current());
+    let id = &installation.layout.id;
+    let state_dir = installation.state_dir();
+    let current = installation.current();
     let way_back = format!(
         "To return to a release that cannot read the state, run `{PROGRAM} service stop {id}`, replace {} with a \
          backup that this release wrote, and repeat this command with --allow-format-change. Later changes are then lost",
@@ -144,7 +146,9 @@ fn check_and_switch(installation: &mut Installation, digest: Sha256, options: Op
 fn switch(installation: &mut Installation, release: Release, timeout: Duration) -> Result<()> {
     releases::select(&installation.layout, release.sha256)?;
     if let Err(error) = installation.restart(timeout) {
-        let (id, old, reason) = (&installation.layout.id, installation.current(), runtime::error_chain(&error));
+        let id = &installation.layout.id;
+        let old = installation.current();
+        let reason = runtime::error_chain(&error);
         let undone = releases::select(&installation.layout, old.sha256)
             .and_then(|()| installation.restart(timeout.max(MIN_UNDO_TIMEOUT)));
         let result = match undone {

@@ -105,8 +105,9 @@ impl FromArgMatches for ServerSettings {
             if matches.value_source(key) != Some(ValueSource::CommandLine) {
                 continue;
             }
-            let raw_values = matches.get_raw(key).filter(|_| flag.get_action().takes_values()).into_iter().flatten();
-            let values: Option<Vec<String>> = raw_values.map(|value| value.to_str().map(str::to_owned)).collect();
+            let raw_values = if flag.get_action().takes_values() { matches.get_raw(key) } else { None };
+            let values: Option<Vec<String>> =
+                raw_values.into_iter().flatten().map(|value| value.to_str().map(str::to_owned)).collect();
             let not_utf8 = || clap::Error::raw(ErrorKind::InvalidUtf8, format!("--{key} must be UTF-8\n"));
             settings.push(Setting::new(key, values.ok_or_else(not_utf8)?));
         }

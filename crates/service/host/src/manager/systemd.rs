@@ -30,7 +30,8 @@ pub(super) struct Systemd {
 
 impl Systemd {
     pub(super) fn new(layout: ServiceLayout) -> Self {
-        let (unit, vm_unit) = (layout.unit_name(), vm_resources::unit_name(&layout.id));
+        let unit = layout.unit_name();
+        let vm_unit = vm_resources::unit_name(&layout.id);
         Self { unit, vm_unit, layout, bus: Bus::new(REQUEST_TIMEOUT) }
     }
 

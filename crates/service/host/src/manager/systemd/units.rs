@@ -55,7 +55,8 @@ WantedBy=multi-user.target
 }
 
 pub(super) fn vm_unit(id: &ServiceId, spec: &ServiceSpec) -> String {
-    let (user, slice) = (&spec.user, vm_resources::slice_name(id));
+    let user = &spec.user;
+    let slice = vm_resources::slice_name(id);
     format!(
         "# Written by `socialweb-computer install {id}`. To change it, use `systemctl edit`.
 [Unit]
