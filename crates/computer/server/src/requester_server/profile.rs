@@ -29,8 +29,6 @@ pub(super) async fn open(
     handler: Arc<CallHandler>,
 ) -> Result<apiserver::Server> {
     let mut definitions = api_server::definitions();
-    // kubectl resolves `computecontracts` to the first group that has it, which must be the owner's here.
-    definitions.sort_by_key(|definition| definition.gvk.group == market::GROUP);
     let workspace = definitions.iter_mut().find(|definition| definition.names.plural == "workspaces");
     let workspace = workspace.expect("the control plane serves Workspaces");
     let kind = workspace.gvk.clone();
