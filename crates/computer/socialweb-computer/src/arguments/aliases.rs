@@ -122,7 +122,7 @@ pub(super) enum RunAlias {
     #[command(hide = true)]
     GuestAccount {
         /// Release the account's VMs, and exit
-        #[arg(long)]
+        #[arg(long, help_heading = "Options")]
         release: bool,
     },
 }
