@@ -58,10 +58,13 @@ EndpointSlice:
   endpoints: [{addresses: ["10.{ip}"]}]
 EndpointSlice.ports:
   ports: [{name: "n{i}", port: 80}]
+EphemeralInfra.spec.secrets: &secrets
+  spec: {contracts: [{name: n0}], secrets: [{contract: "n{i}", secretsRef: {name: absent}}]}
 EventSource:
   spec: {type: Firehose, url: "https://absent.invalid", suspend: true}
 HorizontalPodAutoscaler.spec.metrics:
   spec: {metrics: [{type: Resource, resource: {name: cpu, target: {type: Utilization, averageUtilization: 50}}}]}
+Infra.spec.secrets: *secrets
 InfraCollection:
   metadata: {name: self}
 Ingress:
