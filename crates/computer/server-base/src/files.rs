@@ -1,32 +1,11 @@
 //! Names the files through which commands find a server, and handles the errors of writing them.
 
-use anyhow::{Context, Result};
-use std::fs;
+use anyhow::Result;
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::DirBuilderExt;
-use std::path::Path;
 
-/// The file in the state directory with the address of the running server.
-pub const ADDRESS: &str = "address";
-/// The file in the state directory with the URL of the gateway.
-pub const GATEWAY_URL: &str = "gateway-url";
-/// The file in a bidder's state directory with the URL of its status page.
-pub const STATUS_URL: &str = "status-url";
-/// The file in the state directory in which a server with an external store lists its replicas.
-pub const REPLICAS: &str = "replicas.json";
-/// The file in the state directory that asks a replica to drain. The replica removes it when it has done so.
-pub const DRAIN_REQUEST: &str = "drain-request";
-/// The administrator's kubeconfig in the state directory.
-pub const ADMIN_KUBECONFIG: &str = "admin.kubeconfig";
-
-/// Creates a directory and its parents with mode 0700.
-pub fn private_directory(path: &Path) -> Result<()> {
-    fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(path)
-        .with_context(|| format!("cannot create the directory {}", path.display()))
-}
+pub use gateway_protocol::files::{
+    ADDRESS, ADMIN_KUBECONFIG, DRAIN_REQUEST, GATEWAY_URL, REPLICAS, STATUS_URL, private_directory,
+};
 
 /// Only logs the error of a full disk. The server keeps serving, because the operator may need the API to free space.
 pub fn tolerate_full_disk(result: Result<(), impl Into<anyhow::Error>>) -> Result<()> {
@@ -47,6 +26,7 @@ fn is_disk_full(error: &anyhow::Error) -> bool {
 mod tests {
     use super::*;
     use durable_files::AtomicFile;
+    use std::fs;
 
     #[test]
     fn a_failed_write_leaves_no_temporary_file() {

@@ -12,7 +12,6 @@ pub mod file_limit;
 pub mod files;
 pub mod findings;
 pub mod forwarding;
-pub mod kubeconfig;
 pub mod link_key;
 pub mod log;
 pub mod machines;
@@ -28,3 +27,5 @@ pub mod vault_errors;
 pub mod vaults;
 
 pub use providers::Providers;
+
+pub use gateway_protocol::kubeconfig;

@@ -52,21 +52,22 @@ mod webhooks;
 mod websocket;
 
 pub use audit::Action;
-pub use backups::{ClusterBackup, RestoreRequest, RestoredCluster};
+pub use backups::RestoreRequest;
 pub use control_plane::{Account, ControlPlane};
 pub use error::{Error, ErrorKind, Result, StartError};
+pub use gateway_protocol::{
+    ClusterBackup, RestoredCluster, registry_hosts, select_account, selected_account, token_account,
+};
 pub use members::MemberAccess;
-pub use members::selection::{select_account, selected_account};
 pub use methods::operator::account_state;
 pub use operator_info::OperatorInfo;
 pub use options::{Limits, Options};
 pub use policy::{AccessRules, SignInPolicy};
-pub use registry::{Registries, registry_hosts};
+pub use registry::Registries;
 pub use renting::{AGENT_PATH, Renting, oauth_client};
 pub use routes::{ROUTES, Route};
 pub use secrets::Secrets;
 pub use service::{start, start_on, start_with_admission};
-pub use sessions::api_tokens::token_account;
 pub use ssh::{Admission, SshGateway};
 pub use tls::TlsFiles;
 pub use transfers::{Archive, SpecFilter, Transfers};

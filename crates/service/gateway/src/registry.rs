@@ -16,12 +16,13 @@ use crate::sessions::{Session, SessionKind};
 use crate::transfers::until_access_ends;
 use crate::{Account, Error, ErrorKind, Result};
 use async_trait::async_trait;
-use atproto::{Did, Url};
+use atproto::Did;
 use axum::body::Body;
 use axum::response::Response;
 use controller_runtime::Reservation;
 use data_encoding::BASE64;
 use futures_util::{StreamExt, TryStreamExt};
+use gateway_protocol::registry_hosts;
 use http::request::Parts;
 use http::{HeaderMap, header};
 use image_registry::{Quota, Reference, Registry, Storage, api};
@@ -59,19 +60,6 @@ impl std::fmt::Debug for dyn Registries {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Registries")
     }
-}
-
-/// Returns each `HOST[:PORT]` with which an image name can refer to the gateway at `public_url`. The first is canonical.
-pub fn registry_hosts(public_url: &Url) -> Vec<String> {
-    let host = public_url.host_str().unwrap_or_default();
-    let port = public_url.port_or_known_default().unwrap_or_default();
-    let mut hosts = Vec::from_iter(public_url.port().is_none().then(|| host.to_owned()));
-    hosts.push(format!("{host}:{port}"));
-    // Plain HTTP is served only on loopback.
-    if public_url.scheme() == "http" {
-        hosts.push(format!("localhost:{port}"));
-    }
-    hosts
 }
 
 impl Gateway {
@@ -216,17 +204,6 @@ fn to_registry_error(error: Error) -> image_registry::Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_gateway_has_several_names_as_a_registry() {
-        for (url, expected) in [
-            ("https://k8s.test", &["k8s.test", "k8s.test:443"][..]),
-            ("https://k8s.test:8443", &["k8s.test:8443"]),
-            ("http://127.0.0.1:8080", &["127.0.0.1:8080", "localhost:8080"]),
-        ] {
-            assert_eq!(registry_hosts(&url.parse().unwrap()), expected);
-        }
-    }
 
     #[test]
     fn the_token_is_the_password_or_the_bearer_token() {

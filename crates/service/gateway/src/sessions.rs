@@ -10,11 +10,13 @@ mod lease;
 mod memberships;
 pub(crate) mod registry_tokens;
 
-use crate::members::selection::without_selection;
+pub(crate) use gateway_protocol::tokens::account_key_in;
+
 use crate::{Account, Error, Limits, Result};
 use async_trait::async_trait;
 use atproto::{Curve, Did, Secret, SigningKey, oauth};
 use data_encoding::HEXLOWER;
+use gateway_protocol::tokens::{ACCOUNT_KEY_BYTES, account_key_after, without_selection};
 use jiff::Timestamp;
 use runtime::BoxError;
 use serde::de::DeserializeOwned;
@@ -23,13 +25,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use vault::{Expected, Vault};
 
-pub(crate) const TOKEN_PREFIX: &str = "swc_";
+pub(crate) const TOKEN_PREFIX: &str = gateway_protocol::tokens::SESSION_PREFIX;
 const SESSIONS_PREFIX: &str = "gateway/sessions/";
 const OAUTH_PREFIX: &str = "gateway/oauth/";
 const LEASE_PREFIX: &str = "gateway/refresh-leases/";
 const CREDENTIAL_PREFIXES: [&str; 3] = [SESSIONS_PREFIX, registry_tokens::PATH_PREFIX, api_tokens::PATH_PREFIX];
 const CLIENT_KEY_PATH: &str = "gateway/client-key";
-const ACCOUNT_KEY_BYTES: usize = 16;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum SessionKind {
@@ -82,18 +83,6 @@ impl Session {
 /// The key is also the name of the account's Workspace, by which `forwarding` finds the replica for a token.
 pub(crate) fn account_key(did: &Did) -> String {
     HEXLOWER.encode(&atproto::sha256(did.as_str())[..ACCOUNT_KEY_BYTES])
-}
-
-/// Returns the account key in a token of any kind, which need not be valid.
-pub(crate) fn account_key_in(token: &str) -> Option<&str> {
-    [TOKEN_PREFIX, registry_tokens::TOKEN_PREFIX, api_tokens::TOKEN_PREFIX]
-        .into_iter()
-        .find_map(|prefix| account_key_after(prefix, token))
-}
-
-fn account_key_after<'a>(token_prefix: &str, token: &'a str) -> Option<&'a str> {
-    let key = token.strip_prefix(token_prefix)?.get(..2 * ACCOUNT_KEY_BYTES)?;
-    key.bytes().all(|byte| byte.is_ascii_hexdigit()).then_some(key)
 }
 
 fn session_path(path_prefix: &str, account_key: &str, token: &str) -> String {

@@ -10,7 +10,6 @@ use market::{ErrorKind, Repository, Result};
 use market_protocol::records::KeyBinding;
 use market_protocol::{Record, RecordType, RecordUri};
 use russh::keys::HashAlg;
-use russh::keys::ssh_key::public::KeyData;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -20,7 +19,6 @@ pub use russh::keys::PublicKey;
 const SERVICES: [&str; 2] = ["requester_associate", "ssh"];
 const MAX_KEYS: usize = 64;
 const MAX_NAME_CHARS: usize = 128;
-const RSA_BITS: std::ops::RangeInclusive<u32> = 2048..=8192;
 const RECORDS_PER_PAGE: usize = 100;
 const MAX_PAGES: usize = 5;
 const MAX_PAGE_BYTES: usize = 512 << 10;
@@ -163,24 +161,7 @@ pub async fn remove(resolver: &Resolver, repository: &Repository, rkey: &str) ->
 /// # Errors
 /// Fails unless the gateway accepts the key. The message does not quote the input, which may be a private key.
 pub fn parse(text: &str) -> Result<PublicKey> {
-    let text = text.trim_start_matches('\u{feff}').trim();
-    if text.contains("PRIVATE KEY") || text.starts_with("PuTTY-User-Key-File") {
-        return Err(invalid("this is a private key, which must stay secret; use the file that ends in .pub"));
-    }
-    let mut fields = text.split_ascii_whitespace();
-    let (algorithm, base64) = (fields.next().unwrap_or_default(), fields.next().unwrap_or_default());
-    let key = PublicKey::from_openssh(&format!("{algorithm} {base64}")).ok().filter(|_| !text.contains('\n'));
-    let mut key =
-        key.ok_or_else(|| invalid("expected one OpenSSH public key, such as `ssh-ed25519 AAAA... laptop`"))?;
-    key.set_comment(fields.collect::<Vec<_>>().join(" "));
-    match key.key_data() {
-        KeyData::Ed25519(_) | KeyData::Ecdsa(_) | KeyData::SkEd25519(_) | KeyData::SkEcdsaSha2NistP256(_) => Ok(key),
-        KeyData::Rsa(rsa) if RSA_BITS.contains(&rsa.key_size()) => Ok(key),
-        KeyData::Rsa(_) => {
-            Err(invalid(format!("an RSA key must have {} to {} bits", RSA_BITS.start(), RSA_BITS.end())))
-        }
-        _ => Err(invalid("the key's type is not supported; use an Ed25519, ECDSA or RSA key, and not a certificate")),
-    }
+    gateway_protocol::ssh_keys::parse(text).map_err(invalid)
 }
 
 fn key_id_of(key: &PublicKey) -> Result<String> {

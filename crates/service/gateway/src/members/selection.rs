@@ -6,31 +6,11 @@ use crate::registry::presented_token;
 use crate::sessions::account_key_in;
 use crate::{Error, Result};
 use atproto::Did;
-use data_encoding::BASE64URL_NOPAD;
+use gateway_protocol::selected_account;
 use http::request::Parts;
 
 const HEADER: &str = "socialweb-account";
 const PARAMETER: &str = "account";
-
-/// Returns the token of a session with which its user acts as a member of `owner` or, for `None`, in their own account.
-pub fn select_account(token: &str, owner: Option<&Did>) -> String {
-    let token = without_selection(token);
-    match owner {
-        Some(owner) => format!("{token}.{}", BASE64URL_NOPAD.encode(owner.as_str().as_bytes())),
-        None => token.to_owned(),
-    }
-}
-
-/// Returns the account that the suffix of a token names.
-pub fn selected_account(token: &str) -> Option<Did> {
-    account_key_in(token)?;
-    let (_, encoded) = token.split_once('.')?;
-    String::from_utf8(BASE64URL_NOPAD.decode(encoded.as_bytes()).ok()?).ok()?.parse().ok()
-}
-
-pub(crate) fn without_selection(token: &str) -> &str {
-    token.split('.').next().unwrap_or_default()
-}
 
 /// Returns the account that a request names, whatever its route.
 pub(crate) fn named_by(parts: &Parts) -> Result<Option<Did>> {

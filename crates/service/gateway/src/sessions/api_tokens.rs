@@ -6,13 +6,13 @@
 use super::{Session, SessionKind, Sessions, account_key, session_path};
 use crate::oidc;
 use crate::permissions::Permissions;
-use crate::{Account, Result, select_account, selected_account};
+use crate::{Account, Result, select_account};
 use atproto::{Did, Secret};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use vault::Expected;
 
-pub(crate) const TOKEN_PREFIX: &str = "swt_";
+pub(crate) const TOKEN_PREFIX: &str = gateway_protocol::tokens::API_PREFIX;
 pub(super) const PATH_PREFIX: &str = "gateway/api-tokens/";
 
 /// The label, the rights and the origin of a token.
@@ -26,12 +26,6 @@ pub(crate) struct Scope {
     pub(crate) rule_id: Option<String>,
     /// The member who created the token, unless the owner did.
     pub(crate) created_by: Option<Did>,
-}
-
-/// Returns the account that a token claims to belong to, or `None` if `token` is not from `createToken` or
-/// `exchangeOidcToken`.
-pub fn token_account(token: &str) -> Option<Did> {
-    if token.starts_with(TOKEN_PREFIX) { selected_account(token) } else { None }
 }
 
 impl Session {

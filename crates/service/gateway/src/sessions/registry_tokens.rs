@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use vault::Expected;
 
-pub(super) const TOKEN_PREFIX: &str = "swr_";
+const TOKEN_PREFIX: &str = gateway_protocol::tokens::REGISTRY_PREFIX;
 pub(super) const PATH_PREFIX: &str = "gateway/registry-tokens/";
 
 /// The label and the permissions of a registry token.

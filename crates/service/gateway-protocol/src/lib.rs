@@ -1,0 +1,12 @@
+//! The types and formats that a server shares with its clients. The client links this crate, so it must stay portable.
+
+mod backups;
+pub mod files;
+pub mod kubeconfig;
+mod registry;
+pub mod ssh_keys;
+pub mod tokens;
+
+pub use backups::{ClusterBackup, RestoredCluster};
+pub use registry::registry_hosts;
+pub use tokens::{select_account, selected_account, token_account};
