@@ -1,9 +1,8 @@
 //! Writes a temporary file beside its destination, and renames it when it is complete.
 
-use crate::{parent_directory, remove_if_exists, sync_parent};
-use std::fs::{File, Metadata, Permissions};
+use crate::{parent_directory, platform, remove_if_exists, sync_parent};
+use std::fs::File;
 use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 use tempfile::{NamedTempFile, TempPath};
 
@@ -87,7 +86,9 @@ impl AtomicFile {
     }
 
     /// Copies the owner, the group and the mode of `original`.
-    pub fn inherit(self, original: &Metadata) -> Self {
+    #[cfg(unix)]
+    pub fn inherit(self, original: &std::fs::Metadata) -> Self {
+        use std::os::unix::fs::MetadataExt;
         Self { uid: Some(original.uid()), ..self }.group(original.gid()).mode(original.mode() & 0o7777)
     }
 
@@ -106,7 +107,8 @@ impl AtomicFile {
     /// Like [`Self::write`], but keeps a file that already has this content and mode. It then needs no free space, and
     /// fsyncs nothing. The error names the destination, and has the kind of its cause.
     pub fn write_if_changed(self, content: impl AsRef<[u8]>) -> io::Result<()> {
-        let has_mode = std::fs::metadata(&self.path).is_ok_and(|file| self.accepts_mode(file.mode() & 0o7777));
+        let has_mode = std::fs::metadata(&self.path)
+            .is_ok_and(|file| platform::mode(&file).is_none_or(|mode| self.accepts_mode(mode)));
         if has_mode && std::fs::read(&self.path).is_ok_and(|existing| existing == content.as_ref()) {
             return Ok(());
         }
@@ -122,8 +124,7 @@ impl AtomicFile {
 
     /// Creates the temporary file, for a caller that streams the content or acts before the rename.
     pub fn stage(self) -> io::Result<StagedFile> {
-        let create =
-            |path: &Path| File::options().read(true).write(true).create_new(true).mode(self.creation_mode).open(path);
+        let create = |path: &Path| platform::create_new(path, self.creation_mode);
         let temporary = match &self.temporary {
             TemporaryName::Random { prefix, suffix } => {
                 tempfile::Builder::new().prefix(prefix).suffix(suffix).make_in(parent_directory(&self.path), create)?
@@ -171,19 +172,9 @@ impl StagedFile {
         if self.is_finished {
             return Ok(());
         }
-        let (file, options) = (self.file(), &self.options);
-        if options.uid.is_some() || options.gid.is_some() {
-            let current = file.metadata()?;
-            // Some file systems reject every `chown`.
-            if options.uid.is_some_and(|uid| uid != current.uid())
-                || options.gid.is_some_and(|gid| gid != current.gid())
-            {
-                fchown(file, options.uid, options.gid)?;
-            }
-        }
-        if let Some(mode) = options.final_mode {
-            file.set_permissions(Permissions::from_mode(mode))?;
-        }
+        let file = self.file();
+        let options = &self.options;
+        platform::set_access(file, options.uid, options.gid, options.final_mode)?;
         if options.durability != Durability::None {
             file.sync_all()?;
         }

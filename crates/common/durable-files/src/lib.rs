@@ -17,19 +17,24 @@
 //! # Ok(()) }
 //! ```
 //!
+//! On Windows, modes and owners are ignored: a file inherits the access control list of its directory.
+//!
 //! Unless a function says otherwise, errors are those of the system calls, and the caller adds the operation and the path.
 
 mod atomic_file;
+#[cfg_attr(unix, path = "platform/unix.rs")]
+#[cfg_attr(windows, path = "platform/windows.rs")]
+mod platform;
 
 pub use atomic_file::{AtomicFile, Durability, StagedFile};
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::path::Path;
 
 /// Fsyncs a file or a directory.
 pub fn sync(path: &Path) -> io::Result<()> {
-    File::open(path)?.sync_all()
+    platform::sync(path)
 }
 
 /// Fsyncs the directory that contains `path`, which makes the creation, renaming or removal of `path` durable.
@@ -51,6 +56,7 @@ pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
 
 /// Atomically creates or replaces the symbolic link `link`, by way of the path `temporary`. The change is durable after
 /// [`sync_parent`].
+#[cfg(unix)]
 pub fn replace_symlink(link: &Path, target: &Path, temporary: &Path) -> io::Result<()> {
     remove_if_exists(temporary)?;
     std::os::unix::fs::symlink(target, temporary)?;

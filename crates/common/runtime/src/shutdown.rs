@@ -64,6 +64,7 @@ impl Shutdown {
     ///
     /// # Errors
     /// When the handlers cannot be installed.
+    #[cfg(unix)]
     pub fn trigger_on_signals(&self) -> std::io::Result<()> {
         use tokio::signal::unix::{SignalKind, signal};
         let mut interrupt = signal(SignalKind::interrupt())?;

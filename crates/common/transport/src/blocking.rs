@@ -2,6 +2,7 @@
 
 use std::io::{self, BufRead as _, BufReader, Read, Take, Write};
 use std::net::{SocketAddr, TcpStream};
+#[cfg(unix)]
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
@@ -27,7 +28,9 @@ macro_rules! impl_socket {
     )* };
 }
 
-impl_socket!(TcpStream, &TcpStream, UnixStream);
+impl_socket!(TcpStream, &TcpStream);
+#[cfg(unix)]
+impl_socket!(UnixStream);
 
 /// A socket with one deadline for all reads and writes. They then fail with `TimedOut` or `WouldBlock`.
 #[derive(Debug)]

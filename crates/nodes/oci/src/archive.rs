@@ -288,7 +288,7 @@ fn normalized(path: &Path) -> PathBuf {
     normalized
 }
 
-/// A reader with its own offset, which does not move the file's cursor.
+/// A reader with its own offset, which is independent of the file's cursor.
 struct OffsetReader {
     file: File,
     offset: u64,
@@ -296,7 +296,7 @@ struct OffsetReader {
 
 impl Read for OffsetReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = std::os::unix::fs::FileExt::read_at(&self.file, buffer, self.offset)?;
+        let count = crate::positioned::read_at(&self.file, buffer, self.offset)?;
         self.offset += count as u64;
         Ok(count)
     }

@@ -7,6 +7,7 @@ mod error;
 pub mod layer;
 mod model;
 mod options;
+mod positioned;
 pub mod protocol;
 mod reference;
 pub mod registry;

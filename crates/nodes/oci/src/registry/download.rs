@@ -2,7 +2,6 @@
 
 use std::fs::File;
 use std::io::Seek;
-use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
 use http::{Method, StatusCode};
@@ -99,7 +98,7 @@ impl Session<'_> {
                 let (target, data) = (target.clone(), std::mem::take(&mut buffer));
                 offset += blocking(move || {
                     target.reserve(data.len() as u64)?;
-                    target.file().write_all_at(&data, offset).context(STORE_CONTEXT)?;
+                    crate::positioned::write_all_at(target.file(), &data, offset).context(STORE_CONTEXT)?;
                     Ok(data.len() as u64)
                 })
                 .await?;
