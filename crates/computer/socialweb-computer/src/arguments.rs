@@ -8,14 +8,11 @@ pub(crate) mod account;
 mod accounts;
 pub(crate) mod admitted_bidders;
 mod aliases;
-pub(crate) mod app;
 pub(crate) mod atproto_relay;
 pub(crate) mod backup;
 pub(crate) mod bidder;
 mod certificates;
 pub(crate) mod cloud;
-mod cluster;
-pub(crate) mod deploy;
 pub(crate) mod dev;
 pub(crate) mod doctor;
 mod domain;
@@ -27,20 +24,17 @@ pub(crate) mod images;
 pub(crate) mod ingress;
 pub(crate) mod ingress_relay;
 pub(crate) mod link;
-pub(crate) mod member;
+mod node_limits;
 mod notifications;
 pub(crate) mod pki;
 mod preset;
 #[cfg(test)]
 mod reference;
-pub(crate) mod registry;
 pub(crate) mod relay;
-pub(crate) mod remote;
 pub(crate) mod renting;
 pub(crate) mod replicas;
 pub(crate) mod request;
 pub(crate) mod requester;
-pub(crate) mod secret;
 pub(crate) mod serve;
 mod server_settings;
 pub(crate) mod service;
@@ -48,24 +42,18 @@ pub(crate) mod ssh_gateway;
 pub(crate) mod store;
 #[cfg(test)]
 mod tests;
-pub(crate) mod token;
 pub(crate) mod trust;
-pub(crate) mod units;
 pub(crate) mod vault;
 pub(crate) mod vmm;
-pub(crate) mod webhook;
-pub(crate) mod workspace;
 
-pub(crate) use cluster::{
-    ClusterBackupsOptions, ClusterCommand, ClusterOptions, ClusterRestoreOptions, CredentialOptions, ExportOptions,
-    ForkOptions, ImportOptions, KubeconfigOptions, NodeFlags, Setting,
-};
+pub(crate) use socialweb::arguments::{ClientCommand, remote, units};
 
 use crate::commands::refresh_kernel::KernelFlags;
 use crate::output::Format;
 use crate::paths::Paths;
 use aliases::Alias;
 use clap::{Args, FromArgMatches, Subcommand};
+use socialweb::arguments::{cluster, existing_file};
 use std::ffi::OsString;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -83,12 +71,8 @@ pub(crate) struct GlobalFlags {
 /// Returns the command tree without the aliases.
 pub(crate) fn command_tree() -> clap::Command {
     let root = Command::augment_subcommands(GlobalFlags::augment_args(clap::Command::new("socialweb-computer")))
-        .about("Virtual Kubernetes clusters whose nodes scale to zero")
-        .version(env!("CARGO_PKG_VERSION"))
-        .subcommand_required(true)
-        .arg_required_else_help(true)
-        .max_term_width(100);
-    help::arrange(root)
+        .about("Virtual Kubernetes clusters whose nodes scale to zero");
+    help::arrange(root, &help::COMMAND_GROUPS)
 }
 
 /// Parses a command line, whose first word is the program, and resolves an alias to its command.
@@ -109,37 +93,12 @@ pub(crate) fn parse(words: impl IntoIterator<Item = OsString>) -> Result<(Global
 // The help shows a command only if `help::COMMAND_GROUPS` lists it.
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
-    /// Run an image in a cluster and print its URL, on this host or on a gateway
-    Deploy(Box<deploy::DeployOptions>),
-    /// List the apps from `deploy`, read their logs, roll them back and delete them
-    App(Box<app::AppOptions>),
-    /// Manage clusters and their kubeconfigs, on this host or on a gateway
-    Cluster(Box<ClusterOptions>),
-    /// Manage the versioned secrets in a cluster's vault, on this host or on a gateway
-    Secret(Box<secret::SecretOptions>),
-    /// Manage the images and tokens of your container registry on a gateway
-    Registry(registry::RegistryOptions),
-    /// Get a kubeconfig for a workspace, on this host or on a gateway
-    #[command(subcommand)]
-    Workspace(workspace::WorkspaceCommand),
+    #[command(flatten)]
+    Client(ClientCommand),
     /// Rent VMs on the compute market, connect to them and release them
     Vm(Box<request::VmOptions>),
     /// Publish a local HTTP server through an ingress relay
     Expose(Box<ingress_relay::ExposeOptions>),
-    /// Log in to a gateway with an atproto account
-    Login(remote::LoginOptions),
-    /// End the session on a gateway, and revoke the kubeconfigs that it issued
-    Logout(remote::LogoutOptions),
-    /// Show the account that is logged in, with its usage and limits
-    Whoami(remote::RemoteFlags),
-    /// Share an account or a cluster on a gateway, and switch to a shared account
-    Member(member::MemberOptions),
-    /// Manage the tokens with which pipelines deploy through a gateway
-    Token(token::TokenOptions),
-    /// Manage the keys with which you log in to a gateway over SSH
-    SshKey(ssh_gateway::SshKeyOptions),
-    /// Get notified of crashes, monthly limits and a lost sign-in on a gateway
-    Webhook(webhook::WebhookOptions),
     /// Choose whom to rent from or to: vouches, identities and policies
     #[command(subcommand)]
     Market(MarketCommand),
@@ -298,15 +257,6 @@ impl CpuFlags {
     }
 }
 
-/// Rejects a missing file at startup, because it would otherwise fail a node much later.
-fn existing_file(path: &str) -> Result<PathBuf, String> {
-    match std::fs::metadata(path) {
-        Ok(found) if found.is_file() => Ok(path.into()),
-        Ok(_) => Err("it is not a file".to_owned()),
-        Err(error) => Err(error.to_string()),
-    }
-}
-
 /// Rejects a value that no client would match against a certificate, such as a URL.
 fn certificate_name(text: &str) -> Result<String, &'static str> {
     let is_name_character = |character: char| character.is_ascii_alphanumeric() || "-_.*".contains(character);
@@ -344,7 +294,7 @@ pub(crate) struct ServeOptions {
     #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = units::seconds, help_heading = "Clusters")]
     pub(crate) hold: u32,
     #[command(flatten)]
-    pub(crate) node_limits: cluster::NodeLimits,
+    pub(crate) node_limits: node_limits::NodeLimits,
     /// Idle time after which a cluster without nodes leaves the server's memory until its next write or timer; 0
     /// disables hibernation
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = units::seconds, help_heading = "Clusters")]

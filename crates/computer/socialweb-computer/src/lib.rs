@@ -1,13 +1,9 @@
 //! The commands of `socialweb-computer`. This is a library so that tests can start a server from its flags.
 
-mod account_names;
 mod arguments;
 mod command_line;
 mod commands;
-mod kubeconfig;
-mod output;
-mod paths;
-mod remote;
+mod local_server;
 mod serve;
 
 pub use command_line::{bidder_config, server_config, server_options};
@@ -16,6 +12,7 @@ use arguments::bidder::{BidderArguments, BidderCommand};
 use arguments::{AdminCommand, Command, GlobalFlags, HostCommand, MarketCommand, RelayCommand};
 use output::Format;
 use paths::Paths;
+use socialweb::{account_names, kubeconfig, output, paths, remote};
 use std::num::NonZero;
 use std::process::ExitCode;
 
@@ -26,34 +23,17 @@ pub fn main() -> ExitCode {
         return code;
     }
     os_linux::memory::limit_heaps(std::thread::available_parallelism().map_or(1, NonZero::get));
+    socialweb::program::set_local_server(&local_server::ThisHost);
     let (GlobalFlags { paths, output }, command) =
         arguments::parse(std::env::args_os()).unwrap_or_else(|error| error.exit());
-    match run(&paths, output, command) {
-        Ok(code) => code,
-        Err(error) => {
-            eprintln!("error: {error:#}");
-            ExitCode::FAILURE
-        }
-    }
+    socialweb::program::exit_code(run(&paths, output, command))
 }
 
 fn run(paths: &Paths, output: Format, command: Command) -> anyhow::Result<ExitCode> {
     match command {
-        Command::Deploy(options) => block_on(commands::deploy::run(paths, output, *options)),
-        Command::App(options) => block_on(commands::app::run(paths, output, *options)),
-        Command::Cluster(options) => block_on(commands::cluster::run(paths, output, *options)),
-        Command::Secret(options) => block_on(commands::secret::run(paths, output, *options)),
-        Command::Registry(options) => block_on(commands::registry::run(output, options)),
-        Command::Workspace(command) => block_on(commands::cluster::workspace::run(paths, output, command)),
+        Command::Client(command) => block_on(socialweb::commands::run(paths, output, command)),
         Command::Vm(options) => block_on(commands::request::run(paths, output, *options)),
         Command::Expose(options) => block_on(commands::ingress_relay::expose(output, *options)),
-        Command::Login(options) => block_on(commands::login::login(paths, output, options)),
-        Command::Logout(options) => block_on(commands::login::logout(output, options)),
-        Command::Whoami(flags) => block_on(commands::login::whoami(output, flags)),
-        Command::Member(options) => block_on(commands::member::run(output, options)),
-        Command::Token(options) => block_on(commands::token::run(output, options)),
-        Command::SshKey(options) => block_on(commands::ssh_key::run(output, options)),
-        Command::Webhook(options) => block_on(commands::webhook::run(output, options)),
         Command::Market(MarketCommand::Vouch(options)) => block_on(commands::trust::vouch(paths, output, *options)),
         Command::Market(MarketCommand::Identity(options)) => {
             block_on(commands::trust::identity(paths, output, *options))
@@ -103,13 +83,8 @@ fn run(paths: &Paths, output: Format, command: Command) -> anyhow::Result<ExitCo
             AdminCommand::Status => block_on(commands::status::run(paths, output)),
         },
         Command::Dev(command) => block_on(commands::dev::run(paths, output, command)),
-        Command::Version => commands::version(output),
-        Command::Completion { shell } => {
-            let mut script = Vec::new();
-            clap_complete::generate(shell, &mut arguments::command_tree(), "socialweb-computer", &mut script);
-            output::write_line(String::from_utf8_lossy(&script).trim_end())?;
-            Ok(ExitCode::SUCCESS)
-        }
+        Command::Version => socialweb::commands::version(output),
+        Command::Completion { shell } => socialweb::commands::completion(shell, arguments::command_tree()),
         Command::GuestAccount { release } => block_on(serve::guest_account::run(release)),
         Command::Supervise(arguments) => Ok(host::supervisor::run(&arguments)),
     }

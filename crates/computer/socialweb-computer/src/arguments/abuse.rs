@@ -1,9 +1,9 @@
-//! Arguments of the `admin abuse` commands and of `cluster requests`, and the related flags of `serve`.
+//! Arguments of the `admin abuse` commands, and the related flags of `serve`.
 
-use api::requests::{DEFAULT_LOG_LIMIT, MAX_LOG_ENTRIES};
 use api::site::Address;
 use atproto::Url;
 use clap::{Args, Subcommand};
+use socialweb::arguments::access_log::LogFlags;
 
 const MAX_CONTACT_BYTES: usize = 254;
 
@@ -48,13 +48,6 @@ pub(crate) struct AddressArgument {
     pub(crate) address: Address,
 }
 
-#[derive(Args, Debug)]
-pub(crate) struct LogFlags {
-    /// Number of log entries to show, at most 1000
-    #[arg(long, value_name = "N", default_value_t = DEFAULT_LOG_LIMIT, value_parser = parse_limit, help_heading = "Access log")]
-    pub(crate) limit: usize,
-}
-
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Abuse")]
 pub(crate) struct AbuseFlags {
@@ -84,13 +77,6 @@ impl AbuseFlags {
 pub(super) fn parse_reason(text: &str) -> Result<String, String> {
     api::takedown::check_reason(text).map_err(|detail| format!("the reason {detail}"))?;
     Ok(text.trim().to_owned())
-}
-
-fn parse_limit(text: &str) -> Result<usize, String> {
-    match text.parse() {
-        Ok(limit @ 0..=MAX_LOG_ENTRIES) => Ok(limit),
-        _ => Err(format!("expected a number from 0 to {MAX_LOG_ENTRIES}")),
-    }
 }
 
 fn parse_page(text: &str) -> Result<Url, &'static str> {

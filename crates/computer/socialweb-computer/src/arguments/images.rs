@@ -4,6 +4,7 @@ use super::units::mebibytes;
 use clap::{Args, Subcommand, ValueEnum};
 use oci::Reference;
 use oci::registry::{Proxy, parse_authorities};
+use socialweb::engine::Engine;
 use std::path::PathBuf;
 
 #[derive(Subcommand, Debug)]
@@ -31,22 +32,6 @@ pub(crate) enum ImageCommand {
         #[arg(required = true, value_name = "IMAGE")]
         images: Vec<String>,
     },
-}
-
-/// A container engine on this host.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Engine {
-    Docker,
-    Podman,
-}
-
-impl Engine {
-    pub(crate) fn program(self) -> &'static str {
-        match self {
-            Self::Docker => "docker",
-            Self::Podman => "podman",
-        }
-    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -56,7 +56,7 @@ pub(crate) struct IngressFlags {
     #[arg(long, value_name = "N", default_value_t = 1024, value_parser = value_parser!(u16).range(1..=3072))]
     pub(crate) account_max_connections: u16,
     /// How long a request waits for a sleeping cluster before it gets 503
-    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = parse_positive_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = units::positive_seconds)]
     pub(crate) wake_timeout: u32,
 }
 
@@ -89,12 +89,6 @@ pub(crate) enum IngressCommand {
     /// List the granted host names, and those that tenants have verified
     #[command(visible_alias = "ls")]
     List,
-}
-
-/// Parses a duration into seconds that are at least 1 and fit an `i32`.
-pub(super) fn parse_positive_duration(text: &str) -> Result<u32, String> {
-    let seconds = Some(units::seconds(text)?).filter(|seconds| seconds.cast_signed() > 0);
-    seconds.ok_or_else(|| format!("the duration must be from 1 to {} seconds", i32::MAX))
 }
 
 pub(super) fn parse_host(text: &str) -> Result<String, &'static str> {

@@ -3,7 +3,6 @@
 use super::encryption::EncryptionFlags;
 use super::existing_file;
 use super::gateway::parse_origin;
-use super::ingress::parse_positive_duration;
 use super::link::LinkArguments;
 use super::preset::MarketPreset;
 use super::renting::parse_stun_server;
@@ -27,7 +26,7 @@ pub(crate) enum RequesterCommand {
         #[arg(long, value_name = "FILE", help_heading = "Kubeconfig")]
         file: Option<PathBuf>,
         /// How long the certificate is valid
-        #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = parse_positive_duration, help_heading = "Kubeconfig")]
+        #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = units::positive_seconds, help_heading = "Kubeconfig")]
         lifetime: u32,
     },
 }

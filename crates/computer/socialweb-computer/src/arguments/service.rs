@@ -1,6 +1,5 @@
 //! The commands that install and upgrade a server as a service of this host.
 
-use super::ingress::parse_positive_duration;
 use super::server_settings::ServerSettings;
 use clap::{Args, Subcommand};
 use host::{ManagerKind, ServerKind, ServiceId, Sha256};
@@ -33,7 +32,7 @@ pub(crate) struct RootFlag {
 #[derive(Args, Debug)]
 pub(crate) struct TimeoutFlag {
     /// How long the server may take to become ready
-    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = parse_positive_duration, help_heading = "Service")]
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = units::positive_seconds, help_heading = "Service")]
     timeout: u32,
 }
 

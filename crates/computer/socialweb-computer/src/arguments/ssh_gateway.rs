@@ -1,7 +1,5 @@
-//! The flags of the SSH gateway, which rents a VM for each SSH session, and the arguments of the commands that run it
-//! and manage its users' keys.
+//! The flags of the SSH gateway, which rents a VM for each SSH session, and the arguments of the command that runs it.
 
-use super::remote::RemoteFlags;
 use super::{ServeOptions, units};
 use clap::builder::Resettable;
 use clap::{Arg, Args, Subcommand};
@@ -82,34 +80,6 @@ fn adapt_flag(flag: Arg) -> Arg {
         name if name.starts_with("ssh-") => flag,
         _ => flag.hide(true),
     }
-}
-
-/// The arguments of `ssh-key`.
-#[derive(Args, Debug)]
-pub(crate) struct SshKeyOptions {
-    #[command(flatten)]
-    pub(crate) remote: RemoteFlags,
-    #[command(subcommand)]
-    pub(crate) command: SshKeyCommand,
-}
-
-#[derive(Subcommand, Debug)]
-pub(crate) enum SshKeyCommand {
-    /// Let an SSH key rent VMs in your name. The key and its name become public
-    Add {
-        /// The public key, such as `~/.ssh/id_ed25519.pub`, or - for standard input
-        file: PathBuf,
-        /// A label for the key [default: the key's comment]
-        #[arg(long, help_heading = "Key")]
-        name: Option<String>,
-    },
-    /// List your SSH keys
-    List,
-    /// Delete an SSH key. Its running sessions continue
-    Remove {
-        /// The key's ID, name or fingerprint, as `ssh-key list` shows them
-        key: String,
-    },
 }
 
 #[cfg(test)]

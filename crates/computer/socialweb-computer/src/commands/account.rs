@@ -5,6 +5,8 @@
 //! blocks the account, because the operator suspended it, the user revoked their own access, or the DID was deleted
 //! (tombstoned).
 
+pub(super) use socialweb::commands::account::find_workspace;
+
 use crate::arguments::account::{AccountCommand, Limit, LimitOverrides};
 use crate::output::{Format, Progress, table};
 use crate::paths::Paths;
@@ -65,24 +67,6 @@ pub(crate) async fn run(paths: &Paths, output: Format, command: AccountCommand) 
         }
     }
     Ok(ExitCode::SUCCESS)
-}
-
-pub(super) async fn find_workspace(client: &Client, account: &AtIdentifier) -> Result<Workspace> {
-    let found = match account {
-        AtIdentifier::Did(did) => client.get("", &workspace_name(did.as_str())).await?,
-        AtIdentifier::Handle(handle) => {
-            let mut matches: Vec<Workspace> = client.list("", &ListOptions::default()).await?;
-            matches.retain(|workspace| workspace.handle() == Some(handle.as_str()));
-            ensure!(
-                matches.len() <= 1,
-                "several accounts have signed in as {handle}; use a DID from `admin account list`"
-            );
-            matches.pop()
-        }
-    };
-    found.with_context(|| {
-        format!("there is no account {account}; `socialweb-computer admin account list` shows all accounts")
-    })
 }
 
 /// Patches the annotations and prints the account. A missing account is created if it is named by its DID.
@@ -228,7 +212,8 @@ async fn print_account(client: &Client, output: Format, workspace: &Workspace) -
         for (label, resource) in
             [("node-hours:", MonthlyResource::NodeSeconds), ("traffic:", MonthlyResource::TrafficBytes)]
         {
-            let message = super::usage::limit_message(monthly_limits.as_deref().unwrap_or_default(), resource);
+            let message =
+                socialweb::commands::usage::limit_message(monthly_limits.as_deref().unwrap_or_default(), resource);
             lines.extend(message.map(|message| format!("{label:15}{message}")));
         }
         lines.extend(max_certificates.map(|count| format!("certificates:  up to {count} new ones in 7 days")));

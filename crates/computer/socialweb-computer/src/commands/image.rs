@@ -1,15 +1,15 @@
 //! The commands that import, list and remove container images. They work directly on the state directory, so the server
 //! does not have to be running.
 
-pub(super) mod engine;
-
-use crate::arguments::images::{Engine, ImageCommand};
+use crate::arguments::images::ImageCommand;
 use crate::output::{Format, StatusLine, table};
 use crate::paths::{Paths, private_directory};
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use images::{CacheLimits, Listed, Source, Store};
 use serde_json::json;
 use server::images::{import, open_store};
+use socialweb::engine::{self, Engine};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::ExitCode;
@@ -58,12 +58,39 @@ fn import_from_source(
         None => return import(store, source, name),
     };
     private_directory(state_dir)?;
-    engine::import(store, state_dir, &engines, &argument, name)
+    import_from_engines(store, state_dir, &engines, &argument, name)
+}
+
+/// Imports `image` from the first of `engines` that has it. The archive is an unnamed file in `scratch_dir`.
+fn import_from_engines(
+    store: &Store,
+    scratch_dir: &Path,
+    engines: &[Engine],
+    image: &str,
+    new_name: Option<&str>,
+) -> Result<Vec<Listed>> {
+    ensure!(engine::is_image_name(image), "{image:?} is not an image name or ID");
+    let default_name = if engine::is_id(image) { None } else { Some(image) };
+    let mut failures = Vec::new();
+    for engine in engines {
+        let archive = tempfile::tempfile_in(scratch_dir)
+            .with_context(|| format!("cannot create a file in {}", scratch_dir.display()))?;
+        match engine::save(*engine, image, &archive) {
+            // Podman would prefix the name with `localhost/`, so the name that the user gave is imported instead.
+            Ok(()) => {
+                let path = format!("/proc/self/fd/{}", archive.as_raw_fd());
+                let imported = store.import(Path::new(&path), new_name.or(default_name));
+                return imported.with_context(|| format!("cannot import {image} from {}", engine.program()));
+            }
+            Err(error) => failures.push(format!("\n  {}: {error:#}", engine.program())),
+        }
+    }
+    bail!("cannot import {image}: it is neither a file nor a local image{}", failures.concat())
 }
 
 /// Fails unless the current user owns the state directory. Otherwise, the server could not read the files that this
 /// process writes.
-pub(super) fn ensure_owner(state_dir: &Path) -> Result<()> {
+pub(crate) fn ensure_owner(state_dir: &Path) -> Result<()> {
     if let [Ok(owner_uid), Ok(current_uid)] =
         [state_dir, Path::new("/proc/self")].map(|path| path.metadata().map(|file| file.uid()))
     {

@@ -126,7 +126,7 @@ pub(crate) async fn run(paths: &Paths, output: Format) -> Result<ExitCode> {
 }
 
 /// Returns the lines to append to an error about a missing server, which name the other servers of this host.
-pub(super) fn state_hint(paths: &Paths) -> String {
+pub(crate) fn state_hint(paths: &Paths) -> String {
     let development = super::dev::existing_state_dir(paths)
         .map(|state_dir| format!("\nFor the server of `dev up`, pass --state {}", state_dir.display()));
     let service = Installation::open(&Layout { root: "/".into(), role: Role::Gateway }).ok().flatten();

@@ -1,0 +1,61 @@
+//! Lets the commands of the client act on the server of this host.
+
+use crate::commands::image::ensure_owner;
+use crate::paths::Paths;
+use anyhow::{Context, Result, ensure};
+use compute_api::Architecture;
+use data_encoding::HEXLOWER;
+use images::CacheLimits;
+use ring::digest::{self, SHA256};
+use socialweb::program::LocalServer;
+use std::fs::File;
+use std::io::{BufRead, BufReader, Seek};
+use std::os::fd::AsRawFd;
+use std::path::Path;
+
+const TAG_BYTES: usize = 6;
+const READ_BUFFER_BYTES: usize = 1 << 20;
+
+pub(crate) struct ThisHost;
+
+impl LocalServer for ThisHost {
+    fn state_hint(&self, paths: &Paths) -> String {
+        crate::commands::status::state_hint(paths)
+    }
+
+    fn import_image(
+        &self,
+        state_dir: &Path,
+        mut archive: File,
+        name: &str,
+        selected: Option<Architecture>,
+    ) -> Result<String> {
+        ensure_owner(state_dir)?;
+        let store = server::images::open_store(state_dir, CacheLimits::default())?;
+        let reference = format!("localhost/{name}:{}", content_tag(&mut archive).context("cannot read the archive")?);
+        if !store.list()?.iter().any(|image| image.name == reference) {
+            let path = format!("/proc/self/fd/{}", archive.as_raw_fd());
+            store.import(Path::new(&path), Some(&reference)).context("cannot import the image")?;
+        }
+        if let Some(expected) = selected {
+            let has_image = store.list()?.iter().any(|image| image.name == reference && image.architecture == expected);
+            ensure!(has_image, "the archive has no image for {expected}; build it with --platform linux/{expected}");
+        }
+        Ok(reference)
+    }
+}
+
+fn content_tag(archive: &mut File) -> std::io::Result<String> {
+    archive.rewind()?;
+    let mut reader = BufReader::with_capacity(READ_BUFFER_BYTES, archive);
+    let mut hash = digest::Context::new(&SHA256);
+    loop {
+        let chunk = reader.fill_buf()?;
+        if chunk.is_empty() {
+            return Ok(HEXLOWER.encode(&hash.finish().as_ref()[..TAG_BYTES]));
+        }
+        hash.update(chunk);
+        let length = chunk.len();
+        reader.consume(length);
+    }
+}

@@ -1,0 +1,119 @@
+//! Arguments of the `deploy` command.
+
+use super::remote::RemoteFlags;
+use super::units;
+use apimachinery::quantity::Quantity;
+use clap::{Args, ValueEnum};
+use deploy::Volume;
+
+#[derive(Args, Debug)]
+pub struct DeployOptions {
+    /// An image reference, an OCI layout or `docker save` archive, or an image of the local Docker or Podman
+    pub(crate) image: String,
+    /// Replaces the image's entrypoint and arguments
+    #[arg(last = true)]
+    pub(crate) command: Vec<String>,
+    /// The port on which the container serves HTTP [default: at first, the image's only exposed port]
+    #[arg(short, long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..), help_heading = "Container")]
+    pub(crate) port: Option<u16>,
+    /// Set an environment variable. With only KEY, the value is that of this shell
+    #[arg(short, long, value_name = "KEY[=VALUE]", help_heading = "Container")]
+    pub(crate) env: Vec<String>,
+    /// Like --env, but the value is stored in a Secret
+    #[arg(long = "secret", value_name = "KEY[=VALUE]", help_heading = "Container")]
+    pub(crate) secrets: Vec<String>,
+    /// Mount a persistent volume, such as /data or /data:5Gi. A new one has 1Gi by default
+    #[arg(long = "volume", value_name = "PATH[:SIZE]", value_parser = parse_volume, help_heading = "Container")]
+    pub(crate) volumes: Vec<Volume>,
+    /// The memory that each Pod reserves, and its limit, such as 512Mi. At first it reserves 64Mi and has no limit
+    #[arg(long, value_name = "SIZE", value_parser = units::mebibytes, help_heading = "Container")]
+    pub(crate) memory: Option<u32>,
+    /// The CPUs that each Pod reserves, such as 0.5 or 500m. At first 0.1
+    #[arg(long, value_name = "CPUS", value_parser = parse_cpu_millis, help_heading = "Container")]
+    pub(crate) cpu: Option<u32>,
+    /// A Pod gets traffic only while a GET request for this path succeeds. With '', an open port suffices again
+    #[arg(long, value_name = "PATH", help_heading = "Container")]
+    pub(crate) health_path: Option<String>,
+    /// Return to the image's own entrypoint and arguments
+    #[arg(long, conflicts_with = "command", help_heading = "Container")]
+    pub(crate) reset_command: bool,
+    /// The name of the Deployment, the Service and the Ingress [default: the name of the image]
+    #[arg(long, help_heading = "Deployment")]
+    pub(crate) name: Option<String>,
+    /// The cluster. A missing one is created, and sleeps after 15 idle minutes [default: --name]
+    #[arg(long, value_name = "NAME", help_heading = "Deployment")]
+    pub(crate) cluster: Option<String>,
+    /// The number of Pods, at first 1
+    #[arg(long, value_name = "N", help_heading = "Deployment")]
+    pub(crate) replicas: Option<u32>,
+    /// Run the Pods only on nodes of this architecture, amd64 or arm64
+    #[arg(long, value_name = "ARCH", help_heading = "Deployment")]
+    pub(crate) architecture: Option<node_api::Architecture>,
+    /// Serve the app at LABEL.DOMAIN, directly below the server's domain. With '', release that name
+    #[arg(long, value_name = "LABEL", help_heading = "Deployment")]
+    pub(crate) short_name: Option<String>,
+    /// Also serve this host name
+    #[arg(long = "domain", value_name = "HOST", help_heading = "Deployment")]
+    pub(crate) domains: Vec<String>,
+    /// Remove a variable, a secret, a mount or a domain of an earlier run. The data of a volume is kept
+    #[arg(long, value_name = "KEY|PATH|HOST", help_heading = "Deployment")]
+    pub(crate) unset: Vec<String>,
+    /// Take the image from here [default: a file, else Docker, else Podman, else the registry]
+    #[arg(long, value_enum, value_name = "SOURCE", help_heading = "Deployment")]
+    pub(crate) from: Option<ImageSource>,
+    /// Create a missing cluster as a fork of this one, with its data and secrets
+    #[arg(long, value_name = "CLUSTER", requires = "cluster", help_heading = "Cluster")]
+    pub(crate) fork_of: Option<String>,
+    /// Delete the cluster this long after the last run that has this flag. The run that creates it must have it too
+    #[arg(long, value_name = "DURATION", value_parser = units::seconds, help_heading = "Cluster")]
+    pub(crate) expires_after: Option<u32>,
+    /// How the cluster sleeps: `stop` deletes the Pods, and `suspend` saves them to disk with their memory
+    #[arg(long, value_name = "MODE", help_heading = "Cluster")]
+    pub(crate) sleep_mode: Option<api::sleep::SleepMode>,
+    /// Print the manifests, and change nothing
+    #[arg(long, help_heading = "Rollout")]
+    pub(crate) dry_run: bool,
+    /// Do not wait until the URL answers
+    #[arg(long, conflicts_with = "dry_run", help_heading = "Rollout")]
+    pub(crate) no_wait: bool,
+    #[command(flatten)]
+    pub(crate) wait: WaitFlags,
+    /// Use the server on this host, even if `SOCIALWEB_GATEWAY` is set
+    #[arg(long, conflicts_with = "gateway", help_heading = "Connection")]
+    pub(crate) local: bool,
+    #[command(flatten)]
+    pub(crate) remote: RemoteFlags,
+}
+
+#[derive(Args, Debug)]
+pub struct WaitFlags {
+    /// How long to wait until the Pods are ready
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = units::seconds, help_heading = "Rollout")]
+    pub(crate) timeout: u32,
+    /// Succeed without requesting the URL, for a host that cannot reach it
+    #[arg(long, help_heading = "Rollout")]
+    pub(crate) skip_url_check: bool,
+}
+
+/// The origin of an image that is not a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum ImageSource {
+    Docker,
+    Podman,
+    Registry,
+}
+
+fn parse_cpu_millis(text: &str) -> Result<u32, &'static str> {
+    let millis = Quantity::parse(text).ok().and_then(|quantity| u32::try_from(quantity.milli_value()).ok());
+    millis.ok_or("expected a number of CPUs, such as 2, 0.5 or 500m")
+}
+
+fn parse_volume(text: &str) -> Result<Volume, String> {
+    match text.split_once(':') {
+        None => Ok(Volume::new(text, None)),
+        Some((_, target)) if target.starts_with('/') => {
+            Err("a directory of this host cannot be mounted; give only the path in the container".to_owned())
+        }
+        Some((path, size)) => Ok(Volume::new(path, Some(units::mebibytes(size)?))),
+    }
+}

@@ -1,0 +1,60 @@
+//! The arguments of the `member` commands, which share an account on a gateway.
+
+use super::remote::RemoteFlags;
+use atproto::AtIdentifier;
+use clap::{Args, Subcommand, ValueEnum};
+use serde::Serialize;
+
+#[derive(Args, Debug)]
+pub struct MemberOptions {
+    #[command(flatten)]
+    pub(crate) remote: RemoteFlags,
+    #[command(subcommand)]
+    pub(crate) command: MemberCommand,
+}
+
+#[derive(Subcommand, Debug)]
+pub enum MemberCommand {
+    /// Give another account a role, or change it
+    Add {
+        /// The member's atproto handle or DID
+        #[arg(value_name = "HANDLE", value_parser = AtIdentifier::from_input)]
+        member: AtIdentifier,
+        /// The member's role
+        #[arg(long, value_enum, help_heading = "Rights")]
+        role: Role,
+        /// The only cluster to share [default: the whole account]
+        #[arg(long, value_name = "NAME", help_heading = "Rights")]
+        cluster: Option<String>,
+    },
+    /// List the members and their roles
+    List,
+    /// Remove a member, end their credentials, and list what they created that still grants access
+    Remove {
+        /// The handle or DID, as `member list` shows them
+        #[arg(value_name = "HANDLE", value_parser = AtIdentifier::from_input)]
+        member: AtIdentifier,
+        /// Remove only the role in this cluster [default: every role]
+        #[arg(long, value_name = "NAME", help_heading = "Rights")]
+        cluster: Option<String>,
+    },
+    /// List the accounts of which you are a member
+    Accounts,
+    /// Select the account that later commands and the credential helper use
+    Switch {
+        /// The owner's handle or DID [default: your own account]
+        #[arg(value_name = "HANDLE", value_parser = AtIdentifier::from_input)]
+        owner: Option<AtIdentifier>,
+    },
+}
+
+#[derive(Clone, Copy, Debug, Serialize, ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub enum Role {
+    /// Read objects and logs, but no secrets
+    View,
+    /// Also deploy, change workloads, run commands and read secrets
+    Edit,
+    /// Also change settings, RBAC and members, and delete clusters
+    Admin,
+}

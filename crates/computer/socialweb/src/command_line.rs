@@ -1,0 +1,103 @@
+//! The command line of `socialweb`.
+
+use crate::arguments::{ClientCommand, help};
+use crate::output::Format;
+use crate::paths::Paths;
+use crate::{commands, program};
+use anyhow::Result;
+use clap::{Arg, CommandFactory, FromArgMatches, Parser, Subcommand};
+use std::process::ExitCode;
+
+const COMMAND_GROUPS: [(&str, &[&str]); 3] = [
+    ("Use", &["deploy", "app", "cluster", "secret", "registry", "workspace", "vm"]),
+    ("Sign in", &["login", "logout", "whoami", "member", "token", "ssh-key", "webhook"]),
+    ("Other", &["version", "completion"]),
+];
+
+/// Deploy apps, and manage clusters and VMs on a socialweb-computer gateway
+#[derive(Parser)]
+#[command(name = "socialweb")]
+struct CommandLine {
+    /// Output format
+    #[arg(short, long, global = true, value_enum, default_value_t = Format::Human, help_heading = help::GLOBAL_HEADING)]
+    output: Format,
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    #[command(flatten)]
+    Client(ClientCommand),
+    /// Print the version
+    Version,
+    /// Print a shell's completion script
+    Completion {
+        /// The shell to generate the script for
+        shell: clap_complete::Shell,
+    },
+}
+
+/// Runs the command that the arguments of this process name.
+#[must_use]
+pub fn main() -> ExitCode {
+    let line = CommandLine::from_arg_matches(&command_tree().get_matches()).unwrap_or_else(|error| error.exit());
+    program::exit_code(run(line))
+}
+
+fn run(CommandLine { output, command }: CommandLine) -> Result<ExitCode> {
+    match command {
+        Command::Client(command) => block_on(commands::run(&Paths::default(), output, command)),
+        Command::Version => commands::version(output),
+        Command::Completion { shell } => commands::completion(shell, command_tree()),
+    }
+}
+
+fn block_on<T>(future: impl Future<Output = Result<T>>) -> Result<T> {
+    tokio::runtime::Runtime::new()?.block_on(future)
+}
+
+fn command_tree() -> clap::Command {
+    help::arrange(hide_local_server(CommandLine::command()), &COMMAND_GROUPS)
+}
+
+/// Removes the server of this host from the help. Its flags still parse, so that their errors can name the fix.
+fn hide_local_server(mut command: clap::Command) -> clap::Command {
+    if let Some(about) = command.get_about().map(ToString::to_string) {
+        command = command.about(about.replace(", on this host or on a gateway", ""));
+    }
+    let hide_flag = |flag: Arg| {
+        let needs_server = flag.get_id() == "local" || flag.get_help_heading() == Some("Operator");
+        if needs_server { flag.hide(true) } else { flag }
+    };
+    command.mut_args(hide_flag).mut_subcommands(hide_local_server)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_help_lists_every_command() {
+        let mut listed: Vec<&str> = COMMAND_GROUPS.iter().flat_map(|(_, names)| *names).copied().collect();
+        let tree = command_tree();
+        let mut commands: Vec<&str> = tree.get_subcommands().map(clap::Command::get_name).collect();
+        listed.sort_unstable();
+        commands.sort_unstable();
+        assert_eq!(listed, commands);
+    }
+
+    #[test]
+    fn no_help_offers_the_local_server() {
+        let mut tree = command_tree();
+        tree.build();
+        let mut pending = vec![tree];
+        while let Some(mut command) = pending.pop() {
+            let text = command.render_long_help().to_string();
+            for phrase in ["--local", "--state", "on this host or"] {
+                assert!(!text.contains(phrase), "{phrase} is in:\n{text}");
+            }
+            pending.extend(command.get_subcommands().cloned());
+        }
+    }
+}

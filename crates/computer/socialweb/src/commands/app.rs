@@ -1,0 +1,188 @@
+//! The `app` commands, which operate the apps that `deploy` has created, on the local server or through a gateway.
+
+mod exec;
+mod logs;
+mod restore;
+
+use super::cluster::{Backend, connect_to_target};
+use super::deploy::{Target, Wait, list_local_apps};
+use crate::arguments::app::{AppCommand, AppOptions, AppRestoreOptions};
+use crate::arguments::deploy::WaitFlags;
+use crate::output::{Format, StatusLine, table};
+use crate::paths::Paths;
+use crate::program::PROGRAM;
+use crate::remote::{gateway_nsid, printable};
+use anyhow::{Result, ensure};
+use atproto::xrpc::Call;
+use deploy::{App, AppDetails, AppList, Release, Rollback, Rollout};
+use serde_json::json;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+const DELETION_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Runs one of the commands.
+pub(crate) async fn run(paths: &Paths, output: Format, options: AppOptions) -> Result<ExitCode> {
+    let AppOptions { cluster, local, remote, command } = options;
+    let cluster_of = |app: &str| cluster.clone().unwrap_or_else(|| app.to_owned());
+    let changed_cluster = match &command {
+        AppCommand::Rollback { name, .. } | AppCommand::Delete { name, .. } => Some(cluster_of(name)),
+        AppCommand::Exec { name, .. } | AppCommand::Restore(AppRestoreOptions { name, .. }) => Some(cluster_of(name)),
+        _ => None,
+    };
+    let backend = connect_to_target(paths, local, &remote, changed_cluster.as_deref()).await?;
+    if cluster.is_none() {
+        check_default_cluster(&backend, &command).await?;
+    }
+    match &command {
+        AppCommand::List => list(&backend, output, cluster.as_deref()).await?,
+        AppCommand::Get { name } => get(&Target::new(backend, cluster_of(name)), output, name).await?,
+        AppCommand::Logs { name, lines, follow } => {
+            logs::run(&Target::new(backend, cluster_of(name)), output, name, *lines, *follow).await?
+        }
+        AppCommand::Exec { name, command, no_tty } => {
+            return exec::run(&Target::new(backend, cluster_of(name)), name, command, *no_tty).await;
+        }
+        AppCommand::Restore(options) => {
+            restore::run(&Target::new(backend, cluster_of(&options.name)), paths, output, options).await?
+        }
+        AppCommand::Rollback { name, to, no_wait, wait } => {
+            let wait = if *no_wait { None } else { Some(wait) };
+            roll_back(&Target::new(backend, cluster_of(name)), output, name, *to, wait).await?
+        }
+        AppCommand::Delete { name, delete_volumes, no_wait } => {
+            delete(&Target::new(backend, cluster_of(name)), output, name, *delete_volumes, *no_wait).await?
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Fails with a hint if no cluster has the app's name.
+async fn check_default_cluster(backend: &Backend, command: &AppCommand) -> Result<()> {
+    let name = match command {
+        // A restore can create the cluster.
+        AppCommand::List | AppCommand::Restore(_) => return Ok(()),
+        AppCommand::Get { name }
+        | AppCommand::Logs { name, .. }
+        | AppCommand::Exec { name, .. }
+        | AppCommand::Rollback { name, .. }
+        | AppCommand::Delete { name, .. } => name,
+    };
+    let cluster = backend.find(name).await?;
+    ensure!(cluster.is_some(), "there is no cluster {name:?}; pass --cluster with the one that `app list` shows");
+    Ok(())
+}
+
+async fn read_list(backend: &Backend, cluster: Option<&str>) -> Result<AppList> {
+    match backend {
+        Backend::Gateway(session) => {
+            let call = Call::query(&gateway_nsid("listApps"));
+            session.call(&cluster.into_iter().fold(call, |call, name| call.param("cluster", name))).await
+        }
+        Backend::Local(_) => list_locally(backend, cluster).await,
+    }
+}
+
+async fn list(backend: &Backend, output: Format, cluster: Option<&str>) -> Result<()> {
+    let list = read_list(backend, cluster).await?;
+    list.warnings.iter().for_each(|warning| eprintln!("warning: {}", printable(warning)));
+    let row = |app: &App| {
+        vec![app.name.clone(), app.cluster.clone(), state(app), app.url.clone().unwrap_or_else(|| "-".to_owned())]
+    };
+    output.print(&list, || match &list.apps[..] {
+        [] if list.warnings.is_empty() => format!("no apps; create one with `{PROGRAM} deploy IMAGE`"),
+        apps => printable(&table(&["NAME", "CLUSTER", "STATE", "URL"], &apps.iter().map(row).collect::<Vec<_>>())),
+    })
+}
+
+async fn list_locally(backend: &Backend, cluster: Option<&str>) -> Result<AppList> {
+    let clusters = match cluster {
+        Some(name) => vec![backend.get(name).await?],
+        None => backend.list().await?,
+    };
+    let mut list = AppList::default();
+    for cluster in clusters.iter().filter(|cluster| cluster.metadata.deletion_timestamp.is_none()) {
+        list.add(cluster, list_local_apps(backend, cluster).await);
+    }
+    Ok(list)
+}
+
+fn state(app: &App) -> String {
+    if app.asleep { "asleep".to_owned() } else { format!("{}/{} ready", app.ready_replicas, app.replicas) }
+}
+
+async fn get(target: &Target, output: Format, name: &str) -> Result<()> {
+    let details = target.find_app(name).await?.ok_or_else(|| deploy::Error::NoApp(name.to_owned()))?;
+    // The Pods of a sleeping cluster show nothing about the release.
+    let rollout = if details.app.asleep { None } else { Some(target.rollout(name).await?) };
+    let mut fields = json!(details);
+    fields["rollout"] = json!(rollout);
+    output.print(&fields, || printable(&describe(&details, rollout.as_ref())))
+}
+
+fn describe(details: &AppDetails, rollout: Option<&Rollout>) -> String {
+    let app = &details.app;
+    let mut lines = vec![
+        format!("name:      {}", app.name),
+        format!("cluster:   {}", app.cluster),
+        format!("url:       {}", app.url.as_deref().unwrap_or("-")),
+        format!("state:     {}", state(app)),
+    ];
+    if let Some(rollout) = rollout {
+        lines.push(format!("rollout:   {:?}: {}", rollout.phase, rollout.message));
+        lines.extend(rollout.warnings.iter().map(|warning| format!("warning:   {warning}")));
+    }
+    lines.extend(details.port.map(|port| format!("port:      {port}")));
+    lines.extend(details.env.iter().map(|(name, value)| format!("variable:  {name}={}", value.escape_debug())));
+    lines.extend(details.secrets.iter().map(|name| format!("secret:    {name}")));
+    lines.extend(details.volumes.iter().map(|(path, claim)| format!("volume:    {path} (claim {claim})")));
+    lines.extend(details.domains.iter().map(|host| format!("host:      {host}")));
+    let row = |release: &Release| {
+        let time = release.deployed_at.parse::<jiff::Timestamp>().map_or("-".to_owned(), |time| format!("{time:.0}"));
+        vec![release.revision.to_string(), time, release.image.clone()]
+    };
+    let releases = table(&["RELEASE", "DEPLOYED", "IMAGE"], &details.releases.iter().map(row).collect::<Vec<_>>());
+    format!("{}\n\n{releases}", lines.join("\n"))
+}
+
+async fn roll_back(
+    target: &Target,
+    output: Format,
+    name: &str,
+    revision: Option<u64>,
+    wait: Option<&WaitFlags>,
+) -> Result<()> {
+    let mut rollback = Rollback::default();
+    rollback.revision = revision;
+    let release = target.roll_back(name, &rollback).await?;
+    let mut state = "is returning to";
+    if let Some(flags) = wait {
+        Wait { target, name, deployed_at: &release.deployed_at, flags }.run().await?;
+        state = "runs";
+    }
+    output.print(&release, || {
+        printable(&format!(
+            "{name} {state} the former release {} ({}); its volumes and the values of its secrets were not rolled back",
+            release.revision, release.image
+        ))
+    })
+}
+
+async fn delete(target: &Target, output: Format, name: &str, delete_volumes: bool, no_wait: bool) -> Result<()> {
+    let deleted = target.delete_app(name, delete_volumes).await?;
+    if !no_wait {
+        let started = Instant::now();
+        let _status = StatusLine::start(format!("stopping the Pods of {name}"));
+        while target.find_app(name).await?.is_some() {
+            ensure!(started.elapsed() < DELETION_TIMEOUT, "{name} still has Pods after {DELETION_TIMEOUT:?}");
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+    output.print(&deleted, || {
+        let mut lines = vec![format!("app {name} is {}", if no_wait { "being deleted" } else { "deleted" })];
+        let describe_claim = |claim| format!("the volume {claim} keeps its data; `deploy --volume` mounts it again");
+        lines.extend(deleted.kept_claims.iter().map(describe_claim));
+        printable(&lines.join("\n"))
+    })
+}

@@ -1,0 +1,414 @@
+//! The `cluster` commands, for the local server and for gateways.
+//!
+//! A gateway is the public API of a remote server that the user has logged in to. `Backend` hides the difference. Most
+//! commands change a Cluster object and then poll its status until the change has taken effect.
+
+mod backend;
+mod backups;
+mod copies;
+mod delete;
+mod exec_plugin;
+mod kubeconfigs;
+mod rentals;
+mod sleep;
+mod target;
+mod wake;
+pub(crate) mod workspace;
+
+pub(super) use backend::{Backend, connect};
+pub(super) use backups::restore_from_backup;
+pub(super) use target::has_local_server;
+pub(super) use wake::wake_and_wait;
+
+use crate::arguments::remote::RemoteFlags;
+use crate::arguments::renting::NodeProvider;
+use crate::arguments::{ClusterCommand, ClusterOptions, NodeFlags, Setting};
+use crate::output::{Format, Progress, StatusLine, table};
+use crate::paths::Paths;
+use crate::program::PROGRAM;
+use crate::remote::{Session, printable};
+use anyhow::{Result, bail, ensure};
+use api::{Cluster, ClusterSpec, ClusterStorage, NodeScaling};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+use target::Target;
+
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a cluster can remain `Suspended` after the cause has ended.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time limit of a stop or a deletion, including the release of the cluster's VMs.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(120);
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Runs one of the commands.
+pub(crate) async fn run(paths: &Paths, output: Format, mut options: ClusterOptions) -> Result<ExitCode> {
+    let backend = &select_backend(paths, &options).await?;
+    if let ClusterCommand::Create { nodes, .. } | ClusterCommand::Update { nodes, .. } = &mut options.command {
+        for accounts in [&mut nodes.market.bidders, &mut nodes.market.denied_bidders] {
+            *accounts = backend.directory().to_dids(accounts).await?.into_iter().map(Into::into).collect();
+        }
+        backend.directory().check_bidder_lists(&nodes.market.bidders, &nodes.market.denied_bidders).await?;
+    }
+    let config = &options.remote.config;
+    // Suggested commands must select the same target as this one.
+    let target_flag = match &options.remote.gateway {
+        Some(gateway) => format!(" --gateway {gateway}"),
+        None if options.local => " --local".to_owned(),
+        None => String::new(),
+    };
+    if let ClusterCommand::Create { nodes, .. } | ClusterCommand::Update { nodes, .. } = &options.command
+        && matches!(backend, Backend::Local(_))
+    {
+        rentals::warn_about_missing_owner(nodes.market.node_provider.map(NodeProvider::source));
+    }
+    match options.command {
+        ClusterCommand::Create { name, nodes } => create(backend, output, &name, &nodes, &target_flag).await?,
+        ClusterCommand::Update { name, nodes, reset } => update(backend, output, &name, &nodes, &reset).await?,
+        ClusterCommand::Fork(options) => copies::fork(backend, paths, output, options).await?,
+        ClusterCommand::Export(options) => copies::export(backend, paths, output, options).await?,
+        ClusterCommand::Import(options) => copies::import(backend, paths, output, options).await?,
+        ClusterCommand::Backups(options) => backups::list(backend, paths, output, options).await?,
+        ClusterCommand::Restore(options) => backups::restore(backend, paths, output, options).await?,
+        ClusterCommand::List => {
+            let clusters = backend.list().await?;
+            output.print(&clusters, || match clusters.as_slice() {
+                [] => "no clusters".to_owned(),
+                some => printable(&rows(some)),
+            })?;
+            if let Backend::Gateway(session) = backend {
+                super::login::warn_about_sign_in(session, &clusters).await;
+                super::member::print_shared_notice(session).await;
+            }
+        }
+        ClusterCommand::Get { name } => {
+            let cluster = backend.get(&name).await?;
+            let text = describe(&cluster);
+            let handles = backend.directory().handles_for(output, &text).await;
+            output.print(&cluster, || printable(&handles.annotate(&text)))?;
+        }
+        ClusterCommand::Requests { name, log } => super::requests::run(backend, output, &name, log.limit).await?,
+        ClusterCommand::Stop { name, no_wait } => stop(backend, output, &name, no_wait).await?,
+        ClusterCommand::Start { name } => start(backend, output, &name).await?,
+        ClusterCommand::Sleep { name, no_wait } => sleep::run(backend, output, &name, no_wait).await?,
+        ClusterCommand::Wake { name, no_wait } => wake::run(backend, output, &name, no_wait).await?,
+        ClusterCommand::Kubeconfig(options) => kubeconfigs::issue(backend, paths, config, output, options).await?,
+        ClusterCommand::ListKubeconfigs { name } => kubeconfigs::list(backend, output, &name).await?,
+        ClusterCommand::RevokeKubeconfig { name, serial } => {
+            kubeconfigs::revoke(backend, output, &name, &serial).await?
+        }
+        ClusterCommand::Credential(options) => exec_plugin::run(backend, config, options).await?,
+        ClusterCommand::Delete { name, no_wait, yes } => delete::run(backend, output, &name, no_wait, yes).await?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn select_backend(paths: &Paths, options: &ClusterOptions) -> Result<Backend> {
+    let changed_cluster = match &options.command {
+        ClusterCommand::Delete { name, .. }
+        | ClusterCommand::Sleep { name, .. }
+        | ClusterCommand::Stop { name, .. } => Some(name.as_str()),
+        _ => None,
+    };
+    connect_to_target(paths, options.local, &options.remote, changed_cluster).await
+}
+
+/// Connects to the local server or to a gateway, as the flags select. A destructive command passes `changed_cluster`,
+/// and then fails if the local server is only the default and that name could also mean a cluster on a gateway.
+pub(super) async fn connect_to_target(
+    paths: &Paths,
+    local: bool,
+    remote: &RemoteFlags,
+    changed_cluster: Option<&str>,
+) -> Result<Backend> {
+    // Clap misses a conflict between global flags on either side of the subcommand.
+    ensure!(!local || remote.gateway.is_none(), "--local cannot be used with --gateway");
+    let target = if local { Target::Local } else { target::select(paths, remote).await? };
+    match (target, changed_cluster) {
+        (Target::Gateway(login), _) => return Ok(Backend::Gateway(Box::new(Session::new(*login)?))),
+        (Target::LocalByDefault, Some(name)) => target::ensure_unambiguous(remote, name).await?,
+        (Target::LocalByDefault, None) => target::print_default_notice(remote),
+        (Target::Local, _) => {}
+    }
+    connect(paths).await.map(Backend::Local)
+}
+
+async fn create(backend: &Backend, output: Format, name: &str, nodes: &NodeFlags, target_flag: &str) -> Result<()> {
+    let started = Instant::now();
+    let cluster = wait_for_new_cluster(backend, name, backend.create(name, requested_cluster(nodes)).await?).await?;
+    let elapsed = started.elapsed();
+    let phase = if suspension_message(name, &cluster).is_some() { "Suspended" } else { "Ready" };
+    if let Some(limited) = condition(&cluster, "DiskLimited") {
+        eprintln!("warning: {}", printable(&limited.message));
+    }
+    output.print(&cluster, || {
+        format!(
+            "cluster {name} is {phase} with no nodes, after {:.1} ms\n\
+             next: {PROGRAM} cluster kubeconfig {name}{target_flag}",
+            elapsed.as_secs_f64() * 1000.0
+        )
+    })
+}
+
+async fn start(backend: &Backend, output: Format, name: &str) -> Result<()> {
+    ensure!(backend.get(name).await?.metadata.deletion_timestamp.is_none(), "cluster {name:?} is being deleted");
+    backend.set_running(name, true).await?;
+    let cluster = wait_until_ready(backend, name, backend.get(name).await?).await?;
+    output.print(&cluster, || format!("cluster {name} is Ready"))
+}
+
+/// Waits until the cluster can start nodes.
+pub(super) async fn wait_until_ready(backend: &Backend, name: &str, cluster: Cluster) -> Result<Cluster> {
+    let cluster = wait_until_ready_or_suspended(backend, name, cluster).await?;
+    match suspension_message(name, &cluster) {
+        Some(message) => bail!(message),
+        None => Ok(cluster),
+    }
+}
+
+/// Waits for a cluster that the command has created. If it cannot start nodes, it still exists, so this only warns.
+async fn wait_for_new_cluster(backend: &Backend, name: &str, cluster: Cluster) -> Result<Cluster> {
+    let cluster = wait_until_ready_or_suspended(backend, name, cluster).await?;
+    if let Some(message) = suspension_message(name, &cluster) {
+        eprintln!("warning: {message}");
+    }
+    Ok(cluster)
+}
+
+fn suspension_message(name: &str, cluster: &Cluster) -> Option<String> {
+    let ready = condition(cluster, "Ready").filter(|ready| ready.reason == api::SUSPENDED)?;
+    Some(format!("cluster {name:?} cannot start nodes: {}", printable(&ready.message)))
+}
+
+async fn wait_until_ready_or_suspended(backend: &Backend, name: &str, mut cluster: Cluster) -> Result<Cluster> {
+    let started = Instant::now();
+    let _status = StatusLine::start(format!("waiting until {name} is Ready"));
+    while condition(&cluster, "Ready").is_none_or(|ready| ready.status != "True") {
+        ensure_online(&cluster)?;
+        if suspension_message(name, &cluster).is_some() && started.elapsed() > RESUME_TIMEOUT {
+            break;
+        }
+        ensure!(
+            started.elapsed() < READY_TIMEOUT,
+            "cluster {name:?} is not Ready after {READY_TIMEOUT:?}; see `cluster get` and the server's log"
+        );
+        tokio::time::sleep((started.elapsed() / 4).clamp(MIN_POLL_INTERVAL, POLL_INTERVAL)).await;
+        cluster = backend.get(name).await?;
+    }
+    Ok(cluster)
+}
+
+/// Fails with the operator's reason if the cluster is offline.
+pub(super) fn ensure_online(cluster: &Cluster) -> Result<()> {
+    match cluster.offline_condition() {
+        Some(offline) if cluster.is_offline() => bail!(printable(&offline.message)),
+        _ => Ok(()),
+    }
+}
+
+async fn stop(backend: &Backend, output: Format, name: &str, no_wait: bool) -> Result<()> {
+    let before = backend.get(name).await?;
+    ensure!(before.metadata.deletion_timestamp.is_none(), "cluster {name:?} is being deleted");
+    backend.set_running(name, false).await?;
+    if before.has_frozen_pods() {
+        eprintln!("warning: the stop discards the suspended nodes, with the memory and emptyDir volumes of their Pods");
+    }
+    let mut cluster = backend.get(name).await?;
+    if no_wait {
+        return output.print(&cluster, || format!("cluster {name} is being stopped"));
+    }
+    let started = Instant::now();
+    let mut progress = Progress::new();
+    loop {
+        let has_no_nodes = cluster.status.nodes == Some(0) && cluster.suspension_step().is_none();
+        match condition(&cluster, "Ready") {
+            Some(ready) if ready.reason == api::STOPPED && has_no_nodes => break,
+            Some(ready) if ready.reason == "TeardownRefused" => {
+                bail!("cannot release the nodes of cluster {name:?}: {}", printable(&ready.message))
+            }
+            _ => progress.update(&format!("stopping {name}")),
+        }
+        ensure!(
+            !cluster.is_running(),
+            "cluster {name:?} is still running: another client started it, or the server needs an upgrade"
+        );
+        ensure!(
+            started.elapsed() < RELEASE_TIMEOUT,
+            "cluster {name:?} still has nodes after {RELEASE_TIMEOUT:?}; {}",
+            release_hint(&cluster)
+        );
+        tokio::time::sleep(POLL_INTERVAL).await;
+        cluster = backend.get(name).await?;
+    }
+    drop(progress);
+    output.print(&cluster, || format!("cluster {name} is stopped; its objects and volumes are kept"))
+}
+
+/// Says where to find the reason that a cluster's nodes are not released.
+fn release_hint(cluster: &Cluster) -> &'static str {
+    if condition(cluster, api::cloud::COST_CONDITION).is_some() {
+        return "its cloud VMs may still be billed. The server keeps trying to delete them, and the operator's `doctor` \
+                reports a deletion that fails";
+    }
+    "see the server's log"
+}
+
+fn condition<'a>(cluster: &'a Cluster, condition_type: &str) -> Option<&'a Condition> {
+    cluster.status.conditions.iter().find(|condition| condition.type_ == condition_type)
+}
+
+/// A Cluster that has only the settings that the flags give.
+fn requested_cluster(flags: &NodeFlags) -> Cluster {
+    // The flags' parsers reject values above `i32::MAX`.
+    let signed = |value: Option<u32>| value.map(u32::cast_signed);
+    let spec = ClusterSpec {
+        running: None,
+        market: flags.market.settings(),
+        nodes: NodeScaling {
+            provider: flags.market.node_provider.map(NodeProvider::source),
+            max: flags.max_nodes,
+            pods_per_node: flags.pods_per_node,
+            hold_seconds: signed(flags.hold),
+            cpus: flags.cpus,
+            memory_mi_b: signed(flags.memory),
+            disk_mi_b: signed(flags.disk),
+        },
+        sleep: api::sleep::SleepSpec { after_seconds: signed(flags.sleep_after) },
+        storage: ClusterStorage { limit_mi_b: signed(flags.storage_limit) },
+    };
+    let mut cluster = Cluster { spec, ..Cluster::default() };
+    cluster.set_sleep_options(&sleep::options(flags));
+    cluster.set_uses_cloud(flags.market.node_provider == Some(NodeProvider::Cloud));
+    cluster
+}
+
+async fn update(backend: &Backend, output: Format, name: &str, flags: &NodeFlags, reset: &[Setting]) -> Result<()> {
+    let requested = requested_cluster(flags);
+    ensure!(
+        requested != Cluster::default() || !reset.is_empty(),
+        "nothing to update; give a setting such as `--memory 2Gi`, or `--reset memory`"
+    );
+    let mut patch = requested.spec_json();
+    for setting in reset {
+        let (section, field) = setting.field();
+        ensure!(patch[section][field].is_null(), "cannot both set and reset spec.{section}.{field}");
+        patch[section][field] = serde_json::Value::Null;
+    }
+    let before = backend.get(name).await?;
+    // An earlier gateway refuses the field, so the patch has it only if the cluster does.
+    let changes_provider = patch["nodes"].get("provider").is_some();
+    if changes_provider && before.uses_cloud() && !requested.uses_cloud() {
+        patch["nodes"]["cloud"] = serde_json::Value::Null;
+    }
+    // A new list must also agree with the stored list that the patch keeps.
+    let new = &requested.spec.market;
+    let stored = &before.spec.market;
+    let directory = backend.directory();
+    if patch["market"].get("deniedBidders").is_none() {
+        directory.check_bidder_lists(&new.bidders, &stored.denied_bidders).await?;
+    }
+    if patch["market"].get("bidders").is_none() {
+        directory.check_bidder_lists(&stored.bidders, &new.denied_bidders).await?;
+    }
+    let cluster = backend.patch_spec(name, patch).await?;
+    if flags.sleep_after.is_some() || before.sleep_options() != cluster.sleep_options() {
+        sleep::warn_about_blockers(backend, name, &cluster).await;
+    }
+    let size = |nodes: &NodeScaling| (nodes.cpus, nodes.memory_mi_b, nodes.disk_mi_b);
+    let settings = settings(&cluster);
+    let handles = directory.handles_for(output, &settings).await;
+    output.print(&cluster, || {
+        let mut text = format!("cluster {name} is updated: {}", handles.annotate(&settings));
+        if size(&before.spec.nodes) != size(&cluster.spec.nodes) && cluster.status.nodes > Some(0) {
+            text.push_str("\nrunning nodes keep their size; `kubectl drain` a node to replace it");
+        }
+        text
+    })
+}
+
+/// The settings that the cluster specifies, as flags.
+fn settings(cluster: &Cluster) -> String {
+    let spec = &cluster.spec;
+    let all = [
+        ("max-nodes", spec.nodes.max, ""),
+        ("pods-per-node", spec.nodes.pods_per_node, ""),
+        ("hold", spec.nodes.hold_seconds, "s"),
+        ("sleep-after", spec.sleep.after_seconds, "s"),
+        ("cpus", spec.nodes.cpus, ""),
+        ("memory", spec.nodes.memory_mi_b, "Mi"),
+        ("disk", spec.nodes.disk_mi_b, "Mi"),
+        ("storage-limit", spec.storage.limit_mi_b, "Mi"),
+    ];
+    let mut set: Vec<_> =
+        all.into_iter().filter_map(|(flag, value, unit)| Some(format!("--{flag} {}{unit}", value?))).collect();
+    set.extend(sleep::flags(&cluster.sleep_options()));
+    set.extend(rentals::flags(cluster));
+    if set.is_empty() { "defaults".to_owned() } else { set.join(" ") }
+}
+
+fn rows(clusters: &[Cluster]) -> String {
+    let now = jiff::Timestamp::now();
+    let row = |cluster: &Cluster| {
+        let created = cluster.metadata.creation_timestamp.as_ref();
+        vec![
+            cluster.metadata.name.clone().unwrap_or_default(),
+            cluster.display_phase().to_owned(),
+            cluster.status.nodes.unwrap_or(0).to_string(),
+            created.map_or_else(String::new, |time| {
+                apimachinery::table::human_duration(now.duration_since(time.0).unsigned_abs())
+            }),
+            suspension_of(cluster).unwrap_or_default(),
+        ]
+    };
+    let mut headings = vec!["NAME", "PHASE", "NODES", "AGE"];
+    if clusters.iter().any(|cluster| suspension_of(cluster).is_some()) {
+        headings.push("SUSPENSION");
+    }
+    table(&headings, &clusters.iter().map(row).collect::<Vec<_>>())
+}
+
+/// Describes the saved nodes of a cluster, or the step that saves or resumes them.
+fn suspension_of(cluster: &Cluster) -> Option<String> {
+    cluster.suspension_step()?;
+    Some(printable(&condition(cluster, api::suspension::CONDITION)?.message))
+}
+
+fn describe(cluster: &Cluster) -> String {
+    let status = &cluster.status;
+    let mut lines = vec![
+        format!("name:             {}", cluster.metadata.name.as_deref().unwrap_or_default()),
+        format!("phase:            {}", cluster.display_phase()),
+        format!("logical cluster:  {}", status.logical_cluster.as_deref().unwrap_or("-")),
+        format!("url:              {}", status.url.as_deref().unwrap_or("-")),
+        format!("nodes:            {}", status.nodes.unwrap_or(0)),
+        format!("settings:         {}", settings(cluster)),
+    ];
+    lines.extend(cluster.expires_at().map(|time| format!("expires:          {time}")));
+    // Zero means that no node expires.
+    let expiry = status.node_expiry.filter(|time| *time > 0).and_then(|time| jiff::Timestamp::from_second(time).ok());
+    lines.extend(expiry.map(|time| format!("node expiry:      {time}")));
+    lines.extend(status.ingress_url.iter().map(|url| format!("ingress:          {url}")));
+    lines.extend(cluster.granted_hosts().map(|host| format!("granted host:     {host}")));
+    lines.extend(cluster.short_hosts().map(|host| format!("short name:       {host}")));
+    for (host, refusal) in cluster.refused_short_hosts() {
+        lines.push(format!("refused name:     {}", refusal.describe(host)));
+    }
+    lines.extend(cluster.verified_hosts().map(|host| format!("verified host:    {host}")));
+    for host in cluster.pending_hosts() {
+        let name = api::ingress::challenge_name(host);
+        let value = cluster.challenge_value().unwrap_or_default();
+        lines.push(format!("pending host:     {host} (create the TXT record {name} with the value {value})"));
+    }
+    for api::ingress::LoadBalancerPort { namespace, service, service_port, port } in &status.load_balancers {
+        lines.push(format!("load balancer:    port {port} -> {namespace}/{service}:{service_port}"));
+    }
+    for condition in &status.conditions {
+        lines.push(format!(
+            "condition:        {}={} ({}) {}",
+            condition.type_, condition.status, condition.reason, condition.message
+        ));
+    }
+    lines.extend(status.rentals.iter().flat_map(rentals::describe));
+    lines.join("\n")
+}

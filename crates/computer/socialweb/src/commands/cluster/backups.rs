@@ -1,0 +1,192 @@
+//! The commands `cluster backups` and `cluster restore`.
+
+use super::backend::Backend;
+use super::copies::client;
+use super::wait_for_new_cluster;
+use crate::arguments::{ClusterBackupsOptions, ClusterRestoreOptions};
+use crate::commands::account::find_workspace;
+use crate::output::{Format, table};
+use crate::paths::Paths;
+use crate::program::PROGRAM;
+use crate::remote::printable;
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use api::Workspace;
+use api::account::{owning_account, workspace_path};
+use atproto::AtIdentifier;
+use controller_runtime::{Client, ListOptions};
+use gateway_protocol::{ClusterBackup, RestoredCluster};
+use serde_json::json;
+
+/// The account that `--account` names.
+struct Account {
+    id: String,
+    /// The client of its workspace.
+    backend: Backend,
+    is_denied: bool,
+}
+
+/// Returns the client of the root workspace, which `flag` needs.
+fn operator<'a>(backend: &'a Backend, flag: &str) -> Result<&'a Client> {
+    match backend {
+        Backend::Local(root) => Ok(root),
+        Backend::Gateway(_) => bail!("{flag} is for the operator; run the command on the server's host, with --local"),
+    }
+}
+
+async fn find_account(backend: &Backend, account: Option<&AtIdentifier>) -> Result<Option<Account>> {
+    let Some(account) = account else { return Ok(None) };
+    let root = operator(backend, "--account")?;
+    let workspace = find_workspace(root, account).await?;
+    let path = workspace_path(workspace.metadata.name.as_deref().unwrap_or_default());
+    let is_denied = workspace.denial().is_some();
+    let id = workspace.spec.cluster.with_context(|| format!("{account} has no workspace"))?;
+    Ok(Some(Account { id, backend: Backend::Local(root.cluster(path)), is_denied }))
+}
+
+pub(super) async fn list(
+    backend: &Backend,
+    paths: &Paths,
+    output: Format,
+    options: ClusterBackupsOptions,
+) -> Result<()> {
+    let account = find_account(backend, options.account.as_ref()).await?;
+    let mut parameters = Vec::new();
+    let mut workspaces = Vec::new();
+    parameters.extend(options.name.as_deref().map(|name| ("cluster", name)));
+    parameters.extend(account.as_ref().map(|account| ("workspace", account.id.as_str())));
+    if options.all {
+        workspaces = operator(backend, "--all")?.list::<Workspace>("", &ListOptions::default()).await?;
+        parameters.push(("all", "true"));
+    }
+    let backups = client(backend, paths)?.cluster_backups(&parameters).await?;
+    output.print(&backups, || {
+        if backups.is_empty() {
+            return "no backups".to_owned();
+        }
+        let mut headings = vec!["CLUSTER", "BACKUP", "CREATED", "STATE"];
+        if options.all {
+            headings.extend(["WORKSPACE", "ACCOUNT"]);
+        }
+        printable(&table(&headings, &backups.iter().map(|backup| row(backup, &workspaces)).collect::<Vec<_>>()))
+    })
+}
+
+fn row(backup: &ClusterBackup, workspaces: &[Workspace]) -> Vec<String> {
+    let state = match backup.continuous_since {
+        Some(time) => format!("Continuous since {time:.0}"),
+        None if backup.incomplete => "Incomplete".to_owned(),
+        None if backup.undoes_restore => "Complete, undoes a restore".to_owned(),
+        None => "Complete".to_owned(),
+    };
+    let mut row = vec![backup.cluster.clone(), backup.id.clone(), format!("{:.0}", backup.created_at), state];
+    if let Some(workspace) = &backup.workspace {
+        let owner = owning_account(workspace).map_or("-", |id| {
+            let account = workspaces.iter().find(|account| account.spec.cluster.as_deref() == Some(id));
+            account.and_then(|account| account.handle().or(account.did())).unwrap_or("(deleted)")
+        });
+        row.extend([workspace.clone(), owner.to_owned()]);
+    }
+    row
+}
+
+pub(super) async fn restore(
+    backend: &Backend,
+    paths: &Paths,
+    output: Format,
+    options: ClusterRestoreOptions,
+) -> Result<()> {
+    let is_in_place = options.in_place;
+    let (restored, summary) = restore_from_backup(backend, paths, options).await?;
+    if is_in_place {
+        return output.print(&restored, || summary);
+    }
+    if let Some(url) = &restored.cluster.status.ingress_url {
+        eprintln!(
+            "note: the copy has the new subdomain {}; a restore with --in-place keeps the former one",
+            printable(url)
+        );
+    }
+    output.print(&restored.cluster, || summary)
+}
+
+/// Returns the restored cluster, and a text that names the backup and the way to undo the restore.
+pub(crate) async fn restore_from_backup(
+    backend: &Backend,
+    paths: &Paths,
+    options: ClusterRestoreOptions,
+) -> Result<(RestoredCluster, String)> {
+    let account = find_account(backend, options.account.as_ref()).await?;
+    let target = account.as_ref().map_or(backend, |account| &account.backend);
+    let name = options.new_name.as_deref().unwrap_or(&options.name);
+    let replaces_cluster = options.in_place && target.find(name).await?.is_some();
+    if let Some(Account { id, is_denied: true, .. }) = &account
+        && !replaces_cluster
+    {
+        bail!(
+            "a suspended or revoked account cannot get a new cluster; run `admin account resume` first, or replace \
+             --account with `--from {id}` to restore the cluster into root"
+        );
+    }
+    if options.from.is_some() {
+        operator(backend, "--from")?;
+    }
+    let workspace = account.as_ref().map(|account| account.id.as_str());
+    let client = client(backend, paths)?;
+    let source = options.name.as_str();
+    // The request names the backup, so that the audit log and the output can show it.
+    let mut as_of = String::new();
+    let backup = match options.backup.filter(|id| id != "latest") {
+        Some(id) => id,
+        None => {
+            let mut parameters = vec![("cluster", source)];
+            parameters.extend(options.from.as_deref().or(workspace).map(|workspace| ("workspace", workspace)));
+            let at = options.at.map(|time| time.to_string());
+            parameters.extend(at.as_deref().map(|time| ("at", time)));
+            let newest = ClusterBackup::default_source(client.cluster_backups(&parameters).await?);
+            let missing = || format!("no backup has a cluster {source:?}; `{PROGRAM} cluster backups` lists them");
+            let newest = newest.with_context(missing)?;
+            // A server of an earlier release ignores the parameter.
+            ensure!(options.at.is_none_or(|time| newest.created_at <= time), "the server has no continuous backup");
+            if options.at.is_some() || newest.continuous_since.is_some() {
+                as_of = format!(" of {:.0}", newest.created_at);
+            } else {
+                eprintln!("note: using the backup of {:.0}; --backup or --at selects another", newest.created_at);
+            }
+            newest.id
+        }
+    };
+    // The server checks this too, but its message cannot name the flag.
+    ensure!(
+        options.in_place || target.find(name).await?.is_none(),
+        "cluster {name:?} already exists; choose a new name with --as, or replace its content with --in-place"
+    );
+    let parameters = json!({
+        "source": source,
+        "backup": backup,
+        "name": name,
+        "inPlace": options.in_place.then_some(true),
+        "stopped": options.stopped,
+        "defaultSettings": options.default_settings,
+        "allowMissingVolumes": options.allow_missing_volumes,
+        "workspace": workspace,
+        "sourceWorkspace": options.from,
+    });
+    let mut restored = client.restore_cluster(&parameters).await?;
+    let mut undo_hint = String::new();
+    if let Some(id) = &restored.undo_backup {
+        let flag = options.account.as_ref().map(|account| format!(" --account {account}")).unwrap_or_default();
+        let command = format!("cluster restore {name}{flag} --in-place --backup {id}");
+        undo_hint = printable(&format!("\nbackup {id} has the replaced content; to undo, run `{command}`"));
+    }
+    let is_denied = account.as_ref().is_some_and(|account| account.is_denied);
+    if restored.cluster.is_running() && !restored.cluster.is_offline() && !is_denied {
+        let ready = wait_for_new_cluster(target, name, restored.cluster.clone()).await;
+        restored.cluster = ready.map_err(|error| anyhow!("the cluster is restored, but {error:#}{undo_hint}"))?;
+    }
+    let phase = restored.cluster.display_phase();
+    let mut summary = printable(&format!("cluster {name} is restored from backup {backup}{as_of}, and is {phase}"));
+    if let Some(time) = restored.cluster.expires_at() {
+        summary = format!("{summary}; it expires at {time:.0}");
+    }
+    Ok((restored, summary + &undo_hint))
+}

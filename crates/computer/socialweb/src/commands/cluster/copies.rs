@@ -1,0 +1,60 @@
+//! The commands `cluster fork`, `cluster export` and `cluster import`.
+
+use super::backend::Backend;
+use super::wait_for_new_cluster;
+use crate::arguments::{ExportOptions, ForkOptions, ImportOptions};
+use crate::commands::transfer::TransferClient;
+use crate::output::Format;
+use crate::paths::Paths;
+use anyhow::{Context, Result};
+use api::Cluster;
+use serde_json::json;
+use std::time::Instant;
+
+pub(super) fn client(backend: &Backend, paths: &Paths) -> Result<TransferClient> {
+    match backend {
+        Backend::Local(_) => TransferClient::local(paths),
+        Backend::Gateway(session) => TransferClient::gateway(&session.login),
+    }
+}
+
+pub(super) async fn fork(backend: &Backend, paths: &Paths, output: Format, options: ForkOptions) -> Result<()> {
+    // This request has better errors for a missing cluster and an ended login.
+    backend.get(&options.source).await?;
+    let client = client(backend, paths)?;
+    let started = Instant::now();
+    let cluster = client.fork(&options.source, &options.name, options.stopped).await?;
+    report(backend, output, &options.name, cluster, started).await
+}
+
+pub(super) async fn export(backend: &Backend, paths: &Paths, output: Format, options: ExportOptions) -> Result<()> {
+    let ExportOptions { name, file } = options;
+    backend.get(&name).await?;
+    let saved = client(backend, paths)?.export(&name, &file).await?;
+    output.print(&json!({"cluster": name, "file": file, "bytes": saved.bytes}), || {
+        format!(
+            "wrote {} ({} KiB) and verified its checksum\n\
+             It is not encrypted, and contains the cluster's Secrets, vault and volumes.",
+            file.display(),
+            saved.bytes.div_ceil(1 << 10)
+        )
+    })
+}
+
+pub(super) async fn import(backend: &Backend, paths: &Paths, output: Format, options: ImportOptions) -> Result<()> {
+    let ImportOptions { file, name, stopped, default_settings } = options;
+    anyhow::ensure!(backend.find(&name).await?.is_none(), "clusters.{} {name:?} already exists", api::GROUP);
+    let client = client(backend, paths)?;
+    let started = Instant::now();
+    let cluster = client.import(&file, &name, stopped, default_settings).await;
+    let cluster = cluster.with_context(|| format!("cannot import {}", file.display()))?;
+    report(backend, output, &name, cluster, started).await
+}
+
+async fn report(backend: &Backend, output: Format, name: &str, mut cluster: Cluster, started: Instant) -> Result<()> {
+    if cluster.is_running() {
+        cluster = wait_for_new_cluster(backend, name, cluster).await?;
+    }
+    let milliseconds = started.elapsed().as_secs_f64() * 1000.0;
+    output.print(&cluster, || format!("cluster {name} is {}, after {milliseconds:.1} ms", cluster.display_phase()))
+}

@@ -1,0 +1,99 @@
+//! Decides whether a `cluster` command uses the local server or a gateway. `docs/guides/remote.md` states the rules.
+//!
+//! A gateway is the public API of a remote server. Flags take precedence over environment variables. With neither, the
+//! local server is used, unless it has never run and the user is logged in to a gateway. The client always uses a gateway.
+
+use super::backend::Backend;
+use crate::arguments::remote::RemoteFlags;
+use crate::paths::Paths;
+use crate::program::is_client;
+use crate::remote::{Login, Session, environment_token};
+use anyhow::{Result, bail, ensure};
+use std::io::IsTerminal;
+use std::time::Duration;
+
+/// How long to wait before concluding that there is no local server. A script may have just started the server in the
+/// background for the first time.
+const FIRST_START_DELAY: Duration = Duration::from_millis(250);
+
+pub(super) enum Target {
+    /// The user selected the local server.
+    Local,
+    /// The user selected nothing, and the local server is the default.
+    LocalByDefault,
+    Gateway(Box<Login>),
+}
+
+/// Whether a server has ever used the state directory. An unreadable directory counts as used.
+pub(crate) fn has_local_server(paths: &Paths) -> bool {
+    !is_client() && paths.state().is_ok_and(|state| state.join("store").try_exists().unwrap_or(true))
+}
+
+/// Selects the target of a command that has no `--local` flag.
+pub(super) async fn select(paths: &Paths, flags: &RemoteFlags) -> Result<Target> {
+    if is_client() {
+        let login = flags.config.login_store()?.select(flags.selected_gateway()?.as_ref())?;
+        return Ok(Target::Gateway(Box::new(login)));
+    }
+    let state = paths.explicit_state();
+    // Clap fills `state` from either the `--state` flag or the environment variable. A value that differs from the
+    // variable must come from the flag.
+    let has_state_flag =
+        state.is_some_and(|state| std::env::var_os("SOCIALWEB_STATE").is_none_or(|value| value != state));
+    if has_state_flag {
+        ensure!(flags.gateway.is_none(), "--state selects the local server, so it cannot be used with --gateway");
+        return Ok(Target::Local);
+    }
+    if let Some(gateway) = flags.selected_gateway()? {
+        ensure!(
+            flags.gateway.is_some() || state.is_none(),
+            "SOCIALWEB_STATE and SOCIALWEB_GATEWAY are both set; pass --local or --gateway {gateway}"
+        );
+        return Ok(Target::Gateway(Box::new(flags.config.login_store()?.select(Some(&gateway))?)));
+    }
+    // A pipeline that has lost its gateway variable must not act on the server of its host.
+    ensure!(environment_token().is_none(), "SOCIALWEB_TOKEN needs SOCIALWEB_GATEWAY or --gateway; or pass --local");
+    if state.is_some() {
+        return Ok(Target::Local);
+    }
+    if !has_local_server(paths) && !saved_logins(flags).is_empty() {
+        tokio::time::sleep(FIRST_START_DELAY).await;
+        if !has_local_server(paths) {
+            return Ok(Target::Gateway(Box::new(flags.config.login_store()?.select(None)?)));
+        }
+    }
+    Ok(Target::LocalByDefault)
+}
+
+/// Fails if `name` could also mean a cluster on a gateway. Guards destructive commands on [`Target::LocalByDefault`].
+pub(super) async fn ensure_unambiguous(flags: &RemoteFlags, name: &str) -> Result<()> {
+    for login in saved_logins(flags) {
+        let gateway = login.gateway.clone();
+        let choice = format!("pass --local or --gateway {gateway}");
+        match Backend::Gateway(Box::new(Session::new(login)?)).find_visible(name).await {
+            Ok(None) => {}
+            Ok(Some(_)) => bail!("the local server is the default, but {gateway} has a cluster {name:?}; {choice}"),
+            Err(_) if std::io::stdin().is_terminal() => {
+                bail!("cannot check whether {gateway} also has a cluster {name:?}; {choice}")
+            }
+            // A gateway's outage must not break unattended jobs on the local server.
+            Err(_) => eprintln!("warning: cannot check {gateway} for a cluster {name:?}; using the local server"),
+        }
+    }
+    Ok(())
+}
+
+/// Reminds an interactive user who is logged in that the command does not use the gateway.
+pub(super) fn print_default_notice(flags: &RemoteFlags) {
+    if std::io::stderr().is_terminal()
+        && let Some(login) = saved_logins(flags).first()
+    {
+        eprintln!("note: using the local server; pass --gateway {} to use your login", login.gateway);
+    }
+}
+
+/// Errors are only warnings, because local commands do not need a configuration directory.
+fn saved_logins(flags: &RemoteFlags) -> Vec<Login> {
+    let Ok(store) = flags.config.login_store() else { return Vec::new() };
+    store.list().inspect_err(|error| eprintln!("warning: {error:#}")).unwrap_or_default()
+}

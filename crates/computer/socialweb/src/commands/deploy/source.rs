@@ -1,0 +1,143 @@
+//! Finds the image that `deploy` names, and uploads it if it is on this host.
+
+use crate::arguments::deploy::ImageSource;
+use crate::commands::cluster::Backend;
+use crate::commands::registry::{self, DefaultTag};
+use crate::engine::{self, Engine};
+use crate::output::Progress;
+use crate::paths::Paths;
+use crate::program;
+use anyhow::{Context, Result, bail, ensure};
+use deploy::{ImageDefaults, ImageDocument};
+use node_api::Architecture;
+use oci::ImageOptions;
+use oci::archive::Archive;
+use std::fs::File;
+use std::io::BufReader;
+use std::path::{Path, PathBuf};
+
+/// Stands for the digest or the tag that only an upload determines.
+const PLACEHOLDER_TAG: &str = "not-uploaded";
+
+/// The origin of an image.
+pub(super) enum Source {
+    /// The server pulls this reference.
+    Registry(String),
+    Archive(PathBuf),
+    Engine(Engine, String),
+}
+
+impl Source {
+    /// `selected` is the architecture of the nodes, if the user has chosen one.
+    pub(super) fn find(argument: &str, from: Option<ImageSource>, selected: Option<Architecture>) -> Result<Self> {
+        let path = Path::new(argument);
+        if from.is_none() && path.is_file() {
+            return Ok(Self::Archive(path.to_owned()));
+        }
+        // A project's directory often has the name of its image, so a directory is an error only if it is no name.
+        if !engine::is_image_name(argument) {
+            ensure!(!path.is_dir(), "{argument} is a directory; build an image from it first, and deploy that");
+            bail!("{argument:?} is neither a file nor an image reference such as nginx:1.27");
+        }
+        let engines: &[Engine] = match from {
+            None => &[Engine::Docker, Engine::Podman],
+            Some(ImageSource::Docker) => &[Engine::Docker],
+            Some(ImageSource::Podman) => &[Engine::Podman],
+            Some(ImageSource::Registry) => &[],
+        };
+        for engine in engines {
+            let program = engine.program();
+            let architecture = match engine::architecture(*engine, argument) {
+                Ok(architecture) => architecture,
+                Err(_) if from.is_none() => continue,
+                Err(error) => return Err(error.context(format!("cannot find {argument} in {program}"))),
+            };
+            let expected = selected.unwrap_or_default();
+            ensure!(
+                architecture == expected.as_str(),
+                "{argument} in {program} is built for {architecture}, but nodes need {expected}; build it with \
+                 --platform linux/{expected}, or pass --architecture or --from registry"
+            );
+            return Ok(Self::Engine(*engine, argument.to_owned()));
+        }
+        Ok(Self::Registry(argument.to_owned()))
+    }
+
+    pub(super) fn is_uploaded(&self) -> bool {
+        !matches!(self, Self::Registry(_))
+    }
+
+    pub(super) fn default_name(&self) -> Option<String> {
+        match self {
+            Self::Registry(image) | Self::Engine(_, image) => deploy::default_name(image),
+            Self::Archive(path) => deploy::default_name(path.file_name()?.to_str()?.split('.').next()?),
+        }
+    }
+
+    /// Reads the declarations of an image on this host. A gateway reads those of the images in its registry.
+    pub(super) fn image_defaults(&self, selected: Option<Architecture>) -> Result<Option<ImageDefaults>> {
+        let document: ImageDocument = match self {
+            Self::Registry(_) => return Ok(None),
+            Self::Archive(path) => {
+                read_document(path, selected).with_context(|| format!("cannot read {}", path.display()))?
+            }
+            Self::Engine(engine, image) => {
+                let document = engine::configuration(*engine, image).and_then(|json| Ok(serde_json::from_str(&json)?));
+                document.with_context(|| format!("cannot inspect {image} in {}", engine.program()))?
+            }
+        };
+        Ok(Some(document.into()))
+    }
+
+    /// Returns the reference for the manifests before the upload.
+    pub(super) fn preview_reference(&self, backend: &Backend, name: &str) -> String {
+        match (self, backend) {
+            (Self::Registry(reference), _) => reference.clone(),
+            (_, Backend::Local(_)) => format!("localhost/{name}:{PLACEHOLDER_TAG}"),
+            (_, Backend::Gateway(session)) => {
+                format!("{}/{name}:{PLACEHOLDER_TAG}", registry::host(&session.login.gateway))
+            }
+        }
+    }
+
+    /// Makes the image available to the server as `name`. The returned reference keeps meaning this image after later
+    /// uploads, so that a rollback works.
+    pub(super) async fn upload(
+        &self,
+        paths: &Paths,
+        backend: &Backend,
+        name: &str,
+        selected: Option<Architecture>,
+    ) -> Result<String> {
+        let mut progress = Progress::new();
+        let archive = match self {
+            Self::Registry(reference) => return Ok(reference.clone()),
+            Self::Archive(path) => File::open(path).with_context(|| format!("cannot read {}", path.display()))?,
+            Self::Engine(engine, image) => {
+                progress.update(&format!("reading {image} from {}", engine.program()));
+                let archive = tempfile::tempfile().context("cannot create a temporary file; set TMPDIR")?;
+                engine::save(*engine, image, &archive).with_context(|| format!("cannot save {image}"))?;
+                archive
+            }
+        };
+        match backend {
+            Backend::Gateway(session) => {
+                let tag = DefaultTag::OfDeployment;
+                registry::push_archive(&session.login, archive, name, tag, selected, &mut progress).await
+            }
+            Backend::Local(_) => {
+                progress.update("importing the image");
+                program::local_server()?.import_image(&paths.state()?, archive, name, selected)
+            }
+        }
+    }
+}
+
+/// Reads the configuration of the first image in an archive.
+fn read_document(path: &Path, selected: Option<Architecture>) -> Result<ImageDocument> {
+    let options = ImageOptions::default();
+    let archive = Archive::open_any(File::open(path)?, &options, tempfile::tempfile)?;
+    let images = archive.images_for(selected.unwrap_or(Architecture::NATIVE), &options)?;
+    let image = images.first().context("the archive contains no image")?;
+    Ok(serde_json::from_reader(BufReader::new(archive.content(&archive.configuration_path(image)?)?))?)
+}

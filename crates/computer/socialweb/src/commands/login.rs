@@ -1,0 +1,246 @@
+//! `login`, `logout` and `whoami`.
+//!
+//! These commands manage the CLI's session on a gateway, the public API of a remote server. Login works like the OAuth
+//! device flow: the CLI shows a code and polls until the user approves it in a browser. A user has an AT Protocol user
+//! name (handle) and a permanent ID (DID). `gateway_nsid` builds the full name of an API method.
+
+mod renting;
+
+pub(super) use renting::warn_about_sign_in;
+
+use super::cluster::has_local_server;
+use super::sign_in_link;
+use crate::arguments::remote::{LoginOptions, LogoutOptions, RemoteFlags};
+use crate::output::Format;
+use crate::paths::Paths;
+use crate::program::PROGRAM;
+use crate::remote::{Connection, GatewayUrl, Login, LoginStore, Session, error_name, gateway_nsid, printable};
+use anyhow::{Context, Result, ensure};
+use atproto::xrpc::Call;
+use atproto::{AtIdentifier, Did, Handle, Secret, Url};
+use renting::Renting;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+const MAX_POLL_INTERVAL_SECS: u64 = 30;
+const MAX_APPROVAL_TIME_SECS: u64 = 1800;
+
+/// A login that the user has yet to approve: the output of `startDeviceLogin`.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct PendingLogin {
+    pub(super) user_code: String,
+    device_code: Secret,
+    verification_url: Url,
+    expires_in: u64,
+    interval: u64,
+}
+
+#[derive(Deserialize)]
+#[serde(tag = "status", rename_all = "camelCase")]
+enum PollOutput {
+    Pending,
+    Approved { token: Secret, did: Did, handle: Option<Handle> },
+}
+
+/// Runs `login`.
+pub(crate) async fn login(paths: &Paths, output: Format, options: LoginOptions) -> Result<ExitCode> {
+    let store = options.remote.config.login_store()?;
+    let gateway = options.remote.selected_gateway()?.context("no gateway is selected; pass --gateway URL")?;
+    let ca_pem = match &options.certificate_authority {
+        Some(file) => {
+            Some(std::fs::read_to_string(file).with_context(|| format!("cannot read {} as PEM", file.display()))?)
+        }
+        None => store.get(&gateway)?.and_then(|login| login.certificate_authority),
+    };
+    let mut is_new = false;
+    let prompt = async |pending: &PendingLogin| {
+        is_new = true;
+        let link = sign_in_link::display(&pending.verification_url);
+        let code = printable(&pending.user_code);
+        eprintln!("Open this page in a browser, and approve the code {code}{link}Waiting for approval...");
+        Ok(())
+    };
+    let login = ensure_login(&store, gateway, ca_pem, &options.account, prompt).await?;
+    let session = Session::new(login)?;
+    let renting = get_session(&session).await.ok().as_ref().and_then(Renting::of);
+    match renting.filter(Renting::needs_renewal) {
+        // The page of the code has offered the sign-in. A program that approves codes cannot complete one.
+        Some(renting) if is_new => eprintln!("warning: renting {}", renting.describe(&session)),
+        Some(renting) => renting::renew(&session, &renting).await?,
+        None => {}
+    }
+    print_login(paths, output, &store, &session.login)
+}
+
+/// Returns the saved login if it is still valid. Otherwise runs the device flow and saves the new login.
+pub(super) async fn ensure_login(
+    store: &LoginStore,
+    gateway: GatewayUrl,
+    ca_pem: Option<String>,
+    account: &AtIdentifier,
+    request_approval: impl AsyncFnOnce(&PendingLogin) -> Result<()>,
+) -> Result<Login> {
+    if let Some(saved) = store.get(&gateway)? {
+        let session = Session::new(Login { certificate_authority: ca_pem.clone(), ..saved })?;
+        match get_session(&session).await {
+            // Replacing a live session would leave kubeconfigs that `logout` cannot revoke.
+            Ok(_) => {
+                let login = session.login;
+                ensure!(
+                    [login.account(), login.did.as_str()].contains(&account.to_string().as_str()),
+                    "already logged in to {gateway} as {}; log out first, or use another --config directory",
+                    login.account()
+                );
+                store.save(&login)?;
+                return Ok(login);
+            }
+            Err(error) if error_name(&error) == Some("Unauthorized") => {}
+            Err(error) => return Err(error),
+        }
+    }
+
+    let connection = Connection::new(&gateway, ca_pem.as_deref())?;
+    let start = Call::procedure(&gateway_nsid("startDeviceLogin")).json(&json!({"handle": account}));
+    let pending: PendingLogin = connection.call(&start).await?;
+    request_approval(&pending).await?;
+    let poll = Call::procedure(&gateway_nsid("pollDeviceLogin")).json(&json!({"deviceCode": pending.device_code}));
+    let deadline = Instant::now() + Duration::from_secs(pending.expires_in.min(MAX_APPROVAL_TIME_SECS));
+    loop {
+        match connection.call(&poll).await {
+            Ok(PollOutput::Approved { token, did, handle }) => {
+                let login = Login { gateway, certificate_authority: ca_pem, did, handle, token, owner_handle: None };
+                store.save(&login)?;
+                return Ok(login);
+            }
+            Ok(PollOutput::Pending) => {}
+            Err(error) if error_name(&error).is_none() => eprintln!("warning: {error:#}; retrying"),
+            Err(error) => return Err(error),
+        }
+        ensure!(Instant::now() < deadline, "the code expired before it was approved; run `login` again");
+        tokio::time::sleep(Duration::from_secs(pending.interval.clamp(1, MAX_POLL_INTERVAL_SECS))).await;
+    }
+}
+
+/// Prints the result of a login, and how to select its gateway if that is not the default.
+pub(super) fn print_login(paths: &Paths, output: Format, store: &LoginStore, login: &Login) -> Result<ExitCode> {
+    let gateway = &login.gateway;
+    let is_default = paths.explicit_state().is_none() && !has_local_server(paths) && store.list()?.len() == 1;
+    output.print(&json!({"gateway": gateway, "did": login.did, "handle": login.handle}), || {
+        let flag = if is_default { String::new() } else { format!(" --gateway {gateway}") };
+        format!("logged in to {gateway} as {}\nnext: {PROGRAM} cluster create NAME{flag}", login.account())
+    })?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Runs `logout`.
+pub(crate) async fn logout(output: Format, options: LogoutOptions) -> Result<ExitCode> {
+    anyhow::ensure!(
+        crate::remote::environment_token().is_none(),
+        "SOCIALWEB_TOKEN is set; unset it to log out, or end that token with `token revoke`"
+    );
+    let store = options.remote.config.login_store()?;
+    let mut login = store.select(options.remote.selected_gateway()?.as_ref())?;
+    login.switch_to(None, None);
+    let session = Session::new(login)?;
+    if options.others {
+        return end_other_sessions(output, &session, options.registry_tokens).await;
+    }
+    let revoked = match session.call::<Value>(&Call::procedure(&gateway_nsid("deleteSession"))).await {
+        Ok(response) => response["revokedKubeconfigs"].as_u64().unwrap_or(0),
+        Err(error) if error_name(&error) == Some("Unauthorized") => 0,
+        Err(error) if options.force => {
+            eprintln!("warning: the session and its kubeconfigs stay valid until they expire: {error:#}");
+            0
+        }
+        Err(error) => {
+            return Err(error.context("still logged in; --force removes the login without ending the session"));
+        }
+    };
+    let gateway = &session.login.gateway;
+    store.remove(gateway)?;
+    output.print(&json!({"gateway": gateway, "revokedKubeconfigs": revoked}), || {
+        format!("logged out of {gateway}; kubeconfigs revoked: {revoked}")
+    })?;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn end_other_sessions(output: Format, session: &Session, revoke_registry_tokens: bool) -> Result<ExitCode> {
+    let input = json!({"revokeRegistryTokens": revoke_registry_tokens});
+    let response: Value = session.call(&Call::procedure(&gateway_nsid("deleteOtherSessions")).json(&input)).await?;
+    let kubeconfigs = response["revokedKubeconfigs"].as_u64().unwrap_or(0);
+    let tokens = response["revokedRegistryTokens"].as_u64();
+    anyhow::ensure!(
+        tokens.is_some() || !revoke_registry_tokens,
+        "the other sessions have ended, but this gateway is too old to revoke the registry tokens with them; revoke \
+         each with `registry token revoke`"
+    );
+    // An older gateway has no such tokens.
+    let listed = session.call::<Value>(&Call::query(&gateway_nsid("listTokens"))).await.unwrap_or_default();
+    if listed["tokens"][0].is_object() {
+        eprintln!("note: the tokens of pipelines stay valid; check them with `token list`");
+    }
+    let gateway = &session.login.gateway;
+    let fields = json!({"gateway": gateway, "revokedKubeconfigs": kubeconfigs, "revokedRegistryTokens": tokens});
+    output.print(&fields, || {
+        let ended = format!("ended the other sessions on {gateway}; kubeconfigs revoked: {kubeconfigs}");
+        match tokens {
+            Some(tokens) => format!("{ended}; registry tokens revoked: {tokens}"),
+            None => format!("{ended}\nregistry tokens stay valid; add --registry-tokens to revoke them"),
+        }
+    })?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Runs `whoami`.
+pub(crate) async fn whoami(output: Format, flags: RemoteFlags) -> Result<ExitCode> {
+    let session = Session::new(flags.config.login_store()?.select(flags.selected_gateway()?.as_ref())?)?;
+    let mut account = get_session(&session).await?;
+    account["gateway"] = json!(session.login.gateway);
+    if let Some(owner) = session.login.owner() {
+        account["selectedAccount"] = json!(owner);
+    }
+    let mut own_login = session.login.clone();
+    own_login.switch_to(None, None);
+    match Session::new(own_login)?.call::<Value>(&Call::query(&gateway_nsid("getUsage"))).await {
+        Ok(usage) => account["monthlyUsage"] = usage,
+        // An older gateway records no usage, and a pipeline's token cannot read it.
+        Err(error) if matches!(error_name(&error), Some("MethodNotImplemented" | "Forbidden")) => {}
+        Err(error) => eprintln!("warning: cannot read this month's usage: {error:#}"),
+    }
+    let text = |field: &str| printable(account[field].as_str().unwrap_or("-"));
+    let usage = |field: &str, unit: u64| {
+        let [used, limit] = ["usage", "limits"].map(|part| account[part][field].as_u64().unwrap_or(0).div_ceil(unit));
+        format!("{used} of {limit}")
+    };
+    output.print(&account, || {
+        let mut lines = vec![
+            format!("handle:       {}", text("handle")),
+            format!("did:          {}", text("did")),
+            format!("gateway:      {}", text("gateway")),
+            format!("expires:      {}", text("expiresAt")),
+            format!("clusters:     {}", usage("clusters", 1)),
+            format!("nodes:        {}", usage("nodes", 1)),
+            format!("volumes:      {} MiB", usage("volumeBytes", 1 << 20)),
+            format!("API objects:  {} MiB", usage("apiBytes", 1 << 20)),
+        ];
+        // An older gateway has no memory budget.
+        if account["limits"]["memoryBytes"].is_u64() {
+            lines.push(format!("memory:       {} MiB", usage("memoryBytes", 1 << 20)));
+        }
+        lines.extend(super::usage::summarize_for_owner(&account["monthlyUsage"]));
+        lines.extend(Renting::of(&account).map(|renting| format!("renting:      {}", renting.describe(&session))));
+        if session.login.owner().is_some() {
+            let selected = session.login.selected_account();
+            lines.push(format!("commands use the account of {selected}; `member switch` returns to your own"));
+        }
+        lines.join("\n")
+    })?;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn get_session(session: &Session) -> Result<Value> {
+    session.call(&Call::query(&gateway_nsid("getSession"))).await.map(Value::Object)
+}

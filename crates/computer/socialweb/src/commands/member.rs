@@ -1,0 +1,194 @@
+//! The `member` commands, which share an account on a gateway, and select a shared one.
+
+use crate::arguments::member::{MemberCommand, MemberOptions};
+use crate::output::{Format, table};
+use crate::program::PROGRAM;
+use crate::remote::{LoginStore, Session, environment_token, gateway_nsid, printable};
+use anyhow::{Context, Result, ensure};
+use atproto::xrpc::Call;
+use atproto::{AtIdentifier, Did, Handle};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use std::process::ExitCode;
+
+/// A role of a member of the selected account.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Grant {
+    did: Did,
+    handle: Option<Handle>,
+    role: String,
+    cluster: Option<String>,
+    created_at: Timestamp,
+}
+
+/// A role of the user in another account.
+#[derive(Serialize, Deserialize)]
+struct Membership {
+    owner: Did,
+    handle: Option<Handle>,
+    role: String,
+    cluster: Option<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Addition {
+    #[serde(flatten)]
+    grant: Grant,
+    #[serde(flatten)]
+    removal: Removal,
+}
+
+/// The access that is left after a role was removed or lowered.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Removal {
+    remaining_access: Vec<RemainingAccess>,
+    unchecked: Vec<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct RemainingAccess {
+    cluster: Option<String>,
+    kind: String,
+    namespace: Option<String>,
+    name: String,
+}
+
+/// Runs `member`.
+pub(crate) async fn run(output: Format, MemberOptions { remote, command }: MemberOptions) -> Result<ExitCode> {
+    let store = remote.config.login_store()?;
+    let session = Session::new(store.select(remote.selected_gateway()?.as_ref())?)?;
+    match command {
+        MemberCommand::Add { member, role, cluster } => {
+            let input = json!({"member": member, "role": role, "cluster": cluster});
+            let added: Addition = session.call(&Call::procedure(&gateway_nsid("addMember")).json(&input)).await?;
+            let text =
+                render_addition(&added.grant, session.login.selected_account()) + &render_removal(&added.removal);
+            output.print(&added, || printable(&text))?;
+        }
+        MemberCommand::List => {
+            #[derive(Deserialize)]
+            struct List {
+                members: Vec<Grant>,
+            }
+            let List { members } = session.call(&Call::query(&gateway_nsid("listMembers"))).await?;
+            output.print(&members, || printable(&render_members(&members)))?;
+        }
+        MemberCommand::Remove { member, cluster } => {
+            let input = json!({"member": member, "cluster": cluster});
+            let removal: Removal = session.call(&Call::procedure(&gateway_nsid("removeMember")).json(&input)).await?;
+            let scope = cluster.map(|name| format!(" from the cluster {name}")).unwrap_or_default();
+            output.print(&removal, || printable(&format!("removed {member}{scope}{}", render_removal(&removal))))?;
+            let mut login = session.login;
+            if scope.is_empty() && [login.account(), login.did.as_str()].contains(&member.to_string().as_str()) {
+                login.switch_to(None, None);
+                store.save(&login)?;
+            }
+        }
+        MemberCommand::Accounts => {
+            let memberships = memberships(&session).await?;
+            output.print(&memberships, || printable(&render_memberships(&memberships)))?;
+        }
+        MemberCommand::Switch { owner } => switch(output, &store, session, owner).await?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn memberships(session: &Session) -> Result<Vec<Membership>> {
+    #[derive(Deserialize)]
+    struct List {
+        memberships: Vec<Membership>,
+    }
+    Ok(session.call::<List>(&Call::query(&gateway_nsid("listMemberships"))).await?.memberships)
+}
+
+/// Tells a user who lists their own clusters that other accounts share theirs.
+pub(super) async fn print_shared_notice(session: &Session) {
+    // An older gateway has no members, and a pipeline's token cannot list them.
+    if session.login.owner().is_none() && memberships(session).await.is_ok_and(|list| !list.is_empty()) {
+        eprintln!("note: other accounts share clusters with you; see `{PROGRAM} member accounts`");
+    }
+}
+
+async fn switch(output: Format, store: &LoginStore, session: Session, owner: Option<AtIdentifier>) -> Result<()> {
+    ensure!(environment_token().is_none(), "SOCIALWEB_TOKEN belongs to one account; unset it to use your login");
+    let mut login = session.login.clone();
+    let own_names = [login.account(), login.did.as_str()];
+    match owner.map(|owner| owner.to_string()).filter(|name| !own_names.contains(&name.as_str())) {
+        None => login.switch_to(None, None),
+        Some(name) => {
+            let mut matching = memberships(&session).await?;
+            matching.retain(|entry| entry.owner.as_str() == name || display_name(&entry.owner, &entry.handle) == name);
+            let found = matching.first();
+            let found = found.with_context(|| format!("you are not a member of {name}; see `member accounts`"))?;
+            ensure!(
+                matching.iter().all(|entry| entry.owner == found.owner),
+                "several accounts have had the handle {name}; pass the DID that `member accounts` shows"
+            );
+            login.switch_to(Some(&found.owner), found.handle.clone());
+        }
+    }
+    store.save(&login)?;
+    let selected = json!({"gateway": login.gateway, "account": login.owner().unwrap_or_else(|| login.did.clone())});
+    output.print(&selected, || format!("commands now use the account of {}", login.selected_account()))
+}
+
+fn display_name(did: &Did, handle: &Option<Handle>) -> String {
+    handle.as_ref().map_or(did.as_str(), Handle::as_str).to_owned()
+}
+
+fn cell(text: &Option<String>, default: &str) -> String {
+    text.as_deref().unwrap_or(default).to_owned()
+}
+
+fn render_addition(grant: &Grant, owner: String) -> String {
+    let scope = grant.cluster.as_ref().map_or("the whole account".to_owned(), |name| format!("the cluster {name}"));
+    format!(
+        "{} has the role {} in {scope}\nafter logging in to this gateway, they run: {PROGRAM} member switch {owner}",
+        display_name(&grant.did, &grant.handle),
+        grant.role
+    )
+}
+
+fn render_members(grants: &[Grant]) -> String {
+    if grants.is_empty() {
+        return format!("no members; add one with `{PROGRAM} member add HANDLE --role ROLE`");
+    }
+    let row = |grant: &Grant| {
+        let name = display_name(&grant.did, &grant.handle);
+        vec![name, grant.role.clone(), cell(&grant.cluster, "(all)"), grant.did.to_string()]
+    };
+    table(&["MEMBER", "ROLE", "CLUSTER", "DID"], &grants.iter().map(row).collect::<Vec<_>>())
+}
+
+fn render_memberships(memberships: &[Membership]) -> String {
+    if memberships.is_empty() {
+        return "no account is shared with you".to_owned();
+    }
+    let row = |entry: &Membership| {
+        let name = display_name(&entry.owner, &entry.handle);
+        vec![name, entry.role.clone(), cell(&entry.cluster, "(all)"), entry.owner.to_string()]
+    };
+    table(&["OWNER", "ROLE", "CLUSTER", "DID"], &memberships.iter().map(row).collect::<Vec<_>>())
+}
+
+fn render_removal(removal: &Removal) -> String {
+    let mut text = String::new();
+    if !removal.remaining_access.is_empty() {
+        let row = |entry: &RemainingAccess| {
+            vec![cell(&entry.cluster, "-"), entry.kind.clone(), cell(&entry.namespace, "-"), entry.name.clone()]
+        };
+        let rows: Vec<_> = removal.remaining_access.iter().map(row).collect();
+        text.push_str("\nthese still grant access; delete those that you do not need:\n");
+        text.push_str(&table(&["CLUSTER", "KIND", "NAMESPACE", "NAME"], &rows));
+    }
+    if !removal.unchecked.is_empty() {
+        let clusters = removal.unchecked.join(", ");
+        text.push_str(&format!(
+            "\nthese clusters could not be read; check their bindings and token Secrets: {clusters}"
+        ));
+    }
+    text
+}

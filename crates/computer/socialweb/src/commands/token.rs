@@ -1,0 +1,151 @@
+//! The `token` commands, which give pipelines limited access to an account on a gateway.
+
+use crate::arguments::remote::RemoteFlags;
+use crate::arguments::token::{CreateOptions, TokenCommand, TokenOptions};
+use crate::output::{Format, table};
+use crate::program::PROGRAM;
+use crate::remote::{Connection, Session, gateway_nsid, printable};
+use anyhow::{Context, Result, ensure};
+use atproto::Secret;
+use atproto::xrpc::Call;
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::io::Read;
+use std::ops::RangeInclusive;
+use std::process::ExitCode;
+
+const LIFETIME_SECS: RangeInclusive<u32> = 60..=366 * 86_400;
+const MAX_OIDC_TOKEN_BYTES: u64 = 32 << 10;
+
+/// A token or a rule, as the gateway describes it.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Token {
+    id: String,
+    name: String,
+    actions: Vec<String>,
+    clusters: Vec<String>,
+    fork_sources: Vec<String>,
+    images: Vec<String>,
+    created_at: Timestamp,
+    expires_at: Timestamp,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    oidc: Option<Rule>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    audience: Option<String>,
+    /// Only a new token has it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    token: Option<Secret>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Rule {
+    issuer: String,
+    claims: BTreeMap<String, String>,
+}
+
+/// Runs `token`.
+pub(crate) async fn run(output: Format, TokenOptions { remote, command }: TokenOptions) -> Result<ExitCode> {
+    let session = || Session::new(remote.config.login_store()?.select(remote.selected_gateway()?.as_ref())?);
+    match command {
+        TokenCommand::Create(options) => create(output, &session()?, *options).await?,
+        TokenCommand::List => {
+            let tokens = list(&session()?).await?;
+            output.print(&tokens, || printable(&render(&tokens)))?;
+        }
+        TokenCommand::Revoke { token } => revoke(output, &session()?, &token).await?,
+        TokenCommand::Exchange => exchange(output, &remote).await?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn create(output: Format, session: &Session, options: CreateOptions) -> Result<()> {
+    ensure!(LIFETIME_SECS.contains(&options.lifetime), "--lifetime must be from 1m to 366d");
+    let mut input = json!({
+        "name": options.name,
+        "actions": options.actions,
+        "clusters": options.clusters,
+        "forkSources": options.fork_sources,
+        "images": options.images,
+        "ttlSeconds": options.lifetime,
+    });
+    if let Some(issuer) = options.oidc_issuer {
+        let claims: BTreeMap<String, String> = options.oidc_claims.iter().cloned().collect();
+        ensure!(
+            claims.len() == options.oidc_claims.len(),
+            "--oidc-claim names a claim twice; create a rule for each value"
+        );
+        input["oidc"] = json!(Rule { issuer, claims });
+    }
+    let created: Token = session.call(&Call::procedure(&gateway_nsid("createToken")).json(&input)).await?;
+    let expires_at = created.expires_at;
+    output.print(&created, || match &created.token {
+        Some(secret) => {
+            eprintln!("This token is shown only once, and expires at {expires_at:.0}. Store it as SOCIALWEB_TOKEN.");
+            printable(secret.expose())
+        }
+        None => {
+            eprintln!(
+                "The rule expires at {expires_at:.0}. The pipeline must request its OIDC token for this audience:"
+            );
+            printable(created.audience.as_deref().unwrap_or_default())
+        }
+    })
+}
+
+async fn list(session: &Session) -> Result<Vec<Token>> {
+    #[derive(Deserialize)]
+    struct List {
+        tokens: Vec<Token>,
+    }
+    Ok(session.call::<List>(&Call::query(&gateway_nsid("listTokens"))).await?.tokens)
+}
+
+async fn revoke(output: Format, session: &Session, selector: &str) -> Result<()> {
+    let tokens = list(session).await?;
+    let token = tokens.iter().find(|token| token.id == selector || token.name == selector);
+    let token = token.with_context(|| format!("there is no token {selector}; see `token list`"))?;
+    session.call::<Value>(&Call::procedure(&gateway_nsid("revokeToken")).json(&json!({"id": token.id}))).await?;
+    output.print(token, || format!("revoked the token {selector}"))
+}
+
+async fn exchange(output: Format, remote: &RemoteFlags) -> Result<()> {
+    #[derive(Serialize, Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Exchanged {
+        token: Secret,
+        expires_at: Timestamp,
+    }
+    let gateway = remote.selected_gateway()?.context("set SOCIALWEB_GATEWAY, or pass --gateway")?;
+    let mut token = String::new();
+    std::io::stdin().take(MAX_OIDC_TOKEN_BYTES).read_to_string(&mut token).context("cannot read the OIDC token")?;
+    ensure!(!token.trim().is_empty(), "standard input has no OIDC token; check that the job may request one");
+    let call = Call::procedure(&gateway_nsid("exchangeOidcToken")).json(&json!({"token": token}));
+    let exchanged: Exchanged = Connection::new(&gateway, None)?.call(&call).await?;
+    output.print(&exchanged, || printable(exchanged.token.expose()))
+}
+
+fn render(tokens: &[Token]) -> String {
+    if tokens.is_empty() {
+        return format!("no tokens; create one with `{PROGRAM} token create NAME`");
+    }
+    let join = |items: &[String]| if items.is_empty() { "-".to_owned() } else { items.join(",") };
+    let row = |token: &Token| {
+        let rights = [&token.actions, &token.clusters, &token.fork_sources, &token.images].map(|items| join(items));
+        let mut row = vec![token.id.clone(), token.name.clone()];
+        row.extend(rights);
+        row.push(format!("{:.0}", token.expires_at));
+        row
+    };
+    let headings = ["ID", "NAME", "ALLOWS", "CLUSTERS", "FORKS", "IMAGES", "EXPIRES"];
+    let mut text = table(&headings, &tokens.iter().map(row).collect::<Vec<_>>());
+    for token in tokens {
+        if let (Some(Rule { issuer, claims }), Some(audience)) = (&token.oidc, &token.audience) {
+            let claims: Vec<String> = claims.iter().map(|(name, value)| format!("{name}={value}")).collect();
+            text.push_str(&format!("\n{} accepts iss={issuer} aud={audience} {}", token.name, claims.join(" ")));
+        }
+    }
+    text
+}

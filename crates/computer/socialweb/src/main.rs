@@ -1,0 +1,5 @@
+//! `socialweb`: the client for gateways.
+
+fn main() -> std::process::ExitCode {
+    socialweb::main()
+}

@@ -1,0 +1,64 @@
+//! The program that runs the commands: the client `socialweb`, or `socialweb-computer`, which also has a server.
+
+use crate::paths::Paths;
+use anyhow::{Context, Result};
+use node_api::Architecture;
+use std::fmt;
+use std::fs::File;
+use std::path::Path;
+use std::process::ExitCode;
+use std::sync::OnceLock;
+
+/// The operations on the server of this host that need the server's crates.
+pub trait LocalServer: Sync {
+    /// Returns the lines to append to an error about a missing server.
+    fn state_hint(&self, paths: &Paths) -> String;
+
+    /// Imports an archive with a tag that follows from its content, and returns the image's reference.
+    fn import_image(
+        &self,
+        state_dir: &Path,
+        archive: File,
+        name: &str,
+        selected: Option<Architecture>,
+    ) -> Result<String>;
+}
+
+static LOCAL_SERVER: OnceLock<&dyn LocalServer> = OnceLock::new();
+
+/// Marks this process as `socialweb-computer`. It must precede the first command.
+pub fn set_local_server(server: &'static dyn LocalServer) {
+    LOCAL_SERVER.get_or_init(|| server);
+}
+
+pub(crate) fn local_server() -> Result<&'static dyn LocalServer> {
+    LOCAL_SERVER.get().copied().context("socialweb works only with gateways; omit --local, or run socialweb-computer")
+}
+
+pub(crate) fn is_client() -> bool {
+    LOCAL_SERVER.get().is_none()
+}
+
+/// Returns the name of the program.
+pub fn name() -> &'static str {
+    if is_client() { "socialweb" } else { "socialweb-computer" }
+}
+
+/// Stands for [`name`] in format strings.
+pub(crate) const PROGRAM: Name = Name;
+
+pub(crate) struct Name;
+
+impl fmt::Display for Name {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(name())
+    }
+}
+
+/// Prints the error of a command, and returns the exit code of the process.
+pub fn exit_code(result: Result<ExitCode>) -> ExitCode {
+    result.unwrap_or_else(|error| {
+        eprintln!("error: {error:#}");
+        ExitCode::FAILURE
+    })
+}
