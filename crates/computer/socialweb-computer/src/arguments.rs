@@ -24,6 +24,7 @@ pub(crate) mod images;
 pub(crate) mod ingress;
 pub(crate) mod ingress_relay;
 pub(crate) mod link;
+mod logging;
 mod node_limits;
 mod notifications;
 pub(crate) mod pki;
@@ -345,12 +346,8 @@ pub(crate) struct ServeOptions {
     pub(crate) link_max_connections: Option<u16>,
     #[command(flatten)]
     pub(crate) replicas: replicas::ReplicaFlags,
-    /// Log format: human or json
-    #[arg(long, value_name = "FORMAT", default_value = "human", help_heading = "Logging")]
-    pub(crate) log_format: String,
-    /// Log filter, such as info or "info,apiserver=debug"
-    #[arg(long, value_name = "FILTER", help_heading = "Logging")]
-    pub(crate) log: Option<String>,
+    #[command(flatten)]
+    pub(crate) logging: logging::LoggingFlags,
     #[command(flatten)]
     pub(crate) ingress: ingress::IngressFlags,
     #[command(flatten)]

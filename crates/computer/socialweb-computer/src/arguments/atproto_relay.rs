@@ -46,12 +46,8 @@ pub(crate) struct AtprotoRelayOptions {
     /// The size of the events that are retained for replay
     #[arg(long, value_name = "SIZE", default_value = "256Mi", value_parser = units::mebibytes, help_heading = "Limits")]
     replay_size: u32,
-    /// Log format: human or json
-    #[arg(long, value_name = "FORMAT", default_value = "human", help_heading = "Logging")]
-    pub(crate) log_format: String,
-    /// Log filter, such as info or debug
-    #[arg(long, value_name = "FILTER", help_heading = "Logging")]
-    pub(crate) log: Option<String>,
+    #[command(flatten)]
+    pub(crate) logging: super::logging::LoggingFlags,
 }
 
 impl AtprotoRelayOptions {

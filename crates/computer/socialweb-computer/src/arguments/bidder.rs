@@ -128,12 +128,8 @@ pub(crate) struct BidderOptions {
     pub(crate) encryption: EncryptionFlags,
     #[command(flatten)]
     pub(crate) vault: super::vault::VaultFlags,
-    /// Log format: human or json
-    #[arg(long, value_name = "FORMAT", default_value = "human", help_heading = "Logging")]
-    pub(crate) log_format: String,
-    /// Log filter, such as info or "info,market=debug"
-    #[arg(long, value_name = "FILTER", help_heading = "Logging")]
-    pub(crate) log: Option<String>,
+    #[command(flatten)]
+    pub(crate) logging: super::logging::LoggingFlags,
     #[command(flatten)]
     pub(crate) identity: IdentityFlags,
 }

@@ -36,12 +36,8 @@ pub(crate) struct IngressRelayOptions {
     /// Maximum number of requests and WebSockets in flight for one subscriber
     #[arg(long, value_name = "N", default_value_t = Limits::default().requests_per_subscriber, value_parser = count(), help_heading = "Limits")]
     max_subscriber_requests: usize,
-    /// Log format: human or json
-    #[arg(long, value_name = "FORMAT", default_value = "human", help_heading = "Logging")]
-    pub(crate) log_format: String,
-    /// Log filter, such as info or debug
-    #[arg(long, value_name = "FILTER", help_heading = "Logging")]
-    pub(crate) log: Option<String>,
+    #[command(flatten)]
+    pub(crate) logging: super::logging::LoggingFlags,
 }
 
 impl IngressRelayOptions {

@@ -29,12 +29,8 @@ pub(crate) struct RelayOptions {
     /// Data that each client may send per second, such as 50Mi [default: unlimited]
     #[arg(long, value_name = "SIZE", value_parser = parse_rate, help_heading = "Limits")]
     client_rate_limit: Option<NonZeroU32>,
-    /// Log format: human or json
-    #[arg(long, value_name = "FORMAT", default_value = "human", help_heading = "Logging")]
-    pub(crate) log_format: String,
-    /// Log filter, such as info or debug
-    #[arg(long, value_name = "FILTER", help_heading = "Logging")]
-    pub(crate) log: Option<String>,
+    #[command(flatten)]
+    pub(crate) logging: super::logging::LoggingFlags,
 }
 
 impl RelayOptions {

@@ -80,10 +80,6 @@ pub(crate) struct RequesterOptions {
     pub(crate) link: LinkArguments,
     #[command(flatten)]
     pub(crate) encryption: EncryptionFlags,
-    /// Log format: human or json
-    #[arg(long, value_name = "FORMAT", default_value = "human", help_heading = "Logging")]
-    pub(crate) log_format: String,
-    /// Log filter, such as info or "info,infra=debug"
-    #[arg(long, value_name = "FILTER", help_heading = "Logging")]
-    pub(crate) log: Option<String>,
+    #[command(flatten)]
+    pub(crate) logging: super::logging::LoggingFlags,
 }

@@ -17,7 +17,10 @@ use transport::tls::ReloadingConfig;
 
 /// Prints the relay's URL, and serves until SIGINT or SIGTERM.
 pub(crate) async fn run(paths: &Paths, output: Format, flags: AtprotoRelayOptions) -> Result<ExitCode> {
-    runtime::logging::init(flags.log_format.parse()?, &runtime::logging::filter_from_env(flags.log.as_deref()))?;
+    runtime::logging::init(
+        flags.logging.log_format.parse()?,
+        &runtime::logging::filter_from_env(flags.logging.log.as_deref()),
+    )?;
     server::file_limit::raise();
     let options = flags.relay_options();
     let mut tls = None;

@@ -14,7 +14,10 @@ use std::process::ExitCode;
 
 /// Prints the relay's URL, and serves until SIGINT or SIGTERM.
 pub(crate) async fn run(output: Format, options: IngressRelayOptions) -> Result<ExitCode> {
-    runtime::logging::init(options.log_format.parse()?, &runtime::logging::filter_from_env(options.log.as_deref()))?;
+    runtime::logging::init(
+        options.logging.log_format.parse()?,
+        &runtime::logging::filter_from_env(options.logging.log.as_deref()),
+    )?;
     server::file_limit::raise();
     let shutdown = Shutdown::new();
     shutdown.trigger_on_signals().context("cannot handle signals")?;

@@ -10,8 +10,8 @@ use std::process::ExitCode;
 
 /// Prints the relay's URL, and serves until SIGINT or SIGTERM.
 pub(crate) async fn run(output: Format, options: RelayOptions) -> Result<ExitCode> {
-    let filter = runtime::logging::filter_from_env(options.log.as_deref());
-    runtime::logging::init(options.log_format.parse()?, &without_client_errors(&filter))?;
+    let filter = runtime::logging::filter_from_env(options.logging.log.as_deref());
+    runtime::logging::init(options.logging.log_format.parse()?, &without_client_errors(&filter))?;
     server::file_limit::raise();
     let shutdown = Shutdown::new();
     shutdown.trigger_on_signals().context("cannot handle signals")?;

@@ -62,7 +62,7 @@ pub(crate) fn bidder_config(paths: &Paths, flags: BidderOptions) -> Result<Confi
     flags.print_warnings();
     let image_directory = if flags.image.remote_image()?.is_some() { None } else { flags.image.guest_image.clone() };
     Ok(Config {
-        log: log(&flags.log_format, flags.log.as_deref())?,
+        log: log(&flags.logging.log_format, flags.logging.log.as_deref())?,
         policy: market::policy::load(&flags.policy).context("invalid --policy")?,
         link: flags.link.options(&flags.identity.atproto_networks)?,
         capacity: flags.capacity(),

@@ -59,7 +59,7 @@ pub(crate) fn server_config(paths: &Paths, mut flags: ServeOptions) -> Result<Co
     external_secrets.allowed_networks.clone_from(&flags.secret_store_networks);
     let clusters = clusters(&flags);
     Ok(Config {
-        log: log(&flags.log_format, flags.log.as_deref())?,
+        log: log(&flags.logging.log_format, flags.logging.log.as_deref())?,
         drain_timeout: seconds(flags.drain_timeout),
         certificates: flags.certificates.config(domain.as_ref()),
         domain,

@@ -28,8 +28,13 @@ pub(crate) fn config(state_dir: PathBuf, mut flags: RequesterOptions) -> Result<
     let links = flags.link.options(&flags.allowed_networks)?;
     let mut servers = Servers::new(flags.plc_url, flags.handle_resolver, &links);
     servers.stun_server.clone_from(&flags.stun_server);
-    let mut config =
-        Config::new(state_dir, log(&flags.log_format, flags.log.as_deref())?, flags.account, servers, links);
+    let mut config = Config::new(
+        state_dir,
+        log(&flags.logging.log_format, flags.logging.log.as_deref())?,
+        flags.account,
+        servers,
+        links,
+    );
     if let Some(file) = &flags.password_file {
         config.password = Some(files::read("--password-file", file, files::parse_password)?);
     }
