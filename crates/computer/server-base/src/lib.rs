@@ -26,6 +26,5 @@ pub mod tasks;
 pub mod vault_errors;
 pub mod vaults;
 
-pub use providers::Providers;
-
 pub use gateway_protocol::kubeconfig;
+pub use providers::Providers;

@@ -5,8 +5,11 @@
 mod actions;
 mod expression;
 mod lint;
+mod source;
 mod workflow;
 mod yaml;
+
+pub use source::{MAX_WORKFLOW_BYTES, check_size, from_workflow, parse};
 
 use crate::records::Policy;
 use crate::{ErrorKind, Facts, Result, StrongRef};

@@ -13,7 +13,6 @@ mod contracts;
 mod driver;
 mod guest_events;
 mod kinds;
-pub mod names;
 mod network;
 mod online;
 mod orphans;
@@ -40,7 +39,7 @@ pub use driver::{
     StreamEvent,
 };
 pub use kinds::{GROUP, Kind, definitions};
-pub use market_protocol::{Error, ErrorKind, Result};
+pub use market_protocol::{Error, ErrorKind, Result, names};
 pub use network::{AccountStatus, BidderProbe, Network, RelayRegistration, Sources};
 pub use online::OnlineBidder;
 pub use panics::{catch_panic, restart_on_panic};

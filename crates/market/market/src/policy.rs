@@ -3,13 +3,13 @@
 //! A faulty policy denies every contract, so mistakes are reported when it is loaded.
 
 use crate::{ErrorKind, Result};
+use market_protocol::policy::{MAX_WORKFLOW_BYTES, check_size};
 use market_protocol::records::Policy;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-/// Leaves room for JSON escapes in the record that publishes the workflow.
-const MAX_WORKFLOW_BYTES: usize = 16 << 10;
+pub use market_protocol::policy::{from_workflow, parse};
 
 /// Returns the built-in policy of that name, or else reads a workflow file.
 pub fn load(name_or_file: &str) -> Result<Policy> {
@@ -27,36 +27,11 @@ pub fn load(name_or_file: &str) -> Result<Policy> {
     result.map_err(|error| error.kind.error(format!("policy {name_or_file}: {error}")))
 }
 
-/// Parses either the name of a built-in policy or the text of a workflow.
-pub fn parse(text: &str) -> Result<Policy> {
-    // Every workflow has a colon, and no name does.
-    if text.contains(':') {
-        from_workflow("custom", text)
-    } else {
-        Policy::named(text.trim()).and_then(|policy| policy.lint().map(|()| policy))
-    }
-}
-
-/// Validates the text of a workflow. `name` appears in denials.
-pub fn from_workflow(name: &str, yaml: &str) -> Result<Policy> {
-    if yaml.len() > MAX_WORKFLOW_BYTES {
-        return Err(ErrorKind::InvalidRequest.error(too_large()));
-    }
-    let workflow = yaml.trim_start_matches('\u{feff}').into();
-    let policy = Policy { name: name.into(), workflow, args: serde_json::Map::new(), policies: Vec::new() };
-    policy.lint().map(|()| policy)
-}
-
-fn too_large() -> String {
-    format!("a workflow must be at most {} KiB", MAX_WORKFLOW_BYTES >> 10)
-}
-
 /// Reads UTF-8, or UTF-16 with a byte order mark.
 fn read_text(path: &Path) -> io::Result<String> {
     let mut bytes = Vec::new();
-    if File::open(path)?.take(MAX_WORKFLOW_BYTES as u64 + 1).read_to_end(&mut bytes)? > MAX_WORKFLOW_BYTES {
-        return Err(io::Error::other(too_large()));
-    }
+    File::open(path)?.take(MAX_WORKFLOW_BYTES as u64 + 1).read_to_end(&mut bytes)?;
+    check_size(bytes.len()).map_err(|error| io::Error::other(error.message))?;
     let decode_utf16 = |to_unit: fn([u8; 2]) -> u16| {
         char::decode_utf16(bytes.as_chunks().0.iter().copied().map(to_unit)).collect::<Result<String, _>>().ok()
     };

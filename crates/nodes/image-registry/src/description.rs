@@ -3,10 +3,10 @@
 use std::io::Read;
 
 use oci::Digest;
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 
-use crate::{Image, Registry, Result};
+use crate::{Image, ImageKind, Registry, Result};
 
 const MAX_DOCUMENT_BYTES: u64 = 1 << 20;
 /// One listing reads at most this much. Further images get no kind.
@@ -16,22 +16,6 @@ const MAX_PLATFORM_BYTES: usize = 40;
 const IMAGE_CONFIGURATIONS: [&str; 2] =
     ["application/vnd.oci.image.config.v1+json", "application/vnd.docker.container.image.v1+json"];
 const CHART_CONFIGURATION: &str = "application/vnd.cncf.helm.config.v1+json";
-
-/// The content of an entry of the registry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-#[non_exhaustive]
-pub enum ImageKind {
-    /// A container image, which can run.
-    Image,
-    /// A Helm chart.
-    Chart,
-    /// A signature, a bill of materials or the like, which belongs to another entry.
-    Attachment,
-    /// Anything else, such as a build cache.
-    #[serde(other)]
-    Artifact,
-}
 
 #[derive(Deserialize)]
 struct Manifest {

@@ -7,50 +7,12 @@ use oci::Digest;
 use serde::{Deserialize, Serialize};
 
 use crate::manifest::Manifest;
-use crate::{ErrorKind, ImageKind, Repository, Result, Retention, Selector};
+use crate::{ErrorKind, Image, Repository, Result, Retention, Selector};
 
 const MAX_MANIFESTS: usize = 2000;
 const MAX_TAGS: usize = 2000;
 /// Limits the duration of a scan of the blobs. Manifests count as blobs.
 const MAX_BLOBS: usize = 10_000;
-
-/// An image, or another artifact with a manifest. The manifests that belong to an index are not listed separately.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-#[non_exhaustive]
-pub struct Image {
-    /// The repository.
-    pub repository: Repository,
-    /// The digest of the manifest or index.
-    pub digest: Digest,
-    /// The tags that refer to it.
-    pub tags: Vec<String>,
-    /// The size as pushed, including the layers that other images share.
-    pub size_bytes: u64,
-    /// The time of its first push.
-    pub pushed_at: Timestamp,
-    /// The time of its latest push, if it had several.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub pushed_again_at: Option<Timestamp>,
-    /// The image's kind. Only [`Registry::described_images`](crate::Registry::described_images) sets `kind` and
-    /// `platforms`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub kind: Option<ImageKind>,
-    /// The platforms of a container image, such as `linux/amd64`.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub platforms: Vec<String>,
-    /// The image that an attachment belongs to.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub subject: Option<Digest>,
-}
-
-impl Image {
-    /// The time of its latest push.
-    #[must_use]
-    pub fn last_push(&self) -> Timestamp {
-        self.pushed_again_at.unwrap_or(self.pushed_at)
-    }
-}
 
 /// Selects the content to remove from a repository.
 #[derive(Clone, Debug)]
@@ -152,17 +114,10 @@ impl Index {
             for (digest, entry) in &contents.manifests {
                 let tags = tags_by_digest.remove(digest).unwrap_or_default();
                 if !tags.is_empty() || !children.contains(digest) {
-                    images.push(Image {
-                        repository: repository.clone(),
-                        digest: digest.clone(),
-                        tags,
-                        size_bytes: entry.size_bytes,
-                        pushed_at: entry.pushed_at,
-                        pushed_again_at: entry.pushed_again_at,
-                        kind: None,
-                        platforms: Vec::new(),
-                        subject: None,
-                    });
+                    let mut image = Image::new(repository.clone(), digest.clone(), entry.size_bytes, entry.pushed_at);
+                    image.tags = tags;
+                    image.pushed_again_at = entry.pushed_again_at;
+                    images.push(image);
                 }
             }
         }

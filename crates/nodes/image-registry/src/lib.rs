@@ -5,19 +5,16 @@
 //! files when a node of the account pulls an image.
 
 pub mod api;
+mod blocking;
 mod description;
-mod error;
 mod index;
 mod manifest;
-mod names;
 mod quota;
 mod registry;
 mod retention;
 
-pub use description::ImageKind;
-pub use error::{Error, ErrorKind, Result};
-pub use index::{Image, Removal};
-pub use names::{Repository, Selector, parse_name};
+pub use index::Removal;
 pub use quota::{Quota, Storage};
 pub use registry::Registry;
-pub use retention::{Reference, Retention};
+pub use registry_protocol::{Error, ErrorKind, Image, ImageKind, Repository, Result, Retention, Selector, parse_name};
+pub use retention::Reference;

@@ -25,7 +25,7 @@ use oci::Digest;
 
 use crate::index::Index;
 use crate::manifest::Manifest;
-use crate::{ErrorKind, Image, Reference, Removal, Repository, Result, Retention, Selector};
+use crate::{ErrorKind, Image, Reference, Removal, Repository, Result, Retention, Selector, retention};
 pub(crate) use uploads::Upload;
 
 const INDEX_FILE: &str = "index.json";
@@ -141,7 +141,7 @@ impl Registry {
     /// Returns the images that `rule` would remove. `in_use` must be complete.
     pub fn select_for_removal(&self, rule: Retention, in_use: &[Reference]) -> Result<Vec<Image>> {
         let index = self.read_index()?;
-        Ok(rule.select(&index, self.describe(index.images()), in_use, Timestamp::now()))
+        Ok(retention::select(rule, &index, self.describe(index.images()), in_use, Timestamp::now()))
     }
 
     /// Applies the stored rule, and returns the images that it has removed. `in_use` must be complete.
@@ -149,7 +149,7 @@ impl Registry {
         let mut removed = Vec::new();
         self.shrink(|index| {
             if let Some(rule) = index.retention {
-                removed = rule.select(index, self.describe(index.images()), in_use, Timestamp::now());
+                removed = retention::select(rule, index, self.describe(index.images()), in_use, Timestamp::now());
                 index.remove_images(&removed);
             }
             Ok(())

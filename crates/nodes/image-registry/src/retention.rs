@@ -4,21 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use oci::Digest;
-use serde::{Deserialize, Serialize};
 
 use crate::index::Index;
-use crate::{Image, Repository, Selector};
-
-/// Removes the old images of each repository, except those in use.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-#[non_exhaustive]
-pub struct Retention {
-    /// The number of newest images that each repository keeps.
-    pub keep: u32,
-    /// Younger images are kept too, so that a pipeline can deploy what it has pushed.
-    pub min_age_seconds: u32,
-}
+use crate::{Image, Repository, Retention, Selector};
 
 /// The name of an image in one of the account's objects.
 #[derive(Clone, Debug)]
@@ -38,7 +26,7 @@ impl Reference {
         let (tagged, digest) = name.split_once('@').map_or((name, None), |(tagged, digest)| (tagged, Some(digest)));
         let (repository, tag) = crate::parse_name(tagged).ok()?;
         let selector = match digest {
-            Some(digest) => Selector::Digest(crate::names::parse_digest(digest).ok()?),
+            Some(digest) => Selector::Digest(registry_protocol::parse_digest(digest).ok()?),
             None => tag.unwrap_or_else(|| Selector::Tag("latest".to_owned())),
         };
         Some(Self { repository, selector, user })
@@ -49,45 +37,42 @@ impl Reference {
     }
 }
 
-impl Retention {
-    /// Returns a rule.
-    pub fn new(keep: u32, min_age_seconds: u32) -> Self {
-        Self { keep, min_age_seconds }
-    }
-
-    /// Selects among `images`, which are the described entries of `index`, newest first. Each kind is counted apart. An attachment goes
-    /// only with its subject, which may be in another repository. An entry of unknown kind stays.
-    pub(crate) fn select(self, index: &Index, images: Vec<Image>, in_use: &[Reference], now: Timestamp) -> Vec<Image> {
-        let used: BTreeSet<_> = in_use
-            .iter()
-            .filter_map(|reference| Some((reference.repository.clone(), reference.resolve(index)?)))
-            .collect();
-        // Attachments come last, and the oldest of them first, so that each follows its subject.
-        let (mut attachments, others): (Vec<_>, Vec<_>) = images.into_iter().partition(|image| image.subject.is_some());
-        attachments.reverse();
-        let mut counts = BTreeMap::<_, u32>::new();
-        let (mut kept_digests, mut removed_digests, mut removed) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
-        for image in others.into_iter().chain(attachments) {
-            let digests = index.with_descendants(&image.repository, &image.digest);
-            let is_selected = match &image.subject {
-                Some(subject) => kept_digests.contains(subject) || !removed_digests.contains(subject),
-                None => {
-                    let count = counts.entry((image.repository.clone(), image.kind)).or_default();
-                    *count += 1;
-                    *count <= self.keep
-                }
-            };
-            let is_young = now.duration_since(image.last_push()).as_secs() < self.min_age_seconds.into();
-            let is_used = digests.iter().any(|digest| used.contains(&(image.repository.clone(), digest.clone())));
-            if is_selected || is_young || is_used || image.kind.is_none() {
-                kept_digests.extend(digests);
-            } else {
-                removed_digests.extend(digests);
-                removed.push(image);
+/// Selects among `images`, which are the described entries of `index`, newest first. Each kind is counted apart. An
+/// attachment goes only with its subject, which may be in another repository. An entry of unknown kind stays.
+pub(crate) fn select(
+    rule: Retention,
+    index: &Index,
+    images: Vec<Image>,
+    in_use: &[Reference],
+    now: Timestamp,
+) -> Vec<Image> {
+    let used: BTreeSet<_> =
+        in_use.iter().filter_map(|reference| Some((reference.repository.clone(), reference.resolve(index)?))).collect();
+    // Attachments come last, and the oldest of them first, so that each follows its subject.
+    let (mut attachments, others): (Vec<_>, Vec<_>) = images.into_iter().partition(|image| image.subject.is_some());
+    attachments.reverse();
+    let mut counts = BTreeMap::<_, u32>::new();
+    let (mut kept_digests, mut removed_digests, mut removed) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
+    for image in others.into_iter().chain(attachments) {
+        let digests = index.with_descendants(&image.repository, &image.digest);
+        let is_selected = match &image.subject {
+            Some(subject) => kept_digests.contains(subject) || !removed_digests.contains(subject),
+            None => {
+                let count = counts.entry((image.repository.clone(), image.kind)).or_default();
+                *count += 1;
+                *count <= rule.keep
             }
+        };
+        let is_young = now.duration_since(image.last_push()).as_secs() < rule.min_age_seconds.into();
+        let is_used = digests.iter().any(|digest| used.contains(&(image.repository.clone(), digest.clone())));
+        if is_selected || is_young || is_used || image.kind.is_none() {
+            kept_digests.extend(digests);
+        } else {
+            removed_digests.extend(digests);
+            removed.push(image);
         }
-        removed
     }
+    removed
 }
 
 #[cfg(test)]
@@ -125,7 +110,7 @@ mod tests {
             (Retention::new(1, 0), &["web:old", &by_digest], "tagged"),
         ] {
             let in_use: Vec<_> = references.iter().map(|name| Reference::parse(name, String::new()).unwrap()).collect();
-            let removed = rule.select(&index, images.clone(), &in_use, Timestamp::from_second(100).unwrap());
+            let removed = select(rule, &index, images.clone(), &in_use, Timestamp::from_second(100).unwrap());
             assert_eq!(removed.iter().map(|image| &*image.tags[0]).collect::<Vec<_>>().join(" "), expected, "{rule:?}");
             let mut remaining = index.clone();
             remaining.remove_images(&removed);
@@ -149,7 +134,7 @@ mod tests {
             let is_signature = image.repository.to_string() == "signatures";
             image.subject = is_signature.then(|| digest(&format!("web:{}", image.tags[0])));
         }
-        let removed = Retention::new(1, 0).select(&index, images, &[], Timestamp::from_second(100).unwrap());
+        let removed = select(Retention::new(1, 0), &index, images, &[], Timestamp::from_second(100).unwrap());
         let names: Vec<_> = removed.iter().map(|image| format!("{}:{}", image.repository, image.tags[0])).collect();
         assert_eq!(names, ["web:bad", "signatures:bad"]);
     }

@@ -6,15 +6,14 @@
 //! The caller authorizes each request. `cluster` is always a cluster's `status.logicalCluster`.
 
 pub mod methods;
-mod model;
 mod quota;
 mod record;
 
-pub use model::{
+pub use quota::{Allowance, Quota};
+pub use vault_protocol::clusters::{
     Change, Data, Error, MAX_KEY_BYTES, MAX_KEYS, MAX_PATH_BYTES, MAX_SECRET_BYTES, MAX_SECRETS, MAX_VERSIONS,
     SecretVersion, VersionInfo, VersionState, validate_data, validate_path,
 };
-pub use quota::{Allowance, Quota};
 
 use crate::{Expected, Secret, Vault};
 use jiff::Timestamp;

@@ -14,7 +14,6 @@ mod encryption;
 mod key;
 mod key_file;
 mod keyring;
-mod model;
 mod sealing;
 pub mod testing;
 mod wrapping;
@@ -24,8 +23,10 @@ pub use encrypted_store::EncryptedStore;
 pub use encryption::{Encryption, EncryptionError, KeyStatus, SharedEncryption};
 pub use key::{KEY_BYTES, Key};
 pub use key_file::generate_key_file;
-pub use model::{Error, Expected, MAX_PATH_BYTES, MAX_VALUE_BYTES, Secret, Versioned, validate_path, validate_value};
 pub use sealing::{read_key_file, read_key_file_with};
+pub use vault_protocol::{
+    Error, Expected, MAX_PATH_BYTES, MAX_VALUE_BYTES, Secret, Versioned, validate_path, validate_value,
+};
 pub use wrapping::{KeyWrapper, WrappedKeys, export_key_file, rewrap_key_file};
 
 use async_trait::async_trait;

@@ -1,56 +1,29 @@
-//! The file format that cluster exports and server backups share. All functions block.
-//!
-//! ```text
-//! archive   "socialweb-computer archive", version: u32, header frame, block frames, 0: u32, SHA-256 of all of these
-//! frame     length: u32, bytes
-//! header    JSON, never encrypted
-//! block     whole records, compressed with DEFLATE, then encrypted if the header names a key
-//! ```
-//!
-//! Numbers are big-endian. The checksum can be verified without the key. An encrypted block is authenticated together
-//! with the header and its own position, and the last record marks the end, so no block can be changed, moved or
-//! dropped. A writer that fails sends the length `0xffffffff` and a frame with the reason.
+//! Writes and reads the records of an archive, whose layout [`archive_format`] describes. All functions block.
 
 mod record;
 #[cfg(test)]
 mod tests;
 
+pub use archive_format::{Kind, MEDIA_TYPE};
 pub use record::Record;
 
 use crate::{Error, Result};
+use archive_format::{ABORT_MARKER, FORMAT_VERSION, MAGIC, MAX_BLOCK_BYTES};
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::read::DeflateDecoder;
 use flate2::write::DeflateEncoder;
-use ring::digest::{Context, Digest, SHA256, SHA256_OUTPUT_LEN};
+use ring::digest::{Context, Digest, SHA256};
 use ring::rand::{SecureRandom, SystemRandom};
 use serde::{Deserialize, Serialize};
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, Read, Write};
 use store::Revision;
 use vault::Key;
 
-/// The media type of an archive.
-pub const MEDIA_TYPE: &str = "application/octet-stream";
-
-const MAGIC: &[u8; 26] = b"socialweb-computer archive";
-const FORMAT_VERSION: u32 = 1;
 /// A block is written when its records reach this size.
 const BLOCK_BYTES: usize = 1 << 20;
-/// The limit of a block, both compressed and uncompressed. It leaves room for the largest store entry.
-const MAX_BLOCK_BYTES: usize = 8 << 20;
-const MAX_HEADER_BYTES: usize = 64 << 10;
-const ABORT_MARKER: u32 = u32::MAX;
 
-/// The type of an archive's content.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Kind {
-    /// The objects and volumes of one cluster.
-    Cluster,
-    /// The store and the files of a server.
-    Server,
-}
-
-/// The unencrypted start of an archive.
+/// The unencrypted start of an archive. It differs from [`archive_format::Header`] in the error of [`Self::require`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Header {
@@ -72,11 +45,7 @@ impl Header {
     /// # Errors
     /// [`Error::WrongKind`], which names the command for this archive.
     pub fn require(&self, expected: Kind) -> Result<()> {
-        match self.kind {
-            kind if kind == expected => Ok(()),
-            Kind::Cluster => Err(Error::WrongKind("this is an export of one cluster; use `cluster import`")),
-            Kind::Server => Err(Error::WrongKind("this is a backup of a whole server; use `admin restore`")),
-        }
+        Ok(self.kind.require(expected)?)
     }
 }
 
@@ -227,9 +196,8 @@ pub(crate) fn random_failed() -> io::Error {
 /// The checksum is at the end, so the caller must be able to undo what it does with the records until
 /// [`Self::next_record`] has returned `None`.
 pub struct Reader<R> {
-    frames: Frames<R>,
+    blocks: archive_format::Reader<R>,
     header: Header,
-    header_digest: Digest,
     key: Option<Key>,
     block: Bytes,
     block_index: u64,
@@ -241,21 +209,10 @@ impl<R: Read> Reader<R> {
     /// # Errors
     /// If the input is not an archive of a known version.
     pub fn open(input: R) -> Result<Self> {
-        let mut frames = Frames { input, checksum: Context::new(&SHA256) };
-        match frames.read_array() {
-            Ok(magic) if magic == *MAGIC => {}
-            Ok(_) | Err(Error::Truncated) => return Err(Error::NotAnArchive),
-            Err(error) => return Err(error),
-        }
-        match u32::from_be_bytes(frames.read_array()?) {
-            FORMAT_VERSION => {}
-            0 => return Err(Error::NotAnArchive),
-            version => return Err(Error::NewerFormat(version)),
-        }
-        let header: Header = serde_json::from_slice(&frames.next(MAX_HEADER_BYTES)?)
-            .map_err(|_| Error::Damaged("its header is malformed"))?;
-        let header_digest = frames.checksum.clone().finish();
-        Ok(Self { frames, header, header_digest, key: None, block: Bytes::new(), block_index: 0 })
+        let blocks = archive_format::Reader::open(input)?;
+        let archive_format::Header { kind, created_at, key_id, revision, nonce, .. } = blocks.header().clone();
+        let header = Header { kind, created_at, key_id, revision, nonce };
+        Ok(Self { blocks, header, key: None, block: Bytes::new(), block_index: 0 })
     }
 
     /// The archive's header.
@@ -284,10 +241,10 @@ impl<R: Read> Reader<R> {
         }
         let record = Record::decode(&mut self.block)?;
         if record.is_none() {
-            if !self.block.is_empty() || !self.frames.next(MAX_BLOCK_BYTES)?.is_empty() {
+            if !self.block.is_empty() || !self.blocks.next_block()?.is_empty() {
                 return Err(Error::Damaged("it continues after its last record"));
             }
-            self.frames.verify_end()?;
+            self.blocks.verify_end()?;
         }
         Ok(record)
     }
@@ -296,16 +253,15 @@ impl<R: Read> Reader<R> {
     ///
     /// # Errors
     /// If the archive is truncated or damaged, or the input fails.
-    pub fn verify_checksum(mut self) -> Result<Header> {
-        while !self.frames.next(MAX_BLOCK_BYTES)?.is_empty() {}
-        self.frames.verify_end()?;
+    pub fn verify_checksum(self) -> Result<Header> {
+        self.blocks.verify_checksum()?;
         Ok(self.header)
     }
 
     fn read_block(&mut self) -> Result<Bytes> {
-        let mut bytes = self.frames.next(MAX_BLOCK_BYTES)?;
+        let mut bytes = self.blocks.next_block()?;
         if let Some(key) = &self.key {
-            let opened = key.unseal(&associated_data(&self.header_digest, self.block_index), &bytes);
+            let opened = key.unseal(&associated_data(self.blocks.header_digest(), self.block_index), &bytes);
             bytes = opened.ok_or(Error::Damaged("a block fails authentication"))?;
         }
         self.block_index += 1;
@@ -313,58 +269,6 @@ impl<R: Read> Reader<R> {
         match DeflateDecoder::new(bytes.as_slice()).take(MAX_BLOCK_BYTES as u64 + 1).read_to_end(&mut block) {
             Ok(1..=MAX_BLOCK_BYTES) => Ok(block.into()),
             _ => Err(Error::Damaged("a block cannot be decompressed")),
-        }
-    }
-}
-
-/// Splits the input into frames, and computes its checksum.
-struct Frames<R> {
-    input: R,
-    checksum: Context,
-}
-
-impl<R: Read> Frames<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> Result<()> {
-        self.input.read_exact(buffer).map_err(|error| match error.kind() {
-            ErrorKind::UnexpectedEof => Error::Truncated,
-            _ => Error::Io(error),
-        })?;
-        self.checksum.update(buffer);
-        Ok(())
-    }
-
-    fn read_array<const N: usize>(&mut self) -> Result<[u8; N]> {
-        let mut array = [0; N];
-        self.read(&mut array).map(|()| array)
-    }
-
-    fn next(&mut self, max_bytes: usize) -> Result<Vec<u8>> {
-        let length = u32::from_be_bytes(self.read_array()?);
-        if length != ABORT_MARKER {
-            return self.read_content(length, max_bytes);
-        }
-        let length = u32::from_be_bytes(self.read_array()?);
-        let reason = self.read_content(length, MAX_HEADER_BYTES)?;
-        Err(Error::Aborted(String::from_utf8_lossy(&reason).replace(char::is_control, " ")))
-    }
-
-    fn read_content(&mut self, length: u32, max_bytes: usize) -> Result<Vec<u8>> {
-        if length as usize > max_bytes {
-            return Err(Error::Damaged("a block is too large"));
-        }
-        let mut bytes = vec![0; length as usize];
-        self.read(&mut bytes).map(|()| bytes)
-    }
-
-    fn verify_end(&mut self) -> Result<()> {
-        let computed = self.checksum.clone().finish();
-        if self.read_array::<SHA256_OUTPUT_LEN>()? != computed.as_ref() {
-            return Err(Error::Damaged("its checksum does not match"));
-        }
-        match self.read_array::<1>() {
-            Err(Error::Truncated) => Ok(()),
-            Err(error) => Err(error),
-            Ok(_) => Err(Error::Damaged("other data follows its checksum")),
         }
     }
 }

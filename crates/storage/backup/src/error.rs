@@ -1,5 +1,6 @@
 //! The crate's error type.
 
+use archive_format::Error as FormatError;
 use std::io;
 
 /// The result of an operation of this crate.
@@ -10,22 +11,22 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 #[non_exhaustive]
 pub enum Error {
     /// The input does not start like an archive.
-    #[error("this is not an archive that `cluster export` or `admin backup` wrote")]
+    #[error("{}", FormatError::NotAnArchive)]
     NotAnArchive,
     /// The archive has a newer format.
-    #[error("the archive has format version {0}, which needs a newer release")]
+    #[error("{}", FormatError::NewerFormat(*.0))]
     NewerFormat(u32),
     /// The archive is for another command.
     #[error("{0}")]
     WrongKind(&'static str),
     /// The input ends before the archive does.
-    #[error("the archive is truncated; copy or create it again")]
+    #[error("{}", FormatError::Truncated)]
     Truncated,
     /// A checksum does not match, or the content violates the format.
-    #[error("the archive is damaged ({0}); copy or create it again")]
+    #[error("{}", FormatError::Damaged(.0))]
     Damaged(&'static str),
     /// The writer failed after it had started the archive, for this reason.
-    #[error("the server could not finish the archive: {0}")]
+    #[error("{}", FormatError::Aborted(.0.clone()))]
     Aborted(String),
     /// None of the given keys has this ID.
     #[error("the backup is encrypted with the key {0}; pass a key file that contains it with --encryption-key-file")]
@@ -65,6 +66,20 @@ pub enum Error {
     /// A file or a connection failed.
     #[error(transparent)]
     Io(#[from] io::Error),
+}
+
+impl From<FormatError> for Error {
+    fn from(error: FormatError) -> Self {
+        match error {
+            FormatError::NotAnArchive => Self::NotAnArchive,
+            FormatError::NewerFormat(version) => Self::NewerFormat(version),
+            FormatError::WrongKind(message) => Self::WrongKind(message),
+            FormatError::Truncated => Self::Truncated,
+            FormatError::Damaged(reason) => Self::Damaged(reason),
+            FormatError::Aborted(reason) => Self::Aborted(reason),
+            FormatError::Io(error) => Self::Io(error),
+        }
+    }
 }
 
 impl From<store::Error> for Error {

@@ -5,16 +5,16 @@
 
 mod external_vault;
 mod files;
-mod omission;
+pub(crate) mod omission;
 mod restore;
 mod scan;
 #[cfg(test)]
 mod tests;
 
+pub use archive_format::Omission;
+pub(crate) use archive_format::{MISSING, NOT_MOUNTED};
 pub use external_vault::ExternalVault;
-pub(crate) use files::{FileWriter, NOT_MOUNTED};
-pub(crate) use omission::MISSING;
-pub use omission::Omission;
+pub(crate) use files::FileWriter;
 pub(crate) use restore::describes_a_node;
 pub use restore::{
     Report, Summary, inspect, inspect_from, restore, restore_except, restore_from, significant_revision, verify,

@@ -7,12 +7,12 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use http::{HeaderMap, HeaderName, StatusCode, header};
 use oci::{Digest, ImageOptions};
+use registry_protocol::parse_digest;
 
 use super::route::Query;
 use super::{Body, DIGEST_HEADER, Response, empty_response, header_text};
-use crate::error::blocking;
+use crate::blocking::blocking;
 use crate::manifest::{MAX_MANIFEST_BYTES, Manifest};
-use crate::names::parse_digest;
 use crate::registry::Upload;
 use crate::{ErrorKind, Quota, Registry, Repository, Result, Selector};
 

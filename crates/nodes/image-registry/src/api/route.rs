@@ -2,9 +2,9 @@
 
 use http::Uri;
 use oci::Digest;
+use registry_protocol::parse_digest;
 use serde::Deserialize;
 
-use crate::names::parse_digest;
 use crate::{ErrorKind, Repository, Result, Selector};
 
 #[derive(Debug, PartialEq)]

@@ -9,7 +9,7 @@ use tokio::sync::Semaphore;
 
 use super::Registry;
 use crate::Result;
-use crate::error::blocking;
+use crate::blocking::blocking;
 
 const MAX_OPEN_INDEXES: usize = 4;
 

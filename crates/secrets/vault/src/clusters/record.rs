@@ -3,7 +3,7 @@
 //! The encoding is a JSON [`Index`], a newline, and then the bytes of all values in the order of the index. Exports of
 //! clusters contain it too.
 
-use super::model::{Data, Error, MAX_VERSIONS, SecretVersion, VersionInfo, VersionState, validate_data};
+use super::{Data, Error, MAX_VERSIONS, SecretVersion, VersionInfo, VersionState, validate_data};
 use crate::{MAX_VALUE_BYTES, Secret};
 use jiff::Timestamp;
 use serde::Deserialize;

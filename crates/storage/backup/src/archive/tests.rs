@@ -1,4 +1,5 @@
 use super::*;
+use ring::digest::SHA256_OUTPUT_LEN;
 
 fn key(byte: u8) -> Key {
     Key::new(&[byte; vault::KEY_BYTES])

@@ -166,7 +166,7 @@ mod tests {
             name: (*name).to_owned(),
             logical_cluster: (*name).to_owned(),
         };
-        let omission = |path: &&str| Omission { path: format!("clusters/{path}"), reason: String::new() };
+        let omission = |path: &&str| Omission::new(format!("clusters/{path}"), String::new());
         BackupInfo {
             id: second.to_string(),
             created_at: Timestamp::from_second(second).unwrap(),

@@ -1,11 +1,11 @@
 //! Appends the files of the state directory to a backup. All functions block.
 
-use super::omission::MISSING;
-use super::{Omission, OmissionHandler};
+use super::{Omission, OmissionHandler, omission};
 use crate::archive::RecordSink;
 use crate::disk::file_names;
 use crate::volumes::Volumes;
 use crate::{Error, Result};
+use archive_format::{MISSING, NOT_MOUNTED};
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -13,9 +13,6 @@ use std::os::unix::fs::OpenOptionsExt;
 use store::{Revision, Store};
 use stored_files::{Backup, ClustersDirectory, INDEX_FILE, Kind, Owner};
 use tokio::runtime::Handle;
-
-pub(crate) const NOT_MOUNTED: &str =
-    "it is not the directory to which the server wrote its files; mount their disk there";
 
 const REPLACED: &str = "the cluster was restored in place during the backup; back up again";
 
@@ -190,9 +187,9 @@ impl<'a, W: RecordSink> FileWriter<'a, W> {
     fn record_omission(&mut self, path: String, error: Error) -> Result<()> {
         self.volumes.disk().check_running()?;
         let Some(on_omission) = &mut self.on_omission else { return Err(error) };
-        let omission = Omission { path, reason: error.to_string() };
+        let omission = Omission::new(path, error.to_string());
         tracing::warn!(path = omission.path, reason = omission.reason, "a backup omits a file");
-        self.writer.write(&omission.to_record()?)?;
+        self.writer.write(&omission::to_record(&omission)?)?;
         on_omission(omission);
         Ok(())
     }

@@ -51,7 +51,7 @@ impl Report {
             Record::File { path, .. } => {
                 summary.volumes += u64::from(matches!(Kind::parse(path), Some((Kind::Volumes, ..))));
             }
-            Record::Manifest(manifest) => self.omissions.push(Omission::parse(manifest)?),
+            Record::Manifest(manifest) => self.omissions.push(super::omission::parse(manifest)?),
             _ => {}
         }
         Ok(())

@@ -4,7 +4,7 @@ use super::directory::{Context, Directory};
 use super::file::Basis;
 use crate::Result;
 use crate::archive::{Record, RecordSink};
-use crate::server::{FileWriter, Omission};
+use crate::server::{FileWriter, Omission, omission};
 use compute_api::changes::stamp;
 use durable_files::ignore_not_found;
 use jiff::Timestamp;
@@ -62,7 +62,7 @@ struct Sink<'a> {
 impl RecordSink for Sink<'_> {
     fn write(&mut self, record: &Record) -> Result<()> {
         if let Record::Manifest(json) = record {
-            let Omission { path, reason } = Omission::parse(json)?;
+            let Omission { path, reason, .. } = omission::parse(json)?;
             self.directory.failures.insert(path, reason);
         }
         Ok(())

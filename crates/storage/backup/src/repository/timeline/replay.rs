@@ -8,7 +8,7 @@ use crate::repository::Session;
 use crate::repository::catalog::{Catalog, Content, chunk_ids};
 use crate::repository::manifest::{BackupInfo, ClusterInfo, Space};
 use crate::repository::pack::CHUNK_BYTES;
-use crate::server::{CLUSTER_OBJECT_PREFIX, CLUSTER_PREFIX, Omission, Report};
+use crate::server::{CLUSTER_OBJECT_PREFIX, CLUSTER_PREFIX, Omission, Report, omission};
 use crate::{Error, Result};
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -224,7 +224,7 @@ impl Replayed {
         for path in recorded.into_iter().filter(|path| has_owner(path) && !self.files.contains_key(path)) {
             let mut delays = self.moment.delays.iter().filter(|delay| path.starts_with(&delay.path));
             let reason = delays.find_map(|delay| delay.reason.clone()).unwrap_or_else(|| NOT_UPLOADED.to_owned());
-            let record = Omission { path, reason }.to_record()?;
+            let record = omission::to_record(&Omission::new(path, reason))?;
             report.add(&record)?;
             files.write(&record)?;
         }

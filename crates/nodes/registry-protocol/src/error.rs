@@ -64,7 +64,7 @@ impl ErrorKind {
     }
 
     /// Returns the HTTP status, and the error code of the distribution specification.
-    pub(crate) fn status_and_code(self) -> (StatusCode, &'static str) {
+    pub fn status_and_code(self) -> (StatusCode, &'static str) {
         match self {
             Self::NameInvalid => (StatusCode::BAD_REQUEST, "NAME_INVALID"),
             Self::NameUnknown => (StatusCode::NOT_FOUND, "NAME_UNKNOWN"),
@@ -96,7 +96,7 @@ impl Error {
     }
 
     /// Whether the push that caused the error cannot complete until space is freed.
-    pub(crate) fn is_out_of_space(&self) -> bool {
+    pub fn is_out_of_space(&self) -> bool {
         matches!(self.kind, ErrorKind::LimitExceeded | ErrorKind::DiskFull)
     }
 }
@@ -112,10 +112,4 @@ impl From<io::Error> for Error {
             _ => ErrorKind::Unavailable.with("internal error; the cause is in the server's log"),
         }
     }
-}
-
-/// Runs file I/O on a thread that may block.
-#[expect(clippy::disallowed_methods, reason = "an account's requests are limited, and each waits for one operation")]
-pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    runtime::spawn_blocking(work).await.map_err(io::Error::other)?
 }

@@ -48,7 +48,6 @@ impl fmt::Display for Repository {
 
 /// Selects a manifest of a repository.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Selector {
     /// By tag.
     Tag(String),
@@ -66,7 +65,7 @@ impl Selector {
     }
 
     /// Returns the error for a manifest that `repository` does not have.
-    pub(crate) fn unknown_in(&self, repository: &Repository) -> Error {
+    pub fn unknown_in(&self, repository: &Repository) -> Error {
         let separator = if matches!(self, Self::Tag(_)) { ':' } else { '@' };
         ErrorKind::ManifestUnknown.with(format!("this account has no image {repository}{separator}{}", self.as_str()))
     }
@@ -99,7 +98,8 @@ pub fn parse_name(name: &str) -> Result<(Repository, Option<Selector>)> {
     }
 }
 
-pub(crate) fn parse_digest(text: &str) -> Result<Digest> {
+/// Parses a digest such as `sha256:DIGITS`.
+pub fn parse_digest(text: &str) -> Result<Digest> {
     Digest::try_from(text.to_owned()).map_err(|error| ErrorKind::DigestInvalid.with(error))
 }
 

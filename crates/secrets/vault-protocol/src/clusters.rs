@@ -1,4 +1,4 @@
-//! The argument, result and error types of [`ClusterVaults`](super::ClusterVaults), and its limits.
+//! The argument, result and error types of a cluster's vault, and its limits.
 
 use crate::Secret;
 use jiff::Timestamp;

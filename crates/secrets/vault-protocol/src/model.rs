@@ -1,4 +1,4 @@
-//! The argument, result and error types of the [`Vault`](crate::Vault) trait.
+//! The argument, result and error types of the `vault::Vault` trait.
 
 use std::fmt;
 use zeroize::Zeroizing;

@@ -1,0 +1,10 @@
+//! The names, listings and errors of an account's container registry. The client links this crate, and `image-registry`
+//! re-exports it.
+
+mod error;
+mod images;
+mod names;
+
+pub use error::{Error, ErrorKind, Result};
+pub use images::{Image, ImageKind, Retention};
+pub use names::{Repository, Selector, parse_digest, parse_name};
