@@ -4,129 +4,35 @@
 //! the units remain active after their program has succeeded.
 
 use crate::service::has_ended;
-use crate::spec::check_count;
 use crate::stored::StoredRental;
-use crate::{Phase, Rental, Rentals, Request, Result, invalid};
+use crate::{GuestService, Phase, Rental, Rentals, Request, Result, ServiceState, ServiceStatus, invalid};
 use market_protocol::bidder::guest::CONFIG_DIRECTORY;
 use market_protocol::cloud_config::CloudConfig;
 use market_protocol::guest_events::Topic;
-use market_protocol::guest_services::{AGENT_FILE_NAME, AgentConfig, is_plain_path};
-use market_protocol::guest_tools::{REQUEST_DIRECTORY, is_name};
+use market_protocol::guest_services::{AGENT_FILE_NAME, AgentConfig};
+use market_protocol::guest_tools::REQUEST_DIRECTORY;
 use market_protocol::records::guest::{AgentStart, R2Start, RequesterDid};
 use runtime::{Backoff, BackoffOptions};
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::collections::BTreeMap;
-use std::fmt;
 use std::time::Duration;
 
 const AGENT_UNIT: &str = "socialweb-agent.service";
 const AGENT_SCRIPT_PATH: &str = "/usr/local/lib/socialweb-agent.sh";
 /// The nested requester's name for the VM that it rents.
 const NESTED_VM_NAME: &str = "nested";
-const MAX_COMMAND_BYTES: usize = 4 << 10;
-const MAX_TOOLS: usize = 16;
 /// Each attempt can write records in the owner's repository.
 const RETRY: BackoffOptions =
     BackoffOptions { initial: Duration::from_secs(2), max: Duration::from_secs(300), factor: 2.0, jitter: 0.2 };
 
-/// A program that runs as root once the owner has started it, and again after each failure.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-#[non_exhaustive]
-pub struct Agent {
-    /// A shell command. It is public.
-    pub command: String,
-    /// The path of a file in the VM with `NAME=VALUE` lines, usually one of its secrets.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub env_file: Option<String>,
-}
-
-impl Agent {
-    /// Returns an agent that runs `command`.
-    pub fn new(command: impl Into<String>, env_file: Option<String>) -> Self {
-        Self { command: command.into(), env_file }
-    }
-}
-
-/// A service that the owner can start in a VM.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-#[non_exhaustive]
-pub enum GuestService {
-    /// See [`Request::agent`].
-    Agent,
-    /// See [`Request::nested_requester`].
-    NestedRequester,
-}
-
-impl GuestService {
-    const ALL: [Self; 2] = [Self::Agent, Self::NestedRequester];
-
-    /// Returns the annotation with the [`ServiceStatus`]. It is absent if the VM lacks the service.
-    fn annotation(self) -> &'static str {
-        match self {
-            Self::Agent => "rental.socialweb.computer/agent-service",
-            Self::NestedRequester => "rental.socialweb.computer/requester-service",
-        }
-    }
-}
-
-impl fmt::Display for GuestService {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Agent => "agent",
-            Self::NestedRequester => "nested requester",
-        })
-    }
-}
-
-/// The progress of a service's start. The protocol does not report whether the service runs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub enum ServiceState {
-    /// The owner has not asked for the start.
-    Installed,
-    /// The event waits for the VM to become ready, or for another attempt.
-    StartRequested,
-    /// The event is published.
-    StartSent,
-}
-
-/// The status of a [`GuestService`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct ServiceStatus {
-    /// The progress of the start.
-    pub state: ServiceState,
-    /// The reason that the last attempt to send the event failed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub error: Option<String>,
-}
+const AGENT_ANNOTATION: &str = "rental.socialweb.computer/agent-service";
+const REQUESTER_ANNOTATION: &str = "rental.socialweb.computer/requester-service";
+/// Each service, and the annotation with its [`ServiceStatus`]. The annotation is absent if the VM lacks the service.
+const SERVICES: [(GuestService, &str); 2] =
+    [(GuestService::Agent, AGENT_ANNOTATION), (GuestService::NestedRequester, REQUESTER_ANNOTATION)];
 
 fn encode(state: ServiceState, error: Option<String>) -> String {
-    json!(ServiceStatus { state, error }).to_string()
-}
-
-impl Request {
-    pub(crate) fn check_services(&self) -> Result<()> {
-        check_count("guest tools", self.guest_tools.len(), MAX_TOOLS)?;
-        if !self.guest_tools.iter().all(|name| is_name(name)) {
-            return Err(invalid("the name of a guest tool must be 1 to 63 lower-case letters, digits or hyphens"));
-        }
-        if self.nested_requester && !self.allow_renting {
-            return Err(invalid("nestedRequester needs allowRenting"));
-        }
-        let Some(agent) = &self.agent else { return Ok(()) };
-        check_count("bytes in the agent's command", agent.command.len(), MAX_COMMAND_BYTES)?;
-        if agent.command.trim().is_empty() {
-            return Err(invalid("the agent's command is empty"));
-        }
-        if !agent.env_file.as_deref().is_none_or(is_plain_path) {
-            return Err(invalid("the agent's environment file must be an absolute path of letters, digits and ._-"));
-        }
-        Ok(())
-    }
+    json!(ServiceStatus::new(state, error)).to_string()
 }
 
 /// Adds the requests for guest tools, and the agent's unit.
@@ -150,20 +56,18 @@ pub(crate) fn configure(request: &Request, config: &mut CloudConfig) {
 
 /// Returns the annotations of a new rental's services.
 pub(crate) fn annotations(request: &Request) -> impl Iterator<Item = (&'static str, String)> {
-    let installed = GuestService::ALL.into_iter().filter(|service| match service {
-        GuestService::Agent => request.agent.is_some(),
-        GuestService::NestedRequester => request.nested_requester,
-    });
-    installed.map(|service| (service.annotation(), encode(ServiceState::Installed, None)))
+    let services = [(AGENT_ANNOTATION, request.agent.is_some()), (REQUESTER_ANNOTATION, request.nested_requester)];
+    let installed = services.into_iter().filter(|(_, is_requested)| *is_requested);
+    installed.map(|(annotation, _)| (annotation, encode(ServiceState::Installed, None)))
 }
 
 impl StoredRental {
     pub(crate) fn services(&self) -> BTreeMap<GuestService, ServiceStatus> {
-        let read = |service: GuestService| {
-            let status = serde_json::from_str(self.annotation(service.annotation())?).ok()?;
+        let read = |(service, annotation)| {
+            let status = serde_json::from_str(self.annotation(annotation)?).ok()?;
             Some((service, status))
         };
-        GuestService::ALL.into_iter().filter_map(read).collect()
+        SERVICES.into_iter().filter_map(read).collect()
     }
 
     /// Returns whether [`supervise`] has work to do, now or later.
@@ -184,17 +88,19 @@ impl Rentals {
         if status.state != ServiceState::Installed {
             return Ok(());
         }
-        self.contracts().annotate(id, service.annotation(), encode(ServiceState::StartRequested, None)).await
+        let (_, annotation) = SERVICES.into_iter().find(|(known, _)| *known == service).expect("it has a status");
+        self.contracts().annotate(id, annotation, encode(ServiceState::StartRequested, None)).await
     }
 }
 
 /// Sends the requested starts of one rental. Returns when all services are started or the rental ends.
 pub(crate) async fn supervise(rentals: Rentals, id: String) {
-    let [agent, requester] = GuestService::ALL.map(|service| send_when_requested(&rentals, &id, service));
+    let [agent, requester] =
+        SERVICES.map(|(service, annotation)| send_when_requested(&rentals, &id, service, annotation));
     tokio::join!(agent, requester);
 }
 
-async fn send_when_requested(rentals: &Rentals, id: &str, service: GuestService) {
+async fn send_when_requested(rentals: &Rentals, id: &str, service: GuestService, annotation: &str) {
     let state = |rental: &Rental| rental.services.get(&service).map(|status| status.state);
     let is_over =
         |rental: &Rental| !rental.is_active() || matches!(state(rental), None | Some(ServiceState::StartSent));
@@ -207,16 +113,13 @@ async fn send_when_requested(rentals: &Rentals, id: &str, service: GuestService)
         }
         // A command that takes over a rental must wait for this attempt, and not report the error of an earlier one.
         if backoff.attempts() == 0 {
-            let _ = rentals
-                .contracts()
-                .annotate(id, service.annotation(), encode(ServiceState::StartRequested, None))
-                .await;
+            let _ = rentals.contracts().annotate(id, annotation, encode(ServiceState::StartRequested, None)).await;
         }
         let status = match send(rentals, id, service).await {
             Ok(()) => encode(ServiceState::StartSent, None),
             Err(error) => encode(ServiceState::StartRequested, Some(format!("{:.256}", error.message))),
         };
-        if let Err(error) = rentals.contracts().annotate(id, service.annotation(), status).await {
+        if let Err(error) = rentals.contracts().annotate(id, annotation, status).await {
             tracing::warn!(rental = id, %service, %error, "cannot store the start of a service");
         }
         let _ = tokio::time::timeout(backoff.next_delay(), rentals.wait_for(id, is_over)).await;
@@ -235,5 +138,6 @@ async fn send(rentals: &Rentals, id: &str, service: GuestService) -> Result<()> 
             let order = R2Start { name: NESTED_VM_NAME.into(), agent: Some(false), hold: Some(true) };
             contracts.send_guest_event(id, &order).await
         }
+        _ => Err(invalid(format!("this requester cannot start the {service}"))),
     }
 }

@@ -10,27 +10,25 @@ mod guest_services;
 mod nested;
 mod opentunnel;
 mod options;
-mod request;
 mod secrets;
 mod service;
 mod signalling;
 mod spec;
-pub mod ssh;
-mod status;
 mod stored;
 mod supervisor;
 pub mod terminal;
 mod tunnels;
 mod user_data;
 
-pub use guest_services::{Agent, GuestService, ServiceState, ServiceStatus};
 pub use market::{Error, ErrorKind, Result};
 pub use nested::{GuestAccountConfig, MarketServers};
 pub use options::{Admission, Options};
-pub use request::{Image, Request, SecretFile, Tunnel, WebRtcTunnel};
+pub use rental_client::{
+    Agent, End, GuestService, Image, Phase, Rental, Request, SecretFile, ServiceState, ServiceStatus, Tunnel,
+    WebRtcTunnel, ssh,
+};
 pub use secrets::updates::SecretsProgress;
 pub use service::{ID_PREFIX, Rentals};
-pub use status::{End, Phase, Rental};
 
 fn invalid(message: impl ToString) -> Error {
     ErrorKind::InvalidRequest.error(message)

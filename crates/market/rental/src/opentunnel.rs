@@ -3,11 +3,11 @@
 //! The user data has one systemd unit for each tunnel, and the bidder supplies the client. A bidder without one declines
 //! such user data, so the contract needs no guest feature.
 
-use crate::{Rentals, Request, Result, Tunnel, invalid, user_data};
+use crate::{Rentals, Request, Result, Tunnel, user_data};
 use futures_util::future::join_all;
 use ingress_relay::RelayUrl;
 use market_protocol::cloud_config::CloudConfig;
-use market_protocol::opentunnel::{DEFAULT_SERVER, UNIT_PREFIX, parse_server};
+use market_protocol::opentunnel::{DEFAULT_SERVER, UNIT_PREFIX};
 use serde_json::Value;
 use std::time::Duration;
 
@@ -15,19 +15,11 @@ const SCRIPT_PATH: &str = "/usr/local/lib/publish-port.sh";
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_DOCUMENT_BYTES: usize = 4 << 10;
 
-/// Validates a tunnel, and returns the origin of its server.
-pub(crate) fn check(Tunnel { tag, port, server }: &Tunnel) -> Result<String> {
-    let server = parse_server(server.as_deref().unwrap_or(DEFAULT_SERVER))
-        .map_err(|error| invalid(format!("the tunnel {tag} is invalid: {}", error.message)))?;
-    market_protocol::tunnels::Tunnel::new(tag.clone(), *port, Some(server.clone())).validate()?;
-    Ok(server)
-}
-
 /// Adds the units. They start before the user's commands, because a certificate can take minutes.
 pub(crate) fn configure(config: &mut CloudConfig, request: &Request) -> Result<()> {
     for tunnel in &request.opentunnels {
         let Tunnel { tag, port, .. } = tunnel;
-        let server = check(tunnel)?;
+        let server = tunnel.opentunnel_server()?;
         // Other bidders ignore a unit whose name continues with `report-`, as a tag could.
         let name = format!("{UNIT_PREFIX}https-{tag}.service");
         let unit = format!(
@@ -101,7 +93,7 @@ mod tests {
         assert!(unit.contains(" web 80 https://opentunnel.xyz\n"), "{unit}");
         assert!(!config.has_file("/etc/socialweb-guest-agent/tunnels.json"));
 
-        let spec = request.spec("vm-1", config.render()).unwrap();
+        let spec = crate::spec::build(&request, "vm-1", config.render()).unwrap();
         assert_eq!(spec.address_tags, ["web"]);
         assert!(spec.guest_features.is_empty());
         // Earlier releases reject stored settings with an unknown field.

@@ -19,43 +19,10 @@ use market_protocol::guest_secrets::{CONFIG_FILE_NAME, Config, FALLBACK_SEALED, 
 use market_protocol::records::guest::{Secrets, SecretsApplied, SecretsRequested};
 use market_protocol::requester::Spec;
 use serde_json::json;
-use std::collections::BTreeSet;
 
 /// The vault entry that holds the files as JSON.
 pub(crate) const VAULT_ENTRY: &str = "secrets";
-/// The sealed form of the files must fit in a record.
-const MAX_BYTES: usize = 40 << 10;
 const FETCH_SCRIPT_PATH: &str = "/usr/local/lib/fetch-secrets.sh";
-
-impl SecretFile {
-    /// Checks the secrets of one VM without contacting any server. The error never quotes a value.
-    pub fn validate_all(files: &[Self]) -> Result<()> {
-        if json!(files).to_string().len() > MAX_BYTES {
-            return Err(invalid(format!("the secrets are larger than {} KiB as JSON", MAX_BYTES >> 10)));
-        }
-        let mut paths = BTreeSet::new();
-        for Self { path, mode, .. } in files {
-            let is_normal = |segment: &str| !matches!(segment, "" | "." | "..") && !segment.contains(char::is_control);
-            if !path.strip_prefix('/').is_some_and(|relative| relative.split('/').all(is_normal)) {
-                return Err(invalid(format!("the secret's path {path:?} must be absolute, without `.` or `..`")));
-            }
-            if !paths.insert(path) {
-                return Err(invalid(format!("two secrets have the path {path}")));
-            }
-            if mode.as_ref().is_some_and(|mode| {
-                mode.starts_with('+') || !u32::from_str_radix(mode, 8).is_ok_and(|mode| mode & !0o600 == 0)
-            }) {
-                return Err(invalid(format!("the mode of the secret {path} must be 0600 or 0400")));
-            }
-        }
-        // A path cannot be both a file and a directory.
-        let is_directory = |path: &String| paths.iter().any(|other| other.starts_with(&format!("{path}/")));
-        match paths.iter().find(|path| is_directory(path)) {
-            Some(path) => Err(invalid(format!("the secret {path} is also the directory of another secret"))),
-            None => Ok(()),
-        }
-    }
-}
 
 /// Whether the secrets of a VM can change while it runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -166,34 +133,6 @@ async fn read(rentals: &Rentals, id: &str) -> Result<Option<Vec<u8>>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use market_protocol::sealing;
-
-    fn file(path: &str, mode: Option<&str>, value: &str) -> SecretFile {
-        SecretFile { path: path.into(), value: value.into(), mode: mode.map(String::from) }
-    }
-
-    #[test]
-    fn mistakes_are_named_without_the_value() {
-        for (paths, mode, expected) in [
-            (&["etc/a"][..], None, "must be absolute"),
-            (&["/etc/../a"], None, "must be absolute"),
-            (&["/a", "/a"], None, "two secrets"),
-            (&["/a/b", "/a"], None, "/a is also the directory"),
-            (&["/a"], Some("0644"), "must be 0600 or 0400"),
-        ] {
-            let files: Vec<_> = paths.iter().map(|path| file(path, mode, "hunter2")).collect();
-            let error = SecretFile::validate_all(&files).unwrap_err().message;
-            assert!(error.contains(expected) && !error.contains("hunter2"), "{error}");
-        }
-    }
-
-    #[test]
-    fn the_largest_secrets_can_be_sealed() {
-        let overhead = json!([file("/a", None, "")]).to_string().len();
-        let files = [file("/a", None, &"x".repeat(MAX_BYTES - overhead))];
-        SecretFile::validate_all(&files).unwrap();
-        sealing::seal_json(&sealing::Identity::generate().recipient(), &files, Secrets::MAX_CIPHERTEXT_BYTES).unwrap();
-    }
 
     #[test]
     fn another_implementations_agent_can_select_the_path() {
@@ -205,7 +144,9 @@ mod tests {
             (None, true, json!(["sealed", false])),
         ] {
             let options = Options { ticket: ticket.cloned(), ..Options::default() };
-            let (request, mut user_data) = (Request { sealed_secrets, ..Request::default() }, CloudConfig::default());
+            let mut request = Request::default();
+            request.sealed_secrets = sealed_secrets;
+            let mut user_data = CloudConfig::default();
             let delivery = Delivery::new(&options, &"did:plc:a".parse().unwrap(), "vm-1", &request).unwrap();
             delivery.extend_user_data(&request, Mutability::Fixed, &mut user_data);
             let file = user_data.file("/etc/socialweb-guest-agent/secrets.json").unwrap();
@@ -220,8 +161,9 @@ mod tests {
         let ticket = links::Ticket::new(links::SecretKey::generate().public(), []).to_string();
         let (options, owner) = (Options { ticket: Some(ticket), ..Options::default() }, "did:plc:a".parse().unwrap());
         let plan = |sealed_secrets| {
-            Delivery::new(&options, &owner, "vm-1", &Request { sealed_secrets, ..Request::default() })
-                .map(|plan| plan.0)
+            let mut request = Request::default();
+            request.sealed_secrets = sealed_secrets;
+            Delivery::new(&options, &owner, "vm-1", &request).map(|plan| plan.0)
         };
         assert!(plan(false).unwrap_err().message.contains("no link relay"));
         assert_eq!(plan(true).unwrap().ticket, None);

@@ -198,7 +198,7 @@ impl Rentals {
         if let Some(delivery) = &delivery {
             delivery.extend_user_data(request, mutability, &mut config);
         }
-        let mut spec = request.spec(id, config.render())?;
+        let mut spec = crate::spec::build(request, id, config.render())?;
         if let Some(delivery) = &delivery {
             delivery.extend_spec(&mut spec);
         }

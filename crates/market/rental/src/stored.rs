@@ -2,7 +2,7 @@
 //!
 //! One write therefore creates or changes a whole rental. Its SSH key and secrets are in the vault.
 
-use crate::{End, Phase, Rental, Request, explain};
+use crate::{Phase, Rental, Request, explain};
 use atproto::Did;
 use jiff::Timestamp;
 use market::Object;
@@ -31,22 +31,20 @@ pub(crate) fn vault_path(id: &str, entry: &str) -> String {
 
 /// Returns the annotations of a new rental.
 pub(crate) fn annotations(request: &Request) -> BTreeMap<String, String> {
-    // The contract has the architecture. Release d549371 cannot read settings with that field.
-    let settings = Request {
-        architecture: None,
-        // Earlier releases cannot read this field either, and only the user data needs it.
-        opentunnels: Vec::new(),
-        user_data: None,
-        authorized_keys: Vec::new(),
-        policy: None,
-        expires_at: None,
-        // Earlier releases reject these fields too.
-        nested_requester: false,
-        associate: None,
-        agent: None,
-        guest_tools: Vec::new(),
-        ..request.clone()
-    };
+    let mut settings = request.clone();
+    // The contract has the architecture. Release 0.1.1 cannot read settings with that field.
+    settings.architecture = None;
+    // Earlier releases cannot read this field either, and only the user data needs it.
+    settings.opentunnels.clear();
+    settings.user_data = None;
+    settings.authorized_keys.clear();
+    settings.policy = None;
+    settings.expires_at = None;
+    // Earlier releases reject these fields too.
+    settings.nested_requester = false;
+    settings.associate = None;
+    settings.agent = None;
+    settings.guest_tools.clear();
     let annotations =
         [(NAME, request.name.clone()), (REQUEST, json!(settings).to_string()), (EXPIRES_AT, time(request.expires_at))];
     let subject = request.associate.as_ref().map(|did| (crate::nested::SUBJECT, did.to_string()));
@@ -132,35 +130,19 @@ impl StoredRental {
 
     pub(crate) fn status(&self) -> Rental {
         let contract = self.contract();
-        let winner = contract.winner.as_ref();
-        let size = contract.spec.vm.resources().unwrap_or_default();
-        let reason = self.annotation(RELEASE_REASON);
-        Rental {
-            id: self.id().to_owned(),
-            owner: self.owner.clone(),
-            name: self.name().to_owned(),
-            phase: self.phase(),
-            cpus: size.cpus,
-            memory_mib: size.memory_mib,
-            disk_mib: size.disk_mib,
-            created_at: self.created_at(),
-            expires_at: self.expires_at().into_iter().chain(contract.expires_at()).min(),
-            terminal: self.request().terminal,
-            webrtc_tunnels: self.request().webrtc_tunnels,
-            services: self.services(),
-            steps: contract.history.clone(),
-            bidder: winner.map(|winner| winner.bid.bidder().clone()),
-            receipt: winner.and_then(|winner| Some(winner.receipt.as_ref()?.uri.to_string())),
-            addresses: winner.map(|winner| winner.addresses.clone()).unwrap_or_default(),
-            host_keys: winner.map(|winner| winner.host_keys.clone()).unwrap_or_default(),
-            end: contract.outcome.map(|outcome| End {
-                outcome,
-                expired: reason == Some(EXPIRED) || contract.has_expired(),
-                termination: winner.and_then(|winner| Some(winner.termination.as_ref()?.reason)),
-                message: reason.map_or_else(|| explain::outcome(contract, outcome), str::to_owned),
-            }),
-            labels: self.request().labels,
+        let request = self.request();
+        let mut rental = Rental::from_contract(self.id(), &self.owner, self.name(), self.phase(), contract);
+        rental.expires_at = self.expires_at().into_iter().chain(rental.expires_at).min();
+        rental.terminal = request.terminal;
+        rental.webrtc_tunnels = request.webrtc_tunnels;
+        rental.services = self.services();
+        rental.labels = request.labels;
+        if let Some(end) = &mut rental.end {
+            let reason = self.annotation(RELEASE_REASON);
+            end.expired |= reason == Some(EXPIRED);
+            end.message = reason.map_or_else(|| explain::outcome(contract, end.outcome), str::to_owned);
         }
+        rental
     }
 }
 
@@ -171,7 +153,9 @@ mod tests {
 
     #[test]
     fn the_stored_settings_omit_the_architecture() {
-        let request = Request { architecture: Some(Architecture::Arm64), cpus: Some(2), ..Request::default() };
+        let mut request = Request::default();
+        request.architecture = Some(Architecture::Arm64);
+        request.cpus = Some(2);
         let settings = &annotations(&request)[REQUEST];
         assert!(settings.contains("cpus") && !settings.contains("architecture"), "{settings}");
     }

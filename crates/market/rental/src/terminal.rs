@@ -19,8 +19,8 @@ use market_protocol::terminal::{
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// With this label, a request for a terminal also admits the bidders that serve none.
-pub const OPTIONAL_LABEL: &str = "socialweb.computer/optional-terminal";
+pub use rental_client::OPTIONAL_TERMINAL_LABEL as OPTIONAL_LABEL;
+
 const RELAY_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Enables the guest agent's terminal if the request asks for one.

@@ -1,7 +1,7 @@
 //! Configures the tunnels of a rented VM, and negotiates the connections of its WebRTC tunnels.
 
 use crate::signalling::{Signalling, ended};
-use crate::{ErrorKind, Rental, Rentals, Request, Result, Tunnel, invalid};
+use crate::{ErrorKind, Rentals, Request, Result, Tunnel, invalid};
 use ingress_relay::RelayUrl;
 use market_protocol::bidder::guest::CONFIG_DIRECTORY;
 use market_protocol::cloud_config::CloudConfig;
@@ -14,31 +14,6 @@ use serde_json::json;
 
 /// A DNS name and a port.
 const MAX_STUN_SERVER_BYTES: usize = 260;
-
-impl Tunnel {
-    /// Returns the ingress relay that the tunnel names, if any.
-    pub(crate) fn relay(&self) -> Result<Option<RelayUrl>> {
-        let relay = self.server.as_deref().map(str::parse).transpose();
-        relay.map_err(|error| invalid(format!("the server of the tunnel {} is invalid: {error}", self.tag)))
-    }
-}
-
-impl Request {
-    /// Returns the tags of all tunnels.
-    pub fn tunnel_tags(&self) -> impl Iterator<Item = &String> {
-        self.url_tags().chain(self.webrtc_tunnels.iter().map(|tunnel| &tunnel.tag))
-    }
-
-    /// Returns the tags of the tunnels that get a URL.
-    pub fn url_tags(&self) -> impl Iterator<Item = &String> {
-        self.tunnels.iter().chain(&self.opentunnels).map(|tunnel| &tunnel.tag)
-    }
-
-    /// Returns the entries of the WebRTC tunnels in the guest agent's file.
-    pub(crate) fn webrtc_entries(&self) -> impl Iterator<Item = tunnels::Tunnel> {
-        self.webrtc_tunnels.iter().map(|tunnel| tunnels::Tunnel::new(tunnel.tag.clone(), tunnel.port, None))
-    }
-}
 
 /// Adds the file from which the guest agent starts its tunnels, and the units for opentunnel.
 pub(crate) fn configure(config: &mut CloudConfig, request: &Request, default_relay: Option<&RelayUrl>) -> Result<()> {
@@ -69,18 +44,6 @@ pub(crate) fn extend_spec(request: &Request, spec: &mut Spec) {
     }
     if !request.webrtc_tunnels.is_empty() {
         spec.guest_features.push(GuestFeature::WebrtcTunnel);
-    }
-}
-
-impl Rental {
-    /// Fails unless the VM has a WebRTC tunnel with this tag.
-    pub fn check_webrtc_tunnel(&self, tag: &str) -> Result<()> {
-        let tags: Vec<_> = self.webrtc_tunnels.iter().map(|tunnel| tunnel.tag.as_str()).collect();
-        if tags.contains(&tag) {
-            return Ok(());
-        }
-        let others = if tags.is_empty() { "none".into() } else { tags.join(", ") };
-        Err(invalid(format!("VM {} has no WebRTC tunnel with the tag {tag:.40}; it has {others}", self.name)))
     }
 }
 
@@ -164,7 +127,7 @@ mod tests {
             (json!({"terminal": true, "labels": {crate::terminal::OPTIONAL_LABEL: ""}}), vec![]),
         ] {
             let request: Request = serde_json::from_value(fields).unwrap();
-            assert_eq!(request.spec("vm-1", String::new()).unwrap().guest_features, expected);
+            assert_eq!(crate::spec::build(&request, "vm-1", String::new()).unwrap().guest_features, expected);
         }
     }
 }

@@ -119,13 +119,14 @@ mod tests {
 
     #[test]
     fn the_transport_starts_early_only_if_the_final_stage_has_no_work() {
-        let starts_early = |request: Request| render(&request, "key").unwrap().render().contains("\nbootcmd:");
-        let plain = Request::new("web");
-        let image = serde_json::from_value(json!({"url": "https://images.test", "sha256": ""})).unwrap();
-        assert!(!starts_early(Request { user_data: Some("#cloud-config\npackages: [git]".into()), ..plain.clone() }));
-        assert!(!starts_early(Request { image: Some(image), ..plain.clone() }));
-        assert!(!starts_early(Request { allow_renting: true, ..plain.clone() }));
-        assert!(starts_early(plain));
+        let starts_early = |fields| {
+            let request: Request = serde_json::from_value(fields).unwrap();
+            render(&request, "key").unwrap().render().contains("\nbootcmd:")
+        };
+        assert!(!starts_early(json!({"userData": "#cloud-config\npackages: [git]"})));
+        assert!(!starts_early(json!({"image": {"url": "https://images.test", "sha256": ""}})));
+        assert!(!starts_early(json!({"allowRenting": true})));
+        assert!(starts_early(json!({})));
     }
 
     #[test]

@@ -15,7 +15,6 @@ pub mod fuzzing;
 mod guest;
 mod headers;
 mod registration;
-mod relay_url;
 mod server;
 mod session;
 mod stream;
@@ -26,6 +25,6 @@ mod websocket;
 
 pub use client::{Client, ClientOptions, Status};
 pub use guest::{GuestTunnel, GuestTunnels};
-pub use relay_url::{InvalidRelayUrl, RelayUrl};
+pub use ingress_relay_url::{InvalidRelayUrl, RelayUrl};
 pub use server::{Limits, Owners, Server, ServerError, ServerOptions, TlsFiles};
 pub use visitor::Visitor;

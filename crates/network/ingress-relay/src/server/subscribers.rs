@@ -3,10 +3,10 @@
 use super::Relay;
 use super::respond::{Failure, Socket};
 use crate::frame::{self, Close, Frame, KEEPALIVE_PATH};
-use crate::relay_url::subdomain;
 use crate::session::{Channel, Session, Side};
 use crate::websocket;
 use atproto::PublicKey;
+use ingress_relay_url::subdomain;
 use parking_lot::{Mutex, MutexGuard};
 use runtime::Shutdown;
 use std::collections::HashMap;

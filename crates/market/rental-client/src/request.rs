@@ -1,10 +1,14 @@
 //! The description of a VM to rent.
 
+use crate::{Tunnel, WebRtcTunnel};
 use atproto::Did;
 use jiff::Timestamp;
 use market_protocol::records::Architecture;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+
+/// With this label, a request for a terminal also admits the bidders that serve none.
+pub const OPTIONAL_TERMINAL_LABEL: &str = "socialweb.computer/optional-terminal";
 
 /// A request for one VM. Its size, user data, keys, tunnels and policy are published in the owner's repository.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -98,54 +102,4 @@ pub struct Image {
     pub url: String,
     /// The SHA-256 digest of the manifest, in lower-case hexadecimal.
     pub sha256: String,
-}
-
-/// An HTTP port of the VM that gets a public URL from an ingress relay or an opentunnel server.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Tunnel {
-    /// A DNS label of up to 32 characters, under which the VM reports the URL.
-    pub tag: String,
-    /// The port on the VM's loopback interface.
-    pub port: u16,
-    /// The URL of that server. Defaults to the requester's ingress relay, or to `https://opentunnel.xyz`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub server: Option<String>,
-}
-
-/// A TCP port of the VM that only its owner reaches, over WebRTC.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-#[non_exhaustive]
-pub struct WebRtcTunnel {
-    /// A DNS label of up to 32 characters that names the tunnel.
-    pub tag: String,
-    /// The port on the VM's loopback interface.
-    pub port: u16,
-}
-
-impl WebRtcTunnel {
-    /// Returns a tunnel to `port`.
-    pub fn new(tag: impl Into<String>, port: u16) -> Self {
-        Self { tag: tag.into(), port }
-    }
-}
-
-/// A file that the VM fetches from the requester after it has booted. It is never published in clear.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct SecretFile {
-    /// An absolute path.
-    pub path: String,
-    /// The content.
-    pub value: String,
-    /// The permissions in octal, at most `0600`, which is the default.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub mode: Option<String>,
-}
-
-impl std::fmt::Debug for SecretFile {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("SecretFile").field("path", &self.path).finish_non_exhaustive()
-    }
 }

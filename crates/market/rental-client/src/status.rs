@@ -3,7 +3,7 @@
 use atproto::Did;
 use jiff::Timestamp;
 use market_protocol::records::{HostKey, OnNetwork, TerminationReason};
-use market_protocol::requester::{Outcome, Transition};
+use market_protocol::requester::{Contract, Outcome, Transition};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -91,6 +91,39 @@ pub struct End {
 }
 
 impl Rental {
+    /// Returns a rental with the state of its contract. The caller adds the settings that the contract lacks.
+    #[doc(hidden)]
+    pub fn from_contract(id: &str, owner: &Did, name: &str, phase: Phase, contract: &Contract) -> Self {
+        let winner = contract.winner.as_ref();
+        let size = contract.spec.vm.resources().unwrap_or_default();
+        Self {
+            id: id.to_owned(),
+            owner: owner.clone(),
+            name: name.to_owned(),
+            phase,
+            cpus: size.cpus,
+            memory_mib: size.memory_mib,
+            disk_mib: size.disk_mib,
+            created_at: contract.history.first().map(|transition| transition.time).unwrap_or_default(),
+            expires_at: contract.expires_at(),
+            terminal: false,
+            webrtc_tunnels: Vec::new(),
+            services: BTreeMap::new(),
+            steps: contract.history.clone(),
+            bidder: winner.map(|winner| winner.bid.bidder().clone()),
+            receipt: winner.and_then(|winner| Some(winner.receipt.as_ref()?.uri.to_string())),
+            addresses: winner.map(|winner| winner.addresses.clone()).unwrap_or_default(),
+            host_keys: winner.map(|winner| winner.host_keys.clone()).unwrap_or_default(),
+            end: contract.outcome.map(|outcome| End {
+                outcome,
+                expired: contract.has_expired(),
+                termination: winner.and_then(|winner| Some(winner.termination.as_ref()?.reason)),
+                message: String::new(),
+            }),
+            labels: BTreeMap::new(),
+        }
+    }
+
     /// Returns whether the rental has neither ended nor begun to end.
     pub fn is_active(&self) -> bool {
         self.phase <= Phase::Ready

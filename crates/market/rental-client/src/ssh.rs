@@ -5,19 +5,19 @@
 
 mod progress;
 #[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use links::{Endpoint, Stream, Ticket};
-use market::{ErrorKind, Result};
 use russh::client::{AuthResult, Config, Handle, Handler};
 use russh::keys::{Algorithm, HashAlg, PrivateKey, PrivateKeyWithHashAlg, PublicKey, PublicKeyOrCertificate};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::Rental;
+use crate::{ErrorKind, Rental, Result};
 pub use progress::{Progress, describe_end, progress_lines};
 
 /// The account that a rental's keys log in to.

@@ -1,4 +1,4 @@
-//! The address of a relay, and the names that derive from it.
+//! The address of an ingress relay, and the names that derive from it.
 
 use atproto::PublicKey;
 use serde::{Deserialize, Serialize};
@@ -53,28 +53,31 @@ impl RelayUrl {
         url.parse().expect("a subdomain consists of letters, digits and hyphens")
     }
 
-    pub(crate) fn scheme(&self) -> &str {
+    /// Returns `http` or `https`.
+    pub fn scheme(&self) -> &str {
         self.0.scheme()
     }
 
     /// Returns the host, and the port unless it is the default.
-    pub(crate) fn authority(&self) -> &str {
+    pub fn authority(&self) -> &str {
         self.0.authority()
     }
 
     /// Returns the relay's DID, which is the audience of the subscribers' tokens.
-    pub(crate) fn did(&self) -> String {
+    pub fn did(&self) -> String {
         format!("did:web:{}", self.domain())
     }
 
-    pub(crate) fn with_port(mut self, port: u16) -> Self {
+    /// Returns this URL with another port.
+    #[must_use]
+    pub fn with_port(mut self, port: u16) -> Self {
         self.0.set_port(Some(port)).expect("an HTTP URL can have a port");
         self
     }
 }
 
 /// Returns the DNS label of a subscriber.
-pub(crate) fn subdomain(key: &PublicKey) -> String {
+pub fn subdomain(key: &PublicKey) -> String {
     key.to_string().to_ascii_lowercase().replace(':', "-")
 }
 
