@@ -34,7 +34,6 @@ mod reference;
 pub(crate) mod relay;
 pub(crate) mod renting;
 pub(crate) mod replicas;
-pub(crate) mod request;
 pub(crate) mod requester;
 pub(crate) mod serve;
 mod server_settings;
@@ -45,6 +44,7 @@ pub(crate) mod store;
 mod tests;
 pub(crate) mod trust;
 pub(crate) mod vault;
+pub(crate) mod vm;
 pub(crate) mod vmm;
 
 pub(crate) use socialweb::arguments::{ClientCommand, remote, units};
@@ -97,7 +97,7 @@ pub(crate) enum Command {
     #[command(flatten)]
     Client(ClientCommand),
     /// Rent VMs on the compute market, connect to them and release them
-    Vm(Box<request::VmOptions>),
+    Vm(Box<vm::VmOptions>),
     /// Publish a local HTTP server through an ingress relay
     Expose(Box<ingress_relay::ExposeOptions>),
     /// Choose whom to rent from or to: vouches, identities and policies

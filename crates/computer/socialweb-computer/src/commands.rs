@@ -21,7 +21,6 @@ pub(crate) mod pki;
 pub(crate) mod prepare_host;
 pub(crate) mod refresh_kernel;
 pub(crate) mod relay;
-pub(crate) mod request;
 pub(crate) mod requester;
 pub(crate) mod service;
 pub(crate) mod sign_in;
@@ -29,5 +28,6 @@ pub(crate) mod status;
 pub(crate) mod store;
 pub(crate) mod trust;
 pub(crate) mod usage;
+pub(crate) mod vm;
 
-use socialweb::commands::{answers, cluster, login, requests, signals, stdio, transfer};
+use socialweb::commands::{answers, cluster, login, requests, signals, transfer};

@@ -32,7 +32,7 @@ pub fn main() -> ExitCode {
 fn run(paths: &Paths, output: Format, command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Client(command) => block_on(socialweb::commands::run(paths, output, command)),
-        Command::Vm(options) => block_on(commands::request::run(paths, output, *options)),
+        Command::Vm(options) => block_on(commands::vm::run(paths, output, *options)),
         Command::Expose(options) => block_on(commands::ingress_relay::expose(output, *options)),
         Command::Market(MarketCommand::Vouch(options)) => block_on(commands::trust::vouch(paths, output, *options)),
         Command::Market(MarketCommand::Identity(options)) => {

@@ -5,6 +5,7 @@ pub mod app;
 pub mod cluster;
 pub mod deploy;
 pub mod help;
+pub mod link;
 pub mod member;
 pub mod registry;
 pub mod remote;
@@ -13,6 +14,7 @@ pub mod secret;
 pub mod ssh_key;
 pub mod token;
 pub mod units;
+pub mod vm;
 pub mod webhook;
 pub mod workspace;
 

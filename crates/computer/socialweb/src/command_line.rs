@@ -1,5 +1,6 @@
 //! The command line of `socialweb`.
 
+use crate::arguments::vm::VmOptions;
 use crate::arguments::{ClientCommand, help};
 use crate::output::Format;
 use crate::paths::Paths;
@@ -29,6 +30,8 @@ struct CommandLine {
 enum Command {
     #[command(flatten)]
     Client(ClientCommand),
+    /// Rent VMs on the compute market, connect to them and release them
+    Vm(Box<VmOptions>),
     /// Print the version
     Version,
     /// Print a shell's completion script
@@ -48,6 +51,7 @@ pub fn main() -> ExitCode {
 fn run(CommandLine { output, command }: CommandLine) -> Result<ExitCode> {
     match command {
         Command::Client(command) => block_on(commands::run(&Paths::default(), output, command)),
+        Command::Vm(options) => block_on(commands::vm::run(output, *options)),
         Command::Version => commands::version(output),
         Command::Completion { shell } => commands::completion(shell, command_tree()),
     }

@@ -17,6 +17,7 @@ pub mod stdio;
 mod token;
 pub mod transfer;
 pub mod usage;
+pub mod vm;
 mod webhook;
 
 use crate::arguments::ClientCommand;

@@ -7,12 +7,12 @@
 use super::bidder::{BidderArguments, BidderCommand, BidderOptions, StateDirFlag};
 use super::ingress_relay::{ExposeOptions, IngressRelayOptions};
 use super::relay::RelayOptions;
-use super::request::{BackendFlags, ExistingVmCommand, NewVmOptions, QuietFlag, VmCommand, VmOptions};
 use super::service::{
     InstallOptions, RootFlag, RunServiceOptions, ServiceCommand, SwitchFlags, UninstallOptions, UnitsCommand,
     UpgradeOptions,
 };
 use super::ssh_gateway::RunGatewayCommand;
+use super::vm::{BackendFlags, ExistingVmCommand, NewVmOptions, QuietFlag, VmCommand, VmOptions};
 use super::{AdminCommand, Command, HostCommand, MachineOptions, MarketCommand, RelayCommand};
 use crate::commands::guest_image::GuestImageCommand;
 use crate::commands::refresh_kernel::KernelFlags;

@@ -7,6 +7,7 @@
 use super::{existing_file, units};
 use atproto::{AtIdentifier, Network, Url};
 use clap::Args;
+pub(super) use socialweb::arguments::remote::parse_origin;
 use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroU32;
 use std::path::PathBuf;
@@ -69,12 +70,6 @@ pub(crate) struct GatewayFlags {
     /// The age at which the OAuth tokens of idle accounts are refreshed [default: 7 days, or 12 hours without HTTPS]
     #[arg(long, value_name = "DURATION", value_parser = parse_sweep_interval)]
     pub(crate) token_refresh_interval: Option<u32>,
-}
-
-pub(super) fn parse_origin(text: &str) -> Result<Url, String> {
-    let is_origin = |url: &Url| url.as_str().strip_suffix('/') == Some(&atproto::http::origin(url));
-    let url = text.parse().ok().filter(|url: &Url| matches!(url.scheme(), "http" | "https") && is_origin(url));
-    url.ok_or_else(|| "expected a URL without a path, such as https://k8s.example.com".to_owned())
 }
 
 fn parse_https_origin(text: &str) -> Result<Url, String> {

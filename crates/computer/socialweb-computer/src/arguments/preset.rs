@@ -3,8 +3,8 @@
 use super::ServeOptions;
 use super::bidder::BidderOptions;
 use super::link::LinkArguments;
-use super::request::{BackendFlags, VmFlags};
 use super::requester::RequesterOptions;
+use super::vm::{BackendFlags, VmFlags};
 use clap::ValueEnum;
 use std::fmt::Debug;
 use std::str::FromStr;
@@ -105,10 +105,10 @@ impl BackendFlags {
     pub(crate) fn apply_preset(&mut self, vm: Option<&mut VmFlags>) -> anyhow::Result<()> {
         let Some(servers) = self.market_preset.map(MarketPreset::servers) else { return Ok(()) };
         anyhow::ensure!(self.account.is_some(), "--market-preset needs --account; a gateway has its own market");
-        servers.fill_link(&mut self.link);
+        servers.fill_link(&mut self.dial.link);
         fill_list(&mut self.relays, servers.market_relays);
         fill_list(&mut self.jetstreams, servers.jetstreams);
-        fill(&mut self.ssh.stun_server, servers.stun_server);
+        fill(&mut self.dial.ssh.stun_server, servers.stun_server);
         if let Some(vm) = vm {
             fill(&mut vm.ingress_relay, servers.ingress_relay);
         }
@@ -134,7 +134,7 @@ fn parse<T: FromStr<Err: Debug>>(value: &str) -> T {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::arguments::request::VmCommand;
+    use crate::arguments::vm::VmCommand;
     use crate::arguments::{self, Command};
 
     fn vm_flags(line: &str) -> anyhow::Result<(BackendFlags, VmFlags)> {
@@ -164,14 +164,14 @@ mod tests {
     fn a_vm_command_uses_the_preset_only_on_request_and_with_an_account() {
         let (flags, vm) =
             vm_flags("--account a.test --market-preset public --link-discovery https://own.test").unwrap();
-        assert_eq!((flags.relays.len(), flags.jetstreams.len(), flags.link.link_relay.len()), (1, 2, 4));
-        assert_eq!(flags.link.link_discovery, Some(parse("https://own.test")));
-        assert_eq!(flags.ssh.stun_server.as_deref(), Some(PUBLIC.stun_server));
+        assert_eq!((flags.relays.len(), flags.jetstreams.len(), flags.dial.link.link_relay.len()), (1, 2, 4));
+        assert_eq!(flags.dial.link.link_discovery, Some(parse("https://own.test")));
+        assert_eq!(flags.dial.ssh.stun_server.as_deref(), Some(PUBLIC.stun_server));
         assert_eq!(vm.ingress_relay, Some(parse(PUBLIC.ingress_relay)));
 
         let (flags, vm) = vm_flags("--account a.test").unwrap();
-        assert!(flags.relays.is_empty() && flags.jetstreams.is_empty() && !flags.link.is_configured());
-        assert_eq!((flags.link.link_discovery, flags.ssh.stun_server, vm.ingress_relay), (None, None, None));
+        assert!(flags.relays.is_empty() && flags.jetstreams.is_empty() && !flags.dial.link.is_configured());
+        assert_eq!((flags.dial.link.link_discovery, flags.dial.ssh.stun_server, vm.ingress_relay), (None, None, None));
         assert!(vm_flags("--market-preset public").unwrap_err().to_string().contains("needs --account"));
     }
 }

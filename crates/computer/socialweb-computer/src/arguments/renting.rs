@@ -2,7 +2,7 @@
 //!
 //! Bidders are identified by DID, the permanent ID of an AT Protocol (atproto) account.
 
-pub(super) use socialweb::arguments::renting::{parse_policy, parse_stun_server, parse_timeout};
+pub(super) use socialweb::arguments::renting::{parse_stun_server, parse_timeout};
 
 use super::preset::MarketPreset;
 use super::units;

@@ -83,7 +83,11 @@ pub(crate) fn server_config(paths: &Paths, mut flags: ServeOptions) -> Result<Co
         max_local_nodes: flags.renting.max_local_nodes,
         simulated_nodes: flags.test_simulated_nodes,
         images: images(flags.image_flags, flags.insecure_registries, flags.machines.images),
-        link: flags.link.server_options(&flags.gateway.atproto_networks, flags.link_max_connections)?,
+        link: crate::arguments::link::server_options(
+            &flags.link,
+            &flags.gateway.atproto_networks,
+            flags.link_max_connections,
+        )?,
         relays,
         ingress: ingress(flags.ingress),
         gateway: gateway(flags.gateway, &clusters),

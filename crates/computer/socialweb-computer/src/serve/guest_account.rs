@@ -4,7 +4,7 @@
 //! *agent* of the guest's owner, and the owner's gateway confirms that with an *association* record. `vm run` in
 //! the guest then rents as this account.
 
-use crate::commands::request::guest::{self, Account};
+use crate::commands::vm::guest::{self, Account};
 use crate::paths::private_directory;
 use anyhow::{Context, Result, bail};
 use atproto::{Did, HandleResolution, HttpClient, HttpOptions, Resolver, ResolverOptions};

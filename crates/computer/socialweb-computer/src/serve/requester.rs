@@ -2,10 +2,10 @@
 
 use super::config::log;
 use crate::arguments::requester::RequesterOptions;
-use crate::commands::request::files;
 use crate::paths::Paths;
 use anyhow::Result;
 use server::requester_server::{self, Config, Servers};
+use socialweb::commands::vm::files;
 use std::path::PathBuf;
 use std::process::ExitCode;
 

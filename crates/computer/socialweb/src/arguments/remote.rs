@@ -6,7 +6,7 @@
 use super::existing_file;
 use crate::remote::{GatewayUrl, LoginStore};
 use anyhow::{Context, Result};
-use atproto::AtIdentifier;
+use atproto::{AtIdentifier, Url};
 use clap::Args;
 use std::path::PathBuf;
 
@@ -72,4 +72,10 @@ pub struct LogoutOptions {
     /// Remove the saved login even if the gateway cannot end the session
     #[arg(long, help_heading = "Connection")]
     pub force: bool,
+}
+
+pub fn parse_origin(text: &str) -> Result<Url, String> {
+    let is_origin = |url: &Url| url.as_str().strip_suffix('/') == Some(&atproto::http::origin(url));
+    let url = text.parse().ok().filter(|url: &Url| matches!(url.scheme(), "http" | "https") && is_origin(url));
+    url.ok_or_else(|| "expected a URL without a path, such as https://k8s.example.com".to_owned())
 }

@@ -9,7 +9,7 @@
 //! | `oauth.json` | The session from `market sign-in` |
 //! | `client.json` | The relay and the keys of that session's client, if it is a confidential one |
 
-use crate::commands::request::Lock;
+use crate::commands::vm::Lock;
 use crate::paths::private_directory;
 use anyhow::{Context, Result, anyhow};
 use async_trait::async_trait;

@@ -3,15 +3,16 @@
 use super::link_settings::LinkSettings;
 use super::webrtc::TunnelOffer;
 use crate::account_names::Directory;
+use crate::program::PROGRAM;
 use anyhow::{Result, anyhow};
 use async_trait::async_trait;
 use atproto::Secret;
 use jiff::Timestamp;
-use rental::{Rental, Request, SecretFile};
+use rental_client::{Rental, Request, SecretFile};
 
 /// The rentals of one account. A method that takes a [`Rental`] never affects a later rental of the same name.
 #[async_trait(?Send)]
-pub(super) trait Backend {
+pub trait Backend {
     /// Starts a rental, and returns without waiting for bids.
     async fn request(&self, request: Request, secrets: Vec<SecretFile>) -> Result<Rental>;
 
@@ -31,7 +32,7 @@ pub(super) trait Backend {
     async fn set_expiry(&self, rental: &Rental, time: Timestamp) -> Result<()>;
 
     /// Requests the start of a service unless that has been done, and returns the rental's current state.
-    async fn start_service(&self, rental: &Rental, service: rental::GuestService) -> Result<Rental>;
+    async fn start_service(&self, rental: &Rental, service: rental_client::GuestService) -> Result<Rental>;
 
     /// Returns the OpenSSH private key for root.
     async fn ssh_key(&self, rental: &Rental) -> Result<Secret>;
@@ -50,7 +51,7 @@ pub(super) trait Backend {
 
     /// Returns the `vm` command with these arguments that a message suggests to the user.
     fn suggest(&self, arguments: &str) -> String {
-        format!("socialweb-computer vm {arguments}")
+        format!("{PROGRAM} vm {arguments}")
     }
 
     /// Returns the party that looks up other accounts.
@@ -76,10 +77,10 @@ impl std::fmt::Display for Refused {
 impl std::error::Error for Refused {}
 
 /// Marks an error as [`Refused`].
-pub(super) fn refused(error: anyhow::Error) -> anyhow::Error {
+pub fn refused(error: anyhow::Error) -> anyhow::Error {
     Refused(format!("{error:#}")).into()
 }
 
-pub(super) fn not_found(backend: &dyn Backend, name: &str) -> anyhow::Error {
+pub fn not_found(backend: &dyn Backend, name: &str) -> anyhow::Error {
     anyhow!("you have no VM named {name}; `{}` shows your VMs", backend.suggest("list"))
 }

@@ -2,10 +2,8 @@
 //!
 //! A service in that VM (`run guest-account`) creates an account for it, and writes the files that this module reads.
 
-use super::backend::Backend;
-use super::lifecycle;
 use super::standalone::Standalone;
-use crate::arguments::request::{BackendFlags, VmFlags};
+use crate::arguments::vm::{BackendFlags, VmFlags};
 use crate::paths::Paths;
 use anyhow::{Context, Result, ensure};
 use atproto::{Did, Secret};
@@ -14,6 +12,8 @@ use durable_files::AtomicFile;
 use rental::{GuestAccountConfig, Rental};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use socialweb::commands::vm::backend::Backend;
+use socialweb::commands::vm::lifecycle;
 use std::io::ErrorKind;
 use std::path::Path;
 use std::time::{Duration, Instant};

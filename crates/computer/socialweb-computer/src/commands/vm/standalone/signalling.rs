@@ -3,13 +3,13 @@
 //! A command writes `signals/NAME.offer`, waits for `NAME.answer`, and deletes both.
 
 use super::slot::Slot;
-use crate::commands::request::webrtc::{SIGNALLING_TIMEOUT, TunnelOffer};
 use crate::paths::private_directory;
 use anyhow::Result;
 use durable_files::{AtomicFile, Durability};
 use rental::Rentals;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use socialweb::commands::vm::webrtc::{SIGNALLING_TIMEOUT, TunnelOffer};
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -2,11 +2,12 @@
 
 use crate::account_names::{Directory, Handles};
 use crate::output::{Format, table};
+use crate::program::PROGRAM;
 use crate::remote::printable;
 use anyhow::Result;
 use jiff::Timestamp;
-use rental::ssh::describe_end;
-use rental::{Phase, Rental};
+use rental_client::ssh::describe_end;
+use rental_client::{Phase, Rental};
 
 const HEADINGS: [&str; 8] = ["NAME", "PHASE", "CPUS", "MEMORY", "AGE", "EXPIRES", "BIDDER", "DETAILS"];
 
@@ -22,7 +23,7 @@ pub(super) async fn print(
     let handles = directory.handles_for(output, &bidders.join(" ")).await;
     output.print(&rentals, || {
         if rentals.is_empty() {
-            return "No VMs. Rent one with `socialweb-computer vm run --hold`".to_owned();
+            return format!("No VMs. Rent one with `{PROGRAM} vm run --hold`");
         }
         let now = Timestamp::now();
         printable(&table(&HEADINGS, &rentals.iter().map(|rental| row(rental, now, &handles)).collect::<Vec<_>>()))

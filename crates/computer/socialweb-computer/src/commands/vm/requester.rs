@@ -1,10 +1,7 @@
 //! Rents through the requester that runs on this host. It keeps the rental, enforces its expiry and serves its secrets.
 
-use super::backend::{Backend, not_found, refused};
-use super::link_settings::LinkSettings;
-use super::webrtc::TunnelOffer;
 use crate::account_names::Directory;
-use crate::arguments::request::BackendFlags;
+use crate::arguments::vm::BackendFlags;
 use crate::paths::Paths;
 use anyhow::Result;
 use async_trait::async_trait;
@@ -12,6 +9,9 @@ use atproto::Secret;
 use jiff::Timestamp;
 use rental::{Rental, Request, SecretFile};
 use server::requester_server::{Call, Connection, Servers};
+use socialweb::commands::vm::backend::{Backend, not_found, refused};
+use socialweb::commands::vm::link_settings::LinkSettings;
+use socialweb::commands::vm::webrtc::TunnelOffer;
 use std::path::PathBuf;
 
 pub(super) struct LocalRequester {
@@ -23,7 +23,7 @@ pub(super) struct LocalRequester {
 
 impl LocalRequester {
     pub(super) async fn open(paths: &Paths, flags: &BackendFlags) -> Result<Self> {
-        let mut links = LinkSettings::from_flags(flags).map_err(refused)?;
+        let mut links = LinkSettings::from_flags(&flags.dial).map_err(refused)?;
         let state_dir = crate::commands::requester::locate(paths)?;
         let connection = Connection::open(&state_dir)?;
         let servers: Servers = connection.call(Call::Servers).await?;
@@ -60,7 +60,7 @@ impl Backend for LocalRequester {
         let rental: Option<Rental> = self.connection.call(Call::Poll { seen: Box::new(seen.clone()) }).await?;
         // A requester of a later release answers immediately if this command drops a field of the rental.
         if rental.as_ref() == Some(seen) {
-            tokio::time::sleep(super::gateway::MIN_POLL_INTERVAL).await;
+            tokio::time::sleep(socialweb::commands::vm::gateway::MIN_POLL_INTERVAL).await;
         }
         rental.ok_or_else(|| not_found(self, &seen.name))
     }

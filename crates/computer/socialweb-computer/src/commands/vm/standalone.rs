@@ -11,13 +11,8 @@ mod slot;
 
 pub(in crate::commands) use slot::Lock;
 
-use super::backend::{Backend, not_found, refused};
-use super::files;
-use super::link_settings::LinkSettings;
-use super::stdio::note;
-use super::webrtc::{SIGNALLING_TIMEOUT, TunnelOffer};
 use crate::account_names::Directory;
-use crate::arguments::request::BackendFlags;
+use crate::arguments::vm::BackendFlags;
 use crate::commands::sign_in::Sessions;
 use crate::paths::{Paths, private_directory};
 use crate::remote::printable;
@@ -29,6 +24,11 @@ use market::Repository;
 use rental::{Phase, Rental, Request, SecretFile};
 use runner::Runner;
 use slot::{NetworkSettings, Settings, Slot, Status};
+use socialweb::commands::stdio::note;
+use socialweb::commands::vm::backend::{Backend, not_found, refused};
+use socialweb::commands::vm::files;
+use socialweb::commands::vm::link_settings::LinkSettings;
+use socialweb::commands::vm::webrtc::{SIGNALLING_TIMEOUT, TunnelOffer};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -8,13 +8,13 @@ use super::plan::Plan;
 use super::session::{self, Command, Exit};
 use super::stdio::note;
 use super::tracker::Tracker;
-use crate::arguments::request::TransportFlags;
+use crate::arguments::vm::TransportFlags;
 use crate::commands::signals::Signals;
 use crate::output::Format;
 use crate::remote::printable;
 use anyhow::{Context, Result, anyhow};
-use rental::ssh::Progress;
-use rental::{Phase, Rental};
+use rental_client::ssh::Progress;
+use rental_client::{Phase, Rental};
 use std::pin::pin;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -123,8 +123,9 @@ impl<'a> Lifecycle<'a> {
             error = tracker.end() => return Err(error),
         };
         let session = async {
-            let connection =
-                rental::ssh::connect_over(rental, key.expose(), || dialer.open(rental)).await.map_err(with_hint)?;
+            let connection = rental_client::ssh::connect_over(rental, key.expose(), || dialer.open(rental))
+                .await
+                .map_err(with_hint)?;
             session::run(&connection, command).await
         };
         let end = async {
@@ -171,7 +172,7 @@ impl<'a> Lifecycle<'a> {
 }
 
 /// Releases a VM, and waits until its rental has ended.
-pub(super) async fn release(backend: &dyn Backend, rental: Rental, quiet: bool) -> Result<Rental> {
+pub async fn release(backend: &dyn Backend, rental: Rental, quiet: bool) -> Result<Rental> {
     let progress = (!quiet).then(|| Progress::after(&rental));
     let tracker = Tracker::new(backend, rental, progress);
     tracker.during(release_and_wait(backend, &tracker)).await

@@ -3,11 +3,11 @@
 use super::backend::{Backend, refused};
 use super::stdio::note;
 use super::tracker::Tracker;
-use crate::arguments::request::TransportFlags;
+use crate::arguments::vm::TransportFlags;
 use crate::output::Format;
 use anyhow::{Context, Result, anyhow, ensure};
 use data_channels::{Connection, Offer, Socket, Stream};
-use rental::{ErrorKind, Rental};
+use rental_client::{ErrorKind, Rental};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::cell::Cell;
@@ -20,18 +20,18 @@ pub(super) const SSH_PORT: u16 = 22;
 /// The time for ICE and DTLS, after the answer has arrived.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time for the requester to get the VM's key and then its answer.
-pub(super) const SIGNALLING_TIMEOUT: Duration = Duration::from_secs(130);
+pub const SIGNALLING_TIMEOUT: Duration = Duration::from_secs(130);
 
 /// An offer for one tunnel.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct TunnelOffer {
+pub struct TunnelOffer {
     /// The ID of the rental.
-    pub(super) id: String,
-    pub(super) tag: String,
-    pub(super) sdp: String,
+    pub id: String,
+    pub tag: String,
+    pub sdp: String,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) stun_server: Option<String>,
+    pub stun_server: Option<String>,
 }
 
 /// A connection to one tunnel.
@@ -79,7 +79,7 @@ impl Tunnel {
     }
 
     /// Opens a TCP connection to the tunnel's port. The stream ends at once if that port is closed.
-    pub(super) async fn open(&self) -> rental::Result<Stream> {
+    pub(super) async fn open(&self) -> rental_client::Result<Stream> {
         match self.first.take() {
             Some(stream) => Ok(stream),
             None => self.connection.open().await.map_err(|error| {

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use atproto::Secret;
 use market_protocol::cloud_config::CloudConfig;
-use rental::SecretFile;
+use rental_client::SecretFile;
 use russh::keys::PublicKey;
 use serde_yaml_ng::Value;
 use std::io::Read;
@@ -12,7 +12,7 @@ use std::path::Path;
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// Reads a file or pipe and passes its text to `parse`. An error names the flag and the file.
-pub(crate) fn read<T>(flag: &str, path: &Path, parse: impl FnOnce(&str) -> Result<T>) -> Result<T> {
+pub fn read<T>(flag: &str, path: &Path, parse: impl FnOnce(&str) -> Result<T>) -> Result<T> {
     let read_and_parse = || {
         let mut bytes = Vec::new();
         std::fs::File::open(path)?.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)?;
@@ -44,7 +44,7 @@ pub(super) fn parse_user_data(text: &str) -> Result<String> {
     Ok(text.replace("\r\n", "\n"))
 }
 
-pub(crate) fn parse_password(text: &str) -> Result<Secret> {
+pub fn parse_password(text: &str) -> Result<Secret> {
     text.lines().next().filter(|line| !line.is_empty()).map(Secret::new).context("the first line must be the password")
 }
 

@@ -4,15 +4,16 @@ use super::backend::{Backend, not_found, refused};
 use super::link_settings::LinkSettings;
 use super::webrtc::{SIGNALLING_TIMEOUT, TunnelOffer};
 use crate::account_names::Directory;
-use crate::arguments::request::BackendFlags;
+use crate::arguments::remote::RemoteFlags;
+use crate::arguments::vm::DialFlags;
 use crate::remote::Session;
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use async_trait::async_trait;
 use atproto::xrpc::{self, Call};
 use atproto::{Network, Secret};
 use http::StatusCode;
 use jiff::Timestamp;
-use rental::{Rental, Request, SecretFile};
+use rental_client::{Rental, Request, SecretFile};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::net::IpAddr;
@@ -22,23 +23,23 @@ use std::time::Duration;
 /// The time for which the gateway holds a poll. It is below the HTTP client's timeout.
 const POLL_SECONDS: u32 = 10;
 /// Limits the request rate if the gateway answers polls at once.
-pub(super) const MIN_POLL_INTERVAL: Duration = Duration::from_millis(500);
+pub const MIN_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-pub(super) struct Gateway {
+pub struct Gateway {
     session: Session,
     config_directory: PathBuf,
     links: LinkSettings,
 }
 
 impl Gateway {
-    pub(super) fn new(flags: &BackendFlags) -> Result<Self> {
-        ensure!(
-            flags.password_file.is_none() && flags.relays.is_empty() && flags.jetstreams.is_empty(),
-            "--password-file, --market-relay and --market-jetstream need --account"
-        );
-        let logins = flags.remote.config.login_store()?;
-        let login = logins.select(flags.remote.selected_gateway()?.as_ref());
-        let login = login.context("this command needs a login or --account")?;
+    pub fn new(remote: &RemoteFlags, flags: &DialFlags) -> Result<Self> {
+        let logins = remote.config.login_store()?;
+        let login = logins.select(remote.selected_gateway()?.as_ref());
+        let login = if crate::program::is_client() {
+            login?
+        } else {
+            login.context("this command needs a login or --account")?
+        };
         let mut links = LinkSettings::from_flags(flags)?;
         // A gateway on this host, such as that of `dev up`, usually has its relay here too.
         let host = login.gateway.as_url().host_str().unwrap_or_default().trim_matches(['[', ']']);
@@ -112,7 +113,7 @@ impl Backend for Gateway {
         self.procedure::<Value>("renewVm", input).await.map(drop)
     }
 
-    async fn start_service(&self, rental: &Rental, service: rental::GuestService) -> Result<Rental> {
+    async fn start_service(&self, rental: &Rental, service: rental_client::GuestService) -> Result<Rental> {
         self.procedure("startService", json!({"name": rental.name, "id": rental.id, "service": service})).await
     }
 

@@ -9,8 +9,7 @@
 //! | `release.json`, `expiry.json`, `start.json` | Any command | Orders for the process with the lock |
 //! | `signals/` | Both | WebRTC offers and their answers |
 
-use crate::arguments::request::BackendFlags;
-use crate::commands::request::link_settings::LinkSettings;
+use crate::arguments::vm::BackendFlags;
 use crate::paths::private_directory;
 use anyhow::{Context, Result, anyhow, ensure};
 use atproto::{AtIdentifier, Did, HandleResolution, HttpClient, HttpOptions, Resolver, ResolverOptions, Secret, Url};
@@ -20,6 +19,7 @@ use rental::{GuestService, Rental};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use socialweb::commands::vm::link_settings::LinkSettings;
 use std::collections::BTreeMap;
 use std::fs::{self, File, TryLockError};
 use std::io::ErrorKind;
@@ -67,8 +67,8 @@ impl NetworkSettings {
             handle_resolver: flags.handle_resolver.clone(),
             relays: flags.relays.clone(),
             jetstreams: flags.jetstreams.clone(),
-            links: LinkSettings::from_flags(flags)?,
-            stun_server: flags.ssh.stun_server.clone(),
+            links: LinkSettings::from_flags(&flags.dial)?,
+            stun_server: flags.dial.ssh.stun_server.clone(),
         })
     }
 

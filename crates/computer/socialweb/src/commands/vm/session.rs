@@ -1,21 +1,21 @@
 //! Runs a command or a shell over an SSH connection, with this process's standard input and output.
 
 use super::stdio::{self, Chunk, Output, RawMode};
-use crate::arguments::request::SessionFlags;
+use crate::arguments::vm::SessionFlags;
 use crate::commands::signals::SIGNAL_EXIT_BASE;
 use anyhow::{Context, Result, bail};
-use rental::ssh::Connection;
+use rental_client::ssh::Connection;
 use russh::client::Msg;
 use russh::{ChannelMsg, ChannelReadHalf, ChannelWriteHalf, Pty, Sig};
-use rustix::process::Signal;
 use std::convert::Infallible;
 use std::io::{ErrorKind, IsTerminal};
 use std::time::Duration;
-use tokio::signal::unix::{SignalKind, signal};
 
 /// The time between the end of a command and the end of the connection, in a VM that shuts down.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Windows has no signal for a change of the terminal's size.
+const RESIZE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The program to run in the VM.
 pub(super) struct Command {
@@ -59,7 +59,6 @@ pub(super) enum Exit {
 /// Runs the command until it exits and all of its output is written.
 pub(super) async fn run(connection: &Connection, command: &Command) -> Result<Exit> {
     let has_terminal = command.wants_terminal || (command.line.is_none() && std::io::stdin().is_terminal());
-    let mut resizes = signal(SignalKind::window_change()).context("cannot handle signals")?;
     let channel = match connection.channel_open_session().await {
         Ok(channel) => channel,
         Err(_) if connection.is_closed() => return Ok(Exit::ConnectionLost),
@@ -70,15 +69,10 @@ pub(super) async fn run(connection: &Connection, command: &Command) -> Result<Ex
         return Ok(Exit::ConnectionLost);
     }
     let _raw_mode = has_terminal.then(RawMode::enter);
-    let forward_resizes = async {
-        while has_terminal && resizes.recv().await.is_some() {
-            let (columns, rows) = stdio::window_size();
-            let _ = writer.window_change(columns, rows, 0, 0).await;
-        }
-    };
+    let resizes = async { if has_terminal { forward_resizes(&writer).await } else { Ok(()) } };
     // A failure to send means that the channel is closing, which the reader reports.
     let send = async {
-        let _ = tokio::join!(forward_input(&writer), forward_resizes);
+        let _ = tokio::join!(forward_input(&writer), resizes);
         std::future::pending::<Infallible>().await
     };
     let exit = tokio::select! {
@@ -120,6 +114,18 @@ async fn forward_input(writer: &ChannelWriteHalf<Msg>) -> Result<(), russh::Erro
     writer.eof().await
 }
 
+async fn forward_resizes(writer: &ChannelWriteHalf<Msg>) -> Result<(), russh::Error> {
+    let mut sent_size = None;
+    loop {
+        let (columns, rows) = stdio::window_size();
+        if sent_size != Some((columns, rows)) {
+            writer.window_change(columns, rows, 0, 0).await?;
+            sent_size = Some((columns, rows));
+        }
+        tokio::time::sleep(RESIZE_POLL_INTERVAL).await;
+    }
+}
+
 async fn forward_output(mut reader: ChannelReadHalf) -> Result<Exit> {
     let output = Output::new();
     // The exit status can precede the last output, so a session also needs the end of its output to be complete.
@@ -142,28 +148,30 @@ async fn forward_output(mut reader: ChannelReadHalf) -> Result<Exit> {
     }
 }
 
+/// Uses the signal numbers of Linux, which the VM runs, on every client.
 fn signal_exit_code(name: &Sig) -> u8 {
-    let signal = match name {
-        Sig::ABRT => Signal::ABORT,
-        Sig::ALRM => Signal::ALARM,
-        Sig::FPE => Signal::FPE,
-        Sig::HUP => Signal::HUP,
-        Sig::ILL => Signal::ILL,
-        Sig::INT => Signal::INT,
-        Sig::KILL => Signal::KILL,
-        Sig::PIPE => Signal::PIPE,
-        Sig::QUIT => Signal::QUIT,
-        Sig::SEGV => Signal::SEGV,
-        Sig::TERM => Signal::TERM,
-        Sig::USR1 => Signal::USR1,
-        Sig::Custom(name) if name == "USR2" => Signal::USR2,
+    let number = match name {
+        Sig::ABRT => 6,
+        Sig::ALRM => 14,
+        Sig::FPE => 8,
+        Sig::HUP => 1,
+        Sig::ILL => 4,
+        Sig::INT => 2,
+        Sig::KILL => 9,
+        Sig::PIPE => 13,
+        Sig::QUIT => 3,
+        Sig::SEGV => 11,
+        Sig::TERM => 15,
+        Sig::USR1 => 10,
+        Sig::Custom(name) if name == "USR2" => 12,
         // OpenSSH does not name the other signals.
         Sig::Custom(_) => return u8::MAX,
     };
-    SIGNAL_EXIT_BASE + signal.as_raw() as u8
+    SIGNAL_EXIT_BASE + number
 }
 
 #[cfg(test)]
+#[cfg(unix)]
 mod tests {
     use super::*;
 

@@ -3,7 +3,7 @@
 use super::backend::{Backend, refused};
 use crate::output::Format;
 use anyhow::{Result, anyhow, bail, ensure};
-use rental::{GuestService, ServiceState};
+use rental_client::{GuestService, ServiceState};
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

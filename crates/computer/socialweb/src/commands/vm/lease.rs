@@ -5,10 +5,10 @@
 
 use super::backend::Backend;
 use super::stdio::note;
-use crate::arguments::request::VmFlags;
+use crate::arguments::vm::VmFlags;
 use crate::remote::printable;
 use jiff::{SignedDuration, Timestamp};
-use rental::Rental;
+use rental_client::Rental;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;

@@ -4,12 +4,12 @@ use super::files;
 use super::lease::Terms;
 use super::webrtc::SSH_PORT;
 use crate::account_names::Directory;
-use crate::arguments::request::{Transport, TunnelFlag, TunnelTransport, VmFlags};
+use crate::arguments::vm::{Transport, TunnelFlag, TunnelTransport, VmFlags};
 use crate::output::Format;
 use anyhow::{Context, Result, ensure};
 use atproto::{AtIdentifier, Did};
 use jiff::Timestamp;
-use rental::{Request, SecretFile, Tunnel, WebRtcTunnel};
+use rental_client::{Request, SecretFile, Tunnel, WebRtcTunnel};
 use serde_json::json;
 
 pub(super) struct Plan {
@@ -37,18 +37,9 @@ impl Bidders {
 }
 
 impl Plan {
-    pub(super) fn new(flags: &VmFlags, bidders: Bidders, is_standalone: bool, transport: Transport) -> Result<Self> {
+    pub(super) fn new(flags: &VmFlags, bidders: Bidders, transport: Transport) -> Result<Self> {
         ensure!(
-            !is_standalone || flags.terminal != Some(true),
-            "--terminal needs a gateway's web console, so it cannot be used with --account"
-        );
-        let has_tunnel = |transport| flags.tunnels.iter().any(|tunnel| tunnel.transport == transport);
-        ensure!(
-            !is_standalone || !has_tunnel(TunnelTransport::IngressRelay) || flags.ingress_relay.is_some(),
-            "with --account, --tunnel needs --ingress-relay, or the form TAG:PORT:opentunnel"
-        );
-        ensure!(
-            flags.opentunnel_server.is_none() || has_tunnel(TunnelTransport::Opentunnel),
+            flags.opentunnel_server.is_none() || flags.has_tunnel(TunnelTransport::Opentunnel),
             "--opentunnel-server needs a --tunnel of the form TAG:PORT:opentunnel"
         );
         let random_name = || format!("vm-{}", data_encoding::HEXLOWER.encode(&atproto::random_bytes::<4>()));
@@ -62,10 +53,11 @@ impl Plan {
         request.policy_args = flags.policy_args.iter().cloned().collect();
         (request.bidders, request.denied_bidders) = (bidders.allowed, bidders.denied);
         request.ready_timeout_seconds = flags.ready_timeout;
-        request.terminal = flags.terminal.unwrap_or(flags.hold && !is_standalone);
+        request.terminal = flags.terminal.unwrap_or(flags.hold);
         request.allow_renting = flags.allow_renting;
         request.nested_requester = flags.nested_requester;
-        request.agent = flags.agent.as_ref().map(|command| rental::Agent::new(command, flags.agent_env_file.clone()));
+        request.agent =
+            flags.agent.as_ref().map(|command| rental_client::Agent::new(command, flags.agent_env_file.clone()));
         request.guest_tools.clone_from(&flags.guest_tools);
         request.sealed_secrets = flags.sealed_secrets;
         for TunnelFlag { tag, port, transport } in flags.tunnels.iter().cloned() {
@@ -102,7 +94,7 @@ impl Plan {
         (request.expires_at, request.labels) = (terms.expiry(now), terms.to_labels());
         // A terminal that the user has not asked for must not exclude any bidder.
         if request.terminal && flags.terminal.is_none() {
-            request.labels.insert(rental::terminal::OPTIONAL_LABEL.into(), "true".into());
+            request.labels.insert(rental_client::OPTIONAL_TERMINAL_LABEL.into(), "true".into());
         }
         request.validate()?;
         Ok(Self { request, secrets })
@@ -126,7 +118,7 @@ mod tests {
         let tunnel = TunnelFlag { tag: "ssh".into(), port: 80, transport: TunnelTransport::IngressRelay };
         let flags = VmFlags { tunnels: vec![tunnel], ..VmFlags::default() };
         let bidders = Bidders { allowed: Vec::new(), denied: Vec::new() };
-        let error = Plan::new(&flags, bidders, false, Transport::Webrtc).err().unwrap();
+        let error = Plan::new(&flags, bidders, Transport::Webrtc).err().unwrap();
         assert!(error.to_string().starts_with("--transport webrtc adds the tunnel ssh:22:webrtc"), "{error}");
     }
 }

@@ -3,7 +3,7 @@
 //! A VM's address (its *ticket*) names the relay servers that forward packets to it. The command uses those relays and
 //! no default ones. The VM chooses its ticket, so a relay at a private address must be allowed explicitly.
 
-use crate::arguments::request::BackendFlags;
+use crate::arguments::vm::DialFlags;
 use anyhow::{Context, Result};
 use atproto::{Network, Url};
 use links::{Endpoint, SecretKey, Udp};
@@ -13,17 +13,17 @@ use std::net::SocketAddr;
 /// The link flags, in a form that can be stored.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct LinkSettings {
-    pub(super) relays: Vec<Url>,
-    pub(super) relay_ca_pem: Option<String>,
-    pub(super) discovery: Option<Url>,
-    pub(super) udp: Option<SocketAddr>,
+pub struct LinkSettings {
+    pub relays: Vec<Url>,
+    pub relay_ca_pem: Option<String>,
+    pub discovery: Option<Url>,
+    pub udp: Option<SocketAddr>,
     /// Private networks that may be dialed, in CIDR notation.
-    pub(super) allowed_networks: Vec<String>,
+    pub allowed_networks: Vec<String>,
 }
 
 impl LinkSettings {
-    pub(super) fn from_flags(flags: &BackendFlags) -> Result<Self> {
+    pub fn from_flags(flags: &DialFlags) -> Result<Self> {
         let options = flags.link.options(&flags.allowed_networks)?;
         Ok(Self {
             relays: options.relays.into_iter().map(Url::from).collect(),
@@ -34,11 +34,11 @@ impl LinkSettings {
         })
     }
 
-    pub(super) fn networks(&self) -> Result<Vec<Network>> {
+    pub fn networks(&self) -> Result<Vec<Network>> {
         self.allowed_networks.iter().map(|text| Ok(text.parse()?)).collect()
     }
 
-    pub(super) fn options(&self) -> Result<links::Options> {
+    pub fn options(&self) -> Result<links::Options> {
         Ok(links::Options {
             relays: self.relays.iter().cloned().map(Into::into).collect(),
             relay_ca_pem: self.relay_ca_pem.clone(),
@@ -50,13 +50,13 @@ impl LinkSettings {
     }
 
     /// Binds an endpoint with a new key.
-    pub(super) async fn bind(&self) -> Result<Endpoint> {
+    pub async fn bind(&self) -> Result<Endpoint> {
         Endpoint::bind(SecretKey::generate(), self.options()?).await.context("cannot start the link endpoint")
     }
 }
 
 /// Adds the flag that fixes a failure to dial a VM, if there is one.
-pub(super) fn with_hint(error: rental::Error) -> anyhow::Error {
+pub(super) fn with_hint(error: rental_client::Error) -> anyhow::Error {
     let is_forbidden_address = error.message.contains(&links::Error::Forbidden(String::new()).to_string());
     if is_forbidden_address {
         anyhow::anyhow!("{error}. If you trust that relay, pass it with --link-relay")

@@ -7,13 +7,13 @@ use super::session::join_quoted;
 use super::stdio::{self, CHUNK_BYTES, Chunk, Output};
 use super::tracker::Tracker;
 use crate::arguments::remote::ConfigFlag;
-use crate::arguments::request::{Transport, TransportFlags};
+use crate::arguments::vm::{Transport, TransportFlags};
 use crate::output::Format;
 use crate::paths::private_directory;
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use durable_files::{AtomicFile, Durability};
-use rental::Rental;
+use rental_client::Rental;
 use serde_json::json;
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
@@ -134,11 +134,13 @@ pub(super) async fn print_config(
         .write_if_changed(backend.ssh_key(&rental).await?.expose())?;
     AtomicFile::new(&known_hosts_file)
         .durability(Durability::Content)
-        .write_if_changed(rental::ssh::known_hosts(&rental, name)?)?;
+        .write_if_changed(rental_client::ssh::known_hosts(&rental, name)?)?;
 
     let program = std::env::current_exe().context("cannot find this program")?;
-    // The alias also works if the program is replaced with an earlier release.
-    let mut words = vec![program.display().to_string(), "run".into(), "request".into(), "proxy".into(), name.into()];
+    // The alias also works if `socialweb-computer` is replaced with an earlier release.
+    let command = if crate::program::is_client() { "vm proxy" } else { "run request proxy" };
+    let mut words = vec![program.display().to_string()];
+    words.extend(command.split(' ').chain([name]).map(String::from));
     words.extend(backend.flags());
     if flags.transport == Transport::Webrtc {
         super::webrtc::ssh_tag(&rental)?;
@@ -158,10 +160,10 @@ pub(super) async fn print_config(
             words.push(format!("--link-relay-ca={}", file.display()));
         }
     }
-    let proxy_command = join_quoted(&words);
+    let proxy_command = if cfg!(windows) { join_for_windows(&words)? } else { join_quoted(&words) };
     let config = render_config(name, &identity_file, &known_hosts_file, &proxy_command)?;
     let fields = json!({
-        "host": name, "user": rental::ssh::USER, "identityFile": identity_file, "knownHostsFile": known_hosts_file,
+        "host": name, "user": rental_client::ssh::USER, "identityFile": identity_file, "knownHostsFile": known_hosts_file,
         "proxyCommand": proxy_command, "config": config,
     });
     output.print(&fields, || config)
@@ -170,7 +172,8 @@ pub(super) async fn print_config(
 fn render_config(name: &str, identity_file: &Path, known_hosts_file: &Path, proxy_command: &str) -> Result<String> {
     ensure!(!proxy_command.contains(char::is_control), "OpenSSH cannot use a path with control characters");
     let proxy_command = proxy_command.replace('%', "%%");
-    let (user, identity_file, known_hosts_file) = (rental::ssh::USER, quote(identity_file)?, quote(known_hosts_file)?);
+    let (user, identity_file, known_hosts_file) =
+        (rental_client::ssh::USER, quote(identity_file)?, quote(known_hosts_file)?);
     Ok(format!(
         "Host {name}
   User {user}
@@ -191,8 +194,35 @@ fn render_config(name: &str, identity_file: &Path, known_hosts_file: &Path, prox
 fn quote(path: &Path) -> Result<String> {
     match path.to_str() {
         Some(text) if !text.contains("${") && !text.contains(char::is_control) => {
-            Ok(format!("\"{}\"", text.replace('\\', r"\\").replace('"', "\\\"").replace('%', "%%")))
+            let backslash = if cfg!(windows) { "/" } else { r"\\" };
+            Ok(format!("\"{}\"", text.replace('\\', backslash).replace('"', "\\\"").replace('%', "%%")))
         }
         _ => bail!("OpenSSH cannot use the path {}; pass another directory with --config", path.display()),
+    }
+}
+
+/// Returns a `ProxyCommand` for Windows. Microsoft's OpenSSH starts it without a POSIX shell, and that of Git for
+/// Windows with one. Both accept double quotes, and paths with forward slashes.
+fn join_for_windows(words: &[String]) -> Result<String> {
+    let quote_word = |word: &String| {
+        ensure!(
+            !word.contains(['"', '$', '`']),
+            "OpenSSH cannot use {word}; choose a path or URL without quotes, dollar signs and backticks"
+        );
+        Ok(format!("\"{}\"", word.replace('\\', "/")))
+    };
+    Ok(words.iter().map(quote_word).collect::<Result<Vec<_>>>()?.join(" "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_windows_proxy_command_has_double_quotes_and_forward_slashes() {
+        let words = [r"C:\Program Files\socialweb.exe", r"--config=C:\Users\O'Neil\"].map(String::from);
+        let expected = r#""C:/Program Files/socialweb.exe" "--config=C:/Users/O'Neil/""#;
+        assert_eq!(join_for_windows(&words).unwrap(), expected);
+        assert!(join_for_windows(&["$(date)".into()]).unwrap_err().to_string().contains("dollar signs"));
     }
 }

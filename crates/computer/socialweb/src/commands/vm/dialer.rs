@@ -2,10 +2,10 @@
 
 use super::backend::Backend;
 use super::webrtc::Tunnel;
-use crate::arguments::request::{Transport, TransportFlags};
+use crate::arguments::vm::{Transport, TransportFlags};
 use anyhow::Result;
 use links::Endpoint;
-use rental::Rental;
+use rental_client::Rental;
 
 pub(super) type Stream = Box<dyn transport::tcp::Stream>;
 
@@ -23,9 +23,9 @@ impl Dialer {
         })
     }
 
-    pub(super) async fn open(&self, rental: &Rental) -> rental::Result<Stream> {
+    pub(super) async fn open(&self, rental: &Rental) -> rental_client::Result<Stream> {
         Ok(match self {
-            Self::Link(endpoint) => Box::new(rental::ssh::open_stream(endpoint, rental).await?),
+            Self::Link(endpoint) => Box::new(rental_client::ssh::open_stream(endpoint, rental).await?),
             Self::WebRtc(tunnel) => Box::new(tunnel.open().await?),
         })
     }

@@ -1,12 +1,7 @@
 //! Arguments of the `vm` commands, which rent plain VMs from other hosts (*bidders*) on the compute market.
-//!
-//! By default the *gateway* that the user is logged in to rents the VM. With `--account`, the command rents it
-//! directly as that AT Protocol (atproto) account. An account's permanent ID is its DID.
 
-use super::gateway::parse_origin;
 use super::link::LinkArguments;
-use super::preset::MarketPreset;
-use super::remote::RemoteFlags;
+use super::remote::{RemoteFlags, parse_origin};
 use super::renting::{parse_policy, parse_stun_server};
 use super::units;
 use atproto::{AtIdentifier, Network, Url};
@@ -21,20 +16,22 @@ pub(crate) struct VmOptions {
     #[command(flatten)]
     pub(crate) progress: QuietFlag,
     #[command(flatten)]
-    pub(crate) backend: BackendFlags,
+    pub(crate) remote: RemoteFlags,
+    #[command(flatten)]
+    pub(crate) dial: DialFlags,
     #[command(subcommand)]
     pub(crate) command: VmCommand,
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct QuietFlag {
+pub struct QuietFlag {
     /// Do not show progress
     #[arg(short, long, global = true, help_heading = "Output")]
-    pub(crate) quiet: bool,
+    pub quiet: bool,
 }
 
 #[derive(Subcommand, Debug)]
-pub(crate) enum VmCommand {
+pub enum VmCommand {
     /// Rent a VM on the compute market, run a command or shell in it, and release it
     Run(Box<NewVmOptions>),
     #[command(flatten)]
@@ -42,9 +39,9 @@ pub(crate) enum VmCommand {
 }
 
 #[derive(Args, Debug, Default, PartialEq)]
-pub(crate) struct NewVmOptions {
+pub struct NewVmOptions {
     #[command(flatten)]
-    pub(crate) vm: VmFlags,
+    pub vm: VmFlags,
     #[command(flatten)]
     pub(crate) session: SessionFlags,
 }
@@ -52,7 +49,7 @@ pub(crate) struct NewVmOptions {
 /// Describes a new VM.
 #[derive(Args, Debug, Default, PartialEq)]
 #[command(next_help_heading = "New VM")]
-pub(crate) struct VmFlags {
+pub struct VmFlags {
     /// The name of the VM, a DNS label [default: a random name]
     #[arg(long, value_name = "NAME", value_parser = parse_name)]
     pub(crate) name: Option<String>,
@@ -67,7 +64,7 @@ pub(crate) struct VmFlags {
     pub(crate) lease: Option<u32>,
     /// CPU architecture, amd64 or arm64 [default: amd64]
     #[arg(long, value_name = "ARCH")]
-    pub(crate) architecture: Option<compute_api::Architecture>,
+    pub(crate) architecture: Option<node_api::Architecture>,
     /// Number of virtual CPUs [default: 1]
     #[arg(long, value_name = "N")]
     pub(crate) cpus: Option<u32>,
@@ -79,7 +76,7 @@ pub(crate) struct VmFlags {
     pub(crate) disk: Option<String>,
     /// An image to boot instead of the bidder's own: the URL of its directory, and the digest of its image.json
     #[arg(long, value_name = "URL#SHA256", value_parser = parse_image)]
-    pub(crate) image: Option<rental::Image>,
+    pub(crate) image: Option<rental_client::Image>,
     /// A cloud-config file. It is published permanently, so it must not contain secrets
     #[arg(long, value_name = "FILE")]
     pub(crate) user_data: Option<PathBuf>,
@@ -97,7 +94,7 @@ pub(crate) struct VmFlags {
     pub(crate) tunnels: Vec<TunnelFlag>,
     /// The ingress relay that serves the URLs of --tunnel [default: the gateway's]
     #[arg(long, value_name = "URL", value_parser = parse_origin, requires = "tunnels")]
-    pub(crate) ingress_relay: Option<Url>,
+    pub ingress_relay: Option<Url>,
     /// The server for `--tunnel TAG:PORT:opentunnel` [default: opentunnel.xyz]
     #[arg(long, value_name = "URL", value_parser = parse_origin, requires = "tunnels")]
     pub(crate) opentunnel_server: Option<Url>,
@@ -109,13 +106,13 @@ pub(crate) struct VmFlags {
     pub(crate) policy_args: Vec<(String, String)>,
     /// Rent only from these bidders, given as handles or DIDs
     #[arg(long = "bidder", value_name = "ACCOUNT", value_delimiter = ',', value_parser = AtIdentifier::from_input, help_heading = "Compute market")]
-    pub(crate) bidders: Vec<AtIdentifier>,
+    pub bidders: Vec<AtIdentifier>,
     /// Never rent from these bidders
     #[arg(long = "deny-bidder", value_name = "ACCOUNT", value_delimiter = ',', value_parser = AtIdentifier::from_input, help_heading = "Compute market")]
     pub(crate) denied_bidders: Vec<AtIdentifier>,
     /// Serve a terminal in the gateway's web console [default: true with --hold on a gateway]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    pub(crate) terminal: Option<bool>,
+    pub terminal: Option<bool>,
     /// Let the VM rent further VMs as your agent until it expires. They are released with it
     #[arg(long, requires = "expires_in")]
     pub(crate) allow_renting: bool,
@@ -139,6 +136,17 @@ pub(crate) struct VmFlags {
     pub(crate) dry_run: bool,
 }
 
+impl VmFlags {
+    pub(crate) fn has_tunnel(&self, transport: TunnelTransport) -> bool {
+        self.tunnels.iter().any(|tunnel| tunnel.transport == transport)
+    }
+
+    /// Returns whether a tunnel relies on the requester's own ingress relay.
+    pub fn needs_default_relay(&self) -> bool {
+        self.has_tunnel(TunnelTransport::IngressRelay) && self.ingress_relay.is_none()
+    }
+}
+
 /// A value of `--tunnel`.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct TunnelFlag {
@@ -156,13 +164,13 @@ pub(crate) enum TunnelTransport {
 
 /// Selects the way in which the command reaches a VM.
 #[derive(Args, Debug, Default)]
-pub(crate) struct TransportFlags {
+pub struct TransportFlags {
     /// The transport of SSH. With webrtc, a new VM gets a WebRTC tunnel to port 22
     #[arg(long, global = true, value_enum, default_value_t, help_heading = "Connection")]
     pub(crate) transport: Transport,
     /// The STUN server at which this computer and the VM learn their public addresses for WebRTC [default: the gateway's]
     #[arg(long, global = true, value_name = "HOST:PORT", value_parser = parse_stun_server, help_heading = "Connection")]
-    pub(crate) stun_server: Option<String>,
+    pub stun_server: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, ValueEnum)]
@@ -174,7 +182,7 @@ pub(crate) enum Transport {
 
 /// Selects the command to run in a VM.
 #[derive(Args, Debug, Default, PartialEq)]
-pub(crate) struct SessionFlags {
+pub struct SessionFlags {
     /// A shell command to run as root [default: an interactive shell]
     #[arg(long, value_name = "COMMAND", conflicts_with = "words", help_heading = "Session")]
     pub(crate) exec: Option<String>,
@@ -186,55 +194,27 @@ pub(crate) struct SessionFlags {
     pub(crate) words: Vec<String>,
 }
 
-/// Selects the party that rents, and the networks through which VMs are reached.
+/// Selects the networks through which VMs are reached.
 #[derive(Args, Debug)]
 #[command(
     next_help_heading = "Connection",
-    mut_arg("link_relay", |flag| flag.global(true).help(
-        "A link relay to trust even if its address is private. With --account, VMs fetch their secrets through it"
-    )),
+    mut_arg("link_relay", |flag| flag.global(true).help("A link relay to trust even if its address is private")),
     mut_arg("link_relay_ca", |flag| flag.global(true).help("PEM certificate of a private CA that signed the relay's certificate")),
     mut_arg("link_udp", |flag| flag.global(true)),
     mut_arg("link_discovery", |flag| flag.global(true)),
 )]
-pub(crate) struct BackendFlags {
-    #[command(flatten)]
-    pub(crate) remote: RemoteFlags,
-    /// Rent through the requester on this host, from `requester run` or `service install requester`
-    #[arg(long, global = true, conflicts_with_all = ["gateway", "account", "password_file", "relays", "jetstreams", "market_preset"])]
-    pub(crate) requester: bool,
-    /// Rent as this handle or DID, without a gateway [default: the account of `login`]
-    #[arg(long, global = true, value_name = "ACCOUNT", value_parser = AtIdentifier::from_input, conflicts_with = "gateway")]
-    pub(crate) account: Option<AtIdentifier>,
-    /// With --account: a file with its password or an app password [default: the session of `market sign-in`]
-    #[arg(long, global = true, value_name = "FILE")]
-    pub(crate) password_file: Option<PathBuf>,
-    /// With --account: use the relays, streams and discovery of this market, unless a flag sets them
-    #[arg(long, global = true, value_name = "NAME")]
-    pub(crate) market_preset: Option<MarketPreset>,
-    /// With --account: an AT Protocol relay that lists bidders and streams their records
-    #[arg(long = "market-relay", global = true, value_name = "URL", value_parser = parse_origin)]
-    pub(crate) relays: Vec<Url>,
-    /// With --account: a Jetstream server to stream records from, instead of the relays
-    #[arg(long = "market-jetstream", global = true, value_name = "URL")]
-    pub(crate) jetstreams: Vec<Url>,
-    /// With --account: the PLC directory that resolves did:plc
-    #[arg(long, global = true, value_name = "URL", default_value = "https://plc.directory", value_parser = parse_origin)]
-    pub(crate) plc_url: Url,
-    /// With --account: a PDS that resolves handles [default: DNS and HTTPS]
-    #[arg(long, global = true, value_name = "URL", value_parser = parse_origin)]
-    pub(crate) handle_resolver: Option<Url>,
-    /// A private network that atproto servers and the link relays of VMs may be in
+pub struct DialFlags {
+    /// A private network that VMs and their link relays may be in
     #[arg(long = "atproto-allow-network", global = true, value_name = "CIDR")]
     pub(crate) allowed_networks: Vec<Network>,
     #[command(flatten)]
-    pub(crate) ssh: TransportFlags,
+    pub ssh: TransportFlags,
     #[command(flatten)]
-    pub(crate) link: LinkArguments,
+    pub link: LinkArguments,
 }
 
 #[derive(Subcommand, Debug)]
-pub(crate) enum ExistingVmCommand {
+pub enum ExistingVmCommand {
     /// List your VMs
     List {
         /// Include the VMs that ended in the last day
@@ -288,7 +268,7 @@ pub(crate) enum ExistingVmCommand {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct VmName {
+pub struct VmName {
     /// The name of the VM
     #[arg(value_name = "NAME", value_parser = parse_name)]
     pub(crate) name: String,
@@ -310,9 +290,9 @@ fn parse_lease(text: &str) -> Result<u32, String> {
     seconds.ok_or_else(|| "must be from 10s to 24h".to_owned())
 }
 
-fn parse_image(text: &str) -> Result<rental::Image, &'static str> {
+fn parse_image(text: &str) -> Result<rental_client::Image, &'static str> {
     let (url, digest) = text.rsplit_once(['#', '@']).ok_or("append # and the manifest's SHA-256 digest to the URL")?;
-    Ok(rental::Image { url: url.to_owned(), sha256: digest.trim_start_matches("sha256:").to_ascii_lowercase() })
+    Ok(rental_client::Image { url: url.to_owned(), sha256: digest.trim_start_matches("sha256:").to_ascii_lowercase() })
 }
 
 fn parse_tunnel(text: &str) -> Result<TunnelFlag, String> {
