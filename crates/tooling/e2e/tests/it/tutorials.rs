@@ -7,7 +7,7 @@ use e2e::idunn::{Host, Programs};
 use e2e::{Artifacts, Cli, TestEnv};
 use std::fs;
 use std::os::unix::fs::symlink;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 const GETTING_STARTED: &str = include_str!("../../../../../docs/tutorials/getting-started.md");
@@ -17,24 +17,49 @@ const IDUNN: &str = include_str!("../../../../../docs/idunn/README.md");
 const SCRIPT_TIMEOUT: &str = "600s";
 /// Stops a tutorial's background server if a command fails. The server may exit before it is killed.
 const CLEANUP_TRAP: &str = "trap 'jobs -pr | xargs -r kill -KILL || true; wait' EXIT";
+/// Imports the archive of [`create_nginx_archive`], so that the server contacts no registry.
+const IMPORT_NGINX: &str = "socialweb-computer admin image import nginx.tar --name nginx:1.27";
 
 /// Returns a page's fenced code blocks in one language.
 pub(crate) fn code_blocks<'a>(page: &'a str, language: &'a str) -> impl Iterator<Item = &'a str> {
     page.split("```").skip(1).step_by(2).filter_map(move |block| block.strip_prefix(language)?.strip_prefix('\n'))
 }
 
-/// Lays `directory` out like a checkout after `cargo xtask artifacts`.
-fn create_checkout(directory: &Path, artifacts: &Artifacts) -> Result<()> {
-    let bin_dir = directory.join("target/bin");
+/// Installs the programs below `directory`, and returns a value of `PATH` that selects them.
+fn install_programs(directory: &Path, artifacts: &Artifacts) -> Result<PathBuf> {
+    let bin_dir = directory.join("bin");
     fs::create_dir_all(&bin_dir)?;
-    for file in [&artifacts.program, &artifacts.agent, &artifacts.image, &artifacts.kubectl] {
+    for file in [&artifacts.program, &artifacts.agent, &artifacts.kubectl] {
         // A symbolic link would not work, because the program looks for the agent next to its resolved path.
         let copy = bin_dir.join(file.file_name().context("an artifact has no file name")?);
         fs::hard_link(file, &copy).or_else(|_| fs::copy(file, &copy).map(drop))?;
     }
-    symlink(concat!(env!("CARGO_MANIFEST_DIR"), "/../../../examples"), directory.join("examples"))?;
-    // `TestEnv` prints this log after a failure.
-    Ok(symlink(directory.join("serve.log"), directory.join("target/serve.log"))?)
+    // `deploy` would prefer an image of this host's container engines.
+    for engine in ["docker", "podman"] {
+        symlink("/bin/false", bin_dir.join(engine))?;
+    }
+    Ok(format!("{}:{}", bin_dir.display(), std::env::var("PATH")?).into())
+}
+
+/// Writes `nginx.tar`, an image of busybox's web server with the document root and the page title of nginx.
+fn create_nginx_archive(directory: &Path) -> Result<()> {
+    let content = tempfile::tempdir()?;
+    let document_root = content.path().join("usr/share/nginx/html");
+    fs::create_dir_all(&document_root)?;
+    fs::write(document_root.join("index.html"), "<title>Welcome to nginx!</title>\n")?;
+    let status = Command::new("tar").args(["-cf", "layer.tar", "usr"]).current_dir(content.path()).status()?;
+    ensure!(status.success(), "tar failed ({status})");
+    let script = "trap exit TERM; httpd -f -h /usr/share/nginx/html & wait";
+    let archive = e2e::archive_with_layer(directory, script, &content.path().join("layer.tar"))?;
+    Ok(fs::rename(archive, directory.join("nginx.tar"))?)
+}
+
+/// Inserts `commands` before the page's `deploy` command.
+fn before_deploy(page: &str, commands: &str) -> Result<String> {
+    let position =
+        page.find("URL=$(socialweb-computer deploy nginx:1.27 ").context("the page does not deploy nginx")?;
+    let (before, after) = page.split_at(position);
+    Ok(format!("{before}{commands}\n{after}"))
 }
 
 /// Runs the commands of `page` in `directory`, with the additional environment `variables`, and checks their output.
@@ -47,6 +72,7 @@ fn follow(page: &str, directory: &Path, variables: &[(&str, &Path)]) -> Result<(
         shell.env_remove(name);
     }
     shell.env("KUBECONFIG", "/dev/null").env("KUBECACHEDIR", directory.join("kubectl-cache"));
+    shell.env("no_proxy", "*");
     let output = shell.envs(variables.iter().copied()).output()?;
     let (stdout, trace) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     ensure!(output.status.success(), "the script failed ({}):\n{stdout}\n{trace}", output.status);
@@ -66,28 +92,28 @@ fn check_output(page: &str, stdout: &str) -> Result<()> {
     Ok(())
 }
 
-#[test]
-fn the_quick_start_of_the_readme_ends_at_a_url() -> Result<()> {
+/// Follows a page that starts its own server and deploys nginx. `TestEnv` only cleans up, and prints `serve.log` after a failure.
+fn follow_with_local_server(page: &str) -> Result<()> {
     let artifacts = Artifacts::from_environment()?;
     let env = TestEnv::without_server(artifacts.clone(), &["--no-prepare"])?;
     let state_dir = env.directory().join("state");
-    create_checkout(env.directory(), &artifacts)?;
-    // The tests reach no registry, so a web server with the same name and page title takes the place of nginx.
-    let script = "echo '<title>Welcome to nginx!</title>' > /index.html; trap exit TERM; httpd -f -h / & wait";
-    let archive = e2e::archive_with_script(env.directory(), script)?;
-    env.run(&["admin", "image", "import", archive.to_str().context("invalid path")?, "--name", "nginx:1.27"])?;
-
-    let section = README.split("\n## ").find(|section| section.starts_with("Quick start")).context("no quick start")?;
-    // The server gets a free port, and more time to start than `deploy` allows on a busy host.
-    let wait = "until socialweb-computer admin status; do kill -0 $!; sleep 1; done";
-    let page = section.replace("127.0.0.1:8080 &", &format!("127.0.0.1:0 2> target/serve.log &\n{wait}"));
-    let path = format!("{}:{}", env.directory().join("target/bin").display(), std::env::var("PATH")?);
-    let variables = [("SOCIALWEB_STATE", &*state_dir), ("PATH", Path::new(&path)), ("no_proxy", Path::new("*"))];
-    follow(&page, env.directory(), &variables)?;
+    fs::remove_dir_all(&state_dir)?;
+    let path = install_programs(env.directory(), &artifacts)?;
+    create_nginx_archive(env.directory())?;
+    let page = before_deploy(page, IMPORT_NGINX)?.replace("127.0.0.1:8080", "127.0.0.1:0");
+    follow(&page, env.directory(), &[("SOCIALWEB_STATE", &state_dir), ("PATH", &path)])?;
 
     env.start()?;
-    ensure!(env.run(&["cluster", "list"])? == "no clusters\n", "the quick start did not delete its cluster");
+    ensure!(env.run(&["cluster", "list"])? == "no clusters\n", "the page did not delete its cluster");
     env.teardown()
+}
+
+#[test]
+fn the_quick_start_of_the_readme_ends_at_a_url() -> Result<()> {
+    let section = README.split("\n## ").find(|section| section.starts_with("Quick start")).context("no quick start")?;
+    // The server gets more time to start than `deploy` allows on a busy host.
+    let page = before_deploy(section, "until socialweb-computer admin status; do kill -0 $!; sleep 1; done")?;
+    follow_with_local_server(&page.replace(" &\n", " 2> serve.log &\n"))
 }
 
 #[test]
@@ -114,28 +140,23 @@ mod long {
 
     #[test]
     fn getting_started_prints_the_documented_output() -> Result<()> {
-        // The tutorial starts its own server, which picks a free port in a new state directory. `TestEnv` only cleans
-        // up.
-        let artifacts = Artifacts::from_environment()?;
-        let env = TestEnv::without_server(artifacts.clone(), &["--no-prepare"])?;
-        let state_dir = env.directory().join("state");
-        fs::remove_dir_all(&state_dir)?;
-        create_checkout(env.directory(), &artifacts)?;
-        follow(GETTING_STARTED, env.directory(), &[("SOCIALWEB_STATE", &state_dir)])?;
-
-        // Starting fails if the tutorial has left its server running.
-        env.start()?;
-        ensure!(env.run(&["cluster", "list"])? == "no clusters\n", "the tutorial did not delete its cluster");
-        env.teardown()
+        follow_with_local_server(GETTING_STARTED)
     }
 
     #[test]
     fn rented_node_prints_the_documented_output() -> Result<()> {
         let artifacts = Artifacts::from_environment()?;
         let cli = Cli::new(artifacts.clone())?;
-        create_checkout(cli.home(), &artifacts)?;
-        let (state_home, config_home) = (cli.home().join("state"), cli.home().join("config"));
-        follow(RENTED_NODE, cli.home(), &[("XDG_STATE_HOME", &state_home), ("XDG_CONFIG_HOME", &config_home)])?;
+        let path = install_programs(cli.home(), &artifacts)?;
+        create_nginx_archive(cli.home())?;
+        let page = before_deploy(RENTED_NODE, &format!("{IMPORT_NGINX} --state \"$SOCIALWEB_DEV_STATE\""))?;
+        let state_home = cli.home().join("state");
+        let config_home = cli.home().join("config");
+        follow(
+            &page,
+            cli.home(),
+            &[("XDG_STATE_HOME", &state_home), ("XDG_CONFIG_HOME", &config_home), ("PATH", &path)],
+        )?;
 
         ensure!(cli.run("dev status")?.status.code() == Some(3), "the tutorial did not stop the environment");
         ensure!(cli.dev_machines()?.is_empty(), "the tutorial left a VM");
