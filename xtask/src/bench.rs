@@ -1,4 +1,4 @@
-//! `cargo xtask bench`: runs the benchmarks of `docs/reference/performance.md`.
+//! `cargo xtask bench`: runs the benchmarks of `docs/internals/benchmarks.md`.
 
 mod headline;
 mod parts;

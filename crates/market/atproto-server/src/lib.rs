@@ -1,6 +1,6 @@
 //! An embedded AT Protocol network for development and tests: a PLC directory, a PDS and an AT Protocol relay.
 //!
-//! [`LocalNetwork`] runs all three on one [`store::Store`]. See `docs/guides/local-network.md` for methods and limits,
+//! [`LocalNetwork`] runs all three on one [`store::Store`]. See `docs/reference/atproto-server.md` for their methods,
 //! and `docs/glossary.md` for the terms. [`MarketRelay`] runs only the relay, for the accounts of other PDSes.
 
 mod db;

@@ -1,4 +1,4 @@
-//! The benchmarks of `docs/reference/performance.md`. They run `socialweb-computer` as a child process.
+//! The benchmarks of `docs/internals/benchmarks.md`. They run `socialweb-computer` as a child process.
 
 mod api;
 mod costs;

@@ -1,4 +1,4 @@
-//! Enforces the allocation budgets of `docs/reference/performance.md`.
+//! Enforces the allocation budgets of API requests.
 
 use super::*;
 

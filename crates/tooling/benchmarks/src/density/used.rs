@@ -11,6 +11,7 @@ use controller_runtime::{ApiKind, Client, ListOptions};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::{Value, json};
 use std::ops::Range;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -45,6 +46,8 @@ pub(crate) async fn run(
         let used_kib = anonymous_kib(&server)?;
         let per_cluster = (used_kib - baseline_kib) / (count - 1) as f64;
         println!("{count} used idle clusters: {usage}; {used_kib} KiB anonymous, {per_cluster:.1} KiB per cluster");
+        let disk_per_cluster = store_kib(state_dir.path())? / count as f64;
+        println!("{count} used idle clusters: {disk_per_cluster:.0} KiB of the store's data file per cluster");
         previous_count = count;
     }
 
@@ -130,4 +133,11 @@ async fn time_wake(client: &Client) -> Result<Duration> {
 /// The server's resident memory without the pages of its executable, which the kernel may drop at any time.
 fn anonymous_kib(server: &Server) -> Result<f64> {
     Ok(memory_kib(server.id(), "RssAnon")? as f64)
+}
+
+/// The disk space of the store's data file, which can be sparse.
+fn store_kib(state_dir: &Path) -> Result<f64> {
+    let file = state_dir.join("store/store.redb");
+    let metadata = file.metadata().with_context(|| format!("cannot read the size of {}", file.display()))?;
+    Ok(metadata.blocks() as f64 * 512.0 / 1024.0)
 }
