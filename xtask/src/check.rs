@@ -1,7 +1,7 @@
 //! `cargo xtask check`: static checks of the workspace.
 
 use crate::step::{cache_directory, cargo, read_output, run_step, workspace_root};
-use crate::{conda, cross, features, host, layers, links};
+use crate::{conda, cross, features, host, layers, links, manual};
 use anyhow::{Context, Result};
 use std::path::PathBuf;
 use std::process::Command;
@@ -79,6 +79,8 @@ pub(crate) fn check_sources() -> Result<()> {
     features::check()?;
     eprintln!("==> Markdown links");
     links::check(&workspace_root())?;
+    eprintln!("==> length of the manual");
+    manual::check_length(&workspace_root())?;
     check_dependencies()
 }
 

@@ -53,7 +53,7 @@ fn heading_anchors(text: &str) -> Vec<String> {
 }
 
 /// Lists Markdown files recursively, skipping hidden directories, npm packages and build output.
-fn markdown_files(directory: &Path) -> Result<Vec<PathBuf>> {
+pub(crate) fn markdown_files(directory: &Path) -> Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(directory).with_context(|| format!("cannot list {}", directory.display()))? {
         let entry = entry?;
@@ -79,7 +79,7 @@ fn is_markdown(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "md")
 }
 
-fn read_file(file: &Path) -> Result<String> {
+pub(crate) fn read_file(file: &Path) -> Result<String> {
     fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))
 }
 

@@ -18,6 +18,7 @@ mod interop;
 mod kvm;
 mod layers;
 mod links;
+mod manual;
 mod shared_target;
 mod soak;
 mod step;
@@ -37,7 +38,7 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Check formatting, layers, features, Markdown links, dependencies, clippy and rustdoc; warnings are errors
+    /// Check formatting, layers, features, the manual, dependencies, clippy and rustdoc; warnings are errors
     Check,
     /// Install prerequisites, then run the checks and the short tests, all tests, or those that match a filter
     Test(test::Options),
@@ -49,7 +50,7 @@ enum Command {
     Soak(soak::Options),
     /// Install prerequisites, then scale a cluster from zero nodes to a running Pod and back
     Demo(demo::Options),
-    /// Run a benchmark of docs/reference/performance.md
+    /// Run a benchmark of docs/internals/benchmarks.md
     Bench(bench::Options),
     /// Fuzz the parsers of untrusted input, with coverage guidance
     Fuzz(fuzz::Options),
