@@ -2,6 +2,7 @@
 //!
 //! Bidders evaluate workflows that requesters wrote, so a workflow cannot run code and its cost is bounded.
 
+mod file;
 mod actions;
 mod expression;
 mod lint;
@@ -9,6 +10,7 @@ mod source;
 mod workflow;
 mod yaml;
 
+pub use file::load;
 pub use source::{MAX_WORKFLOW_BYTES, check_size, from_workflow, parse};
 
 use crate::records::Policy;

@@ -1,5 +1,6 @@
 //! The flags with which a cluster rents nodes from other hosts (bidders).
 
+use super::units;
 use api::market::{MarketSettings, NodeSource};
 use atproto::AtIdentifier;
 use clap::Args;

@@ -43,7 +43,7 @@ const EXIT_REFUSED: u8 = 2;
 pub(crate) async fn run(output: Format, options: VmOptions) -> Result<ExitCode> {
     let VmOptions { progress, remote, dial, command } = options;
     let open_backend =
-        async || -> Result<Box<dyn Backend>> { Ok(Box::new(Gateway::new(&remote, &dial).map_err(refused)?)) };
+        async || { let backend: Box<dyn Backend> = Box::new(Gateway::new(&remote, &dial).map_err(refused)?); Ok(backend) };
     let invocation = Invocation { output, quiet: progress.quiet, remote: &remote, transport: &dial.ssh };
     Ok(exit_code(Box::pin(invocation.run(command, open_backend)).await))
 }
