@@ -62,6 +62,12 @@ pub struct Progress {
     last_message: String,
 }
 
+impl Default for Progress {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl Progress {
     pub fn new() -> Self {
         Self { status_line: StatusLine::start(""), last_message: String::new() }

@@ -2,9 +2,9 @@
 //!
 //! Bidders evaluate workflows that requesters wrote, so a workflow cannot run code and its cost is bounded.
 
-mod file;
 mod actions;
 mod expression;
+mod file;
 mod lint;
 mod source;
 mod workflow;

@@ -46,7 +46,7 @@ pub struct Output {
 }
 
 impl Output {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let (chunks, mut queue) = mpsc::channel(QUEUED_CHUNKS);
         let (report, result) = oneshot::channel();
         std::thread::spawn(move || {

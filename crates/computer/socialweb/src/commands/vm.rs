@@ -42,8 +42,10 @@ const EXIT_REFUSED: u8 = 2;
 /// Runs a command through a gateway.
 pub(crate) async fn run(output: Format, options: VmOptions) -> Result<ExitCode> {
     let VmOptions { progress, remote, dial, command } = options;
-    let open_backend =
-        async || { let backend: Box<dyn Backend> = Box::new(Gateway::new(&remote, &dial).map_err(refused)?); Ok(backend) };
+    let open_backend = async || {
+        let backend: Box<dyn Backend> = Box::new(Gateway::new(&remote, &dial).map_err(refused)?);
+        Ok(backend)
+    };
     let invocation = Invocation { output, quiet: progress.quiet, remote: &remote, transport: &dial.ssh };
     Ok(exit_code(Box::pin(invocation.run(command, open_backend)).await))
 }

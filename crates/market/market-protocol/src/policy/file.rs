@@ -2,9 +2,9 @@
 //!
 //! A faulty policy denies every contract, so mistakes are reported when it is loaded.
 
-use crate::{ErrorKind, Result};
 use super::{MAX_WORKFLOW_BYTES, check_size, from_workflow};
 use crate::records::Policy;
+use crate::{ErrorKind, Result};
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
