@@ -74,6 +74,8 @@ await runScenario(
     await page.setViewportSize({ width: 390, height: 800 });
     await screenshot(page, "market-phone");
 
+    await openTab(page, "Overview");
+    await row(page, "Rented from bidder1.test", "1 bid").waitFor();
     await openTab(page, "Events");
     await row(page, "BidAccepted").waitFor();
     await button(page, "Stop dev").click();

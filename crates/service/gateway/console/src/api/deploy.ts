@@ -1,5 +1,6 @@
 // The gateway's methods that deploy an image, and operate the resulting app.
 
+import type { Requests } from "../apps/request-counts";
 import type { JsonObject } from "../editor/merge";
 import { GATEWAY } from "./gateway";
 import { getJson, postJson, withQuery } from "./http";
@@ -73,12 +74,6 @@ export interface AppDetails extends App {
 export interface AppLogs {
   lines: { time: string; pod: string; text: string }[];
   warnings: string[];
-}
-
-export interface Requests {
-  /** The hours with traffic, oldest first. */
-  hours: { start: string; requests: number; serverErrors: number }[];
-  log: { time: string; method: string; host: string; path: string; status?: number }[];
 }
 
 export interface Deployed {

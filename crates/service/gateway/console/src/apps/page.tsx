@@ -8,7 +8,7 @@ import { clusterLink, deployLink, objectLink, setTitle } from "../core/router";
 import { followRollout, rememberRun } from "../pages/rollout";
 import { Button, Checkbox, IconButton } from "../ui/controls";
 import { openDialog } from "../ui/dialog";
-import { Card, Notice, WebAddress, whenLoaded } from "../ui/display";
+import { Badge, Card, Notice, WebAddress, whenLoaded } from "../ui/display";
 import { Table } from "../ui/table";
 import { toast } from "../ui/toast";
 import { PodsBadge } from "./list";
@@ -20,7 +20,7 @@ const ROLLOUT_INTERVAL_MS = 2000;
 export function createAppPage(lifetime: AbortSignal, id: AppId): View {
   const details = new Poller(lifetime, (signal) => apps.get(id, signal));
   const logs = new Poller(lifetime, (signal) => apps.logs(id, signal));
-  const { rollout, progress } = followRollout(lifetime, id, ROLLOUT_INTERVAL_MS);
+  const { rollout, summary } = followRollout(lifetime, id, ROLLOUT_INTERVAL_MS);
   const requestCards = createRequestCards(lifetime, id);
   const refresh = () => Promise.all([details.refresh(), rollout.refresh()]);
 
@@ -93,11 +93,11 @@ export function createAppPage(lifetime: AbortSignal, id: AppId): View {
         columns={{
           Release: ({ revision }) => revision,
           Deployed: ({ deployedAt }) => formatDate(deployedAt),
-          Image: ({ image }) => <code title={image}>{withoutDigest(image)}</code>,
+          Image: ({ image }) => <code title={image}>{shortImageName(image)}</code>,
         }}
         actions={(release) =>
           release === releases[0] ? (
-            <span class="muted">Current</span>
+            <Badge label="Current" tone="good" />
           ) : (
             <Button
               variant="quiet"
@@ -118,7 +118,7 @@ export function createAppPage(lifetime: AbortSignal, id: AppId): View {
       {whenLoaded(logs, ({ lines, warnings }) => [
         warnings.map((warning) => <p class="table-note">{sentence(warning)}</p>),
         lines.length > 0 && (
-          <div class="log short" role="log" aria-label="Log of all Pods" tabindex="0" afterRender={followEnd}>
+          <div class="log app-log" role="log" aria-label="Log of all Pods" tabindex="0" afterRender={followEnd}>
             {lines.map(({ pod, text }) => `${pod.slice(pod.lastIndexOf("-") + 1)}  ${text}\n`).join("")}
           </div>
         ),
@@ -134,15 +134,19 @@ export function createAppPage(lifetime: AbortSignal, id: AppId): View {
         {app.asleep ? (
           <Notice tone="neutral">The cluster sleeps. The next request wakes it.</Notice>
         ) : (
-          whenLoaded(rollout, progress)
+          whenLoaded(rollout, summary)
         )}
-        <VariablesCard editor={editor} />
-        <div class="side-by-side">
-          <DomainsCard editor={editor} />
-          <VolumesCard editor={editor} />
+        <div key="columns" class="app-columns">
+          <div class="stack">
+            {requestCards(app)}
+            {releasesCard(app)}
+          </div>
+          <div class="stack">
+            <VariablesCard editor={editor} />
+            <DomainsCard editor={editor} />
+            <VolumesCard editor={editor} />
+          </div>
         </div>
-        {releasesCard(app)}
-        {requestCards(app)}
         {logCard()}
       </>
     );
@@ -156,6 +160,12 @@ export function createAppPage(lifetime: AbortSignal, id: AppId): View {
       </div>
     );
   };
+}
+
+/** Omits the digest, and the host of the gateway's own registry. */
+function shortImageName(image: string): string {
+  const ownRegistry = `${location.host}/`;
+  return withoutDigest(image.startsWith(ownRegistry) ? image.slice(ownRegistry.length) : image);
 }
 
 /** Keeps the newest line in view, unless the user is reading the log. */

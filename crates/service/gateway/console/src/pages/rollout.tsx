@@ -77,6 +77,9 @@ export function followRollout(lifetime: AbortSignal, app: AppId, intervalMs = PO
     void rollout.refresh();
   }
 
+  const warningNotices = (warnings: string[]) =>
+    [...(ownRun()?.warnings ?? []), ...warnings].map((warning) => <Notice tone="warning">{sentence(warning)}</Notice>);
+
   const progress = ({ phase, step, message, url, pod, log, warnings, previousRelease, deployedAt, urlCheck }: Rollout) => (
     <>
       <Card title="Rollout">
@@ -112,9 +115,7 @@ export function followRollout(lifetime: AbortSignal, app: AppId, intervalMs = PO
             </Notice>
           )}
           <ErrorNotice error={rollback.error} />
-          {[...(ownRun()?.warnings ?? []), ...warnings].map((warning) => (
-            <Notice tone="warning">{sentence(warning)}</Notice>
-          ))}
+          {warningNotices(warnings)}
         </div>
       </Card>
       {pod && log && (
@@ -134,7 +135,20 @@ export function followRollout(lifetime: AbortSignal, app: AppId, intervalMs = PO
     </>
   );
 
-  return { rollout, progress };
+  /** Like `progress`, but omits the steps of a finished rollout. */
+  function summary(state: Rollout) {
+    // Each visit checks the URL, and the steps would move the rest of the page meanwhile.
+    const isCheckingUrl = state.phase === "Progressing" && state.step === "Route";
+    if (state.phase !== "Ready" && !isCheckingUrl) return progress(state);
+    return (
+      <section class="stack tight" aria-label="Rollout">
+        <Notice tone={isCheckingUrl ? "neutral" : "good"}>{sentence(state.message)}</Notice>
+        {warningNotices(state.warnings)}
+      </section>
+    );
+  }
+
+  return { rollout, progress, summary };
 }
 
 export function createRolloutPage(lifetime: AbortSignal, cluster: string, name: string): View {

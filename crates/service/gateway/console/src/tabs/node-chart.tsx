@@ -59,13 +59,15 @@ export function createNodeChart(history: Poller<NodeHistory>): View {
     const timeAt = (position: number) => now - (1 - position) * minutes * MINUTE_MS;
     const steps = toSteps(history.value, minutes);
     const nodesAt = (position: number) => steps.findLast(({ from }) => from <= position)?.nodes ?? 0;
-    const nodeMinutes = steps.reduce((sum, { from, to, nodes }) => sum + (to - from) * minutes * nodes, 0);
+    const area = steps.reduce((sum, { from, to, nodes }) => sum + (to - from) * minutes * nodes, 0);
+    // The total counts whole seconds, so the area can slightly exceed it.
+    const nodeMinutes = Math.min(area, history.value.nodeSeconds / 60);
     const caption =
       cursor === undefined
         ? `${plural(nodeMinutes, "node-minute")} in this period`
         : `${plural(nodesAt(cursor), "node")} on ${formatDate(timeAt(cursor))}`;
     const format: Intl.DateTimeFormatOptions =
-      range === "7 days" ? { month: "short", day: "numeric" } : { timeStyle: "short" };
+      range === "7 days" ? { month: "short", day: "numeric" } : { timeStyle: range === "5 min" ? "medium" : "short" };
     const hideCursor = () => (cursor = undefined);
 
     return (
@@ -123,9 +125,9 @@ function Plot({ steps, cursor, label }: { steps: Step[]; cursor?: number; label:
         <path class="chart-area" d={`${line}V${top}`} />
         <path class="chart-line" d={line} />
       </svg>
-      {["start", "middle", "middle", "end"].map((anchor, index) => (
-        <text x={percent(index / 3)} y="100%" dy="22" text-anchor={anchor}>
-          {anchor === "end" ? "Now" : label(index / 3)}
+      {["start", "middle", "end"].map((anchor, index) => (
+        <text x={percent(index / 2)} y="100%" dy="22" text-anchor={anchor}>
+          {anchor === "end" ? "Now" : label(index / 2)}
         </text>
       ))}
       {cursor !== undefined && <line class="chart-cursor" x1={percent(cursor)} x2={percent(cursor)} y2="100%" />}

@@ -3,6 +3,7 @@
 import { clusterState } from "../api/account";
 import { type Cluster, gateway } from "../api/gateway";
 import type { Problem } from "../api/health";
+import { handleOf } from "../api/names";
 import { Fragment, type View, h } from "../core/dom";
 import { formatNumber, formatQuantity, plural } from "../core/format";
 import { Poller } from "../core/poller";
@@ -20,6 +21,7 @@ import { createNodeChart } from "./node-chart";
 import type { Tab, TabContext } from "./tab";
 
 const MAX_LISTED_CAUSES = 3;
+const PROVIDER_LABEL = "socialweb.computer/provider";
 
 /** The other notices explain failing Pods and a failed wake. */
 const isShownNowhereElse = ({ reason, pod }: Problem) => !pod && reason !== "WakeFailed";
@@ -81,7 +83,7 @@ function create({ lifetime, account, name, cluster, problems }: TabContext): Vie
       {chart()}
       <Card title="Nodes">
         {whenLoaded(nodes, (rows) => (
-          <NodeTable cluster={name} nodes={rows} pods={pods.value} />
+          <NodeTable cluster={cluster()} nodes={rows} pods={pods.value} />
         ))}
       </Card>
     </>
@@ -124,15 +126,31 @@ function WaitingPods({ cluster, pods, events }: { cluster: string; pods: Pod[]; 
   );
 }
 
-function NodeTable({ cluster, nodes, pods }: { cluster: string; nodes: KubeNode[]; pods?: Pod[] }) {
+function NodeProvider({ cluster, node }: { cluster: Cluster; node: KubeNode }) {
+  const provider = node.metadata.labels?.[PROVIDER_LABEL];
+  if (provider !== "market") return provider === "cloud" ? "Cloud" : "Local";
+  // The status has only the latest rentals.
+  const rental = cluster.status?.rentals?.findLast((entry) => entry.node === node.metadata.name);
+  const bidder = rental?.winner && handleOf(rental.winner);
+  const bids = rental?.bids?.filter(({ result }) => result !== "Declined");
+  return (
+    <>
+      <a href={clusterLink(cluster.metadata.name, "market")}>{bidder ? `Rented from ${bidder}` : "Rented"}</a>
+      {bids && <p class="hint">{plural(bids.length, "bid")}</p>}
+    </>
+  );
+}
+
+function NodeTable({ cluster, nodes, pods }: { cluster: Cluster; nodes: KubeNode[]; pods?: Pod[] }) {
   return (
     <Table
       rows={nodes}
       rowKey={objectKey}
       empty="Scaled to zero. A node starts when a Pod needs one."
       columns={{
-        Name: (node) => <ObjectName cluster={cluster} kind="Node" object={node} />,
+        Name: (node) => <ObjectName cluster={cluster.metadata.name} kind="Node" object={node} />,
         Status: (node) => <Badge {...nodeStatus(node)} />,
+        Provider: (node) => <NodeProvider cluster={cluster} node={node} />,
         CPUs: ({ status }) => status?.capacity?.cpu,
         Memory: ({ status }) => formatQuantity(status?.capacity?.memory),
         Pods: ({ metadata }) => pods?.filter((pod) => pod.spec.nodeName === metadata.name && !isFinished(pod)).length,
