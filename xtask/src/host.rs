@@ -178,6 +178,14 @@ pub(crate) fn install_cross_packages(target: Target) -> Result<()> {
     install(if target == Target::ARM64 { &ARM64_TOOLCHAIN } else { &AMD64_TOOLCHAIN })
 }
 
+/// Installs the font that the console prefers, so that its screenshots look the same from every host.
+///
+/// # Errors
+/// See [`install_test_packages`].
+pub(crate) fn install_console_font() -> Result<()> {
+    install([&Package { name: "fonts-inter", files: &["/usr/share/fonts/opentype/inter"] }])
+}
+
 /// Installs QEMU for the guests of `target`.
 ///
 /// # Errors

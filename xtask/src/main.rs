@@ -19,6 +19,7 @@ mod kvm;
 mod layers;
 mod links;
 mod manual;
+mod screenshots;
 mod shared_target;
 mod soak;
 mod step;
@@ -58,6 +59,8 @@ enum Command {
     Features,
     /// Build the programs, a busybox image and kubectl into target/bin, and print their paths
     Artifacts,
+    /// Deploy a sample shop on a local gateway, and replace the console's screenshots in docs/images
+    Screenshots,
     /// Build the release tarballs and Debian packages for amd64 and arm64 into target/dist
     Dist(dist::Options),
 }
@@ -74,6 +77,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Bench(options) => bench::run(&options),
         Command::Fuzz(options) => fuzz::run(&options),
         Command::Features => features::update(),
+        Command::Screenshots => screenshots::run(),
         Command::Artifacts => artifacts::build_and_print(),
         Command::Dist(options) => dist::run(&options),
     }

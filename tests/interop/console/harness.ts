@@ -23,6 +23,8 @@ interface Input {
   hosts?: string[];
   /** The browser's home directory, whose NSS database has further trusted CAs. */
   home?: string;
+  /** Device pixels per CSS pixel. */
+  scale?: number;
 }
 
 export const input = readInput<Input>();
@@ -74,6 +76,7 @@ export async function runScenario(scenario: (page: Page) => Promise<void>, expec
   const context = await browser.newContext({
     baseURL: input.origin,
     viewport: { width: 1280, height: 800 },
+    deviceScaleFactor: input.scale,
     locale: "en-US",
     reducedMotion: "reduce",
   });

@@ -46,9 +46,10 @@ export async function submitDialog(page: Page, label: string): Promise<void> {
 }
 
 /** Connects to loopback, because the system may not resolve the subdomains of `localhost`. */
-export function fetchPage({ host, port }: URL): Promise<string> {
+export function fetchPage({ host, port, pathname }: URL): Promise<string> {
   return new Promise((resolve) => {
-    const request = get({ host: "127.0.0.1", port, headers: { host }, agent: false }, (body) => resolve(text(body)));
+    const options = { host: "127.0.0.1", port, path: pathname, headers: { host }, agent: false };
+    const request = get(options, (body) => resolve(text(body)));
     request.on("error", (error) => resolve(error.message));
   });
 }

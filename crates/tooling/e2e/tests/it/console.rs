@@ -91,6 +91,28 @@ mod extended {
     fn the_console_stays_responsive_with_5000_pods() -> Result<()> {
         run_on_local_network(Mode::Vms, "many-pods")
     }
+
+    /// `cargo xtask screenshots` copies this test's screenshots into the manual.
+    #[test]
+    fn a_shop_runs_on_local_and_rented_nodes() -> Result<()> {
+        let artifacts = e2e::Artifacts::from_environment()?;
+        let cli = e2e::Cli::new(artifacts.clone())?;
+        let environment = cli.json("dev up -- --max-local-nodes=1")?;
+        cli.output("dev login")?;
+        let input = json!({
+            "origin": environment["gateway"],
+            "pds": "local",
+            "handle": "first.test",
+            "password": environment["password"],
+            "program": artifacts.program,
+            "image": artifacts.image,
+            "directory": cli.home(),
+            "screenshots": format!("{}/console/shop", env!("CARGO_TARGET_TMPDIR")),
+            "scale": 2,
+        });
+        run_script("console/shop.ts", &input)?;
+        cli.teardown()
+    }
 }
 
 mod long {
