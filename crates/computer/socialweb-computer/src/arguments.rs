@@ -54,7 +54,7 @@ use crate::output::Format;
 use crate::paths::Paths;
 use aliases::Alias;
 use clap::{Args, FromArgMatches, Subcommand};
-use socialweb::arguments::{cluster, existing_file};
+use socialweb::arguments::existing_file;
 use std::ffi::OsString;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;

@@ -5,7 +5,8 @@
 //!
 //! [`requester::Contract`] and [`bidder::Bid`] are the serializable state machines of the two parties. They read
 //! through [`Facts`], receive [`Message`]s, and queue their side effects in an [`outbox::Outbox`]. Their caller, the
-//! *driver*, stores the state and then performs the effects. Only [`names::look_up`] sends requests, through its
+//! *driver*, stores the state and then performs the effects. Only [`policy::load`] reads a file, and only
+//! [`names::look_up`] sends requests, through its
 //! caller's resolver.
 //!
 //! `docs/glossary.md` defines the terms, and `docs/internals/market.md` describes the protocol.

@@ -26,7 +26,7 @@ pub(crate) enum RequesterCommand {
         #[arg(long, value_name = "FILE", help_heading = "Kubeconfig")]
         file: Option<PathBuf>,
         /// How long the certificate is valid
-        #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = units::positive_seconds, help_heading = "Kubeconfig")]
+        #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = super::units::positive_seconds, help_heading = "Kubeconfig")]
         lifetime: u32,
     },
 }

@@ -32,7 +32,7 @@ pub(crate) struct RootFlag {
 #[derive(Args, Debug)]
 pub(crate) struct TimeoutFlag {
     /// How long the server may take to become ready
-    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = units::positive_seconds, help_heading = "Service")]
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = super::units::positive_seconds, help_heading = "Service")]
     timeout: u32,
 }
 

@@ -4,7 +4,6 @@ use super::{ServeOptions, units};
 use clap::builder::Resettable;
 use clap::{Arg, Args, Subcommand};
 use std::net::SocketAddr;
-use std::path::PathBuf;
 
 /// The flags of `serve`.
 #[derive(Args, Clone, Debug)]

@@ -10,10 +10,10 @@ pub(super) use socialweb::commands::account::find_workspace;
 use crate::arguments::account::{AccountCommand, Limit, LimitOverrides};
 use crate::output::{Format, Progress, table};
 use crate::paths::Paths;
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use api::account::{
     self, AccountUsage, DENIED_ANNOTATION, Denial, LimitStatus, MemoryUsage, MonthlyResource, SUSPENDED_AT_ANNOTATION,
-    SUSPENSION_REASON_ANNOTATION, workspace_name, workspace_path,
+    SUSPENSION_REASON_ANNOTATION, workspace_path,
 };
 use api::{Cluster, Workspace};
 use atproto::AtIdentifier;

@@ -337,7 +337,7 @@ impl Setting {
     }
 }
 
-pub fn parse_hold(text: &str) -> Result<u32, String> {
+fn parse_hold(text: &str) -> Result<u32, String> {
     let seconds = units::seconds(text)?;
     i32::try_from(seconds).map(|_| seconds).map_err(|_| format!("the maximum is {} seconds", i32::MAX))
 }

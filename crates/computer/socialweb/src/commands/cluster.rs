@@ -13,9 +13,10 @@ mod rentals;
 mod sleep;
 mod target;
 mod wake;
-pub(crate) mod workspace;
+pub mod workspace;
 
-pub(super) use backend::{Backend, connect};
+pub(super) use backend::Backend;
+pub use backend::connect;
 pub(super) use backups::restore_from_backup;
 pub(super) use target::has_local_server;
 pub(super) use wake::wake_and_wait;

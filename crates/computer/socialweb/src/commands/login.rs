@@ -30,8 +30,8 @@ const MAX_APPROVAL_TIME_SECS: u64 = 1800;
 /// A login that the user has yet to approve: the output of `startDeviceLogin`.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct PendingLogin {
-    pub(super) user_code: String,
+pub struct PendingLogin {
+    pub user_code: String,
     device_code: Secret,
     verification_url: Url,
     expires_in: u64,
@@ -76,7 +76,7 @@ pub(crate) async fn login(paths: &Paths, output: Format, options: LoginOptions) 
 }
 
 /// Returns the saved login if it is still valid. Otherwise runs the device flow and saves the new login.
-pub(super) async fn ensure_login(
+pub async fn ensure_login(
     store: &LoginStore,
     gateway: GatewayUrl,
     ca_pem: Option<String>,
@@ -125,7 +125,7 @@ pub(super) async fn ensure_login(
 }
 
 /// Prints the result of a login, and how to select its gateway if that is not the default.
-pub(super) fn print_login(paths: &Paths, output: Format, store: &LoginStore, login: &Login) -> Result<ExitCode> {
+pub fn print_login(paths: &Paths, output: Format, store: &LoginStore, login: &Login) -> Result<ExitCode> {
     let gateway = &login.gateway;
     let is_default = paths.explicit_state().is_none() && !has_local_server(paths) && store.list()?.len() == 1;
     output.print(&json!({"gateway": gateway, "did": login.did, "handle": login.handle}), || {

@@ -26,12 +26,12 @@ pub(super) async fn run(backend: &Backend, output: Format, name: &str, limit: us
     print(output, &report)
 }
 
-pub(super) async fn read(workspace: &Client, name: &str, limit: usize) -> Result<RequestReport> {
+pub async fn read(workspace: &Client, name: &str, limit: usize) -> Result<RequestReport> {
     let path = format!("{}/{name}/{SUBRESOURCE}?limit={limit}", ApiKind::of::<Cluster>().path(""));
     Ok(workspace.get_json(&path).await?)
 }
 
-pub(super) fn print(output: Format, report: &RequestReport) -> Result<()> {
+pub fn print(output: Format, report: &RequestReport) -> Result<()> {
     let value = json!({"hours": report.hours, "log": report.log, "latencyBoundsMs": LATENCY_BOUNDS_MS});
     output.print(&value, || printable(&describe(report, Timestamp::now())))
 }

@@ -233,7 +233,7 @@ impl Backend {
 }
 
 /// Waits until the local server responds, and returns a client for the root workspace.
-pub(crate) async fn connect(paths: &Paths) -> Result<Client> {
+pub async fn connect(paths: &Paths) -> Result<Client> {
     let server = crate::program::local_server()?;
     let path = paths.admin_kubeconfig()?;
     let started = Instant::now();

@@ -38,7 +38,7 @@ pub(crate) async fn run(paths: &Paths, output: Format, command: WorkspaceCommand
 }
 
 /// Prints a kubeconfig that is valid for `lifetime` seconds, or merges it into `file`.
-pub(crate) fn write_kubeconfig(output: Format, text: &str, file: Option<PathBuf>, lifetime: u32) -> Result<ExitCode> {
+pub fn write_kubeconfig(output: Format, text: &str, file: Option<PathBuf>, lifetime: u32) -> Result<ExitCode> {
     match file {
         None => output.print(&json!({"kubeconfig": text}), || printable(text))?,
         Some(file) => {
