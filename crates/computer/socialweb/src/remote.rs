@@ -6,6 +6,7 @@ mod client;
 mod logins;
 mod url;
 
+pub(crate) use client::gateway_version;
 pub use client::{Connection, Session, cluster_nsid, error_name, gateway_nsid};
 pub use logins::{Login, LoginStore, environment_token};
 pub use url::GatewayUrl;

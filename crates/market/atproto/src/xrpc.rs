@@ -127,7 +127,8 @@ impl Call {
         }
     }
 
-    pub(crate) fn parse_output<T: DeserializeOwned>(&self, response: &Response) -> Result<T, Error> {
+    /// Parses the JSON output or the error in the response to [`Self::to_request`]. An empty body parses as `null`.
+    pub fn parse_output<T: DeserializeOwned>(&self, response: &Response) -> Result<T, Error> {
         if !response.status.is_success() {
             return Err(Error::from_response(response));
         }

@@ -6,6 +6,7 @@ pub mod kubeconfig;
 mod registry;
 pub mod ssh_keys;
 pub mod tokens;
+pub mod version;
 
 pub use backups::{ClusterBackup, RestoredCluster};
 pub use registry::registry_hosts;

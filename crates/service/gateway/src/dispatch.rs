@@ -19,8 +19,9 @@ use axum::Json;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::{IntoResponse, Redirect, Response};
+use gateway_protocol::version;
 use http::request::Parts;
-use http::{HeaderMap, Method, StatusCode, header};
+use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use std::net::IpAddr;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -56,6 +57,8 @@ async fn serve(gateway: Arc<Gateway>, address: IpAddr, mut request: Request) -> 
         reporter.finish(response.status());
     }
     gateway.site.add_security_headers(response.headers_mut());
+    // A forwarded response keeps the version of the replica that served it.
+    response.headers_mut().insert(version::HEADER, HeaderValue::from_static(env!("CARGO_PKG_VERSION")));
     // The query is omitted, because it can contain an authorization code.
     tracing::debug!(%address, %method, path = uri.path(), status = response.status().as_u16(), "request");
     response
@@ -92,7 +95,10 @@ async fn route(gateway: Arc<Gateway>, address: IpAddr, request: Request) -> Resu
         gateway.site.check_host(&parts.headers)?;
     }
     if route.nsid().is_none() && parts.uri.path().starts_with("/xrpc/") {
-        return Err(ErrorKind::MethodNotImplemented.with("the gateway has no such method"));
+        return Err(ErrorKind::MethodNotImplemented.with(version::NO_SUCH_METHOD));
+    }
+    if route.nsid().is_some() {
+        check_client_version(&gateway, &parts.headers)?;
     }
     if parts.method != route.method && (&parts.method, &route.method) != (&Method::HEAD, &Method::GET) {
         let error = ErrorKind::MethodNotAllowed.with(format!("this path needs a {} request", route.method));
@@ -154,8 +160,16 @@ async fn route(gateway: Arc<Gateway>, address: IpAddr, request: Request) -> Resu
     }
 }
 
+fn check_client_version(gateway: &Gateway, headers: &HeaderMap) -> Result<()> {
+    let user_agent = headers.get(header::USER_AGENT).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    match version::refusal(user_agent, || atproto::http::origin(&gateway.site.url("/"))) {
+        Some(message) => Err(ErrorKind::ClientTooOld.with(message)),
+        None => Ok(()),
+    }
+}
+
 fn not_found() -> Error {
-    ErrorKind::NotFound.with("the gateway has no such path")
+    ErrorKind::NotFound.with(version::NO_SUCH_PATH)
 }
 
 fn serve_asset(gateway: &Gateway, parts: &Parts) -> Result<Response> {

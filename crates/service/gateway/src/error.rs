@@ -72,6 +72,8 @@ pub enum ErrorKind {
     SecretNotFound,
     /// The vault, which holds the sessions and the clusters' secrets, is sealed, unreachable or full.
     VaultUnavailable,
+    /// The gateway no longer serves this version of the command-line client.
+    ClientTooOld,
 }
 
 impl ErrorKind {
@@ -86,7 +88,7 @@ impl ErrorKind {
 
     fn status(self) -> StatusCode {
         match self {
-            Self::InvalidRequest => StatusCode::BAD_REQUEST,
+            Self::InvalidRequest | Self::ClientTooOld => StatusCode::BAD_REQUEST,
             Self::Unauthorized | Self::TokenExpired => StatusCode::UNAUTHORIZED,
             Self::Forbidden | Self::IdentityRevoked | Self::LoginDeclined => StatusCode::FORBIDDEN,
             Self::NotFound

@@ -45,19 +45,19 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DeployOptions) -
         if source.is_uploaded() {
             eprintln!("note: a dry run uploads no image, so the manifests have a placeholder for its version");
         }
-        let deployed = dry_run(&target, paths, run).await?;
+        let deployed = deploy_checked(&target, paths, Run { dry_run: true, ..run }).await?;
         report_warnings(&deployed);
         let manifests = to_yaml(&deployed.objects);
         output.print(&json!({"apiVersion": "v1", "kind": "List", "items": deployed.objects}), || manifests)?;
         return Ok(ExitCode::SUCCESS);
     }
-    // A mistake in the settings should not cost an upload.
+    // A mistake in the settings should not cost an upload, and an older gateway must not apply only some of them.
     if source.is_uploaded() || has_newer_settings(run) {
-        dry_run(&target, paths, run).await?;
+        deploy_checked(&target, paths, Run { dry_run: true, ..run }).await?;
     }
     settings.image = source.upload(paths, &target.backend, &settings.name, options.architecture).await?;
     let run = Run { settings: &settings, cluster_settings: &cluster_settings, dry_run: false };
-    let deployed = target.deploy(paths, run).await?;
+    let deployed = deploy_checked(&target, paths, run).await?;
     report_objects(&deployed);
     report_warnings(&deployed);
     let Deployed { cluster, name, namespace, image, url, .. } = &deployed;
@@ -115,14 +115,23 @@ fn cluster_settings(options: &DeployOptions) -> ClusterSettings {
     settings
 }
 
-/// Makes a dry run. An older gateway ignores the settings that it does not know, which the result then shows.
-async fn dry_run(target: &Target, paths: &Paths, run: Run<'_>) -> Result<Deployed> {
-    let deployed = target.deploy(paths, Run { dry_run: true, ..run }).await?;
+/// Runs a deployment. A gateway older than 0.1.4 ignores the settings that it does not know, which the result shows.
+async fn deploy_checked(target: &Target, paths: &Paths, run: Run<'_>) -> Result<Deployed> {
+    let mut deployed = target.deploy(paths, run).await?;
+    if deployed.settings_version >= deploy::SETTINGS_VERSION {
+        return Ok(deployed);
+    }
     ensure!(
-        deployed.settings_version >= deploy::SETTINGS_VERSION || !has_newer_settings(run),
+        !has_newer_settings(run),
         "the gateway is too old for --memory, --cpu, --health-path, --short-name, --fork-of, --expires-after and \
-         --sleep-mode; ask its operator to upgrade it"
+         --sleep-mode; ask its operator to upgrade it to 0.1.4"
     );
+    for path in run.settings.image_defaults.iter().flat_map(|defaults| &defaults.volumes) {
+        deployed.warnings.push(format!(
+            "the image keeps data in {path}, and the gateway is too old to check that it has a volume; pass --volume \
+             {path} unless it has one"
+        ));
+    }
     Ok(deployed)
 }
 

@@ -18,6 +18,7 @@ use crate::remote::{Connection, GatewayUrl, Login, LoginStore, Session, error_na
 use anyhow::{Context, Result, ensure};
 use atproto::xrpc::Call;
 use atproto::{AtIdentifier, Did, Handle, Secret, Url};
+use gateway_protocol::version::Version;
 use renting::Renting;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -197,7 +198,9 @@ async fn end_other_sessions(output: Format, session: &Session, revoke_registry_t
 /// Runs `whoami`.
 pub(crate) async fn whoami(output: Format, flags: RemoteFlags) -> Result<ExitCode> {
     let session = Session::new(flags.config.login_store()?.select(flags.selected_gateway()?.as_ref())?)?;
-    let mut account = get_session(&session).await?;
+    let (mut account, gateway_version) = session.describe().await?;
+    account["clientVersion"] = json!(Version::current().to_string());
+    account["gatewayVersion"] = json!(gateway_version.stated().map(|version| version.to_string()));
     account["gateway"] = json!(session.login.gateway);
     if let Some(owner) = session.login.owner() {
         account["selectedAccount"] = json!(owner);
@@ -220,6 +223,7 @@ pub(crate) async fn whoami(output: Format, flags: RemoteFlags) -> Result<ExitCod
             format!("handle:       {}", text("handle")),
             format!("did:          {}", text("did")),
             format!("gateway:      {}", text("gateway")),
+            format!("versions:     client {}, gateway {gateway_version}", Version::current()),
             format!("expires:      {}", text("expiresAt")),
             format!("clusters:     {}", usage("clusters", 1)),
             format!("nodes:        {}", usage("nodes", 1)),
@@ -242,5 +246,5 @@ pub(crate) async fn whoami(output: Format, flags: RemoteFlags) -> Result<ExitCod
 }
 
 async fn get_session(session: &Session) -> Result<Value> {
-    session.call(&Call::query(&gateway_nsid("getSession"))).await.map(Value::Object)
+    Ok(session.describe().await?.0)
 }

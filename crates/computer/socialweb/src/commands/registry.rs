@@ -14,6 +14,7 @@ use crate::program::PROGRAM;
 use crate::remote::{GatewayUrl, Session, gateway_nsid, printable};
 use anyhow::{Context, Result, bail};
 use atproto::xrpc::Call;
+use gateway_protocol::version::Version;
 use registry_protocol::{Image, ImageKind, Retention};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -54,7 +55,12 @@ pub(crate) async fn run(output: Format, RegistryOptions { remote, command }: Reg
             let mut request = input.clone();
             request["unlessInUse"] = (!force).into();
             let call = Call::procedure(&gateway_nsid("deleteImage")).json(&request);
-            match Session::new(login)?.call::<Value>(&call).await {
+            let session = Session::new(login)?;
+            if !force {
+                let feature = "the check that no workload uses the image, which --force skips";
+                session.require_version(Version::new(0, 1, 4), feature).await?;
+            }
+            match session.call::<Value>(&call).await {
                 Err(error) if error.to_string().contains(" is in use by ") => {
                     bail!("{error}; deploy another image first, or pass --force")
                 }

@@ -6,14 +6,16 @@
 use crate::kubeconfig::Access;
 use crate::output::StatusLine;
 use crate::paths::Paths;
-use crate::remote::{Login, gateway_nsid, printable};
+use crate::remote::{Login, gateway_nsid, gateway_version, printable};
 use anyhow::{Context, Result, bail, ensure};
 use api::Cluster;
 use archive_format::Omission;
 use archive_format::stream::{self, StreamReader};
 use archive_format::{Header, Kind, MEDIA_TYPE, Reader};
+use atproto::xrpc;
 use durable_files::AtomicFile;
 use futures_util::{StreamExt, TryStreamExt};
+use gateway_protocol::version::{self, Version};
 use gateway_protocol::{ClusterBackup, RestoredCluster};
 use http::{Method, header};
 use reqwest::{RequestBuilder, Response};
@@ -199,6 +201,7 @@ pub fn gateway_http_client(login: &Login) -> Result<reqwest::Client> {
 
 fn http_client(tls: rustls::ClientConfig) -> Result<reqwest::Client> {
     Ok(transport::http_client::builder(tls)
+        .user_agent(transport::http_client::USER_AGENT)
         .connect_timeout(CONNECT_TIMEOUT)
         .tcp_keepalive(KEEPALIVE_INTERVAL)
         .build()?)
@@ -211,9 +214,15 @@ async fn send(request: RequestBuilder) -> Result<Response> {
     if status.is_success() {
         return Ok(response);
     }
-    match read_json(response).await.ok().as_ref().and_then(|error| error["message"].as_str()) {
-        Some(message) => bail!("{}", printable(message)),
-        None => bail!("the server responded with {status}"),
+    let gateway = gateway_version(response.headers());
+    let origin = atproto::http::origin(response.url());
+    let body = read_json(response).await.unwrap_or_default();
+    let message = printable(body["message"].as_str().with_context(|| format!("the server responded with {status}"))?);
+    let name = body["error"].as_str().unwrap_or_default().to_owned();
+    let error = xrpc::Error::Status { status, error: name, message: message.clone() };
+    match version::explain(&error, Version::current(), gateway, &origin) {
+        Some(explanation) => bail!("{explanation}: {message}"),
+        None => bail!("{message}"),
     }
 }
 

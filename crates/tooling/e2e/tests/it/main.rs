@@ -94,6 +94,7 @@ mod tenant_domains;
 mod tenants;
 mod tutorials;
 mod upgrade;
+mod versions;
 mod volumes;
 mod workloads;
 mod workspaces;

@@ -14,6 +14,7 @@ use api::Workspace;
 use api::account::{owning_account, workspace_path};
 use atproto::AtIdentifier;
 use controller_runtime::{Client, ListOptions};
+use gateway_protocol::version::Version;
 use gateway_protocol::{ClusterBackup, RestoredCluster};
 use serde_json::json;
 
@@ -115,6 +116,11 @@ pub(crate) async fn restore_from_backup(
     paths: &Paths,
     options: ClusterRestoreOptions,
 ) -> Result<(RestoredCluster, String)> {
+    if let Backend::Gateway(session) = backend
+        && (options.in_place || options.at.is_some())
+    {
+        session.require_version(Version::new(0, 1, 4), "a restore in place or with --at").await?;
+    }
     let account = find_account(backend, options.account.as_ref()).await?;
     let target = account.as_ref().map_or(backend, |account| &account.backend);
     let name = options.new_name.as_deref().unwrap_or(&options.name);
@@ -145,7 +151,7 @@ pub(crate) async fn restore_from_backup(
             let newest = ClusterBackup::default_source(client.cluster_backups(&parameters).await?);
             let missing = || format!("no backup has a cluster {source:?}; `{PROGRAM} cluster backups` lists them");
             let newest = newest.with_context(missing)?;
-            // A server of an earlier release ignores the parameter.
+            // A local server older than 0.1.4 ignores the parameter.
             ensure!(options.at.is_none_or(|time| newest.created_at <= time), "the server has no continuous backup");
             if options.at.is_some() || newest.continuous_since.is_some() {
                 as_of = format!(" of {:.0}", newest.created_at);

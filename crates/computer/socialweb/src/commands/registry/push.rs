@@ -193,7 +193,7 @@ impl RegistryClient<'_> {
         match body["errors"][0]["message"].as_str() {
             Some(message) => bail!("{}", printable(message)),
             None if matches!(status, StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED) => {
-                bail!("the gateway has no registry; its operator must upgrade it")
+                bail!("the gateway is too old to have a registry; ask its operator to upgrade it")
             }
             None => bail!("the gateway responded with {status}"),
         }
