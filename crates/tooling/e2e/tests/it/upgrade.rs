@@ -1,8 +1,9 @@
 //! The server loads everything in a state directory that release 0.1.0 wrote. The fixture has the clusters `custom`,
-//! `empty` and `shop`; `fixtures/state-0.1.0/README.md` describes them. Later releases have a module each.
+//! `empty` and `shop`; `fixtures/state-0.1.0/README.md` describes them. The submodules cover later releases.
 
 mod backups_47379f5f;
 mod d549371;
+mod recorded;
 
 use anyhow::{Context, Result, ensure};
 use e2e::{Artifacts, TestEnv, WAIT_TIMEOUT, until};

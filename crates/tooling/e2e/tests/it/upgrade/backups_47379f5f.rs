@@ -1,4 +1,4 @@
-//! The backups that the program of commit 47379f5f wrote restore, and a server continues in their repository.
+//! The backups that release 0.1.2 wrote restore, and a server continues in their repository.
 //! `fixtures/backups-47379f5f/README.md` describes their contents.
 
 use crate::copies::continuous::wait_for_backup;
@@ -13,7 +13,7 @@ const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/fixtures/ba
 const BACKUPS: [&str; 2] = ["20261230-045811-867-33b46a79", "20261230-045812-790-33b46a79"];
 
 /// Checks the objects, the vault and the volume of a cluster that has had these steps.
-fn check_cluster(env: &TestEnv, name: &str, steps: &[&str]) -> Result<()> {
+pub(super) fn check_cluster(env: &TestEnv, name: &str, steps: &[&str]) -> Result<()> {
     let kubectl = env.kubectl(name)?;
     let volume = string(&kubectl.get("pvc/data")?["spec"]["volumeName"])?;
     let image = env.directory().join(format!("state/clusters/{}/volumes/{volume}.img", kubectl.logical_cluster()?));

@@ -1,4 +1,4 @@
-//! A state directory, a backup and an export that the program of commit d549371 wrote open whole.
+//! A state directory, a backup and an export that release 0.1.1 wrote open whole.
 //! `fixtures/state-d549371/README.md` describes their contents.
 
 use super::has_recorded_fields;
