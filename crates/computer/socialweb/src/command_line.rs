@@ -9,6 +9,8 @@ use anyhow::Result;
 use clap::{Arg, CommandFactory, FromArgMatches, Parser, Subcommand};
 use std::process::ExitCode;
 
+/// The usual stack of a main thread on Linux. On Windows, that thread can have as little as 1 MiB.
+const STACK_BYTES: usize = 8 << 20;
 const COMMAND_GROUPS: [(&str, &[&str]); 3] = [
     ("Use", &["deploy", "app", "cluster", "secret", "registry", "workspace", "vm"]),
     ("Sign in", &["login", "logout", "whoami", "member", "token", "ssh-key", "webhook"]),
@@ -44,6 +46,14 @@ enum Command {
 /// Runs the command that the arguments of this process name.
 #[must_use]
 pub fn main() -> ExitCode {
+    let thread = std::thread::Builder::new().name("command".into()).stack_size(STACK_BYTES).spawn(parse_and_run);
+    match thread {
+        Ok(thread) => thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+        Err(error) => program::exit_code(Err(anyhow::Error::from(error).context("cannot start a thread"))),
+    }
+}
+
+fn parse_and_run() -> ExitCode {
     let line = CommandLine::from_arg_matches(&command_tree().get_matches()).unwrap_or_else(|error| error.exit());
     program::exit_code(run(line))
 }

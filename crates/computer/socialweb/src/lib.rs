@@ -18,6 +18,7 @@ pub mod kubeconfig;
 pub mod output;
 #[doc(hidden)]
 pub mod paths;
+mod platform;
 #[doc(hidden)]
 pub mod program;
 #[doc(hidden)]

@@ -1,5 +1,6 @@
 //! Locates the state and cache directories according to the XDG specification.
 
+use crate::platform::{self, HOME_VARIABLE};
 use anyhow::{Context, Result};
 use clap::Args;
 use gateway_protocol::files;
@@ -79,15 +80,32 @@ impl Paths {
     }
 }
 
+pub(crate) fn home() -> Option<PathBuf> {
+    std::env::var_os(HOME_VARIABLE).map(PathBuf::from)
+}
+
+/// Expands a leading `~` on Windows, where cmd and Windows PowerShell pass it on unchanged.
+pub(crate) fn expand_home(path: PathBuf) -> Result<PathBuf> {
+    match path.strip_prefix("~") {
+        Ok(rest) if cfg!(windows) => {
+            let mut expanded = home().with_context(|| format!("{HOME_VARIABLE} is not set; replace ~ with a path"))?;
+            expanded.extend(rest);
+            Ok(expanded)
+        }
+        _ => Ok(path),
+    }
+}
+
 /// Returns `explicit`, or else this program's directory in the XDG base directory that `variable` names.
 pub fn resolve(explicit: Option<&Path>, variable: &str, below_home: &str, flag: &str) -> Result<PathBuf> {
     if let Some(explicit) = explicit {
-        return std::path::absolute(explicit).with_context(|| format!("{}", explicit.display()));
+        let explicit = expand_home(explicit.to_owned())?;
+        return std::path::absolute(&explicit).with_context(|| format!("{}", explicit.display()));
     }
     let base = std::env::var_os(variable)
         .map(PathBuf::from)
         .filter(|path| path.is_absolute())
-        .or_else(|| Some(Path::new(&std::env::var_os("HOME")?).join(below_home)))
-        .with_context(|| format!("neither {variable} nor HOME is set; pass {flag}"))?;
+        .or_else(|| platform::base_directory(below_home))
+        .with_context(|| format!("neither {variable} nor {HOME_VARIABLE} is set; pass {flag}"))?;
     Ok(base.join("socialweb-computer"))
 }

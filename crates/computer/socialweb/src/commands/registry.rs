@@ -6,7 +6,7 @@ mod push;
 mod retention;
 mod tokens;
 
-pub(crate) use push::{DefaultTag, push_archive};
+pub(crate) use push::{DefaultTag, push_archive, select_images};
 
 use crate::arguments::registry::{RegistryCommand, RegistryOptions};
 use crate::output::{Format, Progress, table};

@@ -1,8 +1,8 @@
 //! Shows the link at which a user signs in.
 
+use crate::platform;
 use atproto::Url;
 use qrcodegen::{QrCode, QrCodeEcc};
-use std::io::IsTerminal;
 use std::time::Duration;
 
 /// The time that the user has to sign in.
@@ -15,7 +15,7 @@ const RESET_COLOURS: &str = "\x1b[0m";
 
 /// Returns the link on its own line. On a terminal, a link that a phone can open follows as a QR code.
 pub fn display(url: &Url) -> String {
-    let is_scannable = url.scheme() == "https" && std::io::stderr().is_terminal();
+    let is_scannable = url.scheme() == "https" && platform::stderr_supports_ansi();
     let rows = if is_scannable { qr_rows(url.as_str()).unwrap_or_default() } else { Vec::new() };
     let code: String = rows.iter().map(|row| format!("\n    {QR_COLOURS}{row}{RESET_COLOURS}")).collect();
     format!("\n\n    {url}\n{code}{}\n", if code.is_empty() { "" } else { "\n" })

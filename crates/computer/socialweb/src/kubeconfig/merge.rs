@@ -1,13 +1,13 @@
 //! Merges a generated kubeconfig into a user's kubeconfig file.
 
 use crate::paths::private_directory;
+use crate::platform;
 use anyhow::{Context, Result, bail, ensure};
 use durable_files::{AtomicFile, Durability};
 use serde::Deserialize;
 use serde_yaml_ng::Value;
-use std::fs::{self, File};
+use std::fs;
 use std::io::ErrorKind;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 const MAX_FILE_BYTES: u64 = 16 << 20;
@@ -37,7 +37,7 @@ pub(super) fn edit_file<T>(path: &Path, edit: impl FnOnce(&[u8]) -> Result<(Opti
     let directory = path.parent().context("--file must name a file")?;
     private_directory(directory)?;
     // Serializes concurrent edits, on file systems that can lock a directory.
-    let _lock = File::open(directory).and_then(|lock| lock.lock().map(|()| lock));
+    let _lock = platform::lock_directory(directory);
     let read_error = || format!("cannot read {}", path.display());
     let metadata = match fs::metadata(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => None,
@@ -53,8 +53,7 @@ pub(super) fn edit_file<T>(path: &Path, edit: impl FnOnce(&[u8]) -> Result<(Opti
     let Some(content) = content else { return Ok(result) };
     AtomicFile::new(&path).durability(Durability::Content).write_if_changed(&content)?;
     if let Some(metadata) = metadata {
-        // Under sudo, the file must stay readable by its owner. Other users cannot change the owner.
-        let _ = std::os::unix::fs::lchown(&path, Some(metadata.uid()), Some(metadata.gid()));
+        platform::restore_owner(&path, &metadata);
     }
     Ok(result)
 }

@@ -36,7 +36,7 @@ impl ClusterIdentity<'_> {
 pub(crate) fn default_files() -> Vec<PathBuf> {
     match std::env::var_os("KUBECONFIG").filter(|list| !list.is_empty()) {
         Some(list) => std::env::split_paths(&list).collect(),
-        None => std::env::var_os("HOME").map(|home| Path::new(&home).join(".kube/config")).into_iter().collect(),
+        None => crate::paths::home().map(|home| home.join(".kube").join("config")).into_iter().collect(),
     }
 }
 

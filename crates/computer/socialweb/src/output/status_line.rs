@@ -1,7 +1,8 @@
 //! A line on the terminal that shows what a long operation is doing, and for how long it has run.
 
+use crate::platform;
 use parking_lot::Mutex;
-use std::io::{IsTerminal, Write};
+use std::io::Write;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -27,7 +28,7 @@ impl StatusLine {
     pub fn start(text: impl Into<String>) -> Self {
         let text = Arc::new(Mutex::new(text.into()));
         let transferred_bytes = Arc::<AtomicU64>::default();
-        let drawer = std::io::stderr().is_terminal().then(|| {
+        let drawer = platform::stderr_supports_ansi().then(|| {
             let (sender, stopped) = mpsc::channel();
             let text = text.clone();
             let transferred_bytes = transferred_bytes.clone();

@@ -9,13 +9,14 @@ use crate::arguments::CredentialOptions;
 use crate::arguments::remote::ConfigFlag;
 use crate::output::write_line;
 use crate::paths::Paths;
+use crate::platform;
 use crate::remote::{Login, LoginStore, Session, error_name};
 use anyhow::{Context, Result, ensure};
 use durable_files::{AtomicFile, Durability};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -121,7 +122,7 @@ pub(super) async fn run(backend: &Backend, config: &ConfigFlag, options: Credent
         return cached.print();
     }
     // Concurrent kubectl processes share one renewal, on file systems that can lock a directory.
-    let _lock = File::open(store.directory(&login.gateway)).and_then(|lock| lock.lock().map(|()| lock));
+    let _lock = platform::lock_directory(&store.directory(&login.gateway));
     let revoked_serial = cached.and_then(|cached| cached.serial);
     if let Some(renewed) = Credential::load(&file).filter(|renewed| renewed.serial != revoked_serial) {
         return renewed.print();

@@ -9,7 +9,7 @@ use crate::arguments::KubeconfigOptions;
 use crate::arguments::remote::ConfigFlag;
 use crate::kubeconfig;
 use crate::output::{Format, table};
-use crate::paths::Paths;
+use crate::paths::{Paths, expand_home};
 use crate::remote::printable;
 use anyhow::Result;
 use jiff::Timestamp;
@@ -24,6 +24,7 @@ pub(super) async fn issue(
     options: KubeconfigOptions,
 ) -> Result<()> {
     let KubeconfigOptions { name, file, lifetime, exec, no_expiry } = options;
+    let file = file.map(expand_home).transpose()?;
     let issued = backend.issue(&name, (!no_expiry).then_some(lifetime)).await?;
     let context = backend.context_name(&name);
     let user = match backend {

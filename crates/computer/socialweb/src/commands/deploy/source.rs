@@ -6,6 +6,7 @@ use crate::commands::registry::{self, DefaultTag};
 use crate::engine::{self, Engine};
 use crate::output::Progress;
 use crate::paths::Paths;
+use crate::platform::TEMP_VARIABLE;
 use crate::program;
 use anyhow::{Context, Result, bail, ensure};
 use deploy::{ImageDefaults, ImageDocument};
@@ -115,7 +116,8 @@ impl Source {
             Self::Archive(path) => File::open(path).with_context(|| format!("cannot read {}", path.display()))?,
             Self::Engine(engine, image) => {
                 progress.update(&format!("reading {image} from {}", engine.program()));
-                let archive = tempfile::tempfile().context("cannot create a temporary file; set TMPDIR")?;
+                let archive = tempfile::tempfile()
+                    .with_context(|| format!("cannot create a temporary file; set {TEMP_VARIABLE}"))?;
                 engine::save(*engine, image, &archive).with_context(|| format!("cannot save {image}"))?;
                 archive
             }
@@ -137,7 +139,7 @@ impl Source {
 fn read_document(path: &Path, selected: Option<Architecture>) -> Result<ImageDocument> {
     let options = ImageOptions::default();
     let archive = Archive::open_any(File::open(path)?, &options, tempfile::tempfile)?;
-    let images = archive.images_for(selected.unwrap_or(Architecture::NATIVE), &options)?;
+    let images = registry::select_images(&archive, selected, &options)?;
     let image = images.first().context("the archive contains no image")?;
     Ok(serde_json::from_reader(BufReader::new(archive.content(&archive.configuration_path(image)?)?))?)
 }

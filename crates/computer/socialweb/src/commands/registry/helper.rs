@@ -7,6 +7,7 @@ use super::tokens::{self, TokenRequest};
 use super::{host, is_host_of};
 use crate::arguments::registry::HelperOperation;
 use crate::output::write_line;
+use crate::platform;
 use crate::program::PROGRAM;
 use crate::remote::{Login, LoginStore, Session, printable};
 use anyhow::{Context, Result, bail};
@@ -15,7 +16,7 @@ use durable_files::{AtomicFile, Durability, remove_if_exists};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Read};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -94,8 +95,7 @@ fn find_login(store: &LoginStore, server: &str) -> Result<Login> {
 async fn valid_token(store: &LoginStore, login: Login) -> Result<Secret> {
     let directory = store.directory(&login.gateway);
     // Clients run several helpers at once, which would each create a token.
-    let lock = File::open(&directory).and_then(|file| file.lock().map(|()| file));
-    let _lock = lock.with_context(|| format!("cannot lock {}", directory.display()))?;
+    let _lock = platform::lock_directory(&directory).with_context(|| format!("cannot lock {}", directory.display()))?;
     let is_for_selected_account =
         |cached: &CachedToken| gateway_protocol::selected_account(cached.token.expose()) == login.owner();
     let cached = read_cache(store, &login)

@@ -3,8 +3,10 @@
 
 use super::host;
 use crate::output::Format;
+use crate::paths::{expand_home, home};
+use crate::platform::HOME_VARIABLE;
 use crate::remote::{Login, LoginStore};
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use durable_files::{AtomicFile, ignore_not_found, parent_directory};
 use serde_json::{Map, Value, json};
 use std::path::{Path, PathBuf};
@@ -15,12 +17,17 @@ const HELPER_NAME: &str = "socialweb";
 
 pub(super) fn run(output: Format, store: &LoginStore, login: &Login, directory: Option<PathBuf>) -> Result<()> {
     let directory = match directory {
-        Some(directory) => std::path::absolute(directory)?,
-        None => below_home(".local/bin").context("HOME is not set; pass --directory")?,
+        Some(directory) => std::path::absolute(expand_home(directory)?)?,
+        None => {
+            let home = home().with_context(|| format!("{HOME_VARIABLE} is not set; pass --directory"))?;
+            home.join(".local").join("bin")
+        }
     };
     let docker_directory = env::var_os("DOCKER_CONFIG").filter(|path| !path.is_empty()).map(PathBuf::from);
-    let docker_directory = docker_directory.or_else(|| below_home(".docker"));
-    let config_file = docker_directory.context("neither DOCKER_CONFIG nor HOME is set")?.join("config.json");
+    let docker_directory = docker_directory.or_else(|| Some(home()?.join(".docker")));
+    let config_file = docker_directory
+        .with_context(|| format!("neither DOCKER_CONFIG nor {HOME_VARIABLE} is set"))?
+        .join("config.json");
     // Replacing a symbolic link would detach the file from the user's dotfiles.
     let config_file = config_file.canonicalize().unwrap_or(config_file);
 
@@ -30,12 +37,17 @@ pub(super) fn run(output: Format, store: &LoginStore, login: &Login, directory: 
     let config = select_helper(&config.unwrap_or_default(), &registry)
         .with_context(|| format!("{} is not a valid Docker configuration; fix or delete it", config_file.display()))?;
     let program = env::current_exe().context("cannot locate this program")?;
-    let script = format!(
-        "#!/bin/sh\nexec {} registry credential-helper --config {} \"$@\"\n",
-        shell_quote(&program)?,
-        shell_quote(store.config_directory())?
-    );
-    let helper = directory.join(format!("docker-credential-{HELPER_NAME}"));
+    let mut helper = directory.join(format!("docker-credential-{HELPER_NAME}"));
+    let script = if cfg!(windows) {
+        helper.set_extension("cmd");
+        let program = batch_quote(&program, home().as_deref())?;
+        let logins = batch_quote(store.config_directory(), home().as_deref())?;
+        format!("@{program} registry credential-helper --config {logins} %*\r\n")
+    } else {
+        let program = shell_quote(&program)?;
+        let logins = shell_quote(store.config_directory())?;
+        format!("#!/bin/sh\nexec {program} registry credential-helper --config {logins} \"$@\"\n")
+    };
     write(&helper, &script, 0o755)?;
     write(&config_file, &config, 0o600)?;
 
@@ -45,10 +57,6 @@ pub(super) fn run(output: Format, store: &LoginStore, login: &Login, directory: 
     output.print(&json!({"registry": registry, "helper": helper, "dockerConfig": config_file}), || {
         format!("Docker, Podman and skopeo now use your login for {registry}; try `docker push {registry}/NAME:TAG`")
     })
-}
-
-fn below_home(path: &str) -> Option<PathBuf> {
-    Some(Path::new(&env::var_os("HOME")?).join(path))
 }
 
 /// Returns Docker's configuration with the helper selected for `registry`, or `None` if it is malformed.
@@ -65,6 +73,20 @@ fn shell_quote(path: &Path) -> Result<String> {
     Ok(format!("'{}'", text.replace('\'', r"'\''")))
 }
 
+/// Quotes a path for a batch file. cmd reads that file in the console's code page, so only ASCII is safe. The home
+/// directory, which contains the user's name, is therefore written as a variable.
+fn batch_quote(path: &Path, home: Option<&Path>) -> Result<String> {
+    let (prefix, rest) = match home.map(|home| path.strip_prefix(home)) {
+        Some(Ok(rest)) if rest.is_relative() => (r"%USERPROFILE%\", rest),
+        _ => ("", path),
+    };
+    let text = format!("{prefix}{}", rest.to_string_lossy().replace('%', "%%"));
+    ensure!(text.is_ascii(), "a batch file cannot name {}; move it to a path of ASCII characters", path.display());
+    // A backslash would escape the closing quote.
+    let suffix = if text.ends_with('\\') { "." } else { "" };
+    Ok(format!("\"{text}{suffix}\""))
+}
+
 fn write(path: &Path, content: &str, mode: u32) -> Result<()> {
     fs::create_dir_all(parent_directory(path))
         .and_then(|()| AtomicFile::new(path).mode(mode).write(content))
@@ -74,6 +96,14 @@ fn write(path: &Path, content: &str, mode: u32) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_batch_file_has_only_ascii() {
+        let quote = |path: &str| batch_quote(Path::new(path), Some(Path::new("/Users/José")));
+        assert_eq!(quote("/Users/José/a & b").unwrap(), r#""%USERPROFILE%\a & b""#);
+        assert_eq!(quote(r"D:\100%\").unwrap(), r#""D:\100%%\.""#);
+        assert!(quote("/Users/Zoë").unwrap_err().to_string().contains("ASCII"));
+    }
 
     #[test]
     fn the_other_settings_of_docker_are_kept() {

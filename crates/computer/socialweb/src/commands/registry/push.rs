@@ -10,7 +10,7 @@ use atproto::http::append_path;
 use futures_util::TryStreamExt;
 use http::{Method, StatusCode, header};
 use node_api::Architecture;
-use oci::archive::Archive;
+use oci::archive::{Archive, ArchivedImage};
 use oci::compression::Compression;
 use oci::{Digest, DigestReader, ImageOptions};
 use registry_protocol::{Repository, Selector, parse_name};
@@ -101,6 +101,22 @@ pub(crate) async fn push_archive(
     Ok(format!("{}/{repository}@{digest}", host(&login.gateway)))
 }
 
+/// Lists the images of an archive. Of a multi-platform image, the client prefers the default architecture of nodes to
+/// that of its own host, which may be an Arm laptop.
+pub(crate) fn select_images(
+    archive: &Archive,
+    selected: Option<Architecture>,
+    options: &ImageOptions,
+) -> Result<Vec<ArchivedImage>> {
+    if selected.is_none()
+        && crate::program::is_client()
+        && let Ok(images) = archive.images_for(Architecture::default(), options)
+    {
+        return Ok(images);
+    }
+    Ok(archive.images_for(selected.unwrap_or(Architecture::NATIVE), options)?)
+}
+
 /// Describes the blobs of an archive. Blocks.
 fn read_image(mut file: File, architecture: Option<Architecture>) -> Result<LocalImage> {
     if file.metadata()?.is_file() {
@@ -108,7 +124,7 @@ fn read_image(mut file: File, architecture: Option<Architecture>) -> Result<Loca
     }
     let options = ImageOptions::default();
     let archive = Archive::open_any(file, &options, tempfile::tempfile)?;
-    let images = archive.images_for(architecture.unwrap_or(Architecture::NATIVE), &options)?;
+    let images = select_images(&archive, architecture, &options)?;
     let [image] = &images[..] else { bail!("the archive contains {} images; save exactly one", images.len()) };
     if let (Some(expected), Some(actual)) = (architecture, archive.architecture(image)?) {
         ensure!(actual == expected, "the archive's image is built for {actual}, but --architecture is {expected}");

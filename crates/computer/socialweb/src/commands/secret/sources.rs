@@ -1,6 +1,7 @@
 //! Reads the values of `secret put` from files, standard input and arguments. No error message contains a value.
 
 use crate::arguments::secret::ValueSources;
+use crate::platform::END_OF_INPUT_KEYS;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use serde_json::Value;
 use std::fs::File;
@@ -97,7 +98,7 @@ fn read_file(path: &Path) -> Result<Vec<u8>> {
     let limit = MAX_REQUEST_BYTES as u64 + 1;
     let result = if is_stdin(path) {
         if io::stdin().is_terminal() {
-            eprintln!("reading standard input; end it with Ctrl-D");
+            eprintln!("reading standard input; end it with {END_OF_INPUT_KEYS}");
         }
         io::stdin().take(limit).read_to_end(&mut bytes)
     } else {
