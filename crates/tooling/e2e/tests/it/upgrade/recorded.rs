@@ -10,14 +10,14 @@ use std::process::Command;
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/fixtures/releases");
 
-fn env_without_nodes() -> Result<TestEnv> {
-    let mut env = TestEnv::without_server(Artifacts::from_environment()?, &["--max-local-nodes=0"])?;
+fn stopped_env() -> Result<TestEnv> {
+    let mut env = TestEnv::without_server(Artifacts::from_environment()?, &[])?;
     env.set_mode(Mode::InProcess)?;
     Ok(env)
 }
 
-/// Checks everything that `record.sh` has written into the cluster.
-fn check_shop(env: &TestEnv, name: &str) -> Result<()> {
+/// Checks everything that `record.sh` has written into the cluster, and deletes it to release its node.
+fn check_and_delete(env: &TestEnv, name: &str) -> Result<()> {
     check_cluster(env, name, &["first", "second"])?;
     let cluster = env.root_kubectl().get(&format!("cluster/{name}"))?;
     assert_eq!(cluster["spec"]["sleep"]["mode"], "suspend");
@@ -26,26 +26,27 @@ fn check_shop(env: &TestEnv, name: &str) -> Result<()> {
     ensure!(app.contains("registry.test/web:1"), "{app}");
     let template = "-o=go-template={{.data.TOKEN | base64decode}}";
     assert_eq!(env.kubectl(name)?.output(&["get", "secret/web-env", template])?, "fixture-only");
-    Ok(())
+    env.run(&["cluster", "delete", name])?;
+    env.wait_for_no_machines()
 }
 
 fn check_release(archive: &Path) -> Result<()> {
-    let env = env_without_nodes()?;
+    let env = stopped_env()?;
     ensure!(Command::new("tar").arg("-xof").arg(archive).arg("-C").arg(env.directory()).status()?.success());
     let path = |name: &str| env.directory().join(name).display().to_string();
     let key = path("state/encryption.key");
     for source in [path("server.backup"), format!("--from={}", path("repository"))] {
-        let restored = env_without_nodes()?;
+        let restored = stopped_env()?;
         restored.run(&["admin", "restore", &source, "--encryption-key-file", &key])?;
         fs::copy(&key, restored.directory().join("state/encryption.key"))?;
         restored.start()?;
-        check_shop(&restored, "shop")?;
+        check_and_delete(&restored, "shop")?;
         restored.teardown()?;
     }
     env.start()?;
-    check_shop(&env, "shop")?;
+    check_and_delete(&env, "shop")?;
     env.run(&["cluster", "import", &path("shop.cluster"), "copy"])?;
-    check_shop(&env, "copy")?;
+    check_and_delete(&env, "copy")?;
     env.teardown()
 }
 
