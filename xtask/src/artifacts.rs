@@ -1,5 +1,5 @@
-//! Builds or downloads the artifacts of the demo and the end-to-end tests: the program, the node agent, a container
-//! image and kubectl.
+//! Builds or downloads the artifacts of the demo and the end-to-end tests: the program, the client, the node agent,
+//! a container image and kubectl.
 //!
 //! *The program* is `socialweb-computer`, the cluster server and CLI. The *node agent* is the static executable that
 //! runs in each node's VM. Idunn is the workspace's separate deployment tool.
@@ -12,7 +12,7 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use test_artifacts::{Artifacts, BIN_DIR, IMAGE, Target};
+use test_artifacts::{Artifacts, BIN_DIR, CLIENT, IMAGE, Target};
 
 /// The environment variable that tells the build script of `socialweb-computer` whether to embed the node agent.
 pub(crate) const EMBED_AGENT_VARIABLE: &str = "SOCIALWEB_EMBED_AGENT";
@@ -33,12 +33,16 @@ pub(crate) fn build_all(build_mode: BuildMode) -> Result<Artifacts> {
     for path in [&artifacts.program, &artifacts.agent, &artifacts.image, &artifacts.kubectl] {
         link_into_bin(path)?;
     }
+    if build_mode.has_client() {
+        link_into_bin(&build_mode.directory().join(CLIENT))?;
+    }
     Ok(artifacts)
 }
 
-/// Builds `socialweb-computer`, and returns its path.
+/// Builds `socialweb-computer`, and returns its path. A debug build also builds the client beside it.
 pub(crate) fn build_program(build_mode: BuildMode) -> Result<PathBuf> {
-    run_step("building the program", &mut build_mode.command(PROGRAM, &[PROGRAM]), "Fix the compiler errors.")?;
+    let programs: &[&str] = if build_mode.has_client() { &[PROGRAM, CLIENT] } else { &[PROGRAM] };
+    run_step("building the program", &mut build_mode.command(PROGRAM, programs), "Fix the compiler errors.")?;
     Ok(build_mode.directory().join(PROGRAM))
 }
 
@@ -91,6 +95,11 @@ impl BuildMode {
     /// Cargo's output directory for this mode.
     pub(crate) fn directory(self) -> PathBuf {
         target_directory().join(if matches!(self, Self::Release(_)) { "release" } else { "debug" })
+    }
+
+    /// No benchmark runs the client.
+    fn has_client(self) -> bool {
+        !matches!(self, Self::Release(_))
     }
 
     /// Returns the command that builds these programs of `package`.

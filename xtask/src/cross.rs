@@ -15,7 +15,7 @@ const RUSTC_VARIABLE: &str = "XTASK_CROSS_RUSTC";
 /// The part of a test's path that puts it into the `arm64` suite.
 pub(crate) const ARM64_SUITE: &str = "arm64::";
 
-fn cross_rustc() -> OsString {
+pub(crate) fn cross_rustc() -> OsString {
     std::env::var_os(RUSTC_VARIABLE).or_else(|| std::env::var_os("RUSTC")).unwrap_or_else(|| "rustc".into())
 }
 

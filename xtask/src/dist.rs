@@ -1,24 +1,117 @@
-//! `cargo xtask dist` builds the release packages; `cargo xtask e2e install` tests every installation method.
+//! `cargo xtask dist` builds the release packages.
+
+mod install;
+
+pub(crate) use install::test_installations;
 
 use crate::artifacts::{self, EMBED_AGENT_VARIABLE};
+use crate::cross;
 use crate::step::{cargo, run_step, target_directory, workspace_root};
-use crate::test::report::Report;
-use crate::{cross, e2e};
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
 use std::fs::{self, File};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
-use test_artifacts::{INSTALLED_PROGRAM_VARIABLE, PackageFormat, Target};
+use test_artifacts::{CLIENT, ClientArchive, PackageFormat, Target};
 
-const FORMATS: [PackageFormat; 2] = [PackageFormat::Tarball, PackageFormat::Deb];
 const PROGRAM: &str = "socialweb-computer";
+/// The cargo packages whose programs are in the server's packages.
+const PACKAGES: [&str; 3] = [CLIENT, PROGRAM, "idunn"];
 const FOREIGN_AGENT_VARIABLE: &str = "SOCIALWEB_EMBED_FOREIGN_AGENT";
 const GZIP_LEVEL: u8 = 9;
 const BUILD_HINT: &str = "Fix the errors that cargo reports.";
 
-fn output_directory() -> PathBuf {
-    workspace_root().join("target/dist")
+#[derive(Args)]
+pub(crate) struct Options {
+    /// Build only for this host's architecture, without a cross toolchain. The program then has only one node agent
+    #[arg(long)]
+    native_only: bool,
+    /// Build only the client's archive
+    #[arg(long, conflicts_with = "native_only")]
+    client: bool,
+    /// The client's Rust target, such as x86_64-pc-windows-gnu [default: this host's]
+    #[arg(long, value_name = "TRIPLE", requires = "client")]
+    target: Option<String>,
+    /// Pack this client instead of building one, such as an executable from a macOS host
+    #[arg(long, value_name = "FILE", requires = "target")]
+    prebuilt: Option<PathBuf>,
+}
+
+/// Builds the packages and their checksums, and prints the paths of the packages.
+pub(crate) fn run(options: &Options) -> Result<()> {
+    let directory = output_directory()?;
+    if options.client {
+        build_client_archive(options, &directory)?;
+    } else {
+        build_packages(options, &directory)?;
+    }
+    write_checksums(&directory)
+}
+
+/// Builds this host's release of `socialweb-computer`, and returns its path.
+pub(crate) fn build_native_program() -> Result<PathBuf> {
+    Ok(build(PROGRAM, Target::NATIVE, &[])?.join(PROGRAM))
+}
+
+fn build_packages(options: &Options, directory: &Path) -> Result<()> {
+    crate::host::install_build_packages()?;
+    let mut targets = vec![Target::NATIVE];
+    if !options.native_only {
+        cross::install_toolchain().context("cannot build for both architectures; --native-only builds for one")?;
+        targets.push(Target::NATIVE.other());
+    }
+    for target in targets {
+        let mut agents = Vec::new();
+        if !options.native_only {
+            agents.push((EMBED_AGENT_VARIABLE, artifacts::build_agent_for(target)?));
+            agents.push((FOREIGN_AGENT_VARIABLE, artifacts::build_agent_for(target.other())?));
+        }
+        // One build per package selects the features that `cargo install` does.
+        for package in PACKAGES {
+            build(package, target, &agents)?;
+        }
+        pack(target, &release_directory(target), directory)?;
+    }
+    Ok(())
+}
+
+fn build_client_archive(options: &Options, directory: &Path) -> Result<()> {
+    let triple = options.target.clone().unwrap_or_else(|| Target::NATIVE.triple());
+    let archive = ClientArchive::for_triple(&triple)?;
+    let program = match &options.prebuilt {
+        Some(program) => program.clone(),
+        None => build_client(&triple)?.join(archive.program_name()),
+    };
+    ensure!(program.is_file(), "{} is not a file; --prebuilt needs the client's executable", program.display());
+    println!("{}", archive.pack(&program, GZIP_LEVEL, directory)?.display());
+    Ok(())
+}
+
+/// Builds the client for a Rust target, and returns its directory.
+fn build_client(triple: &str) -> Result<PathBuf> {
+    if triple == Target::NATIVE.triple() {
+        return build(CLIENT, Target::NATIVE, &[]);
+    }
+    if triple == Target::NATIVE.other().triple() {
+        cross::install_toolchain()?;
+        return build(CLIENT, Target::NATIVE.other(), &[]);
+    }
+    let mut build = user_cargo(&["build", "--release", "--locked", "--package", CLIENT, "--target", triple]);
+    build.env("RUSTC", cross::cross_rustc()).env("CARGO_PROFILE_RELEASE_STRIP", "symbols");
+    let hint = format!("This needs `rustup target add {triple}` and a C toolchain for it. See also --prebuilt.");
+    run_step(&format!("building {CLIENT} for {triple}"), &mut build, &hint)?;
+    Ok(target_directory().join(triple).join("release"))
+}
+
+/// Builds the programs of a cargo package for Linux, and returns their directory. `agents` are the variables that name
+/// prebuilt node agents.
+fn build(package: &str, target: Target, agents: &[(&str, PathBuf)]) -> Result<PathBuf> {
+    let arguments = ["build", "--release", "--locked", "--bins", "--package", package];
+    let mut build =
+        if target == Target::NATIVE { user_cargo(&arguments) } else { cross::cargo_for(target, &arguments) };
+    build.env_remove(EMBED_AGENT_VARIABLE).env_remove(FOREIGN_AGENT_VARIABLE).envs(agents.iter().cloned());
+    run_step(&format!("building {package} for {}", target.architecture), &mut build, BUILD_HINT)?;
+    Ok(release_directory(target))
 }
 
 /// Returns a cargo command that compiles as a user's does. In CI, [`cargo`] compiles with clippy.
@@ -28,84 +121,39 @@ fn user_cargo(arguments: &[&str]) -> Command {
     command
 }
 
-#[derive(Args)]
-pub(crate) struct Options {
-    /// Build only for this host's architecture, without a cross toolchain. The program then has only one node agent
-    #[arg(long)]
-    native_only: bool,
+fn release_directory(target: Target) -> PathBuf {
+    let parent = if target == Target::NATIVE { target_directory() } else { target_directory().join(target.triple()) };
+    parent.join("release")
 }
 
-/// Builds the tarballs, the Debian packages and their checksums, and prints the paths of the packages.
-pub(crate) fn run(options: &Options) -> Result<()> {
-    crate::host::install_build_packages()?;
-    let mut targets = vec![Target::NATIVE];
-    if !options.native_only {
-        cross::install_toolchain().context("cannot build for both architectures; --native-only builds for one")?;
-        targets.push(Target::NATIVE.other());
-    }
-    let directory = output_directory();
+fn output_directory() -> Result<PathBuf> {
+    let directory = workspace_root().join("target/dist");
     fs::create_dir_all(&directory).with_context(|| format!("cannot create {}", directory.display()))?;
-    let mut sha256sum = Command::new("sha256sum");
-    for target in targets {
-        let programs = build_programs(target, options)?;
-        for format in FORMATS {
-            println!("{}", format.pack_for(target, &programs, GZIP_LEVEL, &directory)?.display());
-            sha256sum.arg(format.file_name_for(target));
+    Ok(directory)
+}
+
+/// Packs the programs in `bin_dir` into the server's packages and the client's archive, and prints their paths.
+fn pack(target: Target, bin_dir: &Path, directory: &Path) -> Result<()> {
+    let names = [PROGRAM, CLIENT].into_iter().chain(artifacts::IDUNN_PROGRAMS);
+    let programs: Vec<PathBuf> = names.map(|name| bin_dir.join(name)).collect();
+    for format in [PackageFormat::Tarball, PackageFormat::Deb] {
+        println!("{}", format.pack_for(target, &programs, GZIP_LEVEL, directory)?.display());
+    }
+    println!("{}", ClientArchive::linux(target).pack(&bin_dir.join(CLIENT), GZIP_LEVEL, directory)?.display());
+    Ok(())
+}
+
+/// Writes `SHA256SUMS` for all packages in `directory`, because each platform's client is added by a run of its own.
+fn write_checksums(directory: &Path) -> Result<()> {
+    let mut names = Vec::new();
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        if entry.path().extension().is_some_and(|extension| matches!(extension.to_str(), Some("deb" | "gz" | "zip"))) {
+            names.push(entry.file_name());
         }
     }
-    sha256sum.current_dir(&directory).stdout(File::create(directory.join("SHA256SUMS"))?);
+    names.sort();
+    let mut sha256sum = Command::new("sha256sum");
+    sha256sum.args(names).current_dir(directory).stdout(File::create(directory.join("SHA256SUMS"))?);
     run_step("checksums", &mut sha256sum, "Check the free disk space.")
-}
-
-/// Builds this host's release programs, and returns the path of `socialweb-computer`.
-pub(crate) fn build_native_program() -> Result<PathBuf> {
-    build_programs(Target::NATIVE, &Options { native_only: true })?;
-    Ok(target_directory().join("release").join(PROGRAM))
-}
-
-/// Builds the programs of a package, and returns their paths.
-fn build_programs(target: Target, options: &Options) -> Result<Vec<PathBuf>> {
-    let is_native = target == Target::NATIVE;
-    let mut agents = Vec::new();
-    if !options.native_only {
-        agents.push((EMBED_AGENT_VARIABLE, artifacts::build_agent_for(target)?));
-        agents.push((FOREIGN_AGENT_VARIABLE, artifacts::build_agent_for(target.other())?));
-    }
-    // One build per package selects the features that `cargo install` does, so the two can share a target directory.
-    for package in [PROGRAM, "idunn"] {
-        let arguments = ["build", "--release", "--locked", "--bins", "--package", package];
-        let mut build = if is_native { user_cargo(&arguments) } else { cross::cargo_for(target, &arguments) };
-        build.env_remove(EMBED_AGENT_VARIABLE).env_remove(FOREIGN_AGENT_VARIABLE).envs(agents.clone());
-        run_step(&format!("building {package} for {}", target.architecture), &mut build, BUILD_HINT)?;
-    }
-    let directory = if is_native { target_directory() } else { target_directory().join(target.triple()) };
-    let names = [PROGRAM].into_iter().chain(artifacts::IDUNN_PROGRAMS);
-    Ok(names.map(|name| directory.join("release").join(name)).collect())
-}
-
-/// Installs the committed `HEAD` with cargo, builds and unpacks both packages, and runs a Pod from each installation.
-pub(crate) fn test_installations() -> Result<Report> {
-    // The build of `HEAD` and the build of the working tree share a target directory. Cargo compares only modification
-    // times, so it could reuse the artifacts of `HEAD` for files with uncommitted changes.
-    let mut git_diff = Command::new("git");
-    git_diff.args(["diff", "--quiet", "HEAD"]).current_dir(workspace_root());
-    run_step("checking for uncommitted changes", &mut git_diff, "Commit them: this test installs HEAD.")?;
-    let install_dir = tempfile::tempdir()?;
-    let url = format!("file://{}", workspace_root().display());
-    let mut install = user_cargo(&["install", "--locked", "--git", &url, PROGRAM, "--root"]);
-    install.arg(install_dir.path()).current_dir(install_dir.path()).env_remove(EMBED_AGENT_VARIABLE);
-    run_step("cargo install", &mut install, BUILD_HINT)?;
-    let mut programs = vec![install_dir.path().join("bin").join(PROGRAM)];
-    run(&Options { native_only: true })?;
-    for format in FORMATS {
-        programs.push(format.unpack(&output_directory().join(format.file_name()), install_dir.path())?);
-    }
-    let mut tests = e2e::suite_tests("installed::long::the_installed_program")?;
-    e2e::prepare(&mut tests)?;
-    let mut report = Report::default();
-    for program in programs {
-        let name = format!("running a Pod with {}", program.display());
-        report.append(tests.env(INSTALLED_PROGRAM_VARIABLE, program).run(&name)?);
-    }
-    Ok(report)
 }

@@ -49,7 +49,7 @@ pub(crate) struct Options {
     ///
     /// `fuzz` runs each fuzz target for ten seconds.
     ///
-    /// `install` runs `cargo install --git` and `cargo xtask dist`, then a Pod from each result. It needs a release build.
+    /// `install` runs `cargo install --git`, packs those programs, and tests each installation. It needs a release build.
     ///
     /// `tenant-search` searches a release build for requests that cost more than their account is charged.
     filter: Option<String>,

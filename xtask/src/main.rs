@@ -61,7 +61,7 @@ enum Command {
     Artifacts,
     /// Deploy a sample shop on a local gateway, and replace the console's screenshots in docs/images
     Screenshots,
-    /// Build the release tarballs and Debian packages for amd64 and arm64 into target/dist
+    /// Build the server's packages and the client's archives into target/dist
     Dist(dist::Options),
 }
 

@@ -1,10 +1,12 @@
 //! The programs, images and packages that xtask builds, and the environment variables that pass them to the end-to-end
 //! tests, the demo and the benchmarks. The benchmarks return their figures through it too.
 
+mod client_archive;
 mod figure;
 mod package;
 mod target;
 
+pub use client_archive::{CLIENT, ClientArchive};
 pub use figure::{Bound, FIGURES_VARIABLE, Figure, MISSED_TARGET_EXIT_CODE};
 pub use package::PackageFormat;
 pub use target::Target;
@@ -22,6 +24,8 @@ pub const BIN_DIR: &str = "target/bin";
 
 /// The environment variable with the path of the node agent for arm64.
 pub const ARM64_AGENT_VARIABLE: &str = "E2E_ARM64_AGENT";
+/// The environment variable with the absolute path of an executable that the tests run instead of the built client.
+pub const CLIENT_VARIABLE: &str = "E2E_CLIENT";
 /// The environment variable that names the directory of the Kubernetes clients.
 pub const CLIENTS_VARIABLE: &str = "E2E_CLIENTS";
 /// The environment variable with the path of the original `dumbpipe`.
@@ -75,6 +79,12 @@ impl Artifacts {
         })?;
         serde_json::from_str(&json)
             .with_context(|| format!("{ARTIFACTS_VARIABLE} must be the output of `cargo xtask artifacts`"))
+    }
+
+    /// The client: the executable that [`CLIENT_VARIABLE`] names, or else the `socialweb` beside the program.
+    #[must_use]
+    pub fn client(&self) -> PathBuf {
+        std::env::var_os(CLIENT_VARIABLE).map_or_else(|| self.program.with_file_name(CLIENT), PathBuf::from)
     }
 
     /// Returns the name and value of the variable that [`Self::from_environment`] reads.

@@ -1,6 +1,6 @@
 //! Builds the release tarball and Debian package. `cargo xtask dist` and the installation tests share this code.
 
-use crate::Target;
+use crate::{CLIENT, ClientArchive, Target};
 use anyhow::{Context, Result, ensure};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -10,10 +10,11 @@ use std::process::Command;
 const NAME: &str = "socialweb-computer";
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const KERNEL_FETCH_DEPENDENCIES: &str = "ca-certificates, curl, debian-archive-keyring, gpgv, xz-utils";
-const DOCUMENTS: [(&str, &str); 2] = [
-    ("copyright", include_str!("../../../../LICENSE")),
-    ("install.md", include_str!("../../../../docs/operations/install.md")),
-];
+pub(crate) const LICENSE: &str = include_str!("../../../../LICENSE");
+/// The directory below the prefix in which the server looks for the client's archives.
+const DOWNLOADS_DIR: &str = "share/socialweb-computer/downloads";
+const DOCUMENTS: [(&str, &str); 2] =
+    [("copyright", LICENSE), ("install.md", include_str!("../../../../docs/operations/install.md"))];
 const MAINTAINER_SCRIPTS: [(&str, &str); 2] =
     [("postinst", include_str!("package/postinst")), ("postrm", include_str!("package/postrm"))];
 const TOOL_TIMEOUT: &str = "600s";
@@ -43,7 +44,8 @@ impl PackageFormat {
         }
     }
 
-    /// Packs `programs`, without their debug information, into a package in `directory`, and returns its path.
+    /// Packs `programs`, without their debug information, into a package in `directory`, and returns its path. If
+    /// the client is among them, the package also has its archive, which a gateway offers for download.
     ///
     /// # Errors
     /// When a file cannot be read or written, or a tool fails.
@@ -58,7 +60,14 @@ impl PackageFormat {
     pub fn pack_for(self, target: Target, programs: &[PathBuf], gzip_level: u8, directory: &Path) -> Result<PathBuf> {
         let work_dir = tempfile::tempdir_in(directory)?;
         let (root, temp_package) = (work_dir.path().join("root"), work_dir.path().join("package"));
-        let installed_bytes = copy_contents(&root.join(self.prefix()), programs, target)?;
+        let prefix = root.join(self.prefix());
+        let mut installed_bytes = copy_contents(&prefix, programs, target)?;
+        if let Some(client) = programs.iter().find(|program| program.ends_with(CLIENT)) {
+            let downloads = prefix.join(DOWNLOADS_DIR);
+            fs::create_dir_all(&downloads)?;
+            let archive = ClientArchive::linux(target).pack(client, gzip_level, &downloads)?;
+            installed_bytes += fs::metadata(archive)?.len();
+        }
         if self == Self::Deb {
             fs::create_dir(root.join("DEBIAN"))?;
             fs::write(root.join("DEBIAN/control"), debian_control_file(installed_bytes, target)?)?;
@@ -150,12 +159,13 @@ Depends: libc6 (>= {glibc}), libgcc-s1, {qemu_package}, e2fsprogs, {KERNEL_FETCH
 Suggests: bubblewrap, git, nginx
 Description: virtual Kubernetes clusters whose nodes scale to zero
  Serves many Kubernetes clusters from one process and runs their Pods in
- microVMs that start on demand. Includes the deployment tool Idunn.
+ microVMs that start on demand. Includes the client socialweb and the
+ deployment tool Idunn.
 "
     ))
 }
 
-fn run_tool(command: &Command) -> Result<String> {
+pub(crate) fn run_tool(command: &Command) -> Result<String> {
     let mut bounded = Command::new("timeout");
     bounded.args(["--foreground", TOOL_TIMEOUT]).arg(command.get_program()).args(command.get_args());
     let output = bounded.output().with_context(|| format!("{command:?} cannot be started"))?;
