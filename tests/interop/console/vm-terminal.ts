@@ -87,7 +87,7 @@ await runScenario(
     const steps = page.getByRole("list", { name: "Steps" });
     await steps.getByText("Ready").waitFor({ timeout: readyTimeoutSeconds * 1000 });
     await row(page, "SSH", "iroh://").waitFor();
-    await waitForText(page, "socialweb-computer vm ssh ");
+    await waitForText(page, "socialweb vm ssh ");
     await row(page, "terminal", "WebRTC sha-256").waitFor();
     const hostKey = await row(page, "SHA256:").locator("code").last().innerText();
     await checkPage(page, "overview");

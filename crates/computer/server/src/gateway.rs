@@ -26,6 +26,7 @@ use durable_files::AtomicFile;
 use runtime::TaskSet;
 use server_base::files::{self, tolerate_full_disk};
 use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::net::TcpListener;
 use transport::tcp::Listener;
@@ -125,6 +126,7 @@ impl BoundGateway {
         options.certificates = core.certificates.clone().filter(|_| terminates_tls);
         options.operator_info = core.operator_info.clone();
         options.atproto_relay = core.atproto_relay.as_ref().map(|relay| relay.router.subscribe());
+        options.download_dirs = download_dirs(state_dir);
         options.owners = core.peers.owners();
         options.access_updates = Some(core.api.settings.gateway_access());
         options.transfers = Some(Arc::new(core.transfers.clone()));
@@ -142,6 +144,22 @@ impl BoundGateway {
         }
         tolerate_full_disk(AtomicFile::new(state_dir.join(files::GATEWAY_URL)).write_if_changed(format!("{url}\n")))
     }
+}
+
+/// Returns the directories with the client's archives: the operator's, and the one that came with this program.
+fn download_dirs(state_dir: &Path) -> Vec<PathBuf> {
+    let mut directories = vec![state_dir.join("downloads")];
+    if let Ok(program) = std::env::current_exe()
+        && let Some(program_dir) = program.parent()
+    {
+        if program_dir.ends_with("bin") {
+            directories.push(program_dir.join("../share/socialweb-computer/downloads"));
+        } else {
+            // `service install` and `service upgrade` copy the package's archives here.
+            directories.push(program_dir.join("client-downloads"));
+        }
+    }
+    directories
 }
 
 /// Binds to `address`. For port 0, tries `last_port` first, because cookies and saved logins are tied to the URL.

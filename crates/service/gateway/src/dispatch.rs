@@ -156,6 +156,7 @@ async fn route(gateway: Arc<Gateway>, address: IpAddr, request: Request) -> Resu
         Handler::ClientMetadata => Ok(Json(sign_in::client_metadata(&gateway, route.path)).into_response()),
         Handler::DidDocument => Ok(Json(gateway.site.did_document()).into_response()),
         Handler::Health => Ok("ok".into_response()),
+        Handler::Download => crate::downloads::serve(&gateway, address, parts.uri.path()).await,
         Handler::Console => serve_asset(&gateway, &parts),
     }
 }

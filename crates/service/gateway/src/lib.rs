@@ -14,6 +14,7 @@ mod cluster;
 mod console;
 mod control_plane;
 mod dispatch;
+mod downloads;
 mod error;
 mod exec;
 mod foreign_cookies;

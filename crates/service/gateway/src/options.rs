@@ -8,6 +8,7 @@ use crate::{AccessRules, Renting, Secrets, SignInPolicy, SshGateway, TlsFiles, T
 use atproto::{AtIdentifier, Did, HttpOptions, ResolverOptions, Url};
 use std::net::IpAddr;
 use std::num::NonZeroU32;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -51,6 +52,8 @@ pub struct Options {
     pub renting: Option<Arc<dyn Renting>>,
     /// Serves the downloads below [`AGENT_PATH`](crate::AGENT_PATH) to cloud VMs, if `renting` is not set.
     pub agent_downloads: Option<axum::Router>,
+    /// The directories with the client's archives for `/download`, in the order of precedence. They need not exist.
+    pub download_dirs: Vec<PathBuf>,
     /// The methods of the server's AT Protocol relay, if it has one. The leader sets them while it runs the relay.
     pub atproto_relay: Option<tokio::sync::watch::Receiver<Option<axum::Router>>>,
     /// The accounts that may run nodes in the operator's cloud account.
@@ -91,6 +94,7 @@ impl Options {
             limits: Limits::default(),
             renting: None,
             agent_downloads: None,
+            download_dirs: Vec::new(),
             atproto_relay: None,
             cloud_accounts: Vec::new(),
             offers_cloud_to_all: false,
@@ -118,6 +122,12 @@ pub struct Limits {
     pub read_timeout: Duration,
     /// The sustained request rate of an address, and of an account.
     pub requests_per_second: NonZeroU32,
+    /// Concurrent downloads of the client.
+    pub downloads: usize,
+    /// An address's concurrent downloads of the client.
+    pub downloads_per_address: usize,
+    /// The duration of a download of the client.
+    pub download_timeout: Duration,
     /// An account's concurrent queries and procedures.
     pub calls_per_account: usize,
     /// An account's open subscriptions.
@@ -160,6 +170,9 @@ impl Default for Limits {
             connections_per_address: 256,
             read_timeout: Duration::from_secs(30),
             requests_per_second: NonZeroU32::new(50).expect("50 is not zero"),
+            downloads: 64,
+            downloads_per_address: 8,
+            download_timeout: Duration::from_secs(900),
             calls_per_account: 32,
             subscriptions_per_account: 8,
             reads_per_account: 32,

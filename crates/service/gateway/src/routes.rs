@@ -9,7 +9,7 @@
 use crate::auth::Access;
 use crate::methods::{AnonymousCall, Call, account, clusters, device_login, jobs, kubeconfigs, objects, trust, vms};
 use crate::methods::{apps, deploy, health, members, operator, requests, tokens};
-use crate::{Result, backups, secrets};
+use crate::{Result, backups, downloads, secrets};
 use futures_util::future::BoxFuture;
 use http::Method;
 use serde_json::Value;
@@ -51,6 +51,7 @@ pub(crate) enum Handler {
     ClientMetadata,
     DidDocument,
     Health,
+    Download,
     Console,
 }
 
@@ -202,6 +203,8 @@ pub static ROUTES: &[Route] = &[
     Route::new(Method::GET, FORMER_CLIENT_METADATA_PATH, Handler::ClientMetadata),
     Route::new(Method::GET, "/.well-known/did.json", Handler::DidDocument),
     Route::new(Method::GET, "/healthz", Handler::Health),
+    Route::new(Method::GET, downloads::PAGE_PATH, Handler::Download),
+    Route::new(Method::GET, downloads::FILES_PATH, Handler::Download),
     Route::new(Method::GET, "/", Handler::Console),
 ];
 

@@ -3,6 +3,7 @@
 //! The gateway is the public API and web console for managing clusters. Accounts are keyed by DID, the user's permanent
 //! AT Protocol ID. Each `Leases` map counts an account's concurrent uses of something.
 
+use crate::downloads::Downloads;
 use crate::limits::{Leases, RateLimiter};
 use crate::methods::device_login::DeviceLogin;
 use crate::pending::PendingLogins;
@@ -50,6 +51,7 @@ pub(crate) struct Gateway {
     pub(crate) account_rates: RateLimiter<Did>,
     /// Limits `listBidders`, which reads from many servers.
     pub(crate) bidder_search_rates: RateLimiter<Did>,
+    pub(crate) downloads: Downloads,
     pub(crate) calls: Leases<Did>,
     /// Calls that revoke credentials. They are counted apart from `calls`, so that other calls cannot block them.
     pub(crate) revocations: Leases<Did>,
@@ -136,6 +138,7 @@ async fn expire_periodically(gateway: Arc<Gateway>) {
         gateway.routing_rates.expire(now);
         gateway.account_rates.expire(now);
         gateway.bidder_search_rates.expire(now);
+        gateway.downloads.rates.expire(now);
         gateway.policy.expire(now);
         gateway.resolver.remove_expired();
         if let Err(error) = tokio::try_join!(gateway.sign_ins.expire(now), gateway.device_logins.expire(now)) {
@@ -174,6 +177,7 @@ impl Gateway {
             routing_rates: RateLimiter::new(options.limits.requests_per_second),
             account_rates: RateLimiter::new(options.limits.requests_per_second),
             bidder_search_rates: RateLimiter::new(NonZeroU32::MIN),
+            downloads: Downloads::new(options.download_dirs.clone()),
             calls: Leases::new(),
             revocations: Leases::new(),
             subscriptions: Leases::new(),

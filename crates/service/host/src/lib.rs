@@ -18,6 +18,7 @@ mod apparmor;
 pub mod audit;
 pub mod config;
 mod conflicts;
+mod downloads;
 mod error;
 mod files;
 pub mod install;

@@ -1,8 +1,8 @@
 //! The executables of an installation. Each is in a directory that is named after its SHA-256.
 
 use crate::error::{Error, Result};
-use crate::files;
 use crate::layout::{PROGRAM, ServiceLayout};
+use crate::{downloads, files};
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use runtime::IoContext;
 use rustix::fs::{Mode, OFlags};
@@ -111,6 +111,7 @@ pub(crate) fn add(layout: &ServiceLayout, source: &Path, expected: Option<Sha256
     }
     files::create_directory(&layout.releases_dir().join(digest.to_string()), 0o755)?;
     add_agent(source, &executable(layout, digest))?;
+    downloads::add(source, &executable(layout, digest))?;
     files::rename(&staged, &executable(layout, digest))?;
     Ok(digest)
 }

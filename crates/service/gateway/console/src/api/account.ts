@@ -30,5 +30,5 @@ export function clusterState(cluster: Cluster): "Ready" | "Stopped" | "Deleting"
 
 /** Returns the command that signs the CLI in to this gateway. */
 export function loginCommand({ handle, did }: Session): string {
-  return `socialweb-computer login ${handle ?? did} --gateway ${location.origin}`;
+  return `socialweb login ${handle ?? did} --gateway ${location.origin}`;
 }

@@ -117,10 +117,12 @@ function Overview({ vm, session }: { vm: Vm; session: Session }) {
       {isActive(vm) && (
         <Card title="Log in">
           <div class="card-body stack tight">
-            <p class="hint">Sign the command line in to this server, once</p>
+            <p class="hint">
+              <a href="/download">Download the client</a>, and sign it in to this server once
+            </p>
             <Snippet label="the sign-in command" text={loginCommand(session)} />
             <p class="hint">Open a root shell</p>
-            <Snippet label="the SSH command" text={`socialweb-computer vm ssh ${vm.name}`} />
+            <Snippet label="the SSH command" text={`socialweb vm ssh ${vm.name}`} />
           </div>
         </Card>
       )}

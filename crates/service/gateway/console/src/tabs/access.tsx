@@ -89,11 +89,10 @@ function create({ lifetime, account, name, cluster }: TabContext): View {
             label="the kubectl commands"
             text={`export KUBECONFIG=~/Downloads/${name}.kubeconfig\nkubectl get pods`}
           />
-          <p class="hint">Or manage your clusters from the command line</p>
-          <Snippet
-            label="the login command"
-            text={`socialweb-computer login ${identifier} --gateway ${location.origin}`}
-          />
+          <p class="hint">
+            Or <a href="/download">download the client</a>, and manage your clusters from the command line
+          </p>
+          <Snippet label="the login command" text={`socialweb login ${identifier} --gateway ${location.origin}`} />
           <p class="hint">API server</p>
           <Snippet label="the API server URL" text={cluster().status?.url ?? ""} />
         </div>

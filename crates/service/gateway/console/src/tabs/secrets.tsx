@@ -58,7 +58,7 @@ function createList(lifetime: AbortSignal, cluster: string): View {
               "No secrets match."
             ) : (
               <Empty icon="key" title="No secrets yet">
-                Add one here, or with <code>socialweb-computer secret put</code>.
+                Add one here, or with the <a href="/download">client</a>: <code>socialweb secret put</code>.
               </Empty>
             )
           }
