@@ -1,4 +1,4 @@
-//! Runs the `socialweb-computer` CLI in tests, as a user with an empty home directory.
+//! Runs the `socialweb-computer` CLI or the client in tests, as a user with an empty home directory.
 //!
 //! A test may run `dev up`, which starts a local development server in the background. `dev down` stops that server and
 //! its VMs.
@@ -16,12 +16,20 @@ use tempfile::TempDir;
 pub struct Cli {
     artifacts: Artifacts,
     home: TempDir,
+    is_client: bool,
 }
 
 impl Cli {
     /// Creates the home directory. Its name needs shell quoting.
     pub fn new(artifacts: Artifacts) -> Result<Self> {
-        Ok(Self { artifacts, home: tempfile::Builder::new().prefix("a user's home-").tempdir()? })
+        Ok(Self { artifacts, home: tempfile::Builder::new().prefix("a user's home-").tempdir()?, is_client: false })
+    }
+
+    /// Like [`Self::new`], but runs [the client](Artifacts::client).
+    pub fn client(artifacts: Artifacts) -> Result<Self> {
+        let mut cli = Self::new(Artifacts { program: artifacts.client(), ..artifacts })?;
+        cli.is_client = true;
+        Ok(cli)
     }
 
     /// The home directory, which is also the working directory of commands.
@@ -42,6 +50,9 @@ impl Cli {
         command.env("XDG_STATE_HOME", self.home().join("state")).env("XDG_CONFIG_HOME", self.home().join("config"));
         command.env_remove("SOCIALWEB_STATE").env_remove("SOCIALWEB_CONFIG").env_remove("SOCIALWEB_GATEWAY");
         command.env_remove("SOCIALWEB_TOKEN");
+        if self.is_client {
+            command.env("HOME", self.home()).env_remove("DOCKER_CONFIG").env_remove("KUBECONFIG");
+        }
         command
     }
 
@@ -106,6 +117,9 @@ impl Cli {
 
 impl Drop for Cli {
     fn drop(&mut self) {
+        if self.is_client {
+            return;
+        }
         if let Ok(log) = std::fs::read_to_string(self.state().join("dev/dev.log")) {
             eprintln!("--- dev.log:\n{log}");
             for machine in self.dev_machines().unwrap_or_default() {

@@ -6,7 +6,7 @@
 //! user's key. Each API method has a full name (*NSID*) and a JSON schema (*lexicon*).
 
 use crate::wait::TransientError;
-use crate::{Kubectl, Mode, TestEnv, WAIT_TIMEOUT, server};
+use crate::{Artifacts, Kubectl, Mode, TestEnv, WAIT_TIMEOUT, server};
 use anyhow::{Context, Result, ensure};
 use atproto::http::{Request, Response, origin};
 use atproto::service_auth::Claims;
@@ -106,6 +106,21 @@ impl GatewayEnv {
 
     /// Like [`Self::with_resolvers`], in any mode.
     pub fn start(mode: Mode, plc_url: &Url, pds_url: &Url, flags: &[&str]) -> Result<Self> {
+        Self::launch(plc_url, pds_url, flags, |flags| TestEnv::with_mode(mode, flags))
+    }
+
+    /// Like [`Self::new`], with the program of [`TestEnv::installed`].
+    pub fn installed(network: &LocalNetwork, flags: &[&str]) -> Result<Self> {
+        let artifacts = Artifacts::from_environment()?;
+        Self::launch(network.plc_url(), network.pds_url(), flags, |flags| TestEnv::installed(artifacts, flags))
+    }
+
+    fn launch(
+        plc_url: &Url,
+        pds_url: &Url,
+        flags: &[&str],
+        start: impl FnOnce(&[&str]) -> Result<TestEnv>,
+    ) -> Result<Self> {
         // The gateway refuses to contact private addresses by default, but the test's atproto servers are on loopback.
         let default_flags = [
             "--gateway-listen=127.0.0.1:0",
@@ -114,7 +129,7 @@ impl GatewayEnv {
             &format!("--plc-url={plc_url}"),
             &format!("--handle-resolver={pds_url}"),
         ];
-        Self::connect(TestEnv::with_mode(mode, &[&default_flags, flags].concat())?)
+        Self::connect(start(&[&default_flags, flags].concat())?)
     }
 
     /// Connects to a server that was started with `--gateway-listen`.

@@ -54,14 +54,19 @@ pub struct ServiceHost {
 
 impl ServiceHost {
     /// Creates a host whose root is a temporary directory. Its services run under the built-in supervisor.
-    pub fn staged(mut artifacts: Artifacts) -> Result<Self> {
+    pub fn staged(artifacts: Artifacts) -> Result<Self> {
+        let mut host = Self::staged_in_place(artifacts)?;
+        // Each release is copied and hashed, and most of a debug build is symbols.
+        let stripped = host.directory.path().join("socialweb-computer");
+        program::run(Command::new("strip").arg("-o").arg(&stripped).arg(host.program()), b"", COMMAND_TIMEOUT)?.ok()?;
+        host.artifacts.program = stripped;
+        Ok(host)
+    }
+
+    /// Like [`Self::staged`], but runs the program where it is, such as in an unpacked package.
+    pub fn staged_in_place(artifacts: Artifacts) -> Result<Self> {
         crate::acquire_vm_slot()?;
         let directory = tempfile::Builder::new().prefix("socialweb-service-").tempdir()?;
-        // Each release is copied and hashed, and most of a debug build is symbols.
-        let stripped = directory.path().join("socialweb-computer");
-        program::run(Command::new("strip").arg("-o").args([&stripped, &artifacts.program]), b"", COMMAND_TIMEOUT)?
-            .ok()?;
-        artifacts.program = stripped;
         Ok(Self { artifacts, root: directory.path().join("root"), directory })
     }
 

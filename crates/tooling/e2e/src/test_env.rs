@@ -17,7 +17,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use tempfile::TempDir;
-use test_artifacts::{Artifacts, INSTALLED_PROGRAM_VARIABLE, PackageFormat};
+use test_artifacts::{Artifacts, CLIENT, INSTALLED_PROGRAM_VARIABLE, PackageFormat};
 
 /// A server with its VMs and files. If it is dropped without [`TestEnv::teardown`], it prints the server's log and the VMs'
 /// consoles, then kills all of its processes.
@@ -88,7 +88,7 @@ impl TestEnv {
     /// # Errors
     /// When packaging fails or the server does not start.
     pub fn packaged(artifacts: Artifacts, format: PackageFormat, flags: &[&str]) -> Result<Self> {
-        let programs = [artifacts.program.clone(), artifacts.agent.clone()];
+        let programs = [artifacts.program.clone(), artifacts.program.with_file_name(CLIENT), artifacts.agent.clone()];
         let env = Self::without_server(artifacts, flags)?;
         // Level 1 is the fastest gzip compression.
         let package = format.pack(&programs, 1, env.directory())?;
@@ -200,6 +200,12 @@ impl TestEnv {
     #[must_use]
     pub fn directory(&self) -> &Path {
         self.directory.path()
+    }
+
+    /// The server's executable.
+    #[must_use]
+    pub fn program(&self) -> &Path {
+        &self.artifacts.program
     }
 
     /// Runs `socialweb-computer` on this state directory, requires success and returns its stdout.

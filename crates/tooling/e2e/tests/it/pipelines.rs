@@ -17,16 +17,16 @@ use issuer::Issuer;
 use serde_json::json;
 use std::process::Command;
 
-const GUIDE: &str = include_str!("../../../../../docs/guides/ci.md");
+pub(crate) const GUIDE: &str = include_str!("../../../../../docs/guides/ci.md");
 /// A simulated container runs only the command in its Pod. Each start adds a row.
 const SHOP_SCRIPT: &str = "echo $ROW >> /data/index.html; httpd -f -p $PORT -h /data";
 
-fn site(url: &str) -> Result<Site> {
+pub(crate) fn site(url: &str) -> Result<Site> {
     Site::of_cluster(&json!({"status": {"ingressUrl": url.trim()}}))
 }
 
 /// Runs `deploy` with a shell script as the container's command.
-fn deploy_script(cli: &Cli, flags: &str, script: &str) -> Result<CommandOutput> {
+pub(crate) fn deploy_script(cli: &Cli, flags: &str, script: &str) -> Result<CommandOutput> {
     Cli::run_command(cli.command(&format!("deploy {flags} -- sh -c")).arg(script))
 }
 

@@ -36,8 +36,11 @@ impl Fixture {
         let network = local_network()?;
         let flags = [&["--allow-account=first.test,second.test", "--no-prepare"], flags].concat();
         let gateway = GatewayEnv::with_mode(mode, &network, &flags)?;
-        let fixture =
-            Self { cli: Cli::new(Artifacts::from_environment()?)?, url: origin(&gateway.url), gateway, network };
+        Self::logged_in(Cli::new(Artifacts::from_environment()?)?, gateway, network)
+    }
+
+    pub(crate) fn logged_in(cli: Cli, gateway: GatewayEnv, network: LocalNetwork) -> Result<Self> {
+        let fixture = Self { cli, url: origin(&gateway.url), gateway, network };
         let output = fixture.login("first.test", true)?;
         ensure!(output.contains("logged in to"), "{output}");
         Ok(fixture)

@@ -144,7 +144,7 @@ fn expect_echo(session: &mut Streaming, line: &str) -> Result<()> {
     session.wait_for_output(line, WAIT_TIMEOUT).map(drop)
 }
 
-fn install_gateway(host: &ServiceHost) -> Result<Value> {
+pub(crate) fn install_gateway(host: &ServiceHost) -> Result<Value> {
     let config = host.write("gateway.toml", "no-prepare = true\ngateway-listen = '127.0.0.1:0'\n")?;
     host.json(&format!("install gateway --config-file {config}"))
 }

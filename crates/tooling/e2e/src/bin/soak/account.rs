@@ -215,7 +215,7 @@ impl<'a> Account<'a> {
             Step::Preview => self.preview(index),
             Step::Share => {
                 let cluster = &self.applications[index].cluster;
-                share_with_token(self.journal, self.session, cluster)?;
+                share_with_token(self.deployment, self.journal, self.session, cluster)?;
                 share_with_member(self.journal, self.session, self.probe_session, cluster)
             }
             Step::Record => {

@@ -41,7 +41,7 @@ const API_PORT: u16 = 6443;
 const LINK_RELAY_ADDRESS: &str = "127.0.0.1:3340";
 /// The accounts must not reach it, because each step waits for its node.
 const MAX_CLOUD_NODES: u32 = 200;
-const ROOTS_FILE: &str = "roots.pem";
+pub(crate) const ROOTS_FILE: &str = "roots.pem";
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The market's timeouts are short, so that a lost node is replaced in well under a minute.

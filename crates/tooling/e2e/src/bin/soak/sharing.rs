@@ -1,24 +1,32 @@
 //! Gives a token and a member access to a cluster, and checks that their access begins and ends.
 
-use crate::deployment::PROBE_HANDLE;
+use crate::deployment::{DOMAIN, Deployment, PROBE_HANDLE, ROOTS_FILE};
 use crate::gateway::Session;
 use crate::journal::{Journal, Violation};
 use anyhow::{Result, ensure};
 use e2e::gateway::{outcome, output, string};
+use e2e::{Artifacts, Cli};
 use http::StatusCode;
 use serde_json::json;
 
-pub(crate) fn share_with_token(journal: &Journal, owner: &Session, cluster: &str) -> Result<()> {
+pub(crate) fn share_with_token(
+    deployment: &Deployment,
+    journal: &Journal,
+    owner: &Session,
+    cluster: &str,
+) -> Result<()> {
     let token = journal.retry(format_args!("create a token for {cluster}"), || {
         // The response to an earlier attempt may have been lost.
         revoke_all_tokens(owner)?;
         string(&owner.call("createToken", &json!({"name": "pipeline", "clusters": [cluster]}))?["token"])
     })?;
-    let read = || owner.try_call_with_token(&token, "getCluster", &json!({"name": cluster}));
-    journal.retry(format_args!("read {cluster} with a token"), || output(&read()?))?;
+    let client = Cli::client(Artifacts::from_environment()?)?;
+    let mut read = client.command(&format!("cluster get {cluster} --gateway https://{DOMAIN}"));
+    read.env("SOCIALWEB_TOKEN", &token).env("SSL_CERT_FILE", deployment.directory.join(ROOTS_FILE));
+    journal.retry(format_args!("read {cluster} with the client and a token"), || Cli::run_command(&mut read)?.ok())?;
     journal.retry("revoke the token", || revoke_all_tokens(owner))?;
     journal.retry("see the refusal of a revoked token", || {
-        let response = read()?;
+        let response = owner.try_call_with_token(&token, "getCluster", &json!({"name": cluster}))?;
         if response.status.is_success() {
             return Err(Violation("a revoked token still works".into()).into());
         }

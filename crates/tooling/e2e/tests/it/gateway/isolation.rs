@@ -13,7 +13,7 @@ use e2e::Mode;
 use e2e::gateway::{lexicon, outcome, output, string};
 use serde_json::json;
 
-const PUBLIC_PATHS: [&str; 11] = [
+const PUBLIC_PATHS: [&str; 13] = [
     "/xrpc/computer.socialweb.gateway.describeGateway",
     "/xrpc/computer.socialweb.gateway.startDeviceLogin",
     "/xrpc/computer.socialweb.gateway.pollDeviceLogin",
@@ -24,6 +24,8 @@ const PUBLIC_PATHS: [&str; 11] = [
     "/oauth/client-metadata.json",
     "/.well-known/did.json",
     "/healthz",
+    "/download",
+    "/download/",
     "/",
 ];
 
