@@ -35,6 +35,12 @@ const CARGO_DENY: conda::Package = conda::Package {
     sha256: "2fde7b941f0dbffabd1bbf73bd28bc7f68b122b3aa096fb8da26feca76000ce8",
     program: "cargo-deny",
 };
+const ACTIONLINT: conda::Package = conda::Package {
+    name: "actionlint-1.7.12-h8bc977c_0",
+    sha256: "1fff5ee0d83045ef90104ca83f52b4c44feb4ab2036fc7903fe9733f50721209",
+    program: "actionlint",
+};
+const WORKFLOW: &str = ".github/workflows/ci.yml";
 
 /// Runs every check, the quickest first.
 pub(crate) fn run() -> Result<()> {
@@ -81,6 +87,7 @@ pub(crate) fn check_sources() -> Result<()> {
     links::check(&workspace_root())?;
     eprintln!("==> length of the manual");
     manual::check_length(&workspace_root())?;
+    check_workflow()?;
     check_dependencies()
 }
 
@@ -94,15 +101,23 @@ fn check_entrance_lints() -> Result<()> {
     Ok(())
 }
 
-/// Checks the licences, versions and sources of the dependencies against `deny.toml`. An installed cargo-deny is preferred.
+/// Returns the installed program of a package, or else downloads it.
+fn find_or_fetch(package: &conda::Package) -> Result<PathBuf> {
+    let is_installed = Command::new(package.program).arg("--version").output().is_ok();
+    if is_installed {
+        return Ok(PathBuf::from(package.program));
+    }
+    package.fetch(&cache_directory()).with_context(|| format!("cannot download {}; install it", package.program))
+}
+
+fn check_workflow() -> Result<()> {
+    let mut actionlint = Command::new(find_or_fetch(&ACTIONLINT)?);
+    run_step("CI workflow", actionlint.arg(WORKFLOW).current_dir(workspace_root()), "Fix actionlint's findings.")
+}
+
+/// Checks the licences, versions and sources of the dependencies against `deny.toml`.
 fn check_dependencies() -> Result<()> {
-    let is_installed = Command::new(CARGO_DENY.program).arg("--version").output().is_ok();
-    let program = if is_installed {
-        PathBuf::from(CARGO_DENY.program)
-    } else {
-        CARGO_DENY.fetch(&cache_directory()).context("cannot download cargo-deny; install it with `cargo install`")?
-    };
-    let mut command = Command::new(program);
+    let mut command = Command::new(find_or_fetch(&CARGO_DENY)?);
     command.args(["--locked", "check", "licenses", "bans", "sources"]).current_dir(workspace_root());
     run_step("dependencies", &mut command, "Choose another dependency or version, or add an exception to deny.toml.")
 }
