@@ -44,7 +44,16 @@ impl Cli {
 
     /// Returns a command to which the caller can add arguments that contain spaces.
     pub fn command(&self, line: &str) -> Command {
-        let mut command = Command::new(&self.artifacts.program);
+        self.command_of(&self.artifacts.program, line)
+    }
+
+    /// Like [`Self::command`], but runs [the client](Artifacts::client) with this user's logins.
+    pub fn client_command(&self, line: &str) -> Command {
+        self.command_of(&self.artifacts.client(), line)
+    }
+
+    fn command_of(&self, program: &Path, line: &str) -> Command {
+        let mut command = Command::new(program);
         command.args(line.split_whitespace()).current_dir(self.home()).env("SOCIALWEB_AGENT", &self.artifacts.agent);
         // The cache directory is shared with the other tests.
         command.env("XDG_STATE_HOME", self.home().join("state")).env("XDG_CONFIG_HOME", self.home().join("config"));

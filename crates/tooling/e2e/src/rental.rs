@@ -160,7 +160,12 @@ impl RentalEnv {
 
     /// Runs the tenant's CLI with arguments that may contain spaces, and with enough time to boot a VM.
     pub fn run(&self, arguments: &[&str], input: &[u8]) -> Result<CommandOutput> {
-        program::run(self.cli().command("").args(arguments), input, timeout())
+        Self::run_command(self.cli().command("").args(arguments), input)
+    }
+
+    /// Runs a command with enough time to boot a VM.
+    pub fn run_command(command: &mut std::process::Command, input: &[u8]) -> Result<CommandOutput> {
+        program::run(command, input, timeout())
     }
 
     /// Releases a VM, and returns the rental when it has ended.

@@ -4,7 +4,7 @@ use super::start;
 use crate::rental::infra_sync::workspace_kubectl;
 use anyhow::{Context, Result, ensure};
 use e2e::gateway::string;
-use e2e::{Artifacts, WAIT_TIMEOUT, interop, until};
+use e2e::{Artifacts, Streaming, WAIT_TIMEOUT, interop, until};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 
@@ -24,7 +24,7 @@ fn check_rentals(program: &Path) -> Result<()> {
 
     let flags =
         format!("--tunnel web:{}:opentunnel --opentunnel-server {}", tunnel["port"], string(&tunnel["server"])?);
-    let command = env.cli().stream(&format!("vm run --hold --name box {flags}"))?;
+    let command = Streaming::start(&mut env.cli().client_command(&format!("vm run --hold --name box {flags}")))?;
     peer.call("boot", json!({"ticket": peer.ticket()}))?;
     let url = command.wait_for_rest_of_line("Tunnel web: ", WAIT_TIMEOUT).with_context(|| peer.output())?;
     assert_eq!(peer.call("visit", url.trim())?, "the site");

@@ -18,7 +18,7 @@ use std::process::Command;
 /// Prints `started`, and then runs until the VM stops.
 const LONG_COMMAND: &str = "echo started; sleep 100000";
 
-/// Runs `vm run` with the flags that select a backend.
+/// Runs `vm run` with the flags that select a backend. Commands for a gateway run in the client `socialweb`.
 struct Requests<'a> {
     env: &'a RentalEnv,
     /// The flags of every command.
@@ -48,19 +48,23 @@ impl<'a> Requests<'a> {
     /// Splits `line` at whitespace, and appends the remote command.
     fn arguments(&self, line: &str, command: &[&str]) -> Vec<String> {
         let renting_flags = if line.starts_with('-') { self.renting_flags.as_str() } else { "" };
-        let line = format!("run request {} {renting_flags} {line}", self.account_flags);
+        let line = format!("{} {renting_flags} {line}", self.account_flags);
         let separator = command.first().map(|_| "--");
         line.split_whitespace().chain(separator).chain(command.iter().copied()).map(String::from).collect()
     }
 
     fn command(&self, line: &str, command: &[&str]) -> Command {
-        let mut process = self.env.cli().command("");
+        let mut process = if self.account_flags.is_empty() {
+            self.env.cli().client_command(if line.starts_with('-') { "vm run" } else { "vm" })
+        } else {
+            self.env.cli().command("run request")
+        };
         process.args(self.arguments(line, command));
         process
     }
 
     fn run(&self, line: &str, command: &[&str], input: &[u8]) -> Result<CommandOutput> {
-        self.env.run(&self.arguments(line, command).iter().map(String::as_str).collect::<Vec<_>>(), input)
+        RentalEnv::run_command(&mut self.command(line, command), input)
     }
 
     fn output(&self, line: &str) -> Result<String> {
