@@ -41,6 +41,11 @@ pub(crate) fn add(source: &Path, installed: &Path) -> Result<()> {
     Ok(())
 }
 
+/// Whether the release with this executable has archives.
+pub(crate) fn exist(installed: &Path) -> bool {
+    installed.with_file_name(RELEASE_DIR).is_dir()
+}
+
 /// Opens `path` if it is a regular file of `owner`. No digest covers it, the caller is root, and the copy is public. So
 /// it must be neither a link to a private file nor a file that another user has placed there.
 fn open_owned(path: &Path, owner: u32) -> io::Result<Option<File>> {
@@ -69,7 +74,10 @@ mod tests {
         }
         std::os::unix::fs::symlink("notes", package_dir.join("socialweb-x86_64-windows.zip")).unwrap();
 
-        add(&program, &root.path().join("installed")).unwrap();
+        let installed = root.path().join("installed");
+        assert!(!exist(&installed));
+        add(&program, &installed).unwrap();
+        assert!(exist(&installed));
         let copies = fs::read_dir(root.path().join(RELEASE_DIR)).unwrap();
         let names: Vec<_> = copies.map(|entry| entry.unwrap().file_name()).collect();
         assert_eq!(names, ["socialweb-x86_64-linux.tar.gz"]);

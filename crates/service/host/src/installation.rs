@@ -208,6 +208,14 @@ impl Installation {
         self.record.previous.as_ref()
     }
 
+    /// Whether the previous release came with the client's archives, and the current one did not.
+    #[must_use]
+    pub fn has_lost_client_downloads(&self) -> bool {
+        let has_downloads =
+            |release: &Release| crate::downloads::exist(&releases::executable(&self.layout, release.sha256));
+        self.previous().is_some_and(has_downloads) && !has_downloads(self.current())
+    }
+
     /// The service manager.
     #[must_use]
     pub fn manager_kind(&self) -> ManagerKind {

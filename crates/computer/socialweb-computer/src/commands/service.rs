@@ -190,6 +190,16 @@ fn switch(
     crate::block_on(async { Ok(signal(SignalKind::hangup()).map(drop)?) })?;
     let options = upgrade::Options { timeout: flags.timeout.get(), allow_format_change: flags.allow_format_change };
     let outcome = operation(&layout, options)?;
+    if layout.id.kind() == ServerKind::Gateway
+        && let Ok(Some(installation)) = layout.open()
+        && installation.has_lost_client_downloads()
+    {
+        eprintln!(
+            "warning: this release has no client for /download; upgrade with the program in a package's bin directory, \
+             or copy the client's archives to {}",
+            installation.state_dir().join("downloads").display()
+        );
+    }
     output.print(&outcome, || {
         let previous = outcome.previous.as_ref().map(|previous| format!("; `service rollback` returns to {previous}"));
         let verb = if outcome.changed { "now runs" } else { "already has" };

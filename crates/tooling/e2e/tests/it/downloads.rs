@@ -120,6 +120,9 @@ mod long {
         fs::write(next_downloads.join(&name), "the next client")?;
         fs::create_dir(next_package.path().join("bin"))?;
         let next = host.next_release()?;
+        let without_package = host.run(&next.upgrade())?;
+        ensure!(without_package.errors.contains("no client for /download"), "{}", without_package.errors);
+        without_package.ok()?;
         let path = next_package.path().join("bin/socialweb-computer");
         fs::rename(&next.path, &path)?;
         host.run(&Candidate { path, ..next }.upgrade())?.ok()?;
