@@ -1,8 +1,6 @@
 //! `cargo xtask e2e install` tests every installation method of the server and the client.
 
-use super::{
-    BUILD_HINT, FOREIGN_AGENT_VARIABLE, PACKAGES, PROGRAM, output_directory, pack, user_cargo, write_checksums,
-};
+use super::{BUILD_HINT, FOREIGN_AGENT_VARIABLE, PACKAGES, PROGRAM, pack, user_cargo, write_checksums};
 use crate::artifacts::EMBED_AGENT_VARIABLE;
 use crate::e2e;
 use crate::step::{run_step, workspace_root};
@@ -30,7 +28,9 @@ pub(crate) fn test_installations() -> Result<Report> {
     let work_dir = tempfile::tempdir()?;
     install_from_git(&cargo_root, work_dir.path())?;
     let bin_dir = cargo_root.join("bin");
-    let packages = output_directory()?;
+    // The packages in `target/dist` also have the node agent of the other architecture, so they are not replaced.
+    let packages = cargo_root.join("packages");
+    std::fs::create_dir_all(&packages)?;
     pack(Target::NATIVE, &bin_dir, &packages)?;
     write_checksums(&packages)?;
 
