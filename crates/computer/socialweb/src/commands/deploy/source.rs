@@ -141,5 +141,16 @@ fn read_document(path: &Path, selected: Option<Architecture>) -> Result<ImageDoc
     let archive = Archive::open_any(File::open(path)?, &options, tempfile::tempfile)?;
     let images = registry::select_images(&archive, selected, &options)?;
     let image = images.first().context("the archive contains no image")?;
+    if selected.is_none()
+        && program::is_client()
+        && let Some(actual) = archive.architecture(image)?
+        && actual != Architecture::default()
+    {
+        eprintln!(
+            "warning: the image is built for {actual}; pass --architecture {actual} to run it on such nodes, or build it \
+             with --platform linux/{}",
+            Architecture::default()
+        );
+    }
     Ok(serde_json::from_reader(BufReader::new(archive.content(&archive.configuration_path(image)?)?))?)
 }
