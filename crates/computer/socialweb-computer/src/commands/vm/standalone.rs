@@ -89,7 +89,8 @@ impl Standalone {
             anyhow::Ok((std::path::absolute(path)?, password))
         };
         let password = flags.password_file.as_ref().map(read_password).transpose()?;
-        let (state_directory, network) = (paths.state()?, NetworkSettings::from_flags(flags).map_err(refused)?);
+        let state_directory = paths.state()?;
+        let network = NetworkSettings::from_flags(flags).map_err(refused)?;
         // A command without a password finds the account in the slots, so that it needs no network to list them.
         let did = match (account, known_did(paths, account)?) {
             (AtIdentifier::Did(did), _) => did.clone(),
@@ -197,7 +198,8 @@ impl Standalone {
 
     /// Checks that the flags suffice for a new rental, and returns its settings and its repository.
     fn settings_for(&self, request: &Request, secrets: &[SecretFile]) -> Result<(Settings, Repository)> {
-        let (password_file, network) = (self.password.as_ref().map(|(file, _)| file.clone()), &self.network);
+        let password_file = self.password.as_ref().map(|(file, _)| file.clone());
+        let network = &self.network;
         let settings =
             Settings { account: self.account.clone(), did: self.did.clone(), password_file, network: network.clone() };
         let repository = self.repository(&settings)?;
@@ -299,8 +301,8 @@ impl Backend for Standalone {
 
     async fn connect_tunnel(&self, rental: &Rental, offer: TunnelOffer) -> Result<String> {
         let (slot, _) = self.find(rental)?;
-        let (pending, deadline) =
-            (signalling::PendingOffer::write(&slot, &offer)?, Instant::now() + SIGNALLING_TIMEOUT);
+        let pending = signalling::PendingOffer::write(&slot, &offer)?;
+        let deadline = Instant::now() + SIGNALLING_TIMEOUT;
         loop {
             if let Some(answer) = pending.answer() {
                 return Ok(answer?);

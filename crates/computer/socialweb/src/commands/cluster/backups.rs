@@ -30,7 +30,9 @@ struct Account {
 fn operator<'a>(backend: &'a Backend, flag: &str) -> Result<&'a Client> {
     match backend {
         Backend::Local(root) => Ok(root),
-        Backend::Gateway(_) => bail!("{flag} is for the operator; run the command on the server's host, with --local"),
+        Backend::Gateway(_) => {
+            bail!("{flag} is for the operator; run socialweb-computer on the server's host, with --local")
+        }
     }
 }
 

@@ -36,7 +36,10 @@ fn decode(bytes: Vec<u8>) -> Result<String> {
     };
     let (pairs, rest) = bytes.as_chunks();
     let text = String::from_utf16(&pairs.iter().copied().map(to_unit).collect::<Vec<_>>());
-    text.ok().filter(|_| rest.is_empty()).context("the text is not valid UTF-16; save the file as UTF-8")
+    match text {
+        Ok(text) if rest.is_empty() => Ok(text),
+        _ => anyhow::bail!("the text is not valid UTF-16; save the file as UTF-8"),
+    }
 }
 
 pub(super) fn parse_user_data(text: &str) -> Result<String> {
@@ -92,7 +95,9 @@ fn parse_secret(entry: Value) -> Result<SecretFile> {
         Some(Value::String(text)) => Ok(Some(text)),
         Some(_) => Err(anyhow!("`{name}` must be a string; put it in quotes")),
     };
-    let (path, value, mode) = (take("path")?, take("value")?, take("mode")?);
+    let path = take("path")?;
+    let value = take("value")?;
+    let mode = take("mode")?;
     ensure!(fields.is_empty(), "only the fields `path`, `value` and `mode` are allowed");
     Ok(SecretFile { path: path.context("`path` is missing")?, value: value.context("`value` is missing")?, mode })
 }

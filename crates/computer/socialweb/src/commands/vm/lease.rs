@@ -72,7 +72,8 @@ fn after(time: Timestamp, seconds: u32) -> Timestamp {
 /// Renews the rental's lease, if it has one, until the future is dropped.
 pub(super) async fn keep_renewing(backend: &dyn Backend, rental: &Rental) -> Infallible {
     let terms = Terms::from_labels(&rental.labels);
-    let (mut current, mut is_failing) = (rental.expires_at, false);
+    let mut current = rental.expires_at;
+    let mut is_failing = false;
     // Renewal ends when the expiry has reached the deadline.
     while let Some((seconds, expiry)) = terms.lease_seconds.zip(terms.expiry(Timestamp::now()))
         && terms.deadline.is_none_or(|deadline| current != Some(deadline))

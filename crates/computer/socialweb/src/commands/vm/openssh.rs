@@ -74,7 +74,8 @@ async fn forward(stream: BufReader<Stream>) -> Result<()> {
         std::future::pending::<Infallible>().await
     };
     let download = async {
-        let (mut receive, output) = (BufReader::with_capacity(CHUNK_BYTES, receive), Output::new());
+        let mut receive = BufReader::with_capacity(CHUNK_BYTES, receive);
+        let output = Output::new();
         let result = loop {
             match receive.fill_buf().await.map(Bytes::copy_from_slice) {
                 Ok(data) if data.is_empty() => break Ok(()),
@@ -127,7 +128,8 @@ pub(super) async fn print_config(
     let tracker = Tracker::new(backend, backend.get(name).await?, None);
     let rental = tracker.during(tracker.ready()).await?;
     let directory = files.directory(&rental);
-    let (identity_file, known_hosts_file) = (directory.join("identity"), directory.join("known_hosts"));
+    let identity_file = directory.join("identity");
+    let known_hosts_file = directory.join("known_hosts");
     private_directory(&directory)?;
     AtomicFile::new(&identity_file)
         .durability(Durability::Content)
@@ -172,8 +174,9 @@ pub(super) async fn print_config(
 fn render_config(name: &str, identity_file: &Path, known_hosts_file: &Path, proxy_command: &str) -> Result<String> {
     ensure!(!proxy_command.contains(char::is_control), "OpenSSH cannot use a path with control characters");
     let proxy_command = proxy_command.replace('%', "%%");
-    let (user, identity_file, known_hosts_file) =
-        (rental_client::ssh::USER, quote(identity_file)?, quote(known_hosts_file)?);
+    let user = rental_client::ssh::USER;
+    let identity_file = quote(identity_file)?;
+    let known_hosts_file = quote(known_hosts_file)?;
     Ok(format!(
         "Host {name}
   User {user}

@@ -129,7 +129,9 @@ async fn forward_resizes(writer: &ChannelWriteHalf<Msg>) -> Result<(), russh::Er
 async fn forward_output(mut reader: ChannelReadHalf) -> Result<Exit> {
     let output = Output::new();
     // The exit status can precede the last output, so a session also needs the end of its output to be complete.
-    let (mut code, mut is_complete, mut is_writable) = (None, false, true);
+    let mut code = None;
+    let mut is_complete = false;
+    let mut is_writable = true;
     while is_writable && let Some(message) = reader.wait().await {
         match message {
             ChannelMsg::Data { data } => is_writable = output.write(Chunk::Stdout(data)).await,
@@ -142,7 +144,8 @@ async fn forward_output(mut reader: ChannelReadHalf) -> Result<Exit> {
         }
     }
     match output.finish().await {
-        Ok(()) => Ok(code.filter(|_| is_complete).map_or(Exit::ConnectionLost, Exit::Code)),
+        Ok(()) if is_complete => Ok(code.map_or(Exit::ConnectionLost, Exit::Code)),
+        Ok(()) => Ok(Exit::ConnectionLost),
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(Exit::Code(signal_exit_code(&Sig::PIPE))),
         Err(error) => Err(error).context("cannot write to standard output"),
     }

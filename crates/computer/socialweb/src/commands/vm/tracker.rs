@@ -112,8 +112,9 @@ impl<'a> Tracker<'a> {
                 Ok(rental) => {
                     failing_since = None;
                     let is_progress_shown = self.progress.borrow().is_some();
-                    if let Some(bidder) =
-                        rental.bidder.as_ref().filter(|_| is_progress_shown && rental.bidder != seen.bidder)
+                    if let Some(bidder) = &rental.bidder
+                        && is_progress_shown
+                        && rental.bidder != seen.bidder
                     {
                         self.handles.replace(self.backend.directory().handles_in(bidder.as_str()).await);
                     }
@@ -132,7 +133,8 @@ impl<'a> Tracker<'a> {
 
 /// Returns the error for a rental that has ended or is ending.
 fn ended(rental: &Rental) -> anyhow::Error {
-    let (name, reason) = (&rental.name, describe_end(rental));
+    let name = &rental.name;
+    let reason = describe_end(rental);
     if rental.receipt.is_some() {
         anyhow!("VM {name} has ended: {reason}")
     } else {

@@ -29,7 +29,8 @@ impl Runner {
         repository: Repository,
         request: Option<(Request, Vec<SecretFile>)>,
     ) -> Result<(Self, Option<Result<Rental, rental::Error>>)> {
-        let (network, shutdown) = (&settings.network, Shutdown::new());
+        let network = &settings.network;
+        let shutdown = Shutdown::new();
         let resolver = network.resolver()?;
         let options = embedded_requester::Options {
             resolver,
@@ -55,9 +56,12 @@ impl Runner {
         // The slot must not appear settled before the request is stored, so this is the first status.
         slot.write_status(&read_status(&rentals).await?)?;
 
-        let (slot, task_shutdown) = (slot.clone(), shutdown.clone());
+        let slot = slot.clone();
+        let task_shutdown = shutdown.clone();
         tasks.spawn("rental status", TaskPolicy::Restart(BackoffOptions::default()), move || {
-            let (slot, rentals, shutdown) = (slot.clone(), rentals.clone(), task_shutdown.clone());
+            let slot = slot.clone();
+            let rentals = rentals.clone();
+            let shutdown = task_shutdown.clone();
             async move { Ok(shutdown.unless_triggered(synchronize(&slot, &rentals)).await.unwrap_or(Ok(()))?) }
         });
         Ok((Self { lock, requester, shutdown, tasks: runtime::spawn(tasks.join(SHUTDOWN_TIMEOUT)) }, rental))
@@ -82,7 +86,8 @@ impl Runner {
 
 /// Returns only on failure.
 async fn synchronize(slot: &Slot, rentals: &Rentals) -> Result<()> {
-    let (mut changes, mut written) = (rentals.changes(), slot.status()?);
+    let mut changes = rentals.changes();
+    let mut written = slot.status()?;
     let mut answerer = Answerer::default();
     loop {
         answerer.poll(slot, rentals);
