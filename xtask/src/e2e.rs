@@ -28,6 +28,8 @@ pub(crate) struct Options {
     ///
     /// `arm64` builds the node agent for arm64, and runs emulated nodes with it. It needs that Rust target.
     ///
+    /// `client-platforms` type-checks the client for macOS, builds it for Windows, and runs it under Wine.
+    ///
     /// `cloud-init` rents a node that boots a Debian cloud image. It also takes several minutes.
     ///
     /// `cloud` kills a server with cloud nodes at each step, boots a Debian cloud image in the simulated cloud, and runs

@@ -16,6 +16,11 @@ const QEMU_X86: Package = Package { name: Target::AMD64.qemu_package, files: &["
 const QEMU_ARM: Package = Package { name: Target::ARM64.qemu_package, files: &["/usr/bin/qemu-system-aarch64"] };
 const NATIVE_QEMU: Package = if cfg!(target_arch = "aarch64") { QEMU_ARM } else { QEMU_X86 };
 
+const WINDOWS_PACKAGES: [Package; 3] = [
+    Package { name: "gcc-mingw-w64-x86-64-win32", files: &["/usr/bin/x86_64-w64-mingw32-gcc"] },
+    Package { name: "wine", files: &["/usr/bin/wine"] },
+    Package { name: "wine64", files: &["/usr/lib/wine/wine64"] },
+];
 const AMD64_TOOLCHAIN: [Package; 2] = [
     Package { name: "gcc-x86-64-linux-gnu", files: &["/usr/bin/x86_64-linux-gnu-gcc"] },
     Package { name: "libc6-dev-amd64-cross", files: &["/usr/x86_64-linux-gnu/lib/libc.a"] },
@@ -184,6 +189,14 @@ pub(crate) fn install_cross_packages(target: Target) -> Result<()> {
 /// See [`install_test_packages`].
 pub(crate) fn install_console_font() -> Result<()> {
     install([&Package { name: "fonts-inter", files: &["/usr/share/fonts/opentype/inter"] }])
+}
+
+/// Installs the C toolchain for Windows, and Wine.
+///
+/// # Errors
+/// See [`install_test_packages`].
+pub(crate) fn install_windows_packages() -> Result<()> {
+    install(&WINDOWS_PACKAGES)
 }
 
 /// Installs QEMU for the guests of `target`.

@@ -19,6 +19,7 @@ mod kvm;
 mod layers;
 mod links;
 mod manual;
+mod platforms;
 mod screenshots;
 mod shared_target;
 mod soak;

@@ -6,7 +6,7 @@ use crate::artifacts::{self, BuildMode};
 use crate::step::{Reported, cache_directory, cargo, run_step, target_directory, workspace_root};
 use crate::test::nextest::{Profile, TestRun};
 use crate::test::report::{Report, TestResult};
-use crate::{clients, cross, debian, dist, e2e, fuzz, host, kvm};
+use crate::{clients, cross, debian, dist, e2e, fuzz, host, kvm, platforms};
 use anyhow::{Result, bail};
 use clap::{Args, ValueEnum};
 use std::env;
@@ -26,10 +26,11 @@ const REAL_DUMBPIPE_TESTS: &str = "real_dumbpipe::";
 const REAL_OPENTUNNEL_TESTS: &str = "real_opentunnel::";
 const SEARCH_TESTS: &str = "tenants::search::extended::";
 /// The end-to-end tests that run only in a suite, by a part of their path. The first match decides.
-const SUITE_TESTS: [(&str, Suite); 11] = [
+const SUITE_TESTS: [(&str, Suite); 12] = [
     (kvm::FIRECRACKER_TESTS, Suite::Firecracker),
     (kvm::TESTS, Suite::Kvm),
     (cross::ARM64_SUITE, Suite::Arm64),
+    (platforms::WINE_TESTS, Suite::ClientPlatforms),
     ("systemd::", Suite::Systemd),
     (CLOUD_TESTS, Suite::Cloud),
     (CLOUD_INIT_TESTS, Suite::CloudInit),
@@ -65,6 +66,7 @@ pub(crate) enum Suite {
     Nfs,
     Systemd,
     Fuzz,
+    ClientPlatforms,
     Arm64,
     Kvm,
     Firecracker,
@@ -161,10 +163,13 @@ impl Suite {
                 format!("needs Firecracker in {FIRECRACKER_VARIABLE}")
             }
             Self::Nfs if !Path::new("/dev/fuse").exists() => "needs /dev/fuse".to_owned(),
-            Self::Arm64 | Self::Nfs if Target::NATIVE != Target::AMD64 => "needs an x86-64 host".to_owned(),
+            Self::Arm64 | Self::Nfs | Self::ClientPlatforms if Target::NATIVE != Target::AMD64 => {
+                "needs an x86-64 host".to_owned()
+            }
             Self::Arm64 if !cross::has_standard_library(Target::ARM64) => {
                 format!("needs `rustup target add {}`", Target::ARM64.triple())
             }
+            Self::ClientPlatforms => return platforms::unmet_requirement(),
             _ => return None,
         };
         Some(reason)
@@ -183,6 +188,7 @@ impl Suite {
             Self::Nfs => run_nfs_tests(),
             Self::Systemd => debian::run(None, None),
             Self::Fuzz => fuzz::run_suite(FUZZ_SECONDS),
+            Self::ClientPlatforms => platforms::run_suite(),
             Self::Arm64 => cross::run_arm64_suite(),
             Self::Kvm => kvm::run(kvm::TESTS),
             Self::Firecracker => kvm::run(kvm::FIRECRACKER_TESTS),
@@ -216,7 +222,7 @@ fn has_swap() -> bool {
 }
 
 /// Returns a run of end-to-end tests that need the artifacts, but none of the clients.
-fn with_artifacts(filter: &str) -> Result<TestRun> {
+pub(crate) fn with_artifacts(filter: &str) -> Result<TestRun> {
     let (artifacts_variable, artifacts_json) = artifacts::build_all(BuildMode::Tests)?.to_variable()?;
     let mut tests = e2e::suite_tests(filter)?;
     tests.env(artifacts_variable, artifacts_json);

@@ -10,7 +10,8 @@ use std::path::Path;
 use std::process::Command;
 use test_artifacts::{CLIENT, CLIENT_VARIABLE, ClientArchive, INSTALLED_PROGRAM_VARIABLE, PackageFormat, Target};
 
-const INSTALLATION_TESTS: &str = "test(/^installed::long::the_installed_program/) | test(/^client::/)";
+const INSTALLATION_TESTS: &str =
+    "test(/^installed::long::the_installed_program/) | (test(/^client::/) - test(::wine::))";
 /// Only a package has the client's download.
 const PACKAGE_TESTS: &str = "test(/^downloads::long::/)";
 

@@ -1,5 +1,7 @@
 //! The client, `socialweb`, uses a gateway from an empty home directory.
 
+mod wine;
+
 use crate::pipelines::{deploy_script, site};
 use crate::remote_cli::Fixture;
 use anyhow::{Context, Result, ensure};

@@ -3,6 +3,7 @@
 mod background;
 mod extended;
 mod webrtc;
+mod wine;
 
 use anyhow::{Context, Result, ensure};
 use background::Background;
