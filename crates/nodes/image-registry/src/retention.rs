@@ -52,7 +52,9 @@ pub(crate) fn select(
     let (mut attachments, others): (Vec<_>, Vec<_>) = images.into_iter().partition(|image| image.subject.is_some());
     attachments.reverse();
     let mut counts = BTreeMap::<_, u32>::new();
-    let (mut kept_digests, mut removed_digests, mut removed) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
+    let mut kept_digests = BTreeSet::new();
+    let mut removed_digests = BTreeSet::new();
+    let mut removed = Vec::new();
     for image in others.into_iter().chain(attachments) {
         let digests = index.with_descendants(&image.repository, &image.digest);
         let is_selected = match &image.subject {

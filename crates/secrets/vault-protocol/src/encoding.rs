@@ -11,7 +11,8 @@ pub const MAX_REQUEST_BYTES: usize = 512 << 10;
 /// Returns an object with the fields `data` and `binaryData`.
 #[must_use]
 pub fn encode_data(values: &Data) -> Value {
-    let (mut data, mut binary_data) = (Map::new(), Map::new());
+    let mut data = Map::new();
+    let mut binary_data = Map::new();
     for (key, value) in values {
         match str::from_utf8(value.expose()) {
             Ok(text) => data.insert(key.clone(), text.into()),

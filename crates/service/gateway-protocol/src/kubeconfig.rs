@@ -23,7 +23,8 @@ impl Access {
     pub fn parse(text: &str) -> Option<Self> {
         let config: Value = serde_yaml_ng::from_str(text).ok()?;
         let decode = |value: &Value| String::from_utf8(STANDARD.decode(value.as_str()?).ok()?).ok();
-        let (cluster, user) = (&config["clusters"][0]["cluster"], &config["users"][0]["user"]);
+        let cluster = &config["clusters"][0]["cluster"];
+        let user = &config["users"][0]["user"];
         Some(Self {
             url: cluster["server"].as_str()?.to_owned(),
             ca_pem: decode(&cluster["certificate-authority-data"])?,

@@ -42,7 +42,8 @@ async fn serve_sshd(directory: PathBuf, stream: Stream) {
     let mut command = Command::new("unshare");
     command.args(["--mount", "sh", "-c", SCRIPT]).current_dir(directory).kill_on_drop(true);
     let mut sshd = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-    let (mut input, mut output) = (sshd.stdin.take().unwrap(), sshd.stdout.take().unwrap());
+    let mut input = sshd.stdin.take().unwrap();
+    let mut output = sshd.stdout.take().unwrap();
     let (mut receive, mut send) = tokio::io::split(stream);
     tokio::select! {
         _ = tokio::io::copy(&mut receive, &mut input) => {}
@@ -61,12 +62,15 @@ async fn logs_in_to_openssh_only_with_the_right_keys() {
     let (user_key, _) = generate_key(directory.path(), "user", "ed25519").await;
     let (other_key, other_host_key) = generate_key(directory.path(), "other", "ed25519").await;
 
-    let (guest, client) = (links::testing::endpoint().await, links::testing::endpoint().await);
+    let guest = links::testing::endpoint().await;
+    let client = links::testing::endpoint().await;
     let streams = Arc::new(AtomicUsize::new(0));
-    let (counter, path) = (Arc::clone(&streams), directory.path().to_owned());
+    let counter = Arc::clone(&streams);
+    let path = directory.path().to_owned();
     guest.serve(links::dumbpipe::ALPN, move |stream: Stream| {
         // The first two streams close at once, as they do before sshd listens.
-        let (is_listening, path) = (counter.fetch_add(1, Ordering::SeqCst) >= 2, path.clone());
+        let is_listening = counter.fetch_add(1, Ordering::SeqCst) >= 2;
+        let path = path.clone();
         async move {
             if is_listening {
                 serve_sshd(path, stream).await;
@@ -81,7 +85,8 @@ async fn logs_in_to_openssh_only_with_the_right_keys() {
     channel.exec(true, "id -un; cat; exit 7").await.unwrap();
     channel.data(&b"input"[..]).await.unwrap();
     channel.eof().await.unwrap();
-    let (mut output, mut status) = (Vec::new(), None);
+    let mut output = Vec::new();
+    let mut status = None;
     while let Some(message) = timeout(test_support::WAIT_TIMEOUT, channel.wait()).await.unwrap() {
         match message {
             ChannelMsg::Data { data } => output.extend_from_slice(&data),
