@@ -67,7 +67,7 @@ impl Strategy for InfraRules {
         let reason = if !self.is_renting_enabled {
             "this server does not rent VMs; its operator must pass --market-relay or --market-bidder"
         } else if !api::account::is_account_id(&context.record.name) {
-            "this kind exists only in an account's top workspace; `socialweb-computer workspace kubeconfig` opens it"
+            "this kind exists only in an account's top workspace; `socialweb workspace kubeconfig` opens it"
         } else {
             return check_access_to_secrets(context, object);
         };
@@ -88,8 +88,7 @@ impl Strategy for InfraRules {
 fn check_access_to_secrets(context: &WriteContext<'_>, object: &Value) -> Result<(), ApiError> {
     let has_secrets = !object["spec"]["secrets"][0].is_null() || !object["spec"]["secretsRef"].is_null();
     if has_secrets && !context.user.in_group(GROUP_MASTERS) {
-        let reason =
-            "only the account's owner can write a spec with secrets; use `socialweb-computer workspace kubeconfig`";
+        let reason = "only the account's owner can write a spec with secrets; use `socialweb workspace kubeconfig`";
         return Err(context.forbidden(object, reason));
     }
     Ok(())

@@ -43,7 +43,7 @@ impl Strategy for RecordRules {
 /// A role with a wildcard, such as that of a pipeline that applies Infra objects, must not confer the power to vouch.
 fn check_writer(context: &WriteContext<'_>, object: &Value) -> Result<(), ApiError> {
     if infra::publishes_as_owner(context.kind.resource()) && !context.user.in_group(GROUP_MASTERS) {
-        let reason = "only the account's owner can publish records; use `socialweb-computer workspace kubeconfig`";
+        let reason = "only the account's owner can publish records; use `socialweb workspace kubeconfig`";
         return Err(context.forbidden(object, reason));
     }
     Ok(())

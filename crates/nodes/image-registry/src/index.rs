@@ -258,7 +258,7 @@ impl Index {
         ];
         match counts.into_iter().find(|(count, limit, _)| count > limit) {
             Some((_, limit, noun)) => Err(ErrorKind::LimitExceeded.with(format!(
-                "an account can have at most {limit} {noun}; delete images with `socialweb-computer registry remove`"
+                "an account can have at most {limit} {noun}; delete images with `socialweb registry remove`"
             ))),
             None => Ok(()),
         }

@@ -90,7 +90,7 @@ impl Permissions {
         match nsid.and_then(required) {
             Some(Requirement::AnyToken) => Ok(()),
             Some(Requirement::Action(action)) => self.check_action(action),
-            None => Err(ErrorKind::Forbidden.with("no token may do this; log in with `socialweb-computer login`")),
+            None => Err(ErrorKind::Forbidden.with("no token may do this; log in with `socialweb login`")),
         }
     }
 

@@ -118,8 +118,8 @@ async fn admit(gateway: &Arc<Gateway>, address: IpAddr, parts: &Parts) -> Result
     gateway.site.check_origin(&parts.headers)?;
     let unauthorized = || {
         ErrorKind::Unauthorized.with(
-            "the registry token is missing, expired or revoked; run `socialweb-computer login` and `registry install-helper`, or \
-             log in with a token from `socialweb-computer registry token create` as the password",
+            "the registry token is missing, expired or revoked; run `socialweb login` and `registry install-helper`, or \
+             log in with a token from `socialweb registry token create` as the password",
         )
     };
     let session = find_session(gateway, &parts.headers).await?.ok_or_else(unauthorized)?;

@@ -74,7 +74,7 @@ impl Notification {
     }
 
     pub(super) fn sign_in_required() -> Self {
-        let text = "the gateway cannot rent for your account until you sign in again; run `socialweb-computer login`";
+        let text = "the gateway cannot rent for your account until you sign in again; run `socialweb login`";
         Self::new(Kind::SignIn, "signInRequired", text, json!({}))
     }
 

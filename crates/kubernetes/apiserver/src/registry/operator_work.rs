@@ -32,7 +32,7 @@ const BUILT_IN_FINALIZERS: [&str; 9] = [
     "snapshot.storage.kubernetes.io/volumesnapshotcontent-bound-protection",
 ];
 const IGNORED_WARNING: &str = "the cluster is asleep and spec.sleep.wakeOnWrites is false, so its operators do not see \
-    this change; wake it with `socialweb-computer cluster wake NAME`";
+    this change; wake it with `cluster wake NAME`";
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// The value of [`Key::Work`].

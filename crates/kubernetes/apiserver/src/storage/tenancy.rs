@@ -82,7 +82,7 @@ const STOPPED_MESSAGE: &str = "the cluster is stopped; start it with `cluster st
 
 /// Explains an error or a missing Pod in a sleeping cluster.
 pub(crate) const ASLEEP_MESSAGE: &str =
-    "the cluster is asleep, so its Pods are not running; wake it with `socialweb-computer cluster wake NAME`";
+    "the cluster is asleep, so its Pods are not running; wake it with `cluster wake NAME`";
 
 /// Keys below `<prefix>/<logical cluster>/` are purged with that logical cluster.
 pub(crate) const PURGED_PREFIX: &str = "tenancy/lc";

@@ -61,9 +61,8 @@ async fn read_vault(
         return Err(Problem::new(NOT_FOUND, message));
     };
     let secret = vaults.get(&logical_cluster, path, None).await.map_err(|error| unavailable(&error))?;
-    secret.ok_or_else(|| {
-        Problem::new(NOT_FOUND, format!("add the secret with `socialweb-computer secret put {cluster} {path}`"))
-    })
+    secret
+        .ok_or_else(|| Problem::new(NOT_FOUND, format!("add the secret with `socialweb secret put {cluster} {path}`")))
 }
 
 /// Logs the cause, which can name the operator's servers.

@@ -63,7 +63,7 @@ pub(super) fn validate<S: Validate>(new: &Value, old: Option<&Value>) -> Vec<Fie
 pub fn reserved_collection_advice(collection: &str) -> Option<&'static str> {
     let has_market_prefix = MARKET_PREFIXES.iter().any(|prefix| collection.starts_with(prefix));
     if collection == KeyBinding::NSID {
-        Some("add a key with `socialweb-computer ssh-key add`")
+        Some("add a key with `socialweb ssh-key add`")
     } else if [Association::NSID, Endorsement::NSID].contains(&collection) {
         Some("add an association with `socialweb-computer market identity associate`")
     } else if Kind::of_collection(collection).is_some() {

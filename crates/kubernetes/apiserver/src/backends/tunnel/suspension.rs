@@ -53,8 +53,7 @@ impl TunnelHub {
 
     pub(crate) fn refuse_if_suspended(&self, cluster: &str) -> Result<(), ApiError> {
         if self.suspended_clusters.read().as_ref().is_some_and(|clusters| clusters.is_suspended(cluster)) {
-            let message =
-                "the cluster's nodes are suspended; `socialweb-computer cluster wake` resumes them, or says why not";
+            let message = "the cluster's nodes are suspended; `cluster wake` resumes them, or says why not";
             return Err(ApiError::unavailable(message));
         }
         Ok(())
