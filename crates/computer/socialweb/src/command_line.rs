@@ -6,6 +6,7 @@ use crate::output::Format;
 use crate::paths::Paths;
 use crate::{commands, program};
 use anyhow::Result;
+use clap::error::{ContextKind, ContextValue};
 use clap::{Arg, CommandFactory, FromArgMatches, Parser, Subcommand};
 use std::process::ExitCode;
 
@@ -16,6 +17,8 @@ const COMMAND_GROUPS: [(&str, &[&str]); 3] = [
     ("Sign in", &["login", "logout", "whoami", "member", "token", "ssh-key", "webhook"]),
     ("Other", &["version", "completion"]),
 ];
+const SERVER_COMMANDS: [&str; 12] =
+    ["admin", "bidder", "cloud", "dev", "doctor", "expose", "host", "market", "relay", "requester", "serve", "service"];
 
 /// Deploy apps, and manage clusters and VMs on a socialweb-computer gateway
 #[derive(Parser)]
@@ -54,8 +57,20 @@ pub fn main() -> ExitCode {
 }
 
 fn parse_and_run() -> ExitCode {
-    let line = CommandLine::from_arg_matches(&command_tree().get_matches()).unwrap_or_else(|error| error.exit());
+    let matches = command_tree().try_get_matches().unwrap_or_else(|error| point_to_server_program(error).exit());
+    let line = CommandLine::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     program::exit_code(run(line))
+}
+
+/// Replaces the error for a command that only `socialweb-computer` has.
+fn point_to_server_program(error: clap::Error) -> clap::Error {
+    match error.get(ContextKind::InvalidSubcommand) {
+        Some(ContextValue::String(name)) if SERVER_COMMANDS.contains(&name.as_str()) => clap::Error::raw(
+            error.kind(),
+            format!("`{name}` is a command of socialweb-computer, the server's program\n"),
+        ),
+        _ => error,
+    }
 }
 
 fn run(CommandLine { output, command }: CommandLine) -> Result<ExitCode> {
@@ -90,6 +105,14 @@ fn hide_local_server(mut command: clap::Command) -> clap::Command {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_command_of_the_server_names_its_program() {
+        let error =
+            |word| point_to_server_program(command_tree().try_get_matches_from(["socialweb", word]).unwrap_err());
+        assert!(error("doctor").to_string().contains("`doctor` is a command of socialweb-computer"));
+        assert!(error("deplyo").to_string().contains("'deploy'"));
+    }
 
     #[test]
     fn the_help_lists_every_command() {

@@ -58,7 +58,7 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DeployOptions) -
     settings.image = source.upload(paths, &target.backend, &settings.name, options.architecture).await?;
     let run = Run { settings: &settings, cluster_settings: &cluster_settings, dry_run: false };
     let deployed = deploy_checked(&target, paths, run).await?;
-    report_objects(&deployed);
+    report_objects(&deployed, options.fork_of.as_deref());
     report_warnings(&deployed);
     let Deployed { cluster, name, namespace, image, url, .. } = &deployed;
     if !options.no_wait {
@@ -171,9 +171,12 @@ fn to_yaml(objects: &[Value]) -> String {
     objects.iter().map(yaml::from_json).collect::<Vec<_>>().join("---\n")
 }
 
-fn report_objects(deployed: &Deployed) {
+fn report_objects(deployed: &Deployed, fork_of: Option<&str>) {
     if deployed.cluster_created {
         eprintln!("created the cluster {}, which sleeps while it has no traffic", printable(&deployed.cluster));
+        if let Some(source) = fork_of {
+            eprintln!("copied the objects and volumes of {source}");
+        }
     }
     let describe = |object: &Value| {
         let [kind, name] = [&object["kind"], &object["metadata"]["name"]].map(|text| text.as_str().unwrap_or_default());

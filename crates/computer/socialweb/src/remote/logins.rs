@@ -136,6 +136,11 @@ impl LoginStore {
         }
         if let Some(gateway) = gateway {
             return self.get(gateway)?.with_context(|| {
+                if std::env::var_os(TOKEN_VARIABLE).is_some() {
+                    return format!(
+                        "not logged in to {gateway}, and {TOKEN_VARIABLE} is empty; check the pipeline's secret"
+                    );
+                }
                 format!("not logged in to {gateway}; run `{PROGRAM} login HANDLE --gateway {gateway}`")
             });
         }

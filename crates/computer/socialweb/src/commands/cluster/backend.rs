@@ -245,9 +245,11 @@ pub async fn connect(paths: &Paths) -> Result<Client> {
             Err(error) => Err(error),
         };
         if response.is_ok() || started.elapsed() >= START_TIMEOUT {
-            return response.with_context(|| {
+            return response.map_err(|cause| {
                 let hint = server.state_hint(paths);
-                format!("the control plane is not responding. Start it with `socialweb-computer serve`{hint}")
+                anyhow::anyhow!(
+                    "the control plane is not responding ({cause:#}). Start it with `socialweb-computer serve`{hint}"
+                )
             });
         }
         progress.update("waiting for the control plane");
