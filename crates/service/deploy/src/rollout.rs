@@ -1,5 +1,7 @@
 //! Reports the progress of a Deployment's newest revision, or the cause of its failure.
 
+mod service;
+
 use crate::certificates::State;
 use crate::hosts::{Address, explain_unserved};
 use crate::objects::{
@@ -112,6 +114,7 @@ struct Snapshot<'a> {
     pods: Vec<Value>,
     /// Null if there is none.
     ingress: Value,
+    service_failure: Option<&'static str>,
     certificate_events: Vec<Value>,
     has_previous_release: bool,
     now: Timestamp,
@@ -132,6 +135,7 @@ impl Rollout {
             _ => Vec::new(),
         };
         let snapshot = Snapshot {
+            service_failure: service::read_failure(client, &deployment, &ingress).await?,
             certificate_events: certificates::read_events(client, &ingress).await?,
             has_previous_release: releases::previous(&deployment, &replica_sets).is_some(),
             now: Timestamp::now(),
@@ -268,6 +272,9 @@ impl Snapshot<'_> {
                 }
                 None => Rollout::progressing(Step::Route, format!("waiting until the cluster has {host}")),
             };
+        }
+        if let Some(cause) = self.service_failure {
+            return Rollout::failed(Step::Route, cause);
         }
         match certificates::state(&self.certificate_events, host, self.now) {
             State::Failed(message) => {

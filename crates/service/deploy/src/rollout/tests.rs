@@ -9,7 +9,16 @@ fn snapshot(cluster: &Cluster, status: Value, pods: Vec<Value>) -> Snapshot<'_> 
     let deployment = json!({"metadata": {"name": "shop", "generation": 2}, "spec": {"replicas": 1}, "status": status});
     let ingress = json!({"status": {"loadBalancer": {"ingress": [{"hostname": "shop-1.apps.test"}]}}});
     let now = NOW.parse().unwrap();
-    Snapshot { cluster, deployment, pods, ingress, certificate_events: Vec::new(), has_previous_release: true, now }
+    Snapshot {
+        cluster,
+        deployment,
+        pods,
+        ingress,
+        service_failure: None,
+        certificate_events: Vec::new(),
+        has_previous_release: true,
+        now,
+    }
 }
 
 fn status(observed_generation: u32, replicas: u32) -> Value {

@@ -73,6 +73,9 @@ fn the_client_deploys_shares_and_exports_an_app() -> Result<()> {
     let pipeline = new_client()?;
     let apps = pipeline.run_with_env("app list", &variables)?.ok()?;
     ensure!(apps.contains(url.trim()), "{apps}");
+    pipeline
+        .run_with_env("app list", &[variables[0], ("SOCIALWEB_TOKEN", "")])?
+        .expect_error("SOCIALWEB_TOKEN is empty")?;
     client.output("token revoke reader")?;
     pipeline.run_with_env("app list", &variables)?.expect_error("does not accept SOCIALWEB_TOKEN")?;
 
@@ -87,6 +90,26 @@ fn the_client_deploys_shares_and_exports_an_app() -> Result<()> {
     assert_eq!(client.output("secret get copy database --key password")?, "hunter2");
     client.output("cluster delete copy")?;
     assert_eq!(client.json("cluster list")?, json!([]));
+    fixture.gateway.env.wait_for_no_machines()?;
+    fixture.gateway.env.teardown()
+}
+
+#[test]
+fn an_app_whose_service_is_broken_is_not_ready() -> Result<()> {
+    let fixture = sign_in()?;
+    let client = &fixture.cli;
+    archive_with_script(client.home(), "true")?;
+    let deploy = || deploy_script(client, &format!("web.tar {WEB_FLAGS}"), WEB_SCRIPT)?.ok();
+    deploy()?;
+    let kubectl = client.kubectl("web.kubeconfig", "web")?;
+    kubectl.run_ok(&["patch", "service", "web", "--patch", r#"{"spec": {"selector": {"tier": "none"}}}"#])?;
+    expect_output(client, "app get web", "Failed: the Service's selector matches no Pod")?;
+    kubectl.run_ok(&["label", "pods", "--all", "tier=none"])?;
+    expect_output(client, "app get web", "the Ingress is served")?;
+    kubectl.run_ok(&["delete", "service", "web"])?;
+    expect_output(client, "app get web", "Failed: the Service was deleted")?;
+    site(&deploy()?)?.expect("/", 200, "hello")?;
+    client.output("cluster delete web --yes")?;
     fixture.gateway.env.wait_for_no_machines()?;
     fixture.gateway.env.teardown()
 }
