@@ -157,3 +157,47 @@ fn write_checksums(directory: &Path) -> Result<()> {
     sha256sum.args(names).current_dir(directory).stdout(File::create(directory.join("SHA256SUMS"))?);
     run_step("checksums", &mut sha256sum, "Check the free disk space.")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn prebuilt_client(triple: &str, program: &str) -> Options {
+        Options { native_only: false, client: true, target: Some(triple.to_owned()), prebuilt: Some(program.into()) }
+    }
+
+    #[test]
+    fn the_packages_contain_the_published_client_and_have_checksums() {
+        let work_dir = tempfile::tempdir().unwrap();
+        let directory = work_dir.path();
+        for name in [PROGRAM, CLIENT].into_iter().chain(artifacts::IDUNN_PROGRAMS) {
+            fs::copy("/bin/true", directory.join(name)).unwrap();
+        }
+        pack(Target::NATIVE, directory, directory).unwrap();
+        build_client_archive(&prebuilt_client("x86_64-pc-windows-msvc", "/bin/true"), directory).unwrap();
+        write_checksums(directory).unwrap();
+        let checksums = fs::read_to_string(directory.join("SHA256SUMS")).unwrap();
+        assert_eq!(checksums.lines().count(), 4, "{checksums}");
+
+        let archive = ClientArchive::linux(Target::NATIVE).file_name();
+        for format in [PackageFormat::Tarball, PackageFormat::Deb] {
+            let program = format.unpack(&directory.join(format.file_name()), directory).unwrap();
+            assert!(program.with_file_name(CLIENT).is_file(), "{format:?}");
+            let download = program.with_file_name("../share/socialweb-computer/downloads").join(&archive);
+            assert!(fs::read(download).unwrap() == fs::read(directory.join(&archive)).unwrap(), "{format:?}");
+        }
+    }
+
+    #[test]
+    fn an_unknown_target_and_a_missing_client_are_rejected() {
+        let directory = tempfile::tempdir().unwrap();
+        for (triple, expected) in [
+            ("windows", "x86_64 or aarch64"),
+            ("x86_64-unknown-freebsd", "Linux, macOS or Windows"),
+            ("aarch64-apple-darwin", "is not a file"),
+        ] {
+            let error = build_client_archive(&prebuilt_client(triple, "missing"), directory.path()).unwrap_err();
+            assert!(error.to_string().contains(expected), "{error}");
+        }
+    }
+}
