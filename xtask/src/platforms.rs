@@ -16,6 +16,8 @@ pub(crate) const WINE_TESTS: &str = "::wine::";
 /// The client's tests that also run on Linux. Its test with kubectl has a counterpart in `wine`.
 const SHARED_TESTS: &str = "test(/^client::/) - test(::long::) - test(kubectl_and_docker)";
 const MACOS: &str = "aarch64-apple-darwin";
+/// iroh also builds an unused DLL, which can have more symbols than a DLL may export.
+pub(crate) const MINGW_FLAG: &str = "-Clink-arg=-Wl,--exclude-all-symbols";
 const WINDOWS: &str = "x86_64-pc-windows-gnu";
 const BUILD_HINT: &str = "Fix the compiler errors.";
 
@@ -58,8 +60,7 @@ fn cargo_for(subcommand: &str, triple: &str) -> Result<Command> {
         flags.push(format!("--sysroot={}", sysroot.display()));
     }
     if triple == WINDOWS {
-        // iroh also builds an unused DLL. Without optimisation, it has more symbols than a DLL can export.
-        flags.push("-Clink-arg=-Wl,--exclude-all-symbols".to_owned());
+        flags.push(MINGW_FLAG.to_owned());
     }
     command.env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"));
     Ok(command)
