@@ -10,6 +10,7 @@ use std::path::Path;
 use std::process::Command;
 use test_artifacts::{CLIENT, CLIENT_VARIABLE, ClientArchive, INSTALLED_PROGRAM_VARIABLE, PackageFormat, Target};
 
+/// The tests in `client::wine` need the client for Windows.
 const INSTALLATION_TESTS: &str =
     "test(/^installed::long::the_installed_program/) | (test(/^client::/) - test(::wine::))";
 /// Only a package has the client's download.
