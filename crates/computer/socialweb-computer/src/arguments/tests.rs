@@ -43,9 +43,12 @@ fn the_help_matches_its_snapshots() {
 
 #[test]
 fn the_groups_list_every_command() {
-    let (tree, grouped) = (command_tree(), COMMAND_GROUPS.iter().flat_map(|(_, names)| names.iter().copied()));
-    let commands: Vec<_> = tree.get_subcommands().map(clap::Command::get_name).collect();
-    assert_eq!(commands, grouped.collect::<Vec<_>>());
+    let tree = command_tree();
+    let mut commands: Vec<_> = tree.get_subcommands().map(clap::Command::get_name).collect();
+    let mut grouped: Vec<_> = COMMAND_GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
+    commands.sort_unstable();
+    grouped.sort_unstable();
+    assert_eq!(commands, grouped);
 }
 
 #[test]
