@@ -178,9 +178,9 @@ mod long {
         let fixture = Fixture::with_mode(Mode::InProcess, &[e2e::ingress::LISTEN_FLAG])?;
         fixture.cli.output(&format!("deploy {} --name shop --port 80 -- httpd -f", e2e::IMAGE))?;
         let kubectl = fixture.cli.kubectl("kubeconfig", "shop")?;
-        let patch = |value: Value| json!({"spec": {"selector": {"unmatched": value}}}).to_string();
-        kubectl.run_ok(&["patch", "service/shop", "-p", &patch(json!("true"))])?;
-        let repair = json!(["--kubeconfig", kubectl.kubeconfig(), "patch", "service/shop", "-p", patch(Value::Null)]);
+        let patch = |target: &str| json!({"spec": {"ports": [{"port": 80, "targetPort": target}]}}).to_string();
+        kubectl.run_ok(&["patch", "service/shop", "-p", &patch("unmatched")])?;
+        let repair = json!(["--kubeconfig", kubectl.kubeconfig(), "patch", "service/shop", "-p", patch("http")]);
         run_on("failing-url", &fixture.gateway, json!({"handle": "first.test", "repair": repair}))?;
         fixture.cli.output("cluster delete shop")?;
         fixture.gateway.env.teardown()

@@ -51,7 +51,8 @@ fn the_gateway_requests_the_url_of_a_ready_app_and_wakes_no_cluster() -> Result<
     let check = || anyhow::Ok(fixture.gateway.call(&session, "getRollout", &input)?["urlCheck"].take());
     assert_eq!(check()?, json!({"answers": true}));
 
-    cli.kubectl("kubeconfig", "shop")?.run_ok(&["delete", "service/shop"])?;
+    let wrong_port = json!({"spec": {"ports": [{"port": 80, "targetPort": "unmatched"}]}}).to_string();
+    cli.kubectl("kubeconfig", "shop")?.run_ok(&["patch", "service/shop", "-p", &wrong_port])?;
     until("the failure of the URL", WAIT_TIMEOUT, || Ok(check()?["answers"] == false))?;
     let message = string(&check()?["message"])?;
     ensure!(message.contains("responds with 503"), "{message}");
