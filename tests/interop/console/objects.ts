@@ -70,6 +70,8 @@ async function editCustomResource(page: Page, kubectl: Kubectl) {
   await button(page, "Review changes").click();
   await waitForText(page.getByRole("alert"), /The YAML is invalid in line \d+/);
   await button(page, "Discard").click();
+  // The next render replaces the editor, and the label of this button.
+  await button(page, "Reload").waitFor();
 
   // A change of another field is kept.
   await editYaml(page, "colour: red", "colour: green");
