@@ -40,8 +40,8 @@ fn imports_of_the_own_group_lower_groups_and_interfaces_are_allowed() {
 #[test]
 fn each_import_against_a_rule_is_named() {
     for (name, dependency, expected) in [
-        ("oci", "market", "nodes/oci depends on market/market: a crate may import only its own group, lower"),
-        ("runtime", "store", "common/runtime depends on storage/store: a crate may import only its own group, lower"),
+        ("node", "market", "nodes/node depends on market/market: a crate may import only its own group, lower"),
+        ("acme", "store", "common/acme depends on storage/store: a crate may import only its own group, lower"),
         ("store", "cel", "storage/store depends on kubernetes/cel: an interface may import only interfaces"),
         ("bidder", "requester", "market/bidder depends on market/requester: only the highest group"),
         ("gateway", "apiserver", "service/gateway depends on kubernetes/apiserver: only the highest group"),
@@ -49,6 +49,7 @@ fn each_import_against_a_rule_is_named() {
         ("vault", "test-support", "secrets/vault depends on tooling/test-support: only tests"),
         ("server", "clap", "server must not depend on clap, but server imports it"),
         ("gateway", "clap", "server must not depend on clap, but gateway imports it"),
+        ("deploy", "os-linux", "socialweb must not depend on os-linux, but deploy imports it"),
     ] {
         let found = with_import(name, json!({"name": dependency}));
         assert!(found.len() == 1 && found[0].starts_with(expected), "{found:?}");
