@@ -31,7 +31,8 @@ impl Package {
 pub(crate) fn extract(platform: &str, name: &str, sha256: &str, member: &str, directory: &Path) -> Result<()> {
     let work_dir = directory.join("download");
     fs::create_dir_all(&work_dir)?;
-    let (package, checksum_file) = (work_dir.join("package.conda"), work_dir.join("sha256"));
+    let package = work_dir.join("package.conda");
+    let checksum_file = work_dir.join("sha256");
     let mut curl = Command::new("curl");
     curl.args(["--fail", "--silent", "--show-error", "--location", "--retry", "3", "--max-time", "600"]);
     curl.arg("--output").arg(&package).arg(format!("{CONDA_FORGE_URL}/{platform}/{name}.conda"));

@@ -6,7 +6,10 @@ use atproto::Url;
 pub fn registry_hosts(public_url: &Url) -> Vec<String> {
     let host = public_url.host_str().unwrap_or_default();
     let port = public_url.port_or_known_default().unwrap_or_default();
-    let mut hosts = Vec::from_iter(public_url.port().is_none().then(|| host.to_owned()));
+    let mut hosts = Vec::new();
+    if public_url.port().is_none() {
+        hosts.push(host.to_owned());
+    }
     hosts.push(format!("{host}:{port}"));
     // Plain HTTP is served only on loopback.
     if public_url.scheme() == "http" {

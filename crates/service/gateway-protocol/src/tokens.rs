@@ -48,5 +48,6 @@ pub fn account_key_in(token: &str) -> Option<&str> {
 /// Returns the account key in a token that starts with `token_prefix`.
 pub fn account_key_after<'a>(token_prefix: &str, token: &'a str) -> Option<&'a str> {
     let key = token.strip_prefix(token_prefix)?.get(..2 * ACCOUNT_KEY_BYTES)?;
-    key.bytes().all(|byte| byte.is_ascii_hexdigit()).then_some(key)
+    let is_hexadecimal = key.bytes().all(|byte| byte.is_ascii_hexdigit());
+    if is_hexadecimal { Some(key) } else { None }
 }

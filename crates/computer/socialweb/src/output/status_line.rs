@@ -28,12 +28,14 @@ impl StatusLine {
     pub fn start(text: impl Into<String>) -> Self {
         let text = Arc::new(Mutex::new(text.into()));
         let transferred_bytes = Arc::<AtomicU64>::default();
-        let drawer = platform::stderr_supports_ansi().then(|| {
+        let drawer = if platform::stderr_supports_ansi() {
             let (sender, stopped) = mpsc::channel();
             let text = text.clone();
             let transferred_bytes = transferred_bytes.clone();
-            (sender, std::thread::spawn(move || draw_until(&stopped, &text, &transferred_bytes)))
-        });
+            Some((sender, std::thread::spawn(move || draw_until(&stopped, &text, &transferred_bytes))))
+        } else {
+            None
+        };
         Self { text, transferred_bytes, drawer }
     }
 

@@ -67,7 +67,7 @@ fn a_download_counts_against_the_limit_until_its_connection_closes() -> Result<(
         let mut connection = site.send(&path)?;
         let mut status_line = [0; "HTTP/1.0 200".len()];
         connection.read_exact(&mut status_line)?;
-        Ok(status_line.ends_with(b"200").then_some(connection))
+        if status_line.ends_with(b"200") { Ok(Some(connection)) } else { Ok(None) }
     };
     let mut connections = Vec::new();
     for _ in 0..::gateway::Limits::default().downloads_per_address {

@@ -39,7 +39,8 @@ impl Writer {
 
     fn new(stream: Box<dyn Write>, handle: HandleRef) -> Self {
         let is_console = console::mode(handle).is_ok();
-        Self { stream, decoder: is_console.then(LossyDecoder::default) }
+        let decoder = if is_console { Some(LossyDecoder::default()) } else { None };
+        Self { stream, decoder }
     }
 
     pub(super) fn write_all(&mut self, data: &[u8]) -> io::Result<()> {
