@@ -9,6 +9,7 @@ use server::Providers;
 use std::path::Path;
 use std::thread;
 use std::time::Duration;
+use test_support::stop_and_reserve_ports;
 use tokio::runtime::{Builder, Runtime};
 use tracing::Dispatch;
 
@@ -63,7 +64,8 @@ impl InProcess {
     /// Stops the server as SIGTERM does, and waits until it has released its state directory.
     pub(crate) fn stop(mut self) -> Result<()> {
         let stop = self.stop.take().context("the server is not running")?;
-        self.block_on(async || stop.await).context("the server did not stop cleanly")
+        let stopped = stop_and_reserve_ports(std::process::id(), || self.block_on(async || stop.await));
+        stopped.context("the server did not stop cleanly")
     }
 
     /// Uses another thread, because the caller may be in a runtime itself.
@@ -90,7 +92,9 @@ impl std::fmt::Debug for InProcess {
 impl Drop for InProcess {
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
-            thread::scope(|scope| drop(scope.spawn(|| runtime.shutdown_timeout(CANCEL_TIMEOUT))));
+            stop_and_reserve_ports(std::process::id(), || {
+                thread::scope(|scope| drop(scope.spawn(|| runtime.shutdown_timeout(CANCEL_TIMEOUT))));
+            });
         }
     }
 }

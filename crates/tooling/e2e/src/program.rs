@@ -1,6 +1,6 @@
 //! Runs child processes with a timeout and captures their output.
 
-use crate::wait::TransientError;
+use crate::wait::{TransientError, WAIT_TIMEOUT};
 use anyhow::{Context, Result, ensure};
 use os_linux::process::{Process, ProcessId, start_ticks};
 use std::fmt::Write as _;
@@ -8,6 +8,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, ChildStdout, Command, ExitStatus, Stdio};
 use std::thread;
 use std::time::Duration;
+use test_support::stop_and_reserve_ports;
 
 /// The exit status and output of a finished command.
 #[derive(Debug)]
@@ -114,6 +115,30 @@ pub(crate) fn wait_or_kill(child: &mut Child, timeout: Duration) -> Result<Optio
     }
     let status = child.wait()?;
     Ok(has_exited.then_some(status))
+}
+
+/// Stops a server with SIGTERM, and waits for a successful exit. Its ports stay reserved for a restart.
+pub(crate) fn stop_server(child: &mut Child, name: &str) -> Result<()> {
+    let pid = child.id();
+    let exited = || format!("the {name} exited unexpectedly");
+    let start_ticks = start_ticks(pid)?.with_context(exited)?;
+    let process = Process::open(ProcessId { pid, start_ticks })?.with_context(exited)?;
+    let status = stop_and_reserve_ports(pid, || {
+        process.terminate()?;
+        wait_or_kill(child, WAIT_TIMEOUT)
+    })?;
+    let status = status.with_context(|| format!("the {name} did not stop"))?;
+    ensure!(status.success(), "the {name} stopped with {status}");
+    Ok(())
+}
+
+/// Kills a server with SIGKILL, and reaps it. Its ports stay reserved for a restart.
+pub(crate) fn kill_server(child: &mut Child) {
+    stop_and_reserve_ports(child.id(), || {
+        // The process may have exited already.
+        let _ = child.kill();
+        let _ = child.wait();
+    });
 }
 
 /// Formats a command for messages.

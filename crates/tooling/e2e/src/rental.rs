@@ -196,8 +196,11 @@ impl RentalEnv {
         let pid = serde_json::from_value(self.cli().json("dev status")?["pid"].take())?;
         let start_ticks = start_ticks(pid)?.context("the daemon has exited")?;
         let process = Process::open(ProcessId { pid, start_ticks })?.context("the daemon has exited")?;
-        process.kill()?;
-        ensure!(process.wait_ended(WAIT_TIMEOUT)?, "the daemon did not exit");
+        let has_exited = test_support::stop_and_reserve_ports(pid, || {
+            process.kill()?;
+            process.wait_ended(WAIT_TIMEOUT)
+        })?;
+        ensure!(has_exited, "the daemon did not exit");
         Ok(())
     }
 

@@ -6,7 +6,6 @@ use crate::program;
 use crate::simulation::SimulatedHost;
 use crate::wait::{WAIT_TIMEOUT, until};
 use anyhow::{Context, Result, bail, ensure};
-use os_linux::process::{Process, ProcessId, start_ticks};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
@@ -111,20 +110,13 @@ impl ChildServer {
 
     /// Sends SIGTERM and waits for a successful exit.
     fn stop(mut self) -> Result<()> {
-        let pid = self.child.id();
-        let ticks = start_ticks(pid)?.context("the control plane exited unexpectedly")?;
-        Process::open(ProcessId { pid, start_ticks: ticks })?.context("the control plane exited")?.terminate()?;
-        let status = program::wait_or_kill(&mut self.child, WAIT_TIMEOUT)?.context("the control plane did not stop")?;
-        ensure!(status.success(), "the control plane stopped with {status}");
-        Ok(())
+        program::stop_server(&mut self.child, "control plane")
     }
 }
 
 impl Drop for ChildServer {
     fn drop(&mut self) {
-        // The process may have exited already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        program::kill_server(&mut self.child);
     }
 }
 

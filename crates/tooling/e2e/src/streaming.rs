@@ -152,8 +152,6 @@ impl Streaming {
 
 impl Drop for Streaming {
     fn drop(&mut self) {
-        // The process may have exited already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        program::kill_server(&mut self.child);
     }
 }

@@ -8,6 +8,7 @@ mod named;
 mod pebble;
 mod ports;
 mod process;
+mod restarts;
 mod rounds;
 mod skip;
 pub mod stores;
@@ -23,6 +24,7 @@ pub use json::{from_value, to_value};
 pub use named::Named;
 pub use pebble::{Pebble, PebbleOptions};
 pub use ports::reserve_ports;
+pub use restarts::stop_and_reserve_ports;
 pub use rounds::{rounds, seed};
 pub use skip::{Skippable, skip_check};
 pub use unbound::Unbound;
@@ -63,8 +65,10 @@ impl ProcessGuard {
     /// # Panics
     /// When it cannot be killed.
     pub fn kill(&mut self) {
-        self.0.kill().expect("a child of this process can be killed");
-        self.0.wait().expect("a killed child can be reaped");
+        stop_and_reserve_ports(self.pid(), || {
+            self.0.kill().expect("a child of this process can be killed");
+            self.0.wait().expect("a killed child can be reaped");
+        });
     }
 }
 

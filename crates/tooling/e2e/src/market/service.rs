@@ -2,7 +2,6 @@
 
 use crate::{Artifacts, WAIT_TIMEOUT, program, until};
 use anyhow::{Context, Result, ensure};
-use os_linux::process::{Process, ProcessId, start_ticks};
 use regex::Regex;
 use std::cell::RefCell;
 use std::fs::{self, File};
@@ -98,21 +97,14 @@ impl Service {
     /// Sends SIGKILL and waits for the exit.
     pub(super) fn crash(&self) {
         if let Some(mut child) = self.child.take() {
-            // The process may have exited already.
-            let _ = child.kill();
-            let _ = child.wait();
+            program::kill_server(&mut child);
         }
     }
 
     /// Sends SIGTERM, if the process was started, and waits for a successful exit.
     pub(super) fn stop(&self) -> Result<()> {
         let Some(mut child) = self.child.take() else { return Ok(()) };
-        let (pid, exited) = (child.id(), || format!("the {} exited unexpectedly", self.role));
-        let id = ProcessId { pid, start_ticks: start_ticks(pid)?.with_context(exited)? };
-        Process::open(id)?.with_context(exited)?.terminate()?;
-        let status = program::wait_or_kill(&mut child, WAIT_TIMEOUT)?;
-        ensure!(status.is_some_and(|status| status.success()), "the {} stopped with {status:?}", self.role);
-        Ok(())
+        program::stop_server(&mut child, self.role)
     }
 
     pub(super) fn teardown(&mut self) -> Result<()> {
