@@ -51,49 +51,6 @@ fn a_cron_job_runs_jobs_and_releases_its_node() -> Result<()> {
 }
 
 #[test]
-fn container_failures_have_upstream_reasons() -> Result<()> {
-    let env = test_env()?;
-    let kubectl = env.cluster("failing", FAST_SCALE_DOWN)?;
-    kubectl.apply(FAILING_PODS)?;
-    let is_waiting = |pod: &Value, reasons: &[&str]| {
-        let reason = container_state(pod, 0, "state", "waiting")["reason"].as_str().unwrap_or_default();
-        reasons.contains(&reason)
-    };
-    kubectl.until("pod/no-image", |pod| is_waiting(pod, &["ErrImagePull", "ImagePullBackOff"]))?;
-    kubectl.until("pod/crashing", |pod| is_waiting(pod, &["CrashLoopBackOff"]))?;
-    let previous_log = kubectl.output(&["logs", "crashing", "--previous"])?;
-    ensure!(previous_log == "about to crash\n", "unexpected log of the previous container: {previous_log}");
-    let crashing = kubectl.get("pod/crashing")?;
-    ensure!(container_state(&crashing, 0, "lastState", "terminated")["exitCode"] == 3, "wrong exit code: {crashing}");
-
-    kubectl.until("pod/hungry", |pod| container_state(pod, 0, "state", "terminated")["reason"] == "OOMKilled")?;
-    ensure!(
-        container_state(&kubectl.get("pod/hungry")?, 0, "state", "terminated")["exitCode"] == 137,
-        "expected SIGKILL"
-    );
-
-    kubectl.until("pod/unhealthy", |pod| pod["status"]["containerStatuses"][0]["restartCount"].as_u64() > Some(0))?;
-    until("an Event for the failed probe", WAIT_TIMEOUT, || {
-        Ok(kubectl
-            .output(&["get", "events", "--field-selector", "reason=Unhealthy"])?
-            .contains("Liveness probe failed"))
-    })?;
-    kubectl.wait(&["pod/probed"], "--for=condition=Ready")?;
-
-    kubectl.apply(BINARY_VALUES)?;
-    kubectl.wait(&["pod/binary-value"], "--for=condition=Ready")?;
-    kubectl.until("pod/nul-value", |pod| {
-        let message = container_state(pod, 0, "state", "waiting")["message"].as_str().unwrap_or_default();
-        is_waiting(pod, &["CreateContainerConfigError"])
-            && message.contains(r#"variable "nul" from key "nul" of Secret "values" contains a NUL byte"#)
-    })?;
-
-    kubectl.run_with(&["delete", "-f", "-", "--grace-period=1"], BINARY_VALUES)?.ok()?;
-    kubectl.run_with(&["delete", "-f", "-", "--grace-period=1"], FAILING_PODS)?.ok()?;
-    clean_up(env, "failing")
-}
-
-#[test]
 fn daemon_sets_and_oversized_pods_need_no_node() -> Result<()> {
     let env = TestEnv::simulated(&[])?;
     let kubectl = env.cluster("sizes", FAST_SCALE_DOWN)?;
@@ -119,6 +76,53 @@ fn daemon_sets_and_oversized_pods_need_no_node() -> Result<()> {
 
 mod long {
     use super::*;
+
+    #[test]
+    fn container_failures_have_upstream_reasons() -> Result<()> {
+        let env = test_env()?;
+        let kubectl = env.cluster("failing", FAST_SCALE_DOWN)?;
+        kubectl.apply(FAILING_PODS)?;
+        let is_waiting = |pod: &Value, reasons: &[&str]| {
+            let reason = container_state(pod, 0, "state", "waiting")["reason"].as_str().unwrap_or_default();
+            reasons.contains(&reason)
+        };
+        kubectl.until("pod/no-image", |pod| is_waiting(pod, &["ErrImagePull", "ImagePullBackOff"]))?;
+        kubectl.until("pod/crashing", |pod| is_waiting(pod, &["CrashLoopBackOff"]))?;
+        let previous_log = kubectl.output(&["logs", "crashing", "--previous"])?;
+        ensure!(previous_log == "about to crash\n", "unexpected log of the previous container: {previous_log}");
+        let crashing = kubectl.get("pod/crashing")?;
+        ensure!(
+            container_state(&crashing, 0, "lastState", "terminated")["exitCode"] == 3,
+            "wrong exit code: {crashing}"
+        );
+
+        kubectl.until("pod/hungry", |pod| container_state(pod, 0, "state", "terminated")["reason"] == "OOMKilled")?;
+        ensure!(
+            container_state(&kubectl.get("pod/hungry")?, 0, "state", "terminated")["exitCode"] == 137,
+            "expected SIGKILL"
+        );
+
+        kubectl
+            .until("pod/unhealthy", |pod| pod["status"]["containerStatuses"][0]["restartCount"].as_u64() > Some(0))?;
+        until("an Event for the failed probe", WAIT_TIMEOUT, || {
+            Ok(kubectl
+                .output(&["get", "events", "--field-selector", "reason=Unhealthy"])?
+                .contains("Liveness probe failed"))
+        })?;
+        kubectl.wait(&["pod/probed"], "--for=condition=Ready")?;
+
+        kubectl.apply(BINARY_VALUES)?;
+        kubectl.wait(&["pod/binary-value"], "--for=condition=Ready")?;
+        kubectl.until("pod/nul-value", |pod| {
+            let message = container_state(pod, 0, "state", "waiting")["message"].as_str().unwrap_or_default();
+            is_waiting(pod, &["CreateContainerConfigError"])
+                && message.contains(r#"variable "nul" from key "nul" of Secret "values" contains a NUL byte"#)
+        })?;
+
+        kubectl.run_with(&["delete", "-f", "-", "--grace-period=1"], BINARY_VALUES)?.ok()?;
+        kubectl.run_with(&["delete", "-f", "-", "--grace-period=1"], FAILING_PODS)?.ok()?;
+        clean_up(env, "failing")
+    }
 
     #[test]
     fn jobs_init_containers_and_hooks_run() -> Result<()> {

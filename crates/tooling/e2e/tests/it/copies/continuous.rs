@@ -70,66 +70,6 @@ fn restore_server(original: &TestEnv, flags: &[&str]) -> Result<(TestEnv, Value)
 }
 
 #[test]
-fn writes_of_local_and_rented_nodes_survive_an_outage_of_s3_and_the_loss_of_the_host() -> Result<()> {
-    let mut s3 = S3Server::start()?;
-    let directory = tempfile::tempdir()?;
-    let flags = s3_flags(&s3, directory.path(), "--backup-to")?;
-    let market = Market::with_mode(Mode::ChildProcess, 1, &[&borrowed(&flags)[..], &["--backup-continuous"]].concat())?;
-    let env = &market.gateway.env;
-    let clusters = [market.cluster("local", &["--node-provider local"])?, market.cluster("rented", &[])?];
-    for kubectl in &clusters {
-        kubectl.apply(&claim("data", "16Mi").to_string())?;
-        start(kubectl, &pod("app", "data"))?;
-        write(kubectl, "first")?;
-    }
-    let first_time = wait_for_backup(env)?;
-    let paths = clusters.iter().map(volume_path).collect::<Result<Vec<_>>>()?;
-    let read_volumes = |env: &TestEnv| {
-        paths.iter().map(|path| fs::read(env.directory().join("state").join(path))).collect::<Result<Vec<_>, _>>()
-    };
-    let first_volumes = read_volumes(env)?;
-
-    s3.stop();
-    clusters.iter().try_for_each(|kubectl| write(kubectl, "second"))?;
-    let written_at = Timestamp::now().as_second() as f64;
-    until("a warning of the outage", WAIT_TIMEOUT, || {
-        let findings = env.run(&["doctor"]).unwrap_or_else(|error| error.to_string());
-        Ok(findings.contains("behind: cannot write"))
-    })?;
-    let metrics = env.root_kubectl().output(&["get", "--raw", "/metrics"])?;
-    let reported = metrics.lines().find_map(|line| line.strip_prefix("socialweb_backup_continuous_timestamp_seconds "));
-    ensure!(reported.context("no metric")?.parse::<f64>()? <= written_at, "the outage has caused no lag");
-    s3.restart()?;
-    wait_for_backup(env)?;
-    let last_volumes = read_volumes(env)?;
-    env.crash();
-
-    let from = s3_flags(&s3, directory.path(), "--from")?;
-    let (mut restored, report) = restore_server(env, &borrowed(&from))?;
-    ensure!(read_volumes(&restored)? == last_volumes && report["delays"] == json!([]), "{report}");
-    let at_flag = format!("--at={first_time}");
-    let (earlier, report) = restore_server(env, &[&borrowed(&from)[..], &[&at_flag]].concat())?;
-    ensure!(read_volumes(&earlier)? == first_volumes && first_volumes != last_volumes, "{report}");
-    earlier.discard()?;
-    let too_early = restore_server(env, &[&borrowed(&from)[..], &["--at=1h ago"]].concat());
-    expect_error(too_early.map(|_| String::new()), "the continuous backup starts at")?;
-
-    // The restored server reads the moments of its predecessor.
-    restored.set_flags(&borrowed(&flags));
-    restored.set_mode(Mode::InProcess)?;
-    restored.start()?;
-    let account = api::account::workspace_of(paths[1].iter().nth(1).and_then(|name| name.to_str()).context("no name")?);
-    restored.run(&["cluster", "restore", "rented", "--from", account, "--default-settings", &at_flag])?;
-    expect_value(&restored.kubectl("rented")?, "first")?;
-    restored.discard()?;
-
-    env.start()?;
-    market.cli.output("cluster delete local")?;
-    market.cli.output("cluster delete rented")?;
-    market.teardown()
-}
-
-#[test]
 fn an_owner_returns_to_a_moment_undoes_that_and_gets_a_deleted_cluster_back() -> Result<()> {
     let repository = tempfile::tempdir()?;
     let to = format!("--backup-to={}", repository.path().display());
@@ -276,6 +216,69 @@ fn a_timeline_that_starts_without_the_volumes_is_behind_and_is_not_restored_by_d
 
 mod long {
     use super::*;
+
+    #[test]
+    fn writes_of_local_and_rented_nodes_survive_an_outage_of_s3_and_the_loss_of_the_host() -> Result<()> {
+        let mut s3 = S3Server::start()?;
+        let directory = tempfile::tempdir()?;
+        let flags = s3_flags(&s3, directory.path(), "--backup-to")?;
+        let market =
+            Market::with_mode(Mode::ChildProcess, 1, &[&borrowed(&flags)[..], &["--backup-continuous"]].concat())?;
+        let env = &market.gateway.env;
+        let clusters = [market.cluster("local", &["--node-provider local"])?, market.cluster("rented", &[])?];
+        for kubectl in &clusters {
+            kubectl.apply(&claim("data", "16Mi").to_string())?;
+            start(kubectl, &pod("app", "data"))?;
+            write(kubectl, "first")?;
+        }
+        let first_time = wait_for_backup(env)?;
+        let paths = clusters.iter().map(volume_path).collect::<Result<Vec<_>>>()?;
+        let read_volumes = |env: &TestEnv| {
+            paths.iter().map(|path| fs::read(env.directory().join("state").join(path))).collect::<Result<Vec<_>, _>>()
+        };
+        let first_volumes = read_volumes(env)?;
+
+        s3.stop();
+        clusters.iter().try_for_each(|kubectl| write(kubectl, "second"))?;
+        let written_at = Timestamp::now().as_second() as f64;
+        until("a warning of the outage", WAIT_TIMEOUT, || {
+            let findings = env.run(&["doctor"]).unwrap_or_else(|error| error.to_string());
+            Ok(findings.contains("behind: cannot write"))
+        })?;
+        let metrics = env.root_kubectl().output(&["get", "--raw", "/metrics"])?;
+        let reported =
+            metrics.lines().find_map(|line| line.strip_prefix("socialweb_backup_continuous_timestamp_seconds "));
+        ensure!(reported.context("no metric")?.parse::<f64>()? <= written_at, "the outage has caused no lag");
+        s3.restart()?;
+        wait_for_backup(env)?;
+        let last_volumes = read_volumes(env)?;
+        env.crash();
+
+        let from = s3_flags(&s3, directory.path(), "--from")?;
+        let (mut restored, report) = restore_server(env, &borrowed(&from))?;
+        ensure!(read_volumes(&restored)? == last_volumes && report["delays"] == json!([]), "{report}");
+        let at_flag = format!("--at={first_time}");
+        let (earlier, report) = restore_server(env, &[&borrowed(&from)[..], &[&at_flag]].concat())?;
+        ensure!(read_volumes(&earlier)? == first_volumes && first_volumes != last_volumes, "{report}");
+        earlier.discard()?;
+        let too_early = restore_server(env, &[&borrowed(&from)[..], &["--at=1h ago"]].concat());
+        expect_error(too_early.map(|_| String::new()), "the continuous backup starts at")?;
+
+        // The restored server reads the moments of its predecessor.
+        restored.set_flags(&borrowed(&flags));
+        restored.set_mode(Mode::InProcess)?;
+        restored.start()?;
+        let account =
+            api::account::workspace_of(paths[1].iter().nth(1).and_then(|name| name.to_str()).context("no name")?);
+        restored.run(&["cluster", "restore", "rented", "--from", account, "--default-settings", &at_flag])?;
+        expect_value(&restored.kubectl("rented")?, "first")?;
+        restored.discard()?;
+
+        env.start()?;
+        market.cli.output("cluster delete local")?;
+        market.cli.output("cluster delete rented")?;
+        market.teardown()
+    }
 
     #[test]
     fn an_idle_server_uploads_nothing_and_an_imported_image_follows() -> Result<()> {

@@ -149,35 +149,6 @@ fn at_the_limit_on_node_hours_nodes_are_released_gracefully_until_it_is_raised()
 }
 
 #[test]
-fn a_restored_server_has_its_takedowns_and_the_time_of_running_nodes() -> Result<()> {
-    let (fixture, _, site) = start_site(&[])?;
-    let env = &fixture.gateway.env;
-    env.run(&["admin", "abuse", "take-offline", &site.host, "--reason=phishing"])?;
-    let node_seconds = |env: &e2e::TestEnv| {
-        let report: Value = serde_json::from_str(&env.run(&["admin", "usage", "-o=json"])?)?;
-        anyhow::Ok(report["accounts"][0]["nodes"][0]["nodeSeconds"].as_u64().unwrap_or(0))
-    };
-    until("twenty intervals of node time", WAIT_TIMEOUT, || Ok(node_seconds(env)? > 22))?;
-    let key_flag = format!("--encryption-key-file={}", env.directory().join("state/encryption.key").display());
-    until("a backup with the node's time", WAIT_TIMEOUT, || {
-        let mut restored = e2e::TestEnv::without_server(e2e::Artifacts::from_environment()?, &[&key_flag])?;
-        let backup = restored.directory().join("server.backup").display().to_string();
-        env.run(&["admin", "backup", &backup]).expect("the backup succeeds");
-        restored.run(&["admin", "restore", &backup, &key_flag]).expect("every backup can be restored");
-        restored.set_mode(Mode::ChildProcess)?;
-        let started_at = Instant::now();
-        restored.start()?;
-        ensure!(restored.run(&["admin", "abuse", "list"])?.contains(&site.host), "the takedown is lost");
-        // The restored server starts a node of its own.
-        let restored_seconds = node_seconds(&restored)?.saturating_sub(started_at.elapsed().as_secs());
-        restored.discard()?;
-        Ok(restored_seconds >= 10)
-    })?;
-    fixture.cli.output("cluster delete shop")?;
-    fixture.gateway.env.teardown()
-}
-
-#[test]
 fn storage_adds_up_without_writes_while_a_cluster_hibernates_and_ends_with_it() -> Result<()> {
     let (fixture, kubectl, _) = start_site(&["--hibernate-after=1s", "--hold=1s"])?;
     kubectl.run_ok(&["delete", "deployment", "web"])?;
@@ -210,4 +181,37 @@ fn storage_adds_up_without_writes_while_a_cluster_hibernates_and_ends_with_it() 
         Ok(before >= before_deletion && amount(&fixture, "volumeMiBSeconds")? == before)
     })?;
     fixture.gateway.env.teardown()
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_restored_server_has_its_takedowns_and_the_time_of_running_nodes() -> Result<()> {
+        let (fixture, _, site) = start_site(&[])?;
+        let env = &fixture.gateway.env;
+        env.run(&["admin", "abuse", "take-offline", &site.host, "--reason=phishing"])?;
+        let node_seconds = |env: &e2e::TestEnv| {
+            let report: Value = serde_json::from_str(&env.run(&["admin", "usage", "-o=json"])?)?;
+            anyhow::Ok(report["accounts"][0]["nodes"][0]["nodeSeconds"].as_u64().unwrap_or(0))
+        };
+        until("twenty intervals of node time", WAIT_TIMEOUT, || Ok(node_seconds(env)? > 22))?;
+        let key_flag = format!("--encryption-key-file={}", env.directory().join("state/encryption.key").display());
+        until("a backup with the node's time", WAIT_TIMEOUT, || {
+            let mut restored = e2e::TestEnv::without_server(e2e::Artifacts::from_environment()?, &[&key_flag])?;
+            let backup = restored.directory().join("server.backup").display().to_string();
+            env.run(&["admin", "backup", &backup]).expect("the backup succeeds");
+            restored.run(&["admin", "restore", &backup, &key_flag]).expect("every backup can be restored");
+            restored.set_mode(Mode::ChildProcess)?;
+            let started_at = Instant::now();
+            restored.start()?;
+            ensure!(restored.run(&["admin", "abuse", "list"])?.contains(&site.host), "the takedown is lost");
+            // The restored server starts a node of its own.
+            let restored_seconds = node_seconds(&restored)?.saturating_sub(started_at.elapsed().as_secs());
+            restored.discard()?;
+            Ok(restored_seconds >= 10)
+        })?;
+        fixture.cli.output("cluster delete shop")?;
+        fixture.gateway.env.teardown()
+    }
 }

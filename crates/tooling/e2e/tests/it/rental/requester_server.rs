@@ -134,37 +134,39 @@ fn a_requester_keeps_its_objects_and_vms_across_a_crash() -> Result<()> {
     fixture.relay.teardown()
 }
 
-#[test]
-fn a_bidder_declines_plain_vms_until_it_has_downloaded_and_verified_its_image() -> Result<()> {
-    let fixture = Fixture::start()?;
-    let image = ServedImage::start()?.reference();
-    let url = string(&image["url"])?;
-    let digest = string(&image["sha256"])?;
-    let wrong_digest = format!("--guest-image={url}#{}", "0".repeat(64));
-    let bidder = fixture.bidder(Mode::Vms, &["--no-prepare", &wrong_digest])?;
-    until("the refusal of the image", WAIT_TIMEOUT, || Ok(bidder.log().contains(&format!("has SHA-256 {digest}"))))?;
-    fixture.tenant.vouch_for(&bidder.account.did)?;
-    let _requester = fixture.requester("--password-file password")?;
-    fixture.cli.run("vm run --requester --hold")?.expect_error("has not downloaded its guest image")?;
-
-    let error = bidder.start_with(&["--guest-image", &url]).err().context("the bidder started without a digest")?;
-    ensure!(format!("{error:#}").contains("needs --guest-image-sha256"), "{error:#}");
-    let load_count = || bidder.log().matches("loaded the guest image").count();
-    bidder.start_with(&["--guest-image", &url, "--guest-image-sha256", &digest])?;
-    until("the download", WAIT_TIMEOUT, || Ok(load_count() == 1))?;
-    fixture.cli.run("vm run --requester --hold --mem 128Mi")?.expect_error("guest image needs at least")?;
-
-    bidder.start_with(&[&format!("--guest-image={url}/removed#{digest}")])?;
-    ensure!(load_count() == 2, "the bidder has not used its stored copy");
-    fs::write(bidder.state().join("downloaded-image/vmlinux"), "damaged")?;
-    bidder.start_with(&[&format!("--guest-image={url}#{digest}")])?;
-    until("the replacement of a damaged copy", WAIT_TIMEOUT, || Ok(load_count() == 3))?;
-    bidder.teardown()?;
-    fixture.relay.teardown()
-}
-
 mod long {
     use super::*;
+
+    #[test]
+    fn a_bidder_declines_plain_vms_until_it_has_downloaded_and_verified_its_image() -> Result<()> {
+        let fixture = Fixture::start()?;
+        let image = ServedImage::start()?.reference();
+        let url = string(&image["url"])?;
+        let digest = string(&image["sha256"])?;
+        let wrong_digest = format!("--guest-image={url}#{}", "0".repeat(64));
+        let bidder = fixture.bidder(Mode::Vms, &["--no-prepare", &wrong_digest])?;
+        until("the refusal of the image", WAIT_TIMEOUT, || {
+            Ok(bidder.log().contains(&format!("has SHA-256 {digest}")))
+        })?;
+        fixture.tenant.vouch_for(&bidder.account.did)?;
+        let _requester = fixture.requester("--password-file password")?;
+        fixture.cli.run("vm run --requester --hold")?.expect_error("has not downloaded its guest image")?;
+
+        let error = bidder.start_with(&["--guest-image", &url]).err().context("the bidder started without a digest")?;
+        ensure!(format!("{error:#}").contains("needs --guest-image-sha256"), "{error:#}");
+        let load_count = || bidder.log().matches("loaded the guest image").count();
+        bidder.start_with(&["--guest-image", &url, "--guest-image-sha256", &digest])?;
+        until("the download", WAIT_TIMEOUT, || Ok(load_count() == 1))?;
+        fixture.cli.run("vm run --requester --hold --mem 128Mi")?.expect_error("guest image needs at least")?;
+
+        bidder.start_with(&[&format!("--guest-image={url}/removed#{digest}")])?;
+        ensure!(load_count() == 2, "the bidder has not used its stored copy");
+        fs::write(bidder.state().join("downloaded-image/vmlinux"), "damaged")?;
+        bidder.start_with(&[&format!("--guest-image={url}#{digest}")])?;
+        until("the replacement of a damaged copy", WAIT_TIMEOUT, || Ok(load_count() == 3))?;
+        bidder.teardown()?;
+        fixture.relay.teardown()
+    }
 
     #[test]
     fn a_vm_expires_while_no_command_runs() -> Result<()> {

@@ -68,73 +68,6 @@ fn as_operator(env: &TestEnv, kubectl: &Kubectl) -> Result<Kubectl> {
 }
 
 #[test]
-fn work_wakes_a_hibernated_cluster_which_sleeps_again_when_its_operator_is_done() -> Result<()> {
-    let (env, kubectl, _) = start_cluster(Mode::InProcess, "--hibernate-after=1s")?;
-    install_memos(&kubectl)?;
-    kubectl.run_ok(&["run", "operator", "--image", IMAGE, "--command", "--", "sleep", "9999"])?;
-    kubectl.wait(&["pod/operator"], "--for=condition=Ready")?;
-    let operator = as_operator(&env, &kubectl)?;
-    env.run(&["cluster", "update", CLUSTER, "--sleep-mode=suspend", "--sleep-after=1s"])?;
-    wait_for_description(&env, "Hibernated=True")?;
-
-    kubectl.apply(&memo("a", "one"))?;
-    wait_for_description(&env, "waiting for an operator to handle Memo default/a")?;
-    ensure!(describe(&env)?.contains("Its cause was a write to Memo default/a"), "{}", describe(&env)?);
-    let patch =
-        |client: &Kubectl, patch: Value| client.run_ok(&["patch", "memo/a", "--type=merge", "-p", &patch.to_string()]);
-    patch(&operator, json!({"metadata": {"finalizers": ["example.test/cleanup"]}}))?;
-    thread::sleep(2 * QUIET_PERIOD);
-    ensure!(describe(&env)?.contains("Asleep=False"), "a new finalizer has ended the wait");
-    patch(&operator, json!({"status": {"text": "one"}}))?;
-    wait_until_asleep(&env, CLUSTER)?;
-
-    // None of these writes is work: the first changes nothing, and the server reconciles the kind of the second.
-    kubectl.apply(&memo("a", "one"))?;
-    let class = json!({"apiVersion": "snapshot.storage.k8s.io/v1", "kind": "VolumeSnapshotClass",
-        "metadata": {"name": "other"}, "driver": "example.test", "deletionPolicy": "Delete"});
-    kubectl.apply(&class.to_string())?;
-    kubectl.run_ok(&["create", "namespace", "team"])?;
-    let held = json!({"apiVersion": "v1", "kind": "ConfigMap",
-        "metadata": {"name": "held", "namespace": "team", "finalizers": ["example.test/cleanup"]}});
-    kubectl.apply(&held.to_string())?;
-    kubectl.run_ok(&["delete", "memo/a", "--dry-run=server"])?;
-    ensure_stays_asleep(&env)?;
-
-    // The namespace controller deletes the object.
-    kubectl.run_ok(&["delete", "namespace/team", "--wait=false"])?;
-    wait_for_description(&env, "waiting for an operator to handle ConfigMap team/held")?;
-    operator.run_ok(&[
-        "patch",
-        "-n=team",
-        "configmap/held",
-        "--type=merge",
-        "-p",
-        r#"{"metadata": {"finalizers": null}}"#,
-    ])?;
-    wait_until_asleep(&env, CLUSTER)?;
-
-    env.run(&["cluster", "update", CLUSTER, "--sleep-wake-on-writes=false"])?;
-    let deletion = kubectl.run(&["delete", "memo/a", "--wait=false"])?;
-    ensure!(deletion.errors.contains("spec.sleep.wakeOnWrites is false"), "no warning: {}", deletion.errors);
-    ensure_stays_asleep(&env)?;
-
-    // The record of the work outlives the server.
-    env.stop()?;
-    env.start()?;
-    ensure_stays_asleep(&env)?;
-    env.run(&["cluster", "update", CLUSTER, "--reset=sleep-wake-on-writes"])?;
-    wait_for_description(&env, "waiting for an operator to handle Memo default/a")?;
-
-    // The cluster sleeps before the operator is done, and the user repeats the deletion.
-    env.run(&["cluster", "sleep", CLUSTER])?;
-    kubectl.run_ok(&["delete", "memo/a", "--wait=false"])?;
-    wait_for_description(&env, "waiting for an operator to handle Memo default/a")?;
-    patch(&operator, json!({"metadata": {"finalizers": null}}))?;
-    wait_until_asleep(&env, CLUSTER)?;
-    delete_cluster(env)
-}
-
-#[test]
 fn repeating_a_deletion_that_waits_for_other_objects_wakes_the_cluster() -> Result<()> {
     let (env, kubectl, _) = start_cluster(Mode::InProcess, "--hold=1h")?;
     install_memos(&kubectl)?;
@@ -204,6 +137,74 @@ pub(crate) fn start_busy_and_empty_node(kubectl: &Kubectl, stop_seconds: u32) ->
 
 mod long {
     use super::*;
+
+    #[test]
+    fn work_wakes_a_hibernated_cluster_which_sleeps_again_when_its_operator_is_done() -> Result<()> {
+        let (env, kubectl, _) = start_cluster(Mode::InProcess, "--hibernate-after=1s")?;
+        install_memos(&kubectl)?;
+        kubectl.run_ok(&["run", "operator", "--image", IMAGE, "--command", "--", "sleep", "9999"])?;
+        kubectl.wait(&["pod/operator"], "--for=condition=Ready")?;
+        let operator = as_operator(&env, &kubectl)?;
+        env.run(&["cluster", "update", CLUSTER, "--sleep-mode=suspend", "--sleep-after=1s"])?;
+        wait_for_description(&env, "Hibernated=True")?;
+
+        kubectl.apply(&memo("a", "one"))?;
+        wait_for_description(&env, "waiting for an operator to handle Memo default/a")?;
+        ensure!(describe(&env)?.contains("Its cause was a write to Memo default/a"), "{}", describe(&env)?);
+        let patch = |client: &Kubectl, patch: Value| {
+            client.run_ok(&["patch", "memo/a", "--type=merge", "-p", &patch.to_string()])
+        };
+        patch(&operator, json!({"metadata": {"finalizers": ["example.test/cleanup"]}}))?;
+        thread::sleep(2 * QUIET_PERIOD);
+        ensure!(describe(&env)?.contains("Asleep=False"), "a new finalizer has ended the wait");
+        patch(&operator, json!({"status": {"text": "one"}}))?;
+        wait_until_asleep(&env, CLUSTER)?;
+
+        // None of these writes is work: the first changes nothing, and the server reconciles the kind of the second.
+        kubectl.apply(&memo("a", "one"))?;
+        let class = json!({"apiVersion": "snapshot.storage.k8s.io/v1", "kind": "VolumeSnapshotClass",
+            "metadata": {"name": "other"}, "driver": "example.test", "deletionPolicy": "Delete"});
+        kubectl.apply(&class.to_string())?;
+        kubectl.run_ok(&["create", "namespace", "team"])?;
+        let held = json!({"apiVersion": "v1", "kind": "ConfigMap",
+            "metadata": {"name": "held", "namespace": "team", "finalizers": ["example.test/cleanup"]}});
+        kubectl.apply(&held.to_string())?;
+        kubectl.run_ok(&["delete", "memo/a", "--dry-run=server"])?;
+        ensure_stays_asleep(&env)?;
+
+        // The namespace controller deletes the object.
+        kubectl.run_ok(&["delete", "namespace/team", "--wait=false"])?;
+        wait_for_description(&env, "waiting for an operator to handle ConfigMap team/held")?;
+        operator.run_ok(&[
+            "patch",
+            "-n=team",
+            "configmap/held",
+            "--type=merge",
+            "-p",
+            r#"{"metadata": {"finalizers": null}}"#,
+        ])?;
+        wait_until_asleep(&env, CLUSTER)?;
+
+        env.run(&["cluster", "update", CLUSTER, "--sleep-wake-on-writes=false"])?;
+        let deletion = kubectl.run(&["delete", "memo/a", "--wait=false"])?;
+        ensure!(deletion.errors.contains("spec.sleep.wakeOnWrites is false"), "no warning: {}", deletion.errors);
+        ensure_stays_asleep(&env)?;
+
+        // The record of the work outlives the server.
+        env.stop()?;
+        env.start()?;
+        ensure_stays_asleep(&env)?;
+        env.run(&["cluster", "update", CLUSTER, "--reset=sleep-wake-on-writes"])?;
+        wait_for_description(&env, "waiting for an operator to handle Memo default/a")?;
+
+        // The cluster sleeps before the operator is done, and the user repeats the deletion.
+        env.run(&["cluster", "sleep", CLUSTER])?;
+        kubectl.run_ok(&["delete", "memo/a", "--wait=false"])?;
+        wait_for_description(&env, "waiting for an operator to handle Memo default/a")?;
+        patch(&operator, json!({"metadata": {"finalizers": null}}))?;
+        wait_until_asleep(&env, CLUSTER)?;
+        delete_cluster(env)
+    }
 
     #[test]
     fn a_schedule_wakes_a_hibernated_cluster_and_requests_do_not_wait_for_an_exempt_workload() -> Result<()> {
