@@ -43,8 +43,8 @@ pub(crate) struct Options {
     /// Number of idle accounts
     #[arg(long, default_value = "10000")]
     accounts: NonZeroUsize,
-    /// Idle accounts that are created concurrently
-    #[arg(long, default_value = "8")]
+    /// Idle accounts that are created concurrently. The gateway refuses overlapping logins above 100 per second
+    #[arg(long, default_value = "1")]
     concurrency: NonZeroUsize,
     /// Skip the idle accounts
     #[arg(long)]
