@@ -23,8 +23,14 @@ impl fmt::Display for Reported {
 impl std::error::Error for Reported {}
 
 /// Whether this is a run of continuous integration, which builds everything once and keeps nothing.
-pub(crate) fn is_ci() -> bool {
+fn is_ci() -> bool {
     std::env::var_os("CI").is_some_and(|value| value == "true")
+}
+
+/// Whether clippy's compiler builds the workspace: in CI, or if the user has made it cargo's wrapper.
+pub(crate) fn lints_while_compiling() -> bool {
+    let wrapper = std::env::var_os("RUSTC_WORKSPACE_WRAPPER").map(PathBuf::from);
+    is_ci() || wrapper.is_some_and(|path| path.ends_with("clippy-driver"))
 }
 
 /// Makes later cargo commands compile the workspace with clippy, and deny warnings. This saves the type check of every

@@ -13,7 +13,7 @@ mod stress;
 #[cfg(test)]
 mod tests;
 
-use crate::step::{cache_directory, cargo, compile_with_clippy, is_ci, run_step, workspace_root};
+use crate::step::{cache_directory, cargo, compile_with_clippy, lints_while_compiling, run_step, workspace_root};
 use crate::workspace::{self, Package, Target};
 use crate::{artifacts, check, clients, cross, cultlib_peer, e2e, host, interop, suites};
 use anyhow::{Context, Result, anyhow, ensure};
@@ -76,7 +76,7 @@ impl Options {
 pub(crate) fn run(options: &Options) -> Result<()> {
     host::install_test_packages()?;
     // This precedes every build. The workspace would otherwise be built again with the other compiler.
-    if is_ci() {
+    if lints_while_compiling() {
         compile_with_clippy()?;
     }
     let report = if options.is_complete_run() { run_complete(options)? } else { run_selected(options)? };
@@ -129,7 +129,7 @@ fn check_and_build() -> Result<()> {
     });
     check::check_shell_scripts()?;
     check::check_sources()?;
-    if !is_ci() {
+    if !lints_while_compiling() {
         check::lint()?;
     }
     cross::check_agent()?;
