@@ -38,6 +38,8 @@ mod template;
 mod volumes;
 
 pub use context::{Context, Options};
+#[doc(hidden)]
+pub use replicaset::ReadinessGate;
 
 use controller_runtime::{Client, Informers};
 use runtime::TaskSet;
@@ -50,7 +52,7 @@ use std::time::Duration;
 /// `client` must be allowed to list, watch and write in every logical cluster. The caller starts `informers` after all
 /// components have registered theirs.
 pub fn run(client: &Client, informers: &Arc<Informers>, options: Options, tasks: &mut TaskSet) {
-    start(client, informers, options, &SleepingClusters::default(), tasks);
+    start(client, informers, options, &SleepingClusters::default(), None, tasks);
 }
 
 /// Like [`run`], for a server whose `Cluster`s can sleep. A new Job waits up to `wake_timeout` for the workloads of a
@@ -62,7 +64,20 @@ pub fn run_with_sleep(
     wake_timeout: Duration,
     tasks: &mut TaskSet,
 ) {
-    start(client, informers, options, &SleepingClusters::new(informers.of(), wake_timeout), tasks);
+    start(client, informers, options, &SleepingClusters::new(informers.of(), wake_timeout), None, tasks);
+}
+
+/// Like [`run_with_sleep`], and adds the readiness gates of `gate` to new Pods.
+#[doc(hidden)]
+pub fn run_with_readiness_gate(
+    client: &Client,
+    informers: &Arc<Informers>,
+    options: Options,
+    wake_timeout: Duration,
+    gate: ReadinessGate,
+    tasks: &mut TaskSet,
+) {
+    start(client, informers, options, &SleepingClusters::new(informers.of(), wake_timeout), Some(gate), tasks);
 }
 
 fn start(
@@ -70,6 +85,7 @@ fn start(
     informers: &Arc<Informers>,
     options: Options,
     sleeping: &SleepingClusters,
+    gate: Option<ReadinessGate>,
     tasks: &mut TaskSet,
 ) {
     let context = Context { client: client.clone(), informers: informers.clone(), options };
@@ -81,7 +97,7 @@ fn start(
     secrets::start(&context, tasks);
     cluster_roles::start(&context, tasks);
     quotas::start(&context, tasks);
-    replicaset::start(&context, tasks);
+    replicaset::start(&context, gate, tasks);
     deployment::start(&context, tasks);
     daemonset::start(&context, tasks);
     statefulset::start(&context, sleeping, tasks);

@@ -13,7 +13,8 @@ use async_trait::async_trait;
 use controller_runtime::{Action, BoxError, Client, Controller, ObjectKey, Reconciler, Store};
 use decide::{StatusUpdate, Step, affects_owner, decide, is_partial_progress, status};
 use k8s_openapi::api::apps::v1::ReplicaSet;
-use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec, ReplicationController};
+use k8s_openapi::api::core::v1::{Pod, PodReadinessGate, PodTemplateSpec, ReplicationController};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use replicated::Replicated;
 use runtime::TaskSet;
 use std::sync::Arc;
@@ -22,12 +23,16 @@ use std::time::Duration;
 /// How long a status may omit partial progress. Each write of it also causes one of the Deployment's status.
 const PROGRESS_DELAY: Duration = Duration::from_millis(500);
 
-pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
-    start_kind::<ReplicaSet>(context, tasks);
-    start_kind::<ReplicationController>(context, tasks);
+/// Returns the condition type of a readiness gate that a ReplicaSet's new Pod gets although its template lacks it. The
+/// arguments are the logical cluster and the Pod's metadata.
+pub type ReadinessGate = Arc<dyn Fn(&Arc<str>, &ObjectMeta) -> Option<&'static str> + Send + Sync>;
+
+pub(crate) fn start(context: &Context, gate: Option<ReadinessGate>, tasks: &mut TaskSet) {
+    start_kind::<ReplicaSet>(context, gate, tasks);
+    start_kind::<ReplicationController>(context, None, tasks);
 }
 
-fn start_kind<K: Replicated>(context: &Context, tasks: &mut TaskSet) {
+fn start_kind<K: Replicated>(context: &Context, gate: Option<ReadinessGate>, tasks: &mut TaskSet) {
     let sets = context.informers.of::<K>();
     let pods = context.informers.of::<Pod>();
     let reconciler = ReplicaReconciler {
@@ -40,6 +45,7 @@ fn start_kind<K: Replicated>(context: &Context, tasks: &mut TaskSet) {
         ),
         max_pods_per_step: context.options.max_pods_per_step,
         progress: Deferrals::new(PROGRESS_DELAY),
+        gate,
     };
     let set_store = sets.store().clone();
     Controller::new(K::CONTROLLER, context.options.controller)
@@ -75,6 +81,17 @@ struct ReplicaReconciler<K> {
     pod_control: PodControl,
     max_pods_per_step: usize,
     progress: Deferrals<ObjectKey>,
+    gate: Option<ReadinessGate>,
+}
+
+fn with_gate(mut pod: Pod, cluster: &Arc<str>, gate: Option<&ReadinessGate>) -> Pod {
+    if let Some(condition_type) = gate.and_then(|gate| gate(cluster, &pod.metadata))
+        && let Some(spec) = &mut pod.spec
+    {
+        let gates = spec.readiness_gates.get_or_insert_default();
+        gates.push(PodReadinessGate { condition_type: condition_type.to_owned() });
+    }
+    pod
 }
 
 #[async_trait]
@@ -110,7 +127,9 @@ impl<K: Replicated> Reconciler for ReplicaReconciler<K> {
                 Step::Create(count) => {
                     let empty_template = PodTemplateSpec::default();
                     let template = spec.template.as_ref().unwrap_or(&empty_template);
-                    let pods = (0..count).map(|_| template::build_pod(&*owner, template));
+                    let gate = self.gate.as_ref();
+                    let pods =
+                        (0..count).map(|_| with_gate(template::build_pod(&*owner, template), &key.cluster, gate));
                     self.pod_control.create(&key.cluster, &*owner, pods).await.map_err(|error| ("FailedCreate", error))
                 }
                 Step::Delete(pods) => {

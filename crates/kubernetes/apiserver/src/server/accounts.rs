@@ -123,9 +123,15 @@ impl Accounts {
     pub async fn call_budget(&self, did: &str) -> Result<CallBudget, ApiError> {
         let storage = self.filters.storage();
         let account = storage.tenancy_record::<String>(Key::AccountId { workspace: &workspace_name(did) }).await?;
-        let account = account.unwrap_or_default();
-        let Some(budget) = storage.budget(&account).await? else { return Ok(CallBudget::unlimited()) };
-        Ok(CallBudget::new(&account, Arc::new(CallMeter::new(budget))))
+        self.call_budget_in(&account.unwrap_or_default()).await
+    }
+
+    /// Like [`Self::call_budget`], for the account that owns a logical cluster.
+    #[doc(hidden)]
+    pub async fn call_budget_in(&self, cluster: &str) -> Result<CallBudget, ApiError> {
+        let Some(budget) = self.filters.storage().budget(cluster).await? else { return Ok(CallBudget::unlimited()) };
+        let account = controller_runtime::owning_account(cluster).unwrap_or_default();
+        Ok(CallBudget::new(account, Arc::new(CallMeter::new(budget))))
     }
 
     /// A transport that acts as the owner of a cluster.
