@@ -115,7 +115,9 @@ async fn run_tasks(platform: Platform) -> Result<Infallible, BoxError> {
     let allocatable_bytes = node_object::allocatable_memory_bytes(&node.config, &node.machine, &node_options);
     let (memory_pressure_sender, memory_pressure) = watch::channel(false);
     let memory = MemoryMonitor::new(PodMemory::limit(runtime.options(), allocatable_bytes), memory_pressure_sender);
-    let node_uid = join::register(&node, &node_options).await?;
+    let registration = join::register(&node, &node_options).await?;
+    let node_uid = registration.uid.clone();
+    let watched_node = registration.watched.clone();
     console::report_ready();
 
     let mut tasks = Tasks::default();
@@ -124,7 +126,7 @@ async fn run_tasks(platform: Platform) -> Result<Infallible, BoxError> {
         node.config.clone(),
         node.machine.clone(),
         init::STATE_DIR,
-        node_uid.clone(),
+        registration,
         node_options,
         memory_pressure,
     );
@@ -135,7 +137,7 @@ async fn run_tasks(platform: Platform) -> Result<Infallible, BoxError> {
     tasks.spawn("events", write_events);
     recorder.node_event(&node.config.node_name, &node_uid, "Starting", "Starting kubelet.");
     // The mesh is the encrypted network that carries Pod traffic to nodes on other hosts.
-    tasks.spawn("mesh", crate::mesh::sync_task(node.client.clone(), &node.config)?);
+    tasks.spawn("mesh", crate::mesh::sync_task(node.client.clone(), &node.config, watched_node)?);
     let (network, pod_networks) = network::start(&node, &mut tasks).await?;
     pods::start(
         &node,

@@ -19,6 +19,7 @@ mod node_object;
 mod pod;
 mod rootdir;
 mod selectors;
+mod stored_status;
 mod suspension;
 mod tunnel;
 mod watch;

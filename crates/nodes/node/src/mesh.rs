@@ -10,6 +10,7 @@ mod members;
 
 use crate::control_plane::ControlPlane;
 use crate::link;
+use crate::node_object::WatchedNode;
 use crate::watch::{WatchOptions, list_and_watch};
 use controller_runtime::{ApiKind, Client, ListOptions, Patch};
 use interface::Interface;
@@ -25,8 +26,12 @@ use tokio::sync::mpsc;
 
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// Returns the task that keeps the mesh in sync with the cluster's Nodes.
-pub(crate) fn sync_task(client: Client, config: &BootConfig) -> Result<impl Future<Output = ()> + use<>, BoxError> {
+/// Returns the task that keeps the mesh in sync with the cluster's Nodes. Its watch also updates `watched_node`.
+pub(crate) fn sync_task(
+    client: Client,
+    config: &BootConfig,
+    watched_node: WatchedNode,
+) -> Result<impl Future<Output = ()> + use<>, BoxError> {
     let own = OwnNode {
         name: config.node_name.clone(),
         pod_cidr: config.pod_cidr.parse()?,
@@ -48,7 +53,10 @@ pub(crate) fn sync_task(client: Client, config: &BootConfig) -> Result<impl Futu
         let mut needs_retry = false;
         loop {
             tokio::select! {
-                Some(change) = changes.recv() => controller.members.apply(change),
+                Some(change) = changes.recv() => {
+                    watched_node.apply(&change);
+                    controller.members.apply(change);
+                }
                 () = tokio::time::sleep(RETRY_DELAY), if needs_retry => {}
                 else => return,
             }

@@ -1,12 +1,15 @@
 //! Registers the Node, reports its status and renews its Lease.
 
+mod registration;
+
+pub(crate) use registration::{Registration, WatchedNode};
+
 use crate::kernel_features::KernelFeatures;
 use crate::pod::disk::Disk;
 use api_values::quantity::Quantity;
 use conditions::Condition as _;
 use controller_runtime::{ApiKind, Client, ClientError, Patch};
 use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::api::core::v1::Node;
 use node_api::size::{MAX_PODS, NodeSize, SIZE_LABEL};
 use node_api::{Architecture, BootConfig};
 use serde_json::{Value, json};
@@ -183,47 +186,9 @@ pub(crate) fn now_rfc3339() -> String {
     jiff::Timestamp::from_second(now.as_second()).unwrap_or(now).to_string()
 }
 
-/// Creates or updates the Node and returns its UID.
-pub(crate) async fn register(
-    client: &Client,
-    config: &BootConfig,
-    machine: &MachineInfo,
-    options: &NodeOptions,
-) -> Result<String, ClientError> {
-    let nodes = client.dynamic(ApiKind::of::<Node>());
-    let desired = build_node(config, machine, options, &now_rfc3339());
-    let stored = match nodes.create("", &desired).await {
-        Err(error) if error.is_already_exists() => {
-            let patch = json!({"metadata": {"labels": desired["metadata"]["labels"]}, "spec": desired["spec"]});
-            nodes.patch("", &config.node_name, &Patch::Strategic(patch)).await?
-        }
-        other => other?,
-    };
-    if stored["status"]["nodeInfo"]["bootID"] != desired["status"]["nodeInfo"]["bootID"] {
-        write_status(client, config, machine, options).await?;
-    }
-    Ok(stored["metadata"]["uid"].as_str().unwrap_or_default().to_owned())
-}
-
 /// Whether admission control rejected the Node. The agent then stops retrying early, so that the cause is reported.
 pub(crate) fn is_rejected(error: &ClientError) -> bool {
     error.is_forbidden() || error.is_invalid() || error.api().is_some_and(|status| status.message.contains("webhook"))
-}
-
-/// Writes the whole status.
-pub(crate) async fn write_status(
-    client: &Client,
-    config: &BootConfig,
-    machine: &MachineInfo,
-    options: &NodeOptions,
-) -> Result<(), ClientError> {
-    let nodes = client.dynamic(ApiKind::of::<Node>());
-    let mut status = build_status(config, machine, options, &now_rfc3339());
-    if let Some(old) = nodes.get("", &config.node_name).await? {
-        preserve_transition_times(&mut status, &old["status"]);
-    }
-    let patch = Patch::Strategic(json!({"status": status}));
-    nodes.patch_subresource("", &config.node_name, "status", &patch).await.map(drop)
 }
 
 /// Builds the node's Lease with `now` as its renew time.
@@ -260,8 +225,8 @@ async fn renew_lease(
 }
 
 /// Number of status writes after missed heartbeats. The control plane may mark the node unreachable even shortly after
-/// it has returned, so one write is not enough.
-const RECOVERY_WRITES: i32 = 3;
+/// it has returned, while the watch still waits on a dead connection, so one write is not enough.
+const RECOVERY_WRITES: u32 = 3;
 
 /// Renews the Lease and updates the status until cancelled.
 pub(crate) async fn send_heartbeats(
@@ -269,30 +234,29 @@ pub(crate) async fn send_heartbeats(
     config: BootConfig,
     mut machine: MachineInfo,
     storage_dir: &'static str,
-    node_uid: String,
+    mut registration: Registration,
     options: NodeOptions,
     mut memory_pressure: watch::Receiver<bool>,
 ) {
     let mut ticker = tokio::time::interval(options.lease_interval);
     ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let (mut status_written_at, mut lease_renewed_at) = (Instant::now(), Instant::now());
-    let mut pending_writes = 0;
+    let mut lease_renewed_at = Instant::now();
     loop {
         tokio::select! {
             _ = ticker.tick() => {}
             Ok(()) = memory_pressure.changed() => {
                 machine.has_memory_pressure = *memory_pressure.borrow_and_update();
-                pending_writes = i32::max(pending_writes, 1);
+                registration.request_writes(1);
             }
         }
         // The monotonic clock does not show that the host has paused the VM.
         if crate::boot::clock::catch_up().unwrap_or_default() {
-            pending_writes = RECOVERY_WRITES;
+            registration.request_writes(RECOVERY_WRITES);
         }
-        match renew_lease(&client, &config, &node_uid, &options).await {
+        match renew_lease(&client, &config, &registration.uid, &options).await {
             Ok(()) => {
                 if lease_renewed_at.elapsed() >= options.lease_duration / 2 {
-                    pending_writes = RECOVERY_WRITES;
+                    registration.request_writes(RECOVERY_WRITES);
                 }
                 lease_renewed_at = Instant::now();
             }
@@ -301,17 +265,10 @@ pub(crate) async fn send_heartbeats(
         let is_low = Disk::of(storage_dir.as_ref()).is_ok_and(Disk::is_low);
         let changed = std::mem::replace(&mut machine.has_disk_pressure, is_low) != is_low;
         if changed {
-            // Retry until the change has been written.
-            pending_writes = pending_writes.max(1);
+            registration.request_writes(1);
         }
-        if pending_writes > 0 || status_written_at.elapsed() >= options.status_interval {
-            match write_status(&client, &config, &machine, &options).await {
-                Ok(()) => {
-                    status_written_at = Instant::now();
-                    pending_writes -= i32::from(pending_writes > 0);
-                }
-                Err(error) => tracing::warn!(error = runtime::error_chain(&error), "cannot write the node's status"),
-            }
+        if let Err(error) = registration.sync_status(&client, &config, &machine, &options).await {
+            tracing::warn!(error = runtime::error_chain(&error), "cannot write the node's status");
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::JoinedNode;
 use crate::identity::{self, Identity, IdentityError};
-use crate::node_object::{self, NodeOptions};
+use crate::node_object::{self, NodeOptions, Registration};
 use node_api::{BootConfig, JoinSecret};
 use runtime::{BackoffOptions, BoxError};
 use std::time::Duration;
@@ -31,9 +31,9 @@ pub(super) async fn obtain_certificate(config: &BootConfig, secret: JoinSecret) 
     .await
 }
 
-/// Registers the Node and returns its UID.
-pub(super) async fn register(node: &JoinedNode, options: &NodeOptions) -> Result<String, BoxError> {
-    let register = || node_object::register(&node.client, &node.config, &node.machine, options);
+/// Registers the Node.
+pub(super) async fn register(node: &JoinedNode, options: &NodeOptions) -> Result<Registration, BoxError> {
+    let register = || Registration::create(&node.client, &node.config, &node.machine, options);
     let result = runtime::retry(backoff(), register, |error, attempts| {
         let timeout = if node_object::is_rejected(error) { REJECTED_RETRY_TIMEOUT } else { RETRY_TIMEOUT };
         if attempts.elapsed < timeout {

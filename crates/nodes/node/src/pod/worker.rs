@@ -20,12 +20,12 @@ use super::views::ProbeCounts;
 use super::{probe, start::pod_ip};
 use crate::container::ExitStatus;
 use crate::container::logs::PodLogs;
+use crate::stored_status::AcknowledgedWrite;
 use crate::suspension::{self, ThawGuard};
 use futures_util::FutureExt;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
 use node_api::exhaustion::Exhaustion;
-use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -123,7 +123,8 @@ struct Worker {
     probes: BTreeMap<String, Vec<(ProbeKind, AbortHandle)>>,
     /// The results of each container's probes.
     probe_counts: BTreeMap<String, Vec<ProbeCounts>>,
-    written_status: Option<Value>,
+    /// `None` before the first status write, and after one that failed.
+    last_write: Option<AcknowledgedWrite>,
     status_written_at: tokio::time::Instant,
     /// Whether the Pod was in a terminal phase before this worker started.
     already_terminal: bool,
@@ -149,7 +150,7 @@ pub(crate) async fn run(context: Arc<Context>, mut desired: watch::Receiver<Desi
         cancellations: BTreeMap::new(),
         probes: BTreeMap::new(),
         probe_counts: BTreeMap::new(),
-        written_status: None,
+        last_write: None,
         status_written_at: tokio::time::Instant::now(),
         already_terminal,
     };

@@ -3,6 +3,8 @@
 //! Each test runs a *worker*, the node agent's task that reconciles one Pod. The *engine* is the worker's interface to
 //! images and containers, like the kubelet's CRI.
 
+mod stored_status;
+
 use super::context::{Context, PodOptions};
 use super::engine::Engine;
 use super::probe::run_periodically;
@@ -22,7 +24,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use oci::registry::Warn;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -80,6 +82,8 @@ impl Transport for FakeApi {
 struct FakeEngine {
     exit_codes: Mutex<HashMap<String, watch::Sender<Option<i32>>>>,
     start_count: watch::Sender<u32>,
+    /// The IDs that each container has had, oldest first.
+    container_ids: Mutex<HashMap<String, Vec<String>>>,
     /// IPC and PID namespaces that the newest container joined.
     joined_namespaces: Mutex<[Option<PathBuf>; 2]>,
     /// Whether a pause container is running.
@@ -92,6 +96,8 @@ struct FakeEngine {
     refuses_resize: AtomicBool,
     /// Number of commands that fail before the first one succeeds.
     failing_execs: u32,
+    /// Programs that always fail.
+    failing_programs: Mutex<HashSet<String>>,
     exec_count: AtomicU32,
 }
 
@@ -140,6 +146,7 @@ impl Engine for FakeEngine {
             id = count.to_string();
         });
         self.exit_codes.lock().insert(id.clone(), watch::Sender::new(None));
+        self.container_ids.lock().entry(spec.name.clone()).or_default().push(id.clone());
         Ok(Started { id, pid: 1 })
     }
 
@@ -183,9 +190,10 @@ impl Engine for FakeEngine {
         }
     }
 
-    async fn exec(&self, _: &str, _: Vec<String>, _: Duration) -> Result<(i32, String), String> {
+    async fn exec(&self, _: &str, command: Vec<String>, _: Duration) -> Result<(i32, String), String> {
         let earlier_execs = self.exec_count.fetch_add(1, Ordering::Relaxed);
-        Ok((i32::from(earlier_execs < self.failing_execs), String::new()))
+        let fails = earlier_execs < self.failing_execs || self.failing_programs.lock().contains(&command[0]);
+        Ok((i32::from(fails), String::new()))
     }
 }
 
@@ -205,30 +213,35 @@ fn start_worker(spec: Value, image_missing: bool) -> Harness {
     let api = Arc::new(FakeApi::default());
     let engine = Arc::new(FakeEngine { image_missing, ..FakeEngine::default() });
     let dir = tempfile::tempdir().unwrap();
-    let client = Client::new(api.clone(), "c");
+    let options = PodOptions { retry_delay: Duration::from_millis(10), ..PodOptions::default() };
+    let context = context(api.clone(), engine.clone(), options, dir.path());
+    let (desired, receiver) = watch::channel(DesiredPod { pod: Arc::new(pod(spec)), ..DesiredPod::default() });
+    let task = tokio::spawn(run(Arc::new(context), receiver));
+    Harness { api, engine, desired, task, dir }
+}
+
+fn context(api: Arc<dyn Transport>, engine: Arc<FakeEngine>, options: PodOptions, dir: &Path) -> Context {
+    let client = Client::new(api, "c");
     let (recorder, events) = recorder(client.clone(), "n".into(), EventOptions::default());
     tokio::spawn(events);
-    let context = Context {
+    Context {
         client,
-        engine: engine.clone(),
+        engine,
         pod_networks: None,
         network: None,
         persistent_volumes: None,
         recorder,
         pod_views: PodViews::default(),
-        options: PodOptions { retry_delay: Duration::from_millis(10), ..PodOptions::default() },
+        options,
         node_name: "n".into(),
         host_ip: "10.0.2.15".into(),
         cluster_domain: "cluster.local".into(),
         cluster_dns: "10.96.0.10".into(),
         node_cpus: 1,
         node_memory_bytes: 1 << 28,
-        pods_dir: dir.path().join("pods"),
-        log_root: dir.path().join("logs"),
-    };
-    let (desired, receiver) = watch::channel(DesiredPod { pod: Arc::new(pod(spec)), ..DesiredPod::default() });
-    let task = tokio::spawn(run(Arc::new(context), receiver));
-    Harness { api, engine, desired, task, dir }
+        pods_dir: dir.join("pods"),
+        log_root: dir.join("logs"),
+    }
 }
 
 impl Harness {

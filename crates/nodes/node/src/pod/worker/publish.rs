@@ -2,10 +2,11 @@
 
 use super::{Worker, to_signed};
 use crate::pod::ephemeral::{as_container, ephemeral_containers};
-use crate::pod::model::{Phase, Role, SandboxPhase, containers};
+use crate::pod::model::{Phase, Role, SandboxPhase, containers, has_terminal_phase};
 use crate::pod::status::{build_status, waiting_reason};
 use crate::pod::views::{ContainerView, PodView};
-use controller_runtime::{ApiKind, ClientError, DeleteOptions, ListOptions, Patch};
+use crate::stored_status::AcknowledgedWrite;
+use controller_runtime::{ClientError, DeleteOptions, ListOptions, Patch};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
@@ -51,27 +52,22 @@ impl Worker {
         self.context.pod_views.set(&self.uid(), view);
     }
 
-    /// Writes the status if it has changed. Returns false if the write must be retried.
+    /// Writes the status unless the API server has it. Returns false if the write must be retried.
     pub(super) async fn write_status(&mut self) -> bool {
         if self.already_terminal || self.state.removed_from_api {
             return true;
         }
         // The sandbox is usually ready within the delay, and the first write then includes the Pod's address.
-        let is_setting_up = self.written_status.is_none() && self.state.sandbox == SandboxPhase::Creating;
+        let is_setting_up = self.last_write.is_none() && self.state.sandbox == SandboxPhase::Creating;
         if is_setting_up && self.status_written_at.elapsed() < self.context.options.retry_delay {
             return false;
         }
         let status = build_status(&self.pod, &self.state, &self.context.host_ip, Timestamp::now());
-        if self
-            .written_status
-            .as_ref()
-            .is_some_and(|written| without_minor_fields(written) == without_minor_fields(&status))
-        {
-            if !self.is_wrongly_marked_not_ready(&status) {
+        if let Some(write) = self.last_write.as_ref().filter(|write| write.has_sent(&status)) {
+            if !self.needs_repair(write, &status) {
                 return true;
             }
-            // Limit the rate, because the control plane marks the Pod again until the Node is Ready. This also gives
-            // the watch time to deliver the last write.
+            // Limit the rate, because the control plane marks the Pod as not ready again until the Node is Ready.
             if self.status_written_at.elapsed() < self.context.options.retry_delay {
                 return false;
             }
@@ -80,10 +76,12 @@ impl Worker {
         let (namespace, name) =
             (metadata.namespace.as_deref().unwrap_or_default(), metadata.name.as_deref().unwrap_or_default());
         let patch = Patch::Strategic(json!({"metadata": {"uid": metadata.uid}, "status": status}));
-        let pods = self.context.client.dynamic(ApiKind::of::<Pod>());
-        match pods.patch_subresource(namespace, name, "status", &patch).await {
-            Ok(_) => {
-                self.written_status = Some(status);
+        // A write that fails may still be applied.
+        self.last_write = None;
+        match self.context.client.patch_status::<Pod>(namespace, name, &patch).await {
+            Ok(stored) => {
+                let resource_version = stored.metadata.resource_version.as_deref();
+                self.last_write = Some(AcknowledgedWrite::new(&status, resource_version, &stored.status));
                 self.status_written_at = tokio::time::Instant::now();
                 true
             }
@@ -103,13 +101,13 @@ impl Worker {
         }
     }
 
-    /// Whether the Pod is ready according to `status`, but not in the API. The control plane marks the Pods of an
-    /// unreachable node as not ready, and only the node reverts this.
-    fn is_wrongly_marked_not_ready(&self, status: &serde_json::Value) -> bool {
-        let mut stored = self.pod.status.iter().flat_map(|stored| stored.conditions.iter().flatten());
-        let mut actual = status["conditions"].as_array().into_iter().flatten();
-        stored.any(|condition| condition.type_ == "Ready" && condition.status == "False")
-            && actual.any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
+    /// Whether the stored status has changed since `write`. A terminal phase is final, whichever client has set it.
+    fn needs_repair(&self, write: &AcknowledgedWrite, status: &Value) -> bool {
+        let is_terminal = matches!(status["phase"].as_str(), Some("Succeeded" | "Failed"));
+        if has_terminal_phase(&self.pod) && !is_terminal {
+            return false;
+        }
+        write.is_overwritten_by(self.pod.metadata.resource_version.as_deref(), &self.pod.status)
     }
 
     /// Writes the final status, which a finalizer's controller may need, and then deletes the object. Failures are
@@ -152,19 +150,4 @@ impl Worker {
         let listed = self.context.client.list::<Pod>(namespace, &selector).await;
         listed.is_ok_and(|pods| pods.iter().all(|pod| pod.metadata.uid != metadata.uid))
     }
-}
-
-/// Clears the fields whose change alone causes no write: transition times, and image IDs. The start or the failure of a
-/// container follows each pull, and that write includes the ID.
-fn without_minor_fields(status: &Value) -> Value {
-    let mut status = status.clone();
-    for condition in status["conditions"].as_array_mut().into_iter().flatten() {
-        condition["lastTransitionTime"] = Value::Null;
-    }
-    for list in ["initContainerStatuses", "containerStatuses", "ephemeralContainerStatuses"] {
-        for container in status[list].as_array_mut().into_iter().flatten() {
-            container["imageID"] = Value::Null;
-        }
-    }
-    status
 }
