@@ -21,7 +21,8 @@ pub(crate) struct PodOptions {
     pub(crate) report_channel_capacity: usize,
     /// How long a starting Pod waits for its Service and NetworkPolicy rules, before its setup is retried.
     pub(crate) network_sync_timeout: Duration,
-    /// How often ConfigMap, Secret and other generated volumes are refreshed.
+    /// How often ConfigMap, Secret and other generated volumes are refreshed. A change of the Pod's labels or
+    /// annotations refreshes them at once.
     pub(crate) volume_refresh_interval: Duration,
     /// How often disk usage is checked.
     pub(crate) disk_check_interval: Duration,

@@ -68,8 +68,6 @@ pub(crate) enum Report {
     SetUp(Result<PodSandbox, String>),
     /// The sandbox has been removed.
     TornDown,
-    /// The files of the volumes have been refreshed.
-    Refreshed,
     /// A container has failed because the Pod has exhausted the node.
     Exhausted(Exhaustion),
     Pulled {
@@ -129,6 +127,8 @@ struct Worker {
     /// Whether the Pod was in a terminal phase before this worker started.
     already_terminal: bool,
     refresh_at: Timestamp,
+    /// The latest task that refreshes the volumes.
+    refresh_task: Option<AbortHandle>,
 }
 
 /// Runs a Pod until its object is removed, which a finalizer can delay. Dropping the future aborts the Pod's tasks.
@@ -153,6 +153,7 @@ pub(crate) async fn run(context: Arc<Context>, mut desired: watch::Receiver<Desi
         last_write: None,
         status_written_at: tokio::time::Instant::now(),
         already_terminal,
+        refresh_task: None,
     };
     worker.state.accepted_at =
         Some(worker.pod.status.as_ref().and_then(|status| status.start_time.as_ref()).map_or(now, |time| time.0));
@@ -183,7 +184,7 @@ pub(crate) async fn run(context: Arc<Context>, mut desired: watch::Receiver<Desi
         if must_retry {
             sleep_time = sleep_time.min(worker.context.options.retry_delay);
         }
-        if worker.state.sandbox == SandboxPhase::Ready && super::volumes::needs_refresh(&worker.pod) {
+        if worker.can_refresh_volumes() {
             sleep_time = sleep_time.min(to_unsigned(worker.refresh_at.duration_since(now)));
         }
         tokio::select! {
@@ -244,6 +245,10 @@ impl Worker {
         if desired.pod.metadata.generation != self.pod.metadata.generation {
             self.state.resize_error = None;
             self.state.retry_failed_starts(Timestamp::now());
+        }
+        let metadata = &desired.pod.metadata;
+        if metadata.labels != self.pod.metadata.labels || metadata.annotations != self.pod.metadata.annotations {
+            self.refresh_at = Timestamp::now();
         }
         self.pod = desired.pod;
         self.state.removed_from_api |= desired.removed_from_api;
@@ -317,7 +322,7 @@ impl Worker {
                 self.context.recorder.normal(&self.pod, Some(name), "BackOff", event_message);
             }
         }
-        if now >= self.refresh_at {
+        if now >= self.refresh_at && self.can_refresh_volumes() {
             self.refresh_volumes(now, None);
         }
     }
@@ -333,18 +338,27 @@ impl Worker {
         }
     }
 
+    /// A refresh waits for the setup and for the previous refresh, which could overwrite its files with older ones.
+    fn can_refresh_volumes(&self) -> bool {
+        self.state.sandbox == SandboxPhase::Ready
+            && super::volumes::needs_refresh(&self.pod)
+            && self.refresh_task.as_ref().is_none_or(AbortHandle::is_finished)
+    }
+
     fn refresh_volumes(&mut self, now: Timestamp, guard: Option<ThawGuard>) {
         self.refresh_at = now + to_signed(self.context.options.volume_refresh_interval);
         if self.state.sandbox == SandboxPhase::Ready && super::volumes::needs_refresh(&self.pod) {
-            let (context, pod, reports) = (self.context.clone(), self.pod.clone(), self.reports.clone());
-            let (tokens, pod_ip) = (self.tokens.clone(), self.state.pod_ip);
-            self.spawn(async move {
+            let context = self.context.clone();
+            let pod = self.pod.clone();
+            let tokens = self.tokens.clone();
+            let pod_ip = self.state.pod_ip;
+            let task = self.spawn(async move {
                 if let Err(message) = sandbox::sync_volumes(&context, &pod, pod_ip, &tokens).await {
                     context.recorder.warning(&pod, None, "FailedMount", message);
                 }
                 drop(guard);
-                let _ = reports.send(Report::Refreshed).await;
             });
+            self.refresh_task = Some(task);
         }
     }
 

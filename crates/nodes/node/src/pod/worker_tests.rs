@@ -518,6 +518,30 @@ async fn changing_the_image_restarts_the_container() {
     harness.task.abort();
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_change_of_labels_or_annotations_refreshes_the_volumes_at_once() {
+    let items = ["labels", "annotations"]
+        .map(|field| json!({"path": field, "fieldRef": {"fieldPath": format!("metadata.{field}")}}));
+    let mut spec = single_container_spec("Always");
+    spec["volumes"][0] = json!({"name": "v", "downwardAPI": {"items": items}});
+    let harness = start_worker(spec, false);
+    let entry = |value: &str| Some([("key".to_owned(), value.to_owned())].into());
+    let read_after_a_second = async |file: &str| {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        std::fs::read_to_string(harness.dir.path().join("pods/u/volumes/v").join(file)).unwrap()
+    };
+
+    // The worker starts the setup with the unchanged Pod.
+    tokio::task::yield_now().await;
+    harness.update_pod(|pod| pod.metadata.labels = entry("first"));
+    assert_eq!(read_after_a_second("labels").await.trim(), r#"key="first""#);
+    harness.update_pod(|pod| pod.metadata.labels = entry("second"));
+    assert_eq!(read_after_a_second("labels").await.trim(), r#"key="second""#);
+    harness.update_pod(|pod| pod.metadata.annotations = entry("third"));
+    assert_eq!(read_after_a_second("annotations").await.trim(), r#"key="third""#);
+    harness.task.abort();
+}
+
 #[tokio::test]
 async fn a_failed_probe_uses_its_own_grace_period() {
     let probe = json!({"tcpSocket": {"port": "undefined"}, "failureThreshold": 1, "terminationGracePeriodSeconds": 1});

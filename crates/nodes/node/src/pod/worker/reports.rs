@@ -36,7 +36,6 @@ impl Worker {
                 self.state.sandbox = SandboxPhase::Failed(now + delay);
             }
             Report::TornDown => self.state.sandbox = SandboxPhase::Removed,
-            Report::Refreshed => {}
             Report::Exhausted(exhaustion) => self.state.exhaustion = Some((exhaustion, now)),
             Report::Pulled { name, image_id } => {
                 let observed = self.container_mut(&name);
