@@ -5,6 +5,8 @@ use super::{items, text};
 use crate::agent::{Node, now};
 use serde_json::{Value, json};
 
+const CONDITION_TYPES: [&str; 4] = ["PodReadyToStartContainers", "Initialized", "ContainersReady", "Ready"];
+
 /// Returns the current status. It equals `previous` unless something has changed.
 pub(super) fn build(node: &Node, pod: &PodState, previous: &Value) -> Value {
     let object = pod.object();
@@ -24,16 +26,12 @@ pub(super) fn build(node: &Node, pod: &PodState, previous: &Value) -> Value {
         "Running"
     };
     let has_sandbox = init_containers.iter().chain(&containers).any(|(_, state)| state.log.is_some());
-    let conditions = [
-        ("PodReadyToStartContainers", has_sandbox && !pod.has_stopped()),
-        ("Initialized", is_initialized),
-        ("ContainersReady", is_ready),
-        ("Ready", is_ready),
-    ];
+    let condition_values = [has_sandbox && !pod.has_stopped(), is_initialized, is_ready, is_ready];
     let now = now();
-    let conditions = conditions.map(|(type_, is_true)| {
+    let conditions = CONDITION_TYPES.into_iter().zip(condition_values).map(|(type_, is_true)| {
         json!({"type": type_, "status": if is_true { "True" } else { "False" }, "lastTransitionTime": now})
     });
+    let conditions: Vec<Value> = conditions.collect();
     let statuses = |states: &[(&Value, ContainerState)]| -> Vec<Value> {
         states.iter().map(|(spec, state)| container_status(pod, spec, state)).collect()
     };
@@ -49,8 +47,19 @@ pub(super) fn build(node: &Node, pod: &PodState, previous: &Value) -> Value {
     status
 }
 
-pub(super) fn is_ready(status: &Value) -> bool {
-    items(&status["conditions"]).iter().any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
+/// Whether a newer stored status differs from the response to the node's last write, in the fields that the node owns.
+/// As in the agent, a terminal phase that another client has set is final.
+pub(super) fn is_overwritten(acknowledged: &Value, stored: &Value) -> bool {
+    let is_terminal = |status: &Value| matches!(text(&status["phase"]), "Succeeded" | "Failed");
+    if is_terminal(stored) && !is_terminal(acknowledged) {
+        return false;
+    }
+    let is_true = |status: &Value, type_: &str| {
+        items(&status["conditions"]).iter().any(|condition| condition["type"] == type_ && condition["status"] == "True")
+    };
+    let fields = ["phase", "initContainerStatuses", "containerStatuses"];
+    fields.into_iter().any(|field| acknowledged[field] != stored[field])
+        || CONDITION_TYPES.into_iter().any(|type_| is_true(acknowledged, type_) != is_true(stored, type_))
 }
 
 /// Copies the `lastTransitionTime` of each condition that has the same status in `previous`.
@@ -94,4 +103,25 @@ fn container_status(pod: &PodState, spec: &Value, state: &ContainerState) -> Val
 fn terminated(Termination { exit_code, started_at, finished_at }: &Termination) -> Value {
     let reason = if *exit_code == 0 { "Completed" } else { "Error" };
     json!({"terminated": {"exitCode": exit_code, "reason": reason, "startedAt": started_at, "finishedAt": finished_at}})
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_change_of_the_nodes_fields_overwrites_a_status() {
+        let acknowledged = json!({"phase": "Running", "containerStatuses": [{"ready": false}], "conditions": []});
+        for (field, value, expected) in [
+            ("conditions", json!([{"type": "Ready", "status": "True"}]), true),
+            ("containerStatuses", json!([{"ready": true}]), true),
+            ("phase", json!("Pending"), true),
+            ("phase", json!("Failed"), false),
+            ("conditions", json!([{"type": "DisruptionTarget", "status": "True"}]), false),
+        ] {
+            let mut stored = acknowledged.clone();
+            stored[field] = value;
+            assert_eq!(is_overwritten(&acknowledged, &stored), expected, "{stored}");
+        }
+    }
 }

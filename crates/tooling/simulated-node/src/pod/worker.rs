@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 /// A shorter failure is not reported. kube-apiserver authorizes a node from caches, which may not have its Pod yet.
 const SETUP_REPORT_DELAY: Duration = Duration::from_secs(2);
 /// The control plane marks the Pods of an unreachable node as not ready, until that node is ready again.
-const READINESS_REWRITE_INTERVAL: Duration = Duration::from_secs(1);
+const REPAIR_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns when the object is gone and the Pod has stopped.
 pub(super) async fn run(node: &Node, pod: &PodState) {
@@ -89,7 +89,13 @@ async fn resolve_environment(node: &Node, pod: &PodState, spec: &Value) -> Resul
 
 /// Writes the Events and the status, and deletes the object after the Pod has stopped.
 async fn publish(node: &Node, pod: &PodState) -> Infallible {
-    let mut publisher = Publisher { node, pod, written_status: Value::Null, written_at: Instant::now() };
+    let mut publisher = Publisher {
+        node,
+        pod,
+        written_status: Value::Null,
+        acknowledged_status: Value::Null,
+        written_at: Instant::now(),
+    };
     let mut backoff = Backoff::new(backoff());
     loop {
         let result = publisher.sync().await;
@@ -110,6 +116,8 @@ struct Publisher<'a> {
     node: &'a Node,
     pod: &'a PodState,
     written_status: Value,
+    /// The status in the response to that write.
+    acknowledged_status: Value,
     written_at: Instant,
 }
 
@@ -164,11 +172,10 @@ impl Publisher<'_> {
         let Self { node, pod, .. } = *self;
         let mut status = status::build(node, pod, &self.written_status);
         if status == self.written_status {
-            let is_marked_not_ready = status::is_ready(&status) && !status::is_ready(&pod.object()["status"]);
-            if !is_marked_not_ready {
+            if !status::is_overwritten(&self.acknowledged_status, &pod.object()["status"]) {
                 return Ok(());
             }
-            tokio::time::sleep_until((self.written_at + READINESS_REWRITE_INTERVAL).into()).await;
+            tokio::time::sleep_until((self.written_at + REPAIR_INTERVAL).into()).await;
             status = status::build(node, pod, &self.written_status);
         }
         let patch = Patch::Strategic(json!({"metadata": {"uid": pod.uid}, "status": status}));
@@ -182,6 +189,7 @@ impl Publisher<'_> {
             let _ = pod_starts.send(PodStart { labels, received_at: pod.received_at, running_at: self.written_at });
         }
         self.written_status = status;
+        self.acknowledged_status = stored["status"].clone();
         pod.update(stored);
         Ok(())
     }
