@@ -11,8 +11,9 @@ use serde::de::DeserializeOwned;
 
 use crate::compression::Compression;
 use crate::digest::Digest;
+use crate::document::parse_document;
 use crate::error::{Error, IoContext};
-use crate::model::{Descriptor, Document, ManifestOrIndex, SavedImage, select_platform_manifest};
+use crate::model::{Descriptor, Document, ManifestOrIndex, ManifestSearch, Platform, SavedImage};
 use crate::options::ImageOptions;
 use crate::reference::Reference;
 
@@ -144,8 +145,8 @@ impl Archive {
 
     /// The architecture that an image's configuration states, if nodes can have it.
     pub fn architecture(&self, image: &ArchivedImage) -> Result<Option<Architecture>, Error> {
-        let configuration: serde_json::Value = self.read_json(&self.configuration_path(image)?)?;
-        Ok(configuration["architecture"].as_str().and_then(|name| name.parse().ok()))
+        let platform: Platform = self.read_json(&self.configuration_path(image)?)?;
+        Ok(platform.architecture.parse().ok())
     }
 
     fn locate(&self, path: &Path) -> Result<(u64, u64), Error> {
@@ -169,7 +170,7 @@ impl Archive {
     }
 
     fn read_json<T: DeserializeOwned>(&self, path: &Path) -> Result<T, Error> {
-        serde_json::from_slice(&self.read_document(path)?).map_err(Error::malformed)
+        parse_document(&self.read_document(path)?)
     }
 
     fn read_verified_blob(&self, digest: &Digest) -> Result<Vec<u8>, Error> {
@@ -195,7 +196,7 @@ impl Archive {
                 names: normalize_names(saved.repo_tags, options),
                 manifest: None,
                 id,
-                document: serde_json::from_slice(&config).map_err(Error::malformed)?,
+                document: parse_document(&config)?,
                 layers: saved.layers.iter().map(|layer| (normalized(Path::new(layer)), None)).collect(),
             })
         };
@@ -234,20 +235,19 @@ impl Archive {
         architecture: Architecture,
     ) -> Result<ArchivedImage, Error> {
         let mut digest = descriptor.digest.clone();
-        let mut manifest: ManifestOrIndex =
-            serde_json::from_slice(&self.read_verified_blob(&digest)?).map_err(Error::malformed)?;
-        if let Some(manifests) = &manifest.manifests {
-            let chosen = select_platform_manifest(manifests, architecture)
-                .ok_or_else(|| Error::Malformed(format!("no image for linux/{architecture}")))?;
-            digest = chosen.digest.clone();
-            manifest = serde_json::from_slice(&self.read_verified_blob(&digest)?).map_err(Error::malformed)?;
+        let mut manifest: ManifestOrIndex = parse_document(&self.read_verified_blob(&digest)?)?;
+        let mut search = ManifestSearch::new(architecture);
+        while let Some(entries) = manifest.manifests {
+            let next = search.descend(entries)?;
+            digest = next.ok_or_else(|| Error::Malformed(format!("no image for linux/{architecture}")))?;
+            manifest = parse_document(&self.read_verified_blob(&digest)?)?;
         }
         let config = manifest.config.ok_or_else(|| Error::Malformed("a manifest without configuration".into()))?;
         let layers = manifest.layers.unwrap_or_default();
         Ok(ArchivedImage {
             names,
             manifest: Some(digest),
-            document: serde_json::from_slice(&self.read_verified_blob(&config.digest)?).map_err(Error::malformed)?,
+            document: parse_document(&self.read_verified_blob(&config.digest)?)?,
             id: config.digest,
             layers: layers.into_iter().map(|layer| (blob_path(&layer.digest), Some(layer.digest))).collect(),
         })

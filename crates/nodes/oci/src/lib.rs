@@ -3,6 +3,7 @@
 pub mod archive;
 pub mod compression;
 mod digest;
+mod document;
 mod error;
 pub mod layer;
 mod model;
@@ -13,6 +14,8 @@ mod reference;
 pub mod registry;
 
 pub use digest::{Digest, DigestReader, InvalidDigest};
+#[doc(hidden)]
+pub use document::parse_document;
 pub use error::{Error, IoContext};
 pub use model::{ARCHITECTURE, Document, ImageConfig, RegistryAuth, RootFs};
 pub use node_api::Architecture;

@@ -6,6 +6,10 @@ use node_api::Architecture;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::digest::Digest;
+use crate::error::Error;
+
+/// Maximum number of indexes that are read to find one image, whether they are nested or beside each other.
+const MAX_INDEXES: usize = 8;
 
 /// User and password for a registry, or a token.
 #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -127,13 +131,33 @@ pub(crate) struct SavedImage {
     pub(crate) layers: Vec<String>,
 }
 
-/// Selects the manifest for an architecture from an index.
-pub(crate) fn select_platform_manifest(manifests: &[Descriptor], architecture: Architecture) -> Option<&Descriptor> {
-    let is_supported = |platform: &Platform| platform.os == "linux" && platform.architecture == architecture.as_str();
-    manifests
-        .iter()
-        .find(|manifest| manifest.platform.as_ref().is_some_and(is_supported))
-        .or_else(|| manifests.iter().find(|manifest| manifest.platform.is_none()))
+/// A depth-first search for the manifest of one architecture, in an index that may list further indexes.
+pub(crate) struct ManifestSearch {
+    architecture: Architecture,
+    /// The entries that have yet to be read, the next one last.
+    candidates: Vec<Digest>,
+    index_count: usize,
+}
+
+impl ManifestSearch {
+    pub(crate) fn new(architecture: Architecture) -> Self {
+        Self { architecture, candidates: Vec::new(), index_count: 0 }
+    }
+
+    /// Takes the entries of an index, and returns the next document to read, if any is left. Entries without a platform
+    /// follow those for the architecture.
+    pub(crate) fn descend(&mut self, mut entries: Vec<Descriptor>) -> Result<Option<Digest>, Error> {
+        self.index_count += 1;
+        if self.index_count > MAX_INDEXES {
+            return Err(Error::TooLarge("the number of nested indexes"));
+        }
+        let architecture = self.architecture.as_str();
+        let is_supported = |platform: &Platform| platform.os == "linux" && platform.architecture == architecture;
+        entries.retain(|entry| entry.platform.as_ref().is_none_or(is_supported));
+        entries.sort_by_key(|entry| entry.platform.is_none());
+        self.candidates.extend(entries.into_iter().rev().map(|entry| entry.digest));
+        Ok(self.candidates.pop())
+    }
 }
 
 /// The name of this machine's architecture in image documents.

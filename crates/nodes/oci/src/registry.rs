@@ -11,8 +11,10 @@ use std::time::Duration;
 
 use http::Method;
 
-use crate::model::{ManifestOrIndex, select_platform_manifest};
-use crate::{Architecture, DEFAULT_REGISTRY, Digest, Document, Error, ImageOptions, Reference, RegistryAuth};
+use crate::model::{ManifestOrIndex, ManifestSearch};
+use crate::{
+    Architecture, DEFAULT_REGISTRY, Digest, Document, Error, ImageOptions, Reference, RegistryAuth, parse_document,
+};
 pub use download::BlobFile;
 use session::{Session, header_text};
 pub use transport::{Proxy, Response, Transport, common_authorities, parse_authorities, tls_config};
@@ -37,7 +39,7 @@ pub struct Remote<'a> {
     /// Digest of the manifest or index that the name refers to.
     pub digest: Digest,
     session: Session<'a>,
-    /// The later mirrors and the registry, for the blobs that a mirror does not serve.
+    /// The later mirrors and the registry, for the manifests and blobs that a mirror does not serve.
     fallbacks: Vec<Session<'a>>,
     /// The manifest or index, if resolving the name required fetching it.
     manifest: Option<Vec<u8>>,
@@ -101,7 +103,7 @@ impl<'a> Client<'a> {
         for (index, mirror) in mirrors.iter().enumerate() {
             match Remote::resolve(Session::new(self, mirror, name, None)?).await {
                 Ok(remote) => {
-                    // A cache gives the image to every caller that the mirror admits, so no blob may need a credential.
+                    // A cache gives the image to every caller that the mirror admits, so no content may need a credential.
                     let sources = mirrors[index + 1..].iter().chain([&name.registry]);
                     let fallbacks = sources.map(|source| Session::new(self, source, name, None));
                     return Ok(Remote { fallbacks: fallbacks.collect::<Result<_, _>>()?, ..remote });
@@ -182,21 +184,20 @@ impl<'a> Remote<'a> {
         self.contents_for(Architecture::NATIVE).await
     }
 
-    /// Fetches and verifies the manifest and the configuration. `architecture` selects the manifest from an index.
+    /// Fetches and verifies the manifest and the configuration. `architecture` selects the manifest from an index,
+    /// which may be nested.
     pub async fn contents_for(&mut self, architecture: Architecture) -> Result<Contents, Error> {
         let mut manifest: ManifestOrIndex = match self.manifest.take() {
-            Some(bytes) => serde_json::from_slice(&bytes).map_err(Error::malformed)?,
-            None => self.session.fetch_verified_json("manifests", &self.digest).await?,
+            Some(bytes) => parse_document(&bytes)?,
+            None => self.fetch_manifest(&self.digest.clone()).await?,
         };
-        if let Some(manifests) = manifest.manifests {
-            let reference = format!("{}: no image for linux/{architecture}", self.session.name);
-            manifest = self
-                .session
-                .fetch_verified_json(
-                    "manifests",
-                    &select_platform_manifest(&manifests, architecture).ok_or(Error::NotFound { reference })?.digest,
-                )
-                .await?;
+        let mut search = ManifestSearch::new(architecture);
+        while let Some(entries) = manifest.manifests {
+            let Some(digest) = search.descend(entries)? else {
+                let reference = format!("{}: no image for linux/{architecture}", self.session.name);
+                return Err(Error::NotFound { reference });
+            };
+            manifest = self.fetch_manifest(&digest).await?;
         }
         let id = manifest.config.ok_or_else(|| Error::malformed("the manifest has no configuration"))?.digest;
         let (blobs, options) = (manifest.layers.unwrap_or_default(), self.session.client.options);

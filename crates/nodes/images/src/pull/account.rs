@@ -4,7 +4,7 @@
 //! A cached file system is used only after all of its layers have been opened in this account's registry.
 
 use std::fs::File;
-use std::io::{BufReader, Seek};
+use std::io::{Read, Seek};
 use std::sync::Arc;
 
 use image_registry::Registry;
@@ -130,13 +130,15 @@ fn open_blob(registry: &Registry, digest: &Digest) -> Result<File, Error> {
 }
 
 /// Rejects an image that was built for another CPU, which would otherwise fail with only `exec format error`.
-fn check_platform(configuration: File, expected: Architecture) -> Result<(), Error> {
+fn check_platform(mut configuration: File, expected: Architecture) -> Result<(), Error> {
     #[derive(Deserialize)]
     struct Platform {
         #[serde(default)]
         architecture: String,
     }
-    let Platform { architecture } = serde_json::from_reader(BufReader::new(configuration)).map_err(Error::malformed)?;
+    let mut bytes = Vec::new();
+    configuration.read_to_end(&mut bytes).context("read the account's registry")?;
+    let Platform { architecture } = oci::parse_document(&bytes)?;
     if architecture.is_empty() || architecture == expected.as_str() {
         return Ok(());
     }

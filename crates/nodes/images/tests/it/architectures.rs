@@ -33,6 +33,17 @@ impl MultiPlatformImage {
         Self { index: to_bytes(&json!({"manifests": manifests})), blobs }
     }
 
+    /// Lists the index in a new one, after the indexes of `others`. No entry states a platform.
+    fn nest(self, others: Vec<Self>) -> Self {
+        let mut blobs = Vec::new();
+        let mut manifests = Vec::new();
+        for image in others.into_iter().chain([self]) {
+            manifests.push(json!({"digest": Digest::of(&image.index)}));
+            blobs.extend(image.blobs.into_iter().chain([image.index]));
+        }
+        Self { index: to_bytes(&json!({"manifests": manifests})), blobs }
+    }
+
     fn push(&self, registry: &Registry, repository: &str) -> String {
         for blob in self.blobs.iter().chain([&self.index]) {
             for kind in ["blobs", "manifests"] {
@@ -94,4 +105,26 @@ async fn an_import_keeps_each_complete_platform() {
     partial.blobs.remove(0);
     assert_eq!(host.import(&partial.to_archive("partial")).unwrap().len(), 1);
     assert_eq!(attached_architecture(&host, foreign.as_str(), "partial").await.as_deref(), Some(oci::ARCHITECTURE));
+}
+
+#[tokio::test]
+async fn nested_indexes_are_searched_up_to_a_limit() {
+    let nested =
+        |levels: usize| (0..levels).fold(MultiPlatformImage::new(&["arm64"]), |image, _| image.nest(Vec::new()));
+    let beside_another = MultiPlatformImage::new(&["arm64"]).nest(vec![MultiPlatformImage::new(&["s390x"])]);
+    let registry = Registry::start().await;
+    for (repository, image) in [("deep", nested(7)), ("beside", beside_another)] {
+        let name = image.push(&registry, repository);
+        let host = TestHost::new(&[&registry]).with_pods(&[&name, "imported"]);
+        host.pull("arm64", &name, &[]).await.unwrap();
+        host.import(&image.to_archive("imported")).unwrap();
+        for name in [name.as_str(), "imported"] {
+            assert_eq!(attached_architecture(&host, "arm64", name).await.as_deref(), Some("arm64"), "{repository}");
+        }
+    }
+
+    let name = nested(8).push(&registry, "too-deep");
+    let host = TestHost::new(&[&registry]).with_pods(&[&name]);
+    assert_fails(host.pull("arm64", &name, &[]).await, "the number of nested indexes is larger than allowed");
+    assert_fails(host.import(&nested(8).to_archive("imported")), "the number of nested indexes is larger than allowed");
 }

@@ -6,6 +6,7 @@ mod accounts;
 mod allowance;
 mod architectures;
 mod cache;
+mod documents;
 mod fixtures;
 mod host;
 mod imports;

@@ -77,6 +77,24 @@ async fn each_blob_comes_from_the_first_host_that_has_it() {
 }
 
 #[tokio::test]
+async fn a_manifest_that_a_mirror_lacks_comes_from_the_registry_without_a_credential() {
+    let (registry, mirror) = (Registry::start().await, Registry::start().await);
+    let host = host_with_mirrors(&registry, &[(&mirror, "")]);
+    let [public, private] = ["public", "private"].map(|repository| {
+        let name = registry.push(repository, &[&layer(repository, 1)]);
+        let digest = Digest::of(&registry.manifest(repository));
+        let found = Fault::Status(format!("200 OK\r\ndocker-content-digest: {digest}"));
+        mirror.inject_fault(&format!("HEAD /v2/{repository}/manifests/1"), found);
+        name
+    });
+
+    host.pull("a", &public, &[]).await.unwrap();
+    assert_eq!(registry.request_count(&["GET /v2/public/manifests/sha256:"]), 1);
+    assert_fails(host.pull("a", &private, &[TOKEN]).await, "not found");
+    assert_eq!(registry.request_count(&[TOKEN]), 0);
+}
+
+#[tokio::test]
 async fn a_manifest_on_a_mirror_gives_no_access_to_private_layers() {
     let (registry, mirror) = (Registry::start().await, Registry::start().await);
     let host = host_with_mirrors(&registry, &[(&mirror, "")]);

@@ -1,4 +1,4 @@
-//! Requests each blob from the host that has resolved the image, and then from the later mirrors and the registry.
+//! Requests each manifest and blob from the host that has resolved the image, and then from the later mirrors and the registry.
 
 use std::sync::Arc;
 
@@ -6,6 +6,7 @@ use futures_util::future::BoxFuture;
 
 use super::session::Session;
 use super::{BlobFile, Layer, Remote};
+use crate::model::ManifestOrIndex;
 use crate::{Digest, Document, Error};
 
 impl<'a> Remote<'a> {
@@ -21,6 +22,10 @@ impl<'a> Remote<'a> {
     /// list any digest.
     pub async fn check_access(&mut self, layer: &Layer) -> Result<(), Error> {
         self.try_each_source(layer, |session, layer| Box::pin(session.check_access(layer))).await
+    }
+
+    pub(super) async fn fetch_manifest(&mut self, digest: &Digest) -> Result<ManifestOrIndex, Error> {
+        self.try_each_source(digest, |session, digest| Box::pin(session.fetch_verified_json("manifests", digest))).await
     }
 
     pub(super) async fn fetch_configuration(&mut self, id: &Digest) -> Result<Document, Error> {
@@ -41,7 +46,7 @@ impl<'a> Remote<'a> {
             match request(session, blob).await {
                 Err(error) if is_fault_of_source(&error) => {
                     let error = runtime::error_chain(&error);
-                    tracing::info!(host = session.host, name = %session.name, error, "cannot replace a mirror's blob");
+                    tracing::info!(host = session.host, name = %session.name, error, "cannot replace a mirror's content");
                 }
                 result => return result,
             }
@@ -50,7 +55,7 @@ impl<'a> Remote<'a> {
     }
 }
 
-/// Whether another host could serve the blob, unlike after a full disk.
+/// Whether another host could serve the content, unlike after a full disk.
 fn is_fault_of_source(error: &Error) -> bool {
     matches!(
         error,

@@ -9,7 +9,7 @@ use jiff::Timestamp;
 
 use super::auth::{self, Challenge};
 use super::{Client, Response, Url, api_host, mirror_host};
-use crate::{Digest, Error, Reference, RegistryAuth};
+use crate::{Digest, Error, Reference, RegistryAuth, parse_document};
 
 const ACCEPTED_MEDIA_TYPES: &str = "application/vnd.oci.image.index.v1+json, application/vnd.oci.image.manifest.v1+json, \
      application/vnd.docker.distribution.manifest.list.v2+json, application/vnd.docker.distribution.manifest.v2+json";
@@ -115,7 +115,7 @@ impl<'a> Session<'a> {
     ) -> Result<T, Error> {
         let bytes = self.fetch_document(&format!("{kind}/{digest}")).await?;
         digest.check(Digest::of(&bytes))?;
-        serde_json::from_slice(&bytes).map_err(Error::malformed)
+        parse_document(&bytes)
     }
 
     pub(super) async fn next_chunk(&self, response: &mut Response) -> Result<Option<Bytes>, Error> {
