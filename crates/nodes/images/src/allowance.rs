@@ -3,7 +3,7 @@
 //! Docker Hub counts pulls without a tenant's own credential against the host's address or the operator's login.
 
 use oci::RegistryAuth;
-use oci::registry::Allowance;
+use oci::registry::{Allowance, canonical_host};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -19,7 +19,7 @@ pub type AccountOf = fn(&str) -> Option<&str>;
 /// Settings for the pulls that use no tenant's credential.
 #[derive(Clone, Debug)]
 pub struct SharedPulls {
-    pub(crate) credentials: BTreeMap<String, RegistryAuth>,
+    credentials: BTreeMap<String, RegistryAuth>,
     pub(crate) account_of: AccountOf,
 }
 
@@ -32,8 +32,12 @@ impl SharedPulls {
     /// Downloads public images from a registry or mirror with the operator's credential.
     #[must_use]
     pub fn credential(mut self, host: String, credential: RegistryAuth) -> Self {
-        self.credentials.insert(host, credential);
+        self.credentials.insert(canonical_host(&host).to_owned(), credential);
         self
+    }
+
+    pub(crate) fn login(&self, host: &str) -> Option<&RegistryAuth> {
+        self.credentials.get(canonical_host(host))
     }
 }
 
@@ -58,5 +62,25 @@ impl Usage {
             pulls.push((host.to_owned(), now + allowance.window.min(MAX_WINDOW)));
         }
         is_counted
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_login_and_a_mirror_of_docker_hub_apply_under_each_of_its_names() {
+        const NAMES: [&str; 3] = ["docker.io", "index.docker.io", "registry-1.docker.io"];
+        for configured in NAMES {
+            let shared = SharedPulls::new(|_| None).credential(configured.into(), RegistryAuth::Bearer("t".into()));
+            let mirrors = [(configured.to_owned(), vec!["mirror.test".to_owned()])].into();
+            let options = oci::ImageOptions { mirrors, ..oci::ImageOptions::default() };
+            for name in NAMES {
+                assert!(shared.login(name).is_some(), "{configured} for {name}");
+                assert_eq!(options.mirrors_of(name), ["mirror.test"], "{configured} for {name}");
+            }
+            assert!(shared.login("hub.docker.io").is_none() && options.mirrors_of("hub.docker.io").is_empty());
+        }
     }
 }

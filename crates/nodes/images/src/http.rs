@@ -12,7 +12,9 @@ use async_trait::async_trait;
 use base64::Engine;
 use futures_util::{StreamExt, TryStreamExt};
 use http::{HeaderMap, Method};
-use oci::registry::{Proxy, Response, Transport, Url, api_host, common_authorities, mirror_host, tls_config};
+use oci::registry::{
+    Proxy, Response, Transport, Url, api_host, canonical_host, common_authorities, mirror_host, tls_config,
+};
 use oci::{DEFAULT_REGISTRY, Error};
 use runtime::BoxError;
 use rustls::RootCertStore;
@@ -41,10 +43,10 @@ impl<'a> GuardedHttp<'a> {
         let mut exempt_hosts: Vec<_> = configured_hosts.map(|host| api_host(mirror_host(host))).collect();
         let origin = Url::parse(&format!("https://{}", api_host(registry)));
         let is_configured = origin.is_ok_and(|origin| exempt_hosts.iter().any(|host| origin.is_on(host)));
-        if !is_configured && !registries.mirrors.contains_key(registry) {
+        if !is_configured && registries.mirrors_of(registry).is_empty() {
             exempt_hosts.clear();
         }
-        let is_trusted = !exempt_hosts.is_empty() || registry == DEFAULT_REGISTRY;
+        let is_trusted = !exempt_hosts.is_empty() || canonical_host(registry) == DEFAULT_REGISTRY;
         Self { options, registry, is_trusted, exempt_hosts }
     }
 
@@ -175,6 +177,7 @@ mod tests {
         for (registry, host, addresses, has_proxy, expected) in [
             ("docker.io", "blobs.test", "", true, "allowed"),
             ("docker.io", "blobs.test", "198.18.0.7", true, "allowed"),
+            ("registry-1.docker.io", "blobs.test", "", true, "allowed"),
             ("named.test", "blobs.test", "198.19.0.7", true, "allowed"),
             ("docker.io", "blobs.test", "198.18.0.7", false, "not a public address"),
             ("docker.io", "blobs.test", "198.18.0.7 10.0.0.1", true, "not a public address"),

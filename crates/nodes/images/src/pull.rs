@@ -13,9 +13,9 @@ pub(crate) use account::AccountImages;
 use std::sync::Arc;
 
 use oci::protocol::Image;
-use oci::registry::{BlobFile, Client, Contents, Layer, Remote, Warn};
+use oci::registry::{BlobFile, Client, Contents, Layer, Remote, Warn, canonical_host};
 use oci::{Architecture, Digest, Error, IoContext, Reference, RegistryAuth, blocking};
-use runtime::{KeyedGuard, KeyedMutex, KeyedSemaphore};
+use runtime::{KeyedGuard, KeyedMutex, KeyedSemaphore, error_chain};
 use tokio::sync::Semaphore;
 
 use crate::Options;
@@ -63,27 +63,24 @@ impl Puller {
         let _pull_permit = self.cluster_pull_permits.acquire(cluster.to_owned()).await;
         let transport = GuardedHttp::new(&self.options, &name.registry);
         let client = Client { transport: &transport, options: &self.options.registries, warn };
-        let mut remote = client.resolve(name, credentials).await?;
+        let (mut remote, is_shared) = self.resolve(client, name, credentials).await?;
         let repo_digest = remote.repo_digest();
         let _write_lock = self.write_locks.lock(repo_digest.clone()).await;
         if add_name_if_cached(&self.cache, name, &repo_digest, architecture).await? {
             return Ok(repo_digest);
         }
-        if remote.is_anonymous() {
-            // The operator's credential is used only for a public image, so it never gives a tenant a private one.
-            if let Some(credential) = self.shared.credentials.get(remote.host()) {
-                remote = match remote.log_in(credential).await {
-                    Err(Error::Denied { .. }) => {
-                        tracing::warn!(registry = name.registry, "the registry refuses the --registry-login");
-                        let anonymous = client.resolve(name, credentials).await?;
-                        if anonymous.repo_digest() != repo_digest {
-                            return Err(Error::Malformed(format!("{name} has changed during the pull")));
-                        }
-                        anonymous
-                    }
-                    logged_in => logged_in?,
-                };
-            }
+        // The operator's credential is used only for a public image, so it never gives a tenant a private one.
+        if remote.is_anonymous()
+            && let Some(login) = self.shared.login(remote.host())
+            && let Err(error) = remote.try_log_in(login).await
+        {
+            tracing::warn!(
+                registry = name.registry,
+                error = error_chain(&error),
+                "pulling without the --registry-login"
+            );
+        }
+        if is_shared {
             self.count_shared_pull(cluster, &remote)?;
         }
         let Contents { id, document, layers } = remote.contents_for(architecture).await?;
@@ -102,10 +99,35 @@ impl Puller {
         Ok(repo_digest)
     }
 
+    /// Resolves a name, and returns whether that took none of the tenant's credentials.
+    async fn resolve<'a>(
+        &'a self,
+        client: Client<'a>,
+        name: &'a Reference,
+        credentials: &'a [RegistryAuth],
+    ) -> Result<(Remote<'a>, bool), Error> {
+        let error = match client.resolve(name, credentials).await {
+            Ok(remote) => {
+                let is_shared = remote.is_anonymous();
+                return Ok((remote, is_shared));
+            }
+            Err(error) => error,
+        };
+        let is_at_anonymous_limit =
+            credentials.is_empty() && matches!(error.without_reason(), Error::Status { status: 429, .. });
+        if is_at_anonymous_limit && let Some(login) = self.shared.login(&name.registry) {
+            match client.resolve_public(name, login).await {
+                Ok(remote) => return Ok((remote, true)),
+                Err(error) => tracing::info!(%name, error = error_chain(&error), "cannot use the --registry-login"),
+            }
+        }
+        Err(error)
+    }
+
     /// Counts the download of a public image toward its account's share of the registry's allowance.
     fn count_shared_pull(&self, cluster: &str, remote: &Remote<'_>) -> Result<(), Error> {
         if let (Some(account), Some(allowance)) = ((self.shared.account_of)(cluster), remote.allowance())
-            && !self.usage.try_count(account, remote.host(), allowance)
+            && !self.usage.try_count(account, canonical_host(remote.host()), allowance)
         {
             return Err(Error::ShareUsed { host: remote.host().to_owned() });
         }

@@ -373,7 +373,7 @@ async fn run_pull(
 
 /// The settings that any node may see. The proxy is not among them, because it can have a password.
 fn direct_pull_settings(options: &Options, name: &Reference) -> DirectPull {
-    let mirrors = options.registries.mirrors.get(&name.registry).cloned().unwrap_or_default();
+    let mirrors = options.registries.mirrors_of(&name.registry).to_vec();
     DirectPull { mirrors, authorities: options.registries.registry_authorities.clone(), ..DirectPull::default() }
 }
 

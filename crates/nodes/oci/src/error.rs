@@ -46,6 +46,15 @@ pub enum Error {
         /// HTTP status.
         status: u16,
     },
+    /// An [`Error::Denied`] or [`Error::Status`] that the registry has explained. See [`Error::without_reason`].
+    #[error("{error}; the registry's reason: {reason}")]
+    #[non_exhaustive]
+    WithReason {
+        /// The refusal.
+        error: Box<Error>,
+        /// One line of the registry's own text.
+        reason: String,
+    },
     /// A connection or protocol error.
     #[error("cannot talk to {host}")]
     Connection {
@@ -105,9 +114,17 @@ pub enum Error {
 }
 
 impl Error {
+    /// Returns the error to match on: the refusal in an [`Error::WithReason`], or else this error.
+    pub fn without_reason(&self) -> &Self {
+        match self {
+            Self::WithReason { error, .. } => error,
+            error => error,
+        }
+    }
+
     /// Whether a retry may succeed.
     pub fn is_retryable(&self) -> bool {
-        match self {
+        match self.without_reason() {
             Self::Connection { .. } | Self::Io { .. } => true,
             Self::Status { status, .. } => *status >= 500 || *status == 429,
             _ => false,

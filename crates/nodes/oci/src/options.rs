@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::registry::Proxy;
+use crate::registry::{Proxy, canonical_host};
 
 /// Options for pulling and unpacking images.
 #[derive(Debug, Clone)]
@@ -44,7 +44,7 @@ pub struct ImageOptions {
     pub max_archive_entries: usize,
     /// Maximum number of retries of a failed request or transfer.
     pub retries: u32,
-    /// Delay before the first retry, unless the registry sends `Retry-After`. It doubles with each retry.
+    /// Maximum delay before the first retry, in addition to the registry's `Retry-After`. It doubles with each retry.
     pub retry_delay: Duration,
     /// Maximum delay before a retry. A pull fails if `Retry-After` requests a longer one.
     pub max_retry_delay: Duration,
@@ -73,12 +73,22 @@ impl Default for ImageOptions {
             max_layers: 127,
             max_images: 256,
             max_archive_entries: 4096,
-            retries: 2,
+            retries: 4,
             retry_delay: Duration::from_millis(500),
             max_retry_delay: Duration::from_secs(60),
             connect_timeout: Duration::from_secs(15),
             read_timeout: Duration::from_secs(60),
         }
+    }
+}
+
+impl ImageOptions {
+    /// The mirrors of a registry, under whichever of its names they are configured.
+    #[doc(hidden)]
+    pub fn mirrors_of(&self, registry: &str) -> &[String] {
+        let is_same = |name: &str| canonical_host(name) == canonical_host(registry);
+        let of_another_name = || self.mirrors.iter().find(|(name, _)| is_same(name)).map(|(_, mirrors)| mirrors);
+        self.mirrors.get(registry).or_else(of_another_name).map(Vec::as_slice).unwrap_or_default()
     }
 }
 

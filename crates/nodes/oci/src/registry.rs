@@ -3,6 +3,8 @@
 mod auth;
 mod blobs;
 mod download;
+mod reason;
+mod retries;
 mod session;
 mod transport;
 mod url;
@@ -10,12 +12,14 @@ mod url;
 use std::time::Duration;
 
 use http::Method;
+use serde::Deserialize;
 
 use crate::model::{ManifestOrIndex, ManifestSearch};
 use crate::{
     Architecture, DEFAULT_REGISTRY, Digest, Document, Error, ImageOptions, Reference, RegistryAuth, parse_document,
 };
 pub use download::BlobFile;
+use retries::Retries;
 use session::{Session, header_text};
 pub use transport::{Proxy, Response, Transport, common_authorities, parse_authorities, tls_config};
 pub use url::Url;
@@ -91,6 +95,12 @@ pub fn api_host(registry: &str) -> &str {
     if registry == DEFAULT_REGISTRY { "registry-1.docker.io" } else { registry }
 }
 
+/// The name under which a registry's credentials, mirrors and limits apply. Docker Hub has three names.
+#[doc(hidden)]
+pub fn canonical_host(registry: &str) -> &str {
+    if matches!(registry, "index.docker.io" | "registry-1.docker.io") { DEFAULT_REGISTRY } else { registry }
+}
+
 /// The `HOST[:PORT]` of a mirror, which can also have a path.
 pub fn mirror_host(mirror: &str) -> &str {
     mirror.split_once('/').map_or(mirror, |(host, _)| host)
@@ -99,49 +109,116 @@ pub fn mirror_host(mirror: &str) -> &str {
 impl<'a> Client<'a> {
     /// Resolves a name to a digest: on each mirror without credentials, then on the registry with each credential.
     pub async fn resolve(self, name: &'a Reference, credentials: &'a [RegistryAuth]) -> Result<Remote<'a>, Error> {
-        let mirrors = self.options.mirrors.get(&name.registry).map(Vec::as_slice).unwrap_or_default();
+        let mut retries = Retries::new(self);
+        loop {
+            let mirror_was_unreachable = match self.resolve_on_mirrors(name).await? {
+                MirrorOutcome::Resolved(remote) => return Ok(*remote),
+                MirrorOutcome::Unreachable => true,
+                MirrorOutcome::Absent => false,
+            };
+            match self.resolve_on_registry(name, credentials).await {
+                Ok(remote) => return Ok(remote),
+                // The image may be on the mirror alone. A mirror that is down must not delay the error for long.
+                Err(error) if mirror_was_unreachable && retries.count == 0 && !error.is_retryable() => {
+                    retries.back_off(error).await?;
+                }
+                Err(error) => retries.reconnect(error).await?,
+            }
+        }
+    }
+
+    /// Resolves a name with the operator's `login`, for a registry that refuses further anonymous requests for manifests.
+    /// The login is sent only if the registry lists the repository's tags to anonymous callers, which needs the same
+    /// permission as a pull.
+    #[doc(hidden)]
+    pub async fn resolve_public(self, name: &'a Reference, login: &'a RegistryAuth) -> Result<Remote<'a>, Error> {
+        #[derive(Deserialize)]
+        struct TagList {
+            #[serde(default)]
+            tags: Vec<String>,
+        }
+        let mut anonymous = Session::new(self, &name.registry, name, None)?;
+        let TagList { tags } = parse_document(&anonymous.fetch_document("tags/list?n=1").await?)?;
+        // A registry may omit the tags that the caller cannot read.
+        if tags.is_empty() {
+            return Err(Error::Denied { host: name.registry.clone() });
+        }
+        Remote::resolve_with_login(&anonymous, login).await
+    }
+
+    async fn resolve_on_mirrors(self, name: &'a Reference) -> Result<MirrorOutcome<'a>, Error> {
+        let mirrors = self.options.mirrors_of(&name.registry);
+        let mut outcome = MirrorOutcome::Absent;
         for (index, mirror) in mirrors.iter().enumerate() {
-            match Remote::resolve(Session::new(self, mirror, name, None)?).await {
-                Ok(remote) => {
+            let mut session = Session::new(self, mirror, name, None)?;
+            session.has_alternative = true;
+            match Remote::resolve(session).await {
+                Ok(mut remote) => {
                     // A cache gives the image to every caller that the mirror admits, so no content may need a credential.
                     let sources = mirrors[index + 1..].iter().chain([&name.registry]);
                     let fallbacks = sources.map(|source| Session::new(self, source, name, None));
-                    return Ok(Remote { fallbacks: fallbacks.collect::<Result<_, _>>()?, ..remote });
+                    remote.fallbacks = fallbacks.collect::<Result<_, _>>()?;
+                    return Ok(MirrorOutcome::Resolved(Box::new(remote)));
                 }
-                Err(error) => tracing::info!(mirror, %name, error = runtime::error_chain(&error), "skipping a mirror"),
+                Err(error) => {
+                    tracing::info!(mirror, %name, error = runtime::error_chain(&error), "skipping a mirror");
+                    if matches!(error, Error::Connection { .. }) {
+                        outcome = MirrorOutcome::Unreachable;
+                    }
+                }
             }
         }
+        Ok(outcome)
+    }
+
+    async fn resolve_on_registry(
+        self,
+        name: &'a Reference,
+        credentials: &'a [RegistryAuth],
+    ) -> Result<Remote<'a>, Error> {
+        // Some registries hide private repositories with 404.
+        let is_refusal =
+            |error: &Error| matches!(error.without_reason(), Error::Denied { .. } | Error::NotFound { .. });
         let mut credentials = credentials.iter();
         loop {
-            match Remote::resolve(Session::new(self, &name.registry, name, credentials.next())?).await {
-                // Some registries hide private repositories with 404.
-                Err(Error::Denied { .. } | Error::NotFound { .. }) if credentials.len() > 0 => {}
+            let mut session = Session::new(self, &name.registry, name, credentials.next())?;
+            let has_alternative = credentials.len() > 0;
+            session.has_alternative = has_alternative;
+            match Remote::resolve(session).await {
+                Err(error) if has_alternative && is_refusal(&error) => {}
                 result => return result,
             }
         }
     }
 }
 
+enum MirrorOutcome<'a> {
+    Resolved(Box<Remote<'a>>),
+    /// No mirror has the image, and the connection to one has failed.
+    Unreachable,
+    Absent,
+}
+
 impl<'a> Remote<'a> {
-    /// Tries `HEAD` first, because registries count `GET` requests for manifests against a quota.
+    /// Tries `HEAD` first, because registries count `GET` requests for manifests against a quota. The caller retries
+    /// after a failed connection, because it may have another source.
     async fn resolve(mut session: Session<'a>) -> Result<Self, Error> {
         let name = session.name;
         let path = format!("manifests/{}", name.selector());
-        let mut allowance = None;
-        let header_digest = match session.request(Method::HEAD, &path, 0).await {
-            Ok(response) => {
-                allowance = header_text(&response, "ratelimit-remaining").and_then(Allowance::parse);
-                header_text(&response, "docker-content-digest").and_then(|text| text.to_owned().try_into().ok())
+        let (method, mut response) = session.request(Method::HEAD, &path, 0).await?;
+        session.has_alternative = false;
+        let allowance = header_text(&response, "ratelimit-remaining").and_then(Allowance::parse);
+        if method == Method::HEAD {
+            let header_digest =
+                header_text(&response, "docker-content-digest").and_then(|text| Digest::try_from(text.to_owned()).ok());
+            if let Some(digest) =
+                header_digest.filter(|digest| name.digest.as_ref().is_none_or(|expected| expected == digest))
+            {
+                return Ok(Self { digest, session, fallbacks: Vec::new(), manifest: None, allowance });
             }
-            Err(Error::Status { status: 400 | 405 | 501, .. }) => None,
-            Err(error) => return Err(error),
-        };
-        if let Some(digest) =
-            header_digest.filter(|digest| name.digest.as_ref().is_none_or(|expected| expected == digest))
-        {
-            return Ok(Self { digest, session, fallbacks: Vec::new(), manifest: None, allowance });
+            response = session.get(&path, 0).await?;
         }
-        let manifest = session.fetch_document(&path).await?;
+        let manifest = session.read_body(response).await?;
         let digest = Digest::of(&manifest);
         if let Some(expected) = &name.digest {
             expected.check(digest.clone())?;
@@ -149,14 +226,40 @@ impl<'a> Remote<'a> {
         Ok(Self { digest, session, fallbacks: Vec::new(), manifest: Some(manifest), allowance })
     }
 
+    /// Resolves the name of the session `anonymous` with the operator's `login`.
+    async fn resolve_with_login(anonymous: &Session<'a>, login: &'a RegistryAuth) -> Result<Self, Error> {
+        let mut retries = Retries::new(anonymous.client);
+        loop {
+            match Self::resolve(anonymous.with_shared_login(login)).await {
+                Ok(remote) => return Ok(remote),
+                Err(error) => retries.reconnect(error).await?,
+            }
+        }
+    }
+
     /// Resolves the same name on the same registry or mirror again, with `credential`.
     ///
     /// # Errors
     /// If the registry refuses the credential, or the name has meanwhile changed its digest.
     pub async fn log_in(self, credential: &'a RegistryAuth) -> Result<Self, Error> {
-        let remote = Self::resolve(self.session.with_credential(credential)).await?;
+        let remote = Self::resolve_with_login(&self.session, credential).await?;
         self.digest.check(remote.digest.clone())?;
         Ok(Self { fallbacks: self.fallbacks, ..remote })
+    }
+
+    /// Like [`Self::log_in`], but does not wait for a busy registry, and stays usable without the login after an error.
+    #[doc(hidden)]
+    pub async fn try_log_in(&mut self, credential: &'a RegistryAuth) -> Result<(), Error> {
+        // The new session inherits this.
+        self.session.has_alternative = true;
+        let result = Self::resolve_with_login(&self.session, credential).await;
+        self.session.has_alternative = false;
+        let remote = result?;
+        self.digest.check(remote.digest)?;
+        self.session = remote.session;
+        self.allowance = remote.allowance;
+        self.manifest = remote.manifest.or(self.manifest.take());
+        Ok(())
     }
 
     /// Whether the registry or mirror granted access without a credential.

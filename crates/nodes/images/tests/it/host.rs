@@ -68,6 +68,7 @@ impl TestHost {
         let mut options = Options::default();
         options.registries.insecure_registries = registries.iter().map(|registry| registry.address.clone()).collect();
         options.registries.retry_delay = Duration::from_millis(10);
+        options.registries.retries = 2;
         Self::open(tempfile::tempdir().unwrap(), options, CacheLimits::default())
     }
 

@@ -18,6 +18,10 @@ pub(crate) const TOKEN: &str = "open-sesame";
 pub(crate) enum Fault {
     /// Responds with this status line and these headers.
     Status(String),
+    /// Responds with this status line, and with this body unless the method is HEAD.
+    Refuse(&'static str, String),
+    /// Closes the connection without a response.
+    Disconnect,
     /// Closes the connection after this many bytes of the body.
     Truncate(usize),
     /// Changes a byte of the body.
@@ -164,6 +168,8 @@ impl Registry {
         let location = state.redirect.as_ref().and_then(|(prefix, url)| Some(url.clone() + path.strip_prefix(prefix)?));
         let (status, mut body) = match (&fault, state.content.get(path), offset) {
             (Some(Fault::Hang), ..) => return None,
+            (Some(Fault::Disconnect), ..) => return Some(Vec::new()),
+            (Some(Fault::Refuse(status, body)), ..) => ((*status).to_owned(), body.clone().into_bytes()),
             (Some(Fault::Status(status)), ..) => (status.clone(), Vec::new()),
             _ if path.contains("private") && !request.contains(TOKEN) => ("401 Unauthorized".into(), Vec::new()),
             _ if token_response.is_some() => token_response?,

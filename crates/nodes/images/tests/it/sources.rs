@@ -95,6 +95,18 @@ async fn a_manifest_that_a_mirror_lacks_comes_from_the_registry_without_a_creden
 }
 
 #[tokio::test]
+async fn an_unreachable_mirror_is_tried_again_only_if_the_registry_fails() {
+    let (registry, mirror) = (Registry::start().await, Registry::start().await);
+    let host = host_with_mirrors(&registry, &[(&mirror, "")]);
+    (0..2).for_each(|_| mirror.inject_fault("HEAD", Fault::Disconnect));
+    host.pull("a", &registry.push("app", &[]), &[]).await.unwrap();
+    assert_eq!(mirror.request_count(&[]), 1);
+    mirror.push("mirrored", &[]);
+    host.pull("a", &format!("{}/mirrored:1", registry.address), &[]).await.unwrap();
+    assert_eq!(mirror.request_count(&["HEAD /v2/mirrored/manifests/1"]), 2);
+}
+
+#[tokio::test]
 async fn a_manifest_on_a_mirror_gives_no_access_to_private_layers() {
     let (registry, mirror) = (Registry::start().await, Registry::start().await);
     let host = host_with_mirrors(&registry, &[(&mirror, "")]);

@@ -2,7 +2,7 @@
 //!
 //! `host.pull(cluster, image, tokens)` pulls into the host's cache for a cluster, and `host.attach` returns the image
 //! that the cluster's nodes get for a name. Each `inject_fault` affects one request: the next that contains the given
-//! text. A download is attempted three times, so three faults fail a pull.
+//! text. The test host attempts a download three times, so three faults fail a pull.
 
 use std::time::{Duration, Instant};
 
@@ -50,6 +50,47 @@ async fn retry_after_is_honoured_and_reported() {
     host.pull("a", &name, &[]).await.unwrap();
     assert!(start.elapsed() >= Duration::from_secs(1));
     assert!(host.warnings.lock()[0].ends_with("429 Too Many Requests; retrying in 1.0s"));
+}
+
+#[tokio::test]
+async fn a_lost_connection_is_retried_at_every_step() {
+    let base = layer("a", 1);
+    let base_path = format!("/blobs/{}", Digest::of(&base));
+    let faults = |truncates: bool| [Fault::Disconnect, if truncates { Fault::Truncate(3) } else { Fault::Disconnect }];
+    for step in ["HEAD /v2/app/manifests/1", "GET /token", "GET /v2/app/manifests/", "GET /v2/app/blobs/", &base_path] {
+        let registry = Registry::start().await;
+        let (host, name) = (TestHost::new(&[&registry]), registry.push("app", &[&base]));
+        registry.require_token("token", "repository:");
+        for fault in faults(step.starts_with("GET")) {
+            registry.inject_fault(step, fault);
+        }
+        host.pull("a", &name, &[]).await.unwrap_or_else(|error| panic!("{step}: {error}"));
+        assert!(registry.request_count(&[step]) >= 3, "{step}");
+
+        // The file system is cached, so this pull only checks the access to the layer.
+        registry.inject_fault("HEAD /v2/copy/blobs/", Fault::Disconnect);
+        host.pull("a", &registry.push("copy", &[&base]), &[]).await.unwrap();
+        assert_eq!(registry.request_count(&["HEAD /v2/copy/blobs/"]), 2);
+    }
+}
+
+#[tokio::test]
+async fn a_registry_that_stays_unreachable_fails_the_pull() {
+    let registry = Registry::start().await;
+    let (host, name) = (TestHost::new(&[&registry]), registry.push("app", &[]));
+    (0..4).for_each(|_| registry.inject_fault("HEAD", Fault::Disconnect));
+    assert_fails(host.pull("a", &name, &[]).await, "cannot talk to");
+    assert_eq!(registry.request_count(&[]), 3);
+}
+
+#[tokio::test]
+async fn a_blob_that_a_cache_has_yet_to_fetch_is_requested_with_get() {
+    let (registry, base) = (Registry::start().await, layer("a", 1));
+    let host = TestHost::new(&[&registry]);
+    host.pull("a", &registry.push("first", &[&base]), &[]).await.unwrap();
+    registry.inject_fault("HEAD /v2/second/blobs/", Fault::Status("404 Not Found".into()));
+    host.pull("a", &registry.push("second", &[&base]), &[]).await.unwrap();
+    assert_eq!(registry.request_count(&["GET /v2/second/blobs/", &format!("bytes={}-", base.len() - 1)]), 1);
 }
 
 #[tokio::test]

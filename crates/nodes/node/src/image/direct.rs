@@ -9,6 +9,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use node_api::BootConfig;
 use oci::ImageOptions;
 use oci::protocol::DirectPull;
+use oci::registry::canonical_host;
 
 use crate::net::address::Cidr;
 
@@ -35,7 +36,8 @@ pub(super) fn pull_options(config: &BootConfig, registry: &str, settings: Direct
         config.registry_mirrors.clone().into_iter().partition(|(name, target)| address_from_node(name) == *target);
     let registry_addresses =
         aliases.into_iter().filter_map(|(name, target)| Some((name, target.parse().ok()?))).collect();
-    mirrors.extend(boot_mirrors.get(registry).cloned());
+    let boot_mirrors = boot_mirrors.into_iter().filter(|(name, _)| canonical_host(name) == canonical_host(registry));
+    mirrors.extend(boot_mirrors.map(|(_, mirror)| mirror));
     ImageOptions {
         insecure_registries: config.insecure_registries.clone(),
         mirrors: [(registry.to_owned(), mirrors)].into(),

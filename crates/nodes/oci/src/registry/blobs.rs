@@ -58,7 +58,7 @@ impl<'a> Remote<'a> {
 /// Whether another host could serve the content, unlike after a full disk.
 fn is_fault_of_source(error: &Error) -> bool {
     matches!(
-        error,
+        error.without_reason(),
         Error::NotFound { .. }
             | Error::Denied { .. }
             | Error::Status { .. }

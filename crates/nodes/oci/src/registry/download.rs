@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use http::{Method, StatusCode};
 
+use super::retries::Retries;
 use super::session::Session;
 use super::{Layer, Response};
 use crate::{DigestReader, Error, IoContext, blocking};
@@ -35,27 +36,27 @@ impl BlobFile for File {
 impl Session<'_> {
     pub(super) async fn check_access(&mut self, layer: &Layer) -> Result<(), Error> {
         let path = format!("blobs/{}", layer.digest);
-        match self.request(Method::HEAD, &path, 0).await.map(drop) {
-            // A redirect to a blob store may be signed for GET only.
-            Err(Error::Denied { .. } | Error::Status { status: 400 | 405 | 501, .. }) => {
-                // Request only the last byte.
-                self.request(Method::GET, &path, layer.size.saturating_sub(1)).await.map(drop)
-            }
-            result => result,
+        let last_byte = layer.size.saturating_sub(1);
+        let mut retries = Retries::new(self.client);
+        while let Err(error) = self.request(Method::HEAD, &path, last_byte).await.map(drop) {
+            retries.reconnect(error).await?;
         }
+        Ok(())
     }
 
     pub(super) async fn download(&mut self, layer: &Layer, target: Arc<dyn BlobFile>) -> Result<(), Error> {
         let downloaded_bytes = || target.file().metadata().map(|file| file.len()).context(STORE_CONTEXT);
-        let mut attempt = 0;
+        let mut retries = Retries::new(self.client);
         loop {
             if downloaded_bytes()? >= layer.size.max(1) && verify_or_truncate(layer, &target).await.is_ok() {
                 return self.check_access(layer).await;
             }
             let (path, offset) = (format!("blobs/{}", layer.digest), downloaded_bytes()?);
-            let response = match self.request(Method::GET, &path, offset).await {
+            let response = match self.get(&path, offset).await {
                 // The registry cannot serve this range, so start over.
-                Err(Error::Status { status: 416, .. }) => self.request(Method::GET, &path, 0).await,
+                Err(error) if matches!(error.without_reason(), Error::Status { status: 416, .. }) => {
+                    self.get(&path, 0).await
+                }
                 response => response,
             };
             let session = &*self;
@@ -67,8 +68,10 @@ impl Session<'_> {
                 Err(error @ (Error::Connection { .. } | Error::Digest { .. })) => error,
                 result => return result,
             };
-            self.back_off(error, attempt, None).await?;
-            attempt += u32::from(downloaded_bytes()? < offset + MIN_PROGRESS_BYTES);
+            retries.back_off(error).await?;
+            if downloaded_bytes()? >= offset + MIN_PROGRESS_BYTES {
+                retries.count -= 1;
+            }
         }
     }
 
