@@ -17,7 +17,7 @@ use rustix::mount::{MountFlags, UnmountFlags};
 
 use super::PreparedImage;
 use crate::block;
-use crate::control_plane::ControlPlane;
+use crate::control_plane::{ControlPlane, retry_lost_requests};
 
 /// How long the host has to confirm that the name of a mounted image still refers to that image.
 const REVALIDATE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -49,11 +49,12 @@ impl AttachedImages {
     pub(super) async fn attach(&mut self, reference: String, name: String) -> Result<Option<PreparedImage>, BoxError> {
         let cached = self.images_by_name.get(&reference).cloned();
         let request = Request::Attach(reference);
-        let call = self.control_plane.call::<Option<Attached>>(SERVICE, &request);
+        let call = || self.control_plane.call::<Option<Attached>>(SERVICE, &request);
         let attached = match cached {
-            Some(_) => tokio::time::timeout(REVALIDATE_TIMEOUT, call).await.ok().and_then(Result::ok).flatten(),
+            Some(_) => tokio::time::timeout(REVALIDATE_TIMEOUT, call()).await.ok().and_then(Result::ok).flatten(),
             None => {
-                call.await.or_else(|error: ClientError| if error.is_not_found() { Ok(None) } else { Err(error) })?
+                let response = retry_lost_requests(call).await;
+                response.or_else(|error: ClientError| if error.is_not_found() { Ok(None) } else { Err(error) })?
             }
         };
         let resolved = match attached {

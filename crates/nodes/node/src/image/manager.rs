@@ -18,7 +18,7 @@ use super::attached::AttachedImages;
 use super::volumes::ImageVolumes;
 use super::{DEFAULT_REGISTRY, Images, PreparedImage, Reference, RegistryAuth, direct};
 use crate::container::Runtime;
-use crate::control_plane::ControlPlane;
+use crate::control_plane::{ControlPlane, retry_lost_requests};
 
 const GC_INTERVAL: Duration = Duration::from_secs(10);
 /// Minimum idle time before an image is removed. It protects an image between its pull and the start of its container.
@@ -74,7 +74,8 @@ impl ImageManager {
         let pull = Pull { reference: reference.to_string(), credentials, in_cluster };
         let (mut request, mut last_warning) = (Request::Pull(pull.clone()), None);
         let settings = loop {
-            match self.control_plane.call(SERVICE, &request).await {
+            let status = retry_lost_requests(|| self.control_plane.call::<PullStatus>(SERVICE, &request)).await;
+            match status {
                 Ok(PullStatus::Pending(warning)) => {
                     if warning != last_warning {
                         warning.iter().cloned().for_each(warn);

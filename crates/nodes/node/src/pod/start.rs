@@ -16,7 +16,8 @@ use super::worker::Report;
 use crate::container::{
     BindMount, ContainerSpec, Invocation, PodSettings, Propagation, Resources, Seccomp, Security, UserSpec, logs,
 };
-use crate::image::{PreparedImage, PullPolicy, pull_secrets};
+use crate::control_plane::retry_lost_requests;
+use crate::image::{PreparedImage, PullPolicy, RegistryAuth, pull_secrets};
 use crate::net::pods::PodNetwork;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, Secret, VolumeMount};
@@ -187,7 +188,7 @@ async fn ensure_image(
     }
     context.recorder.normal(pod, container_name, "Pulling", format!("Pulling image {image_name:?}"));
     let pull_started = std::time::Instant::now();
-    let credentials = pull_secrets::credentials(&read_pull_secrets(context, pod).await, image_name);
+    let credentials = read_credentials(context, pod, image_name).await;
     let warn = |cause| {
         context.recorder.warning(pod, container_name, "PullRetry", format!("Pulling image {image_name:?}: {cause}"))
     };
@@ -197,20 +198,23 @@ async fn ensure_image(
     Ok(image)
 }
 
-/// Reads the Pod's pull secrets, and records an Event for each that is unavailable.
-async fn read_pull_secrets(context: &Context, pod: &Pod) -> Vec<Secret> {
+/// Returns the credentials for an image from the Pod's pull secrets, and records an Event for each unusable secret.
+async fn read_credentials(context: &Context, pod: &Pod, image_name: &str) -> Vec<RegistryAuth> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let references = pod.spec.as_ref().and_then(|spec| spec.image_pull_secrets.as_deref()).unwrap_or_default();
+    let report = |name: &str, cause: &str| {
+        let message = format!("Cannot read the image pull secret {name:?}: {cause}");
+        context.recorder.warning(pod, None, "FailedToRetrieveImagePullSecret", message);
+    };
     let mut secrets = Vec::new();
     for reference in references {
-        if let Ok(Some(secret)) = context.client.get(namespace, &reference.name).await {
-            secrets.push(secret);
-        } else {
-            let message = format!("Cannot read the image pull secret {:?}; pulling without it", reference.name);
-            context.recorder.warning(pod, None, "FailedToRetrieveImagePullSecret", message);
+        match retry_lost_requests(|| context.client.get::<Secret>(namespace, &reference.name)).await {
+            Ok(Some(secret)) => secrets.push(secret),
+            Ok(None) => report(&reference.name, "it does not exist in the Pod's namespace"),
+            Err(error) => report(&reference.name, &runtime::error_chain(&error)),
         }
     }
-    secrets
+    pull_secrets::credentials(&secrets, image_name, |name, error| report(name, &error.to_string()))
 }
 
 async fn build_spec(

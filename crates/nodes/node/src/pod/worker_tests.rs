@@ -44,6 +44,10 @@ struct FakeApi {
     forbidden_count: watch::Sender<u32>,
     deleted: watch::Sender<bool>,
     status_updates: watch::Sender<Value>,
+    /// The data of each Secret. The first request for a Secret gets no response.
+    secrets: Mutex<HashMap<String, Value>>,
+    has_lost_a_request: AtomicBool,
+    events: Mutex<Vec<Value>>,
 }
 
 #[async_trait]
@@ -59,6 +63,16 @@ impl Transport for FakeApi {
                 code = http::StatusCode::FORBIDDEN;
                 self.forbidden_count.send_modify(|count| *count += 1);
             }
+        } else if let Some((_, name)) = path.split_once("/secrets/") {
+            if !self.has_lost_a_request.swap(true, Ordering::Relaxed) {
+                return Err("the connection was lost".into());
+            }
+            match self.secrets.lock().get(name) {
+                Some(data) => response = json!({"metadata": {"name": name}, "data": data}),
+                None => code = http::StatusCode::NOT_FOUND,
+            }
+        } else if path.ends_with("/events") {
+            self.events.lock().push(serde_json::from_slice(request.body())?);
         } else if !path.ends_with("/pods/p/status") {
             if path.ends_with("/pods/p") && request.method() == http::Method::DELETE {
                 self.deleted.send_replace(true);
@@ -89,6 +103,8 @@ struct FakeEngine {
     /// Whether a pause container is running.
     pause_running: watch::Sender<bool>,
     image_missing: bool,
+    /// The credentials of the latest pull.
+    credentials: Mutex<Vec<RegistryAuth>>,
     /// Whether containers ignore the stop signal.
     ignores_stop: AtomicBool,
     /// Whether a container has received the stop signal.
@@ -113,7 +129,8 @@ impl Engine for FakeEngine {
         Ok(None)
     }
 
-    async fn pull_image(&self, _: &str, _: Vec<RegistryAuth>, _: Warn<'_>) -> Result<PreparedImage, String> {
+    async fn pull_image(&self, _: &str, credentials: Vec<RegistryAuth>, _: Warn<'_>) -> Result<PreparedImage, String> {
+        *self.credentials.lock() = credentials;
         if self.image_missing {
             return Err("not there".into());
         }
@@ -459,6 +476,29 @@ async fn failed_pull_backs_off() {
             .await;
         assert_eq!(status["phase"], "Pending");
     }
+    harness.task.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_unusable_pull_secret_gets_an_event() {
+    let names = ["valid", "absent", "broken"].map(|name| json!({"name": name}));
+    let harness = start_worker(json!({"imagePullSecrets": names, "containers": [{"name": "c", "image": "i"}]}), false);
+    for (name, config) in [("valid", r#"{"auths": {"docker.io": {"registrytoken": "t"}}}"#), ("broken", "{")] {
+        let data = json!({".dockerconfigjson": k8s_openapi::ByteString(config.into())});
+        harness.api.secrets.lock().insert(name.to_owned(), data);
+    }
+    harness.wait_for_status("Running", |status| status["phase"] == "Running").await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+
+    assert_eq!(*harness.engine.credentials.lock(), [RegistryAuth::Bearer("t".into())]);
+    let events = harness.api.events.lock().clone();
+    let warnings = events.iter().filter(|event| event["reason"] == "FailedToRetrieveImagePullSecret");
+    let messages: Vec<_> = warnings.map(|event| event["message"].as_str().unwrap()).collect();
+    let expected = [
+        r#"Cannot read the image pull secret "absent": it does not exist in the Pod's namespace"#,
+        r#"Cannot read the image pull secret "broken": its .dockerconfigjson is not valid JSON"#,
+    ];
+    assert_eq!(messages, expected);
     harness.task.abort();
 }
 

@@ -30,6 +30,10 @@ struct RegistryState {
     password: Option<&'static str>,
     /// Number of layer responses to truncate.
     truncations: usize,
+    /// Number of connections to close without a response.
+    disconnections: usize,
+    /// If set, every request is forbidden with this message.
+    refusal: Option<&'static str>,
     requests: Vec<String>,
 }
 
@@ -48,6 +52,10 @@ impl TestRegistry {
             loop {
                 let (stream, _) = Acceptor::new(&listener, "the test server").accept().await;
                 let state = server_state.clone();
+                if state.lock().disconnections > 0 {
+                    state.lock().disconnections -= 1;
+                    continue;
+                }
                 let service = service_fn(move |request: Request<Incoming>| {
                     let response = handle_request(&mut state.lock(), address, &request);
                     async move { Ok::<_, Infallible>(response) }
@@ -68,6 +76,7 @@ impl TestRegistry {
         let directory = tempfile::tempdir().unwrap();
         let mut options =
             ImageOptions { insecure_registries: vec![self.address.to_string()], ..ImageOptions::default() };
+        options.retry_delay = std::time::Duration::from_millis(1);
         configure(&mut options);
         let images = Images::open(directory.path(), options).unwrap();
         (directory, images)
@@ -84,6 +93,10 @@ fn handle_request(
     let status = |status: StatusCode| Response::builder().status(status);
     let empty = Full::new(Bytes::new());
     let authorization = request.headers().get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
+    if let Some(message) = state.refusal {
+        let body = json!({"errors": [{"code": "DENIED", "message": message}]}).to_string();
+        return status(StatusCode::FORBIDDEN).body(Bytes::from(body).into()).unwrap();
+    }
     if path == "/token" {
         // The Basic credential below is `user:right` in base64.
         let authorized = authorization == Some("Basic dXNlcjpyaWdodA==")
@@ -197,8 +210,39 @@ async fn missing_and_malformed_images_have_distinct_errors() {
     };
     assert!(matches!(pull("app:2").await, Error::NotFound { .. }));
     assert!(matches!(pull("app:broken").await, Error::Malformed(_)));
-    let unreachable = images.ensure("127.0.0.1:1/team/app", PullPolicy::Always, None).await.unwrap_err();
+    registry.state.lock().disconnections = usize::MAX;
+    let unreachable = pull("app:1").await;
     assert!(matches!(unreachable, Error::Connection { .. }) && unreachable.is_retryable(), "{unreachable:?}");
+}
+
+#[tokio::test]
+async fn a_refusal_has_the_registrys_reason() {
+    let registry = TestRegistry::start(RegistryState { refusal: Some("expired"), ..RegistryState::default() }).await;
+    let (_directory, images) = registry.open_store(|_| {});
+    let error = images.ensure(&format!("{}/team/app:1", registry.address), PullPolicy::Always, None).await.unwrap_err();
+    assert!(matches!(error.without_reason(), Error::Denied { .. }) && !error.is_retryable(), "{error:?}");
+    assert!(error.to_string().ends_with("the registry's reason: expired"), "{error}");
+}
+
+#[tokio::test]
+async fn a_nested_image_with_lowercase_keys_is_pulled_despite_lost_connections() {
+    let mut bodies_by_path = HashMap::new();
+    let mut put = |kind: &str, document: serde_json::Value| {
+        let bytes = document.to_string().into_bytes();
+        let digest = Digest::of(&bytes);
+        bodies_by_path.insert(format!("/v2/app/{kind}/{digest}"), bytes);
+        digest
+    };
+    let config = put("blobs", json!({"config": {"user": "1000"}, "rootfs": {}}));
+    let mut digest = put("manifests", json!({"config": {"digest": config}}));
+    for _ in 0..2 {
+        digest = put("manifests", json!({"manifests": [{"digest": digest}]}));
+    }
+    let state = RegistryState { bodies_by_path, disconnections: 4, ..RegistryState::default() };
+    let registry = TestRegistry::start(state).await;
+    let (_directory, images) = registry.open_store(|_| {});
+    let image = images.ensure(&format!("{}/app@{digest}", registry.address), PullPolicy::Always, None).await.unwrap();
+    assert_eq!(image.config.user, "1000");
 }
 
 #[tokio::test]
