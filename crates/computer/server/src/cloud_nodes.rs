@@ -27,6 +27,7 @@ use server_base::ownership::Ownership;
 use server_base::tasks::spawn_until_shutdown;
 use std::sync::Arc;
 use tower_service::Service as _;
+use transfers::backups::ReplacementGuard;
 
 /// Returns `None` if the server has no cloud account.
 pub(crate) async fn start(
@@ -54,6 +55,7 @@ pub(crate) async fn start(
         client: core.api.client.clone(),
         accounts: core.api.server.accounts(),
         ownership: core.ownership.clone(),
+        replacement: core.transfers.replacement_guard(),
         disks: core.nodes.rented_disks.clone(),
         is_reachable: Box::new(is_reachable),
     });
@@ -88,6 +90,7 @@ struct Server {
     client: Client,
     accounts: apiserver::Accounts,
     ownership: Ownership,
+    replacement: ReplacementGuard,
     disks: RemoteDisks,
     is_reachable: Box<dyn Fn() -> bool + Send + Sync>,
 }
@@ -125,6 +128,14 @@ impl Environment for Server {
 
     async fn confirm_lease(&self) -> Result<(), BoxError> {
         Ok(self.ownership.confirm_lease().await?)
+    }
+
+    async fn check_not_replaced(&self) -> Result<(), BoxError> {
+        self.replacement.check().await
+    }
+
+    async fn confirm_not_replaced(&self) -> Result<(), BoxError> {
+        self.replacement.confirm().await
     }
 
     fn owns(&self, cluster: &str) -> bool {

@@ -2,6 +2,8 @@
 
 /// Backups to a repository.
 pub mod backups {
+    #[doc(hidden)]
+    pub use transfers::backups::record_predecessor;
     pub use transfers::backups::{BackupConfig, mark_as_drill};
 }
 

@@ -37,6 +37,7 @@ use server_base::ownership::Ownership;
 use std::sync::Arc;
 use std::time::Duration;
 use tower_service::Service;
+use transfers::backups::ReplacementGuard;
 
 /// The console checks the sign-in on every poll, which must not wait for a slow account server.
 const SIGN_IN_CHECK_TIMEOUT: Duration = Duration::from_millis(500);
@@ -98,6 +99,7 @@ pub(super) async fn start(
             oauth: oauth.clone(),
             link: component.link_to(names::REPOSITORY),
             ownership: core.ownership.clone(),
+            replacement: core.transfers.replacement_guard(),
         }),
         vault: vault.clone(),
         options: config.auction_options(Some(&gateway.public_url)),
@@ -210,17 +212,20 @@ fn timeouts(spec: &ComponentSpec, join: Duration) -> Timeouts {
     }
 }
 
-/// The users' repositories. Each call to one needs a ComponentLink and, on a replica, the lease.
+/// The users' repositories. Each call to one needs a ComponentLink and, on a replica, the lease. A server that has been
+/// replaced makes none, so it neither rents nor releases a VM.
 struct LinkedAccounts {
     oauth: oauth::Client,
     link: Link,
     ownership: Ownership,
+    replacement: ReplacementGuard,
 }
 
 #[async_trait]
 impl market::Accounts for LinkedAccounts {
     async fn repository(&self, did: &Did) -> market::Result<Repository> {
         self.ownership.confirm_lease().await.map_err(|error| ErrorKind::Unavailable.error(error))?;
+        self.replacement.check().await.map_err(|error| ErrorKind::Unavailable.error(error))?;
         let (link, ownership) = (self.link.clone(), self.ownership.clone());
         Ok(Repository::oauth(self.oauth.clone(), did.clone()).with_guard(move || {
             if !ownership.has_lease() {

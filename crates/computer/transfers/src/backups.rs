@@ -8,9 +8,11 @@ mod current_state;
 mod findings;
 mod schedule;
 mod status;
+mod succession;
 
 pub(crate) use continuous::Report;
 pub use status::{is_drill, mark_as_drill};
+pub use succession::{ReplacementGuard, record_predecessor};
 
 use crate::Settings;
 use crate::replicas::OtherReplicas;
@@ -33,6 +35,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use store::{Entry, KeyRange, RangeOptions, Store};
+use succession::Succession;
 use tokio::sync::{Mutex, Notify};
 
 /// The limit of the damaged files and of the omissions that a response names for one backup.
@@ -117,6 +120,7 @@ pub(crate) struct Backups {
     source: Source,
     store: Arc<dyn Store>,
     metrics: Arc<Metrics>,
+    succession: Arc<Succession>,
     /// Present if the server has replicas.
     other_replicas: Option<OtherReplicas>,
     /// Present with `--backup-continuous`, unless the server is a drill copy.
@@ -133,6 +137,7 @@ impl Backups {
         let source = source.with_upload_limit(target.config.retention.account_daily_bytes);
         Arc::new(Self {
             continuous: window.map(|window| Continuous::new(window, target.continuous_repository.clone())),
+            succession: Succession::new(target.continuous_repository.clone(), store.clone()),
             target,
             source: source.with_cluster_decoder(describe_cluster),
             store,
@@ -150,7 +155,12 @@ impl Backups {
             let backups = backups.clone();
             async move {
                 let scheduled = findings::of_target(&backups.target, backups.status().await);
-                let (mut findings, report) = tokio::join!(scheduled, backups.checked_report());
+                // The other findings report a repository that fails.
+                let lineage = backups.succession.refresh_in_time();
+                let (mut findings, report, _) = tokio::join!(scheduled, backups.checked_report(), lineage);
+                if let Ok(Some(successor)) = backups.succession.successor().await {
+                    return vec![findings::of_replacement(&successor)];
+                }
                 if backups.continuous.is_some() {
                     findings.extend(findings::of_continuous(report.as_ref()));
                 }
@@ -165,6 +175,8 @@ impl Backups {
             tracing::warn!("this server is a drill copy, so it takes no backups and only reads the repository");
             return;
         }
+        let succession = self.succession.clone();
+        server_base::tasks::spawn_until_shutdown(tasks, "backup lineage", move || succession.clone().poll());
         if self.continuous.is_some() {
             let backups = self.clone();
             server_base::tasks::spawn_until_shutdown(tasks, "continuous backup", move || {
@@ -173,6 +185,15 @@ impl Backups {
         }
         let backups = self.clone();
         server_base::tasks::spawn_until_shutdown(tasks, "backups", move || schedule::run(backups.clone()));
+    }
+
+    pub(crate) fn replacement_guard(&self) -> ReplacementGuard {
+        ReplacementGuard(Some(self.succession.clone()))
+    }
+
+    /// The ID of this server in the repository.
+    pub(crate) async fn server_id(&self) -> Result<String> {
+        Ok(self.status().await?.server)
     }
 
     async fn status(&self) -> Result<Status> {
@@ -184,7 +205,7 @@ impl Backups {
     /// Fails if the server has taken a backup to the location, and the repository is no longer there. A write would
     /// start a new one, for example in an empty mount point.
     pub(crate) async fn require_used_repository(&self) -> backup::Result<()> {
-        let status = self.status().await.map_err(|error| backup::Error::Repository(format!("{error:#}")))?;
+        let status = self.status().await.map_err(repository_error)?;
         let repository = &self.target.repository;
         match status.last_backup {
             Some(last) if !repository.exists().await? => {
@@ -215,8 +236,7 @@ impl Backups {
         self.status().await?.without_backups().save(&*self.store).await
     }
 
-    /// Runs `work` unless the repository is absent, and records its error and its uploads. The caller holds the
-    /// lock, and saves the status.
+    /// Like [`Self::write`], and records the error and the uploads. The caller holds the lock, and saves the status.
     async fn observe<T>(
         &self,
         operation: Operation,
@@ -225,7 +245,7 @@ impl Backups {
     ) -> backup::Result<T> {
         let (repository, metrics) = (&self.target.repository, &self.metrics.backups);
         let uploaded_before = repository.uploaded_bytes();
-        let result = self.in_used_repository(work).await;
+        let result = self.write(work).await;
         metrics.uploaded_bytes.inc_by(repository.uploaded_bytes() - uploaded_before);
         match &result {
             Ok(_) => drop(status.errors.remove(&operation)),
@@ -238,8 +258,11 @@ impl Backups {
         result
     }
 
-    async fn in_used_repository<T>(&self, work: impl Future<Output = backup::Result<T>>) -> backup::Result<T> {
+    /// Runs `work` unless the repository is absent, or shows that another server has replaced this one.
+    async fn write<T>(&self, work: impl Future<Output = backup::Result<T>>) -> backup::Result<T> {
         self.require_used_repository().await?;
+        self.succession.refresh().await.map_err(repository_error)?;
+        self.succession.require_current().await.map_err(repository_error)?;
         work.await
     }
 
@@ -264,7 +287,7 @@ impl Backups {
         let pruned = if result.is_ok() {
             self.observe(Operation::Prune, &mut status, prune).await
         } else {
-            self.in_used_repository(prune).await
+            self.write(prune).await
         };
         // The backup's result does not depend on the pruning.
         if let Ok(pruned) = pruned {
@@ -295,7 +318,7 @@ impl Backups {
         let mut status = self.status().await?;
         let is_current = current.as_deref().is_some_and(|moment| server_of(moment) == server_of(id));
         ensure!(!is_current, "the continuous backup is writing to this timeline; its moments expire on their own");
-        self.in_used_repository(self.target.repository.expire(id)).await?;
+        self.write(self.target.repository.expire(id)).await?;
         if let Some(continuous) = &self.continuous {
             continuous.maintenance_requested.notify_one();
         }
@@ -304,12 +327,26 @@ impl Backups {
         status.save(&*self.store).await
     }
 
+    /// Returns the server that this one replaces. The caller holds the lock.
+    async fn promote(&self) -> Result<Option<String>> {
+        ensure!(!self.target.is_drill, "this server is a drill copy, which cannot replace the original");
+        let replaced = self.succession.promote().await?;
+        let mut status = self.status().await?;
+        status.errors.clear();
+        status.save(&*self.store).await?;
+        if let Some(continuous) = &self.continuous {
+            continuous.maintenance_requested.notify_one();
+        }
+        Ok(replaced)
+    }
+
     async fn respond(&self, request: Request) -> Result<Value> {
         let _lock = if matches!(request, Request::List { .. }) { None } else { Some(self.operation_lock.lock().await) };
         let repository = self.target.repository.to_string();
         Ok(match request {
             Request::List { lists_moments } => {
-                let mut listing = self.in_used_repository(self.target.repository.list()).await?;
+                self.require_used_repository().await?;
+                let mut listing = self.target.repository.list().await?;
                 listing.backups.iter_mut().for_each(abbreviate);
                 let timelines = self.target.repository.timelines().await?;
                 let moments = if lists_moments { Some(self.target.repository.moments().await?) } else { None };
@@ -317,6 +354,7 @@ impl Backups {
                 json!({
                     "repository": repository, "server": self.status().await?.server, "listing": listing,
                     "timelines": timelines, "moments": moments, "completeUntil": complete_until,
+                    "replacedServers": self.target.repository.replaced_servers().await?,
                 })
             }
             Request::Create { allows_new_repository } => {
@@ -335,6 +373,10 @@ impl Backups {
                 verification.damaged.iter_mut().for_each(|backup| backup.files.truncate(MAX_LISTED_FILES));
                 json!({"repository": repository, "verification": verification})
             }
+            Request::Promote => {
+                let replaced = self.promote().await?;
+                json!({"repository": repository, "server": self.server_id().await?, "replaced": replaced})
+            }
             Request::Delete(id) => self.delete(&id).await.map(|()| json!({"repository": repository}))?,
         })
     }
@@ -344,6 +386,7 @@ enum Request {
     List { lists_moments: bool },
     Create { allows_new_repository: bool },
     Verify,
+    Promote,
     Delete(String),
 }
 
@@ -351,9 +394,10 @@ enum Request {
 ///
 /// | Request | Response |
 /// | --- | --- |
-/// | `GET backups[?moments=true]` | `repository`, `server`, `listing`, `timelines`, `moments` and `completeUntil` |
+/// | `GET backups[?moments=true]` | `repository`, `server`, `listing`, `timelines`, `moments`, `completeUntil` and `replacedServers` |
 /// | `POST backups[?newRepository=true]` | `repository`, `backup` and `uploadedBytes` |
 /// | `POST backups/verify` | `repository` and `verification` |
+/// | `POST backups/promote` | `repository`, `server` and `replaced` |
 /// | `POST backups/delete?id=ID` | `repository` |
 pub(crate) async fn serve(backups: Option<Arc<Backups>>, info: &RequestInfo) -> Result<Value, ApiError> {
     let request = match (info.verb.as_str(), info.path.as_str()) {
@@ -362,6 +406,7 @@ pub(crate) async fn serve(backups: Option<Arc<Backups>>, info: &RequestInfo) -> 
             Request::Create { allows_new_repository: info.query("newRepository") == Some("true") }
         }
         ("post", "/transfers/backups/verify") => Request::Verify,
+        ("post", "/transfers/backups/promote") => Request::Promote,
         ("post", "/transfers/backups/delete") => Request::Delete(info.query("id").unwrap_or_default().to_owned()),
         _ => return Err(ApiError::no_such_path()),
     };
@@ -374,6 +419,10 @@ pub(crate) async fn serve(backups: Option<Arc<Backups>>, info: &RequestInfo) -> 
         response
     });
     task.await.map_err(ApiError::internal)?.map_err(|error| ApiError::unavailable(format!("{error:#}")))
+}
+
+fn repository_error(error: anyhow::Error) -> backup::Error {
+    backup::Error::Repository(format!("{error:#}"))
 }
 
 fn describe_absence(repository: &Repository, last_backup: &str) -> String {

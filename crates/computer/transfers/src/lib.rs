@@ -26,7 +26,7 @@ mod volume_copier;
 
 pub use attachments::NodeDisks;
 
-use crate::backups::{BackupConfig, Backups};
+use crate::backups::{BackupConfig, Backups, ReplacementGuard};
 use api::Cluster;
 use api::account::{ROOT, account_of};
 use apimachinery::definition::GroupResource;
@@ -174,6 +174,11 @@ impl Transfers {
         if let Some(backups) = &self.backups {
             backups.start_schedule(tasks);
         }
+    }
+
+    /// Returns the guard of the actions that a replaced server must not take.
+    pub fn replacement_guard(&self) -> ReplacementGuard {
+        self.backups.as_ref().map(|backups| backups.replacement_guard()).unwrap_or_default()
     }
 
     async fn fork(

@@ -118,6 +118,12 @@ impl Transfers {
         self.repository.as_ref().ok_or_else(|| ApiError::new(403, "Forbidden", message))
     }
 
+    /// The ID of this server in its repository.
+    async fn server_id(&self) -> Result<String, ApiError> {
+        let backups = self.backups.as_ref().ok_or_else(|| ApiError::internal("the server has no repository"))?;
+        backups.server_id().await.map_err(ApiError::internal)
+    }
+
     /// Lists the backups of the selected cluster, newest first. Without a name, lists the newest one of each cluster.
     pub(super) async fn cluster_backups(
         &self,
@@ -128,7 +134,7 @@ impl Transfers {
     }
 
     async fn list_backups(&self, requester: Requester) -> Result<Arc<[BackupInfo]>, ApiError> {
-        let listed = self.restores.catalog.backups(self.require_repository()?).await;
+        let listed = self.restores.catalog.backups(self.require_repository()?, &self.server_id().await?).await;
         let listed = listed.map_err(|error| requester.repository_error(&error))?;
         if listed.is_empty()
             && let Some(backups) = &self.backups

@@ -7,6 +7,7 @@
 //! - A claim gets at most one VM. A request whose outcome is unknown is never repeated.
 //! - A list can be stale, so one that lacks a VM proves nothing until it has done so for minutes.
 //! - The *sweep* deletes the VMs that have this server's ID and no record.
+//! - A restored server has the ID of the original, so a server that has been replaced creates and deletes nothing.
 
 pub mod conformance;
 pub mod costs;

@@ -233,6 +233,7 @@ impl CloudNodes {
     pub(crate) async fn destroy(&self, id: &MachineId) -> Result<(), BoxError> {
         let _lock = self.machine_locks.lock(id.0.clone()).await;
         let Some(machine) = self.ledger.load().await?.machines.get(&id.0).cloned() else { return Ok(()) };
+        self.environment.check_not_replaced().await?;
         let revoked = self.environment.revoke_disks(id).await;
         let now = ledger::now();
         // After a long stop of the server, or a restore, only a list shows whether the VM has been billed since.

@@ -63,17 +63,19 @@ impl CloudNodes {
         self.deletions.lock().retain(|vm| own_vms.contains(&vm) || has_record(vm));
         adopted?;
         self.record_sightings(&ledger, &current, &vms, listed_at);
-        if is_leader {
-            for Vm { id, machine, .. } in current.strays(&vms) {
-                if !self.needs_deletion_request(id) {
-                    continue;
-                }
-                match self.delete_vm(id).await {
-                    Ok(()) => tracing::warn!(vm = id, machine, "deleting a cloud VM that has no claim"),
-                    Err(error) => {
-                        tracing::warn!(vm = id, machine, %error, "cannot delete a cloud VM that has no claim")
-                    }
-                }
+        if !is_leader {
+            return Ok(());
+        }
+        let mut strays = Vec::from_iter(current.strays(&vms));
+        strays.retain(|vm| self.needs_deletion_request(&vm.id));
+        if !strays.is_empty() {
+            // A successor is recorded before it creates a VM, so this check must follow the list.
+            self.environment.confirm_not_replaced().await?;
+        }
+        for Vm { id, machine, .. } in strays {
+            match self.delete_vm(id).await {
+                Ok(()) => tracing::warn!(vm = id, machine, "deleting a cloud VM that has no claim"),
+                Err(error) => tracing::warn!(vm = id, machine, %error, "cannot delete a cloud VM that has no claim"),
             }
         }
         Ok(())

@@ -8,6 +8,7 @@
 //! expired/ID                Hides a backup, whose objects are deleted after a grace period
 //! damaged/PACK              Makes the next backup upload the chunks of this pack again
 //! locks/OPERATION.RANDOM    Keeps the deletion of packs apart from running backups
+//! servers/                  Which server has replaced which. The module `lineage` describes them
 //! moments/, changes/        The objects of a continuous backup. The module `timeline` describes them
 //! ```
 //!
@@ -24,24 +25,30 @@ mod chunk_table;
 mod failure;
 mod follower;
 mod index;
+mod lineage;
 mod location;
 mod lock;
 mod manifest;
 mod objects;
 mod pack;
+mod plan;
 mod prune;
 mod read;
 mod retention;
+#[cfg(test)]
+mod tests;
 mod timeline;
 mod upload;
 mod verify;
 
 pub use bucket::BucketSettings;
 pub use follower::{Follower, LastMoment, Progress, RoundError, UploadError};
+pub use lineage::Predecessor;
 pub use location::{Location, S3Options};
 pub use manifest::{
     BackupInfo, ClusterInfo, Listing, Space, UnreadableBackup, exact_time_of, new_server_id, server_of,
 };
+pub use plan::RestorePlan;
 pub use prune::Pruned;
 pub use read::BackupReader;
 pub use retention::Retention;
@@ -60,7 +67,7 @@ use std::sync::Arc;
 use store::Entry;
 use vault::Key;
 
-/// Stands for the ID of the newest backup that can be read.
+/// Stands for the ID of the newest backup that can be read, apart from those that a server took after its replacement.
 pub const LATEST: &str = "latest";
 
 /// A backup repository, and the keys for it. Clones share the same state.
@@ -162,12 +169,81 @@ impl Repository {
         Ok(readable.map(|moment| moment.id.clone()).collect())
     }
 
-    /// Returns the ID of the last moment that has no write after `time`.
+    /// Returns the ID of the last moment that has no write after `time`, of the current server or a predecessor.
+    ///
+    /// # Errors
+    /// [`Error::NoSuchMoment`], if the repository has unrelated servers, or if the storage fails.
+    pub async fn moment_at(&self, time: jiff::Timestamp) -> Result<String> {
+        self.run(move |session| plan::moment_at(session, time)).await
+    }
+
+    /// Returns what a restore of the server gives now.
+    ///
+    /// # Errors
+    /// If nothing can be restored, the repository has unrelated servers, or the storage fails.
+    #[doc(hidden)]
+    pub async fn plan_restore(&self) -> Result<RestorePlan> {
+        self.run(plan::newest).await
+    }
+
+    /// Lists the backups from which `server` restores its clusters, oldest first.
+    ///
+    /// # Errors
+    /// As for [`Self::list`].
+    #[doc(hidden)]
+    pub async fn own_backups(&self, server: &str) -> Result<Vec<BackupInfo>> {
+        let server = server.to_owned();
+        let list = move |session: &Session| {
+            let all = session.backups()?;
+            let ancestry = session.own_ancestry(&server, &all)?;
+            let mut backups = session.listing_of(&all)?.backups;
+            backups.retain(|info| ancestry.contains(info.server(), info.created_at));
+            Ok(backups)
+        };
+        self.run(list).await
+    }
+
+    /// Like [`Self::moment_at`], among the moments from which `server` restores its clusters.
     ///
     /// # Errors
     /// [`Error::NoSuchMoment`], or if the storage fails.
-    pub async fn moment_at(&self, time: jiff::Timestamp) -> Result<String> {
-        self.run(move |session| session.moment_at(time)).await
+    #[doc(hidden)]
+    pub async fn own_moment_at(&self, server: &str, time: jiff::Timestamp) -> Result<String> {
+        let server = server.to_owned();
+        let find = move |session: &Session| {
+            let history = session.history()?;
+            session.moment_at(&history, &session.own_ancestry(&server, &history.backups)?, time)
+        };
+        self.run(find).await
+    }
+
+    /// Returns the server that has replaced `server`. The first call with a `predecessor` makes `server` the current one.
+    ///
+    /// # Errors
+    /// If the storage fails.
+    #[doc(hidden)]
+    pub async fn check_lineage(&self, server: &str, predecessor: Option<Predecessor>) -> Result<Option<String>> {
+        let server = server.to_owned();
+        self.run(move |session| session.check_lineage(&server, predecessor)).await
+    }
+
+    /// Makes a replaced server the current one again, and returns the server that it replaces.
+    ///
+    /// # Errors
+    /// If the storage fails.
+    #[doc(hidden)]
+    pub async fn promote(&self, server: &str) -> Result<Option<String>> {
+        let server = server.to_owned();
+        self.run(move |session| session.promote(&server)).await
+    }
+
+    /// Lists the servers that another one has replaced.
+    ///
+    /// # Errors
+    /// If the storage fails.
+    #[doc(hidden)]
+    pub async fn replaced_servers(&self) -> Result<BTreeSet<String>> {
+        self.run(|session| Ok(session.lineages()?.replaced())).await
     }
 
     /// Returns the ID of the checkpoint from which a moment is replayed, and the number of the moments in between.

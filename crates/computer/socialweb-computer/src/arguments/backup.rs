@@ -149,6 +149,8 @@ pub(crate) enum BackupCommand {
     Verify(RepositoryFlags),
     /// Show how much of the repository each account uses
     Usage,
+    /// Use this server again after a restored one has replaced it. The other one then stops its backups and its renting
+    Promote,
     /// Delete a backup from the repository. Its space is freed by the first backup after a day
     Delete {
         /// The ID of a backup or a timeline, as `admin backup list` shows it
@@ -161,7 +163,7 @@ pub(crate) struct RestoreOptions {
     /// The file that `admin backup` wrote
     #[arg(required_unless_present = "from", conflicts_with = "from")]
     pub(crate) file: Option<PathBuf>,
-    /// The backup or the moment in the repository to restore, or `latest` [default: the newest, unless its server had lost files]
+    /// The backup or the moment in the repository to restore, or `latest` [default: the current server's newest, if it is complete]
     #[arg(long, value_name = "ID", conflicts_with = "file", help_heading = "Restore")]
     pub(crate) backup: Option<String>,
     /// Restore the last moment of the continuous backup before this time: 2026-03-01T14:30:00Z, or '10m ago'

@@ -13,7 +13,7 @@ use crate::paths::{Paths, private_directory};
 use anyhow::{Context, Result, bail, ensure};
 use backup::Disk;
 use backup::archive::{Kind, Reader, RecordSource};
-use backup::repository::{BackupInfo, Delay, LATEST, MomentInfo, Repository};
+use backup::repository::{BackupInfo, Delay, LATEST, MomentInfo, Repository, RestorePlan};
 use backup::server::{Omission, Report, Summary};
 use serde_json::json;
 use server::encryption;
@@ -30,7 +30,8 @@ const INCOMPLETE_EXIT_CODE: u8 = 3;
 const DRILL_NOTE: &str = "\nthis is a drill copy, which cannot replace the original; it runs the tenants' Pods and calls \
                           their webhooks";
 /// The store keys that `--drill` skips. With them, a copy could act as the original toward other servers.
-const OUTWARD_IDENTITY: [&str; 11] = [
+const OUTWARD_IDENTITY: [&str; 12] = [
+    "lineage/",
     "cloud/ledger",
     "vault/cloud/",
     "vault/certificates/",
@@ -45,10 +46,9 @@ const OUTWARD_IDENTITY: [&str; 11] = [
 ];
 
 /// The role of a restored server.
-#[derive(Clone, Copy)]
 enum Purpose {
-    /// It takes the original's place.
-    Replacement,
+    /// It takes the place of the `server` whose backup of `created_at` it has. A backup in a file has that ID in its store.
+    Replacement { server: Option<String>, created_at: jiff::Timestamp },
     /// It runs beside the original.
     Drill,
 }
@@ -88,8 +88,9 @@ fn warn_of(omissions: &[Omission]) {
 struct OpenBackup {
     records: Box<dyn RecordSource + Send>,
     created_at: jiff::Timestamp,
-    /// The ID, if the backup is in a repository.
+    /// The IDs of the backup and of its server, if it is in a repository.
     id: Option<String>,
+    server: Option<String>,
     /// Present if it is a moment of a continuous backup.
     moment: Option<MomentInfo>,
     /// The files that `--skip-damaged` leaves out.
@@ -112,65 +113,57 @@ fn open_file(path: &Path, key_file: Option<&Path>) -> Result<OpenBackup> {
         records: Box::new(reader),
         created_at: header.created_at,
         id: None,
+        server: None,
         moment: None,
         skipped_files: Vec::new(),
     })
 }
 
 async fn open_in_repository(repository: &Repository, options: &RestoreOptions) -> Result<OpenBackup> {
-    let listing = repository.list().await?;
-    let timelines = repository.timelines().await?;
-    let lost_timelines = repository.lost_timelines().await?;
-    repository::warn_of_unreadable(&lost_timelines);
-    let is_empty = listing.backups.is_empty() && listing.unreadable.is_empty() && timelines.is_empty();
-    ensure!(!is_empty, "the repository has no backups; check that --from is the same as the server's --backup-to");
-    // IDs sort by time.
-    let newest_backup = listing.backups.last().map(|newest| newest.id.as_str());
-    let newest_moment = timelines.last().map(|timeline| timeline.last_moment.as_str());
-    let newest = newest_backup.max(newest_moment).unwrap_or(LATEST);
-    repository::warn_of_lost_moments(&timelines);
-    let is_default = options.backup.is_none() && options.at.is_none();
-    if is_default && let Some(lost) = lost_timelines.last() {
-        ensure!(
-            lost.id.as_str() < newest,
-            "the newest moment, {}, cannot be restored. Recover the missing objects, or pass `--backup {newest}` to \
-             restore that older state",
-            lost.id
-        );
-    }
+    let mut default_plan = None;
     let id = match (options.at, options.backup.as_deref()) {
-        (Some(time), _) => &repository.moment_at(time).await?,
-        (None, None | Some(LATEST)) => {
-            let newer: Vec<_> = listing.unreadable.into_iter().filter(|backup| backup.id.as_str() > newest).collect();
-            repository::warn_of_unreadable(&newer);
-            newest
+        (Some(time), _) => repository.moment_at(time).await?,
+        (None, None) => {
+            let plan = default_plan.insert(repository.plan_restore().await?);
+            if let Some(reason) = &plan.outdated_because {
+                bail!("{reason}. Correct that, or pass `--backup {}` to restore that older state", plan.id);
+            }
+            plan.id.clone()
         }
-        (None, Some(id)) => id,
+        (None, Some(LATEST)) => {
+            let plan = repository.plan_restore().await?;
+            if let Some(reason) = plan.outdated_because {
+                eprintln!("warning: {}", crate::remote::printable(&reason));
+            }
+            plan.id
+        }
+        (None, Some(id)) => id.to_owned(),
     };
     let mut skipped_files = Vec::new();
     if options.skip_damaged {
-        let reader = repository.read(id, |_| true).await?;
+        let reader = repository.read(&id, |_| true).await?;
         skipped_files = runtime::spawn_blocking(move || reader.damaged_files()).await??;
     }
     let skipped = skipped_files.clone();
-    let reader = repository.read(id, move |path| !skipped.iter().any(|file| file == path)).await?;
+    let reader = repository.read(&id, move |path| !skipped.iter().any(|file| file == path)).await?;
     let BackupInfo { id, created_at, moment, .. } = reader.info().clone();
-    if is_default && !options.verify_only {
-        require_no_lost_files(reader.info(), &listing.backups, newest_moment)?;
+    let server = Some(reader.info().server().to_owned());
+    if let Some(plan) = &default_plan
+        && !options.verify_only
+    {
+        require_complete(reader.info(), plan)?;
     }
-    Ok(OpenBackup { records: Box::new(reader), created_at, id: Some(id), moment, skipped_files })
+    Ok(OpenBackup { records: Box::new(reader), created_at, id: Some(id), server, moment, skipped_files })
 }
 
-/// Leaves the choice between the newest data and all files to the operator. `backups` has the oldest first.
-fn require_no_lost_files(newest: &BackupInfo, backups: &[BackupInfo], newest_moment: Option<&str>) -> Result<()> {
-    let Some(first_omission) = newest.omissions.iter().find(|omission| omission.is_missing_on_host()) else {
-        return Ok(());
-    };
-    let mut alternative = match backups.iter().rfind(|backup| backup.omissions.is_empty()) {
-        Some(complete) => format!("Pass `--backup {}` for the newest complete one", complete.id),
+/// Leaves the choice between the newest data and all files to the operator.
+fn require_complete(newest: &BackupInfo, plan: &RestorePlan) -> Result<()> {
+    let Some(first_omission) = newest.omissions.first() else { return Ok(()) };
+    let mut alternative = match &plan.complete_backup {
+        Some(complete) => format!("Pass `--backup {complete}` for the newest complete one"),
         None => "No backup is complete. Choose one from `admin backup list` with --backup".to_owned(),
     };
-    if let Some(moment) = newest_moment.filter(|moment| *moment != newest.id) {
+    if let Some(moment) = plan.last_moment.as_ref().filter(|moment| **moment != newest.id) {
         alternative = format!("{alternative}, or `--backup {moment}` for the last moment");
     }
     bail!(
@@ -204,10 +197,10 @@ pub(crate) async fn restore(paths: &Paths, output: Format, options: RestoreOptio
         (None, Some(file)) => (open_file(file, key_file)?, format!("cannot restore {}", file.display())),
         (None, None) => bail!("pass a file, or a repository with --from"),
     };
-    let OpenBackup { mut records, created_at, id, moment, skipped_files } = backup;
+    let OpenBackup { mut records, created_at, id, server, moment, skipped_files } = backup;
     let key_file = key_file.context("pass the key file with --encryption-key-file")?;
     let state_dir = if options.verify_only { None } else { Some(paths.state()?) };
-    let purpose = if options.drill { Purpose::Drill } else { Purpose::Replacement };
+    let purpose = if options.drill { Purpose::Drill } else { Purpose::Replacement { server, created_at } };
     let status = StatusLine::start(if options.verify_only { "verifying the backup" } else { "restoring the backup" });
     let report = match &state_dir {
         None => runtime::spawn_blocking(move || Ok(backup::server::inspect_from(&mut *records)?)).await?,
@@ -251,8 +244,9 @@ pub(crate) async fn restore(paths: &Paths, output: Format, options: RestoreOptio
             ),
         }
     })?;
-    // Scripts rely on the exit code 0 for other omissions, such as that of a busy volume.
-    if options.verify_only && omissions.iter().any(Omission::is_missing_on_host) {
+    // For a backup that they name, scripts rely on the exit code 0 after other omissions, such as that of a busy volume.
+    let is_named = options.file.is_some() || options.backup.is_some() || options.at.is_some();
+    if options.verify_only && omissions.iter().any(|omission| !is_named || omission.is_missing_on_host()) {
         return Ok(INCOMPLETE_EXIT_CODE.into());
     }
     Ok(ExitCode::SUCCESS)
@@ -309,15 +303,20 @@ async fn extract(
     let store = encryption::open_store(directory, Some(key_file)).await?;
     let disk = Disk { state_dir: directory.to_owned(), min_free_bytes: 0, shutdown };
     let skipped_prefixes: &[&str] = match purpose {
-        Purpose::Replacement => &[],
+        Purpose::Replacement { .. } => &[],
         Purpose::Drill => {
             server::backups::mark_as_drill(&*store).await?;
             &OUTWARD_IDENTITY
         }
     };
-    // The closure owns the store, which is therefore closed before its directory is moved.
-    Ok(runtime::spawn_blocking(move || backup::server::restore_from(&mut *records, &*store, &disk, skipped_prefixes))
-        .await??)
+    // All handles of the store are dropped here, so it is closed before its directory is moved.
+    let target = store.clone();
+    let restore = move || backup::server::restore_from(&mut *records, &*target, &disk, skipped_prefixes);
+    let report = runtime::spawn_blocking(restore).await??;
+    if let Purpose::Replacement { server, created_at } = purpose {
+        server::backups::record_predecessor(&*store, server, created_at).await?;
+    }
+    Ok(report)
 }
 
 /// Moves the store last, so that an interrupted move does not leave a server without its volumes.

@@ -212,19 +212,20 @@ impl<'a> Leader<'a> {
 
     async fn open(&self, mut damaged: BTreeSet<String>) -> Result<Follower> {
         let Self { backups, continuous } = self;
-        backups.require_used_repository().await?;
+        backups.succession.require_current().await?;
         let status = backups.status().await?;
         damaged.extend(status.damaged);
-        match continuous.repository.continue_timeline(backups.source.clone(), &status.server, damaged).await {
+        let continued = continuous.repository.continue_timeline(backups.source.clone(), &status.server, damaged);
+        match backups.write(continued).await {
             Ok(Some(follower)) => return Ok(follower),
             Ok(None) => {}
             Err(error @ backup::Error::DamagedBackup(_)) => tracing::error!(%error, "cannot continue the timeline"),
             Err(error) => return Err(error.into()),
         }
         let _lock = backups.operation_lock.lock().await;
-        backups.require_used_repository().await?;
         tracing::info!("starting a timeline of the continuous backup");
-        let follower = continuous.repository.start_timeline(backups.source.clone(), &status.server).await;
+        let follower =
+            backups.write(continuous.repository.start_timeline(backups.source.clone(), &status.server)).await;
         follower.context("cannot take the first checkpoint")
     }
 
@@ -233,6 +234,9 @@ impl<'a> Leader<'a> {
         let Self { backups, continuous } = self;
         let mut is_first = true;
         loop {
+            if let Ok(Some(successor)) = backups.succession.successor().await {
+                return anyhow::anyhow!(super::succession::describe_replacement(&successor));
+            }
             let round_started = Instant::now();
             // The time precedes the requests, so a round that started after a request has seen it.
             let captured_at = Timestamp::now();

@@ -39,7 +39,7 @@ impl Transfers {
         let server = backups.status().await?.server;
         let create = || {
             let source = backups.source.clone().temporary(logical_cluster);
-            backups.in_used_repository(backups.target.repository.create(source, &server))
+            backups.write(backups.target.repository.create(source, &server))
         };
         // The cluster is stopped, so this waits only briefly for a pruning, which may be the cause of a failure.
         let info = match create().await {

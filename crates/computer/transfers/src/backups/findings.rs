@@ -1,6 +1,7 @@
 //! The findings of `doctor` about the backups.
 
 use super::status::{Operation, Status};
+use super::succession::{REPLACED_FIX, describe_replacement};
 use super::{ABSENCE_FIX, Report, Target, describe_absence};
 use backup::repository::{Delay, Repository};
 use jiff::{SignedDuration, Timestamp};
@@ -46,6 +47,10 @@ pub(super) async fn of_target(target: &Target, status: anyhow::Result<Status>) -
     let reminder = format!("no backup can be restored without the key file {key_file}; keep a copy off this host");
     findings.push(Finding::ok(CHECK, reminder));
     findings
+}
+
+pub(super) fn of_replacement(successor: &str) -> Finding {
+    Finding::error(CHECK, describe_replacement(successor), REPLACED_FIX)
 }
 
 /// `report` is that of the leader, if one has responded.

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 /// The minimum time between two listings of the repository, which limits the requests that accounts can cause.
 const LISTING_INTERVAL: Duration = Duration::from_millis(500);
 
-/// All backups, oldest first.
+/// The backups of this server and its predecessors, oldest first.
 type Listing = Result<Arc<[BackupInfo]>, Arc<backup::Error>>;
 
 /// Lists the repository for concurrent requests.
@@ -26,7 +26,7 @@ pub(super) struct Catalog {
 
 impl Catalog {
     /// Returns a listing that started after this call did. The callers that wait at the same time share one.
-    pub(super) async fn backups(&self, repository: &Repository) -> Listing {
+    pub(super) async fn backups(&self, repository: &Repository, server: &str) -> Listing {
         let requested_at = Instant::now();
         let mut last = self.last.lock().await;
         if let Some((started_at, listing)) = &*last {
@@ -36,7 +36,7 @@ impl Catalog {
             tokio::time::sleep_until(*started_at + LISTING_INTERVAL).await;
         }
         let started_at = Instant::now();
-        let listing = repository.list().await.map(|listing| listing.backups.into()).map_err(Arc::new);
+        let listing = repository.own_backups(server).await.map(Arc::from).map_err(Arc::new);
         last.insert((started_at, listing)).1.clone()
     }
 }

@@ -151,6 +151,7 @@ impl Transfers {
         wanted: Wanted<'_>,
     ) -> Result<Option<BackupInfo>, ApiError> {
         let repository = self.require_repository()?;
+        let server = self.server_id().await?;
         let lookups = &self.restores.lookups;
         let mut _permit = None;
         if requester == Requester::Owner {
@@ -162,7 +163,7 @@ impl Transfers {
         let read = async {
             let id = match wanted {
                 Wanted::Id(id) => id.to_owned(),
-                Wanted::At(time) => repository.moment_at(time).await?,
+                Wanted::At(time) => repository.own_moment_at(&server, time).await?,
             };
             Ok(repository.read(&id, |_| false).await?.info().clone())
         };

@@ -45,6 +45,7 @@ impl CloudNodes {
         if permission == Permission::Denied {
             return Err(Declined(NOT_ALLOWED.to_owned()));
         }
+        self.environment.check_not_replaced().await.map_err(|error| Declined(error.to_string()))?;
         if !self.environment.is_reachable() {
             return Err(Declined(NO_RELAY.to_owned()));
         }

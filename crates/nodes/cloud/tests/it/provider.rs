@@ -270,6 +270,23 @@ async fn stale_and_failed_lists_lose_no_node_and_delete_no_vm() {
 }
 
 #[tokio::test]
+async fn a_replaced_server_creates_and_deletes_no_vm_until_it_is_promoted() {
+    let setup = Setup::new(Driver::Hetzner).await;
+    let running = setup.start().await;
+    running.provision(&request("own")).await.unwrap();
+    *setup.server.is_replaced.lock() = true;
+    let of_successor = setup.simulator.add_vm(&setup.server_id, "successor");
+    let declined = running.provision(&request("new")).await;
+    assert!(matches!(&declined, Err(ProvisionError::Declined(reason)) if reason == "it is replaced"), "{declined:?}");
+    assert_eq!(running.nodes.release(&request("own").id).await, Err("it is replaced".to_owned()));
+    setup.wait_for_lists(3).await;
+    setup.wait_for_vms(&[of_successor - 1, of_successor]).await;
+
+    *setup.server.is_replaced.lock() = false;
+    setup.wait_for_vms(&[of_successor - 1]).await;
+}
+
+#[tokio::test]
 async fn the_sweep_deletes_only_this_servers_vms_without_a_claim() {
     for driver in DRIVERS {
         let setup = Setup::new(driver).await;

@@ -135,6 +135,7 @@ impl Running {
 pub(crate) struct Server {
     pub(crate) unclaimed: Mutex<BTreeSet<MachineId>>,
     pub(crate) is_denied: Mutex<bool>,
+    pub(crate) is_replaced: Mutex<bool>,
 }
 
 #[async_trait]
@@ -153,6 +154,10 @@ impl Environment for Server {
 
     async fn confirm_lease(&self) -> Result<(), BoxError> {
         Ok(())
+    }
+
+    async fn check_not_replaced(&self) -> Result<(), BoxError> {
+        if *self.is_replaced.lock() { Err("it is replaced".into()) } else { Ok(()) }
     }
 
     fn owns(&self, _: &str) -> bool {

@@ -1,8 +1,19 @@
 //! Follows the changes of a running server, and adds them to a [timeline](super::timeline).
 //!
-//! Each round reads the changes of the store, and starts a task for each [`Directory`] that may have changed. The round's
-//! moment has the results of the tasks that finish in time. The others are listed as delays and join a later moment, so a
-//! large upload of one cluster does not hold up the moments of the others.
+//! | Term | Meaning |
+//! | --- | --- |
+//! | round | One call of [`Follower::advance`]. It writes at most one moment, and none if nothing has changed |
+//! | directory | The files of one kind and owner, such as a cluster's volumes. At most one task reads and uploads them |
+//! | draft | The moment that a round is writing. It has the store's changes, and those of the tasks that finish in time |
+//! | delay | A path that a moment has in an earlier state, because its task is still running or has failed |
+//! | sweep | A round that checks all directories. The others check only the volumes that can have changed |
+//!
+//! # Invariants
+//!
+//! - A moment has every write that was acknowledged before its round started, except in its delays. A large upload of
+//!   one cluster therefore does not hold up the moments of the others.
+//! - A file enters a moment only with its content at one instant. Otherwise it keeps its content of the last moment.
+//! - Changes are taken from the store only once. If a round fails after that, the follower must be replaced.
 
 mod directory;
 mod file;

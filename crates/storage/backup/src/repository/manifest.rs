@@ -158,13 +158,25 @@ impl Session {
     }
 
     pub(super) fn list(&self) -> Result<Listing> {
+        self.listing_of(&self.backups()?)
+    }
+
+    /// Lists the readable backups, without those that a server took after its replacement.
+    pub(super) fn current_backups(&self) -> Result<Vec<BackupInfo>> {
+        let mut backups = self.list()?.backups;
+        let lineages = self.lineages()?;
+        backups.retain(|info| lineages.is_in_current_ancestry(info.server(), info.created_at));
+        Ok(backups)
+    }
+
+    pub(super) fn listing_of(&self, backups: &[Backup]) -> Result<Listing> {
         let mut listing = Listing::default();
-        for backup in self.backups()?.into_iter().filter(|backup| backup.expired_at.is_none()) {
-            match self.read_manifest(&backup) {
+        for backup in backups.iter().filter(|backup| backup.expired_at.is_none()) {
+            match self.read_manifest(backup) {
                 Ok(info) if info.moment.is_some() => {}
                 Ok(info) => listing.backups.push(info),
                 Err(error @ (Error::MissingKey(_) | Error::DamagedBackup(_))) => {
-                    listing.unreadable.push(UnreadableBackup { id: backup.id, reason: error.to_string() });
+                    listing.unreadable.push(UnreadableBackup { id: backup.id.clone(), reason: error.to_string() });
                 }
                 Err(error) => return Err(error),
             }
@@ -175,7 +187,7 @@ impl Session {
     /// Reads the manifest of a backup or a checkpoint that has not expired.
     pub(super) fn find(&self, id: &str) -> Result<BackupInfo> {
         if id == LATEST
-            && let Some(newest) = self.list()?.backups.pop()
+            && let Some(newest) = self.current_backups()?.pop()
         {
             return Ok(newest);
         }

@@ -46,7 +46,7 @@ pub(super) fn expire(session: &Session, id: &str) -> Result<()> {
     if !session.backups()?.iter().any(|backup| backup.id == id && backup.expired_at.is_none()) {
         return Err(Error::NoSuchBackup(id.escape_debug().to_string()));
     }
-    if newest_complete(&session.list()?.backups, Timestamp::now()).is_some_and(|info| info.id == id) {
+    if newest_complete(&session.current_backups()?, Timestamp::now()).is_some_and(|info| info.id == id) {
         return Err(Error::Repository(format!("{id} is the newest complete backup; take another one first")));
     }
     mark_expired(session, &[id.to_owned()])

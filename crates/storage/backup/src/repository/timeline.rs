@@ -13,6 +13,13 @@
 //! the server's. The first checkpoint is read from the host, as any backup is. Each later one has the ID and exactly the
 //! content of a moment. A release without continuous backups therefore takes a checkpoint for the backup of another
 //! server and keeps its chunks, and it ignores the two directories.
+//!
+//! # Invariants
+//!
+//! - A moment is written after all packs and parts that it names, and after its predecessor. No object is changed.
+//! - A moment can be restored if an unbroken chain of moments leads to it from a checkpoint that has not expired.
+//! - One server writes a timeline, with one key. Its IDs ascend, even if the host's clock does not.
+//! - A moment or a pack is deleted only when no checkpoint that is live, or within its grace period, leads to it.
 
 pub(super) mod change;
 pub(super) mod checkpoint;
@@ -23,6 +30,7 @@ pub(super) mod replay;
 pub(super) mod verify;
 
 use super::catalog::Paths;
+use super::lineage::Ancestry;
 use super::manifest::{Backup, ClusterInfo, exact_time_of, server_of};
 use super::{KEY_ID_LENGTH, Session, is_hex};
 use crate::{Error, Result};
@@ -32,6 +40,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) const MOMENTS: &str = "moments";
 pub(super) const CHANGES: &str = "changes";
+pub(super) const NO_MOMENTS: &str = "the repository has no continuous backup";
 /// The server may have had changes between two timelines, so the last moment of one stands for only this long.
 const MAX_TIME_AFTER_END: SignedDuration = SignedDuration::from_mins(10);
 
@@ -188,6 +197,25 @@ fn roots(moments: &BTreeMap<String, Moment>, checkpoints: &BTreeSet<&str>) -> BT
     roots
 }
 
+/// Returns the moments in `ancestry`, oldest first, without those of the servers that had been replaced by `time`.
+fn candidates<'a>(history: &'a History, ancestry: &Ancestry, time: Timestamp) -> Result<Vec<&'a Moment>> {
+    let mut moments: Vec<&Moment> = history.moments.values().collect();
+    moments.retain(|moment| ancestry.contains(&moment.server, moment.time));
+    for (index, span) in ancestry.spans.iter().enumerate() {
+        if moments.iter().any(|moment| moment.server == span.server && moment.time <= time) {
+            moments.retain(|moment| ancestry.spans[..=index].iter().any(|span| span.server == moment.server));
+            break;
+        }
+        if let Some(restored_at) = span.restored_at
+            && restored_at <= time
+        {
+            let reason = format!("the server was restored at {restored_at:.0}, and has no moment before {time:.0}");
+            return Err(Error::NoSuchMoment(reason));
+        }
+    }
+    Ok(moments)
+}
+
 impl Session {
     /// The moments are listed first, so that the listing of the backups has their checkpoints.
     pub(super) fn history(&self) -> Result<History> {
@@ -240,22 +268,23 @@ impl Session {
         Ok(timelines)
     }
 
-    /// Returns the ID of the last moment that has no write after `time`.
-    pub(super) fn moment_at(&self, time: Timestamp) -> Result<String> {
-        let history = self.history()?;
-        let mut readable = history.moments.values().filter(|moment| self.key(&moment.key_id).is_ok());
+    /// Returns the ID of the last moment in `ancestry` that has no write after `time`.
+    pub(super) fn moment_at(&self, history: &History, ancestry: &Ancestry, time: Timestamp) -> Result<String> {
+        let moments = candidates(history, ancestry, time)?;
+        let mut readable = moments.iter().filter(|moment| self.key(&moment.key_id).is_ok());
         let first = readable.clone().find(|moment| history.roots.contains_key(&moment.id));
         let Some(first) = first else {
-            return Err(Error::NoSuchMoment("the repository has no continuous backup".to_owned()));
+            moments.last().map(|moment| self.key(&moment.key_id)).transpose()?;
+            return Err(Error::NoSuchMoment(NO_MOMENTS.to_owned()));
         };
         match readable.rfind(|moment| moment.time <= time) {
             Some(moment) if history.roots.contains_key(&moment.id) => {
-                let mut up_to_time = history.moments.values().filter(|other| other.time <= time);
+                let mut up_to_time = moments.iter().filter(|other| other.time <= time);
                 if let Some(last) = up_to_time.rfind(|other| other.server == moment.server) {
                     // The server may have rotated its key since.
                     self.key(&last.key_id)?;
                 }
-                let mut later = history.moments.values().filter(|other| other.id > moment.id).peekable();
+                let mut later = moments.iter().filter(|other| other.id > moment.id).peekable();
                 let has_ended = later.peek().is_some() && later.all(|other| other.timeline() != moment.timeline());
                 if has_ended && time.duration_since(moment.time) > MAX_TIME_AFTER_END {
                     let reason =

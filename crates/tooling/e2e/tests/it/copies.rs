@@ -8,6 +8,7 @@ mod charges;
 pub(crate) mod continuous;
 mod extended;
 mod in_place;
+mod lineage;
 mod missing_files;
 mod notifications;
 mod repository;

@@ -12,6 +12,7 @@ use backup::repository::{BackupInfo, Listing, Repository, Timeline, UnreadableBa
 use http::Method;
 use jiff::Timestamp;
 use serde_json::{Value, from_value, json};
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 /// Opens the repository of `--from` for reading. Returns `None` without that flag.
@@ -36,6 +37,16 @@ pub(super) async fn run(paths: &Paths, output: Format, command: BackupCommand) -
         BackupCommand::List { moments, repository } => list(paths, output, &repository, moments).await,
         BackupCommand::Verify(flags) => verify(paths, output, &flags).await,
         BackupCommand::Usage => super::usage::run(paths, output).await,
+        BackupCommand::Promote => {
+            let response = call(paths, "promoting the server", Method::POST, "backups/promote", &[]).await?;
+            let text = || match response["replaced"].as_str() {
+                Some(other) => {
+                    format!("this server has replaced server {other}, and resumes its backups; stop the other one")
+                }
+                None => "this server resumes its backups".to_owned(),
+            };
+            output.print(&response, text).map(|()| ExitCode::SUCCESS)
+        }
         BackupCommand::Delete { id } => {
             call(paths, "deleting the backup", Method::POST, "backups/delete", &[("id", &id)]).await?;
             let text = || format!("deleted {id}; the first backup after a day frees its space");
@@ -86,6 +97,7 @@ async fn list(paths: &Paths, output: Format, flags: &RepositoryFlags, lists_mome
             json!({
                 "repository": repository.to_string(), "listing": repository.list().await?,
                 "timelines": repository.timelines().await?, "moments": moments,
+                "replacedServers": repository.replaced_servers().await?,
             })
         }
         None => {
@@ -96,21 +108,29 @@ async fn list(paths: &Paths, output: Format, flags: &RepositoryFlags, lists_mome
     let timelines = take_timelines(&mut response)?;
     let moments: Option<Vec<String>> = from_value(response["moments"].take())?;
     let complete_until: Option<Timestamp> = from_value(response["completeUntil"].take())?;
+    let replaced: BTreeSet<String> = from_value::<Option<_>>(response["replacedServers"].take())?.unwrap_or_default();
     let Listing { backups, unreadable, .. } = from_value(response["listing"].take())?;
     let (repository, server) = (response["repository"].as_str().unwrap_or_default(), response["server"].as_str());
     let described: Vec<Value> = backups.iter().map(describe).collect();
     let fields = json!({
         "repository": repository, "server": server, "backups": described, "unreadable": unreadable,
-        "timelines": timelines, "completeUntil": complete_until, "moments": moments,
+        "timelines": timelines, "completeUntil": complete_until, "moments": moments, "replacedServers": replaced,
     });
+    let note_of = |writer: &str| {
+        if replaced.contains(writer) {
+            return Some("of a replaced server");
+        }
+        server.is_some_and(|server| server != writer).then_some("of another server")
+    };
     output.print(&fields, || {
         let mut sections = Vec::new();
         if !backups.is_empty() {
-            let rows: Vec<_> = backups.iter().map(|info| row(info, server)).collect();
+            let rows: Vec<_> = backups.iter().map(|info| row(info, note_of(info.server()))).collect();
             sections.push(table(&["ID", "STARTED", "CLUSTERS", "VOLUMES", "FILES", "KEY", "NOTES"], &rows));
         }
         if !timelines.is_empty() {
-            let rows: Vec<_> = timelines.iter().map(|timeline| timeline_row(timeline, server)).collect();
+            let rows: Vec<_> =
+                timelines.iter().map(|timeline| timeline_row(timeline, note_of(&timeline.server))).collect();
             sections.push(table(&["TIMELINE", "FROM", "TO", "MOMENTS", "KEY", "NOTES"], &rows));
         }
         if sections.is_empty() {
@@ -137,24 +157,22 @@ pub(super) fn take_timelines(response: &mut Value) -> Result<Vec<Timeline>> {
     Ok(from_value::<Option<_>>(response["timelines"].take())?.unwrap_or_default())
 }
 
-fn timeline_row(timeline: &Timeline, server: Option<&str>) -> Vec<String> {
-    let is_foreign = server.is_some_and(|server| server != timeline.server);
+fn timeline_row(timeline: &Timeline, server_note: Option<&str>) -> Vec<String> {
     vec![
         timeline.id.clone(),
         format!("{:.3}", timeline.from),
         format!("{:.3}", timeline.to),
         timeline.moments.to_string(),
         timeline.key_id.clone(),
-        if is_foreign { "of another server" } else { "" }.to_owned(),
+        server_note.unwrap_or_default().to_owned(),
     ]
 }
 
-fn row(info: &BackupInfo, server: Option<&str>) -> Vec<String> {
-    let is_foreign = server.is_some_and(|server| server != server_of(&info.id));
+fn row(info: &BackupInfo, server_note: Option<&str>) -> Vec<String> {
     let notes = [
         (!info.omissions.is_empty()).then_some("incomplete"),
         info.is_temporary.then_some("undoes a restore"),
-        is_foreign.then_some("of another server"),
+        server_note,
     ];
     vec![
         info.id.clone(),
@@ -205,7 +223,7 @@ async fn verify(paths: &Paths, output: Format, flags: &RepositoryFlags) -> Resul
     Ok(if damaged.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-pub(super) fn warn_of_lost_moments(timelines: &[Timeline]) {
+fn warn_of_lost_moments(timelines: &[Timeline]) {
     for Timeline { id, to, lost_moments, .. } in timelines.iter().filter(|timeline| timeline.lost_moments > 0) {
         eprintln!(
             "warning: a moment of the timeline {id} is missing, so the {lost_moments} after {to:.0} cannot be restored"
@@ -213,7 +231,7 @@ pub(super) fn warn_of_lost_moments(timelines: &[Timeline]) {
     }
 }
 
-pub(super) fn warn_of_unreadable(backups: &[UnreadableBackup]) {
+fn warn_of_unreadable(backups: &[UnreadableBackup]) {
     for UnreadableBackup { id, reason, .. } in backups {
         eprintln!("warning: cannot read {id}: {}", printable(reason));
     }

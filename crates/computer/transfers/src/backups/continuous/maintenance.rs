@@ -67,14 +67,14 @@ async fn maintain(backups: &Backups, continuous: &Continuous, moment: &str, prun
     if later_moments > 0 && is_due {
         // After a failure, the next attempt waits for its interval.
         continuous.new_objects.fetch_sub(new_objects, Ordering::Relaxed);
-        backups.in_used_repository(repository.create_checkpoint(moment)).await?;
+        backups.write(repository.create_checkpoint(moment)).await?;
         tracing::info!(moment, "added a checkpoint to the continuous backup");
     }
     // A new timeline has nothing to prune.
     if age >= continuous.window / RUNS_PER_WINDOW {
         let status = backups.status().await?;
         let retention = backups.target.config.retention;
-        backups.in_used_repository(repository.prune_timelines(&status.server, retention, status.damaged)).await?;
+        backups.write(repository.prune_timelines(&status.server, retention, status.damaged)).await?;
     }
     // Expired checkpoints are deleted by the pruning after a scheduled backup, which may be rare or turned off.
     let interval = backups.target.config.interval;
@@ -83,7 +83,7 @@ async fn maintain(backups: &Backups, continuous: &Continuous, moment: &str, prun
         *pruned_at = Instant::now();
         let status = backups.status().await?;
         let prune = repository.prune(&status.server, backups.target.config.retention, status.damaged);
-        backups.in_used_repository(prune).await?;
+        backups.write(prune).await?;
     }
     drop(lock);
     deleted::forget_before(&*backups.store, now.checked_sub(continuous.window)?).await?;

@@ -1,21 +1,37 @@
 //! Finds the timelines that have left objects, but of which no moment can be restored. No listing of timelines shows them.
+//! All functions block.
 
 use super::expiry::readable_moment;
-use super::{CHANGES, Moment};
+use super::{CHANGES, History, Moment};
 use crate::Result;
 use crate::repository::Session;
 use crate::repository::manifest::{UnreadableBackup, server_of, time_of};
+use crate::repository::objects::Object;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Returns the last known moment of each lost timeline, oldest first. This function blocks.
+/// Returns the last known moment of each lost timeline, oldest first.
 pub(in crate::repository) fn find(session: &Session) -> Result<Vec<UnreadableBackup>> {
-    // The moment that a pack names precedes it, and so is in the later listing.
-    let changes = session.objects.wait(session.objects.list(CHANGES))?;
-    let history = session.history()?;
+    let changes = list_changes(session)?;
+    Ok(find_in(session, &changes, &session.history()?)?.into_iter().map(|(moment, _)| moment).collect())
+}
+
+/// This must precede the listing of the history, which then has the moment that each pack names.
+pub(in crate::repository) fn list_changes(session: &Session) -> Result<Vec<Object>> {
+    session.objects.wait(session.objects.list(CHANGES))
+}
+
+/// Like [`find`], and also returns the server of each timeline, if an object still names it.
+pub(in crate::repository) fn find_in(
+    session: &Session,
+    changes: &[Object],
+    history: &History,
+) -> Result<Vec<(UnreadableBackup, Option<String>)>> {
+    let mut servers: BTreeMap<&str, String> =
+        history.moments.values().map(|moment| (moment.timeline(), moment.server.clone())).collect();
     let restorable: BTreeSet<&str> = history.restorable().map(Moment::timeline).collect();
 
     let mut moment_ids: BTreeSet<&str> = history.moments.keys().map(String::as_str).collect();
-    for object in &changes {
+    for object in changes {
         let Some((id, suffix)) = object.name.split_once('.') else { continue };
         // A timeline uploads packs and parts before it has its first moment.
         let precedes_moment = suffix.starts_with("part") || history.backups.iter().any(|backup| backup.id == id);
@@ -27,9 +43,12 @@ pub(in crate::repository) fn find(session: &Session) -> Result<Vec<UnreadableBac
     for backup in history.backups.iter().filter(|backup| !restorable.contains(server_of(&backup.id))) {
         let is_live = backup.expired_at.is_none();
         *has_live_checkpoint.entry(server_of(&backup.id)).or_insert(false) |= is_live;
-        // Each checkpoint but the first has the ID of a moment.
-        if is_live && readable_moment(session, backup)?.is_some_and(|moment| moment.packs_since.is_some()) {
-            moment_ids.insert(&backup.id);
+        if is_live && let Some(moment) = readable_moment(session, backup)? {
+            // Each checkpoint but the first has the ID of a moment.
+            if moment.packs_since.is_some() {
+                moment_ids.insert(&backup.id);
+            }
+            servers.insert(server_of(&backup.id), moment.server);
         }
     }
 
@@ -42,11 +61,9 @@ pub(in crate::repository) fn find(session: &Session) -> Result<Vec<UnreadableBac
             // The timeline has expired, and pruning will delete its objects.
             Some(false) => continue,
         };
-        lost.push(UnreadableBackup {
-            id: id.to_owned(),
-            reason: format!("the timeline {timeline} has lost {missing}"),
-        });
+        let reason = format!("the timeline {timeline} has lost {missing}");
+        lost.push((UnreadableBackup { id: id.to_owned(), reason }, servers.remove(timeline)));
     }
-    lost.sort_by(|first, second| first.id.cmp(&second.id));
+    lost.sort_by(|(first, _), (second, _)| first.id.cmp(&second.id));
     Ok(lost)
 }

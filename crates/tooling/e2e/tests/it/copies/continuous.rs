@@ -60,7 +60,7 @@ fn volume_path(kubectl: &Kubectl) -> Result<PathBuf> {
 }
 
 /// Runs `admin restore` into a new environment, whose server has not started.
-fn restore_server(original: &TestEnv, flags: &[&str]) -> Result<(TestEnv, Value)> {
+pub(super) fn restore_server(original: &TestEnv, flags: &[&str]) -> Result<(TestEnv, Value)> {
     let restored = TestEnv::without_server(Artifacts::from_environment()?, &[])?;
     let key = original.directory().join("state/encryption.key");
     let key_flag = format!("--encryption-key-file={}", key.display());
@@ -293,7 +293,8 @@ mod long {
         until("the image in the last moment", WAIT_TIMEOUT, || {
             wait_for_backup(&env)?;
             // `until` would retry a returned error.
-            let (restored, _) = restore_server(&env, &[&location]).expect("every moment can be restored");
+            let (restored, _) =
+                restore_server(&env, &[&location, "--backup=latest"]).expect("every moment can be restored");
             let has_image = restored.run(&["admin", "image", "list"])?.contains("busybox");
             restored.discard()?;
             Ok(has_image)
