@@ -353,7 +353,7 @@ fn api_error(error: Error) -> ApiError {
             ApiError::new(507, "InsufficientStorage", message)
         }
         Error::Io(_) | Error::VolumeBusy(_) | Error::Compacted => ApiError::unavailable(message),
-        Error::MissingImage(_) => ApiError::new(409, "Conflict", message),
+        Error::MissingImage(_) | Error::TruncatedImage(_) => ApiError::new(409, "Conflict", message),
         Error::Store(_) => ApiError::internal(message),
         _ => ApiError::bad_request(message),
     }

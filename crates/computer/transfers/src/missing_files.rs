@@ -36,11 +36,13 @@ fn findings(survey: &Survey) -> Vec<Finding> {
                        volumes can be neither created nor deleted";
         findings.push(Finding::error(CHECK, message, format!("mount the disk with these files; {FORGET}")));
     }
-    if !survey.missing.is_empty() {
-        let named = &survey.missing[..survey.missing.len().min(MAX_NAMED_FILES)];
-        let message = format!("{} file(s) are missing, such as {}", survey.missing.len(), named.join(", "));
-        let fix = format!("put them back, or restore their clusters from a backup; {FORGET}");
-        findings.push(Finding::error(CHECK, message, fix));
+    for (paths, state) in [(&survey.missing, "missing"), (&survey.truncated, "truncated")] {
+        if !paths.is_empty() {
+            let named = &paths[..paths.len().min(MAX_NAMED_FILES)];
+            let message = format!("{} file(s) are {state}, such as {}", paths.len(), named.join(", "));
+            let fix = format!("put them back, or restore their clusters from a backup; {FORGET}");
+            findings.push(Finding::error(CHECK, message, fix));
+        }
     }
     if let Some((directory, error)) = survey.unreadable.first() {
         let message =
@@ -58,7 +60,7 @@ fn findings(survey: &Survey) -> Vec<Finding> {
 ///
 /// | Request | Response |
 /// | --- | --- |
-/// | `GET missing-files` | `mounted` and `missing` |
+/// | `GET missing-files` | `mounted`, `missing` and `truncated` |
 /// | `POST missing-files/forget` | The same after it has removed the records of missing files, and `forgotten` |
 pub(super) async fn serve(inventory: &Inventory, info: &RequestInfo) -> Result<Value, ApiError> {
     let unavailable = |error: io::Error| ApiError::unavailable(format!("cannot check the files: {error}"));
@@ -76,5 +78,7 @@ pub(super) async fn serve(inventory: &Inventory, info: &RequestInfo) -> Result<V
     if let Some((directory, error)) = survey.unreadable.first() {
         return Err(ApiError::unavailable(format!("cannot check {directory}: {error}")));
     }
-    Ok(json!({"mounted": survey.is_mounted, "missing": survey.missing, "forgotten": forgotten}))
+    Ok(json!({
+        "mounted": survey.is_mounted, "missing": survey.missing, "truncated": survey.truncated, "forgotten": forgotten,
+    }))
 }

@@ -21,7 +21,7 @@ pub mod stream;
 
 pub use error::{Error, Result};
 pub use header::{Header, Kind};
-pub use omission::{MISSING, NOT_MOUNTED, Omission};
+pub use omission::{MISSING, NOT_MOUNTED, Omission, TRUNCATED};
 pub use reader::Reader;
 
 /// The media type of an archive.

@@ -5,6 +5,9 @@ use std::fmt;
 
 /// The cause for a file that must exist, but does not. Backups store this text.
 pub const MISSING: &str = "the file is missing on the host; `admin missing-files` lists all of them";
+/// The cause for a disk image that is shorter than it once was. Backups store this text.
+#[doc(hidden)]
+pub const TRUNCATED: &str = "the file is truncated on the host; `admin missing-files` lists all of them";
 /// The cause for the directory `clusters` if it is not mounted. Backups store this text.
 pub const NOT_MOUNTED: &str = "it is not the directory to which the server wrote its files; mount their disk there";
 
@@ -25,10 +28,10 @@ impl Omission {
         Self { path, reason }
     }
 
-    /// Whether the server had lost the file, so that an earlier backup may hold its only copy.
+    /// Whether the server had lost the file or its end, so that an earlier backup may hold its only copy.
     #[must_use]
     pub fn is_missing_on_host(&self) -> bool {
-        self.reason.contains(MISSING) || self.reason.contains(NOT_MOUNTED)
+        [MISSING, TRUNCATED, NOT_MOUNTED].iter().any(|cause| self.reason.contains(cause))
     }
 }
 

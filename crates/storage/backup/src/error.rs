@@ -45,6 +45,11 @@ pub enum Error {
         "the image of {0} is missing on the host; ask the operator to bring it back, or delete its claim or snapshot"
     )]
     MissingImage(String),
+    /// The image of this volume or snapshot is shorter than it once was.
+    #[error(
+        "the image of {0} is truncated on the host; ask the operator to bring it back, or delete its claim or snapshot"
+    )]
+    TruncatedImage(String),
     /// The store discarded the revision that was being read.
     #[error("the store changed too much while it was being read; try again when there are fewer writes")]
     Compacted,

@@ -12,7 +12,7 @@ mod scan;
 mod tests;
 
 pub use archive_format::Omission;
-pub(crate) use archive_format::{MISSING, NOT_MOUNTED};
+pub(crate) use archive_format::{MISSING, NOT_MOUNTED, TRUNCATED};
 pub use external_vault::ExternalVault;
 pub(crate) use files::FileWriter;
 pub(crate) use restore::describes_a_node;

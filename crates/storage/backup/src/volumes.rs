@@ -313,16 +313,8 @@ impl Volumes {
 
     async fn try_copy_all(&self, cluster: &str, target: Option<(PathBuf, Limits)>) -> Result<Copies> {
         let received = self.receive_copies(cluster, None).await?;
-        let (_locks, source) = (self.lock_cluster(cluster).await?, directory(&self.disk, cluster));
-        let mut absent = self.inventory.required(Kind::Volumes, cluster).await?;
-        let (mut images, mut failures) = blocking(move || open_images(&source)).await?;
-        for name in images.iter().map(|image| &image.name).chain(failures.iter().map(|(name, _)| name)) {
-            absent.remove(name);
-        }
-        for name in self.inventory.confirm_missing(Kind::Volumes, cluster, absent).await? {
-            let handle = name.split('.').next().unwrap_or_default().to_owned();
-            failures.push((name, Error::MissingImage(handle)));
-        }
+        let _locks = self.lock_cluster(cluster).await?;
+        let (mut images, failures) = self.open_intact(cluster).await?;
         for copy in received {
             if let Some(image) = images.iter_mut().find(|image| image.name == copy.name) {
                 *image = copy;
@@ -331,6 +323,26 @@ impl Volumes {
         let mut copies = self.copy_opened(cluster, images, target).await?;
         copies.failures.splice(..0, failures);
         Ok(copies)
+    }
+
+    /// Opens the images of a cluster. The failures include those that are missing or truncated.
+    async fn open_intact(&self, cluster: &str) -> Result<(Vec<Image>, Vec<Failure>)> {
+        let source = directory(&self.disk, cluster);
+        let mut absent = self.inventory.required(Kind::Volumes, cluster).await?;
+        let (mut images, mut failures) = blocking(move || open_images(&source)).await?;
+        for name in images.iter().map(|image| &image.name).chain(failures.iter().map(|(name, _)| name)) {
+            absent.remove(name);
+        }
+        for name in self.inventory.confirm_missing(Kind::Volumes, cluster, absent).await? {
+            let error = Error::MissingImage(handle_of(&name));
+            failures.push((name, error));
+        }
+        let truncated = self.inventory.truncated_images(cluster).await?;
+        for Image { name, .. } in images.extract_if(.., |image| truncated.contains(&image.name)) {
+            let error = Error::TruncatedImage(handle_of(&name));
+            failures.push((name, error));
+        }
+        Ok((images, failures))
     }
 
     /// The caller has locked the cluster.
@@ -370,6 +382,10 @@ impl Volumes {
 
 fn directory(disk: &Disk, cluster: &str) -> PathBuf {
     Kind::Volumes.path(&disk.state_dir, cluster)
+}
+
+fn handle_of(image_name: &str) -> String {
+    image_name.split('.').next().unwrap_or_default().to_owned()
 }
 
 fn remove_directory(path: &Path) -> Result<()> {

@@ -2,18 +2,20 @@
 //!
 //! | Key | Meaning |
 //! | --- | --- |
-//! | `files/<path in the state directory>` | This file must exist |
+//! | `files/<path in the state directory>` | This file must exist. For a disk image, the value is its length |
 //! | `files/directory-id` | The ID of the [`ClustersDirectory`] that has these files |
 //! | `files/initialized` | The files of earlier releases have been recorded |
 //!
 //! A record is written after its file is durable, and removed before the file is deleted. A file is therefore missing if
 //! it has a record both before and after an attempt to open it. The records of a deleted logical cluster do not count.
 
+mod lengths;
 mod records;
 mod survey;
 #[cfg(test)]
 mod tests;
 
+pub use lengths::restored_value;
 pub use survey::Survey;
 
 use crate::kinds::IMAGE_SUFFIX;
@@ -102,7 +104,7 @@ impl Inventory {
         inner.records.put(INITIALIZED_KEY, "true").await
     }
 
-    /// Records the committed disk images of a cluster that have no record yet.
+    /// Records the committed disk images of a cluster that have no record yet, and the lengths of those that have grown.
     ///
     /// # Errors
     /// If the store fails.
@@ -111,7 +113,8 @@ impl Inventory {
         let recorded = inner.records.names(Kind::Volumes, cluster).await?;
         let names = handles.iter().map(|handle| crate::image_name(handle));
         let new_names: BTreeSet<String> = names.filter(|name| !recorded.contains(name)).collect();
-        inner.add(Kind::Volumes, cluster, &new_names, Precondition::OwnerExists).await
+        inner.add(Kind::Volumes, cluster, &new_names, Precondition::OwnerExists).await?;
+        inner.compare_lengths(cluster).await.map(drop)
     }
 
     /// Records the disk images of a cluster that is about to be published.
@@ -121,7 +124,8 @@ impl Inventory {
     pub async fn record_staged(&self, cluster: &str) -> io::Result<()> {
         let Some(inner) = &self.0 else { return Ok(()) };
         let names = inner.existing_images(cluster).await?;
-        inner.add(Kind::Volumes, cluster, &names, Precondition::None).await
+        inner.add(Kind::Volumes, cluster, &names, Precondition::None).await?;
+        inner.compare_lengths(cluster).await.map(drop)
     }
 
     /// Records the indexes that exist and have no record yet. An index is deleted only with its owner.

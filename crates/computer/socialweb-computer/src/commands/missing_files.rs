@@ -15,10 +15,18 @@ use std::process::ExitCode;
 struct Report {
     mounted: bool,
     missing: Vec<String>,
+    #[serde(default)]
+    truncated: Vec<String>,
     forgotten: Vec<String>,
 }
 
-/// Runs the command. The exit code is 1 while a file is missing.
+impl Report {
+    fn has_all_files(&self) -> bool {
+        self.missing.is_empty() && self.truncated.is_empty()
+    }
+}
+
+/// Runs the command. The exit code is 1 while a file is missing or truncated.
 pub(crate) async fn run(paths: &Paths, output: Format, options: MissingFilesOptions) -> Result<ExitCode> {
     super::cluster::connect(paths).await?;
     let client = TransferClient::local(paths)?;
@@ -34,13 +42,14 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: MissingFilesOpti
     } else if options.forget && !report.missing.is_empty() {
         eprintln!("warning: these files belong to container images; push or import those again, or remove them");
     }
-    Ok(if report.missing.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if report.has_all_files() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn render(report: &Report) -> String {
     let mut lines: Vec<String> = report.forgotten.iter().map(|path| format!("forgot {}", printable(path))).collect();
     lines.extend(report.missing.iter().map(|path| printable(path).to_string()));
-    if report.missing.is_empty() {
+    lines.extend(report.truncated.iter().map(|path| format!("{} (truncated)", printable(path))));
+    if report.has_all_files() {
         lines.push("no file is missing".to_owned());
     }
     lines.join("\n")

@@ -55,7 +55,7 @@ impl Transfers {
         for omission in info.omissions.iter().filter(|omission| omission.path.starts_with(&directory)) {
             // A volume that is lost already must not prevent its own restore.
             let exists = tokio::fs::try_exists(self.disk.state_dir.join(&omission.path)).await?;
-            ensure!(!exists, "backup {} lacks {}", info.id, omission.path);
+            ensure!(!exists || omission.is_missing_on_host(), "backup {} lacks {}", info.id, omission.path);
         }
         Ok(info.id)
     }

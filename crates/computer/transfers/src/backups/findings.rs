@@ -134,7 +134,8 @@ fn of_status(status: &Status, interval: Duration, now: Timestamp) -> Vec<Finding
     }
     if let Some(last) = status.last_backup.as_ref().filter(|last| last.omitted_files > 0) {
         let message = format!("the last backup lacks {} file(s)", last.omitted_files);
-        findings.push(Finding::warning(CHECK, message, "`socialweb-computer admin backup list` shows the causes"));
+        let fix = "correct the causes that `socialweb-computer admin backup list` shows, and run `admin backup create`";
+        findings.push(Finding::error(CHECK, message, fix));
     }
     if status.lacks_backup_with_active_key() {
         let fix = "run `socialweb-computer admin backup create` before you retire the old key";
@@ -196,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_old_or_damaged_last_backup_is_an_error() {
+    fn a_missing_old_incomplete_or_damaged_last_backup_is_an_error() {
         let start: Timestamp = "2026-01-01T00:00:00Z".parse().unwrap();
         let severities = |status: &Status, hours: u32| {
             Vec::from_iter(of_status(status, 24 * HOUR, start + hours * HOUR).iter().map(|finding| finding.severity))
@@ -222,6 +223,10 @@ mod tests {
         status.damaged.insert("a".to_owned());
         assert_eq!(severities(&status, 1), [Ok, Warning]);
         status.damaged.insert("b".to_owned());
+        assert_eq!(severities(&status, 1), [Ok, Error]);
+
+        status.damaged.clear();
+        status.last_backup.as_mut().unwrap().omitted_files = 1;
         assert_eq!(severities(&status, 1), [Ok, Error]);
     }
 }

@@ -1,6 +1,7 @@
 //! Tests of whole operations on a repository in a directory.
 
 mod lineages;
+mod volume_files;
 
 use super::*;
 use crate::volumes::Volumes;

@@ -33,6 +33,7 @@ use super::catalog::Paths;
 use super::lineage::Ancestry;
 use super::manifest::{Backup, ClusterInfo, exact_time_of, server_of};
 use super::{KEY_ID_LENGTH, Session, is_hex};
+use crate::server::{MISSING, TRUNCATED};
 use crate::{Error, Result};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -98,10 +99,10 @@ pub struct Delay {
 }
 
 impl Delay {
-    /// Whether the server had lost the file. The moment then has its last known content.
+    /// Whether the server had lost the file or its end. The moment then has its last known content.
     #[must_use]
     pub fn is_missing_on_host(&self) -> bool {
-        self.reason.as_ref().is_some_and(|reason| reason.contains(crate::server::MISSING))
+        self.reason.as_ref().is_some_and(|reason| reason.contains(MISSING) || reason.contains(TRUNCATED))
     }
 }
 

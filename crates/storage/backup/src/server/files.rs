@@ -5,7 +5,7 @@ use crate::archive::RecordSink;
 use crate::disk::file_names;
 use crate::volumes::Volumes;
 use crate::{Error, Result};
-use archive_format::{MISSING, NOT_MOUNTED};
+use archive_format::{MISSING, NOT_MOUNTED, TRUNCATED};
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -112,6 +112,7 @@ impl<'a, W: RecordSink> FileWriter<'a, W> {
         for (name, error) in copies.failures {
             let error = match error {
                 Error::MissingImage(_) => io::Error::new(ErrorKind::NotFound, MISSING).into(),
+                Error::TruncatedImage(_) => io::Error::other(TRUNCATED).into(),
                 error => error,
             };
             self.omit(format!("{directory}/{name}"), error)?;

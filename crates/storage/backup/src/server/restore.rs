@@ -193,6 +193,7 @@ struct Batch<'a> {
 
 impl Batch<'_> {
     fn put(&mut self, Entry { key, value, .. }: Entry) -> Result<()> {
+        let value = stored_files::restored_value(&key).map_or(value, Into::into);
         let bytes = key.len() + value.len();
         if self.ops.len() == MAX_TXN_OPS || self.bytes + bytes > MAX_TXN_BYTES {
             self.commit()?;

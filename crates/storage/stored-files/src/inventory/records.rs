@@ -5,9 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
-use store::{Condition, KeyRange, Op, RangeOptions, Store, Txn};
+use store::{Condition, KeyRange, Op, RangeOptions, Revision, Store, Txn};
 
-const PREFIX: &str = "files/";
+pub(super) const PREFIX: &str = "files/";
+/// The value of a record without a length. Releases up to 0.1.4 wrote only this one, and read none.
+pub(super) const NO_LENGTH: &str = "true";
 /// The prefix of the keys that show which logical clusters exist. An account is a logical cluster too.
 const LOGICAL_CLUSTER_PREFIX: &str = "lc/";
 const PAGE_ENTRIES: usize = 1024;
@@ -23,6 +25,15 @@ pub(super) enum Precondition {
     None,
     /// Nothing would remove a record that is added after its owner has been deleted.
     OwnerExists,
+}
+
+/// The record of a disk image.
+#[derive(PartialEq, Eq)]
+pub(super) struct ImageRecord {
+    pub(super) name: String,
+    /// The greatest length that the image is known to have had.
+    pub(super) length: Option<u64>,
+    modified: Revision,
 }
 
 pub(super) struct Records(pub(super) Arc<dyn Store>);
@@ -46,6 +57,27 @@ impl Records {
         Ok(self.read(key(kind, owner, "")).await?.into_values().flatten().collect())
     }
 
+    /// The limit of a cluster's volumes bounds the result.
+    pub(super) async fn images(&self, cluster: &str) -> io::Result<Vec<ImageRecord>> {
+        let prefix = key(Kind::Volumes, cluster, "");
+        let range = KeyRange::prefix(prefix.clone());
+        let page = self.0.range(&range, RangeOptions::default()).await.map_err(io::Error::other)?;
+        let records = page.entries.iter().map(|entry| ImageRecord {
+            name: String::from_utf8_lossy(&entry.key[prefix.len()..]).into_owned(),
+            length: String::from_utf8_lossy(&entry.value).parse().ok(),
+            modified: entry.modified,
+        });
+        Ok(records.collect())
+    }
+
+    /// Writes nothing if `record` has changed since it was read.
+    pub(super) async fn set_length(&self, cluster: &str, record: &ImageRecord, length: u64) -> io::Result<()> {
+        let key = key(Kind::Volumes, cluster, &record.name);
+        let conditions = vec![(key.clone().into(), Condition::ModifiedAt(record.modified))];
+        let ops = vec![Op::Put { key: key.into(), value: length.to_string().into() }];
+        self.0.commit(Txn { conditions, ops }).await.map(drop).map_err(io::Error::other)
+    }
+
     pub(super) async fn all(&self) -> io::Result<RecordedFiles> {
         self.read(PREFIX.to_owned()).await
     }
@@ -61,7 +93,7 @@ impl Records {
             Precondition::None => None,
             Precondition::OwnerExists => owner_key(kind, owner),
         };
-        let put = |name: &String| Op::Put { key: key(kind, owner, name).into(), value: "true".into() };
+        let put = |name: &String| Op::Put { key: key(kind, owner, name).into(), value: NO_LENGTH.into() };
         let ops: Vec<Op> = names.iter().map(put).collect();
         for ops in ops.chunks(MAX_TXN_OPS) {
             self.commit(required_key.clone(), ops.to_vec()).await?;

@@ -20,6 +20,8 @@ pub struct Survey {
     pub required_files: usize,
     /// Those that do not, relative to the state directory.
     pub missing: Vec<String>,
+    /// The disk images that are shorter than they once were, relative to the state directory.
+    pub truncated: Vec<String>,
     /// The directories that could not be compared, and the causes.
     pub unreadable: Vec<(String, io::Error)>,
 }
@@ -61,6 +63,10 @@ impl Inventory {
             let compare = async {
                 let required = inner.with_listed(kind, &owner, recorded).await?;
                 survey.required_files += required.len();
+                if kind == Kind::Volumes {
+                    let names = self.truncated_images(&owner).await?;
+                    survey.truncated.extend(names.iter().map(|name| format!("{directory}/{name}")));
+                }
                 inner.find_missing(kind, &owner, required).await
             };
             match compare.await {
@@ -71,7 +77,8 @@ impl Inventory {
         Ok(Some(survey))
     }
 
-    /// Removes the records of the missing files, which also adopts the current directory `clusters`. Returns their paths.
+    /// Removes the records of the missing files, which also adopts the current directory `clusters`, and accepts the lengths
+    /// of the truncated ones. Returns their paths.
     ///
     /// # Errors
     /// If the store or the disk fails.
@@ -82,6 +89,12 @@ impl Inventory {
             for name in inner.find_missing(kind, &owner, recorded).await? {
                 inner.records.remove(kind, &owner, &name).await?;
                 forgotten.push(format!("{}/{name}", kind.relative_path(&owner)));
+            }
+            if kind == Kind::Volumes {
+                for (record, length) in inner.compare_lengths(&owner).await? {
+                    inner.records.set_length(&owner, &record, length).await?;
+                    forgotten.push(format!("{}/{}", kind.relative_path(&owner), record.name));
+                }
             }
         }
         inner.is_mounted().await?;

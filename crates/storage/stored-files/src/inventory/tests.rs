@@ -71,6 +71,32 @@ async fn a_file_is_missing_only_if_it_was_not_deleted_on_purpose() {
 }
 
 #[tokio::test]
+async fn an_image_is_truncated_if_it_was_ever_longer_until_that_is_accepted() {
+    let server = Server::with_image().await;
+    let inventory = &server.inventory;
+    let is_truncated_to = async |content: &str| {
+        server.write(IMAGE, content);
+        inventory.survey().await.unwrap().unwrap().truncated == [IMAGE]
+    };
+    for (content, expected) in [("dat", true), ("data", false), ("grown", false), ("data", true), ("", true)] {
+        assert_eq!(is_truncated_to(content).await, expected, "{content:?}");
+    }
+    assert_eq!(inventory.forget_missing().await.unwrap(), [IMAGE]);
+    assert!(!is_truncated_to("").await && !is_truncated_to("grown").await);
+
+    // A restore in place brings back a smaller image.
+    server.write(IMAGE, "old");
+    inventory.record_staged("a").await.unwrap();
+    assert!(is_truncated_to("ol").await && !is_truncated_to("old").await);
+
+    // The record of an earlier release, or of a restored server, has no length.
+    let key = format!("files/{IMAGE}");
+    server.commit(Op::Put { value: restored_value(key.as_bytes()).unwrap().into(), key: key.into() }).await;
+    assert!(is_truncated_to("").await && !is_truncated_to("o").await);
+    assert_eq!(restored_value(INITIALIZED_KEY.as_bytes()), None);
+}
+
+#[tokio::test]
 async fn a_directory_is_adopted_only_with_all_files_or_on_purpose() {
     let server = Server::with_image().await;
     let inventory = &server.inventory;

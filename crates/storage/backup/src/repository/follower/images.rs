@@ -9,7 +9,7 @@ use super::file::{Basis, FollowedFile};
 use crate::disk::file_names;
 use crate::repository::pack::CHUNK_BYTES;
 use crate::repository::random_hex;
-use crate::server::MISSING;
+use crate::server::{MISSING, TRUNCATED};
 use crate::volumes::{Marks, is_image_name};
 use crate::{Error, Result};
 use compute_api::changes::{Changes, stamp};
@@ -85,9 +85,16 @@ fn apply_changes(directory: &mut Directory, context: &Context, max_bytes: u64) -
     let mut marks = Vec::new();
     let mut present = BTreeSet::new();
     let mut unwritten = Vec::new();
+    let inventory = context.volumes.inventory();
+    let truncated = context.objects.wait(async { Ok(inventory.truncated_images(&directory.owner).await?) })?;
     for path in paths {
         let Some(image) = ignore_not_found(open(context, &path))? else { continue };
         present.insert(path.clone());
+        // Like a lost image, it keeps its last content.
+        if truncated.iter().any(|name| name == name_of(&path)) {
+            directory.failures.insert(path, TRUNCATED.to_owned());
+            continue;
+        }
         let metadata = image.metadata()?;
         let file = directory.file(context, &path)?;
         if file.basis.is_stamp(&stamp(&metadata)) {

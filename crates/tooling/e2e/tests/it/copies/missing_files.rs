@@ -167,6 +167,23 @@ fn a_missing_volume_is_reported_and_not_created_again_until_its_loss_is_accepted
 }
 
 #[test]
+fn a_truncated_volume_fails_doctor_and_can_be_restored_in_place() -> Result<()> {
+    let fixture = Fixture::new()?;
+    let Fixture { env, image, .. } = &fixture;
+    let good = fixture.back_up()?;
+    File::options().write(true).open(fixture.path(image))?.set_len(4096)?;
+    fixture.expect_omission(image)?;
+    ensure!(fixture.errors("files")?.contains("1 file(s) are truncated"), "doctor does not report the image");
+    ensure!(fixture.errors("backups")?.contains("lacks 1 file(s)"), "doctor accepts the incomplete backup");
+    expect_error(env.run(&["admin", "missing-files"]), &format!("{image} (truncated)"))?;
+
+    env.run(&["cluster", "restore", "app", "--in-place", "--backup", &good])?;
+    fixture.back_up()?;
+    assert_eq!([fixture.errors("files")?, fixture.errors("backups")?], [""; 2]);
+    fixture.env.teardown()
+}
+
+#[test]
 fn an_absent_repository_is_an_error_until_the_operator_starts_a_new_one() -> Result<()> {
     let fixture = Fixture::new()?;
     let env = &fixture.env;
