@@ -81,6 +81,18 @@ pub(crate) trait RecordSink {
     {
         crate::disk::write_file(self, path, file)
     }
+
+    /// Appends the volumes of `cluster` without a copy of them, and returns those that it could not read. It calls `check`
+    /// after it has read them and before it appends any. Returns `None` if the sink needs each file's data in order. This
+    /// function blocks.
+    fn write_volumes_in_place(
+        &mut self,
+        _volumes: &crate::volumes::Volumes,
+        _cluster: &str,
+        _check: &dyn Fn() -> Result<()>,
+    ) -> Option<Result<Vec<crate::volumes::Failure>>> {
+        None
+    }
 }
 
 impl<W: Write> RecordSink for Writer<W> {

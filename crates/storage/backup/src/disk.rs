@@ -3,8 +3,11 @@
 use crate::archive::{Record, RecordSink};
 use crate::{Error, Result};
 use runtime::Shutdown;
+use rustix::fs::{SeekFrom, seek};
+use rustix::io::Errno;
 use std::fs::{DirBuilder, File};
 use std::io::{self, ErrorKind};
+use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use stored_files::content;
@@ -69,6 +72,26 @@ pub(crate) fn write_file(writer: &mut impl RecordSink, path: String, file: &File
     let size = file.metadata()?.len();
     writer.write(&Record::File { path, size })?;
     content::for_each_chunk(file, size, |offset, bytes| writer.write(&Record::Data { offset, bytes: bytes.into() }))
+}
+
+/// Reads a range, with zeros after the end of the file. The result is empty if the range has no data.
+pub(crate) fn read_unless_hole(file: &File, range: Range<u64>) -> io::Result<Vec<u8>> {
+    let data_start = match seek(file, SeekFrom::Data(range.start)) {
+        Err(Errno::NXIO) => range.end,
+        start => start?,
+    };
+    if data_start >= range.end {
+        return Ok(Vec::new());
+    }
+    let mut content = vec![0; (range.end - range.start) as usize];
+    let mut position = data_start;
+    while position < range.end {
+        match file.read_at(&mut content[(position - range.start) as usize..], position)? {
+            0 => break,
+            length => position += length as u64,
+        }
+    }
+    Ok(content)
 }
 
 /// A file that is being extracted from an archive. It never grows beyond its declared size.

@@ -12,11 +12,13 @@
 
 mod changes;
 mod holders;
+mod in_place;
 #[cfg(test)]
 pub(crate) mod tests;
 
 pub use changes::Marks;
 pub use holders::Holders;
+pub(crate) use in_place::{ImageSink, stamp_unless_attached};
 
 use crate::archive::{RecordSink, Writer};
 use crate::disk::{self, Extraction};
@@ -138,7 +140,7 @@ impl Snapshot {
 }
 
 /// The file name of an image that could not be copied, and the cause.
-type Failure = (String, Error);
+pub(crate) type Failure = (String, Error);
 
 /// The result of one attempt to copy a cluster's volumes.
 pub(crate) struct Copies {
@@ -161,6 +163,8 @@ pub struct Volumes {
     inventory: Inventory,
     /// Serializes the snapshots of each cluster, because a node tracks writes for one snapshot at a time.
     snapshot_locks: KeyedMutex<String>,
+    /// Serializes the readers of each cluster's changes.
+    change_locks: KeyedMutex<String>,
 }
 
 impl Volumes {
@@ -173,6 +177,7 @@ impl Volumes {
             holders: None,
             inventory: Inventory::default(),
             snapshot_locks: KeyedMutex::default(),
+            change_locks: KeyedMutex::default(),
         }
     }
 

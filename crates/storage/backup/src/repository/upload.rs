@@ -1,5 +1,7 @@
 //! Takes a backup: splits the files into chunks, and uploads those that the repository lacks. All functions block.
 
+mod in_place;
+
 use super::Session;
 use super::catalog::{self, Content};
 use super::chunk_table::Position;
@@ -7,11 +9,11 @@ use super::index::Index;
 use super::lock::Lock;
 use super::manifest::{self, BackupInfo, ClusterInfo, Space};
 use super::objects::Objects;
-use super::pack::{CHUNK_BYTES, Encoder, ID_BYTES, Packer};
+use super::pack::{CHUNK_BYTES, ChunkId, Encoder, ID_BYTES, Packer};
 use super::timeline::MomentInfo;
 use crate::archive::{Kind, Reader, Record, RecordSink, Writer};
 use crate::server::{self, CLUSTER_OBJECT_PREFIX, ExternalVault, FileWriter, Report};
-use crate::volumes::Volumes;
+use crate::volumes::{Failure, Volumes};
 use crate::{Disk, Error, Result};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -185,8 +187,21 @@ struct Chunker<'a> {
 impl RecordSink for Chunker<'_> {
     /// Every error is an [`Error::Repository`], so that it fails the backup instead of omitting a file.
     fn write(&mut self, record: &Record) -> Result<()> {
-        self.add(record).map_err(|error| Error::Repository(error.to_string()))
+        self.add(record).map_err(fatal)
     }
+
+    fn write_volumes_in_place(
+        &mut self,
+        volumes: &Volumes,
+        cluster: &str,
+        check: &dyn Fn() -> Result<()>,
+    ) -> Option<Result<Vec<Failure>>> {
+        Some(in_place::write_volumes(self, volumes, cluster, check))
+    }
+}
+
+fn fatal(error: Error) -> Error {
+    Error::Repository(error.to_string())
 }
 
 impl Chunker<'_> {
@@ -222,35 +237,51 @@ impl Chunker<'_> {
 
     fn end_chunk(&mut self) -> Result<()> {
         let Some(start) = self.chunk_start.take() else { return Ok(()) };
-        let content = &self.chunk[..(self.file_size - start).min(CHUNK_BYTES as u64) as usize];
+        let mut chunk = std::mem::take(&mut self.chunk);
+        let id = self.store_chunk(&chunk[..self.chunk_length(start)]);
+        chunk.copy_from_slice(&ZEROS);
+        self.chunk = chunk;
+        id?.map_or(Ok(()), |id| self.append_chunk(start, &id))
+    }
+
+    /// The length of the current file's chunk at the offset `start`.
+    fn chunk_length(&self, start: u64) -> usize {
+        (self.file_size - start).min(CHUNK_BYTES as u64) as usize
+    }
+
+    /// Uploads a chunk unless the repository has it. Returns `None` for zeros.
+    fn store_chunk(&mut self, content: &[u8]) -> Result<Option<ChunkId>> {
         if content == &ZEROS[..content.len()] {
-            return Ok(());
+            return Ok(None);
         }
         let id = self.encoder.id(content);
-        let mut added_bytes = 0;
         match self.index.find(&id)?.first().filter(|copy| !self.index.is_damaged(copy)) {
             Some(copy) => self.used_packs.extend([copy.position.pack]),
             None => {
                 let sealed = self.encoder.seal(&id, content)?;
-                added_bytes = sealed.len() as u64;
                 self.packer.add(&id, &sealed)?;
                 self.index.chunks.insert(&id, NEW_CHUNK)?;
+                if let Some(directory) = &self.directory {
+                    self.space.entry(directory.clone()).or_default().added_bytes += sealed.len() as u64;
+                }
             }
         }
-        self.file_bytes += content.len() as u64;
-        if let Some(directory) = &self.directory {
-            let space = self.space.entry(directory.clone()).or_default();
-            space.file_bytes += content.len() as u64;
-            space.added_bytes += added_bytes;
-        }
-        self.chunk.copy_from_slice(&ZEROS);
+        Ok(Some(id))
+    }
 
+    /// Adds a stored chunk to the current file. The offsets must ascend.
+    fn append_chunk(&mut self, start: u64, id: &ChunkId) -> Result<()> {
+        let length = self.chunk_length(start) as u64;
+        self.file_bytes += length;
+        if let Some(directory) = &self.directory {
+            self.space.entry(directory.clone()).or_default().file_bytes += length;
+        }
         let run_chunks = self.run.len() / ID_BYTES;
         if run_chunks == MAX_RUN_CHUNKS || start != self.run_start + (run_chunks * CHUNK_BYTES) as u64 {
             self.end_run()?;
             self.run_start = start;
         }
-        self.run.extend_from_slice(&id);
+        self.run.extend_from_slice(id);
         Ok(())
     }
 

@@ -3,7 +3,7 @@
 use super::{Omission, OmissionHandler, omission};
 use crate::archive::RecordSink;
 use crate::disk::file_names;
-use crate::volumes::Volumes;
+use crate::volumes::{Failure, Volumes};
 use crate::{Error, Result};
 use archive_format::{MISSING, NOT_MOUNTED, TRUNCATED};
 use std::collections::BTreeSet;
@@ -95,21 +95,31 @@ impl<'a, W: RecordSink> FileWriter<'a, W> {
     }
 
     fn write_volumes(&mut self, directory: &str, cluster: &str) -> Result<()> {
-        let copies = match self.runtime.block_on(self.volumes.snapshot_available(cluster)) {
+        let Self { volumes, runtime, entries, .. } = *self;
+        let check = || require_not_restored(runtime, entries, cluster);
+        // The copy reports a directory that cannot be read.
+        let has_space = runtime.block_on(volumes.has_space_for_copies(cluster)).unwrap_or(true);
+        let mut copies = has_space.then(|| runtime.block_on(volumes.snapshot_available(cluster)));
+        let is_full = |error: &Error| matches!(error, Error::Io(error) if error.kind() == ErrorKind::StorageFull);
+        if copies.as_ref().is_none_or(|copies| copies.as_ref().is_err_and(is_full)) {
+            match self.writer.write_volumes_in_place(volumes, cluster, &check) {
+                Some(Ok(failures)) => return self.omit_images(directory, failures),
+                Some(Err(error @ Error::Repository(_))) => return Err(error),
+                Some(Err(error)) => copies = Some(Err(error)),
+                None => {}
+            }
+        }
+        let copies = copies.unwrap_or_else(|| runtime.block_on(volumes.snapshot_available(cluster)));
+        let copies = match copies.and_then(|copies| check().map(|()| copies)) {
             Ok(copies) => copies,
             Err(error) => return self.omit(directory.to_owned(), error),
         };
-        // A restore writes this key before it replaces the volumes.
-        let restored_key = format!("tenancy/lc/{cluster}/restored");
-        if let Some((store, revision)) = self.entries
-            && self
-                .runtime
-                .block_on(store.get(restored_key.as_bytes(), None))?
-                .is_some_and(|entry| entry.modified > revision)
-        {
-            return self.omit(directory.to_owned(), io::Error::other(REPLACED).into());
-        }
-        for (name, error) in copies.failures {
+        self.omit_images(directory, copies.failures)?;
+        copies.snapshots.iter().try_for_each(|snapshot| snapshot.write_records(self.writer, &format!("{directory}/")))
+    }
+
+    fn omit_images(&mut self, directory: &str, failures: Vec<Failure>) -> Result<()> {
+        for (name, error) in failures {
             let error = match error {
                 Error::MissingImage(_) => io::Error::new(ErrorKind::NotFound, MISSING).into(),
                 Error::TruncatedImage(_) => io::Error::other(TRUNCATED).into(),
@@ -117,7 +127,7 @@ impl<'a, W: RecordSink> FileWriter<'a, W> {
             };
             self.omit(format!("{directory}/{name}"), error)?;
         }
-        copies.snapshots.iter().try_for_each(|snapshot| snapshot.write_records(self.writer, &format!("{directory}/")))
+        Ok(())
     }
 
     /// Appends the registry of an account, without its unfinished uploads. Pushes continue meanwhile.
@@ -194,4 +204,15 @@ impl<'a, W: RecordSink> FileWriter<'a, W> {
         on_omission(omission);
         Ok(())
     }
+}
+
+/// Fails if the cluster has been restored in place since the revision in `entries`.
+fn require_not_restored(runtime: &Handle, entries: Option<(&dyn Store, Revision)>, cluster: &str) -> Result<()> {
+    let Some((store, revision)) = entries else { return Ok(()) };
+    // A restore writes this key before it replaces the volumes.
+    let restored = runtime.block_on(store.get(format!("tenancy/lc/{cluster}/restored").as_bytes(), None))?;
+    if restored.is_some_and(|entry| entry.modified > revision) {
+        return Err(io::Error::other(REPLACED).into());
+    }
+    Ok(())
 }

@@ -26,6 +26,13 @@ pub struct Marks {
     pub(crate) next: String,
 }
 
+impl Marks {
+    /// Asks for the changes of the image `name` after the mark `since`.
+    pub(crate) fn new(name: String, since: Option<String>) -> Self {
+        Self { name, since, next: data_encoding::HEXLOWER.encode(&rand::random::<[u8; 16]>()) }
+    }
+}
+
 /// The answer to [`Marks`].
 pub(crate) struct Answer {
     pub(crate) name: String,

@@ -3,17 +3,14 @@
 use super::directory::Context;
 use crate::Result;
 use crate::archive::{Record, Writer};
+use crate::disk::read_unless_hole;
 use crate::repository::pack::{CHUNK_BYTES, Encoder, Packer};
 use crate::repository::timeline::CHANGES;
 use crate::repository::timeline::change::{Change, ChangePack};
 use crate::repository::timeline::chunk_map::{BATCH_CHUNKS, ChunkMap, HOLE, batches, chunks_in};
-use rustix::fs::{SeekFrom, seek};
-use rustix::io::Errno;
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io;
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 
 static ZEROS: [u8; CHUNK_BYTES] = [0; CHUNK_BYTES];
 
@@ -203,24 +200,4 @@ impl Unpublished {
         let batch = self.chunks.entry(chunk / BATCH_CHUNKS).or_insert_with(|| Box::new([false; _]));
         batch[(chunk % BATCH_CHUNKS) as usize] = true;
     }
-}
-
-/// Reads a range, with zeros after the end of the file. The result is empty if the range has no data.
-fn read_unless_hole(file: &File, range: Range<u64>) -> io::Result<Vec<u8>> {
-    let data_start = match seek(file, SeekFrom::Data(range.start)) {
-        Err(Errno::NXIO) => range.end,
-        start => start?,
-    };
-    if data_start >= range.end {
-        return Ok(Vec::new());
-    }
-    let mut content = vec![0; (range.end - range.start) as usize];
-    let mut position = data_start;
-    while position < range.end {
-        match file.read_at(&mut content[(position - range.start) as usize..], position)? {
-            0 => break,
-            length => position += length as u64,
-        }
-    }
-    Ok(content)
 }

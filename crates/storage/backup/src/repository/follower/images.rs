@@ -8,15 +8,14 @@ use super::directory::{Context, Directory};
 use super::file::{Basis, FollowedFile};
 use crate::disk::file_names;
 use crate::repository::pack::CHUNK_BYTES;
-use crate::repository::random_hex;
 use crate::server::{MISSING, TRUNCATED};
-use crate::volumes::{Marks, is_image_name};
+use crate::volumes::{Marks, is_image_name, stamp_unless_attached};
 use crate::{Error, Result};
 use compute_api::changes::{Changes, stamp};
 use durable_files::ignore_not_found;
 use jiff::Timestamp;
 use std::collections::BTreeSet;
-use std::fs::{File, TryLockError};
+use std::fs::File;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
@@ -51,6 +50,7 @@ pub(super) fn are_unchanged(directory: &Directory, context: &Context) -> Result<
 }
 
 pub(super) async fn follow(mut directory: Directory, context: &Arc<Context>) -> Result<Directory> {
+    let _lock = context.volumes.lock_changes(&directory.owner).await;
     let limits = &context.limits;
     for attempt in 0..=MAX_COMPARISONS {
         // After a comparison, a node's changes must be accepted at any size. Another comparison would not end.
@@ -124,7 +124,7 @@ fn apply_changes(directory: &mut Directory, context: &Context, max_bytes: u64) -
 }
 
 fn marks_of(path: &str, file: &FollowedFile) -> Marks {
-    Marks { name: name_of(path).to_owned(), since: file.basis.mark(), next: random_hex::<16>() }
+    Marks::new(name_of(path).to_owned(), file.basis.mark())
 }
 
 fn apply_answers(
@@ -199,19 +199,6 @@ fn list(directory: &Directory, context: &Context) -> io::Result<Vec<String>> {
 /// Opening a file makes NFS fetch its attributes, and drop the cached data if it has changed.
 fn open(context: &Context, path: &str) -> io::Result<File> {
     File::open(context.volumes.disk().state_dir.join(path))
-}
-
-/// The lock is released at once, so that no Pod waits for a comparison.
-fn stamp_unless_attached(image: &File) -> io::Result<Option<String>> {
-    match image.try_lock_shared() {
-        Ok(()) => {
-            let metadata = image.metadata();
-            image.unlock()?;
-            Ok(Some(stamp(&metadata?)))
-        }
-        Err(TryLockError::WouldBlock) => Ok(None),
-        Err(TryLockError::Error(error)) => Err(error),
-    }
 }
 
 fn name_of(path: &str) -> &str {

@@ -1,9 +1,10 @@
 //! A server notices that a volume, the disk of all volumes, or its backup repository is gone.
 
+use super::continuous::restore_server;
 use super::schedule::{admin_backup, backup_ids};
 use super::{expect_error, file};
 use crate::snapshots::{snapshot, take, with_source};
-use crate::volumes::{SmallDisk, claim, wait_for_capacity, wait_for_warning};
+use crate::volumes::{SmallDisk, claim, pod, shell, start, wait_for_capacity, wait_for_warning};
 use anyhow::{Context, Result, ensure};
 use e2e::gateway::string;
 use e2e::{Artifacts, Kubectl, TestEnv, WAIT_TIMEOUT, until};
@@ -206,6 +207,43 @@ fn an_absent_repository_is_an_error_until_the_operator_starts_a_new_one() -> Res
     fs::remove_dir_all(repository.join("backups"))?;
     ensure!(fixture.errors("backups")?.contains("is no longer in"), "doctor does not miss the last backup");
     fixture.env.teardown()
+}
+
+#[test]
+fn a_backup_needs_no_space_for_a_copy_of_a_volume() -> Result<()> {
+    if !crate::confinement::is_root() {
+        test_support::skip!("needs root, because it mounts a small file system");
+    }
+    let repository = tempfile::tempdir()?;
+    let to = format!("--backup-to={}", repository.path().display());
+    let from = format!("--from={}", repository.path().display());
+    let disk;
+    let env = TestEnv::simulated(&[&to, "--backup-interval=0"])?;
+    env.stop()?;
+    disk = SmallDisk::mount(&env, 512)?;
+    env.start()?;
+    let kubectl = env.cluster("app", &[])?;
+    let image = provision(&kubectl, "data")?;
+    File::options().write(true).open(disk.0.join(&image))?.write_all_at(&vec![1; 6 << 20], 9 << 20)?;
+    start(&kubectl, &pod("app", "data"))?;
+    shell(&kubectl, "app", "echo row >/data/row")?;
+    let space = rustix::fs::statvfs(&disk.0)?;
+    let filler_bytes = space.f_bavail * space.f_frsize - ((128 + 4) << 20);
+    rustix::fs::fallocate(File::create(disk.0.join("filler"))?, rustix::fs::FallocateFlags::empty(), 0, filler_bytes)?;
+
+    let expect_restored_volume = || {
+        let (restored, _) = restore_server(&env, &[&from])?;
+        let content = fs::read(restored.directory().join("state").join(&image))?;
+        ensure!(content == fs::read(disk.0.join(&image))?, "the volume differs");
+        restored.discard()
+    };
+    admin_backup(&env, &["create"])?;
+    expect_restored_volume()?;
+    env.run(&["cluster", "stop", "app"])?;
+    env.wait_for_no_machines()?;
+    admin_backup(&env, &["create"])?;
+    expect_restored_volume()?;
+    env.teardown()
 }
 
 #[test]
