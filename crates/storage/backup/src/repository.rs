@@ -26,6 +26,7 @@ mod failure;
 mod follower;
 mod index;
 mod lineage;
+mod listings;
 mod location;
 mod lock;
 mod manifest;

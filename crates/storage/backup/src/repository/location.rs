@@ -2,6 +2,7 @@
 
 use super::bucket::{Bucket, BucketSettings};
 use super::checksums::ChecksumOnDemand;
+use super::listings::CompleteListings;
 use super::objects::Backend;
 use crate::{Error, Result};
 use object_store::aws::{AmazonS3Builder, AwsCredential};
@@ -127,7 +128,7 @@ impl Location {
                     .with_retry(RetryConfig { max_retries: MAX_RETRIES, ..RetryConfig::default() })
                     // Some providers lack the request that deletes several objects.
                     .with_disable_bulk_delete(true)
-                    .with_http_connector(Connector(client));
+                    .with_http_connector(Connector(HttpClient::new(client)));
                 if let Some(endpoint) = endpoint {
                     builder = builder.with_endpoint(endpoint.as_str());
                 }
@@ -261,11 +262,11 @@ fn http_client(endpoint: Option<&Url>) -> reqwest::Result<reqwest::Client> {
 }
 
 #[derive(Debug)]
-struct Connector(reqwest::Client);
+pub(super) struct Connector(pub(super) HttpClient);
 
 impl HttpConnector for Connector {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(self.0.clone()))
+        Ok(HttpClient::new(CompleteListings(self.0.clone())))
     }
 }
 
