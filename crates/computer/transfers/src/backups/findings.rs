@@ -91,8 +91,8 @@ pub(super) fn of_continuous(report: Option<&Report>) -> Vec<Finding> {
         findings.push(Finding::warning(CHECK, message, "correct the cause; the backup then catches up on its own"));
     }
     if let Some(error) = &report.maintenance_error {
-        let message = format!("the continuous backup cannot add a checkpoint: {error}");
-        findings.push(Finding::warning(CHECK, message, "correct the cause; until then, no moment expires"));
+        let message = format!("the continuous backup cannot add a checkpoint or prune: {error}");
+        findings.push(Finding::warning(CHECK, message, "correct the cause; until then, the repository grows"));
     }
     findings
 }

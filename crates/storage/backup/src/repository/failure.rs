@@ -1,12 +1,16 @@
 //! Shortens the storage client's error messages, and adds the fix for common mistakes.
 
 /// The text that identifies a mistake in a message, and its fix. The first match applies.
-const FIXES: [(&[&str], &str); 11] = [
+const FIXES: [(&[&str], &str); 12] = [
     (&["NoSuchBucket"], "create the bucket, or correct its name"),
     (&["InvalidAccessKeyId"], "check aws_access_key_id and --backup-s3-endpoint"),
     (&["SignatureDoesNotMatch"], "check aws_secret_access_key"),
     (&["AuthorizationHeaderMalformed", "redirect"], "pass the bucket's region with --backup-s3-region"),
     (&["RequestTimeTooSkewed"], "correct this host's clock"),
+    (
+        &["ObjectLocked", "retention", "Retention"],
+        "the bucket's retention lock protects the object until its period ends",
+    ),
     (&["403 Forbidden"], "allow these credentials to list, read, write and delete below the prefix"),
     (&["404 Not Found"], "check that --backup-s3-endpoint is the URL of the S3 API, without the bucket"),
     (&["InvalidContentType"], "if the service has no TLS, start --backup-s3-endpoint with http://"),

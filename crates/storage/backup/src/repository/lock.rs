@@ -2,10 +2,14 @@
 //!
 //! A process writes a lock object and then lists the others, so of two that start together, at least one sees the other.
 //! This needs no conditional write, which some providers lack. Ages are measured by the clock of the storage.
+//!
+//! A bucket with a retention lock refuses to replace or delete an object. The holder then renews its lock under a new
+//! name, and releases each `MODE.RANDOM` by writing `released.RANDOM`.
 
 use super::objects::Objects;
 use super::{is_hex, random_hex};
 use crate::{Error, Result};
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use runtime::Shutdown;
 use std::sync::Arc;
@@ -13,12 +17,15 @@ use std::time::{Duration, SystemTime};
 use tokio::task::JoinHandle;
 
 const LOCKS: &str = "locks";
+const RELEASED: &str = "released";
 const RENEW_INTERVAL: Duration = Duration::from_secs(60);
 /// The holder gives up if it could not renew its lock for this long.
 const RENEW_DEADLINE: Duration = Duration::from_secs(300);
 /// The other processes ignore a lock of this age.
 const EXPIRY_SECONDS: i64 = 600;
-const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The earlier names of a lock have expired.
+const MAX_LIVE_NAMES: usize = (EXPIRY_SECONDS as u64 / RENEW_INTERVAL.as_secs()) as usize + 1;
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(4);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mode {
@@ -36,10 +43,16 @@ impl Mode {
         }
     }
 
-    fn of(lock_name: &str) -> Option<Self> {
-        let (name, _) = lock_name.split_once('.').filter(|(_, random)| is_hex(random, 32))?;
-        [Self::Shared, Self::Exclusive].into_iter().find(|mode| mode.name() == name)
+    fn new_lock_name(self) -> String {
+        format!("{}.{}", self.name(), random_hex::<16>())
     }
+}
+
+/// Returns the random part of an object's name, and its mode unless it marks a release.
+fn parse_name(name: &str) -> Option<(&str, Option<Mode>)> {
+    let (prefix, random) = name.split_once('.').filter(|(_, random)| is_hex(random, 32))?;
+    let mode = [Mode::Shared, Mode::Exclusive].into_iter().find(|mode| mode.name() == prefix);
+    (mode.is_some() || prefix == RELEASED).then_some((random, mode))
 }
 
 /// Renews a lock object, and deletes it on drop.
@@ -66,26 +79,35 @@ impl Lock {
     /// Returns `None` if another process has a conflicting lock.
     pub(super) fn try_take(objects: &Objects, mode: Mode) -> Result<Option<Self>> {
         objects.initialize()?;
-        let name = format!("{}.{}", mode.name(), random_hex::<16>());
+        let name = mode.new_lock_name();
         let path = format!("{LOCKS}/{name}");
-        let (renewed_at, release) = (Arc::new(Mutex::new(SystemTime::now())), Shutdown::new());
-        let task = objects.runtime.spawn(hold(objects.clone(), path.clone(), renewed_at.clone(), release.clone()));
+        let renewed_at = Arc::new(Mutex::new(SystemTime::now()));
+        let release = Shutdown::new();
+        let task =
+            objects.runtime.spawn(hold(objects.clone(), mode, name.clone(), renewed_at.clone(), release.clone()));
         let mut lock = Self { objects: objects.clone(), taken_at: 0, renewed_at, release, task: Some(task) };
         objects.wait(objects.put_marker(&path))?;
 
-        let (own, others): (Vec<_>, Vec<_>) =
+        let (own, mut others): (Vec<_>, Vec<_>) =
             objects.wait(objects.list(LOCKS))?.into_iter().partition(|object| object.name == name);
         let not_listed = || Error::Repository("the storage does not list an object that was just written".to_owned());
         lock.taken_at = own.first().ok_or_else(not_listed)?.written_at;
-        for other in others {
-            let Some(other_mode) = Mode::of(&other.name) else { continue };
-            if lock.taken_at - other.written_at >= EXPIRY_SECONDS {
-                objects.wait(objects.delete(&format!("{LOCKS}/{}", other.name)))?;
-            } else if mode == Mode::Exclusive || other_mode == Mode::Exclusive {
-                return Ok(None);
+        others.retain(|other| parse_name(&other.name).is_some());
+        others.sort_by_key(|other| other.written_at);
+        let expired_count = others.partition_point(|other| lock.taken_at - other.written_at >= EXPIRY_SECONDS);
+        let (expired, live) = others.split_at(expired_count);
+        for object in expired {
+            // A retention lock that protects this object also protects the later ones.
+            if objects.wait(objects.delete(&format!("{LOCKS}/{}", object.name))).is_err() {
+                break;
             }
         }
-        Ok(Some(lock))
+        let live: Vec<_> = live.iter().filter_map(|other| parse_name(&other.name)).collect();
+        let is_conflict = |(random, other_mode): &(&str, Option<Mode>)| {
+            let is_held = other_mode.is_some() && !live.contains(&(*random, None));
+            is_held && (mode == Mode::Exclusive || *other_mode == Some(Mode::Exclusive))
+        };
+        Ok((!live.iter().any(is_conflict)).then_some(lock))
     }
 
     /// Fails if other processes may soon ignore the lock.
@@ -109,12 +131,21 @@ fn has_lapsed(renewed_at: &Mutex<SystemTime>) -> bool {
     renewed_at.lock().elapsed().is_ok_and(|age| age >= RENEW_DEADLINE)
 }
 
-async fn hold(objects: Objects, path: String, renewed_at: Arc<Mutex<SystemTime>>, release: Shutdown) {
+async fn hold(objects: Objects, mode: Mode, name: String, renewed_at: Arc<Mutex<SystemTime>>, release: Shutdown) {
+    let mut names = vec![name];
     let renew = async {
         loop {
             tokio::time::sleep(RENEW_INTERVAL).await;
             let started = SystemTime::now();
-            match objects.put_marker(&path).await {
+            let mut result = objects.put_marker(&format!("{LOCKS}/{}", names[0])).await;
+            if result.is_err() {
+                let name = mode.new_lock_name();
+                let path = format!("{LOCKS}/{name}");
+                names.insert(0, name);
+                names.truncate(MAX_LIVE_NAMES);
+                result = objects.put_marker(&path).await;
+            }
+            match result {
                 // Another process may have pruned since a lock lapsed, so it stays lapsed.
                 _ if has_lapsed(&renewed_at) => break,
                 Ok(()) => *renewed_at.lock() = started,
@@ -123,6 +154,12 @@ async fn hold(objects: Objects, path: String, renewed_at: Arc<Mutex<SystemTime>>
         }
     };
     release.unless_triggered(renew).await;
-    // A lock that cannot be deleted expires.
-    let _ = tokio::time::timeout(RELEASE_TIMEOUT, objects.delete(&path)).await;
+    // A lock that cannot be released expires.
+    let _ = tokio::time::timeout(RELEASE_TIMEOUT, join_all(names.iter().map(|name| unlock(&objects, name)))).await;
+}
+
+async fn unlock(objects: &Objects, name: &str) -> Result<()> {
+    let Err(error) = objects.delete(&format!("{LOCKS}/{name}")).await else { return Ok(()) };
+    let (random, _) = parse_name(name).ok_or(error)?;
+    objects.put_marker(&format!("{LOCKS}/{RELEASED}.{random}")).await
 }

@@ -6,14 +6,14 @@ use bytes::Bytes;
 use futures_util::TryStreamExt;
 use object_store::path::Path as ObjectPath;
 use object_store::{ObjectStore, ObjectStoreExt};
-use runtime::Shutdown;
+use runtime::{Backoff, BackoffOptions, Shutdown};
 use std::fs::DirBuilder;
 use std::io::ErrorKind;
 use std::ops::Range;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::runtime::Handle;
 
@@ -21,7 +21,8 @@ const FORMAT_VERSION: u32 = 1;
 const FORMAT: &str = "format";
 /// Two ranges are read with one request if the gap between them is at most this.
 const MAX_GAP_BYTES: u64 = 64 << 10;
-const REPEAT_DELAY: Duration = Duration::from_secs(2);
+const REPEAT_BACKOFF: BackoffOptions =
+    BackoffOptions { initial: Duration::from_secs(1), max: Duration::from_secs(20), factor: 2.0, jitter: 0.2 };
 
 /// The client of the storage.
 pub(super) struct Backend {
@@ -82,13 +83,14 @@ impl Objects {
 
     async fn repeat<T, F: Future<Output = Result<T>>>(&self, request: impl Fn() -> F) -> Result<T> {
         let Some(upload_error) = &self.upload_error else { return request().await };
+        let mut backoff = Backoff::new(REPEAT_BACKOFF);
         loop {
             let result = request().await;
             *upload_error.0.lock() = result.as_ref().err().map(ToString::to_string);
             if result.is_ok() {
                 return result;
             }
-            tokio::time::sleep(REPEAT_DELAY).await;
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 
@@ -168,10 +170,25 @@ impl Objects {
 
     /// Writes an object with a new name, and reads it back.
     pub(super) async fn put(&self, path: &str, content: Bytes) -> Result<()> {
-        self.repeat(|| self.put_once(path, content.clone())).await
+        let is_written = AtomicBool::new(false);
+        self.repeat(|| self.put_once(path, &content, &is_written)).await
     }
 
-    async fn put_once(&self, path: &str, content: Bytes) -> Result<()> {
+    /// If only the read has failed, the next call does not repeat the upload.
+    async fn put_once(&self, path: &str, content: &Bytes, is_written: &AtomicBool) -> Result<()> {
+        if !is_written.load(Ordering::Relaxed) {
+            self.write_new(path, content).await?;
+            is_written.store(true, Ordering::Relaxed);
+        }
+        if self.get(path).await?.as_ref() == Some(content) {
+            return Ok(());
+        }
+        is_written.store(false, Ordering::Relaxed);
+        self.delete(path).await?;
+        Err(Error::Repository(format!("{} does not return what was written to {path}", self.backend.name)))
+    }
+
+    async fn write_new(&self, path: &str, content: &Bytes) -> Result<()> {
         // A write would create the directory again, in an empty mount point or in the way of the one that was moved.
         if self.upload_error.is_some()
             && let Some(directory) = &self.backend.directory
@@ -180,24 +197,27 @@ impl Objects {
             let message = format!("there is no repository at {}; mount its disk, or move it back", self.backend.name);
             return Err(Error::Repository(message));
         }
-        self.write(path, content.clone()).await?;
-        if self.get(path).await? == Some(content) {
+        self.require_writable()?;
+        let Err(error) = self.write(path, content.clone()).await else { return Ok(()) };
+        // An earlier request may have stored the object and lost its response. A retention lock refuses the repetition.
+        let is_refusal =
+            matches!(error, object_store::Error::PermissionDenied { .. } | object_store::Error::AlreadyExists { .. });
+        if is_refusal && self.get(path).await.is_ok_and(|stored| stored.as_ref() == Some(content)) {
             return Ok(());
         }
-        self.delete(path).await?;
-        Err(Error::Repository(format!("{} does not return what was written to {path}", self.backend.name)))
+        Err(self.failed("write", path, &error))
     }
 
     /// Writes an object whose name and time are its only information.
     pub(super) async fn put_marker(&self, path: &str) -> Result<()> {
-        self.write(path, Bytes::from_static(b"socialweb-computer backups\n")).await
+        self.require_writable()?;
+        let result = self.write(path, Bytes::from_static(b"socialweb-computer backups\n")).await;
+        result.map_err(|error| self.failed("write", path, &error))
     }
 
-    async fn write(&self, path: &str, content: Bytes) -> Result<()> {
-        self.require_writable()?;
+    async fn write(&self, path: &str, content: Bytes) -> object_store::Result<()> {
         let length = content.len() as u64;
-        let result = self.backend.store.put(&path.into(), content.into()).await;
-        result.map_err(|error| self.failed("write", path, &error))?;
+        self.backend.store.put(&path.into(), content.into()).await?;
         self.backend.uploaded_bytes.fetch_add(length, Ordering::Relaxed);
         Ok(())
     }

@@ -1,6 +1,7 @@
 //! Expires backups, and deletes the objects that no remaining backup needs. All functions block.
 //!
-//! A backup's manifest is deleted after its packs, so that the next run completes an interrupted one.
+//! A backup's manifest is deleted after its packs, so that the next run completes an interrupted one. A deletion
+//! that the storage refuses does not prevent the others, and is reported at the end.
 
 use super::catalog::{self, CATALOGS, Catalog, Content, chunk_ids};
 use super::index::{DAMAGED, Index};
@@ -12,8 +13,9 @@ use super::timeline::expiry;
 use super::{KEY_ID_LENGTH, Session};
 use crate::archive::Record;
 use crate::{Error, Result};
-use futures_util::future::try_join_all;
+use futures_util::future::join_all;
 use jiff::Timestamp;
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use vault::Key;
 
@@ -66,7 +68,8 @@ pub(super) fn prune(
     let Some(lock) = Lock::try_take(&session.objects, Mode::Exclusive)? else {
         return Ok(Pruned { is_postponed: true, ..pruned });
     };
-    let (objects, pruner) = (&session.objects, Pruner { session, lock });
+    let objects = &session.objects;
+    let pruner = Pruner::new(session, lock);
     pruned.expired.extend(pruner.prune_timelines(server, retention, damaged)?);
     let deadline = pruner.lock.taken_at.saturating_sub_unsigned(retention.grace_period.as_secs());
     let (due, mut remaining): (Vec<_>, Vec<_>) =
@@ -81,7 +84,11 @@ pub(super) fn prune(
         let backups: Vec<&Backup> = remaining.iter().filter(|backup| backup.key_id == key_id).collect();
         if backups.is_empty() {
             // This needs no key, so it also frees the packs of a retired one.
-            session.packs(key_id)?.iter().try_for_each(|pack| pruner.delete(&pack.path()))?;
+            for pack in session.packs(key_id)? {
+                if !pruner.delete(&pack.path())? {
+                    blocked_keys.insert(key_id.to_owned());
+                }
+            }
         } else if let Ok(key) = session.key(key_id)
             && let Some(blocking) = pruner.collect_packs(key, &backups)?
         {
@@ -91,15 +98,14 @@ pub(super) fn prune(
     }
 
     for backup in due {
-        if blocked_keys.contains(&backup.key_id) {
+        if blocked_keys.contains(&backup.key_id) || !pruner.delete(&backup.manifest_path())? {
             remaining.push(backup);
         } else {
-            pruner.delete(&backup.manifest_path())?;
             pruned.deleted.push(backup.id);
         }
     }
     pruner.delete_orphans(&remaining)?;
-    Ok(pruned)
+    pruner.finish().map(|()| pruned)
 }
 
 /// A crash leaves only a shared lock, which holds up no backup.
@@ -109,7 +115,9 @@ pub(super) fn prune_timelines(
     retention: Retention,
     damaged: &BTreeSet<String>,
 ) -> Result<()> {
-    Pruner { session, lock: Lock::shared(&session.objects)? }.prune_timelines(server, retention, damaged).map(drop)
+    let pruner = Pruner::new(session, Lock::shared(&session.objects)?);
+    pruner.prune_timelines(server, retention, damaged)?;
+    pruner.finish()
 }
 
 /// Marks the backups of `server` that `retention` does not keep, and returns their IDs.
@@ -149,6 +157,8 @@ fn apply_retention(
 struct Pruner<'a> {
     session: &'a Session,
     lock: Lock,
+    /// The number of the objects that could not be deleted, and the first error.
+    refused: RefCell<Option<(usize, Error)>>,
 }
 
 /// The use of the packs by the remaining backups.
@@ -159,22 +169,45 @@ struct Usage {
     has_missing_chunks: bool,
 }
 
-impl Pruner<'_> {
-    fn delete(&self, path: &str) -> Result<()> {
+impl<'a> Pruner<'a> {
+    fn new(session: &'a Session, lock: Lock) -> Self {
+        Self { session, lock, refused: RefCell::default() }
+    }
+
+    /// Returns whether the storage has deleted the object.
+    fn delete(&self, path: &str) -> Result<bool> {
+        self.delete_all(&[path.to_owned()])
+    }
+
+    /// Returns whether the storage has deleted all of the objects.
+    fn delete_all(&self, paths: &[String]) -> Result<bool> {
         self.lock.check()?;
-        self.session.objects.wait(self.session.objects.delete(path))
+        let objects = &self.session.objects;
+        let results = objects.wait(async { Ok(join_all(paths.iter().map(|path| objects.delete(path))).await) })?;
+        let is_complete = results.iter().all(Result::is_ok);
+        for error in results.into_iter().filter_map(Result::err) {
+            self.refused.borrow_mut().get_or_insert((0, error)).0 += 1;
+        }
+        Ok(is_complete)
+    }
+
+    /// Fails if a deletion has.
+    fn finish(self) -> Result<()> {
+        let Some((count, error)) = self.refused.take() else { return Ok(()) };
+        Err(Error::Repository(format!("at least {count} unneeded object(s) remain until a later pruning: {error}")))
     }
 
     /// Deletes the moments that have left the window, and returns the checkpoints that have now expired.
     fn prune_timelines(&self, server: &str, retention: Retention, damaged: &BTreeSet<String>) -> Result<Vec<String>> {
-        let objects = &self.session.objects;
         let expired = expiry::unneeded_checkpoints(self.session, server, retention, damaged)?;
         mark_expired(self.session, &expired)?;
-        for paths in
-            expiry::unneeded_objects(self.session, retention, self.lock.taken_at)?.chunks(MAX_CONCURRENT_DELETIONS)
-        {
-            self.lock.check()?;
-            objects.wait(try_join_all(paths.iter().map(|path| objects.delete(path))))?;
+        let mut paths = expiry::unneeded_objects(self.session, retention, self.lock.taken_at)?;
+        // The names start with a time. A retention lock that protects one object also protects the later ones.
+        paths.sort_by_cached_key(|path| path.split_once('/').map(|(_, name)| name.to_owned()));
+        for paths in paths.chunks(MAX_CONCURRENT_DELETIONS) {
+            if !self.delete_all(paths)? {
+                break;
+            }
         }
         Ok(expired)
     }
@@ -199,6 +232,10 @@ impl Pruner<'_> {
                 self.delete(&pack.path())?;
             }
         }
+        // A rewritten pack would only add to the one that cannot be deleted.
+        if self.refused.borrow().is_some() {
+            return Ok(None);
+        }
         let (mut packer, mut rewritten) = (Packer::new(&self.session.objects, key), Vec::new());
         for (number, (pack, needed_bytes)) in used {
             let chunk_bytes = pack.size.saturating_sub(2 * pack.table_bytes);
@@ -209,7 +246,7 @@ impl Pruner<'_> {
             }
         }
         packer.finish()?;
-        rewritten.into_iter().try_for_each(|pack| self.delete(&pack.path()))?;
+        rewritten.into_iter().try_for_each(|pack| self.delete(&pack.path()).map(drop))?;
         Ok(None)
     }
 

@@ -1,5 +1,6 @@
 //! Tests of whole operations on a repository in a directory.
 
+mod buckets;
 mod lineages;
 mod volume_files;
 

@@ -1,0 +1,157 @@
+//! A storage that refuses some requests.
+
+use super::*;
+use async_trait::async_trait;
+use futures_util::StreamExt;
+use futures_util::stream::BoxStream;
+use object_store::local::LocalFileSystem;
+use object_store::path::Path as ObjectPath;
+use object_store::{
+    CopyOptions, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt,
+    PutMultipartOptions, PutOptions, PutPayload, PutResult,
+};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::SystemTime;
+
+const SERVER: &str = "0000000a";
+
+#[derive(Debug, Default)]
+struct Faults {
+    /// Whether no object can be replaced or deleted.
+    is_locked: AtomicBool,
+    /// Whether the client sends each upload twice, as after a lost response.
+    repeats_uploads: AtomicBool,
+    refused_reads: AtomicUsize,
+}
+
+#[derive(Clone, Debug)]
+struct Bucket {
+    files: Arc<LocalFileSystem>,
+    faults: Arc<Faults>,
+}
+
+impl Bucket {
+    /// Makes `server` use its repository in `directory` through a bucket.
+    fn insert(server: &mut Server, directory: &Path) -> Arc<Faults> {
+        let faults = Arc::new(Faults::default());
+        let bucket =
+            Self { files: Arc::new(LocalFileSystem::new_with_prefix(directory).unwrap()), faults: faults.clone() };
+        server.repository.backend = Arc::new(Backend::new(Arc::new(bucket), "bucket".to_owned(), None, Vec::new()));
+        faults
+    }
+
+    async fn check_lock(&self, path: &ObjectPath) -> object_store::Result<()> {
+        if self.faults.is_locked.load(Ordering::Relaxed) && self.files.head(path).await.is_ok() {
+            return Err(refusal(path, "ObjectLockedByBucketPolicy"));
+        }
+        Ok(())
+    }
+}
+
+fn refusal(path: &ObjectPath, code: &str) -> object_store::Error {
+    object_store::Error::PermissionDenied { path: path.to_string(), source: code.into() }
+}
+
+impl fmt::Display for Bucket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("bucket")
+    }
+}
+
+#[async_trait]
+impl ObjectStore for Bucket {
+    async fn put_opts(&self, path: &ObjectPath, payload: PutPayload, _: PutOptions) -> object_store::Result<PutResult> {
+        if self.faults.repeats_uploads.load(Ordering::Relaxed) {
+            self.files.put(path, payload.clone()).await?;
+        }
+        self.check_lock(path).await?;
+        self.files.put(path, payload).await
+    }
+
+    async fn put_multipart_opts(
+        &self,
+        path: &ObjectPath,
+        options: PutMultipartOptions,
+    ) -> object_store::Result<Box<dyn MultipartUpload>> {
+        self.files.put_multipart_opts(path, options).await
+    }
+
+    async fn get_opts(&self, path: &ObjectPath, options: GetOptions) -> object_store::Result<GetResult> {
+        if self.faults.refused_reads.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok() {
+            return Err(refusal(path, "download_cap_exceeded"));
+        }
+        self.files.get_opts(path, options).await
+    }
+
+    fn delete_stream(
+        &self,
+        paths: BoxStream<'static, object_store::Result<ObjectPath>>,
+    ) -> BoxStream<'static, object_store::Result<ObjectPath>> {
+        let bucket = self.clone();
+        let delete = move |path: object_store::Result<ObjectPath>| {
+            let bucket = bucket.clone();
+            async move {
+                let path = path?;
+                bucket.check_lock(&path).await?;
+                bucket.files.delete(&path).await.map(|()| path)
+            }
+        };
+        paths.then(delete).boxed()
+    }
+
+    fn list(&self, prefix: Option<&ObjectPath>) -> BoxStream<'static, object_store::Result<ObjectMeta>> {
+        self.files.list(prefix)
+    }
+
+    async fn list_with_delimiter(&self, prefix: Option<&ObjectPath>) -> object_store::Result<ListResult> {
+        self.files.list_with_delimiter(prefix).await
+    }
+
+    async fn copy_opts(&self, from: &ObjectPath, to: &ObjectPath, options: CopyOptions) -> object_store::Result<()> {
+        self.files.copy_opts(from, to, options).await
+    }
+}
+
+#[tokio::test]
+async fn backups_continue_under_a_retention_lock_and_are_pruned_after_it() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut server = Server::new(SERVER, directory.path()).await;
+    let faults = Bucket::insert(&mut server, directory.path());
+    let files_in = |name: &str| Vec::from_iter(fs::read_dir(directory.path().join(name)).unwrap().map(Result::unwrap));
+    let prune = || server.repository.prune(SERVER, keep_only_last(), BTreeSet::new());
+    faults.is_locked.store(true, Ordering::Relaxed);
+    server.write(0, b"0").await;
+    server.back_up().await;
+    for (content, lock_age) in [(b"1", 0), (b"2", 660)] {
+        for lock in files_in("locks") {
+            File::open(lock.path()).unwrap().set_modified(SystemTime::now() - Duration::from_secs(lock_age)).unwrap();
+        }
+        server.write(0, content).await;
+        let info = server.back_up().await;
+        assert_error(prune().await, "the bucket's retention lock protects the object");
+        assert_eq!(server.repository.list().await.unwrap().backups, [info]);
+        assert_eq!(server.restore(LATEST).await, content);
+    }
+
+    faults.is_locked.store(false, Ordering::Relaxed);
+    assert_eq!(prune().await.unwrap().deleted.len(), 2);
+    assert_eq!(files_in("packs").len(), 1);
+}
+
+#[tokio::test]
+async fn an_upload_is_not_repeated_for_a_refused_read_and_survives_a_lost_response() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut server = Server::new(SERVER, directory.path()).await;
+    let faults = Bucket::insert(&mut server, directory.path());
+    let mut objects = Objects::new(server.repository.backend.clone(), Shutdown::new());
+    faults.is_locked.store(true, Ordering::Relaxed);
+    faults.repeats_uploads.store(true, Ordering::Relaxed);
+    objects.put("packs/lost-response", "content".into()).await.unwrap();
+
+    faults.repeats_uploads.store(false, Ordering::Relaxed);
+    faults.is_locked.store(false, Ordering::Relaxed);
+    faults.refused_reads.store(1, Ordering::Relaxed);
+    objects.repeat_failed_requests(UploadError::default());
+    objects.put("packs/refused-read", "content".into()).await.unwrap();
+    assert_eq!(server.repository.uploaded_bytes(), "content".len() as u64);
+}
