@@ -68,12 +68,15 @@ pub struct Finding {
     /// The action that the operator should take. Every warning and error has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fix: Option<String>,
+    /// Whether the check could not observe its subject. Such a warning resolves no earlier error.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unknown: bool,
 }
 
 impl Finding {
     /// Reports a check that passed.
     pub fn ok(check: &str, message: impl Into<String>) -> Self {
-        Self { check: check.to_owned(), severity: Severity::Ok, message: message.into(), fix: None }
+        Self { check: check.to_owned(), severity: Severity::Ok, message: message.into(), fix: None, unknown: false }
     }
 
     /// Reports the validation of a configuration file.
@@ -87,6 +90,12 @@ impl Finding {
     /// Reports a problem that does not affect users yet.
     pub fn warning(check: &str, message: impl Into<String>, fix: impl Into<String>) -> Self {
         Self { severity: Severity::Warning, fix: Some(fix.into()), ..Self::ok(check, message) }
+    }
+
+    /// Reports that the check could observe neither a success nor a failure.
+    #[doc(hidden)]
+    pub fn unknown(check: &str, message: impl Into<String>, fix: impl Into<String>) -> Self {
+        Self { unknown: true, ..Self::warning(check, message, fix) }
     }
 
     /// Reports a problem that affects users.

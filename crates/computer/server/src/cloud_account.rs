@@ -51,7 +51,7 @@ pub(crate) async fn open(
 
 /// The finding while the provider does not run.
 pub(crate) fn unchecked() -> Finding {
-    Finding::warning(CHECK, "the cloud is not checked yet, because the controllers are starting", "run `doctor` again")
+    Finding::unknown(CHECK, "the cloud is not checked yet, because the controllers are starting", "run `doctor` again")
 }
 
 async fn open_configured(config: &CloudConfig, storage: &Storage) -> Result<CloudAccount> {

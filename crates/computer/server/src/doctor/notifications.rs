@@ -1,8 +1,11 @@
 //! Runs the checks on a schedule, and notifies the operator when the number of a check's errors changes.
 //!
-//! Errors are counted instead of compared, because their messages contain times. The last reported counts are in a file
-//! of the state directory, so that a restart repeats nothing, and a repair that needs a restart is reported. They are not
-//! in the store, whose failure must be reported too.
+//! A check is *failing* if it has an error, *unknown* if it could not observe its subject, and otherwise *ok*. An unknown
+//! result resolves no error, and counts as one after [`MAX_UNKNOWN_TIME`].
+//!
+//! Errors are counted instead of compared, because their messages contain times. The last reported counts, and the times
+//! since which checks are unknown, are in files of the state directory. A restart then repeats and resets nothing, and a
+//! repair that needs a restart is reported. They are not in the store, whose failure must be reported too.
 
 use super::{Checks, Finding, Severity};
 use crate::config::{Config, NotificationConfig, NotificationTarget};
@@ -10,9 +13,12 @@ use crate::webhook::WebhookClient;
 use anyhow::{Context, Result, ensure};
 use atproto::HttpOptions;
 use durable_files::{AtomicFile, ignore_not_found};
+use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -22,7 +28,9 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt as _;
 
 const CHECK: &str = "notifications";
-const STATE_FILE: &str = "notified-errors.json";
+const COUNTS_FILE: &str = "notified-errors.json";
+const UNKNOWN_FILE: &str = "unknown-checks.json";
+const MAX_UNKNOWN_TIME: SignedDuration = SignedDuration::from_mins(15);
 /// The notifier reports a change only if it still holds after this time, so that a restart or one lost packet causes no
 /// notification.
 const CONFIRMATION_DELAY: Duration = Duration::from_secs(30);
@@ -52,10 +60,22 @@ fn decide(notified: usize, previous: Option<usize>, current: usize) -> Action {
     }
 }
 
+/// Returns the findings that count as errors, or `None` if the check keeps its `notified` count. `unknown_time` is how
+/// long it has had an unknown finding.
+fn errors_of(
+    mut findings: Vec<Finding>,
+    notified: usize,
+    unknown_time: Option<SignedDuration>,
+) -> Option<Vec<Finding>> {
+    let is_overdue = unknown_time.is_some_and(|time| time >= MAX_UNKNOWN_TIME);
+    findings.retain(|finding| finding.severity == Severity::Error || (finding.unknown && is_overdue));
+    (unknown_time.is_none() || findings.len() >= notified).then_some(findings)
+}
+
 pub(super) struct Notifier {
     settings: NotificationConfig,
     client: WebhookClient,
-    state_file: PathBuf,
+    state_dir: PathBuf,
     /// The cause, if a delivery has failed in the last run.
     failure: Mutex<Option<String>>,
 }
@@ -63,9 +83,9 @@ pub(super) struct Notifier {
 impl Notifier {
     /// Also adds the check that reports a failed delivery.
     pub(super) fn new(settings: NotificationConfig, config: &Config, checks: &Checks) -> Arc<Self> {
-        let state_file = config.state_dir.join(STATE_FILE);
+        let state_dir = config.state_dir.clone();
         let notifier =
-            Arc::new(Self { settings, client: webhook_client(config), state_file, failure: Mutex::default() });
+            Arc::new(Self { settings, client: webhook_client(config), state_dir, failure: Mutex::default() });
         let checked = notifier.clone();
         checks.register(CHECK, move || {
             let fix = "check the receiver of --notify-url or --notify-command";
@@ -78,7 +98,8 @@ impl Notifier {
 
     /// Runs until it is cancelled. A check that is not registered keeps its reported state.
     pub(super) async fn run(&self, checks: &Checks) {
-        let mut notified = self.load().await;
+        let mut notified: Counts = self.load(COUNTS_FILE).await;
+        let mut unknown_since: BTreeMap<String, Timestamp> = self.load(UNKNOWN_FILE).await;
         let mut previous = Counts::new();
         let mut is_confirming = true;
         loop {
@@ -86,20 +107,35 @@ impl Notifier {
             tokio::time::sleep(if is_confirming { interval.min(CONFIRMATION_DELAY) } else { interval }).await;
             is_confirming = false;
             let mut failure = None;
-            for (check, mut errors) in checks.run_each().await {
-                errors.retain(|finding| finding.severity == Severity::Error);
+            let results = checks.run_each().await;
+            let now = Timestamp::now();
+            let last_unknown_since = unknown_since.clone();
+            for (check, findings) in results {
+                let mut unknown_time = None;
+                if findings.iter().any(|finding| finding.unknown) {
+                    unknown_time = Some(now.duration_since(*unknown_since.entry(check.to_owned()).or_insert(now)));
+                } else {
+                    unknown_since.remove(check);
+                }
                 let notified_count = notified.get(check).copied().unwrap_or(0);
+                let Some(errors) = errors_of(findings, notified_count, unknown_time) else {
+                    previous.remove(check);
+                    continue;
+                };
                 match decide(notified_count, previous.insert(check.to_owned(), errors.len()), errors.len()) {
                     Action::None => {}
                     Action::Confirm => is_confirming = true,
                     Action::Notify => match self.deliver(&notification(check, &errors)).await {
                         Ok(()) => {
                             notified.insert(check.to_owned(), errors.len());
-                            self.save(&notified).await;
+                            self.save(COUNTS_FILE, &notified).await;
                         }
                         Err(error) => failure = Some(format!("{error:#}")),
                     },
                 }
+            }
+            if unknown_since != last_unknown_since {
+                self.save(UNKNOWN_FILE, &unknown_since).await;
             }
             if let Some(error) = &failure {
                 tracing::warn!(error, "cannot deliver a notification; retrying after the next run of the checks");
@@ -115,22 +151,22 @@ impl Notifier {
         }
     }
 
-    async fn load(&self) -> Counts {
+    async fn load<T: DeserializeOwned + Default>(&self, file: &str) -> T {
         let read = async {
-            let Some(json) = ignore_not_found(tokio::fs::read(&self.state_file).await)? else {
-                return Ok(Counts::new());
+            let Some(json) = ignore_not_found(tokio::fs::read(self.state_dir.join(file)).await)? else {
+                return Ok(T::default());
             };
             anyhow::Ok(serde_json::from_slice(&json)?)
         };
         read.await.unwrap_or_else(|error| {
-            tracing::warn!(%error, file = STATE_FILE, "cannot read the reported errors, so they are reported again");
-            Counts::new()
+            tracing::warn!(%error, file, "cannot read the state of the notifications, so some may be repeated");
+            T::default()
         })
     }
 
-    async fn save(&self, notified: &Counts) {
-        let file = self.state_file.clone();
-        let json = json!(notified).to_string();
+    async fn save(&self, file: &str, state: &(impl Serialize + Sync)) {
+        let file = self.state_dir.join(file);
+        let json = json!(state).to_string();
         let written = runtime::spawn_blocking(move || AtomicFile::new(file).write(json)).await;
         if let Err(error) = written.map_err(std::io::Error::other).flatten() {
             tracing::warn!(%error, "cannot record a notification, so a restart may repeat it");
@@ -146,7 +182,7 @@ fn notification(check: &str, errors: &[Finding]) -> Value {
     for error in errors {
         lines.push(format!("{}. Fix: {}", error.message, error.fix.as_deref().unwrap_or_default()));
     }
-    let time = jiff::Timestamp::now();
+    let time = Timestamp::now();
     json!({"event": event, "check": check, "host": host, "time": time, "findings": errors, "text": lines.join("\n")})
 }
 
@@ -194,6 +230,25 @@ mod tests {
             }
         }
         assert_eq!(reported, [1, 2, 0, 4]);
+    }
+
+    #[test]
+    fn an_unknown_result_resolves_nothing_and_fails_when_it_lasts() {
+        let unknown = Finding::unknown(CHECK, "", "");
+        let error = Finding::error(CHECK, "", "");
+        let warning = Finding::warning(CHECK, "", "");
+        for (findings, notified, minutes, expected) in [
+            (vec![&warning], 1, None, Some(0)),
+            (vec![&unknown], 0, Some(14), Some(0)),
+            (vec![&unknown], 1, Some(14), None),
+            (vec![&unknown, &error], 0, Some(0), Some(1)),
+            (vec![&unknown, &warning], 0, Some(15), Some(1)),
+            (vec![&unknown], 2, Some(15), None),
+        ] {
+            let unknown_time = minutes.map(SignedDuration::from_mins);
+            let errors = errors_of(findings.iter().copied().cloned().collect(), notified, unknown_time);
+            assert_eq!(errors.map(|errors| errors.len()), expected, "{findings:?} after {notified}");
+        }
     }
 
     #[tokio::test]

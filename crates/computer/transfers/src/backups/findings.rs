@@ -77,9 +77,12 @@ pub(super) fn of_continuous(report: Option<&Report>) -> Vec<Finding> {
         (None, Some(_)) => "check the repository and the bandwidth to it",
         (None, None) => "wait; its first checkpoint reads all volumes",
     };
-    let mut findings = vec![if lag >= ERROR_LAG {
+    // Without a moment since the start, the true lag may be any. A restart must not turn its error into a warning.
+    let mut findings = vec![if lag >= ERROR_LAG || (complete_until.is_none() && report.error.is_some()) {
         Finding::error(CHECK, message, fix)
-    } else if lag >= WARNING_LAG || report.error.is_some() || complete_until.is_none() {
+    } else if complete_until.is_none() {
+        Finding::unknown(CHECK, message, fix)
+    } else if lag >= WARNING_LAG || report.error.is_some() {
         Finding::warning(CHECK, message, fix)
     } else {
         Finding::ok(CHECK, message)
@@ -116,7 +119,7 @@ async fn check_presence(repository: &Repository, last_backup: &str) -> Option<Fi
         Ok(Err(error)) => Some(Finding::error(CHECK, format!("cannot look for the last backup: {error}"), fix)),
         Err(_) => {
             let message = format!("{repository} did not respond in {} s", REPOSITORY_TIMEOUT.as_secs());
-            Some(Finding::warning(CHECK, message, fix))
+            Some(Finding::unknown(CHECK, message, fix))
         }
     }
 }
@@ -190,6 +193,8 @@ mod tests {
         assert_eq!(of_continuous(None)[0].severity, Error);
         let mut report = Report::new(start);
         assert_eq!([1, 600].map(|seconds| severity(&report, seconds)), [Warning, Error]);
+        assert!(of_continuous(Some(&report))[0].unknown);
+        assert_eq!(severity(&Report { error: Some("read-only".to_owned()), ..report.clone() }, 1), Error);
         report.captured_at = Some(start);
         assert_eq!([5, 60, 600].map(|seconds| severity(&report, seconds)), [Ok, Warning, Error]);
         report.error = Some("access denied".to_owned());
