@@ -21,6 +21,10 @@ use vault::Vault;
 /// An external store that has no commit for this long is not in use. A running server renews its lease more often.
 const QUIET_PERIOD: Duration = Duration::from_secs(3);
 
+/// The subdirectory of the state directory that holds a restore in progress.
+#[doc(hidden)]
+pub const PARTIAL_RESTORE_DIRECTORY: &str = "restore.partial";
+
 /// The lock of [`lock_state`], which the process holds until it exits.
 static STATE_LOCK: OnceLock<File> = OnceLock::new();
 
@@ -35,9 +39,10 @@ pub struct StorageConfig {
 }
 
 impl StorageConfig {
-    /// Also fails if `state_dir` belongs to the other kind of store.
+    /// Also fails if `state_dir` belongs to the other kind of store, or has an unfinished restore.
     pub fn validate(&self, state_dir: &Path) -> Result<()> {
         self.selection().validate()?;
+        require_finished_restore(state_dir)?;
         let Some(url) = &self.url else { return require_embedded(state_dir) };
         require_external(state_dir)?;
         store_drivers::check_url(url).with_context(|| format!("cannot open the store at {}", redact(url)))
@@ -183,6 +188,21 @@ pub fn require_embedded(state_dir: &Path) -> Result<()> {
         Some(url) => bail!("the data of {} is in {url}; pass that store's URL", state_dir.display()),
         None => Ok(()),
     }
+}
+
+/// A server would otherwise start with a new, empty store.
+fn require_finished_restore(state_dir: &Path) -> Result<()> {
+    let partial = state_dir.join(PARTIAL_RESTORE_DIRECTORY);
+    let Ok(mut entries) = fs::read_dir(&partial) else { return Ok(()) };
+    // A restore moves the store out last, and then removes the directory.
+    ensure!(
+        entries.next().is_none() && store_path(state_dir).exists(),
+        "a restore into {} has not finished. Wait for `admin restore`, or empty the directory and run it again. To keep \
+         what the directory has instead, delete {}",
+        state_dir.display(),
+        partial.display()
+    );
+    Ok(())
 }
 
 /// Fails if the state directory holds an embedded store.

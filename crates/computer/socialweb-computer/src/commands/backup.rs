@@ -22,8 +22,6 @@ use std::io::{BufReader, ErrorKind};
 use std::path::Path;
 use std::process::ExitCode;
 
-/// The subdirectory that holds a restore in progress. Creating it also excludes a second `admin restore`.
-const PARTIAL_DIRECTORY: &str = "restore.partial";
 const STORE_DIRECTORY: &str = "store";
 /// The exit code of `admin backup` if it has written a file that lacks some volumes or logs.
 const INCOMPLETE_EXIT_CODE: u8 = 3;
@@ -278,7 +276,8 @@ async fn restore_into(
         fs::create_dir_all(parent).with_context(|| format!("cannot create {}", parent.display()))?;
     }
     private_directory(state_dir)?;
-    let partial = state_dir.join(PARTIAL_DIRECTORY);
+    // This directory excludes a server, and a second `admin restore`.
+    let partial = state_dir.join(server::stores::PARTIAL_RESTORE_DIRECTORY);
     fs::create_dir(&partial).with_context(|| format!("cannot create {}", partial.display()))?;
     let result = match extract(&partial, key_file, records, purpose).await {
         Ok(report) => move_into_place(&partial, state_dir).map(|()| report),

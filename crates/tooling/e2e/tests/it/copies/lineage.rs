@@ -1,11 +1,11 @@
-//! A host that returns after a restored server has replaced it.
+//! The move of a server to another host, and the return of the host that it has replaced.
 
 use super::continuous::{restore_server, wait_for_backup};
 use super::schedule::admin_backup;
 use super::{expect_error, file};
 use anyhow::{Result, ensure};
 use e2e::gateway::string;
-use e2e::{Mode, TestEnv};
+use e2e::{Artifacts, Mode, TestEnv};
 use serde_json::json;
 use std::fs;
 
@@ -76,4 +76,15 @@ fn a_restore_from_a_file_replaces_the_original_which_remembers_that() -> Result<
     old.start()?;
     expect_error(old.run(&["doctor"]), REPLACED)?;
     old.teardown()
+}
+
+#[test]
+fn a_server_refuses_an_unfinished_restore() -> Result<()> {
+    let mut env = TestEnv::without_server(Artifacts::from_environment()?, &[])?;
+    env.set_mode(Mode::InProcess)?;
+    let state = env.directory().join("state");
+    fs::create_dir_all(state.join("restore.partial/store"))?;
+    expect_error(env.start().map(|()| String::new()), "has not finished")?;
+    ensure!(!state.join("store").exists(), "the server has created a store");
+    env.discard()
 }
