@@ -3,8 +3,8 @@
 //! | Signal | Effect |
 //! | --- | --- |
 //! | SIGINT, or a second signal | The tasks stop immediately |
-//! | SIGTERM | The server [drains](transport::drain), and then its tasks stop |
-//! | SIGUSR2 | Like SIGTERM. The process then unlocks the state directory for its successor, and finishes its streams |
+//! | SIGTERM | The server [drains](transport::drain), saves a last moment, and then its tasks stop |
+//! | SIGUSR2 | Like SIGTERM, without the moment. The process then unlocks the state directory for its successor, and finishes its streams |
 
 mod resources;
 mod signals;
@@ -20,6 +20,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::mpsc::Receiver;
 use tokio::time::timeout;
+use transfers::backups::LastMomentSaver;
 use transport::drain::Drain;
 
 /// The maximum time for which the open streams delay a shutdown. The server serves normally meanwhile. With the other
@@ -29,6 +30,8 @@ const MAX_STREAM_DELAY: Duration = Duration::from_secs(10);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long requests may take once the server accepts no connections. New clients wait meanwhile.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the continuous backup may take to save the last writes.
+const LAST_MOMENT_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long the last responses may take to reach their sockets before the process exits.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(200);
 
@@ -48,6 +51,7 @@ struct Serving {
     tunnels: Arc<TunnelHub>,
     link_handover: Arc<LinkHandover>,
     replication: Option<Replication>,
+    last_moment: LastMomentSaver,
 }
 
 impl Lifecycle {
@@ -71,8 +75,9 @@ impl Lifecycle {
         tunnels: Arc<TunnelHub>,
         link_handover: Arc<LinkHandover>,
         replication: Option<Replication>,
+        last_moment: LastMomentSaver,
     ) {
-        self.serving.get_or_init(|| Serving { tunnels, link_handover, replication });
+        self.serving.get_or_init(|| Serving { tunnels, link_handover, replication, last_moment });
     }
 
     async fn handle(self: Arc<Self>, mut requests: Receiver<Request>) {
@@ -129,6 +134,7 @@ impl Lifecycle {
             });
         } else {
             let _ = timeout(FLUSH_TIMEOUT, drain.finish()).await;
+            serving.last_moment.save(LAST_MOMENT_TIMEOUT).await;
         }
         serving.link_handover.disconnect_nodes().await;
     }

@@ -115,7 +115,8 @@ pub(crate) async fn start(
     let address_file = AtomicFile::new(state_dir.join(files::ADDRESS));
     tolerate_full_disk(address_file.write_if_changed(format!("https://{address}\n")))?;
     tracing::info!(address = %address, state = %state_dir.display(), ready_ms = started.elapsed().as_millis(), "serving");
-    lifecycle.set_serving(core.api.tunnels.clone(), core.link_handover.clone(), replication.clone());
+    let last_moment = core.transfers.last_moment_saver();
+    lifecycle.set_serving(core.api.tunnels.clone(), core.link_handover.clone(), replication.clone(), last_moment);
     renting::disks::spawn_finish_sharing(core.nodes.rented_disks.clone(), &tasks);
     credential::spawn_renewal(&mut tasks, admin_issuer, kubeconfig);
     // Only the tasks keep the other components alive.

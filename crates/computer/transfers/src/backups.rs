@@ -10,6 +10,7 @@ mod schedule;
 mod status;
 mod succession;
 
+pub use continuous::LastMomentSaver;
 pub(crate) use continuous::Report;
 pub use status::{is_drill, mark_as_drill};
 pub use succession::{ReplacementGuard, record_predecessor};

@@ -26,7 +26,7 @@ mod volume_copier;
 
 pub use attachments::NodeDisks;
 
-use crate::backups::{BackupConfig, Backups, ReplacementGuard};
+use crate::backups::{BackupConfig, Backups, LastMomentSaver, ReplacementGuard};
 use api::Cluster;
 use api::account::{ROOT, account_of};
 use apimachinery::definition::GroupResource;
@@ -179,6 +179,11 @@ impl Transfers {
     /// Returns the guard of the actions that a replaced server must not take.
     pub fn replacement_guard(&self) -> ReplacementGuard {
         self.backups.as_ref().map(|backups| backups.replacement_guard()).unwrap_or_default()
+    }
+
+    /// Returns the handle with which a server that is stopping completes its continuous backup.
+    pub fn last_moment_saver(&self) -> LastMomentSaver {
+        LastMomentSaver(self.backups.as_ref().map(Arc::downgrade).unwrap_or_default())
     }
 
     async fn fork(

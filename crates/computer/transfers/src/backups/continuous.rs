@@ -1,9 +1,11 @@
 //! Runs the continuous backup on the leader, and answers the other replicas' questions about it.
 
 mod deleted;
+mod last_moment;
 mod maintenance;
 mod report;
 
+pub use last_moment::LastMomentSaver;
 pub(crate) use report::Report;
 
 use super::Backups;
@@ -14,7 +16,7 @@ use parking_lot::Mutex;
 use runtime::{Backoff, BackoffOptions, BoxError};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
@@ -45,6 +47,8 @@ pub(super) struct Continuous {
     upload_error: Mutex<UploadError>,
     /// The clusters that the next round checks.
     requested: Mutex<BTreeSet<String>>,
+    /// Whether the next round checks all files.
+    is_sweep_requested: AtomicBool,
     round_requested: Notify,
     /// The objects that were added since the last checkpoint.
     new_objects: AtomicU64,
@@ -60,6 +64,7 @@ impl Continuous {
             report: Mutex::default(),
             upload_error: Mutex::default(),
             requested: Mutex::default(),
+            is_sweep_requested: AtomicBool::new(false),
             round_requested: Notify::new(),
             new_objects: AtomicU64::new(0),
             maintenance_requested: Notify::new(),
@@ -241,6 +246,9 @@ impl<'a> Leader<'a> {
             // The time precedes the requests, so a round that started after a request has seen it.
             let captured_at = Timestamp::now();
             let requested = std::mem::take(&mut *continuous.requested.lock());
+            if continuous.is_sweep_requested.swap(false, Ordering::SeqCst) {
+                follower.request_sweep();
+            }
             let result = follower.advance(captured_at, requested.iter().cloned().collect()).await;
             let uploaded_bytes = continuous.repository.uploaded_bytes();
             let counted_bytes = continuous.counted_bytes.swap(uploaded_bytes, Ordering::Relaxed);

@@ -163,6 +163,12 @@ impl Follower {
         self.upload_error.clone()
     }
 
+    /// Makes the next round a sweep.
+    #[doc(hidden)]
+    pub fn request_sweep(&mut self) {
+        self.state.lock().request_sweep();
+    }
+
     /// Runs a round that `started_at`, and returns when its moment is in the repository. It waits for as long as the
     /// repository is unreachable. `clusters` are checked for changes even if they have no node or exceed the
     /// upload limit, and then so is an external vault.

@@ -116,6 +116,10 @@ impl State {
         })
     }
 
+    pub(super) fn request_sweep(&mut self) {
+        self.swept_at = None;
+    }
+
     pub(super) fn run_round(&mut self, started_at: Timestamp, clusters: Vec<String>) -> Result<Progress, RoundError> {
         self.is_vault_due |= !clusters.is_empty();
         self.directories.exempt_once(&clusters);

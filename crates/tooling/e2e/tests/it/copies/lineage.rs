@@ -29,9 +29,11 @@ fn a_returned_host_stops_its_backups_and_wins_no_restore_until_it_is_promoted() 
     old.cluster("shop", &[])?;
     wait_for_backup(&old)?;
     let old_id = string(&admin_backup(&old, &["list"])?["server"])?;
+    old.kubectl("shop")?.run_ok(&["create", "configmap", "just-before-the-stop"])?;
     old.stop()?;
 
     let new = start_restored(&old, &from, &flags)?;
+    new.kubectl("shop")?.get("configmap/just-before-the-stop")?;
     new.kubectl("shop")?.run_ok(&["create", "configmap", "after-the-move"])?;
     let time = wait_for_backup(&new)?;
     let old_timeline = || anyhow::Ok(admin_backup(&new, &["list"])?["timelines"][0].take());
