@@ -21,7 +21,7 @@ pub(super) fn run() -> Result<()> {
         ("crates/idunn/idunn/examples".to_owned(), "example recipes and bindings"),
         ("crates/idunn/idunn-runtime/examples".to_owned(), "example services"),
     ] {
-        println!("  {location:<32}{description}");
+        println!("  {location:<35}  {description}");
     }
     Ok(())
 }
