@@ -17,7 +17,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use compute_api::{Architecture, CallingNode, DiskAccess, DiskAttacher, NodeService};
 use image_registry::Registry;
-use oci::protocol::{Attached, DirectPull, MAX_CREDENTIALS, Pull, PullStatus, Request};
+use oci::protocol::{Attached, DirectPull, MAX_CREDENTIALS, Pull, PullStatus, Request, TEMPORARY_FAILURE_PREFIX};
 use oci::{DEFAULT_REGISTRY, Digest, Error, IoContext, Reference, blocking};
 use runtime::{KeyedGuard, KeyedSemaphore, error_chain};
 use tokio::sync::{Notify, watch};
@@ -350,7 +350,10 @@ async fn run_pull(
     };
     let result = tokio::select! {
         result = timeout(options.pull_timeout, pulled) => result,
-        () = abandoned => return PullStatus::Failed("the pull was cancelled because no node waited for it".into()),
+        () = abandoned => {
+            let message = format!("{TEMPORARY_FAILURE_PREFIX}the pull was cancelled because no node waited for it");
+            return PullStatus::Failed(message);
+        }
     };
     match result {
         Ok(Ok(repo_digest)) => PullStatus::Pulled(repo_digest),
@@ -363,9 +366,10 @@ async fn run_pull(
             PullStatus::Direct(DirectPull { reason: Some(reason), ..direct_pull_settings(options, name) })
         }
         Ok(Err(error)) => {
+            let prefix = if error.is_registry_unavailable() { TEMPORARY_FAILURE_PREFIX } else { "" };
             let error = error_message(&error);
             tracing::info!(cluster, %name, error, "cannot pull an image");
-            PullStatus::Failed(error)
+            PullStatus::Failed(format!("{prefix}{error}"))
         }
         Err(_) => PullStatus::Failed(format!("the pull did not finish within {:?}", options.pull_timeout)),
     }

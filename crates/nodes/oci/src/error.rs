@@ -7,6 +7,18 @@ use std::io;
 
 use crate::digest::{Digest, InvalidDigest};
 
+/// Parts of the messages of failed connections that come from a wrong name or setting. The resolvers and the HTTP
+/// clients give these causes only as text.
+const PERMANENT_CONNECTION_FAILURES: [&str; 5] = [
+    "invalid peer certificate",
+    // The server does not use TLS.
+    "received corrupt message",
+    // The resolvers of the agent, glibc and musl.
+    "no such host",
+    "Name or service not known",
+    "Name does not resolve",
+];
+
 /// Why an operation on an image failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -131,6 +143,21 @@ impl Error {
         }
     }
 
+    /// Whether the registry is unreachable or busy, which can end without a change by the user or the operator.
+    #[doc(hidden)]
+    pub fn is_registry_unavailable(&self) -> bool {
+        match self.without_reason() {
+            // Podman and Buildah give this registry to images that exist only on the user's machine.
+            Self::Connection { host, .. } if host == "localhost" => false,
+            Self::Connection { .. } => {
+                let message = runtime::error_chain(self);
+                !PERMANENT_CONNECTION_FAILURES.into_iter().any(|cause| message.contains(cause))
+            }
+            Self::Status { .. } => self.is_retryable(),
+            _ => false,
+        }
+    }
+
     /// Whether the cause is a full disk.
     pub fn is_disk_full(&self) -> bool {
         let Self::Io { source, .. } = self else { return false };
@@ -156,5 +183,31 @@ pub trait IoContext<T> {
 impl<T, E: Into<io::Error>> IoContext<T> for Result<T, E> {
     fn context(self, operation: &'static str) -> Result<T, Error> {
         self.map_err(|error| Error::Io { what: operation, source: error.into() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_registry_is_unavailable_only_after_a_failure_that_can_end_by_itself() {
+        let connection = |host: &str, cause: &str| Error::Connection { host: host.into(), source: cause.into() };
+        let status = |status: u16| Error::Status { host: "r.test".into(), status };
+        let untrusted = rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer).to_string();
+        for (error, expected) in [
+            (connection("r.test", "connection reset by peer"), true),
+            (connection("r.test", "Temporary failure in name resolution"), true),
+            (connection("localhost:5000", "connection refused"), true),
+            (status(503), true),
+            (Error::WithReason { error: Box::new(status(429)), reason: "no such host".into() }, true),
+            (connection("localhost", "connection refused"), false),
+            (connection("r.test", "no such host: r.test"), false),
+            (connection("r.test", &untrusted), false),
+            (status(451), false),
+            (Error::Denied { host: "r.test".into() }, false),
+        ] {
+            assert_eq!(error.is_registry_unavailable(), expected, "{error:?}");
+        }
     }
 }

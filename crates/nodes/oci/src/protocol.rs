@@ -18,6 +18,11 @@ pub const SERVICE: &str = "images";
 /// Maximum number of credentials that one pull tries.
 pub const MAX_CREDENTIALS: usize = 16;
 
+/// Starts the message of a failed pull that can succeed later without any change. It is part of the message, because
+/// older agents cannot decode another [`PullStatus`].
+#[doc(hidden)]
+pub const TEMPORARY_FAILURE_PREFIX: &str = "temporary failure: ";
+
 /// A request from a node to the host.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

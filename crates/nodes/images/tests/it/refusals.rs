@@ -1,5 +1,7 @@
 //! Tests that a failed pull shows the registry's own reason.
 
+use oci::protocol::TEMPORARY_FAILURE_PREFIX;
+
 use crate::fixtures::layer;
 use crate::host::{TestHost, assert_fails};
 use crate::registry::{Fault, Registry, TOKEN};
@@ -24,6 +26,7 @@ async fn each_refusal_has_its_reason() {
         (0..requests).for_each(|_| registry.inject_fault(step, refusal(status, "the plan\nhas ended")));
         let error = host.pull("a", &name, &[]).await.unwrap_err();
         assert!(error.contains(expected) && error.ends_with("; the registry's reason: the plan has ended"), "{error}");
+        assert_eq!(error.starts_with(TEMPORARY_FAILURE_PREFIX), status.starts_with("429"), "{error}");
         assert_eq!(registry.request_count(&[step]), requests, "{step}");
     }
 }

@@ -79,7 +79,7 @@ async fn a_registry_that_stays_unreachable_fails_the_pull() {
     let registry = Registry::start().await;
     let (host, name) = (TestHost::new(&[&registry]), registry.push("app", &[]));
     (0..4).for_each(|_| registry.inject_fault("HEAD", Fault::Disconnect));
-    assert_fails(host.pull("a", &name, &[]).await, "cannot talk to");
+    assert_fails(host.pull("a", &name, &[]).await, "temporary failure: cannot talk to");
     assert_eq!(registry.request_count(&[]), 3);
 }
 

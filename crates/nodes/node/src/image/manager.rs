@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use node_api::BootConfig;
-use oci::protocol::{DirectPull, Pull, PullStatus, Request, SERVICE};
+use oci::protocol::{DirectPull, Pull, PullStatus, Request, SERVICE, TEMPORARY_FAILURE_PREFIX};
 use oci::registry::Warn;
 use runtime::{BoxError, error_chain};
 use tokio::sync::Mutex;
@@ -102,9 +102,10 @@ impl ImageManager {
             settings,
         ))?;
         store.pull(&reference, &pull.credentials, warn).await.map_err(|error| {
+            let prefix = if error.is_registry_unavailable() { TEMPORARY_FAILURE_PREFIX } else { "" };
             let hint =
                 if error.is_disk_full() { "; the node's disk is full, raise the cluster's `--disk`" } else { "" };
-            format!("{}{hint}{}", error_chain(&error), reason.unwrap_or_default()).into()
+            format!("{prefix}{}{hint}{}", error_chain(&error), reason.unwrap_or_default()).into()
         })
     }
 

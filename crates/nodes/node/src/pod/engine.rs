@@ -13,7 +13,8 @@ use std::time::Duration;
 pub(crate) trait Engine: Send + Sync + 'static {
     /// Returns an image that is available without contacting a registry.
     async fn find_image(&self, name: &str) -> Result<Option<PreparedImage>, String>;
-    /// Pulls an image, trying the credentials in order.
+    /// Pulls an image, trying the credentials in order. The message of a temporary failure starts with
+    /// [`oci::protocol::TEMPORARY_FAILURE_PREFIX`].
     async fn pull_image(
         &self,
         name: &str,

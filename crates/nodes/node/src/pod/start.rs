@@ -21,6 +21,7 @@ use crate::image::{PreparedImage, PullPolicy, RegistryAuth, pull_secrets};
 use crate::net::pods::PodNetwork;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, Secret, VolumeMount};
+use oci::protocol::TEMPORARY_FAILURE_PREFIX;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -169,8 +170,10 @@ async fn ensure_image(
             "Failed",
             format!("Failed to pull image {image_name:?}: {error}"),
         );
-        context.recorder.warning(pod, container_name, "Failed", "Error: ErrImagePull");
-        StartFailure("ErrImagePull", format!("failed to pull image {image_name:?}: {error}"))
+        // `RegistryUnavailable` stays during the back-off, so that a release can tell it from a refusal.
+        let reason = if error.starts_with(TEMPORARY_FAILURE_PREFIX) { "RegistryUnavailable" } else { "ErrImagePull" };
+        context.recorder.warning(pod, container_name, "Failed", format!("Error: {reason}"));
+        StartFailure(reason, format!("failed to pull image {image_name:?}: {error}"))
     };
     let cached = match policy {
         PullPolicy::Always => None,

@@ -21,6 +21,7 @@ use http_body_util::{BodyExt, Full};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use oci::protocol::TEMPORARY_FAILURE_PREFIX;
 use oci::registry::Warn;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -103,6 +104,7 @@ struct FakeEngine {
     /// Whether a pause container is running.
     pause_running: watch::Sender<bool>,
     image_missing: bool,
+    registry_unavailable: AtomicBool,
     /// The credentials of the latest pull.
     credentials: Mutex<Vec<RegistryAuth>>,
     /// Whether containers ignore the stop signal.
@@ -131,6 +133,9 @@ impl Engine for FakeEngine {
 
     async fn pull_image(&self, _: &str, credentials: Vec<RegistryAuth>, _: Warn<'_>) -> Result<PreparedImage, String> {
         *self.credentials.lock() = credentials;
+        if self.registry_unavailable.load(Ordering::Relaxed) {
+            return Err(format!("{TEMPORARY_FAILURE_PREFIX}cannot talk to r.test"));
+        }
         if self.image_missing {
             return Err("not there".into());
         }
@@ -477,6 +482,31 @@ async fn failed_pull_backs_off() {
         assert_eq!(status["phase"], "Pending");
     }
     harness.task.abort();
+}
+
+#[tokio::test]
+async fn an_unavailable_registry_keeps_its_reason_during_the_back_off() {
+    let containers = ["a", "b"].map(|name| json!({"name": name, "image": "i"}));
+    let spec = json!({"containers": containers});
+    let unavailable = start_worker(spec.clone(), false);
+    unavailable.engine.registry_unavailable.store(true, Ordering::Relaxed);
+    let has_reason = |status: &Value, reason: &str| {
+        (0..2).all(|index| status["containerStatuses"][index]["state"]["waiting"]["reason"] == reason)
+    };
+    unavailable.wait_for_status("the failure", |status| has_reason(status, "RegistryUnavailable")).await;
+
+    // A pull that is refused later shows that the back-off has begun.
+    let refused = start_worker(spec, true);
+    refused.wait_for_status("the back-off", |status| has_reason(status, "ImagePullBackOff")).await;
+    let status = unavailable.api.status.lock().clone();
+    assert!(has_reason(&status, "RegistryUnavailable"), "{status}");
+
+    // A new generation ends the back-off.
+    unavailable.engine.registry_unavailable.store(false, Ordering::Relaxed);
+    unavailable.update_pod(|pod| pod.metadata.generation = Some(100));
+    unavailable.wait_for_status("Running", |status| status["phase"] == "Running").await;
+    unavailable.task.abort();
+    refused.task.abort();
 }
 
 #[tokio::test(start_paused = true)]

@@ -40,9 +40,10 @@ impl<'a> Retries<'a> {
         Ok(())
     }
 
-    /// Like [`Self::back_off`] after a failed connection. Returns any other error.
+    /// Like [`Self::back_off`] after a failed connection, unless its cause is permanent. Returns any other error.
     pub(super) async fn reconnect(&mut self, error: Error) -> Result<(), Error> {
-        if matches!(error, Error::Connection { .. }) { self.back_off(error).await } else { Err(error) }
+        let may_reconnect = matches!(error, Error::Connection { .. }) && error.is_registry_unavailable();
+        if may_reconnect { self.back_off(error).await } else { Err(error) }
     }
 }
 

@@ -12,6 +12,9 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_RESPONSE_BYTES: usize = 4096;
 const TYPE_A: u16 = 1;
 const CLASS_IN: u16 = 1;
+const RESPONSE_CODE_MASK: u8 = 0x0f;
+const NO_ERROR: u8 = 0;
+const NAME_ERROR: u8 = 3;
 
 /// Resolves a host name or IP address literal.
 pub(super) async fn resolve(host: &str, port: u16, name_servers: &[SocketAddr]) -> io::Result<Vec<SocketAddr>> {
@@ -52,6 +55,11 @@ async fn lookup(host: &str, server: SocketAddr) -> io::Result<Vec<Ipv4Addr>> {
         let count = socket.recv(&mut response).await?;
         // Ignore datagrams that do not match the query.
         if let Some(addresses) = parse_addresses(&response[..count], id) {
+            // A failure of the server does not show that the host is unknown.
+            let code = response[3] & RESPONSE_CODE_MASK;
+            if !matches!(code, NO_ERROR | NAME_ERROR) {
+                return Err(io::Error::other(format!("the name server has failed with code {code}")));
+            }
             return Ok(addresses);
         }
     }

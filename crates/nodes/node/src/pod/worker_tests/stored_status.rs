@@ -273,6 +273,21 @@ async fn another_clients_change_is_repaired_with_one_write() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn ready_follows_a_readiness_gate_at_once() {
+    let scene = Scene::start(Duration::ZERO).await;
+    scene.server.patch(&[json!({"spec": {"readinessGates": [{"conditionType": OTHER_CONDITION}]}})]);
+    for is_open in [false, true, false] {
+        let gate = json!({"type": OTHER_CONDITION, "status": conditions::status(is_open), "reason": "Inspected"});
+        scene.server.patch_status(json!({"conditions": [gate]}));
+        sleep(Duration::from_millis(100)).await;
+        let status = scene.server.status();
+        assert_eq!(scene.server.has_condition("Ready"), is_open, "{status}");
+        assert!(scene.server.has_condition("ContainersReady"), "{status}");
+        assert_eq!(conditions::find(conditions::of_status(&status), OTHER_CONDITION), Some(&gate));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_idle_pod_costs_no_request() {
     let scene = Scene::start(Duration::ZERO).await;
     let requests = scene.server.0.requests.load(Ordering::Relaxed);
