@@ -48,6 +48,8 @@ pub mod relay_exposure {
 /// The store of a state directory.
 pub mod stores {
     pub use crate::replication::reserve_first_start;
+    #[doc(hidden)]
+    pub use server_base::stores::PARTIAL_RESTORE_DIRECTORY;
     pub use server_base::stores::{
         StorageConfig, lock_state, require_embedded, require_unused, store_path, write_store_file,
     };

@@ -66,7 +66,7 @@ impl CloudNodes {
         if !is_leader {
             return Ok(());
         }
-        let mut strays = Vec::from_iter(current.strays(&vms));
+        let mut strays = current.strays(&vms);
         strays.retain(|vm| self.needs_deletion_request(&vm.id));
         if !strays.is_empty() {
             // A successor is recorded before it creates a VM, so this check must follow the list.

@@ -57,8 +57,10 @@ pub(super) async fn run(backups: Arc<Backups>) -> Result<(), BoxError> {
         let (status, now) = (backups.status().await?, Timestamp::now());
         gauges.set(interval, &status);
         let is_replaced = backups.succession.successor().await?.is_some();
-        let active_jobs = if is_replaced { &mut [][..] } else { &mut jobs[..] };
-        let scheduled = active_jobs.iter_mut().filter_map(|job| {
+        let scheduled = jobs.iter_mut().filter_map(|job| {
+            if is_replaced {
+                return None;
+            }
             let backoff = job.retry_at.saturating_duration_since(Instant::now());
             Some((job.due_in(&status, now)?.max(backoff), job))
         });
