@@ -19,8 +19,13 @@ use std::os::unix::fs::MetadataExt;
 use stored_files::content;
 use tokio::runtime::Handle;
 
-/// A copy may take this share of the free space, because the running volumes need the rest.
-const FREE_SPACE_DIVISOR: u64 = 2;
+/// Returns the space that the copies of a cluster's volumes may take.
+///
+/// Half of the free space is left to the running volumes. A replica copies whenever it can, because it cannot exclude
+/// another replica's continuous backup, which would reset the changes of a read in place.
+fn max_copy_bytes(free_bytes: u64, has_replicas: bool) -> u64 {
+    if has_replicas { free_bytes } else { free_bytes / 2 }
+}
 
 /// Receives the content of images in any order. All methods block. An [`Error::Repository`] ends the whole backup.
 pub(crate) trait ImageSink {
@@ -47,6 +52,7 @@ impl Volumes {
     pub(crate) async fn has_space_for_copies(&self, cluster: &str) -> Result<bool> {
         let disk = self.disk.clone();
         let directory = directory(&disk, cluster);
+        let has_replicas = self.holders.is_some();
         blocking(move || {
             let mut images =
                 file_names(&directory)?.into_iter().filter_map(|name| File::open(directory.join(name)).ok());
@@ -57,7 +63,7 @@ impl Volumes {
             }
             let scratch = disk.scratch_file()?;
             let free_bytes = content::free_bytes(&scratch)?.saturating_sub(disk.min_free_bytes);
-            Ok(bytes <= free_bytes / FREE_SPACE_DIVISOR || content::reflink(&first, &scratch))
+            Ok(bytes <= max_copy_bytes(free_bytes, has_replicas) || content::reflink(&first, &scratch))
         })
         .await
     }
@@ -157,5 +163,15 @@ pub(crate) fn stamp_unless_attached(image: &File) -> io::Result<Option<String>> 
         }
         Err(TryLockError::WouldBlock) => Ok(None),
         Err(TryLockError::Error(error)) => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::max_copy_bytes;
+
+    #[test]
+    fn only_a_replica_uses_all_free_space_for_copies() {
+        assert_eq!([false, true].map(|has_replicas| max_copy_bytes(100, has_replicas)), [50, 100]);
     }
 }
