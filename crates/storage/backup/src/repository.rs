@@ -66,6 +66,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use store::Entry;
+use timeline::presence::AddedPacks;
 use vault::Key;
 
 /// Stands for the ID of the newest backup that can be read, apart from those that a server took after its replacement.
@@ -80,6 +81,7 @@ pub struct Repository {
     keys: Arc<[Key]>,
     scratch: Disk,
     manifests: Arc<ManifestCache>,
+    added_packs: Arc<AddedPacks>,
     is_read_only: bool,
     describe_cluster: fn(&Entry) -> Option<ClusterInfo>,
 }
@@ -96,6 +98,7 @@ impl Repository {
             keys: keys.into(),
             scratch,
             manifests: Arc::default(),
+            added_packs: Arc::default(),
             is_read_only: false,
             describe_cluster: |_| None,
         })
@@ -257,6 +260,16 @@ impl Repository {
         Ok((checkpoint.id.clone(), moments.len() as u64))
     }
 
+    /// Like [`Self::checkpoint_of`], and looks in a listing for the packs that were added since that checkpoint.
+    ///
+    /// # Errors
+    /// As for [`Self::checkpoint_of`], or [`Error::DamagedBackup`] if a pack is missing or has another size.
+    #[doc(hidden)]
+    pub async fn check_moment(&self, moment: &str) -> Result<(String, u64)> {
+        let moment = moment.to_owned();
+        self.run(move |session| timeline::presence::check(session, &moment)).await
+    }
+
     /// Makes a moment a checkpoint, so that pruning can delete the earlier ones. It reads only the repository.
     ///
     /// # Errors
@@ -340,6 +353,7 @@ impl Repository {
             keys: self.keys.clone(),
             scratch: self.scratch.clone(),
             manifests: self.manifests.clone(),
+            added_packs: self.added_packs.clone(),
             describe_cluster: self.describe_cluster,
         }
     }
@@ -368,6 +382,7 @@ struct Session {
     keys: Arc<[Key]>,
     scratch: Disk,
     manifests: Arc<ManifestCache>,
+    added_packs: Arc<AddedPacks>,
     describe_cluster: fn(&Entry) -> Option<ClusterInfo>,
 }
 

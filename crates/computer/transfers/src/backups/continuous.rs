@@ -114,18 +114,23 @@ impl Backups {
         Some(report)
     }
 
-    /// Like [`Self::report`], and looks for the last moment in the repository. An idle leader would not notice its loss.
+    /// Like [`Self::report`], and looks for the last moment and its packs in the repository. No round notices their loss.
     pub(super) async fn checked_report(&self) -> Option<Report> {
         let continuous = self.continuous.as_ref()?;
         let mut report = self.report(None).await?;
         let Some(moment) = report.moment.clone() else { return Some(report) };
         // The other findings and the listing report a repository that does not respond.
-        let found = tokio::time::timeout(CHECK_TIMEOUT, continuous.repository.checkpoint_of(&moment)).await;
-        if let Ok(Err(backup::Error::NoSuchBackup(_))) = found {
-            report.captured_at = None;
-            report.error.get_or_insert(format!("the repository has lost the moment {moment}, or one before it"));
-            continuous.maintenance_requested.notify_one();
-        }
+        let found = tokio::time::timeout(CHECK_TIMEOUT, continuous.repository.check_moment(&moment)).await;
+        let problem = match found {
+            Ok(Err(backup::Error::NoSuchBackup(_))) => {
+                format!("the repository has lost the moment {moment}, or one before it")
+            }
+            Ok(Err(error @ backup::Error::DamagedBackup(_))) => error.to_string(),
+            _ => return Some(report),
+        };
+        report.captured_at = None;
+        report.error.get_or_insert(problem);
+        continuous.maintenance_requested.notify_one();
         Some(report)
     }
 

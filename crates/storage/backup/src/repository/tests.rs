@@ -2,6 +2,7 @@
 
 mod buckets;
 mod lineages;
+mod lost_objects;
 mod volume_files;
 
 use super::*;

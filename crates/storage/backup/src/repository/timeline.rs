@@ -26,6 +26,7 @@ pub(super) mod checkpoint;
 pub(super) mod chunk_map;
 pub(super) mod expiry;
 pub(super) mod lost;
+pub(super) mod presence;
 pub(super) mod replay;
 pub(super) mod verify;
 

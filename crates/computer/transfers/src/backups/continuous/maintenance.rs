@@ -56,7 +56,7 @@ async fn maintain(backups: &Backups, continuous: &Continuous, moment: &str, prun
     let repository = &continuous.repository;
     let now = Timestamp::now();
     let new_objects = continuous.new_objects.load(Ordering::Relaxed);
-    let (checkpoint, later_moments) = repository.checkpoint_of(moment).await?;
+    let (checkpoint, later_moments) = repository.check_moment(moment).await?;
     if continuous.report.lock().as_ref().is_some_and(|report| report.first_moment_at.is_none()) {
         count_moments(backups, continuous).await?;
     }

@@ -286,7 +286,9 @@ impl State {
         };
         draft.write(&Change::End(info).to_record()?)?;
         let moment = Moment { id, previous, server: self.server.clone(), key_id: self.context.key.id(), time };
-        catalog::upload_parts(objects, &self.context.key, &moment.parts(), draft.writer.finish()?)?;
+        let archive = draft.writer.finish()?;
+        catalog::upload_parts(objects, &self.context.key, &moment.parts(), archive.try_clone()?)?;
+        self.session.added_packs.record(&moment.id, Catalog::open_file(archive, &self.context.key)?)?;
         // The write also succeeds in an empty mount point, or in a bucket that has been emptied.
         if !objects.wait(objects.exists(&self.last_object))? {
             return Err(Error::Repository(format!("the repository has lost the object {}", self.last_object)));
