@@ -46,8 +46,10 @@ pub(crate) const CLUSTER_PREFIX: &[u8] = b"lc/";
 /// The prefix of the keys of Cluster objects.
 pub(crate) const CLUSTER_OBJECT_PREFIX: &[u8] = b"r/socialweb.computer/clusters/";
 /// The prefix of the store keys that describe a server's own backups. No backup includes them, so a restored server
-/// does not take the original's place in a repository.
+/// does not take the original's place in a repository. The exception is `backups/deleted/`.
 pub const STATUS_PREFIX: &str = "backups/";
+/// The last moments of the deleted clusters, which a restored server also offers.
+const DELETED_CLUSTERS_PREFIX: &[u8] = b"backups/deleted/";
 
 type OmissionHandler = Box<dyn FnMut(Omission) + Send>;
 
@@ -121,7 +123,7 @@ async fn start(
 /// Whether a backup has this key. The others describe this server, and not the one that a restore creates.
 pub(crate) fn is_backed_up(key: &[u8]) -> bool {
     !key.starts_with(LEASE_PREFIX)
-        && !key.starts_with(STATUS_PREFIX.as_bytes())
+        && (!key.starts_with(STATUS_PREFIX.as_bytes()) || key.starts_with(DELETED_CLUSTERS_PREFIX))
         && key != stored_files::DIRECTORY_ID_KEY.as_bytes()
 }
 

@@ -1,6 +1,7 @@
 //! Remembers the last moment of each cluster that was deleted within the window, which no scheduled backup may have.
 //!
 //! The key `backups/deleted/<workspace>` has those of one workspace, oldest first. Only the leader writes it.
+//! Backups include it, so that a restored server finds these moments of its predecessor.
 
 use crate::backups::Backups;
 use anyhow::Result;

@@ -112,3 +112,23 @@ async fn a_plan_is_outdated_if_later_moments_have_an_unknown_key_or_a_gap() {
     assert!((&moments[0]..&moments[1]).contains(&&plan.id), "{plan:?}");
     assert!(plan.outdated_because.unwrap().contains("a moment before it is missing"));
 }
+
+#[tokio::test]
+async fn a_restored_server_has_the_list_of_deleted_clusters_but_not_the_status() {
+    let directory = tempfile::tempdir().unwrap();
+    let server = Server::new("0000000a", directory.path()).await;
+    let keys = ["backups/deleted/team", "backups/status"];
+    let ops = Vec::from(keys.map(|key| Op::Put { key: key.into(), value: "[]".into() }));
+    server.source.store.commit(Txn { conditions: Vec::new(), ops }).await.unwrap();
+    let mut follower = server.follow().await;
+    let moment = advance(&mut follower).await.moment;
+
+    let mut reader = server.repository.read(&moment, |_| true).await.unwrap();
+    let target = tempfile::tempdir().unwrap();
+    let target_disk = disk(target.path());
+    let restored = Arc::new(Memory::default());
+    let store = restored.clone();
+    blocking(move || crate::server::restore_from(&mut reader, &*store, &target_disk, &[])).await.unwrap();
+    assert!(restored.get(keys[0].as_bytes(), None).await.unwrap().is_some());
+    assert!(restored.get(keys[1].as_bytes(), None).await.unwrap().is_none());
+}
