@@ -7,6 +7,7 @@
 //! 3. Back up its present content.
 //! 4. Stage the objects, and commit. A failure before the commit leaves the old content, and any later one the new.
 //! 5. [Settle](super::settle) the restore, which moves the staged content into the cluster and starts it.
+//! 6. Wait until the continuous backup has the result.
 
 use super::catalog::Source;
 use super::{Requester, Restore, SavedData};
@@ -55,14 +56,25 @@ impl Transfers {
             }
             let undo_backup = restored.undo_backup.as_deref();
             let cluster = &source.logical_cluster;
-            // Until the continuous backup has read the new volumes, its moments have the replaced ones.
-            if let Some(backups) = &this.backups {
-                Handle::current().block_on(backups.report(Some(cluster)));
-            }
+            Handle::current().block_on(this.save_restored_state(cluster));
             tracing::info!(backup = source.backup, cluster, undo_backup, "restored a cluster in place");
             Ok(restored)
         });
         thread.await.map_err(ApiError::internal)?
+    }
+
+    /// Waits until a moment has the restored cluster. Earlier moments can have the replaced volumes. The restore is
+    /// committed, so a failure is only logged.
+    async fn save_restored_state(&self, cluster: &str) {
+        let Some(backups) = &self.backups else { return };
+        if backups.window().is_none() {
+            return;
+        }
+        let saved = self.restores.shutdown.unless_triggered(backups.save_moment(cluster)).await;
+        if let Some(Err(error)) = saved {
+            let error = format!("{error:#}");
+            tracing::warn!(cluster, error, "the continuous backup lacks the result of a restore in place");
+        }
     }
 
     async fn check_replaceable(&self, cluster: &Cluster, source: &Source) -> Result<(), ApiError> {

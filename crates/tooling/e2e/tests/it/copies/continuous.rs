@@ -84,6 +84,8 @@ fn an_owner_returns_to_a_moment_undoes_that_and_gets_a_deleted_cluster_back() ->
 
     let restored: Value =
         serde_json::from_str(&market.cli.output(&format!("cluster restore shop --in-place --at {time} -o json"))?)?;
+    let timelines = admin_backup(env, &["list"])?["timelines"].take();
+    ensure!(string(&timelines[0]["lastMoment"])? > string(&restored["undoBackup"])?, "no moment has the restore");
     expect_value(&kubectl, "before")?;
     let undo = string(&restored["undoBackup"])?;
     let printed = market.cli.output(&format!("cluster restore shop --in-place --backup {undo}"))?;
