@@ -328,6 +328,28 @@ impl Backups {
         status.save(&*self.store).await
     }
 
+    /// Prunes without a grace period, and returns the IDs of the backups whose objects it has deleted. The caller holds
+    /// the lock.
+    async fn prune_now(&self) -> Result<Vec<String>> {
+        ensure!(!self.target.is_drill, "this server is a drill copy, which never writes to a repository");
+        let mut status = self.status().await?;
+        let mut retention = self.target.config.retention;
+        retention.grace_period = Duration::ZERO;
+        let prune = self.target.repository.prune(&status.server, retention, status.damaged.clone());
+        let pruned = self.write(prune).await?;
+        ensure!(!pruned.is_postponed, "another process is using the repository; try again");
+        let deleted = pruned.deleted.clone();
+        status.errors.remove(&Operation::Prune);
+        status.record_pruning(pruned);
+        status.save(&*self.store).await?;
+        ensure!(
+            status.blocking.is_empty(),
+            "space remains in use, because the list of chunks of {} is damaged; delete that backup, and prune again",
+            status.blocking.join(", ")
+        );
+        Ok(deleted)
+    }
+
     /// Returns the server that this one replaces. The caller holds the lock.
     async fn promote(&self) -> Result<Option<String>> {
         ensure!(!self.target.is_drill, "this server is a drill copy, which cannot replace the original");
@@ -378,6 +400,10 @@ impl Backups {
                 let replaced = self.promote().await?;
                 json!({"repository": repository, "server": self.server_id().await?, "replaced": replaced})
             }
+            Request::Prune => {
+                let deleted = self.prune_now().await?;
+                json!({"repository": repository, "deleted": deleted})
+            }
             Request::Delete(id) => self.delete(&id).await.map(|()| json!({"repository": repository}))?,
         })
     }
@@ -388,6 +414,7 @@ enum Request {
     Create { allows_new_repository: bool },
     Verify,
     Promote,
+    Prune,
     Delete(String),
 }
 
@@ -399,6 +426,7 @@ enum Request {
 /// | `POST backups[?newRepository=true]` | `repository`, `backup` and `uploadedBytes` |
 /// | `POST backups/verify` | `repository` and `verification` |
 /// | `POST backups/promote` | `repository`, `server` and `replaced` |
+/// | `POST backups/prune` | `repository` and `deleted` |
 /// | `POST backups/delete?id=ID` | `repository` |
 pub(crate) async fn serve(backups: Option<Arc<Backups>>, info: &RequestInfo) -> Result<Value, ApiError> {
     let request = match (info.verb.as_str(), info.path.as_str()) {
@@ -408,6 +436,7 @@ pub(crate) async fn serve(backups: Option<Arc<Backups>>, info: &RequestInfo) -> 
         }
         ("post", "/transfers/backups/verify") => Request::Verify,
         ("post", "/transfers/backups/promote") => Request::Promote,
+        ("post", "/transfers/backups/prune") => Request::Prune,
         ("post", "/transfers/backups/delete") => Request::Delete(info.query("id").unwrap_or_default().to_owned()),
         _ => return Err(ApiError::no_such_path()),
     };

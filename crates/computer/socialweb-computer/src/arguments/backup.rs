@@ -151,7 +151,9 @@ pub(crate) enum BackupCommand {
     Usage,
     /// Use this server again after a restored one has replaced it. The other one then stops its backups and its renting
     Promote,
-    /// Delete a backup from the repository. Its space is freed by the first backup after a day
+    /// Free the space of deleted and expired backups now. A running restore of one of them fails
+    Prune,
+    /// Delete a backup from the repository. Its space is freed by `prune`, or by the first backup after a day
     Delete {
         /// The ID of a backup or a timeline, as `admin backup list` shows it
         id: String,

@@ -47,9 +47,15 @@ pub(super) async fn run(paths: &Paths, output: Format, command: BackupCommand) -
             };
             output.print(&response, text).map(|()| ExitCode::SUCCESS)
         }
+        BackupCommand::Prune => {
+            let response = call(paths, "pruning the repository", Method::POST, "backups/prune", &[]).await?;
+            let count = response["deleted"].as_array().map_or(0, Vec::len);
+            let text = || format!("removed {count} deleted or expired backup(s) from the repository");
+            output.print(&response, text).map(|()| ExitCode::SUCCESS)
+        }
         BackupCommand::Delete { id } => {
             call(paths, "deleting the backup", Method::POST, "backups/delete", &[("id", &id)]).await?;
-            let text = || format!("deleted {id}; the first backup after a day frees its space");
+            let text = || format!("deleted {id}; `admin backup prune` or the first backup after a day frees its space");
             output.print(&json!({"id": id}), text).map(|()| ExitCode::SUCCESS)
         }
     }

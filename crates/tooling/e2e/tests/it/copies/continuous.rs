@@ -142,6 +142,20 @@ fn a_cluster_that_is_deleted_between_two_runs_of_the_backup_returns_from_its_las
 }
 
 #[test]
+fn pruning_removes_a_deleted_backup_at_once() -> Result<()> {
+    let repository = tempfile::tempdir()?;
+    let to = format!("--backup-to={}", repository.path().display());
+    let env = TestEnv::simulated(&[&to, "--backup-interval=0"])?;
+    let older = string(&admin_backup(&env, &["create"])?["id"])?;
+    admin_backup(&env, &["create"])?;
+    admin_backup(&env, &["delete", &older])?;
+    assert_eq!(admin_backup(&env, &["prune"])?["deleted"], json!([older]));
+    assert_eq!(fs::read_dir(repository.path().join("backups"))?.count(), 1);
+    admin_backup(&env, &["verify"])?;
+    env.teardown()
+}
+
+#[test]
 fn a_timeline_without_its_checkpoint_or_its_moments_is_reported() -> Result<()> {
     let repository = tempfile::tempdir()?;
     let to = format!("--backup-to={}", repository.path().display());
