@@ -72,6 +72,8 @@ struct Inner {
     key_locks: KeyedMutex<Vec<u8>>,
     /// The server's cache of RBAC rules. A registry without a server reads the rules on each use.
     authorizer: std::sync::OnceLock<Arc<Authorizer>>,
+    /// When this process began to serve. No node could send it a heartbeat before.
+    started_at: jiff::Timestamp,
     options: Options,
 }
 
@@ -153,6 +155,7 @@ impl Registry {
             events,
             node_feeds: watch::NodeFeeds::default(),
             key_locks: KeyedMutex::default(),
+            started_at: jiff::Timestamp::now(),
             authorizer: std::sync::OnceLock::new(),
             options,
         })))

@@ -11,13 +11,57 @@ use self::update::Update;
 use super::{Registry, Transaction};
 use crate::storage::tenancy::{ClusterSize, JoinedNodes, Key, NodeRun, StorageSizes, decode};
 use api::account::{Month, MonthlyUsage, OUTSIDE_CLUSTERS, StorageSize, Traffic};
+use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeMap;
 
-/// Adds a run that ends now to the records of an account ID.
-pub(super) async fn end_run(transaction: &mut Transaction<'_>, account: &str, run: &NodeRun) -> Result<(), ApiError> {
+/// A node whose last heartbeat is older than this counts as lost.
+const HEARTBEAT_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
+
+/// Returns the end of the period that began at `since`: the last heartbeat of a lost node, and otherwise `now`.
+fn period_end(since: Timestamp, heartbeat: Option<Timestamp>, now: Timestamp) -> Timestamp {
+    match heartbeat {
+        Some(heartbeat) if now.duration_since(heartbeat) > HEARTBEAT_TIMEOUT => heartbeat.max(since).min(now),
+        _ => now,
+    }
+}
+
+/// Returns the end of the part of an open period that can be recorded, and the start of the rest. The time between the
+/// two is an outage of the server.
+///
+/// A cluster's owner can write its Leases, so a heartbeat shortens only the period in which the server started.
+fn split_period(
+    since: Timestamp,
+    heartbeat: Option<Timestamp>,
+    started_at: Timestamp,
+    now: Timestamp,
+) -> (Timestamp, Timestamp) {
+    if since >= started_at {
+        return (now, now);
+    }
+    let end = period_end(since, heartbeat, now);
+    (end, end.max(started_at))
+}
+
+/// Returns when a node last renewed its Lease. An unreadable Lease must not keep the node from being released.
+async fn last_heartbeat(registry: &Registry, cluster: &str, node: &str) -> Option<Timestamp> {
+    let leases = GroupResource { group: "coordination.k8s.io".into(), resource: "leases".into() };
+    let lease = registry.reader().get(cluster, &leases, Some("kube-node-lease"), node).await.ok()??;
+    lease["spec"]["renewTime"].as_str()?.parse().ok()
+}
+
+/// Adds the run of a node that is released or lost to the records of an account ID.
+pub(super) async fn end_run(
+    transaction: &mut Transaction<'_>,
+    account: &str,
+    cluster: &str,
+    node: &str,
+    run: &NodeRun,
+) -> Result<(), ApiError> {
+    let heartbeat = last_heartbeat(transaction.registry, cluster, node).await;
     let mut update = Update::new(transaction.registry, account).await?;
+    update.now = period_end(run.since, heartbeat, update.now);
     update.add_period(run.since, |usage, millis| usage.add_node_time(&run.group, millis)).await?;
     update.add_to(transaction);
     Ok(())
@@ -86,13 +130,16 @@ impl Registry {
 
     async fn record_run(&self, account: &str, cluster: &str, node: &str) -> Result<(), ApiError> {
         let key = Key::Nodes { cluster };
+        let heartbeat = last_heartbeat(self, cluster, node).await;
         let mut update = Update::new(self, account).await?;
         let Some(entry) = update.lock(key).await? else { return Ok(()) };
         let mut nodes: JoinedNodes = decode(&entry)?;
         let Some(run) = nodes.runs.get_mut(node) else { return Ok(()) };
+        let (end, next_since) = split_period(run.since, heartbeat, self.0.started_at, update.now);
+        update.now = end;
         let group = &run.group;
         update.add_period(run.since, |usage, millis| usage.add_node_time(group, millis)).await?;
-        run.since = run.since.max(update.now);
+        run.since = run.since.max(next_since);
         update.push(key.put(&nodes)?);
         if update.commit().await? { Ok(()) } else { Err(concurrent_change()) }
     }
@@ -174,4 +221,28 @@ impl Registry {
 
 fn concurrent_change() -> ApiError {
     ApiError::new(409, "Conflict", "another replica has changed the account's usage meanwhile")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(second: i64) -> Timestamp {
+        Timestamp::from_second(second).unwrap()
+    }
+
+    #[test]
+    fn the_time_of_a_lost_node_ends_at_its_last_heartbeat() {
+        for (heartbeat, end) in [(Some(327), 327), (Some(50), 100), (Some(890), 900), (Some(999), 900), (None, 900)] {
+            assert_eq!(period_end(at(100), heartbeat.map(at), at(900)), at(end), "{heartbeat:?}");
+        }
+    }
+
+    #[test]
+    fn recording_an_open_period_skips_only_the_outage() {
+        let split = |since, heartbeat| split_period(at(since), Some(at(heartbeat)), at(870), at(900));
+        assert_eq!(split(0, 327), (at(327), at(870)));
+        assert_eq!(split(0, 895), (at(900), at(900)), "the node has survived");
+        assert_eq!(split(870, 327), (at(900), at(900)), "an old Lease is no outage");
+    }
 }

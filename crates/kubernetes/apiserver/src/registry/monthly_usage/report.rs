@@ -1,7 +1,7 @@
 //! Reports the usage of a month, including the open periods, and compares it with the monthly limits.
 
-use super::add_sizes;
 use super::update::{is_empty, set_owner};
+use super::{add_sizes, last_heartbeat, period_end};
 use crate::registry::Registry;
 use crate::storage::store_error;
 use crate::storage::tenancy::{Account, JoinedNodes, Key, StorageSizes, decode};
@@ -80,9 +80,12 @@ struct Snapshot<'a> {
 impl Snapshot<'_> {
     async fn add_open_periods(&self, usage: &mut MonthlyUsage, account: &str) -> Result<(), ApiError> {
         for entry in self.entries(Key::Cluster { workspace: account, name: "" }).await? {
-            let nodes: Option<JoinedNodes> = self.record(Key::Nodes { cluster: &decode::<String>(&entry)? }).await?;
-            for run in nodes.unwrap_or_default().runs.values() {
-                let millis = self.millis_since(run.since);
+            let cluster: String = decode(&entry)?;
+            let nodes: Option<JoinedNodes> = self.record(Key::Nodes { cluster: &cluster }).await?;
+            for (node, run) in nodes.unwrap_or_default().runs {
+                let heartbeat = last_heartbeat(self.registry, &cluster, &node).await;
+                let end = period_end(run.since, heartbeat, self.now);
+                let millis = self.month.millis_of(&(run.since.as_millisecond()..end.as_millisecond()));
                 if millis > 0 {
                     usage.add_node_time(&run.group, millis);
                 }

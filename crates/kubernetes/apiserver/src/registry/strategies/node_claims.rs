@@ -65,7 +65,7 @@ impl Strategy for NodeClaims {
         let mut nodes: JoinedNodes = entry.as_ref().map(decode).transpose()?.unwrap_or_default();
         if let Some(account) = owning_account(cluster) {
             if let Some(run) = nodes.runs.remove(node) {
-                monthly_usage::end_run(transaction, account, &run).await?;
+                monthly_usage::end_run(transaction, account, cluster, node, &run).await?;
             }
             if joined && let Some(claim) = new {
                 nodes.runs.insert(node.to_owned(), NodeRun { since: jiff::Timestamp::now(), group: group_of(claim) });
