@@ -7,18 +7,40 @@ use crate::paths::Paths;
 use crate::remote::printable;
 use anyhow::{Context, Result, bail, ensure};
 use api::account::{ROOT, account_of, workspace_path};
+use api::requests::{MAX_LOG_ENTRIES, RequestReport};
 use api::site::{Address, matches_host};
 use api::takedown::{Notice, Takedown};
 use api::{Cluster, Workspace};
 use controller_runtime::{Client, DeleteOptions, ListOptions, Patch};
 use gateway::account_state;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 /// How long to wait until a Cluster's status reports a change of its takedowns.
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The Takedown annotation with a [`RecordedOwner`] as JSON.
+const OWNER_ANNOTATION: &str = "socialweb.computer/recorded-owner";
+/// The Takedown annotation with a [`RequestReport`] as JSON.
+const REQUESTS_ANNOTATION: &str = "socialweb.computer/recorded-requests";
+/// The annotations of an object are limited to 256 KiB in total.
+const MAX_REQUESTS_BYTES: usize = 200 << 10;
+
+/// The owner of an address at the time of its takedown. It outlasts the cluster and the account.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct RecordedOwner {
+    /// See [`Owner::label`].
+    account: String,
+    handle: Option<String>,
+    did: Option<String>,
+    cluster: String,
+    logical_cluster: String,
+}
 
 /// A Cluster, with its workspace and its account.
 struct Owner {
@@ -32,28 +54,97 @@ struct Owner {
 pub(crate) async fn run(paths: &Paths, output: Format, command: AbuseCommand) -> Result<ExitCode> {
     let root = super::cluster::connect(paths).await?;
     match command {
-        AbuseCommand::Find(target) => print_owner(output, &require_owner(&root, &target.address).await?)?,
+        AbuseCommand::Find(target) => match find_owner(&root, &target.address).await? {
+            Some(owner) => print_owner(output, &owner)?,
+            None => print_recorded_owner(output, &require_record(&root, &target.address, OWNER_ANNOTATION).await?)?,
+        },
         AbuseCommand::TakeOffline { target, reason, cluster } => {
             take_offline(&root, output, &target.address, &reason, cluster).await?;
         }
         AbuseCommand::BringOnline { target, cluster } => bring_online(&root, output, &target.address, cluster).await?,
-        AbuseCommand::List => print_takedowns(output, &list_takedowns(&root).await?)?,
+        AbuseCommand::List => {
+            let (clusters, _) = list_clusters(&root).await?;
+            print_takedowns(output, &list_takedowns(&root).await?, &clusters)?;
+        }
         AbuseCommand::Requests { target, log } => {
-            let owner = require_owner(&root, &target.address).await?;
-            super::requests::print(output, &super::requests::read(&owner.workspace, owner.name(), log.limit).await?)?;
+            let mut report: RequestReport = match find_owner(&root, &target.address).await? {
+                Some(owner) => super::requests::read(&owner.workspace, owner.name(), log.limit).await?,
+                None => require_record(&root, &target.address, REQUESTS_ANNOTATION).await?,
+            };
+            keep_latest(&mut report, log.limit);
+            super::requests::print(output, &report)?;
         }
     }
     Ok(ExitCode::SUCCESS)
 }
 
 async fn require_owner(root: &Client, address: &Address) -> Result<Owner> {
-    find_owner(root, address).await?.with_context(|| {
-        format!("no cluster serves {address}; it may have been deleted, or may no longer use the domain. Pass a host name, a \
-             LoadBalancer's port or a cluster's logical name")
-    })
+    find_owner(root, address).await?.with_context(|| no_owner_message(address))
 }
 
-async fn find_owner(root: &Client, address: &Address) -> Result<Option<Owner>> {
+fn no_owner_message(address: &Address) -> String {
+    format!(
+        "no cluster serves {address}; it may have been deleted, or may no longer use the domain. Pass a host name, a \
+         LoadBalancer's port or a cluster's logical name"
+    )
+}
+
+/// Returns an annotation of the latest takedown of an address that no cluster serves.
+async fn require_record<T: DeserializeOwned>(root: &Client, address: &Address, annotation: &str) -> Result<T> {
+    let mut takedowns = list_takedowns(root).await?;
+    takedowns.retain(|takedown| {
+        let covers = |host| takedown.spec.hosts.iter().any(|pattern| matches_host(pattern, host));
+        let is_of_cluster = |name| source_of(takedown).as_deref() == Some(name);
+        address.host().is_some_and(covers) || address.logical_cluster().is_some_and(is_of_cluster)
+    });
+    takedowns.sort_by_key(|takedown| takedown.metadata.creation_timestamp.as_ref().map(|time| time.0));
+    let latest = takedowns.iter().rev().find_map(|takedown| read_record(takedown, annotation));
+    latest.with_context(|| no_owner_message(address))
+}
+
+fn read_record<T: DeserializeOwned>(takedown: &Takedown, annotation: &str) -> Option<T> {
+    serde_json::from_str(takedown.metadata.annotations.as_ref()?.get(annotation)?).ok()
+}
+
+/// Returns the logical cluster that served the address at the time of the takedown.
+fn source_of(takedown: &Takedown) -> Option<String> {
+    let owner: Option<RecordedOwner> = read_record(takedown, OWNER_ANNOTATION);
+    owner.map(|owner| owner.logical_cluster).or_else(|| takedown.spec.logical_cluster.clone())
+}
+
+/// Returns the annotations with which a Takedown keeps the owner and the access log.
+async fn record_evidence(owner: &Owner) -> Result<BTreeMap<String, String>> {
+    let recorded = RecordedOwner {
+        account: owner.label(),
+        handle: owner.account.as_ref().and_then(Workspace::handle).map(str::to_owned),
+        did: owner.account.as_ref().and_then(Workspace::did).map(str::to_owned),
+        cluster: owner.name().to_owned(),
+        logical_cluster: logical_name(&owner.cluster).to_owned(),
+    };
+    let mut annotations = BTreeMap::from([(OWNER_ANNOTATION.to_owned(), serde_json::to_string(&recorded)?)]);
+    match super::requests::read(&owner.workspace, owner.name(), MAX_LOG_ENTRIES).await {
+        Ok(mut report) => {
+            let mut encoded = serde_json::to_string(&report)?;
+            while encoded.len() > MAX_REQUESTS_BYTES && !report.log.is_empty() {
+                let count = report.log.len() * 9 / 10;
+                keep_latest(&mut report, count);
+                encoded = serde_json::to_string(&report)?;
+            }
+            annotations.insert(REQUESTS_ANNOTATION.to_owned(), encoded);
+        }
+        // An unreadable log must not keep a site online.
+        Err(error) => eprintln!("warning: the takedown does not keep the access log: {error:#}"),
+    }
+    Ok(annotations)
+}
+
+fn keep_latest(report: &mut RequestReport, count: usize) {
+    let excess = report.log.len().saturating_sub(count);
+    report.log.drain(..excess);
+}
+
+/// Returns all Clusters, and the workspace of each.
+async fn list_clusters(root: &Client) -> Result<(Vec<Cluster>, Vec<Client>)> {
     let mut clusters: Vec<Cluster> = Vec::new();
     let mut workspaces = Vec::new();
     for workspace in workspace_clients(root).await? {
@@ -65,6 +156,11 @@ async fn find_owner(root: &Client, address: &Address) -> Result<Option<Owner>> {
         workspaces.extend(std::iter::repeat_n(workspace, listed.len()));
         clusters.extend(listed);
     }
+    Ok((clusters, workspaces))
+}
+
+async fn find_owner(root: &Client, address: &Address) -> Result<Option<Owner>> {
+    let (clusters, mut workspaces) = list_clusters(root).await?;
     let cluster = match address.owners(&clusters).as_slice() {
         [] => return Ok(None),
         [cluster] => Cluster::clone(cluster),
@@ -99,6 +195,8 @@ async fn take_offline(root: &Client, output: Format, address: &Address, reason: 
     {
         add_host(&mut takedown, host);
     }
+    // A repeated takedown changes only the spec, and so keeps the first evidence.
+    takedown.metadata.annotations = Some(record_evidence(&owner).await?);
     let stored = match root.create(&takedown).await {
         Err(error) if error.is_already_exists() => {
             let existing: Option<Takedown> = root.get("", name_of(&takedown)).await?;
@@ -190,20 +288,55 @@ async fn list_takedowns(root: &Client) -> Result<Vec<Takedown>> {
     }
 }
 
-fn print_takedowns(output: Format, takedowns: &[Takedown]) -> Result<()> {
+/// Returns the logical clusters that the account has created since a takedown. Any of them can be a copy.
+fn newer_clusters<'a>(takedown: &Takedown, clusters: &'a [Cluster]) -> Vec<&'a str> {
+    let source = source_of(takedown).unwrap_or_default();
+    let Some(account) = account_of(&source) else { return Vec::new() };
+    let since = takedown.metadata.creation_timestamp.as_ref().map(|time| time.0);
+    let mut names = Vec::new();
+    for cluster in clusters {
+        let name = logical_name(cluster);
+        let created = cluster.metadata.creation_timestamp.as_ref().map(|time| time.0);
+        if name != source && account_of(name) == Some(account) && created >= since {
+            names.push(name);
+        }
+    }
+    names
+}
+
+fn print_recorded_owner(output: Format, owner: &RecordedOwner) -> Result<()> {
+    output.print(owner, || {
+        let lines = [
+            format!("account:          {}", owner.account),
+            format!("did:              {}", owner.did.as_deref().unwrap_or("-")),
+            format!("cluster:          {} (recorded at the takedown; no longer serves the address)", owner.cluster),
+            format!("logical cluster:  {}", owner.logical_cluster),
+        ];
+        printable(&lines.join("\n"))
+    })
+}
+
+fn print_takedowns(output: Format, takedowns: &[Takedown], clusters: &[Cluster]) -> Result<()> {
     let to_row = |takedown: &Takedown| {
         let spec = &takedown.spec;
         let created = &takedown.metadata.creation_timestamp;
+        let owner: Option<RecordedOwner> = read_record(takedown, OWNER_ANNOTATION);
+        let newer = newer_clusters(takedown, clusters);
         vec![
             if spec.hosts.is_empty() { "-".to_owned() } else { spec.hosts.join(",") },
             spec.logical_cluster.clone().unwrap_or_else(|| "-".to_owned()),
             created.as_ref().map(|time| time.0.to_string()).unwrap_or_default(),
             spec.reason.clone(),
+            owner.map_or_else(|| "-".to_owned(), |owner| printable(&owner.account)),
+            if newer.is_empty() { "-".to_owned() } else { newer.join(",") },
         ]
     };
     output.print(&takedowns, || match takedowns {
         [] => "no takedowns".to_owned(),
-        _ => table(&["HOSTS", "CLUSTER", "SINCE", "REASON"], &takedowns.iter().map(to_row).collect::<Vec<_>>()),
+        _ => table(
+            &["HOSTS", "CLUSTER", "SINCE", "REASON", "ACCOUNT", "NEWER CLUSTERS"],
+            &takedowns.iter().map(to_row).collect::<Vec<_>>(),
+        ),
     })
 }
 

@@ -180,6 +180,28 @@ fn the_takedown_of_a_cluster_lists_each_reported_name_below_a_wildcard() -> Resu
 }
 
 #[test]
+fn a_takedown_keeps_the_account_and_the_access_log_and_lists_a_copy() -> Result<()> {
+    let tenant = Tenant::start(&[])?;
+    let Tenant { fixture: Fixture { gateway, cli, .. }, site, logical_cluster, .. } = &tenant;
+    site.expect("/login", 404, "")?;
+    tenant.abuse(&["take-offline", &site.host, "--cluster", "--reason=phishing"])?;
+    cli.output("cluster fork shop copy")?;
+    let copy = string(&cli.json("cluster get copy")?["status"]["logicalCluster"])?;
+    cli.output("cluster delete shop")?;
+
+    for address in [site.host.as_str(), logical_cluster.as_str()] {
+        until("the recorded owner", WAIT_TIMEOUT, || Ok(tenant.abuse(&["find", address])?.contains("recorded")))?;
+        assert!(tenant.abuse(&["find", address])?.contains(HANDLE));
+        assert!(tenant.abuse(&["requests", address])?.contains("/login"));
+    }
+    let list = tenant.abuse(&["list"])?;
+    assert!(list.contains(HANDLE) && list.contains(&copy), "{list}");
+    cli.output("cluster delete copy")?;
+    gateway.env.wait_for_no_machines()?;
+    tenant.fixture.gateway.env.teardown()
+}
+
+#[test]
 fn the_owner_and_the_operator_read_the_access_log() -> Result<()> {
     let tenant = Tenant::start(&[])?;
     let Tenant { fixture: Fixture { gateway, cli, .. }, kubectl, site, .. } = &tenant;
