@@ -19,29 +19,16 @@ use std::collections::BTreeMap;
 /// A node whose last heartbeat is older than this counts as lost.
 const HEARTBEAT_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
 
-/// Returns the end of the period that began at `since`: the last heartbeat of a lost node, and otherwise `now`.
-fn period_end(since: Timestamp, heartbeat: Option<Timestamp>, now: Timestamp) -> Timestamp {
-    match heartbeat {
-        Some(heartbeat) if now.duration_since(heartbeat) > HEARTBEAT_TIMEOUT => heartbeat.max(since).min(now),
-        _ => now,
-    }
-}
-
-/// Returns the end of the part of an open period that can be recorded, and the start of the rest. The time between the
-/// two is an outage of the server.
+/// Returns the end of a node's open period: its last heartbeat if it was lost in an outage of the server, and otherwise `now`.
 ///
 /// A cluster's owner can write its Leases, so a heartbeat shortens only the period in which the server started.
-fn split_period(
-    since: Timestamp,
-    heartbeat: Option<Timestamp>,
-    started_at: Timestamp,
-    now: Timestamp,
-) -> (Timestamp, Timestamp) {
-    if since >= started_at {
-        return (now, now);
+fn period_end(since: Timestamp, heartbeat: Option<Timestamp>, started_at: Timestamp, now: Timestamp) -> Timestamp {
+    match heartbeat {
+        Some(heartbeat) if since < started_at && now.duration_since(heartbeat) > HEARTBEAT_TIMEOUT => {
+            heartbeat.max(since).min(now)
+        }
+        _ => now,
     }
-    let end = period_end(since, heartbeat, now);
-    (end, end.max(started_at))
 }
 
 /// Returns when a node last renewed its Lease. An unreadable Lease must not keep the node from being released.
@@ -61,7 +48,7 @@ pub(super) async fn end_run(
 ) -> Result<(), ApiError> {
     let heartbeat = last_heartbeat(transaction.registry, cluster, node).await;
     let mut update = Update::new(transaction.registry, account).await?;
-    update.now = period_end(run.since, heartbeat, update.now);
+    update.now = period_end(run.since, heartbeat, transaction.registry.0.started_at, update.now);
     update.add_period(run.since, |usage, millis| usage.add_node_time(&run.group, millis)).await?;
     update.add_to(transaction);
     Ok(())
@@ -135,11 +122,10 @@ impl Registry {
         let Some(entry) = update.lock(key).await? else { return Ok(()) };
         let mut nodes: JoinedNodes = decode(&entry)?;
         let Some(run) = nodes.runs.get_mut(node) else { return Ok(()) };
-        let (end, next_since) = split_period(run.since, heartbeat, self.0.started_at, update.now);
-        update.now = end;
+        update.now = period_end(run.since, heartbeat, self.0.started_at, update.now);
         let group = &run.group;
         update.add_period(run.since, |usage, millis| usage.add_node_time(group, millis)).await?;
-        run.since = run.since.max(next_since);
+        run.since = run.since.max(update.now).max(self.0.started_at);
         update.push(key.put(&nodes)?);
         if update.commit().await? { Ok(()) } else { Err(concurrent_change()) }
     }
@@ -232,17 +218,16 @@ mod tests {
     }
 
     #[test]
-    fn the_time_of_a_lost_node_ends_at_its_last_heartbeat() {
-        for (heartbeat, end) in [(Some(327), 327), (Some(50), 100), (Some(890), 900), (Some(999), 900), (None, 900)] {
-            assert_eq!(period_end(at(100), heartbeat.map(at), at(900)), at(end), "{heartbeat:?}");
+    fn the_time_of_a_node_that_was_lost_in_an_outage_ends_at_its_last_heartbeat() {
+        for (case, since, heartbeat, end) in [
+            ("lost", 100, Some(327), 327),
+            ("lost before the last record", 100, Some(50), 100),
+            ("survived", 100, Some(890), 900),
+            ("a clock that is ahead", 100, Some(999), 900),
+            ("no Lease", 100, None, 900),
+            ("the owner has backdated the Lease", 870, Some(327), 900),
+        ] {
+            assert_eq!(period_end(at(since), heartbeat.map(at), at(870), at(900)), at(end), "{case}");
         }
-    }
-
-    #[test]
-    fn recording_an_open_period_skips_only_the_outage() {
-        let split = |since, heartbeat| split_period(at(since), Some(at(heartbeat)), at(870), at(900));
-        assert_eq!(split(0, 327), (at(327), at(870)));
-        assert_eq!(split(0, 895), (at(900), at(900)), "the node has survived");
-        assert_eq!(split(870, 327), (at(900), at(900)), "an old Lease is no outage");
     }
 }

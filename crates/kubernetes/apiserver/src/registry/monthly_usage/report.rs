@@ -84,7 +84,7 @@ impl Snapshot<'_> {
             let nodes: Option<JoinedNodes> = self.record(Key::Nodes { cluster: &cluster }).await?;
             for (node, run) in nodes.unwrap_or_default().runs {
                 let heartbeat = last_heartbeat(self.registry, &cluster, &node).await;
-                let end = period_end(run.since, heartbeat, self.now);
+                let end = period_end(run.since, heartbeat, self.registry.0.started_at, self.now);
                 let millis = self.month.millis_of(&(run.since.as_millisecond()..end.as_millisecond()));
                 if millis > 0 {
                     usage.add_node_time(&run.group, millis);
