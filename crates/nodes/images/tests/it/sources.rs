@@ -90,7 +90,7 @@ async fn a_manifest_that_a_mirror_lacks_comes_from_the_registry_without_a_creden
 
     host.pull("a", &public, &[]).await.unwrap();
     assert_eq!(registry.request_count(&["GET /v2/public/manifests/sha256:"]), 1);
-    assert_fails(host.pull("a", &private, &[TOKEN]).await, "not found");
+    assert_fails(host.pull("a", &private, &[TOKEN]).await, "pull access denied");
     assert_eq!(registry.request_count(&[TOKEN]), 0);
 }
 

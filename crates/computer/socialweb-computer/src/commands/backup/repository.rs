@@ -237,7 +237,7 @@ fn warn_of_lost_moments(timelines: &[Timeline]) {
     }
 }
 
-fn warn_of_unreadable(backups: &[UnreadableBackup]) {
+pub(super) fn warn_of_unreadable(backups: &[UnreadableBackup]) {
     for UnreadableBackup { id, reason, .. } in backups {
         eprintln!("warning: cannot read {id}: {}", printable(reason));
     }

@@ -23,6 +23,8 @@ async fn a_replaced_server_that_keeps_writing_wins_no_restore_until_it_is_promot
     let mut old_follower = old.follow().await;
     let first_moment = advance(&mut old_follower).await.moment;
     let before_restore = Timestamp::now();
+    // The time of a restore is recorded in milliseconds.
+    tokio::time::sleep(Duration::from_millis(2)).await;
 
     replace(&old, &new).await;
     let plan = repository.plan_restore().await.unwrap();
