@@ -221,7 +221,14 @@ impl Provisioner {
         }
         match *step {
             Step::Provision { claim, bytes } => self.provision(client, files, claim, bytes).await?,
-            Step::Expand { claim, volume, bytes } => expand(client, files, claim, volume, bytes).await?,
+            Step::Expand { claim, volume, bytes } => {
+                // A truncated image that has grown again would count as intact.
+                let image = stored_files::image_name(volume_handle(volume).unwrap_or_default());
+                if self.options.records.truncated_images(client.cluster_name()).await?.contains(&image) {
+                    return Err("the volume's image is truncated; restore the cluster from a backup".into());
+                }
+                expand(client, files, claim, volume, bytes).await?
+            }
             Step::Reject { claim, reason, ref message } => {
                 self.events.warning(client.cluster_name(), claim, reason, message)
             }

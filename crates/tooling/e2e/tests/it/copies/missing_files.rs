@@ -173,6 +173,8 @@ fn a_truncated_volume_fails_doctor_and_can_be_restored_in_place() -> Result<()> 
     let Fixture { env, image, .. } = &fixture;
     let good = fixture.back_up()?;
     File::options().write(true).open(fixture.path(image))?.set_len(4096)?;
+    fixture.kubectl.apply(&claim("data", "32Mi").to_string())?;
+    wait_for_warning(&fixture.kubectl, "pvc/data", "image is truncated")?;
     fixture.expect_omission(image)?;
     ensure!(fixture.errors("files")?.contains("1 file(s) are truncated"), "doctor does not report the image");
     ensure!(fixture.errors("backups")?.contains("lacks 1 file(s)"), "doctor accepts the incomplete backup");
