@@ -44,5 +44,5 @@ pub use logs::{ArchivedLog, LogArchive};
 pub use machine_index::MachineIndex;
 pub use options::Options;
 pub use service::Clusters;
-pub use sleep::{ClaimedNode, DiscardedNode, NodeSuspender, SavedNodes, Traffic, TrafficGuard, WorkLog};
+pub use sleep::{ClaimedNode, DiscardedNode, NodeSuspender, SavedNodes, SleepHook, Traffic, TrafficGuard, WorkLog};
 pub use takedowns::spawn_takedown_controller;

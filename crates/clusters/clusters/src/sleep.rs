@@ -29,7 +29,7 @@ mod webhooks;
 mod work_log;
 
 pub use suspender::{ClaimedNode, DiscardedNode, NodeSuspender, SavedNodes};
-pub use traffic::{Traffic, TrafficGuard};
+pub use traffic::{SleepHook, Traffic, TrafficGuard};
 pub use work_log::WorkLog;
 
 use crate::cluster_index::ClusterIndex;
@@ -500,6 +500,9 @@ impl Reconciler for SleepReconciler {
             && let Err(error) = uncordon_nodes(&workspace, &tenant).await
         {
             tracing::info!(cluster = %key, %error, "cannot reuse the remaining nodes of a waking cluster");
+        }
+        if desired.is_asleep() && !cached.is_asleep() {
+            self.options.traffic.run_sleep_hook(&cached).await;
         }
         if desired.status != cached.status {
             self.clusters.observe(&key.cluster, &workspace.update_status(&desired).await?);

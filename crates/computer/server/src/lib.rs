@@ -51,6 +51,7 @@ mod record_rules;
 mod reexports;
 pub mod registries;
 mod relays;
+mod releases;
 mod rentals;
 mod renting;
 mod replication;

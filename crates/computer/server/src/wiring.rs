@@ -206,7 +206,9 @@ impl Core {
         if let Some(gateway) = &mut gateway {
             gateway.set_ingress_listener(ingress.listener);
         }
+        let traffic = ingress.traffic.clone();
         self.start_cluster_controllers(informers, provider, ingress, tasks);
+        crate::releases::start(self, informers, &traffic, tasks);
         let renting = market.as_ref().map(|market| market.gateway_service.clone());
         let webhooks = crate::owner_webhooks::start(self, informers, renting, tasks);
         crate::usage::start(self, informers, webhooks.clone(), tasks);
@@ -293,7 +295,15 @@ impl Core {
             [api_server::definitions(), external_secrets::definitions(), volumes::snapshots::definitions()].concat();
         let mut options = controllers::Options::new(definitions, api.logical_clusters.certificate_authority());
         options.root_ca_updates = Some(api.server.key_updates().ca_bundle());
-        controllers::run_with_sleep(&api.client, informers, options, config.clusters.wake_timeout, tasks);
+        let gate = Arc::new(deploy::controller::readiness_gate(informers));
+        controllers::run_with_readiness_gate(
+            &api.client,
+            informers,
+            options,
+            config.clusters.wake_timeout,
+            gate,
+            tasks,
+        );
         api.server.observe_controllers(informers, tasks);
         let vaults = api.secrets.vaults.clone();
         external_secrets::start(&api.client, informers, vaults, config.external_secrets.clone(), tasks);

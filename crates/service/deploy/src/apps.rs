@@ -2,7 +2,7 @@
 
 use crate::hosts::Address;
 use crate::objects::{Kind, NAME_LABEL, find_container, http_port, is_managed, managed_selector, persistent_mounts};
-use crate::releases::{self, Release};
+use crate::releases::{Health, History, Release};
 use crate::{Error, NAMESPACE, check_name, elements, list_path, name_of, short_names, text};
 use api::Cluster;
 use controller_runtime::{Client, DeleteOptions, ListOptions, Propagation};
@@ -19,7 +19,7 @@ pub struct App {
     pub cluster: String,
     /// The name of the objects.
     pub name: String,
-    /// The image of the newest release.
+    /// The image of the current release.
     pub image: String,
     /// The URL, if the app has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -30,6 +30,12 @@ pub struct App {
     pub ready_replicas: u64,
     /// Whether the cluster is asleep.
     pub asleep: bool,
+    /// The cause, if the current release has failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<String>,
+    /// The number of the newest release, if it has failed and an earlier one runs instead.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failed_release: Option<u64>,
 }
 
 /// The apps of several clusters.
@@ -90,15 +96,17 @@ impl App {
         let options = ListOptions::labels(managed_selector());
         let deployments = client.dynamic(Kind::Deployment.api_kind()).list(NAMESPACE, &options).await?;
         let ingresses = client.dynamic(Kind::Ingress.api_kind()).list(NAMESPACE, &options).await?;
+        let health = Health::list(client, &deployments).await?;
         let describe = |deployment: &Value| {
+            let health = health.get(text(&deployment["metadata"]["uid"])).cloned().unwrap_or_default();
             let ingress =
                 ingresses.iter().find(|ingress| ingress["metadata"]["name"] == deployment["metadata"]["name"]);
-            Self::new(cluster, deployment, ingress.unwrap_or(&Value::Null))
+            Self::new(cluster, deployment, ingress.unwrap_or(&Value::Null), health)
         };
         Ok(deployments.iter().map(describe).collect())
     }
 
-    fn new(cluster: &Cluster, deployment: &Value, ingress: &Value) -> Self {
+    fn new(cluster: &Cluster, deployment: &Value, ingress: &Value, health: Health) -> Self {
         let name = text(&deployment["metadata"]["name"]);
         let container = find_container(&deployment["spec"]["template"]["spec"]["containers"]);
         Self {
@@ -109,6 +117,8 @@ impl App {
             replicas: deployment["spec"]["replicas"].as_u64().unwrap_or(1),
             ready_replicas: deployment["status"]["readyReplicas"].as_u64().unwrap_or(0),
             asleep: cluster.is_asleep(),
+            failure: health.failure,
+            failed_release: health.failed_release,
         }
     }
 }
@@ -138,8 +148,10 @@ impl AppDetails {
             persistent_mounts(pod).map(|(path, claim)| (path.to_owned(), claim.to_owned())).collect();
         let claims =
             client.dynamic(Kind::PersistentVolumeClaim.api_kind()).list_summaries("", &ListOptions::default()).await?;
+        let history = History::read(client, &deployment).await?;
+        let current = history.current().number;
         Ok(Self {
-            app: App::new(cluster, &deployment, &ingress),
+            app: App::new(cluster, &deployment, &ingress, history.health()),
             short_name: short_names::requested(cluster, &ingress).next().map(str::to_owned),
             ready_pods: ready_pods(client, name).await?,
             port: http_port(container),
@@ -148,7 +160,7 @@ impl AppDetails {
             other_volumes: claims.len().saturating_sub(volumes.len()),
             volumes,
             domains: crate::hosts::hosts_of(&ingress).map(str::to_owned).collect(),
-            releases: releases::list(client, &deployment).await?.iter().map(Release::of).collect(),
+            releases: history.records.iter().map(|record| Release::of(record, record.number == current)).collect(),
         })
     }
 }
@@ -156,10 +168,7 @@ impl AppDetails {
 async fn ready_pods(client: &Client, name: &str) -> Result<Vec<String>, Error> {
     let selector = format!("{},{NAME_LABEL}={name}", managed_selector());
     let list: Value = client.get_json(&list_path("/api/v1", "pods", &selector)).await?;
-    let is_ready = |pod: &&Value| {
-        pod["metadata"]["deletionTimestamp"].is_null()
-            && find_container(&pod["status"]["containerStatuses"])["ready"] == true
-    };
+    let is_ready = |pod: &&Value| pod["metadata"]["deletionTimestamp"].is_null() && crate::rollout::is_ready(pod);
     let mut pods: Vec<&Value> = elements(&list["items"]).iter().filter(is_ready).collect();
     pods.sort_by_key(|pod| std::cmp::Reverse(text(&pod["metadata"]["creationTimestamp"])));
     Ok(pods.iter().map(|pod| text(&pod["metadata"]["name"]).to_owned()).collect())

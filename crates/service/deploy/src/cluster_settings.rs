@@ -108,7 +108,7 @@ impl ClusterSettings {
 }
 
 /// A permanent cluster can be a copy too, if it was imported or restored.
-fn is_preview(cluster: &Cluster) -> bool {
+pub(crate) fn is_preview(cluster: &Cluster) -> bool {
     let has_source =
         cluster.metadata.annotations.iter().any(|annotations| annotations.contains_key(FORK_OF_ANNOTATION));
     cluster.is_copy() && (has_source || cluster.expires_at().is_some())

@@ -4,7 +4,7 @@ use crate::{NAMESPACE, elements, text};
 use api::Cluster;
 use serde_json::Value;
 
-const CRASH_LOOP: &str = "CrashLoopBackOff";
+pub(crate) const CRASH_LOOP: &str = "CrashLoopBackOff";
 /// The reasons for which a container waits during a normal start.
 const STARTING: [&str; 3] = ["", "ContainerCreating", "PodInitializing"];
 /// The reasons of the Cluster's `Scaling` condition while no node can be started for a pending Pod.
@@ -67,7 +67,7 @@ fn failure_of(container: &Value) -> Option<Failure> {
     Some(Failure::new(reason, &format!("container {name} cannot start: {cause}")))
 }
 
-fn describe_exit(exit: &Value) -> String {
+pub(crate) fn describe_exit(exit: &Value) -> String {
     match (text(&exit["reason"]), exit["exitCode"].as_i64(), text(&exit["message"])) {
         ("OOMKilled", ..) => "ran out of memory".to_owned(),
         (_, None, _) => "keeps exiting".to_owned(),

@@ -1,13 +1,16 @@
-//! Turns an image and a port into Kubernetes objects, and reports their rollout.
+//! Turns an image and a port into Kubernetes objects, and runs and reports their rollout.
 //!
 //! The `deploy` command calls this crate directly for the local server, and through the gateway's `deployImage` and
-//! `getRollout` otherwise. The objects are the only state: a later run reads them, and changes the given [`Settings`].
+//! `getRollout` otherwise. A client only submits a release, with one write of the app's Deployment, and watches it. The
+//! server's controller records the release, judges it, and returns to the last one that worked.
 
 mod apply;
 mod apps;
 mod certificates;
 mod claims;
 mod cluster_settings;
+#[doc(hidden)]
+pub mod controller;
 mod domains;
 mod failures;
 mod hosts;
@@ -16,7 +19,9 @@ mod logs;
 mod objects;
 mod probe;
 mod releases;
+mod rollback;
 mod rollout;
+mod secrets;
 mod settings;
 mod short_names;
 
@@ -27,7 +32,8 @@ pub use failures::{Failure, container_failure, scaling_failure};
 pub use image_defaults::{ImageDefaults, ImageDocument};
 pub use logs::{LogLine, LogQuery, Logs};
 pub use probe::{probe, probe_url};
-pub use releases::{Release, Rollback};
+pub use releases::{MAX_TIMEOUT_SECONDS, Outcome, Release};
+pub use rollback::Rollback;
 pub use rollout::{NO_INGRESS, Phase, PreviousRelease, Rollout, Step};
 pub use settings::{Settings, Volume, check_name, default_name};
 pub use short_names::claim_short_name;

@@ -1,10 +1,12 @@
 //! Merges the logs of all Pods of an app.
 
+pub(crate) mod saved;
+
 use crate::apps::read_deployment;
 use crate::objects::{CONTAINER, NAME_LABEL, find_container, managed_selector};
 use crate::{Error, NAMESPACE, elements, list_path, name_of, text};
 use api::Cluster;
-use controller_runtime::{Client, encode};
+use controller_runtime::{Client, ClientError, encode};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -53,12 +55,19 @@ impl LogQuery {
             return Err(Error::Invalid(format!("the number of lines must be from 1 to {MAX_LINES}")));
         }
         read_deployment(client, name).await?;
-        let mut logs = Logs::default();
-        if cluster.is_asleep() {
-            let cluster = name_of(cluster);
-            logs.warnings.push(format!("the cluster is asleep, so no Pod runs; `cluster wake {cluster}` wakes it"));
-            return Ok(logs);
+        if !cluster.is_asleep() {
+            return self.read_pods(client, name).await;
         }
+        let mut lines = saved::read(client, name).await?;
+        lines.retain(|line| self.since.is_none_or(|since| line.time.as_second() >= since.as_second()));
+        lines.drain(..lines.len().saturating_sub(self.lines.unwrap_or(DEFAULT_LINES) as usize));
+        let cluster = name_of(cluster);
+        let warning = format!("the cluster is asleep, so the log ends there; `cluster wake {cluster}` wakes it");
+        Ok(Logs { lines, warnings: vec![warning] })
+    }
+
+    async fn read_pods(self, client: &Client, name: &str) -> Result<Logs, Error> {
+        let mut logs = Logs::default();
         let selector = format!("{},{NAME_LABEL}={name}", managed_selector());
         let pods: Value = client.get_json(&list_path("/api/v1", "pods", &selector)).await?;
         let started: Vec<&Value> = elements(&pods["items"]).iter().filter(|pod| has_started(pod)).collect();
@@ -70,8 +79,8 @@ impl LogQuery {
         }
         for pod in started.into_iter().take(MAX_PODS) {
             let pod = text(&pod["metadata"]["name"]);
-            match client.get_text(&self.path(pod)).await {
-                Ok(log) => logs.add(pod, &log),
+            match self.read_newest(client, pod).await {
+                Ok((log, is_cut)) => logs.add(pod, &log, is_cut),
                 Err(error) if error.is_not_found() => {}
                 Err(error) => logs.warnings.push(format!("cannot read the log of Pod {pod}: {error}")),
             }
@@ -80,7 +89,23 @@ impl LogQuery {
         Ok(logs)
     }
 
-    fn path(self, pod: &str) -> String {
+    /// Returns the newest lines that fit the limit, and whether the limit has omitted any. The API cuts the newest ones.
+    async fn read_newest(self, client: &Client, pod: &str) -> Result<(String, bool), ClientError> {
+        let default_lines = if self.since.is_some() { MAX_LINES } else { DEFAULT_LINES };
+        let mut lines = self.lines.unwrap_or(default_lines) as usize;
+        let mut is_cut = false;
+        loop {
+            let log = client.get_text(&self.path(pod, lines)).await?;
+            let is_full = log.len() >= MAX_BYTES_PER_POD;
+            if !is_full || lines == 1 {
+                return Ok((log, is_cut || is_full));
+            }
+            is_cut = true;
+            lines = log.lines().count().saturating_sub(1).min(lines * 2 / 3).max(1);
+        }
+    }
+
+    fn path(self, pod: &str, lines: usize) -> String {
         let mut path = format!(
             "/api/v1/namespaces/{NAMESPACE}/pods/{}/log?container={CONTAINER}&timestamps=true&limitBytes={MAX_BYTES_PER_POD}",
             encode(pod)
@@ -88,17 +113,17 @@ impl LogQuery {
         if let Some(since) = self.since {
             path.push_str(&format!("&sinceTime={}", encode(&format!("{since:.0}"))));
         }
-        let default_lines = if self.since.is_some() { MAX_LINES } else { DEFAULT_LINES };
-        format!("{path}&tailLines={}", self.lines.unwrap_or(default_lines))
+        format!("{path}&tailLines={lines}")
     }
 }
 
 impl Logs {
-    fn add(&mut self, pod: &str, log: &str) {
-        if log.len() >= MAX_BYTES_PER_POD || log.lines().count() >= MAX_LINES as usize {
+    fn add(&mut self, pod: &str, log: &str, is_cut: bool) {
+        if is_cut || log.lines().count() >= MAX_LINES as usize {
             let limit = MAX_BYTES_PER_POD >> 10;
-            self.warnings
-                .push(format!("the log of Pod {pod} is cut to {MAX_LINES} lines or {limit} KiB; use `kubectl logs`"));
+            self.warnings.push(format!(
+                "the log of Pod {pod} is cut to its last {MAX_LINES} lines or {limit} KiB; use `kubectl logs`"
+            ));
         }
         for line in log.lines().take(MAX_LINES as usize) {
             let (time, text) = line.split_once(' ').unwrap_or((line, ""));

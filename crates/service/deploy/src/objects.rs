@@ -4,7 +4,7 @@
 
 mod volumes;
 
-pub(crate) use volumes::{has_claims, keep_claims, persistent_mounts, volume_warnings};
+pub(crate) use volumes::{has_claims, keep_volumes, persistent_mounts, volume_warnings};
 
 use crate::hosts::Address;
 use crate::{Error, NAMESPACE, Settings, elements, short_names, text};
@@ -17,11 +17,12 @@ use std::collections::BTreeMap;
 use volumes::{adopt_claim, claim_name, edit_claim, edit_volumes, replacement_claim};
 
 pub(crate) const NAME_LABEL: &str = "app.kubernetes.io/name";
-const MANAGED_BY_LABEL: &str = "app.kubernetes.io/managed-by";
-const MANAGER: &str = "socialweb-computer";
+pub(crate) const MANAGED_BY_LABEL: &str = "app.kubernetes.io/managed-by";
+pub(crate) const MANAGER: &str = "socialweb-computer";
 /// Changes the Pod template at each run, so that the Pods also get new secret values and a tag's new image.
-const DEPLOYED_AT_ANNOTATION: &str = "socialweb.computer/deployed-at";
+pub(crate) const DEPLOYED_AT_ANNOTATION: &str = "socialweb.computer/deployed-at";
 /// On a Deployment, lists the earlier releases whose rollouts have finished, newest first and separated by commas.
+/// The first records of an app take their outcomes from it, and clients of version 0.1.4 read it.
 const COMPLETE_RELEASES_ANNOTATION: &str = "socialweb.computer/complete-releases";
 /// A Deployment keeps this many earlier releases by default.
 const MAX_COMPLETE_RELEASES: usize = 10;
@@ -120,6 +121,15 @@ pub(crate) fn to_manifest(mut object: Value, settings: &Settings) -> Value {
     object
 }
 
+pub(crate) fn owner_reference(deployment: &Value) -> Value {
+    let metadata = &deployment["metadata"];
+    json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": metadata["name"], "uid": metadata["uid"], "controller": true})
+}
+
+pub(crate) fn app_labels(name: &str) -> Value {
+    json!({NAME_LABEL: name, MANAGED_BY_LABEL: MANAGER})
+}
+
 pub(crate) fn managed_selector() -> String {
     format!("{MANAGED_BY_LABEL}={MANAGER}")
 }
@@ -140,7 +150,7 @@ pub(crate) fn check_editable<'a>(kind: Kind, name: &str, object: &'a Value) -> R
 }
 
 fn new_object(kind: Kind, name: &str, settings: &Settings) -> Value {
-    let labels = json!({NAME_LABEL: settings.name, MANAGED_BY_LABEL: MANAGER});
+    let labels = app_labels(&settings.name);
     let mut object = match kind {
         Kind::Secret => json!({"data": {}}),
         Kind::PersistentVolumeClaim => json!({"spec": {
@@ -184,10 +194,10 @@ fn rolling_update() -> Value {
 }
 
 fn secret_name(settings: &Settings) -> String {
-    format!("{}-env", settings.name)
+    crate::secrets::shared_name(&settings.name)
 }
 
-/// Returns the keys of the secrets whose values a run replaces or removes. All releases read the same Secret.
+/// Returns the keys of the secrets whose values a run replaces or removes.
 pub(crate) fn changed_secrets(settings: &Settings, current: &Objects, desired: &Objects) -> Vec<String> {
     let key = (Kind::Secret, secret_name(settings));
     let Some((before, after)) = current.get(&key).zip(desired.get(&key)) else { return Vec::new() };
@@ -229,11 +239,21 @@ fn edit_deployment(deployment: &mut Value, settings: &Settings, now: Timestamp) 
     Ok(())
 }
 
-pub(crate) fn replace_template(deployment: &mut Value, mut template: Value) {
+/// Makes a template that names only a tag run the image with this digest.
+pub(crate) fn pin_image(template: &mut Value, digest: Option<&str>) {
+    let containers = template.pointer_mut("/spec/containers").and_then(Value::as_array_mut);
+    let container = containers.into_iter().flatten().find(|container| container["name"] == CONTAINER);
+    if let Some((container, digest)) = container.zip(digest)
+        && !text(&container["image"]).contains('@')
+    {
+        container["image"] = format!("{}@{digest}", text(&container["image"])).into();
+    }
+}
+
+pub(crate) fn replace_template(deployment: &mut Value, template: Value) {
     record_complete_release(deployment);
     let spec = &mut deployment["spec"];
     let had_claims = has_claims(&spec["template"]["spec"]);
-    keep_claims(&spec["template"]["spec"], &mut template["spec"]);
     spec["template"] = template;
     update_strategy(spec, had_claims);
 }
@@ -247,10 +267,15 @@ fn update_strategy(spec: &mut Value, had_claims: bool) {
     }
 }
 
-/// Call this before the release is replaced. The condition stays while the cluster sleeps.
-fn record_complete_release(deployment: &mut Value) {
+/// The condition stays while the cluster sleeps.
+pub(crate) fn has_finished_rollout(deployment: &Value) -> bool {
     let mut conditions = elements(&deployment["status"]["conditions"]).iter();
-    if is_observed(deployment) && conditions.any(|condition| condition["reason"] == "NewReplicaSetAvailable") {
+    is_observed(deployment) && conditions.any(|condition| condition["reason"] == "NewReplicaSetAvailable")
+}
+
+/// Call this before the release is replaced.
+fn record_complete_release(deployment: &mut Value) {
+    if has_finished_rollout(deployment) {
         let current = deployed_at(deployment);
         let mut releases = complete_releases(deployment);
         releases.retain(|release| *release != current);
@@ -271,7 +296,12 @@ pub(crate) fn is_observed(deployment: &Value) -> bool {
 
 /// Identifies the release of a Deployment or a ReplicaSet.
 pub(crate) fn deployed_at(workload: &Value) -> &str {
-    text(&workload["spec"]["template"]["metadata"]["annotations"][DEPLOYED_AT_ANNOTATION])
+    template_deployed_at(&workload["spec"]["template"])
+}
+
+/// Like [`deployed_at`], for a Pod template or a Pod.
+pub(crate) fn template_deployed_at(template: &Value) -> &str {
+    text(&template["metadata"]["annotations"][DEPLOYED_AT_ANNOTATION])
 }
 
 /// Returns the app's container, or its status, in a list of either. Returns null if it is missing.
@@ -280,7 +310,10 @@ pub(crate) fn find_container(list: &Value) -> &Value {
 }
 
 fn edit_container(container: &mut Value, settings: &Settings) -> Result<(), Error> {
-    if container["image"] != settings.image.as_str() {
+    if settings.image.is_empty() && container["image"].is_null() {
+        return Err(Error::Invalid(format!("the app {} does not exist yet, so it needs an image", settings.name)));
+    }
+    if !settings.image.is_empty() && container["image"] != settings.image.as_str() {
         container["image"] = settings.image.as_str().into();
         // The server's default depends on the tag.
         remove(container, "imagePullPolicy");
@@ -307,7 +340,6 @@ fn edit_container(container: &mut Value, settings: &Settings) -> Result<(), Erro
             upsert(variables, "name", json!({"name": name, "value": escape(value)}));
         }
         for name in settings.secrets.keys() {
-            // The key is optional, so that an older revision still starts after it was unset.
             let source = json!({"secretKeyRef": {"name": secret_name(settings), "key": name, "optional": true}});
             upsert(variables, "name", json!({"name": name, "valueFrom": source}));
         }
@@ -389,7 +421,7 @@ fn upsert(list: &mut Vec<Value>, key: &str, item: Value) {
     }
 }
 
-fn remove(object: &mut Value, field: &str) {
+pub(crate) fn remove(object: &mut Value, field: &str) {
     if let Some(fields) = object.as_object_mut() {
         fields.remove(field);
     }

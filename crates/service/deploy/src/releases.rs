@@ -1,116 +1,87 @@
-//! The releases of an app, which are the ReplicaSets of its Deployment, and the return to an earlier one.
+//! The releases of an app. A *release* is one Pod template of its Deployment, with the secret values that it reads.
+//!
+//! A *run* of `deploy` or `app rollback` writes a template with a new `deployed-at` annotation and a [`Submission`]. The
+//! controller stores a [`Record`] for each template that it sees, including those from edits with kubectl.
 
-use crate::objects::{self, Kind, NAME_LABEL, deployed_at, find_container};
-use crate::{Error, NAMESPACE, check_name, elements, list_path, text};
-use controller_runtime::{Client, ClientError};
+mod changes;
+mod history;
+mod record;
+mod submission;
+
+pub(crate) use history::{Health, History, list_replica_sets};
+pub(crate) use record::{Findings, OUTCOME_LABEL, Record, revisions};
+pub use submission::MAX_TIMEOUT_SECONDS;
+pub(crate) use submission::{DEFAULT_TIMEOUT, Draft, Origin, SUBMISSION_ANNOTATION, Submission, check_timeout};
+
+use crate::objects::find_container;
+use crate::text;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
-const REVISION_ANNOTATION: &str = "deployment.kubernetes.io/revision";
 pub(crate) const HASH_LABEL: &str = "pod-template-hash";
+
+/// The server's judgement of a release.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Outcome {
+    /// It has answered and stayed up.
+    Worked,
+    /// It has not started, has exited, or has answered with errors.
+    Failed,
+    /// Another release has replaced it before it was judged.
+    Replaced,
+    /// It is not judged yet.
+    #[default]
+    #[serde(other)]
+    Pending,
+}
 
 /// One version of an app's image and settings.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct Release {
-    /// The revision of the Deployment. A rollback gives the release the next number.
+    /// The number of the release. A rollback makes a release with the next number.
     pub revision: u64,
     /// The reference of the image.
     pub image: String,
-    /// The time of the run that made the release, which also identifies it.
+    /// The time of the run that made the release. An edit with kubectl keeps that of the release before it.
     pub deployed_at: String,
+    /// Servers before 0.1.5 report none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outcome: Option<Outcome>,
+    /// The cause of its failure.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<String>,
+    /// The user or the token that made it, or `server`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub author: Option<String>,
+    /// Its differences from the last release that had worked.
+    #[serde(default)]
+    pub changes: Vec<String>,
+    /// Whether the Deployment runs it now.
+    #[serde(default)]
+    pub current: bool,
+    /// The digest of the image that its Pods have pulled from a registry.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub digest: Option<String>,
+    /// In the result of a rollback, its earlier failure, and the secrets that differ from its own or are missing.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 impl Release {
-    pub(crate) fn of(replica_set: &Value) -> Self {
-        let template = &replica_set["spec"]["template"];
+    pub(crate) fn of(record: &Record, current: bool) -> Self {
         Self {
-            revision: revision_of(replica_set),
-            image: text(&find_container(&template["spec"]["containers"])["image"]).to_owned(),
-            deployed_at: deployed_at(replica_set).to_owned(),
+            revision: record.number,
+            image: text(&find_container(&record.template["spec"]["containers"])["image"]).to_owned(),
+            deployed_at: record.deployed_at().to_owned(),
+            outcome: Some(record.outcome),
+            cause: record.findings.cause.clone(),
+            author: record.description.author.clone(),
+            changes: record.description.changes.clone(),
+            current,
+            digest: record.findings.digest.clone(),
+            warnings: Vec::new(),
         }
     }
-}
-
-/// Selects the release of a rollback.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-#[non_exhaustive]
-pub struct Rollback {
-    /// The revision to return to. The default is the last earlier one whose rollout has finished.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub revision: Option<u64>,
-    /// Refuses the rollback unless the current release has this [`Release::deployed_at`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub if_deployed_at: Option<String>,
-}
-
-impl Rollback {
-    /// Makes an earlier release of the app `name` the current one, and returns it. It does not wait for the rollout. The
-    /// volumes and the values of secrets stay as they are.
-    pub async fn run(&self, client: &Client, name: &str) -> Result<Release, Error> {
-        check_name(name)?;
-        crate::retry_conflicts(|| self.attempt(client, name)).await
-    }
-
-    async fn attempt(&self, client: &Client, name: &str) -> Result<Release, Error> {
-        let deployments = client.dynamic(Kind::Deployment.api_kind());
-        let mut deployment = deployments.get(NAMESPACE, name).await?.ok_or_else(|| Error::NotFound(name.to_owned()))?;
-        objects::check_editable(Kind::Deployment, name, &deployment)?;
-        if self.if_deployed_at.as_ref().is_some_and(|expected| expected != deployed_at(&deployment)) {
-            return Err(Error::Conflict(format!("another run has deployed {name} in the meantime")));
-        }
-        let replica_sets = list(client, &deployment).await?;
-        let target = self.select(&deployment, &replica_sets)?;
-        objects::replace_template(&mut deployment, template_of(target));
-        deployments.update(NAMESPACE, name, &deployment).await?;
-        Ok(Release::of(target))
-    }
-
-    fn select<'a>(&self, deployment: &Value, replica_sets: &'a [Value]) -> Result<&'a Value, Error> {
-        let name = text(&deployment["metadata"]["name"]);
-        let (found, missing) = match self.revision {
-            Some(revision) => (
-                replica_sets.iter().find(|set| revision_of(set) == revision),
-                format!("{name} has no release {revision}; `app get` lists its releases"),
-            ),
-            None => (previous(deployment, replica_sets), format!("{name} has no earlier release that has worked")),
-        };
-        found.ok_or(Error::Invalid(missing))
-    }
-}
-
-/// Lists the ReplicaSets of a Deployment, newest first.
-pub(crate) async fn list(client: &Client, deployment: &Value) -> Result<Vec<Value>, ClientError> {
-    let selector = format!("{NAME_LABEL}={}", text(&deployment["metadata"]["name"]));
-    let list: Value = client.get_json(&list_path("/apis/apps/v1", "replicasets", &selector)).await?;
-    let is_owned = |set: &&Value| set["metadata"]["ownerReferences"][0]["uid"] == deployment["metadata"]["uid"];
-    let mut replica_sets: Vec<Value> = elements(&list["items"]).iter().filter(is_owned).cloned().collect();
-    replica_sets.sort_by_key(|set| std::cmp::Reverse(revision_of(set)));
-    Ok(replica_sets)
-}
-
-/// Returns the last earlier release whose rollout has finished. If the Deployment records none, returns the newest one.
-pub(crate) fn previous<'a>(deployment: &Value, replica_sets: &'a [Value]) -> Option<&'a Value> {
-    let current = &deployment["spec"]["template"];
-    let differs = |set: &&Value| {
-        let mut template = template_of(set);
-        objects::keep_claims(&current["spec"], &mut template["spec"]);
-        template != *current
-    };
-    let complete = objects::complete_releases(deployment);
-    replica_sets.iter().filter(differs).find(|set| complete.is_empty() || complete.contains(&deployed_at(set)))
-}
-
-fn revision_of(replica_set: &Value) -> u64 {
-    text(&replica_set["metadata"]["annotations"][REVISION_ANNOTATION]).parse().unwrap_or(0)
-}
-
-fn template_of(replica_set: &Value) -> Value {
-    let mut template = replica_set["spec"]["template"].clone();
-    if let Some(labels) = template.pointer_mut("/metadata/labels").and_then(Value::as_object_mut) {
-        labels.remove(HASH_LABEL);
-    }
-    template
 }

@@ -1,26 +1,29 @@
-//! Reports the progress of a Deployment's newest revision, or the cause of its failure.
+//! Reports the progress of an app's newest release, or the cause of its failure.
 
+mod judged;
 mod service;
 
 use crate::certificates::State;
 use crate::hosts::{Address, explain_unserved};
 use crate::objects::{
     self, CONTAINER, Kind, NAME_LABEL, PORT_NAME, deployed_at, find_container, has_claims, http_port, is_observed,
+    template_deployed_at,
 };
-use crate::releases::{self, HASH_LABEL};
+use crate::releases::{HASH_LABEL, History, list_replica_sets};
 use crate::{
-    Error, NAMESPACE, certificates, check_name, container_failure, elements, list_path, scaling_failure, short_names,
+    Error, NAMESPACE, Outcome, certificates, check_name, container_failure, elements, scaling_failure, short_names,
     text,
 };
 use api::Cluster;
-use controller_runtime::{Client, ClientError, encode};
+use controller_runtime::{ApiKind, Client, ClientError, ListOptions, encode};
 use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::Pod;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// The Cluster's condition may describe an earlier Pod until the scaler has seen the new one.
 const SCALER_DELAY: SignedDuration = SignedDuration::from_secs(5);
-/// The time for a running container to open its port.
+/// After this time, the state of a container that has not opened its port has a hint. It fails no release.
 const PORT_TIMEOUT: SignedDuration = SignedDuration::from_secs(120);
 /// The time for the Ingress controller to accept an Ingress.
 const ROUTE_TIMEOUT: SignedDuration = SignedDuration::from_secs(30);
@@ -34,11 +37,11 @@ pub const NO_INGRESS: &str = "the server serves no Ingresses, so there is no URL
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Phase {
-    /// The new Pods are starting.
+    /// The new Pods are starting, or the server is returning to an earlier release.
     Progressing,
     /// All Pods are new and ready, and the Ingress is served.
     Ready,
-    /// The rollout is unlikely to finish without a change. The cluster keeps trying.
+    /// The release has failed, or its Pods or its route fail now.
     Failed,
 }
 
@@ -104,20 +107,32 @@ pub struct Rollout {
     /// Whether the only failure is the server's last attempt to obtain a certificate for the URL.
     #[serde(default)]
     pub lacks_certificate: bool,
+    /// The number of the release. Like the outcome, it is absent if the server does not judge releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub release: Option<u64>,
+    /// The server's judgement of the release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outcome: Option<Outcome>,
+    /// The release to which the server has returned from this one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub serving_release: Option<u64>,
+    /// Whether that release was stopped for this one, which may have written to the volumes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub was_interrupted: bool,
 }
 
 /// The objects from which a [`Rollout`] follows.
-struct Snapshot<'a> {
-    cluster: &'a Cluster,
-    deployment: Value,
-    /// The Pods of the newest revision.
-    pods: Vec<Value>,
+pub(crate) struct Snapshot<'a> {
+    pub(crate) cluster: &'a Cluster,
+    pub(crate) deployment: Value,
+    /// The Pods of the current release.
+    pub(crate) pods: Vec<Value>,
     /// Null if there is none.
-    ingress: Value,
+    pub(crate) ingress: Value,
     service_failure: Option<&'static str>,
     certificate_events: Vec<Value>,
     has_previous_release: bool,
-    now: Timestamp,
+    pub(crate) now: Timestamp,
 }
 
 impl Rollout {
@@ -129,24 +144,23 @@ impl Rollout {
         let (deployment, ingress) = tokio::try_join!(deployments.get(NAMESPACE, name), ingresses.get(NAMESPACE, name))?;
         let deployment = deployment.ok_or_else(|| Error::NotFound(name.to_owned()))?;
         let ingress = ingress.unwrap_or_default();
-        let replica_sets = releases::list(client, &deployment).await?;
-        let pods = match replica_sets.first() {
-            Some(newest) if has_new_pods(&deployment) => read_pods(client, name, newest).await?,
-            _ => Vec::new(),
-        };
+        let history = History::read(client, &deployment).await?;
+        let replica_sets = list_replica_sets(client, &deployment).await?;
+        let pods = current_pods(&deployment, &replica_sets, &list_pods(client, name).await?);
+        let is_preview = history.trial().is_some_and(|trial| trial.replaces_source);
         let snapshot = Snapshot {
             service_failure: service::read_failure(client, &deployment, &ingress).await?,
             certificate_events: certificates::read_events(client, &ingress).await?,
-            has_previous_release: releases::previous(&deployment, &replica_sets).is_some(),
-            now: Timestamp::now(),
-            cluster,
-            deployment,
-            pods,
+            has_previous_release: history.previous().is_some() && !is_preview,
             ingress,
+            ..Snapshot::new(cluster, deployment, pods, Timestamp::now())
         };
-        let mut rollout = snapshot.assess();
+        let mut rollout = judged::report(&history, &snapshot);
         // Reading a log would wake a suspended cluster.
-        if let Some(pod) = rollout.pod.as_ref().filter(|_| !cluster.is_asleep()) {
+        if let Some(pod) = &rollout.pod
+            && rollout.outcome != Some(Outcome::Failed)
+            && !cluster.is_asleep()
+        {
             rollout.log = read_log(client, pod).await;
         }
         Ok(rollout)
@@ -165,6 +179,10 @@ impl Rollout {
             previous_release: None,
             health_path: None,
             lacks_certificate: false,
+            release: None,
+            outcome: None,
+            serving_release: None,
+            was_interrupted: false,
         }
     }
 
@@ -177,19 +195,42 @@ impl Rollout {
     }
 }
 
-/// Until this is true, the newest ReplicaSet may be that of the previous revision.
-fn has_new_pods(deployment: &Value) -> bool {
-    is_observed(deployment) && deployment["status"]["updatedReplicas"].as_u64() > Some(0)
+/// Lists the Pods of all releases of an app.
+pub(crate) async fn list_pods(client: &Client, name: &str) -> Result<Vec<Value>, ClientError> {
+    client.dynamic(ApiKind::of::<Pod>()).list(NAMESPACE, &ListOptions::labels(format!("{NAME_LABEL}={name}"))).await
 }
 
-async fn read_pods(client: &Client, name: &str, replica_set: &Value) -> Result<Vec<Value>, ClientError> {
-    let selector = format!("{NAME_LABEL}={name},{HASH_LABEL}={}", text(&replica_set["metadata"]["labels"][HASH_LABEL]));
-    let pods: Value = client.get_json(&list_path("/api/v1", "pods", &selector)).await?;
-    Ok(elements(&pods["items"]).to_vec())
+/// Selects the Pods of the Deployment's template that are neither finished nor being deleted.
+pub(crate) fn current_pods(deployment: &Value, replica_sets: &[Value], pods: &[Value]) -> Vec<Value> {
+    // Until this is true, the newest ReplicaSet may be that of the previous revision.
+    let has_new_pods = is_observed(deployment) && deployment["status"]["updatedReplicas"].as_u64() > Some(0);
+    let Some(newest) = replica_sets.first() else { return Vec::new() };
+    let is_current = |pod: &&Value| {
+        has_new_pods
+            && pod["metadata"]["labels"][HASH_LABEL] == newest["metadata"]["labels"][HASH_LABEL]
+            && template_deployed_at(pod) == deployed_at(deployment)
+            && is_active(pod)
+    };
+    pods.iter().filter(is_current).cloned().collect()
+}
+
+pub(crate) fn is_active(pod: &Value) -> bool {
+    pod["metadata"]["deletionTimestamp"].is_null() && !matches!(text(&pod["status"]["phase"]), "Succeeded" | "Failed")
+}
+
+/// Returns a Pod's condition of this type, or null.
+pub(crate) fn condition<'a>(pod: &'a Value, type_: &str) -> &'a Value {
+    let mut conditions = elements(&pod["status"]["conditions"]).iter();
+    conditions.find(|condition| condition["type"] == type_).unwrap_or(&Value::Null)
+}
+
+/// Whether a Pod gets traffic.
+pub(crate) fn is_ready(pod: &Value) -> bool {
+    condition(pod, "Ready")["status"] == "True"
 }
 
 /// Returns the end of the log of the current container, or else of the previous one.
-async fn read_log(client: &Client, pod: &str) -> Option<String> {
+pub(crate) async fn read_log(client: &Client, pod: &str) -> Option<String> {
     let path = format!(
         "/api/v1/namespaces/{NAMESPACE}/pods/{}/log?container={CONTAINER}&tailLines={LOG_LINES}&limitBytes={MAX_LOG_BYTES}",
         encode(pod)
@@ -204,16 +245,42 @@ async fn read_log(client: &Client, pod: &str) -> Option<String> {
     None
 }
 
-impl Snapshot<'_> {
-    fn assess(&self) -> Rollout {
+impl<'a> Snapshot<'a> {
+    /// Returns a snapshot without the route.
+    pub(crate) fn new(cluster: &'a Cluster, deployment: Value, pods: Vec<Value>, now: Timestamp) -> Self {
+        Self {
+            cluster,
+            deployment,
+            pods,
+            ingress: Value::Null,
+            service_failure: None,
+            certificate_events: Vec::new(),
+            has_previous_release: false,
+            now,
+        }
+    }
+
+    pub(crate) fn address(&self) -> Option<Address> {
         let name = text(&self.deployment["metadata"]["name"]);
         let address = Address::of_app(self.cluster, name, &self.ingress);
-        let address = address.or_else(|| objects::address(self.cluster, name, &self.ingress));
+        address.or_else(|| objects::address(self.cluster, name, &self.ingress))
+    }
+
+    /// Whether the user keeps the current release from starting.
+    pub(crate) fn is_held(&self) -> bool {
+        let spec = &self.deployment["spec"];
+        spec["replicas"] == 0 || (spec["paused"] == true && !self.is_complete())
+    }
+
+    /// Describes the current release as it is now.
+    fn assess(&self) -> Rollout {
+        let name = text(&self.deployment["metadata"]["name"]);
+        let address = self.address();
         let mut rollout = match &address {
             _ if self.deployment["spec"]["replicas"] == 0 => {
                 Rollout::failed(Step::Node, "the Deployment is scaled to 0; set its replicas to 1 or more")
             }
-            _ if self.deployment["spec"]["paused"] == true && !self.is_complete() => {
+            _ if self.is_held() => {
                 Rollout::failed(Step::Node, "the Deployment is paused; run `kubectl rollout resume`")
             }
             _ if !self.is_complete() => Rollout { previous_release: self.previous_release(), ..self.assess_pods() },
@@ -242,8 +309,7 @@ impl Snapshot<'_> {
         if !self.has_previous_release {
             return None;
         }
-        let is_ready = |pod: &&Value| find_container(&pod["status"]["containerStatuses"])["ready"] == true;
-        let ready_new_pods = self.pods.iter().filter(is_ready).count() as u64;
+        let ready_new_pods = self.pods.iter().filter(|pod| is_ready(pod)).count() as u64;
         let spec = &self.deployment["spec"];
         // With this strategy, the status may still count a new Pod that has just crashed.
         if spec["strategy"]["type"] == "Recreate" && has_claims(&spec["template"]["spec"]) {
@@ -258,8 +324,7 @@ impl Snapshot<'_> {
     fn is_complete(&self) -> bool {
         let desired = self.deployment["spec"]["replicas"].as_u64().unwrap_or(1);
         let is_desired = |field: &str| self.deployment["status"][field].as_u64().unwrap_or(0) == desired;
-        is_observed(&self.deployment)
-            && ["replicas", "updatedReplicas", "availableReplicas"].into_iter().all(is_desired)
+        is_observed(&self.deployment) && ["replicas", "updatedReplicas", "readyReplicas"].into_iter().all(is_desired)
     }
 
     fn assess_route(&self, address: &Address) -> Rollout {
@@ -296,16 +361,14 @@ impl Snapshot<'_> {
     }
 
     /// Reports a failure if there is one, and otherwise the Pod that is furthest behind.
-    fn assess_pods(&self) -> Rollout {
+    pub(crate) fn assess_pods(&self) -> Rollout {
         let conditions = elements(&self.deployment["status"]["conditions"]);
         if is_observed(&self.deployment)
             && let Some(failure) = conditions.iter().find(|condition| condition["type"] == "ReplicaFailure")
         {
             return Rollout::failed(Step::Node, format!("cannot create a Pod: {}", text(&failure["message"])));
         }
-        let is_active =
-            |pod: &&Value| pod["metadata"]["deletionTimestamp"].is_null() && pod["status"]["phase"] != "Failed";
-        let states = self.pods.iter().filter(is_active).map(|pod| self.assess_pod(pod));
+        let states = self.pods.iter().map(|pod| self.assess_pod(pod));
         states.min_by_key(|state| (state.phase != Phase::Failed, state.step)).unwrap_or_else(|| {
             let is_stopping = self.deployment["spec"]["strategy"]["type"] == "Recreate"
                 && self.deployment["metadata"]["generation"].as_u64() > Some(1);
@@ -363,7 +426,7 @@ impl Snapshot<'_> {
 }
 
 /// Returns the path of the HTTP readiness probe of a Pod or a Pod template.
-fn health_path(pod: &Value) -> Option<&str> {
+pub(crate) fn health_path(pod: &Value) -> Option<&str> {
     let probe = &find_container(&pod["spec"]["containers"])["readinessProbe"]["httpGet"];
     if probe["port"] == PORT_NAME { probe["path"].as_str() } else { None }
 }

@@ -21,14 +21,14 @@ const CPU_MILLIS: RangeInclusive<u32> = 1..=256_000;
 /// The server orders certificates for 16 hosts of an Ingress, one of which is in the cluster's subdomain.
 const MAX_DOMAINS: usize = 15;
 
-/// The settings of one run. Those that are omitted keep their current value.
+/// The settings of one run. Those that are omitted come from the release that serves.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 #[non_exhaustive]
 pub struct Settings {
     /// The name of the Deployment, the Service and the Ingress.
     pub name: String,
-    /// The image reference.
+    /// The image reference. It may be empty for an existing app.
     pub image: String,
     /// The port on which the container serves HTTP. The first run needs it, unless the image exposes exactly one.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -67,6 +67,12 @@ pub struct Settings {
     /// The declarations of the image, if the caller has read them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub image_defaults: Option<ImageDefaults>,
+    /// The time in which the release must work. The default is 600.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub timeout_seconds: Option<u32>,
+    /// The [`Release::author`](crate::Release::author). A gateway sets it from the caller.
+    #[serde(skip)]
+    pub author: Option<String>,
 }
 
 /// A persistent volume and its mount point.
@@ -129,7 +135,8 @@ impl Settings {
         if !self.name.is_empty() {
             check_name(&self.name)?;
         }
-        require(Reference::parse(&self.image, DEFAULT_REGISTRY).is_ok(), || {
+        let keeps_image = self.image.is_empty() && !self.name.is_empty();
+        require(keeps_image || Reference::parse(&self.image, DEFAULT_REGISTRY).is_ok(), || {
             "the image must be a reference such as nginx:1.27 or ghcr.io/team/app:1".to_owned()
         })?;
         check_name(&self.name)?;
@@ -145,6 +152,7 @@ impl Settings {
         if let Some(label) = self.short_name.as_deref().filter(|label| !label.is_empty()) {
             api::short_names::check_label(label).map_err(|rule| Error::Invalid(rule.to_owned()))?;
         }
+        crate::releases::check_timeout(self.timeout_seconds)?;
         self.validate_container()?;
         self.validate_variables()?;
         self.validate_volumes()?;
@@ -267,6 +275,7 @@ mod tests {
             (json!({"cpuMillis": 0}), "the CPU must be"),
             (json!({"healthPath": "healthz"}), "the health path must"),
             (json!({"shortName": "shop.example.com"}), "a short name must"),
+            (json!({"timeoutSeconds": 0}), "the timeout must be"),
             (json!({"replicas": 0}), "replicas must be"),
             (json!({"secrets": {"hunter 2": ""}}), "the name of a variable"),
             (json!({"secrets": {"A": "hunter\0"}}), "the value of A"),

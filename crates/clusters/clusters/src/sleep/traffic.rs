@@ -8,6 +8,7 @@ use super::readers::Readers;
 use crate::cluster_index::ClusterIndex;
 use api::Cluster;
 use api::sleep::SleepPhase;
+use async_trait::async_trait;
 use controller_runtime::{Hibernation, ObjectKey, Queue, Store};
 use parking_lot::{Mutex, MutexGuard};
 use runtime::Shrink;
@@ -16,6 +17,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 const RESUME_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const HOOK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Receives reports of the traffic that keeps clusters awake. Clones share their state.
 #[derive(Clone, Default)]
@@ -26,6 +28,15 @@ struct Shared {
     usage: Mutex<HashMap<Box<str>, Usage>>,
     readers: Readers,
     controller: OnceLock<ControllerHandle>,
+    hook: OnceLock<Box<dyn SleepHook>>,
+}
+
+/// Reads from the Pods of a cluster while they still run.
+#[doc(hidden)]
+#[async_trait]
+pub trait SleepHook: Send + Sync + 'static {
+    /// Runs before the status of `cluster` says that it is asleep. It is cancelled after a few seconds.
+    async fn before_sleep(&self, cluster: &Cluster);
 }
 
 /// The parts of the sleep controller that find and enqueue a `Cluster`.
@@ -132,6 +143,18 @@ impl Traffic {
         let controller = self.0.controller.get()?;
         let cluster = controller.clusters.get(&controller.index.get(logical_cluster)?)?;
         (cluster.status.logical_cluster.as_deref() == Some(logical_cluster)).then_some(cluster)
+    }
+
+    /// Sets the hook. Only the first call has an effect.
+    #[doc(hidden)]
+    pub fn set_sleep_hook(&self, hook: Box<dyn SleepHook>) {
+        self.0.hook.get_or_init(|| hook);
+    }
+
+    pub(super) async fn run_sleep_hook(&self, cluster: &Cluster) {
+        if let Some(hook) = self.0.hook.get() {
+            let _ = tokio::time::timeout(HOOK_TIMEOUT, hook.before_sleep(cluster)).await;
+        }
     }
 
     pub(super) fn attach(&self, controller: ControllerHandle) {

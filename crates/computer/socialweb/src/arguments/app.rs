@@ -52,14 +52,17 @@ pub enum AppCommand {
     },
     /// Return an app with its data to a backup. This replaces the content of its whole cluster, after a backup of that
     Restore(AppRestoreOptions),
-    /// Return to an earlier release. Volumes and the values of secrets stay as they are
+    /// Return to an earlier release. Volumes stay as they are, and by default so do the values of secrets
     Rollback {
         /// The app's name
         name: String,
-        /// A release from `app get` [default: the last earlier one that became ready]
+        /// A release from `app get` [default: the last other one that has worked]
         #[arg(long, value_name = "RELEASE", help_heading = "Rollout")]
         to: Option<u64>,
-        /// Do not wait until the URL answers
+        /// Also restore that release's secret values
+        #[arg(long, help_heading = "Rollout")]
+        with_secrets: bool,
+        /// Do not wait. The server still undoes a release that fails
         #[arg(long, help_heading = "Rollout")]
         no_wait: bool,
         #[command(flatten)]

@@ -73,7 +73,7 @@ pub struct DeployOptions {
     /// Print the manifests, and change nothing
     #[arg(long, help_heading = "Rollout")]
     pub(crate) dry_run: bool,
-    /// Do not wait until the URL answers
+    /// Do not wait. The server still undoes a release that fails
     #[arg(long, conflicts_with = "dry_run", help_heading = "Rollout")]
     pub(crate) no_wait: bool,
     #[command(flatten)]
@@ -87,12 +87,19 @@ pub struct DeployOptions {
 
 #[derive(Args, Debug)]
 pub struct WaitFlags {
-    /// How long to wait until the Pods are ready
+    /// The time in which the release must work, or else it fails
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = units::seconds, help_heading = "Rollout")]
     pub(crate) timeout: u32,
-    /// Succeed without requesting the URL, for a host that cannot reach it
+    /// Do not request the URL from this host, which may be unable to reach it
     #[arg(long, help_heading = "Rollout")]
     pub(crate) skip_url_check: bool,
+}
+
+impl WaitFlags {
+    /// The timeout within the server's limits. Earlier versions accept any.
+    pub(crate) fn release_timeout(&self) -> u32 {
+        self.timeout.clamp(1, deploy::MAX_TIMEOUT_SECONDS)
+    }
 }
 
 /// The origin of an image that is not a file.

@@ -5,7 +5,7 @@ mod logs;
 mod restore;
 
 use super::cluster::{Backend, connect_to_target};
-use super::deploy::{Target, Wait, list_local_apps};
+use super::deploy::{Target, Wait, list_local_apps, local_user};
 use crate::arguments::app::{AppCommand, AppOptions, AppRestoreOptions};
 use crate::arguments::deploy::WaitFlags;
 use crate::output::{Format, StatusLine, table};
@@ -47,9 +47,14 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: AppOptions) -> R
         AppCommand::Restore(options) => {
             restore::run(&Target::new(backend, cluster_of(&options.name)), paths, output, options).await?
         }
-        AppCommand::Rollback { name, to, no_wait, wait } => {
+        AppCommand::Rollback { name, to, with_secrets, no_wait, wait } => {
+            let mut rollback = Rollback::default();
+            rollback.revision = *to;
+            rollback.with_secrets = *with_secrets;
+            rollback.timeout_seconds = Some(wait.release_timeout());
+            rollback.author = local_user();
             let wait = if *no_wait { None } else { Some(wait) };
-            roll_back(&Target::new(backend, cluster_of(name)), output, name, *to, wait).await?
+            roll_back(&Target::new(backend, cluster_of(name)), output, name, &rollback, wait).await?
         }
         AppCommand::Delete { name, delete_volumes, no_wait } => {
             delete(&Target::new(backend, cluster_of(name)), output, name, *delete_volumes, *no_wait).await?
@@ -109,7 +114,14 @@ async fn list_locally(backend: &Backend, cluster: Option<&str>) -> Result<AppLis
 }
 
 fn state(app: &App) -> String {
-    if app.asleep { "asleep".to_owned() } else { format!("{}/{} ready", app.ready_replicas, app.replicas) }
+    if app.failure.is_some() {
+        return "failed".to_owned();
+    }
+    let state = if app.asleep { "asleep".to_owned() } else { format!("{}/{} ready", app.ready_replicas, app.replicas) };
+    match app.failed_release {
+        Some(number) => format!("{state}, release {number} failed"),
+        None => state,
+    }
 }
 
 async fn get(target: &Target, output: Format, name: &str) -> Result<()> {
@@ -130,7 +142,8 @@ fn describe(details: &AppDetails, rollout: Option<&Rollout>) -> String {
         format!("state:     {}", state(app)),
     ];
     if let Some(rollout) = rollout {
-        lines.push(format!("rollout:   {:?}: {}", rollout.phase, rollout.message));
+        let release = rollout.release.map(|number| format!(" (release {number})")).unwrap_or_default();
+        lines.push(format!("rollout:   {:?}{release}: {}", rollout.phase, rollout.message));
         lines.extend(rollout.warnings.iter().map(|warning| format!("warning:   {warning}")));
     }
     lines.extend(details.port.map(|port| format!("port:      {port}")));
@@ -138,32 +151,50 @@ fn describe(details: &AppDetails, rollout: Option<&Rollout>) -> String {
     lines.extend(details.secrets.iter().map(|name| format!("secret:    {name}")));
     lines.extend(details.volumes.iter().map(|(path, claim)| format!("volume:    {path} (claim {claim})")));
     lines.extend(details.domains.iter().map(|host| format!("host:      {host}")));
-    let row = |release: &Release| {
-        let time = release.deployed_at.parse::<jiff::Timestamp>().map_or("-".to_owned(), |time| format!("{time:.0}"));
-        vec![release.revision.to_string(), time, release.image.clone()]
-    };
-    let releases = table(&["RELEASE", "DEPLOYED", "IMAGE"], &details.releases.iter().map(row).collect::<Vec<_>>());
-    format!("{}\n\n{releases}", lines.join("\n"))
+    let rows: Vec<_> = details.releases.iter().map(release_row).collect();
+    lines.push(String::new());
+    lines.push(table(&["RELEASE", "OUTCOME", "DEPLOYED", "AUTHOR", "CHANGES", "IMAGE"], &rows).trim_end().to_owned());
+    let failures = details.releases.iter().filter_map(|release| Some((release.revision, release.cause.as_ref()?)));
+    lines.extend(failures.map(|(number, cause)| format!("release {number} has failed: {cause}")));
+    lines.join("\n")
+}
+
+fn release_row(release: &Release) -> Vec<String> {
+    let or_dash = |text: String| if text.is_empty() { "-".to_owned() } else { text };
+    let time = release.deployed_at.parse::<jiff::Timestamp>().map(|time| format!("{time:.0}"));
+    vec![
+        format!("{}{}", release.revision, if release.current { " (current)" } else { "" }),
+        or_dash(release.outcome.map(|outcome| format!("{outcome:?}")).unwrap_or_default()),
+        or_dash(time.unwrap_or_default()),
+        or_dash(release.author.clone().unwrap_or_default()),
+        or_dash(release.changes.join(", ")),
+        release.image.clone(),
+    ]
 }
 
 async fn roll_back(
     target: &Target,
     output: Format,
     name: &str,
-    revision: Option<u64>,
+    rollback: &Rollback,
     wait: Option<&WaitFlags>,
 ) -> Result<()> {
-    let mut rollback = Rollback::default();
-    rollback.revision = revision;
-    let release = target.roll_back(name, &rollback).await?;
+    if rollback.with_secrets {
+        let releases = target.find_app(name).await?.into_iter().flat_map(|app| app.releases);
+        let outcomes: Vec<_> = releases.map(|release| release.outcome).collect();
+        ensure!(!outcomes.contains(&None), "the gateway is too old for --with-secrets; ask its operator to upgrade it");
+    }
+    let release = target.roll_back(name, rollback).await?;
+    release.warnings.iter().for_each(|warning| eprintln!("warning: {}", printable(warning)));
     let mut state = "is returning to";
     if let Some(flags) = wait {
         Wait { target, name, deployed_at: &release.deployed_at, flags }.run().await?;
         state = "runs";
     }
+    let kept = if rollback.with_secrets { "its volumes" } else { "its volumes and the values of its secrets" };
     output.print(&release, || {
         printable(&format!(
-            "{name} {state} the former release {} ({}); its volumes and the values of its secrets were not rolled back",
+            "{name} {state} the former release {} ({}); {kept} were not rolled back",
             release.revision, release.image
         ))
     })

@@ -15,7 +15,7 @@ use crate::arguments::deploy::DeployOptions;
 use crate::output::Format;
 use crate::paths::Paths;
 use crate::remote::printable;
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use apimachinery::parse::yaml;
 use apimachinery::validation::dns1123_label;
 use deploy::{ClusterSettings, Deployed, Settings};
@@ -63,7 +63,7 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DeployOptions) -
     let Deployed { cluster, name, namespace, image, url, .. } = &deployed;
     if !options.no_wait {
         let wait = Wait { target: &target, name, deployed_at: deployed.deployed_at(), flags: &options.wait };
-        wait.run().await.map_err(|error| with_secrets_hint(error, &deployed.changed_secrets))?;
+        wait.run().await?;
     } else if url.is_none() {
         eprintln!("warning: {}", deploy::NO_INGRESS);
     }
@@ -73,16 +73,9 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DeployOptions) -
     Ok(ExitCode::SUCCESS)
 }
 
-/// Tells the user that a failed release has changed secrets, which can break the previous one at its next start.
-fn with_secrets_hint(error: anyhow::Error, changed_secrets: &[String]) -> anyhow::Error {
-    if changed_secrets.is_empty() {
-        return error;
-    }
-    anyhow!(
-        "{error:#}\nthis run has changed the secret(s) {}. Every new Pod gets that change, also one of an earlier \
-         release; if it is wrong, deploy the earlier values with --secret",
-        printable(&changed_secrets.join(", "))
-    )
+/// The author of a release on the local server. A gateway names its caller instead.
+pub(super) fn local_user() -> Option<String> {
+    ["SUDO_USER", "USER"].into_iter().find_map(|name| std::env::var(name).ok())
 }
 
 /// Converts the flags. The image is not set yet.
@@ -103,6 +96,8 @@ fn settings(options: &DeployOptions, source: &Source) -> Result<Settings> {
     settings.short_name.clone_from(&options.short_name);
     settings.command = (options.reset_command || !options.command.is_empty()).then(|| options.command.clone());
     settings.unset = options.unset.iter().cloned().collect();
+    settings.timeout_seconds = Some(options.wait.release_timeout());
+    settings.author = local_user();
     settings.normalize_domains();
     Ok(settings)
 }

@@ -72,9 +72,12 @@ fn a_repeated_volume_and_a_rollback_keep_a_claim_that_the_user_has_mounted() {
     assert_eq!(desired, current);
     assert!(volume_warnings(&settings(fields), &desired)[0].starts_with("/var/data keeps the claim restored"));
 
-    let mut deployment = of_kind(&desired, Kind::Deployment).clone();
-    replace_template(&mut deployment, of_kind(&first_run(), Kind::Deployment)["spec"]["template"].clone());
-    assert_eq!(Vec::from_iter(persistent_mounts(&deployment["spec"]["template"]["spec"])), [("/var/data", "restored")]);
+    let without_volume = run(json!({"port": 80}), &Objects::new()).unwrap();
+    for earlier in [first_run(), without_volume] {
+        let mut template = of_kind(&earlier, Kind::Deployment)["spec"]["template"].clone();
+        keep_volumes(&of_kind(&desired, Kind::Deployment)["spec"]["template"], &mut template);
+        assert_eq!(Vec::from_iter(persistent_mounts(&template["spec"])), [("/var/data", "restored")]);
+    }
 }
 
 #[test]

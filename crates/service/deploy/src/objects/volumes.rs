@@ -1,12 +1,15 @@
 //! The claims of an app, and their mounts.
 
-use super::{Kind, MANAGED_BY_LABEL, MANAGER, NAME_LABEL, Objects, check_editable, edit_list, find_container, upsert};
+use super::{
+    CONTAINER, Kind, MANAGED_BY_LABEL, MANAGER, NAME_LABEL, Objects, check_editable, edit_list, find_container, upsert,
+};
 use crate::{Error, Settings, Volume, elements, text};
 use apimachinery::quantity::Quantity;
 use data_encoding::HEXLOWER;
+use node_api::volume::SEED_VOLUMES_ANNOTATION;
 use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 const MAX_VOLUME_PREFIX_BYTES: usize = 15;
 
@@ -53,22 +56,40 @@ pub(super) fn edit_claim(claim: &mut Value, name: &str, settings: &Settings) -> 
     Ok(())
 }
 
-/// Gives an earlier Pod template the claims that the current one mounts at the same paths, so that the app keeps its data.
-pub(crate) fn keep_claims(current: &Value, earlier: &mut Value) {
-    let current_claims: BTreeMap<&str, &str> = persistent_mounts(current).collect();
+/// Gives an earlier Pod template all volumes that the current one mounts, so that the app keeps its data.
+pub(crate) fn keep_volumes(current: &Value, earlier: &mut Value) {
+    let current_claims: BTreeMap<&str, &str> = persistent_mounts(&current["spec"]).collect();
+    let mut added_paths: BTreeSet<&str> = current_claims.keys().copied().collect();
     let mut replacements = BTreeMap::new();
-    for (path, earlier_claim) in persistent_mounts(earlier) {
+    for (path, earlier_claim) in persistent_mounts(&earlier["spec"]) {
         if let Some(current_claim) = current_claims.get(path) {
+            added_paths.remove(path);
             replacements.insert(earlier_claim.to_owned(), *current_claim);
         }
     }
-    edit_list(earlier, "volumes", |volumes| {
-        for volume in volumes {
-            if let Some(claim) = replacements.get(text(&volume["persistentVolumeClaim"]["claimName"])) {
-                volume["persistentVolumeClaim"]["claimName"] = (*claim).into();
+    let mounts = elements(&find_container(&current["spec"]["containers"])["volumeMounts"]).iter();
+    let added_mounts: Vec<&Value> = mounts.filter(|mount| added_paths.contains(text(&mount["mountPath"]))).collect();
+    let containers = elements(&earlier["spec"]["containers"]);
+    let Some(index) = containers.iter().position(|container| container["name"] == CONTAINER) else { return };
+    edit_list(&mut earlier["spec"]["containers"][index], "volumeMounts", |mounts| {
+        added_mounts.iter().for_each(|mount| upsert(mounts, "mountPath", (*mount).clone()));
+    });
+    edit_list(&mut earlier["spec"], "volumes", |volumes| {
+        for claim in volumes.iter_mut().filter_map(|volume| volume.pointer_mut("/persistentVolumeClaim/claimName")) {
+            if let Some(current_claim) = replacements.get(text(claim)) {
+                *claim = (*current_claim).into();
+            }
+        }
+        for volume in elements(&current["spec"]["volumes"]) {
+            if added_mounts.iter().any(|mount| mount["name"] == volume["name"]) {
+                upsert(volumes, "name", volume.clone());
             }
         }
     });
+    let seeds_volumes = &current["metadata"]["annotations"][SEED_VOLUMES_ANNOTATION];
+    if !added_mounts.is_empty() && seeds_volumes.is_string() {
+        earlier["metadata"]["annotations"][SEED_VOLUMES_ANNOTATION] = seeds_volumes.clone();
+    }
 }
 
 /// Returns the path and the claim of each persistent volume of the app's container.

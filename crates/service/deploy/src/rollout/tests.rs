@@ -22,15 +22,16 @@ fn snapshot(cluster: &Cluster, status: Value, pods: Vec<Value>) -> Snapshot<'_> 
 }
 
 fn status(observed_generation: u32, replicas: u32) -> Value {
-    json!({"observedGeneration": observed_generation, "replicas": replicas, "updatedReplicas": 1, "availableReplicas": 1})
+    json!({"observedGeneration": observed_generation, "replicas": replicas, "updatedReplicas": 1, "readyReplicas": 1})
 }
 
 fn pod(mut container: Value) -> Value {
     container["name"] = CONTAINER.into();
+    let is_ready = if container["ready"] == true { "True" } else { "False" };
     json!({
         "metadata": {"name": "shop-a"},
         "spec": {"nodeName": "node", "containers": [{"name": CONTAINER, "ports": [{"name": "http", "containerPort": 80}]}]},
-        "status": {"containerStatuses": [container]},
+        "status": {"conditions": [{"type": "Ready", "status": is_ready}], "containerStatuses": [container]},
     })
 }
 

@@ -17,6 +17,15 @@ pub(super) struct Target {
     pub(super) name: String,
 }
 
+/// Names the caller in the record of a release.
+pub(super) fn author(caller: &Caller) -> String {
+    if let Some(token) = caller.session.as_ref().and_then(|session| session.api.as_ref()) {
+        return format!("token {}", token.name);
+    }
+    let user = caller.member.as_ref().map_or(&caller.account, |member| &member.account);
+    user.handle.as_ref().map_or_else(|| user.did.to_string(), ToString::to_string)
+}
+
 /// `listApps`.
 pub(crate) async fn list(Call { caller, input }: Call) -> Result<Value> {
     #[derive(Deserialize)]
@@ -70,7 +79,8 @@ pub(crate) async fn logs(Call { caller, input }: Call) -> Result<Value> {
 /// `rollbackApp`.
 pub(crate) async fn rollback(Call { caller, input }: Call) -> Result<Value> {
     let Target { cluster, name } = input.parse()?;
-    let rollback: Rollback = input.parse()?;
+    let mut rollback: Rollback = input.parse()?;
+    rollback.author = Some(author(&caller));
     Ok(json!(rollback.run(&caller.owner_client(&cluster).await?, &name).await?))
 }
 

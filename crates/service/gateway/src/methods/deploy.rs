@@ -28,6 +28,7 @@ pub(crate) async fn deploy_image(Call { caller, input }: Call) -> Result<Value> 
     if settings.name.is_empty() {
         settings.name = deploy::default_name(&settings.image).unwrap_or_default();
     }
+    settings.author = Some(super::apps::author(&caller));
     settings.normalize_domains();
     settings.validate()?;
     let cluster_name = cluster.map_or_else(|| settings.name.clone(), |name| name.to_string());
@@ -59,6 +60,9 @@ fn check_short_name_of_token(settings: &Settings, cluster_name: &str, existing: 
 
 /// Pins an image of the caller's registry, and reads its declarations. Returns a warning about its name.
 async fn resolve_image(caller: &Caller, settings: &mut Settings, dry_run: bool) -> Result<Option<String>> {
+    if settings.image.is_empty() {
+        return Ok(None);
+    }
     let pinned = match pinning::pin(caller, &settings.image).await {
         // A client makes a dry run before it pushes the image.
         Err(error) if dry_run && error.kind == ErrorKind::InvalidRequest => return Ok(None),

@@ -18,6 +18,8 @@ pub(super) fn build(node: &Node, pod: &PodState, previous: &Value) -> Value {
     let containers = states("containers");
     let is_initialized = init_containers.iter().all(|(_, state)| has_succeeded(state));
     let is_ready = containers.iter().all(|(_, state)| state.is_ready);
+    let is_open = |gate: &Value| has_condition(&object["status"], text(&gate["conditionType"]));
+    let has_open_gates = items(&object["spec"]["readinessGates"]).iter().all(is_open);
     let phase = if pod.has_stopped() {
         if containers.iter().all(|(_, state)| has_succeeded(state)) { "Succeeded" } else { "Failed" }
     } else if containers.iter().any(|(_, state)| matches!(state.phase, Phase::Creating)) {
@@ -26,7 +28,7 @@ pub(super) fn build(node: &Node, pod: &PodState, previous: &Value) -> Value {
         "Running"
     };
     let has_sandbox = init_containers.iter().chain(&containers).any(|(_, state)| state.log.is_some());
-    let condition_values = [has_sandbox && !pod.has_stopped(), is_initialized, is_ready, is_ready];
+    let condition_values = [has_sandbox && !pod.has_stopped(), is_initialized, is_ready, is_ready && has_open_gates];
     let now = now();
     let conditions = CONDITION_TYPES.into_iter().zip(condition_values).map(|(type_, is_true)| {
         json!({"type": type_, "status": if is_true { "True" } else { "False" }, "lastTransitionTime": now})
@@ -54,12 +56,13 @@ pub(super) fn is_overwritten(acknowledged: &Value, stored: &Value) -> bool {
     if is_terminal(stored) && !is_terminal(acknowledged) {
         return false;
     }
-    let is_true = |status: &Value, type_: &str| {
-        items(&status["conditions"]).iter().any(|condition| condition["type"] == type_ && condition["status"] == "True")
-    };
     let fields = ["phase", "initContainerStatuses", "containerStatuses"];
     fields.into_iter().any(|field| acknowledged[field] != stored[field])
-        || CONDITION_TYPES.into_iter().any(|type_| is_true(acknowledged, type_) != is_true(stored, type_))
+        || CONDITION_TYPES.into_iter().any(|type_| has_condition(acknowledged, type_) != has_condition(stored, type_))
+}
+
+fn has_condition(status: &Value, type_: &str) -> bool {
+    items(&status["conditions"]).iter().any(|condition| condition["type"] == type_ && condition["status"] == "True")
 }
 
 /// Copies the `lastTransitionTime` of each condition that has the same status in `previous`.

@@ -62,7 +62,10 @@ async fn respond(server: Process, uri: Uri, is_verbose: bool) -> Response<Body> 
     let result = if url_path.starts_with("/cgi-bin/") {
         run_script(&server, &path, uri.query().unwrap_or_default()).await
     } else {
-        send_file(&server, &path)
+        match send_file(&server, &path) {
+            Err(_) if url_path == "/" => run_script(&server, &server.resolve("cgi-bin/index.cgi"), "").await,
+            result => result,
+        }
     };
     let response = result.unwrap_or_else(|error| {
         let is_missing = error.kind() == io::ErrorKind::NotFound;

@@ -46,7 +46,7 @@ pub(super) async fn run(target: &Target, paths: &Paths, output: Format, options:
         target.find_app(name).await?.with_context(|| format!("the backup has no app {name:?}"))?;
         wake_and_wait(backend, cluster).await?;
         let deployed_at = target.rollout(name).await?.deployed_at.unwrap_or_default();
-        Wait { target, name, deployed_at: &deployed_at, flags: &options.wait }.run_without_rollback().await?;
+        Wait { target, name, deployed_at: &deployed_at, flags: &options.wait }.run_until_app_serves().await?;
         anyhow::Ok(target.rollout(name).await?.url)
     };
     let url = serve.await.with_context(|| format!("the cluster is restored, but {name} does not serve"))?;

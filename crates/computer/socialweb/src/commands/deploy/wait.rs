@@ -1,22 +1,23 @@
-//! Waits until a release answers at its URL, and explains a failure.
+//! Watches a release until the server has judged it, checks its URL from this host, and explains a failure.
 
 use super::probe::Probe;
 use super::target::Target;
 use crate::arguments::deploy::WaitFlags;
 use crate::output::Progress;
 use crate::remote::printable;
-use anyhow::{Result, anyhow, bail, ensure};
+use anyhow::{Result, anyhow, ensure};
 use atproto::xrpc;
 use controller_runtime::ClientError;
-use deploy::{Phase, PreviousRelease, Rollback, Rollout, Step};
+use deploy::{Phase, PreviousRelease, Rollout};
 use std::time::{Duration, Instant};
 
-const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
-const MAX_POLL_INTERVAL: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The time in which the URL must work after the Pods are ready.
 const URL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time for which the server may be unavailable during a rollout.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(120);
+/// A server that judges a release ends it at the timeout, and then gets this time to start the previous one.
+const RETURN_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The wait for one release of an app.
 pub(crate) struct Wait<'a> {
@@ -36,28 +37,53 @@ enum Outcome {
 }
 
 impl Wait<'_> {
-    /// Succeeds when the release serves. If it fails after the previous one was stopped, returns to that one.
+    /// Succeeds when the release serves.
     pub(crate) async fn run(&self) -> Result<()> {
         let (outcome, rollout) = self.observe().await?;
+        self.report(&outcome, &rollout)
+    }
+
+    /// Like [`Self::run`], but also succeeds if the release has failed, and an earlier one serves in its place.
+    pub(crate) async fn run_until_app_serves(&self) -> Result<()> {
+        match self.observe().await? {
+            (Outcome::Failed, rollout) if rollout.previous_release == Some(PreviousRelease::Serving) => Ok(()),
+            (outcome, rollout) => self.report(&outcome, &rollout),
+        }
+    }
+
+    fn report(&self, outcome: &Outcome, rollout: &Rollout) -> Result<()> {
         rollout.warnings.iter().for_each(|warning| eprintln!("warning: {}", printable(warning)));
-        let mut lines = self.describe(&outcome, &rollout);
+        let mut lines = self.describe(outcome, rollout);
         let rollback = format!("`app rollback {} --cluster {}`", self.name, self.target.cluster);
-        lines.push(match (outcome, rollout.previous_release) {
-            (Outcome::Serving, _) => return Ok(()),
-            (Outcome::UrlFailed(_), _) => format!(
+        lines.push(match (outcome, rollout.previous_release, rollout.serving_release) {
+            (Outcome::Serving, ..) => return Ok(()),
+            (Outcome::UrlFailed(_), ..) => format!(
                 "the new release runs, and has replaced any earlier one; {rollback} returns to that. If only this host \
                  cannot reach the URL, pass --skip-url-check"
             ),
-            (Outcome::Failed, _) if rollout.lacks_certificate => {
+            (Outcome::Failed, ..) if rollout.lacks_certificate => {
                 "the new release runs, but visitors cannot open its URL until the server has a certificate".to_owned()
             }
-            (Outcome::Failed, Some(PreviousRelease::Stopped)) => self.return_to_previous_release().await,
-            (_, Some(PreviousRelease::Serving)) => {
+            (_, Some(PreviousRelease::Serving), Some(number)) if rollout.was_interrupted => format!(
+                "the previous release serves again, as release {number}; fix the cause and deploy again. The data on \
+                 its volumes was not rolled back"
+            ),
+            (_, Some(PreviousRelease::Serving), Some(_)) => {
+                "the previous release still serves; fix the cause and deploy again".to_owned()
+            }
+            (_, _, Some(number)) => {
+                format!(
+                    "{} is down: the server has returned to release {number}, which does not start either. If a new \
+                     volume is the cause, deploy with --unset PATH",
+                    self.name
+                )
+            }
+            (_, Some(PreviousRelease::Serving), None) => {
                 format!("the previous release still serves; fix the cause and deploy again, or run {rollback}")
             }
-            (_, Some(_)) => format!("the previous release does not serve either; {rollback} returns to it"),
-            (Outcome::Failed, None) => "the cluster keeps trying; fix the cause and deploy again".to_owned(),
-            (Outcome::TimedOut, None) => "pass a longer --timeout to wait".to_owned(),
+            (_, Some(_), None) => format!("the previous release does not serve either; {rollback} returns to it"),
+            (Outcome::Failed, None, None) => "the cluster keeps trying; fix the cause and deploy again".to_owned(),
+            (Outcome::TimedOut, None, None) => "pass a longer --timeout to wait".to_owned(),
         });
         Err(anyhow!(printable(&lines.join("\n"))))
     }
@@ -67,6 +93,7 @@ impl Wait<'_> {
         let started = Instant::now();
         let mut progress = Progress::new();
         let mut first_request = None;
+        let mut time_limit = self.timeout();
         loop {
             let rollout = self.read_rollout(&mut progress).await?;
             ensure!(
@@ -76,9 +103,9 @@ impl Wait<'_> {
             );
             // The certificate may have been issued since the failure that the server reports.
             let has_ready_pods = rollout.phase == Phase::Ready || rollout.lacks_certificate;
-            // A container that runs on a volume may be migrating it, which a rollback must not interrupt.
-            let may_be_migrating =
-                rollout.step == Step::Port && rollout.previous_release == Some(PreviousRelease::Stopped);
+            if matches!(rollout.outcome, Some(deploy::Outcome::Pending | deploy::Outcome::Failed)) {
+                time_limit = self.timeout() + RETURN_TIMEOUT;
+            }
             match &rollout.url {
                 Some(url) if has_ready_pods && !self.flags.skip_url_check => {
                     progress.update("waiting until the URL answers");
@@ -89,34 +116,48 @@ impl Wait<'_> {
                         Err(error) if first_request.elapsed() > URL_TIMEOUT => {
                             return Ok((Outcome::UrlFailed(error), rollout));
                         }
-                        Err(_) => tokio::time::sleep(MAX_POLL_INTERVAL).await,
+                        Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
                     }
                 }
                 _ if rollout.phase == Phase::Ready => return Ok((Outcome::Serving, rollout)),
-                _ if rollout.phase == Phase::Failed && !may_be_migrating => return Ok((Outcome::Failed, rollout)),
-                _ if started.elapsed() >= self.timeout() => return Ok((Outcome::TimedOut, rollout)),
+                _ if rollout.phase == Phase::Failed => return Ok((Outcome::Failed, rollout)),
+                _ if started.elapsed() >= time_limit => return Ok((Outcome::TimedOut, rollout)),
                 _ => {
                     progress.update(&printable(&rollout.message));
-                    tokio::time::sleep((started.elapsed() / 40).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)).await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
             }
         }
     }
 
-    /// Waits for a server that restarts or fails over, because only this command returns from a failed release.
+    /// Waits for a server that restarts or fails over.
     async fn read_rollout(&self, progress: &mut Progress) -> Result<Rollout> {
         let deadline = Instant::now() + OUTAGE_TIMEOUT.min(self.timeout());
         loop {
             let error = match self.target.rollout(self.name).await {
                 Err(error) if is_outage(&error) => error,
-                result => return result,
+                Err(error) => return Err(self.explain(error).await),
+                Ok(rollout) => return Ok(rollout),
             };
             if Instant::now() >= deadline {
                 let name = self.name;
-                return Err(error.context(format!("the state of {name} is unknown, and it may be down; run `app get`")));
+                return Err(
+                    error.context(format!("the state of {name} is unknown; run `app get` when the server responds"))
+                );
             }
             progress.update("waiting until the server responds");
-            tokio::time::sleep(MAX_POLL_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// The deletion of a cluster revokes the credentials for it, which would look like a fault of the login.
+    async fn explain(&self, error: anyhow::Error) -> anyhow::Error {
+        let name = &self.target.cluster;
+        match self.target.backend.find(name).await {
+            Ok(cluster) if cluster.as_ref().is_none_or(|cluster| cluster.metadata.deletion_timestamp.is_some()) => {
+                anyhow!("the cluster {name} was deleted during the rollout")
+            }
+            _ => error,
         }
     }
 
@@ -141,34 +182,6 @@ impl Wait<'_> {
             lines.extend(log.lines().map(|line| format!("  {line}")));
         }
         lines
-    }
-
-    /// Returns the line that tells whether the app serves afterwards.
-    async fn return_to_previous_release(&self) -> String {
-        eprintln!("the release has failed, and {} is down; returning to the previous release", self.name);
-        match self.roll_back().await {
-            Ok(()) => "the previous release serves again. The data on its volumes was not rolled back, and keeps the \
-                       changes of the failed release"
-                .to_owned(),
-            Err(error) => {
-                format!("{} is down, because the return to the previous release has failed: {error:#}", self.name)
-            }
-        }
-    }
-
-    async fn roll_back(&self) -> Result<()> {
-        let mut rollback = Rollback::default();
-        rollback.if_deployed_at = Some(self.deployed_at.to_owned());
-        let release = self.target.roll_back(self.name, &rollback).await?;
-        Wait { deployed_at: &release.deployed_at, ..*self }.run_without_rollback().await
-    }
-
-    /// Like [`Self::run`], for a release that a rollback has selected. A failure causes no further rollback.
-    pub(crate) async fn run_without_rollback(&self) -> Result<()> {
-        match self.observe().await? {
-            (Outcome::Serving, _) => Ok(()),
-            (outcome, rollout) => bail!(printable(&self.describe(&outcome, &rollout).join("\n"))),
-        }
     }
 }
 

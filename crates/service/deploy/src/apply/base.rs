@@ -1,0 +1,112 @@
+//! Selects the state from which a run takes the settings that it omits.
+
+use crate::cluster_settings::is_preview;
+use crate::objects::{self, Kind, MANAGED_BY_LABEL, MANAGER, Objects};
+use crate::releases::{Draft, History, Origin, Outcome, Record, SUBMISSION_ANNOTATION, Submission};
+use crate::secrets::{self, Secrets};
+use crate::{Error, Settings};
+use api::Cluster;
+use controller_runtime::Client;
+use jiff::Timestamp;
+
+pub(super) struct Base {
+    /// The current objects, with the template and the secret values of the base release.
+    pub(super) objects: Objects,
+    pub(super) secrets: Secrets,
+    /// `None` for a new app.
+    history: Option<History>,
+}
+
+impl Base {
+    pub(super) async fn read(client: &Client, app: &str, current: &Objects) -> Result<Self, Error> {
+        let mut objects = current.clone();
+        let mut history = None;
+        if let Some(deployment) = objects.get_mut(&(Kind::Deployment, app.to_owned())) {
+            objects::check_editable(Kind::Deployment, app, deployment)?;
+            let history = history.insert(History::read(client, deployment).await?);
+            let mut template = history.base().template.clone();
+            if history.base().number != history.current().number {
+                objects::keep_volumes(&deployment["spec"]["template"], &mut template);
+                history.trial().unwrap_or_default().undo_scaling(deployment);
+            }
+            secrets::refer_to_shared(&mut template, app);
+            if let Some(annotations) = template.pointer_mut("/metadata/annotations") {
+                objects::remove(annotations, SUBMISSION_ANNOTATION);
+            }
+            objects::replace_template(deployment, template);
+        }
+        let last_working = history.as_ref().and_then(History::last_working);
+        let secrets = Secrets::read(client, app, last_working).await?;
+        if let Some(values) = secrets.current_values(last_working) {
+            let name = secrets::shared_name(app);
+            let missing = secrets::new_secret(app, &name, &values);
+            let secret = objects.entry((Kind::Secret, name)).or_insert(missing);
+            if secrets.shared.is_some() {
+                secret["metadata"]["labels"][MANAGED_BY_LABEL] = MANAGER.into();
+            }
+            if objects::is_managed(secret) {
+                secret["data"] = values.into();
+            }
+        }
+        Ok(Self { objects, secrets, history })
+    }
+
+    pub(super) fn is_new_app(&self) -> bool {
+        self.history.is_none()
+    }
+
+    pub(super) fn has_working_release(&self) -> bool {
+        self.last_working().is_some()
+    }
+
+    fn last_working(&self) -> Option<&Record> {
+        self.history.as_ref()?.last_working()
+    }
+
+    /// Names the changes that the run drops, or the failed release whose settings it keeps.
+    pub(super) fn warning(&self) -> Option<String> {
+        let history = self.history.as_ref()?;
+        let current = history.current();
+        let number = current.number;
+        if history.base().number == number {
+            let message =
+                format!("no release has worked yet, so omitted settings come from the failed release {number}");
+            return (current.outcome == Outcome::Failed).then_some(message);
+        }
+        if current.description.changes.is_empty() || current.description.origin == Origin::Return {
+            return None;
+        }
+        Some(format!(
+            "release {number} has not worked, so omitted settings come from release {}, without its changes ({})",
+            history.base().number,
+            current.description.changes.join(", ")
+        ))
+    }
+
+    /// Returns the release that has the Deployment and the Secret of `desired`.
+    pub(super) fn draft(&self, cluster: &Cluster, settings: &Settings, desired: &Objects) -> Draft {
+        let deployment_key = (Kind::Deployment, settings.name.clone());
+        let secret_key = (Kind::Secret, secrets::shared_name(&settings.name));
+        let values = desired.get(&secret_key).map(secrets::values_of);
+        let old_values = self.objects.get(&secret_key).map(secrets::values_of).unwrap_or_default();
+        let replicas_in = |objects: &Objects| objects.get(&deployment_key)?["spec"]["replicas"].as_u64();
+        let replicas = replicas_in(&self.objects).zip(replicas_in(desired)).filter(|(before, after)| before != after);
+        let submission = Submission {
+            origin: Origin::Deploy,
+            author: settings.author.clone(),
+            timeout_seconds: settings.timeout_seconds,
+            changed_secrets: values.iter().flat_map(|values| secrets::differing_keys(&old_values, values)).collect(),
+            replicas: replicas.map(|(before, after)| [before, after]),
+            replaces_source: is_preview(cluster)
+                && self.last_working().is_some_and(|record| is_copied(record, cluster)),
+            ..Submission::default()
+        };
+        Draft { deployment: desired.get(&deployment_key).cloned().unwrap_or_default(), values, submission }
+    }
+}
+
+/// Whether a release is older than its cluster, and therefore comes from the source of a fork.
+fn is_copied(record: &Record, cluster: &Cluster) -> bool {
+    let created_at = cluster.metadata.creation_timestamp.as_ref().map(|time| time.0);
+    record.deployed_at().parse::<Timestamp>().ok() < created_at
+}

@@ -1,0 +1,137 @@
+use super::*;
+use crate::objects::DEPLOYED_AT_ANNOTATION;
+use crate::releases::SUBMISSION_ANNOTATION;
+use serde_json::json;
+
+fn template(run: &str, submission: Option<Value>) -> Value {
+    let mut template = json!({
+        "metadata": {"labels": {}, "annotations": {DEPLOYED_AT_ANNOTATION: run}},
+        "spec": {"containers": [{"name": "app", "image": format!("shop:{run}")}]},
+    });
+    if let Some(mut submission) = submission {
+        submission["deployedAt"] = run.into();
+        template["metadata"]["annotations"][SUBMISSION_ANNOTATION] = submission.to_string().into();
+    }
+    template
+}
+
+fn submitted(run: &str) -> Value {
+    template(run, Some(json!({"origin": "Deploy", "author": "ann.test"})))
+}
+
+fn deployment(template: &Value) -> Value {
+    json!({"metadata": {"name": "shop"}, "spec": {"template": template}})
+}
+
+/// Returns the history after the Deployment has had each template, with that outcome.
+fn history(steps: &[(Value, Outcome)]) -> History {
+    let mut history = History { records: Vec::new(), current: 0 };
+    for (template, outcome) in steps {
+        let last_number = history.records.first().map_or(0, |record| record.number);
+        history = History::new(&deployment(template), history.records, last_number);
+        history.records[history.current].outcome = *outcome;
+    }
+    history
+}
+
+fn number(record: Option<&Record>) -> Option<u64> {
+    record.map(|record| record.number)
+}
+
+#[test]
+fn a_run_starts_from_the_release_that_works() {
+    let first = (submitted("1"), Outcome::Worked);
+    for outcome in [Outcome::Pending, Outcome::Failed] {
+        let history = history(&[first.clone(), (submitted("2"), outcome)]);
+        assert_eq!((history.current().number, history.base().number, number(history.fallback())), (2, 1, Some(1)));
+        assert_eq!(history.current().description.changes, ["image"]);
+        assert_eq!(history.gate_of("2"), (outcome == Outcome::Failed).then_some(false));
+    }
+    let returned = history(&[first.clone(), (submitted("2"), Outcome::Failed), first]);
+    assert_eq!((returned.records.len(), returned.current().number), (2, 1));
+    assert_eq!(returned.health(), Health { failure: None, failed_release: Some(2) });
+    assert_eq!((returned.gate_of("1"), returned.gate_of("2"), returned.gate_of("3")), (Some(true), Some(false), None));
+
+    let failed_first = history(&[(submitted("1"), Outcome::Failed)]);
+    assert_eq!((failed_first.base().number, failed_first.gate_of("1")), (1, Some(true)));
+    assert!(failed_first.health().failure.is_some());
+}
+
+#[test]
+fn an_edit_with_kubectl_is_a_release_that_is_kept_and_never_undone() {
+    let mut edited = submitted("1");
+    edited["spec"]["containers"][0]["env"] = json!([{"name": "MODE", "value": "debug"}]);
+    let history = history(&[(submitted("1"), Outcome::Worked), (edited, Outcome::Pending)]);
+    let description = &history.current().description;
+    assert_eq!((description.origin, description.author.as_deref()), (Origin::Edit, None));
+    assert_eq!(description.changes, ["variable MODE"]);
+    assert_eq!((history.base().number, number(history.fallback())), (2, None));
+}
+
+#[test]
+fn a_preview_does_not_return_to_its_source() {
+    let preview = template("2", Some(json!({"origin": "Deploy", "replacesSource": true})));
+    let history = history(&[(submitted("1"), Outcome::Worked), (preview, Outcome::Failed)]);
+    assert_eq!((history.base().number, number(history.fallback())), (1, None));
+}
+
+#[test]
+fn a_rollback_skips_failed_releases_and_repetitions_of_the_current_one() {
+    let returned = template("4", Some(json!({"origin": "Return", "source": 2})));
+    let history = history(&[
+        (submitted("1"), Outcome::Worked),
+        (submitted("2"), Outcome::Worked),
+        (submitted("3"), Outcome::Failed),
+        (returned, Outcome::Worked),
+    ]);
+    assert_eq!((number(history.previous()), history.newest_run().number), (Some(1), 3));
+}
+
+#[test]
+fn a_failed_return_keeps_the_volumes_to_which_a_container_may_have_written() {
+    let returned = template("3", Some(json!({"origin": "Return", "source": 1})));
+    let mut history =
+        history(&[(submitted("1"), Outcome::Worked), (submitted("2"), Outcome::Failed), (returned, Outcome::Failed)]);
+    assert_eq!(number(history.fallback()), Some(1));
+    history.records[1].findings.has_run = true;
+    assert_eq!(number(history.fallback()), None);
+}
+
+#[test]
+fn many_failures_do_not_push_the_working_releases_out() {
+    let outcome = |run| if run <= 5 { Outcome::Worked } else { Outcome::Failed };
+    let history = history(&Vec::from_iter((1..=20).map(|run| (submitted(&run.to_string()), outcome(run)))));
+    let excess: Vec<u64> = history.split_excess().1.iter().map(|record| record.number).collect();
+    assert_eq!(excess, [10, 9, 8, 7, 6, 2, 1]);
+}
+
+#[test]
+fn an_app_without_records_has_the_releases_of_its_replica_sets() {
+    let set = |revision: &str| json!({"metadata": {"annotations": {REVISION_ANNOTATION: revision}}, "spec": {"template": template(revision, None)}});
+    let sets = ["7", "5", "4"].map(set);
+    let summary =
+        |history: History| Vec::from_iter(history.records.iter().map(|record| (record.number, record.outcome)));
+    let mut untouched = deployment(&template("7", None));
+    untouched["metadata"]["annotations"] = json!({"socialweb.computer/complete-releases": "4"});
+    untouched["status"] = json!({"conditions": [{"reason": "NewReplicaSetAvailable"}]});
+    let expected = [(7, Outcome::Worked), (5, Outcome::Replaced), (4, Outcome::Worked)];
+    assert_eq!(summary(History::of_replica_sets(&untouched, &sets)), expected);
+
+    // The first run after an upgrade can precede the first pass over a hibernated cluster.
+    objects::replace_template(&mut untouched, submitted("8"));
+    untouched["metadata"]["generation"] = 2.into();
+    let history = History::of_replica_sets(&untouched, &sets);
+    assert_eq!((history.current().number, number(history.fallback())), (8, Some(7)));
+}
+
+#[test]
+fn a_record_from_a_tenant_or_a_later_version_is_not_used() {
+    let object = |format: u64, template: Value| json!({"revision": 1, "data": {"format": format, "release": {}, "spec": {"template": template}}});
+    assert!(Record::parse(object(1, submitted("1"))).unwrap().is_some());
+    for template in
+        [json!("text"), json!({"metadata": 1, "spec": {}}), json!({"spec": {"containers": [{"resources": []}]}})]
+    {
+        assert!(Record::parse(object(1, template)).unwrap().is_none());
+    }
+    assert!(Record::parse(object(2, submitted("1"))).unwrap_err().to_string().contains("upgrade the server"));
+}

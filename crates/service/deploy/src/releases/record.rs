@@ -1,0 +1,142 @@
+//! The stored form of a release: a ControllerRevision that the app's Deployment owns.
+//!
+//! Its `data` is immutable. The outcome is a label, and the findings are an annotation. An account's registry keeps the
+//! images that `data.spec.template` names.
+
+use super::{Origin, Outcome};
+use crate::objects::{DEPLOYED_AT_ANNOTATION, app_labels, owner_reference, template_deployed_at};
+use crate::{Error, NAMESPACE, Step, elements, text};
+use controller_runtime::{ApiKind, Client, ClientError, Patch, ResourceClient};
+use k8s_openapi::api::apps::v1::ControllerRevision;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+pub(crate) const OUTCOME_LABEL: &str = "socialweb.computer/outcome";
+const FINDINGS_ANNOTATION: &str = "socialweb.computer/findings";
+const FORMAT: u64 = 1;
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Record {
+    pub(crate) number: u64,
+    pub(crate) template: Value,
+    pub(crate) description: Description,
+    pub(crate) outcome: Outcome,
+    pub(crate) findings: Findings,
+    /// The name of the ControllerRevision. `None` until the controller has stored it.
+    pub(crate) object_name: Option<String>,
+}
+
+/// The immutable fields beside the template.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Description {
+    pub(crate) origin: Origin,
+    /// The release that this one repeats.
+    pub(crate) source: Option<u64>,
+    pub(crate) author: Option<String>,
+    pub(crate) changes: Vec<String>,
+    /// The name of the Secret with its values.
+    pub(crate) secret: Option<String>,
+}
+
+/// The controller's observations at the time of the outcome.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Findings {
+    pub(crate) cause: Option<String>,
+    pub(crate) step: Option<Step>,
+    pub(crate) pod: Option<String>,
+    pub(crate) log: Option<String>,
+    pub(crate) digest: Option<String>,
+    /// Whether it has sent an HTTP response. A database only accepts connections.
+    pub(crate) speaks_http: bool,
+    /// Whether a container of a failed release has run, and so may have written to the volumes.
+    pub(crate) has_run: bool,
+}
+
+pub(crate) fn revisions(client: &Client) -> ResourceClient<'_, Value> {
+    client.dynamic(ApiKind::of::<ControllerRevision>())
+}
+
+/// Reads the mutable part of a record from the metadata of its object.
+pub(super) fn judgement(metadata: &Value) -> (Outcome, Findings) {
+    let outcome = serde_json::from_value(metadata["labels"][OUTCOME_LABEL].clone()).unwrap_or_default();
+    (outcome, serde_json::from_str(text(&metadata["annotations"][FINDINGS_ANNOTATION])).unwrap_or_default())
+}
+
+impl Record {
+    /// Returns `None` for an object that is no valid record. A tenant can write any.
+    pub(super) fn parse(mut object: Value) -> Result<Option<Self>, Error> {
+        let number = object["revision"].as_u64().unwrap_or(0);
+        if object["data"]["format"].as_u64() > Some(FORMAT) {
+            return Err(Error::Conflict(format!("a later version has recorded release {number}; upgrade the server")));
+        }
+        let template = object.pointer_mut("/data/spec/template").map(Value::take).unwrap_or_default();
+        let Ok(description) = serde_json::from_value(object["data"]["release"].clone()) else { return Ok(None) };
+        if !is_editable(&template) {
+            return Ok(None);
+        }
+        let (outcome, findings) = judgement(&object["metadata"]);
+        let object_name = Some(text(&object["metadata"]["name"]).to_owned());
+        Ok(Some(Self { number, template, description, outcome, findings, object_name }))
+    }
+
+    pub(crate) fn deployed_at(&self) -> &str {
+        template_deployed_at(&self.template)
+    }
+
+    /// The number of the release that it repeats, or else its own.
+    pub(crate) fn original_number(&self) -> u64 {
+        self.description.source.unwrap_or(self.number)
+    }
+
+    /// Creates the object.
+    pub(crate) async fn store(&mut self, client: &Client, deployment: &Value) -> Result<(), ClientError> {
+        let app = text(&deployment["metadata"]["name"]);
+        let uid = text(&deployment["metadata"]["uid"]);
+        // The records of a deleted app with the same name may still exist.
+        let name = format!("{app}-{uid:.8}-{}", self.number);
+        let mut labels = app_labels(app);
+        labels[OUTCOME_LABEL] = json!(self.outcome);
+        let object = json!({
+            "apiVersion": "apps/v1",
+            "kind": "ControllerRevision",
+            "metadata": {
+                "name": name,
+                "labels": labels,
+                "annotations": {DEPLOYED_AT_ANNOTATION: self.deployed_at()},
+                "ownerReferences": [owner_reference(deployment)],
+            },
+            "revision": self.number,
+            "data": {"format": FORMAT, "release": self.description, "spec": {"template": self.template}},
+        });
+        revisions(client).create(NAMESPACE, &object).await?;
+        self.object_name = Some(name);
+        Ok(())
+    }
+
+    /// Writes the outcome of a stored record.
+    pub(crate) async fn conclude(
+        &self,
+        client: &Client,
+        outcome: Outcome,
+        findings: &Findings,
+    ) -> Result<(), ClientError> {
+        let annotations = json!({FINDINGS_ANNOTATION: json!(findings).to_string()});
+        let patch = Patch::Merge(json!({"metadata": {"labels": {OUTCOME_LABEL: outcome}, "annotations": annotations}}));
+        revisions(client).patch(NAMESPACE, self.object_name.as_deref().unwrap_or_default(), &patch).await.map(drop)
+    }
+}
+
+/// Whether the fields below which a run writes are objects. The API server does not validate `data`.
+fn is_editable(template: &Value) -> bool {
+    let is_map = |value: &Value| value.is_null() || value.is_object();
+    let is_container = |container: &Value| {
+        let resources = &container["resources"];
+        container.is_object() && [resources, &resources["requests"], &resources["limits"]].into_iter().all(is_map)
+    };
+    let pod = &template["spec"];
+    [&template["metadata"], &template["metadata"]["annotations"], &pod["nodeSelector"]].into_iter().all(is_map)
+        && pod.is_object()
+        && elements(&pod["containers"]).iter().all(is_container)
+}

@@ -1,0 +1,133 @@
+//! Submits a release: stores its secret values, and writes its template and its instructions in one update.
+
+use crate::objects::{DEPLOYED_AT_ANNOTATION, Kind, template_deployed_at};
+use crate::secrets::{self, Secrets, Values};
+use crate::{Error, NAMESPACE, text};
+use controller_runtime::Client;
+use jiff::{SignedDuration, Timestamp};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+/// The annotation of a Pod template that holds its [`Submission`] as JSON.
+pub(crate) const SUBMISSION_ANNOTATION: &str = "socialweb.computer/submission";
+pub(crate) const DEFAULT_TIMEOUT: SignedDuration = SignedDuration::from_mins(10);
+#[doc(hidden)]
+pub const MAX_TIMEOUT_SECONDS: u32 = 86_400;
+/// Keeps an old Pod until the controller has judged the new one. Conditions have times in whole seconds.
+const MIN_READY_SECONDS: i64 = crate::controller::STABLE_PERIOD.as_secs() + 1;
+
+/// The event that has made a release.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Origin {
+    Deploy,
+    Rollback,
+    /// An edit of the Secret `NAME-env`.
+    SecretEdit,
+    /// The server's return from a failed release, if the earlier template needed a change.
+    Return,
+    /// An edit of the Deployment, or a run of an earlier version.
+    #[default]
+    #[serde(other)]
+    Edit,
+}
+
+/// The instructions of a run to the controller.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Submission {
+    /// Differs from the template's if a client of an earlier version has copied the annotation.
+    pub(crate) deployed_at: String,
+    pub(crate) origin: Origin,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) author: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) timeout_seconds: Option<u32>,
+    /// The release that a rollback or a return repeats.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) source: Option<u64>,
+    /// The name of the Secret with the release's values.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) secret: Option<String>,
+    /// The keys of the secrets that the run sets or removes.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) changed_secrets: Vec<String>,
+    /// The number of replicas before and after the run, if it has changed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) replicas: Option<[u64; 2]>,
+    /// Whether the earlier releases are those of a preview's source, which must not serve in its place.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) replaces_source: bool,
+}
+
+impl Submission {
+    /// Returns the submission of the run that has written a template.
+    pub(crate) fn of(template: &Value) -> Option<Self> {
+        let json = text(&template["metadata"]["annotations"][SUBMISSION_ANNOTATION]);
+        let submission: Self = serde_json::from_str(json).ok()?;
+        (submission.deployed_at == template_deployed_at(template)).then_some(submission)
+    }
+
+    pub(crate) fn timeout(&self) -> SignedDuration {
+        let chosen = self.timeout_seconds.map(|seconds| seconds.min(MAX_TIMEOUT_SECONDS));
+        chosen.map_or(DEFAULT_TIMEOUT, |seconds| SignedDuration::from_secs(seconds.into()))
+    }
+
+    /// Restores the number of replicas from before the run, unless it was changed again since.
+    pub(crate) fn undo_scaling(&self, deployment: &mut Value) {
+        if let Some([before, after]) = self.replicas
+            && deployment["spec"]["replicas"] == after
+        {
+            deployment["spec"]["replicas"] = before.into();
+        }
+    }
+}
+
+pub(crate) fn check_timeout(seconds: Option<u32>) -> Result<(), Error> {
+    if seconds.is_some_and(|seconds| !(1..=MAX_TIMEOUT_SECONDS).contains(&seconds)) {
+        return Err(Error::Invalid("the timeout must be from 1 second to 24 hours".to_owned()));
+    }
+    Ok(())
+}
+
+/// A release that is not submitted yet.
+pub(crate) struct Draft {
+    /// The Deployment as it was read, with the new template.
+    pub(crate) deployment: Value,
+    /// `None` if the app has no secrets.
+    pub(crate) values: Option<Values>,
+    pub(crate) submission: Submission,
+}
+
+impl Draft {
+    /// Fails with a conflict if the Deployment has changed since it was read.
+    pub(crate) async fn submit(self, client: &Client, secrets: &Secrets, now: Timestamp) -> Result<(), Error> {
+        let Self { mut deployment, values, mut submission } = self;
+        let name = text(&deployment["metadata"]["name"]).to_owned();
+        let is_new = deployment["metadata"]["uid"].is_null();
+        let spec = &mut deployment["spec"];
+        if let Some(values) = &values {
+            let secret = secrets.store(client, values).await?;
+            secrets::refer_to_release(&mut spec["template"], &name, &secret, values);
+            submission.secret = Some(secret);
+        }
+        submission.deployed_at = now.to_string();
+        let annotations = &mut spec["template"]["metadata"]["annotations"];
+        annotations[DEPLOYED_AT_ANNOTATION] = submission.deployed_at.as_str().into();
+        annotations[SUBMISSION_ANNOTATION] = json!(submission).to_string().into();
+        if !is_new && spec["strategy"]["type"] != "Recreate" && spec["minReadySeconds"].as_i64().unwrap_or(0) == 0 {
+            spec["minReadySeconds"] = MIN_READY_SECONDS.into();
+        }
+        let deployments = client.dynamic(Kind::Deployment.api_kind());
+        let written = if is_new {
+            deployments.create(NAMESPACE, &deployment).await
+        } else {
+            deployments.update(NAMESPACE, &name, &deployment).await
+        };
+        if let Err(error) = &written
+            && let Some(secret) = &submission.secret
+        {
+            secrets.discard(client, secret, error).await;
+        }
+        Ok(written.map(drop)?)
+    }
+}

@@ -1,0 +1,135 @@
+//! Submits a release that repeats an earlier one.
+
+use crate::objects::{self, Kind, deployed_at};
+use crate::releases::{Draft, History, Origin, Record, Release, Submission, check_timeout};
+use crate::secrets::{self, Secrets, Values};
+use crate::{Error, NAMESPACE, Outcome, check_name};
+use controller_runtime::Client;
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+/// Selects the release of a rollback.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+#[non_exhaustive]
+pub struct Rollback {
+    /// The release to return to. The default is the last other one that has worked.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub revision: Option<u64>,
+    /// Refuses the rollback unless the current release has this [`Release::deployed_at`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub if_deployed_at: Option<String>,
+    /// Also restores the secret values of that release.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub with_secrets: bool,
+    /// The time in which the release must work. The default is 600.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub timeout_seconds: Option<u32>,
+    /// The [`Release::author`]. A gateway sets it from the caller.
+    #[serde(skip)]
+    pub author: Option<String>,
+}
+
+impl Rollback {
+    /// Submits a release that repeats an earlier one of the app `name`, and does not wait for its rollout. The volumes stay
+    /// mounted. Returns the earlier release, with the [`Release::deployed_at`] of the new one.
+    pub async fn run(&self, client: &Client, name: &str) -> Result<Release, Error> {
+        check_name(name)?;
+        check_timeout(self.timeout_seconds)?;
+        crate::retry_conflicts(|| self.attempt(client, name)).await
+    }
+
+    async fn attempt(&self, client: &Client, name: &str) -> Result<Release, Error> {
+        let deployments = client.dynamic(Kind::Deployment.api_kind());
+        let mut deployment = deployments.get(NAMESPACE, name).await?.ok_or_else(|| Error::NotFound(name.to_owned()))?;
+        objects::check_editable(Kind::Deployment, name, &deployment)?;
+        if self.if_deployed_at.as_ref().is_some_and(|expected| expected != deployed_at(&deployment)) {
+            return Err(Error::Conflict(format!("another run has deployed {name} in the meantime")));
+        }
+        let history = History::read(client, &deployment).await?;
+        let target = self.select(name, &history)?;
+        let secrets = Secrets::read(client, name, history.last_working()).await?;
+        let recorded = match &target.description.secret {
+            Some(secret) => secrets::read_values(client, name, secret).await?,
+            None => None,
+        };
+        let mut values = secrets.current_values(history.last_working());
+        let current_values = values.clone().unwrap_or_default();
+        let differing = differing_keys(name, target, &current_values, recorded.as_ref());
+        let mut release = Release::of(target, false);
+        let mut submission = Submission {
+            origin: Origin::Rollback,
+            author: self.author.clone(),
+            timeout_seconds: self.timeout_seconds,
+            source: Some(target.number),
+            ..Submission::default()
+        };
+        if !self.with_secrets {
+            let describe = |key: &String| warning(name, key, target.number, &current_values, recorded.is_some());
+            release.warnings = differing.iter().map(describe).collect();
+        } else if let Some(recorded) = &recorded {
+            let restored = secrets::with_entries(current_values, &differing, recorded);
+            if history.last_working().is_none() {
+                secrets.update_shared(client, &differing, &restored).await?;
+            }
+            values = Some(restored);
+            submission.changed_secrets = differing;
+        } else if !secrets::references(&target.template, name).is_empty() {
+            return Err(Error::Invalid(format!(
+                "the secret values of release {} are not recorded; omit --with-secrets, and deploy them with --secret",
+                target.number
+            )));
+        }
+        if let Some(cause) = &target.findings.cause {
+            release.warnings.push(format!("release {} has failed before: {cause}", target.number));
+        }
+        if let Some(trial) = history.trial() {
+            trial.undo_scaling(&mut deployment);
+        }
+        let mut template = target.template.clone();
+        objects::pin_image(&mut template, target.findings.digest.as_deref());
+        secrets::refer_to_shared(&mut template, name);
+        objects::keep_volumes(&deployment["spec"]["template"], &mut template);
+        objects::replace_template(&mut deployment, template);
+        let now = Timestamp::now();
+        Draft { deployment, values, submission }.submit(client, &secrets, now).await?;
+        release.deployed_at = now.to_string();
+        Ok(release)
+    }
+
+    fn select<'a>(&self, name: &str, history: &'a History) -> Result<&'a Record, Error> {
+        let Some(number) = self.revision else {
+            // After a failed run without a volume, clients before 0.1.5 advise a rollback to the release that still serves.
+            let newest = history.newest_run();
+            let is_undone = newest.outcome == Outcome::Failed && !objects::has_claims(&newest.template["spec"]);
+            if let Some(serving) = history.last_working().filter(|_| is_undone && self.timeout_seconds.is_none()) {
+                return Ok(serving);
+            }
+            let missing = || Error::Invalid(format!("{name} has no earlier release that has worked"));
+            return history.previous().ok_or_else(missing);
+        };
+        let missing = || Error::Invalid(format!("{name} has no release {number}; `app get` lists its releases"));
+        history.records.iter().find(|record| record.number == number).ok_or_else(missing)
+    }
+}
+
+/// Returns the keys that `target` reads, and that have another value now. Of unrecorded values, only the absence is known.
+fn differing_keys(app: &str, target: &Record, current: &Values, recorded: Option<&Values>) -> Vec<String> {
+    let keys: BTreeSet<&str> = secrets::references(&target.template, app).into_iter().map(|(_, key)| key).collect();
+    let differs = |key: &&str| match recorded {
+        Some(recorded) => recorded.get(*key) != current.get(*key),
+        None => !current.contains_key(*key),
+    };
+    keys.into_iter().filter(differs).map(str::to_owned).collect()
+}
+
+fn warning(app: &str, key: &str, number: u64, current: &Values, is_recorded: bool) -> String {
+    let state = if current.contains_key(key) { "has another value than in" } else { "is missing, but was set in" };
+    let fix = if is_recorded {
+        format!("`app rollback {app} --to {number} --with-secrets` restores it")
+    } else {
+        "deploy it with --secret".to_owned()
+    };
+    format!("the secret {key} {state} release {number}; {fix}")
+}
