@@ -231,9 +231,14 @@ async function checkDeploy(): Promise<void> {
   assert.equal((await fetch(url, { headers })).status, 426);
   const { apps } = await call<{ apps: Fields[] }>("listApps", { cluster: name });
   assert.deepEqual([apps.length, apps[0].readyReplicas], [1, 1]);
-  assert.equal((await call("getApp", target)).port, 80);
+  const { port, releases } = await call<{ port: number; releases: Fields[] }>("getApp", target);
+  assert.deepEqual([port, releases.length, releases[0].outcome, releases[0].current], [80, 1, "Worked", true]);
   assert.deepEqual(await call("getAppLogs", { ...target, lines: 1 }), { lines: [], warnings: [] });
   await assert.rejects(call("rollbackApp", target), /has no earlier release/);
+  await call("deployImage", { ...target, env: { MODE: "new" }, timeoutSeconds: 300 });
+  await until("the second release", async () => (await call("getRollout", target)).outcome === "Worked");
+  const rollback = await call("rollbackApp", { ...target, withSecrets: true });
+  assert.deepEqual([rollback.revision, rollback.warnings ?? []], [1, []]);
   assert.deepEqual((await call("deleteApp", target)).keptClaims, []);
 }
 

@@ -1,9 +1,9 @@
 // Takes a new account from sign-in to a URL with the deploy form. Then edits a variable, scales, opens a shell, and
-// rolls back a broken release.
+// breaks the app twice: with the form, which the server undoes, and with the YAML editor, which the user rolls back.
 
 import assert from "node:assert/strict";
 import type { Page } from "playwright-core";
-import { runScenario, until } from "./harness.ts";
+import { input, runScenario, until } from "./harness.ts";
 import {
   IMAGE,
   MARKUP,
@@ -106,25 +106,46 @@ async function inspectPod(page: Page) {
   await waitForText(page, "The shell exited.");
 }
 
-async function rollBackBrokenRelease(page: Page, url: URL, deployment: string) {
+async function deployBrokenRelease(page: Page, url: URL, deployment: string) {
   await page.goto(deployment);
-  await link(page, "Deploy a new version").click();
+  await link(page, "Open the app").click();
+  await row(page, /^2\D/, "Worked").waitFor();
+  await link(page, "All settings").click();
   await submitCommand(page, `echo '${MARKUP}'; exit 3`);
   await card(page, "Rollout").getByRole("alert").waitFor();
   await assertMarkupIsText(page.getByRole("log"));
-  await page.getByText("The previous release still serves.").waitFor();
+  await waitForText(page, "Release 2 serves instead.");
   await checkPage(page, "failed");
-
-  await link(page, "Clusters").click();
-  await row(page, "web", "CrashLoopBackOff").waitFor();
-  await checkPage(page, "unhealthy");
   assert.equal(await fetchPage(url), "bonjour\n");
 
+  await link(page, "Clusters").click();
+  await waitForText(card(page, "Apps"), "Release 3 failed");
+  await row(page, "web").getByText("Ready", { exact: true }).waitFor();
+  await link(page, "App web in web").click();
+  await row(page, /^3\D/, "Failed", `by ${input.handle}`).waitFor();
+  await row(page, /^2\D/, "Worked", "Current").waitFor();
+  assert.equal(await button(page, "Roll back to release 3").count(), 0);
+  await checkPage(page, "releases");
+}
+
+async function rollBackBrokenEdit(page: Page, url: URL, deployment: string) {
   await page.goto(deployment);
-  await button(page, "Roll back to revision 2").click();
+  await openTab(page, "YAML");
+  // The script is an item of the container's command, in any of YAML's styles.
+  await editYaml(page, /(?<=- (?:>-\s+|["'])?)mkdir/, "exit 3; mkdir");
+  await button(page, "Review changes").click();
+  await button(page, "Save changes").click();
+  await button(page, "Review changes").waitFor();
+
+  await link(page, "Clusters").click();
+  await waitForText(card(page, "Clusters"), "CrashLoopBackOff");
+  await card(page, "Apps").getByText("Failed", { exact: true }).waitFor();
+  await checkPage(page, "unhealthy");
+
+  await link(page, "App web in web").click();
+  await button(page, "Roll back to release 2").click();
   await submitDialog(page, "Roll back");
-  await row(page, /^4Current/).waitFor();
-  await waitForPods(page, 2);
+  await row(page, /^5\D/, "Worked", "Current").waitFor();
   assert.equal(await fetchPage(url), "bonjour\n");
   await link(page, "Clusters").click();
   await row(page, "web").getByText("Ready", { exact: true }).waitFor();
@@ -140,7 +161,8 @@ await runScenario(async (page) => {
   await scale(page);
   const deployment = page.url();
   await inspectPod(page);
-  await rollBackBrokenRelease(page, url, deployment);
+  await deployBrokenRelease(page, url, deployment);
+  await rollBackBrokenEdit(page, url, deployment);
   await button(page, "Stop web").click();
   await submitDialog(page, "Stop cluster");
 }, EXPECTED_ERRORS);

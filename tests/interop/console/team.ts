@@ -1,4 +1,5 @@
-// An owner adds a member. The member changes a variable and a tag of an app, and rolls back. Then the owner removes them.
+// An owner adds a member. The member changes a variable and a tag of an app, rolls back, and submits a form that is
+// older than a release of the owner. Then the owner lowers their role, and removes them.
 
 import assert from "node:assert/strict";
 import type { Page } from "playwright-core";
@@ -12,6 +13,7 @@ import {
   checkPage,
   fetchPage,
   field,
+  heading,
   link,
   row,
   signIn,
@@ -20,6 +22,21 @@ import {
 } from "./steps.ts";
 
 const { owner, showsVersion } = input as typeof input & { owner: string; showsVersion: boolean };
+
+/** Calls a procedure of the gateway as the owner. */
+type OwnerCall = (method: string, body: object) => Promise<void>;
+
+async function keepOwnerSession(page: Page): Promise<OwnerCall> {
+  const cookie = (await page.context().cookies()).map(({ name, value }) => `${name}=${value}`).join("; ");
+  return async (method, body) => {
+    const response = await fetch(`${input.origin}/xrpc/computer.socialweb.gateway.${method}`, {
+      method: "POST",
+      headers: { origin: input.origin, "content-type": "application/json", cookie },
+      body: JSON.stringify(body),
+    });
+    assert.equal(response.status, 200, await response.text());
+  };
+}
 
 async function addMember(page: Page) {
   await signIn(page, owner, owner);
@@ -34,19 +51,22 @@ async function addMember(page: Page) {
 }
 
 async function expectRelease(page: Page, url: URL, revision: number, version: number, greeting: string) {
-  await row(page, new RegExp(`^${revision}\\D`), `shop:${version}`, "Current").waitFor();
+  await row(page, new RegExp(`^${revision}\\D`), `shop:${version}`, "Worked", "Current").waitFor();
   await waitForText(card(page, "Rollout"), "the URL has answered");
   const expected = `${showsVersion ? `v${version} ` : ""}${greeting}`;
   await until(expected, async () => (await fetchPage(url)).trim() === expected);
 }
 
+/** Returns the app's URL, and the reference of `shop:2`. */
 async function operateApp(page: Page) {
   await field(page, "Working in").selectOption({ label: owner });
   const url = new URL(await card(page, "Apps").getByRole("link", { name: /^http/ }).innerText());
   assert.equal(url.hostname, "shop.localhost");
   await checkPage(page, "home");
   await link(page, "App shop in shop").click();
+  await heading(page, "shop in shop").waitFor();
   await expectRelease(page, url, 1, 1, "hello");
+  await row(page, /^1\D/, `by ${owner}`).waitFor();
 
   await button(page, "Change GREETING").click();
   assert.equal(await field(page, "Value").inputValue(), "hello");
@@ -54,13 +74,15 @@ async function operateApp(page: Page) {
   await checkPage(page, "variable");
   await submitDialog(page, "Deploy");
   await expectRelease(page, url, 2, 1, MARKUP);
+  await row(page, /^2\D/, "variable GREETING", `by ${input.handle}`).waitFor();
   await assertMarkupIsText(card(page, "Variables"));
   await assertMarkupIsText(page.getByRole("log"));
 
   await button(page, "Change the image").click();
   const image = await field(page, "Image").inputValue();
   assert.match(image, /[/]shop:1$/);
-  await field(page, "Image").fill(image.replace(/1$/, "2"));
+  const secondImage = image.replace(/1$/, "2");
+  await field(page, "Image").fill(secondImage);
   await submitDialog(page, "Deploy");
   await expectRelease(page, url, 3, 2, MARKUP);
   await page
@@ -72,29 +94,54 @@ async function operateApp(page: Page) {
   await button(page, "Roll back to release 1").click();
   await submitDialog(page, "Roll back");
   await expectRelease(page, url, 4, 1, "hello");
+  return { url, secondImage };
+}
+
+async function submitOlderForm(page: Page, asOwner: OwnerCall, url: URL, image: string) {
+  await link(page, "All settings").click();
+  await heading(page, "Update shop in shop").waitFor();
+  await asOwner("deployImage", { cluster: "shop", name: "shop", image });
+  const account = await field(page, "Working in").inputValue();
+  const query = new URLSearchParams({ cluster: "shop", name: "shop", account }).toString();
+  const readRollout = async (path: string) => (await (await fetch(path)).json()) as { outcome?: string };
+  await until("the owner's release", async () => {
+    const state = await page.evaluate(readRollout, `/xrpc/computer.socialweb.gateway.getRollout?${query}`);
+    return state.outcome === "Worked";
+  });
+
+  await field(page, "Variables").fill("GREETING=hi");
+  await button(page, "Deploy").click();
+  await link(page, "Open the app").click();
+  await expectRelease(page, url, 6, 2, "hi");
+}
+
+async function viewApp(page: Page, asOwner: OwnerCall) {
+  await asOwner("addMember", { member: input.handle, role: "view", cluster: "shop" });
+  await waitForText(page, "Your role: view in shop");
+  assert.equal(await button(page, "Roll back to release 1").count(), 0);
+  await button(page, "Show 6 releases").click();
+  for (const name of ["Change the image", "All settings", "Change GREETING", "Roll back to release 1", "Delete shop"]) {
+    assert(await button(page, name).isDisabled(), `${name} is enabled`);
+  }
   await page.setViewportSize({ width: 375, height: 800 });
   await assertFitsScreen(page, "app");
+
+  await link(page, "Clusters").click();
+  assert(await button(page, "Stop shop").isDisabled(), "Stop is enabled");
 }
 
 await runScenario(
   async (page) => {
     await addMember(page);
-    const ownerCookies = await page.context().cookies();
+    const asOwner = await keepOwnerSession(page);
     await page.context().clearCookies();
     await page.goto("/");
     await signIn(page);
-    await operateApp(page);
+    const { url, secondImage } = await operateApp(page);
+    await submitOlderForm(page, asOwner, url, secondImage);
+    await viewApp(page, asOwner);
 
-    const status = await fetch(`${input.origin}/xrpc/computer.socialweb.gateway.removeMember`, {
-      method: "POST",
-      headers: {
-        origin: input.origin,
-        "content-type": "application/json",
-        cookie: ownerCookies.map(({ name, value }) => `${name}=${value}`).join("; "),
-      },
-      body: JSON.stringify({ member: input.handle }),
-    }).then((response) => response.status);
-    assert.equal(status, 200);
+    await asOwner("removeMember", { member: input.handle });
     await waitForText(page, "No clusters yet.");
     assert.equal(await field(page, "Working in").count(), 0);
   },

@@ -204,20 +204,16 @@ pub(crate) async fn whoami(output: Format, flags: RemoteFlags) -> Result<ExitCod
     account["gateway"] = json!(session.login.gateway);
     if let Some(owner) = session.login.owner() {
         account["selectedAccount"] = json!(owner);
+        if let Some(usage) = get_usage(&session).await {
+            account["selectedUsage"] = usage;
+        }
     }
     let mut own_login = session.login.clone();
     own_login.switch_to(None, None);
-    match Session::new(own_login)?.call::<Value>(&Call::query(&gateway_nsid("getUsage"))).await {
-        Ok(usage) => account["monthlyUsage"] = usage,
-        // An older gateway records no usage, and a pipeline's token cannot read it.
-        Err(error) if matches!(error_name(&error), Some("MethodNotImplemented" | "Forbidden")) => {}
-        Err(error) => eprintln!("warning: cannot read this month's usage: {error:#}"),
+    if let Some(usage) = get_usage(&Session::new(own_login)?).await {
+        account["monthlyUsage"] = usage;
     }
     let text = |field: &str| printable(account[field].as_str().unwrap_or("-"));
-    let usage = |field: &str, unit: u64| {
-        let [used, limit] = ["usage", "limits"].map(|part| account[part][field].as_u64().unwrap_or(0).div_ceil(unit));
-        format!("{used} of {limit}")
-    };
     output.print(&account, || {
         let mut lines = vec![
             format!("handle:       {}", text("handle")),
@@ -225,16 +221,16 @@ pub(crate) async fn whoami(output: Format, flags: RemoteFlags) -> Result<ExitCod
             format!("gateway:      {}", text("gateway")),
             format!("versions:     client {}, gateway {gateway_version}", Version::current()),
             format!("expires:      {}", text("expiresAt")),
-            format!("clusters:     {}", usage("clusters", 1)),
-            format!("nodes:        {}", usage("nodes", 1)),
-            format!("volumes:      {} MiB", usage("volumeBytes", 1 << 20)),
-            format!("API objects:  {} MiB", usage("apiBytes", 1 << 20)),
         ];
-        // An older gateway has no memory budget.
-        if account["limits"]["memoryBytes"].is_u64() {
-            lines.push(format!("memory:       {} MiB", usage("memoryBytes", 1 << 20)));
+        if session.login.owner().is_none() {
+            lines.extend(super::usage::summarize_quota(&account));
+            lines.extend(super::usage::summarize_for_owner(&account["monthlyUsage"]));
+        } else if account["selectedUsage"].is_object() {
+            lines.extend(super::usage::summarize_quota(&account["selectedUsage"]["quota"]));
+            lines.extend(super::usage::summarize_for_owner(&account["selectedUsage"]));
+        } else {
+            lines.push("usage:        unknown; reading it needs a role in the whole account".to_owned());
         }
-        lines.extend(super::usage::summarize_for_owner(&account["monthlyUsage"]));
         lines.extend(Renting::of(&account).map(|renting| format!("renting:      {}", renting.describe(&session))));
         if session.login.owner().is_some() {
             let selected = session.login.selected_account();
@@ -243,6 +239,18 @@ pub(crate) async fn whoami(output: Format, flags: RemoteFlags) -> Result<ExitCod
         lines.join("\n")
     })?;
     Ok(ExitCode::SUCCESS)
+}
+
+async fn get_usage(session: &Session) -> Option<Value> {
+    match session.call::<Value>(&Call::query(&gateway_nsid("getUsage"))).await {
+        Ok(usage) => Some(usage),
+        // An older gateway records no usage. A pipeline's token and a member of single clusters cannot read it.
+        Err(error) if matches!(error_name(&error), Some("MethodNotImplemented" | "Forbidden")) => None,
+        Err(error) => {
+            eprintln!("warning: cannot read this month's usage: {error:#}");
+            None
+        }
+    }
 }
 
 async fn get_session(session: &Session) -> Result<Value> {

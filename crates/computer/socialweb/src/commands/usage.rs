@@ -7,6 +7,28 @@ use serde_json::Value;
 
 const GIB: f64 = (1u64 << 30) as f64;
 
+/// Returns the lines of `whoami` for an object with `usage` and `limits`, or none if the gateway has sent none.
+pub(super) fn summarize_quota(quota: &Value) -> Vec<String> {
+    if !quota["limits"].is_object() {
+        return Vec::new();
+    }
+    let usage = |field: &str, unit: u64| {
+        let [used, limit] = ["usage", "limits"].map(|part| quota[part][field].as_u64().unwrap_or(0).div_ceil(unit));
+        format!("{used} of {limit}")
+    };
+    let mut lines = vec![
+        format!("clusters:     {}", usage("clusters", 1)),
+        format!("nodes:        {}", usage("nodes", 1)),
+        format!("volumes:      {} MiB", usage("volumeBytes", 1 << 20)),
+        format!("API objects:  {} MiB", usage("apiBytes", 1 << 20)),
+    ];
+    // An older gateway has no memory budget.
+    if quota["limits"]["memoryBytes"].is_u64() {
+        lines.push(format!("memory:       {} MiB", usage("memoryBytes", 1 << 20)));
+    }
+    lines
+}
+
 /// Returns the lines of `whoami` for the output of `getUsage`, or none if the gateway records no usage.
 pub(super) fn summarize_for_owner(output: &Value) -> Vec<String> {
     #[derive(Deserialize)]

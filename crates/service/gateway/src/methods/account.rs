@@ -49,6 +49,12 @@ pub(crate) async fn get_usage(Call { caller, input }: Call) -> Result<Value> {
     if month == current_month {
         output["limits"] = json!(control_plane.monthly_limits(&caller.account).await?);
     }
+    // `getSession` describes only the caller's own account.
+    if caller.member.is_some() {
+        let quota = control_plane.usage(&caller.account).await?;
+        let (limits, usage) = amounts(quota, control_plane.memory(&caller.account).await?);
+        output["quota"] = json!({"limits": limits, "usage": usage});
+    }
     Ok(output)
 }
 

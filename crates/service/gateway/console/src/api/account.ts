@@ -1,8 +1,10 @@
 // The signed-in account and its clusters, shared by all pages.
 
+import { formatDate } from "../core/format";
 import { Poller } from "../core/poller";
 import { type Cluster, type Session, gateway } from "./gateway";
 import { type Membership, members } from "./members";
+import { storeMemberships } from "./roles";
 import { selectOwner, selectedOwner } from "./selection";
 
 export interface AccountState extends Session {
@@ -18,6 +20,7 @@ export function pollAccount(lifetime: AbortSignal): Account {
     const session = await gateway.getSession(signal);
     const { memberships } = await members.listOwn(signal);
     if (selectedOwner && !memberships.some(({ owner }) => owner === selectedOwner)) selectOwner();
+    storeMemberships(memberships);
     return { ...session, memberships, ...(await gateway.listClusterDetails(signal)) };
   });
 }
@@ -26,6 +29,16 @@ export function pollAccount(lifetime: AbortSignal): Account {
 export function clusterState(cluster: Cluster): "Ready" | "Stopped" | "Deleting" {
   if (cluster.metadata.deletionTimestamp) return "Deleting";
   return cluster.spec?.running === false ? "Stopped" : "Ready";
+}
+
+/** Returns the source and the expiry of the cluster `name`, if it has either. */
+export function describePreview(account: Account, name: string): string | undefined {
+  const annotations = account.value?.clusters.find(({ metadata }) => metadata.name === name)?.metadata.annotations;
+  const source = annotations?.["socialweb.computer/fork-of"];
+  const expiry = annotations?.["socialweb.computer/expires-at"];
+  if (source && expiry) return `Preview of ${source}, expires ${formatDate(expiry)}`;
+  if (source) return `Preview of ${source}`;
+  return expiry && `Expires ${formatDate(expiry)}`;
 }
 
 /** Returns the command that signs the CLI in to this gateway. */

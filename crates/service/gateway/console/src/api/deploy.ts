@@ -7,7 +7,7 @@ import { getJson, postJson, withQuery } from "./http";
 
 /** An update keeps the settings that it omits. */
 export interface DeployInput {
-  image: string;
+  image?: string;
   cluster?: string;
   name?: string;
   port?: number;
@@ -22,10 +22,17 @@ export interface DeployInput {
   domains?: string[];
   command?: string[];
   unset?: string[];
+  timeoutSeconds?: number;
   dryRun?: boolean;
 }
 
+/** The server's judgement of a release. */
+export type Outcome = "Pending" | "Worked" | "Failed" | "Replaced";
+
+/** The state of the newest release. */
 export interface Rollout {
+  release?: number;
+  outcome?: Outcome;
   phase: "Progressing" | "Ready" | "Failed";
   step: "Node" | "Image" | "Port" | "Route" | "Done";
   message: string;
@@ -34,6 +41,8 @@ export interface Rollout {
   log?: string;
   warnings: string[];
   previousRelease?: "Serving" | "Stopped" | "NotReady";
+  /** The release that the server has returned to. */
+  servingRelease?: number;
   /** Identifies the release. */
   deployedAt?: string;
   /** The result of the server's request for the URL, if it has sent one. */
@@ -51,12 +60,23 @@ export interface App extends AppId {
   replicas: number;
   readyReplicas: number;
   asleep: boolean;
+  /** The cause, if the current release has failed. */
+  failure?: string;
+  /** The newest release, if it has failed and an earlier one runs instead. */
+  failedRelease?: number;
 }
 
 export interface Release {
   revision: number;
   image: string;
+  digest?: string;
   deployedAt: string;
+  author?: string;
+  changes?: string[];
+  outcome?: Outcome;
+  cause?: string;
+  /** Whether the Deployment runs this release. After a failure, that is not the newest one. */
+  current?: boolean;
 }
 
 export interface AppDetails extends App {
@@ -80,16 +100,18 @@ export interface Deployed {
   cluster: string;
   name: string;
   objects: JsonObject[];
-  /** The secrets that the call has changed, also for earlier releases. */
-  changedSecrets?: string[];
   warnings: string[];
 }
 
 /** The namespace of the objects that `deployImage` creates. */
 export const APP_NAMESPACE = "default";
 
+/** Without a timeout, the server never stops a release that may be migrating its volume. */
+const DEFAULT_TIMEOUT_SECONDS = 600;
+
 export function deployImage(input: DeployInput) {
-  return postJson<Deployed>(`${GATEWAY}.deployImage`, input);
+  const timeoutSeconds = input.timeoutSeconds ?? DEFAULT_TIMEOUT_SECONDS;
+  return postJson<Deployed>(`${GATEWAY}.deployImage`, { ...input, timeoutSeconds });
 }
 
 export function getRollout(cluster: string, name: string, signal: AbortSignal) {
@@ -108,8 +130,12 @@ export const apps = {
   /** The counts and the log cover the whole cluster. */
   requests: ({ cluster }: AppId, signal: AbortSignal) =>
     getJson<Requests>(withQuery(`${GATEWAY}.getRequests`, { name: cluster, limit: 1000 }), signal),
-  rollBack: (app: AppId, selection: { revision?: number; ifDeployedAt?: string }) =>
-    postJson<Release>(`${GATEWAY}.rollbackApp`, { ...app, ...selection }),
+  rollBack: (app: AppId, selection: { revision: number; withSecrets: boolean }) =>
+    postJson<{ warnings?: string[] }>(`${GATEWAY}.rollbackApp`, {
+      ...app,
+      ...selection,
+      timeoutSeconds: DEFAULT_TIMEOUT_SECONDS,
+    }),
   delete: (app: AppId, deleteVolumes: boolean) => postJson(`${GATEWAY}.deleteApp`, { ...app, deleteVolumes }),
 };
 

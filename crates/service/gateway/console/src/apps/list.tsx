@@ -1,22 +1,35 @@
 // The account's apps on the home page.
 
+import type { Account } from "../api/account";
 import { type App, apps } from "../api/deploy";
 import { type View, h } from "../core/dom";
 import { sentence } from "../core/format";
 import { Poller } from "../core/poller";
 import { appLink } from "../core/router";
+import type { Status } from "../kubernetes/status";
+import { PreviewNote } from "../pages/cluster-actions";
 import { Badge, Card, ErrorNotice, WebAddress } from "../ui/display";
 import { Table } from "../ui/table";
 
 const POLL_INTERVAL_MS = 10_000;
 
-export function PodsBadge({ app: { asleep, readyReplicas, replicas } }: { app: App }) {
-  if (asleep) return <Badge label="Sleeping" tone="neutral" />;
-  return <Badge label={`${readyReplicas}/${replicas} ready`} tone={readyReplicas < replicas ? "warning" : "good"} />;
+function statusOf({ failure, asleep, readyReplicas, replicas }: App): Status {
+  if (failure) return { label: "Failed", tone: "bad" };
+  if (asleep) return { label: "Sleeping", tone: "neutral" };
+  return { label: `${readyReplicas}/${replicas} ready`, tone: readyReplicas < replicas ? "warning" : "good" };
+}
+
+export function AppBadges({ app }: { app: App }) {
+  return (
+    <div class="row">
+      <Badge {...statusOf(app)} />
+      {app.failedRelease !== undefined && <Badge label={`Release ${app.failedRelease} failed`} tone="warning" />}
+    </div>
+  );
 }
 
 /** Renders nothing for an account without apps. */
-export function createAppList(lifetime: AbortSignal): View {
+export function createAppList(lifetime: AbortSignal, account: Account): View {
   const list = new Poller(lifetime, apps.list, POLL_INTERVAL_MS);
   return () =>
     Boolean(list.value?.apps.length) && (
@@ -26,13 +39,14 @@ export function createAppList(lifetime: AbortSignal): View {
           rows={list.value?.apps ?? []}
           rowKey={({ cluster, name }) => `${cluster}/${name}`}
           columns={{
-            App: (app) => (
+            App: (app) => [
               <a href={appLink(app)} aria-label={`App ${app.name} in ${app.cluster}`}>
                 {app.name}
-              </a>
-            ),
-            Cluster: ({ cluster }) => cluster,
-            Pods: (app) => <PodsBadge app={app} />,
+              </a>,
+              app.failure && <p class="explanation bad">{sentence(app.failure)}</p>,
+            ],
+            Cluster: ({ cluster }) => [cluster, <PreviewNote account={account} cluster={cluster} />],
+            Status: (app) => <AppBadges app={app} />,
             URL: ({ url }) => (url ? <WebAddress url={url} /> : "–"),
           }}
         />

@@ -1,48 +1,42 @@
 // The page of one app: its rollout, settings, releases, requests and log.
 
-import { APP_NAMESPACE, type AppDetails, type AppId, type Release, apps, deployImage, withoutDigest } from "../api/deploy";
+import type { Account } from "../api/account";
+import { APP_NAMESPACE, type AppDetails, type AppId, apps, deployImage } from "../api/deploy";
+import { needsRole } from "../api/roles";
 import { Fragment, type View, h } from "../core/dom";
-import { formatDate, sentence } from "../core/format";
+import { sentence } from "../core/format";
 import { Poller } from "../core/poller";
 import { clusterLink, deployLink, objectLink, setTitle } from "../core/router";
-import { followRollout, rememberRun } from "../pages/rollout";
-import { Button, Checkbox, IconButton } from "../ui/controls";
+import { PreviewNote } from "../pages/cluster-actions";
+import { AppHeading, followRollout, rememberWarnings } from "../pages/rollout";
+import { Button, ButtonLink, Checkbox, IconButton } from "../ui/controls";
 import { openDialog } from "../ui/dialog";
 import { Badge, Card, Notice, WebAddress, whenLoaded } from "../ui/display";
-import { Table } from "../ui/table";
 import { toast } from "../ui/toast";
-import { PodsBadge } from "./list";
+import { AppBadges } from "./list";
+import { createReleasesCard } from "./releases";
 import { createRequestCards } from "./requests";
 import { DomainsCard, type Editor, VariablesCard, VolumesCard, openImageDialog } from "./settings";
 
 const ROLLOUT_INTERVAL_MS = 2000;
 
-export function createAppPage(lifetime: AbortSignal, id: AppId): View {
+export function createAppPage(lifetime: AbortSignal, account: Account, id: AppId): View {
   const details = new Poller(lifetime, (signal) => apps.get(id, signal));
   const logs = new Poller(lifetime, (signal) => apps.logs(id, signal));
   const { rollout, summary } = followRollout(lifetime, id, ROLLOUT_INTERVAL_MS);
   const requestCards = createRequestCards(lifetime, id);
   const refresh = () => Promise.all([details.refresh(), rollout.refresh()]);
+  const releasesCard = createReleasesCard(id, refresh);
 
   const change: Editor["change"] = async (settings) => {
-    // Someone else may have deployed another image since the last poll.
-    const { image } = await apps.get(id);
-    rememberRun(await deployImage({ ...id, image, ...settings }));
+    rememberWarnings(await deployImage({ ...id, ...settings }));
     await refresh();
   };
-
-  const confirmRollback = ({ revision, image }: Release) =>
-    openDialog({
-      title: `Roll back to release ${revision}?`,
-      description: `The app runs ${withoutDigest(image)} with that release's variables. Volumes and the values of secrets stay as they are.`,
-      submitLabel: "Roll back",
-      submit: () => apps.rollBack(id, { revision }).then(refresh),
-    });
 
   function confirmDelete({ volumes }: AppDetails) {
     const form = { deleteVolumes: false };
     openDialog({
-      title: `Delete ${id.name}?`,
+      title: `Delete ${id.name} in ${id.cluster}?`,
       description: "The app stops, and its secrets are deleted. Its cluster is kept.",
       fields: () =>
         Object.keys(volumes).length > 0 && (
@@ -63,54 +57,36 @@ export function createAppPage(lifetime: AbortSignal, id: AppId): View {
   const header = (editor: Editor) => (
     <header class="row spread">
       <div class="row">
-        <h1>{id.name}</h1>
-        <PodsBadge app={editor.app} />
+        <AppHeading app={id} />
+        {rollout.value?.urlCheck?.answers === false ? (
+          <Badge label="URL fails" tone="bad" />
+        ) : (
+          <AppBadges app={editor.app} />
+        )}
         {editor.app.url && <WebAddress url={editor.app.url} />}
+        <PreviewNote account={account} cluster={id.cluster} />
       </div>
       <div class="row">
-        <Button variant="primary" onclick={() => openImageDialog(editor)}>
+        <Button variant="primary" onclick={() => openImageDialog(editor)} {...needsRole("edit", id.cluster)}>
           Change the image
         </Button>
-        <a class="button" href={deployLink({ ...id, current: editor.app.image })}>
+        <ButtonLink href={deployLink(id)} {...needsRole("edit", id.cluster)}>
           All settings
-        </a>
+        </ButtonLink>
         <a class="button" href={objectLink(id.cluster, "Deployment.apps", { namespace: APP_NAMESPACE, name: id.name })}>
           Deployment
         </a>
         <a class="button" href={clusterLink(id.cluster)}>
           Cluster
         </a>
-        <IconButton icon="trash" label={`Delete ${id.name}`} onclick={() => confirmDelete(editor.app)} />
+        <IconButton
+          icon="trash"
+          label={`Delete ${id.name}`}
+          onclick={() => confirmDelete(editor.app)}
+          {...needsRole("edit", id.cluster)}
+        />
       </div>
     </header>
-  );
-
-  const releasesCard = ({ releases }: AppDetails) => (
-    <Card title="Releases">
-      <Table
-        rows={releases}
-        rowKey={({ revision }) => String(revision)}
-        columns={{
-          Release: ({ revision }) => revision,
-          Deployed: ({ deployedAt }) => formatDate(deployedAt),
-          Image: ({ image }) => <code title={image}>{shortImageName(image)}</code>,
-        }}
-        actions={(release) =>
-          release === releases[0] ? (
-            <Badge label="Current" tone="good" />
-          ) : (
-            <Button
-              variant="quiet"
-              aria-label={`Roll back to release ${release.revision}`}
-              onclick={() => confirmRollback(release)}
-            >
-              Roll back
-            </Button>
-          )
-        }
-        empty="No releases yet."
-      />
-    </Card>
   );
 
   const logCard = () => (
@@ -153,19 +129,13 @@ export function createAppPage(lifetime: AbortSignal, id: AppId): View {
   };
 
   return () => {
-    setTitle(id.name, "Apps");
+    setTitle(id.name, id.cluster, "Apps");
     return (
       <div key="app" class="stack">
         {whenLoaded(details, content)}
       </div>
     );
   };
-}
-
-/** Omits the digest, and the host of the gateway's own registry. */
-function shortImageName(image: string): string {
-  const ownRegistry = `${location.host}/`;
-  return withoutDigest(image.startsWith(ownRegistry) ? image.slice(ownRegistry.length) : image);
 }
 
 /** Keeps the newest line in view, unless the user is reading the log. */

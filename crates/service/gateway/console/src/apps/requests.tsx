@@ -7,17 +7,19 @@ import { plural } from "../core/format";
 import { loadBundle, loadStyleSheet } from "../core/lazy";
 import { Poller } from "../core/poller";
 import { Age, Card, whenLoaded } from "../ui/display";
-import { Table } from "../ui/table";
+import { ShortTable } from "../ui/table";
 import { type Requests, countRequests, sum } from "./request-counts";
 
 const POLL_INTERVAL_MS = 15_000;
 const MAX_ERRORS = 10;
+const SHORT_LIST_ROWS = 3;
 
 export function createRequestCards(lifetime: AbortSignal, id: AppId) {
   const requests = new Poller(lifetime, (signal) => apps.requests(id, signal), POLL_INTERVAL_MS);
   const bundle = loadBundle(lifetime, "charts", () =>
     Promise.all([import("/assets/charts.js"), loadStyleSheet("/assets/charts.css")]),
   );
+  const errorList = { isExpanded: false };
   let chart: Chart | undefined;
   lifetime.addEventListener("abort", () => chart?.destroy());
 
@@ -49,7 +51,10 @@ export function createRequestCards(lifetime: AbortSignal, id: AppId) {
           {chartCard(report)}
           {errors.length > 0 && (
             <Card title="Last errors">
-              <Table
+              <ShortTable
+                state={errorList}
+                limit={SHORT_LIST_ROWS}
+                noun="errors"
                 rows={errors.slice(-MAX_ERRORS).reverse()}
                 columns={{
                   Time: ({ time }) => <Age time={time} />,

@@ -1,7 +1,8 @@
 // The cards that show and change an app's variables, domains and volumes. Each change is a new release.
 
 import { type AppDetails, type DeployInput, withoutDigest } from "../api/deploy";
-import { Fragment, h } from "../core/dom";
+import { needsRole } from "../api/roles";
+import { type Attributes, Fragment, h } from "../core/dom";
 import { parseVolume } from "../pages/deploy-input";
 import { Button, Checkbox, Field, IconButton, TextArea, bind } from "../ui/controls";
 import { openDialog } from "../ui/dialog";
@@ -27,6 +28,10 @@ export function openImageDialog({ app, change }: Editor): void {
   });
 }
 
+function EditButton({ editor, ...attributes }: Attributes & { editor: Editor }) {
+  return <Button {...attributes} {...needsRole("edit", editor.app.cluster)} />;
+}
+
 function RemoveButton({ editor, item, effect }: { editor: Editor; item: string; effect: string }) {
   const confirm = () =>
     openDialog({
@@ -36,7 +41,8 @@ function RemoveButton({ editor, item, effect }: { editor: Editor; item: string; 
       destructive: true,
       submit: () => editor.change({ unset: [item] }),
     });
-  return <IconButton icon="trash" label={`Remove ${item}`} onclick={confirm} />;
+  const permission = needsRole("edit", editor.app.cluster);
+  return <IconButton icon="trash" label={`Remove ${item}`} onclick={confirm} {...permission} />;
 }
 
 function openVariableDialog({ app, change }: Editor, name = ""): void {
@@ -68,8 +74,13 @@ function openVariableDialog({ app, change }: Editor, name = ""): void {
 
 export function VariablesCard({ editor }: { editor: Editor }) {
   const { env, secrets } = editor.app;
+  const addButton = (
+    <EditButton editor={editor} onclick={() => openVariableDialog(editor)}>
+      Add a variable
+    </EditButton>
+  );
   return (
-    <Card title="Variables" actions={<Button onclick={() => openVariableDialog(editor)}>Add a variable</Button>}>
+    <Card title="Variables" actions={addButton}>
       <Table
         rows={[...Object.keys(env), ...secrets].sort()}
         rowKey={(name) => name}
@@ -78,10 +89,15 @@ export function VariablesCard({ editor }: { editor: Editor }) {
           Value: (name) => (secrets.includes(name) ? <span class="muted">Secret</span> : <code>{env[name]}</code>),
         }}
         actions={(name) => [
-          <Button variant="quiet" aria-label={`Change ${name}`} onclick={() => openVariableDialog(editor, name)}>
+          <EditButton
+            editor={editor}
+            variant="quiet"
+            aria-label={`Change ${name}`}
+            onclick={() => openVariableDialog(editor, name)}
+          >
             Change
-          </Button>,
-          <RemoveButton editor={editor} item={name} effect="The value of a secret cannot be rolled back." />,
+          </EditButton>,
+          <RemoveButton editor={editor} item={name} effect="Earlier releases keep their value." />,
         ]}
         empty="No variables."
       />
@@ -122,8 +138,12 @@ export function DomainsCard({ editor }: { editor: Editor }) {
   const { domains, url } = editor.app;
   const ownHost = url && new URL(url).hostname;
   const actions = [
-    <Button onclick={() => openShortNameDialog(editor)}>Short name</Button>,
-    <Button onclick={() => openDomainDialog(editor)}>Add a domain</Button>,
+    <EditButton editor={editor} onclick={() => openShortNameDialog(editor)}>
+      Short name
+    </EditButton>,
+    <EditButton editor={editor} onclick={() => openDomainDialog(editor)}>
+      Add a domain
+    </EditButton>,
   ];
   return (
     <Card title="Domains" actions={actions}>
@@ -160,8 +180,13 @@ function openVolumeDialog({ change }: Editor): void {
 }
 
 export function VolumesCard({ editor }: { editor: Editor }) {
+  const addButton = (
+    <EditButton editor={editor} onclick={() => openVolumeDialog(editor)}>
+      Add or expand
+    </EditButton>
+  );
   return (
-    <Card title="Volumes" actions={<Button onclick={() => openVolumeDialog(editor)}>Add or expand</Button>}>
+    <Card title="Volumes" actions={addButton}>
       <Table
         rows={Object.entries(editor.app.volumes)}
         rowKey={([path]) => path}

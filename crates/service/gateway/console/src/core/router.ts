@@ -38,12 +38,12 @@ export function objectLink(
   return link(["clusters", cluster, "objects", kind, object.namespace || NO_NAMESPACE, object.name, view]);
 }
 
-export function deployLink(initial?: { cluster?: string; name?: string; image?: string; current?: string }): string {
+export function deployLink(initial?: { cluster?: string; name?: string; image?: string }): string {
   return link(["deploy"], initial);
 }
 
-export function rolloutLink({ cluster, name, image }: { cluster: string; name: string; image: string }): string {
-  return link(["deploy", cluster, name], { image });
+export function rolloutLink({ cluster, name }: { cluster: string; name: string }): string {
+  return link(["deploy", cluster, name]);
 }
 
 export function appLink({ cluster, name }: { cluster: string; name: string }): string {

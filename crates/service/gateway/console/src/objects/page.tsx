@@ -1,5 +1,6 @@
 // The page of one object: its header with the actions, and the selected view.
 
+import { needsRole } from "../api/roles";
 import { Fragment, type View, h } from "../core/dom";
 import { Outlet } from "../core/outlet";
 import { clusterLink, currentRoute, kindLink, objectLink, setTitle } from "../core/router";
@@ -117,7 +118,11 @@ function createContent(lifetime: AbortSignal, target: Target): View {
             )}
             <WorkloadActions target={target as Target<Workload>} />
             {resource.verbs.includes("delete") && (
-              <Button icon="trash" onclick={() => openDeleteObjectDialog(cluster, referenceTo(target))}>
+              <Button
+                icon="trash"
+                onclick={() => openDeleteObjectDialog(cluster, referenceTo(target))}
+                {...needsRole("edit", cluster)}
+              >
                 Delete
               </Button>
             )}

@@ -1,6 +1,7 @@
 // The revisions of a Deployment, StatefulSet or DaemonSet, and the rollback to one of them.
 
 import { type Patch, objects } from "../api/objects";
+import { needsRole } from "../api/roles";
 import { type View, h } from "../core/dom";
 import { type JsonObject, isEqual } from "../editor/merge";
 import { labelSelector } from "../kubernetes/selectors";
@@ -106,6 +107,7 @@ export function createRevisionsCard(lifetime: AbortSignal, target: Target<Worklo
               variant="quiet"
               aria-label={`Roll back to revision ${revision.number}`}
               onclick={() => confirmRollback(revision)}
+              {...needsRole("edit", cluster)}
             >
               Roll back
             </Button>

@@ -2,12 +2,13 @@
 
 import { APP_NAMESPACE } from "../api/deploy";
 import { objects } from "../api/objects";
+import { needsRole } from "../api/roles";
 import { Fragment, h } from "../core/dom";
 import { plural } from "../core/format";
 import { appLink, deployLink } from "../core/router";
 import { kindId } from "../kubernetes/resources";
 import type { Workload } from "../kubernetes/types";
-import { Button, Field, bind } from "../ui/controls";
+import { Button, ButtonLink, Field, bind } from "../ui/controls";
 import { openDialog } from "../ui/dialog";
 import { toast } from "../ui/toast";
 import { hasRevisions, requireUnpaused } from "./revisions";
@@ -19,13 +20,13 @@ const MAX_REPLICAS = 2 ** 31 - 1;
 /** Renders nothing for other kinds. */
 export function WorkloadActions({ target }: { target: Target<Workload> }) {
   const kind = kindId(target.resource);
-  const { metadata, spec } = target.object();
+  const { metadata } = target.object();
   const isApp =
     kind === "Deployment.apps" &&
     metadata.namespace === APP_NAMESPACE &&
     metadata.labels?.["app.kubernetes.io/managed-by"] === "socialweb-computer";
-  const image = (isApp && spec.template?.spec.containers[0]?.image) || "";
-  const app = { cluster: target.cluster, name: metadata.name, image };
+  const app = { cluster: target.cluster, name: metadata.name };
+  const permission = needsRole("edit", target.cluster);
   return (
     <>
       {isApp && (
@@ -33,13 +34,21 @@ export function WorkloadActions({ target }: { target: Target<Workload> }) {
           <a class="button" href={appLink(app)}>
             Open the app
           </a>
-          <a class="button" href={deployLink(app)}>
+          <ButtonLink href={deployLink(app)} {...permission}>
             Deploy a new version
-          </a>
+          </ButtonLink>
         </>
       )}
-      {SCALABLE_KINDS.includes(kind) && <Button onclick={() => openScaleDialog(target)}>Scale</Button>}
-      {hasRevisions(kind) && <Button onclick={() => openRestartDialog(target)}>Restart</Button>}
+      {SCALABLE_KINDS.includes(kind) && (
+        <Button onclick={() => openScaleDialog(target)} {...permission}>
+          Scale
+        </Button>
+      )}
+      {hasRevisions(kind) && (
+        <Button onclick={() => openRestartDialog(target)} {...permission}>
+          Restart
+        </Button>
+      )}
     </>
   );
 }

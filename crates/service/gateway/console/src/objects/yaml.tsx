@@ -1,6 +1,7 @@
 // The YAML view of an object: the editor, the diff before saving, and conflicts with concurrent changes.
 
 import type * as Editor from "/assets/editor.js";
+import { needsRole } from "../api/roles";
 import { Action } from "../core/action";
 import { type View, h, redraw } from "../core/dom";
 import { loadBundle } from "../core/lazy";
@@ -97,6 +98,7 @@ function createEditor(lifetime: AbortSignal, target: Target, module: typeof Edit
             busy={action.busy}
             aria-disabled={action.busy || !edit.isModified}
             onclick={() => edit.isModified && action.run(() => edit.review())}
+            {...needsRole("edit", target.cluster)}
           >
             Review changes
           </Button>

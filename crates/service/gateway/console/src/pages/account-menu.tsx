@@ -2,6 +2,7 @@
 
 import type { AccountState } from "../api/account";
 import { type Session, gateway } from "../api/gateway";
+import { describeRoles } from "../api/roles";
 import { selectOwner, selectedOwner } from "../api/selection";
 import { Fragment, h } from "../core/dom";
 import { Button, Checkbox, inputValue } from "../ui/controls";
@@ -91,17 +92,24 @@ export function AccountSwitcher({ state }: { state: AccountState }) {
   const owners = new Map(state.memberships.map(({ owner, handle }) => [owner, handle ?? owner]));
   return (
     owners.size > 0 && (
-      <label class="inline-label">
-        Working in
-        <select aria-label="Working in" value={selectedOwner ?? ""} oninput={(event) => selectOwner(inputValue(event))}>
-          <option value="">Your own account</option>
-          {[...owners].map(([did, name]) => (
-            <option key={did} value={did}>
-              {name}
-            </option>
-          ))}
-        </select>
-      </label>
+      <div class="row">
+        <label class="inline-label">
+          Working in
+          <select
+            aria-label="Working in"
+            value={selectedOwner ?? ""}
+            oninput={(event) => selectOwner(inputValue(event))}
+          >
+            <option value="">Your own account</option>
+            {[...owners].map(([did, name]) => (
+              <option key={did} value={did}>
+                {name}
+              </option>
+            ))}
+          </select>
+        </label>
+        {selectedOwner && <p class="hint">Your role: {describeRoles()}</p>}
+      </div>
     )
   );
 }

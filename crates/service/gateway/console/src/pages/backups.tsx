@@ -2,6 +2,7 @@
 
 import type { Account } from "../api/account";
 import { type Backup, gateway } from "../api/gateway";
+import { needsRole } from "../api/roles";
 import { type View, h } from "../core/dom";
 import { formatDate } from "../core/format";
 import { Poller } from "../core/poller";
@@ -40,6 +41,7 @@ export function createBackupList(lifetime: AbortSignal, account: Account, cluste
         icon="clock"
         aria-label={`Restore ${backup.cluster} from ${backup.id} as a copy`}
         onclick={() => openRestoreDialog(account, backup)}
+        {...needsRole("admin")}
       >
         Restore
       </Button>
@@ -47,6 +49,7 @@ export function createBackupList(lifetime: AbortSignal, account: Account, cluste
         variant="quiet"
         aria-label={`Restore in place: ${backup.cluster} from ${backup.id}`}
         onclick={() => openRestoreInPlaceDialog(account, backup)}
+        {...needsRole("admin")}
       >
         Restore in place
       </Button>
@@ -55,6 +58,7 @@ export function createBackupList(lifetime: AbortSignal, account: Account, cluste
           variant="quiet"
           aria-label={`Choose a time for ${backup.cluster}`}
           onclick={() => openMomentDialog(account, backup)}
+          {...needsRole("admin")}
         >
           Choose a time
         </Button>

@@ -1,8 +1,9 @@
 // The controls and dialogs that create, start, stop and delete a cluster.
 
-import { type Account, clusterState } from "../api/account";
+import { type Account, clusterState, describePreview } from "../api/account";
 import { type Cluster, gateway } from "../api/gateway";
 import { type Health, problemsOf } from "../api/health";
+import { needsRole } from "../api/roles";
 import { h } from "../core/dom";
 import { clusterLink } from "../core/router";
 import { findCondition } from "../kubernetes/status";
@@ -32,6 +33,12 @@ export function ClusterBadge({ cluster, health }: { cluster: Cluster; health: He
   if (state === "Ready" && !health.value)
     return <Badge label={health.error ? "Health unknown" : "Checking"} tone="neutral" />;
   return <Badge label={state} tone={TONES[state]} />;
+}
+
+/** Renders nothing for a permanent cluster. */
+export function PreviewNote({ account, cluster }: { account: Account; cluster: string }) {
+  const description = describePreview(account, cluster);
+  return description && <p class="hint">{description}</p>;
 }
 
 export function NameField({ form }: { form: { name: string } }) {
@@ -106,11 +113,17 @@ export function StartStopButton(props: { account: Account; cluster: Cluster; var
       submit: () => gateway.controlPlaneDown(name).then(() => account.refresh()),
     });
   return clusterState(cluster) === "Stopped" ? (
-    <Button variant={variant} icon="play" aria-label={`Start ${name}`} onclick={() => void start()}>
+    <Button
+      variant={variant}
+      icon="play"
+      aria-label={`Start ${name}`}
+      onclick={() => void start()}
+      {...needsRole("edit", name)}
+    >
       Start
     </Button>
   ) : (
-    <Button variant={variant} icon="pause" aria-label={`Stop ${name}`} onclick={stop}>
+    <Button variant={variant} icon="pause" aria-label={`Stop ${name}`} onclick={stop} {...needsRole("admin", name)}>
       Stop
     </Button>
   );

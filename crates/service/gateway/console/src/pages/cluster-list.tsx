@@ -3,16 +3,17 @@
 import { type Account, type AccountState, clusterState } from "../api/account";
 import type { Cluster, Resources } from "../api/gateway";
 import { type Health, pollHealth, problemsOf } from "../api/health";
+import { needsRole, needsRoleInAnyCluster } from "../api/roles";
 import { selectedOwner } from "../api/selection";
 import { createAppList } from "../apps/list";
 import { type View, h } from "../core/dom";
 import { formatBytes, formatNumber } from "../core/format";
 import { backupsLink, clusterLink, deployLink, setTitle } from "../core/router";
-import { Button, IconButton } from "../ui/controls";
+import { Button, ButtonLink, IconButton } from "../ui/controls";
 import { Age, Card, Stat } from "../ui/display";
 import { Icon } from "../ui/icon";
 import { Table } from "../ui/table";
-import { ClusterBadge, StartStopButton, openCreateDialog, openDeleteDialog } from "./cluster-actions";
+import { ClusterBadge, PreviewNote, StartStopButton, openCreateDialog, openDeleteDialog } from "./cluster-actions";
 import { openImportDialog } from "./cluster-copies";
 import { createDeployForm } from "./deploy";
 import { ProblemLine } from "./problems";
@@ -25,7 +26,7 @@ const MAX_LISTED_PROBLEMS = 3;
 
 export function createHomePage(lifetime: AbortSignal, account: Account): View {
   const health = pollHealth(lifetime);
-  const appList = createAppList(lifetime);
+  const appList = createAppList(lifetime, account);
   // Stays once it is shown, so that its input and errors survive the creation of a cluster.
   let form: View | undefined;
   return () => {
@@ -81,15 +82,14 @@ function Header({ account, state }: { account: Account; state: AccountState }) {
       <h1>Clusters</h1>
       <div class="row">
         {state.clusters.length > 0 && (
-          <a class="button primary" href={deployLink()}>
-            <Icon name="box" />
+          <ButtonLink variant="primary" icon="box" href={deployLink()} {...needsRoleInAnyCluster("edit")}>
             Deploy an image
-          </a>
+          </ButtonLink>
         )}
-        <Button icon="plus" onclick={() => openCreateDialog(account)}>
+        <Button icon="plus" onclick={() => openCreateDialog(account)} {...needsRole("edit")}>
           New cluster
         </Button>
-        <Button icon="file" onclick={() => openImportDialog(account)}>
+        <Button icon="file" onclick={() => openImportDialog(account)} {...needsRole("admin")}>
           Import
         </Button>
         {state.backups && (
@@ -112,6 +112,7 @@ function ClusterTable({ account, clusters, health }: { account: Account; cluster
         columns={{
           Name: ({ metadata: { name } }) => [
             <a href={clusterLink(name)}>{name}</a>,
+            <PreviewNote account={account} cluster={name} />,
             problemsOf(health, name)
               .slice(0, MAX_LISTED_PROBLEMS)
               .map((problem) => <ProblemLine cluster={name} problem={problem} />),
@@ -127,6 +128,7 @@ function ClusterTable({ account, clusters, health }: { account: Account; cluster
               icon="trash"
               label={`Delete ${cluster.metadata.name}`}
               onclick={() => openDeleteDialog(account, cluster.metadata.name)}
+              {...needsRole("admin", cluster.metadata.name)}
             />,
           ]
         }

@@ -18,6 +18,7 @@ export const EMPTY_FORM = {
   domains: "",
   command: "",
   unset: "",
+  timeout: "",
 };
 
 export type DeployForm = typeof EMPTY_FORM;
@@ -53,7 +54,7 @@ export function parseVolume(line: string): { path: string; sizeMiB?: number } {
 
 export function toDeployInput(form: DeployForm): DeployInput {
   return {
-    image: form.image.trim(),
+    image: optional(form.image, trim),
     port: optional(form.port, Number),
     name: optional(form.name, trim),
     cluster: optional(form.cluster, trim),
@@ -68,5 +69,6 @@ export function toDeployInput(form: DeployForm): DeployInput {
     domains: optional(form.domains, words),
     command: optional(form.command, lines),
     unset: optional(form.unset, words),
+    timeoutSeconds: optional(form.timeout, Number),
   };
 }

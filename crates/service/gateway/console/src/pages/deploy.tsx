@@ -1,8 +1,9 @@
 // The form that deploys an image. It has a page of its own, and is the home page of an account without clusters.
 
 import type { Account } from "../api/account";
-import { deployImage, withoutDigest } from "../api/deploy";
+import { deployImage } from "../api/deploy";
 import { canRun, registry } from "../api/registry";
+import { needsRoleInAnyCluster } from "../api/roles";
 import { Action } from "../core/action";
 import { type View, h } from "../core/dom";
 import { explainLoadFailure } from "../core/lazy";
@@ -13,21 +14,18 @@ import { Button, Field, Form, TextArea, bind } from "../ui/controls";
 import { Card, ErrorNotice } from "../ui/display";
 import { Snippet } from "../ui/export";
 import { type DeployForm, EMPTY_FORM, toDeployInput } from "./deploy-input";
-import { rememberRun } from "./rollout";
+import { rememberWarnings } from "./rollout";
 
 const IMAGES_INTERVAL_MS = 30_000;
 const MAX_SUGGESTED_IMAGES = 100;
 
-/** The route's query fills in the image, the name and the cluster. An image in `current` keeps its digest unless it is edited. */
+/** The route's query fills in the cluster, and the name of an app to update or the image of a new one. */
 export function createDeployPage(lifetime: AbortSignal, account: Account): View {
   const { query } = currentRoute();
-  const currentImage = query.get("current") ?? undefined;
-  const initial = {
-    image: withoutDigest(currentImage ?? query.get("image") ?? ""),
-    name: query.get("name") ?? "",
-    cluster: query.get("cluster") ?? "",
-  };
-  const form = createDeployForm(lifetime, account, initial, currentImage);
+  const name = query.get("name") ?? "";
+  // An image in the link of an update would undo any release that is newer than the link.
+  const image = name ? "" : (query.get("image") ?? "");
+  const form = createDeployForm(lifetime, account, { image, name, cluster: query.get("cluster") ?? "" });
   return () => {
     setTitle("Deploy");
     return (
@@ -39,35 +37,24 @@ export function createDeployPage(lifetime: AbortSignal, account: Account): View 
   };
 }
 
-export function createDeployForm(
-  lifetime: AbortSignal,
-  account: Account,
-  initial: Partial<DeployForm> = {},
-  currentImage?: string,
-): View {
+export function createDeployForm(lifetime: AbortSignal, account: Account, initial: Partial<DeployForm> = {}): View {
   const form = { ...EMPTY_FORM, ...initial };
   const isUpdate = Boolean(initial.name);
   const images = new Poller(lifetime, registry.listImages, IMAGES_INTERVAL_MS);
   const action = new Action();
   let preview: { input: string; manifests: string } | undefined;
 
-  function readInput() {
-    const keepsImage = currentImage !== undefined && form.image === initial.image;
-    return toDeployInput(keepsImage ? { ...form, image: currentImage } : form);
-  }
-
   async function deploy() {
-    const input = readInput();
-    const deployed = await deployImage(input);
-    rememberRun(deployed);
-    location.hash = rolloutLink({ ...deployed, image: input.image });
+    const deployed = await deployImage(toDeployInput(form));
+    rememberWarnings(deployed);
+    location.hash = rolloutLink(deployed);
     await account.refresh();
   }
 
   async function showManifests() {
     const input = JSON.stringify(form);
     const [{ objects }, { toYaml }] = await Promise.all([
-      deployImage({ ...readInput(), dryRun: true }),
+      deployImage({ ...toDeployInput(form), dryRun: true }),
       import("/assets/editor.js").catch(explainLoadFailure("preview")),
     ]);
     preview = { input, manifests: objects.map(hideSecretValues).map(toYaml).join("---\n") };
@@ -83,7 +70,7 @@ export function createDeployForm(
   return () => (
     <Form onSubmit={() => action.run(deploy)}>
       <Card
-        title={isUpdate ? `Update ${initial.name}` : "Deploy an image"}
+        title={isUpdate ? `Update ${initial.name} in ${initial.cluster || initial.name}` : "Deploy an image"}
         description={
           isUpdate
             ? "Empty fields keep their present settings. Variables, volumes and domains are added to the present ones."
@@ -94,9 +81,9 @@ export function createDeployForm(
           <Field
             label="Image"
             hint="A public image, or one in your registry."
-            placeholder="nginx:alpine"
+            placeholder={isUpdate ? "The image that serves now" : "nginx:alpine"}
             list="deploy-images"
-            required
+            required={!isUpdate}
             {...control("image")}
           />
           <Field
@@ -174,16 +161,29 @@ export function createDeployForm(
               hint="Variables, volume paths and domains that an update removes."
               {...control("unset")}
             />
+            <Field
+              label="Timeout (seconds)"
+              hint="The release fails unless it works within this time."
+              placeholder="600"
+              type="number"
+              min="1"
+              max="86400"
+              {...control("timeout")}
+            />
           </div>
         </details>
         <Suggestions id="deploy-images" values={imageNames()} />
         <Suggestions id="deploy-clusters" values={account.value?.clusters.map(({ metadata }) => metadata.name) ?? []} />
         <ErrorNotice error={action.error} />
         <footer class="end">
-          <Button aria-disabled={action.busy} onclick={() => action.run(showManifests)}>
+          <Button
+            aria-disabled={action.busy}
+            onclick={() => action.run(showManifests)}
+            {...needsRoleInAnyCluster("edit")}
+          >
             Show manifests
           </Button>
-          <Button type="submit" variant="primary" busy={action.busy}>
+          <Button type="submit" variant="primary" busy={action.busy} {...needsRoleInAnyCluster("edit")}>
             Deploy
           </Button>
         </footer>

@@ -2,6 +2,7 @@
 
 import type { Session } from "../api/gateway";
 import { type Image, type RegistryToken, canRun, registry } from "../api/registry";
+import { needsRole } from "../api/roles";
 import { Fragment, type View, h } from "../core/dom";
 import { formatBytes, formatDate } from "../core/format";
 import { Poller } from "../core/poller";
@@ -127,7 +128,12 @@ export function createImagesPage(lifetime: AbortSignal, session: Session): View 
             Deploy
           </a>
         ),
-        <IconButton icon="trash" label={`Delete ${imageName(image)}`} onclick={() => confirmDelete(image)} />,
+        <IconButton
+          icon="trash"
+          label={`Delete ${imageName(image)}`}
+          onclick={() => confirmDelete(image)}
+          {...needsRole("admin")}
+        />,
       ]}
       empty={
         <Empty icon="box" title="No images yet">

@@ -2,6 +2,7 @@
 
 import type { Account } from "../api/account";
 import { type Member, ROLES, type RemainingAccess, type Role, members } from "../api/members";
+import { needsRole, needsRoleInAnyCluster } from "../api/roles";
 import { Fragment, type View, h } from "../core/dom";
 import { Poller } from "../core/poller";
 import { setTitle } from "../core/router";
@@ -63,7 +64,7 @@ export function createMembersPage(lifetime: AbortSignal, account: Account): View
       <div key="members" class="stack">
         <header class="row spread">
           <h1>Members</h1>
-          <Button variant="primary" icon="plus" onclick={openAddDialog}>
+          <Button variant="primary" icon="plus" onclick={openAddDialog} {...needsRoleInAnyCluster("admin")}>
             Add a member
           </Button>
         </header>
@@ -80,7 +81,12 @@ export function createMembersPage(lifetime: AbortSignal, account: Account): View
                 Added: ({ createdAt }) => <Age time={createdAt} />,
               }}
               actions={(member) => (
-                <Button variant="quiet" aria-label={`Remove ${nameOf(member)}`} onclick={() => confirmRemove(member)}>
+                <Button
+                  variant="quiet"
+                  aria-label={`Remove ${nameOf(member)}`}
+                  onclick={() => confirmRemove(member)}
+                  {...(member.did === account.value?.did ? {} : needsRole("admin", member.cluster))}
+                >
                   Remove
                 </Button>
               )}

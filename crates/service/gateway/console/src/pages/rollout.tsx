@@ -1,15 +1,15 @@
 // The progress of a deployment, which ends at the app's URL or at the cause of a failure.
 
-import { APP_NAMESPACE, type AppId, type Deployed, type Rollout, apps, getRollout } from "../api/deploy";
+import { APP_NAMESPACE, type AppId, type Rollout, getRollout } from "../api/deploy";
+import { needsRole } from "../api/roles";
 import { UrlChecker } from "../apps/url-check";
-import { Action } from "../core/action";
 import { Fragment, type View, h } from "../core/dom";
 import { sentence } from "../core/format";
 import { Poller } from "../core/poller";
-import { appLink, clusterLink, currentRoute, deployLink, objectLink, setTitle } from "../core/router";
+import { appLink, deployLink, objectLink, setTitle } from "../core/router";
 import type { Status } from "../kubernetes/status";
-import { Button } from "../ui/controls";
-import { Badge, Card, ErrorNotice, Notice, WebAddress, whenLoaded } from "../ui/display";
+import { Button, ButtonLink } from "../ui/controls";
+import { Badge, Card, Notice, WebAddress, whenLoaded } from "../ui/display";
 
 const POLL_INTERVAL_MS = 1000;
 
@@ -26,51 +26,24 @@ export const STATUSES: Record<Rollout["phase"], Status> = {
   Failed: { label: "Failed", tone: "bad" },
 };
 
-const DEPLOYED_AT = "socialweb.computer/deployed-at";
+/** The warnings of the last release that this browser tab has submitted. */
+let lastRun: (AppId & { warnings: string[] }) | undefined;
 
-interface Template {
-  spec?: { template?: { metadata?: { annotations?: Record<string, string> } } };
+export function rememberWarnings({ cluster, name, warnings }: AppId & { warnings: string[] }): void {
+  lastRun = { cluster, name, warnings };
 }
 
-/** The last `deployImage` call of this browser tab. */
-let lastRun: (AppId & { warnings: string[]; deployedAt?: string; wasRolledBack?: boolean }) | undefined;
-
-export function rememberRun({ cluster, name, warnings, objects, changedSecrets = [] }: Deployed): void {
-  const secretWarnings = changedSecrets.map(
-    (key) => `the secret ${key} has changed for all releases, so a rollback does not restore it`,
-  );
-  const deployment = objects.find(({ kind }) => kind === "Deployment") as Template | undefined;
-  const deployedAt = deployment?.spec?.template?.metadata?.annotations?.[DEPLOYED_AT];
-  lastRun = { cluster, name, warnings: [...warnings, ...secretWarnings], deployedAt };
-}
-
-/** Follows an app's rollout. If this tab's release fails after the previous one was stopped, returns to that one. */
+/** Follows the rollout of an app's newest release. The server judges it, and returns to an earlier one if it fails. */
 export function followRollout(lifetime: AbortSignal, app: AppId, intervalMs = POLL_INTERVAL_MS) {
   const { cluster, name } = app;
   const ownRun = () => (lastRun?.cluster === cluster && lastRun.name === name ? lastRun : undefined);
-  const rollback = new Action();
   const urlChecker = new UrlChecker(app);
 
   async function load(signal: AbortSignal, publish: (rollout: Rollout) => void): Promise<Rollout> {
-    const state = await getRollout(cluster, name, signal);
-    const run = ownRun();
-    // A container that keeps running may be migrating its volume.
-    const isDown = state.phase === "Failed" && state.previousRelease === "Stopped" && state.step !== "Port";
-    if (isDown && run && !run.wasRolledBack && run.deployedAt === state.deployedAt) {
-      await apps.rollBack(app, { ifDeployedAt: run.deployedAt });
-      run.wasRolledBack = true;
-      run.warnings = [
-        `Your release has failed: ${sentence(state.message)} ${state.log ?? ""}`,
-        "This is the return to the previous release. The data on its volumes was not rolled back.",
-        ...run.warnings,
-      ];
-    }
-    return urlChecker.apply(state, signal, publish);
+    return urlChecker.apply(await getRollout(cluster, name, signal), signal, publish);
   }
 
-  const rollout: Poller<Rollout> = new Poller(lifetime, load, intervalMs);
-  const rollBack = (ifDeployedAt?: string) =>
-    rollback.run(() => apps.rollBack(app, { ifDeployedAt }).then(() => rollout.refresh()));
+  const rollout = new Poller(lifetime, load, intervalMs);
 
   function checkUrlAgain(): void {
     urlChecker.reset();
@@ -80,11 +53,11 @@ export function followRollout(lifetime: AbortSignal, app: AppId, intervalMs = PO
   const warningNotices = (warnings: string[]) =>
     [...(ownRun()?.warnings ?? []), ...warnings].map((warning) => <Notice tone="warning">{sentence(warning)}</Notice>);
 
-  const progress = ({ phase, step, message, url, pod, log, warnings, previousRelease, deployedAt, urlCheck }: Rollout) => (
+  const progress = ({ release, phase, step, message, url, pod, log, warnings, urlCheck, ...state }: Rollout) => (
     <>
-      <Card title="Rollout">
+      <Card title="Rollout" description={release === undefined ? undefined : `Release ${release}`}>
         <div class="card-body stack">
-          <Steps current={step} hasFailed={phase === "Failed"} />
+          <Steps current={step} hasFailed={phase === "Failed" || state.outcome === "Failed"} />
           <Notice tone={phase === "Progressing" ? "neutral" : STATUSES[phase].tone}>
             {sentence(message)}
             {phase === "Ready" && url && (
@@ -93,19 +66,7 @@ export function followRollout(lifetime: AbortSignal, app: AppId, intervalMs = PO
               </p>
             )}
           </Notice>
-          {phase === "Failed" && previousRelease && (
-            <Notice tone="warning">
-              <div class="row spread">
-                <p>
-                  {previousRelease === "Serving" ? "The previous release still serves." : "The app is down."} A rollback
-                  does not change the data on volumes.
-                </p>
-                <Button busy={rollback.busy} onclick={() => rollBack(deployedAt)}>
-                  Roll back
-                </Button>
-              </div>
-            </Notice>
-          )}
+          {phase === "Failed" && state.previousRelease && <Notice tone="warning">{describeReturn(state)}</Notice>}
           {urlCheck?.answers === false && (
             <Notice tone="warning">
               <div class="row spread">
@@ -114,19 +75,11 @@ export function followRollout(lifetime: AbortSignal, app: AppId, intervalMs = PO
               </div>
             </Notice>
           )}
-          <ErrorNotice error={rollback.error} />
           {warningNotices(warnings)}
         </div>
       </Card>
       {pod && log && (
-        <Card
-          title="End of the log"
-          actions={
-            <a class="button" href={clusterLink(cluster, "logs", { pod: `${APP_NAMESPACE}/${pod}` })}>
-              View logs
-            </a>
-          }
-        >
+        <Card title="End of the log" description={`Pod ${pod}`}>
           <div class="log short" role="log" aria-label="Container log" tabindex="0">
             {log}
           </div>
@@ -153,20 +106,19 @@ export function followRollout(lifetime: AbortSignal, app: AppId, intervalMs = PO
 
 export function createRolloutPage(lifetime: AbortSignal, cluster: string, name: string): View {
   const { rollout, progress } = followRollout(lifetime, { cluster, name });
-  const image = currentRoute().query.get("image") ?? "";
   return () => {
     setTitle("Deploy", name);
     return (
       <div key="rollout" class="stack">
         <header class="row spread">
           <div class="row">
-            <h1>{name}</h1>
+            <AppHeading app={{ cluster, name }} />
             {rollout.value && <Badge {...STATUSES[rollout.value.phase]} />}
           </div>
           <div class="row">
-            <a class="button" href={deployLink({ cluster, name, image })}>
+            <ButtonLink href={deployLink({ cluster, name })} {...needsRole("edit", cluster)}>
               Deploy a new version
-            </a>
+            </ButtonLink>
             <a class="button" href={objectLink(cluster, "Deployment.apps", { namespace: APP_NAMESPACE, name })}>
               Open the Deployment
             </a>
@@ -179,6 +131,23 @@ export function createRolloutPage(lifetime: AbortSignal, cluster: string, name: 
       </div>
     );
   };
+}
+
+/** Names the cluster too, because a preview has the same apps as its source. */
+export function AppHeading({ app }: { app: AppId }) {
+  return (
+    <h1>
+      {app.name} <span class="muted">in {app.cluster}</span>
+    </h1>
+  );
+}
+
+/** Says what runs after a release has failed. */
+function describeReturn({ previousRelease, servingRelease }: Pick<Rollout, "previousRelease" | "servingRelease">) {
+  const isServing = previousRelease === "Serving";
+  if (servingRelease === undefined) return isServing ? "The previous release still serves." : "The app is down.";
+  if (!isServing) return `The app is down. The server has returned to release ${servingRelease}, which does not start.`;
+  return `Release ${servingRelease} serves instead. Changes to the data on volumes are not undone.`;
 }
 
 function Steps({ current, hasFailed }: { current: Rollout["step"]; hasFailed: boolean }) {

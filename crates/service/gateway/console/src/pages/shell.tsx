@@ -44,7 +44,7 @@ export function createShell(lifetime: AbortSignal, account: Account, callbacks: 
       );
     }
     if (section === "apps" && name && app) {
-      return outlet.render(location.hash, (signal) => createAppPage(signal, { cluster: name, name: app }));
+      return outlet.render(location.hash, (signal) => createAppPage(signal, account, { cluster: name, name: app }));
     }
     if (section === "members") return outlet.render("members", (signal) => createMembersPage(signal, account));
     if (section === "images") return outlet.render("images", (signal) => createImagesPage(signal, state));

@@ -2,6 +2,7 @@
 
 import type { Account } from "../api/account";
 import { type Cluster, gateway } from "../api/gateway";
+import { needsRole } from "../api/roles";
 import { h } from "../core/dom";
 import { sentence } from "../core/format";
 import { objectLink } from "../core/router";
@@ -39,7 +40,7 @@ export function SleepNotice({ account, cluster }: { account: Account; cluster: C
           <strong>{heading}</strong> {isAsleep ? "A request or a workload change wakes it." : sentence(message)}
         </p>
         {isAsleep && (
-          <Button icon="play" onclick={() => void wake()}>
+          <Button icon="play" onclick={() => void wake()} {...needsRole("edit", cluster.metadata.name)}>
             Wake
           </Button>
         )}

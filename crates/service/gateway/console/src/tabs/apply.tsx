@@ -1,6 +1,7 @@
 // The Apply tab: edits a manifest and applies it with server-side apply.
 
 import { type ApplyResult, gateway } from "../api/gateway";
+import { needsRole } from "../api/roles";
 import { Action } from "../core/action";
 import { Fragment, type View, h } from "../core/dom";
 import { plural } from "../core/format";
@@ -112,10 +113,16 @@ function create({ name, cluster }: TabContext): View {
             Overwrite conflicting fields
           </Checkbox>
           <div class="row">
-            <Button aria-disabled={action.busy} onclick={() => apply({ dryRun: true })}>
+            <Button aria-disabled={action.busy} onclick={() => apply({ dryRun: true })} {...needsRole("edit", name)}>
               Dry run
             </Button>
-            <Button variant="primary" title="Ctrl+Enter" busy={action.busy} onclick={() => apply({ dryRun: false })}>
+            <Button
+              variant="primary"
+              title="Ctrl+Enter"
+              busy={action.busy}
+              onclick={() => apply({ dryRun: false })}
+              {...needsRole("edit", name)}
+            >
               Apply
             </Button>
           </div>

@@ -2,6 +2,7 @@
 
 import { type MarketPatch, PROVIDERS, updateMarketSettings } from "../api/market";
 import { toDids } from "../api/names";
+import { needsRole } from "../api/roles";
 import { Action } from "../core/action";
 import { type View, h } from "../core/dom";
 import { Button, Field, Form, Select, TextArea, inputValue } from "../ui/controls";
@@ -87,7 +88,13 @@ export function createMarketSettings({ account, name, cluster }: TabContext): Vi
         </Card>
         <ErrorNotice error={action.error} />
         <div class="row">
-          <Button type="submit" variant="primary" busy={action.busy} aria-disabled={action.busy || edits.size === 0}>
+          <Button
+            type="submit"
+            variant="primary"
+            busy={action.busy}
+            aria-disabled={action.busy || edits.size === 0}
+            {...needsRole("admin", name)}
+          >
             Save changes
           </Button>
           {edits.size > 0 && <Button onclick={() => edits.clear()}>Discard</Button>}

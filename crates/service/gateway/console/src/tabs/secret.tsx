@@ -1,5 +1,6 @@
 // The page of one secret in the Secrets tab: its versions, and the values of one of them on request.
 
+import { needsRole } from "../api/roles";
 import { type SecretName, type SecretValues, type SecretVersion, type VersionInfo, secrets } from "../api/secrets";
 import { Action } from "../core/action";
 import { Fragment, type View, h } from "../core/dom";
@@ -99,7 +100,16 @@ export function createSecretPage(lifetime: AbortSignal, name: SecretName): View 
         {state === "active" && version < cas && button("Roll back", () => confirmRollback(version, cas), "Roll back to")}
         {state === "active" && button("Delete", () => setDeleted("delete", version))}
         {state === "deleted" && button("Undelete", () => setDeleted("undelete", version))}
-        {state === "deleted" && button("Destroy", () => confirmDestroy(version))}
+        {state === "deleted" && (
+          <Button
+            variant="quiet"
+            aria-label={`Destroy version ${version}`}
+            onclick={() => confirmDestroy(version)}
+            {...needsRole("admin", name.cluster)}
+          >
+            Destroy
+          </Button>
+        )}
       </div>
     );
   };
@@ -126,7 +136,7 @@ export function createSecretPage(lifetime: AbortSignal, name: SecretName): View 
         description="Up to 10 versions are kept. A deleted version is unreadable until you undelete it."
         actions={
           history.value && [
-            <Button icon="trash" onclick={confirmPurge}>
+            <Button icon="trash" onclick={confirmPurge} {...needsRole("admin", name.cluster)}>
               Purge
             </Button>,
             <Button icon="plus" onclick={edit}>

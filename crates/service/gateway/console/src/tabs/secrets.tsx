@@ -1,5 +1,6 @@
 // The Secrets tab: the secrets in the cluster's vault. The route's `path` parameter opens one of them.
 
+import { needsRole } from "../api/roles";
 import { secrets } from "../api/secrets";
 import { type View, h } from "../core/dom";
 import { Outlet } from "../core/outlet";
@@ -37,7 +38,7 @@ function createList(lifetime: AbortSignal, cluster: string): View {
       description="Versioned secrets, stored encrypted. An ExternalSecret copies one into a Kubernetes Secret."
       actions={[
         <Search label="Filter by path" {...bind(filter, "query")} />,
-        <Button icon="plus" onclick={add}>
+        <Button icon="plus" onclick={add} {...needsRole("edit", cluster)}>
           New secret
         </Button>,
       ]}

@@ -1,6 +1,7 @@
 // The Settings tab: scaling, sleep, node size, storage and deletion.
 
 import { type SettingValue, type Settings, gateway } from "../api/gateway";
+import { needsRole } from "../api/roles";
 import { Action } from "../core/action";
 import { Fragment, type View, h } from "../core/dom";
 import { openDeleteDialog } from "../pages/cluster-actions";
@@ -186,7 +187,13 @@ function create({ account, name, cluster }: TabContext): View {
         <Card title="Storage">{fields(STORAGE, "Default")}</Card>
         <ErrorNotice error={action.error} />
         <div class="row">
-          <Button type="submit" variant="primary" busy={action.busy} aria-disabled={action.busy || edits.size === 0}>
+          <Button
+            type="submit"
+            variant="primary"
+            busy={action.busy}
+            aria-disabled={action.busy || edits.size === 0}
+            {...needsRole("admin", name)}
+          >
             Save changes
           </Button>
           {edits.size > 0 && <Button onclick={() => edits.clear()}>Discard</Button>}
@@ -196,10 +203,10 @@ function create({ account, name, cluster }: TabContext): View {
         title="Copy this cluster"
         description="A fork is a new cluster with the same objects, vault and volumes. An export saves them as a file."
         actions={[
-          <Button icon="copy" onclick={() => openForkDialog(account, name)}>
+          <Button icon="copy" onclick={() => openForkDialog(account, name)} {...needsRole("edit")}>
             Fork
           </Button>,
-          <Button icon="download" onclick={() => openExportDialog(name)}>
+          <Button icon="download" onclick={() => openExportDialog(name)} {...needsRole("admin", name)}>
             Export
           </Button>,
         ]}
@@ -208,7 +215,7 @@ function create({ account, name, cluster }: TabContext): View {
         title="Delete this cluster"
         description="Permanently deletes its objects, vault, volumes and logs."
         actions={
-          <Button variant="danger" onclick={() => openDeleteDialog(account, name)}>
+          <Button variant="danger" onclick={() => openDeleteDialog(account, name)} {...needsRole("admin", name)}>
             Delete cluster
           </Button>
         }

@@ -1,5 +1,6 @@
 // The Workloads tab: Pods, their controllers, Services, Ingresses and volume claims.
 
+import { needsRole } from "../api/roles";
 import { Fragment, type View, h } from "../core/dom";
 import { formatQuantity } from "../core/format";
 import type { Poller } from "../core/poller";
@@ -138,7 +139,12 @@ function RowActions({ cluster, kind, object }: { cluster: string; kind: Kind; ob
           Logs
         </a>
       )}
-      <IconButton icon="trash" label={`Delete ${kind} ${name}`} onclick={confirmDelete} />
+      <IconButton
+        icon="trash"
+        label={`Delete ${kind} ${name}`}
+        onclick={confirmDelete}
+        {...needsRole("edit", cluster)}
+      />
     </>
   );
 }

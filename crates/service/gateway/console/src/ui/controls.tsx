@@ -20,8 +20,20 @@ export function Button({ variant, icon, busy, children, ...attributes }: ButtonP
   );
 }
 
-export function IconButton({ icon, label, onclick }: { icon: IconName; label: string; onclick: () => void }) {
-  return <Button class="button quiet square" icon={icon} aria-label={label} title={label} onclick={onclick} />;
+export function IconButton(props: Attributes & { icon: IconName; label: string; onclick: () => void }) {
+  const { label, ...attributes } = props;
+  return <Button class="button quiet square" aria-label={label} title={label} {...attributes} />;
+}
+
+/** A link that looks like a button. A link cannot be disabled, so it then becomes a button. */
+export function ButtonLink({ href, ...props }: ButtonProps & { href: string }) {
+  if (props.disabled) return <Button {...props} />;
+  return (
+    <a class={`button ${props.variant ?? ""}`} href={href}>
+      {props.icon && <Icon name={props.icon} />}
+      {props.children}
+    </a>
+  );
 }
 
 export function Form({ onSubmit, children }: { onSubmit: () => void; children: Child }) {

@@ -80,3 +80,26 @@ export function Table<T>({ rows, rowKey, columns, actions, paging, empty }: Tabl
     </>
   );
 }
+
+interface ShortTableProps<T> extends TableProps<T> {
+  limit: number;
+  /** The plural for the rows. */
+  noun: string;
+  state: { isExpanded: boolean };
+}
+
+/** Shows the first `limit` rows, and a button for the others. */
+export function ShortTable<T>({ limit, noun, state, rows, ...props }: ShortTableProps<T>) {
+  return (
+    <>
+      <Table {...props} rows={state.isExpanded ? rows : rows.slice(0, limit)} />
+      {rows.length > limit && (
+        <footer class="end">
+          <Button aria-expanded={state.isExpanded} onclick={() => (state.isExpanded = !state.isExpanded)}>
+            {state.isExpanded ? `Show fewer ${noun}` : `Show ${rows.length} ${noun}`}
+          </Button>
+        </footer>
+      )}
+    </>
+  );
+}
