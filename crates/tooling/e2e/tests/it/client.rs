@@ -103,11 +103,11 @@ fn an_app_whose_service_is_broken_is_not_ready() -> Result<()> {
     deploy()?;
     let kubectl = client.kubectl("web.kubeconfig", "web")?;
     kubectl.run_ok(&["patch", "service", "web", "--patch", r#"{"spec": {"selector": {"tier": "none"}}}"#])?;
-    expect_output(client, "app get web", "Failed: the Service's selector matches no Pod")?;
+    expect_output(client, "app get web", "Failed (release 1): the Service's selector matches no Pod")?;
     kubectl.run_ok(&["label", "pods", "--all", "tier=none"])?;
     expect_output(client, "app get web", "the Ingress is served")?;
     kubectl.run_ok(&["delete", "service", "web"])?;
-    expect_output(client, "app get web", "Failed: the Service was deleted")?;
+    expect_output(client, "app get web", "Failed (release 1): the Service was deleted")?;
     site(&deploy()?)?.expect("/", 200, "hello")?;
     client.output("cluster delete web --yes")?;
     fixture.gateway.env.wait_for_no_machines()?;

@@ -90,6 +90,7 @@ fn a_dry_run_and_invalid_settings_change_nothing() -> Result<()> {
 
 mod long {
     use super::*;
+    use crate::pipelines::{deploy_script, under_requests};
 
     #[test]
     fn a_broken_release_through_a_gateway_reports_its_log_and_leaves_the_old_one_serving() -> Result<()> {
@@ -118,7 +119,9 @@ mod long {
         let error = cli.run(&format!("deploy {image} -- cat /missing-file"))?.expect_error("exited with code 1")?;
         assert!(error.contains("can't open '/missing-file'"), "{error}");
         site.expect("/", 200, "hello first")?;
+        kubectl.run_ok(&["run", "crash", "--image", &image, "--command", "--", "false"])?;
         until("a crashing Pod", WAIT_TIMEOUT, || Ok(problems()?[0]["reason"] == "CrashLoopBackOff"))?;
+        kubectl.run_ok(&["delete", "pod/crash"])?;
 
         cli.output("registry push web.tar web:1")?;
         cli.output("deploy web:1 --from registry --reset-command --env GREETING=fixed")?;
@@ -127,6 +130,27 @@ mod long {
         cli.output("registry push web.tar web:1")?;
         cli.output("deploy web:1 --from registry")?;
         site.wait_for("/", 200, "pushed again fixed")?;
+        cli.output("cluster delete web")?;
+        fixture.gateway.env.teardown()
+    }
+
+    #[test]
+    fn no_request_fails_during_a_good_release_one_that_answers_500_and_one_that_exits() -> Result<()> {
+        const ERRORS: &str = r#"mkdir -p /www/cgi-bin; cd /www/cgi-bin; trap exit TERM
+printf '#!/bin/sh\necho Status: 500 Error; echo\n' > index.cgi; chmod +x index.cgi; httpd -f -p "$PORT" -h /www & wait"#;
+        let fixture = Fixture::with_mode(Mode::Vms, &[LISTEN_FLAG])?;
+        let cli = &fixture.cli;
+        web_archive(cli.home())?;
+        let site = site(&cli.output("deploy web.tar --port 8080 --env GREETING=first")?)?;
+        under_requests(&site, "hello", || {
+            cli.output("deploy web.tar --env GREETING=second")?;
+            site.expect("/", 200, "hello second")?;
+            deploy_script(cli, "web.tar", ERRORS)?.expect_error("with status 500")?;
+            deploy_script(cli, "web.tar", "exit 3")?.expect_error("exited with code 3").map(drop)
+        })?;
+        // The return cannot mount this volume either, so the server removes it.
+        cli.run("deploy web.tar --volume /bin/sh:32Mi")?.expect_error("the previous release serves again")?;
+        site.expect("/", 200, "hello second")?;
         cli.output("cluster delete web")?;
         fixture.gateway.env.teardown()
     }

@@ -5,6 +5,8 @@ mod issuer;
 mod members;
 mod permissions;
 mod registry;
+mod release_model;
+mod releases;
 mod short_names;
 
 use crate::remote_cli::Fixture;
@@ -16,6 +18,8 @@ use e2e::{Artifacts, Cli, CommandOutput, IMAGE, Mode, WAIT_TIMEOUT, archive_with
 use issuer::Issuer;
 use serde_json::json;
 use std::process::Command;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
 
 pub(crate) const GUIDE: &str = include_str!("../../../../../docs/guides/ci.md");
 /// A simulated container runs only the command in its Pod. Each start adds a row.
@@ -28,6 +32,22 @@ pub(crate) fn site(url: &str) -> Result<Site> {
 /// Runs `deploy` with a shell script as the container's command.
 pub(crate) fn deploy_script(cli: &Cli, flags: &str, script: &str) -> Result<CommandOutput> {
     Cli::run_command(cli.command(&format!("deploy {flags} -- sh -c")).arg(script))
+}
+
+/// Runs `work` while a loop requests `site`. Fails unless each response has the status 200 and contains `text`.
+pub(crate) fn under_requests(site: &Site, text: &str, work: impl FnOnce() -> Result<()>) -> Result<()> {
+    std::thread::scope(|scope| {
+        let (stop, stopped) = mpsc::channel::<()>();
+        let requests = scope.spawn(move || {
+            while stopped.recv_timeout(Duration::from_millis(50)) == Err(RecvTimeoutError::Timeout) {
+                site.expect("/", 200, text)?;
+            }
+            anyhow::Ok(())
+        });
+        let result = work();
+        drop(stop);
+        requests.join().unwrap().context("a request has failed").and(result)
+    })
 }
 
 /// A machine without a login.

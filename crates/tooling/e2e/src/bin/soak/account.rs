@@ -51,7 +51,7 @@ enum Step {
     /// Sleeps while a Job waits for a Secret, and then wakes through that Secret.
     SleepWithWaitingJob,
     Fork,
-    /// Deploys an app with a short name to a fork that expires, and deletes the fork.
+    /// Deploys an app with a short name to a fork that expires, and then a release that fails. Deletes the fork.
     Preview,
     /// Gives a token and a member access, and ends it.
     Share,
@@ -351,11 +351,18 @@ impl<'a> Account<'a> {
         let deployed = self.call("deployImage", &input)?;
         ensure!(deployed["expiresAt"].is_string(), "the preview {name} has no expiry");
         let request = Request::get(string(&deployed["url"])?.parse()?);
-        self.journal.retry(format_args!("open the short name of {name}"), || {
-            let body = self.session.send(request.clone())?.body;
-            ensure!(body.trim_ascii() == name.as_bytes(), "it serves {}", String::from_utf8_lossy(&body));
-            Ok(())
-        })?;
+        let wait_until_it_serves = |outcome: &str| {
+            self.journal.retry(format_args!("open the short name of {name} after a release that has {outcome}"), || {
+                let rollout = self.session.call("getRollout", &json!({"cluster": name, "name": "web"}))?;
+                ensure!(rollout["outcome"] == outcome && rollout["phase"] != "Progressing", "the rollout is {rollout}");
+                let body = self.session.send(request.clone())?.body;
+                ensure!(body.trim_ascii() == name.as_bytes(), "it serves {}", String::from_utf8_lossy(&body));
+                Ok(())
+            })
+        };
+        wait_until_it_serves("Worked")?;
+        self.call("deployImage", &json!({"cluster": name, "name": "web", "command": ["false"]}))?;
+        wait_until_it_serves("Failed")?;
         let index = self.connect(&name, source.content.clone())?;
         self.delete(index)
     }

@@ -21,7 +21,6 @@ fn a_failed_release_with_a_volume_returns_to_the_previous_one() -> Result<()> {
 
     let error = deploy_script(cli, &format!("{app} --secret KEY=hidden2"), CRASH)?
         .expect_error("the previous release serves again")?;
-    ensure!(error.contains("has changed the secret(s) KEY."), "{error}");
     ensure!(error.contains("boom") && error.contains("was not rolled back"), "{error}");
     site.expect("/", 200, "broken\nfirst\n")?;
     ensure!(cli.output("app logs shop")?.ends_with(" started first\n"));
@@ -30,7 +29,6 @@ fn a_failed_release_with_a_volume_returns_to_the_previous_one() -> Result<()> {
 
     cli.run("app rollback shop")?.expect_error("has no earlier release that has worked")?;
     cli.run("app get other")?.expect_error("pass --cluster")?;
-    cli.run("app rollback shop --to 3")?.expect_error("the previous release serves again")?;
 
     cli.output("app delete shop")?;
     cli.run("app get shop")?.expect_error("has no app")?;
@@ -150,8 +148,12 @@ mod long {
         follower.wait_for_output("serving two", WAIT_TIMEOUT)?;
         deploy_script(&cli, &preview, "exit 3")?.expect_error("the previous release still serves")?;
         deploy_script(&cli, &preview, "exit 4")?.expect_error("the previous release still serves")?;
-        ensure!(app("rollback shop --cluster pr-1")?.ok()?.contains("the former release 2"));
-        app("rollback shop --cluster pr-1 --to 9")?.expect_error("has no release 9")?;
+        ensure!(app("rollback shop --cluster pr-1")?.ok()?.contains("the former release 1"));
+        let error = app("rollback shop --cluster pr-1 --to 3")?.expect_error("the previous release still serves")?;
+        ensure!(error.contains("warning: release 3 has failed before"), "{error}");
+        app("rollback shop --cluster pr-1 --to 2")?.ok()?;
+        site.expect("/", 200, "two")?;
+        app("rollback shop --cluster pr-1 --to 99")?.expect_error("has no release 99")?;
         app("rollback shop --cluster pr-1 --to 1")?.ok()?;
         site.expect("/", 200, "one")?;
         follower.wait_for_output("serving one", WAIT_TIMEOUT)?;

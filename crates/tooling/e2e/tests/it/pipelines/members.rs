@@ -49,6 +49,7 @@ fn a_member_works_under_their_own_did_until_they_are_removed() -> Result<()> {
     owner.output("member add second.test --role view --cluster shop")?;
     colleague.output("member switch first.test")?;
     ensure!(colleague.output("app list")?.contains("shop"));
+    ensure!(colleague.output("whoami")?.contains("needs a role in the whole account"));
     let viewer = colleague.kubectl("viewer", "shop")?;
     ensure!(viewer.output(&["auth", "whoami"])?.contains(did.as_str()));
     viewer.run_ok(&["get", "pods,nodes"])?;
@@ -72,6 +73,8 @@ fn a_member_works_under_their_own_did_until_they_are_removed() -> Result<()> {
     colleague.output("member switch first.test")?;
 
     owner.output("member add second.test --role admin")?;
+    let summary = colleague.output("whoami")?;
+    ensure!(summary.contains("clusters:     1 of"), "{summary}");
     let admin = colleague.kubectl("admin", "shop")?;
     admin.run_ok(&[
         "create",

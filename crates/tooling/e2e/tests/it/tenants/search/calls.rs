@@ -246,6 +246,10 @@ fn list_input_fields(schema: &Value, nsid: &str, fields: &mut Vec<(String, &'sta
         }
         for (pointer, shapes, value) in nested {
             let mut input = required_values(schema, ABSENT);
+            // The image is optional only for an existing app.
+            if nsid.ends_with(".deployImage") && schema["properties"]["image"].is_object() {
+                input.insert("image".to_owned(), json!(ABSENT));
+            }
             input.insert(name.clone(), value);
             fields.push((format!("/{name}{pointer}"), shapes, Value::Object(input)));
         }
