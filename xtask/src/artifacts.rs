@@ -19,6 +19,8 @@ pub(crate) const EMBED_AGENT_VARIABLE: &str = "SOCIALWEB_EMBED_AGENT";
 const PROGRAM: &str = "socialweb-computer";
 /// The programs of the package `idunn`.
 pub(crate) const IDUNN_PROGRAMS: [&str; 3] = ["idunn", "idunn-keeper", "idunn-provision"];
+/// The examples that tests run.
+const TESTED_EXAMPLES: [&str; 7] = ["greetings", "rent_vm", "staged-*", "clock", "greeter", "ledger", "ticker"];
 
 /// Brings all artifacts up to date and links them into [`BIN_DIR`].
 pub(crate) fn build_all(build_mode: BuildMode) -> Result<Artifacts> {
@@ -87,7 +89,7 @@ pub(crate) enum BuildMode {
     Debug(&'static str),
     /// A release build of one product with its default features, and the named program of `e2e` or `benchmarks`.
     Release(&'static str),
-    /// A debug build of the end-to-end tests and the programs that they start.
+    /// A debug build of the end-to-end tests, and of the programs that tests start.
     Tests,
 }
 
@@ -120,7 +122,9 @@ impl BuildMode {
             }
             Self::Tests => {
                 command.args(["--workspace", "--exclude", "benchmarks", "--exclude", "xtask", "--bins"]);
-                command.args(["--example", "greetings", "--example", "rent_vm", "--test", "e2e"]);
+                command
+                    .args(["--lib", "--test", "e2e"])
+                    .args(TESTED_EXAMPLES.iter().flat_map(|name| ["--example", name]));
             }
         }
         command

@@ -13,6 +13,7 @@ mod stress;
 #[cfg(test)]
 mod tests;
 
+use crate::artifacts::BuildMode;
 use crate::step::{cache_directory, cargo, compile_with_clippy, lints_while_compiling, run_step, workspace_root};
 use crate::workspace::{self, Package, Target};
 use crate::{artifacts, check, clients, cross, cultlib_peer, e2e, host, interop, suites};
@@ -133,9 +134,9 @@ fn check_and_build() -> Result<()> {
         check::lint()?;
     }
     cross::check_agent()?;
-    let mut build = cargo(&["build", "--workspace", "--lib", "--bins", "--examples", "--test", e2e::TARGET]);
-    run_step("building the programs", &mut build, "Fix the compiler errors.")?;
-    let mut build = cargo(&["test", "--no-run", "--quiet"]);
+    artifacts::build_program(BuildMode::Tests)?;
+    // The other programs and examples are built only as tests, which checks them and generates no code for `main`.
+    let mut build = cargo(&["test", "--no-run", "--quiet", "--examples"]);
     run_step("building the tests", build.args(EVERY_TARGET), "Fix the compiler errors.")?;
     check::check_documentation()?;
     downloads.join().map_err(|_| anyhow!("the thread that downloads the clients panicked"))??;
