@@ -218,39 +218,6 @@ impl Drop for SmallDisk {
 }
 
 #[test]
-fn a_full_or_read_only_disk_loses_no_data() {
-    let env = TestEnv::with_ledger();
-    let Some(disk) = SmallDisk::for_state_dir(&env) else {
-        test_support::skip!("mounting a file system needs root");
-    };
-    env.start_daemon();
-    let service = RunningService::deploy(env);
-    let env = &service.env;
-    env.commit_ledger("2");
-    service.assert_up_fails("a full disk", &disk.fill());
-    disk.set_read_only();
-    service.assert_up_fails("a read-only directory", "Read-only file system");
-
-    // The daemon delays a restart until it can record it.
-    let (old, pid) = service.processes[0];
-    send_signal(pid, Signal::KILL);
-    eventually_blocking("the error in the log", || {
-        let output = env.daemon_log();
-        if output.contains("Read-only file system") { Ok(()) } else { Err(output) }
-    });
-    disk.set_writable();
-    disk.free_space();
-    eventually_blocking("another process", || match env.processes()[..] {
-        [(instance, _)] if instance != old => Ok(()),
-        _ => Err(format!("{:#}\n{}", env.target_status("ledger"), env.daemon_log())),
-    });
-    env.wait_idle("ledger");
-    assert_eq!(env.http("GET", "/entries/1", "").unwrap(), (200, "a full disk\n".to_owned()));
-    env.kill_daemon();
-    drop(disk);
-}
-
-#[test]
 fn deployment_fails_without_affecting_the_service_if_nginx_is_down() {
     let mut nginx = nginx::TestNginx::http();
     let service = RunningService::deploy(TestEnv::behind_nginx(&nginx));
@@ -330,4 +297,41 @@ fn files_below(directory: &Path) -> Vec<PathBuf> {
         _ => Vec::new(),
     });
     paths.collect()
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_full_or_read_only_disk_loses_no_data() {
+        let env = TestEnv::with_ledger();
+        let Some(disk) = SmallDisk::for_state_dir(&env) else {
+            test_support::skip!("mounting a file system needs root");
+        };
+        env.start_daemon();
+        let service = RunningService::deploy(env);
+        let env = &service.env;
+        env.commit_ledger("2");
+        service.assert_up_fails("a full disk", &disk.fill());
+        disk.set_read_only();
+        service.assert_up_fails("a read-only directory", "Read-only file system");
+
+        // The daemon delays a restart until it can record it.
+        let (old, pid) = service.processes[0];
+        send_signal(pid, Signal::KILL);
+        eventually_blocking("the error in the log", || {
+            let output = env.daemon_log();
+            if output.contains("Read-only file system") { Ok(()) } else { Err(output) }
+        });
+        disk.set_writable();
+        disk.free_space();
+        eventually_blocking("another process", || match env.processes()[..] {
+            [(instance, _)] if instance != old => Ok(()),
+            _ => Err(format!("{:#}\n{}", env.target_status("ledger"), env.daemon_log())),
+        });
+        env.wait_idle("ledger");
+        assert_eq!(env.http("GET", "/entries/1", "").unwrap(), (200, "a full disk\n".to_owned()));
+        env.kill_daemon();
+        drop(disk);
+    }
 }

@@ -178,11 +178,6 @@ fn an_rudp_service_is_replaced_under_writes() {
 }
 
 #[test]
-fn a_frozen_http_service_is_fenced() {
-    check_frozen_incumbent(HTTP);
-}
-
-#[test]
 fn a_service_that_publishes_its_presence_to_odin_is_replaced_under_writes() {
     let Some(host) = Host::new(HTTP) else { return };
     host.env.append(RECIPE, ODIN_DEPENDENCY);
@@ -247,5 +242,10 @@ mod long {
         let writers = host.check_journal();
         assert_eq!(writers.first(), Some(&first));
         assert_eq!(writers.last(), Some(&second));
+    }
+
+    #[test]
+    fn a_frozen_http_service_is_fenced() {
+        check_frozen_incumbent(HTTP);
     }
 }

@@ -94,29 +94,6 @@ fn a_new_daemon_adopts_and_restarts_services() {
 }
 
 #[test]
-fn a_hung_service_is_restarted_and_opens_an_incident() {
-    let env = TestEnv::with_ledger();
-    env.start_daemon();
-    env.run_ok(&["up", "ledger"]);
-    env.wait_idle("ledger");
-    assert_eq!(env.http_status("POST", "/entries", "kept"), 201);
-    let (first, pid) = env.processes()[0];
-    send_signal(pid, Signal::STOP);
-    // Run the daemon's clock ten times faster.
-    env.start_daemon_with(&[("IDUNN_HASTE", "10".to_owned())]);
-    eventually_blocking("another process", || match env.processes()[..] {
-        [(instance, _)] if instance != first => Ok(()),
-        _ => Err(format!("{:#}\n{}", env.target_status("ledger"), env.daemon_log())),
-    });
-    eventually_blocking("the next write", || match env.http("POST", "/entries", "more") {
-        Ok((201, number)) if number == "2\n" => Ok(()),
-        other => Err(format!("{other:?}")),
-    });
-    let output = env.run_ok(&["incidents", "--all"]);
-    assert!(output.contains("ledger was unresponsive"), "{output}");
-}
-
-#[test]
 fn a_worker_without_a_network_is_replaced_stop_first() {
     let env = TestEnv::with_ticker();
     env.start_daemon();
@@ -326,5 +303,28 @@ mod long {
         assert_eq!(env.wait_idle("ledger")["commit"], commit);
         assert_eq!(env.processes(), before);
         assert_eq!(env.http_status("GET", "/entries", ""), 200);
+    }
+
+    #[test]
+    fn a_hung_service_is_restarted_and_opens_an_incident() {
+        let env = TestEnv::with_ledger();
+        env.start_daemon();
+        env.run_ok(&["up", "ledger"]);
+        env.wait_idle("ledger");
+        assert_eq!(env.http_status("POST", "/entries", "kept"), 201);
+        let (first, pid) = env.processes()[0];
+        send_signal(pid, Signal::STOP);
+        // Run the daemon's clock ten times faster.
+        env.start_daemon_with(&[("IDUNN_HASTE", "10".to_owned())]);
+        eventually_blocking("another process", || match env.processes()[..] {
+            [(instance, _)] if instance != first => Ok(()),
+            _ => Err(format!("{:#}\n{}", env.target_status("ledger"), env.daemon_log())),
+        });
+        eventually_blocking("the next write", || match env.http("POST", "/entries", "more") {
+            Ok((201, number)) if number == "2\n" => Ok(()),
+            other => Err(format!("{other:?}")),
+        });
+        let output = env.run_ok(&["incidents", "--all"]);
+        assert!(output.contains("ledger was unresponsive"), "{output}");
     }
 }

@@ -38,42 +38,6 @@ fn wait_for_doctor_success(env: &TestEnv) {
 }
 
 #[test]
-fn reports_a_service_that_exits_while_the_disk_is_full() {
-    let env = TestEnv::with_ledger();
-    let Some(disk) = SmallDisk::for_state_dir(&env) else {
-        test_support::skip!("mounting a file system needs root");
-    };
-    let metrics_address = SocketAddr::from(([127, 0, 0, 1], reserve_ports(1)));
-    env.start_daemon_with(&[("IDUNN_LISTEN", metrics_address.to_string())]);
-    env.run_ok(&["up", "ledger"]);
-    env.wait_idle("ledger");
-    wait_for_doctor_success(&env);
-    assert_eq!(http_get(metrics_address, "/healthz"), "ok\n");
-    disk.fill();
-    signal_service(&env, Signal::KILL);
-    eventually_blocking("the problems in the status", || {
-        let output = env.run_ok(&["status"]);
-        let expected =
-            ["ledger  gone", "no process of the admitted release is running", "cannot write its records", "No space"];
-        if expected.iter().all(|text| output.contains(text)) { Ok(()) } else { Err(output) }
-    });
-    wait_for_doctor_error(&env, "No space left");
-    wait_for_doctor_error(&env, "no process of the admitted release is running");
-    // The daemon also reports it, because its runtime directory is on another disk.
-    let observation_errors = env.target_status("ledger")["unseen"].take();
-    assert!(observation_errors.to_string().contains("No space left"), "{observation_errors}");
-    assert!(http_get(metrics_address, "/healthz").contains("No space left"));
-    disk.free_space();
-    env.wait_idle("ledger");
-    eventually_blocking("the service to recover", || {
-        let output = env.run_ok(&["status"]);
-        if output.contains("serving") && !output.contains("cannot") { Ok(()) } else { Err(output) }
-    });
-    env.kill_daemon();
-    drop(disk);
-}
-
-#[test]
 fn a_lost_lease_record_is_reissued_and_republished() {
     let env = TestEnv::with_ledger();
     env.start_daemon();
@@ -159,4 +123,48 @@ fn doctor_rejects_users_who_cannot_read_the_state() {
     fs::copy(IDUNN, &program).unwrap();
     let output = combined_output(&env.command_of(&program, &["doctor"]).uid(65_534).gid(65_534).output().unwrap());
     assert!(output.contains("Idunn's state belongs to root") && !output.contains("no daemon"), "{output}");
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn reports_a_service_that_exits_while_the_disk_is_full() {
+        let env = TestEnv::with_ledger();
+        let Some(disk) = SmallDisk::for_state_dir(&env) else {
+            test_support::skip!("mounting a file system needs root");
+        };
+        let metrics_address = SocketAddr::from(([127, 0, 0, 1], reserve_ports(1)));
+        env.start_daemon_with(&[("IDUNN_LISTEN", metrics_address.to_string())]);
+        env.run_ok(&["up", "ledger"]);
+        env.wait_idle("ledger");
+        wait_for_doctor_success(&env);
+        assert_eq!(http_get(metrics_address, "/healthz"), "ok\n");
+        disk.fill();
+        signal_service(&env, Signal::KILL);
+        eventually_blocking("the problems in the status", || {
+            let output = env.run_ok(&["status"]);
+            let expected = [
+                "ledger  gone",
+                "no process of the admitted release is running",
+                "cannot write its records",
+                "No space",
+            ];
+            if expected.iter().all(|text| output.contains(text)) { Ok(()) } else { Err(output) }
+        });
+        wait_for_doctor_error(&env, "No space left");
+        wait_for_doctor_error(&env, "no process of the admitted release is running");
+        // The daemon also reports it, because its runtime directory is on another disk.
+        let observation_errors = env.target_status("ledger")["unseen"].take();
+        assert!(observation_errors.to_string().contains("No space left"), "{observation_errors}");
+        assert!(http_get(metrics_address, "/healthz").contains("No space left"));
+        disk.free_space();
+        env.wait_idle("ledger");
+        eventually_blocking("the service to recover", || {
+            let output = env.run_ok(&["status"]);
+            if output.contains("serving") && !output.contains("cannot") { Ok(()) } else { Err(output) }
+        });
+        env.kill_daemon();
+        drop(disk);
+    }
 }

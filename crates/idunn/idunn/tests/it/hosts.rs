@@ -140,13 +140,6 @@ fn a_command_in_a_stopped_target_gets_the_provider_endpoints() {
     env.assert_succeeds_with(&["run", "app", "--", "env"], "IDUNN_PROVIDER_SQL=http://");
 }
 
-#[test]
-fn a_scheduled_backup_that_waits_for_a_provider_opens_an_incident() {
-    let env = program_with_provider("backup.schedule = '@every 2s'");
-    env.run_ok(&["down", "db"]);
-    env.wait_for_output(&["incidents"], "a scheduled backup of app is delayed: it needs sql");
-}
-
 mod long {
     use super::*;
     use std::os::fd::AsFd;
@@ -328,5 +321,12 @@ mod long {
                 .unwrap();
         let dependency = bundle.spec().dependencies.first().unwrap();
         assert_eq!(dependency.provider.as_ref().unwrap().as_str(), "b");
+    }
+
+    #[test]
+    fn a_scheduled_backup_that_waits_for_a_provider_opens_an_incident() {
+        let env = program_with_provider("backup.schedule = '@every 2s'");
+        env.run_ok(&["down", "db"]);
+        env.wait_for_output(&["incidents"], "a scheduled backup of app is delayed: it needs sql");
     }
 }

@@ -79,23 +79,6 @@ fn odin_is_deployed_first_and_agrees_with_idunn_status() {
     assert_eq!(http_get(odin_address, "/catalogue"), catalogue);
 }
 
-#[test]
-fn a_stopped_odin_blocks_deployments_until_it_is_unconfigured() {
-    let env = TestEnv::with_ledger();
-    set_up_odin(&env);
-    deploy(&env, "profile:all");
-    env.run_ok(&["down", "odin"]);
-    env.assert_fails_with(&["doctor"], "deployments wait: run `idunn up odin`");
-    env.run_ok(&["restart", "ledger"]);
-    let commit = env.commit_ledger("2");
-    env.run_ok(&["up", "ledger", "--no-wait"]);
-    wait_until_blocked(&env, "ledger", "the target odin is not up");
-    env.edit(ODIN_CONFIG, "target", "tagret");
-    wait_until_blocked(&env, "ledger", "unknown field `tagret`");
-    fs::remove_file(env.path(ODIN_CONFIG)).unwrap();
-    assert_eq!(env.wait_idle("ledger")["commit"], commit);
-}
-
 /// Decodes a record from the service's report in one step of `idunn reports`.
 fn kept_record<R: Record>(step: &Value, name: &str) -> R {
     let encoded = step["reports"]["service"]["documents"][name].as_str().unwrap();
@@ -206,5 +189,22 @@ mod long {
         signal_target(&env, "odin", Signal::KILL);
         assert_eq!(env.wait_idle("ledger")["commit"], commit);
         assert_eq!(env.get("/entries/1"), "kept\n");
+    }
+
+    #[test]
+    fn a_stopped_odin_blocks_deployments_until_it_is_unconfigured() {
+        let env = TestEnv::with_ledger();
+        set_up_odin(&env);
+        deploy(&env, "profile:all");
+        env.run_ok(&["down", "odin"]);
+        env.assert_fails_with(&["doctor"], "deployments wait: run `idunn up odin`");
+        env.run_ok(&["restart", "ledger"]);
+        let commit = env.commit_ledger("2");
+        env.run_ok(&["up", "ledger", "--no-wait"]);
+        wait_until_blocked(&env, "ledger", "the target odin is not up");
+        env.edit(ODIN_CONFIG, "target", "tagret");
+        wait_until_blocked(&env, "ledger", "unknown field `tagret`");
+        fs::remove_file(env.path(ODIN_CONFIG)).unwrap();
+        assert_eq!(env.wait_idle("ledger")["commit"], commit);
     }
 }

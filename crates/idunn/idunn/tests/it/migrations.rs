@@ -155,11 +155,6 @@ pub(crate) fn check_program_migration(driver: &str) {
     assert!(env.get("/STATE_DIRECTORY").ends_with("state-2"));
 }
 
-#[test]
-fn a_supervised_program_is_migrated_without_a_failed_request_or_a_lost_write() {
-    check_program_migration("process");
-}
-
 mod long {
     use super::*;
 
@@ -263,5 +258,10 @@ mod long {
         env.commit();
         env.deploy_app();
         assert_eq!(env.http_body("POST", "/", ""), "2");
+    }
+
+    #[test]
+    fn a_supervised_program_is_migrated_without_a_failed_request_or_a_lost_write() {
+        check_program_migration("process");
     }
 }

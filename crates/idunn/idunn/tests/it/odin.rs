@@ -83,57 +83,6 @@ pub(crate) fn wait_until_blocked(env: &TestEnv, target: &str, reason: &str) {
 }
 
 #[test]
-fn a_profile_deploys_providers_first_and_skips_deployed_targets() {
-    let recipes = [
-        ("app", dependency_toml("required", "books")),
-        ("books", provides_toml("books") + &dependency_toml("bootstrap", "sql")),
-        ("db", provides_toml("sql")),
-    ];
-    let env = env_with_recipes(&recipes.each_ref().map(|(target, extra)| (*target, extra.as_str())));
-    env.start_daemon();
-    // If a provider fails to build, its dependents are skipped.
-    let recipe = fs::read_to_string(env.path("origin/db.toml")).unwrap();
-    fs::write(env.path("origin/db.toml"), recipe.replace("source = \"ledger\"", "source = \"absent\"")).unwrap();
-    env.commit_ledger("2");
-    let failed = env.run_idunn(&["up", "profile:all"]);
-    let output = String::from_utf8(failed.stdout).unwrap();
-    assert_eq!(failed.status.code(), Some(1), "{output}");
-    assert!(output.contains("books is skipped: it needs sql from db, which is not admitted"), "{output}");
-    assert!(env.run_idunn(&["status", "app"]).status.code() == Some(1));
-
-    fs::write(env.path("origin/db.toml"), recipe).unwrap();
-    let commit = env.commit_ledger("3");
-    let output = env.run_ok(&["up", "profile:all"]);
-    let deployed_at = |target| env.settled_deployment(target)["since"]["unix_millis"].as_u64().unwrap();
-    assert!(deployed_at("db") < deployed_at("books") && deployed_at("books") < deployed_at("app"), "{output}");
-    let books = wait_until_published(&env, "books");
-    assert_eq!((&books[0]["present"], &books[0]["ready"]), (&Value::Bool(true), &Value::Bool(true)), "{books:#?}");
-    assert_eq!(books[0]["dependencies"][0]["providers"], serde_json::json!(["db"]));
-
-    let refused = env.run_idunn(&["up", "--again", "profile:all"]);
-    assert!(String::from_utf8(refused.stderr).unwrap().contains("`--again` applies to a single target"));
-    let before = env.processes();
-    env.commit_ledger("4");
-    let output = env.run_ok(&["up", "profile:all"]);
-    assert_eq!(output.matches("is already admitted").count(), 3, "{output}");
-    assert_eq!((env.processes(), env.wait_idle("db")["commit"].as_str().unwrap()), (before, &*commit));
-}
-
-#[test]
-fn a_redundant_shared_provider_is_not_deployed() {
-    let (provider, consumer) = (provides_toml("discovery"), dependency_toml("shared-infrastructure", "discovery"));
-    let env = env_with_recipes(&[("odin", &provider), ("odin-2", &provider), ("one", &consumer), ("two", &consumer)]);
-    env.start_daemon();
-    env.run_ok(&["up", "odin"]);
-    let (odin, _) = env.processes()[0];
-    let output = env.run_ok(&["up", "profile:all"]);
-    assert!(output.contains("odin-2 is skipped: odin already provides the same shared capabilities"), "{output}");
-    ["one", "two"].iter().for_each(|target| drop(env.wait_idle(target)));
-    let running = env.processes();
-    assert!(running.len() == 3 && running.iter().any(|(instance, _)| *instance == odin), "{running:?}");
-}
-
-#[test]
 fn interrupting_a_profile_lists_the_remaining_targets() {
     let (db, app) = (provides_toml("sql"), dependency_toml("required", "sql"));
     let env = env_with_recipes(&[("db", &db), ("app", &app)]);
@@ -265,5 +214,57 @@ mod long {
         // The next daemon republishes the registry.
         env.start_daemon();
         assert_eq!(env.wait_idle("app")["commit"], commit);
+    }
+
+    #[test]
+    fn a_profile_deploys_providers_first_and_skips_deployed_targets() {
+        let recipes = [
+            ("app", dependency_toml("required", "books")),
+            ("books", provides_toml("books") + &dependency_toml("bootstrap", "sql")),
+            ("db", provides_toml("sql")),
+        ];
+        let env = env_with_recipes(&recipes.each_ref().map(|(target, extra)| (*target, extra.as_str())));
+        env.start_daemon();
+        // If a provider fails to build, its dependents are skipped.
+        let recipe = fs::read_to_string(env.path("origin/db.toml")).unwrap();
+        fs::write(env.path("origin/db.toml"), recipe.replace("source = \"ledger\"", "source = \"absent\"")).unwrap();
+        env.commit_ledger("2");
+        let failed = env.run_idunn(&["up", "profile:all"]);
+        let output = String::from_utf8(failed.stdout).unwrap();
+        assert_eq!(failed.status.code(), Some(1), "{output}");
+        assert!(output.contains("books is skipped: it needs sql from db, which is not admitted"), "{output}");
+        assert!(env.run_idunn(&["status", "app"]).status.code() == Some(1));
+
+        fs::write(env.path("origin/db.toml"), recipe).unwrap();
+        let commit = env.commit_ledger("3");
+        let output = env.run_ok(&["up", "profile:all"]);
+        let deployed_at = |target| env.settled_deployment(target)["since"]["unix_millis"].as_u64().unwrap();
+        assert!(deployed_at("db") < deployed_at("books") && deployed_at("books") < deployed_at("app"), "{output}");
+        let books = wait_until_published(&env, "books");
+        assert_eq!((&books[0]["present"], &books[0]["ready"]), (&Value::Bool(true), &Value::Bool(true)), "{books:#?}");
+        assert_eq!(books[0]["dependencies"][0]["providers"], serde_json::json!(["db"]));
+
+        let refused = env.run_idunn(&["up", "--again", "profile:all"]);
+        assert!(String::from_utf8(refused.stderr).unwrap().contains("`--again` applies to a single target"));
+        let before = env.processes();
+        env.commit_ledger("4");
+        let output = env.run_ok(&["up", "profile:all"]);
+        assert_eq!(output.matches("is already admitted").count(), 3, "{output}");
+        assert_eq!((env.processes(), env.wait_idle("db")["commit"].as_str().unwrap()), (before, &*commit));
+    }
+
+    #[test]
+    fn a_redundant_shared_provider_is_not_deployed() {
+        let (provider, consumer) = (provides_toml("discovery"), dependency_toml("shared-infrastructure", "discovery"));
+        let env =
+            env_with_recipes(&[("odin", &provider), ("odin-2", &provider), ("one", &consumer), ("two", &consumer)]);
+        env.start_daemon();
+        env.run_ok(&["up", "odin"]);
+        let (odin, _) = env.processes()[0];
+        let output = env.run_ok(&["up", "profile:all"]);
+        assert!(output.contains("odin-2 is skipped: odin already provides the same shared capabilities"), "{output}");
+        ["one", "two"].iter().for_each(|target| drop(env.wait_idle(target)));
+        let running = env.processes();
+        assert!(running.len() == 3 && running.iter().any(|(instance, _)| *instance == odin), "{running:?}");
     }
 }

@@ -37,11 +37,6 @@ pub(crate) fn check_private_state(driver: &str) {
 }
 
 #[test]
-fn private_state_files_stay_writable_for_the_next_process() {
-    check_private_state("process");
-}
-
-#[test]
 fn a_release_that_fails_its_trial_leaves_the_state_and_the_old_release_alone() {
     let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
     env.deploy_app();
@@ -60,27 +55,6 @@ fn a_release_that_fails_its_trial_leaves_the_state_and_the_old_release_alone() {
     env.assert_succeeds_with(&["cancel", "app"], "is cancelled");
     env.wait_idle("app");
     assert_eq!(snapshot(), before);
-}
-
-#[test]
-fn a_crash_with_the_lease_and_no_snapshot_opens_an_incident_that_expire_closes() {
-    let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
-    env.edit(BINDING, "before_deployment = true", "before_deployment = false");
-    env.deploy_app();
-    assert_eq!(env.http_body("POST", "/", ""), "1");
-    // This assertion passes on the trial run's empty database, and fails on the real one.
-    env.edit("origin/app.py", "# startup", "assert sql('insert into hits values(null)') == 1");
-    env.commit();
-    env.assert_exit_code_and_output(&["up", "app"], idunn::cli::EXIT_IN_PROGRESS.into(), "--accept-writes");
-    env.assert_succeeds_with(&["status"], "incident");
-    env.assert_succeeds_with(&["status", "app"], "--accept-writes");
-    env.assert_fails_with(&["doctor"], "--accept-writes");
-    env.wait_for_output(&["incidents"], "is stuck");
-    env.run_ok(&["expire", "app", "--accept-writes"]);
-    assert_eq!(env.http_status("POST", "/", ""), 201);
-    env.wait_for_output(&["incidents"], "No open incidents");
-    env.wait_idle("app");
-    env.run_ok(&["doctor"]);
 }
 
 #[test]
@@ -236,5 +210,31 @@ mod long {
         });
         assert_consecutive(&writes);
         assert_eq!(env.read("srv/app/state/count"), writes.len().to_string());
+    }
+
+    #[test]
+    fn a_crash_with_the_lease_and_no_snapshot_opens_an_incident_that_expire_closes() {
+        let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
+        env.edit(BINDING, "before_deployment = true", "before_deployment = false");
+        env.deploy_app();
+        assert_eq!(env.http_body("POST", "/", ""), "1");
+        // This assertion passes on the trial run's empty database, and fails on the real one.
+        env.edit("origin/app.py", "# startup", "assert sql('insert into hits values(null)') == 1");
+        env.commit();
+        env.assert_exit_code_and_output(&["up", "app"], idunn::cli::EXIT_IN_PROGRESS.into(), "--accept-writes");
+        env.assert_succeeds_with(&["status"], "incident");
+        env.assert_succeeds_with(&["status", "app"], "--accept-writes");
+        env.assert_fails_with(&["doctor"], "--accept-writes");
+        env.wait_for_output(&["incidents"], "is stuck");
+        env.run_ok(&["expire", "app", "--accept-writes"]);
+        assert_eq!(env.http_status("POST", "/", ""), 201);
+        env.wait_for_output(&["incidents"], "No open incidents");
+        env.wait_idle("app");
+        env.run_ok(&["doctor"]);
+    }
+
+    #[test]
+    fn private_state_files_stay_writable_for_the_next_process() {
+        check_private_state("process");
     }
 }

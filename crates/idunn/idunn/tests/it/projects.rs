@@ -35,34 +35,6 @@ fn a_procfile_can_name_a_command_that_pip_installs() {
 }
 
 #[test]
-fn a_subdirectory_is_deployed_by_two_bindings() {
-    let env = TestEnv::with_files(&[("index.html", ""), ("api/app.py", PYTHON_APP)]);
-    let (origin, api) = (env.path("origin").display().to_string(), env.path("origin/api").display().to_string());
-    env.assert_fails_with(&["init", &origin], "would also publish \"api/app.py\"");
-    assert!(!env.path(RECIPE).exists());
-    let targets = [("kiosk", reserve_ports(4)), ("kiosk-staging", reserve_ports(4))];
-    for (target, port) in targets {
-        let (listen, private_ports) = (format!("--listen=127.0.0.1:{port}"), format!("--private-ports={port}"));
-        env.run_ok(&["init", &api, "--target", target, "--state-group=nogroup", &listen, &private_ports]);
-        env.append(&format!("etc/idunn/bindings/{target}.toml"), &format!("workload.environment.STAGE = '{target}'"));
-        env.provision_ok(&["target", target, "--yes"]);
-    }
-    env.commit();
-    let (recipe, bindings) = (format!("{api}/deployment/idunn/recipe.toml"), env.path("etc/idunn/bindings"));
-    env.assert_succeeds_with(&["validate", &recipe, bindings.to_str().unwrap()], "kiosk-staging");
-    env.start_daemon();
-    for (target, port) in targets {
-        env.run_ok(&["up", target]);
-        let curl = |arguments: &str| {
-            run_in(&env.path(""), &format!("curl -sS --noproxy * http://127.0.0.1:{port}{arguments}"))
-        };
-        assert_eq!([curl("/STAGE"), curl(" -X POST")], [target, "1"]);
-        let app_directory = std::path::PathBuf::from(curl("/APP_DIRECTORY"));
-        assert!(app_directory.join("app.py").exists() && !app_directory.join("index.html").exists());
-    }
-}
-
-#[test]
 fn source_is_published_only_on_request() {
     for private_file in ["config.PHP", "lib/db.sqlite3", ".env", ".env.production", "Dockerfile"] {
         let env = TestEnv::with_files(&[("index.html", ""), (private_file, "")]);
@@ -73,37 +45,75 @@ fn source_is_published_only_on_request() {
     }
 }
 
-#[test]
-fn a_changed_variable_or_secret_reuses_the_build() {
-    let env = TestEnv::with_files(&[("app.py", PYTHON_APP)]);
-    env.init(&[]);
-    env.append(RECIPE, "build = [['sh', '-c', 'cat /proc/sys/kernel/random/uuid > stamp']]\nsecret_values = ['KEY']");
-    let set_secret = |value: &str| {
-        fs::write(env.path("key"), value).unwrap();
-        fs::set_permissions(env.path("key"), fs::Permissions::from_mode(0o600)).unwrap();
-    };
-    set_secret("first");
-    env.append(
-        BINDING,
-        &format!("runners.build.allowed_programs = ['sh']\nworkload.secret_files.KEY = {:?}", env.path("key")),
-    );
-    env.first_deployment();
-    let stamp = || {
-        let path = env.get("/APP_DIRECTORY") + "/stamp";
-        (fs::read_to_string(&path).unwrap(), fs::metadata(path).unwrap().ino())
-    };
-    let first_build = stamp();
+mod long {
+    use super::*;
 
-    env.append(BINDING, "workload.environment.GREETING = 'hi'");
-    env.deploy_app();
-    assert_eq!((env.get("/GREETING"), stamp()), ("hi".to_owned(), first_build.clone()));
-    set_secret("second");
-    env.deploy_app();
-    assert_eq!((env.get("/KEY"), stamp()), ("second".to_owned(), first_build.clone()));
-    env.run_ok(&["rollback", "app"]);
-    assert_eq!((env.http_status("GET", "/GREETING", ""), stamp()), (404, first_build.clone()));
+    #[test]
+    fn a_changed_variable_or_secret_reuses_the_build() {
+        let env = TestEnv::with_files(&[("app.py", PYTHON_APP)]);
+        env.init(&[]);
+        env.append(
+            RECIPE,
+            "build = [['sh', '-c', 'cat /proc/sys/kernel/random/uuid > stamp']]\nsecret_values = ['KEY']",
+        );
+        let set_secret = |value: &str| {
+            fs::write(env.path("key"), value).unwrap();
+            fs::set_permissions(env.path("key"), fs::Permissions::from_mode(0o600)).unwrap();
+        };
+        set_secret("first");
+        env.append(
+            BINDING,
+            &format!("runners.build.allowed_programs = ['sh']\nworkload.secret_files.KEY = {:?}", env.path("key")),
+        );
+        env.first_deployment();
+        let stamp = || {
+            let path = env.get("/APP_DIRECTORY") + "/stamp";
+            (fs::read_to_string(&path).unwrap(), fs::metadata(path).unwrap().ino())
+        };
+        let first_build = stamp();
 
-    env.append(BINDING, "runners.build.environment.MODE = 'fast'");
-    env.deploy_app();
-    assert_ne!(stamp().0, first_build.0, "a changed runner should build again");
+        env.append(BINDING, "workload.environment.GREETING = 'hi'");
+        env.deploy_app();
+        assert_eq!((env.get("/GREETING"), stamp()), ("hi".to_owned(), first_build.clone()));
+        set_secret("second");
+        env.deploy_app();
+        assert_eq!((env.get("/KEY"), stamp()), ("second".to_owned(), first_build.clone()));
+        env.run_ok(&["rollback", "app"]);
+        assert_eq!((env.http_status("GET", "/GREETING", ""), stamp()), (404, first_build.clone()));
+
+        env.append(BINDING, "runners.build.environment.MODE = 'fast'");
+        env.deploy_app();
+        assert_ne!(stamp().0, first_build.0, "a changed runner should build again");
+    }
+
+    #[test]
+    fn a_subdirectory_is_deployed_by_two_bindings() {
+        let env = TestEnv::with_files(&[("index.html", ""), ("api/app.py", PYTHON_APP)]);
+        let (origin, api) = (env.path("origin").display().to_string(), env.path("origin/api").display().to_string());
+        env.assert_fails_with(&["init", &origin], "would also publish \"api/app.py\"");
+        assert!(!env.path(RECIPE).exists());
+        let targets = [("kiosk", reserve_ports(4)), ("kiosk-staging", reserve_ports(4))];
+        for (target, port) in targets {
+            let (listen, private_ports) = (format!("--listen=127.0.0.1:{port}"), format!("--private-ports={port}"));
+            env.run_ok(&["init", &api, "--target", target, "--state-group=nogroup", &listen, &private_ports]);
+            env.append(
+                &format!("etc/idunn/bindings/{target}.toml"),
+                &format!("workload.environment.STAGE = '{target}'"),
+            );
+            env.provision_ok(&["target", target, "--yes"]);
+        }
+        env.commit();
+        let (recipe, bindings) = (format!("{api}/deployment/idunn/recipe.toml"), env.path("etc/idunn/bindings"));
+        env.assert_succeeds_with(&["validate", &recipe, bindings.to_str().unwrap()], "kiosk-staging");
+        env.start_daemon();
+        for (target, port) in targets {
+            env.run_ok(&["up", target]);
+            let curl = |arguments: &str| {
+                run_in(&env.path(""), &format!("curl -sS --noproxy * http://127.0.0.1:{port}{arguments}"))
+            };
+            assert_eq!([curl("/STAGE"), curl(" -X POST")], [target, "1"]);
+            let app_directory = std::path::PathBuf::from(curl("/APP_DIRECTORY"));
+            assert!(app_directory.join("app.py").exists() && !app_directory.join("index.html").exists());
+        }
+    }
 }

@@ -49,32 +49,6 @@ fn released_recipes_bindings_and_records_keep_their_meaning() {
 }
 
 #[test]
-fn a_released_program_keeps_its_records_and_its_trial_run_on_empty_state() {
-    let plan = check_records("released-program", "app", "app-3801a655 is admitted", true);
-    // The program would act twice on what it finds in the state, if the trial run had a copy.
-    let program =
-        PYTHON_APP.replace("# startup", "assert not ('IDUNN_TRIAL' in os.environ and os.path.exists('outbox'))");
-    let env = TestEnv::with_files(&[("app.py", &program), ("deployment/idunn/recipe.toml", plan.recipe().text())]);
-    // Only the host's directory, its ports and the repository's first commit differ.
-    let (root, first_commit) = (env.path(""), git(&env.path("origin"), &["rev-parse", "HEAD"]));
-    let mut binding = plan.binding().text().replace("/tmp/released-host", root.to_str().unwrap());
-    binding = binding.replace("0fdda24df9fd1a22d09814bc4324a3ff198fb530", &first_commit);
-    for (prefix, offset) in [("127.0.0.1:", 0), ("start = ", 1), ("end = ", 3)] {
-        let [old, new] = [9470, env.service_address.port()].map(|port| format!("{prefix}{}", port + offset));
-        binding = binding.replace(&old, &new);
-    }
-    std::fs::write(env.path(BINDING), binding).unwrap();
-    env.append("origin/notes", "one");
-    env.first_deployment();
-    assert_eq!(env.write(), "1");
-    env.append("srv/app/state/outbox", "mail");
-    env.commit_notes("two");
-    env.deploy_app();
-    env.run_ok(&["rollback", "app"]);
-    assert_eq!(env.write(), "2");
-}
-
-#[test]
 fn a_released_program_behind_nginx_keeps_its_records_and_its_backup() {
     let plan = check_records("released-nginx", "app", "app-7f219427 is admitted", true);
     let env = TestEnv::with_app(&[("app.py", PYTHON_APP), ("deployment/idunn/recipe.toml", plan.recipe().text())], &[]);
@@ -115,4 +89,34 @@ fn a_released_nginx_route_is_recognized_and_can_be_moved() {
     driver.set(&entry).unwrap();
     assert_eq!(driver.observe(&route).unwrap(), Some(entry));
     assert!(!nginx.path().join("state").join(MARKER).exists());
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_released_program_keeps_its_records_and_its_trial_run_on_empty_state() {
+        let plan = check_records("released-program", "app", "app-3801a655 is admitted", true);
+        // The program would act twice on what it finds in the state, if the trial run had a copy.
+        let program =
+            PYTHON_APP.replace("# startup", "assert not ('IDUNN_TRIAL' in os.environ and os.path.exists('outbox'))");
+        let env = TestEnv::with_files(&[("app.py", &program), ("deployment/idunn/recipe.toml", plan.recipe().text())]);
+        // Only the host's directory, its ports and the repository's first commit differ.
+        let (root, first_commit) = (env.path(""), git(&env.path("origin"), &["rev-parse", "HEAD"]));
+        let mut binding = plan.binding().text().replace("/tmp/released-host", root.to_str().unwrap());
+        binding = binding.replace("0fdda24df9fd1a22d09814bc4324a3ff198fb530", &first_commit);
+        for (prefix, offset) in [("127.0.0.1:", 0), ("start = ", 1), ("end = ", 3)] {
+            let [old, new] = [9470, env.service_address.port()].map(|port| format!("{prefix}{}", port + offset));
+            binding = binding.replace(&old, &new);
+        }
+        std::fs::write(env.path(BINDING), binding).unwrap();
+        env.append("origin/notes", "one");
+        env.first_deployment();
+        assert_eq!(env.write(), "1");
+        env.append("srv/app/state/outbox", "mail");
+        env.commit_notes("two");
+        env.deploy_app();
+        env.run_ok(&["rollback", "app"]);
+        assert_eq!(env.write(), "2");
+    }
 }

@@ -89,61 +89,6 @@ if open(os.environ["DATABASE"]).read().endswith("fail\n"):
 }
 
 #[test]
-fn an_external_database_is_protected_only_with_a_dump_and_moves_to_a_new_host() {
-    let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
-    env.create_database("one\n");
-    env.append(RECIPE, "external_database = {}\nbefore_release = ['sh', '-c', 'true']");
-    env.commit();
-    env.deploy_app();
-    assert_eq!(env.write(), "1");
-    env.assert_succeeds_with(&["backup", "app"], "warning: the backup does not cover the external database");
-    let failing_step = "'echo half >>$DATABASE; exit 1'";
-    env.edit(RECIPE, "'true'", failing_step);
-    env.commit();
-    env.assert_fails_with(&["up", "app"], "no snapshot undoes its changes to the external database");
-    env.assert_succeeds_with(&["incidents"], "may have left the external database of app changed");
-
-    fs::write(env.path("server/rows"), "one\n").unwrap();
-    env.edit(RECIPE, "{}", "{ dump = ['sh', '-c', 'cat $DATABASE'], load = ['sh', '-c', 'cat >$DATABASE'] }");
-    env.commit();
-    env.assert_fails_with(&["up", "app"], "the state and the database were restored");
-    assert_eq!(env.read("server/rows"), "one\n");
-    env.edit(RECIPE, failing_step, "'true'");
-    env.commit();
-    env.deploy_app();
-    env.assert_succeeds_with(&["incidents"], "No open incidents");
-    env.assert_succeeds_with(&["backup", "app"], "includes a dump");
-    let backup = env.snapshots("backup").pop().unwrap();
-
-    // The first daemon is killed between loading the dump and recording that.
-    env.append("server/rows", "two");
-    env.wait_idle("app");
-    env.start_daemon_with(&[("IDUNN_CRASH_AT", "loaded".to_owned())]);
-    env.run_ok(&["restore", "app", &backup, "--no-wait"]);
-    eventually_blocking("the crash", || if env.daemon_exited() { Ok(()) } else { Err(env.daemon_log()) });
-    env.start_daemon();
-    env.wait_idle("app");
-    assert_eq!(env.read("server/rows"), "one\n");
-    env.run_ok(&["down", "app"]);
-    env.assert_succeeds_with(&["restore", "app", &env.snapshots("replaced")[0]], "is restored from its dump");
-    assert_eq!(env.read("server/rows"), "one\ntwo\n");
-    fs::write(env.path("server/rows"), "").unwrap();
-    env.assert_fails_with(&["backup", "app"], "`external_database.dump` failed: it wrote nothing");
-
-    let new_host =
-        TestEnv::with_app(&[("app.py", PYTHON_APP), ("deployment/idunn/recipe.toml", &env.read(RECIPE))], &[]);
-    new_host.create_database("empty\n");
-    let copy = env.path("srv/app/state.snapshots").join(&backup);
-    new_host.assert_succeeds_with(&["restore", "app", "--from", copy.to_str().unwrap()], "`idunn up app` loads");
-    assert_eq!(new_host.processes(), []);
-    fs::write(new_host.path("srv/app/state/.idunn-generation"), "v7").unwrap();
-    new_host.assert_fails_with(&["up", "app"], "state has v7");
-    fs::write(new_host.path("srv/app/state/.idunn-generation"), "v1").unwrap();
-    new_host.deploy_app();
-    assert_eq!([new_host.write(), new_host.read("server/rows")], ["2", "one\n"]);
-}
-
-#[test]
 fn a_rollback_that_is_not_awaited_warns_of_migrations() {
     let env = TestEnv::with_ledger();
     env.start_daemon();
@@ -152,4 +97,63 @@ fn a_rollback_that_is_not_awaited_warns_of_migrations() {
     let output = env.run_idunn(&["rollback", "ledger", "--no-wait"]);
     assert!(String::from_utf8_lossy(&output.stderr).contains("undoes no migration"), "{output:?}");
     assert_eq!(String::from_utf8_lossy(&output.stdout).lines().count(), 1, "{output:?}");
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn an_external_database_is_protected_only_with_a_dump_and_moves_to_a_new_host() {
+        let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
+        env.create_database("one\n");
+        env.append(RECIPE, "external_database = {}\nbefore_release = ['sh', '-c', 'true']");
+        env.commit();
+        env.deploy_app();
+        assert_eq!(env.write(), "1");
+        env.assert_succeeds_with(&["backup", "app"], "warning: the backup does not cover the external database");
+        let failing_step = "'echo half >>$DATABASE; exit 1'";
+        env.edit(RECIPE, "'true'", failing_step);
+        env.commit();
+        env.assert_fails_with(&["up", "app"], "no snapshot undoes its changes to the external database");
+        env.assert_succeeds_with(&["incidents"], "may have left the external database of app changed");
+
+        fs::write(env.path("server/rows"), "one\n").unwrap();
+        env.edit(RECIPE, "{}", "{ dump = ['sh', '-c', 'cat $DATABASE'], load = ['sh', '-c', 'cat >$DATABASE'] }");
+        env.commit();
+        env.assert_fails_with(&["up", "app"], "the state and the database were restored");
+        assert_eq!(env.read("server/rows"), "one\n");
+        env.edit(RECIPE, failing_step, "'true'");
+        env.commit();
+        env.deploy_app();
+        env.assert_succeeds_with(&["incidents"], "No open incidents");
+        env.assert_succeeds_with(&["backup", "app"], "includes a dump");
+        let backup = env.snapshots("backup").pop().unwrap();
+
+        // The first daemon is killed between loading the dump and recording that.
+        env.append("server/rows", "two");
+        env.wait_idle("app");
+        env.start_daemon_with(&[("IDUNN_CRASH_AT", "loaded".to_owned())]);
+        env.run_ok(&["restore", "app", &backup, "--no-wait"]);
+        eventually_blocking("the crash", || if env.daemon_exited() { Ok(()) } else { Err(env.daemon_log()) });
+        env.start_daemon();
+        env.wait_idle("app");
+        assert_eq!(env.read("server/rows"), "one\n");
+        env.run_ok(&["down", "app"]);
+        env.assert_succeeds_with(&["restore", "app", &env.snapshots("replaced")[0]], "is restored from its dump");
+        assert_eq!(env.read("server/rows"), "one\ntwo\n");
+        fs::write(env.path("server/rows"), "").unwrap();
+        env.assert_fails_with(&["backup", "app"], "`external_database.dump` failed: it wrote nothing");
+
+        let new_host =
+            TestEnv::with_app(&[("app.py", PYTHON_APP), ("deployment/idunn/recipe.toml", &env.read(RECIPE))], &[]);
+        new_host.create_database("empty\n");
+        let copy = env.path("srv/app/state.snapshots").join(&backup);
+        new_host.assert_succeeds_with(&["restore", "app", "--from", copy.to_str().unwrap()], "`idunn up app` loads");
+        assert_eq!(new_host.processes(), []);
+        fs::write(new_host.path("srv/app/state/.idunn-generation"), "v7").unwrap();
+        new_host.assert_fails_with(&["up", "app"], "state has v7");
+        fs::write(new_host.path("srv/app/state/.idunn-generation"), "v1").unwrap();
+        new_host.deploy_app();
+        assert_eq!([new_host.write(), new_host.read("server/rows")], ["2", "one\n"]);
+    }
 }

@@ -55,75 +55,12 @@ fn a_migration_that_fails_halfway_is_caught_on_the_copy_or_undone() {
 }
 
 #[test]
-fn the_snapshot_from_before_a_new_commit_outlasts_restarts_rollbacks_and_failures() {
-    let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
-    env.append(BINDING, "backup.retain_deployments = 1");
-    env.deploy_app();
-    env.append(RECIPE, "trial = false");
-    env.commit();
-    env.deploy_app();
-    let before_upgrade = env.snapshots("deployment").pop().unwrap();
-    env.run_ok(&["restart", "app"]);
-    env.run_ok(&["rollback", "app"]);
-    env.append(RECIPE, "before_release = ['false']");
-    env.commit();
-    env.assert_fails_with(&["up", "app"], "restored from its snapshot");
-    eventually_blocking("the other snapshots to expire", || match &env.snapshots("deployment")[..] {
-        [first, _newest] if *first == before_upgrade => Ok(()),
-        other => Err(format!("{other:?}")),
-    });
-}
-
-#[test]
 fn a_backup_directory_inside_the_state_is_refused_and_not_created() {
     let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
     let directory = env.path("srv/app/state/backups");
     env.append(BINDING, &format!("backup.directory = {directory:?}"));
     env.assert_fails_with(&["up", "app"], "failed: no snapshot was taken: `backup.directory` puts");
     assert!(!directory.exists());
-}
-
-#[test]
-fn a_restore_is_undone_if_the_program_then_returns_server_errors() {
-    let program = PYTHON_APP.replace("else 404", "else 500 if os.path.exists('broken') else 404");
-    let env = TestEnv::with_app(&[("app.py", &program)], &[]);
-    env.append(BINDING, "deadlines.ready = 8");
-    env.deploy_app();
-    assert_eq!(env.write(), "1");
-    fs::create_dir_all(env.path("saved/broken")).unwrap();
-    let (code, output) = env.run(&["restore", "app", "--from", env.path("saved").to_str().unwrap()]);
-    assert!(code == 1 && output.contains("HTTP/1.0 500") && output.contains("restored from its snapshot"), "{output}");
-    assert_eq!(env.write(), "2");
-}
-
-#[test]
-fn files_that_root_copied_are_reported_and_restore_gives_them_to_the_service() {
-    let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
-    env.deploy_app();
-    assert_eq!(env.write(), "1");
-    let (saved, state) = (env.path("saved"), env.path("srv/app/state"));
-    fs::create_dir_all(saved.join("data")).unwrap();
-    fs::copy(state.join("data/db"), saved.join("data/db")).unwrap();
-    assert_eq!(env.write(), "2");
-    env.run_ok(&["down", "app"]);
-    env.run_ok(&["backup", "app"]);
-    env.run_ok(&["restore", "app", "--from", saved.to_str().unwrap()]);
-    assert!(!env.deploy_app().contains("warning"));
-    assert_eq!(env.write(), "2");
-    assert_eq!([env.snapshots("backup").len(), env.snapshots("replaced").len()], [1, 1]);
-
-    // Without root, all files have the same owner.
-    if rustix::process::geteuid().is_root() {
-        env.run_ok(&["down", "app"]);
-        fs::remove_file(state.join("data/db")).unwrap();
-        fs::copy(saved.join("data/db"), state.join("data/db")).unwrap();
-        fs::set_permissions(state.join("data/db"), fs::Permissions::from_mode(0o644)).unwrap();
-        let warning = format!("cannot write {}", state.join("data/db").display());
-        env.assert_succeeds_with(&["up", "app"], &warning);
-        // The registry names the new lease a moment after the admission.
-        eventually_blocking("the registry", || Some(env.run(&["doctor"])).filter(|(code, _)| *code == 0).ok_or(()));
-        env.assert_succeeds_with(&["doctor"], "chown -hR 61184");
-    }
 }
 
 #[test]
@@ -138,20 +75,6 @@ fn scheduled_backups_are_retained_up_to_the_limit() {
         [only] if *only != first && env.path("vault/app").join(only).join("state/data/db").is_file() => Ok(()),
         other => Err(format!("{other:?}")),
     });
-}
-
-#[test]
-fn a_deployment_continues_with_a_warning_if_its_snapshot_is_optional() {
-    let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
-    env.edit(BINDING, SNAPSHOT_SETTING, "");
-    env.append("srv/app/state.snapshots", "in the way");
-    assert!(env.deploy_app().contains("was deployed without a snapshot"));
-    env.assert_fails_with(&["backup", "app"], "cannot create");
-    assert_eq!(env.write(), "1");
-
-    env.edit("origin/app.py", "# startup", "assert 'IDUNN_TRIAL' in os.environ");
-    env.commit();
-    env.assert_exit_code_and_output(&["up", "app"], idunn::cli::EXIT_IN_PROGRESS.into(), "ran without a snapshot");
 }
 
 #[test]
@@ -250,5 +173,85 @@ mod long {
         env.append(BINDING, "backup.before_deployment = false");
         env.deploy_app();
         assert!(env.path("srv/app/state/migrated").exists());
+    }
+
+    #[test]
+    fn a_deployment_continues_with_a_warning_if_its_snapshot_is_optional() {
+        let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
+        env.edit(BINDING, SNAPSHOT_SETTING, "");
+        env.append("srv/app/state.snapshots", "in the way");
+        assert!(env.deploy_app().contains("was deployed without a snapshot"));
+        env.assert_fails_with(&["backup", "app"], "cannot create");
+        assert_eq!(env.write(), "1");
+
+        env.edit("origin/app.py", "# startup", "assert 'IDUNN_TRIAL' in os.environ");
+        env.commit();
+        env.assert_exit_code_and_output(&["up", "app"], idunn::cli::EXIT_IN_PROGRESS.into(), "ran without a snapshot");
+    }
+
+    #[test]
+    fn the_snapshot_from_before_a_new_commit_outlasts_restarts_rollbacks_and_failures() {
+        let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
+        env.append(BINDING, "backup.retain_deployments = 1");
+        env.deploy_app();
+        env.append(RECIPE, "trial = false");
+        env.commit();
+        env.deploy_app();
+        let before_upgrade = env.snapshots("deployment").pop().unwrap();
+        env.run_ok(&["restart", "app"]);
+        env.run_ok(&["rollback", "app"]);
+        env.append(RECIPE, "before_release = ['false']");
+        env.commit();
+        env.assert_fails_with(&["up", "app"], "restored from its snapshot");
+        eventually_blocking("the other snapshots to expire", || match &env.snapshots("deployment")[..] {
+            [first, _newest] if *first == before_upgrade => Ok(()),
+            other => Err(format!("{other:?}")),
+        });
+    }
+
+    #[test]
+    fn files_that_root_copied_are_reported_and_restore_gives_them_to_the_service() {
+        let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
+        env.deploy_app();
+        assert_eq!(env.write(), "1");
+        let (saved, state) = (env.path("saved"), env.path("srv/app/state"));
+        fs::create_dir_all(saved.join("data")).unwrap();
+        fs::copy(state.join("data/db"), saved.join("data/db")).unwrap();
+        assert_eq!(env.write(), "2");
+        env.run_ok(&["down", "app"]);
+        env.run_ok(&["backup", "app"]);
+        env.run_ok(&["restore", "app", "--from", saved.to_str().unwrap()]);
+        assert!(!env.deploy_app().contains("warning"));
+        assert_eq!(env.write(), "2");
+        assert_eq!([env.snapshots("backup").len(), env.snapshots("replaced").len()], [1, 1]);
+
+        // Without root, all files have the same owner.
+        if rustix::process::geteuid().is_root() {
+            env.run_ok(&["down", "app"]);
+            fs::remove_file(state.join("data/db")).unwrap();
+            fs::copy(saved.join("data/db"), state.join("data/db")).unwrap();
+            fs::set_permissions(state.join("data/db"), fs::Permissions::from_mode(0o644)).unwrap();
+            let warning = format!("cannot write {}", state.join("data/db").display());
+            env.assert_succeeds_with(&["up", "app"], &warning);
+            // The registry names the new lease a moment after the admission.
+            eventually_blocking("the registry", || Some(env.run(&["doctor"])).filter(|(code, _)| *code == 0).ok_or(()));
+            env.assert_succeeds_with(&["doctor"], "chown -hR 61184");
+        }
+    }
+
+    #[test]
+    fn a_restore_is_undone_if_the_program_then_returns_server_errors() {
+        let program = PYTHON_APP.replace("else 404", "else 500 if os.path.exists('broken') else 404");
+        let env = TestEnv::with_app(&[("app.py", &program)], &[]);
+        env.append(BINDING, "deadlines.ready = 8");
+        env.deploy_app();
+        assert_eq!(env.write(), "1");
+        fs::create_dir_all(env.path("saved/broken")).unwrap();
+        let (code, output) = env.run(&["restore", "app", "--from", env.path("saved").to_str().unwrap()]);
+        assert!(
+            code == 1 && output.contains("HTTP/1.0 500") && output.contains("restored from its snapshot"),
+            "{output}"
+        );
+        assert_eq!(env.write(), "2");
     }
 }

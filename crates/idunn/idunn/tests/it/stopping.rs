@@ -128,32 +128,6 @@ fn suspend_leased_candidate(env: &TestEnv) -> String {
 }
 
 #[test]
-fn expiring_a_leased_candidate_requires_accept_writes() {
-    let env = TestEnv::with_ledger();
-    env.start_daemon();
-    env.run_ok(&["up", "ledger"]);
-    assert_eq!(env.http_status("POST", "/entries", "before"), 201);
-    let before = env.settled_deployment("ledger");
-    env.commit_ledger("2");
-    let id = suspend_leased_candidate(&env);
-    env.start_daemon();
-    for (arguments, expected) in [
-        (&["cancel", &id][..], format!("`idunn expire {id}`")),
-        (&["expire", &id], format!("`idunn expire {id} --accept-writes`")),
-    ] {
-        let error = combined_output(&env.run_idunn(arguments));
-        assert!(error.contains(&expected), "{arguments:?}: {error}");
-    }
-    env.run_ok(&["expire", &id, "--accept-writes"]);
-    assert_eq!(env.settled_deployment("ledger"), before);
-    let number = eventually_blocking("a write", || match env.http("POST", "/entries", "after") {
-        Ok((201, number)) => Ok(number),
-        other => Err(format!("{other:?} {}", env.daemon_log())),
-    });
-    assert_eq!(number, "2\n");
-}
-
-#[test]
 fn ctrl_c_does_not_cancel_the_deployment() {
     let env = TestEnv::with_ledger();
     env.start_daemon();
@@ -187,4 +161,34 @@ fn another_target_cannot_use_or_remove_the_releases_of_a_deployed_site() {
         assert!(text.contains("conflicts with the running release of pages"), "{text}");
     }
     assert!(env.path("current").exists());
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn expiring_a_leased_candidate_requires_accept_writes() {
+        let env = TestEnv::with_ledger();
+        env.start_daemon();
+        env.run_ok(&["up", "ledger"]);
+        assert_eq!(env.http_status("POST", "/entries", "before"), 201);
+        let before = env.settled_deployment("ledger");
+        env.commit_ledger("2");
+        let id = suspend_leased_candidate(&env);
+        env.start_daemon();
+        for (arguments, expected) in [
+            (&["cancel", &id][..], format!("`idunn expire {id}`")),
+            (&["expire", &id], format!("`idunn expire {id} --accept-writes`")),
+        ] {
+            let error = combined_output(&env.run_idunn(arguments));
+            assert!(error.contains(&expected), "{arguments:?}: {error}");
+        }
+        env.run_ok(&["expire", &id, "--accept-writes"]);
+        assert_eq!(env.settled_deployment("ledger"), before);
+        let number = eventually_blocking("a write", || match env.http("POST", "/entries", "after") {
+            Ok((201, number)) => Ok(number),
+            other => Err(format!("{other:?} {}", env.daemon_log())),
+        });
+        assert_eq!(number, "2\n");
+    }
 }

@@ -94,34 +94,6 @@ fn a_release_that_fills_the_disk_is_undone() {
 }
 
 #[test]
-fn earlier_snapshots_make_room_for_a_deployment_but_backups_do_not() {
-    let env = TestEnv::with_files(&[("app.py", PYTHON_APP)]);
-    let Some(_volume) = Volume::mount(env.path("volume")) else { return };
-    env.init(&[]);
-    env.edit(BINDING, "srv/app/state", "volume/state");
-    env.first_deployment();
-    // Three copies of the state fit on the volume, and four do not.
-    env.run_ok(&["run", "app", "--", "sh", "-c", "head -c 3000000 /dev/urandom >archive"]);
-    env.commit_notes("two");
-    env.deploy_app();
-    let earlier = env.snapshots("deployment").pop().unwrap();
-    env.commit_notes("three");
-    let output = env.deploy_app();
-    assert!(output.contains("earlier snapshots were deleted") && output.contains(&earlier), "{output}");
-
-    eventually_blocking("the trial run's copy to be deleted", || {
-        let entries = fs::read_dir(env.path("volume/state.snapshots")).unwrap();
-        let names: Vec<_> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
-        if names.iter().any(|name| name.starts_with('.')) { Err(names) } else { Ok(()) }
-    });
-    env.run_ok(&["backup", "app"]);
-    env.wait_for_output(&["doctor"], "the next deployment of app will fail");
-    env.commit_notes("four");
-    env.assert_fails_with(&["up", "app"], "the copies of the state need 6 MiB");
-    assert_eq!([env.snapshots("deployment").len(), env.snapshots("backup").len()], [1, 1]);
-}
-
-#[test]
 fn snapshots_do_not_leave_the_states_volume_unasked() {
     let env = TestEnv::with_files(&[("app.py", PYTHON_APP)]);
     let Some(_volume) = Volume::mount(env.path("srv/app/state")) else { return };
@@ -152,4 +124,36 @@ fn an_undo_that_fails_opens_an_incident_until_it_succeeds() {
     fs::rename(env.path("moved"), env.path("srv/app/state.snapshots")).unwrap();
     env.wait_for_output(&["incidents"], "No open incidents");
     assert_eq!((env.write(), env.path("srv/app/state/step").exists()), ("1".to_owned(), false));
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn earlier_snapshots_make_room_for_a_deployment_but_backups_do_not() {
+        let env = TestEnv::with_files(&[("app.py", PYTHON_APP)]);
+        let Some(_volume) = Volume::mount(env.path("volume")) else { return };
+        env.init(&[]);
+        env.edit(BINDING, "srv/app/state", "volume/state");
+        env.first_deployment();
+        // Three copies of the state fit on the volume, and four do not.
+        env.run_ok(&["run", "app", "--", "sh", "-c", "head -c 3000000 /dev/urandom >archive"]);
+        env.commit_notes("two");
+        env.deploy_app();
+        let earlier = env.snapshots("deployment").pop().unwrap();
+        env.commit_notes("three");
+        let output = env.deploy_app();
+        assert!(output.contains("earlier snapshots were deleted") && output.contains(&earlier), "{output}");
+
+        eventually_blocking("the trial run's copy to be deleted", || {
+            let entries = fs::read_dir(env.path("volume/state.snapshots")).unwrap();
+            let names: Vec<_> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+            if names.iter().any(|name| name.starts_with('.')) { Err(names) } else { Ok(()) }
+        });
+        env.run_ok(&["backup", "app"]);
+        env.wait_for_output(&["doctor"], "the next deployment of app will fail");
+        env.commit_notes("four");
+        env.assert_fails_with(&["up", "app"], "the copies of the state need 6 MiB");
+        assert_eq!([env.snapshots("deployment").len(), env.snapshots("backup").len()], [1, 1]);
+    }
 }

@@ -128,51 +128,6 @@ fn a_sites_certificate_is_renewed_and_kept_while_the_authority_is_down() {
 }
 
 #[test]
-fn a_service_has_several_names_and_a_maintenance_page_and_no_other_name_reaches_it() {
-    let cookie = "self.send_header('Set-Cookie', 'a' * 40000)\n        self.end_headers()";
-    let mut env = TestEnv::with_files(&[("app.py", &PYTHON_APP.replace("self.end_headers()", cookie))]);
-    let ca = TestCa::start();
-    let _nginx = env.start_nginx();
-    let main = env.init_with_https(&ca);
-    fs::write(env.path("closed.html"), "back soon").unwrap();
-    env.append(BINDING, "route.aliases = ['Alias.test']\nroute.redirect_from = ['old.test']");
-    env.append(BINDING, &format!("route.maintenance_page = {:?}", env.path("closed.html")));
-    env.first_deployment();
-    let [alias, old, unknown] = ["alias.test", "old.test", "other.test"].map(|name| main.replace("app.test", name));
-    let request =
-        |curl: &str, path: &str| env.wait_for_https(&format!("{curl}{path} -w |%{{http_code}}|%{{redirect_url}}"));
-    assert_eq!(request(&main, "/version"), "one|200|");
-    assert_eq!(request(&alias, "/IDUNN_HOST_NAMES"), "app.test,alias.test|200|");
-    let (_, url) = main.rsplit_once(' ').unwrap();
-    assert!(request(&old, "/a?b").ends_with(&format!("|308|{url}/a?b")));
-    assert!(request(&unknown, "/version --insecure").ends_with("|421|"));
-    let check_default_certificate = || {
-        let certificate = env.wait_for_https(&format!("{unknown} --insecure -o /dev/null -w %{{certs}}"));
-        let default = env.read("var/lib/idunn/default-certificate.pem");
-        let first_line = certificate.lines().skip_while(|line| !line.contains("BEGIN CERTIFICATE")).nth(1).unwrap();
-        assert!(default.contains(first_line) && !certificate.contains("app.test"), "{certificate}");
-    };
-    check_default_certificate();
-
-    let wait_for = |expected: &str| {
-        eventually_blocking(expected, || {
-            Some(request(&alias, "/version")).filter(|seen| seen == expected).ok_or(env.daemon_log())
-        })
-    };
-    env.run_ok(&["down", "app"]);
-    wait_for("back soon|503|");
-    assert_eq!(request(&main, "/a -d b"), "back soon|503|");
-    assert!(request(&unknown, "/ --insecure").ends_with("|421|"));
-    check_default_certificate();
-    env.deploy_app();
-    assert_eq!(request(&alias, "/version"), "one|200|");
-    eventually_blocking("the maintenance route to be withdrawn", || {
-        let fragments = fs::read_dir(env.path("etc/nginx/idunn-routes/http")).unwrap().count();
-        if fragments == 1 { Ok(()) } else { Err(env.daemon_log()) }
-    });
-}
-
-#[test]
 fn a_maintenance_route_is_withdrawn_when_a_site_takes_its_name() {
     let files = [("app.py", PYTHON_APP), ("pages/index.html", "moved"), ("site.toml", SITE_RECIPE)];
     let mut env = TestEnv::with_files(&files);
@@ -331,5 +286,54 @@ fn validation_explains_wrong_web_settings() {
         env.edit(file, old, new);
         env.assert_fails_with(&["validate", &recipe, &binding], cause);
         fs::write(env.path(file), original).unwrap();
+    }
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_service_has_several_names_and_a_maintenance_page_and_no_other_name_reaches_it() {
+        let cookie = "self.send_header('Set-Cookie', 'a' * 40000)\n        self.end_headers()";
+        let mut env = TestEnv::with_files(&[("app.py", &PYTHON_APP.replace("self.end_headers()", cookie))]);
+        let ca = TestCa::start();
+        let _nginx = env.start_nginx();
+        let main = env.init_with_https(&ca);
+        fs::write(env.path("closed.html"), "back soon").unwrap();
+        env.append(BINDING, "route.aliases = ['Alias.test']\nroute.redirect_from = ['old.test']");
+        env.append(BINDING, &format!("route.maintenance_page = {:?}", env.path("closed.html")));
+        env.first_deployment();
+        let [alias, old, unknown] = ["alias.test", "old.test", "other.test"].map(|name| main.replace("app.test", name));
+        let request =
+            |curl: &str, path: &str| env.wait_for_https(&format!("{curl}{path} -w |%{{http_code}}|%{{redirect_url}}"));
+        assert_eq!(request(&main, "/version"), "one|200|");
+        assert_eq!(request(&alias, "/IDUNN_HOST_NAMES"), "app.test,alias.test|200|");
+        let (_, url) = main.rsplit_once(' ').unwrap();
+        assert!(request(&old, "/a?b").ends_with(&format!("|308|{url}/a?b")));
+        assert!(request(&unknown, "/version --insecure").ends_with("|421|"));
+        let check_default_certificate = || {
+            let certificate = env.wait_for_https(&format!("{unknown} --insecure -o /dev/null -w %{{certs}}"));
+            let default = env.read("var/lib/idunn/default-certificate.pem");
+            let first_line = certificate.lines().skip_while(|line| !line.contains("BEGIN CERTIFICATE")).nth(1).unwrap();
+            assert!(default.contains(first_line) && !certificate.contains("app.test"), "{certificate}");
+        };
+        check_default_certificate();
+
+        let wait_for = |expected: &str| {
+            eventually_blocking(expected, || {
+                Some(request(&alias, "/version")).filter(|seen| seen == expected).ok_or(env.daemon_log())
+            })
+        };
+        env.run_ok(&["down", "app"]);
+        wait_for("back soon|503|");
+        assert_eq!(request(&main, "/a -d b"), "back soon|503|");
+        assert!(request(&unknown, "/ --insecure").ends_with("|421|"));
+        check_default_certificate();
+        env.deploy_app();
+        assert_eq!(request(&alias, "/version"), "one|200|");
+        eventually_blocking("the maintenance route to be withdrawn", || {
+            let fragments = fs::read_dir(env.path("etc/nginx/idunn-routes/http")).unwrap().count();
+            if fragments == 1 { Ok(()) } else { Err(env.daemon_log()) }
+        });
     }
 }

@@ -69,11 +69,15 @@ async fn the_host_is_a_conforming_provider() {
     conformance::run(&HostHarness { state_dir: dir.path().join("state") }).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_host_is_a_conforming_disk_attacher() {
-    let dir = host::StateDir::new();
-    let state_dir = dir.path().join("state");
-    compute_api::disk_conformance::run(&HostHarness { state_dir: state_dir.clone() }, dir.path()).await;
-    assert_eq!(std::fs::read_dir(state_dir.join("networks")).unwrap().count(), 0);
-    assert!(host::pids_logging_to(dir.path()).is_empty(), "the network process exits with the last machine");
+mod long {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_host_is_a_conforming_disk_attacher() {
+        let dir = host::StateDir::new();
+        let state_dir = dir.path().join("state");
+        compute_api::disk_conformance::run(&HostHarness { state_dir: state_dir.clone() }, dir.path()).await;
+        assert_eq!(std::fs::read_dir(state_dir.join("networks")).unwrap().count(), 0);
+        assert!(host::pids_logging_to(dir.path()).is_empty(), "the network process exits with the last machine");
+    }
 }

@@ -147,34 +147,38 @@ fn the_gateway_cannot_call_the_vault_without_a_link() -> Result<()> {
     gateway.env.teardown()
 }
 
-#[test]
-fn suspending_a_network_suspends_its_members() -> Result<()> {
-    let cli = Cli::new(Artifacts::from_environment()?)?;
-    let status = cli.json("dev up -- --no-prepare")?;
-    cli.output("dev login")?;
-    cli.output("cluster create app")?;
-    let (tenant, state) = (cli.kubectl("kubeconfig", "app")?, cli.state().join("dev"));
-    let [root, first, second] = ["", "bidder1.test", "bidder2.test"]
-        .map(|directory| tenant.with_kubeconfig(state.join(directory).join("admin.kubeconfig")));
-    let network = wait_for_phase(&root, NETWORK, "Running")?;
-    assert_eq!(format!("http://{}", string(&network["status"]["addresses"]["pds"])?), status["network"]["pds"]);
+mod long {
+    use super::*;
 
-    patch(&second, BIDDER, json!({"suspend": true}))?;
-    patch(&root, NETWORK, json!({"suspend": true}))?;
-    let members = [(&root, GATEWAY), (&root, REQUESTER), (&first, BIDDER)];
-    for (kubectl, member) in members {
-        let member = wait_for_phase(kubectl, member, "Suspended")?;
-        assert_eq!(member["status"]["conditions"][1]["reason"], "ParentSuspended");
-    }
-    let first_status = || cli.json("bidder status --state-dir state/socialweb-computer/dev/bidder1.test");
-    assert_eq!(first_status()?["suspended"], true);
+    #[test]
+    fn suspending_a_network_suspends_its_members() -> Result<()> {
+        let cli = Cli::new(Artifacts::from_environment()?)?;
+        let status = cli.json("dev up -- --no-prepare")?;
+        cli.output("dev login")?;
+        cli.output("cluster create app")?;
+        let (tenant, state) = (cli.kubectl("kubeconfig", "app")?, cli.state().join("dev"));
+        let [root, first, second] = ["", "bidder1.test", "bidder2.test"]
+            .map(|directory| tenant.with_kubeconfig(state.join(directory).join("admin.kubeconfig")));
+        let network = wait_for_phase(&root, NETWORK, "Running")?;
+        assert_eq!(format!("http://{}", string(&network["status"]["addresses"]["pds"])?), status["network"]["pds"]);
 
-    // Resuming the network leaves a member's own suspension in place.
-    patch(&root, NETWORK, json!({"suspend": false}))?;
-    for (kubectl, member) in members {
-        wait_for_phase(kubectl, member, "Running")?;
+        patch(&second, BIDDER, json!({"suspend": true}))?;
+        patch(&root, NETWORK, json!({"suspend": true}))?;
+        let members = [(&root, GATEWAY), (&root, REQUESTER), (&first, BIDDER)];
+        for (kubectl, member) in members {
+            let member = wait_for_phase(kubectl, member, "Suspended")?;
+            assert_eq!(member["status"]["conditions"][1]["reason"], "ParentSuspended");
+        }
+        let first_status = || cli.json("bidder status --state-dir state/socialweb-computer/dev/bidder1.test");
+        assert_eq!(first_status()?["suspended"], true);
+
+        // Resuming the network leaves a member's own suspension in place.
+        patch(&root, NETWORK, json!({"suspend": false}))?;
+        for (kubectl, member) in members {
+            wait_for_phase(kubectl, member, "Running")?;
+        }
+        assert_eq!(first_status()?["suspended"], false);
+        wait_for_phase(&second, BIDDER, "Suspended")?;
+        cli.teardown()
     }
-    assert_eq!(first_status()?["suspended"], false);
-    wait_for_phase(&second, BIDDER, "Suspended")?;
-    cli.teardown()
 }

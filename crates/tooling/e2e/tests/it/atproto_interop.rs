@@ -42,50 +42,6 @@ async fn reference_libraries_verify_the_local_network() -> Result<()> {
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_client_signs_in_on_the_reference_pds() -> Result<()> {
-    let mut network = ReferenceNetwork::start(&[HANDLE])?;
-    let (account, resolver) = (network.accounts[0].clone(), network.resolver());
-    let did = &account.did;
-    assert_eq!(resolver.resolve(&did.clone().into()).await?.handle.as_ref(), Some(&account.handle));
-    for unknown in ["unknown.test", "did:plc:aaaaaaaaaaaaaaaaaaaaaaaa"] {
-        assert_eq!(resolver.resolve(&unknown.parse()?).await, Err(ResolveError::NotFound(unknown.into())));
-    }
-
-    // The redirect URI is never requested.
-    let scope = "atproto repo:com.example.note?action=create rpc:com.example.ping?aud=*";
-    let store = Arc::new(MemorySessionStore::default());
-    let client = oauth::Client::new(
-        ClientConfig::loopback(network.plc_url.join("callback")?, scope)?,
-        resolver.clone(),
-        store.clone(),
-    );
-    let (url, pending) = client.authorize(&AtIdentifier::from_input(" @Account1.Test ")?).await?;
-    let params = CallbackParams::from_query(account.approve(&url).await?.query().unwrap_or_default())?;
-    let session = client.refresh(&client.callback(pending, &params).await?).await?;
-    assert_eq!((&session.did, session.scope.as_str()), (did, scope));
-    client.call::<Value>(did, &note_call("createRecord", did, 1)).await?;
-    let error = client.call::<Value>(did, &note_call("deleteRecord", did, 1)).await.unwrap_err();
-    assert!(error.to_string().contains("ScopeMissingError"), "{error}");
-
-    let token = client.service_token(did, "did:web:service.test", "com.example.ping").await?;
-    let verifier = Verifier::new(resolver.clone(), VerifierOptions::new(vec!["did:web:service.test".into()]));
-    assert_eq!(verifier.verify(token.expose(), "com.example.ping").await?.iss, *did);
-
-    // Revoke the session, then put it back in the local store. The next call can then fail only if the server has
-    // revoked it too.
-    client.revoke(did).await?;
-    store.save(&session).await.unwrap();
-    assert_eq!(
-        client.call::<Value>(did, &note_call("createRecord", did, 2)).await,
-        Err(oauth::Error::SignInRequired(did.clone()))
-    );
-
-    network.tombstone(did)?;
-    assert_eq!(resolver.refresh_did(did).await, Err(ResolveError::Tombstoned(did.clone())));
-    Ok(())
-}
-
 mod long {
     use super::*;
 
@@ -113,6 +69,50 @@ mod long {
             }
             assert_eq!(relay.call::<Value>(&list_repos).await?["repos"], expected_repos);
         }
+        Ok(())
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_client_signs_in_on_the_reference_pds() -> Result<()> {
+        let mut network = ReferenceNetwork::start(&[HANDLE])?;
+        let (account, resolver) = (network.accounts[0].clone(), network.resolver());
+        let did = &account.did;
+        assert_eq!(resolver.resolve(&did.clone().into()).await?.handle.as_ref(), Some(&account.handle));
+        for unknown in ["unknown.test", "did:plc:aaaaaaaaaaaaaaaaaaaaaaaa"] {
+            assert_eq!(resolver.resolve(&unknown.parse()?).await, Err(ResolveError::NotFound(unknown.into())));
+        }
+
+        // The redirect URI is never requested.
+        let scope = "atproto repo:com.example.note?action=create rpc:com.example.ping?aud=*";
+        let store = Arc::new(MemorySessionStore::default());
+        let client = oauth::Client::new(
+            ClientConfig::loopback(network.plc_url.join("callback")?, scope)?,
+            resolver.clone(),
+            store.clone(),
+        );
+        let (url, pending) = client.authorize(&AtIdentifier::from_input(" @Account1.Test ")?).await?;
+        let params = CallbackParams::from_query(account.approve(&url).await?.query().unwrap_or_default())?;
+        let session = client.refresh(&client.callback(pending, &params).await?).await?;
+        assert_eq!((&session.did, session.scope.as_str()), (did, scope));
+        client.call::<Value>(did, &note_call("createRecord", did, 1)).await?;
+        let error = client.call::<Value>(did, &note_call("deleteRecord", did, 1)).await.unwrap_err();
+        assert!(error.to_string().contains("ScopeMissingError"), "{error}");
+
+        let token = client.service_token(did, "did:web:service.test", "com.example.ping").await?;
+        let verifier = Verifier::new(resolver.clone(), VerifierOptions::new(vec!["did:web:service.test".into()]));
+        assert_eq!(verifier.verify(token.expose(), "com.example.ping").await?.iss, *did);
+
+        // Revoke the session, then put it back in the local store. The next call can then fail only if the server has
+        // revoked it too.
+        client.revoke(did).await?;
+        store.save(&session).await.unwrap();
+        assert_eq!(
+            client.call::<Value>(did, &note_call("createRecord", did, 2)).await,
+            Err(oauth::Error::SignInRequired(did.clone()))
+        );
+
+        network.tombstone(did)?;
+        assert_eq!(resolver.refresh_did(did).await, Err(ResolveError::Tombstoned(did.clone())));
         Ok(())
     }
 }

@@ -103,26 +103,6 @@ fn a_renewal_under_load_fails_no_request() -> Result<()> {
     })
 }
 
-#[test]
-fn deploy_succeeds_only_with_a_trusted_certificate() -> Result<()> {
-    with_hub_without_vms(|hub| {
-        let mut server = PublicServer::with_mode(Mode::ChildProcess, hub, PebbleOptions::default().validity)?;
-        let cli = Cli::new(Artifacts::from_environment()?)?;
-        let state = server.env.directory().join("state").display().to_string();
-        let roots = server.pebble.roots_file().display().to_string();
-        let deploy = |name: &str, variables: &[(&str, &str)]| {
-            let line = format!("deploy {IMAGE} --state {state} --cluster shop --name {name} --port 80 -- httpd -f");
-            cli.run_with_env(&line, variables)
-        };
-        ensure!(deploy("first", &[("SSL_CERT_FILE", &roots)])?.ok()?.starts_with("https://first.shop-"));
-        deploy("first", &[])?.expect_error("UnknownIssuer")?;
-        server.pebble.stop();
-        deploy("second", &[("SSL_CERT_FILE", &roots)])?.expect_error("cannot obtain a certificate for second.shop-")?;
-        server.env.run(&["cluster", "delete", "shop"])?;
-        server.env.teardown()
-    })
-}
-
 mod long {
     use super::*;
 
@@ -229,6 +209,27 @@ mod long {
             let metrics = server.metrics()?;
             let expiry = r#"socialweb_certificate_expiry_timestamp_seconds{holder="operator"} "#;
             ensure!(metrics.contains(expiry) && !metrics.contains(&format!("{expiry}0\n")), "{metrics}");
+            server.env.teardown()
+        })
+    }
+
+    #[test]
+    fn deploy_succeeds_only_with_a_trusted_certificate() -> Result<()> {
+        with_hub_without_vms(|hub| {
+            let mut server = PublicServer::with_mode(Mode::ChildProcess, hub, PebbleOptions::default().validity)?;
+            let cli = Cli::new(Artifacts::from_environment()?)?;
+            let state = server.env.directory().join("state").display().to_string();
+            let roots = server.pebble.roots_file().display().to_string();
+            let deploy = |name: &str, variables: &[(&str, &str)]| {
+                let line = format!("deploy {IMAGE} --state {state} --cluster shop --name {name} --port 80 -- httpd -f");
+                cli.run_with_env(&line, variables)
+            };
+            ensure!(deploy("first", &[("SSL_CERT_FILE", &roots)])?.ok()?.starts_with("https://first.shop-"));
+            deploy("first", &[])?.expect_error("UnknownIssuer")?;
+            server.pebble.stop();
+            deploy("second", &[("SSL_CERT_FILE", &roots)])?
+                .expect_error("cannot obtain a certificate for second.shop-")?;
+            server.env.run(&["cluster", "delete", "shop"])?;
             server.env.teardown()
         })
     }

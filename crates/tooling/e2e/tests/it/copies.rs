@@ -146,21 +146,26 @@ fn a_fork_and_an_import_on_another_server_have_the_objects_and_new_credentials()
     env.teardown()
 }
 
-#[test]
-fn a_copy_of_a_thousand_objects_is_complete_and_reconciled() -> Result<()> {
-    let env = env_without_nodes(Mode::InProcess)?;
-    let objects = (0..1000).map(|index| bad_archives::config_map("default", &format!("c{index}"), &"x".repeat(1024)));
-    bad_archives::write_archive(&file(&env, "large.cluster"), objects.chain([bad_archives::deployment()]))?;
-    env.run(&["cluster", "import", &file(&env, "large.cluster"), "large"])?;
-    // The controllers act on the published copy without a further write.
-    let large = env.kubectl("large")?;
-    until("the Deployment's Pod", WAIT_TIMEOUT, || Ok(large.names(&["pods"])?.len() == 1))?;
-    for name in ["first", "second", "third"] {
-        let started = Instant::now();
-        let output = env.run(&["cluster", "fork", "large", name])?;
-        eprintln!("{} (the command took {:?})", output.trim(), started.elapsed());
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_copy_of_a_thousand_objects_is_complete_and_reconciled() -> Result<()> {
+        let env = env_without_nodes(Mode::InProcess)?;
+        let objects =
+            (0..1000).map(|index| bad_archives::config_map("default", &format!("c{index}"), &"x".repeat(1024)));
+        bad_archives::write_archive(&file(&env, "large.cluster"), objects.chain([bad_archives::deployment()]))?;
+        env.run(&["cluster", "import", &file(&env, "large.cluster"), "large"])?;
+        // The controllers act on the published copy without a further write.
+        let large = env.kubectl("large")?;
+        until("the Deployment's Pod", WAIT_TIMEOUT, || Ok(large.names(&["pods"])?.len() == 1))?;
+        for name in ["first", "second", "third"] {
+            let started = Instant::now();
+            let output = env.run(&["cluster", "fork", "large", name])?;
+            eprintln!("{} (the command took {:?})", output.trim(), started.elapsed());
+        }
+        // The default namespace also has `kube-root-ca.crt`.
+        assert_eq!(env.kubectl("third")?.names(&["configmaps"])?.len(), 1001);
+        env.teardown()
     }
-    // The default namespace also has `kube-root-ca.crt`.
-    assert_eq!(env.kubectl("third")?.names(&["configmaps"])?.len(), 1001);
-    env.teardown()
 }

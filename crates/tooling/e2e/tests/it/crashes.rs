@@ -53,49 +53,56 @@ fn a_restarted_server_adopts_its_node_without_restarting_containers() -> Result<
     clean_up(env, &kubectl, "survivor")
 }
 
-#[test]
-fn a_killed_machine_is_replaced_and_its_pods_run_again() -> Result<()> {
-    let env = test_env()?;
-    let kubectl = env.cluster("replaced", FAST_SCALE_DOWN)?;
-    kubectl.apply(WEB)?;
-    kubectl.wait(&["deployment/web"], "--for=condition=Available")?;
-    let (machine, nodes_before, pod_before) =
-        (env.wait_for_machine()?, kubectl.names(&["nodes"])?, get_web_pod(&kubectl)?);
+mod long {
+    use super::*;
 
-    machine.kill()?;
-    until("the release of the killed VM", WAIT_TIMEOUT, || {
-        Ok(env.machines()?.iter().all(|other| other.id() != machine.id()))
-    })?;
-    until("a replacement Pod", WAIT_TIMEOUT, || {
-        let pods = kubectl.list(&["pods", "-l", "app=web"])?;
-        Ok(pods.iter().any(|pod| pod["metadata"]["uid"] != pod_before["metadata"]["uid"]))
-    })?;
-    until("the Pod on another node", WAIT_TIMEOUT, || {
-        let pods = kubectl.list(&["pods", "-l", "app=web"])?;
-        let nodes = kubectl.names(&["nodes"])?;
-        Ok(pods.len() == 1 && container_status(&pods[0])["ready"] == true && nodes.len() == 1 && nodes != nodes_before)
-    })?;
-    ensure!(env.machines()?.len() == 1, "expected exactly one replacement VM");
-    ensure!(kubectl.output(&["exec", "deployment/web", "--", "echo", "back"])? == "back\n", "exec failed");
-    clean_up(env, &kubectl, "replaced")
-}
+    #[test]
+    fn a_restarted_server_adopts_a_booting_vm() -> Result<()> {
+        let env = test_env()?;
+        let kubectl = env.cluster("booting", FAST_SCALE_DOWN)?;
+        kubectl.apply(WEB)?;
+        let machine = env.wait_for_machine()?;
+        until("the machine's process", WAIT_TIMEOUT, || Ok(machine.process()?.is_some()))?;
+        // The VM can boot in the time that kubectl needs on a busy host, so only the log is read, and after the crash.
+        env.crash();
+        let log = std::fs::read_to_string(env.directory().join("serve.log"))?;
+        ensure!(log.contains("claimed") && !log.contains("a node joined"), "the node joined before the crash");
 
-#[test]
-fn a_restarted_server_adopts_a_booting_vm() -> Result<()> {
-    let env = test_env()?;
-    let kubectl = env.cluster("booting", FAST_SCALE_DOWN)?;
-    kubectl.apply(WEB)?;
-    let machine = env.wait_for_machine()?;
-    until("the machine's process", WAIT_TIMEOUT, || Ok(machine.process()?.is_some()))?;
-    // The VM can boot in the time that kubectl needs on a busy host, so only the log is read, and after the crash.
-    env.crash();
-    let log = std::fs::read_to_string(env.directory().join("serve.log"))?;
-    ensure!(log.contains("claimed") && !log.contains("a node joined"), "the node joined before the crash");
+        env.start()?;
+        let kubectl = env.kubectl("booting")?;
+        kubectl.wait(&["deployment/web"], "--for=condition=Available")?;
+        let machines = env.machines()?;
+        ensure!(machines.len() == 1 && machines[0].id() == machine.id(), "expected only the original VM: {machines:?}");
+        clean_up(env, &kubectl, "booting")
+    }
 
-    env.start()?;
-    let kubectl = env.kubectl("booting")?;
-    kubectl.wait(&["deployment/web"], "--for=condition=Available")?;
-    let machines = env.machines()?;
-    ensure!(machines.len() == 1 && machines[0].id() == machine.id(), "expected only the original VM: {machines:?}");
-    clean_up(env, &kubectl, "booting")
+    #[test]
+    fn a_killed_machine_is_replaced_and_its_pods_run_again() -> Result<()> {
+        let env = test_env()?;
+        let kubectl = env.cluster("replaced", FAST_SCALE_DOWN)?;
+        kubectl.apply(WEB)?;
+        kubectl.wait(&["deployment/web"], "--for=condition=Available")?;
+        let (machine, nodes_before, pod_before) =
+            (env.wait_for_machine()?, kubectl.names(&["nodes"])?, get_web_pod(&kubectl)?);
+
+        machine.kill()?;
+        until("the release of the killed VM", WAIT_TIMEOUT, || {
+            Ok(env.machines()?.iter().all(|other| other.id() != machine.id()))
+        })?;
+        until("a replacement Pod", WAIT_TIMEOUT, || {
+            let pods = kubectl.list(&["pods", "-l", "app=web"])?;
+            Ok(pods.iter().any(|pod| pod["metadata"]["uid"] != pod_before["metadata"]["uid"]))
+        })?;
+        until("the Pod on another node", WAIT_TIMEOUT, || {
+            let pods = kubectl.list(&["pods", "-l", "app=web"])?;
+            let nodes = kubectl.names(&["nodes"])?;
+            Ok(pods.len() == 1
+                && container_status(&pods[0])["ready"] == true
+                && nodes.len() == 1
+                && nodes != nodes_before)
+        })?;
+        ensure!(env.machines()?.len() == 1, "expected exactly one replacement VM");
+        ensure!(kubectl.output(&["exec", "deployment/web", "--", "echo", "back"])? == "back\n", "exec failed");
+        clean_up(env, &kubectl, "replaced")
+    }
 }

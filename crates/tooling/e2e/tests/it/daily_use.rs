@@ -51,42 +51,6 @@ fn entries(kubectl: &Kubectl) -> Result<String> {
 }
 
 #[test]
-fn a_local_deletion_asks_about_volumes_and_removes_the_context() -> Result<()> {
-    let env = TestEnv::with_mode(Mode::ChildProcess, &[])?;
-    let cli = Cli::new(Artifacts::from_environment()?)?;
-    let (state, home) = (env.directory().join("state"), cli.home().to_string_lossy());
-    let variables = [("SOCIALWEB_STATE", &*state.to_string_lossy()), ("HOME", &*home), ("KUBECONFIG", "")];
-    let run = |line: &str| cli.run_with_env(line, &variables)?.ok();
-    let kubectl = env.root_kubectl().with_kubeconfig(cli.home().join(".kube/config"));
-    for name in ["empty", "asked", "forced", "scripted"] {
-        run(&format!("cluster create {name}"))?;
-        run(&format!("cluster kubeconfig {name} --file .kube/config"))?;
-        if name != "empty" {
-            kubectl.apply(VOLUME)?;
-        }
-    }
-
-    let (is_deleted, output) = delete(&cli, "asked", &variables, Some(""))?;
-    ensure!(!is_deleted && output.contains("shop/orders (1Gi)"), "{output}");
-    kubectl.run_ok(&["--context=asked", "get", "persistentvolume/data"])?;
-    // A snapshot outlives its volume.
-    kubectl.run_ok(&["--context=asked", "delete", "persistentvolume/data"])?;
-    kubectl.run_with(&["--context=asked", "create", "-f", "-"], SNAPSHOT)?.ok()?;
-    let (is_deleted, output) = delete(&cli, "asked", &variables, Some("n"))?;
-    ensure!(!is_deleted && output.contains("shop/monday (snapshot)"), "{output}");
-    for (arguments, answer) in [("asked", Some("y")), ("empty", None), ("forced --yes", None)] {
-        let (is_deleted, output) = delete(&cli, arguments, &variables, answer)?;
-        ensure!(is_deleted && output.contains("removed the context"), "{output}");
-    }
-    assert_eq!(entries(&kubectl)?, "scripted admin@scripted scripted");
-    kubectl.run_ok(&["get", "persistentvolume/data"])?;
-
-    run("cluster delete scripted")?;
-    assert_eq!((entries(&kubectl)?.as_str(), run("cluster list")?.trim()), ("", "no clusters"));
-    env.teardown()
-}
-
-#[test]
 fn a_remote_deletion_asks_and_removes_the_context() -> Result<()> {
     let fixture = Fixture::with_flags(&[])?;
     let (cli, variables) = (&fixture.cli, [("KUBECONFIG", "missing:contexts")]);
@@ -150,4 +114,44 @@ fn an_image_is_imported_from_podman() -> Result<()> {
     assert_eq!(names, ["docker.io/library/app:1", "localhost/renamed:2"]);
     ensure!(podman_images.contains(images[0]["id"].as_str().unwrap()), "{images} is not in {podman_images}");
     Ok(())
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_local_deletion_asks_about_volumes_and_removes_the_context() -> Result<()> {
+        let env = TestEnv::with_mode(Mode::ChildProcess, &[])?;
+        let cli = Cli::new(Artifacts::from_environment()?)?;
+        let (state, home) = (env.directory().join("state"), cli.home().to_string_lossy());
+        let variables = [("SOCIALWEB_STATE", &*state.to_string_lossy()), ("HOME", &*home), ("KUBECONFIG", "")];
+        let run = |line: &str| cli.run_with_env(line, &variables)?.ok();
+        let kubectl = env.root_kubectl().with_kubeconfig(cli.home().join(".kube/config"));
+        for name in ["empty", "asked", "forced", "scripted"] {
+            run(&format!("cluster create {name}"))?;
+            run(&format!("cluster kubeconfig {name} --file .kube/config"))?;
+            if name != "empty" {
+                kubectl.apply(VOLUME)?;
+            }
+        }
+
+        let (is_deleted, output) = delete(&cli, "asked", &variables, Some(""))?;
+        ensure!(!is_deleted && output.contains("shop/orders (1Gi)"), "{output}");
+        kubectl.run_ok(&["--context=asked", "get", "persistentvolume/data"])?;
+        // A snapshot outlives its volume.
+        kubectl.run_ok(&["--context=asked", "delete", "persistentvolume/data"])?;
+        kubectl.run_with(&["--context=asked", "create", "-f", "-"], SNAPSHOT)?.ok()?;
+        let (is_deleted, output) = delete(&cli, "asked", &variables, Some("n"))?;
+        ensure!(!is_deleted && output.contains("shop/monday (snapshot)"), "{output}");
+        for (arguments, answer) in [("asked", Some("y")), ("empty", None), ("forced --yes", None)] {
+            let (is_deleted, output) = delete(&cli, arguments, &variables, answer)?;
+            ensure!(is_deleted && output.contains("removed the context"), "{output}");
+        }
+        assert_eq!(entries(&kubectl)?, "scripted admin@scripted scripted");
+        kubectl.run_ok(&["get", "persistentvolume/data"])?;
+
+        run("cluster delete scripted")?;
+        assert_eq!((entries(&kubectl)?.as_str(), run("cluster list")?.trim()), ("", "no clusters"));
+        env.teardown()
+    }
 }

@@ -115,53 +115,6 @@ fn a_secret_follows_the_clusters_vault_and_no_other() -> Result<()> {
 }
 
 #[test]
-fn policies_decide_what_is_written_and_deleted() -> Result<()> {
-    let env = start(Mode::InProcess, &[])?;
-    let kubectl = env.cluster("shop", &[])?;
-    put_password(&env, "shop", "first")?;
-    apply(&kubectl, "ClusterSecretStore", "vault", json!({"provider": {"vault": {"server": "cluster"}}}))?;
-    kubectl.run_ok(&["create", "secret", "generic", "merged", "--from-literal=manual=1"])?;
-    let base = || extract("vault", "apps/db");
-    for (name, spec) in [
-        ("retained", base()),
-        ("deleted", with(base(), "target", json!({"deletionPolicy": "Delete"}))),
-        ("merged", with(base(), "target", json!({"creationPolicy": "Merge", "deletionPolicy": "Merge"}))),
-        ("immutable", with(base(), "target", json!({"immutable": true}))),
-        ("manual", with(base(), "refreshPolicy", json!("OnChange"))),
-    ] {
-        apply(&kubectl, "ExternalSecret", name, spec)?;
-        wait_for_ready(&kubectl, &format!("es/{name}"), "True SecretSynced", "")?;
-    }
-    let values = |password: &str| json!({"user": "app", "password": password});
-
-    put_password(&env, "shop", "second")?;
-    wait_for_data(&kubectl, "retained", &values("second"))?;
-    wait_for_data(&kubectl, "merged", &with(values("second"), "manual", json!("1")))?;
-    wait_for_error(&kubectl, "immutable", "it is immutable")?;
-    ensure!(secret_data(&kubectl, "manual")? == values("first"), "refreshPolicy OnChange followed a rotation");
-    kubectl.run_ok(&["annotate", "es/manual", "force-sync=1"])?;
-    wait_for_data(&kubectl, "manual", &values("second"))?;
-    kubectl.run_ok(&["patch", "es/manual", "--type=merge", r#"-p={"spec": {"target": {"name": "renamed"}}}"#])?;
-    wait_for_data(&kubectl, "renamed", &values("second"))?;
-    wait_for_data(&kubectl, "manual", &Value::Null)?;
-
-    env.run(&["secret", "delete", "shop", "apps/db"])?;
-    wait_for_data(&kubectl, "deleted", &Value::Null)?;
-    wait_for_ready(&kubectl, "es/deleted", "True SecretDeleted", "")?;
-    wait_for_data(&kubectl, "merged", &json!({"manual": "1"}))?;
-    wait_for_error(&kubectl, "retained", "does not exist")?;
-    ensure!(secret_data(&kubectl, "retained")? == values("second"), "deletionPolicy Retain changed the Secret");
-
-    let generator = json!([{"sourceRef": {"generatorRef": {"kind": "Password", "name": "random"}}}]);
-    apply(&kubectl, "ExternalSecret", "generated", json!({"dataFrom": generator}))?;
-    wait_for_error(&kubectl, "generated", "unsupported: spec.dataFrom[0].sourceRef.generatorRef")?;
-    ensure!(kubectl.get("es/generated")?["spec"]["dataFrom"] == generator, "an unsupported field was pruned");
-    apply(&kubectl, "SecretStore", "aws", json!({"provider": {"aws": {"region": "eu-west-1"}}}))?;
-    wait_for_ready(&kubectl, "ss/aws", "False InvalidProviderConfig", "unsupported: spec.provider.aws")?;
-    env.teardown()
-}
-
-#[test]
 fn a_namespace_reads_only_what_it_is_granted() -> Result<()> {
     let env = start(Mode::InProcess, &[])?;
     let kubectl = env.cluster("shop", &[])?;
@@ -207,49 +160,104 @@ fn a_namespace_reads_only_what_it_is_granted() -> Result<()> {
     env.teardown()
 }
 
-#[test]
-fn a_rotation_reaches_a_hibernated_cluster_and_its_copies_keep_syncing() -> Result<()> {
-    let env = start(Mode::ChildProcess, &["--hibernate-after=1s"])?;
-    let kubectl = env.cluster("shop", &[])?;
-    let wait_until_hibernated = || {
-        env.root_kubectl().until("cluster/shop", |cluster| {
-            cluster["status"]["conditions"].as_array().into_iter().flatten().any(|entry| entry["type"] == "Hibernated")
-        })
-    };
-    put_password(&env, "shop", "first")?;
-    kubectl.apply(EXAMPLE)?;
-    wait_for_password(&kubectl, "first")?;
-    wait_until_hibernated()?;
-    env.crash();
-    env.start()?;
-    wait_until_hibernated()?;
-    put_password(&env, "shop", "second")?;
-    wait_for_password(&kubectl, "second")?;
-
-    let archive = env.directory().join("shop.export");
-    let archive = archive.to_str().context("the path is not UTF-8")?;
-    env.run(&["cluster", "fork", "shop", "forked"])?;
-    env.run(&["cluster", "export", "shop", archive])?;
-    env.run(&["cluster", "import", archive, "imported"])?;
-    for copy in ["forked", "imported"] {
-        put_password(&env, copy, copy)?;
-        wait_for_password(&env.kubectl(copy)?, copy)?;
-    }
-    wait_for_password(&kubectl, "second")?;
-
-    env.run(&["cluster", "delete", "forked"])?;
-    until("the deletion", WAIT_TIMEOUT, || Ok(env.root_kubectl().names(&["clusters"])?.len() == 2))?;
-    env.crash();
-    let stored = count_stored_objects(&env)?;
-    ensure!(stored == 4, "two clusters have two objects each, but {stored} are stored");
-    env.start()?;
-    env.teardown()
-}
-
 /// Counts the API's objects in the store of a stopped server.
 fn count_stored_objects(env: &TestEnv) -> Result<usize> {
     tokio::runtime::Runtime::new()?.block_on(async {
         let store = store::Embedded::open(env.directory().join("state/store"), Default::default())?;
         Ok(store.count(&KeyRange::prefix("r/external-secrets.io/"), None).await?)
     })
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn policies_decide_what_is_written_and_deleted() -> Result<()> {
+        let env = start(Mode::InProcess, &[])?;
+        let kubectl = env.cluster("shop", &[])?;
+        put_password(&env, "shop", "first")?;
+        apply(&kubectl, "ClusterSecretStore", "vault", json!({"provider": {"vault": {"server": "cluster"}}}))?;
+        kubectl.run_ok(&["create", "secret", "generic", "merged", "--from-literal=manual=1"])?;
+        let base = || extract("vault", "apps/db");
+        for (name, spec) in [
+            ("retained", base()),
+            ("deleted", with(base(), "target", json!({"deletionPolicy": "Delete"}))),
+            ("merged", with(base(), "target", json!({"creationPolicy": "Merge", "deletionPolicy": "Merge"}))),
+            ("immutable", with(base(), "target", json!({"immutable": true}))),
+            ("manual", with(base(), "refreshPolicy", json!("OnChange"))),
+        ] {
+            apply(&kubectl, "ExternalSecret", name, spec)?;
+            wait_for_ready(&kubectl, &format!("es/{name}"), "True SecretSynced", "")?;
+        }
+        let values = |password: &str| json!({"user": "app", "password": password});
+
+        put_password(&env, "shop", "second")?;
+        wait_for_data(&kubectl, "retained", &values("second"))?;
+        wait_for_data(&kubectl, "merged", &with(values("second"), "manual", json!("1")))?;
+        wait_for_error(&kubectl, "immutable", "it is immutable")?;
+        ensure!(secret_data(&kubectl, "manual")? == values("first"), "refreshPolicy OnChange followed a rotation");
+        kubectl.run_ok(&["annotate", "es/manual", "force-sync=1"])?;
+        wait_for_data(&kubectl, "manual", &values("second"))?;
+        kubectl.run_ok(&["patch", "es/manual", "--type=merge", r#"-p={"spec": {"target": {"name": "renamed"}}}"#])?;
+        wait_for_data(&kubectl, "renamed", &values("second"))?;
+        wait_for_data(&kubectl, "manual", &Value::Null)?;
+
+        env.run(&["secret", "delete", "shop", "apps/db"])?;
+        wait_for_data(&kubectl, "deleted", &Value::Null)?;
+        wait_for_ready(&kubectl, "es/deleted", "True SecretDeleted", "")?;
+        wait_for_data(&kubectl, "merged", &json!({"manual": "1"}))?;
+        wait_for_error(&kubectl, "retained", "does not exist")?;
+        ensure!(secret_data(&kubectl, "retained")? == values("second"), "deletionPolicy Retain changed the Secret");
+
+        let generator = json!([{"sourceRef": {"generatorRef": {"kind": "Password", "name": "random"}}}]);
+        apply(&kubectl, "ExternalSecret", "generated", json!({"dataFrom": generator}))?;
+        wait_for_error(&kubectl, "generated", "unsupported: spec.dataFrom[0].sourceRef.generatorRef")?;
+        ensure!(kubectl.get("es/generated")?["spec"]["dataFrom"] == generator, "an unsupported field was pruned");
+        apply(&kubectl, "SecretStore", "aws", json!({"provider": {"aws": {"region": "eu-west-1"}}}))?;
+        wait_for_ready(&kubectl, "ss/aws", "False InvalidProviderConfig", "unsupported: spec.provider.aws")?;
+        env.teardown()
+    }
+
+    #[test]
+    fn a_rotation_reaches_a_hibernated_cluster_and_its_copies_keep_syncing() -> Result<()> {
+        let env = start(Mode::ChildProcess, &["--hibernate-after=1s"])?;
+        let kubectl = env.cluster("shop", &[])?;
+        let wait_until_hibernated = || {
+            env.root_kubectl().until("cluster/shop", |cluster| {
+                cluster["status"]["conditions"]
+                    .as_array()
+                    .into_iter()
+                    .flatten()
+                    .any(|entry| entry["type"] == "Hibernated")
+            })
+        };
+        put_password(&env, "shop", "first")?;
+        kubectl.apply(EXAMPLE)?;
+        wait_for_password(&kubectl, "first")?;
+        wait_until_hibernated()?;
+        env.crash();
+        env.start()?;
+        wait_until_hibernated()?;
+        put_password(&env, "shop", "second")?;
+        wait_for_password(&kubectl, "second")?;
+
+        let archive = env.directory().join("shop.export");
+        let archive = archive.to_str().context("the path is not UTF-8")?;
+        env.run(&["cluster", "fork", "shop", "forked"])?;
+        env.run(&["cluster", "export", "shop", archive])?;
+        env.run(&["cluster", "import", archive, "imported"])?;
+        for copy in ["forked", "imported"] {
+            put_password(&env, copy, copy)?;
+            wait_for_password(&env.kubectl(copy)?, copy)?;
+        }
+        wait_for_password(&kubectl, "second")?;
+
+        env.run(&["cluster", "delete", "forked"])?;
+        until("the deletion", WAIT_TIMEOUT, || Ok(env.root_kubectl().names(&["clusters"])?.len() == 2))?;
+        env.crash();
+        let stored = count_stored_objects(&env)?;
+        ensure!(stored == 4, "two clusters have two objects each, but {stored} are stored");
+        env.start()?;
+        env.teardown()
+    }
 }

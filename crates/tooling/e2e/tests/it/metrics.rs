@@ -53,37 +53,6 @@ fn scaling_and_wakes_are_reported_without_cluster_names() -> Result<()> {
     env.teardown()
 }
 
-#[test]
-fn both_parties_report_a_rental_and_the_alerts_use_existing_metrics() -> Result<()> {
-    let market = Market::with_mode(Mode::ChildProcess, 1, &[])?;
-    let kubectl = market.cluster("rented", FAST_SCALE_DOWN)?;
-    let overrides = r#"--overrides={"spec":{"terminationGracePeriodSeconds":1}}"#;
-    kubectl.run_ok(&["run", "sleeper", "--image", IMAGE, overrides, "--command", "--", "sleep", "3600"])?;
-    kubectl.wait(&["pod/sleeper"], "--for=condition=Ready")?;
-    let (gateway, bidder) = (market.gateway.env.root_kubectl(), market.wait_for_winner()?.kubectl());
-    wait_for(&gateway, r#"socialweb_market_contracts{phase="held"}"#, |value| value == 1.0)?;
-    wait_for(&bidder, r#"socialweb_market_bids{phase="Running"}"#, |value| value == 1.0)?;
-
-    kubectl.run_ok(&["delete", "pod", "sleeper"])?;
-    wait_for(&gateway, r#"socialweb_market_contract_outcomes_total{outcome="complete"}"#, |value| value >= 1.0)?;
-    wait_for(&bidder, r#"socialweb_market_bids{phase="Running"}"#, |value| value == 0.0)?;
-    market.wait_for_no_machines()?;
-
-    let texts = [scrape(&gateway)?, scrape(&bidder)?];
-    let (name_pattern, manual) = (Regex::new(r"\b(socialweb|process)_[a-z_]+")?, fs::read_to_string(MANUAL)?);
-    for name in name_pattern.find_iter(&fs::read_to_string(ALERTS)?) {
-        let is_exported = |text: &String| name_pattern.find_iter(text).any(|other| other.as_str() == name.as_str());
-        ensure!(texts.iter().any(is_exported), "an alert uses the unknown metric {}", name.as_str());
-    }
-    for line in texts.iter().flat_map(|text| text.lines()) {
-        if let Some((name, _)) = line.strip_prefix("# TYPE ").and_then(|rest| rest.split_once(' ')) {
-            ensure!(manual.contains(&format!("`{name}`")), "docs/operations/monitoring.md does not describe {name}");
-        }
-    }
-    check_with_promtool(&texts, market.gateway.env.directory())?;
-    market.teardown()
-}
-
 /// Lints the alerts and the scraped texts, if promtool is installed. Its Debian package starts a Prometheus server, so
 /// the tests do not install it.
 fn check_with_promtool(texts: &[String], directory: &Path) -> Result<()> {
@@ -110,4 +79,42 @@ fn component_statuses_are_healthy() -> Result<()> {
             .until(&format!("componentstatus/{name}"), |component| component["conditions"][0]["status"] == "True")?;
     }
     env.teardown()
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn both_parties_report_a_rental_and_the_alerts_use_existing_metrics() -> Result<()> {
+        let market = Market::with_mode(Mode::ChildProcess, 1, &[])?;
+        let kubectl = market.cluster("rented", FAST_SCALE_DOWN)?;
+        let overrides = r#"--overrides={"spec":{"terminationGracePeriodSeconds":1}}"#;
+        kubectl.run_ok(&["run", "sleeper", "--image", IMAGE, overrides, "--command", "--", "sleep", "3600"])?;
+        kubectl.wait(&["pod/sleeper"], "--for=condition=Ready")?;
+        let (gateway, bidder) = (market.gateway.env.root_kubectl(), market.wait_for_winner()?.kubectl());
+        wait_for(&gateway, r#"socialweb_market_contracts{phase="held"}"#, |value| value == 1.0)?;
+        wait_for(&bidder, r#"socialweb_market_bids{phase="Running"}"#, |value| value == 1.0)?;
+
+        kubectl.run_ok(&["delete", "pod", "sleeper"])?;
+        wait_for(&gateway, r#"socialweb_market_contract_outcomes_total{outcome="complete"}"#, |value| value >= 1.0)?;
+        wait_for(&bidder, r#"socialweb_market_bids{phase="Running"}"#, |value| value == 0.0)?;
+        market.wait_for_no_machines()?;
+
+        let texts = [scrape(&gateway)?, scrape(&bidder)?];
+        let (name_pattern, manual) = (Regex::new(r"\b(socialweb|process)_[a-z_]+")?, fs::read_to_string(MANUAL)?);
+        for name in name_pattern.find_iter(&fs::read_to_string(ALERTS)?) {
+            let is_exported = |text: &String| name_pattern.find_iter(text).any(|other| other.as_str() == name.as_str());
+            ensure!(texts.iter().any(is_exported), "an alert uses the unknown metric {}", name.as_str());
+        }
+        for line in texts.iter().flat_map(|text| text.lines()) {
+            if let Some((name, _)) = line.strip_prefix("# TYPE ").and_then(|rest| rest.split_once(' ')) {
+                ensure!(
+                    manual.contains(&format!("`{name}`")),
+                    "docs/operations/monitoring.md does not describe {name}"
+                );
+            }
+        }
+        check_with_promtool(&texts, market.gateway.env.directory())?;
+        market.teardown()
+    }
 }

@@ -25,41 +25,6 @@ fn wait_for_bidders(http: &HttpClient, relay: &Url, bidders: &[&Did]) -> Result<
 }
 
 #[test]
-fn the_relay_follows_the_reference_pds_across_a_kill() -> Result<()> {
-    let cli = Cli::new(Artifacts::from_environment()?)?;
-    let reference = ReferenceNetwork::start(&[BIDDER])?;
-    let http = reference.resolver().http().clone();
-    let did = &reference.accounts[0].did;
-    let call = |client: &xrpc::Client, method: &str, input: &Value| {
-        block_on(client.call_bytes(&Call::procedure(&format!("com.atproto.{method}")).json(input)))
-    };
-    let start = || {
-        let networks = "--atproto-allow-network=127.0.0.1/32";
-        let relay =
-            cli.stream(&format!("relay atproto --listen=127.0.0.1:0 --plc-url={} {networks}", reference.plc_url))?;
-        let url: Url = relay.wait_for_rest_of_line("is listening on ", WAIT_TIMEOUT)?.parse()?;
-        anyhow::Ok((relay, url))
-    };
-    let pds = reference.client(&reference.accounts[0]);
-    let offering = json!({"repo": did, "collection": OFFERINGS, "rkey": "self", "record": {}});
-    call(&pds, "repo.putRecord", &offering)?;
-
-    let (relay, url) = start()?;
-    let host = json!({"hostname": reference.pds_url.authority()});
-    call(&xrpc::Client::new(http.clone(), url.clone()), "sync.requestCrawl", &host)?;
-    wait_for_bidders(&http, &url, &[did])?;
-    call(&pds, "repo.deleteRecord", &offering)?;
-    wait_for_bidders(&http, &url, &[])?;
-
-    drop(relay);
-    call(&pds, "repo.putRecord", &offering)?;
-    let (_relay, url) = start()?;
-    wait_for_bidders(&http, &url, &[did])?;
-    call(&pds, "server.deactivateAccount", &json!({}))?;
-    wait_for_bidders(&http, &url, &[])
-}
-
-#[test]
 fn only_an_admitted_bidder_has_a_public_url_and_it_stays_signed_in() -> Result<()> {
     let artifacts = Artifacts::from_environment()?;
     let directory = tempfile::tempdir()?;
@@ -126,4 +91,43 @@ fn only_an_admitted_bidder_has_a_public_url_and_it_stays_signed_in() -> Result<(
     bidder.teardown()?;
     link_relay.teardown()?;
     env.teardown()
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn the_relay_follows_the_reference_pds_across_a_kill() -> Result<()> {
+        let cli = Cli::new(Artifacts::from_environment()?)?;
+        let reference = ReferenceNetwork::start(&[BIDDER])?;
+        let http = reference.resolver().http().clone();
+        let did = &reference.accounts[0].did;
+        let call = |client: &xrpc::Client, method: &str, input: &Value| {
+            block_on(client.call_bytes(&Call::procedure(&format!("com.atproto.{method}")).json(input)))
+        };
+        let start = || {
+            let networks = "--atproto-allow-network=127.0.0.1/32";
+            let relay =
+                cli.stream(&format!("relay atproto --listen=127.0.0.1:0 --plc-url={} {networks}", reference.plc_url))?;
+            let url: Url = relay.wait_for_rest_of_line("is listening on ", WAIT_TIMEOUT)?.parse()?;
+            anyhow::Ok((relay, url))
+        };
+        let pds = reference.client(&reference.accounts[0]);
+        let offering = json!({"repo": did, "collection": OFFERINGS, "rkey": "self", "record": {}});
+        call(&pds, "repo.putRecord", &offering)?;
+
+        let (relay, url) = start()?;
+        let host = json!({"hostname": reference.pds_url.authority()});
+        call(&xrpc::Client::new(http.clone(), url.clone()), "sync.requestCrawl", &host)?;
+        wait_for_bidders(&http, &url, &[did])?;
+        call(&pds, "repo.deleteRecord", &offering)?;
+        wait_for_bidders(&http, &url, &[])?;
+
+        drop(relay);
+        call(&pds, "repo.putRecord", &offering)?;
+        let (_relay, url) = start()?;
+        wait_for_bidders(&http, &url, &[did])?;
+        call(&pds, "server.deactivateAccount", &json!({}))?;
+        wait_for_bidders(&http, &url, &[])
+    }
 }

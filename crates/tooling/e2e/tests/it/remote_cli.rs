@@ -74,22 +74,6 @@ fn probe(kubectl: &Kubectl) -> Result<e2e::CommandOutput> {
 }
 
 #[test]
-fn a_remote_cluster_sleeps_and_wakes() -> Result<()> {
-    let Fixture { cli, gateway, network: _network, .. } = Fixture::new()?;
-    cli.run("cluster create app --sleep-after 0")?.expect_error("must be from 1 to")?;
-    cli.output("cluster create app --sleep-after 1s")?;
-    // No node is large enough for this Pod, so the test needs no VM.
-    let manifest = crate::ingress::SITE_MANIFEST.replace("env:", "resources: {requests: {cpu: 99}}\n          env:");
-    cli.kubectl("app.kubeconfig", "app")?.apply(&manifest)?;
-    e2e::until("sleep", WAIT_TIMEOUT, || Ok(cli.output("cluster list")?.contains("Asleep")))?;
-    cli.output("cluster update app --sleep-after 1h")?;
-    cli.run("cluster wake app")?.expect_error("could not wake: waiting for Deployment default/site")?;
-    cli.output("cluster update app --reset sleep-after")?;
-    ensure!(cli.output("cluster wake app")?.contains("is awake"), "disabling sleep did not end it");
-    gateway.env.teardown()
-}
-
-#[test]
 fn a_remote_cluster_reports_its_blockers_and_sleeps_on_request() -> Result<()> {
     let Fixture { cli, gateway, network: _network, .. } = Fixture::new()?;
     cli.run("cluster create app --sleep-exempt-path healthz")?.expect_error("must begin with a slash")?;
@@ -283,4 +267,25 @@ fn a_private_ca_is_required_and_saved_with_the_login() -> Result<()> {
     fs::remove_file(cli.home().join("cert.pem"))?;
     ensure!(cli.json("whoami")?["gateway"] == url);
     env.teardown()
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_remote_cluster_sleeps_and_wakes() -> Result<()> {
+        let Fixture { cli, gateway, network: _network, .. } = Fixture::new()?;
+        cli.run("cluster create app --sleep-after 0")?.expect_error("must be from 1 to")?;
+        cli.output("cluster create app --sleep-after 1s")?;
+        // No node is large enough for this Pod, so the test needs no VM.
+        let manifest =
+            crate::ingress::SITE_MANIFEST.replace("env:", "resources: {requests: {cpu: 99}}\n          env:");
+        cli.kubectl("app.kubeconfig", "app")?.apply(&manifest)?;
+        e2e::until("sleep", WAIT_TIMEOUT, || Ok(cli.output("cluster list")?.contains("Asleep")))?;
+        cli.output("cluster update app --sleep-after 1h")?;
+        cli.run("cluster wake app")?.expect_error("could not wake: waiting for Deployment default/site")?;
+        cli.output("cluster update app --reset sleep-after")?;
+        ensure!(cli.output("cluster wake app")?.contains("is awake"), "disabling sleep did not end it");
+        gateway.env.teardown()
+    }
 }

@@ -55,57 +55,6 @@ fn wait_for_published_cas(kubectl: &Kubectl, count: usize) -> Result<()> {
 }
 
 #[test]
-fn a_workload_runs_through_the_rotation_of_all_keys() -> Result<()> {
-    let env = test_env()?;
-    let old = save(&env, &env.cluster(CLUSTER, FAST_SCALE_DOWN)?, "old")?;
-    old.apply(WEB)?;
-    // These two namespaces have a stored `kube-root-ca.crt`. The others serve the default one.
-    old.run_ok(&["create", "namespace", "team"])?;
-    old.run_ok(&["delete", "configmap", "kube-root-ca.crt", "--namespace=kube-public", "--wait=false"])?;
-    old.wait(&["deployment/web"], "--for=condition=Available")?;
-    let (pod_token, old_token) = (read_in_pod(&old, "token")?, old.output(&["create", "token", "default"])?);
-
-    for key in KEYS {
-        pki(&env, "rotate", key)?;
-    }
-    wait_for_published_cas(&old, 2)?;
-    // The restart makes the node connect again with its old certificate and CA.
-    env.crash();
-    env.start()?;
-    let new = env.kubectl(CLUSTER)?;
-    for kubectl in [&old, &new] {
-        ensure!(read_in_pod(kubectl, "token")? == pod_token, "the Pod was replaced");
-    }
-    ensure!(is_valid_token(&new, &pod_token)? && is_valid_token(&new, &old_token)?, "an old token was rejected");
-    let [token_key, serving_ca, client_ca] = KEYS;
-    expect_refusal(&env, "retire", token_key, "Pod default/web-")?;
-    expect_refusal(&env, "retire", serving_ca, "delete the NodeClaim to replace the node")?;
-    expect_refusal(&env, "retire", client_ca, "its node renews its certificate by")?;
-
-    // Creation times have a resolution of one second, and the new node must be younger than the rotations.
-    std::thread::sleep(Duration::from_secs(1));
-    env.root_kubectl().run_ok(&["delete", "nodeclaims", "--all"])?;
-    until("the replacement of the Pod", WAIT_TIMEOUT, || {
-        let status: Value = serde_json::from_str(&pki(&env, "status", &["token-key", "--output=json"])?)?;
-        Ok(status["dependentCount"] == 0)
-    })?;
-    ensure!(read_in_pod(&new, "ca.crt")?.matches("BEGIN").count() == 2, "the new Pod lacks a CA");
-    for key in KEYS {
-        pki(&env, "retire", key)?;
-    }
-    wait_for_published_cas(&new, 1)?;
-    env.crash();
-    env.start()?;
-    ensure!(is_valid_token(&new, &read_in_pod(&new, "token")?)?, "the new Pod's token was rejected");
-    ensure!(!is_valid_token(&new, &old_token)?, "a token of the retired key was accepted");
-    old.run(&["get", "pods"])?.expect_error("certificate signed by unknown authority")?;
-
-    env.run(&["cluster", "delete", CLUSTER])?;
-    env.wait_for_no_machines()?;
-    env.teardown()
-}
-
-#[test]
 fn the_operators_kubeconfig_follows_the_rotation_of_its_ca() -> Result<()> {
     let env = TestEnv::simulated(&[])?;
     let (old, key) = (save(&env, &env.root_kubectl(), "old")?, ["client-ca", "--logical-cluster", "root"]);
@@ -120,4 +69,59 @@ fn the_operators_kubeconfig_follows_the_rotation_of_its_ca() -> Result<()> {
     old.run(&["get", "--raw", "/api"])?.expect_error("must be logged in")?;
     env.root_kubectl().run_ok(&["get", "clusters"])?;
     env.teardown()
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_workload_runs_through_the_rotation_of_all_keys() -> Result<()> {
+        let env = test_env()?;
+        let old = save(&env, &env.cluster(CLUSTER, FAST_SCALE_DOWN)?, "old")?;
+        old.apply(WEB)?;
+        // These two namespaces have a stored `kube-root-ca.crt`. The others serve the default one.
+        old.run_ok(&["create", "namespace", "team"])?;
+        old.run_ok(&["delete", "configmap", "kube-root-ca.crt", "--namespace=kube-public", "--wait=false"])?;
+        old.wait(&["deployment/web"], "--for=condition=Available")?;
+        let (pod_token, old_token) = (read_in_pod(&old, "token")?, old.output(&["create", "token", "default"])?);
+
+        for key in KEYS {
+            pki(&env, "rotate", key)?;
+        }
+        wait_for_published_cas(&old, 2)?;
+        // The restart makes the node connect again with its old certificate and CA.
+        env.crash();
+        env.start()?;
+        let new = env.kubectl(CLUSTER)?;
+        for kubectl in [&old, &new] {
+            ensure!(read_in_pod(kubectl, "token")? == pod_token, "the Pod was replaced");
+        }
+        ensure!(is_valid_token(&new, &pod_token)? && is_valid_token(&new, &old_token)?, "an old token was rejected");
+        let [token_key, serving_ca, client_ca] = KEYS;
+        expect_refusal(&env, "retire", token_key, "Pod default/web-")?;
+        expect_refusal(&env, "retire", serving_ca, "delete the NodeClaim to replace the node")?;
+        expect_refusal(&env, "retire", client_ca, "its node renews its certificate by")?;
+
+        // Creation times have a resolution of one second, and the new node must be younger than the rotations.
+        std::thread::sleep(Duration::from_secs(1));
+        env.root_kubectl().run_ok(&["delete", "nodeclaims", "--all"])?;
+        until("the replacement of the Pod", WAIT_TIMEOUT, || {
+            let status: Value = serde_json::from_str(&pki(&env, "status", &["token-key", "--output=json"])?)?;
+            Ok(status["dependentCount"] == 0)
+        })?;
+        ensure!(read_in_pod(&new, "ca.crt")?.matches("BEGIN").count() == 2, "the new Pod lacks a CA");
+        for key in KEYS {
+            pki(&env, "retire", key)?;
+        }
+        wait_for_published_cas(&new, 1)?;
+        env.crash();
+        env.start()?;
+        ensure!(is_valid_token(&new, &read_in_pod(&new, "token")?)?, "the new Pod's token was rejected");
+        ensure!(!is_valid_token(&new, &old_token)?, "a token of the retired key was accepted");
+        old.run(&["get", "pods"])?.expect_error("certificate signed by unknown authority")?;
+
+        env.run(&["cluster", "delete", CLUSTER])?;
+        env.wait_for_no_machines()?;
+        env.teardown()
+    }
 }

@@ -75,30 +75,6 @@ fn scale_up_accounts_for_daemon_sets_and_anti_affinity() -> Result<()> {
 }
 
 #[test]
-fn pending_pods_are_explained_and_a_node_is_sized_for_its_pod() -> Result<()> {
-    let env = test_env()?;
-    // `--memory` fixes the node size, so the autoscaler cannot choose a larger node until the setting is reset.
-    let kubectl = env.cluster("dev", &["--memory", "512Mi"])?;
-    apply_workload(&kubectl, "Deployment", "fast", 1, json!({}), json!({"nodeSelector": {"tier": "fast"}}))?;
-    wait_for_scale_up_event(&env, &kubectl, "new nodes do not have the label tier=fast")?;
-    kubectl.run_ok(&["delete", "deployment/fast"])?;
-    // These requests equal the allocatable resources of the next larger node size.
-    let requests = json!({"cpu": "1", "memory": "925Mi", "ephemeral-storage": "17Gi"});
-    apply_workload(&kubectl, "Deployment", "large", 1, requests, json!({}))?;
-    wait_for_scale_up_event(&env, &kubectl, "the largest node has 421Mi left")?;
-    ensure!(env.machines()?.is_empty(), "a VM started for a Pod that cannot run on it");
-
-    env.run(&["cluster", "update", "dev", "--reset", "memory"])?;
-    wait_for_pods_per_node(&kubectl, &[1])?;
-    let status = &kubectl.list(&["nodes"])?[0]["status"];
-    ensure!(status["allocatable"]["memory"] == "925Mi", "wrong node size: {status}");
-    let meminfo = kubectl.output(&["exec", "deployment/large", "--", "head", "-n1", "/proc/meminfo"])?;
-    let total_kib: u64 = meminfo.trim_matches(|c: char| !c.is_ascii_digit()).parse()?;
-    ensure!(total_kib >> 10 >= 925 + 32, "less than 32 MiB is left for the node agent: {meminfo}");
-    clean_up(env)
-}
-
-#[test]
 fn nodes_are_consolidated_when_the_disruption_budget_allows_it() -> Result<()> {
     let env = TestEnv::simulated(&[])?;
     // The flags spread three Pods over two nodes, and let the autoscaler remove an unneeded node after two seconds.
@@ -138,22 +114,50 @@ fn a_stateful_pod_is_replaced_soon_after_its_machine_is_killed() -> Result<()> {
     clean_up(env)
 }
 
-#[test]
-fn an_event_names_the_webhook_that_blocks_the_first_node() -> Result<()> {
-    let env = TestEnv::simulated(&[])?;
-    let kubectl = env.cluster("dev", &[])?;
-    // The webhook must admit every Node, but its own Pod cannot run before a node exists.
-    let webhook = json!({
-        "name": "nodes.policy.test", "admissionReviewVersions": ["v1"], "sideEffects": "None",
-        "clientConfig": {"service": {"namespace": "default", "name": "policy"}},
-        "rules": [{"apiGroups": [""], "apiVersions": ["*"], "operations": ["*"], "resources": ["nodes"]}],
-    });
-    let configuration = json!({
-        "apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingWebhookConfiguration",
-        "metadata": {"name": "policy"}, "webhooks": [webhook],
-    });
-    kubectl.apply(&configuration.to_string())?;
-    apply_workload(&kubectl, "Deployment", "policy", 1, json!({}), json!({}))?;
-    wait_for_scale_up_event(&env, &kubectl, "failed calling webhook \"nodes.policy.test\"")?;
-    clean_up(env)
+mod long {
+    use super::*;
+
+    #[test]
+    fn pending_pods_are_explained_and_a_node_is_sized_for_its_pod() -> Result<()> {
+        let env = test_env()?;
+        // `--memory` fixes the node size, so the autoscaler cannot choose a larger node until the setting is reset.
+        let kubectl = env.cluster("dev", &["--memory", "512Mi"])?;
+        apply_workload(&kubectl, "Deployment", "fast", 1, json!({}), json!({"nodeSelector": {"tier": "fast"}}))?;
+        wait_for_scale_up_event(&env, &kubectl, "new nodes do not have the label tier=fast")?;
+        kubectl.run_ok(&["delete", "deployment/fast"])?;
+        // These requests equal the allocatable resources of the next larger node size.
+        let requests = json!({"cpu": "1", "memory": "925Mi", "ephemeral-storage": "17Gi"});
+        apply_workload(&kubectl, "Deployment", "large", 1, requests, json!({}))?;
+        wait_for_scale_up_event(&env, &kubectl, "the largest node has 421Mi left")?;
+        ensure!(env.machines()?.is_empty(), "a VM started for a Pod that cannot run on it");
+
+        env.run(&["cluster", "update", "dev", "--reset", "memory"])?;
+        wait_for_pods_per_node(&kubectl, &[1])?;
+        let status = &kubectl.list(&["nodes"])?[0]["status"];
+        ensure!(status["allocatable"]["memory"] == "925Mi", "wrong node size: {status}");
+        let meminfo = kubectl.output(&["exec", "deployment/large", "--", "head", "-n1", "/proc/meminfo"])?;
+        let total_kib: u64 = meminfo.trim_matches(|c: char| !c.is_ascii_digit()).parse()?;
+        ensure!(total_kib >> 10 >= 925 + 32, "less than 32 MiB is left for the node agent: {meminfo}");
+        clean_up(env)
+    }
+
+    #[test]
+    fn an_event_names_the_webhook_that_blocks_the_first_node() -> Result<()> {
+        let env = TestEnv::simulated(&[])?;
+        let kubectl = env.cluster("dev", &[])?;
+        // The webhook must admit every Node, but its own Pod cannot run before a node exists.
+        let webhook = json!({
+            "name": "nodes.policy.test", "admissionReviewVersions": ["v1"], "sideEffects": "None",
+            "clientConfig": {"service": {"namespace": "default", "name": "policy"}},
+            "rules": [{"apiGroups": [""], "apiVersions": ["*"], "operations": ["*"], "resources": ["nodes"]}],
+        });
+        let configuration = json!({
+            "apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingWebhookConfiguration",
+            "metadata": {"name": "policy"}, "webhooks": [webhook],
+        });
+        kubectl.apply(&configuration.to_string())?;
+        apply_workload(&kubectl, "Deployment", "policy", 1, json!({}), json!({}))?;
+        wait_for_scale_up_event(&env, &kubectl, "failed calling webhook \"nodes.policy.test\"")?;
+        clean_up(env)
+    }
 }

@@ -150,24 +150,6 @@ pub(crate) fn install_gateway(host: &ServiceHost) -> Result<Value> {
 }
 
 #[test]
-fn deleting_its_host_process_restarts_the_server_but_not_the_supervisor() -> Result<()> {
-    let host = ServiceHost::staged(Artifacts::from_environment()?)?;
-    install_gateway(&host)?;
-    let (server, supervisor) = (host.process("gateway", "Server")?, host.process("gateway", "Supervisor")?);
-    let kubectl = host.root_kubectl("gateway");
-    until("the HostProcess objects", WAIT_TIMEOUT, || Ok(kubectl.names(&["hostprocesses"])?.len() == 2))?;
-    for object in kubectl.list(&["hostprocesses"])? {
-        let name = object["metadata"]["name"].as_str().context("the object has no name")?;
-        kubectl.run_ok(&["delete", "--wait=false", "hostprocess", name])?;
-    }
-    ensure!(server.wait_ended(WAIT_TIMEOUT)?, "the server is still running");
-    until("the next server", WAIT_TIMEOUT, || Ok(host.process("gateway", "Server").is_ok()))?;
-    crate::applications::wait_for_event(&kubectl, "Restarting", "gateway-server")?;
-    ensure!(host.process("gateway", "Supervisor")?.id() == supervisor.id(), "the supervisor was replaced");
-    host.run("uninstall gateway --purge")?.ok().map(drop)
-}
-
-#[test]
 fn install_is_idempotent_and_uninstall_keeps_the_data() -> Result<()> {
     let host = ServiceHost::staged(Artifacts::from_environment()?)?;
     let install_with =
@@ -212,58 +194,6 @@ fn install_is_idempotent_and_uninstall_keeps_the_data() -> Result<()> {
     let outcome = host.json("uninstall gateway --purge")?;
     ensure!(outcome["kept"] == serde_json::json!([]) && !host.state("gateway").exists(), "files remain: {outcome}");
     Ok(())
-}
-
-#[test]
-fn unusable_releases_are_refused_or_undone() -> Result<()> {
-    let host = ServiceHost::staged(Artifacts::from_environment()?)?;
-    let first = digest(&install_gateway(&host)?["current"])?;
-    let (server, load) = (host.process("gateway", "Server")?, start_load(&host)?);
-    host.run("rollback")?.expect_error("no previous release")?;
-    // Release 0.1.0 exits like this, because it does not know the command.
-    let old = host.script("old", "echo 'error: unrecognized subcommand' >&2; exit 2")?;
-    host.run(&format!("upgrade --binary {} --sha256 {first}", old.path.display()))?.expect_error("has the SHA-256")?;
-    host.run(&old.upgrade())?.expect_error("nor open an encrypted store")?;
-    let check = r#"case "$*" in *--check) echo '{"version": "9.0.0", "stateFormat": 99}'; exit;; esac"#;
-    let newer = host.script("newer", &format!("{check}\nexec \"$PROGRAM\" \"$@\""))?;
-    host.run(&newer.upgrade())?.expect_error("a rollback will need a backup")?;
-    ensure!(host.process("gateway", "Server")?.id() == server.id(), "a refused release restarted the server");
-    let releases = host.path("/opt/socialweb-computer/gateway/releases");
-    ensure!(fs::read_dir(releases)?.count() == 1, "a refused release was kept");
-
-    let hanging = host.faulty_release("hanging", "exec sleep 600")?;
-    host.run(&format!("{} --timeout 1", hanging.upgrade()))?.expect_error("did not become ready within 1 s")?;
-    host.expect_release(&first)?;
-
-    host.run(&format!("{} --allow-format-change", newer.upgrade()))?.ok()?;
-    // The script has executed another file than the release.
-    let audit = host.run("units audit")?;
-    ensure!(!audit.status.success() && audit.output.contains("which is not release 9.0.0"), "{audit:?}");
-    let server = host.process("gateway", "Server")?;
-    let message = host.run("rollback")?.expect_error("but the state has format 99")?;
-    ensure!(message.contains("service stop gateway") && message.contains("backup"), "no way out: {message}");
-    // The flag does not override the previous release's own check of the store's header.
-    let store = File::options().read(true).write(true).open(host.state("gateway").join("store/store.redb"))?;
-    let mut format = [0; 4];
-    store.read_exact_at(&mut format, STORE_FORMAT_OFFSET)?;
-    store.write_all_at(&99_u32.to_be_bytes(), STORE_FORMAT_OFFSET)?;
-    host.run("rollback --allow-format-change")?.expect_error("the data file has format 99")?;
-    ensure!(host.process("gateway", "Server")?.id() == server.id(), "a refused rollback restarted the server");
-    load.finish()?;
-
-    // The way out that the message describes. Restoring the header stands for restoring a backup.
-    host.run("units stop gateway")?.ok()?;
-    ensure!(is_closed(&host.site("address")?), "a stopped server's port is open");
-    store.write_all_at(&format, STORE_FORMAT_OFFSET)?;
-    host.run("rollback --allow-format-change")?.ok()?;
-    host.expect_release(&first)?;
-
-    // An upgrade that is killed after it has moved the link leaves this state.
-    let link = host.path("/opt/socialweb-computer/gateway/current");
-    fs::remove_file(&link)?;
-    std::os::unix::fs::symlink(Path::new("releases").join(&newer.sha256), &link)?;
-    ensure!(digest(&host.json(&newer.upgrade())?["previous"])? == first, "the interrupted upgrade was not completed");
-    host.run("uninstall gateway --purge")?.ok().map(drop)
 }
 
 mod long {
@@ -337,5 +267,79 @@ mod long {
         ensure!(vm.wait_ended(Duration::ZERO)?, "the VM is still running");
         ensure!(cache.exists() && !host.state("gateway").exists(), "--purge must delete only the default directories");
         Ok(())
+    }
+
+    #[test]
+    fn unusable_releases_are_refused_or_undone() -> Result<()> {
+        let host = ServiceHost::staged(Artifacts::from_environment()?)?;
+        let first = digest(&install_gateway(&host)?["current"])?;
+        let (server, load) = (host.process("gateway", "Server")?, start_load(&host)?);
+        host.run("rollback")?.expect_error("no previous release")?;
+        // Release 0.1.0 exits like this, because it does not know the command.
+        let old = host.script("old", "echo 'error: unrecognized subcommand' >&2; exit 2")?;
+        host.run(&format!("upgrade --binary {} --sha256 {first}", old.path.display()))?
+            .expect_error("has the SHA-256")?;
+        host.run(&old.upgrade())?.expect_error("nor open an encrypted store")?;
+        let check = r#"case "$*" in *--check) echo '{"version": "9.0.0", "stateFormat": 99}'; exit;; esac"#;
+        let newer = host.script("newer", &format!("{check}\nexec \"$PROGRAM\" \"$@\""))?;
+        host.run(&newer.upgrade())?.expect_error("a rollback will need a backup")?;
+        ensure!(host.process("gateway", "Server")?.id() == server.id(), "a refused release restarted the server");
+        let releases = host.path("/opt/socialweb-computer/gateway/releases");
+        ensure!(fs::read_dir(releases)?.count() == 1, "a refused release was kept");
+
+        let hanging = host.faulty_release("hanging", "exec sleep 600")?;
+        host.run(&format!("{} --timeout 1", hanging.upgrade()))?.expect_error("did not become ready within 1 s")?;
+        host.expect_release(&first)?;
+
+        host.run(&format!("{} --allow-format-change", newer.upgrade()))?.ok()?;
+        // The script has executed another file than the release.
+        let audit = host.run("units audit")?;
+        ensure!(!audit.status.success() && audit.output.contains("which is not release 9.0.0"), "{audit:?}");
+        let server = host.process("gateway", "Server")?;
+        let message = host.run("rollback")?.expect_error("but the state has format 99")?;
+        ensure!(message.contains("service stop gateway") && message.contains("backup"), "no way out: {message}");
+        // The flag does not override the previous release's own check of the store's header.
+        let store = File::options().read(true).write(true).open(host.state("gateway").join("store/store.redb"))?;
+        let mut format = [0; 4];
+        store.read_exact_at(&mut format, STORE_FORMAT_OFFSET)?;
+        store.write_all_at(&99_u32.to_be_bytes(), STORE_FORMAT_OFFSET)?;
+        host.run("rollback --allow-format-change")?.expect_error("the data file has format 99")?;
+        ensure!(host.process("gateway", "Server")?.id() == server.id(), "a refused rollback restarted the server");
+        load.finish()?;
+
+        // The way out that the message describes. Restoring the header stands for restoring a backup.
+        host.run("units stop gateway")?.ok()?;
+        ensure!(is_closed(&host.site("address")?), "a stopped server's port is open");
+        store.write_all_at(&format, STORE_FORMAT_OFFSET)?;
+        host.run("rollback --allow-format-change")?.ok()?;
+        host.expect_release(&first)?;
+
+        // An upgrade that is killed after it has moved the link leaves this state.
+        let link = host.path("/opt/socialweb-computer/gateway/current");
+        fs::remove_file(&link)?;
+        std::os::unix::fs::symlink(Path::new("releases").join(&newer.sha256), &link)?;
+        ensure!(
+            digest(&host.json(&newer.upgrade())?["previous"])? == first,
+            "the interrupted upgrade was not completed"
+        );
+        host.run("uninstall gateway --purge")?.ok().map(drop)
+    }
+
+    #[test]
+    fn deleting_its_host_process_restarts_the_server_but_not_the_supervisor() -> Result<()> {
+        let host = ServiceHost::staged(Artifacts::from_environment()?)?;
+        install_gateway(&host)?;
+        let (server, supervisor) = (host.process("gateway", "Server")?, host.process("gateway", "Supervisor")?);
+        let kubectl = host.root_kubectl("gateway");
+        until("the HostProcess objects", WAIT_TIMEOUT, || Ok(kubectl.names(&["hostprocesses"])?.len() == 2))?;
+        for object in kubectl.list(&["hostprocesses"])? {
+            let name = object["metadata"]["name"].as_str().context("the object has no name")?;
+            kubectl.run_ok(&["delete", "--wait=false", "hostprocess", name])?;
+        }
+        ensure!(server.wait_ended(WAIT_TIMEOUT)?, "the server is still running");
+        until("the next server", WAIT_TIMEOUT, || Ok(host.process("gateway", "Server").is_ok()))?;
+        crate::applications::wait_for_event(&kubectl, "Restarting", "gateway-server")?;
+        ensure!(host.process("gateway", "Supervisor")?.id() == supervisor.id(), "the supervisor was replaced");
+        host.run("uninstall gateway --purge")?.ok().map(drop)
     }
 }

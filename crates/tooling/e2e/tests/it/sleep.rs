@@ -70,43 +70,6 @@ fn delete_cluster(env: TestEnv) -> Result<()> {
     env.teardown()
 }
 
-#[test]
-fn pods_get_sigterm_on_stop_and_on_sleep_and_a_tcp_connection_wakes_them() -> Result<()> {
-    let (env, kubectl, site) = start_cluster(Mode::Vms, &single_port_flag()?)?;
-    // The server appends each signal to /www/signals, which this volume preserves.
-    let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "www"},
-        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "64Mi"}}}});
-    kubectl.apply(&claim.to_string())?;
-    let manifest = SITE_MANIFEST
-        .replace("env:", "volumeMounts: [{name: www, mountPath: /www}]\n          env:")
-        .replace("containers:", "volumes: [{name: www, persistentVolumeClaim: {claimName: www}}]\n      containers:");
-    kubectl.apply(&manifest)?;
-    expose_load_balancer(&kubectl, "public")?;
-    site.wait_for("/", 200, "version 1")?;
-
-    env.run(&["cluster", "stop", CLUSTER])?;
-    site.expect("/", 503, "the cluster is stopped")?;
-    env.run(&["cluster", "start", CLUSTER])?;
-    site.wait_for("/signals", 200, "SIGTERM;")?;
-
-    enable_sleep(&env)?;
-    wait_until_asleep(&env, CLUSTER)?;
-    // Concurrent connections all wait for the wake.
-    let public = Site::of_service(&kubectl, "public")?;
-    thread::scope(|scope| {
-        let clients = [(); 4].map(|()| scope.spawn(|| public.expect("/signals", 200, "SIGTERM;SIGTERM;")));
-        clients.into_iter().try_for_each(|client| client.join().expect("the client does not panic"))
-    })?;
-
-    // This wake usually interrupts the shutdown.
-    env.root_kubectl().wait(&["cluster", CLUSTER], "--for=condition=Asleep")?;
-    env.run(&["cluster", "update", CLUSTER, "--sleep-after=1h"])?;
-    env.run(&["cluster", "wake", CLUSTER])?;
-    ensure!(kubectl.output(&["get", "pods"])?.contains("1/1"), "`cluster wake` returned before the Pod was ready");
-    site.expect("/", 200, "version 1")?;
-    delete_cluster(env)
-}
-
 mod long {
     use super::*;
 
@@ -157,5 +120,44 @@ mod long {
         ensure!(market.gateway.env.machines()?.is_empty(), "the Pod ran on a local node");
         // The teardown waits until the next sleep has returned the VM.
         market.teardown()
+    }
+
+    #[test]
+    fn pods_get_sigterm_on_stop_and_on_sleep_and_a_tcp_connection_wakes_them() -> Result<()> {
+        let (env, kubectl, site) = start_cluster(Mode::Vms, &single_port_flag()?)?;
+        // The server appends each signal to /www/signals, which this volume preserves.
+        let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "www"},
+            "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "64Mi"}}}});
+        kubectl.apply(&claim.to_string())?;
+        let manifest =
+            SITE_MANIFEST.replace("env:", "volumeMounts: [{name: www, mountPath: /www}]\n          env:").replace(
+                "containers:",
+                "volumes: [{name: www, persistentVolumeClaim: {claimName: www}}]\n      containers:",
+            );
+        kubectl.apply(&manifest)?;
+        expose_load_balancer(&kubectl, "public")?;
+        site.wait_for("/", 200, "version 1")?;
+
+        env.run(&["cluster", "stop", CLUSTER])?;
+        site.expect("/", 503, "the cluster is stopped")?;
+        env.run(&["cluster", "start", CLUSTER])?;
+        site.wait_for("/signals", 200, "SIGTERM;")?;
+
+        enable_sleep(&env)?;
+        wait_until_asleep(&env, CLUSTER)?;
+        // Concurrent connections all wait for the wake.
+        let public = Site::of_service(&kubectl, "public")?;
+        thread::scope(|scope| {
+            let clients = [(); 4].map(|()| scope.spawn(|| public.expect("/signals", 200, "SIGTERM;SIGTERM;")));
+            clients.into_iter().try_for_each(|client| client.join().expect("the client does not panic"))
+        })?;
+
+        // This wake usually interrupts the shutdown.
+        env.root_kubectl().wait(&["cluster", CLUSTER], "--for=condition=Asleep")?;
+        env.run(&["cluster", "update", CLUSTER, "--sleep-after=1h"])?;
+        env.run(&["cluster", "wake", CLUSTER])?;
+        ensure!(kubectl.output(&["get", "pods"])?.contains("1/1"), "`cluster wake` returned before the Pod was ready");
+        site.expect("/", 200, "version 1")?;
+        delete_cluster(env)
     }
 }

@@ -260,16 +260,6 @@ fn check_rows(kubectl: &Kubectl, ingress: Option<Site>) -> Result<()> {
     Ok(())
 }
 
-#[test]
-fn streams_are_complete_on_a_local_node() -> Result<()> {
-    let env = TestEnv::new(Artifacts::from_environment()?, &[LISTEN_FLAG, &single_port_flag()?])?;
-    let kubectl = env.cluster("streams", &[])?;
-    let ingress = Site::of_cluster(&env.root_kubectl().get("cluster/streams")?)?;
-    check_rows(&kubectl, Some(ingress))?;
-    env.run(&["cluster", "delete", "streams"])?;
-    env.teardown()
-}
-
 mod long {
     use super::*;
     use e2e::gateway::{Credential, GatewayEnv, User, local_network};
@@ -346,5 +336,15 @@ mod long {
         let path = format!("/k8s/streams/api/v1/namespaces/default/pods/{POD}/log?container=log");
         write!(socket, "GET {path} HTTP/1.0\r\nHost: {host}\r\nOrigin: http://{host}\r\nCookie: {cookie}\r\n\r\n")?;
         skip_response_head(socket)
+    }
+
+    #[test]
+    fn streams_are_complete_on_a_local_node() -> Result<()> {
+        let env = TestEnv::new(Artifacts::from_environment()?, &[LISTEN_FLAG, &single_port_flag()?])?;
+        let kubectl = env.cluster("streams", &[])?;
+        let ingress = Site::of_cluster(&env.root_kubectl().get("cluster/streams")?)?;
+        check_rows(&kubectl, Some(ingress))?;
+        env.run(&["cluster", "delete", "streams"])?;
+        env.teardown()
     }
 }

@@ -108,58 +108,6 @@ fn a_domain_belongs_to_the_account_that_its_txt_record_names() -> Result<()> {
     gateway.env.teardown()
 }
 
-#[test]
-fn a_verified_domain_gets_a_certificate_and_a_fork_does_not_inherit_it() -> Result<()> {
-    let (dns, port) = (Named::start(&["test"])?, free_port()?);
-    let pebble = Pebble::start(&dns, &PebbleOptions { http_port: port, tls_port: port, ..PebbleOptions::default() })?;
-    let flags = [
-        format!("--ingress-listen=127.0.0.1:{port}"),
-        format!("--tenant-domain-dns-server={}", dns.address()),
-        format!("--acme-directory={}", pebble.directory_url()),
-        format!("--acme-ca-file={}", pebble.ca_file().display()),
-    ];
-    let fixed_flags = ["--ingress-domain=apps.test", "--allow-tenant-domains", "--hibernate-after=1s"];
-    let flags: Vec<&str> = flags.iter().map(String::as_str).chain(fixed_flags).collect();
-    let env = TestEnv::simulated(&flags)?;
-    let describe = |cluster: &str| env.run(&["cluster", "get", cluster]);
-    let shop = Tenant::new("web", env.cluster("shop", &[])?, &env.root_kubectl().get("cluster/shop")?)?;
-    ensure!(describe("shop")?.contains("ingress:          https://shop-"), "the URL does not use HTTPS");
-
-    dns.set(SHOP, "A", &["127.0.0.1"])?;
-    shop.claim(SHOP)?;
-    until("hibernation with a pending domain", WAIT_TIMEOUT, || {
-        let description = describe("shop")?;
-        Ok(description.contains(&format!("with the value {}", shop.proof)) && description.contains("Hibernated=True"))
-    })?;
-    ensure!(pebble.order_count()? == 0, "an unverified domain caused an order");
-
-    // The first request causes the lookup, and the order needs no handshake.
-    publish(&dns, SHOP, &[&shop])?;
-    shop.wait_until_serving(SHOP)?;
-    until("the certificate", WAIT_TIMEOUT, || Ok(pebble.issued_count()? == 1))?;
-    let annotation = "nginx.ingress.kubernetes.io/ssl-redirect=true";
-    shop.kubectl.run_ok(&["annotate", "ingress", SHOP, annotation])?;
-    shop.site(SHOP).wait_for("/cart", 308, &format!("https://{SHOP}/cart"))?;
-    let mut curl = Command::new("curl");
-    curl.args(["--location", "--max-time", "60", "--noproxy", "*", "--write-out", "%{scheme}", "--cacert"]);
-    curl.arg(pebble.roots_file()).args(["--connect-to", &format!("::127.0.0.1:{port}"), &format!("http://{SHOP}/")]);
-    let output = curl.output()?;
-    let page = String::from_utf8_lossy(&output.stdout).to_lowercase();
-    ensure!(page == "service default/web does not exist\nhttps", "unexpected response: {output:?}");
-
-    env.run(&["cluster", "fork", "shop", "copy"])?;
-    wait_for_event(&env.kubectl("copy")?, "it has another value now")?;
-    ensure!(describe("copy")?.contains(&format!("pending host:     {SHOP}")), "the fork has no pending domain");
-    ensure!(describe("shop")?.contains(&format!("verified host:    {SHOP}")), "the source lost its domain");
-    ensure!(pebble.order_count()? == 1, "the fork caused an order");
-
-    // The CA cannot reach a host without an address record.
-    publish(&dns, "unreachable.test", &[&shop])?;
-    shop.claim("unreachable.test")?;
-    wait_for_event(&shop.kubectl, "cannot obtain a certificate for unreachable.test")?;
-    env.teardown()
-}
-
 mod extended {
     use crate::ingress::SITE_MANIFEST;
     use anyhow::{Context, Result, ensure};
@@ -193,5 +141,67 @@ mod extended {
             env.run(&["cluster", "delete", "shop"])?;
             env.teardown()
         })
+    }
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_verified_domain_gets_a_certificate_and_a_fork_does_not_inherit_it() -> Result<()> {
+        let (dns, port) = (Named::start(&["test"])?, free_port()?);
+        let pebble =
+            Pebble::start(&dns, &PebbleOptions { http_port: port, tls_port: port, ..PebbleOptions::default() })?;
+        let flags = [
+            format!("--ingress-listen=127.0.0.1:{port}"),
+            format!("--tenant-domain-dns-server={}", dns.address()),
+            format!("--acme-directory={}", pebble.directory_url()),
+            format!("--acme-ca-file={}", pebble.ca_file().display()),
+        ];
+        let fixed_flags = ["--ingress-domain=apps.test", "--allow-tenant-domains", "--hibernate-after=1s"];
+        let flags: Vec<&str> = flags.iter().map(String::as_str).chain(fixed_flags).collect();
+        let env = TestEnv::simulated(&flags)?;
+        let describe = |cluster: &str| env.run(&["cluster", "get", cluster]);
+        let shop = Tenant::new("web", env.cluster("shop", &[])?, &env.root_kubectl().get("cluster/shop")?)?;
+        ensure!(describe("shop")?.contains("ingress:          https://shop-"), "the URL does not use HTTPS");
+
+        dns.set(SHOP, "A", &["127.0.0.1"])?;
+        shop.claim(SHOP)?;
+        until("hibernation with a pending domain", WAIT_TIMEOUT, || {
+            let description = describe("shop")?;
+            Ok(description.contains(&format!("with the value {}", shop.proof))
+                && description.contains("Hibernated=True"))
+        })?;
+        ensure!(pebble.order_count()? == 0, "an unverified domain caused an order");
+
+        // The first request causes the lookup, and the order needs no handshake.
+        publish(&dns, SHOP, &[&shop])?;
+        shop.wait_until_serving(SHOP)?;
+        until("the certificate", WAIT_TIMEOUT, || Ok(pebble.issued_count()? == 1))?;
+        let annotation = "nginx.ingress.kubernetes.io/ssl-redirect=true";
+        shop.kubectl.run_ok(&["annotate", "ingress", SHOP, annotation])?;
+        shop.site(SHOP).wait_for("/cart", 308, &format!("https://{SHOP}/cart"))?;
+        let mut curl = Command::new("curl");
+        curl.args(["--location", "--max-time", "60", "--noproxy", "*", "--write-out", "%{scheme}", "--cacert"]);
+        curl.arg(pebble.roots_file()).args([
+            "--connect-to",
+            &format!("::127.0.0.1:{port}"),
+            &format!("http://{SHOP}/"),
+        ]);
+        let output = curl.output()?;
+        let page = String::from_utf8_lossy(&output.stdout).to_lowercase();
+        ensure!(page == "service default/web does not exist\nhttps", "unexpected response: {output:?}");
+
+        env.run(&["cluster", "fork", "shop", "copy"])?;
+        wait_for_event(&env.kubectl("copy")?, "it has another value now")?;
+        ensure!(describe("copy")?.contains(&format!("pending host:     {SHOP}")), "the fork has no pending domain");
+        ensure!(describe("shop")?.contains(&format!("verified host:    {SHOP}")), "the source lost its domain");
+        ensure!(pebble.order_count()? == 1, "the fork caused an order");
+
+        // The CA cannot reach a host without an address record.
+        publish(&dns, "unreachable.test", &[&shop])?;
+        shop.claim("unreachable.test")?;
+        wait_for_event(&shop.kubectl, "cannot obtain a certificate for unreachable.test")?;
+        env.teardown()
     }
 }

@@ -116,25 +116,6 @@ fn the_quick_start_of_the_readme_ends_at_a_url() -> Result<()> {
     follow_with_local_server(&page.replace(" &\n", " 2> serve.log &\n"))
 }
 
-#[test]
-fn idunn_prints_the_documented_output() -> Result<()> {
-    let programs = Programs::from_environment()?;
-    let path = format!("{}:{}", programs.to_variable().1.display(), std::env::var("PATH")?);
-    let host = Host::new(programs)?;
-    let git_config = host.path().join("gitconfig");
-    fs::write(&git_config, "[user]\nname = Test\nemail = test@example.invalid\n")?;
-
-    // The test uses a temporary directory and free ports, and creates no group on the machine.
-    let address = host.service_address();
-    let page = IDUNN
-        .replace("/var/tmp", &host.path().to_string_lossy())
-        .replace("--listen", &format!("--state-group nogroup --private-ports {} --listen", address.port()))
-        .replace("127.0.0.1:8080", &address.to_string());
-    let variables = [("IDUNN_ROOT", host.path()), ("PATH", Path::new(&path)), ("GIT_CONFIG_GLOBAL", &git_config)];
-    follow(&page, host.path(), &variables)?;
-    host.teardown()
-}
-
 mod long {
     use super::*;
 
@@ -161,5 +142,24 @@ mod long {
         ensure!(cli.run("dev status")?.status.code() == Some(3), "the tutorial did not stop the environment");
         ensure!(cli.dev_machines()?.is_empty(), "the tutorial left a VM");
         cli.teardown()
+    }
+
+    #[test]
+    fn idunn_prints_the_documented_output() -> Result<()> {
+        let programs = Programs::from_environment()?;
+        let path = format!("{}:{}", programs.to_variable().1.display(), std::env::var("PATH")?);
+        let host = Host::new(programs)?;
+        let git_config = host.path().join("gitconfig");
+        fs::write(&git_config, "[user]\nname = Test\nemail = test@example.invalid\n")?;
+
+        // The test uses a temporary directory and free ports, and creates no group on the machine.
+        let address = host.service_address();
+        let page = IDUNN
+            .replace("/var/tmp", &host.path().to_string_lossy())
+            .replace("--listen", &format!("--state-group nogroup --private-ports {} --listen", address.port()))
+            .replace("127.0.0.1:8080", &address.to_string());
+        let variables = [("IDUNN_ROOT", host.path()), ("PATH", Path::new(&path)), ("GIT_CONFIG_GLOBAL", &git_config)];
+        follow(&page, host.path(), &variables)?;
+        host.teardown()
     }
 }

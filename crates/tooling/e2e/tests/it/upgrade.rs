@@ -48,58 +48,65 @@ fn check_recorded_objects(env: &TestEnv) -> Result<()> {
     Ok(())
 }
 
-#[test]
-fn upgrading_from_0_1_0_preserves_all_state() -> Result<()> {
-    // Pick a free port, because the fixture's port may be in use.
-    let env = TestEnv::new(Artifacts::from_environment()?, &["--listen", "127.0.0.1:0"])?;
-    env.crash();
-    fs::remove_dir_all(env.directory().join("state"))?;
-    fs::write(env.directory().join("state.tar.xz"), STATE_ARCHIVE)?;
-    ensure!(
-        Command::new("tar").args(["-xof", "state.tar.xz"]).current_dir(env.directory()).status()?.success(),
-        "cannot unpack the fixture"
-    );
-    let recorded_machine_id = env.wait_for_machine()?.id();
-    env.start()?;
+mod long {
+    use super::*;
 
-    check_recorded_objects(&env)?;
-    ensure!(env.root_kubectl().names(&["clusters"])?.len() == 3, "expected three clusters, without the deleted one");
-    // A deleted built-in role stays deleted, and the stored quota and CRD validation rule still apply.
-    let custom = env.kubectl("custom")?;
-    custom.run(&["get", "clusterrole/view"])?.expect_error("NotFound")?;
-    custom.run(&["create", "secret", "generic", "third"])?.expect_error("exceeded quota")?;
-    custom
-        .run(&["patch", "pool/pool-1", "--type=merge", "-p", r#"{"spec":{"size":0}}"#])?
-        .expect_error("must be positive")?;
+    #[test]
+    fn upgrading_from_0_1_0_preserves_all_state() -> Result<()> {
+        // Pick a free port, because the fixture's port may be in use.
+        let env = TestEnv::new(Artifacts::from_environment()?, &["--listen", "127.0.0.1:0"])?;
+        env.crash();
+        fs::remove_dir_all(env.directory().join("state"))?;
+        fs::write(env.directory().join("state.tar.xz"), STATE_ARCHIVE)?;
+        ensure!(
+            Command::new("tar").args(["-xof", "state.tar.xz"]).current_dir(env.directory()).status()?.success(),
+            "cannot unpack the fixture"
+        );
+        let recorded_machine_id = env.wait_for_machine()?.id();
+        env.start()?;
 
-    let dry_run_create = ["create", "--dry-run=server", "-f", "-", "-o"];
-    let token = custom.output(&["get", "secret/token", "-o", "go-template={{.data.token | base64decode}}"])?;
-    let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": {"token": token}});
-    let review =
-        custom.run_with(&[&dry_run_create[..], &["jsonpath={.status.authenticated}"]].concat(), review.to_string())?;
-    ensure!(review.ok()? == "true", "the stored ServiceAccount token is rejected");
+        check_recorded_objects(&env)?;
+        ensure!(
+            env.root_kubectl().names(&["clusters"])?.len() == 3,
+            "expected three clusters, without the deleted one"
+        );
+        // A deleted built-in role stays deleted, and the stored quota and CRD validation rule still apply.
+        let custom = env.kubectl("custom")?;
+        custom.run(&["get", "clusterrole/view"])?.expect_error("NotFound")?;
+        custom.run(&["create", "secret", "generic", "third"])?.expect_error("exceeded quota")?;
+        custom
+            .run(&["patch", "pool/pool-1", "--type=merge", "-p", r#"{"spec":{"size":0}}"#])?
+            .expect_error("must be positive")?;
 
-    // Check each cluster's default StorageClass. `shop` has its own class named `standard`, which is not a default.
-    let pvc = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "new"},
-        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
-    let arguments = [&dry_run_create[..], &["jsonpath={.spec.storageClassName}"]].concat();
-    for (cluster, expected) in [("custom", "zonal"), ("empty", "standard"), ("shop", "")] {
-        let class = env.kubectl(cluster)?.run_with(&arguments, pvc.to_string())?.ok()?;
-        ensure!(class == expected, "{cluster} defaults to the class {class:?}");
+        let dry_run_create = ["create", "--dry-run=server", "-f", "-", "-o"];
+        let token = custom.output(&["get", "secret/token", "-o", "go-template={{.data.token | base64decode}}"])?;
+        let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": {"token": token}});
+        let review = custom
+            .run_with(&[&dry_run_create[..], &["jsonpath={.status.authenticated}"]].concat(), review.to_string())?;
+        ensure!(review.ok()? == "true", "the stored ServiceAccount token is rejected");
+
+        // Check each cluster's default StorageClass. `shop` has its own class named `standard`, which is not a default.
+        let pvc = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "new"},
+            "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
+        let arguments = [&dry_run_create[..], &["jsonpath={.spec.storageClassName}"]].concat();
+        for (cluster, expected) in [("custom", "zonal"), ("empty", "standard"), ("shop", "")] {
+            let class = env.kubectl(cluster)?.run_with(&arguments, pvc.to_string())?.ok()?;
+            ensure!(class == expected, "{cluster} defaults to the class {class:?}");
+        }
+
+        // The recorded VM is gone: it is released, and the Deployment runs on a new node with its claim and Secret.
+        let shop = env.kubectl("shop")?;
+        until("the release of the recorded VM", WAIT_TIMEOUT, || {
+            Ok(env.machines()?.iter().all(|machine| machine.id() != recorded_machine_id))
+        })?;
+        until("the Pod on a new node", WAIT_TIMEOUT, || {
+            let pods = shop.list(&["pods"])?;
+            Ok(pods.iter().any(|pod| pod["status"]["phase"] == "Running")
+                && shop.run(&["exec", "deploy/web", "--", "cat", "/password/value"])?.output == "fixture-only")
+        })?;
+        ensure!(shop.get("pvc/data")?["status"]["phase"] == "Bound", "the PVC is not Bound");
+        env.run(&["cluster", "delete", "shop"])?;
+        env.wait_for_no_machines()?;
+        env.teardown()
     }
-
-    // The recorded VM is gone: it is released, and the Deployment runs on a new node with its claim and Secret.
-    let shop = env.kubectl("shop")?;
-    until("the release of the recorded VM", WAIT_TIMEOUT, || {
-        Ok(env.machines()?.iter().all(|machine| machine.id() != recorded_machine_id))
-    })?;
-    until("the Pod on a new node", WAIT_TIMEOUT, || {
-        let pods = shop.list(&["pods"])?;
-        Ok(pods.iter().any(|pod| pod["status"]["phase"] == "Running")
-            && shop.run(&["exec", "deploy/web", "--", "cat", "/password/value"])?.output == "fixture-only")
-    })?;
-    ensure!(shop.get("pvc/data")?["status"]["phase"] == "Bound", "the PVC is not Bound");
-    env.run(&["cluster", "delete", "shop"])?;
-    env.wait_for_no_machines()?;
-    env.teardown()
 }

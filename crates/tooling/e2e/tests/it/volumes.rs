@@ -128,29 +128,6 @@ fn a_volume_outlives_nodes_grows_and_follows_its_reclaim_policy() -> Result<()> 
     env.teardown()
 }
 
-#[test]
-fn an_empty_dir_is_on_the_node_disk_unless_it_requests_memory() -> Result<()> {
-    let env = test_env()?;
-    let kubectl = env.cluster("scratch", &[])?;
-    let mut pod = pod("scratch", "");
-    pod["spec"]["volumes"] =
-        json!([{"name": "disk", "emptyDir": {}}, {"name": "memory", "emptyDir": {"medium": "Memory"}}]);
-    let container = &mut pod["spec"]["containers"][0];
-    container["volumeMounts"] =
-        json!([{"name": "disk", "mountPath": "/disk"}, {"name": "memory", "mountPath": "/memory"}]);
-    container["resources"] = json!({"limits": {"memory": "32Mi"}});
-    start(&kubectl, &pod)?;
-    // The file is larger than the container's memory limit.
-    let blocks: u64 =
-        shell(&kubectl, "scratch", "dd if=/dev/zero of=/disk/f bs=1M count=80; stat -fc %b /disk")?.parse()?;
-    ensure!(blocks * 4096 > 19 << 30, "the emptyDir is not on the 20Gi disk: {blocks} blocks of 4 KiB");
-    let fs_types =
-        shell(&kubectl, "scratch", "stat -fc %T /memory /dev/shm /var/run/secrets/kubernetes.io/serviceaccount")?;
-    ensure!(fs_types == "tmpfs\ntmpfs\ntmpfs", "expected only tmpfs mounts: {fs_types}");
-    env.run(&["cluster", "delete", "scratch"])?;
-    env.teardown()
-}
-
 /// A small file system that is unmounted on drop.
 pub(crate) struct SmallDisk(pub(crate) PathBuf);
 
@@ -276,6 +253,29 @@ mod long {
         start(&kubectl, &surge_pod)?;
         ensure!(shell(&kubectl, "surge", "cat /data/last")? == "unsynced", "the deleted node did not flush its volume");
         env.run(&["cluster", "delete", "exclusive"])?;
+        env.teardown()
+    }
+
+    #[test]
+    fn an_empty_dir_is_on_the_node_disk_unless_it_requests_memory() -> Result<()> {
+        let env = test_env()?;
+        let kubectl = env.cluster("scratch", &[])?;
+        let mut pod = pod("scratch", "");
+        pod["spec"]["volumes"] =
+            json!([{"name": "disk", "emptyDir": {}}, {"name": "memory", "emptyDir": {"medium": "Memory"}}]);
+        let container = &mut pod["spec"]["containers"][0];
+        container["volumeMounts"] =
+            json!([{"name": "disk", "mountPath": "/disk"}, {"name": "memory", "mountPath": "/memory"}]);
+        container["resources"] = json!({"limits": {"memory": "32Mi"}});
+        start(&kubectl, &pod)?;
+        // The file is larger than the container's memory limit.
+        let blocks: u64 =
+            shell(&kubectl, "scratch", "dd if=/dev/zero of=/disk/f bs=1M count=80; stat -fc %b /disk")?.parse()?;
+        ensure!(blocks * 4096 > 19 << 30, "the emptyDir is not on the 20Gi disk: {blocks} blocks of 4 KiB");
+        let fs_types =
+            shell(&kubectl, "scratch", "stat -fc %T /memory /dev/shm /var/run/secrets/kubernetes.io/serviceaccount")?;
+        ensure!(fs_types == "tmpfs\ntmpfs\ntmpfs", "expected only tmpfs mounts: {fs_types}");
+        env.run(&["cluster", "delete", "scratch"])?;
         env.teardown()
     }
 }

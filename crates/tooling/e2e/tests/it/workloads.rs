@@ -50,30 +50,6 @@ fn a_cron_job_runs_jobs_and_releases_its_node() -> Result<()> {
     clean_up(env, "schedule")
 }
 
-#[test]
-fn daemon_sets_and_oversized_pods_need_no_node() -> Result<()> {
-    let env = TestEnv::simulated(&[])?;
-    let kubectl = env.cluster("sizes", FAST_SCALE_DOWN)?;
-    kubectl.apply(DAEMON_SET)?;
-    kubectl.run_ok(&["run", "sleeper", "--image=localhost/busybox:1", "--command", "--", "sleep", "1000"])?;
-    kubectl.wait(&["pod/sleeper"], "--for=condition=Ready")?;
-    kubectl.until("daemonset/agent", |daemon_set| daemon_set["status"]["numberReady"] == 1)?;
-
-    kubectl.apply(OVERSIZED_POD)?;
-    until("a FailedScheduling event", WAIT_TIMEOUT, || {
-        let events = kubectl.output(&["get", "events", "--field-selector", "involvedObject.name=impossible"])?;
-        Ok(events.contains("0/1 nodes are available: 1 Insufficient cpu"))
-    })?;
-    ensure!(kubectl.get("pod/impossible")?["status"]["phase"] == "Pending", "the Pod is not Pending");
-    ensure!(env.machines()?.len() == 1, "a VM started for an oversized Pod");
-
-    kubectl.run_ok(&["delete", "pod", "sleeper", "impossible", "--grace-period=1"])?;
-    env.wait_for_no_machines()?;
-    until("zero nodes", WAIT_TIMEOUT, || Ok(kubectl.names(&["nodes"])?.is_empty()))?;
-    ensure!(kubectl.names(&["daemonsets"])? == ["daemonset.apps/agent"], "the DaemonSet was deleted");
-    clean_up(env, "sizes")
-}
-
 mod long {
     use super::*;
 
@@ -158,5 +134,29 @@ mod long {
         kubectl.run_with(&["delete", "-f", "-", "--ignore-not-found"], JOB_AND_PODS)?.ok()?;
         until("the deletion of the Job's Pod", WAIT_TIMEOUT, || Ok(kubectl.names(&["pods"])?.is_empty()))?;
         clean_up(env, "tasks")
+    }
+
+    #[test]
+    fn daemon_sets_and_oversized_pods_need_no_node() -> Result<()> {
+        let env = TestEnv::simulated(&[])?;
+        let kubectl = env.cluster("sizes", FAST_SCALE_DOWN)?;
+        kubectl.apply(DAEMON_SET)?;
+        kubectl.run_ok(&["run", "sleeper", "--image=localhost/busybox:1", "--command", "--", "sleep", "1000"])?;
+        kubectl.wait(&["pod/sleeper"], "--for=condition=Ready")?;
+        kubectl.until("daemonset/agent", |daemon_set| daemon_set["status"]["numberReady"] == 1)?;
+
+        kubectl.apply(OVERSIZED_POD)?;
+        until("a FailedScheduling event", WAIT_TIMEOUT, || {
+            let events = kubectl.output(&["get", "events", "--field-selector", "involvedObject.name=impossible"])?;
+            Ok(events.contains("0/1 nodes are available: 1 Insufficient cpu"))
+        })?;
+        ensure!(kubectl.get("pod/impossible")?["status"]["phase"] == "Pending", "the Pod is not Pending");
+        ensure!(env.machines()?.len() == 1, "a VM started for an oversized Pod");
+
+        kubectl.run_ok(&["delete", "pod", "sleeper", "impossible", "--grace-period=1"])?;
+        env.wait_for_no_machines()?;
+        until("zero nodes", WAIT_TIMEOUT, || Ok(kubectl.names(&["nodes"])?.is_empty()))?;
+        ensure!(kubectl.names(&["daemonsets"])? == ["daemonset.apps/agent"], "the DaemonSet was deleted");
+        clean_up(env, "sizes")
     }
 }

@@ -30,43 +30,6 @@ fn wait_for_offering(bidder: &Bidder, field: &str, expected: Value) -> Result<()
     until(&format!("an offering with {field} {expected}"), WAIT_TIMEOUT, || Ok(offering(bidder)?[field] == expected))
 }
 
-#[test]
-fn a_bidders_edits_apply_at_once_and_last_until_their_flag_changes() -> Result<()> {
-    let market = Market::simulated(1, &[])?;
-    let (bidder, api) = (&market.bidders[0], market.bidders[0].kubectl());
-    let settings = || {
-        let status = bidder.status()?;
-        anyhow::Ok(json!([
-            status["capacity"]["cpus"],
-            status["capacity"]["memoryMib"],
-            status["policy"],
-            status["suspended"]
-        ]))
-    };
-    try_patch(&api, BIDDER, json!({"capacity": {"cpus": 0}}))?.expect_error("must be from 1 to 4096")?;
-    try_patch(&api, BIDDER, json!({"policy": {"name": "missing"}}))?.expect_error("unknown policy")?;
-    patch(&api, BIDDER, json!({"capacity": {"cpus": 9, "memoryMiB": 2048}, "policy": {"name": "open"}}))?;
-    wait_for_phase(&api, BIDDER, "Running")?;
-    wait_for_offering(bidder, "maxCpus", json!(9))?;
-
-    bidder.run("bidder suspend")?.ok()?;
-    assert_eq!(api.get(BIDDER)?["spec"]["suspend"], true);
-    assert_eq!(settings()?, json!([9, 2048, "open", true]));
-    bidder.stop()?;
-    bidder.start_with(&["--cpus=6"])?;
-    assert_eq!(settings()?, json!([6, 2048, "open", true]));
-
-    // An older version stored no application objects, and kept the suspension in the MarketIdentity.
-    bidder.stop()?;
-    delete_application_objects(bidder)?;
-    bidder.start()?;
-    assert_eq!(settings()?, json!([4, 4096, "bidder-tangled-vouch", true]));
-    assert_eq!(api.get(BIDDER)?["spec"]["suspend"], true);
-    bidder.run("bidder resume")?.ok()?;
-    assert_eq!((&api.get(BIDDER)?["spec"]["suspend"], &settings()?[3]), (&json!(false), &json!(false)));
-    market.teardown()
-}
-
 /// Removes the objects of the API group from the store of a stopped bidder.
 fn delete_application_objects(bidder: &Bidder) -> Result<()> {
     let encryption =
@@ -136,6 +99,43 @@ mod long {
         assert_eq!(machine_ids()?, vm);
         // The suspended requester still releases the VM.
         tenant.run_ok(&["delete", "pod/sleeper"])?;
+        market.teardown()
+    }
+
+    #[test]
+    fn a_bidders_edits_apply_at_once_and_last_until_their_flag_changes() -> Result<()> {
+        let market = Market::simulated(1, &[])?;
+        let (bidder, api) = (&market.bidders[0], market.bidders[0].kubectl());
+        let settings = || {
+            let status = bidder.status()?;
+            anyhow::Ok(json!([
+                status["capacity"]["cpus"],
+                status["capacity"]["memoryMib"],
+                status["policy"],
+                status["suspended"]
+            ]))
+        };
+        try_patch(&api, BIDDER, json!({"capacity": {"cpus": 0}}))?.expect_error("must be from 1 to 4096")?;
+        try_patch(&api, BIDDER, json!({"policy": {"name": "missing"}}))?.expect_error("unknown policy")?;
+        patch(&api, BIDDER, json!({"capacity": {"cpus": 9, "memoryMiB": 2048}, "policy": {"name": "open"}}))?;
+        wait_for_phase(&api, BIDDER, "Running")?;
+        wait_for_offering(bidder, "maxCpus", json!(9))?;
+
+        bidder.run("bidder suspend")?.ok()?;
+        assert_eq!(api.get(BIDDER)?["spec"]["suspend"], true);
+        assert_eq!(settings()?, json!([9, 2048, "open", true]));
+        bidder.stop()?;
+        bidder.start_with(&["--cpus=6"])?;
+        assert_eq!(settings()?, json!([6, 2048, "open", true]));
+
+        // An older version stored no application objects, and kept the suspension in the MarketIdentity.
+        bidder.stop()?;
+        delete_application_objects(bidder)?;
+        bidder.start()?;
+        assert_eq!(settings()?, json!([4, 4096, "bidder-tangled-vouch", true]));
+        assert_eq!(api.get(BIDDER)?["spec"]["suspend"], true);
+        bidder.run("bidder resume")?.ok()?;
+        assert_eq!((&api.get(BIDDER)?["spec"]["suspend"], &settings()?[3]), (&json!(false), &json!(false)));
         market.teardown()
     }
 }

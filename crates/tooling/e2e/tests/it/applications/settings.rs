@@ -39,33 +39,6 @@ fn the_sign_in_policy_changes_without_a_restart_and_survives_one() -> Result<()>
 }
 
 #[test]
-fn account_limits_and_scaling_defaults_apply_to_existing_objects() -> Result<()> {
-    let flags = ["--account-max-clusters=1", "--account-max-nodes=0", "--account-max-volume-size=1Mi"];
-    let env = TestEnv::simulated(&flags)?;
-    let (root, account) = (env.root_kubectl(), create_account(&env, "tenant")?);
-    let tenant = create_cluster(&account, "first")?;
-    let refusal = create_cluster(&account, "second").err().context("the account has two clusters")?;
-    ensure!(format!("{refusal:#}").contains("maximum of 1 cluster"), "{refusal:#}");
-    tenant.apply(&claim("data", "64Mi").to_string())?;
-    wait_for_event(&tenant, "ProvisioningFailed", "volume limit of 1Mi")?;
-    create_pod(&tenant)?;
-    wait_for_event(&tenant, "NotTriggerScaleUp", "maximum of 0 node")?;
-
-    // The suspension keeps a VM from starting. Its Event shows that the NodeClaim was created and accepted.
-    patch(&root, GATEWAY, json!({"suspend": true, "accountLimits": {"clusters": 2, "nodes": 1, "volumeMiB": 64}}))?;
-    wait_for_phase(&root, GATEWAY, "Suspended")?;
-    create_cluster(&account, "second")?;
-    wait_for(&tenant, "pvc/data", |claim| claim["status"]["phase"] == "Bound")?;
-    wait_for_event(&tenant, "NotTriggerScaleUp", "spec.suspend of the Gateway")?;
-
-    patch(&account, "cluster/second", json!({"nodes": {"diskMiB": 4096}}))?;
-    try_patch(&root, GATEWAY, json!({"scaling": {"maxNodeDiskMiB": 1}}))?.expect_error("must be from 256")?;
-    patch(&root, GATEWAY, json!({"scaling": {"maxNodeDiskMiB": 1024}}))?;
-    account.wait(&["cluster/second"], "--for=condition=DiskLimited")?;
-    env.teardown()
-}
-
-#[test]
 fn the_sources_and_the_default_provider_of_a_requester_change_while_it_runs() -> Result<()> {
     let market = Market::simulated(1, &[])?;
     let (gateway, root) = (&market.gateway, market.gateway.env.root_kubectl());
@@ -87,4 +60,35 @@ fn the_sources_and_the_default_provider_of_a_requester_change_while_it_runs() ->
     wait_for_listing(true)?;
     assert_eq!(gateway.call(&market.session, "getSession", &json!({}))?["market"]["defaultProvider"], "local-first");
     market.teardown()
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn account_limits_and_scaling_defaults_apply_to_existing_objects() -> Result<()> {
+        let flags = ["--account-max-clusters=1", "--account-max-nodes=0", "--account-max-volume-size=1Mi"];
+        let env = TestEnv::simulated(&flags)?;
+        let (root, account) = (env.root_kubectl(), create_account(&env, "tenant")?);
+        let tenant = create_cluster(&account, "first")?;
+        let refusal = create_cluster(&account, "second").err().context("the account has two clusters")?;
+        ensure!(format!("{refusal:#}").contains("maximum of 1 cluster"), "{refusal:#}");
+        tenant.apply(&claim("data", "64Mi").to_string())?;
+        wait_for_event(&tenant, "ProvisioningFailed", "volume limit of 1Mi")?;
+        create_pod(&tenant)?;
+        wait_for_event(&tenant, "NotTriggerScaleUp", "maximum of 0 node")?;
+
+        // The suspension keeps a VM from starting. Its Event shows that the NodeClaim was created and accepted.
+        patch(&root, GATEWAY, json!({"suspend": true, "accountLimits": {"clusters": 2, "nodes": 1, "volumeMiB": 64}}))?;
+        wait_for_phase(&root, GATEWAY, "Suspended")?;
+        create_cluster(&account, "second")?;
+        wait_for(&tenant, "pvc/data", |claim| claim["status"]["phase"] == "Bound")?;
+        wait_for_event(&tenant, "NotTriggerScaleUp", "spec.suspend of the Gateway")?;
+
+        patch(&account, "cluster/second", json!({"nodes": {"diskMiB": 4096}}))?;
+        try_patch(&root, GATEWAY, json!({"scaling": {"maxNodeDiskMiB": 1}}))?.expect_error("must be from 256")?;
+        patch(&root, GATEWAY, json!({"scaling": {"maxNodeDiskMiB": 1024}}))?;
+        account.wait(&["cluster/second"], "--for=condition=DiskLimited")?;
+        env.teardown()
+    }
 }

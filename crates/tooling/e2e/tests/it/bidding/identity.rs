@@ -40,40 +40,6 @@ fn a_bidder_with_a_local_repository_rents_to_its_operator() -> Result<()> {
     clean_up(market)
 }
 
-#[test]
-fn mistakes_are_explained_at_startup_and_leave_the_state_usable() -> Result<()> {
-    let market = Market::with_mode(Mode::ChildProcess, 1, &[])?;
-    let bidder = &market.bidders[0];
-    let (kubeconfig, password) = (bidder.state().join("copy.kubeconfig"), bidder.state().join("password"));
-    fs::write(&kubeconfig, bidder.run("bidder kubeconfig")?.ok()?)?;
-    let identities = bidder.kubectl().with_kubeconfig(kubeconfig).output(&["get", "marketidentities"])?;
-    ensure!(identities.contains("bidder1.test") && identities.contains("Ready"), "{identities}");
-    bidder.stop()?;
-    assert_eq!(bidder.run("bidder status")?.status.code(), Some(3));
-    bidder.run("bidder suspend")?.expect_error("no bidder is running")?;
-
-    fs::write(&password, "wrong")?;
-    let password_flag = format!("--password-file={}", password.display());
-    let gateway_state = format!("--state-dir={}/state", market.gateway.env.directory().display());
-    for (flags, expected) in [
-        (&["--account", TENANT_HANDLE][..], "the state directory belongs to the account"),
-        (&["--account=unknown.test"], "cannot resolve --account unknown.test"),
-        (&["--state-dir=new", &password_flag], "cannot sign in as"),
-        (&["--memory=16"], "--memory is 16 MiB"),
-        (&["--policy=everyone"], "invalid --policy"),
-        (&[&gateway_state], "holds the state of another server"),
-    ] {
-        let error = bidder.start_with(flags).unwrap_err().to_string();
-        ensure!(error.contains(expected), "{flags:?}: {error}");
-    }
-
-    // An editor on Windows may add a byte order mark and a carriage return.
-    fs::write(&password, format!("\u{feff}{PASSWORD}\r\n"))?;
-    bidder.start_with(&[&password_flag])?;
-    ensure!(!bidder.log().contains(PASSWORD));
-    market.teardown()
-}
-
 mod long {
     use super::*;
 
@@ -116,6 +82,40 @@ mod long {
         ensure!(bidder.status()?["phase"] == "Unavailable" && is_offering_withdrawn(bidder)?);
         market.relay.restart()?;
         e2e::until("the bidder's recovery", e2e::WAIT_TIMEOUT, || Ok(bidder.status()?["phase"] == "Ready"))?;
+        market.teardown()
+    }
+
+    #[test]
+    fn mistakes_are_explained_at_startup_and_leave_the_state_usable() -> Result<()> {
+        let market = Market::with_mode(Mode::ChildProcess, 1, &[])?;
+        let bidder = &market.bidders[0];
+        let (kubeconfig, password) = (bidder.state().join("copy.kubeconfig"), bidder.state().join("password"));
+        fs::write(&kubeconfig, bidder.run("bidder kubeconfig")?.ok()?)?;
+        let identities = bidder.kubectl().with_kubeconfig(kubeconfig).output(&["get", "marketidentities"])?;
+        ensure!(identities.contains("bidder1.test") && identities.contains("Ready"), "{identities}");
+        bidder.stop()?;
+        assert_eq!(bidder.run("bidder status")?.status.code(), Some(3));
+        bidder.run("bidder suspend")?.expect_error("no bidder is running")?;
+
+        fs::write(&password, "wrong")?;
+        let password_flag = format!("--password-file={}", password.display());
+        let gateway_state = format!("--state-dir={}/state", market.gateway.env.directory().display());
+        for (flags, expected) in [
+            (&["--account", TENANT_HANDLE][..], "the state directory belongs to the account"),
+            (&["--account=unknown.test"], "cannot resolve --account unknown.test"),
+            (&["--state-dir=new", &password_flag], "cannot sign in as"),
+            (&["--memory=16"], "--memory is 16 MiB"),
+            (&["--policy=everyone"], "invalid --policy"),
+            (&[&gateway_state], "holds the state of another server"),
+        ] {
+            let error = bidder.start_with(flags).unwrap_err().to_string();
+            ensure!(error.contains(expected), "{flags:?}: {error}");
+        }
+
+        // An editor on Windows may add a byte order mark and a carriage return.
+        fs::write(&password, format!("\u{feff}{PASSWORD}\r\n"))?;
+        bidder.start_with(&[&password_flag])?;
+        ensure!(!bidder.log().contains(PASSWORD));
         market.teardown()
     }
 }

@@ -44,52 +44,6 @@ fn under_api_load(kubectl: &Kubectl, action: impl FnOnce() -> Result<()>) -> Res
     })
 }
 
-#[test]
-fn a_backup_completes_beside_large_writes_and_a_busy_volume_and_names_the_volume() -> Result<()> {
-    let env = super::env_without_nodes(Mode::InProcess)?;
-    let kubectl = env.cluster("app", &[])?;
-    for name in ["busy", "idle"] {
-        kubectl.apply(&claim(name, "64Mi").to_string())?;
-        kubectl.until(&format!("pvc/{name}"), |claim| claim["status"]["phase"] == "Bound")?;
-    }
-    let cluster = env.root_kubectl().get("cluster/app")?;
-    let logical_cluster = cluster["status"]["logicalCluster"].as_str().context("no logical cluster")?;
-    let volumes = format!("clusters/{logical_cluster}/volumes");
-    let image = fs::read_dir(env.directory().join("state").join(&volumes))?.next().context("no volume")??;
-    // A node that this server does not know would hold the same lock.
-    let attached = fs::File::open(image.path())?;
-    attached.lock()?;
-
-    let large = |fill: usize| {
-        let data = serde_json::json!({"text": (fill % 10).to_string().repeat(1_000_000)});
-        serde_json::json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "large"}, "data": data})
-    };
-    kubectl.run_with(&["create", "--validate=false", "-f-"], large(0).to_string())?.ok()?;
-    let (backup, stop) = (file(&env, "server.backup"), AtomicBool::new(false));
-    let result = std::thread::scope(|scope| {
-        let writer = scope.spawn(|| {
-            for round in (1..).take_while(|_| !stop.load(Ordering::SeqCst)) {
-                let url = "/api/v1/namespaces/default/configmaps/large";
-                kubectl
-                    .run_with(&["replace", "--validate=false", "--raw", url, "-f-"], large(round).to_string())?
-                    .ok()?;
-            }
-            anyhow::Ok(())
-        });
-        let result = env.run(&["backup", &backup]);
-        stop.store(true, Ordering::SeqCst);
-        writer.join().ok().context("the writer panicked")?.map(|()| result)
-    })?;
-    let path = format!("{volumes}/{}", image.file_name().display());
-    expect_error(result, &format!("warning: the backup lacks {path}: volume"))?;
-
-    let key_flag = format!("--encryption-key-file={}", file(&env, "state/encryption.key"));
-    let report = env.run(&["restore", &backup, &key_flag, "--verify-only", "-o=json"])?;
-    let report: serde_json::Value = serde_json::from_str(&report)?;
-    assert_eq!((&report["content"]["volumes"], &report["omissions"][0]["path"]), (&1.into(), &path.into()));
-    env.teardown()
-}
-
 mod long {
     use super::*;
 
@@ -153,5 +107,51 @@ mod long {
         );
         restored.run(&["cluster", "delete", "app"])?;
         restored.teardown()
+    }
+
+    #[test]
+    fn a_backup_completes_beside_large_writes_and_a_busy_volume_and_names_the_volume() -> Result<()> {
+        let env = crate::copies::env_without_nodes(Mode::InProcess)?;
+        let kubectl = env.cluster("app", &[])?;
+        for name in ["busy", "idle"] {
+            kubectl.apply(&claim(name, "64Mi").to_string())?;
+            kubectl.until(&format!("pvc/{name}"), |claim| claim["status"]["phase"] == "Bound")?;
+        }
+        let cluster = env.root_kubectl().get("cluster/app")?;
+        let logical_cluster = cluster["status"]["logicalCluster"].as_str().context("no logical cluster")?;
+        let volumes = format!("clusters/{logical_cluster}/volumes");
+        let image = fs::read_dir(env.directory().join("state").join(&volumes))?.next().context("no volume")??;
+        // A node that this server does not know would hold the same lock.
+        let attached = fs::File::open(image.path())?;
+        attached.lock()?;
+
+        let large = |fill: usize| {
+            let data = serde_json::json!({"text": (fill % 10).to_string().repeat(1_000_000)});
+            serde_json::json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "large"}, "data": data})
+        };
+        kubectl.run_with(&["create", "--validate=false", "-f-"], large(0).to_string())?.ok()?;
+        let (backup, stop) = (file(&env, "server.backup"), AtomicBool::new(false));
+        let result = std::thread::scope(|scope| {
+            let writer = scope.spawn(|| {
+                for round in (1..).take_while(|_| !stop.load(Ordering::SeqCst)) {
+                    let url = "/api/v1/namespaces/default/configmaps/large";
+                    kubectl
+                        .run_with(&["replace", "--validate=false", "--raw", url, "-f-"], large(round).to_string())?
+                        .ok()?;
+                }
+                anyhow::Ok(())
+            });
+            let result = env.run(&["backup", &backup]);
+            stop.store(true, Ordering::SeqCst);
+            writer.join().ok().context("the writer panicked")?.map(|()| result)
+        })?;
+        let path = format!("{volumes}/{}", image.file_name().display());
+        expect_error(result, &format!("warning: the backup lacks {path}: volume"))?;
+
+        let key_flag = format!("--encryption-key-file={}", file(&env, "state/encryption.key"));
+        let report = env.run(&["restore", &backup, &key_flag, "--verify-only", "-o=json"])?;
+        let report: serde_json::Value = serde_json::from_str(&report)?;
+        assert_eq!((&report["content"]["volumes"], &report["omissions"][0]["path"]), (&1.into(), &path.into()));
+        env.teardown()
     }
 }

@@ -155,81 +155,6 @@ fn pruning_removes_a_deleted_backup_at_once() -> Result<()> {
     env.teardown()
 }
 
-#[test]
-fn a_timeline_without_its_checkpoint_or_its_moments_is_reported() -> Result<()> {
-    let repository = tempfile::tempdir()?;
-    let to = format!("--backup-to={}", repository.path().display());
-    let env = TestEnv::simulated(&[&to, "--backup-interval=0", "--backup-continuous"])?;
-    let older = string(&admin_backup(&env, &["create"])?["id"])?;
-    let kubectl = env.cluster("app", &[])?;
-    wait_for_backup(&env)?;
-    kubectl.apply(&claim("data", "16Mi").to_string())?;
-    kubectl.until("pvc/data", |claim| claim["status"]["phase"] == "Bound")?;
-    wait_for_backup(&env)?;
-    let timeline = string(&admin_backup(&env, &["list"])?["timelines"][0]["id"])?;
-    env.stop()?;
-
-    let first_object_in = |directory: &str| {
-        let entries = fs::read_dir(repository.path().join(directory))?.flatten();
-        let of_timeline = entries.filter(|entry| entry.file_name().to_string_lossy().contains(&timeline));
-        of_timeline.map(|entry| entry.path()).min().context("the timeline has no object")
-    };
-    let from = format!("--from={}", repository.path().display());
-    let key = format!("--encryption-key-file={}", env.directory().join("state/encryption.key").display());
-    let verify = || env.run(&["admin", "backup", "verify", &from, &key]);
-    let hidden = repository.path().join("hidden");
-    for lost in [first_object_in("backups")?, first_object_in("moments")?, repository.path().join("moments")] {
-        verify()?;
-        fs::rename(&lost, &hidden)?;
-        ensure!(verify().is_err(), "the repository is intact without {}", lost.display());
-        expect_error(restore_server(&env, &[&from]).map(|_| String::new()), &format!("pass `--backup {older}`"))?;
-        restore_server(&env, &[&from, "--backup", &older])?.0.discard()?;
-        fs::rename(&hidden, &lost)?;
-    }
-    env.discard()
-}
-
-#[test]
-fn a_timeline_that_starts_without_the_volumes_is_behind_and_is_not_restored_by_default() -> Result<()> {
-    let repository = tempfile::tempdir()?;
-    let to = format!("--backup-to={}", repository.path().display());
-    let mut env = TestEnv::simulated(&[&to, "--backup-interval=0"])?;
-    let kubectl = env.cluster("app", &[])?;
-    kubectl.apply(&claim("data", "16Mi").to_string())?;
-    kubectl.until("pvc/data", |claim| claim["status"]["phase"] == "Bound")?;
-    until("the volume's record", WAIT_TIMEOUT, || {
-        Ok(env.run(&["doctor"]).unwrap_or_else(|error| error.to_string()).contains("1 file"))
-    })?;
-    let complete = string(&admin_backup(&env, &["create"])?["id"])?;
-    env.stop()?;
-    let state = env.directory().join("state");
-    fs::rename(state.join("clusters"), state.join("disk"))?;
-    env.set_flags(&[&to, "--backup-interval=0", "--backup-continuous"]);
-    env.start()?;
-
-    let from = format!("--from={}", repository.path().display());
-    until("a refusal of the last moment", WAIT_TIMEOUT, || match restore_server(&env, &[&from]) {
-        Ok((restored, _)) => restored.discard().map(|()| false),
-        Err(error) => Ok(format!("{error:#}").contains(&format!("--backup {complete}"))),
-    })?;
-    let complete_until = || anyhow::Ok(admin_backup(&env, &["list"])?["completeUntil"].take());
-    until("the first report", WAIT_TIMEOUT, || Ok(!complete_until()?.is_null()))?;
-    let behind = complete_until()?;
-    kubectl.run_ok(&["create", "configmap", "later"])?;
-    let timelines = admin_backup(&env, &["list"])?["timelines"].take();
-    until("another moment", WAIT_TIMEOUT, || {
-        kubectl.run_ok(&[
-            "label",
-            "--overwrite",
-            "configmap/later",
-            &format!("time={}", Timestamp::now().as_second()),
-        ])?;
-        Ok(admin_backup(&env, &["list"])?["timelines"] != timelines)
-    })?;
-    assert_eq!(complete_until()?, behind);
-    env.teardown()
-}
-
 mod long {
     use super::*;
 
@@ -330,5 +255,80 @@ mod long {
         wait_for_backup(&env)?;
         ensure!(timelines()?[0]["id"].as_str().is_some_and(|id| id != timeline), "the lost timeline counts as current");
         env.teardown()
+    }
+
+    #[test]
+    fn a_timeline_that_starts_without_the_volumes_is_behind_and_is_not_restored_by_default() -> Result<()> {
+        let repository = tempfile::tempdir()?;
+        let to = format!("--backup-to={}", repository.path().display());
+        let mut env = TestEnv::simulated(&[&to, "--backup-interval=0"])?;
+        let kubectl = env.cluster("app", &[])?;
+        kubectl.apply(&claim("data", "16Mi").to_string())?;
+        kubectl.until("pvc/data", |claim| claim["status"]["phase"] == "Bound")?;
+        until("the volume's record", WAIT_TIMEOUT, || {
+            Ok(env.run(&["doctor"]).unwrap_or_else(|error| error.to_string()).contains("1 file"))
+        })?;
+        let complete = string(&admin_backup(&env, &["create"])?["id"])?;
+        env.stop()?;
+        let state = env.directory().join("state");
+        fs::rename(state.join("clusters"), state.join("disk"))?;
+        env.set_flags(&[&to, "--backup-interval=0", "--backup-continuous"]);
+        env.start()?;
+
+        let from = format!("--from={}", repository.path().display());
+        until("a refusal of the last moment", WAIT_TIMEOUT, || match restore_server(&env, &[&from]) {
+            Ok((restored, _)) => restored.discard().map(|()| false),
+            Err(error) => Ok(format!("{error:#}").contains(&format!("--backup {complete}"))),
+        })?;
+        let complete_until = || anyhow::Ok(admin_backup(&env, &["list"])?["completeUntil"].take());
+        until("the first report", WAIT_TIMEOUT, || Ok(!complete_until()?.is_null()))?;
+        let behind = complete_until()?;
+        kubectl.run_ok(&["create", "configmap", "later"])?;
+        let timelines = admin_backup(&env, &["list"])?["timelines"].take();
+        until("another moment", WAIT_TIMEOUT, || {
+            kubectl.run_ok(&[
+                "label",
+                "--overwrite",
+                "configmap/later",
+                &format!("time={}", Timestamp::now().as_second()),
+            ])?;
+            Ok(admin_backup(&env, &["list"])?["timelines"] != timelines)
+        })?;
+        assert_eq!(complete_until()?, behind);
+        env.teardown()
+    }
+
+    #[test]
+    fn a_timeline_without_its_checkpoint_or_its_moments_is_reported() -> Result<()> {
+        let repository = tempfile::tempdir()?;
+        let to = format!("--backup-to={}", repository.path().display());
+        let env = TestEnv::simulated(&[&to, "--backup-interval=0", "--backup-continuous"])?;
+        let older = string(&admin_backup(&env, &["create"])?["id"])?;
+        let kubectl = env.cluster("app", &[])?;
+        wait_for_backup(&env)?;
+        kubectl.apply(&claim("data", "16Mi").to_string())?;
+        kubectl.until("pvc/data", |claim| claim["status"]["phase"] == "Bound")?;
+        wait_for_backup(&env)?;
+        let timeline = string(&admin_backup(&env, &["list"])?["timelines"][0]["id"])?;
+        env.stop()?;
+
+        let first_object_in = |directory: &str| {
+            let entries = fs::read_dir(repository.path().join(directory))?.flatten();
+            let of_timeline = entries.filter(|entry| entry.file_name().to_string_lossy().contains(&timeline));
+            of_timeline.map(|entry| entry.path()).min().context("the timeline has no object")
+        };
+        let from = format!("--from={}", repository.path().display());
+        let key = format!("--encryption-key-file={}", env.directory().join("state/encryption.key").display());
+        let verify = || env.run(&["admin", "backup", "verify", &from, &key]);
+        let hidden = repository.path().join("hidden");
+        for lost in [first_object_in("backups")?, first_object_in("moments")?, repository.path().join("moments")] {
+            verify()?;
+            fs::rename(&lost, &hidden)?;
+            ensure!(verify().is_err(), "the repository is intact without {}", lost.display());
+            expect_error(restore_server(&env, &[&from]).map(|_| String::new()), &format!("pass `--backup {older}`"))?;
+            restore_server(&env, &[&from, "--backup", &older])?.0.discard()?;
+            fs::rename(&hidden, &lost)?;
+        }
+        env.discard()
     }
 }

@@ -73,55 +73,6 @@ fn provision(kubectl: &Kubectl, name: &str) -> Result<String> {
 }
 
 #[test]
-fn without_the_disk_no_backup_is_complete_and_no_good_one_expires() -> Result<()> {
-    let fixture = Fixture::new()?;
-    let Fixture { env, kubectl, image, .. } = &fixture;
-    let good = [fixture.back_up()?, fixture.back_up()?];
-    env.stop()?;
-    fs::rename(fixture.path("clusters"), fixture.path("disk"))?;
-    fs::create_dir(fixture.path("clusters"))?;
-    env.start()?;
-
-    fixture.wait_for_condition("data")?;
-    fixture.expect_omission("clusters")?;
-    fixture.expect_omission(image)?;
-    fixture.expect_omission(image)?;
-    let kept = backup_ids(env)?;
-    ensure!(kept.len() == 4 && kept[..2] == good, "kept {kept:?} after {good:?}");
-    assert_eq!(admin_backup(env, &["verify"])?["incomplete"], json!(kept[2..]));
-    let errors = fixture.errors("files")?;
-    ensure!(errors.contains("mount the disk") && errors.contains("2 file(s) are missing"), "{errors}");
-
-    let from = format!("--from={}", fixture.backup_disk.path().join("repository").display());
-    let key = format!("--encryption-key-file={}", file(env, "state/encryption.key"));
-    let copy = TestEnv::without_server(Artifacts::from_environment()?, &[])?;
-    expect_error(copy.run(&["admin", "restore", &from, &key]), &format!("Pass `--backup {}`", good[1]))?;
-    let verify = |backup: &str| copy.run(&["admin", "restore", &from, &key, "--verify-only", "--backup", backup]);
-    verify(&good[1])?;
-    expect_error(verify("latest"), "the backup lacks")?;
-    copy.run(&["admin", "restore", &from, &key, "--backup=latest"])?;
-    copy.discard()?;
-
-    // The mount would hide a new volume, and bring a deleted one back.
-    kubectl.apply(&claim("more", "16Mi").to_string())?;
-    wait_for_warning(kubectl, "pvc/more", "is not mounted")?;
-    expect_error(env.run(&["cluster", "fork", "app", "fork"]), "is not mounted")?;
-    let volume = format!("pv/{}", string(&kubectl.get("pvc/data")?["spec"]["volumeName"])?);
-    kubectl.run_ok(&["delete", "pvc/data"])?;
-    wait_for_warning(kubectl, &volume, "is not mounted")?;
-
-    env.stop()?;
-    fs::remove_dir(fixture.path("clusters")).context("the server has written to the mount point")?;
-    fs::rename(fixture.path("disk"), fixture.path("clusters"))?;
-    env.start()?;
-    wait_for_capacity(kubectl, "pvc/more", "16Mi")?;
-    until("the deletion of the image", WAIT_TIMEOUT, || Ok(!fixture.path(image).exists()))?;
-    fixture.back_up()?;
-    assert_eq!(fixture.errors("files")?, "");
-    fixture.env.teardown()
-}
-
-#[test]
 fn a_missing_volume_is_reported_and_not_created_again_until_its_loss_is_accepted() -> Result<()> {
     let fixture = Fixture::new()?;
     let Fixture { env, kubectl, image, .. } = &fixture;
@@ -265,4 +216,57 @@ fn a_clone_leaves_free_space_on_the_disk_of_the_volumes() -> Result<()> {
     let findings = env.root_kubectl().output(&["get", "--raw", "/doctor"])?;
     ensure!(findings.contains("of 152 MiB are free"), "{findings}");
     env.teardown()
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn without_the_disk_no_backup_is_complete_and_no_good_one_expires() -> Result<()> {
+        let fixture = Fixture::new()?;
+        let Fixture { env, kubectl, image, .. } = &fixture;
+        let good = [fixture.back_up()?, fixture.back_up()?];
+        env.stop()?;
+        fs::rename(fixture.path("clusters"), fixture.path("disk"))?;
+        fs::create_dir(fixture.path("clusters"))?;
+        env.start()?;
+
+        fixture.wait_for_condition("data")?;
+        fixture.expect_omission("clusters")?;
+        fixture.expect_omission(image)?;
+        fixture.expect_omission(image)?;
+        let kept = backup_ids(env)?;
+        ensure!(kept.len() == 4 && kept[..2] == good, "kept {kept:?} after {good:?}");
+        assert_eq!(admin_backup(env, &["verify"])?["incomplete"], json!(kept[2..]));
+        let errors = fixture.errors("files")?;
+        ensure!(errors.contains("mount the disk") && errors.contains("2 file(s) are missing"), "{errors}");
+
+        let from = format!("--from={}", fixture.backup_disk.path().join("repository").display());
+        let key = format!("--encryption-key-file={}", file(env, "state/encryption.key"));
+        let copy = TestEnv::without_server(Artifacts::from_environment()?, &[])?;
+        expect_error(copy.run(&["admin", "restore", &from, &key]), &format!("Pass `--backup {}`", good[1]))?;
+        let verify = |backup: &str| copy.run(&["admin", "restore", &from, &key, "--verify-only", "--backup", backup]);
+        verify(&good[1])?;
+        expect_error(verify("latest"), "the backup lacks")?;
+        copy.run(&["admin", "restore", &from, &key, "--backup=latest"])?;
+        copy.discard()?;
+
+        // The mount would hide a new volume, and bring a deleted one back.
+        kubectl.apply(&claim("more", "16Mi").to_string())?;
+        wait_for_warning(kubectl, "pvc/more", "is not mounted")?;
+        expect_error(env.run(&["cluster", "fork", "app", "fork"]), "is not mounted")?;
+        let volume = format!("pv/{}", string(&kubectl.get("pvc/data")?["spec"]["volumeName"])?);
+        kubectl.run_ok(&["delete", "pvc/data"])?;
+        wait_for_warning(kubectl, &volume, "is not mounted")?;
+
+        env.stop()?;
+        fs::remove_dir(fixture.path("clusters")).context("the server has written to the mount point")?;
+        fs::rename(fixture.path("disk"), fixture.path("clusters"))?;
+        env.start()?;
+        wait_for_capacity(kubectl, "pvc/more", "16Mi")?;
+        until("the deletion of the image", WAIT_TIMEOUT, || Ok(!fixture.path(image).exists()))?;
+        fixture.back_up()?;
+        assert_eq!(fixture.errors("files")?, "");
+        fixture.env.teardown()
+    }
 }

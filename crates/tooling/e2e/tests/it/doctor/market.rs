@@ -44,44 +44,48 @@ async fn start_stand_ins(shutdown: Shutdown) -> Result<Vec<String>> {
     Ok(flags)
 }
 
-#[test]
-fn doctor_checks_the_market_servers_of_a_gateway_and_a_bidder() -> Result<()> {
-    let stand_ins = Shutdown::new();
-    let flags = block_on(start_stand_ins(stand_ins.clone()))?;
-    let market = Market::with_options(MarketOptions {
-        gateway: Launch::default().with_defaults(&flags),
-        bidders: vec![Launch::default().with_defaults(&flags)],
-        ..MarketOptions::simulated(1)
-    })?;
-    let bidder = &market.bidders[0];
-    let gateway_line = format!("doctor -o json --state {}", market.gateway.env.directory().join("state").display());
-    let bidder_line = format!("doctor bidder -o json --state-dir {}", bidder.state().display());
-    let doctor = |line: &str| Report::parse(&market.cli.run(line)?);
+mod long {
+    use super::*;
 
-    let reports = [doctor(&gateway_line)?, doctor(&bidder_line)?];
-    for check in STAND_IN_CHECKS.into_iter().chain(["server", "link-relay", "market-relay", "stun-server"]) {
-        reports.iter().try_for_each(|report| report.expect("ok", check, ""))?;
-    }
-    reports[0].expect("ok", "stun-server", "sees this host at 127.0.0.1")?;
-    reports[1].expect("ok", "offering", bidder.account.did.as_str())?;
+    #[test]
+    fn doctor_checks_the_market_servers_of_a_gateway_and_a_bidder() -> Result<()> {
+        let stand_ins = Shutdown::new();
+        let flags = block_on(start_stand_ins(stand_ins.clone()))?;
+        let market = Market::with_options(MarketOptions {
+            gateway: Launch::default().with_defaults(&flags),
+            bidders: vec![Launch::default().with_defaults(&flags)],
+            ..MarketOptions::simulated(1)
+        })?;
+        let bidder = &market.bidders[0];
+        let gateway_line = format!("doctor -o json --state {}", market.gateway.env.directory().join("state").display());
+        let bidder_line = format!("doctor bidder -o json --state-dir {}", bidder.state().display());
+        let doctor = |line: &str| Report::parse(&market.cli.run(line)?);
 
-    stand_ins.trigger();
-    let running = [doctor(&gateway_line)?, doctor(&bidder_line)?];
+        let reports = [doctor(&gateway_line)?, doctor(&bidder_line)?];
+        for check in STAND_IN_CHECKS.into_iter().chain(["server", "link-relay", "market-relay", "stun-server"]) {
+            reports.iter().try_for_each(|report| report.expect("ok", check, ""))?;
+        }
+        reports[0].expect("ok", "stun-server", "sees this host at 127.0.0.1")?;
+        reports[1].expect("ok", "offering", bidder.account.did.as_str())?;
 
-    bidder.stop()?;
-    let mut config = "cpus = 1\nmemory = '1Gi'\ndisk = '20Gi'\naccount = 'bidder1.test'\n".to_owned();
-    config += &format!("link-relay = '{}'\natproto-allow-network = '127.0.0.1/32'\n", market.relay.url);
-    for flag in &flags {
-        config += &format!("{}'\n", flag.trim_start_matches("--").replacen('=', " = '", 1));
+        stand_ins.trigger();
+        let running = [doctor(&gateway_line)?, doctor(&bidder_line)?];
+
+        bidder.stop()?;
+        let mut config = "cpus = 1\nmemory = '1Gi'\ndisk = '20Gi'\naccount = 'bidder1.test'\n".to_owned();
+        config += &format!("link-relay = '{}'\natproto-allow-network = '127.0.0.1/32'\n", market.relay.url);
+        for flag in &flags {
+            config += &format!("{}'\n", flag.trim_start_matches("--").replacen('=', " = '", 1));
+        }
+        std::fs::write(market.cli.home().join("bidder.toml"), config)?;
+        let stopped = doctor(&format!("{bidder_line} --config-file bidder.toml"))?;
+        stopped.expect("error", "server", "bidder run")?;
+        stopped.expect("ok", "link-relay", "")?;
+        for report in running.iter().chain([&stopped]) {
+            report.expect("warning", "stun-server", "--stun-server")?;
+            STAND_IN_CHECKS.into_iter().try_for_each(|check| report.expect("error", check, &format!("--{check}")))?;
+        }
+        bidder.start()?;
+        market.teardown()
     }
-    std::fs::write(market.cli.home().join("bidder.toml"), config)?;
-    let stopped = doctor(&format!("{bidder_line} --config-file bidder.toml"))?;
-    stopped.expect("error", "server", "bidder run")?;
-    stopped.expect("ok", "link-relay", "")?;
-    for report in running.iter().chain([&stopped]) {
-        report.expect("warning", "stun-server", "--stun-server")?;
-        STAND_IN_CHECKS.into_iter().try_for_each(|check| report.expect("error", check, &format!("--{check}")))?;
-    }
-    bidder.start()?;
-    market.teardown()
 }

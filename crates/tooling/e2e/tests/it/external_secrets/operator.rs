@@ -25,49 +25,6 @@ fn crd(group: &str, kind: &str, scope: &str, version: &str, short_names: &[&str]
 }
 
 #[test]
-fn the_tenants_crds_take_over_the_objects() -> Result<()> {
-    let env = start(Mode::ChildProcess, &[])?;
-    let (kubectl, control) = (env.cluster("shop", &[])?, env.cluster("control", &[])?);
-    put_password(&env, "shop", "first")?;
-    kubectl.apply(EXAMPLE)?;
-    wait_for_password(&kubectl, "first")?;
-    let uid = kubectl.get("externalsecret/db")?["metadata"]["uid"].take();
-    ensure!(kubectl.names(&["crds"])?.is_empty(), "a default CRD is listed");
-
-    // Helm refuses to install a template if its object exists.
-    let home = env.directory().join("helm");
-    let shell = Shell::new(&Tools::from_environment()?, &home, kubectl.kubeconfig(), &home)?;
-    fs::create_dir_all(home.join("operator/templates"))?;
-    fs::write(home.join("operator/Chart.yaml"), "{apiVersion: v2, name: operator, version: 1.0.0}")?;
-    for (kind, scope) in
-        [("ExternalSecret", "Namespaced"), ("SecretStore", "Namespaced"), ("ClusterSecretStore", "Cluster")]
-    {
-        let crd = crd("external-secrets.io", kind, scope, "v1", &[]);
-        fs::write(home.join(format!("operator/templates/{kind}.yaml")), format!("{crd:#}"))?;
-    }
-    shell.run("helm install operator ./operator")?.ok()?;
-    ensure!(kubectl.output(&["explain", "externalsecrets"])?.contains("The tenant's schema."), "the schema is ours");
-    ensure!(kubectl.get("externalsecret/db")?["metadata"]["uid"] == uid, "the object was replaced");
-
-    env.crash();
-    env.start()?;
-    put_password(&env, "shop", "second")?;
-    apply(&kubectl, "ExternalSecret", "later", extract("vault", "apps/db"))?;
-    // The controllers have had time to act once they have synced a later change in another cluster.
-    put_password(&env, "control", "first")?;
-    control.apply(EXAMPLE)?;
-    wait_for_password(&control, "first")?;
-    ensure!(secret_data(&kubectl, "db")?["password"] == "first", "the Secret was changed or deleted");
-    ensure!(kubectl.get("externalsecret/later")?["status"].is_null(), "the controller did not step aside");
-
-    shell.run("helm uninstall operator --wait")?.ok()?;
-    wait_for_data(&kubectl, "db", &Value::Null)?;
-    kubectl.apply(EXAMPLE)?;
-    wait_for_password(&kubectl, "second")?;
-    env.teardown()
-}
-
-#[test]
 fn the_tenants_crds_keep_their_versions_and_short_names() -> Result<()> {
     let env = start(Mode::InProcess, &[])?;
     let kubectl = env.cluster("shop", &[])?;
@@ -90,4 +47,54 @@ fn the_tenants_crds_keep_their_versions_and_short_names() -> Result<()> {
     wait_for_data(&kubectl, "dangling", &Value::Null)?;
     ensure!(!secret_data(&kubectl, "owned")?.is_null(), "the garbage collector did not find the owner");
     env.teardown()
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn the_tenants_crds_take_over_the_objects() -> Result<()> {
+        let env = start(Mode::ChildProcess, &[])?;
+        let (kubectl, control) = (env.cluster("shop", &[])?, env.cluster("control", &[])?);
+        put_password(&env, "shop", "first")?;
+        kubectl.apply(EXAMPLE)?;
+        wait_for_password(&kubectl, "first")?;
+        let uid = kubectl.get("externalsecret/db")?["metadata"]["uid"].take();
+        ensure!(kubectl.names(&["crds"])?.is_empty(), "a default CRD is listed");
+
+        // Helm refuses to install a template if its object exists.
+        let home = env.directory().join("helm");
+        let shell = Shell::new(&Tools::from_environment()?, &home, kubectl.kubeconfig(), &home)?;
+        fs::create_dir_all(home.join("operator/templates"))?;
+        fs::write(home.join("operator/Chart.yaml"), "{apiVersion: v2, name: operator, version: 1.0.0}")?;
+        for (kind, scope) in
+            [("ExternalSecret", "Namespaced"), ("SecretStore", "Namespaced"), ("ClusterSecretStore", "Cluster")]
+        {
+            let crd = crd("external-secrets.io", kind, scope, "v1", &[]);
+            fs::write(home.join(format!("operator/templates/{kind}.yaml")), format!("{crd:#}"))?;
+        }
+        shell.run("helm install operator ./operator")?.ok()?;
+        ensure!(
+            kubectl.output(&["explain", "externalsecrets"])?.contains("The tenant's schema."),
+            "the schema is ours"
+        );
+        ensure!(kubectl.get("externalsecret/db")?["metadata"]["uid"] == uid, "the object was replaced");
+
+        env.crash();
+        env.start()?;
+        put_password(&env, "shop", "second")?;
+        apply(&kubectl, "ExternalSecret", "later", extract("vault", "apps/db"))?;
+        // The controllers have had time to act once they have synced a later change in another cluster.
+        put_password(&env, "control", "first")?;
+        control.apply(EXAMPLE)?;
+        wait_for_password(&control, "first")?;
+        ensure!(secret_data(&kubectl, "db")?["password"] == "first", "the Secret was changed or deleted");
+        ensure!(kubectl.get("externalsecret/later")?["status"].is_null(), "the controller did not step aside");
+
+        shell.run("helm uninstall operator --wait")?.ok()?;
+        wait_for_data(&kubectl, "db", &Value::Null)?;
+        kubectl.apply(EXAMPLE)?;
+        wait_for_password(&kubectl, "second")?;
+        env.teardown()
+    }
 }

@@ -125,48 +125,6 @@ fn a_reported_site_is_found_and_stays_offline() -> Result<()> {
 }
 
 #[test]
-fn an_offline_cluster_has_no_nodes_and_traffic_does_not_wake_it() -> Result<()> {
-    let tenant = Tenant::start(&["--hibernate-after=1s"])?;
-    let Tenant { fixture: Fixture { gateway, cli, .. }, kubectl, site, logical_cluster, .. } = &tenant;
-    expose_load_balancer(kubectl, "public")?;
-    let load_balancer = Site::of_service(kubectl, "public")?;
-    load_balancer.wait_for("/", 200, "version 1")?;
-    tenant.abuse(&["take-offline", &load_balancer.port.to_string(), "--cluster", "--reason=port scans"])?;
-    site.expect("/", 403, OFFLINE_PAGE)?;
-    assert_eq!(fetch(&load_balancer), "");
-    gateway.env.wait_for_no_machines()?;
-    assert!(cli.output("cluster list")?.contains("Offline"));
-
-    cli.output("cluster stop shop")?;
-    for command in ["cluster start shop", "cluster wake shop"] {
-        cli.run(command)?.expect_error("the operator has taken this cluster offline: port scans")?;
-    }
-    // The owner can still read and change the objects.
-    gateway.cluster(&tenant.session, "shop")?.0.run_ok(&["set", "env", "deployment/site", "VERSION=2"])?;
-    let hibernated = || {
-        let cluster = cli.json("cluster get shop")?;
-        let mut conditions = cluster["status"]["conditions"].as_array().into_iter().flatten();
-        anyhow::Ok(conditions.find(|condition| condition["type"] == "Hibernated").cloned())
-    };
-    until("the hibernation", WAIT_TIMEOUT, || Ok(hibernated()?.is_some()))?;
-    let version = cli.json("cluster get shop")?["metadata"]["resourceVersion"].clone();
-    site.expect("/", 403, OFFLINE_PAGE)?;
-    assert_eq!(fetch(&load_balancer), "");
-    // The server has no certificate, so it ends this handshake after it has looked for one.
-    let mut curl = Command::new("curl");
-    curl.args(["--max-time", "60", "--noproxy", "*", "--connect-to", &format!("::127.0.0.1:{}", site.port)]);
-    assert_eq!(curl.arg(format!("https://{}/", site.host)).output()?.status.code(), Some(CURL_HANDSHAKE_FAILED));
-    tenant.expect_refusal(&["bring-online", &site.host], "is offline with its cluster");
-    assert_eq!(cli.json("cluster get shop")?["metadata"]["resourceVersion"], version, "the cluster was loaded");
-    assert!(gateway.env.machines()?.is_empty());
-
-    tenant.abuse(&["bring-online", logical_cluster])?;
-    site.wait_for("/", 200, "version 2")?;
-    load_balancer.wait_for("/", 200, "version 2")?;
-    tenant.teardown()
-}
-
-#[test]
 fn the_takedown_of_a_cluster_lists_each_reported_name_below_a_wildcard() -> Result<()> {
     let tenant = Tenant::start(&[])?;
     let env = &tenant.fixture.gateway.env;
@@ -267,4 +225,50 @@ fn a_suspended_user_gets_the_reason_and_the_contact() -> Result<()> {
     assert!(!gateway.env.run(&["admin", "account", "resume", HANDLE])?.contains("unpaid"));
     cli.run("cluster list")?.expect_error("sign in again")?;
     fixture.gateway.env.teardown()
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn an_offline_cluster_has_no_nodes_and_traffic_does_not_wake_it() -> Result<()> {
+        let tenant = Tenant::start(&["--hibernate-after=1s"])?;
+        let Tenant { fixture: Fixture { gateway, cli, .. }, kubectl, site, logical_cluster, .. } = &tenant;
+        expose_load_balancer(kubectl, "public")?;
+        let load_balancer = Site::of_service(kubectl, "public")?;
+        load_balancer.wait_for("/", 200, "version 1")?;
+        tenant.abuse(&["take-offline", &load_balancer.port.to_string(), "--cluster", "--reason=port scans"])?;
+        site.expect("/", 403, OFFLINE_PAGE)?;
+        assert_eq!(fetch(&load_balancer), "");
+        gateway.env.wait_for_no_machines()?;
+        assert!(cli.output("cluster list")?.contains("Offline"));
+
+        cli.output("cluster stop shop")?;
+        for command in ["cluster start shop", "cluster wake shop"] {
+            cli.run(command)?.expect_error("the operator has taken this cluster offline: port scans")?;
+        }
+        // The owner can still read and change the objects.
+        gateway.cluster(&tenant.session, "shop")?.0.run_ok(&["set", "env", "deployment/site", "VERSION=2"])?;
+        let hibernated = || {
+            let cluster = cli.json("cluster get shop")?;
+            let mut conditions = cluster["status"]["conditions"].as_array().into_iter().flatten();
+            anyhow::Ok(conditions.find(|condition| condition["type"] == "Hibernated").cloned())
+        };
+        until("the hibernation", WAIT_TIMEOUT, || Ok(hibernated()?.is_some()))?;
+        let version = cli.json("cluster get shop")?["metadata"]["resourceVersion"].clone();
+        site.expect("/", 403, OFFLINE_PAGE)?;
+        assert_eq!(fetch(&load_balancer), "");
+        // The server has no certificate, so it ends this handshake after it has looked for one.
+        let mut curl = Command::new("curl");
+        curl.args(["--max-time", "60", "--noproxy", "*", "--connect-to", &format!("::127.0.0.1:{}", site.port)]);
+        assert_eq!(curl.arg(format!("https://{}/", site.host)).output()?.status.code(), Some(CURL_HANDSHAKE_FAILED));
+        tenant.expect_refusal(&["bring-online", &site.host], "is offline with its cluster");
+        assert_eq!(cli.json("cluster get shop")?["metadata"]["resourceVersion"], version, "the cluster was loaded");
+        assert!(gateway.env.machines()?.is_empty());
+
+        tenant.abuse(&["bring-online", logical_cluster])?;
+        site.wait_for("/", 200, "version 2")?;
+        load_balancer.wait_for("/", 200, "version 2")?;
+        tenant.teardown()
+    }
 }

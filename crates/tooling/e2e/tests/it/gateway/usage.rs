@@ -117,72 +117,6 @@ fn traffic_warns_then_stops_at_its_limit_and_is_kept_after_a_deletion() -> Resul
     fixture.gateway.env.teardown()
 }
 
-#[test]
-fn at_the_limit_on_node_hours_nodes_are_released_gracefully_until_it_is_raised() -> Result<()> {
-    let (fixture, kubectl, site) = start_site(&[])?;
-    assert_eq!(owner_usage(&fixture)?["limits"], json!([]));
-    let error = set_limits(&fixture, "--node-hours=5h").unwrap_err();
-    ensure!(format!("{error:#}").contains("must be a number of hours"), "{error:#}");
-    let used_seconds = owner_usage(&fixture)?["nodes"][0]["nodeSeconds"].as_f64().unwrap_or(0.0);
-    set_limits(&fixture, &format!("--node-hours={}", (used_seconds + 3.0) / 3600.0))?;
-
-    let reason = "the account has reached its monthly limit on node-hours";
-    until("the reason", WAIT_TIMEOUT, || Ok(fixture.cli.output("cluster get shop")?.contains(reason)))?;
-    fixture.gateway.env.wait_for_no_machines()?;
-    site.expect("/page", 503, "its account has reached its monthly limit on node-hours")?;
-    fixture.cli.run("cluster start shop")?.expect_error(reason)?;
-    fixture.cli.run("cluster wake shop")?.expect_error(reason)?;
-    ensure!(first_problem(&fixture)?["message"].as_str().is_some_and(|message| message.contains(reason)));
-    ensure!(fixture.cli.output("cluster fork shop copy")?.contains("cluster copy is Suspended"));
-    fixture.cli.output("cluster delete copy")?;
-    // The state outlasts a restart, and the API stays available, also with a new kubeconfig.
-    fixture.gateway.env.stop()?;
-    fixture.gateway.env.start()?;
-    fixture.gateway.call(&fixture.user(HANDLE)?.tokens(), "getKubeconfig", &json!({"name": "shop"}))?;
-    assert_eq!(fixture.cli.json("cluster get shop")?["status"]["nodes"], 0);
-    assert_eq!(kubectl.list(&["pods"])?[0]["status"]["phase"], "Pending");
-
-    set_limits(&fixture, "--reset=node-hours")?;
-    site.wait_for("/stopped", 200, "gracefully")?;
-    fixture.cli.output("cluster delete shop")?;
-    fixture.gateway.env.teardown()
-}
-
-#[test]
-fn storage_adds_up_without_writes_while_a_cluster_hibernates_and_ends_with_it() -> Result<()> {
-    let (fixture, kubectl, _) = start_site(&["--hibernate-after=1s", "--hold=1s"])?;
-    kubectl.run_ok(&["delete", "deployment", "web"])?;
-    let is_hibernated = || Ok(fixture.cli.json("cluster get shop")?.to_string().contains("Hibernated"));
-    until("the hibernation", WAIT_TIMEOUT, is_hibernated)?;
-    let root = fixture.gateway.env.root_kubectl();
-    let revision = || {
-        let list: Value = serde_json::from_str(&root.output(&["get", "--raw", "/api/v1/namespaces"])?)?;
-        anyhow::Ok(list["metadata"]["resourceVersion"].clone())
-    };
-    let pause = Duration::from_secs(3);
-    until("three measurements without a write", WAIT_TIMEOUT, || {
-        let first_revision = revision()?;
-        let started = Instant::now();
-        let before = amount(&fixture, "volumeMiBSeconds")?;
-        std::thread::sleep(pause);
-        let growth = amount(&fixture, "volumeMiBSeconds")? - before;
-        let expected = VOLUME_MIB * pause.as_secs() - 1..=VOLUME_MIB * (started.elapsed().as_secs() + 1);
-        let has_no_write = revision()? == first_revision;
-        ensure!(!has_no_write || expected.contains(&growth), "{growth} MiB-seconds are outside of {expected:?}");
-        Ok(has_no_write)
-    })?;
-    ensure!(is_hibernated()? && amount(&fixture, "objectKiBSeconds")? > 0);
-
-    let before_deletion = amount(&fixture, "volumeMiBSeconds")?;
-    fixture.cli.output("cluster delete shop")?;
-    until("the end of the storage", WAIT_TIMEOUT, || {
-        let before = amount(&fixture, "volumeMiBSeconds")?;
-        std::thread::sleep(Duration::from_millis(500));
-        Ok(before >= before_deletion && amount(&fixture, "volumeMiBSeconds")? == before)
-    })?;
-    fixture.gateway.env.teardown()
-}
-
 mod long {
     use super::*;
 
@@ -212,6 +146,72 @@ mod long {
             Ok(restored_seconds >= 10)
         })?;
         fixture.cli.output("cluster delete shop")?;
+        fixture.gateway.env.teardown()
+    }
+
+    #[test]
+    fn at_the_limit_on_node_hours_nodes_are_released_gracefully_until_it_is_raised() -> Result<()> {
+        let (fixture, kubectl, site) = start_site(&[])?;
+        assert_eq!(owner_usage(&fixture)?["limits"], json!([]));
+        let error = set_limits(&fixture, "--node-hours=5h").unwrap_err();
+        ensure!(format!("{error:#}").contains("must be a number of hours"), "{error:#}");
+        let used_seconds = owner_usage(&fixture)?["nodes"][0]["nodeSeconds"].as_f64().unwrap_or(0.0);
+        set_limits(&fixture, &format!("--node-hours={}", (used_seconds + 3.0) / 3600.0))?;
+
+        let reason = "the account has reached its monthly limit on node-hours";
+        until("the reason", WAIT_TIMEOUT, || Ok(fixture.cli.output("cluster get shop")?.contains(reason)))?;
+        fixture.gateway.env.wait_for_no_machines()?;
+        site.expect("/page", 503, "its account has reached its monthly limit on node-hours")?;
+        fixture.cli.run("cluster start shop")?.expect_error(reason)?;
+        fixture.cli.run("cluster wake shop")?.expect_error(reason)?;
+        ensure!(first_problem(&fixture)?["message"].as_str().is_some_and(|message| message.contains(reason)));
+        ensure!(fixture.cli.output("cluster fork shop copy")?.contains("cluster copy is Suspended"));
+        fixture.cli.output("cluster delete copy")?;
+        // The state outlasts a restart, and the API stays available, also with a new kubeconfig.
+        fixture.gateway.env.stop()?;
+        fixture.gateway.env.start()?;
+        fixture.gateway.call(&fixture.user(HANDLE)?.tokens(), "getKubeconfig", &json!({"name": "shop"}))?;
+        assert_eq!(fixture.cli.json("cluster get shop")?["status"]["nodes"], 0);
+        assert_eq!(kubectl.list(&["pods"])?[0]["status"]["phase"], "Pending");
+
+        set_limits(&fixture, "--reset=node-hours")?;
+        site.wait_for("/stopped", 200, "gracefully")?;
+        fixture.cli.output("cluster delete shop")?;
+        fixture.gateway.env.teardown()
+    }
+
+    #[test]
+    fn storage_adds_up_without_writes_while_a_cluster_hibernates_and_ends_with_it() -> Result<()> {
+        let (fixture, kubectl, _) = start_site(&["--hibernate-after=1s", "--hold=1s"])?;
+        kubectl.run_ok(&["delete", "deployment", "web"])?;
+        let is_hibernated = || Ok(fixture.cli.json("cluster get shop")?.to_string().contains("Hibernated"));
+        until("the hibernation", WAIT_TIMEOUT, is_hibernated)?;
+        let root = fixture.gateway.env.root_kubectl();
+        let revision = || {
+            let list: Value = serde_json::from_str(&root.output(&["get", "--raw", "/api/v1/namespaces"])?)?;
+            anyhow::Ok(list["metadata"]["resourceVersion"].clone())
+        };
+        let pause = Duration::from_secs(3);
+        until("three measurements without a write", WAIT_TIMEOUT, || {
+            let first_revision = revision()?;
+            let started = Instant::now();
+            let before = amount(&fixture, "volumeMiBSeconds")?;
+            std::thread::sleep(pause);
+            let growth = amount(&fixture, "volumeMiBSeconds")? - before;
+            let expected = VOLUME_MIB * pause.as_secs() - 1..=VOLUME_MIB * (started.elapsed().as_secs() + 1);
+            let has_no_write = revision()? == first_revision;
+            ensure!(!has_no_write || expected.contains(&growth), "{growth} MiB-seconds are outside of {expected:?}");
+            Ok(has_no_write)
+        })?;
+        ensure!(is_hibernated()? && amount(&fixture, "objectKiBSeconds")? > 0);
+
+        let before_deletion = amount(&fixture, "volumeMiBSeconds")?;
+        fixture.cli.output("cluster delete shop")?;
+        until("the end of the storage", WAIT_TIMEOUT, || {
+            let before = amount(&fixture, "volumeMiBSeconds")?;
+            std::thread::sleep(Duration::from_millis(500));
+            Ok(before >= before_deletion && amount(&fixture, "volumeMiBSeconds")? == before)
+        })?;
         fixture.gateway.env.teardown()
     }
 }

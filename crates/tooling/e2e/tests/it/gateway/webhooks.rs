@@ -121,24 +121,28 @@ fn an_owner_hears_of_a_crash_once_and_of_limits_beside_a_slow_webhook() -> Resul
     fixture.gateway.env.teardown()
 }
 
-#[test]
-fn an_owner_hears_of_a_lost_sign_in_once_also_after_a_restart() -> Result<()> {
-    let receiver = Receiver::start()?;
-    let market = Market::simulated(0, &["--token-refresh-interval=1s", "--tombstone-sweep-interval=1s"])?;
-    market.cli.output(&format!("webhook set {}", receiver.url("tenant")))?;
-    market.cluster("shop", &[])?;
-    let count_after_sweeps = || {
-        std::thread::sleep(Duration::from_secs(3));
-        receiver.events("tenant", "signInRequired").len()
-    };
-    assert_eq!(count_after_sweeps(), 0);
+mod long {
+    use super::*;
 
-    let pds = &market.network.local;
-    let ended = Lifetimes::new(Duration::ZERO, Duration::ZERO);
-    pds.set_session_lifetimes(ended, ended);
-    receiver.wait_for("tenant", "signInRequired", 1)?;
-    market.gateway.env.stop()?;
-    market.gateway.env.start()?;
-    assert_eq!(count_after_sweeps(), 1);
-    market.teardown()
+    #[test]
+    fn an_owner_hears_of_a_lost_sign_in_once_also_after_a_restart() -> Result<()> {
+        let receiver = Receiver::start()?;
+        let market = Market::simulated(0, &["--token-refresh-interval=1s", "--tombstone-sweep-interval=1s"])?;
+        market.cli.output(&format!("webhook set {}", receiver.url("tenant")))?;
+        market.cluster("shop", &[])?;
+        let count_after_sweeps = || {
+            std::thread::sleep(Duration::from_secs(3));
+            receiver.events("tenant", "signInRequired").len()
+        };
+        assert_eq!(count_after_sweeps(), 0);
+
+        let pds = &market.network.local;
+        let ended = Lifetimes::new(Duration::ZERO, Duration::ZERO);
+        pds.set_session_lifetimes(ended, ended);
+        receiver.wait_for("tenant", "signInRequired", 1)?;
+        market.gateway.env.stop()?;
+        market.gateway.env.start()?;
+        assert_eq!(count_after_sweeps(), 1);
+        market.teardown()
+    }
 }

@@ -44,50 +44,54 @@ pub(crate) fn wait_for_file(peer: &Peer, path: &str, expected: &str) -> Result<(
         .with_context(|| peer.output())
 }
 
-#[test]
-fn we_rent_an_agent_and_a_nested_requester_from_the_peer() -> Result<()> {
-    let relay_cli = Cli::new(Artifacts::from_environment()?)?;
-    let (_relay, relay_url) = start_ingress_relay(&relay_cli)?;
-    let market = Market::simulated(0, &["--ingress-relay", &relay_url])?;
-    let bidder = driver::account(&market.network, &market.tenant)?;
-    let mut peer = Peer::bidder(&market.network, &market.relay, &bidder, Guests::Sandboxes)?;
-    let (nested, program) = open_nested_account(&mut peer, &market.network, &market.tenant, &bidder)?;
-    bidder.vouch_for(&nested.did)?;
-    let bidder_url = format!("http://127.0.0.1:{}", peer.port("market")?);
-    peer.call("hostNested", json!({"program": program, "bidder": bidder.did, "bidderUrl": bidder_url}))?;
+mod long {
+    use super::*;
 
-    let kubectl = workspace_kubectl(&market)?;
-    let apply = |starts_agent: bool| {
-        let contract = json!({
-            "name": "outer", "vmName": "outer", "state": "requested",
-            "userData": "#cloud-config\nwrite_files: [{path: /etc/agent.env, content: TASK=review}]\n",
-            "agent": {"command": "echo \"$TASK\" >> /root/runs", "envFile": "/etc/agent.env", "start": starts_agent},
-            "association": {"fromGuest": true, "nestedRequester": {}},
-        });
-        let object = json!({
-            "apiVersion": "socialweb.computer/v1alpha1", "kind": "EphemeralInfra",
-            "metadata": {"name": "job"}, "spec": {"contracts": [contract]},
-        });
-        kubectl.apply(&object.to_string())
-    };
-    apply(false)?;
-    let runs = format!("{}/root/runs", peer.boot("outer")?);
-    market.cli.output("vm start-requester job-outer").with_context(|| peer.output())?;
-    assert_eq!(peer.call("nestedRentals", ())?, json!({"nested": "Held"}));
+    #[test]
+    fn we_rent_an_agent_and_a_nested_requester_from_the_peer() -> Result<()> {
+        let relay_cli = Cli::new(Artifacts::from_environment()?)?;
+        let (_relay, relay_url) = start_ingress_relay(&relay_cli)?;
+        let market = Market::simulated(0, &["--ingress-relay", &relay_url])?;
+        let bidder = driver::account(&market.network, &market.tenant)?;
+        let mut peer = Peer::bidder(&market.network, &market.relay, &bidder, Guests::Sandboxes)?;
+        let (nested, program) = open_nested_account(&mut peer, &market.network, &market.tenant, &bidder)?;
+        bidder.vouch_for(&nested.did)?;
+        let bidder_url = format!("http://127.0.0.1:{}", peer.port("market")?);
+        peer.call("hostNested", json!({"program": program, "bidder": bidder.did, "bidderUrl": bidder_url}))?;
 
-    ensure!(!fs::exists(&runs)?, "the agent ran before its start");
-    apply(true)?;
-    wait_for_file(&peer, &runs, "review\n")?;
-    assert_eq!(market.cli.output("vm start-agent job-outer")?.trim(), "Told VM job-outer to start its agent");
-    assert_eq!(market.tenant.records(AgentStart::NSID)?.len(), 1);
+        let kubectl = workspace_kubectl(&market)?;
+        let apply = |starts_agent: bool| {
+            let contract = json!({
+                "name": "outer", "vmName": "outer", "state": "requested",
+                "userData": "#cloud-config\nwrite_files: [{path: /etc/agent.env, content: TASK=review}]\n",
+                "agent": {"command": "echo \"$TASK\" >> /root/runs", "envFile": "/etc/agent.env", "start": starts_agent},
+                "association": {"fromGuest": true, "nestedRequester": {}},
+            });
+            let object = json!({
+                "apiVersion": "socialweb.computer/v1alpha1", "kind": "EphemeralInfra",
+                "metadata": {"name": "job"}, "spec": {"contracts": [contract]},
+            });
+            kubectl.apply(&object.to_string())
+        };
+        apply(false)?;
+        let runs = format!("{}/root/runs", peer.boot("outer")?);
+        market.cli.output("vm start-requester job-outer").with_context(|| peer.output())?;
+        assert_eq!(peer.call("nestedRentals", ())?, json!({"nested": "Held"}));
 
-    kubectl.run_ok(&["delete", "ephemeralinfra", "job"])?;
-    assert_eq!(peer.call("waitUntilTerminated", "outer")?, "deleted_on_request");
-    assert_eq!(peer.call("nestedRentals", ())?, json!({"nested": "Released"}));
-    assert_eq!(bidder.records(R2Released::NSID)?[0]["value"]["ok"], true);
-    until("the deletion of the association", WAIT_TIMEOUT, || {
-        Ok(market.tenant.records(Association::NSID)?.is_empty())
-    })?;
-    peer.teardown()?;
-    market.teardown()
+        ensure!(!fs::exists(&runs)?, "the agent ran before its start");
+        apply(true)?;
+        wait_for_file(&peer, &runs, "review\n")?;
+        assert_eq!(market.cli.output("vm start-agent job-outer")?.trim(), "Told VM job-outer to start its agent");
+        assert_eq!(market.tenant.records(AgentStart::NSID)?.len(), 1);
+
+        kubectl.run_ok(&["delete", "ephemeralinfra", "job"])?;
+        assert_eq!(peer.call("waitUntilTerminated", "outer")?, "deleted_on_request");
+        assert_eq!(peer.call("nestedRentals", ())?, json!({"nested": "Released"}));
+        assert_eq!(bidder.records(R2Released::NSID)?[0]["value"]["ok"], true);
+        until("the deletion of the association", WAIT_TIMEOUT, || {
+            Ok(market.tenant.records(Association::NSID)?.is_empty())
+        })?;
+        peer.teardown()?;
+        market.teardown()
+    }
 }

@@ -62,16 +62,6 @@ fn check_rentals(program: &Path) -> Result<()> {
     env.teardown()
 }
 
-#[test]
-fn the_guests_client_follows_the_protocol() -> Result<()> {
-    check_client(&Artifacts::from_environment()?.program)
-}
-
-#[test]
-fn a_command_and_an_infra_get_urls_from_the_peer() -> Result<()> {
-    check_rentals(&Artifacts::from_environment()?.program)
-}
-
 mod real_opentunnel {
     use super::*;
 
@@ -81,5 +71,19 @@ mod real_opentunnel {
         let original = original.context("run this test with `cargo xtask e2e real-opentunnel`")?;
         check_client(&original)?;
         check_rentals(&original)
+    }
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_command_and_an_infra_get_urls_from_the_peer() -> Result<()> {
+        check_rentals(&Artifacts::from_environment()?.program)
+    }
+
+    #[test]
+    fn the_guests_client_follows_the_protocol() -> Result<()> {
+        check_client(&Artifacts::from_environment()?.program)
     }
 }

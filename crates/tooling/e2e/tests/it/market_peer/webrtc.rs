@@ -20,23 +20,27 @@ pub(crate) fn publish_expired_signal(network: &Network, author: &Account, uri: R
     Ok(block_on(repository.create(&Record::from_value(uri, value)?))?)
 }
 
-#[test]
-fn the_gateway_rents_over_one_webrtc_connection_and_leaves_no_offer() -> Result<()> {
-    let env = RentalEnv::on_market(Network::local()?, MarketOptions::new(0))?;
-    let market = env.market()?;
-    let account = driver::account(&market.network, &market.tenant)?;
-    let crashed = Session::new(&market.tenant.did, &account.did, &Tid::now())?;
-    publish_expired_signal(&market.network, &market.tenant, crashed.offer)?;
-    let mut peer = Peer::webrtc_bidder(&market.network, &market.relay, &account)?;
+mod long {
+    use super::*;
 
-    // The peer takes only offers from the event stream, so each step needs a call.
-    request(&env, "vm", SignedDuration::from_hours(1))?;
-    env.wait_for_phase("vm", "Starting")?;
-    env.release("vm")?;
-    assert_eq!(peer.call("waitUntilTerminated", "vm")?, "deleted_on_request");
+    #[test]
+    fn the_gateway_rents_over_one_webrtc_connection_and_leaves_no_offer() -> Result<()> {
+        let env = RentalEnv::on_market(Network::local()?, MarketOptions::new(0))?;
+        let market = env.market()?;
+        let account = driver::account(&market.network, &market.tenant)?;
+        let crashed = Session::new(&market.tenant.did, &account.did, &Tid::now())?;
+        publish_expired_signal(&market.network, &market.tenant, crashed.offer)?;
+        let mut peer = Peer::webrtc_bidder(&market.network, &market.relay, &account)?;
 
-    wait_for_deletion(&env, Offer::NSID)?;
-    assert_eq!(account.records(Answer::NSID)?.len(), 1, "the peer keeps the answer of each connection");
-    peer.teardown()?;
-    env.teardown()
+        // The peer takes only offers from the event stream, so each step needs a call.
+        request(&env, "vm", SignedDuration::from_hours(1))?;
+        env.wait_for_phase("vm", "Starting")?;
+        env.release("vm")?;
+        assert_eq!(peer.call("waitUntilTerminated", "vm")?, "deleted_on_request");
+
+        wait_for_deletion(&env, Offer::NSID)?;
+        assert_eq!(account.records(Answer::NSID)?.len(), 1, "the peer keeps the answer of each connection");
+        peer.teardown()?;
+        env.teardown()
+    }
 }

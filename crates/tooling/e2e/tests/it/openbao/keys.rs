@@ -21,62 +21,6 @@ fn check_secret(env: &TestEnv) -> Result<()> {
 }
 
 #[test]
-fn a_remote_server_wraps_an_existing_key_until_it_is_unwrapped() -> Result<()> {
-    let ((env, plain), bao) = (start()?, OpenBao::start_with_tls()?);
-    let wrap = "key wrap --transit-key=transit/socialweb";
-    let flags = approle_flags(&bao)?;
-    bao.cli.run("secrets enable transit")?;
-    expect_failure(&env, wrap, &flags, "transit/encrypt/socialweb");
-    assert_eq!(key_file(&env)?, plain);
-    bao.cli.run("write -f transit/keys/socialweb")?;
-    env.run(&wrap.split(' ').chain(as_strs(&flags)).collect::<Vec<_>>())?;
-    let first_key = plain.lines().last().and_then(|line| line.split(' ').next()).context("the key file is empty")?;
-    assert!(!key_file(&env)?.contains(first_key));
-
-    env.crash();
-    env.run(&["key", "rotate"])?;
-    let status: Value = serde_json::from_str(&env.run(&["key", "status", "--output=json"])?)?;
-    assert_eq!(
-        (&status["keys"][1]["state"], &status["wrappedBy"]["transitKey"]),
-        (&json!("active"), &json!("transit/socialweb"))
-    );
-
-    bao.seal()?;
-    expect_failure(&env, "key status", &[], "is sealed");
-    expect_failure(&env, "serve --openbao-wait=1s", &[], "is sealed");
-    std::thread::scope(|scope| {
-        let log = env.directory().join("serve.log");
-        let bao = &bao;
-        let unseal =
-            scope.spawn(move || {
-                until("the server to wait", WAIT_TIMEOUT, || {
-                    Ok(fs::read_to_string(&log)?.contains("waiting for OpenBao"))
-                })?;
-                bao.unseal()
-            });
-        env.start().and(unseal.join().unwrap())
-    })?;
-    check_secret(&env)?;
-
-    let path = |name: &str| env.directory().join(name).to_string_lossy().into_owned();
-    let verify =
-        |key: &str| env.run(&["restore", &path("backup"), "--verify-only", "--encryption-key-file", &path(key)]);
-    env.run(&["backup", &path("backup")])?;
-    verify("state/encryption.key")?;
-    env.run(&["key", "unwrap", "--to", &path("copy.key")])?;
-    expect_failure(&env, "key unwrap --to", &[path("copy.key")], "already exists");
-    env.run(&["key", "unwrap"])?;
-    assert!(key_file(&env)?.starts_with(&plain));
-
-    drop(bao);
-    verify("copy.key")?;
-    env.crash();
-    env.start()?;
-    check_secret(&env)?;
-    env.teardown()
-}
-
-#[test]
 fn the_servers_own_openbao_starts_before_the_store() -> Result<()> {
     let (mut env, _) = start()?;
     let unseal_key = env.directory().join("unseal-key");
@@ -96,4 +40,64 @@ fn the_servers_own_openbao_starts_before_the_store() -> Result<()> {
     check_secret(&env)?;
     assert!(env.run(&["key", "status"])?.contains("socialweb-transit/store"));
     env.teardown()
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_remote_server_wraps_an_existing_key_until_it_is_unwrapped() -> Result<()> {
+        let ((env, plain), bao) = (start()?, OpenBao::start_with_tls()?);
+        let wrap = "key wrap --transit-key=transit/socialweb";
+        let flags = approle_flags(&bao)?;
+        bao.cli.run("secrets enable transit")?;
+        expect_failure(&env, wrap, &flags, "transit/encrypt/socialweb");
+        assert_eq!(key_file(&env)?, plain);
+        bao.cli.run("write -f transit/keys/socialweb")?;
+        env.run(&wrap.split(' ').chain(as_strs(&flags)).collect::<Vec<_>>())?;
+        let first_key =
+            plain.lines().last().and_then(|line| line.split(' ').next()).context("the key file is empty")?;
+        assert!(!key_file(&env)?.contains(first_key));
+
+        env.crash();
+        env.run(&["key", "rotate"])?;
+        let status: Value = serde_json::from_str(&env.run(&["key", "status", "--output=json"])?)?;
+        assert_eq!(
+            (&status["keys"][1]["state"], &status["wrappedBy"]["transitKey"]),
+            (&json!("active"), &json!("transit/socialweb"))
+        );
+
+        bao.seal()?;
+        expect_failure(&env, "key status", &[], "is sealed");
+        expect_failure(&env, "serve --openbao-wait=1s", &[], "is sealed");
+        std::thread::scope(|scope| {
+            let log = env.directory().join("serve.log");
+            let bao = &bao;
+            let unseal = scope.spawn(move || {
+                until("the server to wait", WAIT_TIMEOUT, || {
+                    Ok(fs::read_to_string(&log)?.contains("waiting for OpenBao"))
+                })?;
+                bao.unseal()
+            });
+            env.start().and(unseal.join().unwrap())
+        })?;
+        check_secret(&env)?;
+
+        let path = |name: &str| env.directory().join(name).to_string_lossy().into_owned();
+        let verify =
+            |key: &str| env.run(&["restore", &path("backup"), "--verify-only", "--encryption-key-file", &path(key)]);
+        env.run(&["backup", &path("backup")])?;
+        verify("state/encryption.key")?;
+        env.run(&["key", "unwrap", "--to", &path("copy.key")])?;
+        expect_failure(&env, "key unwrap --to", &[path("copy.key")], "already exists");
+        env.run(&["key", "unwrap"])?;
+        assert!(key_file(&env)?.starts_with(&plain));
+
+        drop(bao);
+        verify("copy.key")?;
+        env.crash();
+        env.start()?;
+        check_secret(&env)?;
+        env.teardown()
+    }
 }

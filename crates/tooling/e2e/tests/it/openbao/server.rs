@@ -49,26 +49,6 @@ fn host_process(root: &Kubectl) -> Result<Process> {
     Process::open(ProcessId { pid, start_ticks })?.context("OpenBao has exited")
 }
 
-#[test]
-fn abandoned_secrets_are_kept_until_the_operator_disables_their_engine() -> Result<()> {
-    let (mut env, bao) = start()?;
-    // OpenBao keeps running after each crash.
-    env.crash();
-    env.set_flags(&["--no-prepare", "--previous-vault=lost"]);
-    env.start()?;
-    env.cluster("dev", &[])?;
-    env.run(&["secret", "put", "dev", "db", "--from-literal=password=new"])?;
-    env.crash();
-
-    let flags = [server_flags()?, vec!["--no-prepare".to_owned()]].concat();
-    expect_failure(&env, "serve", &flags, "`bao secrets disable socialweb`");
-    bao.run("secrets disable socialweb")?;
-    env.set_flags(&as_strs(&flags));
-    env.start()?;
-    assert_eq!(env.run(&["secret", "get", "dev", "db", "--key=password"])?, "new");
-    env.teardown()
-}
-
 mod long {
     use super::*;
 
@@ -192,5 +172,25 @@ mod long {
         env.teardown()?;
         assert!(second.wait_ended(WAIT_TIMEOUT)?);
         Ok(())
+    }
+
+    #[test]
+    fn abandoned_secrets_are_kept_until_the_operator_disables_their_engine() -> Result<()> {
+        let (mut env, bao) = start()?;
+        // OpenBao keeps running after each crash.
+        env.crash();
+        env.set_flags(&["--no-prepare", "--previous-vault=lost"]);
+        env.start()?;
+        env.cluster("dev", &[])?;
+        env.run(&["secret", "put", "dev", "db", "--from-literal=password=new"])?;
+        env.crash();
+
+        let flags = [server_flags()?, vec!["--no-prepare".to_owned()]].concat();
+        expect_failure(&env, "serve", &flags, "`bao secrets disable socialweb`");
+        bao.run("secrets disable socialweb")?;
+        env.set_flags(&as_strs(&flags));
+        env.start()?;
+        assert_eq!(env.run(&["secret", "get", "dev", "db", "--key=password"])?, "new");
+        env.teardown()
     }
 }

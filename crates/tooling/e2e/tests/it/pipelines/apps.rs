@@ -40,28 +40,6 @@ fn a_failed_release_with_a_volume_returns_to_the_previous_one() -> Result<()> {
 }
 
 #[test]
-fn the_gateway_requests_the_url_of_a_ready_app_and_wakes_no_cluster() -> Result<()> {
-    let fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG])?;
-    let cli = &fixture.cli;
-    cli.output(&format!("deploy {IMAGE} --name shop --port 80 --sleep-mode suspend -- httpd -f"))?;
-    let session = fixture.gateway.sign_in("first.test")?;
-    let input = json!({"cluster": "shop", "name": "shop", "checkUrl": true});
-    let check = || anyhow::Ok(fixture.gateway.call(&session, "getRollout", &input)?["urlCheck"].take());
-    assert_eq!(check()?, json!({"answers": true}));
-
-    let wrong_port = json!({"spec": {"ports": [{"port": 80, "targetPort": "unmatched"}]}}).to_string();
-    cli.kubectl("kubeconfig", "shop")?.run_ok(&["patch", "service/shop", "-p", &wrong_port])?;
-    until("the failure of the URL", WAIT_TIMEOUT, || Ok(check()?["answers"] == false))?;
-    let message = string(&check()?["message"])?;
-    ensure!(message.contains("responds with 503"), "{message}");
-
-    cli.output("cluster sleep shop")?;
-    assert_eq!(check()?, json!(null));
-    cli.output("cluster delete shop")?;
-    fixture.gateway.env.teardown()
-}
-
-#[test]
 fn a_deployment_outlasts_a_restart_of_the_server() -> Result<()> {
     let fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG])?;
     let cli = &fixture.cli;
@@ -172,5 +150,27 @@ mod long {
         ensure!(list.output.contains("pr-1      1/1 ready") && list.errors.contains("\"shop\" is stopped"), "{list:?}");
         env.run(&["cluster", "delete", "pr-1"])?;
         env.teardown()
+    }
+
+    #[test]
+    fn the_gateway_requests_the_url_of_a_ready_app_and_wakes_no_cluster() -> Result<()> {
+        let fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG])?;
+        let cli = &fixture.cli;
+        cli.output(&format!("deploy {IMAGE} --name shop --port 80 --sleep-mode suspend -- httpd -f"))?;
+        let session = fixture.gateway.sign_in("first.test")?;
+        let input = json!({"cluster": "shop", "name": "shop", "checkUrl": true});
+        let check = || anyhow::Ok(fixture.gateway.call(&session, "getRollout", &input)?["urlCheck"].take());
+        assert_eq!(check()?, json!({"answers": true}));
+
+        let wrong_port = json!({"spec": {"ports": [{"port": 80, "targetPort": "unmatched"}]}}).to_string();
+        cli.kubectl("kubeconfig", "shop")?.run_ok(&["patch", "service/shop", "-p", &wrong_port])?;
+        until("the failure of the URL", WAIT_TIMEOUT, || Ok(check()?["answers"] == false))?;
+        let message = string(&check()?["message"])?;
+        ensure!(message.contains("responds with 503"), "{message}");
+
+        cli.output("cluster sleep shop")?;
+        assert_eq!(check()?, json!(null));
+        cli.output("cluster delete shop")?;
+        fixture.gateway.env.teardown()
     }
 }

@@ -190,24 +190,28 @@ fn a_members_access_ends_with_their_role_their_session_their_account_and_the_clu
     fixture.gateway.env.teardown()
 }
 
-#[test]
-fn a_deleted_preview_returns_with_an_expiry_and_without_its_members() -> Result<()> {
-    let backups = BackupDirectory::new()?;
-    let mut fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG, &backups.flag(), "--backup-interval=0"])?;
-    let colleague = log_colleague_in(&mut fixture)?;
-    let owner = &fixture.cli;
-    let deploy = format!("deploy {IMAGE} --name shop --port 80 --expires-after 1h -- httpd -f");
-    owner.output(&deploy)?;
-    owner.output("member add second.test --role admin --cluster shop")?;
-    colleague.output("member switch first.test")?;
-    fixture.gateway.env.run(&["admin", "backup", "create"])?;
-    owner.output("cluster restore shop --in-place")?;
-    colleague.output("cluster delete shop --yes")?;
+mod long {
+    use super::*;
 
-    let summary = owner.output("cluster restore shop --in-place")?;
-    ensure!(summary.contains("it expires at"), "{summary}");
-    colleague.run("cluster get shop")?.expect_error("you are not a member")?;
-    owner.output(&deploy)?;
-    owner.output("cluster delete shop")?;
-    fixture.gateway.env.teardown()
+    #[test]
+    fn a_deleted_preview_returns_with_an_expiry_and_without_its_members() -> Result<()> {
+        let backups = BackupDirectory::new()?;
+        let mut fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG, &backups.flag(), "--backup-interval=0"])?;
+        let colleague = log_colleague_in(&mut fixture)?;
+        let owner = &fixture.cli;
+        let deploy = format!("deploy {IMAGE} --name shop --port 80 --expires-after 1h -- httpd -f");
+        owner.output(&deploy)?;
+        owner.output("member add second.test --role admin --cluster shop")?;
+        colleague.output("member switch first.test")?;
+        fixture.gateway.env.run(&["admin", "backup", "create"])?;
+        owner.output("cluster restore shop --in-place")?;
+        colleague.output("cluster delete shop --yes")?;
+
+        let summary = owner.output("cluster restore shop --in-place")?;
+        ensure!(summary.contains("it expires at"), "{summary}");
+        colleague.run("cluster get shop")?.expect_error("you are not a member")?;
+        owner.output(&deploy)?;
+        owner.output("cluster delete shop")?;
+        fixture.gateway.env.teardown()
+    }
 }

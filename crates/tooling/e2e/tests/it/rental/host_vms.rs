@@ -241,12 +241,6 @@ pub(crate) fn wait_for_end(provider: &HostProvider, id: &MachineId) -> Result<(V
     }
 }
 
-#[test]
-fn the_host_is_a_conforming_vm_provider() -> Result<()> {
-    block_on(vm_conformance::run(&Host::new()?));
-    Ok(())
-}
-
 mod long {
     use super::*;
 
@@ -308,6 +302,12 @@ write_files: [{path: /etc/note, permissions: "0640", content: "it's \"quoted\" \
         for id in [request.id, second_request.id] {
             block_on(provider.stop_vm(&id, timeout())).map_err(anyhow::Error::msg)?;
         }
+        Ok(())
+    }
+
+    #[test]
+    fn the_host_is_a_conforming_vm_provider() -> Result<()> {
+        block_on(vm_conformance::run(&Host::new()?));
         Ok(())
     }
 }

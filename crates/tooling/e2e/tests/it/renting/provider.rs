@@ -279,31 +279,6 @@ fn an_outage_of_the_link_relay_is_named_and_makes_the_scaler_back_off() -> Resul
     market.teardown()
 }
 
-#[test]
-fn an_account_with_many_unfinished_releases_rents_no_further_node() -> Result<()> {
-    let market = Market::simulated(0, &[])?;
-    let fixture = block_on(Fixture::new(&market))?;
-    block_on(async {
-        let requester = fixture.open().await;
-        // Without its tasks, the requester finishes no clean-up, as when the account's server is down.
-        let (_, tasks) = fixture.running.lock().await.take().context("the requester is not running")?;
-        let ids: Vec<_> = (0..64).map(|index| MachineId(format!("node{index}"))).collect();
-        requester.provision(&fixture.request(&ids[0])).await?;
-        tasks.shutdown().trigger();
-        tasks.join(WAIT_TIMEOUT).await?;
-        for id in &ids {
-            requester.provision(&fixture.request(id)).await?;
-        }
-        let releases = futures_util::future::try_join_all(ids.iter().map(|id| requester.release(id)));
-        releases.await.map_err(anyhow::Error::msg)?;
-        let error = requester.provision(&fixture.request(&MachineId("next".into()))).await.unwrap_err();
-        assert!(error.to_string().contains("64 released nodes"), "{error}");
-        anyhow::Ok(())
-    })?;
-    drop(fixture);
-    market.teardown()
-}
-
 mod extended {
     use super::*;
 
@@ -361,5 +336,30 @@ mod long {
         }
         drop(fixture);
         teardown(market)
+    }
+
+    #[test]
+    fn an_account_with_many_unfinished_releases_rents_no_further_node() -> Result<()> {
+        let market = Market::simulated(0, &[])?;
+        let fixture = block_on(Fixture::new(&market))?;
+        block_on(async {
+            let requester = fixture.open().await;
+            // Without its tasks, the requester finishes no clean-up, as when the account's server is down.
+            let (_, tasks) = fixture.running.lock().await.take().context("the requester is not running")?;
+            let ids: Vec<_> = (0..64).map(|index| MachineId(format!("node{index}"))).collect();
+            requester.provision(&fixture.request(&ids[0])).await?;
+            tasks.shutdown().trigger();
+            tasks.join(WAIT_TIMEOUT).await?;
+            for id in &ids {
+                requester.provision(&fixture.request(id)).await?;
+            }
+            let releases = futures_util::future::try_join_all(ids.iter().map(|id| requester.release(id)));
+            releases.await.map_err(anyhow::Error::msg)?;
+            let error = requester.provision(&fixture.request(&MachineId("next".into()))).await.unwrap_err();
+            assert!(error.to_string().contains("64 released nodes"), "{error}");
+            anyhow::Ok(())
+        })?;
+        drop(fixture);
+        market.teardown()
     }
 }

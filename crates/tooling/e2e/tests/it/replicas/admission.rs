@@ -25,34 +25,6 @@ fn start_first(etcd: &Etcd) -> Result<(Fleet, PathBuf)> {
     Ok((fleet, clusters))
 }
 
-#[test]
-fn the_migrated_server_starts_before_any_other_replica() -> Result<()> {
-    let etcd = Etcd::start(1)?;
-    let mut migrated = TestEnv::simulated(&[])?;
-    migrated.stop()?;
-    migrated.run(&["admin", "store", "migrate", "--to", &etcd.url()])?;
-    let state_dir = migrated.directory().join("state");
-    let store_flag = format!("--store={}", etcd.url());
-    let key_flag = format!("--encryption-key-file={}", state_dir.join("encryption.key").display());
-    let flags = [&*store_flag, &key_flag, "--replica-lease=1m"];
-    fs::create_dir_all(state_dir.join("clusters"))?;
-    let new_replica = || {
-        let mut env = TestEnv::without_server(Artifacts::from_environment()?, &flags)?;
-        env.set_mode(Mode::InProcess)?;
-        std::os::unix::fs::symlink(state_dir.join("clusters"), env.directory().join("state/clusters"))?;
-        anyhow::Ok(env)
-    };
-    let name = fs::read_to_string(state_dir.join("replica-name"))?;
-    expect_refusal(new_replica()?, &[name.trim(), "Start that server first"])?;
-
-    migrated.set_flags(&flags);
-    migrated.start()?;
-    let second = new_replica()?;
-    second.start()?;
-    second.teardown()?;
-    migrated.teardown()
-}
-
 mod long {
     use super::*;
 
@@ -108,5 +80,33 @@ mod long {
         first.env.start()?;
         second.teardown()?;
         fleet.teardown()
+    }
+
+    #[test]
+    fn the_migrated_server_starts_before_any_other_replica() -> Result<()> {
+        let etcd = Etcd::start(1)?;
+        let mut migrated = TestEnv::simulated(&[])?;
+        migrated.stop()?;
+        migrated.run(&["admin", "store", "migrate", "--to", &etcd.url()])?;
+        let state_dir = migrated.directory().join("state");
+        let store_flag = format!("--store={}", etcd.url());
+        let key_flag = format!("--encryption-key-file={}", state_dir.join("encryption.key").display());
+        let flags = [&*store_flag, &key_flag, "--replica-lease=1m"];
+        fs::create_dir_all(state_dir.join("clusters"))?;
+        let new_replica = || {
+            let mut env = TestEnv::without_server(Artifacts::from_environment()?, &flags)?;
+            env.set_mode(Mode::InProcess)?;
+            std::os::unix::fs::symlink(state_dir.join("clusters"), env.directory().join("state/clusters"))?;
+            anyhow::Ok(env)
+        };
+        let name = fs::read_to_string(state_dir.join("replica-name"))?;
+        expect_refusal(new_replica()?, &[name.trim(), "Start that server first"])?;
+
+        migrated.set_flags(&flags);
+        migrated.start()?;
+        let second = new_replica()?;
+        second.start()?;
+        second.teardown()?;
+        migrated.teardown()
     }
 }

@@ -94,37 +94,6 @@ fn create_cluster_on(fleet: &Fleet, replica: usize) -> Result<(String, Tenant)> 
     bail!("one replica owns all clusters")
 }
 
-#[test]
-fn a_node_does_not_depend_on_the_leader_and_follows_a_handover() -> Result<()> {
-    let scenario = Scenario::start(LONG_LEASE)?;
-    let Scenario { ref fleet, ref tenant, leader, follower, .. } = scenario;
-    scenario.wait_for_node_on(follower)?;
-    let server = tenant.server_flag(&fleet.replicas[follower]);
-    let mut session = tenant.kubectl.stream(&[&server, "exec", "-i", "deployment/web", "--", "cat"])?;
-    session.write_stdin("before the crash\n")?;
-    session.wait_for_output("before the crash", WAIT_TIMEOUT)?;
-    let site = scenario.site.clone();
-    let mut load = Load::default();
-    load.add("the Ingress", move || site.expect("/", 200, "started"));
-
-    fleet.replicas[leader].env.crash();
-    scenario.write_through(follower)?;
-    fleet.replicas[leader].env.start()?;
-    session.write_stdin("after the crash\n")?;
-    session.wait_for_output("after the crash", WAIT_TIMEOUT)?;
-    load.expect_no_errors()?;
-    drop(load);
-    drop(session);
-
-    fleet.wait_until_balanced()?;
-    fleet.replicas[follower].env.run(&["admin", "drain"])?;
-    scenario.wait_for_no_connections(follower, OWN_CONNECTIONS)?;
-    scenario.wait_for_node_on(leader)?;
-    scenario.wait_for_no_connections(leader, TICKET_CONNECTIONS)?;
-    scenario.write_through(leader)?;
-    scenario.finish()
-}
-
 mod long {
     use super::*;
 
@@ -145,6 +114,37 @@ mod long {
         scenario.write_through(follower)?;
         let report = fleet.replicas[follower].env.root_kubectl().output(&["get", "--raw", "/doctor"])?;
         ensure!(!report.contains("--link-udp"), "the replica has lost its port with its lease: {report}");
+        scenario.finish()
+    }
+
+    #[test]
+    fn a_node_does_not_depend_on_the_leader_and_follows_a_handover() -> Result<()> {
+        let scenario = Scenario::start(LONG_LEASE)?;
+        let Scenario { ref fleet, ref tenant, leader, follower, .. } = scenario;
+        scenario.wait_for_node_on(follower)?;
+        let server = tenant.server_flag(&fleet.replicas[follower]);
+        let mut session = tenant.kubectl.stream(&[&server, "exec", "-i", "deployment/web", "--", "cat"])?;
+        session.write_stdin("before the crash\n")?;
+        session.wait_for_output("before the crash", WAIT_TIMEOUT)?;
+        let site = scenario.site.clone();
+        let mut load = Load::default();
+        load.add("the Ingress", move || site.expect("/", 200, "started"));
+
+        fleet.replicas[leader].env.crash();
+        scenario.write_through(follower)?;
+        fleet.replicas[leader].env.start()?;
+        session.write_stdin("after the crash\n")?;
+        session.wait_for_output("after the crash", WAIT_TIMEOUT)?;
+        load.expect_no_errors()?;
+        drop(load);
+        drop(session);
+
+        fleet.wait_until_balanced()?;
+        fleet.replicas[follower].env.run(&["admin", "drain"])?;
+        scenario.wait_for_no_connections(follower, OWN_CONNECTIONS)?;
+        scenario.wait_for_node_on(leader)?;
+        scenario.wait_for_no_connections(leader, TICKET_CONNECTIONS)?;
+        scenario.write_through(leader)?;
         scenario.finish()
     }
 }

@@ -63,46 +63,6 @@ fn link_in(prompt: &str) -> Result<Url> {
 }
 
 #[test]
-fn a_bidder_with_a_public_url_is_a_confidential_client_and_announces_its_end() -> Result<()> {
-    let (artifacts, relayed) = (Artifacts::from_environment()?, RelayedNetwork::start()?);
-    let link_relay = LinkRelay::start(&artifacts, Ipv4Addr::LOCALHOST.into(), &Launch::default())?;
-    let mut launch = Launch::with_flags(&["--no-prepare", "--account", HANDLE]).with_defaults(&relayed.network.flags());
-    launch
-        .flags
-        .extend([format!("--link-relay={}", link_relay.url), format!("--ingress-relay={}", relayed.relay.url())]);
-    launch.launcher = vec!["env".into(), format!("SSL_CERT_FILE={}", relayed.ca_file())];
-    let bidder = Bidder::new(&artifacts, relayed.network.account(HANDLE)?, &launch)?;
-    let cli = Cli::new(artifacts)?;
-    let sign_in = || {
-        let command = cli.stream(&format!("bidder sign-in --state-dir {}", bidder.state().display()))?;
-        let link = link_in(&command.wait_for_output(PROMPT_END, WAIT_TIMEOUT)?)?;
-        until("the public page", WAIT_TIMEOUT, || Ok(redirect(&relayed.network.http, &link).is_ok()))?;
-        relayed.sign_in(&link)?;
-        let (status, text) = command.wait(WAIT_TIMEOUT)?;
-        ensure!(status.success() && text.contains("sign-in:    until"), "{text}");
-        let status = bidder.status()?;
-        ensure!(days_until(&status["signInExpiresAt"])? == 731 && status["message"] == "", "{status}");
-        Ok(())
-    };
-    bidder.start_until("run `bidder sign-in`")?;
-    bidder.run(&format!("bidder vouch {TENANT_HANDLE}"))?.expect_error("run `bidder sign-in` first")?;
-    sign_in()?;
-    bidder.run(&format!("bidder vouch {TENANT_HANDLE}"))?.ok()?;
-    assert_eq!(bidder.account.records(VOUCH)?.len(), 1);
-    bidder.run("bidder vouch unknown.test")?.expect_error("unknown.test")?;
-    bidder.run(&format!("bidder vouch {TENANT_HANDLE} --remove"))?.ok()?;
-    assert_eq!(bidder.account.records(VOUCH)?.len(), 0);
-
-    bidder.stop()?;
-    backdate_sign_in(&bidder.state(), "market/sessions/", 710)?;
-    bidder.start_until("the sign-in ends at")?;
-    assert_eq!(bidder.status()?["phase"], "Ready");
-    sign_in()?;
-    bidder.teardown()?;
-    link_relay.teardown()
-}
-
-#[test]
 fn a_command_signs_in_by_a_pasted_address_or_through_a_relay() -> Result<()> {
     let (cli, relayed) = (Cli::new(Artifacts::from_environment()?)?, RelayedNetwork::start()?);
     let (account, flags) = (relayed.network.account(HANDLE)?, account_flags(&relayed.network));
@@ -145,4 +105,49 @@ fn a_command_signs_in_by_a_pasted_address_or_through_a_relay() -> Result<()> {
     ensure!(finish(command("market sign-out")?)?.contains("signed out of"));
     ensure!(finish(command("market sign-out")?)?.contains("no session of"));
     cli.run(&format!("{vouch} {flags}"))?.expect_error("or a sign-in with `market sign-in").map(drop)
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_bidder_with_a_public_url_is_a_confidential_client_and_announces_its_end() -> Result<()> {
+        let (artifacts, relayed) = (Artifacts::from_environment()?, RelayedNetwork::start()?);
+        let link_relay = LinkRelay::start(&artifacts, Ipv4Addr::LOCALHOST.into(), &Launch::default())?;
+        let mut launch =
+            Launch::with_flags(&["--no-prepare", "--account", HANDLE]).with_defaults(&relayed.network.flags());
+        launch
+            .flags
+            .extend([format!("--link-relay={}", link_relay.url), format!("--ingress-relay={}", relayed.relay.url())]);
+        launch.launcher = vec!["env".into(), format!("SSL_CERT_FILE={}", relayed.ca_file())];
+        let bidder = Bidder::new(&artifacts, relayed.network.account(HANDLE)?, &launch)?;
+        let cli = Cli::new(artifacts)?;
+        let sign_in = || {
+            let command = cli.stream(&format!("bidder sign-in --state-dir {}", bidder.state().display()))?;
+            let link = link_in(&command.wait_for_output(PROMPT_END, WAIT_TIMEOUT)?)?;
+            until("the public page", WAIT_TIMEOUT, || Ok(redirect(&relayed.network.http, &link).is_ok()))?;
+            relayed.sign_in(&link)?;
+            let (status, text) = command.wait(WAIT_TIMEOUT)?;
+            ensure!(status.success() && text.contains("sign-in:    until"), "{text}");
+            let status = bidder.status()?;
+            ensure!(days_until(&status["signInExpiresAt"])? == 731 && status["message"] == "", "{status}");
+            Ok(())
+        };
+        bidder.start_until("run `bidder sign-in`")?;
+        bidder.run(&format!("bidder vouch {TENANT_HANDLE}"))?.expect_error("run `bidder sign-in` first")?;
+        sign_in()?;
+        bidder.run(&format!("bidder vouch {TENANT_HANDLE}"))?.ok()?;
+        assert_eq!(bidder.account.records(VOUCH)?.len(), 1);
+        bidder.run("bidder vouch unknown.test")?.expect_error("unknown.test")?;
+        bidder.run(&format!("bidder vouch {TENANT_HANDLE} --remove"))?.ok()?;
+        assert_eq!(bidder.account.records(VOUCH)?.len(), 0);
+
+        bidder.stop()?;
+        backdate_sign_in(&bidder.state(), "market/sessions/", 710)?;
+        bidder.start_until("the sign-in ends at")?;
+        assert_eq!(bidder.status()?["phase"], "Ready");
+        sign_in()?;
+        bidder.teardown()?;
+        link_relay.teardown()
+    }
 }

@@ -90,33 +90,6 @@ fn repeating_a_deletion_that_waits_for_other_objects_wakes_the_cluster() -> Resu
     delete_cluster(env)
 }
 
-#[test]
-fn a_suspension_releases_empty_nodes_and_the_commands_show_the_saved_one() -> Result<()> {
-    let (env, kubectl, _) = start_cluster(Mode::InProcess, "--hold=1h")?;
-    env.run(&["cluster", "update", CLUSTER, "--pods-per-node=1", "--sleep-mode=suspend"])?;
-    let kept = start_busy_and_empty_node(&kubectl, 1)?;
-
-    kubectl.apply(KEEP_NODES_POLICY)?;
-    let nodes = kubectl.names(&["nodes"])?;
-    let cordon = ["patch", &nodes[0], "--dry-run=server", "-p", r#"{"spec": {"unschedulable": true}}"#];
-    until("the policy", WAIT_TIMEOUT, || Ok(kubectl.run(&cordon)?.errors.contains("keep-nodes")))?;
-    let error = env.run(&["cluster", "sleep", CLUSTER]).err().context("the policy has no effect")?;
-    ensure!(format!("{error:#}").contains("an empty node cannot be released"), "{error:#}");
-    kubectl.run_ok(&["delete", "validatingadmissionpolicybinding/keep-nodes"])?;
-
-    ensure!(env.run(&["cluster", "sleep", CLUSTER])?.contains("1 node is saved"), "{}", describe(&env)?);
-    assert_eq!(kubectl.names(&["nodes"])?.len(), 1);
-    ensure_stays_asleep(&env)?;
-
-    ensure!(env.run(&["cluster", "list"])?.contains("1 node is saved"));
-    ensure!(env.run(&["admin", "status"])?.contains("machines:  0\nsuspended: 1"));
-    ensure!(env.root_kubectl().output(&["get", "--raw=/doctor"])?.contains("1 node(s) are saved on this host"));
-    kubectl.run(&["top", "pods"])?.expect_error("the cluster's nodes are suspended")?;
-    kubectl.run_ok(&["exec", "kept", "--", "true"])?;
-    assert_eq!(kubectl.get("pod/kept")?["metadata"]["uid"], kept);
-    delete_cluster(env)
-}
-
 /// Starts two nodes with a DaemonSet whose Pods take `stop_seconds` to stop. Only the first node has another Pod, `kept`.
 /// Returns its UID. The cluster must allow one Pod per node.
 pub(crate) fn start_busy_and_empty_node(kubectl: &Kubectl, stop_seconds: u32) -> Result<Value> {
@@ -252,6 +225,33 @@ mod long {
         site.expect("/", 200, "version 1")?;
         let description = describe(&env)?;
         ensure!(description.contains("(PartlyAwake) waiting for Deployment tools/site"), "{description}");
+        delete_cluster(env)
+    }
+
+    #[test]
+    fn a_suspension_releases_empty_nodes_and_the_commands_show_the_saved_one() -> Result<()> {
+        let (env, kubectl, _) = start_cluster(Mode::InProcess, "--hold=1h")?;
+        env.run(&["cluster", "update", CLUSTER, "--pods-per-node=1", "--sleep-mode=suspend"])?;
+        let kept = start_busy_and_empty_node(&kubectl, 1)?;
+
+        kubectl.apply(KEEP_NODES_POLICY)?;
+        let nodes = kubectl.names(&["nodes"])?;
+        let cordon = ["patch", &nodes[0], "--dry-run=server", "-p", r#"{"spec": {"unschedulable": true}}"#];
+        until("the policy", WAIT_TIMEOUT, || Ok(kubectl.run(&cordon)?.errors.contains("keep-nodes")))?;
+        let error = env.run(&["cluster", "sleep", CLUSTER]).err().context("the policy has no effect")?;
+        ensure!(format!("{error:#}").contains("an empty node cannot be released"), "{error:#}");
+        kubectl.run_ok(&["delete", "validatingadmissionpolicybinding/keep-nodes"])?;
+
+        ensure!(env.run(&["cluster", "sleep", CLUSTER])?.contains("1 node is saved"), "{}", describe(&env)?);
+        assert_eq!(kubectl.names(&["nodes"])?.len(), 1);
+        ensure_stays_asleep(&env)?;
+
+        ensure!(env.run(&["cluster", "list"])?.contains("1 node is saved"));
+        ensure!(env.run(&["admin", "status"])?.contains("machines:  0\nsuspended: 1"));
+        ensure!(env.root_kubectl().output(&["get", "--raw=/doctor"])?.contains("1 node(s) are saved on this host"));
+        kubectl.run(&["top", "pods"])?.expect_error("the cluster's nodes are suspended")?;
+        kubectl.run_ok(&["exec", "kept", "--", "true"])?;
+        assert_eq!(kubectl.get("pod/kept")?["metadata"]["uid"], kept);
         delete_cluster(env)
     }
 }

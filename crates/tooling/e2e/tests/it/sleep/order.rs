@@ -88,13 +88,18 @@ fn a_waiting_job_resumes_a_suspended_cluster() -> Result<()> {
     delete_cluster(env)
 }
 
-#[test]
-fn ordered_members_return_although_the_first_waits_for_its_peer() -> Result<()> {
-    let (env, kubectl) = sleeping_database("--sleep-mode=stop", 2)?;
-    env.run(&["cluster", "wake", CLUSTER, "--no-wait"])?;
-    make_ready(&kubectl, "db-1")?;
-    make_ready(&kubectl, "db-0")?;
-    kubectl
-        .until("statefulset/db", |set| set["status"]["readyReplicas"] == 2 && set["status"]["conditions"].is_null())?;
-    delete_cluster(env)
+mod long {
+    use super::*;
+
+    #[test]
+    fn ordered_members_return_although_the_first_waits_for_its_peer() -> Result<()> {
+        let (env, kubectl) = sleeping_database("--sleep-mode=stop", 2)?;
+        env.run(&["cluster", "wake", CLUSTER, "--no-wait"])?;
+        make_ready(&kubectl, "db-1")?;
+        make_ready(&kubectl, "db-0")?;
+        kubectl.until("statefulset/db", |set| {
+            set["status"]["readyReplicas"] == 2 && set["status"]["conditions"].is_null()
+        })?;
+        delete_cluster(env)
+    }
 }

@@ -86,46 +86,50 @@ fn a_deleted_claim_of_any_member_prevents_sleep() -> Result<()> {
     delete_cluster(env)
 }
 
-#[test]
-fn a_quota_that_was_added_during_the_sleep_fails_the_wake() -> Result<()> {
-    let (env, kubectl, site) = start_cluster_with_flags(Mode::InProcess, &[])?;
-    kubectl.apply(SITE_MANIFEST)?;
-    kubectl.apply(&workload("StatefulSet", "db", 1).to_string())?;
-    for resource in ["deployment/site", "statefulset/db"] {
-        kubectl.until(resource, |object| object["status"]["readyReplicas"] == 1)?;
+mod long {
+    use super::*;
+
+    #[test]
+    fn the_check_of_fifty_workloads_logs_its_duration() -> Result<()> {
+        let env = TestEnv::simulated(&[])?;
+        let kubectl = env.cluster(CLUSTER, &[])?;
+        let items: Vec<Value> = (0..50).map(|number| workload("Deployment", &format!("web-{number}"), 1)).collect();
+        kubectl.apply(&json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string())?;
+        until("the Pods", WAIT_TIMEOUT, || {
+            Ok(kubectl.list(&["deployments"])?.iter().all(|deployment| deployment["status"]["readyReplicas"] == 1))
+        })?;
+        run(&kubectl, "create quota team --hard=pods=50")?;
+        env.run(&["cluster", "sleep", CLUSTER, "--no-wait"])?;
+        let log = std::fs::read_to_string(env.directory().join("serve.log"))?;
+        let line = log.lines().find(|line| line.contains("checked that the cluster can wake"));
+        println!("{}", line.context("the server logged no check")?);
+        delete_cluster(env)
     }
-    // A workload that is already broken does not prevent the sleep.
-    let mut broken = workload("Deployment", "broken", 1);
-    broken["spec"]["template"]["spec"]["serviceAccountName"] = json!("absent");
-    kubectl.apply(&broken.to_string())?;
-    kubectl.until("deployment/broken", |broken| broken["status"]["observedGeneration"] == 1)?;
-    env.run(&["cluster", "sleep", CLUSTER])?;
 
-    run(&kubectl, "create quota team --hard=limits.memory=2Gi")?;
-    // Quotas do not affect the replacements that already exist.
-    run(&kubectl, "delete pods --all")?;
-    site.expect("/", 503, "waiting for Deployment default/site: a quota rejects its Pods")?;
-    wait_for_description(&env, "StatefulSet default/db cannot start: failed quota: team")?;
+    #[test]
+    fn a_quota_that_was_added_during_the_sleep_fails_the_wake() -> Result<()> {
+        let (env, kubectl, site) = start_cluster_with_flags(Mode::InProcess, &[])?;
+        kubectl.apply(SITE_MANIFEST)?;
+        kubectl.apply(&workload("StatefulSet", "db", 1).to_string())?;
+        for resource in ["deployment/site", "statefulset/db"] {
+            kubectl.until(resource, |object| object["status"]["readyReplicas"] == 1)?;
+        }
+        // A workload that is already broken does not prevent the sleep.
+        let mut broken = workload("Deployment", "broken", 1);
+        broken["spec"]["template"]["spec"]["serviceAccountName"] = json!("absent");
+        kubectl.apply(&broken.to_string())?;
+        kubectl.until("deployment/broken", |broken| broken["status"]["observedGeneration"] == 1)?;
+        env.run(&["cluster", "sleep", CLUSTER])?;
 
-    run(&kubectl, "delete quota team")?;
-    wait_for_description(&env, "LastWake=True")?;
-    ensure!(!env.run(&["cluster", "get", CLUSTER])?.contains("WakeBlocked"), "the condition outlasted the wake");
-    delete_cluster(env)
-}
+        run(&kubectl, "create quota team --hard=limits.memory=2Gi")?;
+        // Quotas do not affect the replacements that already exist.
+        run(&kubectl, "delete pods --all")?;
+        site.expect("/", 503, "waiting for Deployment default/site: a quota rejects its Pods")?;
+        wait_for_description(&env, "StatefulSet default/db cannot start: failed quota: team")?;
 
-#[test]
-fn the_check_of_fifty_workloads_logs_its_duration() -> Result<()> {
-    let env = TestEnv::simulated(&[])?;
-    let kubectl = env.cluster(CLUSTER, &[])?;
-    let items: Vec<Value> = (0..50).map(|number| workload("Deployment", &format!("web-{number}"), 1)).collect();
-    kubectl.apply(&json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string())?;
-    until("the Pods", WAIT_TIMEOUT, || {
-        Ok(kubectl.list(&["deployments"])?.iter().all(|deployment| deployment["status"]["readyReplicas"] == 1))
-    })?;
-    run(&kubectl, "create quota team --hard=pods=50")?;
-    env.run(&["cluster", "sleep", CLUSTER, "--no-wait"])?;
-    let log = std::fs::read_to_string(env.directory().join("serve.log"))?;
-    let line = log.lines().find(|line| line.contains("checked that the cluster can wake"));
-    println!("{}", line.context("the server logged no check")?);
-    delete_cluster(env)
+        run(&kubectl, "delete quota team")?;
+        wait_for_description(&env, "LastWake=True")?;
+        ensure!(!env.run(&["cluster", "get", CLUSTER])?.contains("WakeBlocked"), "the condition outlasted the wake");
+        delete_cluster(env)
+    }
 }

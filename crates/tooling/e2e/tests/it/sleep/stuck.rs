@@ -52,50 +52,54 @@ fn a_secret_wakes_the_stopped_pods_that_wait_for_it() -> Result<()> {
     check_missing_secret("--sleep-mode=stop")
 }
 
-#[test]
-fn a_secret_wakes_the_suspended_pods_that_wait_for_it() -> Result<()> {
-    check_missing_secret("--sleep-mode=suspend")
-}
+mod long {
+    use super::*;
 
-#[test]
-fn a_key_wakes_the_deployment_that_waits_for_it() -> Result<()> {
-    let (env, kubectl, _) = start_cluster(Mode::InProcess, "--hold=1h")?;
-    kubectl.run_ok(&CREATE_SECRET)?;
-    let container = json!({"name": "main", "image": IMAGE, "command": ["sleep", "9999"],
-        "env": [{"name": "B", "valueFrom": {"secretKeyRef": {"name": "token", "key": "B"}}}]});
-    let template = json!({"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [container]}});
-    let deployment = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web"},
-        "spec": {"selector": {"matchLabels": {"app": "web"}}, "template": template}});
-    kubectl.apply(&deployment.to_string())?;
-    enable_sleep(&env)?;
-    wait_until_asleep(&env, CLUSTER)?;
-    wait_for_description(&env, "waits for key B of Secret token")?;
+    #[test]
+    fn a_refused_job_and_a_gated_pod_sleep_until_they_can_start() -> Result<()> {
+        let (env, kubectl, _) = start_cluster(Mode::InProcess, "--hold=1h")?;
+        kubectl.run_ok(&CREATE_SECRET)?;
+        let mut spec = spec_with_secret();
+        spec["schedulingGates"] = json!([{"name": "example.com/approval"}]);
+        kubectl.apply(&bare_pod(&spec))?;
+        kubectl.run_ok(&["create", "quota", "none", "--hard=pods=0"])?;
+        kubectl.until("resourcequota/none", |quota| quota["status"]["hard"]["pods"] == "0")?;
+        kubectl.apply(&job())?;
+        enable_sleep(&env)?;
+        wait_until_asleep(&env, CLUSTER)?;
+        wait_for_description(&env, "Job default/report waits for admission")?;
+        kubectl.run_ok(&["delete", "resourcequota/none"])?;
+        kubectl.wait(&["job/report"], "--for=condition=Complete")?;
 
-    env.run(&["cluster", "update", CLUSTER, "--sleep-after=1h"])?;
-    kubectl.run_ok(&["patch", "secret/token", "--patch", r#"{"stringData": {"B": "c"}}"#])?;
-    kubectl.until("deployment/web", |deployment| deployment["status"]["readyReplicas"] == 1)?;
-    delete_cluster(env)
-}
+        wait_until_asleep(&env, CLUSTER)?;
+        wait_for_description(&env, "scheduling gate example.com/approval")?;
+        kubectl.run_ok(&["patch", "pod/bare", "--type=merge", "--patch", r#"{"spec": {"schedulingGates": null}}"#])?;
+        kubectl.until("pod/bare", |pod| pod["status"]["phase"] == "Succeeded")?;
+        delete_cluster(env)
+    }
 
-#[test]
-fn a_refused_job_and_a_gated_pod_sleep_until_they_can_start() -> Result<()> {
-    let (env, kubectl, _) = start_cluster(Mode::InProcess, "--hold=1h")?;
-    kubectl.run_ok(&CREATE_SECRET)?;
-    let mut spec = spec_with_secret();
-    spec["schedulingGates"] = json!([{"name": "example.com/approval"}]);
-    kubectl.apply(&bare_pod(&spec))?;
-    kubectl.run_ok(&["create", "quota", "none", "--hard=pods=0"])?;
-    kubectl.until("resourcequota/none", |quota| quota["status"]["hard"]["pods"] == "0")?;
-    kubectl.apply(&job())?;
-    enable_sleep(&env)?;
-    wait_until_asleep(&env, CLUSTER)?;
-    wait_for_description(&env, "Job default/report waits for admission")?;
-    kubectl.run_ok(&["delete", "resourcequota/none"])?;
-    kubectl.wait(&["job/report"], "--for=condition=Complete")?;
+    #[test]
+    fn a_secret_wakes_the_suspended_pods_that_wait_for_it() -> Result<()> {
+        check_missing_secret("--sleep-mode=suspend")
+    }
 
-    wait_until_asleep(&env, CLUSTER)?;
-    wait_for_description(&env, "scheduling gate example.com/approval")?;
-    kubectl.run_ok(&["patch", "pod/bare", "--type=merge", "--patch", r#"{"spec": {"schedulingGates": null}}"#])?;
-    kubectl.until("pod/bare", |pod| pod["status"]["phase"] == "Succeeded")?;
-    delete_cluster(env)
+    #[test]
+    fn a_key_wakes_the_deployment_that_waits_for_it() -> Result<()> {
+        let (env, kubectl, _) = start_cluster(Mode::InProcess, "--hold=1h")?;
+        kubectl.run_ok(&CREATE_SECRET)?;
+        let container = json!({"name": "main", "image": IMAGE, "command": ["sleep", "9999"],
+            "env": [{"name": "B", "valueFrom": {"secretKeyRef": {"name": "token", "key": "B"}}}]});
+        let template = json!({"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [container]}});
+        let deployment = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web"},
+            "spec": {"selector": {"matchLabels": {"app": "web"}}, "template": template}});
+        kubectl.apply(&deployment.to_string())?;
+        enable_sleep(&env)?;
+        wait_until_asleep(&env, CLUSTER)?;
+        wait_for_description(&env, "waits for key B of Secret token")?;
+
+        env.run(&["cluster", "update", CLUSTER, "--sleep-after=1h"])?;
+        kubectl.run_ok(&["patch", "secret/token", "--patch", r#"{"stringData": {"B": "c"}}"#])?;
+        kubectl.until("deployment/web", |deployment| deployment["status"]["readyReplicas"] == 1)?;
+        delete_cluster(env)
+    }
 }

@@ -61,53 +61,6 @@ fn wait_for_event(kubectl: &Kubectl, text: &str) -> Result<()> {
     until(text, WAIT_TIMEOUT, || Ok(events()?.contains(text))).with_context(|| events().unwrap_or_default())
 }
 
-#[test]
-fn a_suspended_node_counts_toward_storage_instead_of_nodes() -> Result<()> {
-    let env =
-        TestEnv::new(Artifacts::from_environment()?, &["--account-max-nodes=1", "--account-max-volume-size=40Mi"])?;
-    let (root, account) = (env.root_kubectl(), create_account(&env, "tenant")?);
-    let (first, second) = (create_cluster(&account, "first")?, create_cluster(&account, "second")?);
-    let patch = |name: &str, patch: Value| {
-        account.run_ok(&["patch", "cluster", name, "--type=merge", "-p", &patch.to_string()])
-    };
-    let request_sleep = || patch("first", json!({"metadata": {"annotations": {"socialweb.computer/sleep": "now"}}}));
-    let wait_for_status =
-        |text: &str| account.until("cluster/first", |cluster| cluster["status"].to_string().contains(text));
-    let usage = || {
-        let report = root.output(&["get", "--raw", "/apis/tenancy.kcp.io/v1alpha1/workspaces/tenant/usage"])?;
-        let usage = &serde_json::from_str::<Value>(&report)?["usage"];
-        usage["nodes"].as_u64().zip(usage["volumeBytes"].as_u64().map(|bytes| bytes >> 20)).context(report)
-    };
-    patch("first", json!({"spec": {"sleep": {"mode": "suspend"}, "nodes": {"memoryMiB": 256}}}))?;
-    first.apply(COUNTER_MANIFEST)?;
-    first.wait(&["pod/counter"], "--for=condition=Ready")?;
-    let identities = pod_identities(&first)?;
-
-    request_sleep()?;
-    wait_for_status("exceed the account's storage limit")?;
-    wait_for_status("the last wake took")?;
-    // The volume has 32 MiB, and a resumed node keeps its saved memory.
-    assert!(matches!(usage()?, (1, 33..)));
-
-    root.run_ok(&["annotate", "workspace/tenant", "socialweb.computer/max-volume-bytes=1Gi"])?;
-    request_sleep()?;
-    wait_for_status("1 node is saved")?;
-    let (nodes, storage_mib) = usage()?;
-    ensure!(nodes == 0 && storage_mib > 64, "the account uses {nodes} nodes and {storage_mib} MiB");
-
-    // The other cluster takes the account's only node.
-    second.run_ok(&["run", "other", "--image", IMAGE, "--command", "--", "sleep", "9999"])?;
-    until("the other cluster's node", WAIT_TIMEOUT, || Ok(usage()?.0 == 1))?;
-    first.run(&["logs", "counter"])?.expect_error("the cluster's nodes are suspended")?;
-    wait_for_status("the account's node limit is reached")?;
-    account.run_ok(&["delete", "cluster/second"])?;
-    account.until("cluster/first", |cluster| cluster["status"]["sleep"].is_null())?;
-    ensure!(read_counter(&first)? > 0 && pod_identities(&first)? == identities, "the Pod did not continue");
-    assert!(matches!(usage()?, (1, resumed_mib @ 33..) if resumed_mib < storage_mib));
-    account.run_ok(&["delete", "cluster/first"])?;
-    env.teardown()
-}
-
 mod long {
     use super::*;
 
@@ -169,5 +122,53 @@ mod long {
         assert_eq!(shell(&kubectl, "counter", "cat /data/file")?, "unsynced");
         suspend(&env)?;
         delete_cluster(env)
+    }
+
+    #[test]
+    fn a_suspended_node_counts_toward_storage_instead_of_nodes() -> Result<()> {
+        let env =
+            TestEnv::new(Artifacts::from_environment()?, &["--account-max-nodes=1", "--account-max-volume-size=40Mi"])?;
+        let (root, account) = (env.root_kubectl(), create_account(&env, "tenant")?);
+        let (first, second) = (create_cluster(&account, "first")?, create_cluster(&account, "second")?);
+        let patch = |name: &str, patch: Value| {
+            account.run_ok(&["patch", "cluster", name, "--type=merge", "-p", &patch.to_string()])
+        };
+        let request_sleep =
+            || patch("first", json!({"metadata": {"annotations": {"socialweb.computer/sleep": "now"}}}));
+        let wait_for_status =
+            |text: &str| account.until("cluster/first", |cluster| cluster["status"].to_string().contains(text));
+        let usage = || {
+            let report = root.output(&["get", "--raw", "/apis/tenancy.kcp.io/v1alpha1/workspaces/tenant/usage"])?;
+            let usage = &serde_json::from_str::<Value>(&report)?["usage"];
+            usage["nodes"].as_u64().zip(usage["volumeBytes"].as_u64().map(|bytes| bytes >> 20)).context(report)
+        };
+        patch("first", json!({"spec": {"sleep": {"mode": "suspend"}, "nodes": {"memoryMiB": 256}}}))?;
+        first.apply(COUNTER_MANIFEST)?;
+        first.wait(&["pod/counter"], "--for=condition=Ready")?;
+        let identities = pod_identities(&first)?;
+
+        request_sleep()?;
+        wait_for_status("exceed the account's storage limit")?;
+        wait_for_status("the last wake took")?;
+        // The volume has 32 MiB, and a resumed node keeps its saved memory.
+        assert!(matches!(usage()?, (1, 33..)));
+
+        root.run_ok(&["annotate", "workspace/tenant", "socialweb.computer/max-volume-bytes=1Gi"])?;
+        request_sleep()?;
+        wait_for_status("1 node is saved")?;
+        let (nodes, storage_mib) = usage()?;
+        ensure!(nodes == 0 && storage_mib > 64, "the account uses {nodes} nodes and {storage_mib} MiB");
+
+        // The other cluster takes the account's only node.
+        second.run_ok(&["run", "other", "--image", IMAGE, "--command", "--", "sleep", "9999"])?;
+        until("the other cluster's node", WAIT_TIMEOUT, || Ok(usage()?.0 == 1))?;
+        first.run(&["logs", "counter"])?.expect_error("the cluster's nodes are suspended")?;
+        wait_for_status("the account's node limit is reached")?;
+        account.run_ok(&["delete", "cluster/second"])?;
+        account.until("cluster/first", |cluster| cluster["status"]["sleep"].is_null())?;
+        ensure!(read_counter(&first)? > 0 && pod_identities(&first)? == identities, "the Pod did not continue");
+        assert!(matches!(usage()?, (1, resumed_mib @ 33..) if resumed_mib < storage_mib));
+        account.run_ok(&["delete", "cluster/first"])?;
+        env.teardown()
     }
 }

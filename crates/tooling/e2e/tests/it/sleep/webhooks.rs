@@ -114,55 +114,6 @@ fn pods_wait_for_their_webhook_until_the_wake_gives_up_on_it() -> Result<()> {
     env.teardown()
 }
 
-/// The test marks the backend's Pod ready, which stands for a process that does not listen yet.
-#[test]
-fn a_job_waits_for_its_webhook_after_the_backend_is_ready() -> Result<()> {
-    let env = TestEnv::simulated(&["--wake-timeout=5m"])?;
-    let kubectl = env.cluster(CLUSTER, &[])?;
-    let container = json!({"name": "main", "image": IMAGE, "resources": {"requests": {"cpu": 99}}});
-    apply_backend(&kubectl, json!({"containers": [container]}))?;
-    until("the backend's Pod", WAIT_TIMEOUT, || Ok(kubectl.names(&["pods"])?.len() == 1))?;
-    let backend = kubectl.names(&["pods"])?.concat();
-    apply_webhook(&kubectl, "Ignore", json!({}), "")?;
-    env.run(&["cluster", "sleep", CLUSTER])?;
-
-    let job = json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "report"},
-        "spec": {"template": {"spec": {"restartPolicy": "Never", "containers": [container]}}}});
-    kubectl.apply(&job.to_string())?;
-    let is_waiting = || anyhow::Ok(env.run(&["cluster", "get", CLUSTER])?.contains("WaitingForWebhooks=True"));
-    until("the wake", WAIT_TIMEOUT, &is_waiting)?;
-    let ready = json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}}).to_string();
-    kubectl.run_ok(&["patch", &backend, "--subresource=status", "-p", &ready])?;
-    env.root_kubectl().until(&format!("cluster/{CLUSTER}"), |cluster| cluster["status"]["sleep"].is_null())?;
-    ensure!(is_waiting()?, "the wait ended before the Job had a Pod");
-    assert_eq!(kubectl.names(&["pods"])?, [backend]);
-
-    kubectl.run_ok(&["delete", "mutatingwebhookconfiguration/injector"])?;
-    until("the Job's Pod", WAIT_TIMEOUT, || Ok(kubectl.names(&["pods"])?.len() == 2))?;
-    until("the end of the wait", WAIT_TIMEOUT, || Ok(!is_waiting()?))?;
-    env.teardown()
-}
-
-/// The simulated backend does not listen, so the call that follows the wake fails.
-#[test]
-fn a_write_wakes_its_webhook_unless_it_changes_nothing() -> Result<()> {
-    let env = TestEnv::simulated(&[])?;
-    let kubectl = env.cluster(CLUSTER, &[])?;
-    install_memos(&kubectl)?;
-    let apply = |text| kubectl.run_with(&["apply", "--server-side", "--filename=-"], memo("a", text));
-    apply("one")?.ok()?;
-    apply_backend(&kubectl, json!({"containers": [{"name": "main", "image": IMAGE, "command": ["sleep", "9999"]}]}))?;
-    kubectl.wait(&["deployment/injector"], "--for=condition=Available")?;
-    apply_memo_webhook(&kubectl, "")?;
-    env.run(&["cluster", "sleep", CLUSTER])?;
-
-    apply("one")?.ok()?;
-    ensure_stays_asleep(&env)?;
-    apply("two")?.expect_error("refused")?;
-    assert_eq!(kubectl.get("deployment/injector")?["status"]["readyReplicas"], 1);
-    super::delete_cluster(env)
-}
-
 mod extended {
     use super::{apply_injector, apply_memo_webhook, apply_webhook, install_memos};
     use crate::ingress::SITE_MANIFEST;
@@ -196,5 +147,61 @@ mod extended {
         kubectl.apply(&memo.to_string())?;
         assert_eq!(kubectl.get("memo/a")?["spec"]["containers"][0]["env"][0]["value"], "injected");
         delete_cluster(env)
+    }
+}
+
+mod long {
+    use super::*;
+
+    /// The simulated backend does not listen, so the call that follows the wake fails.
+    #[test]
+    fn a_write_wakes_its_webhook_unless_it_changes_nothing() -> Result<()> {
+        let env = TestEnv::simulated(&[])?;
+        let kubectl = env.cluster(CLUSTER, &[])?;
+        install_memos(&kubectl)?;
+        let apply = |text| kubectl.run_with(&["apply", "--server-side", "--filename=-"], memo("a", text));
+        apply("one")?.ok()?;
+        apply_backend(
+            &kubectl,
+            json!({"containers": [{"name": "main", "image": IMAGE, "command": ["sleep", "9999"]}]}),
+        )?;
+        kubectl.wait(&["deployment/injector"], "--for=condition=Available")?;
+        apply_memo_webhook(&kubectl, "")?;
+        env.run(&["cluster", "sleep", CLUSTER])?;
+
+        apply("one")?.ok()?;
+        ensure_stays_asleep(&env)?;
+        apply("two")?.expect_error("refused")?;
+        assert_eq!(kubectl.get("deployment/injector")?["status"]["readyReplicas"], 1);
+        crate::sleep::delete_cluster(env)
+    }
+
+    /// The test marks the backend's Pod ready, which stands for a process that does not listen yet.
+    #[test]
+    fn a_job_waits_for_its_webhook_after_the_backend_is_ready() -> Result<()> {
+        let env = TestEnv::simulated(&["--wake-timeout=5m"])?;
+        let kubectl = env.cluster(CLUSTER, &[])?;
+        let container = json!({"name": "main", "image": IMAGE, "resources": {"requests": {"cpu": 99}}});
+        apply_backend(&kubectl, json!({"containers": [container]}))?;
+        until("the backend's Pod", WAIT_TIMEOUT, || Ok(kubectl.names(&["pods"])?.len() == 1))?;
+        let backend = kubectl.names(&["pods"])?.concat();
+        apply_webhook(&kubectl, "Ignore", json!({}), "")?;
+        env.run(&["cluster", "sleep", CLUSTER])?;
+
+        let job = json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "report"},
+            "spec": {"template": {"spec": {"restartPolicy": "Never", "containers": [container]}}}});
+        kubectl.apply(&job.to_string())?;
+        let is_waiting = || anyhow::Ok(env.run(&["cluster", "get", CLUSTER])?.contains("WaitingForWebhooks=True"));
+        until("the wake", WAIT_TIMEOUT, &is_waiting)?;
+        let ready = json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}}).to_string();
+        kubectl.run_ok(&["patch", &backend, "--subresource=status", "-p", &ready])?;
+        env.root_kubectl().until(&format!("cluster/{CLUSTER}"), |cluster| cluster["status"]["sleep"].is_null())?;
+        ensure!(is_waiting()?, "the wait ended before the Job had a Pod");
+        assert_eq!(kubectl.names(&["pods"])?, [backend]);
+
+        kubectl.run_ok(&["delete", "mutatingwebhookconfiguration/injector"])?;
+        until("the Job's Pod", WAIT_TIMEOUT, || Ok(kubectl.names(&["pods"])?.len() == 2))?;
+        until("the end of the wait", WAIT_TIMEOUT, || Ok(!is_waiting()?))?;
+        env.teardown()
     }
 }

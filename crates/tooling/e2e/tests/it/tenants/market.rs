@@ -35,38 +35,42 @@ fn a_market_cluster_in_a_nested_workspace_rents_after_a_sign_out() -> Result<()>
     market.teardown()
 }
 
-/// Ending a rental needs the owner's PDS. An owner whose PDS is down cannot pile up ended rentals.
-#[test]
-fn unfinished_rentals_count_toward_a_limit_and_can_still_be_released() -> Result<()> {
-    /// `--account-max-vms`, and 32 more.
-    const LIMIT: usize = 34;
-    let market = start_market(&["--account-max-vms=2", "--gateway-rate-limit=1000"])?;
-    let Market { gateway, network, session, tenant, relay, .. } = market;
-    let quiet = QuietAccount::create(&gateway.env)?;
-    block_on(network.local.shutdown());
-    // Naming a bidder avoids the search for one, which needs the network.
-    let input = |index: usize| json!({"request": {"name": format!("vm{index}"), "bidders": [tenant.did]}});
-    let release = |index: usize| gateway.call(&session, "releaseVm", &json!({"name": format!("vm{index}")}));
-    gateway.call(&session, "requestVm", &input(0))?;
-    for index in 1..LIMIT {
-        gateway.call(&session, "requestVm", &input(index))?;
-        release(index)?;
+mod long {
+    use super::*;
+
+    /// Ending a rental needs the owner's PDS. An owner whose PDS is down cannot pile up ended rentals.
+    #[test]
+    fn unfinished_rentals_count_toward_a_limit_and_can_still_be_released() -> Result<()> {
+        /// `--account-max-vms`, and 32 more.
+        const LIMIT: usize = 34;
+        let market = start_market(&["--account-max-vms=2", "--gateway-rate-limit=1000"])?;
+        let Market { gateway, network, session, tenant, relay, .. } = market;
+        let quiet = QuietAccount::create(&gateway.env)?;
+        block_on(network.local.shutdown());
+        // Naming a bidder avoids the search for one, which needs the network.
+        let input = |index: usize| json!({"request": {"name": format!("vm{index}"), "bidders": [tenant.did]}});
+        let release = |index: usize| gateway.call(&session, "releaseVm", &json!({"name": format!("vm{index}")}));
+        gateway.call(&session, "requestVm", &input(0))?;
+        for index in 1..LIMIT {
+            gateway.call(&session, "requestVm", &input(index))?;
+            release(index)?;
+        }
+
+        let check_refusal = || {
+            let refusal = gateway.try_call(&session, "requestVm", &input(LIMIT))?;
+            assert_eq!(outcome(&refusal), "429 RateLimitExceeded");
+            let reason = String::from_utf8_lossy(&refusal.body);
+            assert!(reason.contains("limit of 34 rentals that are active or still being cleaned up"), "{reason}");
+            anyhow::Ok(())
+        };
+        check_refusal()?;
+        assert_eq!(release(0)?["phase"], "Ended");
+        assert_eq!(gateway.call(&session, "listVms", &json!({}))?["vms"].as_array().map(Vec::len), Some(LIMIT));
+
+        let quiet = quiet.check_around(|| restart(&gateway.env))?;
+        check_refusal()?;
+        drop(quiet);
+        gateway.env.teardown()?;
+        relay.teardown()
     }
-
-    let check_refusal = || {
-        let refusal = gateway.try_call(&session, "requestVm", &input(LIMIT))?;
-        assert_eq!(outcome(&refusal), "429 RateLimitExceeded");
-        let reason = String::from_utf8_lossy(&refusal.body);
-        assert!(reason.contains("limit of 34 rentals that are active or still being cleaned up"), "{reason}");
-        anyhow::Ok(())
-    };
-    check_refusal()?;
-    assert_eq!(release(0)?["phase"], "Ended");
-    assert_eq!(gateway.call(&session, "listVms", &json!({}))?["vms"].as_array().map(Vec::len), Some(LIMIT));
-
-    let quiet = quiet.check_around(|| restart(&gateway.env))?;
-    check_refusal()?;
-    drop(quiet);
-    gateway.env.teardown()?;
-    relay.teardown()
 }

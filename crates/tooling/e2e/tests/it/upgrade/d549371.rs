@@ -140,57 +140,6 @@ fn check_server(env: &TestEnv) -> Result<(Kubectl, String)> {
 }
 
 #[test]
-fn the_state_directory_opens_whole() -> Result<()> {
-    let mut env = env_without_nodes()?;
-    unpack_state(&env.directory().join("state"))?;
-    env.start()?;
-    let (shop, cluster_path) = check_server(&env)?;
-
-    // With nodes, the Deployment runs with its volume and its Secret. The server keeps its new port.
-    env.crash();
-    env.set_flags(&[]);
-    env.start()?;
-    let mut files = String::new();
-    until("the Deployment's Pod", WAIT_TIMEOUT, || {
-        let result = shop.run(&["exec", "deploy/web", "--", "cat", "/data/numbers", "/password/value"])?;
-        files = result.output;
-        Ok(result.status.success())
-    })?;
-    ensure!(files == numbers() + "fixture-only", "the Pod sees other data: {files}");
-    operator(&env)?.run_ok(&["delete", "--raw", &cluster_path])?;
-    env.wait_for_no_machines()?;
-    env.teardown()
-}
-
-#[test]
-fn volumes_that_are_absent_at_the_upgrade_are_missing_until_they_return() -> Result<()> {
-    let env = env_without_nodes()?;
-    let state = env.directory().join("state");
-    unpack_state(&state)?;
-    fs::rename(state.join("clusters"), state.join("disk"))?;
-    env.start()?;
-    let error = env.run(&["admin", "missing-files"]).err().context("no file is missing")?;
-    ensure!(format!("{error:#}").contains("/volumes/pvc-"), "{error:#}");
-    fs::rename(state.join("disk"), state.join("clusters"))?;
-    env.run(&["admin", "missing-files"])?;
-    env.wait_for_no_machines()?;
-    env.teardown()
-}
-
-#[test]
-fn the_backup_restores_whole() -> Result<()> {
-    let env = env_without_nodes()?;
-    let (original, state) = (env.directory().join("original"), env.directory().join("state"));
-    unpack_state(&original)?;
-    let key_flag = format!("--encryption-key-file={}", original.join("encryption.key").display());
-    env.run(&["restore", &format!("{FIXTURES}/server.backup"), &key_flag])?;
-    fs::copy(original.join("encryption.key"), state.join("encryption.key"))?;
-    env.start()?;
-    check_server(&env)?;
-    env.teardown()
-}
-
-#[test]
 fn the_export_imports_whole() -> Result<()> {
     let env = env_without_nodes()?;
     env.start()?;
@@ -233,4 +182,59 @@ fn resume_contract() -> Result<()> {
         }
     }
     cli.teardown()
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn the_state_directory_opens_whole() -> Result<()> {
+        let mut env = env_without_nodes()?;
+        unpack_state(&env.directory().join("state"))?;
+        env.start()?;
+        let (shop, cluster_path) = check_server(&env)?;
+
+        // With nodes, the Deployment runs with its volume and its Secret. The server keeps its new port.
+        env.crash();
+        env.set_flags(&[]);
+        env.start()?;
+        let mut files = String::new();
+        until("the Deployment's Pod", WAIT_TIMEOUT, || {
+            let result = shop.run(&["exec", "deploy/web", "--", "cat", "/data/numbers", "/password/value"])?;
+            files = result.output;
+            Ok(result.status.success())
+        })?;
+        ensure!(files == numbers() + "fixture-only", "the Pod sees other data: {files}");
+        operator(&env)?.run_ok(&["delete", "--raw", &cluster_path])?;
+        env.wait_for_no_machines()?;
+        env.teardown()
+    }
+
+    #[test]
+    fn the_backup_restores_whole() -> Result<()> {
+        let env = env_without_nodes()?;
+        let (original, state) = (env.directory().join("original"), env.directory().join("state"));
+        unpack_state(&original)?;
+        let key_flag = format!("--encryption-key-file={}", original.join("encryption.key").display());
+        env.run(&["restore", &format!("{FIXTURES}/server.backup"), &key_flag])?;
+        fs::copy(original.join("encryption.key"), state.join("encryption.key"))?;
+        env.start()?;
+        check_server(&env)?;
+        env.teardown()
+    }
+
+    #[test]
+    fn volumes_that_are_absent_at_the_upgrade_are_missing_until_they_return() -> Result<()> {
+        let env = env_without_nodes()?;
+        let state = env.directory().join("state");
+        unpack_state(&state)?;
+        fs::rename(state.join("clusters"), state.join("disk"))?;
+        env.start()?;
+        let error = env.run(&["admin", "missing-files"]).err().context("no file is missing")?;
+        ensure!(format!("{error:#}").contains("/volumes/pvc-"), "{error:#}");
+        fs::rename(state.join("disk"), state.join("clusters"))?;
+        env.run(&["admin", "missing-files"])?;
+        env.wait_for_no_machines()?;
+        env.teardown()
+    }
 }

@@ -16,33 +16,6 @@ fn bidder(name: &str, flags: &str) -> String {
     format!("bidder --name {name} --cpus 4096 --memory 1Gi --disk 20Gi --no-prepare {flags}")
 }
 
-#[test]
-fn named_bidders_share_neither_state_nor_an_account() -> Result<()> {
-    let fixture = Fixture::start()?;
-    let host = ServiceHost::staged(fixture.artifacts.clone())?;
-    install(&fixture, &host, &bidder("a", ""), "first.test")?.ok()?;
-    let first_server = host.process("bidder", "Server")?;
-    let shared_state = format!("--state {}", host.state("bidder-a").display());
-    for (service, handle, expected) in [
-        (bidder("b", ""), "first.test", "the bidder@a already bids as first.test"),
-        (bidder("b", &shared_state), "second.test", "overlaps the state directory of the bidder@a"),
-        (bidder("b.c", ""), "second.test", "invalid name"),
-        (bidder("b", "--allow-anyone"), "second.test", "does not apply to the bidder"),
-        ("requester --name b".into(), TENANT_HANDLE, "only one requester"),
-    ] {
-        install(&fixture, &host, &service, handle)?.expect_error(expected)?;
-    }
-    let second = install(&fixture, &host, &bidder("b", ""), "second.test")?;
-    ensure!(second.errors.contains("together offer 8192 CPUs (bidder@a: 4096, bidder@b: 4096)"), "{}", second.errors);
-    second.ok()?;
-    host.run("service stop")?.expect_error("add `bidder@a` or `bidder@b`")?;
-    assert_eq!(host.json("service stop --name b")?, json!({"role": "bidder", "name": "b", "running": false}));
-    host.run("service uninstall bidder@b --purge")?.ok()?;
-    ensure!(host.state("bidder-a").exists() && !host.state("bidder-b").exists());
-    ensure!(host.process("bidder", "Server")?.id() == first_server.id(), "the other bidder was restarted");
-    fixture.relay.teardown()
-}
-
 mod long {
     use super::*;
 
@@ -84,6 +57,37 @@ mod long {
         host.run("service uninstall requester")?.expect_error("the requester has rented VMs (1)")?;
         host.run("service uninstall requester --purge --kill-vms")?.ok()?;
         ensure!(machine.wait_ended(WAIT_TIMEOUT)?, "the VM was not released");
+        fixture.relay.teardown()
+    }
+
+    #[test]
+    fn named_bidders_share_neither_state_nor_an_account() -> Result<()> {
+        let fixture = Fixture::start()?;
+        let host = ServiceHost::staged(fixture.artifacts.clone())?;
+        install(&fixture, &host, &bidder("a", ""), "first.test")?.ok()?;
+        let first_server = host.process("bidder", "Server")?;
+        let shared_state = format!("--state {}", host.state("bidder-a").display());
+        for (service, handle, expected) in [
+            (bidder("b", ""), "first.test", "the bidder@a already bids as first.test"),
+            (bidder("b", &shared_state), "second.test", "overlaps the state directory of the bidder@a"),
+            (bidder("b.c", ""), "second.test", "invalid name"),
+            (bidder("b", "--allow-anyone"), "second.test", "does not apply to the bidder"),
+            ("requester --name b".into(), TENANT_HANDLE, "only one requester"),
+        ] {
+            install(&fixture, &host, &service, handle)?.expect_error(expected)?;
+        }
+        let second = install(&fixture, &host, &bidder("b", ""), "second.test")?;
+        ensure!(
+            second.errors.contains("together offer 8192 CPUs (bidder@a: 4096, bidder@b: 4096)"),
+            "{}",
+            second.errors
+        );
+        second.ok()?;
+        host.run("service stop")?.expect_error("add `bidder@a` or `bidder@b`")?;
+        assert_eq!(host.json("service stop --name b")?, json!({"role": "bidder", "name": "b", "running": false}));
+        host.run("service uninstall bidder@b --purge")?.ok()?;
+        ensure!(host.state("bidder-a").exists() && !host.state("bidder-b").exists());
+        ensure!(host.process("bidder", "Server")?.id() == first_server.id(), "the other bidder was restarted");
         fixture.relay.teardown()
     }
 }
