@@ -40,7 +40,9 @@ export function h(
   attributes: Attributes | null,
   ...children: Child[]
 ): Child {
-  return typeof tag === "string" ? { tag, attributes: attributes ?? {}, children } : tag({ ...attributes, children });
+  if (typeof tag === "string") return { tag, attributes: attributes ?? {}, children };
+  // A component that spreads its attributes passes its children on with them.
+  return children.length === 0 ? tag({ children, ...attributes }) : tag({ ...attributes, children });
 }
 
 export function Fragment({ children }: { children?: Child }): Child {
