@@ -175,16 +175,20 @@ mod long {
         let owner = create_cluster_with_secrets(&env, &registry, "owner")?;
         create_pod(&owner, "first", json!({"image": image}))?;
         expect_output(&owner, "first", "end")?;
+        let count_downloads = || anyhow::Ok((registry.requests("GET", "/manifests/")?, registry.blob_downloads()?));
+        assert_eq!(count_downloads()?, (1, 2), "expected one manifest, a configuration and a layer");
 
         // Another cluster needs its own credentials, even though the image is cached.
         let other = env.cluster("other", &[])?;
         create_pod(&other, "denied", json!({"image": image}))?;
         expect_event(&other, "denied", "Failed", "pull access denied")?;
+        other.run_ok(&["delete", "pod/denied"])?;
+        // Each refusal has taken a GET for its reason.
+        let (manifest_requests, _) = count_downloads()?;
         registry.create_secret(&other, "valid")?;
         create_pod(&other, "allowed", json!({"image": image}))?;
         expect_output(&other, "allowed", "end")?;
-        let downloads = (registry.requests("GET", "/manifests/")?, registry.blob_downloads()?);
-        ensure!(downloads == (1, 2), "expected one manifest, a configuration and a layer: {downloads:?}");
+        assert_eq!(count_downloads()?, (manifest_requests, 2));
 
         // The cached image works without the registry, on a new node and after a restart. The short `--hold` releases
         // the idle node, and the long one keeps the next node running.
