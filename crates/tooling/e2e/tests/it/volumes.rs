@@ -144,6 +144,25 @@ impl SmallDisk {
         ensure!(status.success(), "cannot mount the tmpfs");
         Ok(disk)
     }
+
+    /// Waits until the server has created or deleted its reserve file, which it keeps while it has nodes.
+    pub(crate) fn wait_for_reserve(&self, is_expected: bool) -> Result<()> {
+        const RESERVE_BYTES: u64 = 32 << 20;
+        let expected_bytes = is_expected.then_some(RESERVE_BYTES);
+        until("the server to update its disk reserve", WAIT_TIMEOUT, || {
+            let bytes = fs::metadata(self.0.join("disk-reserve")).ok().map(|file| file.len());
+            Ok(bytes == expected_bytes)
+        })
+    }
+
+    /// Writes the file `filler`, so that `free_mib` remain. The reserve file changes the free space, so call
+    /// [`Self::wait_for_reserve`] first.
+    pub(crate) fn fill(&self, free_mib: u64) -> Result<()> {
+        let filler = fs::File::create(self.0.join("filler"))?;
+        let space = rustix::fs::statvfs(&self.0)?;
+        let bytes = space.f_bavail * space.f_frsize - (free_mib << 20);
+        Ok(rustix::fs::fallocate(filler, rustix::fs::FallocateFlags::empty(), 0, bytes)?)
+    }
 }
 
 impl Drop for SmallDisk {
@@ -170,7 +189,7 @@ mod long {
         kubectl.apply(&claim("data", "1Gi").to_string())?;
         start(&kubectl, &pod("writer", "data"))?;
         shell(&kubectl, "writer", "echo before > /data/old; sync")?;
-        until("the server to reserve disk space", WAIT_TIMEOUT, || Ok(disk.0.join("disk-reserve").exists()))?;
+        disk.wait_for_reserve(true)?;
 
         let filler = disk.0.join("filler");
         let error = std::io::copy(&mut std::io::repeat(1), &mut fs::File::create(&filler)?).unwrap_err();

@@ -180,9 +180,10 @@ fn a_backup_needs_no_space_for_a_copy_of_a_volume() -> Result<()> {
     File::options().write(true).open(disk.0.join(&image))?.write_all_at(&vec![1; 6 << 20], 9 << 20)?;
     start(&kubectl, &pod("app", "data"))?;
     shell(&kubectl, "app", "echo row >/data/row")?;
-    let space = rustix::fs::statvfs(&disk.0)?;
-    let filler_bytes = space.f_bavail * space.f_frsize - ((128 + 4) << 20);
-    rustix::fs::fallocate(File::create(disk.0.join("filler"))?, rustix::fs::FallocateFlags::empty(), 0, filler_bytes)?;
+    // The server leaves 128 MiB free, and the rest is less than the volume's data.
+    let free_mib = 128 + 4;
+    disk.wait_for_reserve(true)?;
+    disk.fill(free_mib)?;
 
     let expect_restored_volume = || {
         let (restored, _) = restore_server(&env, &[&from])?;
@@ -194,6 +195,8 @@ fn a_backup_needs_no_space_for_a_copy_of_a_volume() -> Result<()> {
     expect_restored_volume()?;
     env.run(&["cluster", "stop", "app"])?;
     env.wait_for_no_machines()?;
+    disk.wait_for_reserve(false)?;
+    disk.fill(free_mib)?;
     admin_backup(&env, &["create"])?;
     expect_restored_volume()?;
     env.teardown()

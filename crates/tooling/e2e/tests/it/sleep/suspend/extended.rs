@@ -210,15 +210,11 @@ fn a_full_disk_keeps_the_database_awake() -> Result<()> {
     query(&kubectl, "insert into visits select from generate_series(1, 1000)")?;
     kubectl.wait(&["pod/db-0"], "--for=condition=Ready")?;
     let (identities, filler) = (pod_identities(&kubectl)?, disk.0.join("filler"));
-    let fill = |free_mib: u64| {
-        let (file, space) = (File::create(&filler)?, rustix::fs::statvfs(&disk.0)?);
-        let bytes = space.f_bavail * space.f_frsize - (free_mib << 20);
-        anyhow::Ok(rustix::fs::fallocate(file, rustix::fs::FallocateFlags::empty(), 0, bytes)?)
-    };
+    disk.wait_for_reserve(true)?;
 
     // The space runs out before the save, and then during it.
     for free_mib in [20, 160] {
-        fill(free_mib)?;
+        disk.fill(free_mib)?;
         let error = suspend(&env).err().context("the node was saved on a full disk")?;
         ensure!(format!("{error:#}").contains("the host's disk is full"), "{error:#}");
         assert_eq!(query(&kubectl, "select count(*) from visits")?, "1000");
@@ -229,7 +225,7 @@ fn a_full_disk_keeps_the_database_awake() -> Result<()> {
     // A disk that fills up during the sleep only delays the wake.
     suspend(&env)?;
     check_file_system(&env, &kubectl)?;
-    fill(0)?;
+    disk.fill(0)?;
     let client = kubectl.stream(&["exec", "db-0", "--", "true"])?;
     thread::sleep(Duration::from_secs(5));
     fs::remove_file(&filler)?;
