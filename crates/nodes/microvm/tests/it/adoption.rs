@@ -29,7 +29,8 @@ mod long {
         }
         let dir = host::StateDir::new();
         let state_dir = dir.path().join("state");
-        let test_name = "adoption::a_machine_survives_kill_9_of_its_provider";
+        let thread = std::thread::current();
+        let test_name = thread.name().unwrap();
         let mut command = Command::new(std::env::current_exe().unwrap());
         command
             .args([test_name, "--exact", "--nocapture"])
