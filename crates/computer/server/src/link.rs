@@ -36,7 +36,7 @@ const CHECK: &str = "links";
 const PORT_TIMEOUT: Duration = Duration::from_secs(2);
 const PORT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a remote node may take to find an endpoint that has just been bound.
-const RECONNECT_PERIOD: Duration = Duration::from_secs(10);
+pub(super) const RECONNECT_PERIOD: Duration = Duration::from_secs(10);
 
 /// The links of this process.
 pub(crate) struct Link {

@@ -107,6 +107,10 @@ impl Core {
         let images = crate::images::prepare_store(&config).await?;
         let checks = Checks::default();
         let api = Api::start(&config, options, &application, &storage, listener, replication, tasks).await?;
+        if config.link.is_some() {
+            // Requests arrive before the link is open. The period begins again once remote nodes can connect.
+            api.tunnels.expect_reconnects(link::RECONNECT_PERIOD);
+        }
         let ownership =
             Ownership::new(replication.map(|replication| replication.replica.clone()), api.server.accounts());
         let services = replication.map(|replication| replication.services.clone()).unwrap_or_default();

@@ -138,8 +138,19 @@ impl TunnelHub {
                 connected.await;
             }
         };
-        let reconnect_period = self.reconnect_deadline.lock().saturating_duration_since(Instant::now());
-        tokio::time::timeout(self.options.tunnel_wait.max(reconnect_period), wait).await.ok()
+        let mut wait = std::pin::pin!(wait);
+        let mut deadline = Instant::now() + self.options.tunnel_wait;
+        loop {
+            if let Ok(sender) = tokio::time::timeout_at(deadline, &mut wait).await {
+                return Some(sender);
+            }
+            // A server that is starting may have extended the period during the wait.
+            let reconnect_deadline = *self.reconnect_deadline.lock();
+            if reconnect_deadline <= deadline {
+                return None;
+            }
+            deadline = reconnect_deadline;
+        }
     }
 
     /// Sends a request to a node. The response body may still be streaming.

@@ -53,8 +53,8 @@ impl TunnelHub {
         drop(self.begin_handover());
     }
 
-    /// Makes requests within `period` from now wait until its end for a node that has no tunnel. After a restart, a remote
-    /// node needs longer to reconnect than [`tunnel_wait`](super::StreamOptions::tunnel_wait).
+    /// Makes requests wait until `period` from now for a node that has no tunnel, also those that are waiting already. After
+    /// a restart, a remote node needs longer to reconnect than [`tunnel_wait`](super::StreamOptions::tunnel_wait).
     pub fn expect_reconnects(&self, period: Duration) {
         *self.reconnect_deadline.lock() = Instant::now() + period;
     }
@@ -77,5 +77,29 @@ impl TunnelHub {
             }
         }
         join_all(responses).map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::StreamOptions;
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_that_is_waiting_gets_the_reconnect_period() {
+        let hub = TunnelHub::new(StreamOptions::default());
+        let key = ("cluster".to_owned(), "node".to_owned());
+        let started = Instant::now();
+        let expect_later = async {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            hub.expect_reconnects(Duration::from_secs(10));
+        };
+        let (sender, ()) = tokio::join!(hub.wait_for_sender(&key), expect_later);
+        assert!(sender.is_none());
+        assert_eq!(started.elapsed().as_secs(), 11);
+
+        let started = Instant::now();
+        assert!(hub.wait_for_sender(&key).await.is_none());
+        assert_eq!(started.elapsed().as_secs(), hub.options.tunnel_wait.as_secs());
     }
 }
