@@ -231,10 +231,7 @@ pub(crate) fn is_ready(pod: &Value) -> bool {
 
 /// Returns the end of the log of the current container, or else of the previous one.
 pub(crate) async fn read_log(client: &Client, pod: &str) -> Option<String> {
-    let path = format!(
-        "/api/v1/namespaces/{NAMESPACE}/pods/{}/log?container={CONTAINER}&tailLines={LOG_LINES}&limitBytes={MAX_LOG_BYTES}",
-        encode(pod)
-    );
+    let path = format!("{}&tailLines={LOG_LINES}&limitBytes={MAX_LOG_BYTES}", log_path(pod));
     for is_previous in [false, true] {
         match client.get_text(&format!("{path}&previous={is_previous}")).await {
             Ok(log) if !log.is_empty() => return Some(log),
@@ -243,6 +240,16 @@ pub(crate) async fn read_log(client: &Client, pod: &str) -> Option<String> {
         }
     }
     None
+}
+
+/// Asks the Pod's node whether it has restarted the app's container. Only then does it serve a previous log.
+pub(crate) async fn has_previous_container(client: &Client, pod: &str) -> bool {
+    let path = format!("{}&tailLines=1&limitBytes=1&previous=true", log_path(pod));
+    client.get_text(&path).await.is_ok()
+}
+
+fn log_path(pod: &str) -> String {
+    format!("/api/v1/namespaces/{NAMESPACE}/pods/{}/log?container={CONTAINER}", encode(pod))
 }
 
 impl<'a> Snapshot<'a> {

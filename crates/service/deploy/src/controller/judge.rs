@@ -42,6 +42,8 @@ pub(super) struct Observation<'a> {
     pub(super) snapshot: &'a Snapshot<'a>,
     /// The result of a request to the [`witness`].
     pub(super) answer: Option<Answer>,
+    /// Whether the node has restarted the container of [`Progress::pod_to_confirm`].
+    pub(super) has_restarted: bool,
     /// Whether the last working release has answered in HTTP.
     pub(super) needs_http: bool,
     pub(super) submitted_at: Option<Timestamp>,
@@ -76,6 +78,17 @@ impl Progress {
 
     pub(super) fn is_answering(&self) -> bool {
         self.answering_since.is_some()
+    }
+
+    /// Returns the Pod about which the node must be asked at the end of the stable period. Its status may be late, and a
+    /// container's first restart is immediate, so an answer can come from its second run. Later restarts have a back-off,
+    /// in which the requests fail.
+    pub(super) fn pod_to_confirm<'a>(&self, snapshot: &'a Snapshot<'_>) -> Option<&'a Value> {
+        let (uid, _) = self.answered.as_ref()?;
+        if snapshot.now.duration_since(self.answering_since?) < STABLE_PERIOD {
+            return None;
+        }
+        snapshot.pods.iter().find(|pod| pod["metadata"]["uid"] == uid.as_str() && restart_count(pod) == 0)
     }
 }
 
@@ -207,12 +220,15 @@ fn exit_after_answer(observation: &Observation<'_>, progress: &Progress) -> Opti
     let (uid, restarts) = progress.answered.as_ref()?;
     let pod = observation.snapshot.pods.iter().find(|pod| pod["metadata"]["uid"] == uid.as_str())?;
     let container = app_container(pod);
-    if container["state"]["running"].is_object() && restart_count(pod) == *restarts {
+    let running = &container["state"]["running"];
+    if running.is_object() && restart_count(pod) == *restarts && !observation.has_restarted {
         return None;
     }
     let exit = last_exit(container);
     let cause = format!("container {} {} soon after its start", text(&container["name"]), describe_exit(exit));
-    let since = text(&exit["startedAt"]).parse().unwrap_or(observation.snapshot.now);
+    // A late status still describes the run that has exited.
+    let run = if exit.is_object() { exit } else { running };
+    let since = text(&run["startedAt"]).parse().unwrap_or(observation.snapshot.now);
     Some(Verdict::Failed { findings: observation.findings(Step::Image, &cause, Some(pod)), since })
 }
 

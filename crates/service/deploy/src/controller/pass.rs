@@ -4,7 +4,9 @@ use super::judge::{self, Observation, POLL_INTERVAL, Progress, Verdict};
 use super::{Answer, Clusters, GATE, neighbours, records, recovery};
 use crate::objects::{Kind, deployed_at, find_container, http_port, is_managed, template_deployed_at};
 use crate::releases::{DEFAULT_TIMEOUT, Findings, History, Origin, Submission, list_replica_sets};
-use crate::rollout::{Snapshot, condition, current_pods, health_path, is_active, list_pods, read_log};
+use crate::rollout::{
+    Snapshot, condition, current_pods, has_previous_container, health_path, is_active, list_pods, read_log,
+};
 use crate::{Error, NAMESPACE, Outcome, elements, probe_url, secrets, text};
 use api::Cluster;
 use controller_runtime::{Action, ApiKind, Client, ClientError, Patch};
@@ -90,9 +92,14 @@ impl Pass<'_> {
         let progress = progress.get_or_insert_with(|| Progress::new(record, Timestamp::now()));
         let answer = self.request(&mut snapshot).await?;
         snapshot.now = Timestamp::now();
+        let has_restarted = match progress.pod_to_confirm(&snapshot) {
+            Some(pod) => has_previous_container(client, text(&pod["metadata"]["name"])).await,
+            None => false,
+        };
         let observation = Observation {
             snapshot: &snapshot,
             answer,
+            has_restarted,
             needs_http: history.last_working().is_some_and(|record| record.findings.speaks_http),
             submitted_at: trial.as_ref().and_then(|trial| trial.deployed_at.parse().ok()),
             timeout: trial.as_ref().map_or(DEFAULT_TIMEOUT, Submission::timeout),

@@ -42,6 +42,7 @@ fn first_verdict(started_at: i64, observe: impl Fn(i64) -> (Value, Option<Answer
         let observation = Observation {
             snapshot: &snapshot,
             answer,
+            has_restarted: false,
             needs_http: true,
             submitted_at: Some(at(0)),
             timeout,
@@ -53,6 +54,19 @@ fn first_verdict(started_at: i64, observe: impl Fn(i64) -> (Value, Option<Answer
         }
     }
     panic!("the release has no verdict");
+}
+
+/// Returns the observation of a release that answers.
+fn answering<'a>(snapshot: &'a Snapshot<'a>) -> Observation<'a> {
+    Observation {
+        snapshot,
+        answer: OK,
+        has_restarted: false,
+        needs_http: true,
+        submitted_at: Some(at(0)),
+        timeout: SignedDuration::from_secs(TIMEOUT_SECONDS),
+        has_chosen_timeout: true,
+    }
 }
 
 fn summary((second, verdict): (i64, Verdict)) -> String {
@@ -122,6 +136,7 @@ fn the_default_timeout_does_not_stop_a_container_that_may_be_migrating_a_volume(
         let observation = Observation {
             snapshot: &snapshot,
             answer: None,
+            has_restarted: false,
             needs_http: true,
             submitted_at: Some(at(0)),
             timeout: SignedDuration::from_secs(TIMEOUT_SECONDS),
@@ -137,4 +152,22 @@ fn a_restart_of_the_server_neither_fails_a_release_nor_repeats_its_timeout() {
     assert_eq!(summary(first_verdict(5000, |_| (running(true, 0), OK))), "5005: worked");
     assert_eq!(first_verdict(5000, |_| (running(false, 0), None)).0, 5120);
     assert_eq!(first_verdict(100, |_| (running(false, 0), None)).0, 600);
+}
+
+#[test]
+fn a_restart_that_the_status_lacks_fails_a_release_at_the_end_of_the_period() {
+    let cluster = Cluster::default();
+    let stale = pod(json!({"ready": true, "restartCount": 0, "state": {"running": {"startedAt": at(0)}}}));
+    let snapshot_at = |second| Snapshot::new(&cluster, json!({}), vec![stale.clone()], at(second));
+    let mut progress = Progress::new(String::new(), at(0));
+    for second in 1..6 {
+        let snapshot = snapshot_at(second);
+        assert_eq!(progress.pod_to_confirm(&snapshot), None);
+        assert_eq!(judge(&answering(&snapshot), &mut progress), Verdict::Wait(POLL_INTERVAL));
+    }
+    let last = snapshot_at(6);
+    assert_eq!(progress.pod_to_confirm(&last), Some(&stale));
+    assert!(matches!(judge(&answering(&last), &mut progress.clone()), Verdict::Worked(_)));
+    let verdict = judge(&Observation { has_restarted: true, ..answering(&last) }, &mut progress);
+    assert!(matches!(verdict, Verdict::Failed { since, .. } if since == at(0)), "{verdict:?}");
 }
