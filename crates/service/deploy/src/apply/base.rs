@@ -91,7 +91,7 @@ impl Base {
         let old_values = self.objects.get(&secret_key).map(secrets::values_of).unwrap_or_default();
         let replicas_in = |objects: &Objects| objects.get(&deployment_key)?["spec"]["replicas"].as_u64();
         let replicas = replicas_in(&self.objects).zip(replicas_in(desired)).filter(|(before, after)| before != after);
-        let submission = Submission {
+        let mut submission = Submission {
             origin: Origin::Deploy,
             author: settings.author.clone(),
             timeout_seconds: settings.timeout_seconds,
@@ -101,7 +101,13 @@ impl Base {
                 && self.last_working().is_some_and(|record| is_copied(record, cluster)),
             ..Submission::default()
         };
-        Draft { deployment: desired.get(&deployment_key).cloned().unwrap_or_default(), values, submission }
+        let mut deployment = desired.get(&deployment_key).cloned().unwrap_or_default();
+        // A server before 0.1.5 stores no record, and would never apply the number.
+        let is_judged = self.history.as_ref().is_some_and(History::has_stored_record);
+        if is_judged && self.has_working_release() && !submission.replaces_source {
+            submission.defer_scale_down(&mut deployment);
+        }
+        Draft { deployment, values, submission }
     }
 }
 

@@ -46,6 +46,8 @@ pub(super) struct Observation<'a> {
     pub(super) has_restarted: bool,
     /// Whether the last working release has answered in HTTP.
     pub(super) needs_http: bool,
+    /// The lower number of replicas that the Deployment gets once the release has worked.
+    pub(super) deferred_replicas: Option<u64>,
     pub(super) submitted_at: Option<Timestamp>,
     pub(super) timeout: SignedDuration,
     /// Clients before 0.1.5 do not send their timeout.
@@ -173,7 +175,7 @@ pub(super) fn judge(observation: &Observation<'_>, progress: &mut Progress) -> V
         progress.failing_since = None;
     }
 
-    let replicas = snapshot.deployment["spec"]["replicas"].as_u64().unwrap_or(1);
+    let replicas = observation.deferred_replicas.or(snapshot.deployment["spec"]["replicas"].as_u64()).unwrap_or(1);
     let has_all_pods = snapshot.pods.iter().filter(|pod| is_ready(pod)).count() as u64 >= replicas;
     if has_all_pods && has_lasted(progress.answering_since, STABLE_PERIOD) {
         let speaks_http = matches!(observation.answer, Some(Answer::Status(_)));

@@ -101,6 +101,7 @@ impl Pass<'_> {
             answer,
             has_restarted,
             needs_http: history.last_working().is_some_and(|record| record.findings.speaks_http),
+            deferred_replicas: trial.as_ref().and_then(|trial| trial.deferred_replicas(deployment)),
             submitted_at: trial.as_ref().and_then(|trial| trial.deployed_at.parse().ok()),
             timeout: trial.as_ref().map_or(DEFAULT_TIMEOUT, Submission::timeout),
             has_chosen_timeout: trial.is_some_and(|trial| trial.timeout_seconds.is_some()),
@@ -123,13 +124,7 @@ impl Pass<'_> {
         }
         match verdict {
             Verdict::Wait(delay) => return Ok(Action::After(delay)),
-            Verdict::Worked(findings) => match records::admit(client, deployment, history, &findings).await {
-                Err(error) if is_refusal(&error) && history.fallback().is_some() => {
-                    let cause = Some(format!("cannot update the Secret {}: {error}", secrets::shared_name(self.name)));
-                    self.fail(Findings { cause, has_run: true, ..findings }).await?;
-                }
-                result => result?,
-            },
+            Verdict::Worked(findings) => self.admit(findings).await?,
             Verdict::TimedOut(findings) => self.fail(findings).await?,
             Verdict::Failed { findings, since } => {
                 let others = neighbours::list(client, self.name).await?;
@@ -158,6 +153,32 @@ impl Pass<'_> {
         let Ok(ip) = text(&pod["status"]["podIP"]).parse::<IpAddr>() else { return Ok(None) };
         let node = text(&pod["spec"]["nodeName"]);
         Ok(Some(self.clusters.request(self.client.cluster_name(), node, SocketAddr::new(ip, port), &url).await))
+    }
+
+    /// Records that the current release has worked. The outcome is written last, so that a later pass repeats the other
+    /// writes. The scaling is first, because a return undoes it.
+    async fn admit(&self, findings: Findings) -> Result<(), Error> {
+        let Self { client, deployment, history, .. } = *self;
+        let record = history.current();
+        if record.object_name.is_none() {
+            return Ok(());
+        }
+        if let Err(error) = recovery::apply_deferred_scaling(client, deployment, history).await {
+            return self.fail_if_refused("scale the Deployment", error, findings).await;
+        }
+        if let Err(error) = records::update_shared_secret(client, deployment, history).await {
+            let write = format!("update the Secret {}", secrets::shared_name(self.name));
+            return self.fail_if_refused(&write, error, findings).await;
+        }
+        Ok(record.conclude(client, Outcome::Worked, &findings).await?)
+    }
+
+    async fn fail_if_refused(&self, write: &str, error: ClientError, findings: Findings) -> Result<(), Error> {
+        if !is_refusal(&error) || self.history.fallback().is_none() {
+            return Err(error.into());
+        }
+        let cause = Some(format!("cannot {write}: {error}"));
+        self.fail(Findings { cause, has_run: true, ..findings }).await
     }
 
     async fn fail(&self, mut findings: Findings) -> Result<(), Error> {

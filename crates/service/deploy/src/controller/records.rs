@@ -64,18 +64,13 @@ async fn store_with_values(client: &Client, deployment: &Value, record: &mut Rec
     stored
 }
 
-/// Records that the current release has worked. The shared Secret gets the run's values first, because each later run
-/// starts from it.
-pub(super) async fn admit(
+/// Gives the shared Secret the values of the current run, because each later run starts from it.
+pub(super) async fn update_shared_secret(
     client: &Client,
     deployment: &Value,
     history: &History,
-    findings: &Findings,
 ) -> Result<(), ClientError> {
     let record = history.current();
-    if record.object_name.is_none() {
-        return Ok(());
-    }
     let changes_secrets = |trial: &Submission| trial.origin != Origin::SecretEdit && history.last_working().is_some();
     if let Some(trial) = history.trial().filter(changes_secrets) {
         let secrets = Secrets::read(client, text(&deployment["metadata"]["name"]), Some(record)).await?;
@@ -83,7 +78,7 @@ pub(super) async fn admit(
             secrets.update_shared(client, &trial.changed_secrets, values).await?;
         }
     }
-    record.conclude(client, Outcome::Worked, findings).await
+    Ok(())
 }
 
 /// Deletes the excess records, and the release Secrets that no other record needs.

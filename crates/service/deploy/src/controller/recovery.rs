@@ -1,10 +1,11 @@
-//! The controller's own writes of a Deployment: the return from a failed release, and the release of an edited Secret.
+//! The controller's own writes of a Deployment's spec: the return from a failed release, the deferred number of replicas,
+//! and the release of an edited Secret.
 
 use crate::objects::{self, Kind, find_container};
 use crate::releases::{Draft, History, Origin, Record, Submission};
 use crate::secrets::{self, Secrets};
 use crate::{Error, NAMESPACE, Outcome, text};
-use controller_runtime::{Action, Client};
+use controller_runtime::{Action, Client, ClientError};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 
@@ -40,6 +41,20 @@ pub(super) async fn return_to_fallback(client: &Client, deployment: &Value, hist
     };
     let values = secrets.release_values().cloned();
     Draft { deployment, values, submission }.submit(client, &secrets, Timestamp::now()).await
+}
+
+/// Sets the lower number of replicas that the current run has deferred.
+pub(super) async fn apply_deferred_scaling(
+    client: &Client,
+    deployment: &Value,
+    history: &History,
+) -> Result<(), ClientError> {
+    let Some(replicas) = history.trial().and_then(|trial| trial.deferred_replicas(deployment)) else { return Ok(()) };
+    let mut scaled = deployment.clone();
+    scaled["spec"]["replicas"] = replicas.into();
+    let app = text(&deployment["metadata"]["name"]);
+    client.dynamic(Kind::Deployment.api_kind()).update(NAMESPACE, app, &scaled).await?;
+    Ok(())
 }
 
 /// Returns the template of `fallback` with the volumes of `failed`. If their tag has moved, it names the earlier digest.

@@ -90,6 +90,10 @@ impl History {
         &self.records[self.current]
     }
 
+    pub(crate) fn has_stored_record(&self) -> bool {
+        self.records.iter().any(|record| record.object_name.is_some())
+    }
+
     pub(crate) fn last_working(&self) -> Option<&Record> {
         self.records.iter().find(|record| record.outcome == Outcome::Worked)
     }

@@ -54,6 +54,9 @@ pub(crate) struct Submission {
     /// The number of replicas before and after the run, if it has changed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) replicas: Option<[u64; 2]>,
+    /// Whether the Deployment keeps the earlier number of replicas until the release has worked.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) defers_scaling: bool,
     /// Whether the earlier releases are those of a preview's source, which must not serve in its place.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) replaces_source: bool,
@@ -70,6 +73,23 @@ impl Submission {
     pub(crate) fn timeout(&self) -> SignedDuration {
         let chosen = self.timeout_seconds.map(|seconds| seconds.min(MAX_TIMEOUT_SECONDS));
         chosen.map_or(DEFAULT_TIMEOUT, |seconds| SignedDuration::from_secs(seconds.into()))
+    }
+
+    /// Keeps a lower number of replicas from stopping Pods of the release that serves. `Recreate` stops all of them anyway.
+    pub(crate) fn defer_scale_down(&mut self, deployment: &mut Value) {
+        if let Some([before, after]) = self.replicas
+            && after < before
+            && deployment["spec"]["strategy"]["type"] != "Recreate"
+        {
+            deployment["spec"]["replicas"] = before.into();
+            self.defers_scaling = true;
+        }
+    }
+
+    /// Returns the number of replicas to set once the release has worked, unless it was changed again since the run.
+    pub(crate) fn deferred_replicas(&self, deployment: &Value) -> Option<u64> {
+        let [before, after] = self.replicas?;
+        (self.defers_scaling && deployment["spec"]["replicas"] == before).then_some(after)
     }
 
     /// Restores the number of replicas from before the run, unless it was changed again since.
@@ -129,5 +149,27 @@ impl Draft {
             secrets.discard(client, secret, error).await;
         }
         Ok(written.map(drop)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_lower_number_of_replicas_in_a_rolling_update_waits_for_the_release() {
+        for (strategy, after, expected_replicas, expected_deferred) in
+            [("RollingUpdate", 1, 3, Some(1)), ("RollingUpdate", 5, 5, None), ("Recreate", 1, 1, None)]
+        {
+            let mut deployment = json!({"spec": {"replicas": after, "strategy": {"type": strategy}}});
+            let mut submission = Submission { replicas: Some([3, after]), ..Submission::default() };
+            submission.defer_scale_down(&mut deployment);
+            assert_eq!(deployment["spec"]["replicas"], expected_replicas);
+            assert_eq!(submission.deferred_replicas(&deployment), expected_deferred);
+            submission.undo_scaling(&mut deployment);
+            assert_eq!(deployment["spec"]["replicas"], 3);
+            let scaled_by_user = json!({"spec": {"replicas": 4}});
+            assert_eq!(submission.deferred_replicas(&scaled_by_user), None);
+        }
     }
 }

@@ -40,8 +40,7 @@ pub(super) fn report(history: &History, snapshot: &Snapshot<'_>) -> Rollout {
 
 fn is_judged(history: &History, now: Timestamp) -> bool {
     let submitted_at = history.trial().and_then(|trial| trial.deployed_at.parse::<Timestamp>().ok());
-    history.records.iter().any(|record| record.object_name.is_some())
-        || submitted_at.is_some_and(|time| now.duration_since(time) < RECORD_TIMEOUT)
+    history.has_stored_record() || submitted_at.is_some_and(|time| now.duration_since(time) < RECORD_TIMEOUT)
 }
 
 fn waiting(live: Rollout, message: String) -> Rollout {

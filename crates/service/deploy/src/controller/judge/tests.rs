@@ -44,6 +44,7 @@ fn first_verdict(started_at: i64, observe: impl Fn(i64) -> (Value, Option<Answer
             answer,
             has_restarted: false,
             needs_http: true,
+            deferred_replicas: None,
             submitted_at: Some(at(0)),
             timeout,
             has_chosen_timeout: true,
@@ -63,6 +64,7 @@ fn answering<'a>(snapshot: &'a Snapshot<'a>) -> Observation<'a> {
         answer: OK,
         has_restarted: false,
         needs_http: true,
+        deferred_replicas: None,
         submitted_at: Some(at(0)),
         timeout: SignedDuration::from_secs(TIMEOUT_SECONDS),
         has_chosen_timeout: true,
@@ -138,6 +140,7 @@ fn the_default_timeout_does_not_stop_a_container_that_may_be_migrating_a_volume(
             answer: None,
             has_restarted: false,
             needs_http: true,
+            deferred_replicas: None,
             submitted_at: Some(at(0)),
             timeout: SignedDuration::from_secs(TIMEOUT_SECONDS),
             has_chosen_timeout,
@@ -170,4 +173,19 @@ fn a_restart_that_the_status_lacks_fails_a_release_at_the_end_of_the_period() {
     assert!(matches!(judge(&answering(&last), &mut progress.clone()), Verdict::Worked(_)));
     let verdict = judge(&Observation { has_restarted: true, ..answering(&last) }, &mut progress);
     assert!(matches!(verdict, Verdict::Failed { since, .. } if since == at(0)), "{verdict:?}");
+}
+
+#[test]
+fn a_release_that_lowers_the_replicas_needs_only_its_own_number_of_pods() {
+    let cluster = Cluster::default();
+    let snapshot_at =
+        |second| Snapshot::new(&cluster, json!({"spec": {"replicas": 3}}), vec![running(true, 0)], at(second));
+    let mut progress = Progress::new(String::new(), at(0));
+    for second in [0, 5] {
+        let snapshot = snapshot_at(second);
+        assert_eq!(judge(&answering(&snapshot), &mut progress), Verdict::Wait(POLL_INTERVAL));
+    }
+    let last = snapshot_at(5);
+    let verdict = judge(&Observation { deferred_replicas: Some(1), ..answering(&last) }, &mut progress);
+    assert!(matches!(verdict, Verdict::Worked(_)), "{verdict:?}");
 }
