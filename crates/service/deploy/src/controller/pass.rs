@@ -3,7 +3,7 @@
 use super::judge::{self, Observation, POLL_INTERVAL, Progress, Verdict};
 use super::{Answer, Clusters, GATE, neighbours, records, recovery};
 use crate::objects::{Kind, deployed_at, find_container, http_port, is_managed, template_deployed_at};
-use crate::releases::{DEFAULT_TIMEOUT, Findings, History, Origin, Submission, list_replica_sets};
+use crate::releases::{DEFAULT_TIMEOUT, Findings, History, Origin, Record, Submission, list_replica_sets};
 use crate::rollout::{
     Snapshot, condition, current_pods, has_previous_container, health_path, is_active, list_pods, read_log,
 };
@@ -54,8 +54,13 @@ pub(super) async fn run(
             action = pass.judge(progress).await?;
         }
     }
-    stored?;
-    Ok(action)
+    // The back-off of a refused write must not delay the next observation.
+    let is_judging = matches!(action, Action::After(delay) if !delay.is_zero());
+    match stored {
+        Err(error) if is_judging && is_refusal(&error) => Ok(action),
+        Err(error) => Err(error.into()),
+        Ok(()) => Ok(action),
+    }
 }
 
 /// Whether validation or a policy has refused a write.
@@ -159,8 +164,8 @@ impl Pass<'_> {
     /// writes. The scaling is first, because a return undoes it.
     async fn admit(&self, findings: Findings) -> Result<(), Error> {
         let Self { client, deployment, history, .. } = *self;
-        let record = history.current();
-        if record.object_name.is_none() {
+        // Without any record, the outcome follows from the end of the rollout.
+        if !history.has_stored_record() {
             return Ok(());
         }
         if let Err(error) = recovery::apply_deferred_scaling(client, deployment, history).await {
@@ -169,6 +174,11 @@ impl Pass<'_> {
         if let Err(error) = records::update_shared_secret(client, deployment, history).await {
             let write = format!("update the Secret {}", secrets::shared_name(self.name));
             return self.fail_if_refused(&write, error, findings).await;
+        }
+        let record = history.current();
+        if record.object_name.is_none() {
+            let worked = Record { outcome: Outcome::Worked, findings, ..record.clone() };
+            return Ok(worked.keep_in_deployment(client, deployment).await?);
         }
         Ok(record.conclude(client, Outcome::Worked, &findings).await?)
     }

@@ -13,9 +13,15 @@ use std::collections::BTreeSet;
 /// A release Secret that no record names may belong to a run that has yet to write the Deployment.
 const UNUSED_SECRET_AGE: SignedDuration = SignedDuration::from_mins(5);
 
-/// Creates the missing records, and ends those that another release has replaced.
+/// Ends the records that another release has replaced, and creates the missing ones.
 pub(super) async fn store(client: &Client, deployment: &Value, history: &mut History) -> Result<(), ClientError> {
     let current = history.current().number;
+    for record in &mut history.records {
+        if record.outcome == Outcome::Pending && record.number != current {
+            record.conclude(client, Outcome::Replaced, &Findings::default()).await?;
+            record.outcome = Outcome::Replaced;
+        }
+    }
     let last_working = history.last_working().map(|record| record.number);
     let mut missing: Vec<&mut Record> =
         history.records.iter_mut().filter(|record| record.object_name.is_none()).collect();
@@ -30,12 +36,7 @@ pub(super) async fn store(client: &Client, deployment: &Value, history: &mut His
             record.store(client, deployment).await?;
         }
     }
-    for record in &mut history.records {
-        if record.outcome == Outcome::Pending && record.number != current {
-            record.conclude(client, Outcome::Replaced, &Findings::default()).await?;
-            record.outcome = Outcome::Replaced;
-        }
-    }
+    Record::remove_from_deployment(client, deployment).await?;
     if has_new_records {
         prune(client, text(&deployment["metadata"]["name"]), history).await?;
     }
@@ -60,6 +61,7 @@ async fn store_with_values(client: &Client, deployment: &Value, record: &mut Rec
     let stored = record.store(client, deployment).await;
     if let Err(error) = &stored {
         secrets.discard(client, &name, error).await;
+        record.description.secret = None;
     }
     stored
 }

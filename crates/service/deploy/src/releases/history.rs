@@ -42,7 +42,13 @@ impl History {
     }
 
     /// Adds a record for the Deployment's template, unless that is the newest or the last working one.
-    pub(crate) fn new(deployment: &Value, mut records: Vec<Record>, last_number: u64) -> Self {
+    pub(crate) fn new(deployment: &Value, mut records: Vec<Record>, mut last_number: u64) -> Self {
+        if let Some(unstored) = Record::of_deployment(deployment)
+            && unstored.number > last_number
+        {
+            last_number = unstored.number;
+            records.push(unstored);
+        }
         records.sort_by_key(|record| Reverse(record.number));
         let template = &deployment["spec"]["template"];
         let last_working = records.iter().position(|record| record.outcome == Outcome::Worked);

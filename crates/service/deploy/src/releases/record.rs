@@ -2,9 +2,11 @@
 //!
 //! Its `data` is immutable. The outcome is a label, and the findings are an annotation. An account's registry keeps the
 //! images that `data.spec.template` names.
+//!
+//! While a quota refuses the object of the last release that has worked, an annotation of the Deployment holds it.
 
 use super::{Origin, Outcome};
-use crate::objects::{DEPLOYED_AT_ANNOTATION, app_labels, owner_reference, template_deployed_at};
+use crate::objects::{DEPLOYED_AT_ANNOTATION, Kind, app_labels, owner_reference, template_deployed_at};
 use crate::{Error, NAMESPACE, Step, elements, text};
 use controller_runtime::{ApiKind, Client, ClientError, Patch, ResourceClient};
 use k8s_openapi::api::apps::v1::ControllerRevision;
@@ -13,6 +15,7 @@ use serde_json::{Value, json};
 
 pub(crate) const OUTCOME_LABEL: &str = "socialweb.computer/outcome";
 const FINDINGS_ANNOTATION: &str = "socialweb.computer/findings";
+pub(super) const UNSTORED_ANNOTATION: &str = "socialweb.computer/unstored-release";
 const FORMAT: u64 = 1;
 
 #[derive(Clone, Debug, Default)]
@@ -81,6 +84,13 @@ impl Record {
         Ok(Some(Self { number, template, description, outcome, findings, object_name }))
     }
 
+    /// Returns the record that [`Self::keep_in_deployment`] has written.
+    pub(super) fn of_deployment(deployment: &Value) -> Option<Self> {
+        let object = serde_json::from_str(text(&deployment["metadata"]["annotations"][UNSTORED_ANNOTATION])).ok()?;
+        let record = Self::parse(object).ok().flatten()?;
+        Some(Self { outcome: Outcome::Worked, object_name: None, ..record })
+    }
+
     pub(crate) fn deployed_at(&self) -> &str {
         template_deployed_at(&self.template)
     }
@@ -90,29 +100,47 @@ impl Record {
         self.description.source.unwrap_or(self.number)
     }
 
-    /// Creates the object.
-    pub(crate) async fn store(&mut self, client: &Client, deployment: &Value) -> Result<(), ClientError> {
+    pub(super) fn to_object(&self, deployment: &Value) -> Value {
         let app = text(&deployment["metadata"]["name"]);
         let uid = text(&deployment["metadata"]["uid"]);
         // The records of a deleted app with the same name may still exist.
         let name = format!("{app}-{uid:.8}-{}", self.number);
         let mut labels = app_labels(app);
         labels[OUTCOME_LABEL] = json!(self.outcome);
-        let object = json!({
+        let findings = json!(self.findings).to_string();
+        json!({
             "apiVersion": "apps/v1",
             "kind": "ControllerRevision",
             "metadata": {
                 "name": name,
                 "labels": labels,
-                "annotations": {DEPLOYED_AT_ANNOTATION: self.deployed_at()},
+                "annotations": {DEPLOYED_AT_ANNOTATION: self.deployed_at(), FINDINGS_ANNOTATION: findings},
                 "ownerReferences": [owner_reference(deployment)],
             },
             "revision": self.number,
             "data": {"format": FORMAT, "release": self.description, "spec": {"template": self.template}},
-        });
+        })
+    }
+
+    /// Creates the object.
+    pub(crate) async fn store(&mut self, client: &Client, deployment: &Value) -> Result<(), ClientError> {
+        let object = self.to_object(deployment);
         revisions(client).create(NAMESPACE, &object).await?;
-        self.object_name = Some(name);
+        self.object_name = Some(text(&object["metadata"]["name"]).to_owned());
         Ok(())
+    }
+
+    /// Writes the record of a release that has worked, and whose object cannot be created, to the Deployment.
+    pub(crate) async fn keep_in_deployment(&self, client: &Client, deployment: &Value) -> Result<(), ClientError> {
+        set_unstored(client, deployment, Some(self.to_object(deployment).to_string())).await
+    }
+
+    /// Undoes [`Self::keep_in_deployment`].
+    pub(crate) async fn remove_from_deployment(client: &Client, deployment: &Value) -> Result<(), ClientError> {
+        if deployment["metadata"]["annotations"][UNSTORED_ANNOTATION].is_null() {
+            return Ok(());
+        }
+        set_unstored(client, deployment, None).await
     }
 
     /// Writes the outcome of a stored record.
@@ -126,6 +154,14 @@ impl Record {
         let patch = Patch::Merge(json!({"metadata": {"labels": {OUTCOME_LABEL: outcome}, "annotations": annotations}}));
         revisions(client).patch(NAMESPACE, self.object_name.as_deref().unwrap_or_default(), &patch).await.map(drop)
     }
+}
+
+async fn set_unstored(client: &Client, deployment: &Value, object: Option<String>) -> Result<(), ClientError> {
+    let metadata = &deployment["metadata"];
+    let patch =
+        Patch::Merge(json!({"metadata": {"uid": metadata["uid"], "annotations": {UNSTORED_ANNOTATION: object}}}));
+    client.dynamic(Kind::Deployment.api_kind()).patch(NAMESPACE, text(&metadata["name"]), &patch).await?;
+    Ok(())
 }
 
 /// Whether the fields below which a run writes are objects. The API server does not validate `data`.

@@ -135,3 +135,22 @@ fn a_record_from_a_tenant_or_a_later_version_is_not_used() {
     }
     assert!(Record::parse(object(2, submitted("1"))).unwrap_err().to_string().contains("upgrade the server"));
 }
+
+#[test]
+fn a_release_whose_record_is_refused_has_worked_and_is_the_fallback_of_the_next_one() {
+    let stored = history(&[(submitted("1"), Outcome::Worked)]).records;
+    let mut app = deployment(&submitted("2"));
+    let mut refused = History::new(&app, stored.clone(), 1).current().clone();
+    refused.findings.speaks_http = true;
+    app["metadata"]["annotations"][record::UNSTORED_ANNOTATION] = refused.to_object(&app).to_string().into();
+    let history = History::new(&app, stored.clone(), 1);
+    let current = history.current();
+    assert_eq!((current.number, current.outcome, &current.findings), (2, Outcome::Worked, &refused.findings));
+    assert_eq!(current.object_name, None);
+
+    app["spec"]["template"] = submitted("3");
+    let history = History::new(&app, stored, 1);
+    assert_eq!((history.current().number, history.base().number, number(history.fallback())), (3, 2, Some(2)));
+    // The annotation is ignored once the objects exist.
+    assert_eq!(History::new(&app, history.records, 3).records.len(), 3);
+}
