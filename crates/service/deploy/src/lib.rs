@@ -32,7 +32,7 @@ pub use failures::{Failure, container_failure, scaling_failure};
 pub use image_defaults::{ImageDefaults, ImageDocument};
 pub use logs::{LogLine, LogQuery, Logs};
 pub use probe::{probe, probe_url};
-pub use releases::{MAX_TIMEOUT_SECONDS, Outcome, Release};
+pub use releases::{MAX_TIMEOUT_SECONDS, Outcome, Release, pinned_image};
 pub use rollback::Rollback;
 pub use rollout::{NO_INGRESS, Phase, PreviousRelease, Rollout, Step};
 pub use settings::{Settings, Volume, check_name, default_name};

@@ -9,6 +9,7 @@ mod record;
 mod submission;
 
 pub(crate) use history::{Health, History, list_replica_sets};
+pub use record::pinned_image;
 pub(crate) use record::{Findings, OUTCOME_LABEL, Record, revisions};
 pub use submission::MAX_TIMEOUT_SECONDS;
 pub(crate) use submission::{DEFAULT_TIMEOUT, Draft, Origin, SUBMISSION_ANNOTATION, Submission, check_timeout};

@@ -66,16 +66,19 @@ pub(super) async fn find(
 /// Returns the name of a stored object, and the names of its images without their host.
 fn images_of(stored: &Bytes, hosts: &[String]) -> Result<(String, Vec<String>), BoxError> {
     let object = decode_stored(stored)?.unwrap_or_default();
-    let mut images = Vec::new();
+    let pinned = deploy::pinned_image(&object);
+    let mut names: Vec<&str> = pinned.as_deref().into_iter().collect();
     for spec in POD_SPECS.iter().filter_map(|pointer| object.pointer(pointer)) {
         let items = |field: &'static str| spec[field].as_array().into_iter().flatten();
         let containers = ["containers", "initContainers", "ephemeralContainers"].into_iter().flat_map(items);
         let volumes = items("volumes").map(|volume| &volume["image"]["reference"]);
-        for name in containers.map(|container| &container["image"]).chain(volumes).filter_map(Value::as_str) {
-            let Some((host, name)) = name.trim().split_once('/') else { continue };
-            if name.len() <= MAX_NAME_BYTES && hosts.iter().any(|own| own.eq_ignore_ascii_case(host)) {
-                images.push(name.to_owned());
-            }
+        names.extend(containers.map(|container| &container["image"]).chain(volumes).filter_map(Value::as_str));
+    }
+    let mut images = Vec::new();
+    for name in names {
+        let Some((host, name)) = name.trim().split_once('/') else { continue };
+        if name.len() <= MAX_NAME_BYTES && hosts.iter().any(|own| own.eq_ignore_ascii_case(host)) {
+            images.push(name.to_owned());
         }
     }
     Ok((object["metadata"]["name"].as_str().unwrap_or_default().to_owned(), images))

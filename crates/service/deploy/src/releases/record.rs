@@ -1,12 +1,14 @@
 //! The stored form of a release: a ControllerRevision that the app's Deployment owns.
 //!
 //! Its `data` is immutable. The outcome is a label, and the findings are an annotation. An account's registry keeps the
-//! images that `data.spec.template` names.
+//! images that `data.spec.template` names, and the digest in the findings.
 //!
 //! While a quota refuses the object of the last release that has worked, an annotation of the Deployment holds it.
 
 use super::{Origin, Outcome};
-use crate::objects::{DEPLOYED_AT_ANNOTATION, Kind, app_labels, owner_reference, template_deployed_at};
+use crate::objects::{
+    DEPLOYED_AT_ANNOTATION, Kind, app_labels, find_container, owner_reference, pin_image, template_deployed_at,
+};
 use crate::{Error, NAMESPACE, Step, elements, text};
 use controller_runtime::{ApiKind, Client, ClientError, Patch, ResourceClient};
 use k8s_openapi::api::apps::v1::ControllerRevision;
@@ -65,6 +67,15 @@ pub(crate) fn revisions(client: &Client) -> ResourceClient<'_, Value> {
 pub(super) fn judgement(metadata: &Value) -> (Outcome, Findings) {
     let outcome = serde_json::from_value(metadata["labels"][OUTCOME_LABEL].clone()).unwrap_or_default();
     (outcome, serde_json::from_str(text(&metadata["annotations"][FINDINGS_ANNOTATION])).unwrap_or_default())
+}
+
+/// Returns the image that a rollback to a stored record runs, if its Pods have reported a digest. Its tag may have moved.
+#[doc(hidden)]
+pub fn pinned_image(object: &Value) -> Option<String> {
+    let mut template = object.pointer("/data/spec/template")?.clone();
+    let (_, findings) = judgement(&object["metadata"]);
+    pin_image(&mut template, Some(findings.digest.as_deref()?));
+    find_container(&template["spec"]["containers"])["image"].as_str().map(str::to_owned)
 }
 
 impl Record {

@@ -154,3 +154,13 @@ fn a_release_whose_record_is_refused_has_worked_and_is_the_fallback_of_the_next_
     // The annotation is ignored once the objects exist.
     assert_eq!(History::new(&app, history.records, 3).records.len(), 3);
 }
+
+#[test]
+fn a_record_names_the_digest_that_its_tag_had() {
+    let app = deployment(&submitted("1"));
+    let mut release = History::new(&app, Vec::new(), 0).current().clone();
+    assert_eq!(record::pinned_image(&release.to_object(&app)), None);
+    release.findings.digest = Some("sha256:abc".to_owned());
+    assert_eq!(record::pinned_image(&release.to_object(&app)).as_deref(), Some("shop:1@sha256:abc"));
+    assert_eq!(record::pinned_image(&app), None);
+}
