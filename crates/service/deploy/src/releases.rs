@@ -65,7 +65,8 @@ pub struct Release {
     /// The digest of the image that its Pods have pulled from a registry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub digest: Option<String>,
-    /// In the result of a rollback, its earlier failure, and the secrets that differ from its own or are missing.
+    /// In the result of a rollback, its earlier failure, its origin in a preview's source, and the secrets that differ
+    /// from its own or are missing.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }

@@ -1,9 +1,11 @@
 //! Submits a release that repeats an earlier one.
 
+use crate::cluster_settings::is_preview;
 use crate::objects::{self, Kind, deployed_at};
 use crate::releases::{Draft, History, Origin, Record, Release, Submission, check_timeout};
 use crate::secrets::{self, Secrets, Values};
 use crate::{Error, NAMESPACE, Outcome, check_name};
+use api::Cluster;
 use controller_runtime::Client;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -35,12 +37,21 @@ impl Rollback {
     /// Submits a release that repeats an earlier one of the app `name`, and does not wait for its rollout. The volumes stay
     /// mounted. Returns the earlier release, with the [`Release::deployed_at`] of the new one.
     pub async fn run(&self, client: &Client, name: &str) -> Result<Release, Error> {
-        check_name(name)?;
-        check_timeout(self.timeout_seconds)?;
-        crate::retry_conflicts(|| self.attempt(client, name)).await
+        self.submit(client, None, name).await
     }
 
-    async fn attempt(&self, client: &Client, name: &str) -> Result<Release, Error> {
+    /// Like [`Self::run`]. If `cluster` is a preview, it also warns of a release that comes from its source.
+    pub async fn run_in(&self, client: &Client, cluster: &Cluster, name: &str) -> Result<Release, Error> {
+        self.submit(client, Some(cluster), name).await
+    }
+
+    async fn submit(&self, client: &Client, cluster: Option<&Cluster>, name: &str) -> Result<Release, Error> {
+        check_name(name)?;
+        check_timeout(self.timeout_seconds)?;
+        crate::retry_conflicts(|| self.attempt(client, cluster, name)).await
+    }
+
+    async fn attempt(&self, client: &Client, cluster: Option<&Cluster>, name: &str) -> Result<Release, Error> {
         let deployments = client.dynamic(Kind::Deployment.api_kind());
         let mut deployment = deployments.get(NAMESPACE, name).await?.ok_or_else(|| Error::NotFound(name.to_owned()))?;
         objects::check_editable(Kind::Deployment, name, &deployment)?;
@@ -84,6 +95,13 @@ impl Rollback {
         if let Some(cause) = &target.findings.cause {
             release.warnings.push(format!("release {} has failed before: {cause}", target.number));
         }
+        if cluster.is_some_and(|cluster| is_from_source(target, &history, cluster)) {
+            release.warnings.push(format!(
+                "release {} comes from the cluster that this preview was forked from, and lacks the preview's changes; \
+                 `app get` lists the other releases",
+                target.number
+            ));
+        }
         if let Some(trial) = history.trial() {
             trial.undo_scaling(&mut deployment);
         }
@@ -112,6 +130,12 @@ impl Rollback {
         let missing = || Error::Invalid(format!("{name} has no release {number}; `app get` lists its releases"));
         history.records.iter().find(|record| record.number == number).ok_or_else(missing)
     }
+}
+
+/// Whether `cluster` is a preview, and `target` is a release of its source or repeats one.
+fn is_from_source(target: &Record, history: &History, cluster: &Cluster) -> bool {
+    let original = history.records.iter().find(|record| record.number == target.original_number());
+    is_preview(cluster) && original.unwrap_or(target).is_copied(cluster)
 }
 
 /// Returns the keys that `target` reads, and that have another value now. Of unrecorded values, only the absence is known.

@@ -7,7 +7,6 @@ use crate::secrets::{self, Secrets};
 use crate::{Error, Settings};
 use api::Cluster;
 use controller_runtime::Client;
-use jiff::Timestamp;
 
 pub(super) struct Base {
     /// The current objects, with the template and the secret values of the base release.
@@ -97,8 +96,7 @@ impl Base {
             timeout_seconds: settings.timeout_seconds,
             changed_secrets: values.iter().flat_map(|values| secrets::differing_keys(&old_values, values)).collect(),
             replicas: replicas.map(|(before, after)| [before, after]),
-            replaces_source: is_preview(cluster)
-                && self.last_working().is_some_and(|record| is_copied(record, cluster)),
+            replaces_source: is_preview(cluster) && self.last_working().is_some_and(|record| record.is_copied(cluster)),
             ..Submission::default()
         };
         let mut deployment = desired.get(&deployment_key).cloned().unwrap_or_default();
@@ -109,10 +107,4 @@ impl Base {
         }
         Draft { deployment, values, submission }
     }
-}
-
-/// Whether a release is older than its cluster, and therefore comes from the source of a fork.
-fn is_copied(record: &Record, cluster: &Cluster) -> bool {
-    let created_at = cluster.metadata.creation_timestamp.as_ref().map(|time| time.0);
-    record.deployed_at().parse::<Timestamp>().ok() < created_at
 }

@@ -10,7 +10,9 @@ use crate::objects::{
     DEPLOYED_AT_ANNOTATION, Kind, app_labels, find_container, owner_reference, pin_image, template_deployed_at,
 };
 use crate::{Error, NAMESPACE, Step, elements, text};
+use api::Cluster;
 use controller_runtime::{ApiKind, Client, ClientError, Patch, ResourceClient};
+use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::ControllerRevision;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -104,6 +106,12 @@ impl Record {
 
     pub(crate) fn deployed_at(&self) -> &str {
         template_deployed_at(&self.template)
+    }
+
+    /// Whether the release is older than its cluster, and therefore comes from the source of a fork.
+    pub(crate) fn is_copied(&self, cluster: &Cluster) -> bool {
+        let created_at = cluster.metadata.creation_timestamp.as_ref().map(|time| time.0);
+        self.deployed_at().parse::<Timestamp>().ok() < created_at
     }
 
     /// The number of the release that it repeats, or else its own.

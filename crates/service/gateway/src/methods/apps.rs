@@ -81,7 +81,8 @@ pub(crate) async fn rollback(Call { caller, input }: Call) -> Result<Value> {
     let Target { cluster, name } = input.parse()?;
     let mut rollback: Rollback = input.parse()?;
     rollback.author = Some(author(&caller));
-    Ok(json!(rollback.run(&caller.owner_client(&cluster).await?, &name).await?))
+    let cluster = caller.ready_cluster(&cluster).await?;
+    Ok(json!(rollback.run_in(&caller.client_of(&cluster), &cluster, &name).await?))
 }
 
 /// `deleteApp`.

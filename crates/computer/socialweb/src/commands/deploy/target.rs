@@ -161,7 +161,10 @@ impl Target {
     pub(crate) async fn roll_back(&self, name: &str, rollback: &Rollback) -> Result<Release> {
         match &self.backend {
             Backend::Gateway(session) => self.procedure(session, "rollbackApp", name, rollback).await,
-            Backend::Local(_) => Ok(rollback.run(&self.open_local().await?.0, name).await?),
+            Backend::Local(_) => {
+                let (client, cluster) = self.open_local().await?;
+                Ok(rollback.run_in(&client, &cluster, name).await?)
+            }
         }
     }
 

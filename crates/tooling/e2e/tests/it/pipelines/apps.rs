@@ -126,10 +126,13 @@ mod long {
         follower.wait_for_output("serving two", WAIT_TIMEOUT)?;
         deploy_script(&cli, &preview, "exit 3")?.expect_error("the previous release still serves")?;
         deploy_script(&cli, &preview, "exit 4")?.expect_error("the previous release still serves")?;
-        ensure!(app("rollback shop --cluster pr-1")?.ok()?.contains("the former release 1"));
+        let run = app("rollback shop --cluster pr-1")?;
+        ensure!(run.errors.contains("release 1 comes from the cluster that this preview was forked from"), "{run:?}");
+        ensure!(run.ok()?.contains("the former release 1"));
         let error = app("rollback shop --cluster pr-1 --to 3")?.expect_error("the previous release still serves")?;
         ensure!(error.contains("warning: release 3 has failed before"), "{error}");
-        app("rollback shop --cluster pr-1 --to 2")?.ok()?;
+        let run = app("rollback shop --cluster pr-1 --to 2")?;
+        ensure!(run.status.success() && !run.errors.contains("was forked from"), "{run:?}");
         site.expect("/", 200, "two")?;
         app("rollback shop --cluster pr-1 --to 99")?.expect_error("has no release 99")?;
         app("rollback shop --cluster pr-1 --to 1")?.ok()?;
