@@ -92,6 +92,37 @@ mod long {
     }
 
     #[test]
+    fn fewer_replicas_wait_for_their_release_and_a_quota_on_records_leaves_none_pending() -> Result<()> {
+        const RECORDS: &str = "count/controllerrevisions.apps";
+        let fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG])?;
+        let cli = &fixture.cli;
+        let app = format!("{IMAGE} --name shop");
+        let site = site(&deploy_script(cli, &format!("{app} --port 80 --replicas 2 --secret KEY=old"), SITE)?.ok()?)?;
+        let kubectl = cli.kubectl("kubeconfig", "shop")?;
+        deploy_script(cli, &format!("{app} --replicas 1 --no-wait"), "sleep infinity")?.ok()?;
+        assert_eq!(kubectl.get("deployment/shop")?["spec"]["replicas"], 2);
+        let list = cli.output("app list")?;
+        ensure!(list.contains("2/2 ready, release 2 pending"), "{list}");
+
+        until("the second record", WAIT_TIMEOUT, || Ok(kubectl.list(&["controllerrevisions"])?.len() == 2))?;
+        kubectl.run_ok(&["create", "quota", "records", &format!("--hard={RECORDS}=2")])?;
+        until("the quota's usage", WAIT_TIMEOUT, || {
+            Ok(kubectl.get("resourcequota/records")?["status"]["used"][RECORDS] == "2")
+        })?;
+        cli.output(&format!("deploy {app} --replicas 1 --env V=2 --secret KEY=new"))?;
+        assert_eq!(column(cli, "outcome")?, json!(["Worked", "Replaced", "Worked"]));
+        assert_eq!(kubectl.list(&["controllerrevisions"])?.len(), 2);
+        assert_eq!(kubectl.get("deployment/shop")?["spec"]["replicas"], 1);
+
+        kubectl.run_ok(&["delete", "resourcequota/records"])?;
+        cli.output(&format!("deploy {app}"))?;
+        site.expect("/", 200, "V=2 KEY=new.")?;
+        assert_eq!(kubectl.list(&["controllerrevisions"])?.len(), 4);
+        cli.output("cluster delete shop")?;
+        fixture.gateway.env.teardown()
+    }
+
+    #[test]
     fn failures_do_not_count_while_the_database_starts_after_a_wake_or_a_fork() -> Result<()> {
         // A simulated Pod makes no connections, so the first two attempts of each version exit.
         const THIRD_ATTEMPT: &str = "echo V=$V > /data/index.html; [ -e /data/$V-2 ] && exec httpd -f -p $PORT -h /data; \
