@@ -1,9 +1,12 @@
 //! Lists, describes and deletes apps. An *app* is a Deployment that `deploy` has created, with its other objects.
 
 use crate::hosts::Address;
-use crate::objects::{Kind, NAME_LABEL, find_container, http_port, is_managed, managed_selector, persistent_mounts};
+use crate::objects::{
+    Kind, NAME_LABEL, deployed_at, find_container, http_port, is_managed, managed_selector, persistent_mounts,
+    template_deployed_at,
+};
 use crate::releases::{Health, History, Release};
-use crate::{Error, NAMESPACE, check_name, elements, list_path, name_of, short_names, text};
+use crate::{Error, NAMESPACE, check_name, container_failure, elements, list_path, name_of, short_names, text};
 use api::Cluster;
 use controller_runtime::{Client, DeleteOptions, ListOptions, Propagation};
 use serde::{Deserialize, Serialize};
@@ -30,12 +33,15 @@ pub struct App {
     pub ready_replicas: u64,
     /// Whether the cluster is asleep.
     pub asleep: bool,
-    /// The cause, if the current release has failed.
+    /// The cause, if the current release has failed, or if its containers keep exiting or cannot start now.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
     /// The number of the newest release, if it has failed and an earlier one runs instead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed_release: Option<u64>,
+    /// The number of the current release, while the server has not judged it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pending_release: Option<u64>,
 }
 
 /// The apps of several clusters.
@@ -97,13 +103,25 @@ impl App {
         let deployments = client.dynamic(Kind::Deployment.api_kind()).list(NAMESPACE, &options).await?;
         let ingresses = client.dynamic(Kind::Ingress.api_kind()).list(NAMESPACE, &options).await?;
         let health = Health::list(client, &deployments).await?;
-        let describe = |deployment: &Value| {
+        let mut apps = Vec::new();
+        for deployment in &deployments {
             let health = health.get(text(&deployment["metadata"]["uid"])).cloned().unwrap_or_default();
             let ingress =
                 ingresses.iter().find(|ingress| ingress["metadata"]["name"] == deployment["metadata"]["name"]);
-            Self::new(cluster, deployment, ingress.unwrap_or(&Value::Null), health)
-        };
-        Ok(deployments.iter().map(describe).collect())
+            let mut app = Self::new(cluster, deployment, ingress.unwrap_or(&Value::Null), health);
+            app.check_pods(client, deployment).await?;
+            apps.push(app);
+        }
+        Ok(apps)
+    }
+
+    /// Reports the failure of a release that has worked earlier, as after a wake.
+    async fn check_pods(&mut self, client: &Client, deployment: &Value) -> Result<(), Error> {
+        if self.ready_replicas < self.replicas && self.failure.is_none() && self.pending_release.is_none() {
+            let pods = crate::rollout::list_pods(client, &self.name).await?;
+            self.failure = pod_failure(deployment, &pods);
+        }
+        Ok(())
     }
 
     fn new(cluster: &Cluster, deployment: &Value, ingress: &Value, health: Health) -> Self {
@@ -119,6 +137,7 @@ impl App {
             asleep: cluster.is_asleep(),
             failure: health.failure,
             failed_release: health.failed_release,
+            pending_release: health.pending_release,
         }
     }
 }
@@ -150,8 +169,10 @@ impl AppDetails {
             client.dynamic(Kind::PersistentVolumeClaim.api_kind()).list_summaries("", &ListOptions::default()).await?;
         let history = History::read(client, &deployment).await?;
         let current = history.current().number;
+        let mut app = App::new(cluster, &deployment, &ingress, history.health());
+        app.check_pods(client, &deployment).await?;
         Ok(Self {
-            app: App::new(cluster, &deployment, &ingress, history.health()),
+            app,
             short_name: short_names::requested(cluster, &ingress).next().map(str::to_owned),
             ready_pods: ready_pods(client, name).await?,
             port: http_port(container),
@@ -163,6 +184,12 @@ impl AppDetails {
             releases: history.records.iter().map(|record| Release::of(record, record.number == current)).collect(),
         })
     }
+}
+
+/// Returns the first failure among the Pods of the Deployment's run.
+fn pod_failure(deployment: &Value, pods: &[Value]) -> Option<String> {
+    let mut current = pods.iter().filter(|pod| template_deployed_at(pod) == deployed_at(deployment));
+    current.find_map(container_failure).map(|failure| failure.message)
 }
 
 async fn ready_pods(client: &Client, name: &str) -> Result<Vec<String>, Error> {
@@ -209,4 +236,25 @@ pub async fn delete_app(client: &Client, name: &str, delete_volumes: bool) -> Re
         return Err(Error::NoApp(name.to_owned()));
     }
     Ok(result)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::objects::DEPLOYED_AT_ANNOTATION;
+    use serde_json::json;
+
+    #[test]
+    fn only_a_failing_pod_of_the_current_run_is_a_failure_of_the_app() {
+        let metadata = |run: &str| json!({"annotations": {DEPLOYED_AT_ANNOTATION: run}});
+        let pod = |run: &str, reason: &str| {
+            let exit = json!({"terminated": {"exitCode": 3}});
+            let container = json!({"name": "app", "state": {"waiting": {"reason": reason}}, "lastState": exit});
+            json!({"metadata": metadata(run), "status": {"containerStatuses": [container]}})
+        };
+        let deployment = json!({"spec": {"template": {"metadata": metadata("1")}}});
+        assert_eq!(pod_failure(&deployment, &[pod("1", "ContainerCreating"), pod("2", "CrashLoopBackOff")]), None);
+        let failure = pod_failure(&deployment, &[pod("1", "CrashLoopBackOff")]);
+        assert_eq!(failure.as_deref(), Some("container app exited with code 3"));
+    }
 }

@@ -50,6 +50,9 @@ pub struct Release {
     /// Servers before 0.1.5 report none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outcome: Option<Outcome>,
+    /// Whether it counts as [`Outcome::Worked`] only because its rollout has finished, as before version 0.1.5.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub assumed: bool,
     /// The cause of its failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
@@ -78,6 +81,7 @@ impl Release {
             image: text(&find_container(&record.template["spec"]["containers"])["image"]).to_owned(),
             deployed_at: record.deployed_at().to_owned(),
             outcome: Some(record.outcome),
+            assumed: record.findings.is_assumed,
             cause: record.findings.cause.clone(),
             author: record.description.author.clone(),
             changes: record.description.changes.clone(),

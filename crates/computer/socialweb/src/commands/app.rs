@@ -118,10 +118,10 @@ fn state(app: &App) -> String {
         return "failed".to_owned();
     }
     let state = if app.asleep { "asleep".to_owned() } else { format!("{}/{} ready", app.ready_replicas, app.replicas) };
-    match app.failed_release {
-        Some(number) => format!("{state}, release {number} failed"),
-        None => state,
-    }
+    let mut parts = vec![state];
+    parts.extend(app.failed_release.map(|number| format!("release {number} failed")));
+    parts.extend(app.pending_release.map(|number| format!("release {number} pending")));
+    parts.join(", ")
 }
 
 async fn get(target: &Target, output: Format, name: &str) -> Result<()> {
@@ -146,6 +146,9 @@ fn describe(details: &AppDetails, rollout: Option<&Rollout>) -> String {
         lines.push(format!("rollout:   {:?}{release}: {}", rollout.phase, rollout.message));
         lines.extend(rollout.warnings.iter().map(|warning| format!("warning:   {warning}")));
     }
+    if rollout.is_none() {
+        lines.extend(app.failure.iter().map(|cause| format!("failure:   {cause}")));
+    }
     lines.extend(details.port.map(|port| format!("port:      {port}")));
     lines.extend(details.env.iter().map(|(name, value)| format!("variable:  {name}={}", value.escape_debug())));
     lines.extend(details.secrets.iter().map(|name| format!("secret:    {name}")));
@@ -162,9 +165,10 @@ fn describe(details: &AppDetails, rollout: Option<&Rollout>) -> String {
 fn release_row(release: &Release) -> Vec<String> {
     let or_dash = |text: String| if text.is_empty() { "-".to_owned() } else { text };
     let time = release.deployed_at.parse::<jiff::Timestamp>().map(|time| format!("{time:.0}"));
+    let note = if release.assumed { " (assumed)" } else { "" };
     vec![
         format!("{}{}", release.revision, if release.current { " (current)" } else { "" }),
-        or_dash(release.outcome.map(|outcome| format!("{outcome:?}")).unwrap_or_default()),
+        or_dash(release.outcome.map(|outcome| format!("{outcome:?}{note}")).unwrap_or_default()),
         or_dash(time.unwrap_or_default()),
         or_dash(release.author.clone().unwrap_or_default()),
         or_dash(release.changes.join(", ")),

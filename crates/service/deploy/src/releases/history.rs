@@ -76,7 +76,8 @@ impl History {
             number = revision_of(set).max(number + 1);
             let has_worked = complete.contains(&template_deployed_at(&template));
             let outcome = if has_worked { Outcome::Worked } else { Outcome::Replaced };
-            let record = Record { outcome, ..describe(deployment, template, number, &records) };
+            let mut record = Record { outcome, ..describe(deployment, template, number, &records) };
+            record.findings.is_assumed = has_worked;
             records.insert(0, record);
         }
         let own_set = replica_sets.iter().find(|set| template_of(set) == *current);
@@ -87,6 +88,7 @@ impl History {
         let has_started = own_set.is_some() && (Submission::of(current).is_none() || has_pods == [true; 2]);
         if has_started && objects::has_finished_rollout(deployment) {
             record.outcome = Outcome::Worked;
+            record.findings.is_assumed = true;
         }
         records.insert(0, record);
         Self { records, current: 0 }
@@ -188,11 +190,21 @@ impl History {
     }
 }
 
-/// The failures that a list of apps shows.
+/// The failed and pending releases that a list of apps shows.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Health {
     pub(crate) failure: Option<String>,
     pub(crate) failed_release: Option<u64>,
+    pub(crate) pending_release: Option<u64>,
+}
+
+/// The fields of a record from which the [`Health`] follows.
+struct Entry {
+    number: u64,
+    outcome: Outcome,
+    cause: Option<String>,
+    is_return: bool,
+    is_current: bool,
 }
 
 impl Health {
@@ -201,7 +213,26 @@ impl Health {
         Self {
             failure: (outcome == Outcome::Failed).then_some(cause),
             failed_release: (newest != current && newest_outcome == Outcome::Failed).then_some(newest),
+            pending_release: matches!(outcome, Outcome::Pending | Outcome::Replaced).then_some(current),
         }
+    }
+
+    /// Returns the health of an app with these stored records. It agrees with [`History::health`].
+    fn of_entries(deployment: &Value, mut entries: Vec<Entry>) -> Self {
+        entries.extend(Record::of_deployment(deployment).map(|record| Entry {
+            number: record.number,
+            outcome: record.outcome,
+            cause: None,
+            is_return: record.description.origin == Origin::Return,
+            is_current: record.template == deployment["spec"]["template"],
+        }));
+        entries.sort_by_key(|entry| Reverse(entry.number));
+        let Some(current) = entries.iter().find(|entry| entry.is_current) else {
+            let pending_release = entries.first().map(|last| last.number.saturating_add(1));
+            return Self { pending_release, ..Self::default() };
+        };
+        let newest = entries.iter().find(|entry| !entry.is_return).unwrap_or(current);
+        Self::new((current.number, current.outcome, current.cause.as_deref()), (newest.number, newest.outcome))
     }
 
     /// Reads the health of several apps with one list, and keeps no template. The keys are the Deployments' UIDs.
@@ -213,13 +244,6 @@ impl Health {
             revision: u64,
             #[serde(default)]
             data: Value,
-        }
-        struct Entry {
-            number: u64,
-            outcome: Outcome,
-            cause: Option<String>,
-            is_return: bool,
-            is_current: bool,
         }
         let templates: BTreeMap<&str, &Value> = deployments
             .iter()
@@ -240,13 +264,9 @@ impl Health {
         };
         revisions(client).list_partial(NAMESPACE, &ListOptions::labels(managed_selector()), add).await?;
         let mut health = BTreeMap::new();
-        for (uid, mut entries) in entries_by_owner {
-            entries.sort_by_key(|entry| Reverse(entry.number));
-            let current = entries.iter().find(|entry| entry.is_current);
-            let newest = entries.iter().find(|entry| !entry.is_return);
-            if let Some((current, newest)) = current.zip(newest) {
-                let current = (current.number, current.outcome, current.cause.as_deref());
-                health.insert(uid, Self::new(current, (newest.number, newest.outcome)));
+        for deployment in deployments {
+            if let Some((uid, entries)) = entries_by_owner.remove_entry(text(&deployment["metadata"]["uid"])) {
+                health.insert(uid, Self::of_entries(deployment, entries));
             }
         }
         Ok(health)

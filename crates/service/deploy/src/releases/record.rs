@@ -59,6 +59,8 @@ pub(crate) struct Findings {
     pub(crate) speaks_http: bool,
     /// Whether a container of a failed release has run, and so may have written to the volumes.
     pub(crate) has_run: bool,
+    /// Whether it counts as working only because its rollout has finished.
+    pub(crate) is_assumed: bool,
 }
 
 pub(crate) fn revisions(client: &Client) -> ResourceClient<'_, Value> {

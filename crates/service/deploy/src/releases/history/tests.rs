@@ -45,11 +45,12 @@ fn a_run_starts_from_the_release_that_works() {
         let history = history(&[first.clone(), (submitted("2"), outcome)]);
         assert_eq!((history.current().number, history.base().number, number(history.fallback())), (2, 1, Some(1)));
         assert_eq!(history.current().description.changes, ["image"]);
+        assert_eq!(history.health().pending_release, (outcome == Outcome::Pending).then_some(2));
         assert_eq!(history.gate_of("2"), (outcome == Outcome::Failed).then_some(false));
     }
     let returned = history(&[first.clone(), (submitted("2"), Outcome::Failed), first]);
     assert_eq!((returned.records.len(), returned.current().number), (2, 1));
-    assert_eq!(returned.health(), Health { failure: None, failed_release: Some(2) });
+    assert_eq!(returned.health(), Health { failure: None, failed_release: Some(2), pending_release: None });
     assert_eq!((returned.gate_of("1"), returned.gate_of("2"), returned.gate_of("3")), (Some(true), Some(false), None));
 
     let failed_first = history(&[(submitted("1"), Outcome::Failed)]);
@@ -116,6 +117,9 @@ fn an_app_without_records_has_the_releases_of_its_replica_sets() {
     untouched["status"] = json!({"conditions": [{"reason": "NewReplicaSetAvailable"}]});
     let expected = [(7, Outcome::Worked), (5, Outcome::Replaced), (4, Outcome::Worked)];
     assert_eq!(summary(History::of_replica_sets(&untouched, &sets)), expected);
+    let derived = History::of_replica_sets(&untouched, &sets).records;
+    let stored = derived.iter().map(|record| Record::parse(record.to_object(&untouched)).unwrap().unwrap());
+    assert_eq!(Vec::from_iter(stored.map(|record| record.findings.is_assumed)), [true, false, true]);
 
     // The first run after an upgrade can precede the first pass over a hibernated cluster.
     objects::replace_template(&mut untouched, submitted("8"));
@@ -163,4 +167,17 @@ fn a_record_names_the_digest_that_its_tag_had() {
     release.findings.digest = Some("sha256:abc".to_owned());
     assert_eq!(record::pinned_image(&release.to_object(&app)).as_deref(), Some("shop:1@sha256:abc"));
     assert_eq!(record::pinned_image(&app), None);
+}
+
+#[test]
+fn a_list_shows_a_pending_release_before_and_after_its_record_is_stored() {
+    let entry = |number, outcome, is_current| Entry { number, outcome, cause: None, is_return: false, is_current };
+    let app = deployment(&submitted("2"));
+    for (entries, pending_release) in [
+        (vec![entry(1, Outcome::Worked, false)], Some(2)),
+        (vec![entry(1, Outcome::Worked, false), entry(2, Outcome::Pending, true)], Some(2)),
+        (vec![entry(1, Outcome::Worked, false), entry(2, Outcome::Worked, true)], None),
+    ] {
+        assert_eq!(Health::of_entries(&app, entries), Health { pending_release, ..Health::default() });
+    }
 }

@@ -60,10 +60,12 @@ export interface App extends AppId {
   replicas: number;
   readyReplicas: number;
   asleep: boolean;
-  /** The cause, if the current release has failed. */
+  /** The cause, if the current release has failed or its containers fail now. */
   failure?: string;
   /** The newest release, if it has failed and an earlier one runs instead. */
   failedRelease?: number;
+  /** The current release, while the server has not judged it. */
+  pendingRelease?: number;
 }
 
 export interface Release {
@@ -74,6 +76,8 @@ export interface Release {
   author?: string;
   changes?: string[];
   outcome?: Outcome;
+  /** Whether the outcome is `Worked` only because the rollout has finished. */
+  assumed?: boolean;
   cause?: string;
   /** Whether the Deployment runs this release. After a failure, that is not the newest one. */
   current?: boolean;

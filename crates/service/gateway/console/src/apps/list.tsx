@@ -13,10 +13,13 @@ import { Table } from "../ui/table";
 
 const POLL_INTERVAL_MS = 10_000;
 
-function statusOf({ failure, asleep, readyReplicas, replicas }: App): Status {
+function statusOf({ failure, asleep, readyReplicas, replicas, pendingRelease }: App): Status {
   if (failure) return { label: "Failed", tone: "bad" };
   if (asleep) return { label: "Sleeping", tone: "neutral" };
-  return { label: `${readyReplicas}/${replicas} ready`, tone: readyReplicas < replicas ? "warning" : "good" };
+  const label = `${readyReplicas}/${replicas} ready`;
+  if (readyReplicas < replicas) return { label, tone: "warning" };
+  // The ready Pods of a pending release may answer with errors.
+  return { label, tone: pendingRelease === undefined ? "good" : "neutral" };
 }
 
 export function AppBadges({ app }: { app: App }) {
@@ -24,6 +27,7 @@ export function AppBadges({ app }: { app: App }) {
     <div class="row">
       <Badge {...statusOf(app)} />
       {app.failedRelease !== undefined && <Badge label={`Release ${app.failedRelease} failed`} tone="warning" />}
+      {app.pendingRelease !== undefined && <Badge label={`Release ${app.pendingRelease} pending`} tone="warning" />}
     </div>
   );
 }

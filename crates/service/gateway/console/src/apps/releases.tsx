@@ -66,11 +66,12 @@ export function createReleasesCard(id: AppId, refresh: () => Promise<unknown>) {
         rows={releases}
         rowKey={({ revision }) => String(revision)}
         columns={{
-          Release: ({ revision, outcome, cause }) => (
+          Release: ({ revision, outcome, assumed, cause }) => (
             <>
               <div class="row">
                 <strong>{revision}</strong>
-                {outcome && <Badge label={outcome} tone={OUTCOME_TONES[outcome]} />}
+                {outcome && !assumed && <Badge label={outcome} tone={OUTCOME_TONES[outcome]} />}
+                {assumed && <Badge label="Worked (assumed)" tone="neutral" />}
               </div>
               {cause && <p class="explanation bad">{sentence(cause)}</p>}
             </>
