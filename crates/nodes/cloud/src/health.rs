@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 const MAX_ANSWER_AGE: Duration = Duration::from_secs(3600);
-/// A refusal is reported for this time, unless a later request succeeds.
+/// A refusal is recent for this time.
 const REFUSAL_SECONDS: i64 = 3600;
 
 /// The state of the provider and its cloud.
@@ -25,10 +25,15 @@ pub struct Health {
     pub quota: Option<Quota>,
     /// The error of the last request for a VM, if that was recent.
     pub refusal: Option<Error>,
+    /// The error of the last request for a VM, if that was not recent.
+    pub old_refusal: Option<Error>,
     /// The VMs whose deletion fails, by the cloud's ID.
     pub failed_deletions: Vec<(String, Error)>,
     /// The VMs whose deletion the cloud has accepted, but not confirmed in time.
     pub unconfirmed_deletions: Vec<String>,
+    /// The other VMs that have been unused since before the provider started. A restart clears the failures of their
+    /// deletion.
+    pub leftover_vms: Vec<String>,
     /// The time until the next request, if the cloud has repeatedly accepted one without creating its VM.
     pub pause: Option<Duration>,
     /// The last cause, if VMs that did not start have stopped all attempts.
@@ -59,15 +64,22 @@ impl CloudNodes {
         let pause_end = ledger.absence_pause_end(self.settle_seconds());
         let pause_seconds = pause_end.and_then(|end| u64::try_from(end - now).ok());
         let stopped_clusters = ledger.failed_joins.into_iter().filter(|(_, failures)| failures.stops_attempts());
-        let deletions = self.deletions.lock();
+        let refusal = ledger.refusal.take_if(|refusal| now < refusal.time + REFUSAL_SECONDS);
+        let failed_deletions = self.deletions.lock().failures();
+        let unconfirmed_deletions = self.deletions.lock().overdue(self.options.settle_time(), Instant::now());
+        let mut leftover_vms = Vec::from_iter(self.leftover_vms.lock().clone().unwrap_or_default());
+        leftover_vms
+            .retain(|vm| !unconfirmed_deletions.contains(vm) && failed_deletions.iter().all(|(id, _)| id != vm));
         Ok(Health {
             server_id: ledger.server_id,
             node_count: ledger.machines.len(),
             offerings,
             quota,
-            refusal: ledger.refusal.filter(|refusal| now < refusal.time + REFUSAL_SECONDS).map(|refusal| refusal.error),
-            failed_deletions: deletions.failures(),
-            unconfirmed_deletions: deletions.overdue(self.options.settle_time(), Instant::now()),
+            refusal: refusal.map(|refusal| refusal.error),
+            old_refusal: ledger.refusal.map(|refusal| refusal.error),
+            failed_deletions,
+            unconfirmed_deletions,
+            leftover_vms,
             pause: pause_seconds.map(Duration::from_secs),
             failed_boots: ledger.failed_boots.stops_attempts().then_some(ledger.failed_boots.last_reason),
             failed_joins: stopped_clusters.map(|(cluster, failures)| (cluster, failures.last_reason)).collect(),

@@ -18,7 +18,7 @@ use jiff::Timestamp;
 use parking_lot::Mutex;
 use remote_nodes::{Deadline, Heartbeats};
 use runtime::{BoxError, KeyedMutex, error_chain};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use store::Store;
@@ -53,6 +53,8 @@ pub struct CloudNodes {
     pub(crate) last_list: Mutex<Option<Timed<()>>>,
     pub(crate) last_quota: Mutex<Option<Timed<Option<Quota>>>>,
     pub(crate) deletions: Mutex<Deletions>,
+    /// The VMs that were unused in each list since the start. `None` before the first list.
+    pub(crate) leftover_vms: Mutex<Option<BTreeSet<String>>>,
     catalog: tokio::sync::Mutex<Catalog>,
     machine_locks: KeyedMutex<String>,
 }
@@ -86,6 +88,7 @@ impl CloudNodes {
             last_list: Mutex::default(),
             last_quota: Mutex::default(),
             deletions: Mutex::default(),
+            leftover_vms: Mutex::default(),
             catalog: tokio::sync::Mutex::default(),
             machine_locks: KeyedMutex::default(),
         })

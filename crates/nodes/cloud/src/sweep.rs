@@ -86,10 +86,23 @@ impl CloudNodes {
         let result = self.cloud.list().await;
         if let Ok(vms) = &result {
             self.deletions.lock().record_list(vms, requested_at);
+            self.record_leftovers(vms);
         }
         let outcome = result.as_ref().map(drop).map_err(Clone::clone);
         *self.last_list.lock() = Some(Timed { result: outcome, time: Instant::now() });
         result
+    }
+
+    fn record_leftovers(&self, vms: &[Vm]) {
+        let ledger = self.ledger.cached();
+        let mut unused = BTreeSet::from_iter(ledger.strays(vms).into_iter().map(|vm| vm.id.clone()));
+        let released = ledger.machines.values().filter(|machine| machine.is_released);
+        unused.extend(released.filter_map(|machine| machine.vm.clone()).filter(|id| vms.iter().any(|vm| vm.id == *id)));
+        let mut leftovers = self.leftover_vms.lock();
+        if let Some(earlier) = &*leftovers {
+            unused.retain(|id| earlier.contains(id));
+        }
+        *leftovers = Some(unused);
     }
 
     /// Only the machines that were recorded `before` the list can be missing from it.

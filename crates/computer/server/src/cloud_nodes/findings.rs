@@ -38,6 +38,10 @@ fn judge(health: &Health, config: &CloudConfig) -> Vec<Finding> {
     if let Some(error) = &health.refusal {
         findings.push(Finding::error(CHECK, format!("the last request for a VM failed: {error}"), fix_for(error.kind)));
     }
+    if let Some(error) = &health.old_refusal {
+        let message = format!("the last request for a VM failed over an hour ago: {error}");
+        findings.push(Finding::unknown(CHECK, message, "run `socialweb-computer cloud check`, which requests a VM"));
+    }
     for (vm, error) in &health.failed_deletions {
         let message = format!("VM {vm} is still billed, because it cannot be deleted: {error}");
         findings.push(Finding::error(CHECK, message, "delete it at the cloud; the server also keeps trying"));
@@ -46,6 +50,10 @@ fn judge(health: &Health, config: &CloudConfig) -> Vec<Finding> {
         let message =
             format!("VM {vm} may still be billed: the cloud has accepted its deletion, but no list confirms it");
         findings.push(Finding::error(CHECK, message, "delete it at the cloud; the server also keeps trying"));
+    }
+    for vm in &health.leftover_vms {
+        let message = format!("VM {vm} was unused when the controllers started, and is not deleted yet");
+        findings.push(Finding::unknown(CHECK, message, "run `doctor` again in ten minutes, or delete it at the cloud"));
     }
     for cluster in &health.denied_clusters {
         let message = format!("cluster {cluster} still has VMs, although its account may no longer use the cloud");

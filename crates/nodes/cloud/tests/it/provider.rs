@@ -141,6 +141,27 @@ async fn a_vm_that_outlives_its_deletion_is_reported_and_counts_toward_the_cap()
 }
 
 #[tokio::test]
+async fn a_vm_that_was_unused_before_the_start_is_reported_until_it_is_deleted() {
+    let setup = Setup::new(Driver::Hetzner).await;
+    for _ in 0..10_000 {
+        setup.simulator.inject(Operation::Delete, Fault::LateFailure);
+    }
+    setup.simulator.add_vm(&setup.server_id, "stray");
+    let running = setup.start().await;
+    let health = running.nodes.health().await.unwrap();
+    assert_eq!(health.leftover_vms.len() + health.unconfirmed_deletions.len(), 1, "{health:?}");
+
+    setup.simulator.clear_faults();
+    eventually("the end of the report", || async {
+        let health = running.nodes.health().await.unwrap();
+        let reported = [health.leftover_vms, health.unconfirmed_deletions].concat();
+        if reported.is_empty() { Ok(()) } else { Err(reported) }
+    })
+    .await;
+    assert!(setup.simulator.vms().is_empty());
+}
+
+#[tokio::test]
 async fn the_vms_of_an_account_that_has_lost_its_permission_are_reported() {
     let setup = Setup::new(Driver::Hetzner).await;
     let running = setup.start().await;
