@@ -113,9 +113,9 @@ pub(super) async fn start(
         network = relay.add_to(network);
     }
     network.set_stun_server(config.stun_server.clone());
-    crate::settings::renting::follow_sources(&core.application, &network, tasks).await;
+    let omission = crate::settings::renting::follow_sources(&core.application, &network, tasks).await;
     warn_about_relays(&network, &network.sources().unwrap_or_default().relays, tasks);
-    bidder_check::register(&core.checks, &network, tasks);
+    bidder_check::register(&core.checks, &network, omission, tasks);
     let root = client.cluster(api::account::ROOT);
     let contracts = match core.ownership.replica() {
         Some(replica) => {

@@ -11,6 +11,7 @@ use runtime::TaskSet;
 use server_base::findings::{Checks, Finding};
 use std::collections::HashMap;
 use std::sync::Arc;
+use tokio::sync::watch;
 
 const CHECK: &str = "bidders";
 const FIX: &str = "check that the bidder runs, and that both hosts reach its --link-relay; restart that relay or the \
@@ -29,7 +30,13 @@ struct Call {
 struct History(HashMap<Did, Timestamp>);
 
 /// The check outlives `tasks`, but must not keep the network's link endpoint, and with it the port of `--link-udp`.
-pub(super) fn register(checks: &Checks, network: &Network, tasks: &mut TaskSet) {
+/// `omission` has the cause while `network` lacks a configured bidder.
+pub(super) fn register(
+    checks: &Checks,
+    network: &Network,
+    omission: watch::Receiver<Option<String>>,
+    tasks: &mut TaskSet,
+) {
     let owned_network = Arc::new(network.clone());
     let network = Arc::downgrade(&owned_network);
     tasks.on_shutdown("bidder check", async move { drop(owned_network) });
@@ -37,29 +44,40 @@ pub(super) fn register(checks: &Checks, network: &Network, tasks: &mut TaskSet) 
     checks.register(CHECK, move || {
         let network = network.upgrade();
         let history = history.clone();
+        let omission = omission.borrow().clone();
         async move {
             let Some(network) = network else {
                 let message = "the bidders are not checked, because the controllers are not running";
-                return vec![Finding::warning(CHECK, message, "check that this replica can reach the store")];
+                return vec![Finding::unknown(CHECK, message, "check that this replica can reach the store")];
             };
             let mut calls = Vec::new();
-            for probe in network.probe_bidders().await {
-                let market::BidderProbe { bidder, is_configured, heartbeat_at, failure, .. } = probe;
-                calls.push(Call { bidder, is_configured, heartbeat_at, failure });
+            let mut uncalled = Vec::from_iter(omission);
+            for probe in network.try_probe_bidders().await {
+                match probe {
+                    Ok(market::BidderProbe { bidder, is_configured, heartbeat_at, failure, .. }) => {
+                        calls.push(Call { bidder, is_configured, heartbeat_at, failure });
+                    }
+                    Err(error) => uncalled.push(error.message),
+                }
             }
-            history.lock().judge(&calls)
+            history.lock().judge(&calls, &uncalled)
         }
     });
 }
 
 impl History {
-    fn judge(&mut self, calls: &[Call]) -> Vec<Finding> {
+    /// `uncalled` has the causes for which configured bidders could not be called.
+    fn judge(&mut self, calls: &[Call], uncalled: &[String]) -> Vec<Finding> {
         let responding = calls.iter().filter(|call| call.failure.is_none()).count();
         let previous = std::mem::take(&mut self.0);
         let mut findings = Vec::new();
         if responding > 0 {
             let message = format!("{responding} of {} online bidder(s) respond over their link", calls.len());
             findings.push(Finding::ok(CHECK, message));
+        } else {
+            for cause in uncalled {
+                findings.push(Finding::unknown(CHECK, cause, "check the bidder's PDS, or correct --market-bidder"));
+            }
         }
         for Call { bidder, is_configured, heartbeat_at, failure } in calls {
             let Some(failure) = failure else { continue };
@@ -74,6 +92,9 @@ impl History {
             // Any account can appear in a search, and must not be able to cause notifications.
             if is_stranded && *is_configured && responding == 0 {
                 findings.push(Finding::error(CHECK, message, FIX));
+            } else if *is_configured && responding == 0 {
+                // It may have crashed, or a restart may have cleared the history of a stranded bidder.
+                findings.push(Finding::unknown(CHECK, message, FIX));
             } else if *is_configured || responding == 0 {
                 findings.push(Finding::warning(CHECK, message, FIX));
             }
@@ -118,8 +139,20 @@ mod tests {
         ];
         let mut history = History::default();
         for (index, (calls, expected)) in runs.iter().enumerate() {
-            let severities: Vec<_> = history.judge(calls).iter().map(|finding| finding.severity).collect();
+            let severities: Vec<_> = history.judge(calls, &[]).iter().map(|finding| finding.severity).collect();
             assert_eq!(severities, *expected, "run {index}");
         }
+    }
+
+    #[test]
+    fn a_configured_bidder_is_unknown_after_a_restart_unless_a_bidder_responds() {
+        let unreadable = ["its PDS is down".to_owned()];
+        let is_unknown = |calls: &[Call], uncalled: &[String]| {
+            History::default().judge(calls, uncalled).iter().any(|finding| finding.unknown)
+        };
+        assert!(is_unknown(&[call("named", 0, false)], &[]));
+        assert!(is_unknown(&[], &unreadable));
+        assert!(!is_unknown(&[call("named", 0, false), call("found", 0, true)], &unreadable));
+        assert!(!is_unknown(&[call("found", 0, false)], &[]));
     }
 }

@@ -10,7 +10,7 @@ use runtime::{BoxError, TaskSet, error_chain};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 
 /// Sets the live fields of a MarketRequester to the values of the flags.
 pub(crate) fn declare(config: &RentingConfig, root: &mut RequesterRoot) {
@@ -27,17 +27,28 @@ fn current_root(application: &Runtime) -> RequesterRoot {
     roots.find_map(|root| if let RootSpec::Requester(root) = root { Some(root) } else { None }).unwrap_or_default()
 }
 
-/// Passes `spec.sources` to `network` now, and after each change until `tasks` shuts down.
-pub(crate) async fn follow_sources(application: &Runtime, network: &Network, tasks: &mut TaskSet) {
-    let Some(component) = application.component(names::REQUESTER) else { return };
-    let updater =
-        Arc::new(SourceUpdater { application: application.clone(), network: network.clone(), dids: Mutex::default() });
+/// Passes `spec.sources` to `network` now, and after each change until `tasks` shuts down. The result has the cause while
+/// a bidder is left out.
+pub(crate) async fn follow_sources(
+    application: &Runtime,
+    network: &Network,
+    tasks: &mut TaskSet,
+) -> watch::Receiver<Option<String>> {
+    let (omission, last_omission) = watch::channel(None);
+    let Some(component) = application.component(names::REQUESTER) else { return last_omission };
+    let updater = Arc::new(SourceUpdater {
+        application: application.clone(),
+        network: network.clone(),
+        dids: Mutex::default(),
+        omission,
+    });
     // Another account's handle must not keep the server from starting. The task repeats a failure, and reports it.
     let _ = updater.update().await;
     component.follow(tasks, move |_| {
         let updater = updater.clone();
         async move { updater.update().await }
     });
+    last_omission
 }
 
 struct SourceUpdater {
@@ -45,6 +56,7 @@ struct SourceUpdater {
     network: Network,
     /// The DID of each listed bidder. A handle is resolved once while it stays in the list.
     dids: Mutex<HashMap<AtIdentifier, Did>>,
+    omission: watch::Sender<Option<String>>,
 }
 
 impl SourceUpdater {
@@ -53,7 +65,7 @@ impl SourceUpdater {
         let mut dids = self.dids.lock().await;
         let sources = current_root(&self.application).sources.unwrap_or_default();
         dids.retain(|account, _| sources.bidders.contains(account));
-        let mut result = Ok(());
+        let mut result: Result<(), BoxError> = Ok(());
         for account in &sources.bidders {
             if dids.contains_key(account) {
                 continue;
@@ -65,6 +77,7 @@ impl SourceUpdater {
         }
         let bidders = sources.bidders.iter().filter_map(|account| dids.get(account).cloned()).collect();
         self.network.set_sources(Sources::new(sources.relays, sources.jetstreams, bidders));
+        self.omission.send_replace(result.as_ref().err().map(ToString::to_string));
         result
     }
 

@@ -1,6 +1,7 @@
 //! Calls the online bidders over their links, as a rental would, to find out whether the link relays route.
 
 use super::Network;
+use crate::{ErrorKind, Result};
 use atproto::Did;
 use futures_util::future::join_all;
 use jiff::Timestamp;
@@ -31,6 +32,12 @@ impl Network {
     /// Calls the configured bidders, and a few that the last search has found, within 16 seconds. The result lacks the
     /// bidders that are offline, have withdrawn their offering or have no link, and those whose records are unreadable.
     pub async fn probe_bidders(&self) -> Vec<BidderProbe> {
+        self.try_probe_bidders().await.into_iter().filter_map(Result::ok).collect()
+    }
+
+    /// Like [`Self::probe_bidders`], with an error for each configured bidder whose records are unreadable.
+    #[doc(hidden)]
+    pub async fn try_probe_bidders(&self) -> Vec<Result<BidderProbe>> {
         let configured = self.sources().unwrap_or_default().bidders;
         let mut discovered = self.last_online_bidders();
         discovered.retain(|bidder| !configured.contains(bidder));
@@ -39,26 +46,38 @@ impl Network {
         join_all(of_configured.chain(of_discovered)).await.into_iter().flatten().collect()
     }
 
-    async fn probe(&self, bidder: Did, is_configured: bool) -> Option<BidderProbe> {
-        let (mut heartbeat_at, offering) = self.read_open_offering(&bidder).await?;
+    async fn probe(&self, bidder: Did, is_configured: bool) -> Option<Result<BidderProbe>> {
+        match self.call_if_open(&bidder, is_configured).await {
+            Ok(probe) => probe.map(Ok),
+            Err(error) if is_configured => {
+                Some(Err(error.kind.error(format!("cannot read the records of {bidder}: {error}"))))
+            }
+            Err(_) => None,
+        }
+    }
+
+    async fn call_if_open(&self, bidder: &Did, is_configured: bool) -> Result<Option<BidderProbe>> {
+        let Some((mut heartbeat_at, offering)) = self.read_open_offering(bidder).await? else { return Ok(None) };
         let failure = match timeout(CALL_TIMEOUT, self.call_over_link(&offering)).await {
-            Ok(result) => result?.err().map(|error| error.message),
+            Ok(Some(result)) => result.err().map(|error| error.message),
+            Ok(None) => return Ok(None),
             Err(_) => Some(format!("no response within {} s", CALL_TIMEOUT.as_secs())),
         };
         if failure.is_some() {
             // The bidder may have left during the call.
-            (heartbeat_at, _) = self.read_open_offering(&bidder).await?;
+            let Some((latest, _)) = self.read_open_offering(bidder).await? else { return Ok(None) };
+            heartbeat_at = latest;
         }
-        Some(BidderProbe { bidder, is_configured, heartbeat_at, failure })
+        Ok(Some(BidderProbe { bidder: bidder.clone(), is_configured, heartbeat_at, failure }))
     }
 
     /// Returns the time of the heartbeat and the offering, if the bidder is online and bids.
-    async fn read_open_offering(&self, bidder: &Did) -> Option<(Timestamp, Offering)> {
-        let [heartbeat, offering] = timeout(READ_TIMEOUT, self.online_records(bidder)).await.ok()?.ok()??;
-        let offering: Offering = offering.parse().ok()?;
-        if offering.applies_to.is_empty() {
-            return None;
-        }
-        Some((heartbeat.created_at()?, offering))
+    async fn read_open_offering(&self, bidder: &Did) -> Result<Option<(Timestamp, Offering)>> {
+        let Ok(records) = timeout(READ_TIMEOUT, self.online_records(bidder)).await else {
+            return Err(ErrorKind::Unavailable.error(format!("no response within {} s", READ_TIMEOUT.as_secs())));
+        };
+        let Some([heartbeat, offering]) = records? else { return Ok(None) };
+        let offering = offering.parse::<Offering>().ok().filter(|offering| !offering.applies_to.is_empty());
+        Ok(heartbeat.created_at().zip(offering))
     }
 }
