@@ -59,7 +59,7 @@ fn judge_offering(status: &Status) -> Finding {
     match status.phase {
         Phase::Ready if message.is_empty() => Finding::ok(CHECK, format!("it is published as {}", status.did)),
         Phase::Ready => Finding::warning(CHECK, message, "see `bidder status`"),
-        Phase::Starting => Finding::warning(CHECK, "it is not published yet", "run this command again"),
+        Phase::Starting => Finding::unknown(CHECK, "it is not published yet", "run this command again"),
         Phase::Suspended => Finding::warning(CHECK, "the bidder is suspended", "run `bidder resume`"),
         Phase::SignInRequired => Finding::error(CHECK, "the bidder is not signed in", message),
         Phase::Unavailable => {

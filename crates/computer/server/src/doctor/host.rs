@@ -2,6 +2,7 @@
 
 use super::Finding;
 use crate::config::Config;
+use durable_files::ignore_not_found;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use stored_files::ClustersDirectory;
@@ -23,6 +24,8 @@ pub(super) fn check_machines(config: &Config) -> Vec<Finding> {
         let (check, fix) = (found.name.replace(' ', "-"), found.fix.unwrap_or_default());
         match found.severity {
             microvm::Severity::Ok => Finding::ok(&check, found.detail),
+            // The only warning about the memory is that its size cannot be read.
+            microvm::Severity::Warning if check == "memory" => Finding::unknown(&check, found.detail, fix),
             microvm::Severity::Warning => Finding::warning(&check, found.detail, fix),
             microvm::Severity::Error => Finding::error(&check, found.detail, fix),
         }
@@ -34,21 +37,37 @@ pub(super) fn check_machines(config: &Config) -> Vec<Finding> {
 
 /// Checks the file system of the state directory, and that of `clusters` if it is another one.
 pub(super) fn check_disk(config: &Config) -> Vec<Finding> {
-    let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
-    let mut findings = vec![check_file_system(&config.state_dir, config)];
-    let clusters_dir = ClustersDirectory::new(&config.state_dir);
-    if device(clusters_dir.path()).is_some_and(|own| Some(own) != device(&config.state_dir)) {
-        findings.push(check_file_system(clusters_dir.path(), config));
+    check_file_systems(&config.state_dir, config.volumes.min_free_bytes)
+}
+
+fn check_file_systems(state_dir: &Path, reserved_bytes: u64) -> Vec<Finding> {
+    let device = |path: &Path| match ignore_not_found(path.metadata()) {
+        Ok(metadata) => Ok(metadata.map(|metadata| metadata.dev())),
+        Err(error) => Err(format!("cannot find the file system of {}: {error}", path.display())),
+    };
+    let unknown = |message: String| Finding::unknown(DISK_CHECK, message, "make the directory accessible");
+    let state_device = match device(state_dir) {
+        Ok(state_device) => state_device,
+        Err(message) => return vec![unknown(message)],
+    };
+    let mut findings = vec![check_file_system(state_dir, reserved_bytes)];
+    let clusters_dir = ClustersDirectory::new(state_dir);
+    match device(clusters_dir.path()) {
+        Ok(Some(own)) if Some(own) != state_device => {
+            findings.push(check_file_system(clusters_dir.path(), reserved_bytes));
+        }
+        Ok(_) => {}
+        Err(message) => findings.push(unknown(message)),
     }
     findings
 }
 
-fn check_file_system(directory: &Path, config: &Config) -> Finding {
+fn check_file_system(directory: &Path, reserved_bytes: u64) -> Finding {
     let existing = directory.ancestors().find(|ancestor| ancestor.is_dir()).unwrap_or(directory);
     match rustix::fs::statvfs(existing) {
         Ok(disk) => {
             let [free, total] = [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
-            judge_disk(directory, free, total, config.volumes.min_free_bytes)
+            judge_disk(directory, free, total, reserved_bytes)
         }
         Err(error) => {
             let message = format!("cannot read the free space of {}: {error}", directory.display());
@@ -80,5 +99,16 @@ mod tests {
     fn a_filling_disk_is_a_warning_before_it_is_an_error() {
         let severity = |free_gib: u64| judge_disk(Path::new("/state"), free_gib << 30, 100 << 30, 2 << 30).severity;
         assert_eq!([10, 9, 1].map(severity), [Severity::Ok, Severity::Warning, Severity::Error]);
+    }
+
+    #[test]
+    fn an_inaccessible_directory_is_unknown() {
+        let state = tempfile::tempdir().unwrap();
+        let unknown = |path: &Path| Vec::from_iter(check_file_systems(path, 0).iter().map(|finding| finding.unknown));
+        assert_eq!(unknown(state.path()), [false]);
+        let clusters_dir = ClustersDirectory::new(state.path());
+        std::os::unix::fs::symlink(clusters_dir.path(), clusters_dir.path()).unwrap();
+        assert_eq!(unknown(state.path()), [false, true]);
+        assert_eq!(unknown(clusters_dir.path()), [true]);
     }
 }

@@ -2,23 +2,33 @@
 
 use super::Finding;
 use crate::config::Config;
+use durable_files::ignore_not_found;
 use rustix::fs::{major, minor};
 use std::fs;
+use std::io;
 use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 use stored_files::ClustersDirectory;
 
 const CHECK: &str = "nfs";
 const NO_LOOKUP_CACHE: &str = "lookupcache=none";
 
-/// This function blocks. The check `files` reports a directory that cannot be read.
+/// This function blocks.
 pub(super) fn check(config: &Config) -> Vec<Finding> {
     if config.storage.url.is_none() {
         return Vec::new();
     }
-    let Ok(directory) = fs::metadata(ClustersDirectory::new(&config.state_dir).path()) else { return Vec::new() };
-    let Ok(mounts) = fs::read("/proc/self/mountinfo") else { return Vec::new() };
+    check_mount(ClustersDirectory::new(&config.state_dir).path()).unwrap_or_else(|error| {
+        let message = format!("cannot read the mount options of `clusters`: {error}");
+        vec![Finding::unknown(CHECK, message, "check that `clusters` and /proc are mounted and accessible")]
+    })
+}
+
+fn check_mount(directory: &Path) -> io::Result<Vec<Finding>> {
+    let Some(directory) = ignore_not_found(fs::metadata(directory))? else { return Ok(Vec::new()) };
+    let mounts = fs::read("/proc/self/mountinfo")?;
     let device = format!("{}:{}", major(directory.dev()), minor(directory.dev()));
-    nfs_options(&String::from_utf8_lossy(&mounts), &device).map(describe).into_iter().collect()
+    Ok(nfs_options(&String::from_utf8_lossy(&mounts), &device).map(describe).into_iter().collect())
 }
 
 /// Returns the options of the file system on `device`, if it is NFS.

@@ -47,12 +47,14 @@ fn targets(config: &Config, api_port: u16) -> Vec<Target> {
 /// `api_ca_pem` holds the CA of the API server, which listens on `api_port`.
 pub(super) async fn check(config: &Config, api_port: u16, api_ca_pem: &str) -> Vec<Finding> {
     let checks = targets(config, api_port).into_iter().map(|target| check_target(target, api_ca_pem));
-    join_all(checks).await.into_iter().flatten().collect()
+    join_all(checks).await
 }
 
-/// Returns `None` for a name that does not resolve, which the check `dns` reports.
-async fn check_target(Target { service, host, port, is_api }: Target, api_ca_pem: &str) -> Option<Finding> {
-    let addresses = probe::resolve(&host).await.ok()?;
+async fn check_target(Target { service, host, port, is_api }: Target, api_ca_pem: &str) -> Finding {
+    let Ok(addresses) = probe::resolve(&host).await else {
+        let message = format!("{host}:{port} ({service}) is not checked, because the name does not resolve");
+        return Finding::unknown(CHECK, message, "fix the findings about DNS");
+    };
     let streams = match probe::connect_to_all(&addresses, port).await {
         Ok(streams) => streams,
         Err(error) => {
@@ -60,7 +62,7 @@ async fn check_target(Target { service, host, port, is_api }: Target, api_ca_pem
                 "allow TCP port {port} in the firewalls of this host and its provider, and remove any DNS record of \
                  {host} that leads elsewhere. Behind NAT, forward the port for connections from inside too"
             );
-            return Some(Finding::error(CHECK, format!("{host}:{port} ({service}): {error:#}"), fix));
+            return Finding::error(CHECK, format!("{host}:{port} ({service}): {error:#}"), fix);
         }
     };
     if is_api {
@@ -69,8 +71,8 @@ async fn check_target(Target { service, host, port, is_api }: Target, api_ca_pem
         {
             let message = format!("{host}:{port} ({service}) does not present this server's certificate: {error:#}");
             let fix = "point the name at this server. A proxy or CDN in between must forward TCP, not terminate TLS";
-            return Some(Finding::error(CHECK, message, fix));
+            return Finding::error(CHECK, message, fix);
         }
     }
-    Some(Finding::ok(CHECK, format!("{host}:{port} ({service}) accepts connections from this host")))
+    Finding::ok(CHECK, format!("{host}:{port} ({service}) accepts connections from this host"))
 }

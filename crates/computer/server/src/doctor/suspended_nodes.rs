@@ -3,7 +3,7 @@
 use super::{Checks, Finding};
 use api::NodeClaim;
 use compute_api::MachineId;
-use controller_runtime::{Informers, Store};
+use controller_runtime::{Informer, Informers};
 use microvm::SuspensionError;
 use server_base::providers::NodeHost;
 use std::sync::Arc;
@@ -11,14 +11,17 @@ use std::sync::Arc;
 const CHECK: &str = "suspended-nodes";
 
 pub(crate) fn register(checks: &Checks, informers: &Informers, host: Arc<dyn NodeHost>) {
-    let claims = informers.of::<NodeClaim>().store().clone();
+    let claims = informers.of::<NodeClaim>();
     checks.register(CHECK, move || check(claims.clone(), host.clone()));
 }
 
-async fn check(claims: Store<NodeClaim>, host: Arc<dyn NodeHost>) -> Vec<Finding> {
+async fn check(claims: Informer<NodeClaim>, host: Arc<dyn NodeHost>) -> Vec<Finding> {
+    if !claims.has_synced() {
+        return vec![Finding::unknown(CHECK, "the nodes are not listed yet", "run `doctor` again")];
+    }
     let mut count = 0;
     let mut unusable = Vec::new();
-    for (_, claim) in claims.all() {
+    for (_, claim) in claims.store().all() {
         let machine = MachineId(claim.metadata.uid.clone().unwrap_or_default());
         if !claim.is_suspended() || !host.is_suspended(&machine) {
             continue;

@@ -60,7 +60,7 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DoctorOptions) -
         Answer::NoChecks => {
             let message = format!("{subject} is running, but its release has no checks");
             let fix = "upgrade it; until then, only its configuration is checked";
-            (Finding::warning(SERVER_CHECK, message, fix), check_configuration(&target).await)
+            (Finding::unknown(SERVER_CHECK, message, fix), check_configuration(&target).await)
         }
         Answer::NotReady(reason) => {
             let message = format!("{subject} is running, but responds with an error: {reason}");
@@ -118,8 +118,13 @@ async fn check_configuration(target: &Target) -> Vec<Finding> {
 }
 
 fn render(report: &Report) -> String {
-    let line = |found: &Finding| output::finding(found.severity, &found.check, &found.message, found.fix.as_deref());
+    let line = |found: &Finding| output::finding(label(found), &found.check, &found.message, found.fix.as_deref());
     let count = |severity| report.findings.iter().filter(|finding| finding.severity == severity).count();
     let lines: String = report.findings.iter().map(line).collect();
     format!("{lines}\nerrors: {}, warnings: {}", count(Severity::Error), count(Severity::Warning))
+}
+
+/// The summary and the JSON count an unknown finding as a warning.
+fn label(finding: &Finding) -> String {
+    if finding.unknown { "unknown".to_owned() } else { finding.severity.to_string() }
 }
