@@ -2,7 +2,7 @@
 
 use super::notifications::Notifier;
 use super::relays::Scope;
-use super::{Checks, Finding, Severity, bucket, certificate_files, dns, host, nfs, oauth, ports, relays};
+use super::{Checks, Finding, Severity, bucket, certificate_files, dns, host, nfs, oauth, phases, ports, relays};
 use crate::components::Core;
 use crate::config::{Config, NotificationConfig};
 use replicas::Replica;
@@ -70,6 +70,10 @@ pub async fn check_offline(config: Config) -> Vec<Finding> {
     // Under another account, the results would be wrong, and the server could not use the files that the check creates.
     if config.state_dir.metadata().is_ok_and(|state| state.uid() == rustix::process::geteuid().as_raw()) {
         add_blocking(&checks, "host", &config, host::check_machines);
+    } else if config.max_local_nodes > 0 {
+        let message = "this host is not checked, because the state directory is missing or belongs to another account";
+        let fix = "run `socialweb-computer host check` as the server's account";
+        checks.register("host", move || std::future::ready(vec![Finding::unknown("host", message, fix)]));
     }
     checks.run().await
 }
@@ -96,11 +100,12 @@ pub(crate) fn start(core: &Core, notifications: Option<NotificationConfig>, task
     add(checks, "oauth", config, |config| async move { oauth::check_metadata(&config).await });
     add(checks, "relay-urls", config, |config| async move { relays::check(&config, Scope::All).await });
     add_blocking(checks, "host", config, host::check_machines);
+    checks.register_with(phases::CHECK, core.phases.clone(), |phases| std::future::ready(phases.check()));
     if let Some(replica) = core.ownership.replica().cloned() {
         checks.register("replica", move || std::future::ready(check_drain(&replica)));
     }
     if let Some(settings) = notifications {
-        let notifier = Notifier::new(settings, config, checks);
+        let notifier = Notifier::new(settings, config, checks, core.phases.clone());
         let checks = checks.clone();
         spawn_until_shutdown(tasks, "notifications", move || {
             let notifier = notifier.clone();
