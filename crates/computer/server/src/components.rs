@@ -5,6 +5,7 @@ use crate::atproto_relay::AtprotoRelay;
 use crate::certificates::AutomaticCertificates;
 use crate::cloud_account::CloudAccount;
 use crate::config::{Config, UsageConfig};
+use crate::doctor::Phases;
 use crate::link_endpoint::LinkHandover;
 use crate::listen::SharedPorts;
 use applications::Runtime;
@@ -39,6 +40,7 @@ pub(crate) struct Core {
     pub(crate) cloud: Option<CloudAccount>,
     pub(crate) transfers: Transfers,
     pub(crate) checks: Checks,
+    pub(crate) phases: Phases,
     pub(crate) usage: UsageConfig,
     /// The source of automatic certificates, if they are enabled.
     pub(crate) certificates: Option<Arc<dyn CertificateSource>>,

@@ -20,6 +20,7 @@ use crate::certificates::AutomaticCertificates;
 use crate::cloud_nodes::{self, CloudRouter};
 use crate::components::{Core, NodeResources};
 use crate::config::UsageConfig;
+use crate::doctor::{Phase, Phases};
 use crate::gateway::BoundGateway;
 use crate::ingress::Ingress;
 use crate::link_endpoint::LinkHandover;
@@ -158,6 +159,7 @@ impl Core {
             cloud,
             transfers,
             checks,
+            phases: Phases::default(),
             usage: UsageConfig::default(),
             certificates: acme.source(),
             acme,
@@ -228,6 +230,7 @@ impl Core {
             gateway.start(self, informers, market.clone(), endpoint, webhooks, tasks).await?;
         }
         self.application.finish_startup();
+        self.phases.set_started(Phase::Controllers, &self.checks, tasks);
         Ok(controllers)
     }
 
@@ -269,6 +272,7 @@ impl Core {
         self.transfers.start_cleanup(&self.peers, tasks);
         self.acme.start_orders(&self.peers, tasks);
         application.finish_startup();
+        self.phases.set_started(Phase::Leader, &self.checks, tasks);
         Ok(())
     }
 
