@@ -8,6 +8,7 @@
 //! expired/ID                Hides a backup, whose objects are deleted after a grace period
 //! damaged/PACK              Makes the next backup upload the chunks of this pack again
 //! locks/OPERATION.RANDOM    Keeps the deletion of packs apart from running backups
+//! probes/CHECKSUM           An upload with a wrong checksum. It is deleted at once, if the bucket accepts it
 //! servers/                  Which server has replaced which. The module `lineage` describes them
 //! moments/, changes/        The objects of a continuous backup. The module `timeline` describes them
 //! ```
@@ -39,6 +40,7 @@ mod retention;
 #[cfg(test)]
 mod tests;
 mod timeline;
+mod timeouts;
 mod upload;
 mod verify;
 
@@ -299,7 +301,7 @@ impl Repository {
     }
 
     /// Takes a backup for the server with the ID `server`. It uploads only the chunks that the repository lacks, and
-    /// reads each new object back.
+    /// reads each new object back unless the storage verifies checksums.
     ///
     /// # Errors
     /// If the store, the disk or the storage fails, or another process is pruning.

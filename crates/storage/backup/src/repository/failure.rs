@@ -1,16 +1,32 @@
 //! Shortens the storage client's error messages, and adds the fix for common mistakes.
 
 /// The text that identifies a mistake in a message, and its fix. The first match applies.
-const FIXES: [(&[&str], &str); 12] = [
+const FIXES: [(&[&str], &str); 14] = [
     (&["NoSuchBucket"], "create the bucket, or correct its name"),
-    (&["InvalidAccessKeyId"], "check aws_access_key_id and --backup-s3-endpoint"),
-    (&["SignatureDoesNotMatch"], "check aws_secret_access_key"),
+    // Garage uses the code `AccessDenied` for a wrong key, and R2 the status 401.
+    (
+        &["InvalidAccessKeyId", "Forbidden: No such key", "401 Unauthorized", "access key has length"],
+        "check aws_access_key_id and --backup-s3-endpoint",
+    ),
+    (&["SignatureDoesNotMatch", "Forbidden: Invalid signature"], "check aws_secret_access_key"),
     (&["AuthorizationHeaderMalformed", "redirect"], "pass the bucket's region with --backup-s3-region"),
     (&["RequestTimeTooSkewed"], "correct this host's clock"),
     (
         &["ObjectLocked", "retention", "Retention"],
         "the bucket's retention lock protects the object until its period ends",
     ),
+    (
+        &[
+            "No space left",
+            "quota exceeded",
+            "Quota exceeded",
+            "QuotaExceeded",
+            "507 Insufficient Storage",
+            "storage cap exceeded",
+        ],
+        "enlarge the storage, or free space with `admin backup delete` and `admin backup prune`",
+    ),
+    (&["cap exceeded"], "raise the provider's daily cap, or wait until it resets"),
     (&["403 Forbidden"], "allow these credentials to list, read, write and delete below the prefix"),
     (&["404 Not Found"], "check that --backup-s3-endpoint is the URL of the S3 API, without the bucket"),
     (&["InvalidContentType"], "if the service has no TLS, start --backup-s3-endpoint with http://"),
@@ -62,5 +78,21 @@ mod tests {
             assert_eq!(explain(&format!("{request}{failure}")), expected);
         }
         assert_eq!(explain("another failure"), "another failure");
+    }
+
+    #[test]
+    fn a_wrong_key_or_a_limit_is_not_blamed_on_permissions() {
+        for (status, code, text, expected) in [
+            ("403 Forbidden", "AccessDenied", "Forbidden: No such key: [redacted]", "check aws_access_key_id"),
+            ("403 Forbidden", "AccessDenied", "Forbidden: Invalid signature", "check aws_secret_access_key"),
+            ("401 Unauthorized", "Unauthorized", "Unauthorized", "check aws_access_key_id"),
+            ("403 Forbidden", "AccessDenied", "download cap exceeded", "daily cap"),
+            ("403 Forbidden", "QuotaExceeded", "", "admin backup prune"),
+            ("403 Forbidden", "AccessDenied", "Forbidden: Operation is not allowed for this key.", "allow these"),
+        ] {
+            let body = format!("<Error><Code>{code}</Code><Message>{text}</Message></Error>");
+            let message = explain(&format!("Server returned non-2xx status code: {status}: {body}"));
+            assert!(message.contains(expected), "{message}");
+        }
     }
 }

@@ -1,9 +1,10 @@
 //! The location of a repository, and the credentials for it.
 
-use super::bucket::{Bucket, BucketSettings};
+use super::bucket::{Bucket, BucketSettings, Provider};
 use super::checksums::ChecksumOnDemand;
 use super::listings::CompleteListings;
 use super::objects::Backend;
+use super::timeouts::Timeouts;
 use crate::{Error, Result};
 use object_store::aws::{AmazonS3Builder, AwsCredential};
 use object_store::client::{HttpClient, HttpConnector};
@@ -19,8 +20,6 @@ use transport::{http_client, roots, tls};
 use url::Url;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The limit of one request, which carries at most one pack.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
 const MAX_RETRIES: usize = 6;
 const DEFAULT_REGION: &str = "us-east-1";
 
@@ -100,13 +99,7 @@ impl Location {
     pub async fn bucket_settings(&self) -> Result<Option<BucketSettings>> {
         let Storage::S3 { bucket, prefix, endpoint, region, credentials } = &self.0 else { return Ok(None) };
         let client = http_client(endpoint.as_ref()).map_err(|error| invalid(format!("cannot use {self}: {error}")))?;
-        let url = match endpoint {
-            Some(endpoint) => format!("{}/{bucket}", endpoint.as_str().trim_end_matches('/')),
-            None => format!("https://s3.{region}.amazonaws.com/{bucket}"),
-        };
-        let Credentials { key_id, secret, session_token } = Credentials::clone(credentials);
-        let credential = AwsCredential { key_id, secret_key: secret, token: session_token };
-        let bucket = Bucket { client: HttpClient::new(client), url, region, credential };
+        let bucket = signed_client(client, bucket, endpoint.as_ref(), region, credentials);
         bucket.settings(prefix.as_ref()).await.map(Some)
     }
 
@@ -128,14 +121,16 @@ impl Location {
                     .with_retry(RetryConfig { max_retries: MAX_RETRIES, ..RetryConfig::default() })
                     // Some providers lack the request that deletes several objects.
                     .with_disable_bulk_delete(true)
-                    .with_http_connector(Connector(HttpClient::new(client)));
+                    .with_http_connector(Connector(HttpClient::new(Timeouts::new(client.clone()))));
                 if let Some(endpoint) = endpoint {
                     builder = builder.with_endpoint(endpoint.as_str());
                 }
                 if let Some(token) = &credentials.session_token {
                     builder = builder.with_token(token);
                 }
-                let store = ChecksumOnDemand::build(builder).map_err(|error| unusable(&error))?;
+                let bucket = signed_client(client, bucket, endpoint.as_ref(), region, credentials);
+                let store =
+                    ChecksumOnDemand::build(builder, bucket, prefix.as_ref()).map_err(|error| unusable(&error))?;
                 let store = PrefixStore::new(store, prefix.clone());
                 let Credentials { key_id, secret, session_token } = Credentials::clone(credentials);
                 let secrets = [key_id, secret].into_iter().chain(session_token).collect();
@@ -250,15 +245,33 @@ fn profile_value(text: &str, profile: &str, name: &str) -> Option<String> {
     found.filter(|value| !value.is_empty()).map(str::to_owned)
 }
 
-/// Builds a client that follows no redirect, and uses the proxy variables only for HTTPS.
-fn http_client(endpoint: Option<&Url>) -> reqwest::Result<reqwest::Client> {
+fn signed_client(
+    client: HttpClient,
+    name: &str,
+    endpoint: Option<&Url>,
+    region: &str,
+    credentials: &Credentials,
+) -> Bucket {
+    let url = match endpoint {
+        Some(endpoint) => format!("{}/{name}", endpoint.as_str().trim_end_matches('/')),
+        None => format!("https://s3.{region}.amazonaws.com/{name}"),
+    };
+    let Credentials { key_id, secret, session_token } = credentials.clone();
+    let credential = AwsCredential { key_id, secret_key: secret, token: session_token };
+    let provider = Provider::of_host(endpoint.and_then(Url::host_str).unwrap_or_default());
+    Bucket { client, url, region: region.to_owned(), credential, provider }
+}
+
+/// Builds a client that follows no redirect, and uses the proxy variables only for HTTPS. Its callers limit the time of a
+/// request.
+fn http_client(endpoint: Option<&Url>) -> reqwest::Result<HttpClient> {
     let builder = if endpoint.is_some_and(|url| url.scheme() == "http") {
         http_client::builder(tls::client(roots::from_certificates([])))
     } else {
         http_client::builder_with_redirects_and_proxy(tls::client(roots::public()))
             .redirect(reqwest::redirect::Policy::none())
     };
-    builder.user_agent(http_client::USER_AGENT).connect_timeout(CONNECT_TIMEOUT).timeout(REQUEST_TIMEOUT).build()
+    builder.user_agent(http_client::USER_AGENT).connect_timeout(CONNECT_TIMEOUT).build().map(HttpClient::new)
 }
 
 #[derive(Debug)]

@@ -1,11 +1,12 @@
 //! Reads, writes, lists and deletes the objects of a repository.
 
 use super::UploadError;
+use super::checksums::Verified;
 use crate::{Error, Result};
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use object_store::path::Path as ObjectPath;
-use object_store::{ObjectStore, ObjectStoreExt};
+use object_store::{ObjectStore, ObjectStoreExt, PutResult};
 use runtime::{Backoff, BackoffOptions, Shutdown};
 use std::fs::DirBuilder;
 use std::io::ErrorKind;
@@ -164,11 +165,20 @@ impl Objects {
     }
 
     pub(super) async fn exists(&self, path: &str) -> Result<bool> {
-        let request = || async { self.unless_missing("read", path, self.backend.store.head(&path.into()).await) };
-        Ok(self.repeat(request).await?.is_some())
+        self.repeat(|| self.exists_once(path)).await
     }
 
-    /// Writes an object with a new name, and reads it back.
+    async fn exists_once(&self, path: &str) -> Result<bool> {
+        let location = ObjectPath::from(path);
+        let mut result = self.backend.store.head(&location).await.map(drop);
+        if matches!(result, Err(object_store::Error::PermissionDenied { .. })) {
+            // Only the response to a GET has the reason.
+            result = self.backend.store.get_range(&location, 0..1).await.map(drop);
+        }
+        Ok(self.unless_missing("read", path, result)?.is_some())
+    }
+
+    /// Writes an object with a new name, and reads it back unless the storage has verified its checksum.
     pub(super) async fn put(&self, path: &str, content: Bytes) -> Result<()> {
         let is_written = AtomicBool::new(false);
         self.repeat(|| self.put_once(path, &content, &is_written)).await
@@ -177,7 +187,10 @@ impl Objects {
     /// If only the read has failed, the next call does not repeat the upload.
     async fn put_once(&self, path: &str, content: &Bytes, is_written: &AtomicBool) -> Result<()> {
         if !is_written.load(Ordering::Relaxed) {
-            self.write_new(path, content).await?;
+            let is_verified = self.write_new(path, content).await?;
+            if is_verified {
+                return Ok(());
+            }
             is_written.store(true, Ordering::Relaxed);
         }
         if self.get(path).await?.as_ref() == Some(content) {
@@ -188,7 +201,8 @@ impl Objects {
         Err(Error::Repository(format!("{} does not return what was written to {path}", self.backend.name)))
     }
 
-    async fn write_new(&self, path: &str, content: &Bytes) -> Result<()> {
+    /// Returns whether the stored content is known to be `content`.
+    async fn write_new(&self, path: &str, content: &Bytes) -> Result<bool> {
         // A write would create the directory again, in an empty mount point or in the way of the one that was moved.
         if self.upload_error.is_some()
             && let Some(directory) = &self.backend.directory
@@ -198,12 +212,15 @@ impl Objects {
             return Err(Error::Repository(message));
         }
         self.require_writable()?;
-        let Err(error) = self.write(path, content.clone()).await else { return Ok(()) };
+        let error = match self.write(path, content.clone()).await {
+            Ok(result) => return Ok(result.extensions.get::<Verified>().is_some()),
+            Err(error) => error,
+        };
         // An earlier request may have stored the object and lost its response. A retention lock refuses the repetition.
         let is_refusal =
             matches!(error, object_store::Error::PermissionDenied { .. } | object_store::Error::AlreadyExists { .. });
         if is_refusal && self.get(path).await.is_ok_and(|stored| stored.as_ref() == Some(content)) {
-            return Ok(());
+            return Ok(true);
         }
         Err(self.failed("write", path, &error))
     }
@@ -212,14 +229,14 @@ impl Objects {
     pub(super) async fn put_marker(&self, path: &str) -> Result<()> {
         self.require_writable()?;
         let result = self.write(path, Bytes::from_static(b"socialweb-computer backups\n")).await;
-        result.map_err(|error| self.failed("write", path, &error))
+        result.map(drop).map_err(|error| self.failed("write", path, &error))
     }
 
-    async fn write(&self, path: &str, content: Bytes) -> object_store::Result<()> {
+    async fn write(&self, path: &str, content: Bytes) -> object_store::Result<PutResult> {
         let length = content.len() as u64;
-        self.backend.store.put(&path.into(), content.into()).await?;
+        let result = self.backend.store.put(&path.into(), content.into()).await?;
         self.backend.uploaded_bytes.fetch_add(length, Ordering::Relaxed);
-        Ok(())
+        Ok(result)
     }
 
     pub(super) async fn delete(&self, path: &str) -> Result<()> {
