@@ -329,6 +329,17 @@ impl Repository {
         self.run(move |session| prune::prune(session, &server, retention, &damaged)).await
     }
 
+    /// Like [`Self::prune`], and frees all unneeded space at once, even if the storage accepts no write. A running restore
+    /// may fail.
+    ///
+    /// # Errors
+    /// If the storage fails, or another process starts to use the repository meanwhile.
+    #[doc(hidden)]
+    pub async fn prune_now(&self, server: &str, retention: Retention, damaged: BTreeSet<String>) -> Result<Pruned> {
+        let server = server.to_owned();
+        self.run(move |session| prune::prune_now(session, &server, retention, &damaged)).await
+    }
+
     /// Like [`Self::prune`], for only the moments and checkpoints of continuous backups. It deletes no checkpoint.
     ///
     /// # Errors
@@ -338,13 +349,23 @@ impl Repository {
         self.run(move |session| prune::prune_timelines(session, &server, retention, &damaged)).await
     }
 
-    /// Expires a backup or a whole timeline of any server.
+    /// Expires a backup or a whole timeline of any server. It has no grace period if the storage accepts no write.
     ///
     /// # Errors
     /// If it does not exist, or is the newest complete backup.
     pub async fn expire(&self, id: &str) -> Result<()> {
         let id = id.to_owned();
-        self.run(move |session| prune::expire(session, &id)).await
+        self.run(move |session| prune::expire(session, &id, false)).await
+    }
+
+    /// Like [`Self::expire`], also for the newest complete backup.
+    ///
+    /// # Errors
+    /// If it does not exist.
+    #[doc(hidden)]
+    pub async fn force_expire(&self, id: &str) -> Result<()> {
+        let id = id.to_owned();
+        self.run(move |session| prune::expire(session, &id, true)).await
     }
 
     fn session(&self, cancel: Shutdown) -> Session {

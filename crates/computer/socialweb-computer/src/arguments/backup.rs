@@ -151,12 +151,15 @@ pub(crate) enum BackupCommand {
     Usage,
     /// Use this server again after a restored one has replaced it. The other one then stops its backups and its renting
     Promote,
-    /// Free the space of deleted and expired backups now. A running restore of one of them fails
+    /// Free the space of deleted, expired and failed backups now, even in a full repository. A running restore may fail
     Prune,
     /// Delete a backup from the repository. Its space is freed by `prune`, or by the first backup after a day
     Delete {
         /// The ID of a backup or a timeline, as `admin backup list` shows it
         id: String,
+        /// Also delete the newest complete backup or the current timeline, even if nothing else can be restored
+        #[arg(long, help_heading = "Backups")]
+        force: bool,
     },
 }
 

@@ -6,7 +6,7 @@
 //! A bucket with a retention lock refuses to replace or delete an object. The holder then renews its lock under a new
 //! name, and releases each `MODE.RANDOM` by writing `released.RANDOM`.
 
-use super::objects::Objects;
+use super::objects::{Object, Objects};
 use super::{is_hex, random_hex};
 use crate::{Error, Result};
 use futures_util::future::join_all;
@@ -55,6 +55,33 @@ fn parse_name(name: &str) -> Option<(&str, Option<Mode>)> {
     (mode.is_some() || prefix == RELEASED).then_some((random, mode))
 }
 
+/// Whether one of the lock objects that have not expired excludes `mode`.
+fn has_conflict(mode: Mode, live: &[Object]) -> bool {
+    let live: Vec<_> = live.iter().filter_map(|other| parse_name(&other.name)).collect();
+    let is_conflict = |(random, other_mode): &(&str, Option<Mode>)| {
+        let is_held = other_mode.is_some() && !live.contains(&(*random, None));
+        is_held && (mode == Mode::Exclusive || *other_mode == Some(Mode::Exclusive))
+    };
+    live.iter().any(is_conflict)
+}
+
+/// Whether any process has a lock. This writes nothing, so it has to measure ages by this host's clock.
+pub(super) fn is_locked(objects: &Objects) -> Result<bool> {
+    let mut live = objects.wait(objects.list(LOCKS))?;
+    let now = jiff::Timestamp::now().as_second();
+    live.retain(|other| now - other.written_at < EXPIRY_SECONDS);
+    Ok(has_conflict(Mode::Exclusive, &live))
+}
+
+/// The result of [`Lock::attempt`].
+pub(super) enum Attempt {
+    Taken(Lock),
+    /// Another process has a conflicting lock.
+    Conflict,
+    /// The lock object could not be written, for example because the storage is full.
+    Unwritable(Error),
+}
+
 /// Renews a lock object, and deletes it on drop.
 pub(super) struct Lock {
     objects: Objects,
@@ -78,6 +105,14 @@ impl Lock {
 
     /// Returns `None` if another process has a conflicting lock.
     pub(super) fn try_take(objects: &Objects, mode: Mode) -> Result<Option<Self>> {
+        match Self::attempt(objects, mode)? {
+            Attempt::Taken(lock) => Ok(Some(lock)),
+            Attempt::Conflict => Ok(None),
+            Attempt::Unwritable(error) => Err(error),
+        }
+    }
+
+    pub(super) fn attempt(objects: &Objects, mode: Mode) -> Result<Attempt> {
         objects.initialize()?;
         let name = mode.new_lock_name();
         let path = format!("{LOCKS}/{name}");
@@ -86,7 +121,9 @@ impl Lock {
         let task =
             objects.runtime.spawn(hold(objects.clone(), mode, name.clone(), renewed_at.clone(), release.clone()));
         let mut lock = Self { objects: objects.clone(), taken_at: 0, renewed_at, release, task: Some(task) };
-        objects.wait(objects.put_marker(&path))?;
+        if let Err(error) = objects.wait(objects.put_marker(&path)) {
+            return Ok(Attempt::Unwritable(error));
+        }
 
         let (own, mut others): (Vec<_>, Vec<_>) =
             objects.wait(objects.list(LOCKS))?.into_iter().partition(|object| object.name == name);
@@ -102,12 +139,7 @@ impl Lock {
                 break;
             }
         }
-        let live: Vec<_> = live.iter().filter_map(|other| parse_name(&other.name)).collect();
-        let is_conflict = |(random, other_mode): &(&str, Option<Mode>)| {
-            let is_held = other_mode.is_some() && !live.contains(&(*random, None));
-            is_held && (mode == Mode::Exclusive || *other_mode == Some(Mode::Exclusive))
-        };
-        Ok((!live.iter().any(is_conflict)).then_some(lock))
+        Ok(if has_conflict(mode, live) { Attempt::Conflict } else { Attempt::Taken(lock) })
     }
 
     /// Fails if other processes may soon ignore the lock.

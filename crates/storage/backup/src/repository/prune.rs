@@ -2,12 +2,18 @@
 //!
 //! A backup's manifest is deleted after its packs, so that the next run completes an interrupted one. A deletion
 //! that the storage refuses does not prevent the others, and is reported at the end.
+//!
+//! # A storage that accepts no write
+//!
+//! The operator's [`expire`] and [`prune_now`] need only listings, reads and deletions. A backup whose marker cannot be
+//! written loses its manifest at once. While no lock can be written, no backup can start or finish either. Before each
+//! batch of packs, the pruner tries again to take its lock, and stops if another process has a lock or has added a backup.
 
 use super::catalog::{self, CATALOGS, Catalog, Content, chunk_ids};
 use super::index::{DAMAGED, Index};
-use super::lock::{Lock, Mode};
+use super::lock::{Attempt, Lock, Mode, is_locked};
 use super::manifest::{Backup, EXPIRED, server_of, time_of};
-use super::pack::{self, PACKS, Packer};
+use super::pack::{self, PACKS, Pack, Packer};
 use super::retention::{Candidate, Retention, TEMPORARY_SECONDS, lacks_disk, last_whole_copies, newest_complete};
 use super::timeline::expiry;
 use super::{KEY_ID_LENGTH, Session};
@@ -17,6 +23,7 @@ use futures_util::future::join_all;
 use jiff::Timestamp;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
+use std::time::Duration;
 use vault::Key;
 
 /// A pack is rewritten if backups need less than this share of it.
@@ -39,23 +46,39 @@ pub struct Pruned {
     pub blocked_by: Vec<String>,
 }
 
-pub(super) fn expire(session: &Session, id: &str) -> Result<()> {
+/// Unless `is_forced`, it refuses the newest complete backup.
+pub(super) fn expire(session: &Session, id: &str, is_forced: bool) -> Result<()> {
     session.manifests.lock().clear();
     let checkpoints = expiry::checkpoints_of(session, id)?;
     if !checkpoints.is_empty() {
-        return mark_expired(session, &checkpoints);
+        return mark_expired_or_delete(session, &checkpoints);
     }
     if !session.backups()?.iter().any(|backup| backup.id == id && backup.expired_at.is_none()) {
         return Err(Error::NoSuchBackup(id.escape_debug().to_string()));
     }
-    if newest_complete(&session.current_backups()?, Timestamp::now()).is_some_and(|info| info.id == id) {
-        return Err(Error::Repository(format!("{id} is the newest complete backup; take another one first")));
+    if !is_forced && newest_complete(&session.current_backups()?, Timestamp::now()).is_some_and(|info| info.id == id) {
+        let message = format!("{id} is the newest complete backup; take another one first, or pass --force");
+        return Err(Error::Repository(message));
     }
-    mark_expired(session, &[id.to_owned()])
+    mark_expired_or_delete(session, &[id.to_owned()])
 }
 
 fn mark_expired(session: &Session, ids: &[String]) -> Result<()> {
     ids.iter().try_for_each(|id| session.objects.wait(session.objects.put_marker(&format!("{EXPIRED}/{id}"))))
+}
+
+/// Deletes the manifest of each backup whose marker cannot be written. That backup has no grace period.
+fn mark_expired_or_delete(session: &Session, ids: &[String]) -> Result<()> {
+    let objects = &session.objects;
+    for id in ids {
+        let Err(error) = mark_expired(session, std::slice::from_ref(id)) else { continue };
+        tracing::warn!(%id, %error, "cannot mark a backup as expired; deleting its manifest");
+        let backups = session.backups()?;
+        for backup in backups.iter().filter(|backup| backup.id == *id) {
+            objects.wait(objects.delete(&backup.manifest_path()))?;
+        }
+    }
+    Ok(())
 }
 
 pub(super) fn prune(
@@ -64,48 +87,37 @@ pub(super) fn prune(
     retention: Retention,
     damaged: &BTreeSet<String>,
 ) -> Result<Pruned> {
-    let mut pruned = Pruned { expired: apply_retention(session, server, retention, damaged)?, ..Pruned::default() };
+    let expired = unneeded_backups(session, server, retention, damaged)?;
+    mark_expired(session, &expired)?;
+    let mut pruned = Pruned { expired, ..Pruned::default() };
     let Some(lock) = Lock::try_take(&session.objects, Mode::Exclusive)? else {
         return Ok(Pruned { is_postponed: true, ..pruned });
     };
-    let objects = &session.objects;
-    let pruner = Pruner::new(session, lock);
+    let pruner = Pruner::scheduled(session, lock);
     pruned.expired.extend(pruner.prune_timelines(server, retention, damaged)?);
-    let deadline = pruner.lock.taken_at.saturating_sub_unsigned(retention.grace_period.as_secs());
-    let (due, mut remaining): (Vec<_>, Vec<_>) =
-        session.backups()?.into_iter().partition(|backup| backup.expired_at.is_some_and(|time| time <= deadline));
+    pruner.prune_backups(retention, pruned)
+}
 
-    let markers = objects.wait(objects.list(DAMAGED))?;
-    let keys_with_damage = markers.iter().filter_map(|marker| marker.name.get(..KEY_ID_LENGTH));
-    let keys_with_damage = keys_with_damage.filter(|key_id| session.key(key_id).is_ok());
-    let key_ids: BTreeSet<&str> = due.iter().map(|backup| backup.key_id.as_str()).chain(keys_with_damage).collect();
-    let mut blocked_keys = BTreeSet::new();
-    for key_id in key_ids {
-        let backups: Vec<&Backup> = remaining.iter().filter(|backup| backup.key_id == key_id).collect();
-        if backups.is_empty() {
-            // This needs no key, so it also frees the packs of a retired one.
-            for pack in session.packs(key_id)? {
-                if !pruner.delete(&pack.path())? {
-                    blocked_keys.insert(key_id.to_owned());
-                }
-            }
-        } else if let Ok(key) = session.key(key_id)
-            && let Some(blocking) = pruner.collect_packs(key, &backups)?
-        {
-            pruned.blocked_by.push(blocking);
-            blocked_keys.insert(key_id.to_owned());
-        }
+/// Like [`prune`], without a grace period. It also deletes the packs from which a failed backup would resume.
+pub(super) fn prune_now(
+    session: &Session,
+    server: &str,
+    retention: Retention,
+    damaged: &BTreeSet<String>,
+) -> Result<Pruned> {
+    let retention = Retention { grace_period: Duration::ZERO, ..retention };
+    let pruner = Pruner::immediate(session)?;
+    let expired = unneeded_backups(session, server, retention, damaged)?;
+    mark_expired_or_delete(session, &expired)?;
+    let mut pruned = Pruned { expired, ..Pruned::default() };
+    if !pruner.is_exclusive()? {
+        return Ok(Pruned { is_postponed: true, ..pruned });
     }
-
-    for backup in due {
-        if blocked_keys.contains(&backup.key_id) || !pruner.delete(&backup.manifest_path())? {
-            remaining.push(backup);
-        } else {
-            pruned.deleted.push(backup.id);
-        }
-    }
-    pruner.delete_orphans(&remaining)?;
-    pruner.finish().map(|()| pruned)
+    pruned.expired.extend(pruner.prune_timelines(server, retention, damaged)?);
+    let mut pruned = pruner.prune_backups(retention, pruned)?;
+    // This also has the backups that could not be marked.
+    pruned.deleted = pruner.known_backups.difference(&backup_ids(session)?).cloned().collect();
+    Ok(pruned)
 }
 
 /// A crash leaves only a shared lock, which holds up no backup.
@@ -115,13 +127,17 @@ pub(super) fn prune_timelines(
     retention: Retention,
     damaged: &BTreeSet<String>,
 ) -> Result<()> {
-    let pruner = Pruner::new(session, Lock::shared(&session.objects)?);
+    let pruner = Pruner::scheduled(session, Lock::shared(&session.objects)?);
     pruner.prune_timelines(server, retention, damaged)?;
-    pruner.finish()
+    pruner.finish(&[])
 }
 
-/// Marks the backups of `server` that `retention` does not keep, and returns their IDs.
-fn apply_retention(
+fn backup_ids(session: &Session) -> Result<BTreeSet<String>> {
+    Ok(session.backups()?.into_iter().map(|backup| backup.id).collect())
+}
+
+/// Returns the IDs of the backups of `server` that `retention` does not keep.
+fn unneeded_backups(
     session: &Session,
     server: &str,
     retention: Retention,
@@ -148,15 +164,20 @@ fn apply_retention(
     let last_copies = last_whole_copies(&Vec::from_iter(intact), now);
     let ids = expired.into_iter().map(|index| backups[index].id.clone());
     let ids = ids.chain(temporary.into_iter().map(|backup| backup.id));
-    let ids: Vec<String> = ids.filter(|id| !last_copies.contains(id.as_str())).collect();
-    mark_expired(session, &ids)?;
-    Ok(ids)
+    Ok(ids.filter(|id| !last_copies.contains(id.as_str())).collect())
 }
 
 /// Deletes objects. The lock is exclusive if packs are among them.
 struct Pruner<'a> {
     session: &'a Session,
-    lock: Lock,
+    /// Whether it serves [`prune_now`].
+    is_immediate: bool,
+    /// Only an immediate pruner runs without one.
+    lock: RefCell<Option<Lock>>,
+    /// The IDs of the backups that existed when an immediate pruner started.
+    known_backups: BTreeSet<String>,
+    /// The Unix time of the storage with which grace periods are compared.
+    now: i64,
     /// The number of the objects that could not be deleted, and the first error.
     refused: RefCell<Option<(usize, Error)>>,
 }
@@ -169,47 +190,184 @@ struct Usage {
     has_missing_chunks: bool,
 }
 
+/// A pack that is to be rewritten.
+struct Rewrite {
+    number: usize,
+    needed_bytes: u64,
+}
+
+/// Returns the number of the first `rewrites` whose chunks fit in `free_bytes`, but at least 1.
+fn batch_length(rewrites: &[Rewrite], free_bytes: u64) -> usize {
+    let mut total_bytes = 0;
+    for (index, rewrite) in rewrites.iter().enumerate() {
+        total_bytes += rewrite.needed_bytes;
+        if total_bytes > free_bytes {
+            return index.max(1);
+        }
+    }
+    rewrites.len()
+}
+
 impl<'a> Pruner<'a> {
-    fn new(session: &'a Session, lock: Lock) -> Self {
-        Self { session, lock, refused: RefCell::default() }
+    fn scheduled(session: &'a Session, lock: Lock) -> Self {
+        Self {
+            session,
+            is_immediate: false,
+            now: lock.taken_at,
+            lock: RefCell::new(Some(lock)),
+            known_backups: BTreeSet::new(),
+            refused: RefCell::default(),
+        }
     }
 
-    /// Returns whether the storage has deleted the object.
-    fn delete(&self, path: &str) -> Result<bool> {
-        self.delete_all(&[path.to_owned()])
+    fn immediate(session: &'a Session) -> Result<Self> {
+        Ok(Self {
+            session,
+            is_immediate: true,
+            // Every grace period has ended.
+            now: i64::MAX,
+            lock: RefCell::default(),
+            known_backups: backup_ids(session)?,
+            refused: RefCell::default(),
+        })
     }
 
-    /// Returns whether the storage has deleted all of the objects.
-    fn delete_all(&self, paths: &[String]) -> Result<bool> {
-        self.lock.check()?;
+    /// Whether no other process can have relied on a pack that the known backups do not need. Takes the lock if the
+    /// pruner has none, and the storage accepts it.
+    fn is_exclusive(&self) -> Result<bool> {
+        if self.lock.borrow().is_some() {
+            return Ok(true);
+        }
         let objects = &self.session.objects;
-        let results = objects.wait(async { Ok(join_all(paths.iter().map(|path| objects.delete(path))).await) })?;
-        let is_complete = results.iter().all(Result::is_ok);
-        for error in results.into_iter().filter_map(Result::err) {
-            self.refused.borrow_mut().get_or_insert((0, error)).0 += 1;
+        let lock = match Lock::attempt(objects, Mode::Exclusive)? {
+            Attempt::Taken(lock) => Some(lock),
+            Attempt::Conflict => return Ok(false),
+            Attempt::Unwritable(_) => None,
+        };
+        if lock.is_none() && is_locked(objects)? {
+            return Ok(false);
+        }
+        if !backup_ids(self.session)?.is_subset(&self.known_backups) {
+            return Ok(false);
+        }
+        *self.lock.borrow_mut() = lock;
+        Ok(true)
+    }
+
+    fn require_exclusive(&self) -> Result<()> {
+        if !self.is_exclusive()? {
+            return Err(Error::Repository("another process has started to use the repository; try again".to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::delete`], for objects on which a running backup could rely.
+    fn delete_exclusively(&self, paths: &[String]) -> Result<bool> {
+        let mut is_complete = true;
+        for batch in paths.chunks(MAX_CONCURRENT_DELETIONS) {
+            self.require_exclusive()?;
+            is_complete &= self.delete(batch)?;
         }
         Ok(is_complete)
     }
 
-    /// Fails if a deletion has.
-    fn finish(self) -> Result<()> {
+    /// Returns whether the storage has deleted all of the objects.
+    fn delete(&self, paths: &[String]) -> Result<bool> {
+        if let Some(lock) = self.lock.borrow().as_ref() {
+            lock.check()?;
+        }
+        let objects = &self.session.objects;
+        let results = objects.wait(async { Ok(join_all(paths.iter().map(|path| objects.delete(path))).await) })?;
+        let is_complete = results.iter().all(Result::is_ok);
+        for error in results.into_iter().filter_map(Result::err) {
+            self.record_refusal(error);
+        }
+        Ok(is_complete)
+    }
+
+    fn record_refusal(&self, error: Error) {
+        self.refused.borrow_mut().get_or_insert((0, error)).0 += 1;
+    }
+
+    /// Fails if a deletion has. `overdue` has the IDs of the backups that remain after their grace period, oldest first.
+    fn finish(&self, overdue: &[String]) -> Result<()> {
         let Some((count, error)) = self.refused.take() else { return Ok(()) };
-        Err(Error::Repository(format!("at least {count} unneeded object(s) remain until a later pruning: {error}")))
+        let backups = match overdue.first() {
+            Some(oldest) => format!("{} expired backup(s), starting with {oldest}, and ", overdue.len()),
+            None => String::new(),
+        };
+        let message = format!("{backups}at least {count} unneeded object(s) remain until a later pruning: {error}");
+        Err(Error::Repository(message))
     }
 
     /// Deletes the moments that have left the window, and returns the checkpoints that have now expired.
     fn prune_timelines(&self, server: &str, retention: Retention, damaged: &BTreeSet<String>) -> Result<Vec<String>> {
         let expired = expiry::unneeded_checkpoints(self.session, server, retention, damaged)?;
-        mark_expired(self.session, &expired)?;
-        let mut paths = expiry::unneeded_objects(self.session, retention, self.lock.taken_at)?;
+        if self.is_immediate {
+            mark_expired_or_delete(self.session, &expired)?;
+        } else {
+            mark_expired(self.session, &expired)?;
+        }
+        let mut paths = expiry::unneeded_objects(self.session, retention, self.now)?;
         // The names start with a time. A retention lock that protects one object also protects the later ones.
         paths.sort_by_cached_key(|path| path.split_once('/').map(|(_, name)| name.to_owned()));
         for paths in paths.chunks(MAX_CONCURRENT_DELETIONS) {
-            if !self.delete_all(paths)? {
+            if !self.delete(paths)? {
                 break;
             }
         }
         Ok(expired)
+    }
+
+    /// Deletes the backups whose grace period has ended and what only they need, and adds them to `pruned`.
+    fn prune_backups(&self, retention: Retention, mut pruned: Pruned) -> Result<Pruned> {
+        let session = self.session;
+        let deadline = self.now.saturating_sub_unsigned(retention.grace_period.as_secs());
+        let (due, mut remaining): (Vec<_>, Vec<_>) =
+            session.backups()?.into_iter().partition(|backup| backup.expired_at.is_some_and(|time| time <= deadline));
+
+        let mut blocked_keys = BTreeSet::new();
+        for key_id in self.keys_to_collect(&due)? {
+            let backups: Vec<&Backup> = remaining.iter().filter(|backup| backup.key_id == key_id).collect();
+            if backups.is_empty() {
+                // This needs no key, so it also frees the packs of a retired one.
+                let paths: Vec<String> = session.packs(&key_id)?.iter().map(Pack::path).collect();
+                if !self.delete_exclusively(&paths)? {
+                    blocked_keys.insert(key_id);
+                }
+            } else if let Ok(key) = session.key(&key_id)
+                && let Some(blocking) = self.collect_packs(key, &backups)?
+            {
+                pruned.blocked_by.push(blocking);
+                blocked_keys.insert(key_id);
+            }
+        }
+
+        let mut overdue = Vec::new();
+        for backup in due {
+            if blocked_keys.contains(&backup.key_id) || !self.delete(&[backup.manifest_path()])? {
+                overdue.push(backup.id.clone());
+                remaining.push(backup);
+            } else {
+                pruned.deleted.push(backup.id);
+            }
+        }
+        self.delete_orphans(&remaining)?;
+        self.finish(&overdue).map(|()| pruned)
+    }
+
+    /// Returns the IDs of the keys whose packs are examined.
+    fn keys_to_collect(&self, due: &[Backup]) -> Result<BTreeSet<String>> {
+        let objects = &self.session.objects;
+        let mut key_ids: BTreeSet<String> = due.iter().map(|backup| backup.key_id.clone()).collect();
+        if self.is_immediate {
+            let packs = objects.wait(objects.list(PACKS))?.into_iter().filter_map(Pack::new);
+            key_ids.extend(packs.map(|pack| pack.key_id().to_owned()));
+        }
+        let markers = objects.wait(objects.list(DAMAGED))?;
+        let keys_with_damage = markers.iter().filter_map(|marker| marker.name.get(..KEY_ID_LENGTH));
+        key_ids.extend(keys_with_damage.filter(|key_id| self.session.key(key_id).is_ok()).map(str::to_owned));
+        Ok(key_ids)
     }
 
     /// Deletes the unused packs, and rewrites those that are damaged or mostly unused. Deletes nothing, and returns the
@@ -223,31 +381,54 @@ impl<'a> Pruner<'a> {
                 result => result?,
             }
         }
-        let (unused, used): (Vec<_>, Vec<_>) =
-            index.packs.iter().zip(usage.needed_bytes).enumerate().partition(|(_, (_, bytes))| *bytes == 0);
-        // The deletions come first, because the storage may be too full for a new pack.
-        for (number, (pack, _)) in unused {
+        let mut unused = Vec::new();
+        let mut unused_bytes = 0;
+        let mut rewrites = Vec::new();
+        for (number, (pack, needed_bytes)) in index.packs.iter().zip(usage.needed_bytes).enumerate() {
+            let chunk_bytes = pack.size.saturating_sub(2 * pack.table_bytes);
             let may_have_missing_chunks = usage.has_missing_chunks && index.packs_without_table.contains(&number);
-            if !may_have_missing_chunks {
-                self.delete(&pack.path())?;
+            let is_mostly_unused = needed_bytes * 100 < chunk_bytes * MIN_NEEDED_PERCENT;
+            if needed_bytes == 0 && !may_have_missing_chunks {
+                unused.push(pack.path());
+                unused_bytes += pack.size;
+            } else if needed_bytes > 0 && (pack.is_damaged || is_mostly_unused) {
+                rewrites.push(Rewrite { number, needed_bytes });
             }
         }
+        // The deletions come first, because the storage may be too full for a new pack.
+        self.delete_exclusively(&unused)?;
         // A rewritten pack would only add to the one that cannot be deleted.
         if self.refused.borrow().is_some() {
             return Ok(None);
         }
-        let (mut packer, mut rewritten) = (Packer::new(&self.session.objects, key), Vec::new());
-        for (number, (pack, needed_bytes)) in used {
-            let chunk_bytes = pack.size.saturating_sub(2 * pack.table_bytes);
-            if (pack.is_damaged || needed_bytes * 100 < chunk_bytes * MIN_NEEDED_PERCENT)
-                && self.copy_needed_chunks(key, &index, number, &mut packer)? == needed_bytes
-            {
-                rewritten.push(pack);
+        // With one batch, a running restore has to find the moved chunks only once.
+        let free_bytes = if self.is_immediate { unused_bytes } else { u64::MAX };
+        if let Err(error) = self.rewrite_packs(key, &index, rewrites, free_bytes) {
+            self.record_refusal(error);
+        }
+        Ok(None)
+    }
+
+    /// Rewrites packs in batches. Each one fits in `free_bytes` and the space that the earlier ones have freed.
+    fn rewrite_packs(&self, key: &Key, index: &Index, mut rewrites: Vec<Rewrite>, mut free_bytes: u64) -> Result<()> {
+        rewrites.sort_by_key(|rewrite| rewrite.needed_bytes);
+        while !rewrites.is_empty() {
+            let length = batch_length(&rewrites, free_bytes);
+            let mut packer = Packer::new(&self.session.objects, key);
+            let mut rewritten = Vec::new();
+            for Rewrite { number, needed_bytes } in rewrites.drain(..length) {
+                if self.copy_needed_chunks(key, index, number, &mut packer)? == needed_bytes {
+                    let pack = &index.packs[number];
+                    free_bytes = free_bytes.saturating_add(pack.size.saturating_sub(needed_bytes));
+                    rewritten.push(pack.path());
+                }
+            }
+            packer.finish()?;
+            if !self.delete_exclusively(&rewritten)? {
+                break;
             }
         }
-        packer.finish()?;
-        rewritten.into_iter().try_for_each(|pack| self.delete(&pack.path()).map(drop))?;
-        Ok(None)
+        Ok(())
     }
 
     fn mark_needed_chunks(&self, key: &Key, index: &Index, backup: &Backup, usage: &mut Usage) -> Result<()> {
@@ -300,11 +481,14 @@ impl<'a> Pruner<'a> {
             (EXPIRED, &is_gone),
             (DAMAGED, &|name| is_pack(name) && !packs.contains(name)),
         ];
+        let mut paths = Vec::new();
         for (directory, is_orphan) in rules {
             for object in objects.wait(objects.list(directory))?.iter().filter(|object| is_orphan(&object.name)) {
-                self.delete(&format!("{directory}/{}", object.name))?;
+                paths.push(format!("{directory}/{}", object.name));
             }
         }
+        self.delete_exclusively(&paths)?;
+        self.require_exclusive()?;
         objects.delete_partial_files(PACKS, is_pack)?;
         objects.delete_partial_files(CATALOGS, |name| catalog::backup_of(name).is_some())
     }

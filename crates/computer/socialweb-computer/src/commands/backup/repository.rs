@@ -50,12 +50,13 @@ pub(super) async fn run(paths: &Paths, output: Format, command: BackupCommand) -
         BackupCommand::Prune => {
             let response = call(paths, "pruning the repository", Method::POST, "backups/prune", &[]).await?;
             let count = response["deleted"].as_array().map_or(0, Vec::len);
-            let text = || format!("removed {count} deleted or expired backup(s) from the repository");
+            let text = || format!("removed unneeded data and {count} expired backup(s) from the repository");
             output.print(&response, text).map(|()| ExitCode::SUCCESS)
         }
-        BackupCommand::Delete { id } => {
-            call(paths, "deleting the backup", Method::POST, "backups/delete", &[("id", &id)]).await?;
-            let text = || format!("deleted {id}; `admin backup prune` or the first backup after a day frees its space");
+        BackupCommand::Delete { id, force } => {
+            let parameters = [("id", id.as_str()), ("force", if force { "true" } else { "false" })];
+            call(paths, "deleting the backup", Method::POST, "backups/delete", &parameters).await?;
+            let text = || format!("deleted {id}; `admin backup prune` frees its space now");
             output.print(&json!({"id": id}), text).map(|()| ExitCode::SUCCESS)
         }
     }

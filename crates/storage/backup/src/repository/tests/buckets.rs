@@ -1,9 +1,10 @@
 //! A storage that refuses some requests.
 
 use super::*;
+use crate::repository::pack::CHUNK_BYTES;
 use async_trait::async_trait;
-use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
+use futures_util::{StreamExt, TryStreamExt};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path as ObjectPath;
 use object_store::{
@@ -22,6 +23,8 @@ struct Faults {
     /// Whether the client sends each upload twice, as after a lost response.
     repeats_uploads: AtomicBool,
     refused_reads: AtomicUsize,
+    /// The limit of the size of all objects.
+    quota: parking_lot::Mutex<Option<u64>>,
 }
 
 #[derive(Clone, Debug)]
@@ -48,6 +51,15 @@ impl Bucket {
     }
 }
 
+async fn stored_bytes(files: &LocalFileSystem) -> u64 {
+    let objects: Vec<ObjectMeta> = files.list(None).try_collect().await.unwrap();
+    objects.iter().map(|object| object.size).sum()
+}
+
+fn random_chunks(count: usize) -> Vec<u8> {
+    (0..count * CHUNK_BYTES).map(|_| rand::random::<u8>()).collect()
+}
+
 fn refusal(path: &ObjectPath, code: &str) -> object_store::Error {
     object_store::Error::PermissionDenied { path: path.to_string(), source: code.into() }
 }
@@ -65,6 +77,12 @@ impl ObjectStore for Bucket {
             self.files.put(path, payload.clone()).await?;
         }
         self.check_lock(path).await?;
+        let quota = *self.faults.quota.lock();
+        if let Some(quota) = quota
+            && stored_bytes(&self.files).await + payload.content_length() as u64 > quota
+        {
+            return Err(refusal(path, "QuotaExceeded"));
+        }
         self.files.put(path, payload).await
     }
 
@@ -121,7 +139,7 @@ async fn backups_continue_under_a_retention_lock_and_are_pruned_after_it() {
     let prune = || server.repository.prune(SERVER, keep_only_last(), BTreeSet::new());
     faults.is_locked.store(true, Ordering::Relaxed);
     server.write(0, b"0").await;
-    server.back_up().await;
+    let first = server.back_up().await;
     for (content, lock_age) in [(b"1", 0), (b"2", 660)] {
         for lock in files_in("locks") {
             File::open(lock.path()).unwrap().set_modified(SystemTime::now() - Duration::from_secs(lock_age)).unwrap();
@@ -129,6 +147,7 @@ async fn backups_continue_under_a_retention_lock_and_are_pruned_after_it() {
         server.write(0, content).await;
         let info = server.back_up().await;
         assert_error(prune().await, "the bucket's retention lock protects the object");
+        assert_error(prune().await, &format!("expired backup(s), starting with {}", first.id));
         assert_eq!(server.repository.list().await.unwrap().backups, [info]);
         assert_eq!(server.restore(LATEST).await, content);
     }
@@ -154,4 +173,82 @@ async fn an_upload_is_not_repeated_for_a_refused_read_and_survives_a_lost_respon
     objects.repeat_failed_requests(UploadError::default());
     objects.put("packs/refused-read", "content".into()).await.unwrap();
     assert_eq!(server.repository.uploaded_bytes(), "content".len() as u64);
+}
+
+#[tokio::test]
+async fn a_full_repository_is_freed_of_only_what_the_operator_has_named() {
+    // In the second case, the lock can be written after the first deletions.
+    for excess_bytes in [u64::MAX, CHUNK_BYTES as u64 / 2] {
+        let directory = tempfile::tempdir().unwrap();
+        let files = LocalFileSystem::new_with_prefix(directory.path()).unwrap();
+        let mut server = Server::new(SERVER, directory.path()).await;
+        let faults = Bucket::insert(&mut server, directory.path());
+        let repository = &server.repository;
+        let count = |name: &str| fs::read_dir(directory.path().join(name)).unwrap().count();
+        let retention = Retention { window: Some(Retention::DEFAULT_WINDOW), ..Retention::default() };
+        let prune = || repository.prune_now(SERVER, retention, BTreeSet::new());
+        let contents = [random_chunks(1), random_chunks(1), random_chunks(1)];
+        server.write(0, &contents[0]).await;
+        let older = server.back_up().await;
+        server.write(0, &contents[1]).await;
+        let newest = server.back_up().await;
+        let mut follower = server.follow().await;
+        advance(&mut follower).await;
+        server.write(0, &contents[2]).await;
+        let moment = advance(&mut follower).await.moment;
+        drop(follower);
+        let quota = stored_bytes(&files).await.saturating_sub(excess_bytes);
+        *faults.quota.lock() = Some(quota);
+        assert_error(repository.create(server.source.clone(), SERVER).await, "admin backup prune");
+
+        assert_eq!(prune().await.unwrap(), Pruned::default());
+        assert_eq!(server.restore(&older.id).await, contents[0]);
+        assert_eq!(server.restore(&moment).await, contents[2]);
+
+        repository.expire(&older.id).await.unwrap();
+        repository.expire(server_of(&moment)).await.unwrap();
+        assert_error(repository.expire(&newest.id).await, "newest complete backup");
+        let other_lock = directory.path().join(format!("locks/shared.{:032}", 0));
+        fs::write(&other_lock, "").unwrap();
+        assert!(prune().await.unwrap().is_postponed);
+        assert_eq!(count("packs"), 2);
+        File::open(&other_lock).unwrap().set_modified(SystemTime::now() - Duration::from_secs(660)).unwrap();
+        assert!(!prune().await.unwrap().is_postponed);
+        assert_eq!(["packs", "catalogs", "moments", "changes"].map(count), [1, 2, 0, 0]);
+        assert_eq!(server.restore(LATEST).await, contents[1]);
+
+        repository.force_expire(&newest.id).await.unwrap();
+        prune().await.unwrap();
+        assert_eq!(["packs", "catalogs", "backups"].map(count), [0; 3]);
+    }
+}
+
+#[tokio::test]
+async fn packs_are_rewritten_in_the_space_that_is_free() {
+    const PACK_BYTES: usize = 8 * CHUNK_BYTES;
+    let directory = tempfile::tempdir().unwrap();
+    let files = LocalFileSystem::new_with_prefix(directory.path()).unwrap();
+    let mut server = Server::new(SERVER, directory.path()).await;
+    let faults = Bucket::insert(&mut server, directory.path());
+    let offsets = [0, PACK_BYTES as u64, 2 * PACK_BYTES as u64];
+    for offset in offsets {
+        server.write(offset, &random_chunks(8)).await;
+        server.back_up().await;
+    }
+    // The last backup needs three chunks of each pack.
+    let zeros = vec![0; 5 * CHUNK_BYTES];
+    for offset in offsets {
+        server.write(offset, &zeros).await;
+    }
+    server.back_up().await;
+    let prune = || server.repository.prune_now(SERVER, keep_only_last(), BTreeSet::new());
+    *faults.quota.lock() = Some(0);
+    assert_error(prune().await, "remain until a later pruning");
+    assert_eq!(server.repository.list().await.unwrap().backups.len(), 1);
+
+    let before = stored_bytes(&files).await;
+    *faults.quota.lock() = Some(before + 4 * CHUNK_BYTES as u64);
+    prune().await.unwrap();
+    assert!(stored_bytes(&files).await < before / 2);
+    assert_eq!(server.restore(LATEST).await, fs::read(server.volume()).unwrap());
 }
