@@ -267,6 +267,17 @@ impl Backups {
         work.await
     }
 
+    /// Like [`Self::write`], for `work` that frees space. A restored server cannot record its predecessor in a full
+    /// repository.
+    async fn free<T>(&self, work: impl Future<Output = backup::Result<T>>) -> backup::Result<T> {
+        self.require_used_repository().await?;
+        if let Err(error) = self.succession.refresh().await {
+            tracing::warn!(error = format!("{error:#}"), "cannot check the lineage before freeing space");
+        }
+        self.succession.require_current().await.map_err(repository_error)?;
+        work.await
+    }
+
     /// Takes a backup, and then prunes. Also returns the bytes that the backup uploaded. The caller holds the lock.
     async fn back_up(&self) -> Result<(BackupInfo, u64)> {
         let Target { repository, config, is_drill, .. } = &self.target;
@@ -314,12 +325,16 @@ impl Backups {
     }
 
     /// The caller holds the lock.
-    async fn delete(&self, id: &str) -> Result<()> {
+    async fn delete(&self, id: &str, is_forced: bool) -> Result<()> {
         let current = self.report(None).await.and_then(|report| report.moment);
         let mut status = self.status().await?;
         let is_current = current.as_deref().is_some_and(|moment| server_of(moment) == server_of(id));
-        ensure!(!is_current, "the continuous backup is writing to this timeline; its moments expire on their own");
-        self.write(self.target.repository.expire(id)).await?;
+        if is_forced {
+            self.free(self.target.repository.force_expire(id)).await?;
+        } else {
+            ensure!(!is_current, "the continuous backup is writing to this timeline; pass --force to start another");
+            self.free(self.target.repository.expire(id)).await?;
+        }
         if let Some(continuous) = &self.continuous {
             continuous.maintenance_requested.notify_one();
         }
@@ -333,10 +348,12 @@ impl Backups {
     async fn prune_now(&self) -> Result<Vec<String>> {
         ensure!(!self.target.is_drill, "this server is a drill copy, which never writes to a repository");
         let mut status = self.status().await?;
-        let mut retention = self.target.config.retention;
-        retention.grace_period = Duration::ZERO;
-        let prune = self.target.repository.prune(&status.server, retention, status.damaged.clone());
-        let pruned = self.write(prune).await?;
+        let retention = self.target.config.retention;
+        let prune = self.target.repository.prune_now(&status.server, retention, status.damaged.clone());
+        let pruned = self.free(prune).await?;
+        if let Some(continuous) = &self.continuous {
+            continuous.maintenance_requested.notify_one();
+        }
         ensure!(!pruned.is_postponed, "another process is using the repository; try again");
         let deleted = pruned.deleted.clone();
         status.errors.remove(&Operation::Prune);
@@ -404,7 +421,9 @@ impl Backups {
                 let deleted = self.prune_now().await?;
                 json!({"repository": repository, "deleted": deleted})
             }
-            Request::Delete(id) => self.delete(&id).await.map(|()| json!({"repository": repository}))?,
+            Request::Delete { id, is_forced } => {
+                self.delete(&id, is_forced).await.map(|()| json!({"repository": repository}))?
+            }
         })
     }
 }
@@ -415,7 +434,7 @@ enum Request {
     Verify,
     Promote,
     Prune,
-    Delete(String),
+    Delete { id: String, is_forced: bool },
 }
 
 /// Serves the operator's requests below `/transfers/backups`.
@@ -427,7 +446,7 @@ enum Request {
 /// | `POST backups/verify` | `repository` and `verification` |
 /// | `POST backups/promote` | `repository`, `server` and `replaced` |
 /// | `POST backups/prune` | `repository` and `deleted` |
-/// | `POST backups/delete?id=ID` | `repository` |
+/// | `POST backups/delete?id=ID[&force=true]` | `repository` |
 pub(crate) async fn serve(backups: Option<Arc<Backups>>, info: &RequestInfo) -> Result<Value, ApiError> {
     let request = match (info.verb.as_str(), info.path.as_str()) {
         ("get", "/transfers/backups") => Request::List { lists_moments: info.query("moments") == Some("true") },
@@ -437,7 +456,10 @@ pub(crate) async fn serve(backups: Option<Arc<Backups>>, info: &RequestInfo) -> 
         ("post", "/transfers/backups/verify") => Request::Verify,
         ("post", "/transfers/backups/promote") => Request::Promote,
         ("post", "/transfers/backups/prune") => Request::Prune,
-        ("post", "/transfers/backups/delete") => Request::Delete(info.query("id").unwrap_or_default().to_owned()),
+        ("post", "/transfers/backups/delete") => Request::Delete {
+            id: info.query("id").unwrap_or_default().to_owned(),
+            is_forced: info.query("force") == Some("true"),
+        },
         _ => return Err(ApiError::no_such_path()),
     };
     let unconfigured = || ApiError::bad_request("the server has no backup repository; start it with --backup-to");
