@@ -2,26 +2,38 @@
 //!
 //! | Term | Meaning |
 //! | --- | --- |
-//! | round | One call of [`Follower::advance`]. It writes at most one moment, and none if nothing has changed |
-//! | directory | The files of one kind and owner, such as a cluster's volumes. At most one task reads and uploads them |
-//! | draft | The moment that a round is writing. It has the store's changes, and those of the tasks that finish in time |
+//! | moment | A state of the server that can be restored. Its object has only the changes since the previous one |
+//! | timeline | An unbroken sequence of moments of one server |
+//! | checkpoint | A whole backup in a timeline, from which the later moments are replayed |
+//! | follower | The writer of a timeline. It runs rounds |
+//! | round | One call of [`Follower::advance`]. It collects changes in a *draft*, and uploads that as a moment |
+//! | directory | The files of one kind and owner, such as a cluster's volumes |
+//! | task | Reads one directory, and uploads its changed chunks. It can outlast the round that has started it |
 //! | delay | A path that a moment has in an earlier state, because its task is still running or has failed |
 //! | sweep | A round that checks all directories. The others check only the volumes that can have changed |
 //!
 //! # Invariants
 //!
+//! A comment that starts with "Invariant" marks each step that keeps one.
+//!
 //! - A moment has every write that was acknowledged before its round started, except in its delays. A large upload of
 //!   one cluster therefore does not hold up the moments of the others.
 //! - A file enters a moment only with its content at one instant. Otherwise it keeps its content of the last moment.
-//! - Changes are taken from the store only once. If a round fails after that, the follower must be replaced.
+//! - No restore of a moment mixes the restored objects of a cluster with its replaced volumes.
+//! - No change is lost. A follower that fails after it has taken changes from the store is replaced.
+//! - A failed request is repeated alone, and a round without changes sends none.
+//! - No task outlasts the owner of its directory.
 
 mod directory;
+mod entries;
 mod file;
 mod images;
+mod replacements;
 mod round;
 mod store_changes;
 mod trees;
 mod vault_changes;
+mod writer;
 
 use super::manifest::{ClusterInfo, server_of};
 use super::timeline::{Delay, History};
@@ -31,7 +43,8 @@ use crate::error::blocking;
 use crate::{Error, Result};
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
-use round::State;
+use round::Rounds;
+use runtime::Shutdown;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -40,7 +53,7 @@ const MAX_CLOCK_ERROR: SignedDuration = SignedDuration::from_secs(10);
 
 /// Writes the moments of one timeline. Dropping it stops its work, and leaves the repository consistent.
 pub struct Follower {
-    state: Arc<Mutex<State>>,
+    rounds: Arc<Mutex<Rounds>>,
     upload_error: UploadError,
     _cancel: CancelOnDrop,
 }
@@ -54,6 +67,29 @@ impl UploadError {
     #[must_use]
     pub fn get(&self) -> Option<String> {
         self.0.lock().clone()
+    }
+}
+
+/// The access of a follower, or of one of its tasks, to the repository.
+#[derive(Clone)]
+struct Connection {
+    repository: Repository,
+    /// Ends its requests.
+    cancel: Shutdown,
+    upload_error: UploadError,
+}
+
+impl Connection {
+    /// Returns a session whose uploads wait until they succeed.
+    fn session(&self) -> Session {
+        let mut session = self.repository.session(self.cancel.clone());
+        session.objects.repeat_failed_requests(self.upload_error.clone());
+        session
+    }
+
+    /// Returns a connection that can also be cancelled alone.
+    fn child(&self) -> Self {
+        Self { cancel: self.cancel.child(), ..self.clone() }
     }
 }
 
@@ -132,27 +168,38 @@ impl Repository {
     /// # Errors
     /// As for [`Self::create`].
     pub async fn start_timeline(&self, source: Source, server: &str) -> Result<Follower> {
+        let checkpoint = self.create_first_checkpoint(source.clone(), server).await?;
+        self.follow_checkpoint(source, checkpoint).await
+    }
+
+    /// The first step of [`Self::start_timeline`]. Returns the ID of the checkpoint.
+    ///
+    /// # Errors
+    /// As for [`Self::create`].
+    #[doc(hidden)]
+    pub async fn create_first_checkpoint(&self, source: Source, server: &str) -> Result<String> {
         let server = server.to_owned();
-        let checkpoint_source = source.clone();
-        let create = move |session: &Session| {
-            let checkpoint = upload::create(session, &checkpoint_source, &new_server_id(), Some(server))?;
-            Ok((session.history()?, checkpoint.id))
-        };
-        let (history, id) = self.run(create).await?;
-        self.follow(source, history, id).await
+        self.run(move |session| Ok(upload::create(session, &source, &new_server_id(), Some(server))?.id)).await
+    }
+
+    /// The second step of [`Self::start_timeline`]. It only reads, and can be repeated.
+    ///
+    /// # Errors
+    /// [`Error::NoSuchBackup`], [`Error::DamagedBackup`], or if the storage fails.
+    #[doc(hidden)]
+    pub async fn follow_checkpoint(&self, source: Source, checkpoint: String) -> Result<Follower> {
+        let history = self.run(|session| session.history()).await?;
+        self.follow(source, history, checkpoint).await
     }
 
     async fn follow(&self, source: Source, history: History, id: String) -> Result<Follower> {
         let cancel = CancelOnDrop(self.scratch.shutdown.child());
-        let mut session = self.session(cancel.0.clone());
         let upload_error = UploadError::default();
-        let shared_error = upload_error.clone();
-        let state = blocking(move || {
-            let replayed = session.replay(&history, &id)?;
-            session.objects.repeat_failed_requests(shared_error);
-            State::new(session, source, replayed)
-        });
-        Ok(Follower { state: Arc::new(Mutex::new(state.await?)), upload_error, _cancel: cancel })
+        let session = self.session(cancel.0.clone());
+        let connection =
+            Connection { repository: self.clone(), cancel: cancel.0.clone(), upload_error: upload_error.clone() };
+        let rounds = blocking(move || Rounds::new(connection, source, session.replay(&history, &id)?)).await?;
+        Ok(Follower { rounds: Arc::new(Mutex::new(rounds)), upload_error, _cancel: cancel })
     }
 }
 
@@ -166,7 +213,7 @@ impl Follower {
     /// Makes the next round a sweep.
     #[doc(hidden)]
     pub fn request_sweep(&mut self) {
-        self.state.lock().request_sweep();
+        self.rounds.lock().request_sweep();
     }
 
     /// Runs a round that `started_at`, and returns when its moment is in the repository. It waits for as long as the
@@ -176,8 +223,8 @@ impl Follower {
     /// # Errors
     /// If the store or the host's disk fails, or the timeline is no longer in the repository.
     pub async fn advance(&mut self, started_at: Timestamp, clusters: Vec<String>) -> Result<Progress, RoundError> {
-        let state = self.state.clone();
-        let round = runtime::spawn_blocking(move || state.lock().run_round(started_at, clusters));
+        let rounds = self.rounds.clone();
+        let round = runtime::spawn_blocking(move || rounds.lock().run(started_at, clusters));
         round
             .await
             .unwrap_or_else(|error| Err(RoundError { error: std::io::Error::other(error).into(), is_fatal: true }))

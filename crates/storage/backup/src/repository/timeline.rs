@@ -1,7 +1,4 @@
-//! The objects of a continuous backup. All functions block.
-//!
-//! A *moment* is a state of the server that can be restored. Its object has only the changes since the previous moment.
-//! A *timeline* is a sequence of moments, and a *checkpoint* is a whole backup from which the later moments are replayed.
+//! The objects of a continuous backup. [`super::follower`] writes them, and defines the terms. All functions block.
 //!
 //! ```text
 //! moments/ID.PREVIOUS.SERVER.KEY   The changes of a moment. It is written last, so a listed moment is whole
@@ -43,6 +40,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) const MOMENTS: &str = "moments";
 pub(super) const CHANGES: &str = "changes";
 pub(super) const NO_MOMENTS: &str = "the repository has no continuous backup";
+/// In the path of a delay, this name stands for all volumes of a cluster that is being restored. No image has it.
+const REPLACED_VOLUMES: &str = "replaced";
 /// The server may have had changes between two timelines, so the last moment of one stands for only this long.
 const MAX_TIME_AFTER_END: SignedDuration = SignedDuration::from_mins(10);
 
@@ -92,6 +91,7 @@ pub struct MomentInfo {
 #[non_exhaustive]
 pub struct Delay {
     /// A file or a directory below the state directory, or `vault` for the secrets in an external vault.
+    /// `clusters/NAME/volumes/replaced` means that those volumes do not belong to the objects, so a restore omits them.
     pub path: String,
     /// The moment has the writes before this time.
     pub since: Timestamp,
@@ -104,6 +104,20 @@ impl Delay {
     #[must_use]
     pub fn is_missing_on_host(&self) -> bool {
         self.reason.as_ref().is_some_and(|reason| reason.contains(MISSING) || reason.contains(TRUNCATED))
+    }
+
+    /// Describes the volumes of a logical cluster that a restore has separated from its objects after `since`.
+    pub(super) fn of_replaced_volumes(cluster: &str, since: Timestamp) -> Self {
+        let directory = stored_files::Kind::Volumes.relative_path(cluster);
+        Self { path: format!("{directory}/{REPLACED_VOLUMES}"), since, reason: None }
+    }
+
+    /// Returns the logical cluster, if this is a result of [`Self::of_replaced_volumes`].
+    pub(super) fn replaced_cluster(&self) -> Option<&str> {
+        match stored_files::Kind::parse(&self.path)? {
+            (stored_files::Kind::Volumes, cluster, REPLACED_VOLUMES) => Some(cluster),
+            _ => None,
+        }
     }
 }
 

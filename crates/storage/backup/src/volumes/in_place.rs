@@ -75,12 +75,24 @@ impl Volumes {
         loop {
             let (images, failures) = self.try_read_in_place(cluster, sink)?;
             let is_busy = failures.iter().any(|(_, error)| matches!(error, Error::VolumeBusy(_)));
-            if !is_busy || attempts == MAX_ATTEMPTS {
+            if !is_busy {
                 return Ok((images, failures));
+            }
+            if attempts == MAX_ATTEMPTS {
+                return Ok((images, failures.into_iter().map(|failure| self.explain(failure)).collect()));
             }
             attempts += 1;
             std::thread::sleep(RETRY_DELAY);
         }
+    }
+
+    /// Adds the cause that only a replica has: the continuous backup of another one resets the changes in each round.
+    fn explain(&self, (name, error): Failure) -> Failure {
+        if self.holders.is_none() || !matches!(error, Error::VolumeBusy(_)) {
+            return (name, error);
+        }
+        let message = format!("{error}. The disk has no space for its copy, so free some, or back up on the leader");
+        (name, io::Error::other(message).into())
     }
 
     fn try_read_in_place<S: ImageSink>(&self, cluster: &str, sink: &mut S) -> Result<ReadImages<S::Content>> {

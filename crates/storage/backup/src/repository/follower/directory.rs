@@ -1,7 +1,8 @@
 //! The followed files of one kind and owner, such as the volumes of a cluster. At most one task works on them.
 
 use super::file::FollowedFile;
-use super::{images, trees};
+use super::replacements::restored_key;
+use super::{Connection, images, trees};
 use crate::Result;
 use crate::error::blocking;
 use crate::repository::objects::Objects;
@@ -15,8 +16,10 @@ use runtime::KeyedSemaphore;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::Arc;
-use store::Store;
+use std::time::Duration;
+use store::{Revision, Store};
 use stored_files::{Backup, Kind, Owner};
 use tokio::sync::Semaphore;
 use vault::Key;
@@ -24,21 +27,49 @@ use vault::Key;
 /// The steps that run at a time. Long ones have their own limit, so that they do not hold up the short ones.
 const MAX_SHORT_STEPS: usize = 8;
 const MAX_LONG_STEPS: usize = 2;
+/// How often a running task checks that the owner of its directory exists.
+const OWNER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The parts that all tasks share.
+#[derive(Clone)]
 pub(super) struct Context {
+    pub(super) connection: Connection,
+    /// The objects of `connection`.
     pub(super) objects: Objects,
     pub(super) key: Key,
     pub(super) maps: Arc<MapFile>,
     pub(super) store: Arc<dyn Store>,
     pub(super) volumes: Arc<Volumes>,
-    pub(super) last_moment: Mutex<String>,
-    pub(super) limits: Limits,
+    pub(super) last_moment: Arc<Mutex<String>>,
+    pub(super) limits: Arc<Limits>,
 }
 
 impl Context {
     pub(super) fn last_moment(&self) -> String {
         self.last_moment.lock().clone()
+    }
+
+    /// Returns a context whose work can also be cancelled alone.
+    fn child(&self) -> Self {
+        let connection = self.connection.child();
+        Self { objects: connection.session().objects, connection, ..self.clone() }
+    }
+
+    /// Whether the files of `owner` belong to a cluster or an account that exists. Those of a fork in progress do not.
+    async fn has_owner(&self, kind: Kind, owner: &str) -> Result<bool> {
+        if kind.declaration().owner == Owner::ImageStore {
+            return Ok(true);
+        }
+        Ok(self.store.get(&[CLUSTER_PREFIX, owner.as_bytes()].concat(), None).await?.is_some())
+    }
+
+    async fn wait_for_deletion(&self, kind: Kind, owner: &str) {
+        loop {
+            tokio::time::sleep(OWNER_POLL_INTERVAL).await;
+            if matches!(self.has_owner(kind, owner).await, Ok(false)) {
+                return;
+            }
+        }
     }
 }
 
@@ -86,6 +117,8 @@ pub(super) struct Directory {
     pub(super) is_verified: bool,
     /// The stamp of the index or of the directory itself, when the files were last read. Volumes have none.
     pub(super) stamp: Option<String>,
+    /// The last restore in place that had begun when a task had read the volumes.
+    pub(super) last_restore: Option<Revision>,
 }
 
 impl Directory {
@@ -99,6 +132,7 @@ impl Directory {
             read_at,
             is_verified: false,
             stamp: None,
+            last_restore: None,
         }
     }
 
@@ -133,36 +167,65 @@ impl Directory {
         })
     }
 
-    /// Uploads the changes. A failure is recorded in `failures`. Fails only if a step has panicked.
-    pub(super) async fn follow(mut self, context: Arc<Context>) -> Result<Self> {
+    /// The task. A failure is recorded in `failures`. Fails only if a step has panicked.
+    pub(super) async fn follow(self, shared: Arc<Context>) -> Result<Self> {
+        let context = Arc::new(shared.child());
+        let kind = self.kind;
+        let owner = self.owner.clone();
+        let mut upload = pin!(self.upload_changes(&context));
+        // Invariant: no task outlasts its owner. A round cannot cancel it, because a full repository blocks rounds too.
+        tokio::select! {
+            result = &mut upload => return result,
+            () = context.wait_for_deletion(kind, &owner) => {}
+        }
+        let deleted_at = Timestamp::now();
+        context.connection.cancel.trigger();
+        let mut directory = upload.await?;
+        // The maps may refer to chunks that were not uploaded.
+        directory.clear(deleted_at);
+        Ok(directory)
+    }
+
+    async fn upload_changes(mut self, context: &Arc<Context>) -> Result<Self> {
         self.failures.clear();
         self.is_verified = true;
         let started_at = Timestamp::now();
-        match self.has_owner(&context).await {
-            Ok(true) if self.has_images() => return images::follow(self, &context).await,
-            Ok(true) => return Ok(self.step(&context, &context.limits.trees, trees::follow).await?.0),
-            Ok(false) => {
-                self.remove_files(|_| true);
-                self.stamp = None;
-                self.read_at = started_at;
+        let is_in_use = self.is_in_use(context).await;
+        match is_in_use {
+            Ok(true) if self.has_images() => {
+                self = images::follow(self, context).await?;
+                let restored = context.store.get(restored_key(&self.owner).as_bytes(), None).await;
+                match restored {
+                    Ok(entry) => self.last_restore = entry.map(|entry| entry.modified),
+                    Err(error) => drop(self.failures.insert(self.relative_path(), error.to_string())),
+                }
             }
+            Ok(true) => return Ok(self.step(context, &context.limits.trees, trees::follow).await?.0),
+            Ok(false) => self.clear(started_at),
             Err(error) => drop(self.failures.insert(self.relative_path(), error.to_string())),
         }
         Ok(self)
     }
 
-    /// Whether the files belong to a cluster or an account that exists. Those of a fork in progress do not.
-    async fn has_owner(&self, context: &Context) -> Result<bool> {
-        if self.kind.declaration().owner == Owner::ImageStore {
-            return Ok(true);
-        }
-        if context.store.get(&[CLUSTER_PREFIX, self.owner.as_bytes()].concat(), None).await?.is_none() {
+    /// Whether the directory has an owner. Fails if it has one, and its disk is not mounted.
+    async fn is_in_use(&self, context: &Context) -> Result<bool> {
+        if !context.has_owner(self.kind, &self.owner).await? {
             return Ok(false);
         }
-        if !context.volumes.inventory().is_mounted().await? {
+        let is_in_clusters = self.kind.declaration().owner != Owner::ImageStore;
+        if is_in_clusters && !context.volumes.inventory().is_mounted().await? {
             return Err(io::Error::other(NOT_MOUNTED).into());
         }
         Ok(true)
+    }
+
+    /// Removes all files, because the directory had no owner at `time`.
+    fn clear(&mut self, time: Timestamp) {
+        self.remove_files(|_| true);
+        self.failures.clear();
+        self.stamp = None;
+        self.last_restore = None;
+        self.read_at = time;
     }
 
     /// Runs `work` on a blocking thread. Records its error for the whole directory, and then returns `None`.

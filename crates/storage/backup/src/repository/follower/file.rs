@@ -114,7 +114,7 @@ impl FollowedFile {
         let result = chunk_ranges
             .flat_map(batches)
             .try_for_each(|batch| self.update_batch(context, source, batch, &since, &mut encoder, &mut packer));
-        // The map refers to these chunks even after an error. An upload fails only when the follower is dropped.
+        // The map refers to these chunks even after an error. An upload fails only if its task is cancelled.
         let packs = packer.finish_packs()?;
         if let Some(unpublished) = &mut self.unpublished {
             unpublished.uncharged_bytes += packs.iter().map(|pack| pack.size).sum::<u64>();
@@ -170,6 +170,7 @@ impl FollowedFile {
 
     /// Appends the changes to a moment, if the content is consistent. Returns the number of their packs if it did.
     pub(super) fn publish(&mut self, path: String, moment: &mut Writer<File>) -> Result<Option<u64>> {
+        // Invariant: a file enters a moment only with its content at one instant.
         if !self.is_consistent {
             return Ok(None);
         }

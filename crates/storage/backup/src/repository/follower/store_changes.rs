@@ -28,14 +28,14 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 pub(super) struct Batch {
     /// The last entry of each changed key.
     pub(super) entries: BTreeMap<Bytes, Entry>,
-    /// The clusters in which a Node has changed. A node can join, write and leave between two rounds.
-    pub(super) node_clusters: BTreeSet<String>,
+    /// The logical clusters whose volumes can have changed with these keys.
+    pub(super) volume_clusters: BTreeSet<String>,
     bytes: usize,
 }
 
 impl Batch {
     fn add(&mut self, change: &Change) {
-        self.node_clusters.extend(cluster_of_node(change.key()));
+        self.volume_clusters.extend(cluster_with_changed_volumes(change.key()));
         if !is_followed(change.key()) {
             return;
         }
@@ -53,11 +53,15 @@ pub(super) fn is_followed(key: &[u8]) -> bool {
     is_backed_up(key) && !describes_a_node(key)
 }
 
-/// Returns the logical cluster, if this is the key of a Node.
-fn cluster_of_node(key: &[u8]) -> Option<String> {
-    let path = str::from_utf8(key.strip_prefix(b"r/core/nodes/")?).ok()?;
-    let (cluster, _) = path.split_once('/')?;
-    Some(cluster.to_owned())
+/// Returns the logical cluster in which a change of this key can go with a change of the volumes. That includes a Node,
+/// which can join, write and leave between two rounds.
+fn cluster_with_changed_volumes(key: &[u8]) -> Option<String> {
+    match Vec::from_iter(str::from_utf8(key).ok()?.split('/'))[..] {
+        ["lc", cluster] | ["files", _, cluster, ..] | ["r", "core", "nodes" | "persistentvolumes", cluster, ..] => {
+            Some(cluster.to_owned())
+        }
+        _ => None,
+    }
 }
 
 struct Collected {

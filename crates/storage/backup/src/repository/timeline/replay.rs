@@ -2,11 +2,11 @@
 
 use super::change::{Change, ChangePack, is_deletion};
 use super::chunk_map::{ChunkMap, HOLE, MapFile, batches};
-use super::{History, Moment, MomentInfo};
+use super::{Delay, History, Moment, MomentInfo};
 use crate::archive::{Kind as ArchiveKind, Record, Writer};
 use crate::repository::Session;
 use crate::repository::catalog::{Catalog, Content, chunk_ids};
-use crate::repository::manifest::{BackupInfo, ClusterInfo, Space};
+use crate::repository::manifest::{BackupInfo, Space};
 use crate::repository::pack::CHUNK_BYTES;
 use crate::server::{CLUSTER_OBJECT_PREFIX, CLUSTER_PREFIX, Omission, Report, omission};
 use crate::{Error, Result};
@@ -23,6 +23,7 @@ const MAX_CONCURRENT_READS: usize = 16;
 /// The prefix of the store's records of the files that must exist.
 const RECORD_PREFIX: &[u8] = b"files/";
 const NOT_UPLOADED: &str = "the continuous backup had not uploaded it yet";
+const REPLACED: &str = "the cluster was being restored, and the continuous backup had not uploaded the result yet";
 
 /// A file in a moment.
 pub(in crate::repository) struct ReplayedFile {
@@ -62,7 +63,7 @@ pub(in crate::repository) struct Catalogs {
 /// The reader of [`Catalogs`].
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::repository) enum Purpose {
-    /// It gets only the files of the clusters and accounts that exist.
+    /// It gets only the files of the clusters and accounts that exist, and no volume that a restore has replaced.
     Restore,
     /// It gets all files, because later moments may change any of them.
     Checkpoint,
@@ -205,11 +206,20 @@ impl Replayed {
             Kind::parse(path)
                 .is_some_and(|(kind, owner, _)| kind.declaration().owner == Owner::ImageStore || owners.contains(owner))
         };
+        let replaced: BTreeSet<&str> = self.moment.delays.iter().filter_map(Delay::replaced_cluster).collect();
         let mut files = new_writer()?;
         let mut file_bytes = 0;
         let mut space = BTreeMap::<String, Space>::new();
         for (path, file) in &self.files {
             if purpose == Purpose::Restore && (!has_owner(path) || self.is_superseded(path)) {
+                continue;
+            }
+            // Invariant: no restore mixes restored objects with replaced volumes.
+            let is_replaced = matches!(Kind::parse(path), Some((Kind::Volumes, owner, _)) if replaced.contains(owner));
+            if purpose == Purpose::Restore && is_replaced {
+                let record = omission::to_record(&Omission::new(path.clone(), REPLACED.to_owned()))?;
+                report.add(&record)?;
+                files.write(&record)?;
                 continue;
             }
             let record = Record::File { path: path.clone(), size: file.map.size() };
@@ -243,26 +253,17 @@ impl Replayed {
         Ok(Catalogs { info, entries: entries.finish()?, files: files.finish()? })
     }
 
-    /// Returns the clusters by the key of their object. Call it once, and instead of [`Self::write_catalogs`].
-    pub(in crate::repository) fn clusters(
-        &mut self,
-        session: &Session,
-        describe: fn(&Entry) -> Option<ClusterInfo>,
-    ) -> Result<BTreeMap<Bytes, ClusterInfo>> {
-        let mut clusters = BTreeMap::new();
-        self.for_each_entry(session, |entry| {
-            clusters.extend(cluster_of(&entry, describe));
-            Ok(())
-        })?;
-        Ok(clusters)
-    }
-
     /// Whether `path` is a pending image that has been committed. A moment has both names, because a removal comes last.
     fn is_superseded(&self, path: &str) -> bool {
         path.strip_suffix(".pending").is_some_and(|stem| self.files.contains_key(&stored_files::image_name(stem)))
     }
 
-    fn for_each_entry(&mut self, session: &Session, mut visit: impl FnMut(Entry) -> Result<()>) -> Result<()> {
+    /// Visits the entries of the store. Call it once, and instead of [`Self::write_catalogs`].
+    pub(in crate::repository) fn for_each_entry(
+        &mut self,
+        session: &Session,
+        mut visit: impl FnMut(Entry) -> Result<()>,
+    ) -> Result<()> {
         if let Some(checkpoint) = &self.base_of_entries {
             let mut base = Catalog::open(&session.objects, &self.key, checkpoint, Content::Entries)?;
             while let Some(Record::Entry(entry)) = base.next_record()? {
@@ -282,18 +283,6 @@ impl Replayed {
         }
         Ok(())
     }
-}
-
-/// Returns the key and the description of an entry that is a Cluster, unless its deletion has started.
-pub(in crate::repository) fn cluster_of(
-    entry: &Entry,
-    describe: fn(&Entry) -> Option<ClusterInfo>,
-) -> Option<(Bytes, ClusterInfo)> {
-    if !entry.key.starts_with(CLUSTER_OBJECT_PREFIX) || is_deletion(entry) {
-        return None;
-    }
-    // The key may share its buffer with a whole block of an archive.
-    Some((Bytes::copy_from_slice(&entry.key), describe(entry)?))
 }
 
 /// Writes the IDs of the chunks that are not holes, and returns the size of these chunks.

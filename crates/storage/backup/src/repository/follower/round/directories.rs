@@ -1,11 +1,11 @@
 //! Starts the tasks of the directories that may have changed, and adds their results to a moment. All methods block.
 
-use super::Draft;
 use super::upload_limit::UploadLimit;
 use crate::Result;
 use crate::disk::file_names;
 use crate::repository::follower::directory::{Context, Directory};
 use crate::repository::follower::file::FollowedFile;
+use crate::repository::follower::writer::Draft;
 use crate::repository::timeline::change::Change;
 use crate::repository::timeline::replay::ReplayedFile;
 use crate::repository::timeline::{Delay, MomentInfo};
@@ -27,8 +27,9 @@ const OVER_LIMIT: &str = "its account has exceeded --backup-account-daily-upload
 
 type Name = (Kind, String);
 
-/// A directory, or the place of one that a task has.
+/// The progress of one directory.
 struct Slot {
+    /// `None` while its task runs, so a directory has at most one.
     directory: Option<Directory>,
     /// The oldest ID with which the names of its task's packs can start.
     task_since: String,
@@ -56,6 +57,7 @@ impl Slot {
     }
 }
 
+/// The progress of all directories.
 pub(super) struct Directories {
     context: Arc<Context>,
     slots: BTreeMap<Name, Slot>,
@@ -157,6 +159,7 @@ impl Directories {
         self.last_clusters.clone_from(clusters);
         self.last_round_at = started_at;
 
+        // Invariant: no task holds up a moment. One that takes longer becomes a delay.
         let deadline = Instant::now() + TASK_TIMEOUT;
         while !awaited.is_empty() {
             let next = async { Ok(timeout_at(deadline, self.tasks.join_next()).await) };
@@ -252,10 +255,13 @@ impl Directories {
         }
         for (path, file) in &mut directory.files {
             self.upload_limit.charge(&directory.owner, file.take_uncharged_bytes(), Instant::now().into_std());
-            if let Some(packs) = file.publish(path.clone(), &mut draft.writer)? {
+            if let Some(packs) = file.publish(path.clone(), &mut draft.archive)? {
                 draft.has_changes = true;
                 draft.packs += packs;
             }
+        }
+        if let Some(revision) = directory.last_restore.take() {
+            draft.restores.push((directory.owner.clone(), revision));
         }
         let name = (directory.kind, directory.owner.clone());
         let Some(slot) = self.slots.get_mut(&name) else { return Ok(()) };
