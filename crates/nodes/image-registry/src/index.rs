@@ -225,6 +225,46 @@ impl Index {
         found
     }
 
+    /// Returns the manifests and the blobs of an image.
+    pub(crate) fn files_of(&self, repository: &Repository, selector: &Selector) -> Result<BTreeSet<Digest>> {
+        let mut files = BTreeSet::new();
+        for (digest, entry) in self.manifests_of(repository, selector)? {
+            files.insert(digest.clone());
+            files.extend(entry.blobs.iter().cloned());
+        }
+        Ok(files)
+    }
+
+    fn manifests_of(&self, repository: &Repository, selector: &Selector) -> Result<Vec<(&Digest, &Entry)>> {
+        let (digest, _) = self.find(repository, selector)?;
+        let contents = self.repositories.get(repository).ok_or_else(|| unknown_repository(repository))?;
+        let digests = self.with_descendants(repository, &digest);
+        Ok(digests.iter().filter_map(|digest| contents.manifests.get_key_value(digest)).collect())
+    }
+
+    /// Adds an image of `source`, whose files the caller has found on disk, as if it were pushed again. It moves no
+    /// existing tag. After an error, the index must be discarded.
+    pub(crate) fn copy_image(
+        &mut self,
+        source: &Self,
+        repository: &Repository,
+        selector: &Selector,
+        now: Timestamp,
+    ) -> Result<()> {
+        let contents = self.repositories.entry(repository.clone()).or_default();
+        for (digest, entry) in source.manifests_of(repository, selector)? {
+            contents.manifests.entry(digest.clone()).or_insert_with(|| entry.clone()).pushed_again_at = Some(now);
+        }
+        for digest in source.files_of(repository, selector)? {
+            contents.pending.remove(&digest);
+        }
+        if let Selector::Tag(tag) = selector {
+            let (digest, _) = source.find(repository, selector)?;
+            contents.tags.entry(tag.clone()).or_insert(digest);
+        }
+        self.check_limits()
+    }
+
     /// Removes listed images with their tags. One that belongs to a remaining index only loses its tags.
     pub(crate) fn remove_images(&mut self, images: &[Image]) {
         for (repository, contents) in &mut self.repositories {

@@ -10,6 +10,7 @@
 //! | `blobs.lock` | A backup holds a shared lock on it, which postpones the deletion of blobs |
 
 mod queue;
+mod recovery;
 mod uploads;
 
 use std::fs::{self, DirBuilder, File};
@@ -26,6 +27,7 @@ use oci::Digest;
 use crate::index::Index;
 use crate::manifest::Manifest;
 use crate::{ErrorKind, Image, Reference, Removal, Repository, Result, Retention, Selector, retention};
+pub use recovery::Recovery;
 pub(crate) use uploads::Upload;
 
 const INDEX_FILE: &str = "index.json";

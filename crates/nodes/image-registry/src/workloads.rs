@@ -1,0 +1,41 @@
+//! Finds the names of a registry's images in Kubernetes objects.
+
+use serde_json::Value;
+
+/// The resources with a Pod or a Pod template, and their kinds. ReplicaSets and ControllerRevisions hold the targets of
+/// rollbacks.
+pub const KINDS: [(&str, &str); 9] = [
+    ("apps/deployments", "Deployment"),
+    ("apps/statefulsets", "StatefulSet"),
+    ("apps/daemonsets", "DaemonSet"),
+    ("batch/cronjobs", "CronJob"),
+    ("batch/jobs", "Job"),
+    ("core/replicationcontrollers", "ReplicationController"),
+    ("core/pods", "Pod"),
+    ("apps/replicasets", "ReplicaSet"),
+    ("apps/controllerrevisions", "ControllerRevision"),
+];
+/// The places of a Pod's spec in those kinds.
+const POD_SPECS: [&str; 4] =
+    ["/spec", "/spec/template/spec", "/spec/jobTemplate/spec/template/spec", "/data/spec/template/spec"];
+const MAX_NAME_BYTES: usize = 512;
+
+/// Returns the names of an object's images that start with one of `hosts`, without that host.
+pub fn image_names(object: &Value, hosts: &[String]) -> Vec<String> {
+    let mut images = Vec::new();
+    for spec in POD_SPECS.iter().filter_map(|pointer| object.pointer(pointer)) {
+        let items = |field: &'static str| spec[field].as_array().into_iter().flatten();
+        let containers = ["containers", "initContainers", "ephemeralContainers"].into_iter().flat_map(items);
+        let volumes = items("volumes").map(|volume| &volume["image"]["reference"]);
+        let references = containers.map(|container| &container["image"]).chain(volumes).filter_map(Value::as_str);
+        images.extend(references.filter_map(|reference| own_image_name(reference, hosts)));
+    }
+    images
+}
+
+/// Returns `reference` without its host, if that is one of `hosts`.
+pub fn own_image_name(reference: &str, hosts: &[String]) -> Option<String> {
+    let (host, name) = reference.trim().split_once('/')?;
+    let is_own = hosts.iter().any(|own| own.eq_ignore_ascii_case(host));
+    (is_own && name.len() <= MAX_NAME_BYTES).then(|| name.to_owned())
+}
