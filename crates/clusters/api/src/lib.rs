@@ -49,6 +49,10 @@ pub const STOPPED: &str = "Stopped";
 pub const SUSPENDED: &str = "Suspended";
 /// The reason of the `Ready` condition of a `Cluster` that the operator has taken offline.
 pub const OFFLINE: &str = "Offline";
+/// The type of the condition that is true while the continuous backup saves a `Cluster` that is being deleted.
+pub const SAVING_CONDITION: &str = "Saving";
+/// The reason of that condition if the deletion continues although the backup lacks the last writes.
+pub const NOT_SAVED: &str = "NotSaved";
 
 /// Maximum length of a `Cluster` name, which must be a DNS label.
 pub const MAX_CLUSTER_NAME: usize = 63;

@@ -40,6 +40,8 @@ mod workspaces;
 pub use claims::VolumeFlusher;
 pub use defaults::Defaults;
 pub use hibernation::is_hibernated;
+#[doc(hidden)]
+pub use lifecycle::{ClusterSaver, SaveProgress};
 pub use logs::{ArchivedLog, LogArchive};
 pub use machine_index::MachineIndex;
 pub use options::Options;

@@ -6,6 +6,10 @@
 //! The controller uses two partitions of the API server. `workspace` holds the Cluster object and its NodeClaims (one
 //! per machine). `logical_cluster` names the partition with the Pods, Nodes and other user data.
 
+mod saving;
+
+pub use saving::{ClusterSaver, SaveProgress};
+
 use crate::accounts::Accounts;
 use crate::defaults::Defaults;
 use crate::observe::{CLUSTER_LABEL, observe};
@@ -21,12 +25,15 @@ use async_trait::async_trait;
 use controller_runtime::{
     Action, BoxError, Client, DeleteOptions, Informer, ListOptions, LogicalClusters, ObjectKey, Reconciler, Store,
 };
+use saving::Kept;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
 /// Maximum time that a stop waits for the cluster's Pods to exit.
 const POD_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often a deletion checks whether a backup has saved the cluster, until it releases the nodes.
+const SAVE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(crate) struct LifecycleReconciler {
     pub(crate) client: Client,
@@ -34,6 +41,7 @@ pub(crate) struct LifecycleReconciler {
     pub(crate) claims: Store<NodeClaim>,
     pub(crate) accounts: Accounts,
     pub(crate) logical_clusters: Arc<dyn LogicalClusters>,
+    pub(crate) saver: Option<Arc<dyn ClusterSaver>>,
     pub(crate) options: Arc<Options>,
     pub(crate) defaults: watch::Receiver<Defaults>,
 }
@@ -197,7 +205,7 @@ impl LifecycleReconciler {
         Ok(step)
     }
 
-    /// Releases all machines, purges the logical cluster, and then removes the finalizer.
+    /// Lets a backup save the cluster, releases all machines, purges the logical cluster, and then removes the finalizer.
     async fn drain(
         &self,
         workspace: &Client,
@@ -209,12 +217,20 @@ impl LifecycleReconciler {
         // The cache can lag behind the end of the deletion, after which a restore may use the same logical cluster.
         let current = workspace.get::<Cluster>("", &key.name).await?;
         let is_current =
-            |current: Cluster| current.metadata.deletion_timestamp.is_some() && current.metadata.uid.as_deref() == uid;
-        if !current.is_some_and(is_current) {
-            return Ok(Action::Done);
+            |current: &Cluster| current.metadata.deletion_timestamp.is_some() && current.metadata.uid.as_deref() == uid;
+        let Some(current) = current.filter(is_current) else { return Ok(Action::Done) };
+        let kept = match &self.saver {
+            Some(saver) => saving::save(saver.as_ref(), workspace, key, &current).await?,
+            None => Kept::Nothing,
+        };
+        if kept == Kept::NodesAndData {
+            return Ok(Action::After(SAVE_POLL_INTERVAL));
         }
         if let Some(action) = self.release_nodes(workspace, key, uid, ClusterPhase::Draining, "Draining").await? {
             return Ok(action);
+        }
+        if kept == Kept::Data {
+            return Ok(Action::After(self.options.observe_interval));
         }
         self.logical_clusters.purge(logical_cluster).await?;
         update_object(workspace, &key.name, uid, |cluster: &mut Cluster| {

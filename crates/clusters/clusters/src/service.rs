@@ -11,7 +11,7 @@ use crate::claims::NodeClaimReconciler;
 use crate::cluster_index::ClusterIndex;
 use crate::defaults::{Defaults, Requeuer};
 use crate::hibernation::{Hibernator, logical_cluster_of};
-use crate::lifecycle::LifecycleReconciler;
+use crate::lifecycle::{ClusterSaver, LifecycleReconciler};
 use crate::options::Options;
 use crate::scaler::Scaler;
 use crate::sleep::{NodeSuspender, SleepReconciler, WorkLog};
@@ -76,6 +76,19 @@ impl Clusters {
         defaults: watch::Receiver<Defaults>,
         tasks: &mut TaskSet,
     ) {
+        self.spawn_with_saver(suspender, work_log, None, defaults, tasks);
+    }
+
+    /// Like [`Self::spawn_with_work_log`]. With a `saver`, a deletion first lets a backup save the cluster.
+    #[doc(hidden)]
+    pub fn spawn_with_saver(
+        self,
+        suspender: Option<Arc<dyn NodeSuspender>>,
+        work_log: Option<Arc<dyn WorkLog>>,
+        saver: Option<Arc<dyn ClusterSaver>>,
+        defaults: watch::Receiver<Defaults>,
+        tasks: &mut TaskSet,
+    ) {
         let options = Arc::new(self.options);
         let clusters = self.informers.of::<Cluster>();
         let claims = self.informers.of::<NodeClaim>();
@@ -128,6 +141,7 @@ impl Clusters {
                     claims: claims.store().clone(),
                     accounts: accounts.clone(),
                     logical_clusters: self.logical_clusters.clone(),
+                    saver,
                     options: options.clone(),
                     defaults: defaults.clone(),
                 }),

@@ -6,7 +6,7 @@ use crate::kubeconfig::{self, ClusterIdentity};
 use crate::output::{Format, Progress};
 use crate::remote::printable;
 use anyhow::{Result, bail, ensure};
-use api::Cluster;
+use api::{Cluster, NOT_SAVED, SAVING_CONDITION};
 use controller_runtime::{ApiKind, Client, ListOptions};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use serde_json::{Value, json};
@@ -28,8 +28,12 @@ pub(super) async fn run(backend: &Backend, output: Format, name: &str, no_wait: 
     if no_wait {
         return output.print(&json!({"deleting": name}), || format!("cluster {name} is being deleted"));
     }
-    wait_until_deleted(backend, name, &cluster).await?;
-    output.print(&json!({"deleted": name}), || format!("cluster {name} is deleted"))
+    let mut result = json!({"deleted": name});
+    if let Some(message) = wait_until_deleted(backend, name, &cluster).await? {
+        eprintln!("warning: cluster {name} was not saved: {}", printable(&message));
+        result["notSaved"] = message.into();
+    }
+    output.print(&result, || format!("cluster {name} is deleted"))
 }
 
 /// Asks the user, unless the cluster is known to have no volumes and no snapshots.
@@ -130,8 +134,10 @@ fn remove_contexts(context: &str, cluster: &Cluster) {
     }
 }
 
-async fn wait_until_deleted(backend: &Backend, name: &str, deleted: &Cluster) -> Result<()> {
+/// Returns the server's message if its continuous backup lacks the last writes of the cluster.
+async fn wait_until_deleted(backend: &Backend, name: &str, deleted: &Cluster) -> Result<Option<String>> {
     let started = Instant::now();
+    let mut not_saved = None;
     let mut progress = Progress::new();
     while let Some(cluster) =
         backend.find_visible(name).await?.filter(|cluster| cluster.metadata.uid == deleted.metadata.uid)
@@ -144,8 +150,16 @@ async fn wait_until_deleted(backend: &Backend, name: &str, deleted: &Cluster) ->
             bail!("cluster {name:?} still exists after {RELEASE_TIMEOUT:?}; {}", release_hint(&cluster));
         }
         let has_nodes = cluster.status.nodes.is_some_and(|nodes| nodes > 0);
-        progress.update(&format!("{} {name}", if has_nodes { "releasing the nodes of" } else { "removing" }));
+        let mut step = if has_nodes { "releasing the nodes of" } else { "removing" };
+        if let Some(saving) = cluster.status.conditions.iter().find(|condition| condition.type_ == SAVING_CONDITION) {
+            if saving.status == "True" {
+                step = "backing up the last writes of";
+            } else if saving.reason == NOT_SAVED {
+                not_saved = Some(saving.message.clone());
+            }
+        }
+        progress.update(&format!("{step} {name}"));
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    Ok(())
+    Ok(not_saved)
 }
