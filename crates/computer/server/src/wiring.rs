@@ -207,6 +207,7 @@ impl Core {
         monitoring::observe_clusters(informers, &self.api.server.metrics());
         self.start_kubernetes_controllers(informers, tasks);
         let registry_hosts = gateway.as_ref().map(BoundGateway::registry_hosts).unwrap_or_default();
+        self.transfers.set_registry_hosts(registry_hosts.clone());
         self.start_node_services(informers, provider.clone(), registry_hosts, tasks);
         let ingress = crate::ingress::start(self, informers, tasks)?;
         if let Some(gateway) = &mut gateway {
@@ -409,9 +410,10 @@ impl Core {
             provider: Arc::new(SuspendableNodes { inner: provider, component }),
             options,
         }
-        .spawn_with_work_log(
+        .spawn_with_saver(
             Some(Arc::new(suspender)),
             Some(Arc::new(RecordedWork(api.server.registry()))),
+            self.transfers.cluster_saver(),
             api.settings.cluster_defaults(),
             tasks,
         );

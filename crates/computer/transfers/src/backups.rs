@@ -11,7 +11,7 @@ mod status;
 mod succession;
 
 pub use continuous::LastMomentSaver;
-pub(crate) use continuous::Report;
+pub(crate) use continuous::{DeletionSaver, Report};
 pub use status::{is_drill, mark_as_drill};
 pub use succession::{ReplacementGuard, record_predecessor};
 
@@ -466,7 +466,11 @@ pub(crate) async fn serve(backups: Option<Arc<Backups>>, info: &RequestInfo) -> 
     let backups = backups.ok_or_else(unconfigured)?;
     // A separate task completes the operation even if the client disconnects.
     let task = runtime::spawn(async move {
+        let may_delete_timeline = matches!(request, Request::Prune | Request::Delete { .. });
         let response = backups.respond(request).await;
+        if may_delete_timeline {
+            backups.request_timeline_check().await;
+        }
         backups.status_changed.notify_one();
         response
     });

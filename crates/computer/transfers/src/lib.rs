@@ -26,7 +26,7 @@ mod volume_copier;
 
 pub use attachments::NodeDisks;
 
-use crate::backups::{BackupConfig, Backups, LastMomentSaver, ReplacementGuard};
+use crate::backups::{BackupConfig, Backups, DeletionSaver, LastMomentSaver, ReplacementGuard};
 use api::Cluster;
 use api::account::{ROOT, account_of};
 use apimachinery::definition::GroupResource;
@@ -184,6 +184,17 @@ impl Transfers {
     /// Returns the handle with which a server that is stopping completes its continuous backup.
     pub fn last_moment_saver(&self) -> LastMomentSaver {
         LastMomentSaver(self.backups.as_ref().map(Arc::downgrade).unwrap_or_default())
+    }
+
+    /// Returns the saver of deleted clusters, if the backup is continuous.
+    pub fn cluster_saver(&self) -> Option<Arc<dyn clusters::ClusterSaver>> {
+        let backups = self.backups.clone().filter(|backups| backups.window().is_some())?;
+        Some(Arc::new(DeletionSaver::new(backups, self.registry.clone())))
+    }
+
+    /// Sets the hosts with which image names refer to an account's registry. A restore returns only such images.
+    pub fn set_registry_hosts(&self, hosts: Vec<String>) {
+        *self.restores.registry_hosts.lock() = hosts;
     }
 
     async fn fork(

@@ -1,12 +1,13 @@
 //! Restores one cluster from a backup or a moment into the running server, as a new cluster or [`in_place`].
 //!
 //! The cluster's entries are loaded into a temporary store. From there on, a restore is a fork: the objects are staged
-//! and charged to the account, the secrets and volumes follow, and one transaction publishes the cluster.
+//! and charged to the account, the secrets, images and volumes follow, and one transaction publishes the cluster.
 //!
 //! An owner finds a cluster by the ID of their account. An account that is deleted and created again has another ID,
 //! so only the operator can restore the clusters of its predecessor.
 
 mod catalog;
+mod images;
 mod in_place;
 mod moments;
 mod saved_cluster;
@@ -23,6 +24,8 @@ use backup::repository::{BackupInfo, BackupReader, Repository};
 use backup::volumes::Limits;
 use catalog::{Catalog, Source};
 use gateway::{ClusterBackup, RestoreRequest, SpecFilter};
+use images::SavedImages;
+use parking_lot::Mutex;
 use runtime::{KeyedRef, KeyedRefs, Rate, RateLimiter, Shutdown};
 use saved_cluster::{BoundVolume, SavedCluster};
 use serde_json::Map;
@@ -79,6 +82,7 @@ pub(super) struct Restores {
     running: KeyedRefs<Requester>,
     /// By account ID.
     rates: RateLimiter<String>,
+    pub(super) registry_hosts: Mutex<Vec<String>>,
     shutdown: Shutdown,
 }
 
@@ -90,6 +94,7 @@ impl Restores {
             lookups: moments::Lookups::default(),
             running: KeyedRefs::default(),
             rates,
+            registry_hosts: Mutex::default(),
             shutdown,
         })
     }
@@ -217,7 +222,16 @@ impl Transfers {
         let content = runtime.block_on(saved.content(&self.registry))?;
         let required_volumes =
             if restore.request.allow_missing_volumes { Vec::new() } else { saved_cluster::bound_volumes(&content)? };
-        Ok((object, content, SavedData { backup: source.backup.clone(), saved, record, records, required_volumes }))
+        let registry_hosts = self.restores.registry_hosts.lock().clone();
+        let images = SavedImages {
+            backup: source.backup.clone(),
+            source: source.logical_cluster.clone(),
+            references: images::references(&content, &registry_hosts)?,
+            requester,
+            is_optional: restore.request.allow_missing_volumes,
+        };
+        let data = SavedData { backup: source.backup.clone(), saved, images, record, records, required_volumes };
+        Ok((object, content, data))
     }
 
     /// Stages the cluster, and publishes it or discards it. This function blocks.
@@ -234,13 +248,14 @@ impl Transfers {
         runtime.block_on(self.discard_on_error(&target, result))
     }
 
-    /// Writes the secrets and the volumes of a staged cluster. This function blocks.
+    /// Writes the secrets, the images and the volumes of a staged cluster. This function blocks.
     fn write_data(&self, target: &str, data: SavedData<'_>, limits: Limits) -> Result<(), ApiError> {
-        let SavedData { backup, saved, record, records, required_volumes } = data;
+        let SavedData { backup, saved, images, record, records, required_volumes } = data;
         let runtime = Handle::current();
         for (path, history) in runtime.block_on(saved.secrets())? {
             runtime.block_on(self.vaults.import(target, &path, history.expose())).map_err(redacted_api_error)?;
         }
+        self.restore_images(target, &images)?;
         let handles = self.restore_volumes(target, record, records, limits)?;
         match required_volumes.iter().find(|volume| !handles.contains(&volume.handle)) {
             Some(volume) => Err(catalog::missing_volume(&backup, &format!("the volume of the claim {}", volume.claim))),
@@ -275,10 +290,11 @@ impl Transfers {
     }
 }
 
-/// The secrets of a cluster in a backup, and its volumes, which are not downloaded yet.
+/// The secrets of a cluster in a backup, and its images and volumes, which are not downloaded yet.
 struct SavedData<'a> {
     backup: String,
     saved: SavedCluster,
+    images: SavedImages,
     /// The first record of the volumes.
     record: Option<Record>,
     records: Records<'a>,

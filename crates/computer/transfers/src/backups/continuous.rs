@@ -1,23 +1,37 @@
 //! Runs the continuous backup on the leader, and answers the other replicas' questions about it.
+//!
+//! The module `follower` of the crate `backup` defines its terms, and states the invariants of a round.
+//!
+//! | Part | Job |
+//! | --- | --- |
+//! | [`Leader`] | Opens a follower, runs its rounds, and replaces it after a failure |
+//! | [`Requests`] | Collects the work that others need from the next round |
+//! | [`Report`] | Tells any replica which writes the last moment has |
+//! | [`maintenance`] | Checks the timeline, adds checkpoints, and prunes |
+//! | [`deletion`], [`last_moment`], [`Backups::save_moment`] | Wait for a moment: for a deletion, a stop, a restore in place |
+//! | [`deleted`] | Lists the last moment of each deleted cluster |
 
 mod deleted;
+mod deletion;
 mod last_moment;
 mod maintenance;
 mod report;
 
+pub(crate) use deletion::DeletionSaver;
 pub use last_moment::LastMomentSaver;
 pub(crate) use report::Report;
 
 use super::Backups;
 use anyhow::{Context, Result, bail};
-use backup::repository::{Follower, Repository, UploadError, server_of};
+use backup::repository::{Follower, Progress, Repository, UploadError, server_of};
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use runtime::{Backoff, BackoffOptions, BoxError};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use store::{Op, Revision, Txn};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
@@ -30,6 +44,11 @@ const MIN_INTERVAL: Duration = Duration::from_millis(500);
 /// Together with the request to the leader, this is within the time limit of a check of `doctor`.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_RESTART_DELAY: Duration = Duration::from_secs(60);
+/// The pause after a failed round that the follower can repeat.
+const ROUND_BACKOFF: BackoffOptions =
+    BackoffOptions { initial: Duration::from_secs(2), max: Duration::from_secs(20), factor: 2.0, jitter: 0.2 };
+/// A write to this key makes the leader look for its timeline in the repository. No backup has it.
+const TIMELINE_CHECK_KEY: &str = "backups/check-timeline";
 /// How long [`Backups::save_moment`] waits. A large volume is read once after its node has stopped.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(600);
 const SAVE_POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -45,14 +64,22 @@ pub(super) struct Continuous {
     /// Present while this process is the leader.
     report: Mutex<Option<Report>>,
     upload_error: Mutex<UploadError>,
-    /// The clusters that the next round checks.
-    requested: Mutex<BTreeSet<String>>,
-    /// Whether the next round checks all files.
-    is_sweep_requested: AtomicBool,
+    requests: Mutex<Requests>,
     round_requested: Notify,
     /// The objects that were added since the last checkpoint.
     new_objects: AtomicU64,
     pub(super) maintenance_requested: Notify,
+}
+
+/// The work for the next round.
+///
+/// Invariant: a round that starts after the time of a request has seen it, and no earlier one has. Both times are
+/// therefore read under the lock of this value.
+#[derive(Default)]
+struct Requests {
+    /// The logical clusters to check, even above their account's upload limit.
+    clusters: BTreeSet<String>,
+    is_sweep: bool,
 }
 
 impl Continuous {
@@ -63,8 +90,7 @@ impl Continuous {
             counted_bytes: AtomicU64::new(0),
             report: Mutex::default(),
             upload_error: Mutex::default(),
-            requested: Mutex::default(),
-            is_sweep_requested: AtomicBool::new(false),
+            requests: Mutex::default(),
             round_requested: Notify::new(),
             new_objects: AtomicU64::new(0),
             maintenance_requested: Notify::new(),
@@ -76,6 +102,20 @@ impl Continuous {
             change(report);
         }
     }
+
+    /// Adds a request, starts the next round early, and returns the time of the request.
+    fn request(&self, add: impl FnOnce(&mut Requests)) -> Timestamp {
+        let mut requests = self.requests.lock();
+        add(&mut requests);
+        self.round_requested.notify_one();
+        Timestamp::now()
+    }
+
+    /// Returns the start of a round, and its requests.
+    fn start_round(&self) -> (Timestamp, Requests) {
+        let mut requests = self.requests.lock();
+        (Timestamp::now(), std::mem::take(&mut *requests))
+    }
 }
 
 impl Backups {
@@ -84,13 +124,32 @@ impl Backups {
     pub(crate) fn own_report(&self, cluster: Option<&str>) -> Option<Report> {
         let continuous = self.continuous.as_ref()?;
         let mut report = continuous.report.lock().clone()?;
-        if let Some(cluster) = cluster {
-            continuous.requested.lock().insert(cluster.to_owned());
-            continuous.round_requested.notify_one();
-        }
-        report.time = Timestamp::now();
+        report.time = match cluster {
+            Some(cluster) => continuous.request(|requests| requests.clusters.extend([cluster.to_owned()])),
+            None => Timestamp::now(),
+        };
         report.error = continuous.upload_error.lock().get().or(report.error);
         Some(report)
+    }
+
+    /// Starts a sweep and returns the time of this request, if this process is the leader.
+    fn request_sweep(&self) -> Option<Timestamp> {
+        let continuous = self.continuous.as_ref()?;
+        let is_leader = continuous.report.lock().is_some();
+        is_leader.then(|| continuous.request(|requests| requests.is_sweep = true))
+    }
+
+    /// Makes the leader start a new timeline if its own has been deleted. An idle one would not notice that.
+    pub(super) async fn request_timeline_check(&self) {
+        let Some(continuous) = &self.continuous else { return };
+        continuous.maintenance_requested.notify_one();
+        if self.other_replicas.is_none() {
+            return;
+        }
+        let ops = vec![Op::Put { key: TIMELINE_CHECK_KEY.into(), value: Timestamp::now().to_string().into() }];
+        if let Err(error) = self.store.commit(Txn { conditions: Vec::new(), ops }).await {
+            tracing::warn!(%error, "cannot ask the leader to check its timeline");
+        }
     }
 
     /// Like [`Self::own_report`], from the replica that is the leader.
@@ -176,11 +235,10 @@ pub(super) async fn run(backups: Arc<Backups>) -> Result<(), BoxError> {
     let Some(continuous) = &backups.continuous else { return Ok(()) };
     let leader = Leader::new(&backups, continuous);
     let mut backoff = Backoff::new(BackoffOptions { initial: INTERVAL, max: MAX_RESTART_DELAY, ..Default::default() });
-    // The moments in which this process has found damage.
-    let mut damaged = BTreeSet::new();
+    let mut attempts = Attempts::default();
     loop {
         let started_at = Instant::now();
-        let Err(error) = Box::pin(leader.follow(&mut damaged)).await;
+        let Err(error) = Box::pin(leader.follow(&mut attempts)).await;
         leader.record_failure(format!("{error:#}"));
         *continuous.upload_error.lock() = UploadError::default();
         if started_at.elapsed() > 10 * MAX_RESTART_DELAY {
@@ -188,6 +246,15 @@ pub(super) async fn run(backups: Arc<Backups>) -> Result<(), BoxError> {
         }
         let _ = timeout_at(Instant::now() + backoff.next_delay(), continuous.maintenance_requested.notified()).await;
     }
+}
+
+/// The results of the leader's earlier attempts to follow a timeline.
+#[derive(Default)]
+struct Attempts {
+    /// The moments in which this process has found damage.
+    damaged: BTreeSet<String>,
+    /// The ID of a first checkpoint that was uploaded, but could not be read yet.
+    first_checkpoint: Option<String>,
 }
 
 /// Makes the report available, until it is dropped when another replica takes over.
@@ -211,85 +278,126 @@ impl<'a> Leader<'a> {
     }
 
     /// Continues or starts a timeline, and runs until that must be done again.
-    async fn follow(&self, damaged: &mut BTreeSet<String>) -> Result<std::convert::Infallible> {
-        let follower = self.open(damaged.clone()).await?;
+    async fn follow(&self, attempts: &mut Attempts) -> Result<std::convert::Infallible> {
+        let follower = self.open(attempts).await?;
         *self.continuous.upload_error.lock() = follower.upload_error();
         tokio::select! {
             error = self.run_rounds(follower) => Err(error),
-            error = maintenance::run(self.backups, self.continuous, damaged) => Err(error),
+            error = maintenance::run(self.backups, self.continuous, &mut attempts.damaged) => Err(error),
         }
     }
 
-    async fn open(&self, mut damaged: BTreeSet<String>) -> Result<Follower> {
+    async fn open(&self, attempts: &mut Attempts) -> Result<Follower> {
         let Self { backups, continuous } = self;
         backups.succession.require_current().await?;
+        let checkpoint = match attempts.first_checkpoint.take() {
+            Some(checkpoint) => checkpoint,
+            None => match self.continue_timeline(attempts.damaged.clone()).await? {
+                Some(follower) => return Ok(follower),
+                None => self.create_first_checkpoint().await.context("cannot take the first checkpoint")?,
+            },
+        };
+        let result = continuous.repository.follow_checkpoint(backups.source.clone(), checkpoint.clone()).await;
+        // Invariant: nothing is uploaded twice. If only a read has failed, the next attempt uses the same checkpoint.
+        if matches!(result, Err(backup::Error::Repository(_) | backup::Error::Io(_))) {
+            attempts.first_checkpoint = Some(checkpoint);
+        }
+        result.context("cannot read the first checkpoint")
+    }
+
+    /// Returns `None` if the server needs a new timeline.
+    async fn continue_timeline(&self, mut damaged: BTreeSet<String>) -> Result<Option<Follower>> {
+        let Self { backups, continuous } = self;
         let status = backups.status().await?;
         damaged.extend(status.damaged);
         let continued = continuous.repository.continue_timeline(backups.source.clone(), &status.server, damaged);
         match backups.write(continued).await {
-            Ok(Some(follower)) => return Ok(follower),
-            Ok(None) => {}
-            Err(error @ backup::Error::DamagedBackup(_)) => tracing::error!(%error, "cannot continue the timeline"),
-            Err(error) => return Err(error.into()),
+            Err(error @ backup::Error::DamagedBackup(_)) => {
+                tracing::error!(%error, "cannot continue the timeline");
+                Ok(None)
+            }
+            result => Ok(result?),
         }
+    }
+
+    async fn create_first_checkpoint(&self) -> Result<String> {
+        let Self { backups, continuous } = self;
+        let server = backups.server_id().await?;
         let _lock = backups.operation_lock.lock().await;
         tracing::info!("starting a timeline of the continuous backup");
-        let follower =
-            backups.write(continuous.repository.start_timeline(backups.source.clone(), &status.server)).await;
-        follower.context("cannot take the first checkpoint")
+        Ok(backups.write(continuous.repository.create_first_checkpoint(backups.source.clone(), &server)).await?)
     }
 
     /// Returns the error that ends the follower.
     async fn run_rounds(&self, mut follower: Follower) -> anyhow::Error {
         let Self { backups, continuous } = self;
-        let mut is_first = true;
+        let mut backoff = Backoff::new(ROUND_BACKOFF);
+        // The last request to check the timeline that was passed on. The first round passes one on in any case.
+        let mut handled_check = None;
         loop {
             if let Ok(Some(successor)) = backups.succession.successor().await {
                 return anyhow::anyhow!(super::succession::describe_replacement(&successor));
             }
             let round_started = Instant::now();
-            // The time precedes the requests, so a round that started after a request has seen it.
-            let captured_at = Timestamp::now();
-            let requested = std::mem::take(&mut *continuous.requested.lock());
-            if continuous.is_sweep_requested.swap(false, Ordering::SeqCst) {
+            let (captured_at, requests) = continuous.start_round();
+            if requests.is_sweep {
                 follower.request_sweep();
             }
-            let result = follower.advance(captured_at, requested.iter().cloned().collect()).await;
-            let uploaded_bytes = continuous.repository.uploaded_bytes();
-            let counted_bytes = continuous.counted_bytes.swap(uploaded_bytes, Ordering::Relaxed);
-            backups.metrics.backups.uploaded_bytes.inc_by(uploaded_bytes - counted_bytes);
-            match result {
-                Ok(progress) => {
-                    if let Err(error) = deleted::record(&*backups.store, &progress.deleted_clusters).await {
-                        tracing::warn!(error = format!("{error:#}"), "cannot list a deleted cluster as restorable");
-                    }
-                    let timeline = server_of(&progress.moment).to_owned();
-                    let new_objects = continuous.new_objects.fetch_add(progress.new_objects, Ordering::Relaxed);
-                    continuous.update(|report| {
-                        report.record(captured_at, progress);
-                        let complete_until = report.complete_until().map_or(1, Timestamp::as_second);
-                        backups.metrics.backups.continuous_seconds.set(complete_until);
-                    });
-                    if is_first || new_objects >= maintenance::MAX_OBJECTS_PER_CHECKPOINT {
-                        continuous.maintenance_requested.notify_one();
-                    }
-                    is_first = false;
-                    if let Ok(status) = backups.status().await
-                        && status.damaged.iter().any(|id| server_of(id) == timeline)
-                    {
-                        return anyhow::anyhow!(
-                            "a verification has found damage in its timeline, so it starts another"
-                        );
-                    }
-                }
+            let result = follower.advance(captured_at, requests.clusters.iter().cloned().collect()).await;
+            self.count_uploads();
+            let progress = match result {
+                Ok(progress) => progress,
                 Err(failure) if failure.is_fatal => return failure.error.into(),
                 Err(failure) => {
-                    continuous.requested.lock().extend(requested);
+                    continuous.requests.lock().clusters.extend(requests.clusters);
                     self.record_failure(failure.error.to_string());
+                    sleep(backoff.next_delay()).await;
+                    continue;
                 }
+            };
+            backoff.reset();
+            let timeline = server_of(&progress.moment).to_owned();
+            let new_objects = continuous.new_objects.fetch_add(progress.new_objects, Ordering::Relaxed);
+            self.record_progress(captured_at, progress).await;
+            let requested_check = Some(self.last_check_request().await);
+            if requested_check != handled_check || new_objects >= maintenance::MAX_OBJECTS_PER_CHECKPOINT {
+                handled_check = requested_check;
+                continuous.maintenance_requested.notify_one();
+            }
+            if let Ok(status) = backups.status().await
+                && status.damaged.iter().any(|id| server_of(id) == timeline)
+            {
+                return anyhow::anyhow!("a verification has found damage in its timeline, so it starts another");
             }
             sleep_until(round_started + MIN_INTERVAL).await;
             let _ = timeout_at(round_started + INTERVAL, continuous.round_requested.notified()).await;
+        }
+    }
+
+    fn count_uploads(&self) {
+        let uploaded_bytes = self.continuous.repository.uploaded_bytes();
+        let counted_bytes = self.continuous.counted_bytes.swap(uploaded_bytes, Ordering::Relaxed);
+        self.backups.metrics.backups.uploaded_bytes.inc_by(uploaded_bytes - counted_bytes);
+    }
+
+    async fn record_progress(&self, captured_at: Timestamp, progress: Progress) {
+        let Self { backups, continuous } = self;
+        // This precedes the report, so a deletion that has waited for the round finds the entry that it replaces.
+        if let Err(error) = deleted::record(&*backups.store, &progress.deleted_clusters).await {
+            tracing::warn!(error = format!("{error:#}"), "cannot list a deleted cluster as restorable");
+        }
+        continuous.update(|report| {
+            report.record(captured_at, progress);
+            let complete_until = report.complete_until().map_or(1, Timestamp::as_second);
+            backups.metrics.backups.continuous_seconds.set(complete_until);
+        });
+    }
+
+    /// Identifies the last [`Backups::request_timeline_check`] of any replica. An error only causes another check.
+    async fn last_check_request(&self) -> Revision {
+        match self.backups.store.get(TIMELINE_CHECK_KEY.as_bytes(), None).await {
+            Ok(Some(entry)) => entry.modified,
+            Ok(None) | Err(_) => Revision(0),
         }
     }
 }

@@ -12,7 +12,7 @@ use super::status::Status;
 use anyhow::{Context, Result, bail, ensure};
 use backup::repository::{Predecessor, Repository};
 use jiff::{SignedDuration, Timestamp};
-use runtime::BoxError;
+use runtime::{Backoff, BackoffOptions, BoxError};
 use std::sync::Arc;
 use std::time::Duration;
 use store::{Condition, Op, Store, Txn};
@@ -22,9 +22,10 @@ use tokio::time::{sleep, timeout};
 const SERVER_KEY: &str = "lineage/server";
 const PREDECESSOR_KEY: &str = "backups/predecessor";
 const SUCCESSOR_KEY: &str = "backups/successor";
-/// A check takes two requests.
-const POLL_INTERVAL: Duration = Duration::from_secs(120);
-const RETRY_INTERVAL: Duration = Duration::from_secs(15);
+/// A check takes two requests. With the hourly maintenance of a timeline, an idle server sends less than one a minute.
+const POLL_INTERVAL: Duration = Duration::from_secs(240);
+const RETRY_BACKOFF: BackoffOptions =
+    BackoffOptions { initial: Duration::from_secs(15), max: POLL_INTERVAL, factor: 2.0, jitter: 0.0 };
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) const REPLACED_FIX: &str =
     "stop this server. To use it instead of the other one, run `socialweb-computer admin backup promote`";
@@ -129,9 +130,15 @@ impl Succession {
         if read(&*self.store, SERVER_KEY).await?.as_ref() != Some(&server) {
             put(&*self.store, SERVER_KEY, server, None).await?;
         }
+        let mut backoff = Backoff::new(RETRY_BACKOFF);
         loop {
             // `doctor` reports a repository that fails.
-            sleep(if self.refresh_in_time().await.is_ok() { POLL_INTERVAL } else { RETRY_INTERVAL }).await;
+            if self.refresh_in_time().await.is_ok() {
+                backoff.reset();
+                sleep(POLL_INTERVAL).await;
+            } else {
+                sleep(backoff.next_delay()).await;
+            }
         }
     }
 

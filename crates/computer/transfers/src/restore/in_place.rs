@@ -63,8 +63,8 @@ impl Transfers {
         thread.await.map_err(ApiError::internal)?
     }
 
-    /// Waits until a moment has the restored cluster. Earlier moments can have the replaced volumes. The restore is
-    /// committed, so a failure is only logged.
+    /// Waits until a moment has the restored cluster. Earlier moments can lack its volumes. The restore is committed,
+    /// so a failure is only logged.
     async fn save_restored_state(&self, cluster: &str) {
         let Some(backups) = &self.backups else { return };
         if backups.window().is_none() {

@@ -168,11 +168,22 @@ impl Transfers {
             Ok(repository.read(&id, |_| false).await?.info().clone())
         };
         match read.await {
-            Ok(info) => Ok(Some(info)),
+            Ok(info) => self.with_deleted_clusters(workspace, info).await.map(Some),
             Err(backup::Error::NoSuchBackup(_)) => Ok(None),
             Err(error @ backup::Error::NoSuchMoment(_)) => Err(ApiError::new(404, "NotFound", error.to_string())),
             Err(error) => Err(requester.repository_error(&error)),
         }
+    }
+
+    /// Adds the clusters that a moment has saved for their deletion. Its own list lacks those whose deletion has started.
+    async fn with_deleted_clusters(&self, workspace: &str, mut info: BackupInfo) -> Result<BackupInfo, ApiError> {
+        let Some(backups) = &self.backups else { return Ok(info) };
+        for deleted in backups.deleted_clusters(Some(workspace)).await.map_err(ApiError::internal)? {
+            if deleted.moment == info.id && !info.clusters.contains(&deleted.cluster) {
+                info.clusters.push(deleted.cluster);
+            }
+        }
+        Ok(info)
     }
 }
 

@@ -3,6 +3,7 @@
 mod clients;
 mod extended;
 
+use crate::copies::restores::{BackupDirectory, back_up};
 use crate::remote_cli::Fixture;
 use anyhow::{Context, Result, ensure};
 use atproto::http::{Request, Response};
@@ -276,6 +277,32 @@ fn images_and_tokens_are_in_backups_and_end_with_the_account() -> Result<()> {
     assert_eq!(status(&gateway, &token, Method::GET, "")?, 401);
     gateway.env.teardown()?;
     original.env.teardown()
+}
+
+#[test]
+fn the_restore_of_a_cluster_returns_the_removed_images_that_it_needs() -> Result<()> {
+    let backups = BackupDirectory::new()?;
+    let fixture = Fixture::with_mode(Mode::InProcess, &[&backups.flag(), "--backup-interval=0"])?;
+    let Fixture { cli, gateway, .. } = &fixture;
+    let archive = create_archive(&gateway.env, "web", 1)?;
+    for name in ["web:1", "unused:1"] {
+        cli.output(&format!("registry push {} {name}", archive.display()))?;
+    }
+    cli.output("cluster create shop")?;
+    let image_flag = format!("--image={}/web:1", host(gateway));
+    cli.kubectl("kubeconfig", "shop")?.run_ok(&["create", "deployment", "web", &image_flag, "--replicas=0"])?;
+    back_up(&gateway.env)?;
+    let blob_count = file_sizes(&gateway.env, "blobs").len();
+
+    cli.output("cluster delete shop")?;
+    cli.output("registry remove web")?;
+    cli.output("registry remove unused")?;
+    assert_eq!(file_sizes(&gateway.env, "blobs"), [0; 0]);
+    cli.output("cluster restore shop --in-place")?;
+    let listed = cli.output("registry list")?;
+    ensure!(listed.contains("/web ") && !listed.contains("/unused "), "{listed}");
+    assert_eq!(file_sizes(&gateway.env, "blobs").len(), blob_count);
+    fixture.gateway.env.teardown()
 }
 
 mod long {

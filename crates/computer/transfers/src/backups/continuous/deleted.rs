@@ -1,7 +1,10 @@
 //! Remembers the last moment of each cluster that was deleted within the window, which no scheduled backup may have.
 //!
-//! The key `backups/deleted/<workspace>` has those of one workspace, oldest first. Only the leader writes it.
-//! Backups include it, so that a restored server finds these moments of its predecessor.
+//! The key `backups/deleted/<workspace>` has those of one workspace, oldest first. Backups include it, so that a
+//! restored server finds these moments of its predecessor.
+//!
+//! The round that sees the start of a deletion lists the moment before it. The [deletion](super::deletion) then replaces
+//! that with a later one, which has the last writes.
 
 use crate::backups::Backups;
 use anyhow::Result;
@@ -9,7 +12,7 @@ use backup::repository::{ClusterInfo, LastMoment, exact_time_of};
 use backup::server::STATUS_PREFIX;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-use store::{KeyRange, Op, RangeOptions, Store, Txn};
+use store::{Commit, Condition, KeyRange, Op, RangeOptions, Store, Txn};
 
 const MAX_CLUSTERS_PER_WORKSPACE: usize = 20;
 
@@ -23,6 +26,10 @@ pub(crate) struct DeletedCluster {
 }
 
 impl DeletedCluster {
+    fn new(cluster: &ClusterInfo, moment: &str, delayed_since: Option<Timestamp>) -> Self {
+        Self { cluster: cluster.clone(), moment: moment.to_owned(), deleted_at: Timestamp::now(), delayed_since }
+    }
+
     pub(crate) fn moment_time(&self) -> Timestamp {
         exact_time_of(&self.moment).unwrap_or(self.deleted_at)
     }
@@ -51,17 +58,42 @@ impl Backups {
 
 pub(super) async fn record(store: &dyn Store, clusters: &[LastMoment]) -> Result<()> {
     for LastMoment { cluster, moment, delayed_since, .. } in clusters {
-        let mut listed = read(store, &KeyRange::key(key(&cluster.workspace))).await?.concat();
-        listed.push(DeletedCluster {
-            cluster: cluster.clone(),
-            moment: moment.clone(),
-            deleted_at: Timestamp::now(),
-            delayed_since: *delayed_since,
-        });
-        let kept = &listed[listed.len().saturating_sub(MAX_CLUSTERS_PER_WORKSPACE)..];
-        commit(store, Op::Put { key: key(&cluster.workspace).into(), value: serde_json::to_vec(kept)?.into() }).await?;
+        append(store, DeletedCluster::new(cluster, moment, *delayed_since), false).await?;
     }
     Ok(())
+}
+
+/// Lists `moment` instead of the one that a round has listed for the cluster's last deletion.
+pub(super) async fn replace_moment(
+    store: &dyn Store,
+    cluster: &ClusterInfo,
+    moment: &str,
+    delayed_since: Option<Timestamp>,
+) -> Result<()> {
+    append(store, DeletedCluster::new(cluster, moment, delayed_since), true).await
+}
+
+async fn append(store: &dyn Store, deleted: DeletedCluster, replaces_last: bool) -> Result<()> {
+    let list_key = key(&deleted.cluster.workspace);
+    // After a conflict, another deletion has changed the list.
+    loop {
+        let mut listed: Vec<DeletedCluster> = Vec::new();
+        let mut condition = Condition::Absent;
+        if let Some(entry) = store.get(list_key.as_bytes(), None).await? {
+            listed = serde_json::from_slice(&entry.value)?;
+            condition = Condition::ModifiedAt(entry.modified);
+        }
+        if replaces_last && let Some(index) = listed.iter().rposition(|other| other.cluster == deleted.cluster) {
+            listed.remove(index);
+        }
+        listed.push(deleted.clone());
+        let kept = &listed[listed.len().saturating_sub(MAX_CLUSTERS_PER_WORKSPACE)..];
+        let ops = vec![Op::Put { key: list_key.clone().into(), value: serde_json::to_vec(kept)?.into() }];
+        let conditions = vec![(list_key.clone().into(), condition)];
+        if matches!(store.commit(Txn { conditions, ops }).await?, Commit::Done { .. }) {
+            return Ok(());
+        }
+    }
 }
 
 /// Deletes the lists whose last cluster was deleted before `start`.
@@ -69,7 +101,7 @@ pub(super) async fn forget_before(store: &dyn Store, start: Timestamp) -> Result
     for entry in store.range(&KeyRange::prefix(key("")), RangeOptions::default()).await?.entries {
         let clusters: Vec<DeletedCluster> = serde_json::from_slice(&entry.value)?;
         if clusters.iter().all(|deleted| deleted.deleted_at < start) {
-            let conditions = vec![(entry.key.clone(), store::Condition::ModifiedAt(entry.modified))];
+            let conditions = vec![(entry.key.clone(), Condition::ModifiedAt(entry.modified))];
             store.commit(Txn { conditions, ops: vec![Op::Delete { key: entry.key }] }).await?;
         }
     }
@@ -79,8 +111,4 @@ pub(super) async fn forget_before(store: &dyn Store, start: Timestamp) -> Result
 async fn read(store: &dyn Store, range: &KeyRange) -> Result<Vec<Vec<DeletedCluster>>> {
     let entries = store.range(range, RangeOptions::default()).await?.entries;
     entries.iter().map(|entry| Ok(serde_json::from_slice(&entry.value)?)).collect()
-}
-
-async fn commit(store: &dyn Store, op: Op) -> Result<()> {
-    Ok(store.commit(Txn { conditions: Vec::new(), ops: vec![op] }).await.map(drop)?)
 }

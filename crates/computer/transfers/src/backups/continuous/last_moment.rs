@@ -2,7 +2,6 @@
 
 use super::{Backups, SAVE_POLL_INTERVAL};
 use std::sync::Weak;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -17,9 +16,7 @@ impl LastMomentSaver {
         let Some(backups) = self.0.upgrade() else { return };
         let Some(continuous) = &backups.continuous else { return };
         let deadline = Instant::now() + timeout;
-        // The flag precedes the time, so a sweep runs in the first round after that time, or in the one before it.
-        continuous.is_sweep_requested.store(true, Ordering::SeqCst);
-        let requested_at = jiff::Timestamp::now();
+        let Some(requested_at) = backups.request_sweep() else { return };
         while let Some(report) = backups.own_report(None) {
             let saved_until = report.complete_until().min(report.secrets_at);
             if saved_until >= Some(requested_at) {

@@ -1,9 +1,11 @@
-//! Adds checkpoints to the timeline, and prunes the moments that have left the window.
+//! Checks that the timeline is in the repository, adds checkpoints to it, and prunes the moments that have left the
+//! window. It runs beside the rounds, so neither waits for the other.
 
 use super::{Backups, Continuous, deleted};
 use anyhow::{Result, anyhow};
 use backup::repository::exact_time_of;
 use jiff::Timestamp;
+use runtime::{Backoff, BackoffOptions};
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -13,15 +15,19 @@ pub(super) const MAX_OBJECTS_PER_CHECKPOINT: u64 = 10_000;
 const CHECKPOINTS_PER_WINDOW: u32 = 4;
 const RUNS_PER_WINDOW: u32 = 24;
 const MIN_INTERVAL: Duration = Duration::from_secs(5);
-const FULL_PRUNING_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 const MAX_INTERVAL: Duration = Duration::from_secs(3600);
+const FULL_PRUNING_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+/// The pause after a failed run. A request for another run does not shorten it.
+const BACKOFF: BackoffOptions =
+    BackoffOptions { initial: MIN_INTERVAL, max: Duration::from_secs(60), factor: 2.0, jitter: 0.0 };
 
 /// Returns the error after which the timeline cannot be continued, and adds its last moment to `damaged`.
 pub(super) async fn run(backups: &Backups, continuous: &Continuous, damaged: &mut BTreeSet<String>) -> anyhow::Error {
     let interval = (continuous.window / RUNS_PER_WINDOW).clamp(MIN_INTERVAL, MAX_INTERVAL);
-    // An idle server sends no request once this is its only moment.
+    let mut maintenance = Maintenance { backups, continuous, fully_pruned_at: Instant::now() };
+    let mut backoff = Backoff::new(BACKOFF);
+    // An idle server has nothing to maintain once this is its only moment.
     let mut only_moment = None;
-    let mut pruned_at = Instant::now();
     // The report may have a moment of the former timeline until the first round.
     let started_at = Timestamp::now();
     loop {
@@ -31,7 +37,7 @@ pub(super) async fn run(backups: &Backups, continuous: &Continuous, damaged: &mu
         if !is_requested && only_moment.as_ref() == Some(&moment) {
             continue;
         }
-        let result = Box::pin(maintain(backups, continuous, &moment, &mut pruned_at)).await;
+        let result = Box::pin(maintenance.run_once(&moment)).await;
         match result.as_ref().map_err(anyhow::Error::downcast_ref) {
             Ok(true) => only_moment = Some(moment),
             Err(Some(backup::Error::NoSuchBackup(_))) => return anyhow!("its timeline is no longer in the repository"),
@@ -45,57 +51,85 @@ pub(super) async fn run(backups: &Backups, continuous: &Continuous, damaged: &mu
         if let Some(error) = &error {
             tracing::warn!(error, "cannot add a checkpoint to the continuous backup, or prune it");
             backups.metrics.backups.failures.increment("continuous");
+        } else {
+            backoff.reset();
         }
         continuous.update(|report| report.maintenance_error = error);
-        tokio::time::sleep(MIN_INTERVAL).await;
+        tokio::time::sleep(backoff.next_delay()).await;
     }
 }
 
-/// Returns whether `moment` is the only one of this server.
-async fn maintain(backups: &Backups, continuous: &Continuous, moment: &str, pruned_at: &mut Instant) -> Result<bool> {
-    let repository = &continuous.repository;
-    let now = Timestamp::now();
-    let new_objects = continuous.new_objects.load(Ordering::Relaxed);
-    let (checkpoint, later_moments) = repository.check_moment(moment).await?;
-    if continuous.report.lock().as_ref().is_some_and(|report| report.first_moment_at.is_none()) {
-        count_moments(backups, continuous).await?;
-    }
-    let age = exact_time_of(&checkpoint).map_or(Duration::MAX, |time| now.duration_since(time).unsigned_abs());
-    let is_due = age >= continuous.window / CHECKPOINTS_PER_WINDOW || new_objects >= MAX_OBJECTS_PER_CHECKPOINT;
-
-    let lock = backups.operation_lock.lock().await;
-    if later_moments > 0 && is_due {
-        // After a failure, the next attempt waits for its interval.
-        continuous.new_objects.fetch_sub(new_objects, Ordering::Relaxed);
-        backups.write(repository.create_checkpoint(moment)).await?;
-        tracing::info!(moment, "added a checkpoint to the continuous backup");
-    }
-    // A new timeline has nothing to prune.
-    if age >= continuous.window / RUNS_PER_WINDOW {
-        let status = backups.status().await?;
-        let retention = backups.target.config.retention;
-        backups.write(repository.prune_timelines(&status.server, retention, status.damaged)).await?;
-    }
-    // Expired checkpoints are deleted by the pruning after a scheduled backup, which may be rare or turned off.
-    let interval = backups.target.config.interval;
-    let is_rare = interval.is_zero() || interval > FULL_PRUNING_INTERVAL;
-    if is_rare && pruned_at.elapsed() >= FULL_PRUNING_INTERVAL {
-        *pruned_at = Instant::now();
-        let status = backups.status().await?;
-        let prune = repository.prune(&status.server, backups.target.config.retention, status.damaged);
-        backups.write(prune).await?;
-    }
-    drop(lock);
-    deleted::forget_before(&*backups.store, now.checked_sub(continuous.window)?).await?;
-    Ok(count_moments(backups, continuous).await? == 1 && later_moments == 0)
+struct Maintenance<'a> {
+    backups: &'a Backups,
+    continuous: &'a Continuous,
+    fully_pruned_at: Instant,
 }
 
-/// Counts the moments of this server, and reports the time of the first one.
-async fn count_moments(backups: &Backups, continuous: &Continuous) -> Result<u64> {
-    let server = backups.status().await?.server;
-    let mut timelines = continuous.repository.timelines().await?;
-    let first_moment_at = timelines.iter().map(|timeline| timeline.from).min();
-    continuous.update(|report| report.first_moment_at = first_moment_at);
-    timelines.retain(|timeline| timeline.server == server);
-    Ok(timelines.iter().map(|timeline| timeline.moments).sum())
+impl Maintenance<'_> {
+    /// Takes the steps that are due, so a run after a failure skips those that have succeeded. Returns whether the last
+    /// moment, `moment`, is the only one of this server.
+    async fn run_once(&mut self, moment: &str) -> Result<bool> {
+        let backups = self.backups;
+        let continuous = self.continuous;
+        let now = Timestamp::now();
+        let new_objects = continuous.new_objects.load(Ordering::Relaxed);
+        // Invariant: no round continues a timeline that cannot be restored. A round looks only for its predecessor.
+        let (checkpoint, later_moments) = continuous.repository.check_moment(moment).await?;
+        if continuous.report.lock().as_ref().is_some_and(|report| report.first_moment_at.is_none()) {
+            self.count_moments().await?;
+        }
+        let age = exact_time_of(&checkpoint).map_or(Duration::MAX, |time| now.duration_since(time).unsigned_abs());
+        let is_due = age >= continuous.window / CHECKPOINTS_PER_WINDOW || new_objects >= MAX_OBJECTS_PER_CHECKPOINT;
+
+        let lock = backups.operation_lock.lock().await;
+        if later_moments > 0 && is_due {
+            // After a failure, the next attempt waits for its interval.
+            continuous.new_objects.fetch_sub(new_objects, Ordering::Relaxed);
+            backups.write(continuous.repository.create_checkpoint(moment)).await?;
+            tracing::info!(moment, "added a checkpoint to the continuous backup");
+        }
+        // A new timeline has nothing to prune.
+        if age >= continuous.window / RUNS_PER_WINDOW {
+            self.prune_moments().await?;
+        }
+        self.prune_fully_if_due().await?;
+        drop(lock);
+        deleted::forget_before(&*backups.store, now.checked_sub(continuous.window)?).await?;
+        Ok(self.count_moments().await? == 1 && later_moments == 0)
+    }
+
+    /// The caller holds the lock.
+    async fn prune_moments(&self) -> Result<()> {
+        let status = self.backups.status().await?;
+        let retention = self.backups.target.config.retention;
+        let prune = self.continuous.repository.prune_timelines(&status.server, retention, status.damaged);
+        self.backups.write(prune).await?;
+        Ok(())
+    }
+
+    /// Expired checkpoints are deleted by the pruning after a scheduled backup, which may be rare or turned off. The caller
+    /// holds the lock.
+    async fn prune_fully_if_due(&mut self) -> Result<()> {
+        let backups = self.backups;
+        let interval = backups.target.config.interval;
+        let is_rare = interval.is_zero() || interval > FULL_PRUNING_INTERVAL;
+        if is_rare && self.fully_pruned_at.elapsed() >= FULL_PRUNING_INTERVAL {
+            self.fully_pruned_at = Instant::now();
+            let status = backups.status().await?;
+            let prune =
+                self.continuous.repository.prune(&status.server, backups.target.config.retention, status.damaged);
+            backups.write(prune).await?;
+        }
+        Ok(())
+    }
+
+    /// Counts the moments of this server, and reports the time of the first one.
+    async fn count_moments(&self) -> Result<u64> {
+        let server = self.backups.status().await?.server;
+        let mut timelines = self.continuous.repository.timelines().await?;
+        let first_moment_at = timelines.iter().map(|timeline| timeline.from).min();
+        self.continuous.update(|report| report.first_moment_at = first_moment_at);
+        timelines.retain(|timeline| timeline.server == server);
+        Ok(timelines.iter().map(|timeline| timeline.moments).sum())
+    }
 }

@@ -101,9 +101,8 @@ fn an_owner_returns_to_a_moment_undoes_that_and_gets_a_deleted_cluster_back() ->
     let restored = market.gateway.try_call(&other, "restoreCluster", &json!({"source": "shop", "backup": undo}))?;
     assert_eq!([&found, &restored].map(outcome), ["404 NotFound"; 2]);
 
-    // No scheduled backup has this cluster.
+    // No scheduled backup has this cluster, and only its deletion saves this write.
     write(&kubectl, "last")?;
-    wait_for_backup(env)?;
     let logical_cluster = kubectl.logical_cluster()?;
     market.cli.output("cluster delete shop")?;
     ensure!(market.cli.output("cluster backups shop")?.contains("Continuous"), "the last moment is not listed at once");
@@ -219,6 +218,32 @@ mod long {
         market.cli.output("cluster delete local")?;
         market.cli.output("cluster delete rented")?;
         market.teardown()
+    }
+
+    #[test]
+    fn a_deletion_waits_for_the_repository_and_then_says_what_it_lacks() -> Result<()> {
+        let directory = tempfile::tempdir()?;
+        let repository = directory.path().join("repository");
+        let unmounted = directory.path().join("unmounted");
+        let to = format!("--backup-to={}", repository.display());
+        let env = TestEnv::simulated(&[&to, "--backup-interval=0", "--backup-continuous"])?;
+        let kubectl = env.cluster("saved", &[])?;
+        env.cluster("lost", &[])?;
+        wait_for_backup(&env)?;
+
+        fs::rename(&repository, &unmounted)?;
+        kubectl.run_ok(&["create", "configmap", "during-the-outage"])?;
+        let deleted: Value = serde_json::from_str(&env.run(&["cluster", "delete", "lost", "-o=json"])?)?;
+        ensure!(string(&deleted["notSaved"])?.contains("lacks its writes since"), "{deleted}");
+
+        env.run(&["cluster", "delete", "saved", "--no-wait"])?;
+        let root = env.root_kubectl();
+        root.run_ok(&["wait", "cluster/saved", "--for=condition=Saving"])?;
+        fs::rename(&unmounted, &repository)?;
+        until("the end of the deletion", WAIT_TIMEOUT, || Ok(!env.run(&["cluster", "list"])?.contains("saved")))?;
+        env.run(&["cluster", "restore", "saved", "--in-place"])?;
+        env.kubectl("saved")?.get("configmap/during-the-outage")?;
+        env.teardown()
     }
 
     #[test]
