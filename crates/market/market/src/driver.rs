@@ -6,6 +6,7 @@
 
 mod admission;
 mod inbox;
+mod repair;
 mod role;
 mod sharding;
 mod streams;
@@ -27,7 +28,7 @@ use market_protocol::Facts;
 use parking_lot::Mutex;
 use runtime::{BoxError, TaskPolicy, TaskSet};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio::task::JoinSet;
@@ -65,6 +66,8 @@ struct Shared<R: Role> {
     /// `None` if this process runs all states.
     shards: Option<sharding::Shards>,
     states: Mutex<BTreeMap<String, watch::Sender<Stored<R>>>>,
+    /// The names of the states whose last write has failed. Their objects may differ from `states`.
+    unconfirmed: Mutex<BTreeSet<String>>,
     /// A transition holds one of these, chosen by the state's name, from its decision to its write.
     transition_locks: Vec<Arc<tokio::sync::Mutex<()>>>,
     changes: broadcast::Sender<String>,
@@ -127,6 +130,7 @@ impl<R: Role> Driver<R> {
             options,
             shards,
             states: Mutex::default(),
+            unconfirmed: Mutex::default(),
             transition_locks: (0..R::CONCURRENT_TRANSITIONS).map(|_| Arc::default()).collect(),
             changes: broadcast::Sender::new(CHANGE_BUFFER),
             change_handlers: Mutex::default(),
@@ -198,8 +202,7 @@ impl<R: Role> Driver<R> {
         mut reads: Reads,
         change: impl Fn(&dyn Facts, &mut Option<Object<R::State>>) -> T,
     ) -> Result<T> {
-        let transition_lock =
-            &self.0.transition_locks[usize::from(atproto::sha256(name)[0]) % R::CONCURRENT_TRANSITIONS];
+        let transition_lock = self.transition_lock(name);
         loop {
             let guard = transition_lock.clone().lock_owned().await;
             let current = self.get(name);
@@ -224,6 +227,10 @@ impl<R: Role> Driver<R> {
                 Some(_) = async { Some(watcher?.changed().await) } => {}
             }
         }
+    }
+
+    fn transition_lock(&self, name: &str) -> &Arc<tokio::sync::Mutex<()>> {
+        &self.0.transition_locks[usize::from(atproto::sha256(name)[0]) % R::CONCURRENT_TRANSITIONS]
     }
 
     pub(crate) fn pauses(&self) -> Pauses {
@@ -258,12 +265,24 @@ impl<R: Role> Driver<R> {
     }
 
     async fn commit(self, name: String, object: Option<Object<R::State>>) -> Result<()> {
-        let table = self.table(R::KIND);
-        match &object {
-            Some(object) => table.put(object).await?,
-            None => table.delete(&name).await?,
+        if let Err(error) = self.write(&name, object.as_ref()).await {
+            if let Some(affected) = object.map(Arc::new).or_else(|| self.get(&name)) {
+                self.start_repair(name, affected);
+            }
+            return Err(error);
         }
         self.update_memory(name, object);
+        Ok(())
+    }
+
+    /// Stores a state, or deletes its object. The caller holds the state's transition lock.
+    async fn write(&self, name: &str, object: Option<&Object<R::State>>) -> Result<()> {
+        let table = self.table::<R::State>(R::KIND);
+        match object {
+            Some(object) => table.put(object).await?,
+            None => table.delete(name).await?,
+        }
+        self.0.unconfirmed.lock().remove(name);
         Ok(())
     }
 
