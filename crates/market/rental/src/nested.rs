@@ -163,7 +163,8 @@ impl StoredRental {
 
 /// Maintains the association of one rental, and returns when the rental has ended and the association is deleted.
 pub(crate) async fn supervise(rentals: Rentals, id: String) {
-    let mut task = Task { rentals: rentals.clone(), published_expiry: None, has_asked_to_drain: false };
+    let mut task =
+        Task { rentals: rentals.clone(), published_expiry: PublishedExpiry::default(), has_asked_to_drain: false };
     let mut backoff = Backoff::new(BackoffOptions::default());
     loop {
         let mut changes = rentals.changes();
@@ -182,9 +183,26 @@ pub(crate) async fn supervise(rentals: Rentals, id: String) {
     }
 }
 
+/// The expiry time in the published association, if it is known.
+#[derive(Default)]
+struct PublishedExpiry(Option<Timestamp>);
+
+impl PublishedExpiry {
+    /// Runs `write` unless the association is known to have the time `expires_at`.
+    async fn publish(&mut self, expires_at: Timestamp, write: impl Future<Output = Result<()>>) -> Result<()> {
+        if self.0 != Some(expires_at) {
+            // A write that fails may have been applied.
+            self.0 = None;
+            write.await?;
+            self.0 = Some(expires_at);
+        }
+        Ok(())
+    }
+}
+
 struct Task {
     rentals: Rentals,
-    published_expiry: Option<Timestamp>,
+    published_expiry: PublishedExpiry,
     has_asked_to_drain: bool,
 }
 
@@ -228,13 +246,13 @@ impl Task {
 
     /// Publishes the association, and again whenever the rental's expiry time changes.
     async fn associate(&mut self, stored: &StoredRental, agent: &Did) -> Result<()> {
-        if let (Some(accept), Some(expires_at)) = (stored.accept(), stored.expires_at())
-            && self.published_expiry != Some(expires_at)
-        {
-            trust::associate_for_contract(&self.repository(stored).await?, agent, accept, expires_at).await?;
-            self.published_expiry = Some(expires_at);
-        }
-        Ok(())
+        let Some((accept, expires_at)) = stored.accept().zip(stored.expires_at()) else { return Ok(()) };
+        let contracts = self.rentals.contracts();
+        let write = async {
+            let repository = contracts.repository(stored.owner()).await?;
+            trust::associate_for_contract(&repository, agent, accept, expires_at).await
+        };
+        self.published_expiry.publish(expires_at, write).await
     }
 
     async fn drain(&mut self, stored: &StoredRental, since: Timestamp) -> Result<Duration> {
@@ -286,5 +304,25 @@ impl Rentals {
             self.contracts().annotate(id, stored::RELEASE_REASON, reason.to_owned()).await?;
         }
         self.contracts().annotate(id, DRAINING_SINCE, Timestamp::now().to_string()).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_expiry_is_published_again_after_a_write_without_a_response() {
+        let mut published = PublishedExpiry::default();
+        let mut writes = Vec::new();
+        for (second, has_response) in [(100, true), (100, true), (200, false), (100, true), (100, true)] {
+            let write = async {
+                writes.push(second);
+                if has_response { Ok(()) } else { Err(ErrorKind::Unavailable.error("no response")) }
+            };
+            let result = published.publish(Timestamp::constant(second, 0), write).await;
+            assert_eq!(result.is_ok(), has_response);
+        }
+        assert_eq!(writes, [100, 200, 100]);
     }
 }
