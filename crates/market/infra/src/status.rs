@@ -85,6 +85,9 @@ pub(crate) struct Binding {
     /// The hash of the spec when the object and the record were last equal.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) synced_hash: Option<String>,
+    /// The hash of the spec in a write of the record that has failed, and may have been applied.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) pending_hash: Option<String>,
     /// Whether the owner's index names this gateway as the record's writer. The gateway rents only while it does.
     pub(crate) claimed: bool,
     /// The time at which the gateway last wrote the record's status.

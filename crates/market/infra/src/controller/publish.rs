@@ -69,6 +69,7 @@ pub(super) async fn sync(repository: &Repository<'_>, object: &mut Object, has_v
         Some(record) if has_ended(&stored, object, record) => Remote::Ended,
         Some(_) => record_hash.as_deref().map_or(Remote::Invalid, Remote::Live),
     };
+    resolve_pending_write(binding(object), remote);
     let base = binding(object).synced_hash.clone();
     let decision = sync::decide(sync::Input {
         mode: object.mode,
@@ -115,7 +116,10 @@ pub(super) async fn sync(repository: &Repository<'_>, object: &mut Object, has_v
     let mut record = current;
     if decision == Decision::Push {
         let value = record::with_declaration(kind, content(record.as_ref()), &object.declaration, started_at);
+        // If the write fails, this is stored with the status that reports the failure.
+        binding(object).pending_hash = Some(object.declaration.hash());
         record = Some(repository.swap(kind, &rkey, record.as_ref(), value).await?);
+        binding(object).pending_hash = None;
     }
     binding(object).claimed = true;
     if problem.is_none() {
@@ -125,6 +129,15 @@ pub(super) async fn sync(repository: &Repository<'_>, object: &mut Object, has_v
         }
     }
     Ok(Synced { record, problem })
+}
+
+/// Completes a failed write that the record shows as applied. It would otherwise count as an edit of the record.
+fn resolve_pending_write(binding: &mut Binding, record: Remote<'_>) {
+    if let Some(hash) = binding.pending_hash.take()
+        && record == Remote::Live(&hash)
+    {
+        binding.synced_hash = Some(hash);
+    }
 }
 
 /// Chooses and stores the first key whose record has not ended, and belongs to no other object.
@@ -195,4 +208,29 @@ pub(super) async fn close(repository: &Repository<'_>, object: &mut Object) -> R
     }
     binding(object).closed = true;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_without_a_response_is_not_an_edit_of_the_record() {
+        for (case, object, record, expected) in [
+            ("applied, and the object was reverted", "base", "sent", Decision::Push),
+            ("applied, and the object was edited again", "newer", "sent", Decision::Push),
+            ("applied", "sent", "sent", Decision::InSync),
+            ("not applied", "sent", "base", Decision::Push),
+            ("another client has edited the record", "base", "other", Decision::Pull),
+        ] {
+            let mut binding =
+                Binding { synced_hash: Some("base".into()), pending_hash: Some("sent".into()), ..Binding::default() };
+            let record = Remote::Live(record);
+            resolve_pending_write(&mut binding, record);
+            let base = binding.synced_hash.as_deref();
+            let decision = sync::decide(sync::Input { mode: sync::Mode::Both, object, record, base, winner: None });
+            assert_eq!(decision, expected, "{case}");
+            assert_eq!(binding.pending_hash, None, "{case}");
+        }
+    }
 }
