@@ -112,14 +112,23 @@ impl Synchronizer {
             }
             result => result?,
         };
-        let is_unchanged =
-            |(written, response): &(Value, Value)| *written == data && Some(response) == current.as_ref();
-        if !self.written.get(path).is_some_and(is_unchanged) {
+        if self.begin_write(path, &data, current.as_ref()) {
             client.write(path, &data).await?;
             let response = client.read(path).await?;
             self.written.insert(path.to_owned(), (data, response));
         }
         Ok(())
+    }
+
+    /// Returns whether a setting that reads as `current` must be written. If so, it forgets the last write, because the
+    /// next one may be applied although it fails, and a read does not show every parameter.
+    fn begin_write(&mut self, path: &str, data: &Value, current: Option<&Value>) -> bool {
+        let is_unchanged = |(written, response): &(Value, Value)| written == data && Some(response) == current;
+        if self.written.get(path).is_some_and(is_unchanged) {
+            return false;
+        }
+        self.written.remove(path);
+        true
     }
 }
 
@@ -235,6 +244,17 @@ mod tests {
         assert_eq!(plan_mount(&mount, &current), Ok(Some(("/tune", tune))));
         current["type"] = "pki".into();
         assert!(plan_mount(&mount, &current).unwrap_err().to_string().contains("has the type pki"));
+    }
+
+    #[test]
+    fn a_setting_is_written_again_after_a_write_without_a_response() {
+        let response = json!({"url": "https://db.test"});
+        let data = |write_only: u32| json!({"url": "https://db.test", "write_only": write_only});
+        let mut synchronizer = Synchronizer::default();
+        synchronizer.written.insert("db/config".to_owned(), (data(1), response.clone()));
+        assert!(!synchronizer.begin_write("db/config", &data(1), Some(&response)));
+        assert!(synchronizer.begin_write("db/config", &data(2), Some(&response)));
+        assert!(synchronizer.begin_write("db/config", &data(1), Some(&response)));
     }
 
     #[test]
