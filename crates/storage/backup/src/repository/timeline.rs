@@ -221,7 +221,11 @@ fn candidates<'a>(history: &'a History, ancestry: &Ancestry, time: Timestamp) ->
 impl Session {
     /// The moments are listed first, so that the listing of the backups has their checkpoints.
     pub(super) fn history(&self) -> Result<History> {
-        let listed = self.objects.wait(self.objects.list(MOMENTS))?;
+        self.history_of(&self.objects.wait(self.objects.list(MOMENTS))?)
+    }
+
+    /// Like [`Self::history`], after the moments have been listed.
+    pub(super) fn history_of(&self, listed: &[super::objects::Object]) -> Result<History> {
         let moments = listed.iter().filter_map(|object| Moment::parse(&object.name));
         let moments = moments.map(|moment| (moment.id.clone(), moment)).collect();
         let backups = self.backups()?;
