@@ -67,6 +67,16 @@ impl Disk {
     }
 }
 
+/// Returns the free and the total bytes of the file system that has `path`.
+///
+/// # Errors
+/// If `path` does not exist, or cannot be reached.
+#[doc(hidden)]
+pub fn file_system_space(path: &Path) -> io::Result<(u64, u64)> {
+    let space = rustix::fs::statvfs(path)?;
+    Ok((space.f_bavail.saturating_mul(space.f_frsize), space.f_blocks.saturating_mul(space.f_frsize)))
+}
+
 /// Appends a file to an archive.
 pub(crate) fn write_file(writer: &mut impl RecordSink, path: String, file: &File) -> Result<()> {
     let size = file.metadata()?.len();

@@ -19,6 +19,6 @@ mod spool;
 pub mod stream;
 pub mod volumes;
 
-pub use disk::Disk;
+pub use disk::{Disk, file_system_space};
 pub use error::{Error, Result};
 pub use spool::Spool;

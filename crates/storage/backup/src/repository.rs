@@ -25,12 +25,14 @@ mod chunk_table;
 mod failure;
 mod follower;
 mod index;
+mod inspection;
 mod lineage;
 mod listings;
 mod location;
 mod lock;
 mod manifest;
 mod objects;
+mod outline;
 mod pack;
 mod plan;
 mod prune;
@@ -49,7 +51,7 @@ pub use location::{Location, S3Options};
 pub use manifest::{
     BackupInfo, ClusterInfo, Listing, Space, UnreadableBackup, exact_time_of, new_server_id, server_of,
 };
-pub use plan::RestorePlan;
+pub use plan::{Gap, RestorePlan, RestoreSummary, ScheduledBackup, Survey};
 pub use prune::Pruned;
 pub use read::BackupReader;
 pub use retention::Retention;
@@ -59,6 +61,7 @@ pub use verify::{DamagedBackup, Verification};
 
 use crate::error::blocking;
 use crate::{Disk, Error, Result};
+use inspection::InspectionCache;
 use manifest::ManifestCache;
 use objects::{Backend, Objects};
 use runtime::Shutdown;
@@ -82,6 +85,7 @@ pub struct Repository {
     scratch: Disk,
     manifests: Arc<ManifestCache>,
     added_packs: Arc<AddedPacks>,
+    inspections: Arc<InspectionCache>,
     is_read_only: bool,
     describe_cluster: fn(&Entry) -> Option<ClusterInfo>,
 }
@@ -99,6 +103,7 @@ impl Repository {
             scratch,
             manifests: Arc::default(),
             added_packs: Arc::default(),
+            inspections: Arc::default(),
             is_read_only: false,
             describe_cluster: |_| None,
         })
@@ -108,6 +113,20 @@ impl Repository {
     #[must_use]
     pub fn with_cluster_decoder(self, describe_cluster: fn(&Entry) -> Option<ClusterInfo>) -> Self {
         Self { describe_cluster, ..self }
+    }
+
+    /// Makes this handle use what `other`, which has the same location, has read of the objects that never change.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_caches_of(self, other: &Self) -> Self {
+        Self { added_packs: other.added_packs.clone(), inspections: other.inspections.clone(), ..self }
+    }
+
+    /// Returns a handle with other keys.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_keys(self, keys: Vec<Key>) -> Self {
+        Self { keys: keys.into(), ..self }
     }
 
     /// Returns a handle through which every write and deletion fails.
@@ -181,13 +200,31 @@ impl Repository {
         self.run(move |session| plan::moment_at(session, time)).await
     }
 
+    /// Lists the repository, and determines what a restore of each server gives now.
+    ///
+    /// # Errors
+    /// If the storage or the temporary directory fails. Damage is part of the result.
+    #[doc(hidden)]
+    pub async fn survey(&self) -> Result<Survey> {
+        self.run(plan::survey).await
+    }
+
     /// Returns what a restore of the server gives now.
     ///
     /// # Errors
     /// If nothing can be restored, the repository has unrelated servers, or the storage fails.
     #[doc(hidden)]
     pub async fn plan_restore(&self) -> Result<RestorePlan> {
-        self.run(plan::newest).await
+        self.survey().await?.plan().cloned()
+    }
+
+    /// Like [`Self::plan_restore`], for a restore that leaves out damaged files.
+    ///
+    /// # Errors
+    /// As for [`Self::plan_restore`].
+    #[doc(hidden)]
+    pub async fn plan_partial_restore(&self) -> Result<RestorePlan> {
+        self.run(plan::newest_listed).await
     }
 
     /// Lists the backups from which `server` restores its clusters, oldest first.
@@ -228,7 +265,10 @@ impl Repository {
     #[doc(hidden)]
     pub async fn check_lineage(&self, server: &str, predecessor: Option<Predecessor>) -> Result<Option<String>> {
         let server = server.to_owned();
-        self.run(move |session| session.check_lineage(&server, predecessor)).await
+        // An idle server repeats this call, so it checks the format only before it writes.
+        let cancel = CancelOnDrop(self.scratch.shutdown.child());
+        let session = self.session(cancel.0.clone());
+        blocking(move || session.check_lineage(&server, predecessor)).await
     }
 
     /// Makes a replaced server the current one again, and returns the server that it replaces.
@@ -260,10 +300,10 @@ impl Repository {
         Ok((checkpoint.id.clone(), moments.len() as u64))
     }
 
-    /// Like [`Self::checkpoint_of`], and looks in a listing for the packs that were added since that checkpoint.
+    /// Like [`Self::checkpoint_of`], and looks in listings for all objects that the moment needs.
     ///
     /// # Errors
-    /// As for [`Self::checkpoint_of`], or [`Error::DamagedBackup`] if a pack is missing or has another size.
+    /// As for [`Self::checkpoint_of`], or [`Error::DamagedBackup`] if one is missing or has another size.
     #[doc(hidden)]
     pub async fn check_moment(&self, moment: &str) -> Result<(String, u64)> {
         let moment = moment.to_owned();
@@ -354,6 +394,7 @@ impl Repository {
             scratch: self.scratch.clone(),
             manifests: self.manifests.clone(),
             added_packs: self.added_packs.clone(),
+            inspections: self.inspections.clone(),
             describe_cluster: self.describe_cluster,
         }
     }
@@ -383,6 +424,7 @@ struct Session {
     scratch: Disk,
     manifests: Arc<ManifestCache>,
     added_packs: Arc<AddedPacks>,
+    inspections: Arc<InspectionCache>,
     describe_cluster: fn(&Entry) -> Option<ClusterInfo>,
 }
 

@@ -22,7 +22,7 @@ use tokio::time::{sleep, timeout};
 const SERVER_KEY: &str = "lineage/server";
 const PREDECESSOR_KEY: &str = "backups/predecessor";
 const SUCCESSOR_KEY: &str = "backups/successor";
-/// A check takes two requests.
+/// A check takes one request.
 const POLL_INTERVAL: Duration = Duration::from_secs(120);
 const RETRY_INTERVAL: Duration = Duration::from_secs(15);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);

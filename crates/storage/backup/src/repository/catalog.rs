@@ -12,6 +12,8 @@ use crate::{Error, Result};
 use bytes::Bytes;
 use std::fs::File;
 use std::io::{self, BufReader, Cursor, Read, Seek, SeekFrom};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use vault::Key;
 
 pub(super) const CATALOGS: &str = "catalogs";
@@ -36,7 +38,7 @@ pub(super) struct Paths {
 }
 
 impl Paths {
-    fn of_catalog(backup_id: &str, content: Content) -> Self {
+    pub(super) fn of_catalog(backup_id: &str, content: Content) -> Self {
         let content = match content {
             Content::Entries => "entries",
             Content::Files => "files",
@@ -48,6 +50,18 @@ impl Paths {
 
     fn of_part(&self, part: u64) -> String {
         if part == 0 { self.first.clone() } else { format!("{}.{part}", self.stem) }
+    }
+
+    /// Returns the path and the size of each object that stores an archive of this length.
+    pub(super) fn objects(&self, key: &Key, archive_bytes: u64) -> Result<Vec<(String, u64)>> {
+        let part_bytes = PART_BYTES as u64;
+        let seal_bytes = seal(key, b"", b"")?.len() as u64;
+        let mut objects = Vec::new();
+        for part in 0..=archive_bytes / part_bytes {
+            let content_bytes = (archive_bytes - part * part_bytes).min(part_bytes);
+            objects.push((self.of_part(part), content_bytes + seal_bytes));
+        }
+        Ok(objects)
     }
 }
 
@@ -79,7 +93,10 @@ pub(super) fn chunk_ids(bytes: &[u8]) -> &[ChunkId] {
 }
 
 /// Reads a catalog. A missing or changed part is an [`Error::DamagedBackup`].
-pub(super) struct Catalog(Reader<Box<dyn Read + Send>>);
+pub(super) struct Catalog {
+    reader: Reader<Box<dyn Read + Send>>,
+    archive_bytes: Arc<AtomicU64>,
+}
 
 impl Catalog {
     pub(super) fn open(objects: &Objects, key: &Key, backup_id: &str, content: Content) -> Result<Self> {
@@ -88,6 +105,7 @@ impl Catalog {
 
     /// `first_part` is the first object, if the caller has downloaded it.
     pub(super) fn open_parts(objects: &Objects, key: &Key, paths: Paths, first_part: Option<Bytes>) -> Result<Self> {
+        let archive_bytes = Arc::new(AtomicU64::new(0));
         let parts = Parts {
             objects: objects.clone(),
             key: key.clone(),
@@ -95,24 +113,31 @@ impl Catalog {
             first_part,
             next: Some(0),
             current: Cursor::default(),
+            downloaded_bytes: archive_bytes.clone(),
         };
-        Self::open_input(Box::new(parts), key)
+        Self::open_input(Box::new(parts), key, archive_bytes)
     }
 
     /// Opens an archive in a temporary file.
     pub(super) fn open_file(mut file: File, key: &Key) -> Result<Self> {
         file.rewind()?;
-        Self::open_input(Box::new(BufReader::new(file)), key)
+        let archive_bytes = Arc::new(AtomicU64::new(file.metadata()?.len()));
+        Self::open_input(Box::new(BufReader::new(file)), key, archive_bytes)
     }
 
-    fn open_input(input: Box<dyn Read + Send>, key: &Key) -> Result<Self> {
+    fn open_input(input: Box<dyn Read + Send>, key: &Key, archive_bytes: Arc<AtomicU64>) -> Result<Self> {
         let mut reader = Reader::open(input).map_err(original_error)?;
         reader.decrypt_with(std::slice::from_ref(key))?;
-        Ok(Self(reader))
+        Ok(Self { reader, archive_bytes })
     }
 
     pub(super) fn next_record(&mut self) -> Result<Option<Record>> {
-        self.0.next_record().map_err(original_error)
+        self.reader.next_record().map_err(original_error)
+    }
+
+    /// The length of the archive, once all its records have been read.
+    pub(super) fn archive_bytes(&self) -> u64 {
+        self.archive_bytes.load(Ordering::Relaxed)
     }
 }
 
@@ -131,6 +156,7 @@ struct Parts {
     first_part: Option<Bytes>,
     next: Option<u64>,
     current: Cursor<Vec<u8>>,
+    downloaded_bytes: Arc<AtomicU64>,
 }
 
 impl Parts {
@@ -151,6 +177,7 @@ impl Read for Parts {
         if let Some(part) = self.next.filter(|_| is_exhausted) {
             let bytes = self.download(part).map_err(io::Error::other)?;
             self.next = (bytes.len() == PART_BYTES).then_some(part + 1);
+            self.downloaded_bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
             self.current = Cursor::new(bytes);
         }
         self.current.read(buffer)

@@ -147,7 +147,7 @@ impl Lineages {
 pub(super) struct Span {
     pub(super) server: String,
     pub(super) restored_at: Option<Timestamp>,
-    /// What the server wrote later does not count.
+    /// The span has none of the server's later backups and moments.
     until: Option<Timestamp>,
 }
 
@@ -161,7 +161,7 @@ impl Span {
 pub(super) struct Ancestry {
     /// The server, followed by its predecessors.
     pub(super) spans: Vec<Span>,
-    /// What other lineages wrote before all of these. An earlier release has recorded no predecessor.
+    /// The spans of other lineages that precede all of these. An earlier release has recorded no predecessor.
     unrecorded: Vec<Span>,
 }
 

@@ -1,6 +1,12 @@
 //! Decides which backups of a server expire.
+//!
+//! The rules of [`Retention`] count backups by their time. Whatever they select, the last complete backup that an
+//! [inspection](super::inspection) finds restorable stays.
 
+use super::Session;
+use super::inspection::Inspection;
 use super::manifest::BackupInfo;
+use crate::Result;
 use jiff::Timestamp;
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
@@ -81,6 +87,58 @@ impl Retention {
         }
         kept
     }
+}
+
+/// Returns the IDs of the backups that must not expire, because no later one that can be restored has their files.
+/// `backups` are ordered oldest first. This function blocks.
+pub(super) fn last_good_backups(
+    session: &Session,
+    backups: Vec<BackupInfo>,
+    now: Timestamp,
+) -> Result<BTreeSet<String>> {
+    let restorable = without_damaged(session, backups, now)?;
+    Ok(last_copies(&restorable, now).into_iter().map(str::to_owned).collect())
+}
+
+/// Like [`newest_complete`], among the `backups` that can be restored. This function blocks.
+pub(super) fn newest_restorable(
+    session: &Session,
+    backups: Vec<BackupInfo>,
+    now: Timestamp,
+) -> Result<Option<BackupInfo>> {
+    Ok(newest_complete(&without_damaged(session, backups, now)?, now).cloned())
+}
+
+/// Removes damaged backups until the [`last_copies`] of the rest are intact. The others are not inspected.
+fn without_damaged(session: &Session, mut backups: Vec<BackupInfo>, now: Timestamp) -> Result<Vec<BackupInfo>> {
+    let listed = session.backups()?;
+    let mut inspection = Inspection::new(session)?;
+    loop {
+        let needed = last_copies(&backups, now);
+        for backup in listed.iter().filter(|backup| needed.contains(backup.id.as_str())) {
+            inspection.backup(backup)?;
+        }
+        let count = backups.len();
+        backups.retain(|info| {
+            let is_listed = listed.iter().any(|backup| backup.id == info.id);
+            is_listed && !inspection.damage().contains_key(&info.id)
+        });
+        if backups.len() == count {
+            return Ok(backups);
+        }
+    }
+}
+
+/// Returns the IDs of the newest backup, the newest complete one and the [`last_whole_copies`]. A temporary backup counts
+/// only if it is the only complete one.
+fn last_copies(backups: &[BackupInfo], now: Timestamp) -> BTreeSet<&str> {
+    let scheduled: Vec<&BackupInfo> = backups.iter().filter(|info| !info.is_temporary).collect();
+    let mut kept = last_whole_copies(&scheduled, now);
+    let mut past = scheduled.iter().copied().filter(|info| info.created_at <= now);
+    let newest = past.clone().next_back();
+    let complete = past.rfind(|info| info.omissions.is_empty()).or_else(|| newest_complete(backups, now));
+    kept.extend(newest.into_iter().chain(complete).map(|info| info.id.as_str()));
+    kept
 }
 
 /// Returns the ID of the last backup with all volumes of each cluster of which the newest backup lacks one, and the same
@@ -194,6 +252,16 @@ mod tests {
         ];
         let kept = last_whole_copies(&backups.each_ref(), Timestamp::from_second(6).unwrap());
         assert_eq!(Vec::from_iter(kept), ["1", "3"]);
+    }
+
+    #[test]
+    fn the_last_complete_backup_stays_at_any_time_and_also_if_it_is_temporary() {
+        let temporary = |second| BackupInfo { is_temporary: true, ..info(second, &[], &[]) };
+        let backups = [info(1, &[], &[]), info(2, &[], &[]), temporary(3), info(4, &[], &["a/logs/pod"])];
+        let time = |second| Timestamp::from_second(second).unwrap();
+        assert_eq!(Vec::from_iter(last_copies(&backups, time(i64::from(i32::MAX)))), ["2", "4"]);
+        assert_eq!(Vec::from_iter(last_copies(&backups, time(1))), ["1"]);
+        assert_eq!(Vec::from_iter(last_copies(&backups[2..], time(9))), ["3", "4"]);
     }
 
     #[test]

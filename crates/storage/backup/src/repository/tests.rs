@@ -3,6 +3,7 @@
 mod buckets;
 mod lineages;
 mod lost_objects;
+mod plans;
 mod volume_files;
 
 use super::*;

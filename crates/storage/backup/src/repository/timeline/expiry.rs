@@ -2,8 +2,9 @@
 
 use super::{CHANGES, History, MOMENTS, Moment};
 use crate::repository::Session;
+use crate::repository::inspection::Inspection;
 use crate::repository::manifest::{Backup, server_of, time_of};
-use crate::repository::retention::{Retention, newest_complete};
+use crate::repository::retention::{Retention, newest_complete, newest_restorable};
 use crate::{Error, Result};
 use jiff::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
@@ -70,7 +71,53 @@ pub(in crate::repository) fn unneeded_checkpoints(
             unneeded.push(backup.id.clone());
         }
     }
+    if !unneeded.is_empty() {
+        spare_last_copies(session, server, damaged, now, &mut unneeded)?;
+    }
     Ok(unneeded)
+}
+
+/// Removes from `unneeded` the checkpoints of the last moment that can be restored, and of the last complete one, unless
+/// a complete backup that can be restored is newer. `damaged` has the results of the last verification.
+///
+/// Only the last intact moment of each timeline counts, because it has all files of the earlier ones that still exist.
+fn spare_last_copies(
+    session: &Session,
+    server: &str,
+    damaged: &BTreeSet<String>,
+    now: Timestamp,
+    unneeded: &mut Vec<String>,
+) -> Result<()> {
+    let mut backups = session.list()?.backups;
+    backups.retain(|info| server_of(&info.id) == server && !damaged.contains(&info.id));
+    let backup_time = newest_restorable(session, backups, now)?.map(|info| info.created_at);
+    let (mut inspection, history) = Inspection::with_history(session)?;
+    let mut intact_timelines = BTreeSet::new();
+    for moment in history.restorable().rev().filter(|moment| moment.server == server) {
+        if backup_time > Some(moment.time) {
+            break;
+        }
+        let root = &history.roots[&moment.id];
+        let is_of_timeline = |id: &str| server_of(id) == moment.timeline();
+        let is_damaged = damaged.iter().any(|id| is_of_timeline(id) && root <= id && *id <= moment.id);
+        if is_damaged || intact_timelines.contains(moment.timeline()) || session.key(&moment.key_id).is_err() {
+            continue;
+        }
+        let Some(content) = inspection.moment(&history, &moment.id)? else { continue };
+        let is_complete = content.omissions.is_empty();
+        if is_complete || intact_timelines.is_empty() {
+            unneeded.retain(|id| !is_of_timeline(id) || id < root);
+        }
+        intact_timelines.insert(moment.timeline());
+        if is_complete {
+            break;
+        }
+    }
+    // Each checkpoint may then have the only copy of some file.
+    if backup_time.is_none() && intact_timelines.is_empty() {
+        unneeded.clear();
+    }
+    Ok(())
 }
 
 pub(super) fn readable_moment(session: &Session, backup: &Backup) -> Result<Option<super::MomentInfo>> {
