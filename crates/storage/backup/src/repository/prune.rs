@@ -8,7 +8,7 @@ use super::index::{DAMAGED, Index};
 use super::lock::{Lock, Mode};
 use super::manifest::{Backup, EXPIRED, server_of, time_of};
 use super::pack::{self, PACKS, Packer};
-use super::retention::{Candidate, Retention, TEMPORARY_SECONDS, lacks_disk, last_whole_copies, newest_complete};
+use super::retention::{Candidate, Retention, TEMPORARY_SECONDS, lacks_disk, last_good_backups, newest_restorable};
 use super::timeline::expiry;
 use super::{KEY_ID_LENGTH, Session};
 use crate::archive::Record;
@@ -48,7 +48,7 @@ pub(super) fn expire(session: &Session, id: &str) -> Result<()> {
     if !session.backups()?.iter().any(|backup| backup.id == id && backup.expired_at.is_none()) {
         return Err(Error::NoSuchBackup(id.escape_debug().to_string()));
     }
-    if newest_complete(&session.current_backups()?, Timestamp::now()).is_some_and(|info| info.id == id) {
+    if newest_restorable(session, session.current_backups()?, Timestamp::now())?.is_some_and(|info| info.id == id) {
         return Err(Error::Repository(format!("{id} is the newest complete backup; take another one first")));
     }
     mark_expired(session, &[id.to_owned()])
@@ -144,8 +144,11 @@ fn apply_retention(
     };
     let expired = retention.expired(&backups.iter().map(describe).collect::<Vec<_>>(), now);
     let intact = readable.iter().filter(|info| server_of(&info.id) == server && !damaged.contains(&info.id));
-    let intact = intact.filter(|info| !info.is_temporary);
-    let last_copies = last_whole_copies(&Vec::from_iter(intact), now);
+    let is_any_due = !expired.is_empty() || !temporary.is_empty();
+    if !is_any_due {
+        return Ok(Vec::new());
+    }
+    let last_copies = last_good_backups(session, intact.cloned().collect(), now)?;
     let ids = expired.into_iter().map(|index| backups[index].id.clone());
     let ids = ids.chain(temporary.into_iter().map(|backup| backup.id));
     let ids: Vec<String> = ids.filter(|id| !last_copies.contains(id.as_str())).collect();
