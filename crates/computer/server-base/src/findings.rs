@@ -1,5 +1,7 @@
 //! The findings of `doctor`, and the registry of the checks that the running components contribute.
 
+#[doc(hidden)]
+pub mod periodic;
 pub mod probe;
 mod route;
 pub mod servers;

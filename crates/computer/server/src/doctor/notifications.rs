@@ -107,7 +107,7 @@ impl Notifier {
             tokio::time::sleep(if is_confirming { interval.min(CONFIRMATION_DELAY) } else { interval }).await;
             is_confirming = false;
             let mut failure = None;
-            let results = checks.run_each().await;
+            let results = server_base::findings::periodic::run(checks.run_each()).await;
             let now = Timestamp::now();
             let last_unknown_since = unknown_since.clone();
             for (check, findings) in results {
