@@ -27,8 +27,6 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const NEXT_ROUND_TIMEOUT: Duration = Duration::from_secs(9);
 /// A request starts a round early, but not sooner than this after the last one.
 const MIN_INTERVAL: Duration = Duration::from_millis(500);
-/// Together with the request to the leader, this is within the time limit of a check of `doctor`.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_RESTART_DELAY: Duration = Duration::from_secs(60);
 /// How long [`Backups::save_moment`] waits. A large volume is read once after its node has stopped.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(600);
@@ -114,26 +112,6 @@ impl Backups {
         Some(report)
     }
 
-    /// Like [`Self::report`], and looks for the last moment and its packs in the repository. No round notices their loss.
-    pub(super) async fn checked_report(&self) -> Option<Report> {
-        let continuous = self.continuous.as_ref()?;
-        let mut report = self.report(None).await?;
-        let Some(moment) = report.moment.clone() else { return Some(report) };
-        // The other findings and the listing report a repository that does not respond.
-        let found = tokio::time::timeout(CHECK_TIMEOUT, continuous.repository.check_moment(&moment)).await;
-        let problem = match found {
-            Ok(Err(backup::Error::NoSuchBackup(_))) => {
-                format!("the repository has lost the moment {moment}, or one before it")
-            }
-            Ok(Err(error @ backup::Error::DamagedBackup(_))) => error.to_string(),
-            _ => return Some(report),
-        };
-        report.captured_at = None;
-        report.error.get_or_insert(problem);
-        continuous.maintenance_requested.notify_one();
-        Some(report)
-    }
-
     /// The time for which a moment can be restored, if the backup is continuous.
     pub(crate) fn window(&self) -> Option<Duration> {
         self.continuous.as_ref().map(|continuous| continuous.window)
@@ -199,8 +177,6 @@ struct Leader<'a> {
 impl<'a> Leader<'a> {
     fn new(backups: &'a Backups, continuous: &'a Continuous) -> Self {
         *continuous.report.lock() = Some(Report::new(Timestamp::now()));
-        // The value 0 would mean that this process runs no continuous backup.
-        backups.metrics.backups.continuous_seconds.set(1);
         Self { backups, continuous }
     }
 
@@ -265,11 +241,7 @@ impl<'a> Leader<'a> {
                     }
                     let timeline = server_of(&progress.moment).to_owned();
                     let new_objects = continuous.new_objects.fetch_add(progress.new_objects, Ordering::Relaxed);
-                    continuous.update(|report| {
-                        report.record(captured_at, progress);
-                        let complete_until = report.complete_until().map_or(1, Timestamp::as_second);
-                        backups.metrics.backups.continuous_seconds.set(complete_until);
-                    });
+                    continuous.update(|report| report.record(captured_at, progress));
                     if is_first || new_objects >= maintenance::MAX_OBJECTS_PER_CHECKPOINT {
                         continuous.maintenance_requested.notify_one();
                     }
@@ -298,6 +270,5 @@ impl Drop for Leader<'_> {
     fn drop(&mut self) {
         *self.continuous.report.lock() = None;
         *self.continuous.upload_error.lock() = UploadError::default();
-        self.backups.metrics.backups.continuous_seconds.set(0);
     }
 }
