@@ -130,7 +130,9 @@ impl Transfers {
         requester: Requester,
         selection: Selection<'_>,
     ) -> Result<Vec<ClusterBackup>, ApiError> {
-        Ok(catalog::list(&self.list_backups(requester).await?, self.last_moments(selection).await?, selection))
+        let backups = self.list_backups(requester).await?;
+        let moments = self.last_moments(selection).await?;
+        self.list_with_health(&backups, moments, selection).await
     }
 
     async fn list_backups(&self, requester: Requester) -> Result<Arc<[BackupInfo]>, ApiError> {
