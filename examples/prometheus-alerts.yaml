@@ -101,7 +101,7 @@ groups:
         expr: socialweb_backup_damaged_backups > 0
         labels: {severity: warning}
         annotations:
-          summary: Verification has found damaged backups. `socialweb-computer admin backup verify` names the files.
+          summary: Backups are damaged. `socialweb-computer admin backup verify` names the files.
   - name: socialweb-nodes
     rules:
       - alert: SocialwebNodesFailing

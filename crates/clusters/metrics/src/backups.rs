@@ -15,13 +15,13 @@ pub struct Backups {
     pub uploaded_bytes: Counter,
     /// The time between scheduled backups.
     pub interval_seconds: Gauge,
-    /// The Unix time at which the last successful backup started.
+    /// The Unix time at which the last backup that can be restored started.
     pub last_success_seconds: Gauge,
-    /// The number of files that the last backup lacks.
+    /// The number of files that the last backup or a restore lacks.
     pub omitted_files: Gauge,
-    /// The number of backups in which verification has found damage.
+    /// The number of backups in which a listing or a verification has found damage.
     pub damaged_backups: Gauge,
-    /// The Unix time up to which the continuous backup has all writes.
+    /// The Unix time up to which a restore of the continuous backup has all writes.
     pub continuous_seconds: Gauge,
 }
 
@@ -41,9 +41,9 @@ impl Backups {
             failures,
             uploaded_bytes,
             interval_seconds: gauge("backup_interval_seconds", "Time between scheduled backups"),
-            last_success_seconds: gauge("backup_last_success_timestamp_seconds", "Start of the last successful backup"),
-            omitted_files: gauge("backup_omitted_files", "Files that the last backup lacks"),
-            damaged_backups: gauge("backup_damaged_backups", "Backups in which verification has found damage"),
+            last_success_seconds: gauge("backup_last_success_timestamp_seconds", "Start of the last restorable backup"),
+            omitted_files: gauge("backup_omitted_files", "Files that the last backup or a restore lacks"),
+            damaged_backups: gauge("backup_damaged_backups", "Backups that are known to be damaged"),
             continuous_seconds: gauge(
                 "backup_continuous_timestamp_seconds",
                 "Time up to which the continuous backup has all writes",

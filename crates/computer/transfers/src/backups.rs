@@ -6,12 +6,15 @@
 mod continuous;
 mod current_state;
 mod findings;
+pub(crate) mod health;
 mod schedule;
 mod status;
 mod succession;
 
 pub use continuous::LastMomentSaver;
 pub(crate) use continuous::Report;
+#[doc(hidden)]
+pub use findings::of_stopped_server as check_offline;
 pub use status::{is_drill, mark_as_drill};
 pub use succession::{ReplacementGuard, record_predecessor};
 
@@ -23,6 +26,7 @@ use apiserver::request::RequestInfo;
 use backup::Disk;
 use backup::repository::{BackupInfo, ClusterInfo, Location, Repository, Retention, Source, Verification, server_of};
 use continuous::Continuous;
+use health::{Observer, Reader};
 use jiff::Timestamp;
 use metrics::Metrics;
 use runtime::{Shutdown, TaskSet};
@@ -31,7 +35,6 @@ use server_base::encryption;
 use server_base::findings::Checks;
 use server_base::peers::Peers;
 use status::{Operation, Status};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -83,14 +86,6 @@ pub(crate) struct Target {
     active_key_id: String,
 }
 
-impl Target {
-    /// Whether the repository is a directory on the file system of the state directory.
-    fn shares_file_system(&self) -> bool {
-        let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
-        self.config.location.directory().and_then(device).is_some_and(|own| Some(own) == device(&self.state_dir))
-    }
-}
-
 /// Opens the configured repository, without a request to it.
 pub(crate) async fn open(config: &Settings<'_>, store: &dyn Store, shutdown: Shutdown) -> Result<Option<Target>> {
     let Some(backups) = config.backups.cloned() else { return Ok(None) };
@@ -102,6 +97,7 @@ pub(crate) async fn open(config: &Settings<'_>, store: &dyn Store, shutdown: Shu
     let continuous_repository = Repository::open(&backups.location, keys.clone(), scratch.clone())?;
     let continuous_repository = continuous_repository.with_cluster_decoder(describe_cluster);
     let repository = Repository::open(&backups.location, keys, scratch)?.with_cluster_decoder(describe_cluster);
+    let repository = repository.with_caches_of(&continuous_repository);
     let is_drill = status::is_drill(store).await?;
     let repository = if is_drill { repository.read_only() } else { repository };
     Ok(Some(Target {
@@ -122,6 +118,7 @@ pub(crate) struct Backups {
     store: Arc<dyn Store>,
     metrics: Arc<Metrics>,
     succession: Arc<Succession>,
+    observer: Observer,
     /// Present if the server has replicas.
     other_replicas: Option<OtherReplicas>,
     /// Present with `--backup-continuous`, unless the server is a drill copy.
@@ -139,6 +136,7 @@ impl Backups {
         Arc::new(Self {
             continuous: window.map(|window| Continuous::new(window, target.continuous_repository.clone())),
             succession: Succession::new(target.continuous_repository.clone(), store.clone()),
+            observer: Observer::default(),
             target,
             source: source.with_cluster_decoder(describe_cluster),
             store,
@@ -154,19 +152,7 @@ impl Backups {
         let backups = self.clone();
         checks.register(findings::CHECK, move || {
             let backups = backups.clone();
-            async move {
-                let scheduled = findings::of_target(&backups.target, backups.status().await);
-                // The other findings report a repository that fails.
-                let lineage = backups.succession.refresh_in_time();
-                let (mut findings, report, _) = tokio::join!(scheduled, backups.checked_report(), lineage);
-                if let Ok(Some(successor)) = backups.succession.successor().await {
-                    return vec![findings::of_replacement(&successor)];
-                }
-                if backups.continuous.is_some() {
-                    findings.extend(findings::of_continuous(report.as_ref()));
-                }
-                findings
-            }
+            async move { findings::of_running_server(&backups).await }
         });
     }
 
@@ -184,6 +170,10 @@ impl Backups {
                 continuous::run(backups.clone())
             });
         }
+        let backups = self.clone();
+        server_base::tasks::spawn_until_shutdown(tasks, "backup metrics", move || {
+            health::export_metrics(backups.clone())
+        });
         let backups = self.clone();
         server_base::tasks::spawn_until_shutdown(tasks, "backups", move || schedule::run(backups.clone()));
     }
@@ -209,9 +199,10 @@ impl Backups {
         let status = self.status().await.map_err(repository_error)?;
         let repository = &self.target.repository;
         match status.last_backup {
-            Some(last) if !repository.exists().await? => {
-                Err(backup::Error::Repository(format!("{}; {ABSENCE_FIX}", describe_absence(repository, &last.id))))
-            }
+            Some(last) if !repository.exists().await? => Err(backup::Error::Repository(format!(
+                "{}; {ABSENCE_FIX}",
+                describe_absence(&repository.to_string(), &last.id)
+            ))),
             _ => Ok(()),
         }
     }
@@ -373,10 +364,11 @@ impl Backups {
                 listing.backups.iter_mut().for_each(abbreviate);
                 let timelines = self.target.repository.timelines().await?;
                 let moments = if lists_moments { Some(self.target.repository.moments().await?) } else { None };
-                let complete_until = self.checked_report().await.and_then(|report| report.complete_until());
+                let health = self.health(Reader::Operator).await?;
                 json!({
                     "repository": repository, "server": self.status().await?.server, "listing": listing,
-                    "timelines": timelines, "moments": moments, "completeUntil": complete_until,
+                    "timelines": timelines, "moments": moments, "completeUntil": health.continuous_until(),
+                    "restore": health.summary(),
                     "replacedServers": self.target.repository.replaced_servers().await?,
                 })
             }
@@ -422,7 +414,7 @@ enum Request {
 ///
 /// | Request | Response |
 /// | --- | --- |
-/// | `GET backups[?moments=true]` | `repository`, `server`, `listing`, `timelines`, `moments`, `completeUntil` and `replacedServers` |
+/// | `GET backups[?moments=true]` | `repository`, `server`, `listing`, `timelines`, `moments`, `completeUntil`, `restore` and `replacedServers` |
 /// | `POST backups[?newRepository=true]` | `repository`, `backup` and `uploadedBytes` |
 /// | `POST backups/verify` | `repository` and `verification` |
 /// | `POST backups/promote` | `repository`, `server` and `replaced` |
@@ -455,7 +447,7 @@ fn repository_error(error: anyhow::Error) -> backup::Error {
     backup::Error::Repository(format!("{error:#}"))
 }
 
-fn describe_absence(repository: &Repository, last_backup: &str) -> String {
+fn describe_absence(repository: &str, last_backup: &str) -> String {
     format!("there is no repository at {repository}, although this server took the backup {last_backup} into it")
 }
 

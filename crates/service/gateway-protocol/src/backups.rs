@@ -26,6 +26,34 @@ pub struct ClusterBackup {
     /// Whether a restore of this cluster in place has taken this backup of the content that it replaced.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub undoes_restore: bool,
+    /// Whether the server has found that its backup storage has lost or changed a part of this backup.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub damaged: bool,
+    /// In the last moment of a cluster that exists, the age of the newest state that can be restored. It is absent if
+    /// the server could not check that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lag_seconds: Option<u64>,
+    /// The newest periods since `continuous_since` whose states cannot be restored, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub gaps: Vec<BackupGap>,
+}
+
+/// A period whose states a continuous backup lacks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct BackupGap {
+    /// The time of the last state before it.
+    pub from: Timestamp,
+    /// The time of the first state after it.
+    pub to: Timestamp,
+}
+
+impl BackupGap {
+    /// Returns the gap between two states.
+    #[must_use]
+    pub fn new(from: Timestamp, to: Timestamp) -> Self {
+        Self { from, to }
+    }
 }
 
 impl ClusterBackup {

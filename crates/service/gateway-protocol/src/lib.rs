@@ -8,6 +8,6 @@ pub mod ssh_keys;
 pub mod tokens;
 pub mod version;
 
-pub use backups::{ClusterBackup, RestoredCluster};
+pub use backups::{BackupGap, ClusterBackup, RestoredCluster};
 pub use registry::registry_hosts;
 pub use tokens::{select_account, selected_account, token_account};

@@ -57,7 +57,7 @@ pub use backups::RestoreRequest;
 pub use control_plane::{Account, ControlPlane};
 pub use error::{Error, ErrorKind, Result, StartError};
 pub use gateway_protocol::{
-    ClusterBackup, RestoredCluster, registry_hosts, select_account, selected_account, token_account,
+    BackupGap, ClusterBackup, RestoredCluster, registry_hosts, select_account, selected_account, token_account,
 };
 pub use members::MemberAccess;
 pub use methods::operator::account_state;

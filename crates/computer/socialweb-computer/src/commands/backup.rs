@@ -122,14 +122,17 @@ async fn open_in_repository(repository: &Repository, options: &RestoreOptions) -
     let id = match (options.at, options.backup.as_deref()) {
         (Some(time), _) => repository.moment_at(time).await?,
         (None, None) => {
-            let plan = default_plan.insert(repository.plan_restore().await?);
+            let plan = default_plan.insert(plan_restore(repository, options).await?);
             if let Some(reason) = &plan.outdated_because {
-                bail!("{reason}. Correct that, or pass `--backup {}` to restore that older state", plan.id);
+                let reason = crate::remote::printable(reason);
+                let skip_hint =
+                    if plan.is_last_damaged { ", or leave out damaged files with --skip-damaged" } else { "" };
+                bail!("{reason}. Correct that, or pass `--backup {}` to restore that older state{skip_hint}", plan.id);
             }
             plan.id.clone()
         }
         (None, Some(LATEST)) => {
-            let plan = repository.plan_restore().await?;
+            let plan = plan_restore(repository, options).await?;
             if let Some(reason) = plan.outdated_because {
                 eprintln!("warning: {}", crate::remote::printable(&reason));
             }
@@ -152,6 +155,10 @@ async fn open_in_repository(repository: &Repository, options: &RestoreOptions) -
         require_complete(reader.info(), plan)?;
     }
     Ok(OpenBackup { records: Box::new(reader), created_at, id: Some(id), server, moment, skipped_files })
+}
+
+async fn plan_restore(repository: &Repository, options: &RestoreOptions) -> backup::Result<RestorePlan> {
+    if options.skip_damaged { repository.plan_partial_restore().await } else { repository.plan_restore().await }
 }
 
 /// Leaves the choice between the newest data and all files to the operator.

@@ -51,11 +51,11 @@ impl Job {
 pub(super) async fn run(backups: Arc<Backups>) -> Result<(), BoxError> {
     let BackupConfig { interval, verify_interval, .. } = backups.target.config;
     let mut jobs = [Job::new(Operation::Backup, interval), Job::new(Operation::Verify, verify_interval)];
-    let gauges = Gauges(&backups);
+    let _gauge = IntervalGauge::new(&backups, interval);
     loop {
         let lock = backups.operation_lock.lock().await;
         let (status, now) = (backups.status().await?, Timestamp::now());
-        gauges.set(interval, &status);
+        backups.observer.status_changed.notify_one();
         let is_replaced = backups.succession.successor().await?.is_some();
         let scheduled = jobs.iter_mut().filter_map(|job| {
             if is_replaced {
@@ -86,22 +86,19 @@ pub(super) async fn run(backups: Arc<Backups>) -> Result<(), BoxError> {
     }
 }
 
-/// Exports the status, and resets the gauges on drop, when another replica takes over.
-struct Gauges<'a>(&'a Backups);
+/// Resets the gauge on drop, when another replica takes over.
+struct IntervalGauge<'a>(&'a Backups);
 
-impl Gauges<'_> {
-    fn set(&self, interval: Duration, status: &Status) {
-        let (metrics, last) = (&self.0.metrics.backups, status.last_backup.as_ref());
-        metrics.interval_seconds.set(interval.as_secs() as i64);
-        metrics.last_success_seconds.set(last.map_or(0, |backup| backup.started_at.as_second()));
-        metrics.omitted_files.set(last.map_or(0, |backup| backup.omitted_files as i64));
-        metrics.damaged_backups.set(status.damaged.len() as i64);
+impl<'a> IntervalGauge<'a> {
+    fn new(backups: &'a Backups, interval: Duration) -> Self {
+        backups.metrics.backups.interval_seconds.set(interval.as_secs() as i64);
+        Self(backups)
     }
 }
 
-impl Drop for Gauges<'_> {
+impl Drop for IntervalGauge<'_> {
     fn drop(&mut self) {
-        self.set(Duration::ZERO, &Status::default());
+        self.0.metrics.backups.interval_seconds.set(0);
     }
 }
 

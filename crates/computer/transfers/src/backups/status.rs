@@ -1,7 +1,7 @@
 //! The results of the last operations on the backups. They are in the store, but in no backup.
 
 use anyhow::{Context, Result};
-use backup::repository::{BackupInfo, Pruned, new_server_id};
+use backup::repository::{BackupInfo, Pruned, new_server_id, server_of};
 use backup::server::STATUS_PREFIX;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -51,6 +51,7 @@ impl Operation {
 pub(super) struct LastBackup {
     pub(super) id: String,
     pub(super) started_at: Timestamp,
+    /// Only earlier releases read it.
     pub(super) omitted_files: usize,
     #[serde(default)]
     pub(super) key_id: String,
@@ -67,6 +68,8 @@ pub(super) struct Status {
     #[serde(skip)]
     pub(super) active_key_id: String,
     pub(super) last_backup: Option<LastBackup>,
+    /// It is above the ID of the last backup if the clock was set back.
+    pub(super) highest_backup_id: String,
     /// The time of the last verification, or else of the first backup.
     pub(super) verified_at: Option<Timestamp>,
     /// The IDs of the backups in which the last verification found damage.
@@ -113,7 +116,16 @@ impl Status {
         self.last_backup.as_ref().is_some_and(|last| last.key_id != self.active_key_id)
     }
 
+    /// Whether `id` is a backup of this server that was taken before the last one, but has a later time.
+    pub(super) fn is_dated_after_last_backup(&self, id: &str) -> bool {
+        let is_after_last = self.last_backup.as_ref().is_some_and(|last| id > last.id.as_str());
+        server_of(id) == self.server && is_after_last && id <= self.highest_backup_id.as_str()
+    }
+
     pub(super) fn record_backup(&mut self, info: &BackupInfo) {
+        if info.id > self.highest_backup_id {
+            self.highest_backup_id.clone_from(&info.id);
+        }
         let (id, started_at, key_id) = (info.id.clone(), info.created_at, info.key_id.clone());
         self.last_backup = Some(LastBackup { id, started_at, omitted_files: info.omissions.len(), key_id });
         self.verified_at.get_or_insert(started_at);

@@ -1,10 +1,12 @@
-//! Finds the backups of a cluster in the repository's index.
+//! Finds the backups of a cluster in the repository's index, and adds their lag, gaps and damage.
 
+use crate::Transfers;
+use crate::backups::health::{Health, Reader};
 use api::account::workspace_of;
 use apimachinery::status::{ApiError, abbreviate};
-use backup::repository::{BackupInfo, ClusterInfo, Repository};
-use gateway::{ClusterBackup, RestoreRequest};
-use jiff::Timestamp;
+use backup::repository::{BackupInfo, ClusterInfo, Repository, RestorePlan, exact_time_of};
+use gateway::{BackupGap, ClusterBackup, RestoreRequest};
+use jiff::{SignedDuration, Timestamp};
 use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +15,9 @@ use tokio::time::Instant;
 
 /// The minimum time between two listings of the repository, which limits the requests that accounts can cause.
 const LISTING_INTERVAL: Duration = Duration::from_millis(500);
+const MAX_LISTED_GAPS: usize = 20;
+/// [`Backups::clusters`](crate::backups::Backups::clusters) rounds the time of a creation up by at most this.
+const CREATION_ROUNDING: SignedDuration = SignedDuration::from_secs(1);
 
 /// The backups of this server and its predecessors, oldest first.
 type Listing = Result<Arc<[BackupInfo]>, Arc<backup::Error>>;
@@ -113,6 +118,100 @@ pub(super) fn list(
     listed
 }
 
+impl Transfers {
+    /// Like [`list`], and adds what the last survey of the repository has found.
+    pub(super) async fn list_with_health(
+        &self,
+        listed: &[BackupInfo],
+        mut moments: Vec<ClusterBackup>,
+        selection: Selection<'_>,
+    ) -> Result<Vec<ClusterBackup>, ApiError> {
+        let Some(backups) = &self.backups else { return Ok(list(listed, moments, selection)) };
+        let health = backups.health(Reader::Owner).await.map_err(ApiError::internal)?;
+        if backups.window().is_some() {
+            let mut existing = backups.clusters(selection.workspace).await.map_err(ApiError::internal)?;
+            existing.retain(|(cluster, _)| selection.includes(cluster));
+            add_lags_and_gaps(&mut moments, &existing, &health, selection, Timestamp::now());
+        }
+        let mut described = list(listed, moments, selection);
+        for backup in &mut described {
+            backup.damaged |= health.is_damaged(&backup.id);
+        }
+        Ok(described)
+    }
+}
+
+/// Completes the last `moments` of the selected clusters. `existing` has each of those that is not deleted, with the time
+/// of its creation. A cluster gets nothing that depends on the volumes of another one.
+fn add_lags_and_gaps(
+    moments: &mut Vec<ClusterBackup>,
+    existing: &[(ClusterInfo, Timestamp)],
+    health: &Health,
+    selection: Selection<'_>,
+    now: Timestamp,
+) {
+    for moment in moments.iter_mut() {
+        moment.gaps = gaps_of(moment, health, None);
+    }
+    let plan = health.plan();
+    for (cluster, created_at) in existing {
+        // A deleted cluster with the same name has an earlier moment.
+        let is_own = |moment: &ClusterBackup| {
+            let is_in_workspace = moment.workspace.as_ref().is_none_or(|workspace| *workspace == cluster.workspace);
+            if !is_in_workspace || moment.cluster != cluster.name {
+                return false;
+            }
+            exact_time_of(&moment.id).is_some_and(|time| time + CREATION_ROUNDING >= *created_at)
+        };
+        if !moments.iter().any(is_own) {
+            moments.extend(plan.and_then(|plan| planned_moment(plan, cluster, *created_at, selection)));
+        }
+        let Some(moment) = moments.iter_mut().rfind(|moment| is_own(moment)) else { continue };
+        moment.damaged = health.has_lost_last_moment() && plan.is_none_or(|plan| plan.id != moment.id);
+        let complete_until = if health.has_last_moment() {
+            Some(moment.created_at)
+        } else {
+            plan.map(|plan| time_in_plan(plan, cluster))
+        };
+        moment.lag_seconds = complete_until.map(|time| now.duration_since(time).as_secs().max(0) as u64);
+        moment.gaps = gaps_of(moment, health, Some(&cluster.logical_cluster));
+    }
+}
+
+/// Describes the last moment in the repository, for a server that has added none since its start.
+fn planned_moment(
+    plan: &RestorePlan,
+    cluster: &ClusterInfo,
+    created_at: Timestamp,
+    selection: Selection<'_>,
+) -> Option<ClusterBackup> {
+    if !plan.is_moment() || plan.captured_at < created_at {
+        return None;
+    }
+    let time = time_in_plan(plan, cluster);
+    let directory = volumes_directory(&cluster.logical_cluster);
+    let mut described = describe(cluster, &plan.id, time, selection);
+    described.incomplete = plan.omissions.iter().chain(&plan.pending).any(|path| path.starts_with(&directory));
+    // Clients show whole seconds, and the time that they show must have a moment.
+    let start = Timestamp::from_second(plan.first_moment_at?.as_second() + 1).ok()?;
+    described.continuous_since = Some(start.max(created_at).min(time));
+    Some(described)
+}
+
+/// Returns the time before which a restore of the server has all writes of `cluster`.
+fn time_in_plan(plan: &RestorePlan, cluster: &ClusterInfo) -> Timestamp {
+    cluster.delayed_since(&plan.delays).map_or(plan.captured_at, |since| since.min(plan.captured_at))
+}
+
+/// Returns the newest gaps in the period that `moment` offers.
+fn gaps_of(moment: &ClusterBackup, health: &Health, logical_cluster: Option<&str>) -> Vec<BackupGap> {
+    let Some(start) = moment.continuous_since else { return Vec::new() };
+    let mut gaps = health.gaps(logical_cluster);
+    gaps.retain(|gap| gap.to > start && gap.from < moment.created_at);
+    let newest = &gaps[gaps.len().saturating_sub(MAX_LISTED_GAPS)..];
+    newest.iter().map(|gap| BackupGap::new(gap.from.max(start), gap.to)).collect()
+}
+
 /// Finds the copy that `request` names. The error does not depend on the clusters of other workspaces.
 pub(super) fn find(backups: &[BackupInfo], workspace: &str, request: &RestoreRequest) -> Result<Source, ApiError> {
     let RestoreRequest { source: name, backup: id, allow_missing_volumes, .. } = request;
@@ -135,4 +234,57 @@ pub(super) fn find(backups: &[BackupInfo], workspace: &str, request: &RestoreReq
 pub(super) fn missing_volume(backup: &str, volume: &str) -> ApiError {
     let message = format!("backup {backup} lacks {volume}; choose another backup, or allow missing volumes");
     ApiError::new(409, "Conflict", message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backups::health::tests::{MOMENT, health, time};
+    use backup::repository::Gap;
+
+    const SELECTION: Selection<'static> = Selection { workspace: Some("root"), name: None };
+
+    fn cluster() -> ClusterInfo {
+        ClusterInfo { workspace: "root".to_owned(), name: "shop".to_owned(), logical_cluster: "shop-1".to_owned() }
+    }
+
+    /// Returns the moment of a cluster at the second 1003. The leader may have reported one of the second 1000.
+    fn listed(health: &Health, is_reported: bool) -> ClusterBackup {
+        let mut moments = Vec::new();
+        if is_reported {
+            let mut moment = describe(&cluster(), MOMENT, time(1000), SELECTION);
+            moment.continuous_since = Some(time(6));
+            moments.push(moment);
+        }
+        add_lags_and_gaps(&mut moments, &[(cluster(), time(1))], health, SELECTION, time(1003));
+        assert_eq!(moments.len(), 1);
+        moments.remove(0)
+    }
+
+    #[test]
+    fn an_owner_sees_the_lag_and_the_gaps_of_only_their_cluster() {
+        let gap = |from, cluster: Option<&str>| Gap {
+            from: time(from),
+            to: time(from + 90),
+            cluster: cluster.map(Into::into),
+        };
+        let gaps = vec![gap(100, None), gap(300, Some("shop-1")), gap(500, Some("other-1"))];
+        let moment = listed(&health(|plan| plan.gaps = gaps), true);
+        assert_eq!((moment.lag_seconds, moment.damaged), (Some(3), false));
+        assert_eq!(moment.gaps, [BackupGap::new(time(100), time(190)), BackupGap::new(time(300), time(390))]);
+    }
+
+    #[test]
+    fn without_the_last_moment_the_lag_counts_from_the_one_that_can_be_restored() {
+        let earlier = "20260101-000008-000-0000000b";
+        let health = health(|plan| {
+            plan.id = earlier.to_owned();
+            plan.last_moment = Some(earlier.to_owned());
+            plan.captured_at = time(8);
+        });
+        let lost = listed(&health, true);
+        assert_eq!((lost.lag_seconds, lost.damaged), (Some(995), true));
+        let planned = listed(&health, false);
+        assert_eq!((planned.id.as_str(), planned.lag_seconds, planned.damaged), (earlier, Some(995), false));
+    }
 }

@@ -8,7 +8,9 @@ use crate::paths::Paths;
 use crate::remote::printable;
 use anyhow::{Context, Result};
 use backup::Disk;
-use backup::repository::{BackupInfo, Listing, Repository, Timeline, UnreadableBackup, Verification, server_of};
+use backup::repository::{
+    BackupInfo, Listing, Repository, RestoreSummary, Timeline, UnreadableBackup, Verification, server_of,
+};
 use http::Method;
 use jiff::Timestamp;
 use serde_json::{Value, from_value, json};
@@ -104,6 +106,7 @@ async fn list(paths: &Paths, output: Format, flags: &RepositoryFlags, lists_mome
                 "repository": repository.to_string(), "listing": repository.list().await?,
                 "timelines": repository.timelines().await?, "moments": moments,
                 "replacedServers": repository.replaced_servers().await?,
+                "restore": repository.survey().await?.summary(),
             })
         }
         None => {
@@ -115,12 +118,14 @@ async fn list(paths: &Paths, output: Format, flags: &RepositoryFlags, lists_mome
     let moments: Option<Vec<String>> = from_value(response["moments"].take())?;
     let complete_until: Option<Timestamp> = from_value(response["completeUntil"].take())?;
     let replaced: BTreeSet<String> = from_value::<Option<_>>(response["replacedServers"].take())?.unwrap_or_default();
+    let restore: Option<RestoreSummary> = from_value(response["restore"].take())?;
     let Listing { backups, unreadable, .. } = from_value(response["listing"].take())?;
     let (repository, server) = (response["repository"].as_str().unwrap_or_default(), response["server"].as_str());
     let described: Vec<Value> = backups.iter().map(describe).collect();
     let fields = json!({
         "repository": repository, "server": server, "backups": described, "unreadable": unreadable,
         "timelines": timelines, "completeUntil": complete_until, "moments": moments, "replacedServers": replaced,
+        "restore": restore,
     });
     let note_of = |writer: &str| {
         if replaced.contains(writer) {
@@ -131,7 +136,9 @@ async fn list(paths: &Paths, output: Format, flags: &RepositoryFlags, lists_mome
     output.print(&fields, || {
         let mut sections = Vec::new();
         if !backups.is_empty() {
-            let rows: Vec<_> = backups.iter().map(|info| row(info, note_of(info.server()))).collect();
+            let is_damaged = |id: &str| restore.as_ref().is_some_and(|restore| restore.damaged.contains_key(id));
+            let rows: Vec<_> =
+                backups.iter().map(|info| row(info, is_damaged(&info.id), note_of(info.server()))).collect();
             sections.push(table(&["ID", "STARTED", "CLUSTERS", "VOLUMES", "FILES", "KEY", "NOTES"], &rows));
         }
         if !timelines.is_empty() {
@@ -142,6 +149,7 @@ async fn list(paths: &Paths, output: Format, flags: &RepositoryFlags, lists_mome
         if sections.is_empty() {
             return format!("{repository} has no backup that can be read");
         }
+        sections.extend(restore.as_ref().map(describe_restore));
         sections.extend(
             complete_until.map(|time| format!("The continuous backup has all objects and volumes as of {time:.0}.")),
         );
@@ -156,6 +164,17 @@ async fn list(paths: &Paths, output: Format, flags: &RepositoryFlags, lists_mome
     warn_of_unreadable(&unreadable);
     warn_of_lost_moments(&timelines);
     Ok(ExitCode::SUCCESS)
+}
+
+fn describe_restore(restore: &RestoreSummary) -> String {
+    let mut text = match &restore.problem {
+        Some(problem) => format!("A restore without --backup fails: {}.", printable(problem)),
+        None => format!("A restore gives {}.", restore.id.as_deref().unwrap_or_default()),
+    };
+    for gap in &restore.gaps {
+        text = format!("{text}\nNo state between {:.0} and {:.0} can be restored.", gap.from, gap.to);
+    }
+    text
 }
 
 /// A server of an earlier release lists no timelines.
@@ -174,8 +193,9 @@ fn timeline_row(timeline: &Timeline, server_note: Option<&str>) -> Vec<String> {
     ]
 }
 
-fn row(info: &BackupInfo, server_note: Option<&str>) -> Vec<String> {
+fn row(info: &BackupInfo, is_damaged: bool, server_note: Option<&str>) -> Vec<String> {
     let notes = [
+        is_damaged.then_some("damaged"),
         (!info.omissions.is_empty()).then_some("incomplete"),
         info.is_temporary.then_some("undoes a restore"),
         server_note,

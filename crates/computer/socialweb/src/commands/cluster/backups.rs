@@ -16,6 +16,7 @@ use atproto::AtIdentifier;
 use controller_runtime::{Client, ListOptions};
 use gateway_protocol::version::Version;
 use gateway_protocol::{ClusterBackup, RestoredCluster};
+use jiff::SignedDuration;
 use serde_json::json;
 
 /// The account that `--account` names.
@@ -70,17 +71,32 @@ pub(super) async fn list(
         if options.all {
             headings.extend(["WORKSPACE", "ACCOUNT"]);
         }
-        printable(&table(&headings, &backups.iter().map(|backup| row(backup, &workspaces)).collect::<Vec<_>>()))
+        let rows: Vec<_> = backups.iter().map(|backup| row(backup, &workspaces)).collect();
+        let mut text = table(&headings, &rows);
+        if options.name.is_some() && !options.all {
+            for gap in backups.iter().flat_map(|backup| &backup.gaps) {
+                text = format!("{text}\nNo state between {:.0} and {:.0} can be restored.", gap.from, gap.to);
+            }
+        }
+        printable(&text)
     })
 }
 
 fn row(backup: &ClusterBackup, workspaces: &[Workspace]) -> Vec<String> {
-    let state = match backup.continuous_since {
+    let mut state = match backup.continuous_since {
+        _ if backup.damaged => "Damaged".to_owned(),
         Some(time) => format!("Continuous since {time:.0}"),
         None if backup.incomplete => "Incomplete".to_owned(),
         None if backup.undoes_restore => "Complete, undoes a restore".to_owned(),
         None => "Complete".to_owned(),
     };
+    if let Some(seconds) = backup.lag_seconds {
+        let lag = SignedDuration::from_secs(i64::try_from(seconds).unwrap_or(i64::MAX));
+        state = format!("{state}, {lag:#} behind");
+    }
+    if !backup.gaps.is_empty() {
+        state = format!("{state}, {} gap(s)", backup.gaps.len());
+    }
     let mut row = vec![backup.cluster.clone(), backup.id.clone(), format!("{:.0}", backup.created_at), state];
     if let Some(workspace) = &backup.workspace {
         let owner = owning_account(workspace).map_or("-", |id| {

@@ -55,6 +55,12 @@ export interface Backup {
   incomplete: boolean;
   /** Present in the last moment of a continuous backup, which has the earlier ones since this time. */
   continuousSince?: string;
+  /** Whether the backup storage has lost or changed a part of this backup. */
+  damaged?: boolean;
+  /** In the last moment of a cluster that exists, the age of the newest state that can be restored. */
+  lagSeconds?: number;
+  /** The newest periods since `continuousSince` whose states cannot be restored. */
+  gaps?: { from: string; to: string }[];
 }
 
 export interface RestoreInput {

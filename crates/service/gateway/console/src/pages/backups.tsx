@@ -4,7 +4,7 @@ import type { Account } from "../api/account";
 import { type Backup, gateway } from "../api/gateway";
 import { needsRole } from "../api/roles";
 import { type View, h } from "../core/dom";
-import { formatDate } from "../core/format";
+import { formatDate, formatDuration } from "../core/format";
 import { Poller } from "../core/poller";
 import { backupsLink, setTitle } from "../core/router";
 import { Button } from "../ui/controls";
@@ -15,6 +15,18 @@ import { openMomentDialog, openRestoreDialog, openRestoreInPlaceDialog } from ".
 
 /** Each poll makes the server list its backup storage. */
 const POLL_INTERVAL_MS = 60_000;
+
+function statusBadge({ damaged, incomplete, continuousSince }: Backup) {
+  if (damaged) return <Badge label="Damaged" tone="warning" />;
+  if (continuousSince) return <Badge label={`Continuous since ${formatDate(continuousSince)}`} tone="neutral" />;
+  return incomplete ? <Badge label="Lacks a volume" tone="warning" /> : <Badge label="Complete" tone="good" />;
+}
+
+function lagAndGaps({ lagSeconds, gaps = [] }: Backup): string[] {
+  const lines = gaps.map(({ from, to }) => `No state between ${formatDate(from)} and ${formatDate(to)}`);
+  if (lagSeconds !== undefined) lines.unshift(`${formatDuration(Math.max(lagSeconds, 1) * 1000)} behind`);
+  return lines;
+}
 
 /** Shows all backups of `cluster`, or without one, the newest backup of each cluster. */
 export function createBackupList(lifetime: AbortSignal, account: Account, cluster?: string): View {
@@ -29,10 +41,7 @@ export function createBackupList(lifetime: AbortSignal, account: Account, cluste
     ...(cluster ? {} : { Cluster: clusterCell }),
     Backup: ({ id, createdAt }: Backup) => [<strong>{formatDate(createdAt)}</strong>, <p class="hint">{id}</p>],
     Age: ({ createdAt }: Backup) => <Age time={createdAt} />,
-    Status: ({ incomplete, continuousSince }: Backup) => {
-      if (continuousSince) return <Badge label={`Continuous since ${formatDate(continuousSince)}`} tone="neutral" />;
-      return incomplete ? <Badge label="Lacks a volume" tone="warning" /> : <Badge label="Complete" tone="good" />;
-    },
+    Status: (backup: Backup) => [statusBadge(backup), ...lagAndGaps(backup).map((text) => <p class="hint">{text}</p>)],
   };
   const restoreButtons = (backup: Backup) => (
     <div class="wide-actions">

@@ -138,6 +138,27 @@ fn a_truncated_volume_fails_doctor_and_can_be_restored_in_place() -> Result<()> 
 }
 
 #[test]
+fn doctor_and_the_lists_report_a_lost_pack_at_once() -> Result<()> {
+    let fixture = Fixture::new()?;
+    let env = &fixture.env;
+    let repository = fixture.backup_disk.path().join("repository");
+    let lost = fixture.back_up()?;
+    assert_eq!(fixture.errors("backups")?, "");
+    fs::remove_dir_all(repository.join("packs"))?;
+    ensure!(fixture.errors("backups")?.contains("no backup of this server can be restored"), "doctor accepts the loss");
+    ensure!(admin_backup(env, &["list"])?["restore"]["damaged"][&lost].is_string(), "the operator's list accepts it");
+    ensure!(env.run(&["cluster", "backups", "app"])?.contains("Damaged"), "the cluster's list accepts it");
+
+    let repaired = fixture.back_up()?;
+    assert_eq!(fixture.errors("backups")?, "");
+    env.stop()?;
+    let config = file(env, "gateway.toml");
+    fs::write(&config, format!("backup-to = '{}'\nmax-local-nodes = 0\n", repository.display()))?;
+    expect_error(env.run(&["doctor", "--config-file", &config]), &format!("a restore gives {repaired}"))?;
+    fixture.env.discard()
+}
+
+#[test]
 fn an_absent_repository_is_an_error_until_the_operator_starts_a_new_one() -> Result<()> {
     let fixture = Fixture::new()?;
     let env = &fixture.env;
