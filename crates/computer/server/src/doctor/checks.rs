@@ -66,6 +66,10 @@ pub async fn check_offline(config: Config) -> Vec<Finding> {
     let (config, checks) = (Arc::new(config), Checks::default());
     add_blocking(&checks, "configuration", &config, |config| vec![Finding::of_configuration(config.validate())]);
     add_offline(&checks, &config);
+    add(&checks, "backups", &config, |config| async move {
+        let Some(backups) = &config.backups else { return Vec::new() };
+        transfers::backups::check_offline(backups, &config.state_dir, config.storage.key_file.as_deref()).await
+    });
     add(&checks, "relay-urls", &config, |config| async move { relays::check(&config, Scope::External).await });
     // Under another account, the results would be wrong, and the server could not use the files that the check creates.
     if config.state_dir.metadata().is_ok_and(|state| state.uid() == rustix::process::geteuid().as_raw()) {
