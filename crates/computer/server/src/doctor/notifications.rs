@@ -66,7 +66,7 @@ impl Notifier {
             let interval = self.settings.interval;
             tokio::time::sleep(if states.is_confirming { interval.min(CONFIRMATION_DELAY) } else { interval }).await;
             let phase_before = self.phases.current();
-            let results = checks.run_each().await;
+            let results = server_base::findings::periodic::run(checks.run_each()).await;
             let phase = phase_before.min(self.phases.current());
             let last_unknown_since = states.unknown_since.clone();
             let changes = states.update(results, phase, Timestamp::now());

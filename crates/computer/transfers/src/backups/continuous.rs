@@ -41,8 +41,6 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const NEXT_ROUND_TIMEOUT: Duration = Duration::from_secs(9);
 /// A request starts a round early, but not sooner than this after the last one.
 const MIN_INTERVAL: Duration = Duration::from_millis(500);
-/// Together with the request to the leader, this is within the time limit of a check of `doctor`.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_RESTART_DELAY: Duration = Duration::from_secs(60);
 /// The pause after a failed round that the follower can repeat.
 const ROUND_BACKOFF: BackoffOptions =
@@ -173,26 +171,6 @@ impl Backups {
         Some(report)
     }
 
-    /// Like [`Self::report`], and looks for the last moment and its packs in the repository. No round notices their loss.
-    pub(super) async fn checked_report(&self) -> Option<Report> {
-        let continuous = self.continuous.as_ref()?;
-        let mut report = self.report(None).await?;
-        let Some(moment) = report.moment.clone() else { return Some(report) };
-        // The other findings and the listing report a repository that does not respond.
-        let found = tokio::time::timeout(CHECK_TIMEOUT, continuous.repository.check_moment(&moment)).await;
-        let problem = match found {
-            Ok(Err(backup::Error::NoSuchBackup(_))) => {
-                format!("the repository has lost the moment {moment}, or one before it")
-            }
-            Ok(Err(error @ backup::Error::DamagedBackup(_))) => error.to_string(),
-            _ => return Some(report),
-        };
-        report.captured_at = None;
-        report.error.get_or_insert(problem);
-        continuous.maintenance_requested.notify_one();
-        Some(report)
-    }
-
     /// The time for which a moment can be restored, if the backup is continuous.
     pub(crate) fn window(&self) -> Option<Duration> {
         self.continuous.as_ref().map(|continuous| continuous.window)
@@ -266,8 +244,6 @@ struct Leader<'a> {
 impl<'a> Leader<'a> {
     fn new(backups: &'a Backups, continuous: &'a Continuous) -> Self {
         *continuous.report.lock() = Some(Report::new(Timestamp::now()));
-        // The value 0 would mean that this process runs no continuous backup.
-        backups.metrics.backups.continuous_seconds.set(1);
         Self { backups, continuous }
     }
 
@@ -386,11 +362,7 @@ impl<'a> Leader<'a> {
         if let Err(error) = deleted::record(&*backups.store, &progress.deleted_clusters).await {
             tracing::warn!(error = format!("{error:#}"), "cannot list a deleted cluster as restorable");
         }
-        continuous.update(|report| {
-            report.record(captured_at, progress);
-            let complete_until = report.complete_until().map_or(1, Timestamp::as_second);
-            backups.metrics.backups.continuous_seconds.set(complete_until);
-        });
+        continuous.update(|report| report.record(captured_at, progress));
     }
 
     /// Identifies the last [`Backups::request_timeline_check`] of any replica. An error only causes another check.
@@ -406,6 +378,5 @@ impl Drop for Leader<'_> {
     fn drop(&mut self) {
         *self.continuous.report.lock() = None;
         *self.continuous.upload_error.lock() = UploadError::default();
-        self.backups.metrics.backups.continuous_seconds.set(0);
     }
 }

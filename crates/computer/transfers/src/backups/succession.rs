@@ -22,8 +22,8 @@ use tokio::time::{sleep, timeout};
 const SERVER_KEY: &str = "lineage/server";
 const PREDECESSOR_KEY: &str = "backups/predecessor";
 const SUCCESSOR_KEY: &str = "backups/successor";
-/// A check takes two requests. With the hourly maintenance of a timeline, an idle server sends less than one a minute.
-const POLL_INTERVAL: Duration = Duration::from_secs(240);
+/// A check takes one request. With maintenance and `doctor`, an idle server sends less than one a minute.
+const POLL_INTERVAL: Duration = Duration::from_secs(180);
 const RETRY_BACKOFF: BackoffOptions =
     BackoffOptions { initial: Duration::from_secs(15), max: POLL_INTERVAL, factor: 2.0, jitter: 0.0 };
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);

@@ -4,6 +4,7 @@ mod buckets;
 mod followers;
 mod lineages;
 mod lost_objects;
+mod plans;
 mod volume_files;
 
 use super::*;
