@@ -84,6 +84,10 @@ const PACKAGES: &[Package] = &[
     Package { name: "xfsprogs", files: &["/usr/sbin/xfs_io"] },
     Package { name: "nftables", files: &["/usr/sbin/nft"] },
     Package { name: "iproute2", files: &["/usr/bin/ip", "/bin/ip"] },
+    Package {
+        name: "libfaketime",
+        files: &["/usr/lib/x86_64-linux-gnu/faketime", "/usr/lib/aarch64-linux-gnu/faketime"],
+    },
     Package { name: "mmdebstrap", files: &["/usr/bin/mmdebstrap"] },
     Package { name: "cpio", files: &["/usr/bin/cpio", "/bin/cpio"] },
     Package { name: "uidmap", files: &["/usr/bin/newuidmap"] },
