@@ -16,7 +16,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Returns the flags that name a prefix in the bucket after `flag`, which is `--backup-to` or `--from`.
-fn s3_flags(s3: &S3Server, directory: &Path, flag: &str) -> Result<Vec<String>> {
+pub(super) fn s3_flags(s3: &S3Server, directory: &Path, flag: &str) -> Result<Vec<String>> {
     Ok(vec![
         format!("{flag}=s3://{}/server", S3Server::BUCKET),
         format!("--backup-s3-endpoint={}", s3.endpoint()),
@@ -24,7 +24,7 @@ fn s3_flags(s3: &S3Server, directory: &Path, flag: &str) -> Result<Vec<String>> 
     ])
 }
 
-fn borrowed(flags: &[String]) -> Vec<&str> {
+pub(super) fn borrowed(flags: &[String]) -> Vec<&str> {
     flags.iter().map(String::as_str).collect()
 }
 
@@ -54,7 +54,7 @@ fn expect_value(kubectl: &Kubectl, value: &str) -> Result<()> {
 }
 
 /// Returns the path of a cluster's only volume, below the state directory.
-fn volume_path(kubectl: &Kubectl) -> Result<PathBuf> {
+pub(super) fn volume_path(kubectl: &Kubectl) -> Result<PathBuf> {
     let volume = string(&kubectl.get("pvc/data")?["spec"]["volumeName"])?;
     Ok(format!("clusters/{}/volumes/{volume}.img", kubectl.logical_cluster()?).into())
 }
