@@ -1,6 +1,7 @@
 //! `cluster fork`, `cluster export`, `cluster import`, `backup` and `restore`.
 
 mod accounts;
+mod backup_model;
 pub(crate) mod backups;
 mod bad_archives;
 mod buckets;
