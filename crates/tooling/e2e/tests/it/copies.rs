@@ -15,6 +15,7 @@ mod notifications;
 mod repository;
 pub(crate) mod restores;
 mod schedule;
+mod second_move;
 
 use anyhow::{Context, Result, ensure};
 use e2e::{Kubectl, Mode, S3Server, TestEnv, WAIT_TIMEOUT, until};
