@@ -43,15 +43,15 @@ pub(super) async fn of_running_server(backups: &Backups) -> Vec<Finding> {
     }
     let reader = if periodic::is_running() { Reader::Notifications } else { Reader::Operator };
     let refresh_lineage = async {
-        // The leader also does so on a schedule. The other findings report a repository that fails.
-        if reader == Reader::Operator {
-            let _ = backups.succession.refresh_in_time().await;
-        }
+        // The leader also does so on a schedule.
+        if reader == Reader::Operator { backups.succession.refresh_in_time().await } else { Ok(()) }
     };
-    let (health, ()) = tokio::join!(backups.health(reader), refresh_lineage);
-    if let Ok(Some(successor)) = backups.succession.successor().await {
-        return vec![Finding::error(CHECK, describe_replacement(&successor), REPLACED_FIX)];
-    }
+    let (health, refreshed) = tokio::join!(backups.health(reader), refresh_lineage);
+    let lineage_error = match backups.succession.successor().await {
+        Ok(Some(successor)) => return vec![Finding::error(CHECK, describe_replacement(&successor), REPLACED_FIX)],
+        Ok(None) => refreshed.err(),
+        Err(error) => Some(error),
+    };
     let settings = Settings {
         repository: target.repository.to_string(),
         interval: target.config.interval,
@@ -61,11 +61,23 @@ pub(super) async fn of_running_server(backups: &Backups) -> Vec<Finding> {
         Ok(health) => of_health(&health, &settings, Timestamp::now()),
         Err(error) => vec![Finding::error(CHECK, format!("{error:#}"), "check the store")],
     };
+    if let Some(error) = lineage_error {
+        add_lineage_error(&mut findings, &error);
+    }
     findings.extend(of_location(&target.config, &target.state_dir).await);
     let key_file = target.key_file.display();
     let reminder = format!("no backup can be restored without the key file {key_file}; keep a copy off this host");
     findings.push(Finding::ok(CHECK, reminder));
     findings
+}
+
+/// Adds nothing if the check already fails or is unknown, because that usually has the same cause.
+fn add_lineage_error(findings: &mut Vec<Finding>, error: &anyhow::Error) {
+    if findings.iter().any(|finding| finding.unknown || finding.severity == Severity::Error) {
+        return;
+    }
+    let message = format!("it is unknown whether another server has replaced this one: {error:#}");
+    findings.push(Finding::unknown(CHECK, message, "correct the cause, and run `doctor` again"));
 }
 
 /// Reports what a restore gives, without the server. `key_file` is `None` for the default one.
@@ -198,7 +210,7 @@ fn of_plan(plan: &RestorePlan, now: Timestamp) -> Vec<Finding> {
     }
     if let Some(message) = plan.describe_absent_files() {
         findings.push(if plan.omissions.is_empty() {
-            Finding::warning(CHECK, message, "wait for their upload; until then, a restore needs `--backup latest`")
+            Finding::unknown(CHECK, message, "wait for their upload; until then, a restore needs `--backup latest`")
         } else {
             Finding::error(CHECK, message, OMISSIONS_FIX)
         });
@@ -228,12 +240,17 @@ fn lag(complete_until: Timestamp, now: Timestamp) -> SignedDuration {
 }
 
 fn of_missing_backup(status: &Status) -> Finding {
-    let finding = if status.errors.contains_key(&Operation::Backup) { Finding::error } else { Finding::warning };
+    let finding = if status.errors.contains_key(&Operation::Backup) { Finding::error } else { Finding::unknown };
     finding(CHECK, "this server has no backup in the repository yet", CREATE_FIX)
 }
 
 fn of_last_backup(plan: &RestorePlan, status: &Status, interval: Duration, now: Timestamp) -> Vec<Finding> {
-    let Some(last) = &plan.last_backup else { return vec![of_missing_backup(status)] };
+    let Some(last) = &plan.last_backup else {
+        if plan.is_moment() && !status.errors.contains_key(&Operation::Backup) {
+            return vec![Finding::warning(CHECK, "this server has moments, but no backup yet", CREATE_FIX)];
+        }
+        return vec![of_missing_backup(status)];
+    };
     let age = lag(last.started_at, now);
     let message = format!("the last backup, {}, is {age:#} old", last.id);
     let mut findings = vec![if interval.is_zero() {
@@ -422,7 +439,22 @@ mod tests {
         for problem in problems {
             assert_eq!(judge(&health(problem), true, 1005), ["error"]);
         }
-        assert_eq!(judge(&health(|plan| plan.pending.push("new".to_owned())), true, 1005), ["warning", "ok", "ok"]);
+        assert_eq!(judge(&health(|plan| plan.pending.push("new".to_owned())), true, 1005), ["unknown", "ok", "ok"]);
+    }
+
+    #[test]
+    fn a_moment_without_a_backup_is_only_a_warning() {
+        assert_eq!(judge(&health(|plan| plan.last_backup = None), true, 1005), ["warning", "ok"]);
+    }
+
+    #[test]
+    fn a_lineage_that_was_not_read_is_unknown_unless_the_check_already_fails() {
+        let error = anyhow::anyhow!("timeout");
+        for (finding, expected) in [(Finding::ok(CHECK, ""), true), (Finding::error(CHECK, "", ""), false)] {
+            let mut findings = vec![finding];
+            add_lineage_error(&mut findings, &error);
+            assert_eq!(findings.iter().any(|finding| finding.unknown), expected);
+        }
     }
 
     #[test]
@@ -453,7 +485,7 @@ mod tests {
         health.status.damaged.clear();
         Arc::get_mut(&mut health.observation).unwrap().written = health::Written::default();
         set_survey(&mut health, Ok(Survey::default()));
-        assert_eq!(judge(&health, false, 20), ["warning"]);
+        assert_eq!(judge(&health, false, 20), ["unknown"]);
         health.status.errors.insert(Operation::Backup, "access denied".to_owned());
         assert_eq!(judge(&health, false, 20), ["error", "warning"]);
     }
