@@ -15,7 +15,7 @@ mod survey;
 #[cfg(test)]
 mod tests;
 
-pub use lengths::restored_value;
+pub use lengths::{record_restored_length, restored_value};
 pub use survey::Survey;
 
 use crate::kinds::IMAGE_SUFFIX;

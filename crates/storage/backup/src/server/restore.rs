@@ -122,6 +122,7 @@ pub fn restore_from(
     let is_skipped = |key: &[u8]| skipped_prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()));
     let mut batch = Batch { store, ops: Vec::new(), bytes: 0 };
     let (mut report, mut ordered, mut file) = (Report::default(), Vec::new(), None);
+    let mut lengths = Vec::new();
     while let Some(record) = reader.next_record()? {
         report.add(&record)?;
         disk.check_running()?;
@@ -135,7 +136,10 @@ pub fn restore_from(
                 if !is_restorable(Path::new(&path)) {
                     return Err(Error::Damaged("a file is outside the state directory"));
                 }
-                file = Some(Extraction::create(disk, &disk.state_dir.join(path), size)?);
+                file = Some(Extraction::create(disk, &disk.state_dir.join(&path), size)?);
+                if matches!(Kind::parse(&path), Some((Kind::Volumes, ..))) {
+                    lengths.push((path, size));
+                }
             }
             Record::Data { offset, bytes } => {
                 file.as_mut().ok_or(Error::Damaged("it has data outside a file"))?.write(disk, offset, &bytes)?;
@@ -150,6 +154,9 @@ pub fn restore_from(
         batch.put(entry)?;
     }
     batch.commit()?;
+    for (path, length) in lengths {
+        Handle::current().block_on(stored_files::record_restored_length(store, &path, length))?;
+    }
     rustix::fs::syncfs(File::open(&disk.state_dir)?).map_err(io::Error::from)?;
     Ok(report)
 }

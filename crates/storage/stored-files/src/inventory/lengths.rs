@@ -8,13 +8,31 @@ use super::{Inner, Inventory, blocking};
 use crate::Kind;
 use std::fs::File;
 use std::io;
+use store::{Condition, Op, Store, Txn};
 
 /// Returns the value that a restore gives to a store key instead of the saved one. A moment can have an image as it was
-/// before it grew, so the restored server measures its images again.
+/// before it grew, so [`record_restored_length`] sets the length.
 #[must_use]
 pub fn restored_value(key: &[u8]) -> Option<&'static str> {
     let (kind, ..) = Kind::parse(str::from_utf8(key).ok()?.strip_prefix(super::records::PREFIX)?)?;
     (kind == Kind::Volumes).then_some(NO_LENGTH)
+}
+
+/// Records the length of a restored file, if it is a disk image that has a record. `path` is relative to the state
+/// directory.
+///
+/// # Errors
+/// If the store fails.
+#[doc(hidden)]
+pub async fn record_restored_length(store: &dyn Store, path: &str, length: u64) -> io::Result<()> {
+    // An earlier release has backed up empty images, which must still count as truncated.
+    if length == 0 || !matches!(Kind::parse(path), Some((Kind::Volumes, ..))) {
+        return Ok(());
+    }
+    let key = format!("{}{path}", super::records::PREFIX);
+    let conditions = vec![(key.clone().into(), Condition::Present)];
+    let ops = vec![Op::Put { key: key.into(), value: length.to_string().into() }];
+    store.commit(Txn { conditions, ops }).await.map(drop).map_err(io::Error::other)
 }
 
 impl Inventory {

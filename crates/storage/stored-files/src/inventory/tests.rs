@@ -89,7 +89,7 @@ async fn an_image_is_truncated_if_it_was_ever_longer_until_that_is_accepted() {
     inventory.record_staged("a").await.unwrap();
     assert!(is_truncated_to("ol").await && !is_truncated_to("old").await);
 
-    // The record of an earlier release, or of a restored server, has no length.
+    // The record of an earlier release has no length.
     let key = format!("files/{IMAGE}");
     server.commit(Op::Put { value: restored_value(key.as_bytes()).unwrap().into(), key: key.into() }).await;
     assert!(is_truncated_to("").await && !is_truncated_to("o").await);

@@ -37,6 +37,30 @@ async fn a_truncated_volume_displaces_no_good_copy() {
     assert!(matches!(server.source.volumes.snapshot("a").await, Err(Error::TruncatedImage(handle)) if handle == "v"));
 }
 
+#[tokio::test]
+async fn a_restored_volume_that_is_cut_before_the_first_start_is_truncated() {
+    let directory = tempfile::tempdir().unwrap();
+    let server = Server::with_volumes(SERVER, directory.path(), |state, store| {
+        volumes(state, 0).with_inventory(Inventory::new(store, state, |_, _| Ok(Vec::new())))
+    });
+    let server = server.await;
+    server.write(0, b"all rows").await;
+    server.source.volumes.inventory().record_images("a", &["v"]).await.unwrap();
+    let id = server.back_up().await.id;
+
+    let mut reader = server.repository.read(&id, |_| true).await.unwrap();
+    let target = tempfile::tempdir().unwrap();
+    let target_disk = disk(target.path());
+    let restored = Arc::new(Memory::default());
+    let store = restored.clone();
+    blocking(move || crate::server::restore_from(&mut reader, &*store, &target_disk, &[])).await.unwrap();
+    let inventory = Inventory::new(restored, target.path(), |_, _| Ok(Vec::new()));
+    fs::write(target.path().join(VOLUME), "all").unwrap();
+    assert_eq!(inventory.truncated_images("a").await.unwrap(), ["v.img"]);
+    fs::write(target.path().join(VOLUME), "all rows").unwrap();
+    assert!(inventory.truncated_images("a").await.unwrap().is_empty());
+}
+
 /// A node on a disk that fills up during each copy. While its volume is read, it overwrites the first block, zeroes the
 /// second and fills the hole at the end. It loses its mark once.
 #[derive(Default)]
