@@ -260,7 +260,8 @@ impl Repository {
         self.run(find).await
     }
 
-    /// Returns the server that has replaced `server`. The first call with a `predecessor` makes `server` the current one.
+    /// Returns the server that has replaced `server`. The first call with a `predecessor` makes `server` the current one,
+    /// unless another server has become that since the restore.
     ///
     /// # Errors
     /// If the storage fails.
@@ -271,6 +272,16 @@ impl Repository {
         let cancel = CancelOnDrop(self.scratch.shutdown.child());
         let session = self.session(cancel.0.clone());
         blocking(move || session.check_lineage(&server, predecessor)).await
+    }
+
+    /// Returns the highest generation in the lineage of `server`, for [`Predecessor::known_generation`].
+    ///
+    /// # Errors
+    /// If the storage fails.
+    #[doc(hidden)]
+    pub async fn generation(&self, server: &str) -> Result<u32> {
+        let server = server.to_owned();
+        self.run(move |session| Ok(session.lineages()?.generation(&server))).await
     }
 
     /// Makes a replaced server the current one again, and returns the server that it replaces.

@@ -46,7 +46,7 @@ const OUTWARD_IDENTITY: [&str; 12] = [
 /// The role of a restored server.
 enum Purpose {
     /// It takes the place of the `server` whose backup of `created_at` it has. A backup in a file has that ID in its store.
-    Replacement { server: Option<String>, created_at: jiff::Timestamp },
+    Replacement { server: Option<String>, generation: Option<u32>, created_at: jiff::Timestamp },
     /// It runs beside the original.
     Drill,
 }
@@ -89,6 +89,8 @@ struct OpenBackup {
     /// The IDs of the backup and of its server, if it is in a repository.
     id: Option<String>,
     server: Option<String>,
+    /// The highest generation in that server's lineage.
+    generation: Option<u32>,
     /// Present if it is a moment of a continuous backup.
     moment: Option<MomentInfo>,
     /// The files that `--skip-damaged` leaves out.
@@ -112,6 +114,7 @@ fn open_file(path: &Path, key_file: Option<&Path>) -> Result<OpenBackup> {
         created_at: header.created_at,
         id: None,
         server: None,
+        generation: None,
         moment: None,
         skipped_files: Vec::new(),
     })
@@ -148,13 +151,22 @@ async fn open_in_repository(repository: &Repository, options: &RestoreOptions) -
     let skipped = skipped_files.clone();
     let reader = repository.read(&id, move |path| !skipped.iter().any(|file| file == path)).await?;
     let BackupInfo { id, created_at, moment, .. } = reader.info().clone();
-    let server = Some(reader.info().server().to_owned());
+    let server = reader.info().server().to_owned();
+    let generation = Some(repository.generation(&server).await?);
     if let Some(plan) = &default_plan
         && !options.verify_only
     {
         require_complete(reader.info(), plan)?;
     }
-    Ok(OpenBackup { records: Box::new(reader), created_at, id: Some(id), server, moment, skipped_files })
+    Ok(OpenBackup {
+        records: Box::new(reader),
+        created_at,
+        id: Some(id),
+        server: Some(server),
+        generation,
+        moment,
+        skipped_files,
+    })
 }
 
 async fn plan_restore(repository: &Repository, options: &RestoreOptions) -> backup::Result<RestorePlan> {
@@ -202,10 +214,10 @@ pub(crate) async fn restore(paths: &Paths, output: Format, options: RestoreOptio
         (None, Some(file)) => (open_file(file, key_file)?, format!("cannot restore {}", file.display())),
         (None, None) => bail!("pass a file, or a repository with --from"),
     };
-    let OpenBackup { mut records, created_at, id, server, moment, skipped_files } = backup;
+    let OpenBackup { mut records, created_at, id, server, generation, moment, skipped_files } = backup;
     let key_file = key_file.context("pass the key file with --encryption-key-file")?;
     let state_dir = if options.verify_only { None } else { Some(paths.state()?) };
-    let purpose = if options.drill { Purpose::Drill } else { Purpose::Replacement { server, created_at } };
+    let purpose = if options.drill { Purpose::Drill } else { Purpose::Replacement { server, generation, created_at } };
     let status = StatusLine::start(if options.verify_only { "verifying the backup" } else { "restoring the backup" });
     let report = match &state_dir {
         None => runtime::spawn_blocking(move || Ok(backup::server::inspect_from(&mut *records)?)).await?,
@@ -319,8 +331,8 @@ async fn extract(
     let target = store.clone();
     let restore = move || backup::server::restore_from(&mut *records, &*target, &disk, skipped_prefixes);
     let report = runtime::spawn_blocking(restore).await??;
-    if let Purpose::Replacement { server, created_at } = purpose {
-        server::backups::record_predecessor(&*store, server, created_at).await?;
+    if let Purpose::Replacement { server, generation, created_at } = purpose {
+        server::backups::record_predecessor(&*store, server, generation, created_at).await?;
     }
     Ok(report)
 }

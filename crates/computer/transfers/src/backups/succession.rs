@@ -31,12 +31,19 @@ pub(super) const REPLACED_FIX: &str =
     "stop this server. To use it instead of the other one, run `socialweb-computer admin backup promote`";
 
 /// Records in a restored store which server has written the backup of the time `created_at`. `server` is that server's ID,
-/// unless the backup is in a file. A file of a server that has never had a repository names none.
-pub async fn record_predecessor(store: &dyn Store, server: Option<String>, created_at: Timestamp) -> Result<()> {
+/// and `known_generation` is the highest generation of its lineage, unless the backup is in a file. A file of a server that
+/// has never had a repository names none.
+pub async fn record_predecessor(
+    store: &dyn Store,
+    server: Option<String>,
+    known_generation: Option<u32>,
+    created_at: Timestamp,
+) -> Result<()> {
     let Some(server) = server.or(read(store, SERVER_KEY).await?) else { return Ok(()) };
     // This host's clock may be behind the predecessor's.
     let restored_at = Timestamp::now().max(created_at.checked_add(SignedDuration::from_millis(1))?);
-    put(store, PREDECESSOR_KEY, serde_json::to_string(&Predecessor { server, restored_at })?, None).await
+    let predecessor = Predecessor { server, restored_at, known_generation };
+    put(store, PREDECESSOR_KEY, serde_json::to_string(&predecessor)?, None).await
 }
 
 pub(super) fn describe_replacement(successor: &str) -> String {

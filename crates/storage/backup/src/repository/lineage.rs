@@ -14,6 +14,9 @@
 //! A new record has a higher generation than all that its writer has listed, and the server's ID breaks a tie. All
 //! readers of the same records therefore agree on the current server, without a conditional write. No record is changed
 //! or deleted. Releases without lineages ignore the directory.
+//!
+//! The exception is a restored server whose lineage has gained a record since the restore. It writes the generation 0,
+//! so a forgotten host that starts late does not replace the server that is in use.
 
 use super::manifest::{Backup, BackupInfo, server_of};
 use super::{Session, is_hex};
@@ -34,6 +37,9 @@ pub struct Predecessor {
     pub server: String,
     /// The time of the restore. It is later than the restored backup or moment.
     pub restored_at: Timestamp,
+    /// The highest generation of its lineage at the restore. A backup in a file and the repository's records lack it.
+    #[serde(default)]
+    pub known_generation: Option<u32>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,7 +56,11 @@ impl Record {
             [server, generation] => (server, generation, None),
             [server, generation, predecessor, time] => {
                 let restored_at = Timestamp::from_millisecond(time.parse().ok()?).ok()?;
-                (server, generation, Some(Predecessor { server: server_id(predecessor)?, restored_at }))
+                (
+                    server,
+                    generation,
+                    Some(Predecessor { server: server_id(predecessor)?, restored_at, known_generation: None }),
+                )
             }
             _ => return None,
         };
@@ -60,7 +70,7 @@ impl Record {
     fn name(&self) -> String {
         let Self { server, generation, predecessor } = self;
         match predecessor {
-            Some(Predecessor { server: predecessor, restored_at }) => {
+            Some(Predecessor { server: predecessor, restored_at, .. }) => {
                 format!("{server}.{generation}.{predecessor}.{}", restored_at.as_millisecond())
             }
             None => format!("{server}.{generation}"),
@@ -101,8 +111,13 @@ impl Lineages {
         self.last_record(server).map_or(server, |record| &record.server)
     }
 
+    /// Returns the highest generation in the lineage of `server`, or 0 if it has no record.
+    pub(super) fn generation(&self, server: &str) -> u32 {
+        self.last_record(server).map_or(0, |record| record.generation)
+    }
+
     fn next_generation(&self, server: &str) -> u32 {
-        self.last_record(server).map_or(1, |record| record.generation.saturating_add(1))
+        self.generation(server).saturating_add(1)
     }
 
     pub(super) fn predecessor(&self, server: &str) -> Option<&Predecessor> {
@@ -196,7 +211,9 @@ impl Session {
             && is_unknown
             && self.objects.check_format()?
         {
-            let generation = lineages.next_generation(&predecessor.server);
+            let highest = lineages.generation(&predecessor.server);
+            let is_superseded = predecessor.known_generation.is_some_and(|known| known < highest);
+            let generation = if is_superseded { 0 } else { lineages.next_generation(&predecessor.server) };
             self.add_record(&Record { server: server.to_owned(), generation, predecessor: Some(predecessor) })?;
             lineages = self.lineages()?;
         }

@@ -5,8 +5,13 @@ use super::*;
 const OLD: &str = "0000000f";
 const NEW: &str = "00000001";
 
+async fn restore_from(old: &Server) -> Predecessor {
+    let known_generation = Some(old.repository.generation(old.id).await.unwrap());
+    Predecessor { server: old.id.to_owned(), restored_at: Timestamp::now(), known_generation }
+}
+
 async fn replace(old: &Server, new: &Server) {
-    let predecessor = Predecessor { server: old.id.to_owned(), restored_at: Timestamp::now() };
+    let predecessor = restore_from(old).await;
     for _ in 0..2 {
         assert_eq!(new.repository.check_lineage(new.id, Some(predecessor.clone())).await.unwrap(), None);
     }
@@ -57,10 +62,36 @@ async fn a_replaced_server_that_keeps_writing_wins_no_restore_until_it_is_promot
 
     assert_eq!(repository.promote(OLD).await.unwrap().as_deref(), Some(NEW));
     assert_eq!(repository.promote(OLD).await.unwrap(), None);
-    let predecessor = Predecessor { server: OLD.to_owned(), restored_at: before_restore };
+    let predecessor = Predecessor { server: OLD.to_owned(), restored_at: before_restore, known_generation: Some(0) };
     assert_eq!(repository.check_lineage(NEW, Some(predecessor)).await.unwrap().as_deref(), Some(OLD));
     assert_eq!(repository.plan_restore().await.unwrap().id, stale_moment);
     assert_eq!(ids(&repository.own_backups(OLD).await.unwrap()), [&first_backup.id, &stale_backup.id]);
+}
+
+#[tokio::test]
+async fn a_restored_host_that_starts_after_a_later_one_replaces_it_only_when_promoted() {
+    const LATE: &str = "00000002";
+    const NEXT: &str = "00000003";
+    let directory = tempfile::tempdir().unwrap();
+    let old = Server::new(OLD, directory.path()).await;
+    let new = Server::new(NEW, directory.path()).await;
+    let repository = &new.repository;
+    old.back_up().await;
+    let forgotten = restore_from(&old).await;
+    replace(&old, &new).await;
+    let backup = new.back_up().await;
+
+    for _ in 0..2 {
+        assert_eq!(repository.check_lineage(LATE, Some(forgotten.clone())).await.unwrap().as_deref(), Some(NEW));
+    }
+    assert_eq!(repository.check_lineage(NEW, None).await.unwrap(), None);
+    let plan = repository.plan_restore().await.unwrap();
+    assert_eq!((plan.id, plan.outdated_because), (backup.id, None));
+    assert_eq!(repository.promote(LATE).await.unwrap().as_deref(), Some(NEW));
+
+    // A new restore from the first server's backup still replaces the current one.
+    replace(&old, &Server::new(NEXT, directory.path()).await).await;
+    assert_eq!(repository.check_lineage(LATE, None).await.unwrap().as_deref(), Some(NEXT));
 }
 
 #[tokio::test]
