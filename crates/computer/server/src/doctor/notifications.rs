@@ -27,6 +27,7 @@ use tokio::io::AsyncWriteExt as _;
 const CHECK: &str = "notifications";
 const COUNTS_FILE: &str = "notified-errors.json";
 const UNKNOWN_FILE: &str = "unknown-checks.json";
+const UNACKNOWLEDGED_FILE: &str = "unacknowledged-notifications.json";
 /// The notifier reports a change only if it still holds after this time, so that a restart or one lost packet causes no
 /// notification.
 const CONFIRMATION_DELAY: Duration = Duration::from_secs(30);
@@ -61,7 +62,11 @@ impl Notifier {
 
     /// Runs until it is cancelled.
     pub(super) async fn run(&self, checks: &Checks) {
-        let mut states = States::new(self.load(COUNTS_FILE).await, self.load(UNKNOWN_FILE).await);
+        let mut states = States::new(
+            self.load(COUNTS_FILE).await,
+            self.load(UNKNOWN_FILE).await,
+            self.load(UNACKNOWLEDGED_FILE).await,
+        );
         loop {
             let interval = self.settings.interval;
             tokio::time::sleep(if states.is_confirming { interval.min(CONFIRMATION_DELAY) } else { interval }).await;
@@ -75,10 +80,14 @@ impl Notifier {
             }
             let mut failure = None;
             for change in changes {
+                if states.unacknowledged.insert(change.check.clone()) {
+                    self.save(UNACKNOWLEDGED_FILE, &states.unacknowledged).await;
+                }
                 match self.deliver(&notification(&change)).await {
                     Ok(()) => {
                         states.set_notified(&change);
                         self.save(COUNTS_FILE, &states.notified).await;
+                        self.save(UNACKNOWLEDGED_FILE, &states.unacknowledged).await;
                     }
                     Err(error) => failure = Some(format!("{error:#}")),
                 }

@@ -4,6 +4,7 @@
 //!
 //! - Errors are counted instead of compared, because their messages contain times.
 //! - A change is reported once a second run confirms it.
+//! - A delivery that fails or is interrupted may have arrived, so the next confirmed count is sent in any case.
 //! - An unknown result lowers no count, and counts as an error after [`MAX_UNKNOWN_TIME`].
 //! - A check without findings keeps its count while its [`Phase`] is not running. The check `controllers` is unknown
 //!   meanwhile, or another replica is the leader and runs the check.
@@ -12,7 +13,7 @@
 use super::phases::Phase;
 use super::{Finding, Severity};
 use jiff::{SignedDuration, Timestamp};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 const MAX_UNKNOWN_TIME: SignedDuration = SignedDuration::from_mins(15);
 
@@ -29,6 +30,8 @@ pub(super) struct States {
     /// The numbers of errors in the last delivered notifications.
     pub(super) notified: BTreeMap<String, usize>,
     pub(super) unknown_since: BTreeMap<String, Timestamp>,
+    /// The checks whose last notification the receiver may or may not have.
+    pub(super) unacknowledged: BTreeSet<String>,
     /// The numbers of errors that were last observed.
     previous: BTreeMap<String, usize>,
     /// Whether the last run has found a change that the next one must confirm.
@@ -37,15 +40,19 @@ pub(super) struct States {
 
 impl States {
     /// Takes the state that survives a restart.
-    pub(super) fn new(notified: BTreeMap<String, usize>, unknown_since: BTreeMap<String, Timestamp>) -> Self {
-        Self { notified, unknown_since, previous: BTreeMap::new(), is_confirming: true }
+    pub(super) fn new(
+        notified: BTreeMap<String, usize>,
+        unknown_since: BTreeMap<String, Timestamp>,
+        unacknowledged: BTreeSet<String>,
+    ) -> Self {
+        Self { notified, unknown_since, unacknowledged, previous: BTreeMap::new(), is_confirming: true }
     }
 
     /// Applies the results of one run, during which `phase` was running. Later runs return a change again until
     /// [`Self::set_notified`].
     pub(super) fn update(&mut self, results: Vec<(&str, Vec<Finding>)>, phase: Phase, now: Timestamp) -> Vec<Change> {
         let mut checks = BTreeMap::new();
-        for check in self.notified.keys().chain(self.unknown_since.keys()) {
+        for check in self.notified.keys().chain(self.unknown_since.keys()).chain(&self.unacknowledged) {
             checks.insert(check.clone(), None);
         }
         for (check, findings) in results {
@@ -64,7 +71,7 @@ impl States {
                 continue;
             };
             let previous = self.previous.insert(check.clone(), errors.len());
-            if errors.len() == notified {
+            if errors.len() == notified && !self.unacknowledged.contains(&check) {
                 continue;
             }
             // The two runs need not have the same count, because an outage can grow in each run.
@@ -79,6 +86,7 @@ impl States {
 
     pub(super) fn set_notified(&mut self, change: &Change) {
         self.notified.insert(change.check.clone(), change.errors.len());
+        self.unacknowledged.remove(&change.check);
     }
 
     /// Returns the findings that count as errors, or `None` if the check keeps its `notified` count.
@@ -116,7 +124,8 @@ mod tests {
     /// Runs `check` every five minutes, and returns its notifications as `RUN:ERRORS`, or `RUN:removed`.
     ///
     /// Each word of `runs` has the findings of one run: `o` is ok, `w` a warning, `e` an error and `u` unknown. `.` is no
-    /// finding, and `-` no registration. The prefix `!` restarts the server first.
+    /// finding, and `-` no registration. The prefix `!` restarts the server first. After the prefix `?`, the
+    /// receiver gets a notification, but does not acknowledge it.
     fn notifications(check: &str, runs: &[(Phase, &str)]) -> String {
         let mut states = States::default();
         let mut now = Timestamp::UNIX_EPOCH;
@@ -124,14 +133,17 @@ mod tests {
         let runs = runs.iter().flat_map(|(phase, words)| words.split(' ').map(move |word| (*phase, word)));
         for (index, (phase, word)) in runs.enumerate() {
             if word.starts_with('!') {
-                states = States::new(states.notified, states.unknown_since);
+                states = States::new(states.notified, states.unknown_since, states.unacknowledged);
             }
             let mut results = Vec::new();
             if !word.ends_with('-') {
                 results.push((check, word.chars().filter_map(finding).collect()));
             }
             for change in states.update(results, phase, now) {
-                states.set_notified(&change);
+                states.unacknowledged.insert(change.check.clone());
+                if !word.starts_with('?') {
+                    states.set_notified(&change);
+                }
                 let state = if change.is_configured { change.errors.len().to_string() } else { "removed".to_owned() };
                 notifications.push(format!("{index}:{state}"));
             }
@@ -159,6 +171,16 @@ mod tests {
     #[test]
     fn only_a_change_that_lasts_for_two_runs_is_reported() {
         expect(&[("o e o e e e o e ee ee o o o eee eeee", "4:1 9:2 11:0 14:4"), ("e e !e e !w .", "1:1 5:0")]);
+    }
+
+    #[test]
+    fn a_notification_that_may_have_arrived_is_corrected() {
+        expect(&[
+            ("e ?e o o o", "1:1 3:0"),
+            ("e ?e !o o o", "1:1 3:0"),
+            ("e ?e u u", "1:1"),
+            ("e e o ?o e e e", "1:1 3:0 5:1"),
+        ]);
     }
 
     #[test]
