@@ -55,9 +55,13 @@ mod long {
         is_up.store(true, Ordering::Relaxed);
         let failure = received.recv_timeout(WAIT_TIMEOUT)?;
         ensure!(failure["event"] == "error" && failure["findings"][0]["severity"] == "error", "{failure}");
+        let is_acknowledged = || {
+            let record = fs::read_to_string(env.directory().join("state/unacknowledged-notifications.json"))?;
+            anyhow::Ok(!record.contains("backups"))
+        };
         until("the record of the notification", WAIT_TIMEOUT, || {
             let record = fs::read_to_string(env.directory().join("state/notified-errors.json"));
-            Ok(record.is_ok_and(|record| record.contains("backups")))
+            Ok(record.is_ok_and(|record| record.contains("backups")) && is_acknowledged()?)
         })?;
 
         env.stop()?;
@@ -69,7 +73,7 @@ mod long {
         // The last backup is recent now, so only the repository shows the next failure.
         until("the record of the repair", WAIT_TIMEOUT, || {
             let record: Value = serde_json::from_slice(&fs::read(env.directory().join("state/notified-errors.json"))?)?;
-            Ok(record["backups"] == 0)
+            Ok(record["backups"] == 0 && is_acknowledged()?)
         })?;
         env.stop()?;
         fs::write(&credentials, wrong_credentials)?;
