@@ -8,7 +8,7 @@ use api::account::owning_account;
 use apimachinery::status::ApiError;
 use apiserver::registry::ClusterContent;
 use backup::archive::Record;
-use image_registry::workloads::{KINDS, image_names};
+use image_registry::workloads::{KINDS, image_names, own_image_name};
 use image_registry::{Recovery, Reference, Registry};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -33,10 +33,19 @@ pub(super) fn references(content: &ClusterContent, hosts: &[String]) -> Result<V
         let (path, json) = object?;
         let is_workload = KINDS.iter().any(|(resource, _)| path.starts_with(&format!("{resource}/")));
         if is_workload && let Ok(object) = serde_json::from_slice::<Value>(&json) {
-            names.extend(image_names(&object, hosts));
+            names.extend(needed_images(&object, hosts));
         }
     }
     Ok(names.iter().filter_map(|name| Reference::parse(name, String::new())).collect())
+}
+
+/// Includes the image to which a release of an app rolls back. Its tag may have moved.
+fn needed_images(object: &Value, hosts: &[String]) -> Vec<String> {
+    let mut names = image_names(object, hosts);
+    if let Some(pinned) = deploy::pinned_image(object) {
+        names.extend(own_image_name(&pinned, hosts));
+    }
+    names
 }
 
 impl Transfers {
@@ -132,4 +141,21 @@ fn copy_blobs(
 
 fn registry_error(error: image_registry::Error) -> ApiError {
     ApiError::new(409, "Conflict", error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_release_also_needs_the_image_that_it_has_run() {
+        let container = json!({"name": "app", "image": "registry.test/shop:1"});
+        let release = json!({
+            "metadata": {"annotations": {"socialweb.computer/findings": r#"{"digest": "sha256:abc"}"#}},
+            "data": {"spec": {"template": {"spec": {"containers": [container]}}}},
+        });
+        assert_eq!(needed_images(&release, &["registry.test".to_owned()]), ["shop:1", "shop:1@sha256:abc"]);
+        assert!(needed_images(&release, &["other.test".to_owned()]).is_empty());
+    }
 }
