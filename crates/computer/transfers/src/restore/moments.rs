@@ -130,7 +130,8 @@ impl Transfers {
         let mut request = request.clone();
         if request.backup.is_none() {
             let selection = Selection { workspace: Some(workspace), name: Some(&request.source) };
-            let listed = catalog::list(&backups, self.last_moments(selection).await?, selection);
+            let moments = self.last_moments(selection).await?;
+            let listed = self.list_with_health(&backups, moments, selection).await?;
             request.backup = ClusterBackup::default_source(listed).map(|backup| backup.id);
         }
         if let Some(id) = &request.backup
