@@ -22,6 +22,7 @@ pub use last_moment::LastMomentSaver;
 pub(crate) use report::Report;
 
 use super::Backups;
+use super::health::{Health, Reader};
 use anyhow::{Context, Result, bail};
 use backup::repository::{Follower, Progress, Repository, UploadError, server_of};
 use jiff::Timestamp;
@@ -52,6 +53,7 @@ const SAVE_TIMEOUT: Duration = Duration::from_secs(600);
 const SAVE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// [`Backups::save_moment`] waits only this long for a continuous backup that fails or does not run.
 const SAVE_FAILURE_TIMEOUT: Duration = Duration::from_secs(30);
+const LOST_MOMENT: &str = "the last moment of the continuous backup cannot be restored";
 
 /// The state of the continuous backup in this process.
 pub(super) struct Continuous {
@@ -192,7 +194,12 @@ impl Backups {
                     continue;
                 }
                 match report.moment_with(cluster, requested_at) {
-                    Ok(Some(moment)) => return Ok(moment.to_owned()),
+                    Ok(Some(moment)) => {
+                        if !self.has_lost(moment).await {
+                            return Ok(moment.to_owned());
+                        }
+                        LOST_MOMENT.clone_into(&mut problem);
+                    }
                     Ok(None) => healthy_at = Instant::now(),
                     Err(error) => problem = error.to_owned(),
                 }
@@ -206,6 +213,19 @@ impl Backups {
             sleep(SAVE_POLL_INTERVAL).await;
         }
     }
+
+    /// Whether a recent survey shows that `moment`, which the leader has just reported, cannot be restored. A round does
+    /// not notice the loss of an earlier object. Without a survey, the report counts.
+    async fn has_lost(&self, moment: &str) -> bool {
+        Box::pin(self.health(Reader::Owner)).await.is_ok_and(|health| is_lost(&health, moment))
+    }
+}
+
+fn is_lost(health: &Health, moment: &str) -> bool {
+    // The leader leaves a timeline that is damaged, and the survey then describes the next one.
+    let last_moment = health.report.as_ref().and_then(|report| report.moment.as_deref());
+    let has_left_timeline = last_moment.is_some_and(|last| server_of(last) != server_of(moment));
+    has_left_timeline || health.has_lost_last_moment()
 }
 
 /// Runs until it is cancelled.
@@ -378,5 +398,18 @@ impl Drop for Leader<'_> {
     fn drop(&mut self) {
         *self.continuous.report.lock() = None;
         *self.continuous.upload_error.lock() = UploadError::default();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backups::health::tests::{MOMENT, health};
+
+    #[test]
+    fn a_moment_is_lost_if_no_restore_gives_it_or_its_timeline_was_left() {
+        assert!(!is_lost(&health(|_| ()), MOMENT));
+        assert!(is_lost(&health(|plan| plan.last_moment = None), MOMENT));
+        assert!(is_lost(&health(|_| ()), "20260101-000009-000-0000000c"));
     }
 }

@@ -4,8 +4,8 @@
 //! [`DeletionSaver`]. A tenant causes little work by it: all deletions wait for the same rounds, only a few of them start
 //! one early, and the account's upload limit applies.
 
-use super::{Backups, Report, deleted};
-use anyhow::{Context, Result, anyhow};
+use super::{Backups, LOST_MOMENT, Report, deleted};
+use anyhow::{Context, Result, anyhow, ensure};
 use api::Cluster;
 use api::account::owning_account;
 use apiserver::registry::Registry;
@@ -63,11 +63,24 @@ impl DeletionSaver {
         let (report, time) = report.zip(wait.requested_at).context("the continuous backup is not running")?;
         let moment = report.moment_with(&cluster.logical_cluster, time).map_err(|error| anyhow!("{error}"))?;
         let moment = moment.context("the continuous backup has not caught up")?;
+        let is_lost = self.backups.has_lost(moment).await;
+        ensure!(!is_lost, LOST_MOMENT);
         deleted::replace_moment(&*self.backups.store, cluster, moment, None).await
     }
 
     /// Returns the message for the owner. It lacks the `cause`, which can name the bucket.
-    async fn give_up(&self, cluster: &ClusterInfo, report: Option<&Report>, wait: Wait, mut cause: String) -> String {
+    async fn give_up(
+        &self,
+        cluster: &ClusterInfo,
+        mut report: Option<&Report>,
+        wait: Wait,
+        mut cause: String,
+    ) -> String {
+        if let Some(moment) = report.and_then(|report| report.moment.as_deref())
+            && self.backups.has_lost(moment).await
+        {
+            report = None;
+        }
         // This moment has the last objects, and possibly later volumes than the one before the deletion.
         if let Some((report, time)) = report.zip(wait.requested_at)
             && report.captured_at >= Some(time)
