@@ -20,8 +20,9 @@ use schedule::Stats;
 use std::sync::atomic::{AtomicBool, Ordering};
 use world::DriverBug;
 
-/// Default number of random schedules. Override it with `IDUNN_SCHEDULES`.
-const DEFAULT_SCHEDULE_COUNT: u64 = 100_000;
+/// The default numbers of random schedules. Override them with `IDUNN_SCHEDULES`.
+const SHORT_RUN_SCHEDULES: u64 = 10_000;
+const FULL_RUN_SCHEDULES: u64 = 100_000;
 
 fn run_untraced(seed: u64, bug: DriverBug) -> Result<Stats, String> {
     let (result, _trace) = schedule::run_random_schedule(seed, bug, false);
@@ -93,8 +94,9 @@ fn any_schedule_is_safe_and_converges() {
     if let Ok(seed) = std::env::var("IDUNN_SEED") {
         return replay(seed.parse().expect("IDUNN_SEED is a number"));
     }
+    let default_count = test_support::rounds(SHORT_RUN_SCHEDULES, FULL_RUN_SCHEDULES);
     let schedules =
-        std::env::var("IDUNN_SCHEDULES").map_or(DEFAULT_SCHEDULE_COUNT, |count| count.parse().expect("it is a number"));
+        std::env::var("IDUNN_SCHEDULES").map_or(default_count, |count| count.parse().expect("it is a number"));
     match run_schedules(0..schedules, DriverBug::None) {
         Err(seed) => replay(seed),
         Ok(stats) => {
@@ -113,7 +115,7 @@ fn any_schedule_is_safe_and_converges() {
                 stats.undone,
             ];
             let rarest = outcome_counts.into_iter().min();
-            assert!(rarest > Some(100), "some outcomes are rarely covered: {stats:?}");
+            assert!(rarest > Some(test_support::rounds(0, 100)), "some outcomes are rarely covered: {stats:?}");
         }
     }
 }

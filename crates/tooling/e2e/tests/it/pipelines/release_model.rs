@@ -344,7 +344,7 @@ fn run_sequences(count: usize, random: &mut StdRng) -> Result<()> {
 
 #[test]
 fn the_last_release_that_worked_serves_after_each_step() -> Result<()> {
-    let mut remaining = std::env::var(SEQUENCES_VARIABLE).map_or(Ok(rounds(3, 10)), |text| text.parse::<usize>())?;
+    let mut remaining = std::env::var(SEQUENCES_VARIABLE).map_or(Ok(rounds(1, 10)), |text| text.parse::<usize>())?;
     let mut random = StdRng::seed_from_u64(seed());
     while remaining > 0 {
         let count = remaining.min(MAX_PARALLEL_SEQUENCES);
