@@ -153,11 +153,6 @@ impl Harness for TestNginx {
     }
 }
 
-#[test]
-fn http_mode_passes_the_conformance_suite() {
-    conformance::run(&TestNginx::new(Kind::Http, INCLUDES, InitialState::Running));
-}
-
 fn refusal_message(result: Result<impl std::fmt::Debug, Error>) -> String {
     match result {
         Err(Error::Refused(text)) => text,
@@ -196,5 +191,10 @@ mod long {
     #[test]
     fn stream_mode_passes_the_conformance_suite() {
         conformance::run(&TestNginx::new(Kind::Stream, INCLUDES, InitialState::Running));
+    }
+
+    #[test]
+    fn http_mode_passes_the_conformance_suite() {
+        conformance::run(&TestNginx::new(Kind::Http, INCLUDES, InitialState::Running));
     }
 }

@@ -15,47 +15,6 @@ if db.execute("pragma table_info(hits)").fetchone()[1] == "id":
     db.execute("alter table hits rename column id to number")
 "#;
 
-#[test]
-fn a_restore_migrates_its_snapshot_or_returns_to_its_release() {
-    let program = PYTHON_APP.replace(
-        r#"self.reply(201, sql("insert into hits values(null)"))"#,
-        "try: self.reply(201, sql('insert into hits(id) values(null)'))\n        except sqlite3.Error: self.reply(500, 'failed')",
-    );
-    let env = TestEnv::with_app(&[("app.py", &program), ("migrate.py", MIGRATION)], &[]);
-    env.start_daemon_with_fast_monitor();
-    env.append(RECIPE, "trial = false");
-    let first_commit = env.commit();
-    env.deploy_app();
-    assert_eq!(env.write(), "1");
-    env.run_ok(&["backup", "app"]);
-    let backup = env.snapshots("backup").remove(0);
-    assert_eq!(env.write(), "2");
-    env.edit("origin/app.py", "hits(id) values", "hits(number) values");
-    env.append(RECIPE, "before_release = ['python3', '${APP_DIRECTORY}/migrate.py']");
-    env.commit();
-    env.deploy_app();
-    let before_migration = env.snapshots("deployment").pop().unwrap();
-
-    env.assert_succeeds_with(&["restore", "app", &backup], "its `before_release` has run on it");
-    assert_eq!(env.write(), "2");
-
-    env.assert_succeeds_with(&["rollback", "app"], &format!("`idunn restore app {before_migration} --rollback`"));
-    assert_eq!([env.write(), env.write(), env.write()], ["failed"; 3]);
-    env.wait_for_output(&["incidents"], "app answered 3 of its last 3 write requests");
-    env.assert_succeeds_with(&["status", "app"], "state       incident");
-    // The previous release is now the newer one, but the snapshot belongs to the first.
-    env.assert_succeeds_with(
-        &["restore", "app", &before_migration, "--rollback"],
-        &format!("to commit {first_commit}"),
-    );
-    assert_eq!(env.write(), "3");
-    env.assert_succeeds_with(&["status", "app"], "state       serving");
-
-    env.edit(&format!("srv/app/state.snapshots/{backup}/snapshot.json"), &first_commit, &"0".repeat(40));
-    env.assert_fails_with(&["restore", "app", &backup, "--rollback"], "no release of its commit 0000");
-    assert_eq!(env.write(), "4");
-}
-
 impl TestEnv {
     /// Creates the file that stands for an external database, and grants the program access to it.
     fn create_database(&self, content: &str) {
@@ -155,5 +114,46 @@ mod long {
         fs::write(new_host.path("srv/app/state/.idunn-generation"), "v1").unwrap();
         new_host.deploy_app();
         assert_eq!([new_host.write(), new_host.read("server/rows")], ["2", "one\n"]);
+    }
+
+    #[test]
+    fn a_restore_migrates_its_snapshot_or_returns_to_its_release() {
+        let program = PYTHON_APP.replace(
+            r#"self.reply(201, sql("insert into hits values(null)"))"#,
+            "try: self.reply(201, sql('insert into hits(id) values(null)'))\n        except sqlite3.Error: self.reply(500, 'failed')",
+        );
+        let env = TestEnv::with_app(&[("app.py", &program), ("migrate.py", MIGRATION)], &[]);
+        env.start_daemon_with_fast_monitor();
+        env.append(RECIPE, "trial = false");
+        let first_commit = env.commit();
+        env.deploy_app();
+        assert_eq!(env.write(), "1");
+        env.run_ok(&["backup", "app"]);
+        let backup = env.snapshots("backup").remove(0);
+        assert_eq!(env.write(), "2");
+        env.edit("origin/app.py", "hits(id) values", "hits(number) values");
+        env.append(RECIPE, "before_release = ['python3', '${APP_DIRECTORY}/migrate.py']");
+        env.commit();
+        env.deploy_app();
+        let before_migration = env.snapshots("deployment").pop().unwrap();
+
+        env.assert_succeeds_with(&["restore", "app", &backup], "its `before_release` has run on it");
+        assert_eq!(env.write(), "2");
+
+        env.assert_succeeds_with(&["rollback", "app"], &format!("`idunn restore app {before_migration} --rollback`"));
+        assert_eq!([env.write(), env.write(), env.write()], ["failed"; 3]);
+        env.wait_for_output(&["incidents"], "app answered 3 of its last 3 write requests");
+        env.assert_succeeds_with(&["status", "app"], "state       incident");
+        // The previous release is now the newer one, but the snapshot belongs to the first.
+        env.assert_succeeds_with(
+            &["restore", "app", &before_migration, "--rollback"],
+            &format!("to commit {first_commit}"),
+        );
+        assert_eq!(env.write(), "3");
+        env.assert_succeeds_with(&["status", "app"], "state       serving");
+
+        env.edit(&format!("srv/app/state.snapshots/{backup}/snapshot.json"), &first_commit, &"0".repeat(40));
+        env.assert_fails_with(&["restore", "app", &backup, "--rollback"], "no release of its commit 0000");
+        assert_eq!(env.write(), "4");
     }
 }

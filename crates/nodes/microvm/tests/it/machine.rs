@@ -12,63 +12,6 @@ use std::os::unix::fs::PermissionsExt;
 use test_support::eventually;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_guest_finds_its_drives_modules_and_network() {
-    let dir = host::StateDir::new();
-    let state_dir = dir.path().join("state, with comma");
-    let image = dir.path().join("image.tar");
-    fs::write(&image, "hello image!").unwrap();
-    let mut options = host::emulated_options(&state_dir);
-    options.default_disk_mib = 8;
-    options.image_archives = vec![image];
-    let provider = HostProvider::open(options.clone()).await.unwrap();
-    provider.prepare(host::MACHINE_SIZE).await.unwrap();
-    let findings = check_host(&options);
-    assert!(findings.iter().all(|finding| finding.severity != Severity::Error), "{findings:?}");
-
-    let machine = host::id("one");
-    provider.provision(&host::request(&machine, "modules")).await.unwrap();
-    let machine_dir = state_dir.join("machines/one");
-    let join_drive = machine_dir.join("join.img");
-    if let Ok(metadata) = fs::metadata(&join_drive) {
-        assert_eq!(metadata.permissions().mode() & 0o777, 0o600);
-    }
-    let [pid] = host::vmm_pids(&machine_dir)[..] else { panic!("one machine is one process") };
-    let arguments = fs::read(format!("/proc/{pid}/cmdline")).unwrap();
-    let environment = fs::read(format!("/proc/{pid}/environ")).unwrap();
-    for bytes in [arguments, environment] {
-        assert!(!bytes.windows(JOIN_TOKEN.len()).any(|window| window == JOIN_TOKEN.as_bytes()));
-    }
-    host::wait_until_running(&provider, &machine).await;
-    let console = fs::read_to_string(provider.console(&machine).unwrap()).unwrap();
-    for line in [
-        r#"test: drives {"cidata": "vda", "image0": "vdc", "join": "vdb", "modules": "vde", "state": "vdd"}"#,
-        "test: network true",
-        "test: header \"#socialweb-node\"",
-        "test: restored from a snapshot true",
-        "test: join drive holds JSON true",
-        "test: image \"hello image!\"",
-        "test: loaded nft-filter",
-    ] {
-        assert!(console.contains(line), "{line} in {console}");
-    }
-    assert!(!console.contains(JOIN_TOKEN));
-    assert!(!join_drive.exists(), "the secret should be gone once the machine is ready");
-    provider.joined(&machine).await;
-    for entry in fs::read_dir(&machine_dir).unwrap() {
-        let path = entry.unwrap().path();
-        // `disks` has only links to the kernel and the images, which all machines share.
-        if path.ends_with("monitor.sock") || path.ends_with("disks") {
-            continue;
-        }
-        let content = fs::read(&path).unwrap();
-        assert!(!content.windows(JOIN_TOKEN.len()).any(|window| window == JOIN_TOKEN.as_bytes()), "{}", path.display());
-    }
-    provider.release(&machine).await.unwrap();
-    assert!(!machine_dir.exists());
-    assert!(provider.timings(&machine).is_none() && provider.console(&machine).is_none());
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_joined_machine_keeps_no_secret() {
     let dir = host::StateDir::new();
     let provider = HostProvider::open(host::options(dir.path())).await.unwrap();
@@ -118,4 +61,69 @@ fn standalone_vm_boots_a_custom_initramfs() {
     let console = String::from_utf8_lossy(&output.stdout);
     // The agent's second mount point is missing, so it panics and the VM exits.
     assert!(console.contains("mount: No such file or directory"), "{console}");
+}
+
+mod long {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_guest_finds_its_drives_modules_and_network() {
+        let dir = host::StateDir::new();
+        let state_dir = dir.path().join("state, with comma");
+        let image = dir.path().join("image.tar");
+        fs::write(&image, "hello image!").unwrap();
+        let mut options = host::emulated_options(&state_dir);
+        options.default_disk_mib = 8;
+        options.image_archives = vec![image];
+        let provider = HostProvider::open(options.clone()).await.unwrap();
+        provider.prepare(host::MACHINE_SIZE).await.unwrap();
+        let findings = check_host(&options);
+        assert!(findings.iter().all(|finding| finding.severity != Severity::Error), "{findings:?}");
+
+        let machine = host::id("one");
+        provider.provision(&host::request(&machine, "modules")).await.unwrap();
+        let machine_dir = state_dir.join("machines/one");
+        let join_drive = machine_dir.join("join.img");
+        if let Ok(metadata) = fs::metadata(&join_drive) {
+            assert_eq!(metadata.permissions().mode() & 0o777, 0o600);
+        }
+        let [pid] = host::vmm_pids(&machine_dir)[..] else { panic!("one machine is one process") };
+        let arguments = fs::read(format!("/proc/{pid}/cmdline")).unwrap();
+        let environment = fs::read(format!("/proc/{pid}/environ")).unwrap();
+        for bytes in [arguments, environment] {
+            assert!(!bytes.windows(JOIN_TOKEN.len()).any(|window| window == JOIN_TOKEN.as_bytes()));
+        }
+        host::wait_until_running(&provider, &machine).await;
+        let console = fs::read_to_string(provider.console(&machine).unwrap()).unwrap();
+        for line in [
+            r#"test: drives {"cidata": "vda", "image0": "vdc", "join": "vdb", "modules": "vde", "state": "vdd"}"#,
+            "test: network true",
+            "test: header \"#socialweb-node\"",
+            "test: restored from a snapshot true",
+            "test: join drive holds JSON true",
+            "test: image \"hello image!\"",
+            "test: loaded nft-filter",
+        ] {
+            assert!(console.contains(line), "{line} in {console}");
+        }
+        assert!(!console.contains(JOIN_TOKEN));
+        assert!(!join_drive.exists(), "the secret should be gone once the machine is ready");
+        provider.joined(&machine).await;
+        for entry in fs::read_dir(&machine_dir).unwrap() {
+            let path = entry.unwrap().path();
+            // `disks` has only links to the kernel and the images, which all machines share.
+            if path.ends_with("monitor.sock") || path.ends_with("disks") {
+                continue;
+            }
+            let content = fs::read(&path).unwrap();
+            assert!(
+                !content.windows(JOIN_TOKEN.len()).any(|window| window == JOIN_TOKEN.as_bytes()),
+                "{}",
+                path.display()
+            );
+        }
+        provider.release(&machine).await.unwrap();
+        assert!(!machine_dir.exists());
+        assert!(provider.timings(&machine).is_none() && provider.console(&machine).is_none());
+    }
 }

@@ -39,13 +39,17 @@ async fn postgres_works_through_pgbouncer_in_session_mode() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn etcd_conforms() {
-    let etcd = Etcd::start_with_tls(1).unwrap();
-    run(|prefix| etcd.url_for(&etcd.addresses(), prefix)).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn postgres_conforms() {
     let postgres = Postgres::start_with_tls().unwrap();
     run(|schema| postgres.url_for(&[postgres.address()], schema)).await;
+}
+
+mod long {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn etcd_conforms() {
+        let etcd = Etcd::start_with_tls(1).unwrap();
+        run(|prefix| etcd.url_for(&etcd.addresses(), prefix)).await;
+    }
 }

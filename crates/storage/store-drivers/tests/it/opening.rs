@@ -145,26 +145,30 @@ async fn postgres_refuses_a_pooler_in_transaction_mode() {
     assert_eq!(postgres.execute("SELECT count(*) FROM pg_tables WHERE tablename = 'store_meta'").unwrap().trim(), "0");
 }
 
-#[tokio::test]
-async fn postgres_keeps_its_connections_at_the_limit_of_the_url_or_of_the_server() {
-    let postgres = Postgres::start().unwrap();
-    for (user, limit, parameter) in [("sized", -1, "&pool-size=1"), ("limited", 2, "")] {
-        let create = format!(
-            "CREATE USER {user} PASSWORD '{}' CONNECTION LIMIT {limit}; CREATE SCHEMA {user} AUTHORIZATION {user}",
-            Postgres::PASSWORD
-        );
-        postgres.execute(&create).unwrap();
-        let url = postgres.url_for(&[postgres.address()], user).replace("//tester:", &format!("//{user}:"));
-        let store = open(&format!("{url}{parameter}")).await;
-        let processes =
-            || postgres.execute(&format!("SELECT pid FROM pg_stat_activity WHERE usename = '{user}' ORDER BY 1"));
-        let before = processes().unwrap();
-        assert_eq!(before.lines().count(), 2);
-        futures_util::future::try_join_all((0..16).map(|_| store.get(b"key", None))).await.unwrap();
-        eventually("the same connections", || async {
-            let after = processes().unwrap();
-            if after == before { Ok(()) } else { Err(after) }
-        })
-        .await;
+mod long {
+    use super::*;
+
+    #[tokio::test]
+    async fn postgres_keeps_its_connections_at_the_limit_of_the_url_or_of_the_server() {
+        let postgres = Postgres::start().unwrap();
+        for (user, limit, parameter) in [("sized", -1, "&pool-size=1"), ("limited", 2, "")] {
+            let create = format!(
+                "CREATE USER {user} PASSWORD '{}' CONNECTION LIMIT {limit}; CREATE SCHEMA {user} AUTHORIZATION {user}",
+                Postgres::PASSWORD
+            );
+            postgres.execute(&create).unwrap();
+            let url = postgres.url_for(&[postgres.address()], user).replace("//tester:", &format!("//{user}:"));
+            let store = open(&format!("{url}{parameter}")).await;
+            let processes =
+                || postgres.execute(&format!("SELECT pid FROM pg_stat_activity WHERE usename = '{user}' ORDER BY 1"));
+            let before = processes().unwrap();
+            assert_eq!(before.lines().count(), 2);
+            futures_util::future::try_join_all((0..16).map(|_| store.get(b"key", None))).await.unwrap();
+            eventually("the same connections", || async {
+                let after = processes().unwrap();
+                if after == before { Ok(()) } else { Err(after) }
+            })
+            .await;
+        }
     }
 }

@@ -65,51 +65,6 @@ fn link(name: &str, from: &str, to: &str) -> String {
 }
 
 #[test]
-fn a_gateway_reports_its_listeners_follows_its_flags_and_stays_suspended() -> Result<()> {
-    let flags = ["--ingress-listen=127.0.0.1:0"];
-    let mut env = TestEnv::with_mode(Mode::ChildProcess, &flags)?;
-    let root = env.root_kubectl();
-    let gateway = wait_for_phase(&root, GATEWAY, "Running")?;
-    for exposure in ["api", "ingress-0"] {
-        let address = &gateway["status"]["addresses"][exposure];
-        TcpStream::connect(string(address)?).with_context(|| format!("{exposure} is at {address}"))?;
-        wait_for(&root, &format!("exposure/{exposure}"), |object| object["status"]["address"] == *address)?;
-    }
-    wait_for(&root, "appsvc/api", |api| api["status"]["endpoints"] == json!([gateway["status"]["addresses"]["api"]]))?;
-    let table = root.output(&["get", "applications"])?;
-    ensure!(table.contains("4/4") && table.contains("ingress-to-nodes"), "{table}");
-    assert_eq!(root.get("component/ingress")?["metadata"]["ownerReferences"][0]["uid"], gateway["metadata"]["uid"]);
-
-    patch(&root, "exposure/ingress-0", json!({"listen": "127.0.0.1:1"}))?;
-    wait_for(&root, "exposure/ingress-0", |exposure| exposure["spec"]["listen"] == "127.0.0.1:0")?;
-    wait_for_event(&root, "ChildRestored", "Reverted an edit of the Exposure ingress-0")?;
-    try_patch(&root, GATEWAY, json!({"profile": {"ingressListen": null}}))?
-        .expect_error("change --ingress-listen and restart")?;
-    try_patch(&root, GATEWAY, json!({"disabledLinks": ["ingress"]}))?.expect_error("ingress-to-nodes")?;
-    let component = json!({
-        "apiVersion": "apps.socialweb.computer/v1alpha1", "kind": "Component",
-        "metadata": {"name": "extra"}, "spec": {"type": "Vault"},
-    });
-    root.run_with(&["create", "-f", "-"], component.to_string())?.expect_error("renders each Component from a root")?;
-
-    // The restart omits the Ingress proxy, and keeps the suspension.
-    patch(&root, GATEWAY, json!({"suspend": true}))?;
-    env.crash();
-    env.set_flags(&[]);
-    env.start()?;
-    wait_for(&root, GATEWAY, |gateway| gateway["status"]["readyComponents"] == "3/3")?;
-    wait_for_phase(&root, GATEWAY, "Suspended")?;
-    let names = root.names(&["applications"])?;
-    ensure!(names.iter().all(|name| !name.contains("ingress")), "{names:?}");
-    let tenant = env.cluster("app", &[])?;
-    create_pod(&tenant)?;
-    wait_for_event(&tenant, "NotTriggerScaleUp", "spec.suspend of the Gateway")?;
-    ensure!(env.machines()?.is_empty());
-    tenant.run(&["get", "--raw", "/apis/apps.socialweb.computer/v1alpha1/gateways"])?.expect_error("NotFound")?;
-    env.teardown()
-}
-
-#[test]
 fn the_gateway_cannot_call_the_vault_without_a_link() -> Result<()> {
     let network = local_network()?;
     let gateway = GatewayEnv::with_mode(Mode::ChildProcess, &network, &["--allow-anyone"])?;
@@ -180,5 +135,53 @@ mod long {
         assert_eq!(first_status()?["suspended"], false);
         wait_for_phase(&second, BIDDER, "Suspended")?;
         cli.teardown()
+    }
+
+    #[test]
+    fn a_gateway_reports_its_listeners_follows_its_flags_and_stays_suspended() -> Result<()> {
+        let flags = ["--ingress-listen=127.0.0.1:0"];
+        let mut env = TestEnv::with_mode(Mode::ChildProcess, &flags)?;
+        let root = env.root_kubectl();
+        let gateway = wait_for_phase(&root, GATEWAY, "Running")?;
+        for exposure in ["api", "ingress-0"] {
+            let address = &gateway["status"]["addresses"][exposure];
+            TcpStream::connect(string(address)?).with_context(|| format!("{exposure} is at {address}"))?;
+            wait_for(&root, &format!("exposure/{exposure}"), |object| object["status"]["address"] == *address)?;
+        }
+        wait_for(&root, "appsvc/api", |api| {
+            api["status"]["endpoints"] == json!([gateway["status"]["addresses"]["api"]])
+        })?;
+        let table = root.output(&["get", "applications"])?;
+        ensure!(table.contains("4/4") && table.contains("ingress-to-nodes"), "{table}");
+        assert_eq!(root.get("component/ingress")?["metadata"]["ownerReferences"][0]["uid"], gateway["metadata"]["uid"]);
+
+        patch(&root, "exposure/ingress-0", json!({"listen": "127.0.0.1:1"}))?;
+        wait_for(&root, "exposure/ingress-0", |exposure| exposure["spec"]["listen"] == "127.0.0.1:0")?;
+        wait_for_event(&root, "ChildRestored", "Reverted an edit of the Exposure ingress-0")?;
+        try_patch(&root, GATEWAY, json!({"profile": {"ingressListen": null}}))?
+            .expect_error("change --ingress-listen and restart")?;
+        try_patch(&root, GATEWAY, json!({"disabledLinks": ["ingress"]}))?.expect_error("ingress-to-nodes")?;
+        let component = json!({
+            "apiVersion": "apps.socialweb.computer/v1alpha1", "kind": "Component",
+            "metadata": {"name": "extra"}, "spec": {"type": "Vault"},
+        });
+        root.run_with(&["create", "-f", "-"], component.to_string())?
+            .expect_error("renders each Component from a root")?;
+
+        // The restart omits the Ingress proxy, and keeps the suspension.
+        patch(&root, GATEWAY, json!({"suspend": true}))?;
+        env.crash();
+        env.set_flags(&[]);
+        env.start()?;
+        wait_for(&root, GATEWAY, |gateway| gateway["status"]["readyComponents"] == "3/3")?;
+        wait_for_phase(&root, GATEWAY, "Suspended")?;
+        let names = root.names(&["applications"])?;
+        ensure!(names.iter().all(|name| !name.contains("ingress")), "{names:?}");
+        let tenant = env.cluster("app", &[])?;
+        create_pod(&tenant)?;
+        wait_for_event(&tenant, "NotTriggerScaleUp", "spec.suspend of the Gateway")?;
+        ensure!(env.machines()?.is_empty());
+        tenant.run(&["get", "--raw", "/apis/apps.socialweb.computer/v1alpha1/gateways"])?.expect_error("NotFound")?;
+        env.teardown()
     }
 }

@@ -7,25 +7,6 @@ use std::fs;
 
 const CONFIG_MAP: &str = "{apiVersion: v1, kind: ConfigMap, metadata: {name: settings}, data: {key: kept}}";
 
-#[test]
-fn invalid_input_is_rejected_with_upstream_messages() -> Result<()> {
-    let env = TestEnv::simulated(&[])?;
-    let kubectl = env.cluster("input", &[])?;
-    kubectl.apply(CONFIG_MAP)?;
-    check_malformed_bodies(&kubectl)?;
-    check_unknown_fields(&kubectl)?;
-    check_wrong_names_and_paths(&kubectl)?;
-    check_size_limits(&kubectl, env.directory())?;
-    check_stale_writes(&kubectl)?;
-
-    let stored = kubectl.get("configmap/settings")?;
-    ensure!(stored["data"] == json!({"key": "kept"}), "the stored data changed: {stored}");
-    env.run(&["cluster", "delete", "input"])?;
-    let error = env.run(&["cluster", "get", "input"]).expect_err("the cluster is deleted");
-    ensure!(error.to_string().contains("there is no cluster"), "unexpected error: {error}");
-    env.teardown()
-}
-
 fn check_malformed_bodies(kubectl: &Kubectl) -> Result<()> {
     let post_raw =
         |body| kubectl.run_with(&["create", "--raw", "/api/v1/namespaces/default/configmaps", "-f", "-"], body);
@@ -99,4 +80,27 @@ fn check_stale_writes(kubectl: &Kubectl) -> Result<()> {
         .run(&["patch", "configmap", "stale", "--type=json", "-p", r#"[{"op":"remove","path":"/data/none"}]"#])?
         .expect_error("remove operation does not apply")?;
     Ok(())
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn invalid_input_is_rejected_with_upstream_messages() -> Result<()> {
+        let env = TestEnv::simulated(&[])?;
+        let kubectl = env.cluster("input", &[])?;
+        kubectl.apply(CONFIG_MAP)?;
+        check_malformed_bodies(&kubectl)?;
+        check_unknown_fields(&kubectl)?;
+        check_wrong_names_and_paths(&kubectl)?;
+        check_size_limits(&kubectl, env.directory())?;
+        check_stale_writes(&kubectl)?;
+
+        let stored = kubectl.get("configmap/settings")?;
+        ensure!(stored["data"] == json!({"key": "kept"}), "the stored data changed: {stored}");
+        env.run(&["cluster", "delete", "input"])?;
+        let error = env.run(&["cluster", "get", "input"]).expect_err("the cluster is deleted");
+        ensure!(error.to_string().contains("there is no cluster"), "unexpected error: {error}");
+        env.teardown()
+    }
 }

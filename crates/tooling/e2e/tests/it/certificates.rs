@@ -77,32 +77,6 @@ impl PublicServer {
     }
 }
 
-#[test]
-fn a_renewal_under_load_fails_no_request() -> Result<()> {
-    with_hub_without_vms(|hub| {
-        let server = PublicServer::with_mode(Mode::ChildProcess, hub, Duration::from_secs(24))?;
-        let subdomain = server.add_cluster("shop")?;
-        // The cluster has no Ingress, so the proxy itself responds.
-        let sites = [(DOMAIN, 200), (subdomain.as_str(), 404)];
-        let pebble = &server.pebble;
-        let request_until_renewed = |(host, status)| {
-            let first = PublicServer::request(pebble, host, status)?;
-            let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
-            while PublicServer::request(pebble, host, status)? == first {
-                ensure!(std::time::Instant::now() < deadline, "the certificate of {host} was not renewed");
-            }
-            anyhow::Ok(())
-        };
-        thread::scope(|scope| {
-            let clients = [sites; 2].concat().into_iter().map(|site| scope.spawn(move || request_until_renewed(site)));
-            let clients: Vec<_> = clients.collect();
-            clients.into_iter().try_for_each(|client| client.join().expect("the client does not panic"))
-        })?;
-        ensure!(server.metrics()?.contains(r#"socialweb_certificate_orders_total{result="failed"} 0"#));
-        server.env.teardown()
-    })
-}
-
 mod long {
     use super::*;
 
@@ -230,6 +204,33 @@ mod long {
             deploy("second", &[("SSL_CERT_FILE", &roots)])?
                 .expect_error("cannot obtain a certificate for second.shop-")?;
             server.env.run(&["cluster", "delete", "shop"])?;
+            server.env.teardown()
+        })
+    }
+
+    #[test]
+    fn a_renewal_under_load_fails_no_request() -> Result<()> {
+        with_hub_without_vms(|hub| {
+            let server = PublicServer::with_mode(Mode::ChildProcess, hub, Duration::from_secs(24))?;
+            let subdomain = server.add_cluster("shop")?;
+            // The cluster has no Ingress, so the proxy itself responds.
+            let sites = [(DOMAIN, 200), (subdomain.as_str(), 404)];
+            let pebble = &server.pebble;
+            let request_until_renewed = |(host, status)| {
+                let first = PublicServer::request(pebble, host, status)?;
+                let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
+                while PublicServer::request(pebble, host, status)? == first {
+                    ensure!(std::time::Instant::now() < deadline, "the certificate of {host} was not renewed");
+                }
+                anyhow::Ok(())
+            };
+            thread::scope(|scope| {
+                let clients =
+                    [sites; 2].concat().into_iter().map(|site| scope.spawn(move || request_until_renewed(site)));
+                let clients: Vec<_> = clients.collect();
+                clients.into_iter().try_for_each(|client| client.join().expect("the client does not panic"))
+            })?;
+            ensure!(server.metrics()?.contains(r#"socialweb_certificate_orders_total{result="failed"} 0"#));
             server.env.teardown()
         })
     }

@@ -95,26 +95,6 @@ fn the_client_deploys_shares_and_exports_an_app() -> Result<()> {
 }
 
 #[test]
-fn an_app_whose_service_is_broken_is_not_ready() -> Result<()> {
-    let fixture = sign_in()?;
-    let client = &fixture.cli;
-    archive_with_script(client.home(), "true")?;
-    let deploy = || deploy_script(client, &format!("web.tar {WEB_FLAGS}"), WEB_SCRIPT)?.ok();
-    deploy()?;
-    let kubectl = client.kubectl("web.kubeconfig", "web")?;
-    kubectl.run_ok(&["patch", "service", "web", "--patch", r#"{"spec": {"selector": {"tier": "none"}}}"#])?;
-    expect_output(client, "app get web", "Failed (release 1): the Service's selector matches no Pod")?;
-    kubectl.run_ok(&["label", "pods", "--all", "tier=none"])?;
-    expect_output(client, "app get web", "the Ingress is served")?;
-    kubectl.run_ok(&["delete", "service", "web"])?;
-    expect_output(client, "app get web", "Failed (release 1): the Service was deleted")?;
-    site(&deploy()?)?.expect("/", 200, "hello")?;
-    client.output("cluster delete web --yes")?;
-    fixture.gateway.env.wait_for_no_machines()?;
-    fixture.gateway.env.teardown()
-}
-
-#[test]
 fn kubectl_and_docker_get_credentials_from_the_client_until_logout() -> Result<()> {
     let fixture = sign_in()?;
     let client = &fixture.cli;
@@ -151,6 +131,26 @@ mod long {
         site(&url)?.expect("/", 200, "hello")?;
         expect_output(client, "app exec web -- cat /data/index.html", "hello")?;
         client.output("cluster delete web")?;
+        fixture.gateway.env.wait_for_no_machines()?;
+        fixture.gateway.env.teardown()
+    }
+
+    #[test]
+    fn an_app_whose_service_is_broken_is_not_ready() -> Result<()> {
+        let fixture = sign_in()?;
+        let client = &fixture.cli;
+        archive_with_script(client.home(), "true")?;
+        let deploy = || deploy_script(client, &format!("web.tar {WEB_FLAGS}"), WEB_SCRIPT)?.ok();
+        deploy()?;
+        let kubectl = client.kubectl("web.kubeconfig", "web")?;
+        kubectl.run_ok(&["patch", "service", "web", "--patch", r#"{"spec": {"selector": {"tier": "none"}}}"#])?;
+        expect_output(client, "app get web", "Failed (release 1): the Service's selector matches no Pod")?;
+        kubectl.run_ok(&["label", "pods", "--all", "tier=none"])?;
+        expect_output(client, "app get web", "the Ingress is served")?;
+        kubectl.run_ok(&["delete", "service", "web"])?;
+        expect_output(client, "app get web", "Failed (release 1): the Service was deleted")?;
+        site(&deploy()?)?.expect("/", 200, "hello")?;
+        client.output("cluster delete web --yes")?;
         fixture.gateway.env.wait_for_no_machines()?;
         fixture.gateway.env.teardown()
     }

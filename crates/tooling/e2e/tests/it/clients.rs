@@ -32,17 +32,9 @@ macro_rules! session_tests {
 session_tests! {
     helm: "helm/shop",
     javascript: "javascript/shop",
-    kubectl_access: "kubectl/access",
-    kubectl_applying: "kubectl/applying",
     kubectl_changing: "kubectl/changing",
     kubectl_configuring: "kubectl/configuring",
-    kubectl_creating: "kubectl/creating",
     kubectl_customizing: "kubectl/customizing",
-    kubectl_deleting: "kubectl/deleting",
-    kubectl_discovering: "kubectl/discovering",
-    kubectl_kinds: "kubectl/kinds",
-    kubectl_nodes: "kubectl/nodes",
-    python: "python/shop",
     rust: "rust/shop",
 }
 
@@ -50,10 +42,18 @@ mod long {
     use super::*;
 
     session_tests! {
+        kubectl_access: "kubectl/access",
+        kubectl_applying: "kubectl/applying",
+        kubectl_creating: "kubectl/creating",
+        kubectl_deleting: "kubectl/deleting",
+        kubectl_discovering: "kubectl/discovering",
+        kubectl_kinds: "kubectl/kinds",
+        kubectl_nodes: "kubectl/nodes",
         kubectl_projects: "kubectl/projects",
         kubectl_reading: "kubectl/reading",
         kubectl_rollouts: "kubectl/rollouts",
         kubectl_waiting: "kubectl/waiting",
+        python: "python/shop",
     }
 
     #[test]

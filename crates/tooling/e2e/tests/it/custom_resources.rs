@@ -9,32 +9,6 @@ use serde_json::{Value, json};
 /// Defines the example kind `Shirt`, with the short name `sh`. Its scale subresource sets `spec.size`.
 const SHIRT_CRD: &str = include_str!("manifests/shirts.yaml");
 
-#[test]
-fn custom_resources_behave_like_built_in_kinds() -> Result<()> {
-    let env = TestEnv::simulated(&[])?;
-    let kubectl = env.cluster("shirts", &[])?;
-    kubectl.apply(SHIRT_CRD)?;
-    kubectl.wait(&["crd/shirts.example.com"], "--for=condition=Established")?;
-    check_kubectl_commands(&kubectl)?;
-    check_garbage_collection(&kubectl)?;
-    check_unknown_fields_in_lists(&kubectl)?;
-    check_default_kinds_are_typed(&kubectl)?;
-
-    // A namespace that contains a custom resource can be deleted.
-    kubectl.run_ok(&["create", "namespace", "temporary"])?;
-    kubectl.run_with(&["apply", "-n", "temporary", "-f", "-"], shirt_manifest("inside"))?.ok()?;
-    kubectl.run_ok(&["delete", "namespace", "temporary"])?;
-
-    // Deleting the CRD deletes its objects.
-    kubectl.apply(&shirt_manifest("last"))?;
-    kubectl.run_ok(&["delete", "crd", "shirts.example.com"])?;
-    kubectl.run(&["get", "shirts"])?.expect_error("the server could not find the requested resource")?;
-    kubectl.apply(SHIRT_CRD)?;
-    ensure!(kubectl.names(&["shirts", "-A"])?.is_empty(), "objects survived the deletion of their CRD");
-    env.run(&["cluster", "delete", "shirts"])?;
-    env.teardown()
-}
-
 fn shirt_manifest(name: &str) -> String {
     format!("{{apiVersion: example.com/v1, kind: Shirt, metadata: {{name: {name}}}, spec: {{size: 2}}}}")
 }
@@ -121,4 +95,34 @@ fn check_garbage_collection(kubectl: &Kubectl) -> Result<()> {
             .iter()
             .any(|name| name.ends_with("/owned-config-map") || name.ends_with("/owned-shirt")))
     })
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn custom_resources_behave_like_built_in_kinds() -> Result<()> {
+        let env = TestEnv::simulated(&[])?;
+        let kubectl = env.cluster("shirts", &[])?;
+        kubectl.apply(SHIRT_CRD)?;
+        kubectl.wait(&["crd/shirts.example.com"], "--for=condition=Established")?;
+        check_kubectl_commands(&kubectl)?;
+        check_garbage_collection(&kubectl)?;
+        check_unknown_fields_in_lists(&kubectl)?;
+        check_default_kinds_are_typed(&kubectl)?;
+
+        // A namespace that contains a custom resource can be deleted.
+        kubectl.run_ok(&["create", "namespace", "temporary"])?;
+        kubectl.run_with(&["apply", "-n", "temporary", "-f", "-"], shirt_manifest("inside"))?.ok()?;
+        kubectl.run_ok(&["delete", "namespace", "temporary"])?;
+
+        // Deleting the CRD deletes its objects.
+        kubectl.apply(&shirt_manifest("last"))?;
+        kubectl.run_ok(&["delete", "crd", "shirts.example.com"])?;
+        kubectl.run(&["get", "shirts"])?.expect_error("the server could not find the requested resource")?;
+        kubectl.apply(SHIRT_CRD)?;
+        ensure!(kubectl.names(&["shirts", "-A"])?.is_empty(), "objects survived the deletion of their CRD");
+        env.run(&["cluster", "delete", "shirts"])?;
+        env.teardown()
+    }
 }

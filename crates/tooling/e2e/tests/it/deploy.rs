@@ -29,33 +29,6 @@ fn error_of<T>(result: Result<T>) -> Result<String> {
 }
 
 #[test]
-fn an_archive_runs_locally_and_keeps_its_settings_and_data_in_an_update() -> Result<()> {
-    let env = TestEnv::new(Artifacts::from_environment()?, &[LISTEN_FLAG])?;
-    let mut layer = Command::new("sh");
-    let script = "mkdir -p top/data; cd top; echo seed > data/file; chmod 750 data; tar --owner=70 --group=70 -cf ../top.tar data";
-    Cli::run_command(layer.args(["-ec", script]).current_dir(env.directory()))?.ok()?;
-    let archive = archive_with_layer(env.directory(), SERVER_SCRIPT, &env.directory().join("top.tar"))?;
-    let cli = Cli::new(Artifacts::from_environment()?)?;
-    let exec = format!("--state {} app exec web", env.directory().join("state").display());
-    let deploy = |flags: &str| {
-        let image = ["deploy", archive.to_str().context("invalid path")?];
-        env.run(&image.into_iter().chain(flags.split(' ')).collect::<Vec<_>>())
-    };
-    let url = deploy("--port 8080 --env GREETING=$(TOKEN) --secret TOKEN=s3cret --volume /data:64Mi")?;
-    site(&url)?.expect("/", 200, "hello $(TOKEN) s3cret 1")?;
-    // The image's files are copied once. The shell reads its commands from the input.
-    let commands = b"stat -c '%u %a' /data; cat /data/file; rm /data/file; echo warning >&2; exit 7";
-    let shell = cli.run_with_input(&exec, commands)?;
-    assert_eq!((&*shell.output, &*shell.errors, shell.status.code()), ("70 750\nseed\n", "warning\n", Some(7)));
-    assert_eq!(deploy("--env GREETING=again")?, url);
-    assert_eq!(cli.output(&format!("{exec} -- ls -A /data"))?, "starts\n");
-    site(&url)?.expect("/", 200, "hello again s3cret 2")?;
-    assert!(error_of(deploy("--volume /data:32Mi"))?.contains("has 64Mi and cannot shrink"));
-    env.run(&["cluster", "delete", "web"])?;
-    env.teardown()
-}
-
-#[test]
 fn a_dry_run_and_invalid_settings_change_nothing() -> Result<()> {
     let env = TestEnv::with_mode(Mode::ChildProcess, &[LISTEN_FLAG])?;
     let deploy = |line: &str| env.run(&["deploy"].into_iter().chain(line.split(' ')).collect::<Vec<_>>());
@@ -199,5 +172,32 @@ printf '#!/bin/sh\necho Status: 500 Error; echo\n' > index.cgi; chmod +x index.c
         let token = gateway.device_login(&session, "first.test")?;
         Shell::open(gateway, &token, "web", "missing")?.wait_for(r#"pods \"missing\" not found"#)?;
         fixture.gateway.env.teardown()
+    }
+
+    #[test]
+    fn an_archive_runs_locally_and_keeps_its_settings_and_data_in_an_update() -> Result<()> {
+        let env = TestEnv::new(Artifacts::from_environment()?, &[LISTEN_FLAG])?;
+        let mut layer = Command::new("sh");
+        let script = "mkdir -p top/data; cd top; echo seed > data/file; chmod 750 data; tar --owner=70 --group=70 -cf ../top.tar data";
+        Cli::run_command(layer.args(["-ec", script]).current_dir(env.directory()))?.ok()?;
+        let archive = archive_with_layer(env.directory(), SERVER_SCRIPT, &env.directory().join("top.tar"))?;
+        let cli = Cli::new(Artifacts::from_environment()?)?;
+        let exec = format!("--state {} app exec web", env.directory().join("state").display());
+        let deploy = |flags: &str| {
+            let image = ["deploy", archive.to_str().context("invalid path")?];
+            env.run(&image.into_iter().chain(flags.split(' ')).collect::<Vec<_>>())
+        };
+        let url = deploy("--port 8080 --env GREETING=$(TOKEN) --secret TOKEN=s3cret --volume /data:64Mi")?;
+        site(&url)?.expect("/", 200, "hello $(TOKEN) s3cret 1")?;
+        // The image's files are copied once. The shell reads its commands from the input.
+        let commands = b"stat -c '%u %a' /data; cat /data/file; rm /data/file; echo warning >&2; exit 7";
+        let shell = cli.run_with_input(&exec, commands)?;
+        assert_eq!((&*shell.output, &*shell.errors, shell.status.code()), ("70 750\nseed\n", "warning\n", Some(7)));
+        assert_eq!(deploy("--env GREETING=again")?, url);
+        assert_eq!(cli.output(&format!("{exec} -- ls -A /data"))?, "starts\n");
+        site(&url)?.expect("/", 200, "hello again s3cret 2")?;
+        assert!(error_of(deploy("--volume /data:32Mi"))?.contains("has 64Mi and cannot shrink"));
+        env.run(&["cluster", "delete", "web"])?;
+        env.teardown()
     }
 }

@@ -15,38 +15,6 @@ const FLAGS: [&str; 1] = ["--hibernate-after=1s"];
 /// How late a CronJob may fire on a loaded machine. It is less than the intervals of the CronJobs.
 const MAX_LATENESS: SignedDuration = SignedDuration::from_secs(10);
 
-#[test]
-fn reads_leave_a_cluster_hibernated_and_writes_wake_it() -> Result<()> {
-    let env = TestEnv::with_mode(Mode::ChildProcess, &FLAGS)?;
-    let (kubectl, _) = (env.cluster("used", &[])?, env.cluster("empty", &[])?);
-    kubectl.run_ok(&["create", "deployment", "web", "--image", IMAGE, "--replicas=0"])?;
-    kubectl.run_ok(&["expose", "deployment/web", "--port=80"])?;
-    until("the dependents", WAIT_TIMEOUT, || {
-        Ok(kubectl.names(&["replicasets,endpoints,endpointslices", "--selector=app=web"])?.len() == 3)
-    })?;
-    wait_until_hibernated(&env, "used")?;
-    ensure!(env.run(&["cluster", "get", "used"])?.contains("Hibernated=True"), "`cluster get` omits the condition");
-    ensure!(!is_hibernated(&env.root_kubectl().get("cluster/empty")?), "an empty cluster hibernated");
-    until("the metric", WAIT_TIMEOUT, || {
-        let metrics = env.root_kubectl().output(&["get", "--raw", "/metrics"])?;
-        Ok(metrics.contains(r#"socialweb_hibernation_clusters{phase="Hibernated"} 1"#))
-    })?;
-
-    env.crash();
-    env.start()?;
-    let dependents = || kubectl.names(&["replicasets,endpoints,endpointslices", "--selector=app=web"]);
-    ensure!(dependents()?.len() == 3, "objects are missing: {:?}", dependents()?);
-    wait_until_hibernated(&env, "used")?;
-    kubectl.run_ok(&["delete", "deployment/web", "service/web"])?;
-    until("the garbage collector", WAIT_TIMEOUT, || Ok(dependents()?.is_empty()))?;
-
-    kubectl.run_ok(&["create", "configmap", "kept"])?;
-    wait_until_hibernated(&env, "used")?;
-    env.run(&["cluster", "delete", "used"])?;
-    until("the deletion", WAIT_TIMEOUT, || Ok(env.root_kubectl().names(&["clusters"])?.len() == 1))?;
-    env.teardown()
-}
-
 /// No node fits the Pod, so a wake ends with an error that names the cause, and needs no VM.
 #[test]
 fn a_request_wakes_a_cluster_that_is_asleep_and_hibernated() -> Result<()> {
@@ -137,6 +105,38 @@ mod long {
         env.start()?;
         expect_job(&second, second_due.max(Timestamp::now()))?;
         until("the Job to expire", WAIT_TIMEOUT, || Ok(third.names(&["jobs"])?.is_empty()))?;
+        env.teardown()
+    }
+
+    #[test]
+    fn reads_leave_a_cluster_hibernated_and_writes_wake_it() -> Result<()> {
+        let env = TestEnv::with_mode(Mode::ChildProcess, &FLAGS)?;
+        let (kubectl, _) = (env.cluster("used", &[])?, env.cluster("empty", &[])?);
+        kubectl.run_ok(&["create", "deployment", "web", "--image", IMAGE, "--replicas=0"])?;
+        kubectl.run_ok(&["expose", "deployment/web", "--port=80"])?;
+        until("the dependents", WAIT_TIMEOUT, || {
+            Ok(kubectl.names(&["replicasets,endpoints,endpointslices", "--selector=app=web"])?.len() == 3)
+        })?;
+        wait_until_hibernated(&env, "used")?;
+        ensure!(env.run(&["cluster", "get", "used"])?.contains("Hibernated=True"), "`cluster get` omits the condition");
+        ensure!(!is_hibernated(&env.root_kubectl().get("cluster/empty")?), "an empty cluster hibernated");
+        until("the metric", WAIT_TIMEOUT, || {
+            let metrics = env.root_kubectl().output(&["get", "--raw", "/metrics"])?;
+            Ok(metrics.contains(r#"socialweb_hibernation_clusters{phase="Hibernated"} 1"#))
+        })?;
+
+        env.crash();
+        env.start()?;
+        let dependents = || kubectl.names(&["replicasets,endpoints,endpointslices", "--selector=app=web"]);
+        ensure!(dependents()?.len() == 3, "objects are missing: {:?}", dependents()?);
+        wait_until_hibernated(&env, "used")?;
+        kubectl.run_ok(&["delete", "deployment/web", "service/web"])?;
+        until("the garbage collector", WAIT_TIMEOUT, || Ok(dependents()?.is_empty()))?;
+
+        kubectl.run_ok(&["create", "configmap", "kept"])?;
+        wait_until_hibernated(&env, "used")?;
+        env.run(&["cluster", "delete", "used"])?;
+        until("the deletion", WAIT_TIMEOUT, || Ok(env.root_kubectl().names(&["clusters"])?.len() == 1))?;
         env.teardown()
     }
 }

@@ -57,52 +57,60 @@ fn check_warnings(kubectl: &Kubectl) -> Result<()> {
     Ok(())
 }
 
-#[test]
-fn an_http_route_wakes_its_cluster_after_a_restart_and_follows_a_fork() -> Result<()> {
-    let flags = [LISTEN_FLAG, "--hibernate-after=1s", "--max-node-cpus=1"];
-    let env = TestEnv::with_mode(Mode::ChildProcess, &flags)?;
-    let kubectl = env.cluster("app", &[])?;
-    let site_of = |cluster: &str| {
-        let site = Site::of_cluster(&env.root_kubectl().get(&format!("cluster/{cluster}"))?)?;
-        anyhow::Ok(Site { host: format!("www.{}", site.host), ..site })
-    };
-    let site = site_of("app")?;
-    let listing = kubectl.run(&["get", "--raw", &format!("/apis/{GROUP}/v1/httproutes")])?;
-    ensure!(listing.errors.contains("NotFound"), "a cluster without the CRDs serves HTTPRoutes: {}", listing.errors);
+mod long {
+    use super::*;
 
-    install_crds(&kubectl)?;
-    until("the class", WAIT_TIMEOUT, || Ok(kubectl.names(&["gatewayclasses"])?.len() == 1))?;
-    kubectl.wait(&["gatewayclass/socialweb"], "--for=condition=Accepted")?;
-    kubectl.apply(&SITE_MANIFEST.replace("env:", "resources: {requests: {cpu: 2}}\n          env:"))?;
-    kubectl.run_ok(&["delete", "ingress/site"])?;
-    // The namespace `default` is built in, so no informer has its labels.
-    let selector = json!({"matchLabels": {"kubernetes.io/metadata.name": "default"}});
-    let allowed = json!({"namespaces": {"from": "Selector", "selector": selector}});
-    let listener = json!({"name": "http", "protocol": "HTTP", "port": 80, "allowedRoutes": allowed});
-    apply(&kubectl, "Gateway", "kube-system", &json!({"gatewayClassName": "socialweb", "listeners": [listener]}))?;
-    check_warnings(&kubectl)?;
-    let route = json!({
-        "parentRefs": [{"namespace": "kube-system", "name": "site"}], "hostnames": [site.host],
-        "rules": [{"backendRefs": [{"name": "site", "port": 80}]}],
-    });
-    apply(&kubectl, "HTTPRoute", "default", &route)?;
-    kubectl.until("httproute/site", |route| route["status"]["parents"][0]["conditions"][0]["status"] == "True")?;
+    #[test]
+    fn an_http_route_wakes_its_cluster_after_a_restart_and_follows_a_fork() -> Result<()> {
+        let flags = [LISTEN_FLAG, "--hibernate-after=1s", "--max-node-cpus=1"];
+        let env = TestEnv::with_mode(Mode::ChildProcess, &flags)?;
+        let kubectl = env.cluster("app", &[])?;
+        let site_of = |cluster: &str| {
+            let site = Site::of_cluster(&env.root_kubectl().get(&format!("cluster/{cluster}"))?)?;
+            anyhow::Ok(Site { host: format!("www.{}", site.host), ..site })
+        };
+        let site = site_of("app")?;
+        let listing = kubectl.run(&["get", "--raw", &format!("/apis/{GROUP}/v1/httproutes")])?;
+        ensure!(
+            listing.errors.contains("NotFound"),
+            "a cluster without the CRDs serves HTTPRoutes: {}",
+            listing.errors
+        );
 
-    env.run(&["cluster", "update", "app", "--sleep-after=1s"])?;
-    wait_until_asleep(&env, "app")?;
-    env.root_kubectl().wait(&["cluster/app"], "--for=condition=Hibernated")?;
-    env.crash();
-    env.start()?;
-    site.wait_for("/", 503, WAKE_FAILURE)?;
+        install_crds(&kubectl)?;
+        until("the class", WAIT_TIMEOUT, || Ok(kubectl.names(&["gatewayclasses"])?.len() == 1))?;
+        kubectl.wait(&["gatewayclass/socialweb"], "--for=condition=Accepted")?;
+        kubectl.apply(&SITE_MANIFEST.replace("env:", "resources: {requests: {cpu: 2}}\n          env:"))?;
+        kubectl.run_ok(&["delete", "ingress/site"])?;
+        // The namespace `default` is built in, so no informer has its labels.
+        let selector = json!({"matchLabels": {"kubernetes.io/metadata.name": "default"}});
+        let allowed = json!({"namespaces": {"from": "Selector", "selector": selector}});
+        let listener = json!({"name": "http", "protocol": "HTTP", "port": 80, "allowedRoutes": allowed});
+        apply(&kubectl, "Gateway", "kube-system", &json!({"gatewayClassName": "socialweb", "listeners": [listener]}))?;
+        check_warnings(&kubectl)?;
+        let route = json!({
+            "parentRefs": [{"namespace": "kube-system", "name": "site"}], "hostnames": [site.host],
+            "rules": [{"backendRefs": [{"name": "site", "port": 80}]}],
+        });
+        apply(&kubectl, "HTTPRoute", "default", &route)?;
+        kubectl.until("httproute/site", |route| route["status"]["parents"][0]["conditions"][0]["status"] == "True")?;
 
-    env.run(&["cluster", "fork", "app", "copy"])?;
-    let (copy, copy_site) = (env.kubectl("copy")?, site_of("copy")?);
-    let address =
-        format!("--for=jsonpath={{.status.addresses[0].value}}={}", copy_site.host.trim_start_matches("www."));
-    copy.wait(&["--namespace=kube-system", "gateway/site"], &address)?;
-    copy.run_ok(&["delete", "service/site"])?;
-    copy_site.wait_for("/", 500, "Service default/site does not exist")?;
-    copy.run_ok(&["delete", "crd", &format!("httproutes.{GROUP}")])?;
-    copy_site.wait_for("/", 404, "no HTTPRoute or Ingress matches")?;
-    env.teardown()
+        env.run(&["cluster", "update", "app", "--sleep-after=1s"])?;
+        wait_until_asleep(&env, "app")?;
+        env.root_kubectl().wait(&["cluster/app"], "--for=condition=Hibernated")?;
+        env.crash();
+        env.start()?;
+        site.wait_for("/", 503, WAKE_FAILURE)?;
+
+        env.run(&["cluster", "fork", "app", "copy"])?;
+        let (copy, copy_site) = (env.kubectl("copy")?, site_of("copy")?);
+        let address =
+            format!("--for=jsonpath={{.status.addresses[0].value}}={}", copy_site.host.trim_start_matches("www."));
+        copy.wait(&["--namespace=kube-system", "gateway/site"], &address)?;
+        copy.run_ok(&["delete", "service/site"])?;
+        copy_site.wait_for("/", 500, "Service default/site does not exist")?;
+        copy.run_ok(&["delete", "crd", &format!("httproutes.{GROUP}")])?;
+        copy_site.wait_for("/", 404, "no HTTPRoute or Ingress matches")?;
+        env.teardown()
+    }
 }

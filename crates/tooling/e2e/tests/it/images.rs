@@ -128,39 +128,6 @@ impl Drop for Tmpfs {
     }
 }
 
-#[test]
-fn archives_are_imported_and_removed_while_the_server_runs() -> Result<()> {
-    let (registry, env) = (Registry::start()?, crate::test_env()?);
-    let kubectl = env.cluster("imports", &[])?;
-    let path = |name: &str| env.directory().join(name).display().to_string();
-    // The second archive replaces the first under the same name.
-    for version in ["first", "second"] {
-        registry.save(&push_echo_image(&env, &registry, version)?, path("saved").as_ref(), "localhost/app:1")?;
-        run_on_host(env.directory(), "gzip -1f saved")?;
-        env.run(&["image", "import", &path("saved.gz")])?;
-        create_pod(&kubectl, version, json!({"image": "localhost/app:1", "imagePullPolicy": "Never"}))?;
-        expect_output(&kubectl, version, version)?;
-    }
-    let list: Value = serde_json::from_str(&env.run(&["image", "list", "-o", "json"])?)?;
-    ensure!(
-        list[0]["name"] == "localhost/app:1" && list[0]["inUse"] == true && list[1]["name"] == IMAGE,
-        "wrong image list: {list}"
-    );
-    env.run(&["image", "remove", IMAGE])?;
-    create_pod(&kubectl, "removed", json!({"image": IMAGE, "imagePullPolicy": "Never"}))?;
-    expect_event(&kubectl, "removed", "ErrImageNeverPull", "not present")?;
-
-    env.crash();
-    let error = env.run(&["serve", "--image", &path("first/name")]).err().context("serve accepted a text file")?;
-    ensure!(
-        error.to_string().contains("name: malformed image: not a complete tar archive"),
-        "unexpected error: {error}"
-    );
-    env.start()?;
-    ensure!(env.run(&["image", "list"])?.contains(IMAGE), "--image did not restore the removed image");
-    clean_up(env, &["imports"])
-}
-
 mod long {
     use super::*;
 
@@ -294,5 +261,38 @@ mod long {
         )?;
         expect_output(&kubectl, "app", "inside")?;
         clean_up(env, &["inside"])
+    }
+
+    #[test]
+    fn archives_are_imported_and_removed_while_the_server_runs() -> Result<()> {
+        let (registry, env) = (Registry::start()?, crate::test_env()?);
+        let kubectl = env.cluster("imports", &[])?;
+        let path = |name: &str| env.directory().join(name).display().to_string();
+        // The second archive replaces the first under the same name.
+        for version in ["first", "second"] {
+            registry.save(&push_echo_image(&env, &registry, version)?, path("saved").as_ref(), "localhost/app:1")?;
+            run_on_host(env.directory(), "gzip -1f saved")?;
+            env.run(&["image", "import", &path("saved.gz")])?;
+            create_pod(&kubectl, version, json!({"image": "localhost/app:1", "imagePullPolicy": "Never"}))?;
+            expect_output(&kubectl, version, version)?;
+        }
+        let list: Value = serde_json::from_str(&env.run(&["image", "list", "-o", "json"])?)?;
+        ensure!(
+            list[0]["name"] == "localhost/app:1" && list[0]["inUse"] == true && list[1]["name"] == IMAGE,
+            "wrong image list: {list}"
+        );
+        env.run(&["image", "remove", IMAGE])?;
+        create_pod(&kubectl, "removed", json!({"image": IMAGE, "imagePullPolicy": "Never"}))?;
+        expect_event(&kubectl, "removed", "ErrImageNeverPull", "not present")?;
+
+        env.crash();
+        let error = env.run(&["serve", "--image", &path("first/name")]).err().context("serve accepted a text file")?;
+        ensure!(
+            error.to_string().contains("name: malformed image: not a complete tar archive"),
+            "unexpected error: {error}"
+        );
+        env.start()?;
+        ensure!(env.run(&["image", "list"])?.contains(IMAGE), "--image did not restore the removed image");
+        clean_up(env, &["imports"])
     }
 }

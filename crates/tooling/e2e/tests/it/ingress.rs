@@ -16,53 +16,6 @@ use std::{fs, thread};
 /// The Deployment, Service and Ingress `site`, which serve `version 1` at `/` and a gibibyte at `/large`.
 pub(crate) const SITE_MANIFEST: &str = include_str!("manifests/site.yaml");
 
-#[test]
-fn a_site_serves_tls_and_loses_no_request_in_a_rolling_update() -> Result<()> {
-    let env = TestEnv::new(Artifacts::from_environment()?, &[LISTEN_FLAG])?;
-    let kubectl = env.cluster("shop", &[])?;
-    let site = Site::of_cluster(&env.root_kubectl().get("cluster/shop")?)?;
-    kubectl.apply(SITE_MANIFEST)?;
-    kubectl.until("ingress/site", |ingress| {
-        ingress["spec"]["ingressClassName"] == "socialweb"
-            && ingress["status"]["loadBalancer"]["ingress"][0]["hostname"] == site.host
-    })?;
-    site.wait_for("/", 200, "version 1")?;
-
-    let tls = json!({"spec": {"tls": [{"hosts": [site.host], "secretName": "site"}]}});
-    kubectl.run_ok(&["patch", "ingress/site", "--patch", &tls.to_string()])?;
-    wait_for_event(&kubectl, "cannot use Secret site: it does not exist")?;
-    serve_new_certificate(&env, &kubectl, &site).context("the first certificate")?;
-    serve_new_certificate(&env, &kubectl, &site).context("the renewed certificate")?;
-
-    // Clients that stop reading must not stall the node's connection, which all requests share.
-    let stalled_downloads = start_downloads(&site, 3)?;
-    let is_finished = AtomicBool::new(false);
-    let send_requests = || {
-        let mut count = 0;
-        while !is_finished.load(Ordering::Relaxed) {
-            site.expect("/", 200, "version ")?;
-            count += 1;
-        }
-        anyhow::Ok(count)
-    };
-    let update = || {
-        let old_pod = kubectl.names(&["pods"])?.pop().context("no Pod")?;
-        kubectl.run_ok(&["set", "env", "deployment/site", "VERSION=2"])?;
-        site.wait_for("/", 200, "version 2")?;
-        drop(stalled_downloads);
-        kubectl.wait(&[&old_pod], "--for=delete")
-    };
-    let request_count: u32 = thread::scope(|scope| {
-        let clients = [(); 4].map(|()| scope.spawn(send_requests));
-        let updated = update();
-        is_finished.store(true, Ordering::Relaxed);
-        updated.and(clients.into_iter().map(|client| client.join().expect("the client does not panic")).sum())
-    })?;
-    ensure!(request_count >= 20, "only {request_count} requests were sent during the update");
-    env.run(&["cluster", "delete", "shop"])?;
-    env.teardown()
-}
-
 /// Stores a new certificate in the Secret `site`, and waits until curl gets the page with it over HTTP/2.
 fn serve_new_certificate(env: &TestEnv, kubectl: &Kubectl, site: &Site) -> Result<()> {
     let issued = rcgen::generate_simple_self_signed([site.host.clone()])?;
@@ -204,4 +157,55 @@ fn start_downloads(site: &Site, count: usize) -> Result<Vec<TcpStream>> {
 
 pub(crate) fn wait_for_event(kubectl: &Kubectl, text: &str) -> Result<()> {
     until(text, WAIT_TIMEOUT, || Ok(kubectl.output(&["events"])?.contains(text)))
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_site_serves_tls_and_loses_no_request_in_a_rolling_update() -> Result<()> {
+        let env = TestEnv::new(Artifacts::from_environment()?, &[LISTEN_FLAG])?;
+        let kubectl = env.cluster("shop", &[])?;
+        let site = Site::of_cluster(&env.root_kubectl().get("cluster/shop")?)?;
+        kubectl.apply(SITE_MANIFEST)?;
+        kubectl.until("ingress/site", |ingress| {
+            ingress["spec"]["ingressClassName"] == "socialweb"
+                && ingress["status"]["loadBalancer"]["ingress"][0]["hostname"] == site.host
+        })?;
+        site.wait_for("/", 200, "version 1")?;
+
+        let tls = json!({"spec": {"tls": [{"hosts": [site.host], "secretName": "site"}]}});
+        kubectl.run_ok(&["patch", "ingress/site", "--patch", &tls.to_string()])?;
+        wait_for_event(&kubectl, "cannot use Secret site: it does not exist")?;
+        serve_new_certificate(&env, &kubectl, &site).context("the first certificate")?;
+        serve_new_certificate(&env, &kubectl, &site).context("the renewed certificate")?;
+
+        // Clients that stop reading must not stall the node's connection, which all requests share.
+        let stalled_downloads = start_downloads(&site, 3)?;
+        let is_finished = AtomicBool::new(false);
+        let send_requests = || {
+            let mut count = 0;
+            while !is_finished.load(Ordering::Relaxed) {
+                site.expect("/", 200, "version ")?;
+                count += 1;
+            }
+            anyhow::Ok(count)
+        };
+        let update = || {
+            let old_pod = kubectl.names(&["pods"])?.pop().context("no Pod")?;
+            kubectl.run_ok(&["set", "env", "deployment/site", "VERSION=2"])?;
+            site.wait_for("/", 200, "version 2")?;
+            drop(stalled_downloads);
+            kubectl.wait(&[&old_pod], "--for=delete")
+        };
+        let request_count: u32 = thread::scope(|scope| {
+            let clients = [(); 4].map(|()| scope.spawn(send_requests));
+            let updated = update();
+            is_finished.store(true, Ordering::Relaxed);
+            updated.and(clients.into_iter().map(|client| client.join().expect("the client does not panic")).sum())
+        })?;
+        ensure!(request_count >= 20, "only {request_count} requests were sent during the update");
+        env.run(&["cluster", "delete", "shop"])?;
+        env.teardown()
+    }
 }

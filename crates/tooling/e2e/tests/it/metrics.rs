@@ -24,35 +24,6 @@ pub(crate) fn wait_for(kubectl: &Kubectl, series: &str, is_expected: fn(f64) -> 
     .with_context(|| format!("its value is {value:?}"))
 }
 
-#[test]
-fn scaling_and_wakes_are_reported_without_cluster_names() -> Result<()> {
-    let env = TestEnv::with_mode(Mode::ChildProcess, &[])?;
-    let (root, kubectl) = (env.root_kubectl(), env.cluster("observed", FAST_SCALE_DOWN)?);
-    kubectl.apply(WEB)?;
-    kubectl.wait(&["deployment/web"], "--for=condition=Available")?;
-    wait_for(&root, r#"socialweb_node_claims{phase="Joined"}"#, |value| value == 1.0)?;
-    wait_for(&root, "socialweb_node_join_duration_seconds_sum", |value| value > 0.0)?;
-    wait_for(&root, r#"socialweb_reconciles_total{controller="deployments"}"#, |value| value > 0.0)?;
-    wait_for(&root, r#"socialweb_workqueue_depth{controller="deployments"}"#, |value| value == 0.0)?;
-
-    env.run(&["cluster", "update", "observed", "--sleep-after=2s"])?;
-    wait_until_asleep(&env, "observed")?;
-    env.run(&["cluster", "update", "observed", "--sleep-after=1h"])?;
-    wait_for(&root, r#"socialweb_clusters{phase="Asleep"}"#, |value| value == 1.0)?;
-    wait_for(&root, r#"socialweb_node_claims{phase="Joined"}"#, |value| value == 0.0)?;
-    env.run(&["cluster", "wake", "observed"])?;
-    wait_for(&root, "socialweb_wake_duration_seconds_count", |value| value == 1.0)?;
-
-    let text = scrape(&root)?;
-    ensure!(!text.contains("observed"), "a series names the cluster:\n{text}");
-    let own = scrape(&kubectl)?;
-    ensure!(own.contains("apiserver_request_total{") && !own.contains("socialweb_"), "the cluster's metrics:\n{own}");
-    env.run(&["cluster", "delete", "observed"])?;
-    wait_for(&root, r#"socialweb_clusters{phase="Ready"}"#, |value| value == 0.0)?;
-    env.wait_for_no_machines()?;
-    env.teardown()
-}
-
 /// Lints the alerts and the scraped texts, if promtool is installed. Its Debian package starts a Prometheus server, so
 /// the tests do not install it.
 fn check_with_promtool(texts: &[String], directory: &Path) -> Result<()> {
@@ -116,5 +87,37 @@ mod long {
         }
         check_with_promtool(&texts, market.gateway.env.directory())?;
         market.teardown()
+    }
+
+    #[test]
+    fn scaling_and_wakes_are_reported_without_cluster_names() -> Result<()> {
+        let env = TestEnv::with_mode(Mode::ChildProcess, &[])?;
+        let (root, kubectl) = (env.root_kubectl(), env.cluster("observed", FAST_SCALE_DOWN)?);
+        kubectl.apply(WEB)?;
+        kubectl.wait(&["deployment/web"], "--for=condition=Available")?;
+        wait_for(&root, r#"socialweb_node_claims{phase="Joined"}"#, |value| value == 1.0)?;
+        wait_for(&root, "socialweb_node_join_duration_seconds_sum", |value| value > 0.0)?;
+        wait_for(&root, r#"socialweb_reconciles_total{controller="deployments"}"#, |value| value > 0.0)?;
+        wait_for(&root, r#"socialweb_workqueue_depth{controller="deployments"}"#, |value| value == 0.0)?;
+
+        env.run(&["cluster", "update", "observed", "--sleep-after=2s"])?;
+        wait_until_asleep(&env, "observed")?;
+        env.run(&["cluster", "update", "observed", "--sleep-after=1h"])?;
+        wait_for(&root, r#"socialweb_clusters{phase="Asleep"}"#, |value| value == 1.0)?;
+        wait_for(&root, r#"socialweb_node_claims{phase="Joined"}"#, |value| value == 0.0)?;
+        env.run(&["cluster", "wake", "observed"])?;
+        wait_for(&root, "socialweb_wake_duration_seconds_count", |value| value == 1.0)?;
+
+        let text = scrape(&root)?;
+        ensure!(!text.contains("observed"), "a series names the cluster:\n{text}");
+        let own = scrape(&kubectl)?;
+        ensure!(
+            own.contains("apiserver_request_total{") && !own.contains("socialweb_"),
+            "the cluster's metrics:\n{own}"
+        );
+        env.run(&["cluster", "delete", "observed"])?;
+        wait_for(&root, r#"socialweb_clusters{phase="Ready"}"#, |value| value == 0.0)?;
+        env.wait_for_no_machines()?;
+        env.teardown()
     }
 }

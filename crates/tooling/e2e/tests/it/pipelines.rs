@@ -118,45 +118,53 @@ impl Runner {
     }
 }
 
-#[test]
-fn a_token_and_an_oidc_token_ship_previews_with_the_data_of_staging() -> Result<()> {
-    let fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG])?;
-    let cli = &fixture.cli;
-    let flags = format!("{IMAGE} --name shop --cluster staging --port 80 --volume /data:32Mi --env ROW=staging");
-    let staging = site(&deploy_script(cli, &flags, SHOP_SCRIPT)?.ok()?)?;
-    cli.output("cluster create prod")?;
-    cli.run(&format!("deploy {IMAGE} --port 80 --cluster prod --expires-after 1s"))?.expect_error("has no expiry")?;
+mod long {
+    use super::*;
 
-    let rights = "--allow deploy,delete,push --cluster pr-* --fork-of staging --image shop:pr-*";
-    let token = cli.output(&format!("token create previews {rights}"))?;
-    let issuer = Issuer::start()?;
-    let rule = format!("token create github {rights} --oidc-issuer {}", issuer.url);
-    cli.run(&format!("{rule} --oidc-claim ref=main"))?.expect_error("every user of the issuer")?;
-    let audience = cli.output(&format!("{rule} --oidc-claim repository=team/shop"))?.trim().to_owned();
-    // The tokens outlast the login that has created them.
-    cli.output("logout")?;
-    fixture.login("first.test", true)?;
+    #[test]
+    fn a_token_and_an_oidc_token_ship_previews_with_the_data_of_staging() -> Result<()> {
+        let fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG])?;
+        let cli = &fixture.cli;
+        let flags = format!("{IMAGE} --name shop --cluster staging --port 80 --volume /data:32Mi --env ROW=staging");
+        let staging = site(&deploy_script(cli, &flags, SHOP_SCRIPT)?.ok()?)?;
+        cli.output("cluster create prod")?;
+        cli.run(&format!("deploy {IMAGE} --port 80 --cluster prod --expires-after 1s"))?
+            .expect_error("has no expiry")?;
 
-    let runner = Runner::new(&fixture)?;
-    runner.ship_preview(&fixture, token.trim(), "41")?;
-    let exchange = |oidc_token: &str| {
-        runner.cli.run_with_input(&format!("token exchange --gateway {}", runner.gateway_url), oidc_token.as_bytes())
-    };
-    exchange(&issuer.sign(&audience, "team/other"))?.expect_error("no rule")?;
-    exchange(&issuer.sign("https://other.test/did:web:first.test", "team/shop"))?.expect_error("audience must be")?;
-    exchange(&issuer.with_other_key().sign(&audience, "team/shop"))?.expect_error("has not signed")?;
-    let exchanged = exchange(&issuer.sign(&audience, "team/shop"))?.ok()?;
-    runner.ship_preview(&fixture, exchanged.trim(), "42")?;
-    assert_eq!(cli.json("token list")?.as_array().map(Vec::len), Some(2));
+        let rights = "--allow deploy,delete,push --cluster pr-* --fork-of staging --image shop:pr-*";
+        let token = cli.output(&format!("token create previews {rights}"))?;
+        let issuer = Issuer::start()?;
+        let rule = format!("token create github {rights} --oidc-issuer {}", issuer.url);
+        cli.run(&format!("{rule} --oidc-claim ref=main"))?.expect_error("every user of the issuer")?;
+        let audience = cli.output(&format!("{rule} --oidc-claim repository=team/shop"))?.trim().to_owned();
+        // The tokens outlast the login that has created them.
+        cli.output("logout")?;
+        fixture.login("first.test", true)?;
 
-    for (name, token) in [("previews", &token), ("github", &exchanged)] {
-        runner.run(token, "app list")?.ok()?;
-        cli.output(&format!("token revoke {name}"))?;
-        runner.run(token, "app list")?.expect_error("does not accept SOCIALWEB_TOKEN")?;
+        let runner = Runner::new(&fixture)?;
+        runner.ship_preview(&fixture, token.trim(), "41")?;
+        let exchange = |oidc_token: &str| {
+            runner
+                .cli
+                .run_with_input(&format!("token exchange --gateway {}", runner.gateway_url), oidc_token.as_bytes())
+        };
+        exchange(&issuer.sign(&audience, "team/other"))?.expect_error("no rule")?;
+        exchange(&issuer.sign("https://other.test/did:web:first.test", "team/shop"))?
+            .expect_error("audience must be")?;
+        exchange(&issuer.with_other_key().sign(&audience, "team/shop"))?.expect_error("has not signed")?;
+        let exchanged = exchange(&issuer.sign(&audience, "team/shop"))?.ok()?;
+        runner.ship_preview(&fixture, exchanged.trim(), "42")?;
+        assert_eq!(cli.json("token list")?.as_array().map(Vec::len), Some(2));
+
+        for (name, token) in [("previews", &token), ("github", &exchanged)] {
+            runner.run(token, "app list")?.ok()?;
+            cli.output(&format!("token revoke {name}"))?;
+            runner.run(token, "app list")?.expect_error("does not accept SOCIALWEB_TOKEN")?;
+        }
+        runner.cli.run_with_env("app list", &[("SOCIALWEB_TOKEN", &token)])?.expect_error("needs SOCIALWEB_GATEWAY")?;
+        ensure!(staging.expect("/", 200, "updated").is_err(), "a preview has changed the data of staging");
+        cli.output("cluster get prod")?;
+        cli.output("cluster delete staging")?;
+        fixture.gateway.env.teardown()
     }
-    runner.cli.run_with_env("app list", &[("SOCIALWEB_TOKEN", &token)])?.expect_error("needs SOCIALWEB_GATEWAY")?;
-    ensure!(staging.expect("/", 200, "updated").is_err(), "a preview has changed the data of staging");
-    cli.output("cluster get prod")?;
-    cli.output("cluster delete staging")?;
-    fixture.gateway.env.teardown()
 }

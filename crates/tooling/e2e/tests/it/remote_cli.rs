@@ -127,49 +127,6 @@ fn cluster_commands_print_the_same_locally_and_on_a_gateway() -> Result<()> {
 }
 
 #[test]
-fn an_exec_kubeconfig_caches_and_renews_its_certificate_until_logout() -> Result<()> {
-    let fixture = Fixture::new()?;
-    let cli = &fixture.cli;
-    cli.output("cluster create ci")?;
-    let kubectl = cli.kubectl("exec", "ci --exec")?;
-    ensure!(!fs::read_to_string(kubectl.kubeconfig())?.contains("client-key"));
-    ensure!(kubectl.output(&["auth", "whoami"])?.contains(&string(&cli.json("whoami")?["did"])?));
-    probe(&kubectl)?.ok()?;
-    let records = cli.json("cluster list-kubeconfigs ci")?;
-    ensure!(records[1].is_null(), "the certificate was not cached: {records}");
-
-    cli.output(&format!("cluster revoke-kubeconfig ci {}", string(&records[0]["serial"])?.to_uppercase()))?;
-    probe(&kubectl)?.ok()?;
-    let table = cli.output("cluster list-kubeconfigs ci")?;
-    ensure!(table.contains("Revoked") && table.contains("Valid") && table.lines().count() == 3, "{table}");
-    cli.output("cluster delete ci")?;
-    probe(&kubectl)?.expect_error("there is no cluster")?;
-    cli.output("cluster create ci")?;
-    probe(&kubectl)?.ok()?;
-
-    let permanent = cli.kubectl("permanent", "ci --no-expiry")?;
-    probe(&permanent)?.ok()?;
-    ensure!(cli.json("logout")?["revokedKubeconfigs"] == 2);
-    ensure!(fs::read_dir(cli.home().join("config/socialweb-computer/logins"))?.count() == 0);
-    probe(&permanent)?.expect_error("You must be logged in")?;
-    probe(&kubectl)?.expect_error("not logged in to")?;
-    fixture.login("second.test", true)?;
-    probe(&kubectl)?.expect_error("logged in as second.test")?;
-    cli.output("logout")?;
-    fixture.login("first.test", true)?;
-    probe(&kubectl)?.ok()?;
-
-    // The owner of a lost device ends its session from a browser, which keeps its own access.
-    let browser = fixture.gateway.sign_in("first.test")?;
-    let (downloaded, _) = fixture.gateway.cluster(&browser, "ci")?;
-    ensure!(fixture.gateway.call(&browser, "deleteOtherSessions", &json!({}))?["revokedKubeconfigs"] == 1);
-    probe(&kubectl)?.expect_error("the session has ended")?;
-    probe(&downloaded)?.ok()?;
-    fixture.gateway.call(&browser, "getSession", &json!({}))?;
-    fixture.gateway.env.teardown()
-}
-
-#[test]
 fn a_login_does_not_redirect_local_commands_and_an_ambiguous_delete_fails() -> Result<()> {
     let fixture = Fixture::new()?;
     let Fixture { cli, gateway, url, .. } = &fixture;
@@ -287,5 +244,48 @@ mod long {
         cli.output("cluster update app --reset sleep-after")?;
         ensure!(cli.output("cluster wake app")?.contains("is awake"), "disabling sleep did not end it");
         gateway.env.teardown()
+    }
+
+    #[test]
+    fn an_exec_kubeconfig_caches_and_renews_its_certificate_until_logout() -> Result<()> {
+        let fixture = Fixture::new()?;
+        let cli = &fixture.cli;
+        cli.output("cluster create ci")?;
+        let kubectl = cli.kubectl("exec", "ci --exec")?;
+        ensure!(!fs::read_to_string(kubectl.kubeconfig())?.contains("client-key"));
+        ensure!(kubectl.output(&["auth", "whoami"])?.contains(&string(&cli.json("whoami")?["did"])?));
+        probe(&kubectl)?.ok()?;
+        let records = cli.json("cluster list-kubeconfigs ci")?;
+        ensure!(records[1].is_null(), "the certificate was not cached: {records}");
+
+        cli.output(&format!("cluster revoke-kubeconfig ci {}", string(&records[0]["serial"])?.to_uppercase()))?;
+        probe(&kubectl)?.ok()?;
+        let table = cli.output("cluster list-kubeconfigs ci")?;
+        ensure!(table.contains("Revoked") && table.contains("Valid") && table.lines().count() == 3, "{table}");
+        cli.output("cluster delete ci")?;
+        probe(&kubectl)?.expect_error("there is no cluster")?;
+        cli.output("cluster create ci")?;
+        probe(&kubectl)?.ok()?;
+
+        let permanent = cli.kubectl("permanent", "ci --no-expiry")?;
+        probe(&permanent)?.ok()?;
+        ensure!(cli.json("logout")?["revokedKubeconfigs"] == 2);
+        ensure!(fs::read_dir(cli.home().join("config/socialweb-computer/logins"))?.count() == 0);
+        probe(&permanent)?.expect_error("You must be logged in")?;
+        probe(&kubectl)?.expect_error("not logged in to")?;
+        fixture.login("second.test", true)?;
+        probe(&kubectl)?.expect_error("logged in as second.test")?;
+        cli.output("logout")?;
+        fixture.login("first.test", true)?;
+        probe(&kubectl)?.ok()?;
+
+        // The owner of a lost device ends its session from a browser, which keeps its own access.
+        let browser = fixture.gateway.sign_in("first.test")?;
+        let (downloaded, _) = fixture.gateway.cluster(&browser, "ci")?;
+        ensure!(fixture.gateway.call(&browser, "deleteOtherSessions", &json!({}))?["revokedKubeconfigs"] == 1);
+        probe(&kubectl)?.expect_error("the session has ended")?;
+        probe(&downloaded)?.ok()?;
+        fixture.gateway.call(&browser, "getSession", &json!({}))?;
+        fixture.gateway.env.teardown()
     }
 }

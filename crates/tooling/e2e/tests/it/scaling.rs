@@ -57,24 +57,6 @@ fn clean_up(env: TestEnv) -> Result<()> {
 }
 
 #[test]
-fn scale_up_accounts_for_daemon_sets_and_anti_affinity() -> Result<()> {
-    let env = TestEnv::simulated(&[])?;
-    let kubectl = env.cluster("dev", &[])?;
-    // A node has 421Mi of allocatable memory, so only one `cache` Pod fits next to the DaemonSet's Pod.
-    apply_workload(&kubectl, "DaemonSet", "monitor", 0, json!({"memory": "100Mi"}), json!({}))?;
-    apply_workload(&kubectl, "Deployment", "cache", 2, json!({"memory": "200Mi"}), json!({}))?;
-    wait_for_pods_per_node(&kubectl, &[2, 2])?;
-    // The `batch` Pods avoid the `cache` Pods, so they need a third node.
-    let term = json!({"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app": "cache"}}});
-    let anti_affinity =
-        json!({"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}});
-    apply_workload(&kubectl, "Deployment", "batch", 2, json!({}), anti_affinity)?;
-    wait_for_pods_per_node(&kubectl, &[2, 2, 3])?;
-    ensure!(env.machines()?.len() == 3, "expected three VMs");
-    clean_up(env)
-}
-
-#[test]
 fn nodes_are_consolidated_when_the_disruption_budget_allows_it() -> Result<()> {
     let env = TestEnv::simulated(&[])?;
     // The flags spread three Pods over two nodes, and let the autoscaler remove an unneeded node after two seconds.
@@ -158,6 +140,24 @@ mod long {
         kubectl.apply(&configuration.to_string())?;
         apply_workload(&kubectl, "Deployment", "policy", 1, json!({}), json!({}))?;
         wait_for_scale_up_event(&env, &kubectl, "failed calling webhook \"nodes.policy.test\"")?;
+        clean_up(env)
+    }
+
+    #[test]
+    fn scale_up_accounts_for_daemon_sets_and_anti_affinity() -> Result<()> {
+        let env = TestEnv::simulated(&[])?;
+        let kubectl = env.cluster("dev", &[])?;
+        // A node has 421Mi of allocatable memory, so only one `cache` Pod fits next to the DaemonSet's Pod.
+        apply_workload(&kubectl, "DaemonSet", "monitor", 0, json!({"memory": "100Mi"}), json!({}))?;
+        apply_workload(&kubectl, "Deployment", "cache", 2, json!({"memory": "200Mi"}), json!({}))?;
+        wait_for_pods_per_node(&kubectl, &[2, 2])?;
+        // The `batch` Pods avoid the `cache` Pods, so they need a third node.
+        let term = json!({"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app": "cache"}}});
+        let anti_affinity =
+            json!({"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}});
+        apply_workload(&kubectl, "Deployment", "batch", 2, json!({}), anti_affinity)?;
+        wait_for_pods_per_node(&kubectl, &[2, 2, 3])?;
+        ensure!(env.machines()?.len() == 3, "expected three VMs");
         clean_up(env)
     }
 }

@@ -33,31 +33,35 @@ fn receive_all(address: &str, path: &str, subprotocol: &str) -> Result<Vec<Strin
     }
 }
 
-#[test]
-fn older_websocket_protocols_work_and_proxied_links_are_rewritten() -> Result<()> {
-    let env = test_env()?;
-    let kubectl = env.cluster("dev", &[])?;
-    kubectl.apply(&WEB.replace("a page from a ConfigMap", r#"<a href="/x">link</a>"#))?;
-    kubectl.wait(&["deployment/web"], "--for=condition=Available")?;
-    let pod_path = format!("/api/v1/namespaces/default/{}", kubectl.names(&["pods"])?[0].replace("pod/", "pods/"));
-    let page = kubectl.output(&["get", "--raw", &format!("{pod_path}:8080/proxy/")])?;
-    ensure!(page.contains(&format!(r#"{pod_path}:8080/proxy/x">link"#)), "the link was not rewritten: {page}");
+mod long {
+    use super::*;
 
-    // `kubectl proxy` adds TLS and the credentials.
-    let proxy = kubectl.stream(&["proxy", "--port=0", "--reject-paths=^$"])?;
-    let address = &proxy.wait_for_rest_of_line("Starting to serve on ", WAIT_TIMEOUT)?;
-    let receive =
-        |request: &str, subprotocol: &str| receive_all(address, &format!("{pod_path}/{request}"), subprotocol);
+    #[test]
+    fn older_websocket_protocols_work_and_proxied_links_are_rewritten() -> Result<()> {
+        let env = test_env()?;
+        let kubectl = env.cluster("dev", &[])?;
+        kubectl.apply(&WEB.replace("a page from a ConfigMap", r#"<a href="/x">link</a>"#))?;
+        kubectl.wait(&["deployment/web"], "--for=condition=Available")?;
+        let pod_path = format!("/api/v1/namespaces/default/{}", kubectl.names(&["pods"])?[0].replace("pod/", "pods/"));
+        let page = kubectl.output(&["get", "--raw", &format!("{pod_path}:8080/proxy/")])?;
+        ensure!(page.contains(&format!(r#"{pod_path}:8080/proxy/x">link"#)), "the link was not rewritten: {page}");
 
-    // The first character of a message is the channel: 1 is standard output, and 3 is the result.
-    let print_hi = "exec?stdout=1&stderr=1&command=printf&command=hi";
-    assert_eq!(receive(print_hi, "channel.k8s.io")?, ["\x01hi"]);
-    assert_eq!(receive(print_hi, "base64.channel.k8s.io")?, ["1aGk="]);
-    assert_eq!(receive(&format!("{print_hi}&tty=1"), "channel.k8s.io")?, ["\x01hi"]);
-    let failure = receive("exec?stdout=1&command=false", "channel.k8s.io")?.concat();
-    ensure!(failure.starts_with("\x03command terminated with non-zero exit code"), "{failure:?}");
-    assert_eq!(receive("log?limitBytes=9", "binary.k8s.io")?.concat(), "listening");
+        // `kubectl proxy` adds TLS and the credentials.
+        let proxy = kubectl.stream(&["proxy", "--port=0", "--reject-paths=^$"])?;
+        let address = &proxy.wait_for_rest_of_line("Starting to serve on ", WAIT_TIMEOUT)?;
+        let receive =
+            |request: &str, subprotocol: &str| receive_all(address, &format!("{pod_path}/{request}"), subprotocol);
 
-    env.run(&["cluster", "delete", "dev"])?;
-    env.teardown()
+        // The first character of a message is the channel: 1 is standard output, and 3 is the result.
+        let print_hi = "exec?stdout=1&stderr=1&command=printf&command=hi";
+        assert_eq!(receive(print_hi, "channel.k8s.io")?, ["\x01hi"]);
+        assert_eq!(receive(print_hi, "base64.channel.k8s.io")?, ["1aGk="]);
+        assert_eq!(receive(&format!("{print_hi}&tty=1"), "channel.k8s.io")?, ["\x01hi"]);
+        let failure = receive("exec?stdout=1&command=false", "channel.k8s.io")?.concat();
+        ensure!(failure.starts_with("\x03command terminated with non-zero exit code"), "{failure:?}");
+        assert_eq!(receive("log?limitBytes=9", "binary.k8s.io")?.concat(), "listening");
+
+        env.run(&["cluster", "delete", "dev"])?;
+        env.teardown()
+    }
 }

@@ -24,32 +24,6 @@ fn container_state<'a>(pod: &'a Value, index: usize, field: &str, state: &str) -
     &pod["status"]["containerStatuses"][index][field][state]
 }
 
-#[test]
-fn a_cron_job_runs_jobs_and_releases_its_node() -> Result<()> {
-    let env = TestEnv::simulated(&[])?;
-    // An idle node is kept for five seconds, longer than the CronJob's four-second period.
-    let kubectl = env.cluster("schedule", &["--hold", "5"])?;
-    kubectl.apply(CRON_JOB)?;
-    kubectl.until("cronjob/tick", |cron_job| cron_job["status"]["lastSuccessfulTime"].is_string())?;
-    kubectl.run_ok(&["patch", "cronjob/tick", "--patch", "spec: {suspend: true}"])?;
-    kubectl.run_ok(&["create", "job", "by-hand", "--from=cronjob/tick"])?;
-    kubectl.wait(&["job/by-hand"], "--for=condition=Complete")?;
-    ensure!(kubectl.output(&["logs", "job/by-hand"])? == "ticked\n", "unexpected Job log");
-    let table = kubectl.output(&["get", "cronjobs"])?;
-    ensure!(
-        table.contains("@every 4s") && table.contains("Europe/Berlin") && table.contains("True"),
-        "wrong CronJob columns: {table}"
-    );
-    // A CronJob without active Jobs does not keep a node running.
-    env.wait_for_no_machines()?;
-    let invalid = CRON_JOB.replace("@every 4s", "61 * * * *").replace("name: tick}", "name: tock}");
-    let message = "spec.schedule: Invalid value: \"61 * * * *\": end of range (61) above maximum (59): 61";
-    kubectl.run_with(&["create", "-f", "-"], invalid)?.expect_error(message)?;
-    kubectl.run_ok(&["delete", "cronjob", "tick"])?;
-    until("the deletion of the Jobs", WAIT_TIMEOUT, || Ok(kubectl.names(&["jobs"])?.is_empty()))?;
-    clean_up(env, "schedule")
-}
-
 mod long {
     use super::*;
 
@@ -158,5 +132,31 @@ mod long {
         until("zero nodes", WAIT_TIMEOUT, || Ok(kubectl.names(&["nodes"])?.is_empty()))?;
         ensure!(kubectl.names(&["daemonsets"])? == ["daemonset.apps/agent"], "the DaemonSet was deleted");
         clean_up(env, "sizes")
+    }
+
+    #[test]
+    fn a_cron_job_runs_jobs_and_releases_its_node() -> Result<()> {
+        let env = TestEnv::simulated(&[])?;
+        // An idle node is kept for five seconds, longer than the CronJob's four-second period.
+        let kubectl = env.cluster("schedule", &["--hold", "5"])?;
+        kubectl.apply(CRON_JOB)?;
+        kubectl.until("cronjob/tick", |cron_job| cron_job["status"]["lastSuccessfulTime"].is_string())?;
+        kubectl.run_ok(&["patch", "cronjob/tick", "--patch", "spec: {suspend: true}"])?;
+        kubectl.run_ok(&["create", "job", "by-hand", "--from=cronjob/tick"])?;
+        kubectl.wait(&["job/by-hand"], "--for=condition=Complete")?;
+        ensure!(kubectl.output(&["logs", "job/by-hand"])? == "ticked\n", "unexpected Job log");
+        let table = kubectl.output(&["get", "cronjobs"])?;
+        ensure!(
+            table.contains("@every 4s") && table.contains("Europe/Berlin") && table.contains("True"),
+            "wrong CronJob columns: {table}"
+        );
+        // A CronJob without active Jobs does not keep a node running.
+        env.wait_for_no_machines()?;
+        let invalid = CRON_JOB.replace("@every 4s", "61 * * * *").replace("name: tick}", "name: tock}");
+        let message = "spec.schedule: Invalid value: \"61 * * * *\": end of range (61) above maximum (59): 61";
+        kubectl.run_with(&["create", "-f", "-"], invalid)?.expect_error(message)?;
+        kubectl.run_ok(&["delete", "cronjob", "tick"])?;
+        until("the deletion of the Jobs", WAIT_TIMEOUT, || Ok(kubectl.names(&["jobs"])?.is_empty()))?;
+        clean_up(env, "schedule")
     }
 }

@@ -104,24 +104,6 @@ async fn the_last_of_1200_accounts_wins_on_a_busy_relay_and_the_idle_requester_d
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn concurrent_auctions_stay_within_the_request_limit_of_a_pds() -> Result<()> {
-    let mut fixture = Fixture::new().await?;
-    let public = PublicNetwork::start(&fixture).await?;
-    list_live_bidders(&public, 32);
-    let requester = start_requester(&mut fixture, &public, &[], SignedDuration::from_secs(3)).await?;
-    let names: Vec<_> = (0..10).map(|index| format!("vm-{index}")).collect();
-    futures_util::future::try_join_all(names.iter().map(|name| fixture.request(&requester, name))).await?;
-    for name in &names {
-        let contract = wait_for_outcome(&requester, name).await?;
-        assert_eq!((contract.outcome, contract.invited.len()), (Some(Outcome::NoBids), 32), "{}", contract.message);
-    }
-    let (tokens, reads) = (public.requests("getServiceAuth"), public.requests("getRecord"));
-    println!("10 auctions took {tokens} tokens and {reads} reads");
-    assert!(tokens <= 3 * 32 && reads < 2500, "{tokens} tokens and {reads} reads");
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn an_error_names_the_server_that_failed() -> Result<()> {
     let mut fixture = Fixture::new().await?;
     let public = PublicNetwork::start(&fixture).await?;
@@ -219,4 +201,26 @@ async fn a_bidder_rewrites_its_offering_until_it_is_listed_and_accepts_a_refusal
     assert_eq!(check().await, (false, false));
     assert_eq!(public.requests("requestCrawl"), 3);
     Ok(())
+}
+
+mod long {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn concurrent_auctions_stay_within_the_request_limit_of_a_pds() -> Result<()> {
+        let mut fixture = Fixture::new().await?;
+        let public = PublicNetwork::start(&fixture).await?;
+        list_live_bidders(&public, 32);
+        let requester = start_requester(&mut fixture, &public, &[], SignedDuration::from_secs(3)).await?;
+        let names: Vec<_> = (0..10).map(|index| format!("vm-{index}")).collect();
+        futures_util::future::try_join_all(names.iter().map(|name| fixture.request(&requester, name))).await?;
+        for name in &names {
+            let contract = wait_for_outcome(&requester, name).await?;
+            assert_eq!((contract.outcome, contract.invited.len()), (Some(Outcome::NoBids), 32), "{}", contract.message);
+        }
+        let (tokens, reads) = (public.requests("getServiceAuth"), public.requests("getRecord"));
+        println!("10 auctions took {tokens} tokens and {reads} reads");
+        assert!(tokens <= 3 * 32 && reads < 2500, "{tokens} tokens and {reads} reads");
+        Ok(())
+    }
 }

@@ -202,39 +202,6 @@ fn seed() -> u64 {
 }
 
 #[test]
-fn the_market_works_for_a_year() {
-    let year = Year::run(seed(), None).unwrap_or_else(|violation| panic!("{violation:?} with the seed {}", seed()));
-    let Host { account, totals, .. } = &year.host;
-    let records = year.internet.records_of(&account.signer.did).count();
-    eprintln!("{totals:?}; {records} records remain");
-    let renter = |role: Role| &year.renters[&role];
-
-    // The limits, the session lifetimes, the migrations, the ban and the floods have all had an effect.
-    assert!(renter(Role::Limited).account.rate_limited_writes > 0);
-    assert!(account.sign_ins >= 365 / 14, "{} sign-ins", account.sign_ins);
-    assert!(account.peak_rejections_per_day > 0, "no heartbeat met a migration");
-    assert!(renter(Role::Banned).account.peak_rejections_per_day > 0, "no write met the ban");
-    assert!(totals.bids > 150 && totals.declined_bids > 0, "the crowd did not reach the budget");
-    assert!(totals.guest_events > 1000 && totals.refused_guest_events > totals.guest_events, "there was no flood");
-
-    // Heartbeats continue. The run has also checked that none was ever stale.
-    assert_eq!(account.rate_limited_writes, 0);
-    assert!(totals.heartbeats > days(365).as_secs() / Heartbeat::INTERVAL.as_secs() - 20);
-
-    // The sleeper wakes without a new sign-in, and the visitor rents during the flood.
-    let sleeper = renter(Role::Sleeper);
-    let [first, second] = sleeper.rentals[..] else { panic!("the sleeper rented at {:?}", sleeper.rentals) };
-    assert!(second.duration_since(first) > days(183));
-    assert_eq!(sleeper.account.sign_ins, 1);
-    assert!(sleeper.longest_wait.max(renter(Role::Visitor).longest_wait) < seconds(60));
-    assert!(renter(Role::Steady).rentals.len() >= 12);
-
-    // No VM is left without a contract, and no record of the floods remains.
-    assert_eq!(year.host.renters_with_vms(), [Role::Steady]);
-    assert!(records <= MAX_RECORDS);
-}
-
-#[test]
 fn the_year_fails_without_any_one_rule() {
     let cases = [
         (Rule::WriteBudget, Violation::HeartbeatStopped),
@@ -248,5 +215,42 @@ fn the_year_fails_without_any_one_rule() {
     ];
     for (rule, violation) in cases.into_iter().step_by(test_support::rounds(5, 1)) {
         assert_eq!(Year::run(seed(), Some(rule)).err(), Some(violation), "{rule:?}");
+    }
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn the_market_works_for_a_year() {
+        let year = Year::run(seed(), None).unwrap_or_else(|violation| panic!("{violation:?} with the seed {}", seed()));
+        let Host { account, totals, .. } = &year.host;
+        let records = year.internet.records_of(&account.signer.did).count();
+        eprintln!("{totals:?}; {records} records remain");
+        let renter = |role: Role| &year.renters[&role];
+
+        // The limits, the session lifetimes, the migrations, the ban and the floods have all had an effect.
+        assert!(renter(Role::Limited).account.rate_limited_writes > 0);
+        assert!(account.sign_ins >= 365 / 14, "{} sign-ins", account.sign_ins);
+        assert!(account.peak_rejections_per_day > 0, "no heartbeat met a migration");
+        assert!(renter(Role::Banned).account.peak_rejections_per_day > 0, "no write met the ban");
+        assert!(totals.bids > 150 && totals.declined_bids > 0, "the crowd did not reach the budget");
+        assert!(totals.guest_events > 1000 && totals.refused_guest_events > totals.guest_events, "there was no flood");
+
+        // Heartbeats continue. The run has also checked that none was ever stale.
+        assert_eq!(account.rate_limited_writes, 0);
+        assert!(totals.heartbeats > days(365).as_secs() / Heartbeat::INTERVAL.as_secs() - 20);
+
+        // The sleeper wakes without a new sign-in, and the visitor rents during the flood.
+        let sleeper = renter(Role::Sleeper);
+        let [first, second] = sleeper.rentals[..] else { panic!("the sleeper rented at {:?}", sleeper.rentals) };
+        assert!(second.duration_since(first) > days(183));
+        assert_eq!(sleeper.account.sign_ins, 1);
+        assert!(sleeper.longest_wait.max(renter(Role::Visitor).longest_wait) < seconds(60));
+        assert!(renter(Role::Steady).rentals.len() >= 12);
+
+        // No VM is left without a contract, and no record of the floods remains.
+        assert_eq!(year.host.renters_with_vms(), [Role::Steady]);
+        assert!(records <= MAX_RECORDS);
     }
 }

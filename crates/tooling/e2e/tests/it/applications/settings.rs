@@ -38,30 +38,6 @@ fn the_sign_in_policy_changes_without_a_restart_and_survives_one() -> Result<()>
     gateway.env.teardown()
 }
 
-#[test]
-fn the_sources_and_the_default_provider_of_a_requester_change_while_it_runs() -> Result<()> {
-    let market = Market::simulated(1, &[])?;
-    let (gateway, root) = (&market.gateway, market.gateway.env.root_kubectl());
-    let bidder = market.bidders[0].account.did.as_str();
-    let wait_for_listing = |expected: bool| {
-        until("the list of bidders", WAIT_TIMEOUT, || {
-            let listing = gateway.call(&market.session, "listBidders", &json!({}));
-            Ok(listing.is_ok_and(|listing| listing.to_string().contains(bidder) == expected))
-        })
-    };
-    wait_for_listing(true)?;
-    apply(&root, REQUESTER, json!({"sources": {"relays": []}}))?;
-    wait_for_listing(false)?;
-
-    patch(&root, REQUESTER, json!({"sources": {"bidders": ["missing.test"]}}))?;
-    let degraded = wait_for_phase(&root, REQUESTER, "Degraded")?;
-    ensure!(string(&degraded["status"]["message"])?.contains("cannot resolve the bidder missing.test"));
-    apply(&root, REQUESTER, json!({"sources": {"bidders": [bidder]}, "defaultNodeProvider": "local-first"}))?;
-    wait_for_listing(true)?;
-    assert_eq!(gateway.call(&market.session, "getSession", &json!({}))?["market"]["defaultProvider"], "local-first");
-    market.teardown()
-}
-
 mod long {
     use super::*;
 
@@ -90,5 +66,32 @@ mod long {
         patch(&root, GATEWAY, json!({"scaling": {"maxNodeDiskMiB": 1024}}))?;
         account.wait(&["cluster/second"], "--for=condition=DiskLimited")?;
         env.teardown()
+    }
+
+    #[test]
+    fn the_sources_and_the_default_provider_of_a_requester_change_while_it_runs() -> Result<()> {
+        let market = Market::simulated(1, &[])?;
+        let (gateway, root) = (&market.gateway, market.gateway.env.root_kubectl());
+        let bidder = market.bidders[0].account.did.as_str();
+        let wait_for_listing = |expected: bool| {
+            until("the list of bidders", WAIT_TIMEOUT, || {
+                let listing = gateway.call(&market.session, "listBidders", &json!({}));
+                Ok(listing.is_ok_and(|listing| listing.to_string().contains(bidder) == expected))
+            })
+        };
+        wait_for_listing(true)?;
+        apply(&root, REQUESTER, json!({"sources": {"relays": []}}))?;
+        wait_for_listing(false)?;
+
+        patch(&root, REQUESTER, json!({"sources": {"bidders": ["missing.test"]}}))?;
+        let degraded = wait_for_phase(&root, REQUESTER, "Degraded")?;
+        ensure!(string(&degraded["status"]["message"])?.contains("cannot resolve the bidder missing.test"));
+        apply(&root, REQUESTER, json!({"sources": {"bidders": [bidder]}, "defaultNodeProvider": "local-first"}))?;
+        wait_for_listing(true)?;
+        assert_eq!(
+            gateway.call(&market.session, "getSession", &json!({}))?["market"]["defaultProvider"],
+            "local-first"
+        );
+        market.teardown()
     }
 }

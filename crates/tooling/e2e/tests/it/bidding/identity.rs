@@ -16,30 +16,6 @@ use e2e::{Artifacts, Mode};
 use serde_json::json;
 use std::fs;
 
-#[test]
-fn a_bidder_with_a_local_repository_rents_to_its_operator() -> Result<()> {
-    let mut market = Market::simulated(0, &[])?;
-    let flags = ["--local-repository=127.0.0.1:0", "--operator", TENANT_HANDLE, "--policy=bidder-only-me"];
-    let mut bidder =
-        Bidder::new(&Artifacts::from_environment()?, market.tenant.clone(), &market.bidder_launch(&flags))?;
-    bidder.set_mode(Mode::InProcess)?;
-    bidder.start()?;
-    let before = bidder.status()?;
-    assert_eq!(before["operators"], json!([]), "the operator has not confirmed the bidder yet");
-    let did = string(&before["did"])?;
-    market.cli.output(&format!("identity associate {did}"))?;
-
-    bidder.stop()?;
-    bidder.start()?;
-    let after = bidder.status()?;
-    assert_eq!(after["operators"], json!([market.tenant.did]));
-    ensure!(after["did"] == did && after["ticket"] == before["ticket"], "{before} {after}");
-    market.network.wait_for_offering(&did.parse()?)?;
-    market.bidders.push(bidder);
-    deploy(&market)?;
-    clean_up(market)
-}
-
 mod long {
     use super::*;
 
@@ -117,5 +93,29 @@ mod long {
         bidder.start_with(&[&password_flag])?;
         ensure!(!bidder.log().contains(PASSWORD));
         market.teardown()
+    }
+
+    #[test]
+    fn a_bidder_with_a_local_repository_rents_to_its_operator() -> Result<()> {
+        let mut market = Market::simulated(0, &[])?;
+        let flags = ["--local-repository=127.0.0.1:0", "--operator", TENANT_HANDLE, "--policy=bidder-only-me"];
+        let mut bidder =
+            Bidder::new(&Artifacts::from_environment()?, market.tenant.clone(), &market.bidder_launch(&flags))?;
+        bidder.set_mode(Mode::InProcess)?;
+        bidder.start()?;
+        let before = bidder.status()?;
+        assert_eq!(before["operators"], json!([]), "the operator has not confirmed the bidder yet");
+        let did = string(&before["did"])?;
+        market.cli.output(&format!("identity associate {did}"))?;
+
+        bidder.stop()?;
+        bidder.start()?;
+        let after = bidder.status()?;
+        assert_eq!(after["operators"], json!([market.tenant.did]));
+        ensure!(after["did"] == did && after["ticket"] == before["ticket"], "{before} {after}");
+        market.network.wait_for_offering(&did.parse()?)?;
+        market.bidders.push(bidder);
+        deploy(&market)?;
+        clean_up(market)
     }
 }

@@ -27,58 +27,6 @@ fn token_store(server: &str) -> Value {
     json!({"provider": {"vault": {"server": server, "path": "secret", "version": "v2", "auth": auth}}})
 }
 
-#[test]
-fn a_sealed_or_stopped_server_deletes_no_secret() -> Result<()> {
-    let env = start(Mode::InProcess, &[ALLOW_LOOPBACK])?;
-    let mut bao = OpenBao::start()?;
-    let kubectl = env.cluster("shop", &[])?;
-    let rotate =
-        |bao: &OpenBao, password: &str| bao.cli.write("secret/data/db", &json!({"data": {"password": password}}));
-    rotate(&bao, "first")?;
-    create_secret(&kubectl, "bao-token", &bao.cli.token)?;
-    apply(&kubectl, "SecretStore", "bao", token_store(&bao.cli.url))?;
-    let spec = json!({
-        "refreshInterval": "1s",
-        "secretStoreRef": {"name": "bao", "kind": "SecretStore"},
-        "target": {"name": "db", "deletionPolicy": "Delete"},
-        "data": [{"secretKey": "password", "remoteRef": {"key": "db", "property": "password"}}],
-    });
-    apply(&kubectl, "ExternalSecret", "db", spec)?;
-    wait_for_data(&kubectl, "db", &json!({"password": "first"}))?;
-    rotate(&bao, "second")?;
-    wait_for_data(&kubectl, "db", &json!({"password": "second"}))?;
-    let version = || anyhow::Ok(kubectl.get("secret/db")?["metadata"]["resourceVersion"].take());
-    let synced_version = version()?;
-
-    bao.seal()?;
-    wait_for_error(&kubectl, "db", "sealed")?;
-    wait_for_ready(&kubectl, "ss/bao", "False ValidationFailed", "sealed")?;
-    bao.unseal()?;
-    wait_for_ready(&kubectl, "es/db", "True SecretSynced", "")?;
-    wait_for_ready(&kubectl, "ss/bao", "True Valid", "")?;
-    bao.stop();
-    wait_for_error(&kubectl, "db", "cannot reach")?;
-    bao.restart()?;
-    wait_for_ready(&kubectl, "es/db", "True SecretSynced", "")?;
-    // A missing mount causes the same HTTP status as a missing secret.
-    let set_path = |path: &str| {
-        let patch = json!({"spec": {"provider": {"vault": {"path": path}}}}).to_string();
-        kubectl.run_ok(&["patch", "ss/bao", "--type=merge", "-p", &patch])
-    };
-    set_path("unmounted")?;
-    wait_for_error(&kubectl, "db", "404")?;
-    set_path("secret")?;
-    ensure!(version()? == synced_version, "the Secret was written during a failure");
-
-    rotate(&bao, "third")?;
-    wait_for_data(&kubectl, "db", &json!({"password": "third"}))?;
-    bao.cli.run("kv delete secret/db")?;
-    wait_for_data(&kubectl, "db", &Value::Null)?;
-    let visible = kubectl.output(&["get", "es,ss,events", "-o=yaml"])?;
-    ensure!(!visible.contains(&bao.cli.token) && !visible.contains("third"), "a secret is visible: {visible}");
-    env.teardown()
-}
-
 /// The PEM public key that verifies the cluster's ServiceAccount tokens.
 fn token_key(kubectl: &Kubectl) -> Result<String> {
     let keys: Value = serde_json::from_str(&kubectl.output(&["get", "--raw", "/openid/v1/jwks"])?)?;
@@ -229,6 +177,58 @@ mod long {
         // Closing the sockets ends the pending requests, so that the server stops promptly.
         slow.run_ok(&["delete", "css", "--all"])?;
         drop((connection, listener));
+        env.teardown()
+    }
+
+    #[test]
+    fn a_sealed_or_stopped_server_deletes_no_secret() -> Result<()> {
+        let env = start(Mode::InProcess, &[ALLOW_LOOPBACK])?;
+        let mut bao = OpenBao::start()?;
+        let kubectl = env.cluster("shop", &[])?;
+        let rotate =
+            |bao: &OpenBao, password: &str| bao.cli.write("secret/data/db", &json!({"data": {"password": password}}));
+        rotate(&bao, "first")?;
+        create_secret(&kubectl, "bao-token", &bao.cli.token)?;
+        apply(&kubectl, "SecretStore", "bao", token_store(&bao.cli.url))?;
+        let spec = json!({
+            "refreshInterval": "1s",
+            "secretStoreRef": {"name": "bao", "kind": "SecretStore"},
+            "target": {"name": "db", "deletionPolicy": "Delete"},
+            "data": [{"secretKey": "password", "remoteRef": {"key": "db", "property": "password"}}],
+        });
+        apply(&kubectl, "ExternalSecret", "db", spec)?;
+        wait_for_data(&kubectl, "db", &json!({"password": "first"}))?;
+        rotate(&bao, "second")?;
+        wait_for_data(&kubectl, "db", &json!({"password": "second"}))?;
+        let version = || anyhow::Ok(kubectl.get("secret/db")?["metadata"]["resourceVersion"].take());
+        let synced_version = version()?;
+
+        bao.seal()?;
+        wait_for_error(&kubectl, "db", "sealed")?;
+        wait_for_ready(&kubectl, "ss/bao", "False ValidationFailed", "sealed")?;
+        bao.unseal()?;
+        wait_for_ready(&kubectl, "es/db", "True SecretSynced", "")?;
+        wait_for_ready(&kubectl, "ss/bao", "True Valid", "")?;
+        bao.stop();
+        wait_for_error(&kubectl, "db", "cannot reach")?;
+        bao.restart()?;
+        wait_for_ready(&kubectl, "es/db", "True SecretSynced", "")?;
+        // A missing mount causes the same HTTP status as a missing secret.
+        let set_path = |path: &str| {
+            let patch = json!({"spec": {"provider": {"vault": {"path": path}}}}).to_string();
+            kubectl.run_ok(&["patch", "ss/bao", "--type=merge", "-p", &patch])
+        };
+        set_path("unmounted")?;
+        wait_for_error(&kubectl, "db", "404")?;
+        set_path("secret")?;
+        ensure!(version()? == synced_version, "the Secret was written during a failure");
+
+        rotate(&bao, "third")?;
+        wait_for_data(&kubectl, "db", &json!({"password": "third"}))?;
+        bao.cli.run("kv delete secret/db")?;
+        wait_for_data(&kubectl, "db", &Value::Null)?;
+        let visible = kubectl.output(&["get", "es,ss,events", "-o=yaml"])?;
+        ensure!(!visible.contains(&bao.cli.token) && !visible.contains("third"), "a secret is visible: {visible}");
         env.teardown()
     }
 }

@@ -67,64 +67,6 @@ fn fetch(site: &Site) -> String {
 }
 
 #[test]
-fn a_reported_site_is_found_and_stays_offline() -> Result<()> {
-    let flags =
-        ["--operator-account", OPERATOR, "--contact=abuse@example.net", "--terms-url=https://example.net/terms"];
-    let tenant = Tenant::start(&flags)?;
-    let Tenant { fixture: Fixture { gateway, cli, .. }, kubectl, site, logical_cluster, .. } = &tenant;
-    let domain = tenant.grant_domain(logical_cluster)?;
-    expose_load_balancer(kubectl, "public")?;
-    let port = Site::of_service(kubectl, "public")?.port.to_string();
-    tenant.fixture.user(OPERATOR)?;
-    let operator = gateway.sign_in(OPERATOR)?;
-    let url = format!("HTTP://{}:{}/login?next=/", site.host, site.port);
-    for address in [url.as_str(), DOMAIN, &port, logical_cluster] {
-        let found: Value = serde_json::from_str(&tenant.abuse(&["find", address, "-o=json"])?)?;
-        assert_eq!((&found["handle"], &found["cluster"]), (&json!(HANDLE), &json!("shop")), "{address}");
-        let listed = gateway.call(&operator, "listAccounts", &json!({"search": address}))?;
-        assert_eq!((&listed["total"], &listed["accounts"][0]["handle"]), (&json!(1), &json!(HANDLE)), "{address}");
-    }
-    tenant.expect_refusal(&["find", "other.example.com"], "no cluster serves other.example.com");
-    tenant.expect_refusal(&["take-offline", &port, "--reason=phishing"], "pass --cluster");
-    tenant.expect_refusal(&["take-offline", DOMAIN, "--reason= "], "must be one line");
-    tenant.expect_refusal(&["bring-online", DOMAIN], "is not offline");
-
-    domain.wait_for("/", 200, "version 1")?;
-    tenant.abuse(&["take-offline", "https://shop.example.com/login", "--reason=phishing"])?;
-    domain.expect("/", 403, "offline.\nContact: abuse@example.net\nTerms of service: https://example.net/terms")?;
-    ensure!(!fetch(&domain).contains("phishing"), "visitors see the reason");
-    site.expect("/", 200, "version 1")?;
-    assert!(cli.output("cluster get shop")?.contains("has taken shop.example.com offline: phishing"));
-    assert!(tenant.abuse(&["list"])?.contains(DOMAIN));
-
-    let workspace = gateway.call(&tenant.session, "getWorkspaceKubeconfig", &json!({}))?;
-    let workspace = gateway.kubectl(&string(&workspace["kubeconfig"])?)?;
-    let clear_status = ["patch", "cluster/shop", "--subresource=status", "--type=merge", r#"-p={"status":null}"#];
-    workspace.run(&clear_status)?.expect_error("only the server's operator")?;
-    assert!(workspace.names(&["takedowns"])?.is_empty());
-    kubectl.run_ok(&["delete", "ingress/site"])?;
-    kubectl.apply(SITE_MANIFEST)?;
-    gateway.env.stop()?;
-    gateway.env.start()?;
-    domain.expect("/", 403, OFFLINE_PAGE)?;
-
-    // The name stays offline without an owner, and in a copy.
-    cli.output("cluster fork shop copy")?;
-    gateway.env.run(&["admin", "ingress", "revoke", DOMAIN])?;
-    until("the end of the notice", WAIT_TIMEOUT, || Ok(!cli.output("cluster get shop")?.contains("phishing")))?;
-    domain.expect("/", 403, OFFLINE_PAGE)?;
-    tenant.grant_domain(&string(&cli.json("cluster get copy")?["status"]["logicalCluster"])?)?;
-    until("the copy's notice", WAIT_TIMEOUT, || Ok(cli.output("cluster get copy")?.contains("phishing")))?;
-    domain.expect("/", 403, OFFLINE_PAGE)?;
-
-    tenant.abuse(&["bring-online", DOMAIN])?;
-    assert!(!cli.output("cluster get copy")?.contains("phishing"));
-    domain.wait_for("/", 200, "version 1")?;
-    gateway.call(&tenant.session, "deleteCluster", &json!({"name": "copy"}))?;
-    tenant.teardown()
-}
-
-#[test]
 fn the_takedown_of_a_cluster_lists_each_reported_name_below_a_wildcard() -> Result<()> {
     let tenant = Tenant::start(&[])?;
     let env = &tenant.fixture.gateway.env;
@@ -157,41 +99,6 @@ fn a_takedown_keeps_the_account_and_the_access_log_and_lists_a_copy() -> Result<
     cli.output("cluster delete copy")?;
     gateway.env.wait_for_no_machines()?;
     tenant.fixture.gateway.env.teardown()
-}
-
-#[test]
-fn the_owner_and_the_operator_read_the_access_log() -> Result<()> {
-    let tenant = Tenant::start(&[])?;
-    let Tenant { fixture: Fixture { gateway, cli, .. }, kubectl, site, .. } = &tenant;
-    let totals = |report: &Value| {
-        let hours = report["hours"].as_array().cloned().unwrap_or_default();
-        let sum = |field: &str| hours.iter().filter_map(|hour| hour[field].as_u64()).sum::<u64>();
-        ["requests", "clientErrors", "connections"].map(sum)
-    };
-    let [requests, client_errors, _] = totals(&cli.json("cluster requests shop")?);
-    expose_load_balancer(kubectl, "public")?;
-    Site::of_service(kubectl, "public")?.wait_for("/", 200, "version 1")?;
-    site.expect("/index.html?token=secret", 200, "version 1")?;
-    site.expect("/missing", 404, "")?;
-
-    let report = cli.json("cluster requests shop --limit 2")?;
-    let counted = totals(&report);
-    assert_eq!(counted[..2], [requests + 2, client_errors + 1]);
-    assert!(counted[2] >= 1, "{report}");
-    let summarize = |entry: &Value| json!([entry["client"], entry["host"], entry["path"], entry["status"]]);
-    let entries: Vec<_> = report["log"].as_array().into_iter().flatten().map(summarize).collect();
-    let expected = [("/index.html", 200), ("/missing", 404)];
-    assert_eq!(entries, expected.map(|(path, status)| json!(["127.0.0.1", site.host, path, status])));
-    let outcome = |input: Value| gateway.outcome(&tenant.session, "getRequests", &input);
-    assert_eq!(outcome(json!({"name": "shop", "limit": 1001}))?, "400 InvalidRequest");
-    assert_eq!(outcome(json!({"name": "other"}))?, "404 ClusterNotFound");
-
-    gateway.env.stop()?;
-    gateway.env.start()?;
-    assert_eq!(cli.json("cluster requests shop --limit 2")?, report);
-    let text = tenant.abuse(&["requests", &site.host])?;
-    assert!(text.contains(&format!("{}/missing", site.host)) && text.contains("default/public:80"), "{text}");
-    tenant.teardown()
 }
 
 #[test]
@@ -269,6 +176,99 @@ mod long {
         tenant.abuse(&["bring-online", logical_cluster])?;
         site.wait_for("/", 200, "version 2")?;
         load_balancer.wait_for("/", 200, "version 2")?;
+        tenant.teardown()
+    }
+
+    #[test]
+    fn a_reported_site_is_found_and_stays_offline() -> Result<()> {
+        let flags =
+            ["--operator-account", OPERATOR, "--contact=abuse@example.net", "--terms-url=https://example.net/terms"];
+        let tenant = Tenant::start(&flags)?;
+        let Tenant { fixture: Fixture { gateway, cli, .. }, kubectl, site, logical_cluster, .. } = &tenant;
+        let domain = tenant.grant_domain(logical_cluster)?;
+        expose_load_balancer(kubectl, "public")?;
+        let port = Site::of_service(kubectl, "public")?.port.to_string();
+        tenant.fixture.user(OPERATOR)?;
+        let operator = gateway.sign_in(OPERATOR)?;
+        let url = format!("HTTP://{}:{}/login?next=/", site.host, site.port);
+        for address in [url.as_str(), DOMAIN, &port, logical_cluster] {
+            let found: Value = serde_json::from_str(&tenant.abuse(&["find", address, "-o=json"])?)?;
+            assert_eq!((&found["handle"], &found["cluster"]), (&json!(HANDLE), &json!("shop")), "{address}");
+            let listed = gateway.call(&operator, "listAccounts", &json!({"search": address}))?;
+            assert_eq!((&listed["total"], &listed["accounts"][0]["handle"]), (&json!(1), &json!(HANDLE)), "{address}");
+        }
+        tenant.expect_refusal(&["find", "other.example.com"], "no cluster serves other.example.com");
+        tenant.expect_refusal(&["take-offline", &port, "--reason=phishing"], "pass --cluster");
+        tenant.expect_refusal(&["take-offline", DOMAIN, "--reason= "], "must be one line");
+        tenant.expect_refusal(&["bring-online", DOMAIN], "is not offline");
+
+        domain.wait_for("/", 200, "version 1")?;
+        tenant.abuse(&["take-offline", "https://shop.example.com/login", "--reason=phishing"])?;
+        domain.expect("/", 403, "offline.\nContact: abuse@example.net\nTerms of service: https://example.net/terms")?;
+        ensure!(!fetch(&domain).contains("phishing"), "visitors see the reason");
+        site.expect("/", 200, "version 1")?;
+        assert!(cli.output("cluster get shop")?.contains("has taken shop.example.com offline: phishing"));
+        assert!(tenant.abuse(&["list"])?.contains(DOMAIN));
+
+        let workspace = gateway.call(&tenant.session, "getWorkspaceKubeconfig", &json!({}))?;
+        let workspace = gateway.kubectl(&string(&workspace["kubeconfig"])?)?;
+        let clear_status = ["patch", "cluster/shop", "--subresource=status", "--type=merge", r#"-p={"status":null}"#];
+        workspace.run(&clear_status)?.expect_error("only the server's operator")?;
+        assert!(workspace.names(&["takedowns"])?.is_empty());
+        kubectl.run_ok(&["delete", "ingress/site"])?;
+        kubectl.apply(SITE_MANIFEST)?;
+        gateway.env.stop()?;
+        gateway.env.start()?;
+        domain.expect("/", 403, OFFLINE_PAGE)?;
+
+        // The name stays offline without an owner, and in a copy.
+        cli.output("cluster fork shop copy")?;
+        gateway.env.run(&["admin", "ingress", "revoke", DOMAIN])?;
+        until("the end of the notice", WAIT_TIMEOUT, || Ok(!cli.output("cluster get shop")?.contains("phishing")))?;
+        domain.expect("/", 403, OFFLINE_PAGE)?;
+        tenant.grant_domain(&string(&cli.json("cluster get copy")?["status"]["logicalCluster"])?)?;
+        until("the copy's notice", WAIT_TIMEOUT, || Ok(cli.output("cluster get copy")?.contains("phishing")))?;
+        domain.expect("/", 403, OFFLINE_PAGE)?;
+
+        tenant.abuse(&["bring-online", DOMAIN])?;
+        assert!(!cli.output("cluster get copy")?.contains("phishing"));
+        domain.wait_for("/", 200, "version 1")?;
+        gateway.call(&tenant.session, "deleteCluster", &json!({"name": "copy"}))?;
+        tenant.teardown()
+    }
+
+    #[test]
+    fn the_owner_and_the_operator_read_the_access_log() -> Result<()> {
+        let tenant = Tenant::start(&[])?;
+        let Tenant { fixture: Fixture { gateway, cli, .. }, kubectl, site, .. } = &tenant;
+        let totals = |report: &Value| {
+            let hours = report["hours"].as_array().cloned().unwrap_or_default();
+            let sum = |field: &str| hours.iter().filter_map(|hour| hour[field].as_u64()).sum::<u64>();
+            ["requests", "clientErrors", "connections"].map(sum)
+        };
+        let [requests, client_errors, _] = totals(&cli.json("cluster requests shop")?);
+        expose_load_balancer(kubectl, "public")?;
+        Site::of_service(kubectl, "public")?.wait_for("/", 200, "version 1")?;
+        site.expect("/index.html?token=secret", 200, "version 1")?;
+        site.expect("/missing", 404, "")?;
+
+        let report = cli.json("cluster requests shop --limit 2")?;
+        let counted = totals(&report);
+        assert_eq!(counted[..2], [requests + 2, client_errors + 1]);
+        assert!(counted[2] >= 1, "{report}");
+        let summarize = |entry: &Value| json!([entry["client"], entry["host"], entry["path"], entry["status"]]);
+        let entries: Vec<_> = report["log"].as_array().into_iter().flatten().map(summarize).collect();
+        let expected = [("/index.html", 200), ("/missing", 404)];
+        assert_eq!(entries, expected.map(|(path, status)| json!(["127.0.0.1", site.host, path, status])));
+        let outcome = |input: Value| gateway.outcome(&tenant.session, "getRequests", &input);
+        assert_eq!(outcome(json!({"name": "shop", "limit": 1001}))?, "400 InvalidRequest");
+        assert_eq!(outcome(json!({"name": "other"}))?, "404 ClusterNotFound");
+
+        gateway.env.stop()?;
+        gateway.env.start()?;
+        assert_eq!(cli.json("cluster requests shop --limit 2")?, report);
+        let text = tenant.abuse(&["requests", &site.host])?;
+        assert!(text.contains(&format!("{}/missing", site.host)) && text.contains("default/public:80"), "{text}");
         tenant.teardown()
     }
 }

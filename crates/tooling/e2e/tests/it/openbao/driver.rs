@@ -31,20 +31,6 @@ fn create_token(bao: &OpenBao) -> Result<String> {
 }
 
 #[test]
-fn one_conformance_suite_passes_on_both_drivers() -> Result<()> {
-    let embedded = async || Arc::new(vault::Embedded::new(Arc::new(store::Memory::default()))) as Arc<dyn Vault>;
-    block_on(vault::conformance::run(embedded))?;
-
-    let bao = OpenBao::start()?;
-    let (backend, cases) = (connect(token_options(&bao, &create_token(&bao)?)?)?, AtomicUsize::new(0));
-    let openbao = async || {
-        let path = format!("secret/socialweb/{}", cases.fetch_add(1, Ordering::Relaxed));
-        Arc::new(vault_at(&backend, &path)) as Arc<dyn Vault>
-    };
-    Ok(block_on(vault::conformance::run(openbao))?)
-}
-
-#[test]
 fn deletions_destroy_values_and_failures_do_not_look_like_deletions() -> Result<()> {
     let bao = OpenBao::start()?;
     let backend = connect(token_options(&bao, &bao.cli.token)?)?;
@@ -156,4 +142,22 @@ fn a_lagging_standby_does_not_hide_a_write() -> Result<()> {
         assert!(vault.get("session").await?.is_none());
         Ok(())
     })
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn one_conformance_suite_passes_on_both_drivers() -> Result<()> {
+        let embedded = async || Arc::new(vault::Embedded::new(Arc::new(store::Memory::default()))) as Arc<dyn Vault>;
+        block_on(vault::conformance::run(embedded))?;
+
+        let bao = OpenBao::start()?;
+        let (backend, cases) = (connect(token_options(&bao, &create_token(&bao)?)?)?, AtomicUsize::new(0));
+        let openbao = async || {
+            let path = format!("secret/socialweb/{}", cases.fetch_add(1, Ordering::Relaxed));
+            Arc::new(vault_at(&backend, &path)) as Arc<dyn Vault>
+        };
+        Ok(block_on(vault::conformance::run(openbao))?)
+    }
 }

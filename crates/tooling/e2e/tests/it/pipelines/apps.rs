@@ -40,28 +40,6 @@ fn a_failed_release_with_a_volume_returns_to_the_previous_one() -> Result<()> {
 }
 
 #[test]
-fn a_deployment_outlasts_a_restart_of_the_server() -> Result<()> {
-    let fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG])?;
-    let cli = &fixture.cli;
-    let env = &fixture.gateway.env;
-    // The Pod is not ready until the test has written the file.
-    let flags = "--name shop --port 80 --volume /data:32Mi --health-path /ready";
-    let deployment = cli.stream(&format!("deploy {IMAGE} {flags} -- httpd -f -h /data"))?;
-    deployment.wait_for_output("serves /ready", WAIT_TIMEOUT)?;
-    env.stop()?;
-    deployment.wait_for_output("waiting until the server responds", WAIT_TIMEOUT)?;
-    env.start()?;
-    let kubectl = cli.kubectl("kubeconfig", "shop")?;
-    until("the node's tunnel", WAIT_TIMEOUT, || {
-        Ok(kubectl.run(&["exec", "deployment/shop", "--", "sh", "-c", "echo yes > /data/ready"])?.status.success())
-    })?;
-    let (status, output) = deployment.wait(WAIT_TIMEOUT)?;
-    ensure!(status.success(), "{output}");
-    cli.output("cluster delete shop")?;
-    fixture.gateway.env.teardown()
-}
-
-#[test]
 fn a_preview_updates_only_a_fork_that_deploy_has_created() -> Result<()> {
     let fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG])?;
     let cli = &fixture.cli;
@@ -173,6 +151,28 @@ mod long {
 
         cli.output("cluster sleep shop")?;
         assert_eq!(check()?, json!(null));
+        cli.output("cluster delete shop")?;
+        fixture.gateway.env.teardown()
+    }
+
+    #[test]
+    fn a_deployment_outlasts_a_restart_of_the_server() -> Result<()> {
+        let fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG])?;
+        let cli = &fixture.cli;
+        let env = &fixture.gateway.env;
+        // The Pod is not ready until the test has written the file.
+        let flags = "--name shop --port 80 --volume /data:32Mi --health-path /ready";
+        let deployment = cli.stream(&format!("deploy {IMAGE} {flags} -- httpd -f -h /data"))?;
+        deployment.wait_for_output("serves /ready", WAIT_TIMEOUT)?;
+        env.stop()?;
+        deployment.wait_for_output("waiting until the server responds", WAIT_TIMEOUT)?;
+        env.start()?;
+        let kubectl = cli.kubectl("kubeconfig", "shop")?;
+        until("the node's tunnel", WAIT_TIMEOUT, || {
+            Ok(kubectl.run(&["exec", "deployment/shop", "--", "sh", "-c", "echo yes > /data/ready"])?.status.success())
+        })?;
+        let (status, output) = deployment.wait(WAIT_TIMEOUT)?;
+        ensure!(status.success(), "{output}");
         cli.output("cluster delete shop")?;
         fixture.gateway.env.teardown()
     }

@@ -35,84 +35,6 @@ fn registry_status(fixture: &Fixture, token: &str) -> Result<u16> {
     Ok(send(request)?.status.as_u16())
 }
 
-#[test]
-fn a_member_works_under_their_own_did_until_they_are_removed() -> Result<()> {
-    let mut fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG])?;
-    let colleague = log_colleague_in(&mut fixture)?;
-    let owner = &fixture.cli;
-    let did = fixture.user("second.test")?.did;
-    let site =
-        site(&deploy_script(owner, &format!("{IMAGE} --name shop --port 80 --volume /data:32Mi"), SHOP_SCRIPT)?.ok()?)?;
-    colleague.run("member switch first.test")?.expect_error("you are not a member")?;
-    owner.run("member add unknown.test --role view")?.expect_error("cannot find the account")?;
-
-    owner.output("member add second.test --role view --cluster shop")?;
-    colleague.output("member switch first.test")?;
-    ensure!(colleague.output("app list")?.contains("shop"));
-    ensure!(colleague.output("whoami")?.contains("needs a role in the whole account"));
-    let viewer = colleague.kubectl("viewer", "shop")?;
-    ensure!(viewer.output(&["auth", "whoami"])?.contains(did.as_str()));
-    viewer.run_ok(&["get", "pods,nodes"])?;
-    viewer.run(&["get", "secrets"])?.expect_error("forbidden")?;
-    colleague.run("cluster kubeconfig shop --no-expiry")?.expect_error("must expire")?;
-
-    owner.output("member add second.test --role edit --cluster shop")?;
-    std::fs::rename(archive_with_script(colleague.home(), "true")?, colleague.home().join("shop.tar"))?;
-    deploy_script(&colleague, "shop.tar --env ROW=edited", SHOP_SCRIPT)?.ok()?;
-    site.expect("/", 200, "edited")?;
-    ensure!(owner.output("registry list")?.contains("shop"), "the image is not in the owner's registry");
-    let editor = colleague.kubectl("editor", "shop --exec")?;
-    editor.run(&["create", "clusterrolebinding", "a", "--clusterrole=view", "--user=a"])?.expect_error("forbidden")?;
-    editor.apply(TOKEN_SECRET)?;
-    let registry_token = colleague.output("registry token create laptop")?;
-    assert_eq!(registry_status(&fixture, &registry_token)?, 200);
-    // The kubeconfig keeps its account.
-    colleague.output("member switch")?;
-    ensure!(colleague.output("cluster list")?.contains("no clusters"));
-    editor.run_ok(&["get", "secrets"])?;
-    colleague.output("member switch first.test")?;
-
-    owner.output("member add second.test --role admin")?;
-    let summary = colleague.output("whoami")?;
-    ensure!(summary.contains("clusters:     1 of"), "{summary}");
-    let admin = colleague.kubectl("admin", "shop")?;
-    admin.run_ok(&[
-        "create",
-        "clusterrolebinding",
-        "spare",
-        "--clusterrole=view",
-        "--serviceaccount=default:default",
-    ])?;
-    colleague.output("token create pipeline --cluster shop")?;
-    let derived_token = format!("--token={}", admin.output(&["create", "token", "default"])?.trim());
-    let derived = colleague.kubectl("derived", "shop")?;
-    derived.run_ok(&["config", "unset", "users"])?;
-    derived.run_ok(&["get", "pods", &derived_token])?;
-    let watch = admin.stream(&["get", "pods", "--watch"])?;
-    watch.wait_for_output("shop", WAIT_TIMEOUT)?;
-    let credential =
-        Credential::Bearer(::gateway::select_account(&bearer_token(&fixture)?, Some(&fixture.user("first.test")?.did)));
-    let mut subscription = crate::gateway::subscribe(&fixture.gateway, &credential)?;
-    crate::gateway::read_until(&mut subscription, "SnapshotComplete")?;
-
-    let removal = owner.json("member remove second.test")?;
-    let names: Vec<&Value> = removal["remainingAccess"].as_array().into_iter().flatten().map(|e| &e["name"]).collect();
-    assert_eq!((json!(names), &removal["unchecked"]), (json!(["pipeline", "spare", "spare-key"]), &json!([])));
-    watch.wait(WAIT_TIMEOUT)?;
-    crate::gateway::read_until(&mut subscription, "Forbidden")?;
-    probe(&viewer)?.expect_error(REFUSED)?;
-    probe(&admin)?.expect_error(REFUSED)?;
-    probe(&editor)?.expect_error("you are not a member")?;
-    derived.run(&["get", "--raw", "/api/v1/pods", &derived_token])?.expect_error(REFUSED)?;
-    assert_eq!(registry_status(&fixture, &registry_token)?, 403);
-
-    owner.output("member add second.test --role view")?;
-    assert_eq!(registry_status(&fixture, &registry_token)?, 401, "an earlier credential is valid again");
-    probe(&admin)?.expect_error(REFUSED)?;
-    owner.output("cluster delete shop")?;
-    fixture.gateway.env.teardown()
-}
-
 fn bearer_token(fixture: &Fixture) -> Result<String> {
     match fixture.gateway.device_login(&fixture.gateway.sign_in("second.test")?, "second.test")? {
         Credential::Bearer(token) => Ok(token),
@@ -211,6 +133,90 @@ mod long {
         ensure!(summary.contains("it expires at"), "{summary}");
         colleague.run("cluster get shop")?.expect_error("you are not a member")?;
         owner.output(&deploy)?;
+        owner.output("cluster delete shop")?;
+        fixture.gateway.env.teardown()
+    }
+
+    #[test]
+    fn a_member_works_under_their_own_did_until_they_are_removed() -> Result<()> {
+        let mut fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG])?;
+        let colleague = log_colleague_in(&mut fixture)?;
+        let owner = &fixture.cli;
+        let did = fixture.user("second.test")?.did;
+        let site = site(
+            &deploy_script(owner, &format!("{IMAGE} --name shop --port 80 --volume /data:32Mi"), SHOP_SCRIPT)?.ok()?,
+        )?;
+        colleague.run("member switch first.test")?.expect_error("you are not a member")?;
+        owner.run("member add unknown.test --role view")?.expect_error("cannot find the account")?;
+
+        owner.output("member add second.test --role view --cluster shop")?;
+        colleague.output("member switch first.test")?;
+        ensure!(colleague.output("app list")?.contains("shop"));
+        ensure!(colleague.output("whoami")?.contains("needs a role in the whole account"));
+        let viewer = colleague.kubectl("viewer", "shop")?;
+        ensure!(viewer.output(&["auth", "whoami"])?.contains(did.as_str()));
+        viewer.run_ok(&["get", "pods,nodes"])?;
+        viewer.run(&["get", "secrets"])?.expect_error("forbidden")?;
+        colleague.run("cluster kubeconfig shop --no-expiry")?.expect_error("must expire")?;
+
+        owner.output("member add second.test --role edit --cluster shop")?;
+        std::fs::rename(archive_with_script(colleague.home(), "true")?, colleague.home().join("shop.tar"))?;
+        deploy_script(&colleague, "shop.tar --env ROW=edited", SHOP_SCRIPT)?.ok()?;
+        site.expect("/", 200, "edited")?;
+        ensure!(owner.output("registry list")?.contains("shop"), "the image is not in the owner's registry");
+        let editor = colleague.kubectl("editor", "shop --exec")?;
+        editor
+            .run(&["create", "clusterrolebinding", "a", "--clusterrole=view", "--user=a"])?
+            .expect_error("forbidden")?;
+        editor.apply(TOKEN_SECRET)?;
+        let registry_token = colleague.output("registry token create laptop")?;
+        assert_eq!(registry_status(&fixture, &registry_token)?, 200);
+        // The kubeconfig keeps its account.
+        colleague.output("member switch")?;
+        ensure!(colleague.output("cluster list")?.contains("no clusters"));
+        editor.run_ok(&["get", "secrets"])?;
+        colleague.output("member switch first.test")?;
+
+        owner.output("member add second.test --role admin")?;
+        let summary = colleague.output("whoami")?;
+        ensure!(summary.contains("clusters:     1 of"), "{summary}");
+        let admin = colleague.kubectl("admin", "shop")?;
+        admin.run_ok(&[
+            "create",
+            "clusterrolebinding",
+            "spare",
+            "--clusterrole=view",
+            "--serviceaccount=default:default",
+        ])?;
+        colleague.output("token create pipeline --cluster shop")?;
+        let derived_token = format!("--token={}", admin.output(&["create", "token", "default"])?.trim());
+        let derived = colleague.kubectl("derived", "shop")?;
+        derived.run_ok(&["config", "unset", "users"])?;
+        derived.run_ok(&["get", "pods", &derived_token])?;
+        let watch = admin.stream(&["get", "pods", "--watch"])?;
+        watch.wait_for_output("shop", WAIT_TIMEOUT)?;
+        let credential = Credential::Bearer(::gateway::select_account(
+            &bearer_token(&fixture)?,
+            Some(&fixture.user("first.test")?.did),
+        ));
+        let mut subscription = crate::gateway::subscribe(&fixture.gateway, &credential)?;
+        crate::gateway::read_until(&mut subscription, "SnapshotComplete")?;
+
+        let removal = owner.json("member remove second.test")?;
+        let names: Vec<&Value> =
+            removal["remainingAccess"].as_array().into_iter().flatten().map(|e| &e["name"]).collect();
+        assert_eq!((json!(names), &removal["unchecked"]), (json!(["pipeline", "spare", "spare-key"]), &json!([])));
+        watch.wait(WAIT_TIMEOUT)?;
+        crate::gateway::read_until(&mut subscription, "Forbidden")?;
+        probe(&viewer)?.expect_error(REFUSED)?;
+        probe(&admin)?.expect_error(REFUSED)?;
+        probe(&editor)?.expect_error("you are not a member")?;
+        derived.run(&["get", "--raw", "/api/v1/pods", &derived_token])?.expect_error(REFUSED)?;
+        assert_eq!(registry_status(&fixture, &registry_token)?, 403);
+
+        owner.output("member add second.test --role view")?;
+        assert_eq!(registry_status(&fixture, &registry_token)?, 401, "an earlier credential is valid again");
+        probe(&admin)?.expect_error(REFUSED)?;
         owner.output("cluster delete shop")?;
         fixture.gateway.env.teardown()
     }

@@ -64,57 +64,6 @@ impl<'a> Client<'a> {
 }
 
 #[test]
-fn retention_and_removal_spare_the_images_in_use_and_their_attachments() -> Result<()> {
-    let fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG])?;
-    let (cli, client) = (&fixture.cli, Client::new(&fixture.gateway)?);
-    let chart = client.push_blob("application/vnd.cncf.helm.config.v1+json", "{}")?;
-    client.push_manifest(Some("chart"), MANIFEST, json!({"config": chart}))?;
-    let layer = client.push_blob("application/vnd.oci.image.layer.v1.tar+gzip", "layer")?;
-    client.push_manifest(Some("cache"), INDEX, json!({"manifests": [layer]}))?;
-    for tag in 1..=4 {
-        archive_with_script(cli.home(), &format!("echo {tag}"))?;
-        let image = cli.output(&format!("registry push web.tar shop:{tag}"))?;
-        let subject = image.trim().split_once('@').context("the name has no digest")?.1;
-        let attachment =
-            json!({"config": client.push_blob("application/spdx+json", "{}")?, "subject": {"digest": subject}});
-        let attachment = client.push_manifest(None, MANIFEST, attachment)?;
-        client.push_manifest(Some(&subject.replace(':', "-")), INDEX, json!({"manifests": [attachment]}))?;
-    }
-    let list = cli.output("registry list")?;
-    assert_eq!((list.lines().count(), list.matches("+attachments").count()), (7, 4), "{list}");
-    ensure!(list.contains("linux/") && list.contains("chart\n") && list.contains(" 1 KiB"), "{list}");
-    cli.run("deploy shop:chart --from registry --port 80 --dry-run")?.expect_error("not a container image")?;
-
-    // A rollback needs the earlier release, and a stopped cluster may start again.
-    for tag in [1, 2] {
-        cli.output(&format!("deploy shop:{tag} --from registry --port 80 -- httpd -f"))?;
-    }
-    cli.output("cluster stop shop")?;
-    cli.run("registry remove shop:2")?.expect_error("in use by the Deployment shop")?;
-    cli.run("registry remove shop")?.expect_error("pass --force")?;
-    let tags = || -> Result<String> {
-        let images = cli.json("registry list")?["images"].take();
-        let images = images.as_array().into_iter().flatten();
-        Ok(images
-            .map(|image| if image["kind"] == "attachment" { "+" } else { image["tags"][0].as_str().unwrap_or("?") })
-            .collect())
-    };
-    assert_eq!(cli.json("registry retention --keep 1")?["removed"], json!([]));
-    let rule = "registry retention --keep 1 --min-age 1s";
-    until("old images", WAIT_TIMEOUT, || {
-        Ok(cli.output(&format!("{rule} --dry-run"))?.contains("would remove shop:sha256-"))
-    })?;
-    assert_eq!(tags()?, "+4+3+2+1cachechart");
-    cli.output(rule)?;
-    assert_eq!(tags()?, "+4+2+1cachechart");
-    assert_eq!(cli.json("registry retention")?["retention"]["keep"], 1);
-    assert_eq!(cli.json("registry retention --off")?["retention"], Value::Null);
-    cli.output("registry remove shop:2 --force")?;
-    cli.output("cluster delete shop")?;
-    fixture.gateway.env.teardown()
-}
-
-#[test]
 fn fifty_uploads_at_once_wait_for_their_turn() -> Result<()> {
     let fixture = Fixture::with_mode(Mode::InProcess, &[])?;
     let client = Client::new(&fixture.gateway)?;
@@ -137,4 +86,59 @@ fn fifty_uploads_at_once_wait_for_their_turn() -> Result<()> {
         expect_created(stream)?;
     }
     fixture.gateway.env.teardown()
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn retention_and_removal_spare_the_images_in_use_and_their_attachments() -> Result<()> {
+        let fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG])?;
+        let (cli, client) = (&fixture.cli, Client::new(&fixture.gateway)?);
+        let chart = client.push_blob("application/vnd.cncf.helm.config.v1+json", "{}")?;
+        client.push_manifest(Some("chart"), MANIFEST, json!({"config": chart}))?;
+        let layer = client.push_blob("application/vnd.oci.image.layer.v1.tar+gzip", "layer")?;
+        client.push_manifest(Some("cache"), INDEX, json!({"manifests": [layer]}))?;
+        for tag in 1..=4 {
+            archive_with_script(cli.home(), &format!("echo {tag}"))?;
+            let image = cli.output(&format!("registry push web.tar shop:{tag}"))?;
+            let subject = image.trim().split_once('@').context("the name has no digest")?.1;
+            let attachment =
+                json!({"config": client.push_blob("application/spdx+json", "{}")?, "subject": {"digest": subject}});
+            let attachment = client.push_manifest(None, MANIFEST, attachment)?;
+            client.push_manifest(Some(&subject.replace(':', "-")), INDEX, json!({"manifests": [attachment]}))?;
+        }
+        let list = cli.output("registry list")?;
+        assert_eq!((list.lines().count(), list.matches("+attachments").count()), (7, 4), "{list}");
+        ensure!(list.contains("linux/") && list.contains("chart\n") && list.contains(" 1 KiB"), "{list}");
+        cli.run("deploy shop:chart --from registry --port 80 --dry-run")?.expect_error("not a container image")?;
+
+        // A rollback needs the earlier release, and a stopped cluster may start again.
+        for tag in [1, 2] {
+            cli.output(&format!("deploy shop:{tag} --from registry --port 80 -- httpd -f"))?;
+        }
+        cli.output("cluster stop shop")?;
+        cli.run("registry remove shop:2")?.expect_error("in use by the Deployment shop")?;
+        cli.run("registry remove shop")?.expect_error("pass --force")?;
+        let tags = || -> Result<String> {
+            let images = cli.json("registry list")?["images"].take();
+            let images = images.as_array().into_iter().flatten();
+            Ok(images
+                .map(|image| if image["kind"] == "attachment" { "+" } else { image["tags"][0].as_str().unwrap_or("?") })
+                .collect())
+        };
+        assert_eq!(cli.json("registry retention --keep 1")?["removed"], json!([]));
+        let rule = "registry retention --keep 1 --min-age 1s";
+        until("old images", WAIT_TIMEOUT, || {
+            Ok(cli.output(&format!("{rule} --dry-run"))?.contains("would remove shop:sha256-"))
+        })?;
+        assert_eq!(tags()?, "+4+3+2+1cachechart");
+        cli.output(rule)?;
+        assert_eq!(tags()?, "+4+2+1cachechart");
+        assert_eq!(cli.json("registry retention")?["retention"]["keep"], 1);
+        assert_eq!(cli.json("registry retention --off")?["retention"], Value::Null);
+        cli.output("registry remove shop:2 --force")?;
+        cli.output("cluster delete shop")?;
+        fixture.gateway.env.teardown()
+    }
 }

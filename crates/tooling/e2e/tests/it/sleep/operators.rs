@@ -67,29 +67,6 @@ fn as_operator(env: &TestEnv, kubectl: &Kubectl) -> Result<Kubectl> {
     Ok(kubectl.with_kubeconfig(path))
 }
 
-#[test]
-fn repeating_a_deletion_that_waits_for_other_objects_wakes_the_cluster() -> Result<()> {
-    let (env, kubectl, _) = start_cluster(Mode::InProcess, "--hold=1h")?;
-    install_memos(&kubectl)?;
-    kubectl.run_ok(&["create", "deployment", "operator", "--image", IMAGE, "--", "sleep", "9999"])?;
-    kubectl.wait(&["deployment/operator"], "--for=condition=Available")?;
-    kubectl.run_ok(&["create", "namespace", "team"])?;
-    let held = json!({"apiVersion": "example.test/v1", "kind": "Memo", "spec": {"text": "held"},
-        "metadata": {"name": "held", "namespace": "team", "finalizers": ["example.test/cleanup"]}});
-    kubectl.apply(&held.to_string())?;
-    kubectl.run_ok(&["delete", "-n=team", "memo/held", "--wait=false"])?;
-    for (resource, cause) in [
-        ("namespace/team", "Namespace team"),
-        ("crd/memos.example.test", "CustomResourceDefinition memos.example.test"),
-    ] {
-        kubectl.run_ok(&["delete", resource, "--wait=false"])?;
-        env.run(&["cluster", "sleep", CLUSTER])?;
-        kubectl.run_ok(&["delete", resource, "--wait=false"])?;
-        wait_for_description(&env, &format!("Its cause was a write to {cause}"))?;
-    }
-    delete_cluster(env)
-}
-
 /// Starts two nodes with a DaemonSet whose Pods take `stop_seconds` to stop. Only the first node has another Pod, `kept`.
 /// Returns its UID. The cluster must allow one Pod per node.
 pub(crate) fn start_busy_and_empty_node(kubectl: &Kubectl, stop_seconds: u32) -> Result<Value> {
@@ -252,6 +229,29 @@ mod long {
         kubectl.run(&["top", "pods"])?.expect_error("the cluster's nodes are suspended")?;
         kubectl.run_ok(&["exec", "kept", "--", "true"])?;
         assert_eq!(kubectl.get("pod/kept")?["metadata"]["uid"], kept);
+        delete_cluster(env)
+    }
+
+    #[test]
+    fn repeating_a_deletion_that_waits_for_other_objects_wakes_the_cluster() -> Result<()> {
+        let (env, kubectl, _) = start_cluster(Mode::InProcess, "--hold=1h")?;
+        install_memos(&kubectl)?;
+        kubectl.run_ok(&["create", "deployment", "operator", "--image", IMAGE, "--", "sleep", "9999"])?;
+        kubectl.wait(&["deployment/operator"], "--for=condition=Available")?;
+        kubectl.run_ok(&["create", "namespace", "team"])?;
+        let held = json!({"apiVersion": "example.test/v1", "kind": "Memo", "spec": {"text": "held"},
+            "metadata": {"name": "held", "namespace": "team", "finalizers": ["example.test/cleanup"]}});
+        kubectl.apply(&held.to_string())?;
+        kubectl.run_ok(&["delete", "-n=team", "memo/held", "--wait=false"])?;
+        for (resource, cause) in [
+            ("namespace/team", "Namespace team"),
+            ("crd/memos.example.test", "CustomResourceDefinition memos.example.test"),
+        ] {
+            kubectl.run_ok(&["delete", resource, "--wait=false"])?;
+            env.run(&["cluster", "sleep", CLUSTER])?;
+            kubectl.run_ok(&["delete", resource, "--wait=false"])?;
+            wait_for_description(&env, &format!("Its cause was a write to {cause}"))?;
+        }
         delete_cluster(env)
     }
 }

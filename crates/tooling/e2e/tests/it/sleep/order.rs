@@ -62,25 +62,6 @@ fn a_job_waits_for_the_workloads_unless_it_is_exempt() -> Result<()> {
 }
 
 #[test]
-fn a_job_that_was_stuck_waits_for_the_workloads() -> Result<()> {
-    let (env, kubectl) = running_database("--sleep-mode=stop", 1)?;
-    kubectl.apply(&stuck::job())?;
-    let is_bound = || {
-        let pods = kubectl.list(&["pods", "--selector=job-name=report"])?;
-        anyhow::Ok(pods.iter().any(|pod| pod["spec"]["nodeName"].is_string()))
-    };
-    until("the Job's Pod on a node", WAIT_TIMEOUT, &is_bound)?;
-    put_to_sleep(&env)?;
-
-    kubectl.run_ok(&stuck::CREATE_SECRET)?;
-    until("the database's container", WAIT_TIMEOUT, || Ok(kubectl.run_ok(&["exec", "db-0", "--", "true"]).is_ok()))?;
-    ensure!(!is_bound()?, "the Job started before its database");
-    make_ready(&kubectl, "db-0")?;
-    kubectl.wait(&["job/report"], "--for=condition=Complete")?;
-    delete_cluster(env)
-}
-
-#[test]
 fn a_waiting_job_resumes_a_suspended_cluster() -> Result<()> {
     let (env, kubectl) = sleeping_database("--sleep-mode=suspend", 1)?;
     apply_job(&kubectl, json!({"name": "backup"}))?;
@@ -100,6 +81,27 @@ mod long {
         kubectl.until("statefulset/db", |set| {
             set["status"]["readyReplicas"] == 2 && set["status"]["conditions"].is_null()
         })?;
+        delete_cluster(env)
+    }
+
+    #[test]
+    fn a_job_that_was_stuck_waits_for_the_workloads() -> Result<()> {
+        let (env, kubectl) = running_database("--sleep-mode=stop", 1)?;
+        kubectl.apply(&stuck::job())?;
+        let is_bound = || {
+            let pods = kubectl.list(&["pods", "--selector=job-name=report"])?;
+            anyhow::Ok(pods.iter().any(|pod| pod["spec"]["nodeName"].is_string()))
+        };
+        until("the Job's Pod on a node", WAIT_TIMEOUT, &is_bound)?;
+        put_to_sleep(&env)?;
+
+        kubectl.run_ok(&stuck::CREATE_SECRET)?;
+        until("the database's container", WAIT_TIMEOUT, || {
+            Ok(kubectl.run_ok(&["exec", "db-0", "--", "true"]).is_ok())
+        })?;
+        ensure!(!is_bound()?, "the Job started before its database");
+        make_ready(&kubectl, "db-0")?;
+        kubectl.wait(&["job/report"], "--for=condition=Complete")?;
         delete_cluster(env)
     }
 }

@@ -31,47 +31,6 @@ fn wait_for_description(env: &TestEnv, text: &str) -> Result<()> {
 }
 
 #[test]
-fn a_cluster_stays_awake_until_its_ready_pods_could_start_again() -> Result<()> {
-    let env = TestEnv::simulated(&[])?;
-    let kubectl = env.cluster(CLUSTER, &[])?;
-    run(&kubectl, "create serviceaccount web")?;
-    run(&kubectl, "create secret generic web --from-literal=token=a")?;
-    let mut web = workload("Deployment", "web", 2);
-    let spec = &mut web["spec"]["template"]["spec"];
-    spec["serviceAccountName"] = json!("web");
-    spec["containers"][0]["env"] =
-        json!([{"name": "TOKEN", "valueFrom": {"secretKeyRef": {"name": "web", "key": "token"}}}]);
-    kubectl.apply(&web.to_string())?;
-    kubectl.until("deployment/web", |web| web["status"]["readyReplicas"] == 2)?;
-    for (change, cause, fix) in [
-        ("create quota team --hard=limits.memory=2Gi", "failed quota: team", "delete quota team"),
-        ("delete serviceaccount web", "service account default/web", "create serviceaccount web"),
-        (
-            "label namespace default pod-security.kubernetes.io/enforce=restricted",
-            "violates PodSecurity",
-            "label namespace default pod-security.kubernetes.io/enforce-",
-        ),
-        (
-            r#"patch secret web -p {"data":{"token":null}}"#,
-            "key token of Secret web is missing",
-            r#"patch secret web -p {"stringData":{"token":"a"}}"#,
-        ),
-    ] {
-        run(&kubectl, change)?;
-        expect_refusal(&env, cause)?;
-        run(&kubectl, fix)?;
-    }
-
-    run(&kubectl, "create quota team --hard=pods=1")?;
-    enable_sleep(&env)?;
-    wait_for_description(&env, "(KeptAwake) Deployment default/web could not start again: exceeded quota: team")?;
-    // The running Pods fill this quota, and so do their replacements.
-    run(&kubectl, r#"patch quota team -p {"spec":{"hard":{"pods":"2"}}}"#)?;
-    wait_until_asleep(&env, CLUSTER)?;
-    delete_cluster(env)
-}
-
-#[test]
 fn a_deleted_claim_of_any_member_prevents_sleep() -> Result<()> {
     let env = TestEnv::simulated(&[])?;
     let kubectl = env.cluster(CLUSTER, &[])?;
@@ -130,6 +89,47 @@ mod long {
         run(&kubectl, "delete quota team")?;
         wait_for_description(&env, "LastWake=True")?;
         ensure!(!env.run(&["cluster", "get", CLUSTER])?.contains("WakeBlocked"), "the condition outlasted the wake");
+        delete_cluster(env)
+    }
+
+    #[test]
+    fn a_cluster_stays_awake_until_its_ready_pods_could_start_again() -> Result<()> {
+        let env = TestEnv::simulated(&[])?;
+        let kubectl = env.cluster(CLUSTER, &[])?;
+        run(&kubectl, "create serviceaccount web")?;
+        run(&kubectl, "create secret generic web --from-literal=token=a")?;
+        let mut web = workload("Deployment", "web", 2);
+        let spec = &mut web["spec"]["template"]["spec"];
+        spec["serviceAccountName"] = json!("web");
+        spec["containers"][0]["env"] =
+            json!([{"name": "TOKEN", "valueFrom": {"secretKeyRef": {"name": "web", "key": "token"}}}]);
+        kubectl.apply(&web.to_string())?;
+        kubectl.until("deployment/web", |web| web["status"]["readyReplicas"] == 2)?;
+        for (change, cause, fix) in [
+            ("create quota team --hard=limits.memory=2Gi", "failed quota: team", "delete quota team"),
+            ("delete serviceaccount web", "service account default/web", "create serviceaccount web"),
+            (
+                "label namespace default pod-security.kubernetes.io/enforce=restricted",
+                "violates PodSecurity",
+                "label namespace default pod-security.kubernetes.io/enforce-",
+            ),
+            (
+                r#"patch secret web -p {"data":{"token":null}}"#,
+                "key token of Secret web is missing",
+                r#"patch secret web -p {"stringData":{"token":"a"}}"#,
+            ),
+        ] {
+            run(&kubectl, change)?;
+            expect_refusal(&env, cause)?;
+            run(&kubectl, fix)?;
+        }
+
+        run(&kubectl, "create quota team --hard=pods=1")?;
+        enable_sleep(&env)?;
+        wait_for_description(&env, "(KeptAwake) Deployment default/web could not start again: exceeded quota: team")?;
+        // The running Pods fill this quota, and so do their replacements.
+        run(&kubectl, r#"patch quota team -p {"spec":{"hard":{"pods":"2"}}}"#)?;
+        wait_until_asleep(&env, CLUSTER)?;
         delete_cluster(env)
     }
 }

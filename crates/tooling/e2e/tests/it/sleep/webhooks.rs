@@ -83,37 +83,6 @@ fn apply_webhook_for(
     kubectl.apply(&configuration.to_string())
 }
 
-/// No node fits the Pods, so the webhook never responds, and the test needs no VM.
-#[test]
-fn pods_wait_for_their_webhook_until_the_wake_gives_up_on_it() -> Result<()> {
-    let flags = ["--wake-timeout=4s", "--hibernate-after=1s"];
-    let env = TestEnv::simulated(&flags)?;
-    let kubectl = env.cluster(CLUSTER, &["--sleep-discard-empty-dirs"])?;
-    let count_pods = |app: &str| anyhow::Ok(kubectl.names(&["pods", &format!("--selector=app={app}")])?.len());
-    let container = json!({"name": "main", "image": IMAGE, "resources": {"requests": {"cpu": 99}}});
-    apply_backend(&kubectl, json!({"containers": [container]}))?;
-    kubectl.apply(&unschedulable_site())?;
-    until("the Pods", WAIT_TIMEOUT, || Ok(kubectl.names(&["pods"])?.len() == 2))?;
-    apply_webhook(&kubectl, "Ignore", json!({}), "")?;
-
-    env.run(&["cluster", "sleep", CLUSTER])?;
-    kubectl.run_ok(&["delete", "pods", "--all"])?;
-    until("the webhook's own Pod", WAIT_TIMEOUT, || Ok(count_pods("injector")? == 1))?;
-    kubectl.run(&["run", "bare", "--image", IMAGE])?.expect_error("but the cluster is asleep")?;
-    // A controller that kept retrying would prevent hibernation.
-    let describe = || env.run(&["cluster", "get", CLUSTER]);
-    until("hibernation", WAIT_TIMEOUT, || Ok(describe()?.contains("Hibernated=True")))?;
-    ensure!(count_pods("site")? == 0, "a Pod skipped its webhook during the sleep");
-
-    env.run(&["cluster", "wake", CLUSTER, "--no-wait"])?;
-    until("the site's Pod", WAIT_TIMEOUT, || Ok(count_pods("site")? == 1))?;
-    let description = describe()?;
-    ensure!(description.contains("WaitingForWebhooks=False"), "the Pod did not wait: {description}");
-    let events = || kubectl.output(&["events", "--for=service/injector"]);
-    until("the Event", WAIT_TIMEOUT, || Ok(events()?.contains("WebhookUnavailable")))?;
-    env.teardown()
-}
-
 mod extended {
     use super::{apply_injector, apply_memo_webhook, apply_webhook, install_memos};
     use crate::ingress::SITE_MANIFEST;
@@ -202,6 +171,37 @@ mod long {
         kubectl.run_ok(&["delete", "mutatingwebhookconfiguration/injector"])?;
         until("the Job's Pod", WAIT_TIMEOUT, || Ok(kubectl.names(&["pods"])?.len() == 2))?;
         until("the end of the wait", WAIT_TIMEOUT, || Ok(!is_waiting()?))?;
+        env.teardown()
+    }
+
+    /// No node fits the Pods, so the webhook never responds, and the test needs no VM.
+    #[test]
+    fn pods_wait_for_their_webhook_until_the_wake_gives_up_on_it() -> Result<()> {
+        let flags = ["--wake-timeout=4s", "--hibernate-after=1s"];
+        let env = TestEnv::simulated(&flags)?;
+        let kubectl = env.cluster(CLUSTER, &["--sleep-discard-empty-dirs"])?;
+        let count_pods = |app: &str| anyhow::Ok(kubectl.names(&["pods", &format!("--selector=app={app}")])?.len());
+        let container = json!({"name": "main", "image": IMAGE, "resources": {"requests": {"cpu": 99}}});
+        apply_backend(&kubectl, json!({"containers": [container]}))?;
+        kubectl.apply(&unschedulable_site())?;
+        until("the Pods", WAIT_TIMEOUT, || Ok(kubectl.names(&["pods"])?.len() == 2))?;
+        apply_webhook(&kubectl, "Ignore", json!({}), "")?;
+
+        env.run(&["cluster", "sleep", CLUSTER])?;
+        kubectl.run_ok(&["delete", "pods", "--all"])?;
+        until("the webhook's own Pod", WAIT_TIMEOUT, || Ok(count_pods("injector")? == 1))?;
+        kubectl.run(&["run", "bare", "--image", IMAGE])?.expect_error("but the cluster is asleep")?;
+        // A controller that kept retrying would prevent hibernation.
+        let describe = || env.run(&["cluster", "get", CLUSTER]);
+        until("hibernation", WAIT_TIMEOUT, || Ok(describe()?.contains("Hibernated=True")))?;
+        ensure!(count_pods("site")? == 0, "a Pod skipped its webhook during the sleep");
+
+        env.run(&["cluster", "wake", CLUSTER, "--no-wait"])?;
+        until("the site's Pod", WAIT_TIMEOUT, || Ok(count_pods("site")? == 1))?;
+        let description = describe()?;
+        ensure!(description.contains("WaitingForWebhooks=False"), "the Pod did not wait: {description}");
+        let events = || kubectl.output(&["events", "--for=service/injector"]);
+        until("the Event", WAIT_TIMEOUT, || Ok(events()?.contains("WebhookUnavailable")))?;
         env.teardown()
     }
 }

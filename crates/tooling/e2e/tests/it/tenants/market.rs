@@ -16,25 +16,6 @@ fn start_market(flags: &[&str]) -> Result<Market> {
     Market::with_options(MarketOptions { gateway, ..MarketOptions::new(0) })
 }
 
-#[test]
-fn a_market_cluster_in_a_nested_workspace_rents_after_a_sign_out() -> Result<()> {
-    let market = start_market(&[])?;
-    let quiet = QuietAccount::create(&market.gateway.env)?;
-    let (root, top) = (market.gateway.env.root_kubectl(), api::account::workspace_name(market.tenant.did.as_str()));
-    let path = format!("root:{top}:team");
-    let team = create_at(&root, &path)?;
-    let kubectl = create_cluster(&root, &path, "ci")?;
-    team.run_ok(&["patch", "cluster", "ci", "--type=merge", r#"-p={"spec":{"nodes":{"provider":"market"}}}"#])?;
-    sign_out(&market)?;
-    let quiet = quiet.check_around(|| restart(&market.gateway.env))?;
-
-    create_pod(&kubectl)?;
-    wait_for_public_request(&market)?;
-    quiet.check()?;
-    drop(quiet);
-    market.teardown()
-}
-
 mod long {
     use super::*;
 
@@ -72,5 +53,24 @@ mod long {
         drop(quiet);
         gateway.env.teardown()?;
         relay.teardown()
+    }
+
+    #[test]
+    fn a_market_cluster_in_a_nested_workspace_rents_after_a_sign_out() -> Result<()> {
+        let market = start_market(&[])?;
+        let quiet = QuietAccount::create(&market.gateway.env)?;
+        let (root, top) = (market.gateway.env.root_kubectl(), api::account::workspace_name(market.tenant.did.as_str()));
+        let path = format!("root:{top}:team");
+        let team = create_at(&root, &path)?;
+        let kubectl = create_cluster(&root, &path, "ci")?;
+        team.run_ok(&["patch", "cluster", "ci", "--type=merge", r#"-p={"spec":{"nodes":{"provider":"market"}}}"#])?;
+        sign_out(&market)?;
+        let quiet = quiet.check_around(|| restart(&market.gateway.env))?;
+
+        create_pod(&kubectl)?;
+        wait_for_public_request(&market)?;
+        quiet.check()?;
+        drop(quiet);
+        market.teardown()
     }
 }

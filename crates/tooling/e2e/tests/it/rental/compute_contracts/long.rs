@@ -1,13 +1,8 @@
-//! Crashes and failed deliveries, which wait for the product's retries.
+//! Crashes, failed deliveries, the limit of an account, and the secrets of an Infra.
 
-use super::{CONTRACT, EXAMPLE, Fixture, TOKEN_PATH, has_secrets_reason, manifest};
-use anyhow::{Result, ensure};
-use e2e::market::MarketOptions;
-use e2e::{Mode, WAIT_TIMEOUT, until};
-use market_protocol::RecordType;
-use market_protocol::records::{Accept, Receipt, Rfp, Vm};
-use serde_json::json;
-use std::fs;
+use super::*;
+use e2e::Mode;
+use market_protocol::records::Receipt;
 
 const VOUCH: &str = "sh.tangled.graph.vouch";
 
@@ -84,5 +79,47 @@ fn a_secret_that_the_vm_cannot_write_stays_pending() -> Result<()> {
     fs::remove_dir(&path)?;
     fixture.expect_secret(&second, "hunter2")?;
     fixture.release()?;
+    fixture.teardown()
+}
+
+#[test]
+fn an_account_has_a_limited_number_of_compute_contracts() -> Result<()> {
+    const LIMIT: usize = 256;
+    let market = Market::simulated(0, &[])?;
+    let kubectl = workspace_kubectl(&market)?;
+    let released = |index| manifest("ComputeContract", &format!("vm-{index}"), &json!({"release": true}));
+    let create = ["create", "--validate=false", "-f", "-"];
+    kubectl.run_with(&create, (0..LIMIT).map(released).collect::<String>())?.ok()?;
+    kubectl.run_with(&create, released(LIMIT))?.expect_error("at most 256 computecontracts")?;
+    market.teardown()
+}
+
+#[test]
+fn an_infra_takes_secrets_from_a_vault_and_ignores_edits_of_its_record() -> Result<()> {
+    let fixture = Fixture::start(MarketOptions::simulated(1))?;
+    let Fixture { guests, market, kubectl } = &fixture;
+    kubectl.apply(&manifest("Cluster", "requester", &json!({})))?;
+    fixture.wait_for("cluster/requester", |status| status["logicalCluster"].is_string())?;
+    let secrets = json!([{"contract": "web", "secretsRef": {"mount": "requester", "path": "private/web"}}]);
+    let spec = json!({"contracts": [{"name": "web", "state": "Requested"}], "secrets": secrets});
+    kubectl.apply(&manifest("Infra", "shop", &spec))?;
+    wait_for_record(&market.tenant, INFRA, "shop", |record| record["status"]["phase"] == "degraded")?;
+    edit_record(&market.tenant, INFRA, "shop", |record| {
+        record["contracts"][0]["bidderDids"] = json!([market.tenant.did])
+    })?;
+    let record =
+        wait_for_record(&market.tenant, INFRA, "shop", |record| record["contracts"][0]["bidderDids"].is_null())?;
+    ensure!(!record.to_string().contains("private/web"), "{record}");
+
+    let url = format!("/apis/{}/clusters/requester/vault?method=putSecret", api::API_VERSION);
+    for (version, token) in [("1", "hunter1"), ("2", "hunter2")] {
+        let bundle = json!([{"path": TOKEN_PATH, "value": token}]).to_string();
+        let input = json!({"path": "private/web", "data": {"bundle": bundle}});
+        kubectl.run_with(&["create", "-f", "-", "--raw", &url], input.to_string())?.ok()?;
+        let status = fixture.wait_for("infra/shop", |status| status["contracts"][0]["secretsVersion"] == version)?;
+        assert_eq!(fs::read_to_string(guests.path(&string(&status["contracts"][0]["receipt"])?, TOKEN_PATH))?, token);
+    }
+    kubectl.run_ok(&["delete", "infra/shop"])?;
+    ensure!(!json!(market.tenant.records(INFRA)?).to_string().contains(SECRET_MARKER));
     fixture.teardown()
 }

@@ -68,41 +68,6 @@ fn request_for_an_hour(name: &str) -> Request {
 }
 
 #[test]
-fn the_peer_rents_an_agent_and_a_nested_requester_from_our_bidder() -> Result<()> {
-    let fixture = Fixture::new()?;
-    let mut peer = fixture.start_peer()?;
-    let (_, program) = open_nested_account(&mut peer, &fixture.network, &fixture.tenant, &fixture.host.account)?;
-    let agent = format!("{AGENT_PROGRAM}{}", "#".repeat(2 * CHUNK_BYTES));
-    let _bidder = fixture.start_bidder_with_tools(&[("atirc", &agent), ("socialweb-computer", &program)])?;
-
-    let order = json!({"name": "outer", "disk": "10G", "secrets": "direct", "agent": true, "nested": true});
-    peer.rent(&fixture.host.account, order)?;
-    let root = fixture.boot_only_vm(&mut peer)?;
-    peer.call("waitUntilHeld", "outer")?;
-    ensure!(fs::read_to_string(format!("{root}/usr/local/bin/atirc"))? == agent, "the tool differs from its pin");
-    ensure!(!fs::exists(format!("{root}/root/runs"))?, "the agent ran before agentStart");
-
-    // The bidder trusts the nested account only through its association.
-    peer.call("startNested", "outer")?;
-    assert_eq!(peer.call("nestedRentals", ())?, json!({"nested": "Held"}));
-    fixture.wait_for_vms(2, &peer)?;
-
-    peer.call("startAgent", "outer")?;
-    wait_for_output(&peer, "handled an event", "atirc-agent.service")?;
-    fs::write(format!("{root}/root/restart"), "")?;
-    for unit in ["atirc-agent.service", "socialweb-r2.service"] {
-        wait_for_output(&peer, "skipping a replayed event", unit)?;
-    }
-
-    peer.call("release", "outer")?;
-    assert_eq!(peer.call("nestedRentals", ())?, json!({"nested": "Released"}));
-    fixture.wait_for_vms(0, &peer)?;
-    assert_eq!(fs::read_to_string(format!("{root}/root/runs"))?, "run\n");
-    peer.teardown()?;
-    fixture.relay.teardown()
-}
-
-#[test]
 fn a_named_account_is_associated_while_the_rental_lasts() -> Result<()> {
     let fixture = Fixture::new()?;
     let mut tasks = TaskSet::new(Shutdown::new());
@@ -188,6 +153,41 @@ mod long {
         };
         assert_eq!(values(R2Released::NSID, "ok")?, [true], "{}", peer.output());
         assert_eq!(values(Terminated::NSID, "reason")?, ["deleted_on_request"; 2]);
+        peer.teardown()?;
+        fixture.relay.teardown()
+    }
+
+    #[test]
+    fn the_peer_rents_an_agent_and_a_nested_requester_from_our_bidder() -> Result<()> {
+        let fixture = Fixture::new()?;
+        let mut peer = fixture.start_peer()?;
+        let (_, program) = open_nested_account(&mut peer, &fixture.network, &fixture.tenant, &fixture.host.account)?;
+        let agent = format!("{AGENT_PROGRAM}{}", "#".repeat(2 * CHUNK_BYTES));
+        let _bidder = fixture.start_bidder_with_tools(&[("atirc", &agent), ("socialweb-computer", &program)])?;
+
+        let order = json!({"name": "outer", "disk": "10G", "secrets": "direct", "agent": true, "nested": true});
+        peer.rent(&fixture.host.account, order)?;
+        let root = fixture.boot_only_vm(&mut peer)?;
+        peer.call("waitUntilHeld", "outer")?;
+        ensure!(fs::read_to_string(format!("{root}/usr/local/bin/atirc"))? == agent, "the tool differs from its pin");
+        ensure!(!fs::exists(format!("{root}/root/runs"))?, "the agent ran before agentStart");
+
+        // The bidder trusts the nested account only through its association.
+        peer.call("startNested", "outer")?;
+        assert_eq!(peer.call("nestedRentals", ())?, json!({"nested": "Held"}));
+        fixture.wait_for_vms(2, &peer)?;
+
+        peer.call("startAgent", "outer")?;
+        wait_for_output(&peer, "handled an event", "atirc-agent.service")?;
+        fs::write(format!("{root}/root/restart"), "")?;
+        for unit in ["atirc-agent.service", "socialweb-r2.service"] {
+            wait_for_output(&peer, "skipping a replayed event", unit)?;
+        }
+
+        peer.call("release", "outer")?;
+        assert_eq!(peer.call("nestedRentals", ())?, json!({"nested": "Released"}));
+        fixture.wait_for_vms(0, &peer)?;
+        assert_eq!(fs::read_to_string(format!("{root}/root/runs"))?, "run\n");
         peer.teardown()?;
         fixture.relay.teardown()
     }

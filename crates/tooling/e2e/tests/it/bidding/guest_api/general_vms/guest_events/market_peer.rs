@@ -20,38 +20,6 @@ use std::fs;
 /// Long enough for a busy host to agree on the contract.
 const SHORT_LIFETIME: SignedDuration = SignedDuration::from_secs(10);
 
-#[test]
-fn the_peer_rents_a_node_and_vms_with_secrets_from_our_bidder() -> Result<()> {
-    let fixture = Fixture::new()?;
-    let (_bidder, host) = (fixture.start_bidder()?, &fixture.host);
-    let mut peer = Peer::requester(&fixture.network, &fixture.relay, &fixture.tenant, Guests::Sandboxes)?;
-    let expires_at = Timestamp::now() + SHORT_LIFETIME;
-    peer.rent(&host.account, json!({"name": "short", "disk": "10G", "expiresAt": expires_at}))?;
-
-    for (name, secrets, source) in
-        [("node", "direct", "getSecrets"), ("fallback", "fallback", "sealed"), ("sealed", "sealed", "sealed")]
-    {
-        let order = json!({"name": name, "disk": "10G", "secrets": secrets, "node": name == "node"});
-        let id = MachineId(peer.rent(&host.account, order)?);
-        until("the VM", WAIT_TIMEOUT, || Ok(host.vms.vms.lock().contains_key(&id)))?;
-        let user_data = host.vms.vms.lock()[&id].0.user_data.expose().to_owned();
-        let root =
-            peer.call("boot", json!({"userData": user_data, "programs": {TOOLS_PROGRAM: fixture.artifacts.program}}))?;
-        assert_eq!(peer.call("waitUntilHeld", name)?, source, "{name}");
-        assert_eq!(peer.call("changeSecret", json!({"name": name, "value": SECRET}))?, source, "{name}");
-        assert_eq!(fs::read_to_string(e2e::gateway::string(&root)? + "/etc/peer/secret")?, SECRET);
-        peer.call("release", name)?;
-        assert_eq!(peer.call("waitUntilTerminated", name)?, "deleted_on_request", "{name}");
-    }
-
-    assert_eq!(peer.call("waitUntilTerminated", "short")?, "expired");
-    ensure!(Timestamp::now() >= expires_at, "the bidder ended the VM before its expiry");
-    ensure!(host.vms.vms.lock().is_empty(), "a VM is still running");
-    assert_eq!(host.vms.stops.lock().len(), 4, "each accept must start one VM, although it is submitted twice");
-    peer.teardown()?;
-    fixture.relay.teardown()
-}
-
 mod long {
     use super::*;
 
@@ -87,6 +55,38 @@ mod long {
             let end = wait_for(Phase::Ended)?.end.context("no end")?;
             assert_eq!(end.termination, Some(TerminationReason::DeletedOnRequest));
         }
+        peer.teardown()?;
+        fixture.relay.teardown()
+    }
+
+    #[test]
+    fn the_peer_rents_a_node_and_vms_with_secrets_from_our_bidder() -> Result<()> {
+        let fixture = Fixture::new()?;
+        let (_bidder, host) = (fixture.start_bidder()?, &fixture.host);
+        let mut peer = Peer::requester(&fixture.network, &fixture.relay, &fixture.tenant, Guests::Sandboxes)?;
+        let expires_at = Timestamp::now() + SHORT_LIFETIME;
+        peer.rent(&host.account, json!({"name": "short", "disk": "10G", "expiresAt": expires_at}))?;
+
+        for (name, secrets, source) in
+            [("node", "direct", "getSecrets"), ("fallback", "fallback", "sealed"), ("sealed", "sealed", "sealed")]
+        {
+            let order = json!({"name": name, "disk": "10G", "secrets": secrets, "node": name == "node"});
+            let id = MachineId(peer.rent(&host.account, order)?);
+            until("the VM", WAIT_TIMEOUT, || Ok(host.vms.vms.lock().contains_key(&id)))?;
+            let user_data = host.vms.vms.lock()[&id].0.user_data.expose().to_owned();
+            let root = peer
+                .call("boot", json!({"userData": user_data, "programs": {TOOLS_PROGRAM: fixture.artifacts.program}}))?;
+            assert_eq!(peer.call("waitUntilHeld", name)?, source, "{name}");
+            assert_eq!(peer.call("changeSecret", json!({"name": name, "value": SECRET}))?, source, "{name}");
+            assert_eq!(fs::read_to_string(e2e::gateway::string(&root)? + "/etc/peer/secret")?, SECRET);
+            peer.call("release", name)?;
+            assert_eq!(peer.call("waitUntilTerminated", name)?, "deleted_on_request", "{name}");
+        }
+
+        assert_eq!(peer.call("waitUntilTerminated", "short")?, "expired");
+        ensure!(Timestamp::now() >= expires_at, "the bidder ended the VM before its expiry");
+        ensure!(host.vms.vms.lock().is_empty(), "a VM is still running");
+        assert_eq!(host.vms.stops.lock().len(), 4, "each accept must start one VM, although it is submitted twice");
         peer.teardown()?;
         fixture.relay.teardown()
     }

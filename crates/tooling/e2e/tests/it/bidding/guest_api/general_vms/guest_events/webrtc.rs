@@ -39,23 +39,6 @@ fn invitation(requester: &Account, bidder: &Account) -> Result<Call> {
 }
 
 #[test]
-fn the_peer_rents_from_our_bidder_over_webrtc() -> Result<()> {
-    let fixture = Fixture::new()?;
-    let host = &fixture.host.account;
-    let _running = fixture.start_bidder_with(|options| enable_webrtc(&fixture, options))?;
-    let mut peer = Peer::requester(&fixture.network, &fixture.relay, &fixture.tenant, Guests::Sandboxes)?;
-
-    let url = peer.call("dialWebRtc", host.did.as_str())?;
-    peer.call("rent", json!({"name": "vm", "disk": "10G", "bidder": host.did, "bidderUrl": url}))?;
-    peer.call("release", "vm")?;
-    assert_eq!(peer.call("waitUntilTerminated", "vm")?, "deleted_on_request");
-
-    wait_for_count(host, Answer::NSID, 0)?;
-    peer.teardown()?;
-    fixture.relay.teardown()
-}
-
-#[test]
 fn a_tenant_without_a_link_falls_back_to_webrtc_and_a_stranger_gets_no_answer() -> Result<()> {
     let fixture = Fixture::new()?;
     let host = &fixture.host.account;
@@ -92,4 +75,25 @@ fn a_bidder_without_an_event_stream_offers_no_webrtc_endpoint() -> Result<()> {
     assert_eq!(offered_kinds(&fixture.host.account)?, ["iroh"]);
     ensure!(fixture.host.account.records(Listen::NSID)?.is_empty());
     fixture.relay.teardown()
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn the_peer_rents_from_our_bidder_over_webrtc() -> Result<()> {
+        let fixture = Fixture::new()?;
+        let host = &fixture.host.account;
+        let _running = fixture.start_bidder_with(|options| enable_webrtc(&fixture, options))?;
+        let mut peer = Peer::requester(&fixture.network, &fixture.relay, &fixture.tenant, Guests::Sandboxes)?;
+
+        let url = peer.call("dialWebRtc", host.did.as_str())?;
+        peer.call("rent", json!({"name": "vm", "disk": "10G", "bidder": host.did, "bidderUrl": url}))?;
+        peer.call("release", "vm")?;
+        assert_eq!(peer.call("waitUntilTerminated", "vm")?, "deleted_on_request");
+
+        wait_for_count(host, Answer::NSID, 0)?;
+        peer.teardown()?;
+        fixture.relay.teardown()
+    }
 }
