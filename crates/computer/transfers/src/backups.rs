@@ -198,10 +198,10 @@ impl Backups {
     pub(crate) async fn require_used_repository(&self) -> backup::Result<()> {
         let status = self.status().await.map_err(repository_error)?;
         let repository = &self.target.repository;
-        match status.last_backup {
-            Some(last) if !repository.exists().await? => Err(backup::Error::Repository(format!(
+        match status.last_backup.map(|last| last.id).or(status.first_checkpoint) {
+            Some(id) if !repository.exists().await? => Err(backup::Error::Repository(format!(
                 "{}; {ABSENCE_FIX}",
-                describe_absence(&repository.to_string(), &last.id)
+                describe_absence(&repository.to_string(), &id)
             ))),
             _ => Ok(()),
         }

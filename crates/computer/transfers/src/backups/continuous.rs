@@ -321,7 +321,11 @@ impl<'a> Leader<'a> {
         let server = backups.server_id().await?;
         let _lock = backups.operation_lock.lock().await;
         tracing::info!("starting a timeline of the continuous backup");
-        Ok(backups.write(continuous.repository.create_first_checkpoint(backups.source.clone(), &server)).await?)
+        let id = backups.write(continuous.repository.create_first_checkpoint(backups.source.clone(), &server)).await?;
+        let mut status = backups.status().await?;
+        status.first_checkpoint = Some(id.clone());
+        status.save(&*backups.store).await?;
+        Ok(id)
     }
 
     /// Returns the error that ends the follower.

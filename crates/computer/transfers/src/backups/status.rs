@@ -68,6 +68,8 @@ pub(super) struct Status {
     #[serde(skip)]
     pub(super) active_key_id: String,
     pub(super) last_backup: Option<LastBackup>,
+    /// The ID of the checkpoint with which this server has started its last timeline.
+    pub(super) first_checkpoint: Option<String>,
     /// It is above the ID of the last backup if the clock was set back.
     pub(super) highest_backup_id: String,
     /// The time of the last verification, or else of the first backup.
