@@ -3,7 +3,7 @@
 //! A check has no findings if it has found no problem, if its feature is not configured, or if its component is not
 //! running. The phase distinguishes the last case, which is no observation.
 
-use super::{Checks, Finding};
+use super::Finding;
 use parking_lot::Mutex;
 use runtime::{Shutdown, TaskSet};
 use std::collections::BTreeMap;
@@ -42,11 +42,8 @@ impl Phase {
 pub(crate) struct Phases(Arc<Mutex<BTreeMap<Phase, Shutdown>>>);
 
 impl Phases {
-    /// Records that `phase` has registered its `checks`, and runs until `tasks` shuts down.
-    pub(crate) fn set_started(&self, phase: Phase, checks: &Checks, tasks: &TaskSet) {
-        for name in checks.names() {
-            debug_assert!(Phase::of_check(name).is_some(), "add the check {name:?} to `doctor::Phase::of_check`");
-        }
+    /// Records that `phase` has registered its checks, and runs until `tasks` shuts down.
+    pub(crate) fn set_started(&self, phase: Phase, tasks: &TaskSet) {
         self.0.lock().insert(phase, tasks.shutdown().clone());
     }
 
@@ -84,29 +81,19 @@ mod tests {
     #[tokio::test]
     async fn a_phase_runs_from_its_start_until_its_tasks_stop() {
         let phases = Phases::default();
-        let checks = Checks::default();
         assert!(phases.check()[0].unknown);
 
         let controllers = TaskSet::new(Shutdown::new());
-        phases.set_started(Phase::Controllers, &checks, &controllers);
+        phases.set_started(Phase::Controllers, &controllers);
         assert_eq!(phases.current(), Phase::Controllers);
         assert!(phases.check().is_empty());
 
         let leader = TaskSet::new(controllers.shutdown().child());
-        phases.set_started(Phase::Leader, &checks, &leader);
+        phases.set_started(Phase::Leader, &leader);
         assert_eq!(phases.current(), Phase::Leader);
         leader.shutdown().trigger();
         assert_eq!(phases.current(), Phase::Controllers);
         controllers.shutdown().trigger();
         assert!(phases.check()[0].unknown);
-    }
-
-    #[cfg(debug_assertions)]
-    #[tokio::test]
-    #[should_panic(expected = "add the check \"new\"")]
-    async fn a_check_without_a_phase_stops_a_debug_build() {
-        let checks = Checks::default();
-        checks.register("new", || std::future::ready(Vec::new()));
-        Phases::default().set_started(Phase::Controllers, &checks, &TaskSet::new(Shutdown::new()));
     }
 }
