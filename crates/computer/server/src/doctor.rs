@@ -8,16 +8,15 @@ mod host;
 mod nfs;
 mod notifications;
 mod oauth;
-mod phases;
 mod ports;
 mod relays;
 mod suspended_nodes;
 mod transitions;
 
+use crate::phases::{self, Phases};
 pub use bidder_server::check_offline as check_bidder_offline;
 pub use checks::check_offline;
 pub(crate) use checks::start;
-pub(crate) use phases::{Phase, Phases};
 pub(crate) use suspended_nodes::register as check_suspended_nodes;
 
 pub(crate) use server_base::findings::Checks;

@@ -46,6 +46,7 @@ mod node_hosts;
 mod node_services;
 mod node_suspension;
 mod owner_webhooks;
+mod phases;
 mod pod_images;
 mod record_rules;
 mod reexports;

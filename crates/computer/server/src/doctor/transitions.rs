@@ -10,8 +10,8 @@
 //!   meanwhile, or another replica is the leader and runs the check.
 //! - A check that its running phase has not registered is no longer configured, which resolves its errors.
 
-use super::phases::Phase;
 use super::{Finding, Severity};
+use crate::phases::Phase;
 use jiff::{SignedDuration, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,13 +3,13 @@
 //! A check has no findings if it has found no problem, if its feature is not configured, or if its component is not
 //! running. The phase distinguishes the last case, which is no observation.
 
-use super::Finding;
 use parking_lot::Mutex;
 use runtime::{Shutdown, TaskSet};
+use server_base::findings::Finding;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-pub(super) const CHECK: &str = "controllers";
+pub(crate) const CHECK: &str = "controllers";
 
 /// A phase runs only while the earlier ones do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,7 +24,7 @@ impl Phase {
     ///
     /// Before you add a check, make it return [`Finding::unknown`] wherever it observes neither a success nor a failure:
     /// after an error or a timeout that is no failure, and while it lacks state that a restart has cleared.
-    pub(super) fn of_check(name: &str) -> Option<Self> {
+    pub(crate) fn of_check(name: &str) -> Option<Self> {
         match name {
             "atproto-relay" | "backup-bucket" | "backup-schedule" | "backups" | "certificate-files"
             | "certificates" | "cloud" | "controllers" | "disk" | "dns" | "files" | "host" | "link-discovery"
@@ -48,7 +48,7 @@ impl Phases {
     }
 
     /// Returns the last phase that is running.
-    pub(super) fn current(&self) -> Phase {
+    pub(crate) fn current(&self) -> Phase {
         let started = self.0.lock();
         let is_running = |phase: Phase| started.get(&phase).is_some_and(|shutdown| !shutdown.is_triggered());
         if !is_running(Phase::Controllers) {
@@ -61,7 +61,7 @@ impl Phases {
     }
 
     /// Reports the checks that need the controllers as one unknown finding.
-    pub(super) fn check(&self) -> Vec<Finding> {
+    pub(crate) fn check(&self) -> Vec<Finding> {
         if self.current() >= Phase::Controllers {
             return Vec::new();
         }
