@@ -234,7 +234,9 @@ mod long {
         fs::rename(&repository, &unmounted)?;
         kubectl.run_ok(&["create", "configmap", "during-the-outage"])?;
         let deleted: Value = serde_json::from_str(&env.run(&["cluster", "delete", "lost", "-o=json"])?)?;
-        ensure!(string(&deleted["notSaved"])?.contains("lacks its writes since"), "{deleted}");
+        // The warning names a time until the server has noticed that the earlier moments are gone too.
+        let warning = string(&deleted["notSaved"])?;
+        ensure!(warning.contains("lacks its writes since") || warning.contains("has no current moment"), "{warning}");
 
         env.run(&["cluster", "delete", "saved", "--no-wait"])?;
         let root = env.root_kubectl();
