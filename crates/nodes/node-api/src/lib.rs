@@ -6,6 +6,8 @@
 //! `system:node:<name>` and keeps one [`tunnel_path`] connection open, over which the API server
 //! speaks HTTP/2 *to the agent* ([`tunnel`]).
 
+#[doc(hidden)]
+pub mod apps;
 pub mod architecture;
 pub mod cloud_config;
 pub mod disk;
