@@ -1,4 +1,4 @@
-//! The exposed ports and the volumes that an image declares.
+//! The exposed ports, the volumes and the health check that an image declares.
 
 use crate::Error;
 use serde::de::IgnoredAny;
@@ -8,8 +8,44 @@ use std::collections::BTreeMap;
 /// Further declarations of an image are ignored.
 const MAX_ITEMS: usize = 16;
 const MAX_PATH_BYTES: usize = 1024;
+const MAX_COMMAND_BYTES: usize = 4096;
+const NANOSECONDS_PER_SECOND: u64 = 1_000_000_000;
+/// The ports of SQL Server, Oracle, MQTT, MySQL, NATS, PostgreSQL, AMQP, Redis, Cassandra, Kafka, memcached and MongoDB.
+const DATABASE_PORTS: [u16; 12] = [1433, 1521, 1883, 3306, 4222, 5432, 5672, 6379, 9042, 9092, 11211, 27017];
 
-/// The `EXPOSE` and `VOLUME` instructions of an image.
+/// Whether a database or a message broker usually has this port. None of them serves HTTP there.
+pub fn is_database_port(port: u16) -> bool {
+    DATABASE_PORTS.contains(&port)
+}
+
+/// A command that succeeds while a container is ready. The defaults are Docker's.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+#[non_exhaustive]
+pub struct HealthCheck {
+    /// The program and its arguments.
+    pub command: Vec<String>,
+    /// The time between two checks of a container that has been ready. The default is 30.
+    pub interval_seconds: Option<u32>,
+    /// The time limit of one check. The default is 30.
+    pub timeout_seconds: Option<u32>,
+    /// The number of consecutive failures after which the container is not ready. The default is 3.
+    pub retries: Option<u32>,
+}
+
+impl HealthCheck {
+    /// Converts Docker's form, which starts with `CMD`, `CMD-SHELL` or `NONE`. The last one gives an empty command.
+    pub fn of_test(test: &[String]) -> Self {
+        let command = match test.split_first() {
+            Some((form, words)) if form == "CMD" => words.to_vec(),
+            Some((form, words)) if form == "CMD-SHELL" => vec!["/bin/sh".to_owned(), "-c".to_owned(), words.join(" ")],
+            _ => Vec::new(),
+        };
+        Self { command, ..Self::default() }
+    }
+}
+
+/// The instructions of an image from which settings follow.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -18,6 +54,12 @@ pub struct ImageDefaults {
     pub ports: Vec<u16>,
     /// The directories in which the image keeps its data.
     pub volumes: Vec<String>,
+    /// The `HEALTHCHECK`.
+    #[serde(rename = "healthCheck", skip_serializing_if = "Option::is_none")]
+    pub health_check: Option<HealthCheck>,
+    /// The first word of `CMD`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub program: Option<String>,
 }
 
 /// The parts of an image's configuration document from which its [`ImageDefaults`] follow.
@@ -31,6 +73,31 @@ pub struct ImageDocument {
 struct Config {
     exposed_ports: Option<BTreeMap<String, IgnoredAny>>,
     volumes: Option<BTreeMap<String, IgnoredAny>>,
+    healthcheck: Option<DeclaredCheck>,
+    cmd: Option<Vec<String>>,
+}
+
+/// The times are in nanoseconds, and 0 selects a default.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct DeclaredCheck {
+    test: Option<Vec<String>>,
+    interval: u64,
+    timeout: u64,
+    retries: u64,
+}
+
+impl DeclaredCheck {
+    fn convert(self) -> Option<HealthCheck> {
+        let positive = |number: u64| u32::try_from(number).ok().filter(|number| *number > 0);
+        let check = HealthCheck {
+            interval_seconds: positive(self.interval.div_ceil(NANOSECONDS_PER_SECOND)),
+            timeout_seconds: positive(self.timeout.div_ceil(NANOSECONDS_PER_SECOND)),
+            retries: positive(self.retries),
+            ..HealthCheck::of_test(&self.test?)
+        };
+        (1..=MAX_COMMAND_BYTES).contains(&check.command.join(" ").len()).then_some(check)
+    }
 }
 
 impl From<ImageDocument> for ImageDefaults {
@@ -42,7 +109,9 @@ impl From<ImageDocument> for ImageDefaults {
         ports.sort_unstable();
         ports.dedup();
         let paths = config.volumes.unwrap_or_default().into_keys().filter(|path| path.len() <= MAX_PATH_BYTES);
-        Self { ports, volumes: paths.take(MAX_ITEMS).collect() }
+        let program = config.cmd.unwrap_or_default().into_iter().next().filter(|word| word.len() <= MAX_PATH_BYTES);
+        let health_check = config.healthcheck.and_then(DeclaredCheck::convert);
+        Self { ports, volumes: paths.take(MAX_ITEMS).collect(), health_check, program }
     }
 }
 

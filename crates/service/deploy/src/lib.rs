@@ -18,6 +18,8 @@ mod image_defaults;
 mod logs;
 mod objects;
 mod probe;
+#[doc(hidden)]
+pub mod project;
 mod releases;
 mod rollback;
 mod rollout;
@@ -29,7 +31,7 @@ pub use apply::{Deployed, SETTINGS_VERSION, deploy, new_cluster, preview_in_fork
 pub use apps::{App, AppDetails, AppList, DeletedApp, delete_app};
 pub use cluster_settings::ClusterSettings;
 pub use failures::{Failure, container_failure, scaling_failure};
-pub use image_defaults::{ImageDefaults, ImageDocument};
+pub use image_defaults::{HealthCheck, ImageDefaults, ImageDocument};
 pub use logs::{LogLine, LogQuery, Logs};
 pub use probe::{probe, probe_url};
 pub use releases::{MAX_TIMEOUT_SECONDS, Outcome, Release, pinned_image};

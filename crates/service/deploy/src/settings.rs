@@ -1,6 +1,6 @@
 //! The input of a deployment, and its validation.
 
-use crate::{Error, ImageDefaults, domains};
+use crate::{Error, HealthCheck, ImageDefaults, domains};
 use apimachinery::validation::dns1035_label;
 use oci::{Architecture, DEFAULT_REGISTRY, Reference};
 use serde::{Deserialize, Serialize};
@@ -64,6 +64,21 @@ pub struct Settings {
     /// A Pod is ready while a GET request for this path succeeds. With an empty path, an open port suffices.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub health_path: Option<String>,
+    /// A Pod is ready while this command succeeds. With an empty command, an open port suffices.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub health_check: Option<HealthCheck>,
+    /// Whether the app has a URL. At first it has one, unless its port is that of a well-known database.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub has_url: Option<bool>,
+    /// Replaces the entrypoint in one run of the new image before each deployment. An empty list removes it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub release_command: Option<Vec<String>>,
+    /// The apps of the cluster that must be ready before a Pod or a command starts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub depends_on: Option<Vec<String>>,
+    /// Variables that hold an address of an app of the cluster. Each value is `APP`, `APP/PATH` or `APP:host`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub url_variables: BTreeMap<String, String>,
     /// The declarations of the image, if the caller has read them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub image_defaults: Option<ImageDefaults>,
