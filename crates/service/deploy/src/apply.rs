@@ -2,13 +2,15 @@
 
 mod base;
 mod other_apps;
+mod unchanged;
+mod update;
+
+pub(crate) use update::Update;
 
 use crate::cluster_settings::is_preview;
 use crate::objects::{self, Kind, Objects};
-use crate::releases::Draft;
-use crate::{Error, NAMESPACE, Settings, claims, name_of, secrets, text};
+use crate::{Error, NAMESPACE, Settings, name_of, text, urls};
 use api::Cluster;
-use base::Base;
 use controller_runtime::{Client, ClientError};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -19,6 +21,9 @@ pub(crate) const SLEEP_AFTER_SECONDS: i32 = 15 * 60;
 /// The [`Deployed::settings_version`] of a server that applies the memory, the CPU, the health path, the short name and
 /// the [`ClusterSettings`](crate::ClusterSettings). Earlier ones ignore them.
 pub const SETTINGS_VERSION: u32 = 1;
+/// That of a server that also knows apps without a URL, health commands, release commands, dependencies and URL variables.
+#[doc(hidden)]
+pub const PROJECTS_VERSION: u32 = 2;
 
 /// The result of a run.
 #[derive(Serialize, Deserialize)]
@@ -35,7 +40,7 @@ pub struct Deployed {
     pub namespace: String,
     /// The reference of the image.
     pub image: String,
-    /// The URL, if the server serves Ingresses.
+    /// The URL, if the app has one and the server serves Ingresses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub url: Option<String>,
     /// The manifests. The Secret has only the values of this run, and the Deployment reads that Secret.
@@ -52,6 +57,9 @@ pub struct Deployed {
     /// Tells a client which settings the server knows.
     #[serde(default)]
     pub settings_version: u32,
+    /// Whether the run has made no release, because the app has no URL and already runs with these settings.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unchanged: bool,
 }
 
 impl Deployed {
@@ -61,7 +69,7 @@ impl Deployed {
     }
 
     fn new(cluster: &Cluster, settings: &Settings, desired: Objects) -> Self {
-        let ingress = desired.get(&(Kind::Ingress, settings.name.clone())).unwrap_or(&Value::Null);
+        let ingress = desired.get(&(Kind::Ingress, settings.name.clone()));
         let deployment = desired.get(&(Kind::Deployment, settings.name.clone())).unwrap_or(&Value::Null);
         let container = objects::find_container(&deployment["spec"]["template"]["spec"]["containers"]);
         let mut warnings = objects::volume_warnings(settings, &desired);
@@ -73,12 +81,15 @@ impl Deployed {
             warnings,
             changed_secrets: Vec::new(),
             expires_at: cluster.expires_at(),
-            settings_version: SETTINGS_VERSION,
+            settings_version: PROJECTS_VERSION,
+            unchanged: false,
             cluster_created: false,
             name: settings.name.clone(),
             namespace: NAMESPACE.to_owned(),
             image: text(&container["image"]).to_owned(),
-            url: objects::address(cluster, &settings.name, ingress).map(|address| address.url),
+            url: ingress
+                .and_then(|ingress| objects::address(cluster, &settings.name, ingress))
+                .map(|address| address.url),
             objects: desired.into_values().map(|object| objects::to_manifest(object, settings)).collect(),
         }
     }
@@ -124,24 +135,35 @@ async fn run(
     let changed_secrets = OnceLock::new();
     let base_warning = OnceLock::new();
     crate::retry_conflicts(|| async {
-        let current = read(client, settings).await?;
-        let base = Base::read(client, &settings.name, &current).await?;
-        let desired = objects::build(settings, cluster, &base.objects, now)?;
-        other_apps::check_domains(client, settings).await?;
-        let mut deployed = Deployed::new(cluster, settings, desired.clone());
-        // A write of the Service or the Ingress may have conflicted after this run's release was submitted.
-        let is_submitted = current.get(&(Kind::Deployment, settings.name.clone())).map(objects::deployed_at)
-            == Some(now.to_string().as_str());
+        let mut update = Update::read(Some(client), cluster, settings, now).await?;
+        let mut urls = urls::read(client, cluster, update.template()).await?;
+        urls.extend(update.url().map(|url| (settings.name.clone(), url)));
+        other_apps::check_references(client, cluster, settings, &urls).await?;
+        update.set_urls(&urls);
+        // Scripts repeat the command of a database. An app with a URL has always restarted at each run.
+        let template = update.template();
+        let may_have_moved = objects::find_container(&template["spec"]["containers"])["imagePullPolicy"] == "Always";
+        let unchanged = !objects::has_url(template) && !may_have_moved && update.is_unchanged();
+        if unchanged {
+            update.keep_release();
+        }
+        let Update { base, desired, .. } = &update;
+        let mut deployed = Deployed { unchanged, ..Deployed::new(cluster, settings, desired.clone()) };
         deployed.warnings.extend(base_warning.get_or_init(|| base.warning()).clone());
+        if let Some(project) = update.before(Kind::Deployment)["metadata"]["labels"][objects::PROJECT_LABEL].as_str() {
+            let name = &settings.name;
+            deployed.warnings.push(format!(
+                "{name} belongs to the project {project}, whose next run returns it to its Compose file"
+            ));
+        }
         if is_preview && base.is_new_app() {
             deployed.warnings.extend(other_apps::new_app_in_preview(client, &settings.name).await?);
         }
         if !dry_run {
             // After a conflict, the Secret may already have its new values.
-            let changed = changed_secrets.get_or_init(|| objects::changed_secrets(settings, &base.objects, &desired));
+            let changed = changed_secrets.get_or_init(|| objects::changed_secrets(settings, &base.objects, desired));
             deployed.changed_secrets.clone_from(changed);
-            let draft = (!is_submitted).then(|| base.draft(cluster, settings, &desired));
-            write(client, &current, &desired, &base, draft, now).await?;
+            update.write(client, if unchanged { None } else { update.draft() }).await?;
         }
         Ok(deployed)
     })
@@ -156,38 +178,4 @@ pub(crate) async fn read(client: &Client, settings: &Settings) -> Result<Objects
         }
     }
     Ok(current)
-}
-
-async fn write(
-    client: &Client,
-    current: &Objects,
-    desired: &Objects,
-    base: &Base,
-    mut draft: Option<Draft>,
-    now: Timestamp,
-) -> Result<(), Error> {
-    let is_new_claim = |key: &(Kind, String)| key.0 == Kind::PersistentVolumeClaim && !current.contains_key(key);
-    let new_claims: Vec<&Value> = desired.iter().filter(|(key, _)| is_new_claim(key)).map(|(_, claim)| claim).collect();
-    claims::create(client, &new_claims).await?;
-    for (key, object) in desired.iter().filter(|(key, _)| !is_new_claim(key)) {
-        let (kind, name) = key;
-        let api = client.dynamic(kind.api_kind());
-        match (kind, current.get(key)) {
-            (Kind::Secret, _) if base.has_working_release() => {}
-            (Kind::Secret, existing) => {
-                let values = secrets::values_of(object);
-                let keys = secrets::differing_keys(&existing.map(secrets::values_of).unwrap_or_default(), &values);
-                base.secrets.update_shared(client, &keys, &values).await?;
-            }
-            (Kind::Deployment, _) => {
-                if let Some(draft) = draft.take() {
-                    draft.submit(client, &base.secrets, now).await?;
-                }
-            }
-            (_, Some(existing)) if existing == object => {}
-            (_, Some(_)) => drop(api.update(NAMESPACE, name, object).await?),
-            (_, None) => drop(api.create(NAMESPACE, object).await?),
-        }
-    }
-    Ok(())
 }

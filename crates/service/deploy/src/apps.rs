@@ -2,16 +2,19 @@
 
 use crate::hosts::Address;
 use crate::objects::{
-    Kind, NAME_LABEL, deployed_at, find_container, http_port, is_managed, managed_selector, persistent_mounts,
-    template_deployed_at,
+    Kind, NAME_LABEL, PROJECT_LABEL, annotation, deployed_at, find_container, has_url, is_managed, main_port,
+    managed_selector, persistent_mounts, template_deployed_at,
 };
-use crate::releases::{Health, History, Release};
-use crate::{Error, NAMESPACE, check_name, container_failure, elements, list_path, name_of, short_names, text};
+use crate::releases::{Health, History, Release, pause};
+use crate::{
+    Error, NAMESPACE, check_name, command, container_failure, elements, list_path, name_of, short_names, text,
+};
 use api::Cluster;
 use controller_runtime::{Client, DeleteOptions, ListOptions, Propagation};
+use node_api::apps::{START_AFTER_ANNOTATION, names};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// An entry of the list of apps.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -42,6 +45,15 @@ pub struct App {
     /// The number of the current release, while the server has not judged it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending_release: Option<u64>,
+    /// The project of which it is a service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<String>,
+    /// Whether only the other apps of its cluster reach it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub internal: bool,
+    /// Whether it is a one-time service, which has no replicas.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub runs_once: bool,
 }
 
 /// The apps of several clusters.
@@ -61,7 +73,7 @@ pub struct AppDetails {
     /// The fields that the list has too.
     #[serde(flatten)]
     pub app: App,
-    /// The port on which the container serves HTTP.
+    /// The port of the container. An app with a URL serves HTTP there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub port: Option<u64>,
     /// The variables whose values are in the Deployment.
@@ -83,6 +95,12 @@ pub struct AppDetails {
     /// The number of the cluster's claims that the app does not mount.
     #[serde(rename = "otherVolumes", default)]
     pub other_volumes: usize,
+    /// The apps that must be ready before its Pods start.
+    #[serde(rename = "dependsOn", default, skip_serializing_if = "Vec::is_empty")]
+    pub depends_on: Vec<String>,
+    /// The command that runs before each deployment.
+    #[serde(rename = "releaseCommand", default, skip_serializing_if = "Vec::is_empty")]
+    pub release_command: Vec<String>,
 }
 
 /// The result of [`delete_app`].
@@ -126,13 +144,19 @@ impl App {
 
     fn new(cluster: &Cluster, deployment: &Value, ingress: &Value, health: Health) -> Self {
         let name = text(&deployment["metadata"]["name"]);
-        let container = find_container(&deployment["spec"]["template"]["spec"]["containers"]);
+        let template = &deployment["spec"]["template"];
+        let container = find_container(&template["spec"]["containers"]);
+        let address = if has_url(template) { Address::of_app(cluster, name, ingress) } else { None };
+        let stopped_replicas = pause::stopped_replicas(deployment).map(u64::from);
         Self {
             cluster: name_of(cluster).to_owned(),
             name: name.to_owned(),
             image: text(&container["image"]).to_owned(),
-            url: Address::of_app(cluster, name, ingress).map(|address| address.url),
-            replicas: deployment["spec"]["replicas"].as_u64().unwrap_or(1),
+            url: address.map(|address| address.url),
+            project: deployment["metadata"]["labels"][PROJECT_LABEL].as_str().map(str::to_owned),
+            internal: !has_url(template),
+            runs_once: command::runs_once(template),
+            replicas: stopped_replicas.or(deployment["spec"]["replicas"].as_u64()).unwrap_or(1),
             ready_replicas: deployment["status"]["readyReplicas"].as_u64().unwrap_or(0),
             asleep: cluster.is_asleep(),
             failure: health.failure,
@@ -175,7 +199,11 @@ impl AppDetails {
             app,
             short_name: short_names::requested(cluster, &ingress).next().map(str::to_owned),
             ready_pods: ready_pods(client, name).await?,
-            port: http_port(container),
+            port: main_port(container),
+            depends_on: names(annotation(&deployment["spec"]["template"], START_AFTER_ANNOTATION))
+                .map(str::to_owned)
+                .collect(),
+            release_command: command::release_command(&deployment["spec"]["template"]),
             env: literals.into_iter().map(entry_of).collect(),
             secrets: references.into_iter().map(name_of).collect(),
             other_volumes: claims.len().saturating_sub(volumes.len()),
@@ -208,16 +236,24 @@ pub(crate) async fn read_deployment(client: &Client, name: &str) -> Result<Value
     deployment.filter(is_managed).ok_or_else(|| Error::NoApp(name.to_owned()))
 }
 
-/// Begins to delete the objects of an app. Its claims are kept, unless `delete_volumes` is set.
+/// Begins to delete the objects of an app. Its claims are kept, unless `delete_volumes` is set and no other app
+/// mounts them.
 pub async fn delete_app(client: &Client, name: &str, delete_volumes: bool) -> Result<DeletedApp, Error> {
     check_name(name)?;
     let selector = ListOptions::labels(format!("{},{NAME_LABEL}={name}", managed_selector()));
     let mut result = DeletedApp::default();
+    let mut other_apps = Vec::new();
+    if delete_volumes {
+        let others = ListOptions::labels(format!("{},{NAME_LABEL}!={name}", managed_selector()));
+        other_apps = client.dynamic(Kind::Deployment.api_kind()).list(NAMESPACE, &others).await?;
+    }
+    let other_mounts = other_apps.iter().flat_map(|app| persistent_mounts(&app["spec"]["template"]["spec"]));
+    let shared_claims: BTreeSet<&str> = other_mounts.map(|(_, claim)| claim).collect();
     for kind in [Kind::Ingress, Kind::Service, Kind::Deployment, Kind::Secret, Kind::PersistentVolumeClaim] {
         let api = client.dynamic(kind.api_kind());
         for object in api.list(NAMESPACE, &selector).await? {
             let object_name = text(&object["metadata"]["name"]);
-            if kind == Kind::PersistentVolumeClaim && !delete_volumes {
+            if kind == Kind::PersistentVolumeClaim && (!delete_volumes || shared_claims.contains(object_name)) {
                 result.kept_claims.push(object_name.to_owned());
                 continue;
             }

@@ -4,6 +4,7 @@
 //!   while the release answers the controller's requests.
 //! - Each pass reads the app from the API, and follows from that alone. Its writes are ordered so that a pass after a crash
 //!   finishes them. The timers in memory only delay a judgement.
+//! - A release with a command, or of a project, is submitted paused. The controller resumes it when its turn has come.
 //! - The informers only trigger passes. An app whose release is judged has no timer and no state here.
 
 mod judge;
@@ -11,8 +12,10 @@ mod neighbours;
 mod pass;
 mod records;
 mod recovery;
+mod routes;
+mod votes;
 
-use crate::objects::{DEPLOYED_AT_ANNOTATION, MANAGED_BY_LABEL, MANAGER, NAME_LABEL};
+use crate::objects::{DEPLOYED_AT_ANNOTATION, MANAGED_BY_LABEL, MANAGER, NAME_LABEL, PROJECT_LABEL};
 use crate::releases::{OUTCOME_LABEL, SUBMISSION_ANNOTATION};
 use crate::{Error, NAMESPACE};
 use api::Cluster;
@@ -101,6 +104,13 @@ pub fn start(clusters: Arc<dyn Clusters>, informers: &Informers, tasks: &mut Tas
             _ => Vec::new(),
         }
     };
+    let apps = deployments.store().clone();
+    let apps_after_judgement = move |change: &Change<ControllerRevision>| {
+        if app_of(&change.object().metadata).is_none() {
+            return Vec::new();
+        }
+        apps.select_keys(&change.key.cluster, &change.key.namespace, follows_other_apps)
+    };
     Controller::<ObjectKey>::new("releases", ControllerOptions::default())
         .watch(&deployments, |change| match app_of(&change.object().metadata) {
             Some(_) => vec![change.key.clone()],
@@ -117,6 +127,7 @@ pub fn start(clusters: Arc<dyn Clusters>, informers: &Informers, tasks: &mut Tas
             let app = change.key.name.strip_suffix("-env").filter(|_| &*change.key.namespace == NAMESPACE);
             app.map(|app| change.key.sibling(app)).into_iter().collect()
         })
+        .watch(&informers.of::<ControllerRevision>(), apps_after_judgement)
         .watch(&informers.of::<Cluster>(), apps_after_sleep)
         .spawn(tasks, Arc::new(Releases { clusters, progress: Mutex::default() }));
 }
@@ -132,6 +143,15 @@ pub async fn save_logs(clusters: &dyn Clusters, deployments: &Store<Deployment>,
             let _ = crate::logs::saved::save(&client, &app.name).await;
         }
     }
+}
+
+/// Whether an app waits for the votes of its project, or has variables with the URLs of other apps.
+fn follows_other_apps(deployment: &Deployment) -> bool {
+    let template = deployment.spec.as_ref().and_then(|spec| spec.template.metadata.as_ref());
+    let annotations = template.and_then(|metadata| metadata.annotations.as_ref());
+    let has_url_variables =
+        annotations.is_some_and(|annotations| annotations.contains_key(crate::urls::SOURCES_ANNOTATION));
+    has_url_variables || label(&deployment.metadata, PROJECT_LABEL).is_some()
 }
 
 fn activity(cluster: &Cluster) -> (bool, bool, Option<&str>) {

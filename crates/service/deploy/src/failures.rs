@@ -5,6 +5,10 @@ use api::Cluster;
 use serde_json::Value;
 
 pub(crate) const CRASH_LOOP: &str = "CrashLoopBackOff";
+/// The reason of a container whose pull has met a fault that may pass.
+pub(crate) const REGISTRY_UNAVAILABLE: &str = "RegistryUnavailable";
+/// The reason of the scaler while it waits for its next attempt to get a node.
+pub(crate) const BACKING_OFF: &str = "BackingOff";
 /// The reasons for which a container waits during a normal start.
 const STARTING: [&str; 3] = ["", "ContainerCreating", "PodInitializing"];
 /// The reasons of the Cluster's `Scaling` condition while no node can be started for a pending Pod.

@@ -126,7 +126,21 @@ impl ImageDefaults {
                 format!("which is one of the exposed ports {}", ports.join(", "))
             }
         };
-        Err(Error::Invalid(format!("the first deployment needs the port on which the container serves HTTP, {hint}")))
+        Err(Error::Invalid(format!(
+            "the first deployment needs the port on which the container serves HTTP, {hint}; for a database or a worker, pass --no-url"
+        )))
+    }
+
+    /// Returns the port that an app without a URL opens with this `command`, which is empty for the image's own. A worker
+    /// often has the image of a web app, so another command has a port only if it gives options to a database.
+    pub(crate) fn port_of(&self, command: &[&str]) -> Option<u16> {
+        let database_port = self.ports.iter().copied().find(|port| is_database_port(*port));
+        let Some(program) = command.first() else {
+            return if let [port] = self.ports[..] { Some(port) } else { database_port };
+        };
+        let is_own_program = program.starts_with('-') || self.program.as_deref() == Some(program);
+        let may_change_port = command.iter().any(|word| word.contains("port") || word.eq_ignore_ascii_case("-p"));
+        if is_own_program && !may_change_port { database_port } else { None }
     }
 
     /// Warns about each declared volume that is below none of the persistent `mounts`.
@@ -161,8 +175,8 @@ mod tests {
     fn only_a_single_tcp_port_is_a_default() {
         let port = |ports: Value| defaults(json!({"ExposedPorts": ports})).only_port().map_err(|e| e.to_string());
         assert_eq!(port(json!({"3000/tcp": {}, "3000": {}, "53/udp": {}})), Ok(3000));
-        assert!(port(json!({"80/tcp": {}, "443/tcp": {}})).unwrap_err().ends_with("exposed ports 80, 443"));
-        assert!(port(Value::Null).unwrap_err().ends_with("such as 8080"));
+        assert!(port(json!({"80/tcp": {}, "443/tcp": {}})).unwrap_err().contains("exposed ports 80, 443"));
+        assert!(port(Value::Null).unwrap_err().contains("such as 8080"));
         assert_eq!(defaults(Value::Null), ImageDefaults::default());
     }
 

@@ -10,6 +10,8 @@ mod certificates;
 mod claims;
 mod cluster_settings;
 #[doc(hidden)]
+pub mod command;
+#[doc(hidden)]
 pub mod controller;
 mod domains;
 mod failures;
@@ -26,8 +28,11 @@ mod rollout;
 mod secrets;
 mod settings;
 mod short_names;
+mod urls;
 
-pub use apply::{Deployed, SETTINGS_VERSION, deploy, new_cluster, preview_in_fork, preview_in_new_cluster};
+pub use apply::{
+    Deployed, PROJECTS_VERSION, SETTINGS_VERSION, deploy, new_cluster, preview_in_fork, preview_in_new_cluster,
+};
 pub use apps::{App, AppDetails, AppList, DeletedApp, delete_app};
 pub use cluster_settings::ClusterSettings;
 pub use failures::{Failure, container_failure, scaling_failure};
@@ -40,6 +45,7 @@ pub use rollout::{NO_INGRESS, Phase, PreviousRelease, Rollout, Step};
 pub use settings::{Settings, Volume, check_name, default_name};
 pub use short_names::claim_short_name;
 
+use controller_runtime::ClientError;
 use serde_json::Value;
 
 /// The namespace of all objects.
@@ -74,7 +80,7 @@ pub enum Error {
     NoApp(String),
     /// The cluster refused a request, or did not respond.
     #[error(transparent)]
-    Client(#[from] controller_runtime::ClientError),
+    Client(#[from] ClientError),
 }
 
 /// Repeats a read and a write while they conflict with another writer.
@@ -86,6 +92,13 @@ async fn retry_conflicts<T, F: Future<Output = Result<T, Error>>>(attempt: impl 
         }
     }
     attempt().await
+}
+
+fn ignore_not_found(result: Result<(), ClientError>) -> Result<(), ClientError> {
+    match result {
+        Err(error) if error.is_not_found() => Ok(()),
+        result => result,
+    }
 }
 
 /// Returns the path that lists the first objects with the labels of `selector`.

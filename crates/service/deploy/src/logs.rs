@@ -4,7 +4,7 @@ pub(crate) mod saved;
 
 use crate::apps::read_deployment;
 use crate::objects::{CONTAINER, NAME_LABEL, find_container, managed_selector};
-use crate::{Error, NAMESPACE, elements, list_path, name_of, text};
+use crate::{Error, NAMESPACE, command, elements, list_path, name_of, text};
 use api::Cluster;
 use controller_runtime::{Client, ClientError, encode};
 use jiff::Timestamp;
@@ -54,9 +54,9 @@ impl LogQuery {
         if self.lines.is_some_and(|lines| !(1..=MAX_LINES).contains(&lines)) {
             return Err(Error::Invalid(format!("the number of lines must be from 1 to {MAX_LINES}")));
         }
-        read_deployment(client, name).await?;
+        let deployment = read_deployment(client, name).await?;
         if !cluster.is_asleep() {
-            return self.read_pods(client, name).await;
+            return self.read_pods(client, &deployment).await;
         }
         let mut lines = saved::read(client, name).await?;
         lines.retain(|line| self.since.is_none_or(|since| line.time.as_second() >= since.as_second()));
@@ -66,9 +66,14 @@ impl LogQuery {
         Ok(Logs { lines, warnings: vec![warning] })
     }
 
-    async fn read_pods(self, client: &Client, name: &str) -> Result<Logs, Error> {
+    async fn read_pods(self, client: &Client, deployment: &Value) -> Result<Logs, Error> {
         let mut logs = Logs::default();
-        let selector = format!("{},{NAME_LABEL}={name}", managed_selector());
+        let name = text(&deployment["metadata"]["name"]);
+        let selector = if command::runs_once(&deployment["spec"]["template"]) {
+            format!("{}={name}", command::APP_LABEL)
+        } else {
+            format!("{},{NAME_LABEL}={name}", managed_selector())
+        };
         let pods: Value = client.get_json(&list_path("/api/v1", "pods", &selector)).await?;
         let started: Vec<&Value> = elements(&pods["items"]).iter().filter(|pod| has_started(pod)).collect();
         if started.is_empty() {

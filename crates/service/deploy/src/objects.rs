@@ -2,18 +2,25 @@
 //!
 //! An existing object is edited rather than generated again, so that changes from kubectl or the console are kept.
 
+mod network;
+mod project;
 mod volumes;
 
-pub(crate) use volumes::{has_claims, keep_volumes, persistent_mounts, volume_warnings};
+pub(crate) use network::{has_url, http_port, main_port, remove_ingress_port};
+pub(crate) use project::{IMAGE_ANNOTATION, PROJECT_LABEL};
+pub(crate) use volumes::{has_claims, keep_volumes, persistent_mounts, short_hash, volume_warnings};
 
+use crate::command::{RELEASE_COMMAND_ANNOTATION, runs_once};
 use crate::hosts::Address;
-use crate::{Error, NAMESPACE, Settings, elements, short_names, text};
+use crate::releases::pause;
+use crate::{Error, NAMESPACE, Settings, elements, short_names, text, urls};
 use api::Cluster;
 use data_encoding::BASE64;
 use jiff::Timestamp;
+use node_api::apps::{PROBE_EARLY_ANNOTATION, START_AFTER_ANNOTATION};
 use node_api::volume::SEED_VOLUMES_ANNOTATION;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use volumes::{adopt_claim, claim_name, edit_claim, edit_volumes, replacement_claim};
 
 pub(crate) const NAME_LABEL: &str = "app.kubernetes.io/name";
@@ -29,7 +36,8 @@ const MAX_COMPLETE_RELEASES: usize = 10;
 const REDIRECT_ANNOTATION: &str = "nginx.ingress.kubernetes.io/ssl-redirect";
 pub(crate) const CONTAINER: &str = "app";
 pub(crate) const PORT_NAME: &str = "http";
-const PORT_VARIABLE: &str = "PORT";
+/// The annotation of an Ingress that lists the domains from a project's file, so that a later run can remove them.
+const DECLARED_DOMAINS_ANNOTATION: &str = "socialweb.computer/declared-domains";
 const DEFAULT_VOLUME_MIB: u32 = 1024;
 
 /// The kinds of a deployment's objects.
@@ -84,10 +92,19 @@ pub(crate) fn build(
     remaining.volumes.retain(|volume| replacement_claim(settings, volume, current).is_none());
     let settings = &remaining;
     let mut desired = Objects::new();
+    let mut template = Value::Null;
+    let mut mounts = settings.service.iter().flat_map(|service| &service.mounts);
+    let has_secrets = !settings.secrets.is_empty() || mounts.any(|(path, mount)| !mount.files(path).is_empty());
     for key in keys(settings) {
         let (kind, name) = &key;
         let existing = current.get(&key);
-        if *kind == Kind::Secret && settings.secrets.is_empty() && !existing.is_some_and(is_managed) {
+        let is_needed = match kind {
+            Kind::Secret => has_secrets || existing.is_some_and(is_managed),
+            Kind::Service => !runs_once(&template),
+            Kind::Ingress => has_url(&template),
+            Kind::PersistentVolumeClaim | Kind::Deployment => true,
+        };
+        if !is_needed {
             continue;
         }
         let mut object = match existing {
@@ -98,8 +115,11 @@ pub(crate) fn build(
         match kind {
             Kind::Secret => edit_secret(&mut object, settings),
             Kind::PersistentVolumeClaim => edit_claim(&mut object, name, settings)?,
-            Kind::Deployment => edit_deployment(&mut object, settings, now)?,
-            Kind::Service => {}
+            Kind::Deployment => {
+                edit_deployment(&mut object, settings, now)?;
+                template = object["spec"]["template"].clone();
+            }
+            Kind::Service => network::edit_service(&mut object, settings, &template),
             Kind::Ingress => edit_ingress(&mut object, settings, cluster),
         }
         desired.insert(key, object);
@@ -166,27 +186,17 @@ fn new_object(kind: Kind, name: &str, settings: &Settings) -> Value {
                 "enableServiceLinks": false,
                 "containers": [{
                     "name": CONTAINER,
-                    "readinessProbe": readiness_probe(""),
                     "resources": {"requests": {"cpu": "100m", "memory": "64Mi"}},
                 }],
             }},
         }}),
-        Kind::Service => {
-            json!({"spec": {"selector": labels, "ports": [{"name": PORT_NAME, "port": 80, "targetPort": PORT_NAME}]}})
-        }
+        Kind::Service => json!({"spec": {"selector": labels}}),
         Kind::Ingress => json!({"spec": {}}),
     };
     object["apiVersion"] = kind.api_kind().api_version().into();
     object["kind"] = format!("{kind:?}").into();
     object["metadata"] = json!({"name": name, "namespace": NAMESPACE, "labels": labels});
     object
-}
-
-fn readiness_probe(health_path: &str) -> Value {
-    if health_path.is_empty() {
-        return json!({"tcpSocket": {"port": PORT_NAME}, "periodSeconds": 1});
-    }
-    json!({"httpGet": {"port": PORT_NAME, "path": health_path}, "periodSeconds": 1, "timeoutSeconds": 5})
 }
 
 fn rolling_update() -> Value {
@@ -212,11 +222,25 @@ fn edit_secret(secret: &mut Value, settings: &Settings) {
     for (key, value) in &settings.secrets {
         secret["data"][key] = BASE64.encode(value.as_bytes()).into();
     }
+    if let Some(service) = &settings.service {
+        project::edit_secret(secret, service);
+    }
 }
 
 fn edit_deployment(deployment: &mut Value, settings: &Settings, now: Timestamp) -> Result<(), Error> {
     record_complete_release(deployment);
+    if let Some(project) = &settings.project {
+        deployment["metadata"]["labels"][PROJECT_LABEL] = project.as_str().into();
+    }
     let spec = &mut deployment["spec"];
+    let had_url = has_url(&spec["template"]);
+    let has_url = network::wants_url(settings, &spec["template"])?;
+    set_annotation(&mut spec["template"], network::NO_URL_ANNOTATION, if has_url { "" } else { "true" });
+    edit_start(&mut spec["template"], settings);
+    urls::edit_sources(&mut spec["template"], settings)?;
+    if settings.service.is_some() && spec["replicas"] == 0 {
+        spec["replicas"] = 1.into();
+    }
     if let Some(replicas) = settings.replicas {
         spec["replicas"] = replicas.into();
     }
@@ -232,11 +256,45 @@ fn edit_deployment(deployment: &mut Value, settings: &Settings, now: Timestamp) 
     let index = index.ok_or_else(|| {
         Error::Conflict(format!("Deployment {:?} has no container named {CONTAINER:?}; rename it back", settings.name))
     })?;
-    edit_container(&mut pod["containers"][index], settings)?;
+    edit_container(&mut pod["containers"][index], settings, had_url, has_url)?;
     let had_claims = has_claims(pod);
-    edit_volumes(pod, index, settings);
+    match &settings.service {
+        Some(service) => project::edit_template(&mut spec["template"], index, settings, service),
+        None => edit_volumes(pod, index, settings),
+    }
+    if runs_once(&spec["template"]) {
+        spec["replicas"] = 0.into();
+    }
     update_strategy(spec, had_claims);
     Ok(())
+}
+
+/// Sets the annotations that decide when a Pod starts, and when it is ready.
+fn edit_start(template: &mut Value, settings: &Settings) {
+    if let Some(apps) = &settings.depends_on {
+        set_annotation(template, START_AFTER_ANNOTATION, &apps.join(","));
+    }
+    if let Some(command) = &settings.release_command {
+        let json = if command.is_empty() { String::new() } else { json!(command).to_string() };
+        set_annotation(template, RELEASE_COMMAND_ANNOTATION, &json);
+    }
+    if let Some(check) = &settings.health_check {
+        set_annotation(template, PROBE_EARLY_ANNOTATION, if check.command.is_empty() { "" } else { "true" });
+    }
+}
+
+/// Returns an annotation of an object or a Pod template. A missing one is empty.
+pub(crate) fn annotation<'a>(object: &'a Value, key: &str) -> &'a str {
+    text(&object["metadata"]["annotations"][key])
+}
+
+/// Sets an annotation, or removes it if `value` is empty.
+pub(crate) fn set_annotation(object: &mut Value, key: &str, value: &str) {
+    if !value.is_empty() {
+        object["metadata"]["annotations"][key] = value.into();
+    } else if let Some(annotations) = object.pointer_mut("/metadata/annotations") {
+        remove(annotations, key);
+    }
 }
 
 /// Makes a template that names only a tag run the image with this digest.
@@ -251,6 +309,7 @@ pub(crate) fn pin_image(template: &mut Value, digest: Option<&str>) {
 }
 
 pub(crate) fn replace_template(deployment: &mut Value, template: Value) {
+    pause::resume(deployment);
     record_complete_release(deployment);
     let spec = &mut deployment["spec"];
     let had_claims = has_claims(&spec["template"]["spec"]);
@@ -309,7 +368,7 @@ pub(crate) fn find_container(list: &Value) -> &Value {
     elements(list).iter().find(|container| container["name"] == CONTAINER).unwrap_or(&Value::Null)
 }
 
-fn edit_container(container: &mut Value, settings: &Settings) -> Result<(), Error> {
+fn edit_container(container: &mut Value, settings: &Settings, had_url: bool, has_url: bool) -> Result<(), Error> {
     if settings.image.is_empty() && container["image"].is_null() {
         return Err(Error::Invalid(format!("the app {} does not exist yet, so it needs an image", settings.name)));
     }
@@ -330,10 +389,7 @@ fn edit_container(container: &mut Value, settings: &Settings) -> Result<(), Erro
     if let Some(cpu_millis) = settings.cpu_millis {
         container["resources"]["requests"]["cpu"] = format!("{cpu_millis}m").into();
     }
-    if let Some(path) = &settings.health_path {
-        container["readinessProbe"] = readiness_probe(path);
-    }
-    edit_port(container, settings)?;
+    network::edit_container(container, settings, had_url, has_url)?;
     edit_list(container, "env", |variables| {
         variables.retain(|variable| !settings.is_unset(text(&variable["name"])));
         for (name, value) in &settings.env {
@@ -345,28 +401,6 @@ fn edit_container(container: &mut Value, settings: &Settings) -> Result<(), Erro
         }
     });
     Ok(())
-}
-
-/// Sets the port. The variable `PORT` follows it, unless the user has changed or removed that variable.
-fn edit_port(container: &mut Value, settings: &Settings) -> Result<(), Error> {
-    let old_port = http_port(container);
-    let port = match (settings.port, old_port) {
-        (Some(port), _) => port,
-        (None, Some(_)) => return Ok(()),
-        (None, None) => settings.image_defaults.clone().unwrap_or_default().only_port()?,
-    };
-    edit_list(container, "ports", |ports| upsert(ports, "name", json!({"name": PORT_NAME, "containerPort": port})));
-    edit_list(container, "env", |variables| {
-        let variable = |port: u64| json!({"name": PORT_VARIABLE, "value": port.to_string()});
-        if old_port.is_none_or(|old_port| variables.contains(&variable(old_port))) {
-            upsert(variables, "name", variable(port.into()));
-        }
-    });
-    Ok(())
-}
-
-pub(crate) fn http_port(container: &Value) -> Option<u64> {
-    elements(&container["ports"]).iter().find(|port| port["name"] == PORT_NAME)?["containerPort"].as_u64()
 }
 
 /// Returns the address for which an Ingress gets a rule.
@@ -387,9 +421,21 @@ fn edit_ingress(ingress: &mut Value, settings: &Settings, cluster: &Cluster) {
     }
     let backend = json!({"service": {"name": settings.name, "port": {"name": PORT_NAME}}});
     let http = json!({"paths": [{"path": "/", "pathType": "Prefix", "backend": backend}]});
+    let mut domains = settings.domains.clone();
+    let mut former = String::new();
+    if let Some(service) = &settings.service
+        && !crate::cluster_settings::is_preview(cluster)
+    {
+        annotation(ingress, DECLARED_DOMAINS_ANNOTATION).clone_into(&mut former);
+        set_annotation(ingress, DECLARED_DOMAINS_ANNOTATION, &service.domains.join(","));
+        domains.extend(service.domains.iter().cloned());
+    }
+    let withdrawn: BTreeSet<&str> =
+        former.split_terminator(',').filter(|host| !domains.iter().any(|domain| domain == host)).collect();
     edit_list(&mut ingress["spec"], "rules", |rules| {
+        rules.retain(|rule| !withdrawn.contains(text(&rule["host"])));
         rules.retain(|rule| !settings.is_unset(text(&rule["host"])));
-        for host in address.map(|address| &address.host).into_iter().chain(&settings.domains) {
+        for host in address.map(|address| &address.host).into_iter().chain(&domains) {
             if !rules.iter().any(|rule| rule["host"] == host.as_str()) {
                 rules.push(json!({"host": host, "http": http}));
             }
@@ -402,19 +448,19 @@ fn edit_ingress(ingress: &mut Value, settings: &Settings, cluster: &Cluster) {
 }
 
 /// Keeps Kubernetes from expanding `$(NAME)` and `$$`.
-fn escape(value: &str) -> String {
+pub(crate) fn escape(value: &str) -> String {
     if value.contains("$(") || value.contains("$$") { value.replace('$', "$$") } else { value.to_owned() }
 }
 
 /// Edits a list that may be absent, and removes it if it is empty afterwards.
-fn edit_list(object: &mut Value, field: &str, edit: impl FnOnce(&mut Vec<Value>)) {
+pub(crate) fn edit_list(object: &mut Value, field: &str, edit: impl FnOnce(&mut Vec<Value>)) {
     let mut list = elements(&object[field]).to_vec();
     edit(&mut list);
     if list.is_empty() { remove(object, field) } else { object[field] = list.into() }
 }
 
 /// Replaces the element that has the same `key` field as `item`, or else appends `item`.
-fn upsert(list: &mut Vec<Value>, key: &str, item: Value) {
+pub(crate) fn upsert(list: &mut Vec<Value>, key: &str, item: Value) {
     match list.iter_mut().find(|existing| existing[key] == item[key]) {
         Some(existing) => *existing = item,
         None => list.push(item),

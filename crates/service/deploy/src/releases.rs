@@ -5,14 +5,17 @@
 
 mod changes;
 mod history;
+pub(crate) mod pause;
 mod record;
 mod submission;
 
 pub(crate) use history::{Health, History, list_replica_sets};
 pub use record::pinned_image;
-pub(crate) use record::{Findings, OUTCOME_LABEL, Record, revisions};
+pub(crate) use record::{Findings, OUTCOME_LABEL, RUN_LABEL, Record, judgement, revisions, run_id};
 pub use submission::MAX_TIMEOUT_SECONDS;
-pub(crate) use submission::{DEFAULT_TIMEOUT, Draft, Origin, SUBMISSION_ANNOTATION, Submission, check_timeout};
+pub(crate) use submission::{
+    DEFAULT_TIMEOUT, Draft, Origin, ProjectRun, SUBMISSION_ANNOTATION, Submission, check_timeout,
+};
 
 use crate::objects::find_container;
 use crate::text;

@@ -59,6 +59,9 @@ impl Rollback {
             return Err(Error::Conflict(format!("another run has deployed {name} in the meantime")));
         }
         let history = History::read(client, &deployment).await?;
+        if crate::command::runs_once(&history.current().template) {
+            return Err(Error::Invalid(format!("{name} is a one-time service, so it has no Pods to roll back")));
+        }
         let target = self.select(name, &history)?;
         let secrets = Secrets::read(client, name, history.last_working()).await?;
         let recorded = match &target.description.secret {
@@ -78,7 +81,19 @@ impl Rollback {
         };
         if !self.with_secrets {
             let describe = |key: &String| warning(name, key, target.number, &current_values, recorded.is_some());
-            release.warnings = differing.iter().map(describe).collect();
+            // A Pod does not start without a file that it mounts.
+            let is_restored = |key: &String| {
+                key.starts_with(secrets::CONFIG_KEY_PREFIX)
+                    || (key.starts_with('.') && !current_values.contains_key(key))
+            };
+            let (files, kept): (Vec<String>, Vec<String>) = differing.into_iter().partition(is_restored);
+            release.warnings = kept.iter().map(describe).collect();
+            if let Some(recorded) = &recorded
+                && !files.is_empty()
+            {
+                values = Some(secrets::with_entries(current_values, &files, recorded));
+                submission.changed_secrets = files;
+            }
         } else if let Some(recorded) = &recorded {
             let restored = secrets::with_entries(current_values, &differing, recorded);
             if history.last_working().is_none() {

@@ -6,23 +6,24 @@ mod service;
 use crate::certificates::State;
 use crate::hosts::{Address, explain_unserved};
 use crate::objects::{
-    self, CONTAINER, Kind, NAME_LABEL, PORT_NAME, deployed_at, find_container, has_claims, http_port, is_observed,
-    template_deployed_at,
+    self, CONTAINER, Kind, NAME_LABEL, PORT_NAME, deployed_at, find_container, has_claims, has_url, is_observed,
+    main_port, template_deployed_at,
 };
-use crate::releases::{HASH_LABEL, History, list_replica_sets};
+use crate::releases::{HASH_LABEL, History, list_replica_sets, pause};
 use crate::{
-    Error, NAMESPACE, Outcome, certificates, check_name, container_failure, elements, scaling_failure, short_names,
-    text,
+    Error, NAMESPACE, Outcome, certificates, check_name, command, container_failure, elements, scaling_failure,
+    short_names, text,
 };
 use api::Cluster;
 use controller_runtime::{ApiKind, Client, ClientError, ListOptions, encode};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
+use node_api::apps::{START_AFTER_ANNOTATION, names};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// The Cluster's condition may describe an earlier Pod until the scaler has seen the new one.
-const SCALER_DELAY: SignedDuration = SignedDuration::from_secs(5);
+pub(crate) const SCALER_DELAY: SignedDuration = SignedDuration::from_secs(5);
 /// After this time, the state of a container that has not opened its port has a hint. It fails no release.
 const PORT_TIMEOUT: SignedDuration = SignedDuration::from_secs(120);
 /// The time for the Ingress controller to accept an Ingress.
@@ -119,6 +120,12 @@ pub struct Rollout {
     /// Whether that release was stopped for this one, which may have written to the volumes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub was_interrupted: bool,
+    /// The ID of the command that a deployment of the release runs first. It may not have started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub command: Option<String>,
+    /// Whether the release has failed only because of another service of its project.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_aborted: bool,
 }
 
 /// The objects from which a [`Rollout`] follows.
@@ -183,6 +190,8 @@ impl Rollout {
             outcome: None,
             serving_release: None,
             was_interrupted: false,
+            command: None,
+            is_aborted: false,
         }
     }
 
@@ -248,7 +257,7 @@ pub(crate) async fn has_previous_container(client: &Client, pod: &str) -> bool {
     client.get_text(&path).await.is_ok()
 }
 
-fn log_path(pod: &str) -> String {
+pub(crate) fn log_path(pod: &str) -> String {
     format!("/api/v1/namespaces/{NAMESPACE}/pods/{}/log?container={CONTAINER}", encode(pod))
 }
 
@@ -268,6 +277,9 @@ impl<'a> Snapshot<'a> {
     }
 
     pub(crate) fn address(&self) -> Option<Address> {
+        if !has_url(&self.deployment["spec"]["template"]) {
+            return None;
+        }
         let name = text(&self.deployment["metadata"]["name"]);
         let address = Address::of_app(self.cluster, name, &self.ingress);
         address.or_else(|| objects::address(self.cluster, name, &self.ingress))
@@ -276,6 +288,9 @@ impl<'a> Snapshot<'a> {
     /// Whether the user keeps the current release from starting.
     pub(crate) fn is_held(&self) -> bool {
         let spec = &self.deployment["spec"];
+        if pause::is_paused(&self.deployment) || command::runs_once(&spec["template"]) {
+            return false;
+        }
         spec["replicas"] == 0 || (spec["paused"] == true && !self.is_complete())
     }
 
@@ -283,7 +298,17 @@ impl<'a> Snapshot<'a> {
     fn assess(&self) -> Rollout {
         let name = text(&self.deployment["metadata"]["name"]);
         let address = self.address();
+        let template = &self.deployment["spec"]["template"];
         let mut rollout = match &address {
+            _ if pause::is_paused(&self.deployment) => {
+                let message = if command::has_command(template) {
+                    "waiting for its dependencies and its command"
+                } else {
+                    "waiting for its dependencies"
+                };
+                Rollout::progressing(Step::Node, message)
+            }
+            _ if command::runs_once(template) => Rollout::new(Phase::Ready, Step::Done, "the command has completed"),
             _ if self.deployment["spec"]["replicas"] == 0 => {
                 Rollout::failed(Step::Node, "the Deployment is scaled to 0; set its replicas to 1 or more")
             }
@@ -298,8 +323,10 @@ impl<'a> Snapshot<'a> {
             .filter(|host| address.as_ref().is_none_or(|address| address.host != *host));
         let explain = |host| explain_unserved(self.cluster, host).or_else(|| self.certificate_failure(host));
         rollout.warnings = domains.filter_map(explain).take(MAX_WARNINGS).collect();
-        rollout.warnings.extend(address.is_none().then(|| NO_INGRESS.to_owned()));
-        rollout.url = Address::of_app(self.cluster, name, &self.ingress).map(|address| address.url);
+        if has_url(template) {
+            rollout.warnings.extend(address.is_none().then(|| NO_INGRESS.to_owned()));
+            rollout.url = Address::of_app(self.cluster, name, &self.ingress).map(|address| address.url);
+        }
         rollout.deployed_at = Some(deployed_at(&self.deployment).to_owned());
         rollout.health_path = health_path(&self.deployment["spec"]["template"]).map(str::to_owned);
         rollout
@@ -396,12 +423,18 @@ impl<'a> Snapshot<'a> {
         }
         let container = find_container(&pod["status"]["containerStatuses"]);
         let running = &container["state"]["running"];
-        let port = http_port(find_container(&pod["spec"]["containers"])).unwrap_or_default();
+        let spec = find_container(&pod["spec"]["containers"]);
+        let port = main_port(spec).unwrap_or_default();
+        let waits_for_port = spec["startupProbe"].is_object() && container["started"] != true;
         let health_check = health_path(pod).map(|path| format!(" and serves {path}")).unwrap_or_default();
         if container["ready"] == true {
             Rollout::progressing(Step::Route, "moving the traffic to the new Pods")
+        } else if running.is_null() && !awaited_apps(pod).is_empty() {
+            Rollout::progressing(Step::Image, format!("waiting for the image{}", awaited_apps(pod)))
         } else if running.is_null() {
             Rollout::progressing(Step::Image, "pulling the image and starting the container")
+        } else if spec["readinessProbe"]["exec"].is_object() && !waits_for_port {
+            Rollout::progressing(Step::Port, "waiting until the health check succeeds")
         } else if self.is_older_than(&running["startedAt"], PORT_TIMEOUT) {
             let message = format!(
                 "the container is not ready after {} s; check that it listens on 0.0.0.0:{port}{health_check}, or \
@@ -430,6 +463,12 @@ impl<'a> Snapshot<'a> {
     fn is_older_than(&self, time: &Value, age: SignedDuration) -> bool {
         text(time).parse().is_ok_and(|time: Timestamp| self.now.duration_since(time) > age)
     }
+}
+
+/// Names the apps without which a Pod does not start, as the end of a sentence.
+pub(crate) fn awaited_apps(pod: &Value) -> String {
+    let apps: Vec<&str> = names(objects::annotation(pod, START_AFTER_ANNOTATION)).collect();
+    if apps.is_empty() { String::new() } else { format!(", and for {:.512}", apps.join(", ")) }
 }
 
 /// Returns the path of the HTTP readiness probe of a Pod or a Pod template.

@@ -13,11 +13,14 @@ use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 
 const ID_DIGITS: usize = 16;
+/// Starts the key of a configuration file. Unlike a secret's value, its content belongs to the release.
+pub(crate) const CONFIG_KEY_PREFIX: &str = ".config-";
 
 /// The `data` of a Secret.
 pub(crate) type Values = Map<String, Value>;
 
 /// The shared Secret of an app, and the Secret of one of its releases.
+#[derive(Default)]
 pub(crate) struct Secrets {
     app: String,
     /// `None` if it is missing, or if it has another origin and the release reads no secret.
@@ -150,13 +153,24 @@ pub(crate) fn differing_keys(one: &Values, other: &Values) -> Vec<String> {
     keys.into_iter().filter(|key| one.get(*key) != other.get(*key)).cloned().collect()
 }
 
-/// Returns the Secret and the key of each variable of a template that reads one of the app's Secrets.
+/// Returns the Secret and the key of each variable and file of a template that reads one of the app's Secrets.
 pub(crate) fn references<'a>(template: &'a Value, app: &str) -> Vec<(&'a str, &'a str)> {
     let pod = &template["spec"];
     let containers = elements(&pod["containers"]).iter().chain(elements(&pod["initContainers"]));
     let sources = containers.flat_map(|container| elements(&container["env"]));
     let sources = sources.map(|variable| &variable["valueFrom"]["secretKeyRef"]);
-    sources.filter(|source| is_own(app, source)).map(|source| (text(&source["name"]), text(&source["key"]))).collect()
+    let mut references: Vec<_> = sources.map(|source| (text(&source["name"]), text(&source["key"]))).collect();
+    for source in elements(&pod["volumes"]).iter().map(|volume| &volume["secret"]).filter(|source| has_files(source)) {
+        references
+            .extend(elements(&source["items"]).iter().map(|item| (text(&source["secretName"]), text(&item["key"]))));
+    }
+    references.retain(|(name, _)| is_own(app, name));
+    references
+}
+
+/// Whether a Secret volume has the files of a project's service. One that the user has added keeps its Secret.
+fn has_files(source: &Value) -> bool {
+    text(&source["items"][0]["key"]).starts_with('.')
 }
 
 /// Whether a template reads the shared Secret, as those of version 0.1.4 do.
@@ -167,9 +181,9 @@ pub(crate) fn reads_shared(template: &Value, app: &str) -> bool {
 
 /// Makes the variables read the shared Secret. Such a template is complete without the records.
 pub(crate) fn refer_to_shared(template: &mut Value, app: &str) {
-    edit_references(template, app, |source| {
-        if is_release_name(app, text(&source["name"])) {
-            source["name"] = shared_name(app).into();
+    edit_references(template, app, |source, name_field| {
+        if is_release_name(app, text(&source[name_field])) {
+            source[name_field] = shared_name(app).into();
             source["optional"] = true.into();
         }
     });
@@ -177,25 +191,33 @@ pub(crate) fn refer_to_shared(template: &mut Value, app: &str) {
 
 /// Makes the variables read a release Secret. A Pod does not start without the values that the release has.
 pub(crate) fn refer_to_release(template: &mut Value, app: &str, secret: &str, values: &Values) {
-    edit_references(template, app, |source| {
-        source["name"] = secret.into();
-        source["optional"] = (!values.contains_key(text(&source["key"]))).into();
+    edit_references(template, app, |source, name_field| {
+        source[name_field] = secret.into();
+        source["optional"] = source["key"].as_str().is_some_and(|key| !values.contains_key(key)).into();
     });
 }
 
-fn is_own(app: &str, source: &Value) -> bool {
-    let name = text(&source["name"]);
+fn is_own(app: &str, name: &str) -> bool {
     name == shared_name(app) || is_release_name(app, name)
 }
 
-fn edit_references(template: &mut Value, app: &str, edit: impl Fn(&mut Value)) {
+/// Calls `edit` with each reference to one of the app's Secrets, and its field that has the Secret's name.
+fn edit_references(template: &mut Value, app: &str, edit: impl Fn(&mut Value, &str)) {
+    for volume in template.pointer_mut("/spec/volumes").and_then(Value::as_array_mut).into_iter().flatten() {
+        if let Some(source) = volume.get_mut("secret")
+            && has_files(source)
+            && is_own(app, text(&source["secretName"]))
+        {
+            edit(source, "secretName");
+        }
+    }
     for list in ["/spec/containers", "/spec/initContainers"] {
         for container in template.pointer_mut(list).and_then(Value::as_array_mut).into_iter().flatten() {
             for variable in container.get_mut("env").and_then(Value::as_array_mut).into_iter().flatten() {
                 if let Some(source) = variable.pointer_mut("/valueFrom/secretKeyRef")
-                    && is_own(app, source)
+                    && is_own(app, text(&source["name"]))
                 {
-                    edit(source);
+                    edit(source, "name");
                 }
             }
         }

@@ -1,11 +1,14 @@
 //! The input of a deployment, and its validation.
 
-use crate::{Error, HealthCheck, ImageDefaults, domains};
+use crate::project::Service;
+use crate::{Error, HealthCheck, ImageDefaults, command, domains, urls};
 use apimachinery::validation::dns1035_label;
+use node_api::apps::MAX_NAMES;
 use oci::{Architecture, DEFAULT_REGISTRY, Reference};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 /// Leaves room for the suffixes of Pods and claims.
 const MAX_NAME_BYTES: usize = 40;
@@ -88,6 +91,12 @@ pub struct Settings {
     /// The [`Release::author`](crate::Release::author). A gateway sets it from the caller.
     #[serde(skip)]
     pub author: Option<String>,
+    /// The name of the project whose run has made these settings.
+    #[serde(skip)]
+    pub(crate) project: Option<String>,
+    /// The complete description of that project's service.
+    #[serde(skip)]
+    pub(crate) service: Option<Arc<Service>>,
 }
 
 /// A persistent volume and its mount point.
@@ -99,12 +108,15 @@ pub struct Volume {
     /// The capacity. By default, a new volume has 1 GiB, and an existing one keeps its size.
     #[serde(rename = "sizeMiB", default, skip_serializing_if = "Option::is_none")]
     pub size_mib: Option<u32>,
+    /// Identifies a volume that the services of a project can share.
+    #[serde(skip)]
+    pub(crate) shared_name: Option<String>,
 }
 
 impl Volume {
     /// Describes a volume at `path`. A trailing slash is ignored.
     pub fn new(path: &str, size_mib: Option<u32>) -> Self {
-        Self { path: path.to_owned(), size_mib }
+        Self { path: path.to_owned(), size_mib, shared_name: None }
     }
 
     pub(crate) fn mount_path(&self) -> &str {
@@ -171,8 +183,9 @@ impl Settings {
         self.validate_container()?;
         self.validate_variables()?;
         self.validate_volumes()?;
-        self.validate_domains()?;
-        let variables = self.env.keys().chain(self.secrets.keys()).map(String::as_str);
+        self.validate_dependencies()?;
+        check_domains(&self.domains)?;
+        let variables = self.env.keys().chain(self.secrets.keys()).chain(self.url_variables.keys()).map(String::as_str);
         let paths = self.volumes.iter().map(Volume::mount_path);
         let mut given = variables.chain(paths).chain(self.domains.iter().map(String::as_str));
         match given.find(|item| self.is_unset(item)) {
@@ -193,6 +206,8 @@ impl Settings {
         require(self.cpu_millis.is_none_or(|cpu| CPU_MILLIS.contains(&cpu)), || {
             "the CPU must be from 0.001 to 256".to_owned()
         })?;
+        command::check_words(self.release_command.as_deref().unwrap_or_default())?;
+        self.health_check.iter().try_for_each(|check| command::check_words(&check.command))?;
         let is_path = |path: &str| {
             path.starts_with('/') && path.len() <= MAX_PATH_BYTES && path.bytes().all(|byte| byte.is_ascii_graphic())
         };
@@ -205,7 +220,7 @@ impl Settings {
         require(self.env.len() + self.secrets.len() <= MAX_VARIABLES && self.unset.len() <= MAX_VARIABLES, || {
             format!("one run can set at most {MAX_VARIABLES} variables, and unset as many")
         })?;
-        for (name, value) in self.env.iter().chain(&self.secrets) {
+        for (name, value) in self.env.iter().chain(&self.secrets).chain(&self.url_variables) {
             // An invalid name may be a value that the user has put in the wrong place.
             require(is_variable_name(name), || {
                 "the name of a variable must consist of letters, digits, `_`, `-` and `.`, and start with a letter or `_`"
@@ -235,16 +250,31 @@ impl Settings {
         Ok(())
     }
 
-    fn validate_domains(&self) -> Result<(), Error> {
-        require(self.domains.len() <= MAX_DOMAINS, || format!("one run can add at most {MAX_DOMAINS} domains"))?;
-        let is_domain = |domain: &String| api::ingress::is_host_pattern(domain) && domain.contains('.');
-        require(self.domains.iter().all(is_domain), || {
-            "a domain must be a host name such as shop.example.com, without a port or a path".to_owned()
-        })
+    fn validate_dependencies(&self) -> Result<(), Error> {
+        let apps = self.depends_on.as_deref().unwrap_or_default();
+        let is_other_app = |app: &String| *app != self.name && check_name(app).is_ok();
+        require(apps.len() <= MAX_NAMES && apps.iter().all(is_other_app), || {
+            format!("the dependencies must be the names of at most {MAX_NAMES} other apps")
+        })?;
+        for (name, source) in &self.url_variables {
+            urls::check_source(name, source)?;
+            require(!self.env.contains_key(name) && !self.secrets.contains_key(name), || {
+                format!("{name} is given both a URL and a value; remove one")
+            })?;
+        }
+        Ok(())
     }
 }
 
-fn require(condition: bool, message: impl FnOnce() -> String) -> Result<(), Error> {
+pub(crate) fn check_domains(domains: &[String]) -> Result<(), Error> {
+    require(domains.len() <= MAX_DOMAINS, || format!("one run can add at most {MAX_DOMAINS} domains"))?;
+    let is_domain = |domain: &String| api::ingress::is_host_pattern(domain) && domain.contains('.');
+    require(domains.iter().all(is_domain), || {
+        "a domain must be a host name such as shop.example.com, without a port or a path".to_owned()
+    })
+}
+
+pub(crate) fn require(condition: bool, message: impl FnOnce() -> String) -> Result<(), Error> {
     if condition { Ok(()) } else { Err(Error::Invalid(message())) }
 }
 
@@ -254,7 +284,7 @@ fn is_variable_name(name: &str) -> bool {
         && name.chars().all(|character| character.is_ascii_alphanumeric() || "_-.".contains(character))
 }
 
-fn is_mount_path(path: &str) -> bool {
+pub(crate) fn is_mount_path(path: &str) -> bool {
     let Some(relative) = path.strip_prefix('/') else { return false };
     path.len() <= MAX_PATH_BYTES
         && !path.contains(char::is_control)

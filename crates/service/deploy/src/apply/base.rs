@@ -8,12 +8,13 @@ use crate::{Error, Settings};
 use api::Cluster;
 use controller_runtime::Client;
 
+#[derive(Default)]
 pub(super) struct Base {
     /// The current objects, with the template and the secret values of the base release.
     pub(super) objects: Objects,
     pub(super) secrets: Secrets,
     /// `None` for a new app.
-    history: Option<History>,
+    pub(super) history: Option<History>,
 }
 
 impl Base {
@@ -25,8 +26,11 @@ impl Base {
             let history = history.insert(History::read(client, deployment).await?);
             let mut template = history.base().template.clone();
             if history.base().number != history.current().number {
-                objects::keep_volumes(&deployment["spec"]["template"], &mut template);
-                history.trial().unwrap_or_default().undo_scaling(deployment);
+                let trial = history.trial().unwrap_or_default();
+                if trial.project.is_none() {
+                    objects::keep_volumes(&deployment["spec"]["template"], &mut template);
+                }
+                trial.undo_scaling(deployment);
             }
             secrets::refer_to_shared(&mut template, app);
             if let Some(annotations) = template.pointer_mut("/metadata/annotations") {
@@ -90,13 +94,17 @@ impl Base {
         let old_values = self.objects.get(&secret_key).map(secrets::values_of).unwrap_or_default();
         let replicas_in = |objects: &Objects| objects.get(&deployment_key)?["spec"]["replicas"].as_u64();
         let replicas = replicas_in(&self.objects).zip(replicas_in(desired)).filter(|(before, after)| before != after);
+        // The server's release for the URLs of a fork still has the source's image.
+        let mut records = self.history.iter().flat_map(|history| &history.records);
+        let last_run =
+            records.find(|record| record.outcome == Outcome::Worked && record.description.origin != Origin::UrlChange);
         let mut submission = Submission {
             origin: Origin::Deploy,
             author: settings.author.clone(),
             timeout_seconds: settings.timeout_seconds,
             changed_secrets: values.iter().flat_map(|values| secrets::differing_keys(&old_values, values)).collect(),
             replicas: replicas.map(|(before, after)| [before, after]),
-            replaces_source: is_preview(cluster) && self.last_working().is_some_and(|record| record.is_copied(cluster)),
+            replaces_source: is_preview(cluster) && last_run.is_some_and(|record| record.is_copied(cluster)),
             ..Submission::default()
         };
         let mut deployment = desired.get(&deployment_key).cloned().unwrap_or_default();

@@ -1,9 +1,12 @@
-//! Finds the runs that would succeed while their address serves another app of the cluster.
+//! Checks the settings of a run against the other apps of the cluster.
 
 use crate::hosts::hosts_of;
-use crate::objects::{Kind, managed_selector};
+use crate::objects::{Kind, annotation, managed_selector};
+use crate::urls::{Urls, split_source};
 use crate::{Error, NAMESPACE, Settings, elements, list_path, text};
+use api::Cluster;
 use controller_runtime::{Client, ListOptions};
+use node_api::apps::{START_AFTER_ANNOTATION, names};
 use serde_json::Value;
 
 const MAX_NAMED_APPS: usize = 8;
@@ -44,4 +47,45 @@ pub(super) async fn new_app_in_preview(client: &Client, name: &str) -> Result<Op
          update one of its apps, pass {}",
         flags.join(" or ")
     )))
+}
+
+/// Refuses a dependency that does not exist or would wait for this app, and a URL variable whose app has no URL.
+pub(super) async fn check_references(
+    client: &Client,
+    cluster: &Cluster,
+    settings: &Settings,
+    urls: &Urls,
+) -> Result<(), Error> {
+    for (variable, source) in &settings.url_variables {
+        let (app, _) = split_source(source);
+        if cluster.status.ingress_url.is_some() && !urls.contains_key(app) {
+            return Err(Error::Invalid(format!(
+                "{variable} needs the URL of {app}; name an app of this cluster that has one"
+            )));
+        }
+    }
+    let mut apps = settings.depends_on.clone().unwrap_or_default();
+    let direct_count = apps.len();
+    for index in 0..crate::MAX_LISTED_OBJECTS {
+        let Some(app) = apps.get(index).cloned() else { break };
+        let deployment = client.dynamic(Kind::Deployment.api_kind()).get(NAMESPACE, &app).await?.unwrap_or_default();
+        if index < direct_count
+            && client.dynamic(Kind::Service.api_kind()).get_summary(NAMESPACE, &app).await?.is_none()
+        {
+            return Err(Error::Invalid(format!(
+                "the cluster has no app or Service {app} to depend on; deploy it first"
+            )));
+        }
+        for other in names(annotation(&deployment["spec"]["template"], START_AFTER_ANNOTATION)) {
+            if other == settings.name {
+                return Err(Error::Invalid(format!(
+                    "{app} depends on {other}, so neither would start after a sleep; remove one dependency"
+                )));
+            }
+            if crate::check_name(other).is_ok() && !apps.iter().any(|known| known == other) {
+                apps.push(other.to_owned());
+            }
+        }
+    }
+    Ok(())
 }

@@ -1,7 +1,7 @@
 //! Decides whether the current release of an app has worked, has failed, or needs more time. It performs no I/O.
 
 use super::{Answer, STABLE_PERIOD};
-use crate::failures::{CRASH_LOOP, describe_exit};
+use crate::failures::{BACKING_OFF, CRASH_LOOP, REGISTRY_UNAVAILABLE, describe_exit};
 use crate::objects::{find_container, has_claims};
 use crate::releases::Findings;
 use crate::rollout::{Snapshot, health_path, is_ready};
@@ -16,11 +16,7 @@ const ERROR_PERIOD: SignedDuration = SignedDuration::from_secs(10);
 const MIN_ATTEMPT: SignedDuration = SignedDuration::from_secs(120);
 /// Programs and their proxies send these statuses while they start.
 const STARTING_STATUSES: [u16; 3] = [502, 503, 504];
-/// The reason of a container whose pull has met a fault that may pass.
-const REGISTRY_UNAVAILABLE: &str = "RegistryUnavailable";
 const START_ERROR: &str = "StartError";
-/// The reason of the scaler while it waits for its next attempt to get a node.
-const BACKING_OFF: &str = "BackingOff";
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const LATE_POLL_INTERVAL: Duration = Duration::from_secs(15);
 const CONNECT_INTERVAL: Duration = Duration::from_millis(250);
@@ -44,7 +40,7 @@ pub(super) struct Observation<'a> {
     pub(super) answer: Option<Answer>,
     /// Whether the node has restarted the container of [`Progress::pod_to_confirm`].
     pub(super) has_restarted: bool,
-    /// Whether the last working release has answered in HTTP.
+    /// Whether it must answer in HTTP, as the last working release has.
     pub(super) needs_http: bool,
     /// The lower number of replicas that the Deployment gets once the release has worked.
     pub(super) deferred_replicas: Option<u64>,
@@ -70,6 +66,10 @@ pub(super) enum Verdict {
 impl Progress {
     pub(super) fn new(record: String, now: Timestamp) -> Self {
         Self { record, started_at: now, answered: None, answering_since: None, failing_since: None }
+    }
+
+    pub(super) fn age(&self, now: Timestamp) -> SignedDuration {
+        now.duration_since(self.started_at)
     }
 
     /// Forgets a failure that does not count.

@@ -3,12 +3,13 @@
 //! After a wake or a fork, all Pods start together. The decision follows from their times, so it survives a restart.
 
 use super::judge::{crashed_container, last_exit};
-use crate::objects::NAME_LABEL;
+use crate::objects::{NAME_LABEL, annotation};
 use crate::rollout::{condition, is_active, is_ready};
 use crate::{container_failure, scaling_failure, text};
 use api::Cluster;
 use controller_runtime::{Client, ClientError, encode};
 use jiff::{SignedDuration, Timestamp};
+use node_api::apps::START_AFTER_ANNOTATION;
 use serde_json::Value;
 
 const MAX_PODS: usize = 256;
@@ -34,7 +35,9 @@ pub(super) fn were_starting(cluster: &Cluster, pods: &[Value], since: Timestamp,
     let is_starting = |pod: &&Value| {
         let start = time(&pod["status"]["startTime"]).or_else(|| time(&pod["metadata"]["creationTimestamp"]));
         let is_only_gated = condition(pod, "ContainersReady")["status"] == "True";
-        if is_only_gated || start.is_some_and(|start| now.duration_since(start) > MAX_START) {
+        // It may wait for the release in question. Any other Pod that it waits for counts by itself.
+        let is_dependent = !annotation(pod, START_AFTER_ANNOTATION).is_empty() && pod["status"]["phase"] == "Pending";
+        if is_only_gated || is_dependent || start.is_some_and(|start| now.duration_since(start) > MAX_START) {
             return false;
         }
         if text(&pod["spec"]["nodeName"]).is_empty() {
@@ -82,6 +85,8 @@ mod tests {
         let no_image = pod(json!({"containerStatuses": [{"state": {"waiting": {"reason": "ErrImagePull"}}}]}));
         let unscheduled = json!({"metadata": {"creationTimestamp": at(1000)}, "spec": {"restartPolicy": "Always"}});
         let gated = pod(json!({"conditions": [{"type": "ContainersReady", "status": "True"}]}));
+        let mut dependent = pod(json!({"phase": "Pending"}));
+        dependent["metadata"]["annotations"][START_AFTER_ANNOTATION] = "web".into();
         let job = json!({"spec": {"restartPolicy": "Never"}});
         for (case, pods, since, expected) in [
             ("no other Pod", vec![], 1010, false),
@@ -95,6 +100,7 @@ mod tests {
             ("another Pod is broken", vec![ready_at(1040), crashed_at(1048)], 1050, false),
             ("another Pod has no image", vec![no_image], 1010, false),
             ("a worker is never ready", vec![running], 2000, false),
+            ("a proxy waits for the release", vec![dependent], 1010, false),
             ("a Job", vec![job], 1010, false),
         ] {
             assert_eq!(were_starting(&Cluster::default(), &pods, at(since), at(since + 1)), expected, "{case}");

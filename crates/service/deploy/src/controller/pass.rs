@@ -1,13 +1,17 @@
 //! One pass over one app: observes its current release, sets the readiness gates, and stores the verdict.
 
+mod start;
+
 use super::judge::{self, Observation, POLL_INTERVAL, Progress, Verdict};
-use super::{Answer, Clusters, GATE, neighbours, records, recovery};
-use crate::objects::{Kind, deployed_at, find_container, http_port, is_managed, template_deployed_at};
-use crate::releases::{DEFAULT_TIMEOUT, Findings, History, Origin, Record, Submission, list_replica_sets};
+use super::{Answer, Clusters, GATE, neighbours, records, recovery, routes};
+use crate::objects::{
+    Kind, PROJECT_LABEL, deployed_at, find_container, has_url, http_port, is_managed, template_deployed_at,
+};
+use crate::releases::{DEFAULT_TIMEOUT, Findings, History, Origin, Record, Submission, list_replica_sets, pause};
 use crate::rollout::{
     Snapshot, condition, current_pods, has_previous_container, health_path, is_active, list_pods, read_log,
 };
-use crate::{Error, NAMESPACE, Outcome, elements, probe_url, secrets, text};
+use crate::{Error, NAMESPACE, Outcome, command, elements, probe_url, secrets, text};
 use api::Cluster;
 use controller_runtime::{Action, ApiKind, Client, ClientError, Patch};
 use jiff::Timestamp;
@@ -42,6 +46,23 @@ pub(super) async fn run(
         recovery::return_to_fallback(client, &deployment, &history).await?;
         return Ok(Action::Done);
     }
+    let is_paused = pause::is_paused(&deployment);
+    // kubectl, or a client before 0.1.5, has replaced the paused release.
+    if is_paused && history.trial().is_none() {
+        pass.edit_deployment(pause::resume).await?;
+        return Ok(Action::Done);
+    }
+    if !is_paused && deployment["metadata"]["labels"][PROJECT_LABEL].is_string() {
+        match routes::set_aliases(client, name, &history.current().template).await {
+            Err(error) if !is_refusal(&error) => return Err(error.into()),
+            _ => {}
+        }
+    }
+    let has_stale_command =
+        |record: &Record| record.outcome == Outcome::Replaced && command::has_command(&record.template);
+    if !is_paused && history.records.iter().take(2).any(has_stale_command) {
+        pass.discard_commands(None).await?;
+    }
     let mut action = Action::Done;
     // A new release wakes the cluster, and the wake triggers the next pass.
     if !cluster.is_asleep() {
@@ -51,7 +72,16 @@ pub(super) async fn run(
             return Ok(action);
         }
         if outcome != Outcome::Worked {
-            action = pass.judge(progress).await?;
+            // The time for the Pods starts at the end of a pause.
+            let record = format!("{}/{}/{is_paused}", text(&deployment["metadata"]["uid"]), history.current().number);
+            progress.take_if(|progress| progress.record != record);
+            let progress = progress.get_or_insert_with(|| Progress::new(record, Timestamp::now()));
+            action = match pass.coordinate(progress).await? {
+                Some(action) => action,
+                None => pass.judge(progress).await?,
+            };
+        } else if stored.is_ok() {
+            recovery::release_url_change(client, cluster, &deployment, &history).await?;
         }
     }
     // The back-off of a refused write must not delay the next observation.
@@ -80,7 +110,7 @@ struct Pass<'a> {
 }
 
 impl Pass<'_> {
-    async fn judge(&self, progress: &mut Option<Progress>) -> Result<Action, Error> {
+    async fn judge(&self, progress: &mut Progress) -> Result<Action, Error> {
         let Self { client, cluster, deployment, history, .. } = *self;
         let trial = history.trial();
         let replica_sets = list_replica_sets(client, deployment).await?;
@@ -92,9 +122,8 @@ impl Pass<'_> {
         if snapshot.is_held() {
             return Ok(Action::Done);
         }
-        let record = format!("{}/{}", text(&deployment["metadata"]["uid"]), history.current().number);
-        progress.take_if(|progress| progress.record != record);
-        let progress = progress.get_or_insert_with(|| Progress::new(record, Timestamp::now()));
+        let has_spoken_http = history.last_working().is_some_and(|record| record.findings.speaks_http);
+        let is_in_project = trial.as_ref().is_some_and(|trial| trial.project.is_some());
         let answer = self.request(&mut snapshot).await?;
         snapshot.now = Timestamp::now();
         let has_restarted = match progress.pod_to_confirm(&snapshot) {
@@ -105,7 +134,7 @@ impl Pass<'_> {
             snapshot: &snapshot,
             answer,
             has_restarted,
-            needs_http: history.last_working().is_some_and(|record| record.findings.speaks_http),
+            needs_http: has_url(&history.current().template) && (has_spoken_http || is_in_project),
             deferred_replicas: trial.as_ref().and_then(|trial| trial.deferred_replicas(deployment)),
             submitted_at: trial.as_ref().and_then(|trial| trial.deployed_at.parse().ok()),
             timeout: trial.as_ref().map_or(DEFAULT_TIMEOUT, Submission::timeout),
@@ -129,7 +158,7 @@ impl Pass<'_> {
         }
         match verdict {
             Verdict::Wait(delay) => return Ok(Action::After(delay)),
-            Verdict::Worked(findings) => self.admit(findings).await?,
+            Verdict::Worked(findings) => self.accept(findings).await?,
             Verdict::TimedOut(findings) => self.fail(findings).await?,
             Verdict::Failed { findings, since } => {
                 let others = neighbours::list(client, self.name).await?;
@@ -152,7 +181,7 @@ impl Pass<'_> {
         let app_url = snapshot.address().map_or_else(|| format!("http://{}", self.name), |address| address.url);
         let port = http_port(find_container(&pod["spec"]["containers"])).and_then(|port| u16::try_from(port).ok());
         let Some((port, url)) = port.zip(probe_url(&app_url, health_path(&pod)).ok()) else {
-            // The user has removed the port, so only the Pod's readiness is known.
+            // The app has no HTTP port, so only the Pod's readiness is known.
             return Ok(Some(Answer::NotHttp));
         };
         let Ok(ip) = text(&pod["status"]["podIP"]).parse::<IpAddr>() else { return Ok(None) };
@@ -176,6 +205,18 @@ impl Pass<'_> {
             return self.fail_if_refused(&write, error, findings).await;
         }
         let record = history.current();
+        let trial = history.trial().unwrap_or_default();
+        let remove_unused = async {
+            if trial.origin == Origin::Deploy && !has_url(&record.template) {
+                routes::remove_url(client, self.name, &record.template).await?;
+            }
+            crate::project::remove_services(client, &trial.project.unwrap_or_default().removed).await
+        };
+        match remove_unused.await {
+            // The next run tries again.
+            Err(Error::Client(error)) if is_refusal(&error) => {}
+            result => result?,
+        }
         if record.object_name.is_none() {
             let worked = Record { outcome: Outcome::Worked, findings, ..record.clone() };
             return Ok(worked.keep_in_deployment(client, deployment).await?);

@@ -1,9 +1,9 @@
 //! Stores the records of an app's releases, and deletes those beyond its history.
 
 use crate::objects::{Kind, NAME_LABEL, managed_selector};
-use crate::releases::{Findings, History, Origin, Record, Submission, revisions};
+use crate::releases::{History, Origin, Record, Submission, revisions};
 use crate::secrets::{self, Secrets};
-use crate::{NAMESPACE, Outcome, text};
+use crate::{NAMESPACE, Outcome, ignore_not_found, text};
 use controller_runtime::{Client, ClientError, DeleteOptions, ListOptions};
 use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;
@@ -18,7 +18,7 @@ pub(super) async fn store(client: &Client, deployment: &Value, history: &mut His
     let current = history.current().number;
     for record in &mut history.records {
         if record.outcome == Outcome::Pending && record.number != current {
-            record.conclude(client, Outcome::Replaced, &Findings::default()).await?;
+            record.conclude(client, Outcome::Replaced, &record.findings).await?;
             record.outcome = Outcome::Replaced;
         }
     }
@@ -121,11 +121,4 @@ fn secrets_of<'a>(records: &[&'a Record], app: &str) -> BTreeSet<&'a str> {
         names.extend(secrets::references(&record.template, app).into_iter().map(|(name, _)| name));
     }
     names
-}
-
-fn ignore_not_found(result: Result<(), ClientError>) -> Result<(), ClientError> {
-    match result {
-        Err(error) if error.is_not_found() => Ok(()),
-        result => result,
-    }
 }

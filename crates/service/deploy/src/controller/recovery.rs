@@ -1,10 +1,11 @@
 //! The controller's own writes of a Deployment's spec: the return from a failed release, the deferred number of replicas,
-//! and the release of an edited Secret.
+//! and the releases of an edited Secret and of a changed URL.
 
 use crate::objects::{self, Kind, find_container};
-use crate::releases::{Draft, History, Origin, Record, Submission};
+use crate::releases::{Draft, History, Origin, Record, Submission, pause};
 use crate::secrets::{self, Secrets};
-use crate::{Error, NAMESPACE, Outcome, text};
+use crate::{Error, NAMESPACE, Outcome, command, text, urls};
+use api::Cluster;
 use controller_runtime::{Action, Client, ClientError};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
@@ -22,10 +23,12 @@ pub(super) async fn return_to_fallback(client: &Client, deployment: &Value, hist
     if trial.origin == Origin::SecretEdit {
         undo_secret_edit(client, app, &trial, &secrets).await?;
     }
+    let has_started = !pause::is_paused(deployment);
     let mut deployment = deployment.clone();
     trial.undo_scaling(&mut deployment);
     // If neither the run nor the return could start a container, the volumes may be the cause, and have no new data.
-    let is_exact = trial.origin == Origin::Return;
+    // A project's run may have replaced a volume, and its next one mounts those that it names.
+    let is_exact = trial.origin == Origin::Return || trial.project.is_some() || !has_started;
     let template = if is_exact { fallback.template.clone() } else { adapt(fallback, history.current()) };
     let is_unchanged = template == fallback.template;
     objects::replace_template(&mut deployment, template);
@@ -95,6 +98,11 @@ pub(super) async fn release_secret_edit(
     let references = secrets::references(&current.template, app);
     // The values of a run differ from the shared ones until it has worked, unless no release has.
     let is_failed_first = current.outcome == Outcome::Failed && history.last_working().is_none();
+    // Only a project's run starts these in the right order.
+    let is_stopped = pause::is_paused(deployment) && history.trial().is_some_and(|trial| trial.project.is_some());
+    if is_stopped || command::runs_once(&current.template) {
+        return Ok(None);
+    }
     if references.is_empty() || (history.trial().is_some() && !is_failed_first) {
         return Ok(None);
     }
@@ -119,6 +127,38 @@ pub(super) async fn release_secret_edit(
     let submission = Submission { origin: Origin::SecretEdit, changed_secrets, ..Submission::default() };
     Draft { deployment, values: Some(shared), submission }.submit(client, &secrets, Timestamp::now()).await?;
     Ok(Some(Action::Done))
+}
+
+/// Submits a release if the current one, which has worked, has an outdated URL in a variable.
+pub(super) async fn release_url_change(
+    client: &Client,
+    cluster: &Cluster,
+    deployment: &Value,
+    history: &History,
+) -> Result<(), Error> {
+    let current = history.current();
+    let urls = urls::read(client, cluster, &current.template).await?;
+    let with_urls = |record: &Record| {
+        let mut template = record.template.clone();
+        urls::set_values(&mut template, &urls);
+        template
+    };
+    let template = with_urls(current);
+    let newest = history.newest_run();
+    let is_failed_change = newest.outcome == Outcome::Failed && newest.description.origin == Origin::UrlChange;
+    if template == current.template
+        || command::runs_once(&template)
+        || (is_failed_change && with_urls(newest) == newest.template)
+    {
+        return Ok(());
+    }
+    let secrets = Secrets::read(client, text(&deployment["metadata"]["name"]), Some(current)).await?;
+    let mut deployment = deployment.clone();
+    objects::replace_template(&mut deployment, template);
+    let submission =
+        Submission { origin: Origin::UrlChange, author: Some(SERVER_AUTHOR.to_owned()), ..Submission::default() };
+    let values = secrets.release_values().cloned();
+    Draft { deployment, values, submission }.submit(client, &secrets, Timestamp::now()).await
 }
 
 fn time_until_retry(history: &History, now: Timestamp) -> Option<SignedDuration> {

@@ -12,7 +12,7 @@ const MAX_BYTES: usize = 16 << 10;
 /// Saves the last lines of the app `name`. A ConfigMap of another origin stays as it is.
 pub(crate) async fn save(client: &Client, name: &str) -> Result<(), Error> {
     let deployment = super::read_deployment(client, name).await?;
-    let lines = LogQuery::default().read_pods(client, name).await?.lines;
+    let lines = LogQuery::default().read_pods(client, &deployment).await?.lines;
     let mut bytes = 0;
     let fits = |line: &&LogLine| {
         bytes += json!(line).to_string().len();

@@ -12,31 +12,54 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
 const MAX_VOLUME_PREFIX_BYTES: usize = 15;
+const NAME_HASH_BYTES: usize = 3;
 
 /// The name of a claim has a hash of the app and the path, so a claim with that name was restored for this app.
 pub(super) fn adopt_claim(name: &str, claim: &Value, settings: &Settings) -> Result<Value, Error> {
     let mut claim = claim.clone();
-    claim["metadata"]["labels"][NAME_LABEL] = settings.name.as_str().into();
+    // A claim that several services share keeps the name of one of them.
+    if settings.service.is_none() || claim["metadata"]["labels"][NAME_LABEL].is_null() {
+        claim["metadata"]["labels"][NAME_LABEL] = settings.name.as_str().into();
+    }
     claim["metadata"]["labels"][MANAGED_BY_LABEL] = MANAGER.into();
     check_editable(Kind::PersistentVolumeClaim, name, &claim)?;
     Ok(claim)
 }
 
-/// The name follows from the path, so that a volume that is mounted again has its old data.
-fn volume_name(settings: &Settings, volume: &Volume) -> String {
-    let path = volume.mount_path();
-    let directory = path.rsplit('/').next().unwrap_or_default().to_ascii_lowercase();
+/// Returns the first `bytes` of a text's SHA-256 in hexadecimal.
+pub(crate) fn short_hash(text: &str, bytes: usize) -> String {
+    HEXLOWER.encode(&digest(&SHA256, text.as_bytes()).as_ref()[..bytes])
+}
+
+/// The name follows from the path, or from the name in its project, so that a volume that is mounted again has its old data.
+pub(super) fn volume_name(settings: &Settings, volume: &Volume) -> String {
+    let identity = match &volume.shared_name {
+        Some(name) => format!("/{name}"),
+        None => format!("{}{}", settings.name, volume.mount_path()),
+    };
+    let directory = identity.rsplit('/').next().unwrap_or_default().to_ascii_lowercase();
     let prefix: String = directory.chars().filter(char::is_ascii_alphanumeric).take(MAX_VOLUME_PREFIX_BYTES).collect();
-    let hash = HEXLOWER.encode(&digest(&SHA256, format!("{}{path}", settings.name).as_bytes()).as_ref()[..3]);
+    let hash = short_hash(&identity, NAME_HASH_BYTES);
     if prefix.is_empty() { hash } else { format!("{prefix}-{hash}") }
 }
 
 pub(super) fn claim_name(settings: &Settings, volume: &Volume) -> String {
-    format!("{}-{}", settings.name, volume_name(settings, volume))
+    let owner = if volume.shared_name.is_some() { "project" } else { &settings.name };
+    format!("{owner}-{}", volume_name(settings, volume))
+}
+
+/// Whether a name has the form that [`claim_name`] gives.
+pub(super) fn is_derived_name(claim: &str) -> bool {
+    let hash = claim.rsplit('-').next().unwrap_or_default();
+    HEXLOWER.decode(hash.as_bytes()).is_ok_and(|bytes| bytes.len() == NAME_HASH_BYTES)
 }
 
 /// Returns the claim that the user has mounted in place of a volume's own, such as one from a snapshot.
 pub(super) fn replacement_claim<'a>(settings: &Settings, volume: &Volume, objects: &'a Objects) -> Option<&'a str> {
+    // A project's file can name another volume for a path.
+    if settings.service.is_some() {
+        return None;
+    }
     let deployment = objects.get(&(Kind::Deployment, settings.name.clone()))?;
     let mut mounts = persistent_mounts(&deployment["spec"]["template"]["spec"]);
     let (_, claim) = mounts.find(|(path, _)| *path == volume.mount_path())?;

@@ -1,6 +1,6 @@
 //! Names the differences between two releases. No name contains the value of a variable.
 
-use crate::objects::{find_container, persistent_mounts};
+use crate::objects::{annotation, find_container, persistent_mounts};
 use crate::{elements, text};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,6 +16,11 @@ const FIELDS: [(&str, &str); 6] = [
     ("resources", "resources"),
     ("readinessProbe", "health check"),
 ];
+const ANNOTATIONS: [(&str, &str); 3] = [
+    (crate::command::RELEASE_COMMAND_ANNOTATION, "release command"),
+    (node_api::apps::START_AFTER_ANNOTATION, "dependencies"),
+    (node_api::apps::ALIASES_ANNOTATION, "aliases"),
+];
 
 /// Compares two Pod templates. The name of the Secret that a variable reads differs between releases, and is ignored.
 pub(super) fn between(before: &Value, after: &Value) -> Vec<String> {
@@ -25,7 +30,15 @@ pub(super) fn between(before: &Value, after: &Value) -> Vec<String> {
     let mut changes: Vec<String> = changed_fields.map(|(_, name)| (*name).to_owned()).collect();
     changes.extend(differences(&variables(old), &variables(new)));
     changes.extend(differences(&volumes(before), &volumes(after)));
+    let changed_annotations = ANNOTATIONS.iter().filter(|(key, _)| annotation(before, key) != annotation(after, key));
+    changes.extend(changed_annotations.map(|(_, name)| (*name).to_owned()));
     changes
+}
+
+/// Names a key of an app's Secret. That of a file has the form `.KIND-NAME-HASH`.
+pub(super) fn describe_key(key: &str) -> String {
+    let file = key.strip_prefix('.').and_then(|key| key.split_once('-')?.1.rsplit_once('-'));
+    file.map_or_else(|| format!("secret {key}"), |(name, _)| format!("file {name}"))
 }
 
 /// Removes repeated names, and applies the limits.

@@ -134,7 +134,9 @@ impl History {
 
     /// Whether the Pods of the run with this time may get traffic. `None` if that depends on their answers.
     pub(crate) fn gate_of(&self, deployed_at: &str) -> Option<bool> {
-        if self.has_outcome(deployed_at, Outcome::Worked) {
+        // A release that has passed has replaced the earlier Pods, so it also serves while its project returns.
+        let has_passed = |record: &Record| record.findings.has_passed && record.deployed_at() == deployed_at;
+        if self.has_outcome(deployed_at, Outcome::Worked) || self.records.iter().any(has_passed) {
             return Some(true);
         }
         if deployed_at == self.current().deployed_at() {
@@ -287,7 +289,7 @@ fn describe(deployment: &Value, template: Value, number: u64, earlier: &[Record]
     {
         let action = if submission.origin == Origin::Return { "return" } else { "rollback" };
         changed.extend(submission.source.map(|source| format!("{action} to release {source}")));
-        changed.extend(submission.changed_secrets.iter().map(|key| format!("secret {key}")));
+        changed.extend(submission.changed_secrets.iter().map(|key| changes::describe_key(key)));
         changed.extend(submission.replicas.map(|_| "replicas".to_owned()));
         let source = earlier.iter().find(|record| Some(record.number) == submission.source);
         description.source = source.map(Record::original_number).or(submission.source);

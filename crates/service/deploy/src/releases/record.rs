@@ -5,7 +5,7 @@
 //!
 //! While a quota refuses the object of the last release that has worked, an annotation of the Deployment holds it.
 
-use super::{Origin, Outcome};
+use super::{Origin, Outcome, Submission};
 use crate::objects::{
     DEPLOYED_AT_ANNOTATION, Kind, app_labels, find_container, owner_reference, pin_image, template_deployed_at,
 };
@@ -18,6 +18,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 pub(crate) const OUTCOME_LABEL: &str = "socialweb.computer/outcome";
+/// Labels the records of a project's run with its [`run_id`].
+pub(crate) const RUN_LABEL: &str = "socialweb.computer/project-run";
 const FINDINGS_ANNOTATION: &str = "socialweb.computer/findings";
 pub(super) const UNSTORED_ANNOTATION: &str = "socialweb.computer/unstored-release";
 const FORMAT: u64 = 1;
@@ -61,6 +63,14 @@ pub(crate) struct Findings {
     pub(crate) has_run: bool,
     /// Whether it counts as working only because its rollout has finished.
     pub(crate) is_assumed: bool,
+    /// Whether it has answered and stayed up, so that its outcome is that of the other releases of its project's run.
+    pub(crate) has_passed: bool,
+    /// Whether it has failed only because of one of those.
+    pub(crate) is_aborted: bool,
+}
+
+pub(crate) fn run_id(deployed_at: &str) -> String {
+    crate::objects::short_hash(deployed_at, 8)
 }
 
 pub(crate) fn revisions(client: &Client) -> ResourceClient<'_, Value> {
@@ -68,7 +78,7 @@ pub(crate) fn revisions(client: &Client) -> ResourceClient<'_, Value> {
 }
 
 /// Reads the mutable part of a record from the metadata of its object.
-pub(super) fn judgement(metadata: &Value) -> (Outcome, Findings) {
+pub(crate) fn judgement(metadata: &Value) -> (Outcome, Findings) {
     let outcome = serde_json::from_value(metadata["labels"][OUTCOME_LABEL].clone()).unwrap_or_default();
     (outcome, serde_json::from_str(text(&metadata["annotations"][FINDINGS_ANNOTATION])).unwrap_or_default())
 }
@@ -128,6 +138,9 @@ impl Record {
         let name = format!("{app}-{uid:.8}-{}", self.number);
         let mut labels = app_labels(app);
         labels[OUTCOME_LABEL] = json!(self.outcome);
+        if Submission::of(&self.template).is_some_and(|submission| submission.project.is_some()) {
+            labels[RUN_LABEL] = run_id(self.deployed_at()).into();
+        }
         let findings = json!(self.findings).to_string();
         json!({
             "apiVersion": "apps/v1",

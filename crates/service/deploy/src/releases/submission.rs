@@ -1,5 +1,6 @@
 //! Submits a release: stores its secret values, and writes its template and its instructions in one update.
 
+use super::pause;
 use crate::objects::{DEPLOYED_AT_ANNOTATION, Kind, template_deployed_at};
 use crate::secrets::{self, Secrets, Values};
 use crate::{Error, NAMESPACE, text};
@@ -23,6 +24,8 @@ pub(crate) enum Origin {
     Rollback,
     /// An edit of the Secret `NAME-env`.
     SecretEdit,
+    /// A change of a URL that a variable holds.
+    UrlChange,
     /// The server's return from a failed release, if the earlier template needed a change.
     Return,
     /// An edit of the Deployment, or a run of an earlier version.
@@ -60,9 +63,29 @@ pub(crate) struct Submission {
     /// Whether the earlier releases are those of a preview's source, which must not serve in its place.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) replaces_source: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) project: Option<ProjectRun>,
+}
+
+/// The place of a release in the run of a project.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct ProjectRun {
+    /// The apps that get a release.
+    pub(crate) services: Vec<String>,
+    /// Those of them that must have passed before this one starts.
+    pub(crate) after: Vec<String>,
+    /// The apps to delete once the run has worked.
+    pub(crate) removed: Vec<String>,
+    /// Whether the releases work or fail together.
+    pub(crate) is_atomic: bool,
 }
 
 impl Submission {
+    pub(crate) fn is_atomic(&self) -> bool {
+        self.project.as_ref().is_some_and(|run| run.is_atomic)
+    }
+
     /// Returns the submission of the run that has written a template.
     pub(crate) fn of(template: &Value) -> Option<Self> {
         let json = text(&template["metadata"]["annotations"][SUBMISSION_ANNOTATION]);
@@ -94,6 +117,7 @@ impl Submission {
 
     /// Restores the number of replicas from before the run, unless it was changed again since.
     pub(crate) fn undo_scaling(&self, deployment: &mut Value) {
+        pause::resume(deployment);
         if let Some([before, after]) = self.replicas
             && deployment["spec"]["replicas"] == after
         {
@@ -136,6 +160,12 @@ impl Draft {
         annotations[SUBMISSION_ANNOTATION] = json!(submission).to_string().into();
         if !is_new && spec["strategy"]["type"] != "Recreate" && spec["minReadySeconds"].as_i64().unwrap_or(0) == 0 {
             spec["minReadySeconds"] = MIN_READY_SECONDS.into();
+        }
+        let must_wait = submission.project.is_some() || crate::command::has_command(&spec["template"]);
+        if must_wait && submission.replaces_source {
+            pause::stop(&mut deployment);
+        } else if must_wait && submission.origin == Origin::Deploy {
+            pause::pause(&mut deployment);
         }
         let deployments = client.dynamic(Kind::Deployment.api_kind());
         let written = if is_new {

@@ -4,10 +4,10 @@
 //! which the controller returns is running again. A client therefore has nothing to decide or to undo.
 
 use super::{Phase, PreviousRelease, Rollout, Snapshot, Step};
-use crate::Outcome;
 use crate::controller::STABLE_PERIOD;
 use crate::objects::has_claims;
-use crate::releases::{History, Record};
+use crate::releases::{History, Origin, Record};
+use crate::{Outcome, command, text};
 use jiff::{SignedDuration, Timestamp};
 
 /// A server that has stored no record of an app this long after a run does not judge releases.
@@ -28,9 +28,18 @@ pub(super) fn report(history: &History, snapshot: &Snapshot<'_>) -> Rollout {
             waiting(live, format!("release {} has failed; returning to the last one that worked", release.number))
         }
         Outcome::Failed => failed(release, live),
+        Outcome::Pending if release.findings.has_passed => waiting(live, "waiting for the other services".to_owned()),
+        Outcome::Pending | Outcome::Replaced if command::runs_once(&release.template) => {
+            let message = live.message.clone();
+            waiting(live, message)
+        }
         Outcome::Pending | Outcome::Replaced => pending(live),
     };
+    let app = text(&snapshot.deployment["metadata"]["name"]);
+    let has_command = release.description.origin == Origin::Deploy && command::has_command(&release.template);
     Rollout {
+        command: has_command.then(|| command::release_job_name(app, &release.template)),
+        is_aborted: release.findings.is_aborted,
         deployed_at: Some(release.deployed_at().to_owned()),
         release: Some(release.number),
         outcome: Some(release.outcome),
@@ -89,7 +98,8 @@ fn returned(release: &Record, history: &History, live: Rollout, snapshot: &Snaps
     }
     let mut rollout = Rollout { serving_release: Some(current.number), ..failed(release, live) };
     rollout.previous_release = Some(if is_serving { PreviousRelease::Serving } else { PreviousRelease::NotReady });
-    rollout.was_interrupted = has_claims(&release.template["spec"]);
+    let has_started = release.findings.has_run || !release.findings.is_aborted;
+    rollout.was_interrupted = has_started && has_claims(&release.template["spec"]);
     if has_failed {
         rollout.warnings.push(format!("release {}: {message}", current.number));
     }
