@@ -6,6 +6,7 @@
 pub(crate) mod account;
 pub(crate) mod apps;
 pub(crate) mod clusters;
+pub(crate) mod commands;
 pub(crate) mod deploy;
 pub(crate) mod device_login;
 pub(crate) mod health;

@@ -38,8 +38,10 @@ fn required(nsid: &str) -> Option<Requirement> {
     let method = nsid.strip_prefix("computer.socialweb.gateway.");
     match method.or_else(|| nsid.strip_prefix("com.publicdomainrelay.temp.cluster."))? {
         "getSession" | "getCluster" | "listClusters" | "listClusterDetails" => Some(Requirement::AnyToken),
-        "getRollout" | "listApps" | "getApp" | "getAppLogs" => Some(Requirement::AnyToken),
-        "deployImage" | "rollbackApp" => Some(Requirement::Action(Action::Deploy)),
+        "getRollout" | "listApps" | "getApp" | "getAppLogs" | "getAppCommand" => Some(Requirement::AnyToken),
+        "deployImage" | "deployProject" | "rollbackApp" => Some(Requirement::Action(Action::Deploy)),
+        // A deployment can run any command in an app too.
+        "startAppCommand" | "stopAppCommand" => Some(Requirement::Action(Action::Deploy)),
         "deleteApp" | "deleteCluster" => Some(Requirement::Action(Action::Delete)),
         "listImages" => Some(Requirement::Action(Action::Push)),
         _ => None,

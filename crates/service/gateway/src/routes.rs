@@ -8,7 +8,7 @@
 
 use crate::auth::Access;
 use crate::methods::{AnonymousCall, Call, account, clusters, device_login, jobs, kubeconfigs, objects, trust, vms};
-use crate::methods::{apps, deploy, health, members, operator, requests, tokens};
+use crate::methods::{apps, commands, deploy, health, members, operator, requests, tokens};
 use crate::{Result, backups, downloads, secrets};
 use futures_util::future::BoxFuture;
 use http::Method;
@@ -16,6 +16,7 @@ use serde_json::Value;
 
 pub(crate) const MAX_BODY_BYTES: usize = 64 << 10;
 const MAX_MANIFEST_BODY_BYTES: usize = 1 << 20;
+const MAX_PROJECT_BODY_BYTES: usize = ::deploy::project::MAX_PROJECT_BYTES;
 const MAX_SECRET_BODY_BYTES: usize = vault::clusters::methods::MAX_REQUEST_BYTES;
 
 pub(crate) const CALLBACK_PATH: &str = "/oauth/callback";
@@ -142,12 +143,16 @@ pub static ROUTES: &[Route] = &[
     xrpc!(POST, "computer.socialweb.gateway.patchObject", Full, objects::patch, MAX_MANIFEST_BODY_BYTES),
     Route::new(Method::GET, "/xrpc/computer.socialweb.gateway.execPod", Handler::Exec),
     xrpc!(POST, "computer.socialweb.gateway.deployImage", Full, deploy::deploy_image, MAX_MANIFEST_BODY_BYTES),
+    xrpc!(POST, "computer.socialweb.gateway.deployProject", Full, deploy::project::deploy, MAX_PROJECT_BODY_BYTES),
     xrpc!(GET, "computer.socialweb.gateway.getRollout", Full, deploy::get_rollout),
     xrpc!(GET, "computer.socialweb.gateway.listApps", Full, apps::list),
     xrpc!(GET, "computer.socialweb.gateway.getApp", Full, apps::get),
     xrpc!(GET, "computer.socialweb.gateway.getAppLogs", Full, apps::logs),
     xrpc!(POST, "computer.socialweb.gateway.rollbackApp", Full, apps::rollback),
     xrpc!(POST, "computer.socialweb.gateway.deleteApp", Full, apps::delete),
+    xrpc!(POST, "computer.socialweb.gateway.startAppCommand", Full, commands::start),
+    xrpc!(GET, "computer.socialweb.gateway.getAppCommand", Full, commands::get),
+    xrpc!(POST, "computer.socialweb.gateway.stopAppCommand", Full, commands::stop),
     xrpc!(POST, "computer.socialweb.gateway.createToken", Full, tokens::create),
     xrpc!(GET, "computer.socialweb.gateway.listTokens", Full, tokens::list),
     xrpc!(POST, "computer.socialweb.gateway.revokeToken", Revoke, tokens::revoke),

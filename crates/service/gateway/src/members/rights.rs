@@ -43,13 +43,14 @@ pub(crate) fn reach(path: &str) -> Reach {
 
         "listClusters" | "listClusterDetails" | "listClusterHealth" | "subscribeClusters" => Reach::Cluster(View),
         "getCluster" | "getNodeHistory" | "getRequests" | "getJob" => Reach::Cluster(View),
-        "getRollout" | "listApps" | "getApp" | "getAppLogs" => Reach::Cluster(View),
+        "getRollout" | "listApps" | "getApp" | "getAppLogs" | "getAppCommand" => Reach::Cluster(View),
         "getKubeconfig" | "listKubeconfigs" | "revokeKubeconfig" => Reach::Cluster(View),
         // A member may leave. The method checks the removal of any other.
         "listMembers" | "removeMember" => Reach::Cluster(View),
 
         "createCluster" | "controlPlaneUp" | "sleepCluster" | "wakeCluster" => Reach::Cluster(Edit),
         "deployImage" | "rollbackApp" | "deleteApp" | "execPod" => Reach::Cluster(Edit),
+        "deployProject" | "startAppCommand" | "stopAppCommand" => Reach::Cluster(Edit),
         "kubectlApplyServerSide" | "applyManifests" => Reach::Cluster(Edit),
         "updateObject" | "patchObject" | "deleteObject" => Reach::Cluster(Edit),
         "listSecrets" | "getSecret" | "getSecretHistory" | "putSecret" => Reach::Cluster(Edit),

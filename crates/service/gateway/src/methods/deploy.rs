@@ -1,5 +1,7 @@
 //! The methods that deploy an image, and report its rollout.
 
+pub(crate) mod project;
+
 use super::Call;
 use super::apps::Target;
 use crate::auth::Caller;
@@ -9,6 +11,7 @@ use crate::registry::{defaults, pinning};
 use crate::transfers::transfers;
 use crate::{Error, ErrorKind, Result};
 use api::Cluster;
+use controller_runtime::Client;
 use deploy::{ClusterSettings, Deployed, Phase, Rollout, Settings};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -38,8 +41,11 @@ pub(crate) async fn deploy_image(Call { caller, input }: Call) -> Result<Value> 
         check_short_name_of_token(&settings, &cluster_name, existing.as_ref())?;
     }
     let warning = resolve_image(&caller, &mut settings, dry_run).await?;
-    let run = Run { caller: &caller, cluster_name: &cluster_name, cluster_settings, settings, dry_run };
-    let mut deployed = if existing.is_some() { run.update().await? } else { run.create().await? };
+    let run = Run { caller: &caller, cluster_name: &cluster_name, cluster_settings, work: settings, dry_run };
+    let outcome = if existing.is_some() { run.update().await? } else { run.create().await? };
+    let mut deployed = outcome.output;
+    deployed.cluster_created = outcome.cluster_created;
+    deployed.expires_at = outcome.expires_at;
     deployed.warnings.extend(warning);
     Ok(json!(deployed))
 }
@@ -77,17 +83,66 @@ async fn resolve_image(caller: &Caller, settings: &mut Settings, dry_run: bool) 
     Ok(pinned.warning)
 }
 
-/// A call of `deployImage` with valid settings.
-struct Run<'a> {
+fn may_move_short_names(caller: &Caller) -> bool {
+    let is_limited = |member: &crate::members::Member| member.check_account(api::account::MemberRole::Edit).is_err();
+    caller.permissions().is_none() && !caller.member.as_ref().is_some_and(is_limited)
+}
+
+/// An app or a project with valid settings.
+trait Work: Sync {
+    type Output: Send;
+
+    /// Makes a dry run for a cluster that does not exist yet. `source` is connected to the cluster that it copies.
+    fn preview_new(
+        &self,
+        source: Option<&Client>,
+        cluster_name: &str,
+    ) -> impl Future<Output = Result<Self::Output>> + Send;
+
+    fn write(
+        &self,
+        caller: &Caller,
+        cluster: &Cluster,
+        dry_run: bool,
+    ) -> impl Future<Output = Result<Self::Output>> + Send;
+}
+
+impl Work for Settings {
+    type Output = Deployed;
+
+    async fn preview_new(&self, source: Option<&Client>, cluster_name: &str) -> Result<Deployed> {
+        match source {
+            Some(source) => Ok(deploy::preview_in_fork(source, cluster_name, self).await?),
+            None => Ok(deploy::preview_in_new_cluster(cluster_name, self)?),
+        }
+    }
+
+    async fn write(&self, caller: &Caller, cluster: &Cluster, dry_run: bool) -> Result<Deployed> {
+        let client = caller.client_of(cluster);
+        if !dry_run {
+            deploy::claim_short_name(&caller.workspace(), &client, cluster, self, may_move_short_names(caller)).await?;
+        }
+        Ok(deploy::deploy(&client, cluster, self, dry_run).await?)
+    }
+}
+
+/// A call that deploys to a cluster, which it creates if it is missing.
+struct Run<'a, W> {
     caller: &'a Caller,
     cluster_name: &'a str,
     cluster_settings: ClusterSettings,
-    settings: Settings,
+    work: W,
     dry_run: bool,
 }
 
-impl Run<'_> {
-    async fn update(&self) -> Result<Deployed> {
+struct Outcome<T> {
+    output: T,
+    cluster_created: bool,
+    expires_at: Option<jiff::Timestamp>,
+}
+
+impl<W: Work> Run<'_, W> {
+    async fn update(&self) -> Result<Outcome<W::Output>> {
         let Self { caller, cluster_settings, .. } = self;
         let cluster = caller.ready_cluster(self.cluster_name).await?;
         if let Some(permissions) = caller.permissions()
@@ -100,24 +155,24 @@ impl Run<'_> {
         {
             member.check_cluster(self.cluster_name, Some(&cluster), api::account::MemberRole::Admin)?;
         }
-        let mut deployed = self.write(&cluster).await?;
-        if !self.dry_run {
-            deployed.expires_at = cluster_settings.apply(&caller.workspace(), cluster, false).await?.expires_at();
-        }
-        Ok(deployed)
+        let output = self.work.write(caller, &cluster, self.dry_run).await?;
+        let cluster =
+            if self.dry_run { cluster } else { cluster_settings.apply(&caller.workspace(), cluster, false).await? };
+        Ok(Outcome { output, cluster_created: false, expires_at: cluster.expires_at() })
     }
 
-    async fn create(&self) -> Result<Deployed> {
-        let Self { caller, cluster_name, settings, .. } = self;
+    async fn create(&self) -> Result<Outcome<W::Output>> {
+        let Self { caller, cluster_name, .. } = self;
         let source = self.fork_source().await?;
         // Settings that a first run cannot use must not leave a cluster.
-        let preview = match &source {
-            Some(source) => deploy::preview_in_fork(&caller.client_of(source), cluster_name, settings).await?,
-            None => deploy::preview_in_new_cluster(cluster_name, settings)?,
-        };
+        let output = self
+            .work
+            .preview_new(source.as_ref().map(|source| caller.client_of(source)).as_ref(), cluster_name)
+            .await?;
         if self.dry_run {
-            return Ok(preview);
+            return Ok(Outcome { output, cluster_created: true, expires_at: None });
         }
+        drop(output);
         let created = match &source {
             Some(source) => match self.cluster_settings.expiry(jiff::Timestamp::now()) {
                 Some(time) => transfers(&caller.gateway)?.fork_with_expiry(source, cluster_name, time).await?,
@@ -134,22 +189,10 @@ impl Run<'_> {
         };
         self.cluster_settings.apply(&caller.workspace(), created, true).await?;
         let cluster = caller.ready_cluster(cluster_name).await?;
-        let written = self.write(&cluster).await;
-        let mut deployed = written
+        let written = self.work.write(caller, &cluster, false).await;
+        let output = written
             .map_err(|error| error.kind.with(format!("{}. The new cluster {cluster_name} remains", error.message)))?;
-        deployed.cluster_created = true;
-        Ok(deployed)
-    }
-
-    async fn write(&self, cluster: &Cluster) -> Result<Deployed> {
-        let client = self.caller.client_of(cluster);
-        if !self.dry_run {
-            let is_limited =
-                |member: &crate::members::Member| member.check_account(api::account::MemberRole::Edit).is_err();
-            let may_move = self.caller.permissions().is_none() && !self.caller.member.as_ref().is_some_and(is_limited);
-            deploy::claim_short_name(&self.caller.workspace(), &client, cluster, &self.settings, may_move).await?;
-        }
-        Ok(deploy::deploy(&client, cluster, &self.settings, self.dry_run).await?)
+        Ok(Outcome { output, cluster_created: true, expires_at: cluster.expires_at() })
     }
 
     async fn fork_source(&self) -> Result<Option<Cluster>> {

@@ -1,0 +1,39 @@
+//! The methods that run a single command in an app's release.
+
+use super::Call;
+use super::apps::Target;
+use crate::{ErrorKind, Result};
+use deploy::command::{Command, Status};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+#[derive(Deserialize)]
+struct Selection {
+    id: String,
+    #[serde(default)]
+    offset: usize,
+}
+
+/// `startAppCommand`.
+pub(crate) async fn start(Call { caller, input }: Call) -> Result<Value> {
+    let Target { cluster, name } = input.parse()?;
+    let command: Command = input.parse()?;
+    Ok(json!(command.start(&caller.owner_client(&cluster).await?, &name).await?))
+}
+
+/// `getAppCommand`.
+pub(crate) async fn get(Call { caller, input }: Call) -> Result<Value> {
+    let Target { cluster, name } = input.parse()?;
+    let Selection { id, offset } = input.parse()?;
+    let cluster = caller.ready_cluster(&cluster).await?;
+    let status = Status::read(&caller.client_of(&cluster), &cluster, &name, &id, offset).await?;
+    Ok(json!(status.ok_or_else(|| ErrorKind::NotFound.with("the app has no such command"))?))
+}
+
+/// `stopAppCommand`.
+pub(crate) async fn stop(Call { caller, input }: Call) -> Result<Value> {
+    let Target { cluster, name } = input.parse()?;
+    let Selection { id, .. } = input.parse()?;
+    deploy::command::stop(&caller.owner_client(&cluster).await?, &name, &id).await?;
+    Ok(json!({}))
+}
