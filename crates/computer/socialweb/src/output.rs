@@ -78,6 +78,12 @@ impl Progress {
         self.update_with_detail(text, "");
     }
 
+    /// Prints lines that stay.
+    pub(crate) fn print(&mut self, text: &str) {
+        let clear_line = if self.status_line.is_visible() { "\r\x1b[K" } else { "" };
+        eprintln!("{clear_line}{text}");
+    }
+
     /// Like [`Self::update`]. Only a terminal shows `detail`, which may change often.
     pub fn update_with_detail(&mut self, text: &str, detail: &str) {
         let separator = if detail.is_empty() { "" } else { ": " };

@@ -50,6 +50,17 @@ pub enum AppCommand {
         #[arg(short = 'T', long, help_heading = "Session")]
         no_tty: bool,
     },
+    /// Run a command in a new container of an app's release, and exit with its status. It gets no input
+    Run {
+        /// The app's name
+        name: String,
+        /// The command, which replaces the entrypoint [default: that of a one-time service]
+        #[arg(last = true)]
+        command: Vec<String>,
+        /// Stop the command after this time
+        #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = units::seconds, help_heading = "Command")]
+        timeout: u32,
+    },
     /// Return an app with its data to a backup. This replaces the content of its whole cluster, after a backup of that
     Restore(AppRestoreOptions),
     /// Return to an earlier release. Volumes stay as they are, and by default so do the values of secrets

@@ -5,15 +5,16 @@ use super::units;
 use apimachinery::quantity::Quantity;
 use clap::{Args, ValueEnum};
 use deploy::Volume;
+use std::path::PathBuf;
 
 #[derive(Args, Debug)]
 pub struct DeployOptions {
-    /// An image reference, an OCI layout or `docker save` archive, or an image of the local Docker or Podman
+    /// A directory with a Compose file or a Dockerfile, a Compose file, an image reference, or an image archive
     pub(crate) image: String,
     /// Replaces the image's entrypoint and arguments
     #[arg(last = true)]
     pub(crate) command: Vec<String>,
-    /// The port on which the container serves HTTP [default: at first, the image's only exposed port]
+    /// The container's port. An app with a URL serves HTTP there [default: at first, the image's only exposed port]
     #[arg(short, long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..), help_heading = "Container")]
     pub(crate) port: Option<u16>,
     /// Set an environment variable. With only KEY, the value is that of this shell
@@ -22,6 +23,12 @@ pub struct DeployOptions {
     /// Like --env, but the value is stored in a Secret
     #[arg(long = "secret", value_name = "KEY[=VALUE]", help_heading = "Container")]
     pub(crate) secrets: Vec<String>,
+    /// Read secrets from a dotenv file. For a project, Compose reads the file in place of .env
+    #[arg(long = "env-file", value_name = "FILE", help_heading = "Container")]
+    pub(crate) env_files: Vec<PathBuf>,
+    /// Set a variable to the URL of this app or of another one in the cluster. Also takes APP/PATH and APP:host
+    #[arg(long, value_name = "KEY[=APP]", help_heading = "Container")]
+    pub(crate) url_env: Vec<String>,
     /// Mount a persistent volume, such as /data or /data:5Gi. A new one has 1Gi by default
     #[arg(long = "volume", value_name = "PATH[:SIZE]", value_parser = parse_volume, help_heading = "Container")]
     pub(crate) volumes: Vec<Volume>,
@@ -34,15 +41,30 @@ pub struct DeployOptions {
     /// A Pod gets traffic only while a GET request for this path succeeds. With '', an open port suffices again
     #[arg(long, value_name = "PATH", help_heading = "Container")]
     pub(crate) health_path: Option<String>,
+    /// A Pod is ready only while this shell command succeeds in it. With '', an open port suffices again
+    #[arg(long, value_name = "COMMAND", conflicts_with = "health_path", help_heading = "Container")]
+    pub(crate) health_command: Option<String>,
+    /// Run this shell command once in the new image before each deployment, which fails if it does. With '', run none
+    #[arg(long, value_name = "COMMAND", help_heading = "Container")]
+    pub(crate) release_command: Option<String>,
     /// Return to the image's own entrypoint and arguments
     #[arg(long, conflicts_with = "command", help_heading = "Container")]
     pub(crate) reset_command: bool,
-    /// The name of the Deployment, the Service and the Ingress [default: the name of the image]
+    /// The name of the app or the project [default: the name of the image, the project or the directory]
     #[arg(long, help_heading = "Deployment")]
     pub(crate) name: Option<String>,
     /// The cluster. A missing one is created, and sleeps after 15 idle minutes [default: --name]
     #[arg(long, value_name = "NAME", help_heading = "Deployment")]
     pub(crate) cluster: Option<String>,
+    /// Give the app no URL, as for a worker. Other apps of the cluster reach it by its name, on every port
+    #[arg(long, help_heading = "Deployment")]
+    pub(crate) no_url: bool,
+    /// Give the app a URL. At first it has one, unless its port is that of a well-known database
+    #[arg(long, conflicts_with = "no_url", help_heading = "Deployment")]
+    pub(crate) url: bool,
+    /// Start the app only when these apps of the cluster are ready, also after a sleep. With '', wait for none
+    #[arg(long, value_name = "APP,...", value_delimiter = ',', help_heading = "Deployment")]
+    pub(crate) depends_on: Option<Vec<String>>,
     /// The number of Pods, at first 1
     #[arg(long, value_name = "N", help_heading = "Deployment")]
     pub(crate) replicas: Option<u32>,

@@ -3,6 +3,7 @@
 mod exec;
 mod logs;
 mod restore;
+mod run;
 
 use super::cluster::{Backend, connect_to_target};
 use super::deploy::{Target, Wait, list_local_apps, local_user};
@@ -27,7 +28,7 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: AppOptions) -> R
     let AppOptions { cluster, local, remote, command } = options;
     let cluster_of = |app: &str| cluster.clone().unwrap_or_else(|| app.to_owned());
     let changed_cluster = match &command {
-        AppCommand::Rollback { name, .. } | AppCommand::Delete { name, .. } => Some(cluster_of(name)),
+        AppCommand::Rollback { name, .. } | AppCommand::Delete { name, .. } | AppCommand::Run { name, .. } => Some(cluster_of(name)),
         AppCommand::Exec { name, .. } | AppCommand::Restore(AppRestoreOptions { name, .. }) => Some(cluster_of(name)),
         _ => None,
     };
@@ -43,6 +44,10 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: AppOptions) -> R
         }
         AppCommand::Exec { name, command, no_tty } => {
             return exec::run(&Target::new(backend, cluster_of(name)), name, command, *no_tty).await;
+        }
+        AppCommand::Run { name, command, timeout } => {
+            let command = deploy::command::Command { command: command.clone(), timeout_seconds: Some(*timeout) };
+            return run::run(&Target::new(backend, cluster_of(name)), name, &command).await;
         }
         AppCommand::Restore(options) => {
             restore::run(&Target::new(backend, cluster_of(&options.name)), paths, output, options).await?
@@ -71,6 +76,7 @@ async fn check_default_cluster(backend: &Backend, command: &AppCommand) -> Resul
         AppCommand::Get { name }
         | AppCommand::Logs { name, .. }
         | AppCommand::Exec { name, .. }
+        | AppCommand::Run { name, .. }
         | AppCommand::Rollback { name, .. }
         | AppCommand::Delete { name, .. } => name,
     };
@@ -113,12 +119,21 @@ async fn list_locally(backend: &Backend, cluster: Option<&str>) -> Result<AppLis
     Ok(list)
 }
 
+pub(super) fn describe_pods(app: &App) -> String {
+    if app.runs_once {
+        "runs once".to_owned()
+    } else if app.asleep {
+        "asleep".to_owned()
+    } else {
+        format!("{}/{} ready", app.ready_replicas, app.replicas)
+    }
+}
+
 fn state(app: &App) -> String {
     if app.failure.is_some() {
         return "failed".to_owned();
     }
-    let state = if app.asleep { "asleep".to_owned() } else { format!("{}/{} ready", app.ready_replicas, app.replicas) };
-    let mut parts = vec![state];
+    let mut parts = vec![describe_pods(app)];
     parts.extend(app.failed_release.map(|number| format!("release {number} failed")));
     parts.extend(app.pending_release.map(|number| format!("release {number} pending")));
     parts.join(", ")
@@ -148,6 +163,11 @@ fn describe(details: &AppDetails, rollout: Option<&Rollout>) -> String {
     }
     if rollout.is_none() {
         lines.extend(app.failure.iter().map(|cause| format!("failure:   {cause}")));
+    }
+    lines.extend(app.project.iter().map(|project| format!("project:   {project}")));
+    lines.extend(details.depends_on.iter().map(|other| format!("needs:     {other}")));
+    if !details.release_command.is_empty() {
+        lines.push(format!("release:   {}", details.release_command.join(" ")));
     }
     lines.extend(details.port.map(|port| format!("port:      {port}")));
     lines.extend(details.env.iter().map(|(name, value)| format!("variable:  {name}={}", value.escape_debug())));

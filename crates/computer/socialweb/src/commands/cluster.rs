@@ -17,7 +17,7 @@ pub mod workspace;
 
 pub(super) use backend::Backend;
 pub use backend::connect;
-pub(super) use backups::restore_from_backup;
+pub(super) use backups::{continuous_backup_start, restore_from_backup};
 pub(super) use target::has_local_server;
 pub(super) use wake::wake_and_wait;
 

@@ -1,14 +1,18 @@
-//! `deploy`: runs an image in a cluster, waits until its URL answers, and prints that URL.
+//! `deploy`: runs an image or a project in a cluster, waits until its URL answers, and prints that URL.
 //!
 //! The `deploy` crate builds the objects. For the local server it runs in this process, and otherwise in the gateway.
 
+mod command_output;
+mod images;
 mod probe;
+mod project;
 mod source;
 mod target;
 mod wait;
 
 pub(super) use target::{Target, list_local_apps};
-pub(super) use wait::Wait;
+pub(super) use wait::{OUTAGE_TIMEOUT, Wait, is_outage};
+pub(super) use command_output::CommandOutput;
 
 use super::cluster::connect_to_target;
 use crate::arguments::deploy::DeployOptions;
@@ -18,7 +22,7 @@ use crate::remote::printable;
 use anyhow::{Context, Result, bail, ensure};
 use apimachinery::parse::yaml;
 use apimachinery::validation::dns1123_label;
-use deploy::{ClusterSettings, Deployed, Settings};
+use deploy::{ClusterSettings, Deployed, HealthCheck, Settings};
 use serde_json::{Value, json};
 use source::Source;
 use std::collections::BTreeMap;
@@ -27,16 +31,20 @@ use target::Run;
 
 /// Runs the command.
 pub(crate) async fn run(paths: &Paths, output: Format, options: DeployOptions) -> Result<ExitCode> {
+    if options.from.is_none()
+        && let Some(file) = crate::compose::find(&options.image)
+    {
+        project::run(paths, output, &options, &file).await?;
+        return Ok(ExitCode::SUCCESS);
+    }
     let source = Source::find(&options.image, options.from, options.architecture)?;
     let mut settings = settings(&options, &source)?;
     let cluster = options.cluster.clone().unwrap_or_else(|| settings.name.clone());
     let backend = connect_to_target(paths, options.local, &options.remote, None).await?;
     settings.image = source.preview_reference(&backend, &settings.name);
     settings.validate()?;
-    ensure!(
-        dns1123_label(&cluster).is_empty(),
-        "--cluster must have 1 to 63 lowercase letters, digits or hyphens, and no hyphen at either end"
-    );
+    check_cluster_name(&cluster)?;
+    let source = if options.dry_run { source } else { source.build(options.architecture)? };
     settings.image_defaults = source.image_defaults(options.architecture)?;
     let cluster_settings = cluster_settings(&options);
     let target = Target::new(backend, cluster);
@@ -52,25 +60,48 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DeployOptions) -
         return Ok(ExitCode::SUCCESS);
     }
     // A mistake in the settings should not cost an upload, and an older gateway must not apply only some of them.
-    if source.is_uploaded() || has_newer_settings(run) {
+    if source.is_uploaded() || has_newer_settings(run) || has_project_settings(&settings) {
         deploy_checked(&target, paths, Run { dry_run: true, ..run }).await?;
     }
     settings.image = source.upload(paths, &target.backend, &settings.name, options.architecture).await?;
     let run = Run { settings: &settings, cluster_settings: &cluster_settings, dry_run: false };
     let deployed = deploy_checked(&target, paths, run).await?;
-    report_objects(&deployed, options.fork_of.as_deref());
+    report_cluster(&target.cluster, deployed.cluster_created, options.fork_of.as_deref(), deployed.expires_at);
+    report_objects(&deployed);
     report_warnings(&deployed);
     let Deployed { cluster, name, namespace, image, url, .. } = &deployed;
-    if !options.no_wait {
+    if deployed.unchanged {
+        eprintln!("{} is unchanged, and is not restarted", printable(name));
+        if !options.no_wait {
+            wait_for_unchanged(&target, name, &options).await?;
+        }
+    } else if !options.no_wait {
         let wait = Wait { target: &target, name, deployed_at: deployed.deployed_at(), flags: &options.wait };
-        wait.run().await?;
-    } else if url.is_none() {
+        wait.run_with_command(paths, deployed.cluster_created).await?;
+    } else if url.is_none() && deployed.objects.iter().any(|object| object["kind"] == "Ingress") {
         eprintln!("warning: {}", deploy::NO_INGRESS);
     }
     let result = json!({"cluster": cluster, "namespace": namespace, "name": name, "image": image, "url": url});
     output
         .print(&result, || printable(&url.clone().unwrap_or_else(|| format!("deployment {name} is in {cluster}"))))?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Checks that the release which the run has kept is ready, unless its cluster sleeps.
+async fn wait_for_unchanged(target: &Target, name: &str, options: &DeployOptions) -> Result<()> {
+    if target.backend.get(&target.cluster).await?.is_asleep() {
+        return Ok(());
+    }
+    let deployed_at = target.rollout(name).await?.deployed_at.unwrap_or_default();
+    Wait { target, name, deployed_at: &deployed_at, flags: &options.wait }.run_until_app_serves().await
+}
+
+fn check_cluster_name(name: &str) -> Result<()> {
+    ensure!(
+        dns1123_label(name).is_empty(),
+        "--cluster must have 1 to 63 lowercase letters, digits or hyphens, and no hyphen at either end"
+    );
+    Ok(())
 }
 
 /// The author of a release on the local server. A gateway names its caller instead.
@@ -85,7 +116,21 @@ fn settings(options: &DeployOptions, source: &Source) -> Result<Settings> {
     settings.name = name.with_context(|| format!("cannot derive a name from {:?}; pass --name", options.image))?;
     settings.port = options.port.map(u32::from);
     settings.env = variables("--env", &options.env)?;
-    settings.secrets = variables("--secret", &options.secrets)?;
+    for argument in &options.url_env {
+        let (key, source) = argument.split_once('=').unwrap_or((argument, &settings.name));
+        settings.url_variables.insert(key.to_owned(), source.to_owned());
+    }
+    for file in &options.env_files {
+        settings.secrets.extend(crate::dotenv::read(file)?);
+    }
+    settings.secrets.retain(|key, _| !settings.env.contains_key(key) && !settings.url_variables.contains_key(key) && !options.unset.contains(key));
+    settings.secrets.extend(variables("--secret", &options.secrets)?);
+    settings.has_url = (options.url || options.no_url).then_some(options.url);
+    settings.release_command = options.release_command.as_deref().map(shell_command);
+    settings.depends_on = options.depends_on.as_ref().map(|apps| apps.iter().filter(|app| !app.is_empty()).cloned().collect());
+    if let Some(script) = &options.health_command {
+        settings.health_check.insert(HealthCheck::default()).command = shell_command(script);
+    }
     settings.volumes.clone_from(&options.volumes);
     settings.architecture = options.architecture;
     settings.replicas = options.replicas;
@@ -102,6 +147,11 @@ fn settings(options: &DeployOptions, source: &Source) -> Result<Settings> {
     Ok(settings)
 }
 
+/// An empty script gives no command.
+fn shell_command(script: &str) -> Vec<String> {
+    if script.is_empty() { Vec::new() } else { ["/bin/sh", "-c", script].map(str::to_owned).into() }
+}
+
 fn cluster_settings(options: &DeployOptions) -> ClusterSettings {
     let mut settings = ClusterSettings::default();
     settings.fork_of.clone_from(&options.fork_of);
@@ -113,6 +163,11 @@ fn cluster_settings(options: &DeployOptions) -> ClusterSettings {
 /// Runs a deployment. A gateway older than 0.1.4 ignores the settings that it does not know, which the result shows.
 async fn deploy_checked(target: &Target, paths: &Paths, run: Run<'_>) -> Result<Deployed> {
     let mut deployed = target.deploy(paths, run).await?;
+    ensure!(
+        deployed.settings_version >= deploy::PROJECTS_VERSION || !has_project_settings(run.settings),
+        "the gateway is too old for --no-url, --health-command, --release-command, --depends-on and --url-env; ask its \
+         operator to upgrade it to 0.1.5"
+    );
     if deployed.settings_version >= deploy::SETTINGS_VERSION {
         return Ok(deployed);
     }
@@ -128,6 +183,14 @@ async fn deploy_checked(target: &Target, paths: &Paths, run: Run<'_>) -> Result<
         ));
     }
     Ok(deployed)
+}
+
+fn has_project_settings(settings: &Settings) -> bool {
+    settings.has_url == Some(false)
+        || settings.health_check.is_some()
+        || settings.release_command.is_some()
+        || settings.depends_on.is_some()
+        || !settings.url_variables.is_empty()
 }
 
 fn has_newer_settings(Run { settings, cluster_settings, .. }: Run<'_>) -> bool {
@@ -166,21 +229,24 @@ fn to_yaml(objects: &[Value]) -> String {
     objects.iter().map(yaml::from_json).collect::<Vec<_>>().join("---\n")
 }
 
-fn report_objects(deployed: &Deployed, fork_of: Option<&str>) {
-    if deployed.cluster_created {
-        eprintln!("created the cluster {}, which sleeps while it has no traffic", printable(&deployed.cluster));
+fn report_cluster(name: &str, is_new: bool, fork_of: Option<&str>, expires_at: Option<jiff::Timestamp>) {
+    if is_new {
+        eprintln!("created the cluster {name}, which sleeps while it has no traffic");
         if let Some(source) = fork_of {
             eprintln!("copied the objects and volumes of {source}");
         }
     }
+    if let Some(time) = expires_at {
+        eprintln!("the cluster {name} expires at {time:.0}");
+    }
+}
+
+fn report_objects(deployed: &Deployed) {
     let describe = |object: &Value| {
         let [kind, name] = [&object["kind"], &object["metadata"]["name"]].map(|text| text.as_str().unwrap_or_default());
         format!("{}/{name}", kind.to_lowercase())
     };
     eprintln!("applied {}", printable(&deployed.objects.iter().map(describe).collect::<Vec<_>>().join(", ")));
-    if let Some(time) = deployed.expires_at {
-        eprintln!("the cluster {} expires at {time:.0}", printable(&deployed.cluster));
-    }
 }
 
 fn report_warnings(deployed: &Deployed) {

@@ -82,6 +82,12 @@ pub(super) async fn list(
     })
 }
 
+/// Returns the earliest moment of a cluster's continuous backup, if it has one.
+pub(crate) async fn continuous_backup_start(backend: &Backend, paths: &Paths, cluster: &str) -> Result<Option<jiff::Timestamp>> {
+    let backups = client(backend, paths)?.cluster_backups(&[("cluster", cluster)]).await?;
+    Ok(backups.iter().filter_map(|backup| backup.continuous_since).min())
+}
+
 fn row(backup: &ClusterBackup, workspaces: &[Workspace]) -> Vec<String> {
     let mut state = match backup.continuous_since {
         _ if backup.damaged => "Damaged".to_owned(),

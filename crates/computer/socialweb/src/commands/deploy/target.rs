@@ -1,15 +1,16 @@
 //! Deploys and operates the apps in a cluster of the local server or of a gateway.
 
-use crate::commands::cluster::{Backend, ensure_online, wait_until_ready};
-use crate::commands::transfer::TransferClient;
-use crate::paths::Paths;
-use crate::remote::{Session, error_name, gateway_nsid};
+mod submit;
+
+use crate::commands::cluster::Backend;
+use deploy::command::{Command, Status};
+use crate::remote::{Session, error_name, gateway_nsid, printable};
 use anyhow::{Result, ensure};
 use api::Cluster;
 use atproto::xrpc::Call;
 use controller_runtime::Client;
 use deploy::{
-    App, AppDetails, ClusterSettings, DeletedApp, Deployed, LogQuery, Logs, Release, Rollback, Rollout, Settings,
+    App, AppDetails, AppList, ClusterSettings, DeletedApp, Deployed, LogQuery, Logs, Release, Rollback, Rollout, Settings,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -18,11 +19,8 @@ use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 
 const CERTIFICATE_RENEWAL_INTERVAL: Duration = Duration::from_secs(300);
-/// `deployImage` returns only when a fork has all of its data.
-const FORK_TIMEOUT: Duration = Duration::from_secs(3600);
-const FORK_QUEUE_TIMEOUT: Duration = Duration::from_secs(600);
 /// Each line of a log grows by its time and the name of its Pod.
-const MAX_LOG_BYTES: usize = 32 << 20;
+const MAX_RESPONSE_BYTES: usize = 32 << 20;
 
 /// A cluster, which may not exist yet.
 pub(crate) struct Target {
@@ -48,76 +46,15 @@ impl Target {
         Self { backend, cluster, local_client: Mutex::default() }
     }
 
-    /// Creates the cluster if it is missing, and writes the objects.
-    pub(super) async fn deploy(&self, paths: &Paths, run: Run<'_>) -> Result<Deployed> {
-        match &self.backend {
-            Backend::Local(root) => self.deploy_locally(root, paths, run).await,
-            Backend::Gateway(session) if run.cluster_settings.fork_of.is_some() => {
-                self.deploy_fork(&Session::with_timeout(session.login.clone(), FORK_TIMEOUT)?, run).await
-            }
-            Backend::Gateway(session) => self.procedure(session, "deployImage", &run.settings.name, &run).await,
+    pub(super) async fn list_apps(&self) -> Result<Vec<App>> {
+        if let Backend::Gateway(session) = &self.backend {
+            let call = Call::query(&gateway_nsid("listApps")).param("cluster", &self.cluster);
+            let list: AppList = session.call(&call).await?;
+            ensure!(list.warnings.is_empty(), "{}", printable(&list.warnings.join("; ")));
+            return Ok(list.apps);
         }
-    }
-
-    /// An account copies one cluster at a time, so the previews of two pull requests wait for each other.
-    async fn deploy_fork(&self, session: &Session, run: Run<'_>) -> Result<Deployed> {
-        let started = Instant::now();
-        loop {
-            match self.procedure(session, "deployImage", &run.settings.name, &run).await {
-                Err(error)
-                    if error_name(&error) == Some("RateLimitExceeded") && started.elapsed() < FORK_QUEUE_TIMEOUT => {}
-                result => return result,
-            }
-        }
-    }
-
-    async fn deploy_locally(&self, root: &Client, paths: &Paths, run: Run<'_>) -> Result<Deployed> {
-        let name = &self.cluster;
-        let existing: Option<Cluster> = root.get("", name).await?;
-        run.cluster_settings.validate(name, existing.as_ref())?;
-        let is_missing = existing.is_none();
-        let mut cluster = match existing {
-            Some(cluster) => cluster,
-            None => {
-                // Settings that a first run cannot use must not leave a cluster.
-                let preview = self.preview_locally(run).await?;
-                match &run.cluster_settings.fork_of {
-                    _ if run.dry_run => return Ok(preview),
-                    Some(source) => {
-                        let expires_at = run.cluster_settings.expiry(jiff::Timestamp::now());
-                        TransferClient::local(paths)?.fork_locally(source, name, expires_at).await?
-                    }
-                    None => root.create(&run.cluster_settings.new_cluster(name)).await?,
-                }
-            }
-        };
-        check_running(&cluster)?;
-        ensure_online(&cluster)?;
-        if is_missing {
-            cluster = run.cluster_settings.apply(root, cluster, true).await?;
-        }
-        let cluster = wait_until_ready(&self.backend, name, cluster).await?;
-        let client = self.local_client(&cluster).await?;
-        if !run.dry_run {
-            match deploy::claim_short_name(root, &client, &cluster, run.settings, true).await {
-                Err(error) if is_missing => anyhow::bail!("{error}. The new cluster {name} remains"),
-                claimed => claimed?,
-            }
-        }
-        let mut deployed = deploy::deploy(&client, &cluster, run.settings, run.dry_run).await?;
-        deployed.cluster_created = is_missing;
-        if !is_missing && !run.dry_run {
-            deployed.expires_at = run.cluster_settings.apply(root, cluster, false).await?.expires_at();
-        }
-        Ok(deployed)
-    }
-
-    async fn preview_locally(&self, run: Run<'_>) -> Result<Deployed> {
-        let Some(source) = &run.cluster_settings.fork_of else {
-            return Ok(deploy::preview_in_new_cluster(&self.cluster, run.settings)?);
-        };
-        let client = open_running(&self.backend, &self.backend.get(source).await?).await?;
-        Ok(deploy::preview_in_fork(&client, &self.cluster, run.settings).await?)
+        let (client, cluster) = self.open_local().await?;
+        Ok(App::list(&client, &cluster).await?)
     }
 
     pub(crate) async fn rollout(&self, name: &str) -> Result<Rollout> {
@@ -145,7 +82,7 @@ impl Target {
 
     pub(crate) async fn logs(&self, name: &str, query: LogQuery) -> Result<Logs> {
         if let Backend::Gateway(session) = &self.backend {
-            let mut call = self.query("getAppLogs", name).max_response_bytes(MAX_LOG_BYTES);
+            let mut call = self.query("getAppLogs", name).max_response_bytes(MAX_RESPONSE_BYTES);
             if let Some(lines) = query.lines {
                 call = call.param("lines", lines.to_string());
             }
@@ -177,6 +114,33 @@ impl Target {
         }
     }
 
+    pub(crate) async fn start_command(&self, name: &str, command: &Command) -> Result<Status> {
+        match &self.backend {
+            Backend::Gateway(session) => self.procedure(session, "startAppCommand", name, command).await,
+            Backend::Local(_) => Ok(command.start(&self.open_local().await?.0, name).await?),
+        }
+    }
+
+    /// Returns `None` if the app has no such command.
+    pub(super) async fn read_command(&self, name: &str, id: &str, offset: usize) -> Result<Option<Status>> {
+        if let Backend::Gateway(session) = &self.backend {
+            let call = self.query("getAppCommand", name).param("id", id).param("offset", offset.to_string());
+            return match session.call(&call.max_response_bytes(MAX_RESPONSE_BYTES)).await {
+                Err(error) if error_name(&error) == Some("NotFound") => Ok(None),
+                result => result.map(Some),
+            };
+        }
+        let (client, cluster) = self.open_local().await?;
+        Ok(Status::read(&client, &cluster, name, id, offset).await?)
+    }
+
+    pub(crate) async fn stop_command(&self, name: &str, id: &str) -> Result<()> {
+        match &self.backend {
+            Backend::Gateway(session) => self.procedure::<Value>(session, "stopAppCommand", name, &json!({"id": id})).await.map(drop),
+            Backend::Local(_) => Ok(deploy::command::stop(&self.open_local().await?.0, name, id).await?),
+        }
+    }
+
     fn query(&self, method: &str, name: &str) -> Call {
         Call::query(&gateway_nsid(method)).param("cluster", &self.cluster).param("name", name)
     }
@@ -189,10 +153,14 @@ impl Target {
         name: &str,
         fields: &impl Serialize,
     ) -> Result<T> {
+        session.call(&self.procedure_call(method, name, fields)?).await
+    }
+
+    fn procedure_call(&self, method: &str, name: &str, fields: &impl Serialize) -> Result<Call> {
         let mut input: Map<String, Value> = serde_json::from_value(json!(fields))?;
         input.insert("cluster".to_owned(), self.cluster.as_str().into());
         input.insert("name".to_owned(), name.into());
-        session.call(&Call::procedure(&gateway_nsid(method)).json(&Value::Object(input))).await
+        Ok(Call::procedure(&gateway_nsid(method)).json(&Value::Object(input)))
     }
 
     async fn open_local(&self) -> Result<(Client, Cluster)> {

@@ -1,5 +1,9 @@
 //! Watches a release until the server has judged it, checks its URL from this host, and explains a failure.
 
+use super::command_output::CommandOutput;
+use crate::commands::cluster::{Backend, continuous_backup_start};
+use crate::paths::Paths;
+use crate::program::PROGRAM;
 use super::probe::Probe;
 use super::target::Target;
 use crate::arguments::deploy::WaitFlags;
@@ -11,13 +15,13 @@ use controller_runtime::ClientError;
 use deploy::{Phase, PreviousRelease, Rollout};
 use std::time::{Duration, Instant};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The time in which the URL must work after the Pods are ready.
-const URL_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const URL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time for which the server may be unavailable during a rollout.
-const OUTAGE_TIMEOUT: Duration = Duration::from_secs(120);
+pub(crate) const OUTAGE_TIMEOUT: Duration = Duration::from_secs(120);
 /// A server that judges a release ends it at the timeout, and then gets this time to start the previous one.
-const RETURN_TIMEOUT: Duration = Duration::from_secs(600);
+pub(super) const RETURN_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The wait for one release of an app.
 pub(crate) struct Wait<'a> {
@@ -39,13 +43,25 @@ enum Outcome {
 impl Wait<'_> {
     /// Succeeds when the release serves.
     pub(crate) async fn run(&self) -> Result<()> {
-        let (outcome, rollout) = self.observe().await?;
+        let (outcome, rollout) = self.observe(None).await?;
         self.report(&outcome, &rollout)
+    }
+
+    /// Like [`Self::run`], and shows the output of the release command.
+    pub(super) async fn run_with_command(&self, paths: &Paths, is_new_cluster: bool) -> Result<()> {
+        let mut command = CommandOutput::default();
+        let (outcome, rollout) = self.observe(Some(&mut command)).await?;
+        match self.report(&outcome, &rollout) {
+            Err(error) if command.has_run() && !is_new_cluster && rollout.outcome == Some(deploy::Outcome::Failed) => {
+                Err(anyhow!("{error}\n{}", printable(&restore_advice(self, paths).await)))
+            }
+            result => result,
+        }
     }
 
     /// Like [`Self::run`], but also succeeds if the release has failed, and an earlier one serves in its place.
     pub(crate) async fn run_until_app_serves(&self) -> Result<()> {
-        match self.observe().await? {
+        match self.observe(None).await? {
             (Outcome::Failed, rollout) if rollout.previous_release == Some(PreviousRelease::Serving) => Ok(()),
             (outcome, rollout) => self.report(&outcome, &rollout),
         }
@@ -82,6 +98,7 @@ impl Wait<'_> {
                 format!("the previous release still serves; fix the cause and deploy again, or run {rollback}")
             }
             (_, Some(_), None) => format!("the previous release does not serve either; {rollback} returns to it"),
+            (Outcome::Failed, None, None) if rollout.command.is_some() => "fix the cause and deploy again".to_owned(),
             (Outcome::Failed, None, None) => "the cluster keeps trying; fix the cause and deploy again".to_owned(),
             (Outcome::TimedOut, None, None) => "pass a longer --timeout to wait".to_owned(),
         });
@@ -89,18 +106,18 @@ impl Wait<'_> {
     }
 
     /// Shows the steps of the rollout until it ends, and returns its last state.
-    async fn observe(&self) -> Result<(Outcome, Rollout)> {
+    async fn observe(&self, mut command: Option<&mut CommandOutput>) -> Result<(Outcome, Rollout)> {
         let started = Instant::now();
         let mut progress = Progress::new();
         let mut first_request = None;
         let mut time_limit = self.timeout();
         loop {
-            let rollout = self.read_rollout(&mut progress).await?;
-            ensure!(
-                rollout.deployed_at.as_deref().is_none_or(|current| current == self.deployed_at),
-                "another run has replaced this release of {}; `app get` shows the current one",
-                self.name
-            );
+            let rollout = self.read_own_rollout(&mut progress).await?;
+            let mut step = rollout.message.clone();
+            if let Some(command) = &mut command {
+                command.follow(self.target, self.name, &rollout, &mut progress).await?;
+                step = command.describe(&rollout);
+            }
             // The certificate may have been issued since the failure that the server reports.
             let has_ready_pods = rollout.phase == Phase::Ready || rollout.lacks_certificate;
             if matches!(rollout.outcome, Some(deploy::Outcome::Pending | deploy::Outcome::Failed)) {
@@ -123,21 +140,32 @@ impl Wait<'_> {
                 _ if rollout.phase == Phase::Failed => return Ok((Outcome::Failed, rollout)),
                 _ if started.elapsed() >= time_limit => return Ok((Outcome::TimedOut, rollout)),
                 _ => {
-                    progress.update(&printable(&rollout.message));
+                    progress.update(&printable(&step));
                     tokio::time::sleep(POLL_INTERVAL).await;
                 }
             }
         }
     }
 
-    /// Waits for a server that restarts or fails over.
-    async fn read_rollout(&self, progress: &mut Progress) -> Result<Rollout> {
+    /// Fails if the app has a later release.
+    pub(super) async fn read_own_rollout(&self, progress: &mut Progress) -> Result<Rollout> {
+        let rollout = self.through_outage(progress, async || self.target.rollout(self.name).await).await?;
+        ensure!(
+            rollout.deployed_at.as_deref().is_none_or(|current| current == self.deployed_at),
+            "another run has replaced this release of {}; `app get` shows the current one",
+            self.name
+        );
+        Ok(rollout)
+    }
+
+    /// Repeats `read` while the server restarts or fails over.
+    pub(super) async fn through_outage<T>(&self, progress: &mut Progress, read: impl AsyncFn() -> Result<T>) -> Result<T> {
         let deadline = Instant::now() + OUTAGE_TIMEOUT.min(self.timeout());
         loop {
-            let error = match self.target.rollout(self.name).await {
+            let error = match read().await {
                 Err(error) if is_outage(&error) => error,
                 Err(error) => return Err(self.explain(error).await),
-                Ok(rollout) => return Ok(rollout),
+                Ok(value) => return Ok(value),
             };
             if Instant::now() >= deadline {
                 let name = self.name;
@@ -169,24 +197,47 @@ impl Wait<'_> {
     fn describe(&self, outcome: &Outcome, rollout: &Rollout) -> Vec<String> {
         let Self { name, .. } = self;
         let message = &rollout.message;
-        let mut lines = match outcome {
-            Outcome::Serving => Vec::new(),
-            Outcome::Failed => vec![format!("the rollout of {name} has failed: {message}")],
-            Outcome::TimedOut => {
-                vec![format!("{name} is not ready after {:?}: {message}. The rollout continues", self.timeout())]
-            }
-            Outcome::UrlFailed(error) => vec![format!("the Pods of {name} are ready, but {error:#}")],
+        let summary = match outcome {
+            Outcome::Serving => return Vec::new(),
+            Outcome::Failed => return describe_failure(name, rollout),
+            Outcome::TimedOut => format!("{name} is not ready after {:?}: {message}. The rollout continues", self.timeout()),
+            Outcome::UrlFailed(error) => format!("the Pods of {name} are ready, but {error:#}"),
         };
-        if let (Some(pod), Some(log)) = (&rollout.pod, &rollout.log) {
-            lines.push(format!("the log of Pod {pod} ends with:"));
-            lines.extend(log.lines().map(|line| format!("  {line}")));
-        }
-        lines
+        with_log(summary, rollout)
+    }
+}
+
+pub(super) fn describe_failure(name: &str, rollout: &Rollout) -> Vec<String> {
+    with_log(format!("the rollout of {name} has failed: {}", rollout.message), rollout)
+}
+
+fn with_log(summary: String, rollout: &Rollout) -> Vec<String> {
+    let mut lines = vec![summary];
+    if let (Some(pod), Some(log)) = (&rollout.pod, &rollout.log) {
+        lines.push(format!("the log of Pod {pod} ends with:"));
+        lines.extend(log.lines().map(|line| format!("  {line}")));
+    }
+    lines
+}
+
+/// Tells how to undo the writes of a failed run. At any later moment, the restored cluster would continue that run.
+pub(super) async fn restore_advice(wait: &Wait<'_>, paths: &Paths) -> String {
+    const FACT: &str = "the data that this run has changed was not rolled back";
+    let Wait { target, name, deployed_at, .. } = wait;
+    let cluster = &target.cluster;
+    let restore = format!(
+        "`{PROGRAM} app restore {name} --cluster {cluster} --all-apps --at {deployed_at}` returns the whole cluster to just before the run, without any later write"
+    );
+    match continuous_backup_start(&target.backend, paths, cluster).await {
+        Ok(Some(start)) if deployed_at.parse().is_ok_and(|time: jiff::Timestamp| start <= time) => format!("{FACT}; {restore}"),
+        // A token cannot list the backups.
+        Err(_) if matches!(&target.backend, Backend::Gateway(_)) => format!("{FACT}. If the server has a continuous backup, {restore}"),
+        _ => FACT.to_owned(),
     }
 }
 
 /// Whether the gateway or the local server has sent no response, or a server error.
-fn is_outage(error: &anyhow::Error) -> bool {
+pub(crate) fn is_outage(error: &anyhow::Error) -> bool {
     match error.downcast_ref() {
         Some(xrpc::Error::Http(_)) => return true,
         Some(xrpc::Error::Status { status, .. }) => return status.is_server_error(),

@@ -1,0 +1,131 @@
+//! `deploy` with a Compose file: translates it, supplies the images, and submits the project.
+
+mod watch;
+
+use super::target::Target;
+use super::{check_cluster_name, cluster_settings, images, local_user, report_cluster, to_yaml};
+use crate::arguments::deploy::DeployOptions;
+use crate::commands::cluster::connect_to_target;
+use crate::compose;
+use crate::output::Format;
+use crate::paths::Paths;
+use crate::remote::printable;
+use anyhow::{Context, Result, bail};
+use deploy::project::{DeployedProject, Plan, Project, Service};
+use serde_json::{Value, json};
+use std::path::Path;
+use watch::Watch;
+
+pub(super) async fn run(paths: &Paths, output: Format, options: &DeployOptions, file: &Path) -> Result<()> {
+    reject_container_flags(options)?;
+    let mut translation = compose::read(file, options.name.as_deref(), &options.env_files, options.architecture)?;
+    warn(&std::mem::take(&mut translation.warnings));
+    apply_flags(&mut translation.project, options)?;
+    Plan::new(&translation.project)?;
+    let cluster = options.cluster.clone().unwrap_or_else(|| translation.project.name.clone());
+    check_cluster_name(&cluster)?;
+    let target = Target::new(connect_to_target(paths, options.local, &options.remote, None).await?, cluster);
+    let cluster_settings = cluster_settings(options);
+    // A mistake should not cost a build, and an image that is deployed needs no upload.
+    let preview = target.deploy_project(paths, &translation.project, &cluster_settings, true).await?;
+    images::resolve(paths, &target.backend, &mut translation, &preview, options.dry_run).await?;
+    warn(&translation.warnings);
+    let project = &translation.project;
+    let deployed = target.deploy_project(paths, project, &cluster_settings, options.dry_run).await?;
+    warn(&deployed.warnings);
+    for name in &deployed.removed {
+        eprintln!("{} is no longer in the project, so the run deletes it and keeps its volumes", printable(name));
+    }
+    if options.dry_run {
+        eprintln!("note: a dry run builds and reads no image, so it omits the volumes of new images. Secret values are left empty");
+        let manifests = to_yaml(&deployed.objects);
+        return output.print(&json!({"apiVersion": "v1", "kind": "List", "items": deployed.objects}), || manifests);
+    }
+    report_cluster(&target.cluster, deployed.cluster_created, options.fork_of.as_deref(), deployed.expires_at);
+    report_changes(&deployed);
+    if !options.no_wait {
+        Watch { target: &target, paths, deployed: &deployed, flags: &options.wait }.run().await?;
+    }
+    print_result(output, &target.cluster, project, &deployed)
+}
+
+fn warn(warnings: &[String]) {
+    warnings.iter().for_each(|warning| eprintln!("warning: {}", printable(warning)));
+}
+
+fn reject_container_flags(options: &DeployOptions) -> Result<()> {
+    let flags = [
+        ("a command", !options.command.is_empty() || options.reset_command),
+        ("--port", options.port.is_some()),
+        ("--env", !options.env.is_empty()),
+        ("--secret", !options.secrets.is_empty()),
+        ("--url-env", !options.url_env.is_empty()),
+        ("--volume", !options.volumes.is_empty()),
+        ("--memory", options.memory.is_some()),
+        ("--cpu", options.cpu.is_some()),
+        ("--health-path", options.health_path.is_some()),
+        ("--health-command", options.health_command.is_some()),
+        ("--release-command", options.release_command.is_some()),
+        ("--depends-on", options.depends_on.is_some()),
+        ("--replicas", options.replicas.is_some()),
+        ("--url", options.url),
+        ("--no-url", options.no_url),
+        ("--unset of a variable or a mount", options.unset.iter().any(|item| !item.contains('.') || item.starts_with('/'))),
+    ];
+    if let Some((flag, _)) = flags.iter().find(|(_, is_given)| *is_given) {
+        bail!("{flag} applies to a single image; for a project, change the service in the Compose file");
+    }
+    Ok(())
+}
+
+fn apply_flags(project: &mut Project, options: &DeployOptions) -> Result<()> {
+    project.timeout_seconds = Some(options.wait.release_timeout());
+    project.author = local_user();
+    for service in &mut project.services {
+        service.removed_domains.clone_from(&options.unset);
+        // The source of a preview has that name.
+        if options.fork_of.is_some() {
+            service.short_name = None;
+        }
+    }
+    if options.short_name.is_none() && options.domains.is_empty() {
+        return Ok(());
+    }
+    let index = front_service(&project.services).context(
+        "--short-name and --domain need one service with a URL in front of the others; set them in a service's x-socialweb",
+    )?;
+    let service = &mut project.services[index];
+    service.short_name = options.short_name.clone().or(service.short_name.take());
+    service.added_domains.clone_from(&options.domains);
+    Ok(())
+}
+
+/// Returns the position of the only service with a URL on which no other such service depends.
+fn front_service(services: &[Service]) -> Option<usize> {
+    let is_behind = |name: &String| services.iter().any(|other| other.has_url && other.depends_on.contains(name));
+    let fronts: Vec<usize> = (0..services.len()).filter(|index| services[*index].has_url && !is_behind(&services[*index].name)).collect();
+    if let [index] = fronts[..] { Some(index) } else { None }
+}
+
+fn report_changes(deployed: &DeployedProject) {
+    let changed: Vec<&str> = deployed.services.iter().filter(|service| service.changed).map(|service| &*service.name).collect();
+    if changed.is_empty() {
+        eprintln!("applied the project; no service has changed");
+    } else {
+        eprintln!("applied new releases of {}", printable(&changed.join(", ")));
+    }
+}
+
+/// Prints the URLs, first that of the service in front.
+fn print_result(output: Format, cluster: &str, project: &Project, deployed: &DeployedProject) -> Result<()> {
+    let front = front_service(&project.services).map(|index| &project.services[index].name);
+    let mut services: Vec<_> = deployed.services.iter().collect();
+    services.sort_by_key(|service| Some(&service.name) != front);
+    let urls: Vec<&str> = services.iter().filter_map(|service| service.url.as_deref()).collect();
+    if urls.is_empty() && project.services.iter().any(|service| service.has_url) {
+        eprintln!("warning: {}", deploy::NO_INGRESS);
+    }
+    let services: Vec<Value> = deployed.services.iter().map(|service| json!({"name": service.name, "changed": service.changed, "url": service.url})).collect();
+    let result = json!({"cluster": cluster, "namespace": deploy::NAMESPACE, "name": project.name, "url": urls.first(), "services": services});
+    output.print(&result, || if urls.is_empty() { format!("project {} is in {cluster}", project.name) } else { printable(&urls.join("\n")) })
+}
