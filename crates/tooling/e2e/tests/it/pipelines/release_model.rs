@@ -1,7 +1,9 @@
 //! Runs random sequences of releases, and compares each app with a model after each step.
 //!
 //! Each sequence has a cluster of its own. The sequences take their steps together, so that they share the server's
-//! restarts and backups. `RELEASE_MODEL_SEQUENCES` sets their number.
+//! restarts and backups. `RELEASE_MODEL_SEQUENCES` sets their number. Every second one is that of a project.
+
+mod project;
 
 use super::releases::{ERRORS, SITE};
 use super::site;
@@ -228,20 +230,15 @@ impl Sequence<'_> {
         self.check(&self.cluster.clone())
     }
 
-    fn deploy_and_restore(&mut self, backup: &str) -> Result<()> {
-        let saved = self.model.clone();
-        let change = self.random_change();
-        self.deploy(&change)?;
+    fn restore(&mut self, app: &str, backup: &str) -> Result<()> {
         self.steps.push("restore".to_owned());
-        let line = format!("app restore app --cluster {} --backup {backup} --all-apps", self.cluster);
+        let line = format!("app restore {app} --cluster {} --backup {backup} --all-apps", self.cluster);
         until("the restore", 2 * WAIT_TIMEOUT, || {
             let run = Cli::run_command(&mut self.command(&line))?;
             ensure!(run.status.success() || run.errors.contains("busy with other restores"), "{run:?}");
             std::thread::sleep(POLL_INTERVAL);
             Ok(run.status.success())
-        })?;
-        self.model = saved;
-        self.check(&self.cluster.clone())
+        })
     }
 
     fn details(&self, cluster: &str) -> Result<serde_json::Value> {
@@ -276,15 +273,65 @@ impl Sequence<'_> {
     }
 }
 
-fn in_parallel<'a>(
-    sequences: &mut [Sequence<'a>],
-    step: impl Fn(&mut Sequence<'a>) -> Result<()> + Sync,
+/// A sequence of an app or of a project.
+trait Scenario: Send {
+    fn base(&self) -> &Sequence<'_>;
+    fn deploy_first(&mut self) -> Result<()>;
+    fn take_step(&mut self) -> Result<()>;
+    fn deploy_and_restore(&mut self, backup: &str) -> Result<()>;
+    fn before_restart(&mut self) -> Result<()>;
+    fn after_restart(&mut self) -> Result<()>;
+}
+
+impl Scenario for Sequence<'_> {
+    fn base(&self) -> &Sequence<'_> {
+        self
+    }
+
+    fn deploy_first(&mut self) -> Result<()> {
+        let adds_volume = self.random.random_ratio(1, 4);
+        let change = Change { key: Some("first".to_owned()), adds_volume, ..self.new_version() };
+        self.deploy(&change)
+    }
+
+    fn take_step(&mut self) -> Result<()> {
+        self.step()
+    }
+
+    fn deploy_and_restore(&mut self, backup: &str) -> Result<()> {
+        let saved = self.model.clone();
+        let change = self.random_change();
+        self.deploy(&change)?;
+        self.restore("app", backup)?;
+        self.model = saved;
+        self.check(&self.cluster.clone())
+    }
+
+    fn before_restart(&mut self) -> Result<()> {
+        let change = self.random_change();
+        let client = self.start(&change, "")?;
+        client.wait_for_output("applied", WAIT_TIMEOUT)?;
+        self.steps.push("restart".to_owned());
+        self.interrupted = Some((change, client));
+        Ok(())
+    }
+
+    fn after_restart(&mut self) -> Result<()> {
+        let (change, client) = self.interrupted.take().unwrap();
+        self.finish(&change, client)
+    }
+}
+
+fn in_parallel(
+    sequences: &mut [Box<dyn Scenario + '_>],
+    step: impl Fn(&mut dyn Scenario) -> Result<()> + Sync,
 ) -> Result<()> {
-    let run = &|sequence: &mut Sequence<'a>| {
-        step(sequence).with_context(|| format!("in {}, after:\n{}", sequence.cluster, sequence.steps.join("\n")))
+    let run = &|sequence: &mut dyn Scenario| {
+        let result = step(sequence);
+        result.with_context(|| format!("in {}, after:\n{}", sequence.base().cluster, sequence.base().steps.join("\n")))
     };
     std::thread::scope(|scope| {
-        let threads: Vec<_> = sequences.iter_mut().map(|sequence| scope.spawn(move || run(sequence))).collect();
+        let threads: Vec<_> = sequences.iter_mut().map(|sequence| scope.spawn(move || run(&mut **sequence))).collect();
         threads.into_iter().try_for_each(|thread| thread.join().unwrap())
     })
 }
@@ -304,47 +351,42 @@ fn run_sequences(count: usize, random: &mut StdRng) -> Result<()> {
         steps: Vec::new(),
         interrupted: None,
     };
-    let mut sequences: Vec<Sequence<'_>> = (0..count).map(new_sequence).collect();
-    in_parallel(&mut sequences, |sequence| {
-        let adds_volume = sequence.random.random_ratio(1, 4);
-        let change = Change { key: Some("first".to_owned()), adds_volume, ..sequence.new_version() };
-        sequence.deploy(&change)
-    })?;
+    let mut sequences: Vec<Box<dyn Scenario + '_>> = Vec::new();
+    for (index, sequence) in (0..count).map(new_sequence).enumerate() {
+        if index % 2 == 0 {
+            sequences.push(Box::new(sequence));
+        } else {
+            sequences.push(Box::new(project::ProjectSequence::new(sequence)));
+        }
+    }
+    in_parallel(&mut sequences, |sequence| sequence.deploy_first())?;
     let mut plan = vec![Round::Steps; rounds(2, 4)];
     plan.extend(rounds(&[Round::Restart][..], &[Round::Restart, Round::Restore]));
     plan.shuffle(random);
     for round in plan {
         match round {
-            Round::Steps => in_parallel(&mut sequences, Sequence::step)?,
+            Round::Steps => in_parallel(&mut sequences, |sequence| sequence.take_step())?,
             Round::Restore => {
                 let backup = back_up(&env)?;
                 in_parallel(&mut sequences, |sequence| sequence.deploy_and_restore(&backup))?;
             }
             Round::Restart => {
-                in_parallel(&mut sequences, |sequence| {
-                    let change = sequence.random_change();
-                    let client = sequence.start(&change, "")?;
-                    client.wait_for_output("applied", WAIT_TIMEOUT)?;
-                    sequence.steps.push("restart".to_owned());
-                    sequence.interrupted = Some((change, client));
-                    Ok(())
-                })?;
+                in_parallel(&mut sequences, |sequence| sequence.before_restart())?;
                 env.stop()?;
                 env.start()?;
-                in_parallel(&mut sequences, |sequence| {
-                    let (change, client) = sequence.interrupted.take().unwrap();
-                    sequence.finish(&change, client)
-                })?;
+                in_parallel(&mut sequences, |sequence| sequence.after_restart())?;
             }
         }
     }
-    in_parallel(&mut sequences, |sequence| sequence.output(&format!("cluster delete {}", sequence.cluster)).map(drop))?;
+    in_parallel(&mut sequences, |sequence| {
+        sequence.base().output(&format!("cluster delete {}", sequence.base().cluster)).map(drop)
+    })?;
     env.teardown()
 }
 
 #[test]
 fn the_last_release_that_worked_serves_after_each_step() -> Result<()> {
-    let mut remaining = std::env::var(SEQUENCES_VARIABLE).map_or(Ok(rounds(1, 10)), |text| text.parse::<usize>())?;
+    let mut remaining = std::env::var(SEQUENCES_VARIABLE).map_or(Ok(rounds(2, 10)), |text| text.parse::<usize>())?;
     let mut random = StdRng::seed_from_u64(seed());
     while remaining > 0 {
         let count = remaining.min(MAX_PARALLEL_SEQUENCES);
