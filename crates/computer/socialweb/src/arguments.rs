@@ -29,7 +29,7 @@ use std::path::PathBuf;
 // The help shows a command only if the `COMMAND_GROUPS` of the program list it.
 #[derive(Subcommand, Debug)]
 pub enum ClientCommand {
-    /// Run an image in a cluster and print its URL, on this host or on a gateway
+    /// Run a project or an image in a cluster and print its URL, on this host or on a gateway
     Deploy(Box<deploy::DeployOptions>),
     /// List the apps from `deploy`, read their logs, roll them back and delete them
     App(Box<app::AppOptions>),
