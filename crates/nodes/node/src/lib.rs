@@ -1,6 +1,7 @@
 //! The node agent: a machine's init process, container runtime, Pod network and kubelet.
 
 mod agent;
+mod annotations;
 mod block;
 mod boot;
 pub mod container;

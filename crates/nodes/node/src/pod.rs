@@ -1,6 +1,7 @@
 //! Runs the node's Pods. A worker per Pod reconciles its containers with its spec.
 
 mod admission;
+mod apps;
 pub(crate) mod claims;
 pub(crate) mod context;
 pub(crate) mod disk;

@@ -6,6 +6,7 @@
 use super::address::Protocol;
 use super::netlink::{Connection, Message, NETLINK_NETFILTER, find_attribute, flag};
 use super::ruleset::Forward;
+use super::state::Ruleset;
 use crate::boot::modules::Modules;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddrV4;
@@ -65,9 +66,14 @@ pub(super) fn shorten_udp_timeout() -> io::Result<Duration> {
 }
 
 /// Deletes the flows that the change from `old` to `new` has made stale. Blocks.
-pub(super) fn delete_stale_flows(old: &[Forward], new: &[Forward]) -> io::Result<()> {
-    let (old, new) = (udp_endpoints(old), udp_endpoints(new));
-    if old == new {
+pub(super) fn delete_stale_flows(old: &Ruleset, new: &Ruleset) -> io::Result<()> {
+    let old_ports = udp_endpoints(&old.forwards);
+    let new_ports = udp_endpoints(&new.forwards);
+    // A new endpoint of an address makes no flow stale, so the start of an app does not wait for a dump.
+    let keeps_addresses = old.address_forwards.iter().all(|(cluster_ip, endpoints)| {
+        new.address_forwards.get(cluster_ip).is_some_and(|current| current.is_superset(endpoints))
+    });
+    if old_ports == new_ports && keeps_addresses {
         return Ok(());
     }
     Modules::system().load("conntrack")?;
@@ -79,7 +85,13 @@ pub(super) fn delete_stale_flows(old: &[Forward], new: &[Forward]) -> io::Result
         let flow = parse_flow(entry, Protocol::Udp)?;
         let frontend = flow.original.destination;
         let endpoint = flow.translated.destination;
-        let is_stale = new.get(&frontend).map_or(old.contains_key(&frontend), |current| !current.contains(&endpoint));
+        let is_stale = if let Some(current) = new_ports.get(&frontend) {
+            !current.contains(&endpoint)
+        } else if let Some(current) = new.address_forwards.get(frontend.ip()) {
+            !current.contains(endpoint.ip()) || endpoint.port() != frontend.port()
+        } else {
+            old_ports.contains_key(&frontend) || old.address_forwards.contains_key(frontend.ip())
+        };
         is_stale.then(|| original.to_vec())
     })?;
     for tuple in stale_tuples {

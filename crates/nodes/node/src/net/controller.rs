@@ -1,8 +1,10 @@
 //! Watches Services and NetworkPolicies, and keeps the node's DNS zone and firewall up to date.
 
+mod readiness;
+
 use super::NetworkConfig;
 use super::dns_server::SharedZone;
-use super::state::{Cache, Firewall, LocalPod, NetworkState, highest_version};
+use super::state::{Cache, Firewall, LocalPod, NetworkState, ReadinessByService, highest_version};
 use crate::kernel_features::KernelFeatures;
 use crate::watch::{WatchOptions, list_and_watch};
 use controller_runtime::{ApiResource, Client, ListOptions};
@@ -29,11 +31,18 @@ pub(crate) struct NetworkController {
     state: watch::Sender<NetworkState>,
     /// The generation of the state that the kernel enforces, or the error of the last update.
     applied: watch::Sender<Result<u64, String>>,
+    /// The Services that the DNS zone and the kernel have, or `None` before the first rules.
+    readiness: watch::Sender<Option<ReadinessByService>>,
 }
 
 impl NetworkController {
     pub(crate) fn new(client: Client) -> Self {
-        Self { client, state: watch::Sender::default(), applied: watch::Sender::new(Ok(0)) }
+        Self {
+            client,
+            state: watch::Sender::default(),
+            applied: watch::Sender::new(Ok(0)),
+            readiness: watch::Sender::default(),
+        }
     }
 
     /// Runs until cancelled.
@@ -155,10 +164,10 @@ impl NetworkController {
         let new_firewall = || Firewall::new(KernelFeatures::get().has_conntrack_netlink);
         let mut firewall = new_firewall();
         loop {
-            let (generation, ruleset) = {
+            let (generation, ruleset, readiness) = {
                 let state = changes.borrow_and_update();
                 zone.set(state.zone(config));
-                (state.generation, state.ruleset(config))
+                (state.generation, state.ruleset(config), state.readiness())
             };
             let is_changed = ruleset != firewall.applied;
             if is_changed {
@@ -173,6 +182,7 @@ impl NetworkController {
                 }
             }
             self.applied.send_modify(|applied| *applied = Ok(generation));
+            self.publish_readiness(readiness);
             if is_changed {
                 tokio::time::sleep(MIN_UPDATE_INTERVAL).await;
             }

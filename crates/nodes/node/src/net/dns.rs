@@ -21,6 +21,9 @@ pub(crate) struct Zone {
     reverse_ranges: Vec<Cidr>,
     /// Also has an empty entry for each ancestor of a name.
     records: BTreeMap<String, BTreeSet<Entry>>,
+    /// Addresses for names that have no other record. Their ancestors get no entry: with `api.example.com`, an empty
+    /// answer for `example.com` would end musl's search before it tries the public name.
+    fallbacks: BTreeMap<String, BTreeSet<Entry>>,
     pointers: BTreeMap<Ipv4Addr, BTreeSet<String>>,
 }
 
@@ -48,6 +51,10 @@ impl Zone {
 
     pub(super) fn add_address(&mut self, name: &str, address: Ipv4Addr) {
         self.add(name, Entry::Address(address));
+    }
+
+    pub(super) fn add_fallback_address(&mut self, name: String, address: Ipv4Addr) {
+        self.fallbacks.entry(name).or_default().insert(Entry::Address(address));
     }
 
     pub(super) fn add_alias(&mut self, name: &str, absolute_target: &str) {
@@ -119,7 +126,11 @@ impl Zone {
             ["dns-version"] => Some(vec![RData::TXT(TXT::new(vec![SCHEMA_VERSION.to_owned()]))]),
             ["svc" | "pod"] => Some(Vec::new()),
             [address, _, "pod"] => address.replace('-', ".").parse().ok().map(|address| vec![RData::A(A(address))]),
-            _ => self.records.get(&labels.join(".")).map(|entries| self.record_data(entries)),
+            _ => {
+                let relative_name = labels.join(".");
+                let entries = self.records.get(&relative_name).or_else(|| self.fallbacks.get(&relative_name));
+                entries.map(|entries| self.record_data(entries))
+            }
         };
         found.map_or(Lookup::NoSuchName, Lookup::Found)
     }

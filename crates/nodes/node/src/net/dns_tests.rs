@@ -2,7 +2,7 @@
 
 use super::dns_server::{DnsOptions, SharedZone, query_over_tcp, query_over_udp, read_message, serve, write_message};
 use super::state::NetworkState;
-use super::tests::{node_config, set_service};
+use super::tests::{annotate_service, node_config, set_service};
 use hickory_proto::op::{Message, MessageType, Query, ResponseCode};
 use hickory_proto::rr::RecordType::{self, A, AAAA, CNAME, PTR, SRV, TXT};
 use hickory_proto::rr::{Name, RData, Record};
@@ -65,6 +65,9 @@ async fn start_server(resolver: Option<SocketAddr>) -> SocketAddr {
     {
         set_service(&mut state, name, json!({"type": "ExternalName", "externalName": target}), json!([]));
     }
+    set_service(&mut state, "empty", json!({"clusterIP": "None"}), json!([]));
+    let aliases = "My_Web, api.example.org, db, db-0.db, empty";
+    annotate_service(&mut state, "web", node_api::apps::ALIASES_ANNOTATION, aliases);
     let zone = SharedZone::default();
     zone.set(state.zone(&node_config(0)));
     let (address, udp, tcp) = bind_both_transports().await;
@@ -121,6 +124,21 @@ async fn service_pod_and_endpoint_names_resolve() {
         ("notcluster.local", A, UPSTREAM_UDP),
     ];
     check_answers(start_server(Some(start_upstream().await)).await, &cases).await;
+}
+
+#[tokio::test]
+async fn aliases_resolve_unless_a_service_has_their_name() {
+    let cases = [
+        ("my_web.@", A, "10.96.0.7"),
+        ("my_web.@", AAAA, ""),
+        ("my_web.other.svc.cluster.local", A, "NXDomain"),
+        ("api.example.org.@", A, "10.96.0.7"),
+        ("example.org.@", A, "NXDomain"),
+        ("db.@", A, "10.244.0.5, 10.244.0.6"),
+        ("db-0.db.@", A, "10.244.0.5"),
+        ("empty.@", A, "NXDomain"),
+    ];
+    check_answers(start_server(None).await, &cases).await;
 }
 
 #[tokio::test]

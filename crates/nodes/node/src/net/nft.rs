@@ -87,6 +87,8 @@ pub(super) enum Statement {
     /// Adds the source address to a dynamic set, or restarts its timeout.
     RememberSource(Set, Duration),
     Dnat(SocketAddrV4),
+    /// Translates the destination address, and keeps the port.
+    DnatAddress(Ipv4Addr),
     Snat(Ipv4Addr),
     Masquerade,
     /// Answers with ICMP "port unreachable".

@@ -8,7 +8,7 @@ use super::nft::Field::{Destination, Source};
 use super::nft::Statement::{self, In, InSet, Jump, NotIn, Ports};
 use super::nft::{Chain, ChainKind, Hook, Rule, Set};
 use super::policy::PolicyRules;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
@@ -32,6 +32,9 @@ pub(super) struct Forward {
     pub(super) endpoints: Vec<SocketAddrV4>,
     pub(super) affinity: Option<Affinity>,
 }
+
+/// The endpoints of each ClusterIP that forwards all ports. A [`Forward`] with endpoints takes precedence.
+pub(super) type AddressForwards = BTreeMap<Ipv4Addr, BTreeSet<Ipv4Addr>>;
 
 /// Keeps each client address on one endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,9 +61,7 @@ impl Forward {
                 actions.insert(0, Statement::RememberSource(clients.clone(), *timeout));
                 for_known_clients.push(self.rule([InSet(Source, clients)].into_iter().chain(actions.clone())));
             }
-            // Each endpoint takes an equal share of the connections that the earlier rules left.
-            let remaining = u32::try_from(self.endpoints.len() - index).unwrap_or(u32::MAX);
-            let share = (remaining > 1).then_some(Statement::OneIn(remaining));
+            let share = equal_share(self.endpoints.len() - index);
             for_new_clients.push(self.rule(share.into_iter().chain(actions)));
         }
         for_known_clients.extend(for_new_clients);
@@ -68,8 +69,34 @@ impl Forward {
     }
 }
 
+/// Returns the condition that gives an endpoint an equal share of the connections that the earlier rules left.
+fn equal_share(remaining_endpoints: usize) -> Option<Statement> {
+    let remaining = u32::try_from(remaining_endpoints).unwrap_or(u32::MAX);
+    (remaining > 1).then_some(Statement::OneIn(remaining))
+}
+
+fn destination_nat_rules(forwards: &[Forward], address_forwards: &AddressForwards) -> Vec<Rule> {
+    let mut rules: Vec<Rule> = forwards.iter().flat_map(Forward::dnat_rules).collect();
+    for (cluster_ip, endpoints) in address_forwards {
+        for (index, endpoint) in endpoints.iter().enumerate() {
+            for protocol in [Protocol::Tcp, Protocol::Udp] {
+                let mut rule = vec![In(Destination, (*cluster_ip).into()), Ports(protocol, 1..=u16::MAX)];
+                rule.extend(equal_share(endpoints.len() - index));
+                rule.push(Statement::DnatAddress(*endpoint));
+                rules.push(rule);
+            }
+        }
+    }
+    rules
+}
+
 /// Builds all chains of the node's table.
-pub(super) fn build_chains(config: &NetworkConfig, forwards: &[Forward], policy: PolicyRules) -> Vec<Chain> {
+pub(super) fn build_chains(
+    config: &NetworkConfig,
+    forwards: &[Forward],
+    address_forwards: &AddressForwards,
+    policy: PolicyRules,
+) -> Vec<Chain> {
     let skip_established = vec![Statement::Established, Statement::Return];
     let mut forward = vec![skip_established.clone(), vec![Jump("no-endpoints")]];
     // The VM's host filters outgoing traffic too, but cannot tell the traffic of Pods from that of the node.
@@ -86,15 +113,16 @@ pub(super) fn build_chains(config: &NetworkConfig, forwards: &[Forward], policy:
     let output = vec![skip_established, vec![Statement::NotToLoopback, Jump("no-endpoints")]];
     // Pod interfaces route 127.0.0.0/8 for host ports. That must not expose the node's loopback listeners to Pods.
     let protect_loopback = vec![In(Destination, LOOPBACK), Statement::NotFromLoopback, Statement::Drop];
+    let source_nat = source_nat_rules(config, forwards, address_forwards);
     let chains = [
         ("protect-loopback", ChainKind::Filter(Hook::Prerouting, RAW), vec![protect_loopback]),
         ("prerouting", ChainKind::Nat(Hook::Prerouting, DESTINATION_NAT), vec![vec![Jump("services")]]),
         ("output", ChainKind::Nat(Hook::Output, DESTINATION_NAT), vec![vec![Jump("services")]]),
-        ("postrouting", ChainKind::Nat(Hook::Postrouting, SOURCE_NAT), source_nat_rules(config, forwards)),
+        ("postrouting", ChainKind::Nat(Hook::Postrouting, SOURCE_NAT), source_nat),
         ("forward", ChainKind::Filter(Hook::Forward, FILTER), forward),
         ("input", ChainKind::Filter(Hook::Input, FILTER), input),
         ("output-filter", ChainKind::Filter(Hook::Output, FILTER), output),
-        ("services", ChainKind::Regular, forwards.iter().flat_map(Forward::dnat_rules).collect()),
+        ("services", ChainKind::Regular, destination_nat_rules(forwards, address_forwards)),
         ("no-endpoints", ChainKind::Regular, reject_rules(config, forwards)),
         ("policy-egress", ChainKind::Regular, policy.egress),
         ("policy-ingress", ChainKind::Regular, policy.ingress),
@@ -166,7 +194,7 @@ fn reject_rules(config: &NetworkConfig, forwards: &[Forward]) -> Vec<Rule> {
 }
 
 /// Rewrites the source address only where replies would otherwise not return through this node.
-fn source_nat_rules(config: &NetworkConfig, forwards: &[Forward]) -> Vec<Rule> {
+fn source_nat_rules(config: &NetworkConfig, forwards: &[Forward], address_forwards: &AddressForwards) -> Vec<Rule> {
     let (cluster, local) = (config.cluster_cidr, config.pod_cidr);
     let use_node_ip = || Statement::Snat(config.node_ip());
     let mut rules = vec![
@@ -179,6 +207,7 @@ fn source_nat_rules(config: &NetworkConfig, forwards: &[Forward]) -> Vec<Rule> {
     ];
     // Hairpin traffic: a Pod that reaches itself through a Service or a host port.
     let endpoints = forwards.iter().flat_map(|forward| &forward.endpoints).map(|endpoint| *endpoint.ip());
+    let endpoints = endpoints.chain(address_forwards.values().flatten().copied());
     for address in endpoints.filter(|address| local.contains(*address)).collect::<BTreeSet<_>>() {
         rules.push(vec![In(Source, address.into()), In(Destination, address.into()), use_node_ip()]);
     }

@@ -4,18 +4,31 @@ use super::NetworkConfig;
 use super::address::Protocol;
 use super::dns::Zone;
 use super::ruleset::{Affinity, Forward};
+use crate::annotations;
 use k8s_openapi::api::core::v1::{ServicePort, ServiceSpec};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use node_api::apps::{ALIASES_ANNOTATION, ALL_PORTS_ANNOTATION};
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
 const DEFAULT_AFFINITY_SECONDS: i32 = 10_800;
 
+/// Whether a Service has a ready endpoint.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Readiness {
+    /// It has one outside the nodes, or it is an `ExternalName` and needs none.
+    External,
+    /// The names of the nodes that have one.
+    OnNodes(BTreeSet<String>),
+}
+
 /// A Service with its EndpointSlices.
 pub(super) struct ServiceEndpoints<'a> {
     pub(super) namespace: &'a str,
     pub(super) name: &'a str,
+    pub(super) metadata: &'a ObjectMeta,
     pub(super) spec: &'a ServiceSpec,
     pub(super) slices: Vec<&'a EndpointSlice>,
 }
@@ -76,6 +89,44 @@ impl ServiceEndpoints<'_> {
                 }
             }
         }
+    }
+
+    /// Adds the further names of the ClusterIP, except those that a Service of the namespace has.
+    pub(super) fn add_aliases(&self, zone: &mut Zone, is_service: impl Fn(&str) -> bool) {
+        let Some(address) = self.cluster_ip() else { return };
+        for alias in annotations::host_names(self.metadata, ALIASES_ANNOTATION) {
+            let alias = alias.to_ascii_lowercase();
+            if !is_service(&alias) {
+                zone.add_fallback_address(format!("{alias}.{}.svc", self.namespace), address);
+            }
+        }
+    }
+
+    pub(super) fn readiness(&self) -> Readiness {
+        if self.spec.type_.as_deref() == Some("ExternalName") {
+            return Readiness::External;
+        }
+        let ready = self.slices.iter().copied().flat_map(addresses).filter(|(endpoint, _)| is_ready(endpoint));
+        let mut nodes = BTreeSet::new();
+        for (endpoint, _) in ready {
+            let Some(node) = &endpoint.node_name else { return Readiness::External };
+            nodes.insert(node.clone());
+        }
+        Readiness::OnNodes(nodes)
+    }
+
+    /// Returns the ClusterIP and its endpoints, if it forwards all ports. An endpoint counts even if its slice has no port.
+    pub(super) fn address_forward(&self, config: &NetworkConfig) -> Option<(Ipv4Addr, BTreeSet<Ipv4Addr>)> {
+        let cluster_ip = self.cluster_ip()?;
+        let is_reserved = cluster_ip == config.cluster_dns
+            || config.api_server.is_some_and(|api_server| *api_server.ip() == cluster_ip);
+        if is_reserved || !annotations::is_true(self.metadata, ALL_PORTS_ANNOTATION) {
+            return None;
+        }
+        let is_local = self.spec.internal_traffic_policy.as_deref() == Some("Local");
+        let range = if is_local { config.pod_cidr } else { config.cluster_cidr };
+        let endpoints = self.slices.iter().copied().flat_map(addresses);
+        Some((cluster_ip, select_serving(endpoints.filter(|(_, address)| range.contains(*address)))))
     }
 
     /// Returns the forwards of the Service's ClusterIP, node ports and external IPs.
@@ -141,25 +192,35 @@ impl ServiceEndpoints<'_> {
         endpoints
     }
 
-    /// Returns the ready endpoints or, if there are none, those that are terminating but still serving (KEP-1669).
     fn serving_endpoints(&self, port: &ServicePort, is_eligible: impl Fn(Ipv4Addr) -> bool) -> Vec<SocketAddrV4> {
         let port_name = port.name.as_deref().unwrap_or_default();
-        let (mut ready, mut draining) = (BTreeSet::new(), BTreeSet::new());
+        let mut targets = Vec::new();
         for slice in &self.slices {
             let target =
                 slice.ports.iter().flatten().find(|port| port.name.as_deref().unwrap_or_default() == port_name);
             let Some(target_port) = target.and_then(|port| u16::try_from(port.port?).ok()) else { continue };
             for (endpoint, address) in addresses(slice).filter(|(_, address)| is_eligible(*address)) {
-                let conditions = endpoint.conditions.clone().unwrap_or_default();
-                if is_ready(endpoint) {
-                    ready.insert(SocketAddrV4::new(address, target_port));
-                } else if conditions.serving == Some(true) && conditions.terminating == Some(true) {
-                    draining.insert(SocketAddrV4::new(address, target_port));
-                }
+                targets.push((endpoint, SocketAddrV4::new(address, target_port)));
             }
         }
-        Vec::from_iter(if ready.is_empty() { draining } else { ready })
+        Vec::from_iter(select_serving(targets))
     }
+}
+
+/// Returns the targets of the ready endpoints or, if there are none, of those that are terminating but still serving
+/// (KEP-1669).
+fn select_serving<'a, T: Ord>(targets: impl IntoIterator<Item = (&'a Endpoint, T)>) -> BTreeSet<T> {
+    let mut ready = BTreeSet::new();
+    let mut draining = BTreeSet::new();
+    for (endpoint, target) in targets {
+        let conditions = endpoint.conditions.clone().unwrap_or_default();
+        if is_ready(endpoint) {
+            ready.insert(target);
+        } else if conditions.serving == Some(true) && conditions.terminating == Some(true) {
+            draining.insert(target);
+        }
+    }
+    if ready.is_empty() { draining } else { ready }
 }
 
 fn is_ready(endpoint: &Endpoint) -> bool {

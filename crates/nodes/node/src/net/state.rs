@@ -5,8 +5,8 @@ use super::dns::Zone;
 use super::host_ports::{HostPort, container_ports, host_ports};
 use super::nft::{Chain, Table};
 use super::policy::{PolicyCompiler, dns_peer};
-use super::ruleset::{Forward, build_chains, build_flow_expiry_chains};
-use super::services::ServiceEndpoints;
+use super::ruleset::{AddressForwards, Forward, build_chains, build_flow_expiry_chains};
+use super::services::{Readiness, ServiceEndpoints};
 use crate::boot::modules::Modules;
 use crate::watch::Change;
 use controller_runtime::ApiResource;
@@ -18,6 +18,9 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::Ipv4Addr;
 use std::time::Duration;
+
+/// The key is the namespace and the name.
+pub(super) type ReadinessByService = BTreeMap<(String, String), Readiness>;
 
 /// The watched objects of one kind.
 #[derive(Debug, Default)]
@@ -97,14 +100,28 @@ impl NetworkState {
         }
         self.services.objects.iter().filter_map(move |((namespace, name), service)| {
             let slices = slices_by_service.remove(&(namespace, Some(name))).unwrap_or_default();
-            Some(ServiceEndpoints { namespace, name, spec: service.spec.as_ref()?, slices })
+            Some(ServiceEndpoints {
+                namespace,
+                name,
+                metadata: &service.metadata,
+                spec: service.spec.as_ref()?,
+                slices,
+            })
         })
     }
 
     pub(super) fn zone(&self, config: &NetworkConfig) -> Zone {
         let mut zone = Zone::new(&config.cluster_domain, vec![config.cluster_cidr, config.service_cidr]);
-        self.services().for_each(|service| service.add_records(&mut zone));
+        for service in self.services() {
+            service.add_records(&mut zone);
+            let is_service = |name: &str| self.services.objects.contains_key(&(service.namespace.into(), name.into()));
+            service.add_aliases(&mut zone, is_service);
+        }
         zone
+    }
+
+    pub(super) fn readiness(&self) -> ReadinessByService {
+        self.services().map(|service| ((service.namespace.into(), service.name.into()), service.readiness())).collect()
     }
 
     pub(super) fn ruleset(&self, config: &NetworkConfig) -> Ruleset {
@@ -128,7 +145,9 @@ impl NetworkState {
                 .filter_map(|((_, name), namespace)| Some((name.as_str(), namespace.metadata.labels.as_ref()?)))
                 .collect(),
         };
-        Ruleset { chains: build_chains(config, &forwards, compiler.compile()), forwards }
+        let address_forwards = self.services().filter_map(|service| service.address_forward(config)).collect();
+        let chains = build_chains(config, &forwards, &address_forwards, compiler.compile());
+        Ruleset { forwards, address_forwards, chains }
     }
 }
 
@@ -136,6 +155,7 @@ impl NetworkState {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Ruleset {
     pub(super) forwards: Vec<Forward>,
+    pub(super) address_forwards: AddressForwards,
     chains: Vec<Chain>,
 }
 
@@ -174,7 +194,7 @@ impl Firewall {
         }
         if self.can_delete_flows
             && !previous.chains.is_empty()
-            && let Err(error) = super::conntrack::delete_stale_flows(&previous.forwards, &self.applied.forwards)
+            && let Err(error) = super::conntrack::delete_stale_flows(&previous, &self.applied)
         {
             tracing::warn!(%error, "cannot delete stale UDP flows");
         }

@@ -34,6 +34,12 @@ pub(super) fn set_service(state: &mut NetworkState, name: &str, mut spec: Value,
     state.slices.apply(Change::Applied(from_value(slice).unwrap()));
 }
 
+/// Sets an annotation of a Service in the namespace `default`.
+pub(super) fn annotate_service(state: &mut NetworkState, name: &str, key: &str, value: &str) {
+    let service = state.services.objects.get_mut(&("default".into(), name.into())).unwrap();
+    service.metadata.annotations.get_or_insert_default().insert(key.into(), value.into());
+}
+
 #[test]
 fn cidrs_are_parsed_and_address_reuse_is_delayed() {
     let range: Cidr = "10.244.3.9/29".parse().unwrap();
@@ -122,5 +128,25 @@ fn endpoints_are_selected_by_readiness_and_traffic_policy() {
         let mut state = NetworkState::default();
         set_service(&mut state, "web", spec.clone(), endpoints);
         assert_eq!(format!("{:?}", state.ruleset(&node_config(0)).forwards[0].endpoints), expected, "{spec}");
+    }
+}
+
+#[test]
+fn all_ports_go_to_the_serving_pods() {
+    let ready = json!({"addresses": ["10.244.1.2"]});
+    let unready = json!({"addresses": ["10.244.0.3"], "conditions": {"ready": false}});
+    let draining =
+        json!({"addresses": ["10.244.0.4"], "conditions": {"ready": false, "serving": true, "terminating": true}});
+    for (cluster_ip, endpoints, expected) in [
+        ("10.96.0.7", json!([ready, unready, draining]), "{10.96.0.7: {10.244.1.2}}"),
+        ("10.96.0.7", json!([unready, draining]), "{10.96.0.7: {10.244.0.4}}"),
+        ("10.96.0.7", json!([{"addresses": ["127.0.0.1", "192.0.2.1"]}]), "{10.96.0.7: {}}"),
+        ("10.96.0.10", json!([ready]), "{}"),
+        ("None", json!([ready]), "{}"),
+    ] {
+        let mut state = NetworkState::default();
+        set_service(&mut state, "web", json!({"clusterIP": cluster_ip}), endpoints);
+        annotate_service(&mut state, "web", node_api::apps::ALL_PORTS_ANNOTATION, "true");
+        assert_eq!(format!("{:?}", state.ruleset(&node_config(0)).address_forwards), expected);
     }
 }

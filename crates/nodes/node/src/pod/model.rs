@@ -79,7 +79,7 @@ pub(crate) enum Phase {
     },
     /// Being pulled or created.
     Starting {
-        /// Whether the image is available. After that, the start cannot be cancelled.
+        /// Whether the image and the awaited Services are available. After that, the start cannot be cancelled.
         image_pulled: bool,
     },
     Running {

@@ -17,6 +17,7 @@ use transport::{http1, tls};
 
 const USER_AGENT: &str = "kube-probe/1.36";
 const MIN_EXTRA_PROBE_DELAY: Duration = Duration::from_millis(50);
+const MAX_EARLY_PROBE_DELAY: Duration = Duration::from_secs(1);
 
 /// The container to probe.
 #[derive(Clone, Copy, Debug)]
@@ -61,12 +62,13 @@ impl ThresholdCounter {
 /// Probes periodically until the report channel closes. A startup probe stops at its first verdict.
 ///
 /// Until its first success, a readiness probe also runs between its periods, as Kubernetes permits. The failures of these
-/// extra probes are not reported.
+/// extra probes are not reported. With `probes_early`, they are at most a second apart.
 #[allow(clippy::too_many_arguments)]
 pub(crate) async fn run_periodically(
     engine: Arc<dyn Engine>,
     kind: ProbeKind,
     probe: Probe,
+    probes_early: bool,
     container_name: String,
     container_id: String,
     pod_ip: String,
@@ -100,6 +102,9 @@ pub(crate) async fn run_periodically(
             continue;
         };
         extra_delay = extra_probe_delay(first_probe_at.elapsed(), started_at.elapsed());
+        if probes_early {
+            extra_delay = extra_delay.min(MAX_EARLY_PROBE_DELAY);
+        }
         if result.is_ok() {
             needs_extra_probes = false;
         }

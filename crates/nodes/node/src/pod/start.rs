@@ -1,5 +1,6 @@
 //! Starts a container: pulls its image, builds its spec, starts the process and runs the `postStart` hook.
 
+use super::apps;
 use super::claims::{claim_name, device_source, mount_source};
 use super::context::{Context, hostname};
 use super::env::{self, build_environment, service_variables};
@@ -29,13 +30,16 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc};
 
+/// After a longer wait for Services, the images are pulled again, because the node collects unused images.
+const MAX_IMAGE_IDLE_TIME: Duration = Duration::from_secs(30);
+
 /// A request to start a container.
 pub(crate) struct StartJob {
     pub(crate) pod: Arc<Pod>,
     pub(crate) name: String,
     pub(crate) attempt: u32,
     pub(crate) sandbox: PodSandbox,
-    /// Cancels the start during the image pull.
+    /// Cancels the start during the image pull and the wait for Services.
     pub(crate) cancel: Arc<Notify>,
 }
 
@@ -69,12 +73,18 @@ async fn pull_and_start(
         return Err(StartFailure("CreateContainerConfigError", format!("container {:?} is not in the spec", job.name)));
     };
     let container_name = Some(job.name.as_str());
-    let pull = async {
+    let pull = || async {
         let image = ensure_image(context, pod, &spec.name, spec.image.as_deref(), spec.image_pull_policy.as_deref());
-        Ok((image.await?, pull_image_volumes(context, pod, &spec).await?))
+        Ok::<_, StartFailure>((image.await?, pull_image_volumes(context, pod, &spec).await?))
+    };
+    let pull_and_wait = async {
+        let images = pull().await?;
+        let pulled_at = tokio::time::Instant::now();
+        apps::wait_for_services(context, job).await;
+        if pulled_at.elapsed() > MAX_IMAGE_IDLE_TIME { pull().await } else { Ok(images) }
     };
     let (image, image_volumes) = tokio::select! {
-        pulled = pull => pulled?,
+        pulled = pull_and_wait => pulled?,
         () = job.cancel.notified() => return Ok(None),
     };
     let _ = reports.send(Report::Pulled { name: job.name.clone(), image_id: image_id(&image) }).await;
@@ -248,6 +258,9 @@ async fn build_spec(
         args: variables.expand_arguments("args", spec.args.as_deref().unwrap_or_default())?,
         env: environment,
     };
+    if let Some(user) = apps::image_user(pod, &spec.name).map_err(|error| error.to_string())? {
+        user.clone_into(&mut image.config.user);
+    }
     let (user, security) = resolve_security(pod, spec, &image)?;
     let shared_namespaces = shared_namespaces(context, pod, &spec.name, &job.sandbox).await?;
     if let Some(signal) = spec.lifecycle.as_ref().and_then(|lifecycle| lifecycle.stop_signal.clone()) {

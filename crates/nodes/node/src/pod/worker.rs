@@ -18,6 +18,7 @@ use super::start::{self, StartJob};
 use super::stop::{self, StopJob};
 use super::views::ProbeCounts;
 use super::{probe, start::pod_ip};
+use crate::annotations;
 use crate::container::ExitStatus;
 use crate::container::logs::PodLogs;
 use crate::stored_status::AcknowledgedWrite;
@@ -25,6 +26,7 @@ use crate::suspension::{self, ThawGuard};
 use futures_util::FutureExt;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
+use node_api::apps::PROBE_EARLY_ANNOTATION;
 use node_api::exhaustion::Exhaustion;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -480,6 +482,7 @@ impl Worker {
                         self.context.engine.clone(),
                         *kind,
                         probe,
+                        annotations::is_true(&self.pod.metadata, PROBE_EARLY_ANNOTATION),
                         name.to_owned(),
                         id.to_owned(),
                         pod_ip(&self.context, self.sandbox.network.as_ref()),

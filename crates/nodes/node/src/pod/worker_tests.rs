@@ -3,6 +3,7 @@
 //! Each test runs a *worker*, the node agent's task that reconciles one Pod. The *engine* is the worker's interface to
 //! images and containers, like the kubelet's CRI.
 
+mod apps;
 mod stored_status;
 
 use super::context::{Context, PodOptions};
@@ -49,6 +50,9 @@ struct FakeApi {
     secrets: Mutex<HashMap<String, Value>>,
     has_lost_a_request: AtomicBool,
     events: Mutex<Vec<Value>>,
+    /// The names of the Services and the Nodes that exist.
+    services: Vec<&'static str>,
+    nodes: Vec<&'static str>,
 }
 
 #[async_trait]
@@ -72,6 +76,15 @@ impl Transport for FakeApi {
                 Some(data) => response = json!({"metadata": {"name": name}, "data": data}),
                 None => code = http::StatusCode::NOT_FOUND,
             }
+        } else if let Some((_, name)) = path.split_once("/services/") {
+            if !self.services.contains(&name) {
+                code = http::StatusCode::NOT_FOUND;
+            }
+        } else if path.ends_with("/nodes") {
+            let query = request.uri().query().unwrap_or_default();
+            let selected = self.nodes.iter().filter(|name| query.contains(**name));
+            let items: Vec<_> = selected.map(|name| json!({"metadata": {"name": name}})).collect();
+            response = json!({"metadata": {}, "items": items});
         } else if path.ends_with("/events") {
             self.events.lock().push(serde_json::from_slice(request.body())?);
         } else if !path.ends_with("/pods/p/status") {
@@ -103,6 +116,9 @@ struct FakeEngine {
     joined_namespaces: Mutex<[Option<PathBuf>; 2]>,
     /// Whether a pause container is running.
     pause_running: watch::Sender<bool>,
+    /// The `USER` of each container's image.
+    image_users: Mutex<HashMap<String, String>>,
+    pull_count: AtomicU32,
     image_missing: bool,
     registry_unavailable: AtomicBool,
     /// The credentials of the latest pull.
@@ -133,6 +149,7 @@ impl Engine for FakeEngine {
 
     async fn pull_image(&self, _: &str, credentials: Vec<RegistryAuth>, _: Warn<'_>) -> Result<PreparedImage, String> {
         *self.credentials.lock() = credentials;
+        self.pull_count.fetch_add(1, Ordering::Relaxed);
         if self.registry_unavailable.load(Ordering::Relaxed) {
             return Err(format!("{TEMPORARY_FAILURE_PREFIX}cannot talk to r.test"));
         }
@@ -162,6 +179,7 @@ impl Engine for FakeEngine {
 
     async fn start(&self, spec: &ContainerSpec, _: &PodSettings) -> Result<Started, String> {
         *self.joined_namespaces.lock() = [spec.ipc_namespace.clone(), spec.pid_namespace.clone()];
+        self.image_users.lock().insert(spec.name.clone(), spec.image.config.user.clone());
         let mut id = String::new();
         self.start_count.send_modify(|count| {
             *count += 1;
@@ -632,6 +650,7 @@ async fn probe_reports(kind: ProbeKind, failing_execs: u32, count: usize) -> (Ve
         engine.clone(),
         kind,
         probe,
+        false,
         "c".into(),
         "1".into(),
         String::new(),

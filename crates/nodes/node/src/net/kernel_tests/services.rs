@@ -2,9 +2,10 @@
 
 use super::{Host, TestCluster};
 use crate::net::conntrack::UDP_TIMEOUT_PATH;
-use serde_json::json;
+use crate::net::tests::{annotate_service, set_service};
+use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use std::net::UdpSocket;
+use std::net::{TcpListener, UdpSocket};
 use std::time::Duration;
 
 #[test]
@@ -171,6 +172,52 @@ fn a_ruleset_may_exceed_the_default_netlink_buffer() {
     let ports: Vec<_> = (1..=2000).map(|port| json!({"name": "http", "port": port})).collect();
     cluster.set_service("web", json!({"clusterIP": "10.96.0.7", "ports": ports}), &["10.244.0.2"]);
     assert_eq!(cluster.connect(&web, "10.96.0.7:2000"), "web from 10.244.0.1");
+}
+
+#[test]
+fn unlisted_ports_are_forwarded_to_the_same_port() {
+    let Some(mut cluster) = TestCluster::new() else { return };
+    let [web, far] = [(0, "web"), (1, "far")].map(|(node, name)| cluster.add_pod(node, "default", name, json!([])));
+    set_all_ports_service(&mut cluster, &["10.244.0.2"]);
+    for (port, expected) in [(80, "web from 10.244.1.2"), (9090, "web from 10.244.1.2"), (81, "refused")] {
+        assert_eq!(cluster.connect(&far, &format!("10.96.0.7:{port}")), expected, "{port}");
+    }
+
+    // The slice of a Pod that lacks the named target port has no ports.
+    cluster.update(|state| state.slices.objects.values_mut().for_each(|slice| slice.ports = None));
+    assert_eq!(cluster.connect(&far, "10.96.0.7:9090"), "web from 10.244.1.2");
+    assert_eq!(cluster.connect(&web, "10.96.0.7:9090"), "web from 10.244.0.1");
+    cluster.listeners.push(("listed".into(), web.enter(|| TcpListener::bind("10.244.0.2:80")).unwrap()));
+    assert_eq!(cluster.connect(&far, "10.96.0.7:80"), "listed from 10.244.1.2");
+
+    set_all_ports_service(&mut cluster, &["10.244.0.2", "10.244.1.2"]);
+    let answers: BTreeSet<_> = (0..40).map(|_| cluster.connect(&far, "10.96.0.7:9090")).collect();
+    assert_eq!(Vec::from_iter(answers), ["far from 10.244.1.1", "web from 10.244.1.2"]);
+    set_all_ports_service(&mut cluster, &[]);
+    assert_eq!(cluster.connect(&far, "10.96.0.7:9090"), "refused");
+}
+
+#[test]
+fn a_udp_flow_to_an_unlisted_port_moves_to_the_replacement_endpoint() {
+    let Some(mut cluster) = TestCluster::new() else { return };
+    let [old, new, client] =
+        ["old", "new", "client"].map(|name| udp_socket(&cluster.add_pod(0, "default", name, json!([]))));
+    set_all_ports_service(&mut cluster, &[]);
+    client.send_to(b"refused", "10.96.0.7:8080").unwrap();
+    for (address, server) in [("10.244.0.2", &old), ("10.244.0.3", &new)] {
+        set_all_ports_service(&mut cluster, &[address]);
+        assert_datagram_arrives(&client, "10.96.0.7:8080", server);
+    }
+}
+
+/// Sets a Service at 10.96.0.7 that lists only the TCP port 80.
+fn set_all_ports_service(cluster: &mut TestCluster, addresses: &[&str]) {
+    cluster.update(|state| {
+        let endpoints: Value = addresses.iter().map(|address| json!({"addresses": [address]})).collect();
+        let spec = json!({"clusterIP": "10.96.0.7", "ports": [{"name": "http", "port": 80}]});
+        set_service(state, "app", spec, endpoints);
+        annotate_service(state, "app", node_api::apps::ALL_PORTS_ANNOTATION, "true");
+    });
 }
 
 fn udp_socket(host: &Host) -> UdpSocket {

@@ -4,6 +4,7 @@ use super::constants::*;
 use super::{Field, Rule, SetNames, Statement};
 use crate::net::address::Cidr;
 use crate::net::netlink::Message;
+use std::net::Ipv4Addr;
 
 /// The offset of the destination port in a TCP, UDP or SCTP header.
 const DESTINATION_PORT_OFFSET: u32 = 2;
@@ -79,13 +80,8 @@ fn encode_statement(list: &mut Message, statement: &Statement, sets: &SetNames) 
                 data.be32(NFTA_NAT_REG_ADDR_MIN, NFT_REG_1).be32(NFTA_NAT_REG_PROTO_MIN, NFT_REG_2);
             });
         }
-        Statement::Snat(address) => {
-            load_immediate(list, NFT_REG_1, &address.octets());
-            add_expression(list, "nat", |data| {
-                data.be32(NFTA_NAT_TYPE, NFT_NAT_SNAT).be32(NFTA_NAT_FAMILY, NFPROTO_IPV4.into());
-                data.be32(NFTA_NAT_REG_ADDR_MIN, NFT_REG_1);
-            });
-        }
+        Statement::DnatAddress(address) => translate_address(list, NFT_NAT_DNAT, *address),
+        Statement::Snat(address) => translate_address(list, NFT_NAT_SNAT, *address),
         Statement::Masquerade => add_expression(list, "masq", |_| {}),
         Statement::Reject => add_expression(list, "reject", |data| {
             data.be32(NFTA_REJECT_TYPE, NFT_REJECT_ICMPX_UNREACH);
@@ -107,6 +103,14 @@ pub(super) fn add_value(message: &mut Message, kind: u16, value: &[u8]) {
 fn add_expression(list: &mut Message, name: &str, write: impl FnOnce(&mut Message)) {
     list.nested(NFTA_LIST_ELEM, |element| {
         element.string(NFTA_EXPR_NAME, name).nested(NFTA_EXPR_DATA, write);
+    });
+}
+
+fn translate_address(list: &mut Message, nat_type: u32, address: Ipv4Addr) {
+    load_immediate(list, NFT_REG_1, &address.octets());
+    add_expression(list, "nat", |data| {
+        data.be32(NFTA_NAT_TYPE, nat_type).be32(NFTA_NAT_FAMILY, NFPROTO_IPV4.into());
+        data.be32(NFTA_NAT_REG_ADDR_MIN, NFT_REG_1);
     });
 }
 
