@@ -3,6 +3,7 @@
 mod containers;
 mod environment;
 mod probe;
+mod start_after;
 mod state;
 mod status;
 mod volumes;

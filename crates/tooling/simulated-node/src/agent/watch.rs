@@ -2,6 +2,7 @@
 
 use super::Node;
 use bytes::Bytes;
+use controller_runtime::Body;
 use http_body_util::BodyExt;
 use runtime::{Backoff, BoxError, error_chain};
 use serde_json::Value;
@@ -77,15 +78,27 @@ async fn watch_pods(
     stream(node, &format!("{collection}&watch=true&resourceVersion={version}"), &mut on_data).await
 }
 
-type DataHandler<'a> = dyn FnMut(&[u8]) -> Result<(), BoxError> + Send + 'a;
+/// Waits for the first event after `version`. The path of `collection` has a query.
+pub(crate) async fn next_change(node: &Node, collection: &str, version: &str) -> Result<(), BoxError> {
+    let mut body = open(node, &format!("{collection}&watch=true&resourceVersion={version}")).await?;
+    let frame = node.guest.power.unless_suspended(body.frame()).await.flatten();
+    frame.ok_or("the watch has ended")??;
+    Ok(())
+}
 
-/// Passes each chunk of a response to `on_data`, until the response ends or the machine is suspended.
-async fn stream(node: &Node, path: &str, on_data: &mut DataHandler<'_>) -> Result<(), BoxError> {
+async fn open(node: &Node, path: &str) -> Result<Body, BoxError> {
     let response = node.client.raw(http::Method::GET, path, "application/json", Bytes::new()).await?;
     if !response.status().is_success() {
         return Err(format!("the server responded with {}", response.status()).into());
     }
-    let mut body = response.into_body();
+    Ok(response.into_body())
+}
+
+type DataHandler<'a> = dyn FnMut(&[u8]) -> Result<(), BoxError> + Send + 'a;
+
+/// Passes each chunk of a response to `on_data`, until the response ends or the machine is suspended.
+async fn stream(node: &Node, path: &str, on_data: &mut DataHandler<'_>) -> Result<(), BoxError> {
+    let mut body = open(node, path).await?;
     while let Some(Some(frame)) = node.guest.power.unless_suspended(body.frame()).await {
         if let Some(data) = frame?.data_ref() {
             on_data(data)?;

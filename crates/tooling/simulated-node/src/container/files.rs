@@ -49,6 +49,13 @@ impl Source {
         Self::Memory(Arc::new(Mutex::new(tree)))
     }
 
+    async fn change(&self, change: Change) -> io::Result<()> {
+        match self {
+            Self::Memory(tree) => change(&mut tree.lock()),
+            Self::Volume(volume) => volume.commit(change).await,
+        }
+    }
+
     fn read<T>(&self, read: impl FnOnce(&Tree) -> T) -> io::Result<T> {
         match self {
             Self::Memory(tree) => Ok(read(&tree.lock())),
@@ -61,7 +68,24 @@ pub(crate) struct Mount {
     /// The absolute mount point.
     pub(crate) path: String,
     pub(crate) source: Source,
+    /// The mounted file or directory, as an absolute path in the source.
+    pub(crate) sub_path: String,
     pub(crate) is_read_only: bool,
+}
+
+impl Mount {
+    /// Creates a missing `sub_path` as a directory.
+    pub(crate) async fn create_sub_path(&self) -> io::Result<()> {
+        if self.sub_path == "/" || self.source.read(|tree| tree.contains_key(&self.sub_path))? {
+            return Ok(());
+        }
+        let path = self.sub_path.clone();
+        let create = move |tree: &mut Tree| {
+            insert_directories(tree, &path);
+            Ok(())
+        };
+        self.source.change(Box::new(create)).await
+    }
 }
 
 /// All paths are [normalized](normalize).
@@ -75,7 +99,12 @@ impl FileSystem {
         for mount in &mounts {
             insert_directories(&mut root, &mount.path);
         }
-        mounts.push(Mount { path: String::new(), source: Source::memory(root), is_read_only: false });
+        mounts.push(Mount {
+            path: String::new(),
+            source: Source::memory(root),
+            sub_path: "/".into(),
+            is_read_only: false,
+        });
         mounts.sort_by_key(|mount| std::cmp::Reverse(mount.path.len()));
         Self { mounts }
     }
@@ -84,7 +113,11 @@ impl FileSystem {
     fn locate(&self, path: &str) -> (&Mount, String) {
         let located = self.mounts.iter().find_map(|mount| {
             let rest = path.strip_prefix(&mount.path)?;
-            if rest.is_empty() || rest.starts_with('/') { Some((mount, normalize(rest))) } else { None }
+            if rest.is_empty() || rest.starts_with('/') {
+                Some((mount, normalize(&format!("{}{rest}", mount.sub_path))))
+            } else {
+                None
+            }
         });
         located.expect("the root contains every absolute path")
     }
@@ -143,11 +176,10 @@ impl FileSystem {
         change: impl FnOnce(&mut Tree, String) -> io::Result<()> + Send + 'static,
     ) -> io::Result<()> {
         let (mount, path) = self.locate(path);
-        match &mount.source {
-            _ if mount.is_read_only => Err(ErrorKind::ReadOnlyFilesystem.into()),
-            Source::Memory(tree) => change(&mut tree.lock(), path),
-            Source::Volume(volume) => volume.commit(Box::new(move |tree| change(tree, path))).await,
+        if mount.is_read_only {
+            return Err(ErrorKind::ReadOnlyFilesystem.into());
         }
+        mount.source.change(Box::new(move |tree| change(tree, path))).await
     }
 }
 
@@ -195,4 +227,26 @@ pub(crate) fn normalize(path: &str) -> String {
         }
     }
     format!("/{}", segments.join("/"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_sub_path_mounts_a_file_or_a_new_directory() {
+        let source = Source::memory([("/key".to_owned(), Entry::file("value"))].into());
+        let mut mounts = Vec::new();
+        for (path, sub_path) in [("/etc/app.conf", "/key"), ("/data", "/a/b"), ("/whole", "/")] {
+            let mount =
+                Mount { path: path.into(), source: source.clone(), sub_path: sub_path.into(), is_read_only: false };
+            mount.create_sub_path().await.unwrap();
+            mounts.push(mount);
+        }
+        let files = FileSystem::new(Tree::new(), mounts);
+        assert_eq!(files.get("/etc/app.conf").unwrap(), Entry::file("value"));
+        assert_eq!(files.list("/etc").unwrap(), ["app.conf"]);
+        files.write("/data/row", Entry::file("1")).await.unwrap();
+        assert_eq!(files.get("/whole/a/b/row").unwrap(), Entry::file("1"));
+    }
 }

@@ -1,7 +1,7 @@
 //! Starts, restarts and stops the containers of a Pod.
 
 use super::state::{Phase, PodState, Termination};
-use super::{items, probe, text};
+use super::{environment, items, probe, text};
 use crate::agent::{Node, now};
 use crate::container::files::{self, Entry, FileSystem, Mount, Source, Tree};
 use crate::container::log::Log;
@@ -30,13 +30,25 @@ pub(super) struct Setup {
     pub(super) volumes: BTreeMap<String, Source>,
 }
 
+impl Setup {
+    pub(super) fn mounts(&self, spec: &Value) -> Vec<Mount> {
+        let mounts = items(&spec["volumeMounts"]).iter().filter_map(|mount| {
+            let source = self.volumes.get(text(&mount["name"]))?.clone();
+            let path = files::normalize(text(&mount["mountPath"]));
+            let sub_path = files::normalize(text(&mount["subPath"]));
+            Some(Mount { path, source, sub_path, is_read_only: mount["readOnly"] == true })
+        });
+        mounts.collect()
+    }
+}
+
 /// Names a feature of a container that would otherwise be ignored without notice.
 pub(super) fn unsupported_feature(spec: &Value) -> Option<&'static str> {
     let features = [
         (!spec["restartPolicy"].is_null(), "a container's restartPolicy"),
         (!spec["lifecycle"]["postStart"].is_null(), "postStart hooks"),
         (!spec["volumeDevices"].is_null(), "volumeDevices"),
-        (items(&spec["volumeMounts"]).iter().any(|mount| !text(&mount["subPath"]).is_empty()), "subPath"),
+        (items(&spec["volumeMounts"]).iter().any(|mount| !text(&mount["subPathExpr"]).is_empty()), "subPathExpr"),
     ];
     features.into_iter().find(|(is_used, _)| *is_used).map(|(_, feature)| feature)
 }
@@ -108,14 +120,9 @@ async fn run_once(node: &Node, pod: &PodState, setup: &Setup, spec: &Value) -> T
 }
 
 fn main_process(node: &Node, pod: &PodState, setup: &Setup, spec: &Value, log: &Arc<Log>) -> Process {
-    let mounts = items(&spec["volumeMounts"]).iter().filter_map(|mount| {
-        let source = setup.volumes.get(text(&mount["name"]))?.clone();
-        let path = files::normalize(text(&mount["mountPath"]));
-        Some(Mount { path, source, is_read_only: mount["readOnly"] == true })
-    });
     let mut root: Tree = ["/bin", "/etc", "/tmp"].map(|path| (path.to_owned(), Entry::Directory)).into();
-    root.insert("/etc/hostname".to_owned(), Entry::file(format!("{}\n", pod.name)));
-    let files = FileSystem::new(root, mounts.collect());
+    root.insert("/etc/hostname".to_owned(), Entry::file(format!("{}\n", pod.hostname())));
+    let files = FileSystem::new(root, setup.mounts(spec));
     let container = Container::new(node.guest.clone(), node.network.clone(), pod.ip, files);
     let environment = setup.environments.get(text(&spec["name"])).cloned().unwrap_or_default();
     let mut process = Process::new(container, environment);
@@ -127,7 +134,7 @@ fn main_process(node: &Node, pod: &PodState, setup: &Setup, spec: &Value, log: &
 
 fn command(spec: &Value) -> Vec<String> {
     let words = items(&spec["command"]).iter().chain(items(&spec["args"]));
-    let command: Vec<String> = words.map(|word| text(word).to_owned()).collect();
+    let command: Vec<String> = words.map(environment::unescape).collect();
     if command.is_empty() { DEFAULT_COMMAND.map(str::to_owned).into() } else { command }
 }
 

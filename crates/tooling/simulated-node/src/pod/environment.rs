@@ -14,7 +14,7 @@ pub(super) enum DataKind {
 }
 
 pub(super) async fn resolve(node: &Node, pod: &PodState, spec: &Value) -> Result<BTreeMap<String, String>, BoxError> {
-    let mut variables = BTreeMap::from([("HOSTNAME".to_owned(), pod.name.clone())]);
+    let mut variables = BTreeMap::from([("HOSTNAME".to_owned(), pod.hostname())]);
     for source in items(&spec["envFrom"]) {
         for (field, kind) in [("configMapRef", DataKind::ConfigMap), ("secretRef", DataKind::Secret)] {
             let Some(reference) = source.get(field) else { continue };
@@ -26,11 +26,16 @@ pub(super) async fn resolve(node: &Node, pod: &PodState, spec: &Value) -> Result
     for variable in items(&spec["env"]) {
         let value = match variable.get("valueFrom") {
             Some(source) => resolve_source(node, pod, source).await?,
-            None => Some(text(&variable["value"]).to_owned()),
+            None => Some(unescape(&variable["value"])),
         };
         variables.extend(value.map(|value| (text(&variable["name"]).to_owned(), value)));
     }
     Ok(variables)
+}
+
+/// Replaces `$$` in a value or an argument. `$(NAME)` is not expanded.
+pub(super) fn unescape(value: &Value) -> String {
+    text(value).replace("$$", "$")
 }
 
 /// Returns `None` for an optional key that is absent.

@@ -112,6 +112,10 @@ impl PodState {
         self.object.lock().clone()
     }
 
+    pub(super) fn hostname(&self) -> String {
+        self.object()["spec"]["hostname"].as_str().unwrap_or(&self.name).to_owned()
+    }
+
     /// Replaces the object, unless it is older. The watch can lag behind the response to a write.
     pub(super) fn update(&self, object: Value) {
         let version = |object: &Value| text(&object["metadata"]["resourceVersion"]).parse::<u64>().ok();

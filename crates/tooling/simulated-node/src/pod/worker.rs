@@ -4,7 +4,7 @@
 //! for each container, one status, and the deletion.
 
 use super::state::{Event, PodState};
-use super::{PodStart, containers, environment, items, status, text, volumes};
+use super::{PodStart, containers, environment, items, start_after, status, text, volumes};
 use crate::agent::{Node, backoff, now};
 use controller_runtime::{ApiKind, ClientError, DeleteOptions, Patch};
 use k8s_openapi::api::core::v1::Pod;
@@ -34,7 +34,7 @@ pub(super) async fn run(node: &Node, pod: &PodState) {
     tokio::join!(run_pod, pod.removed.unless_triggered(publish(node, pod)));
 }
 
-/// Mounts the volumes and resolves the environments, with retries.
+/// Mounts the volumes and resolves the environments, with retries. Then waits for the Pod's Services.
 async fn set_up(node: &Node, pod: &PodState) -> containers::Setup {
     let permit = node.pods.permits.clone().acquire_owned().await.ok();
     *pod.start_permit.lock() = permit;
@@ -43,7 +43,10 @@ async fn set_up(node: &Node, pod: &PodState) -> containers::Setup {
     let mut reported_message = String::new();
     loop {
         let message = match try_set_up(node, pod).await {
-            Ok(setup) => return setup,
+            Ok(setup) => {
+                Box::pin(start_after::wait(node, pod)).await;
+                return setup;
+            }
             Err(error) => error_chain(&*error).to_string(),
         };
         if started_at.elapsed() >= SETUP_REPORT_DELAY && message != reported_message {
@@ -67,6 +70,11 @@ async fn try_set_up(node: &Node, pod: &PodState) -> Result<containers::Setup, Bo
     }
     for volume in items(&object["spec"]["volumes"]) {
         setup.volumes.insert(text(&volume["name"]).to_owned(), volumes::open(node, pod, volume).await?);
+    }
+    for spec in items(&object["spec"]["initContainers"]).iter().chain(items(&object["spec"]["containers"])) {
+        for mount in setup.mounts(spec) {
+            mount.create_sub_path().await?;
+        }
     }
     Ok(setup)
 }
