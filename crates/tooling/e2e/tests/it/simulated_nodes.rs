@@ -154,3 +154,30 @@ mod long {
         Ok(())
     }
 }
+
+#[test]
+fn a_pod_starts_after_a_service_and_shares_its_claim() -> Result<()> {
+    let env = TestEnv::simulated(&[])?;
+    let kubectl = env.cluster("project", &[])?;
+    kubectl.apply(&claim("data", "16Mi").to_string())?;
+    kubectl.run_ok(&["create", "service", "clusterip", "db", "--tcp=80"])?;
+    let mut web = pod("web", "data");
+    web["metadata"]["annotations"] = json!({"socialweb.computer/start-after": "absent,db"});
+    web["spec"]["hostname"] = "front".into();
+    web["spec"]["containers"][0]["volumeMounts"][0]["subPath"] = "inner".into();
+    kubectl.apply(&web.to_string())?;
+    until("an Event", WAIT_TIMEOUT, || Ok(kubectl.output(&["events"])?.contains("endpoint of the Service db")))?;
+
+    let mut db = pod("db", "data");
+    db["metadata"]["labels"] = json!({"app": "db"});
+    let check = ["/bin/sh", "-c", "test -e /data/inner/row"];
+    db["spec"]["containers"][0]["readinessProbe"] = json!({"exec": {"command": check}});
+    kubectl.apply(&db.to_string())?;
+    kubectl.until("pod/db", |pod| pod["status"]["phase"] == "Running")?;
+    assert_eq!(kubectl.get("pod/web")?["status"]["phase"], "Pending");
+    shell(&kubectl, "db", "touch /data/inner/row")?;
+    kubectl.wait(&["pod/web"], "--for=condition=Ready")?;
+    assert_eq!(shell(&kubectl, "web", "hostname; ls /data")?, "front\nrow");
+    env.run(&["cluster", "delete", "project"])?;
+    env.teardown()
+}
