@@ -9,6 +9,7 @@ use anyhow::Result;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 use tempfile::TempDir;
 
 /// The CLI with its own state and logins. Command lines are split at whitespace. Dropping it runs `dev down`.
@@ -86,6 +87,11 @@ impl Cli {
     /// Like [`Self::run`], for a command from [`Self::command`] or one that runs the program.
     pub fn run_command(command: &mut Command) -> Result<CommandOutput> {
         program::run(command, b"", COMMAND_TIMEOUT)
+    }
+
+    /// Like [`Self::run_command`], for a command that needs a longer timeout.
+    pub fn run_command_within(command: &mut Command, timeout: Duration) -> Result<CommandOutput> {
+        program::run(command, b"", timeout)
     }
 
     /// Runs a command, requires success and returns its stdout.

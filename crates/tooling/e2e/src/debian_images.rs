@@ -46,6 +46,18 @@ PATH=/usr/sbin:/sbin:$PATH chroot . /usr/bin/python3 -m compileall -q --invalida
     /opt/kopf "/usr/lib/python$version"
 "#;
 
+/// Completes the unpacked packages in `$1`, and compiles the Python modules.
+const PYTHON_STACK_SETUP: &str = r#"set -e; cd "$1"
+rm -rf usr/bin/perl* usr/lib/*/*perl* usr/share/perl* usr/share/doc usr/share/locale usr/share/man
+mkdir -p bin run tmp
+chmod 1777 tmp
+busybox=$(ls bin/busybox usr/bin/busybox 2>/dev/null | head -n 1)
+for name in $("$busybox" --list); do [ -e "bin/$name" ] || [ -L "bin/$name" ] || ln -s "/$busybox" "bin/$name"; done
+printf 'root:x:0:0::/:/bin/sh\nnobody:x:65534:65534::/:/bin/false\n' > etc/passwd
+printf 'root:x:0:\nnogroup:x:65534:\n' > etc/group
+PATH=/usr/sbin:/sbin:$PATH chroot . /usr/bin/python3 -m compileall -q --invalidation-mode unchecked-hash usr/lib/python3*
+"#;
+
 const NFS_HOST_PACKAGES: &str = "linux-image-cloud-amd64,nfs-kernel-server,coreutils,dash,e2fsprogs,hostname,iproute2,kmod,mount,netbase,util-linux";
 /// Completes the unpacked packages in `$1`.
 const NFS_HOST_SETUP: &str = r#"set -e; cd "$1"
@@ -108,6 +120,12 @@ impl DebianImage {
 
     /// Python, with the operator framework kopf in `/opt/kopf`.
     pub const KOPF: Self = Self { setup_script: Some(KOPF_SETUP), ..Self::new("kopf:1", "python3,netbase", "0") };
+
+    /// nginx, Redis, and Python with clients of PostgreSQL and Redis, with busybox.
+    pub const PYTHON_STACK: Self = Self {
+        setup_script: Some(PYTHON_STACK_SETUP),
+        ..Self::new("python-stack:1", "nginx,redis-server,python3-psycopg2,python3-redis,busybox-static", "0")
+    };
 
     /// The root file system of a VM with an NFS server and client. Its kernel is `/vmlinuz`.
     pub const NFS_HOST: Self =

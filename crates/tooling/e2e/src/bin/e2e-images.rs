@@ -3,8 +3,13 @@
 use anyhow::Result;
 use e2e::DebianImage;
 
-const IMAGES: [DebianImage; 4] =
-    [DebianImage::POSTGRES.trimmed(), DebianImage::WEB.trimmed(), DebianImage::DOCKER, DebianImage::NETWORK_TOOLS];
+const IMAGES: [DebianImage; 5] = [
+    DebianImage::POSTGRES.trimmed(),
+    DebianImage::WEB.trimmed(),
+    DebianImage::DOCKER,
+    DebianImage::NETWORK_TOOLS,
+    DebianImage::PYTHON_STACK,
+];
 
 fn main() -> Result<()> {
     let cache_dir = DebianImage::cache_dir()?;

@@ -1,5 +1,6 @@
 //! The `deploy` command, locally and through a gateway, and the gateway's methods for a running workload.
 
+mod compose;
 mod shell;
 
 use crate::remote_cli::Fixture;
