@@ -1,9 +1,11 @@
-//! Downloads the clients of the end-to-end tests: kubectl, Helm, OpenBao, kube-apiserver, SeaweedFS, and the Python
-//! and JavaScript libraries. `e2e::Tools` describes the directory layout.
+//! Downloads the clients of the end-to-end tests: kubectl, Helm, OpenBao, kube-apiserver, SeaweedFS, Compose, and the
+//! Python and JavaScript libraries. `e2e::Tools` describes the directory layout.
 
 use crate::conda;
-use crate::step::{run_step, target_directory};
+use crate::step::{cache_directory, run_step, target_directory};
 use anyhow::{Context, Result};
+use std::env;
+use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
@@ -28,6 +30,12 @@ const SEAWEEDFS: conda::Package = conda::Package {
     name: "seaweedfs-4.18-hfc2019e_0",
     sha256: "9267bfd6eaa3b3c0fd8278f28cca98b8f63c8593b1ab02b309aad26043445288",
     program: "weed",
+};
+/// The standalone Compose. Debian 12 has only version 1.
+const COMPOSE: conda::Package = conda::Package {
+    name: "docker-compose-5.5.1-hfc2019e_0",
+    sha256: "3e0d851dd1a79de75ae7b07d4821179dac2724d870a76b207a6832670bec1bc0",
+    program: "docker-compose",
 };
 /// The library with which Idunn's tests read the fleet documents.
 const CULTCACHE_PACKAGE: &str = "cultcache-py==0.3.0";
@@ -63,6 +71,13 @@ pub(crate) fn fetch(kubectl: &Path) -> Result<PathBuf> {
     // `shirts` is the example controller, which is built with the workspace.
     replace_symlink(&target_directory().join("debug/shirts"), &bin_dir.join("shirts"))?;
     Ok(directory)
+}
+
+/// Downloads Compose if it is missing, and returns `search_path` with its directory first.
+pub(crate) fn with_compose(search_path: &OsStr) -> Result<OsString> {
+    let mut directory = COMPOSE.fetch(&cache_directory())?;
+    directory.pop();
+    Ok(env::join_paths([directory].into_iter().chain(env::split_paths(search_path)))?)
 }
 
 /// Creates a file or directory if it is missing. `create` writes to a temporary path, which is renamed on success.

@@ -226,6 +226,9 @@ fn prepare_targets(packages: &[&Package], target_flags: &[String]) -> Result<Tes
     let mut tests = TestRun::new(Profile::Default, &[&package_flags, target_flags].concat())?;
     let has_integration_tests = target_flags.iter().any(|flag| flag.starts_with("--test="));
     let has_examples = packages.iter().flat_map(|package| &package.targets).any(|target| target.kind() == "example");
+    if packages.iter().any(|package| package.name == "socialweb") {
+        tests.env("PATH", clients::with_compose(&std::env::var_os("PATH").unwrap_or_default())?);
+    }
     if target_flags.contains(&format!("--test={}", e2e::TARGET)) {
         e2e::prepare(&mut tests)?;
     } else if has_integration_tests && has_examples {
