@@ -24,7 +24,13 @@ pub(super) fn read(sources: &ValueSources) -> Result<Data> {
         entries.push((key.to_owned(), read_file(path)?.into()));
     }
     for path in &sources.from_env_file {
-        entries.extend(parse_env_file(&read_file(path)?).with_context(|| format!("cannot use {}", describe(path)))?);
+        let bytes = read_file(path)?;
+        entries.extend(parse_env_file(&bytes).with_context(|| format!("cannot use {}", describe(path)))?);
+        for (number, line) in (1..).zip(decode_text(&bytes)?.lines()) {
+            if let Some(warning) = env_line_warning(line) {
+                eprintln!("warning: line {number} of {}: {warning}", describe(path));
+            }
+        }
     }
     for path in &sources.from_json {
         let data = parse_json(&read_file(path)?);
@@ -67,6 +73,23 @@ fn parse_env_file(bytes: &[u8]) -> Result<Vec<(String, vault_protocol::Secret)>>
     };
     let lines = (1..).zip(decode_text(bytes)?.lines().map(str::trim_start));
     lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#')).map(parse_line).collect()
+}
+
+/// Describes the syntax in a line that a dotenv library would interpret, and that [`parse_env_file`] keeps.
+fn env_line_warning(line: &str) -> Option<&'static str> {
+    if line.contains('\r') {
+        return Some("CR alone does not end a line; save the file with LF or CRLF line ends");
+    }
+    let (key, value) = line.trim_start().split_once('=')?;
+    if key.starts_with('#') {
+        None
+    } else if value.trim_start().starts_with(['"', '\'']) {
+        Some("the quotes are stored as part of the value; remove them unless they belong to it")
+    } else if value.contains(" #") || value.contains("\t#") {
+        Some("the text from `#` is stored as part of the value; put a comment on its own line")
+    } else {
+        None
+    }
 }
 
 fn parse_json(bytes: &[u8]) -> Result<Data> {
@@ -112,4 +135,21 @@ fn read_file(path: &Path) -> Result<Vec<u8>> {
         MAX_SECRET_BYTES >> 10
     );
     Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dotenv_syntax_gets_a_warning() {
+        for (line, expected) in
+            [("A=\"b\"", "quotes"), ("A='b' # c", "quotes"), ("A=b # c", "comment"), ("# a\rB=c", "CR")]
+        {
+            assert!(env_line_warning(line).unwrap().contains(expected), "{line}");
+        }
+        for line in ["", "A=b#c", "A=it's", " # A=\"b\"", "A={\"b\": 1}"] {
+            assert_eq!(env_line_warning(line), None, "{line}");
+        }
+    }
 }
