@@ -1,8 +1,13 @@
-//! Reads an image from the local Docker or Podman, by running its `save` command.
+//! Builds, inspects and saves images, by running the local Docker or Podman.
 
-use anyhow::{Result, bail, ensure};
+mod build;
+
+pub(crate) use build::{Build, BuildSecret, Builder, find_dockerfile};
+
+use anyhow::{Context, Result, bail, ensure};
 use clap::ValueEnum;
 use oci::{DEFAULT_REGISTRY, Reference};
+use serde_json::Value;
 use std::fs::File;
 use std::io::ErrorKind;
 use std::process::{Command, Stdio};
@@ -43,18 +48,31 @@ pub fn save(engine: Engine, image: &str, archive: &File) -> Result<()> {
 
 /// Returns the CPU architecture of an image. Fails if the engine does not have the image.
 pub fn architecture(engine: Engine, image: &str) -> Result<String> {
-    run(Command::new(engine.program()).args(["image", "inspect", "--format", "{{.Architecture}}", image]))
+    inspect(engine, image, "{{.Architecture}}")
+}
+
+/// Returns the ID of an image as `sha256:HEX`, and its CPU architecture.
+pub(crate) fn identify(engine: Engine, image: &str) -> Result<(String, String)> {
+    let output = inspect(engine, image, "{{.Id}} {{.Architecture}}")?;
+    let (id, architecture) = output.split_once(' ').context("the image has no architecture")?;
+    Ok((format!("sha256:{}", id.trim_start_matches("sha256:")), architecture.to_owned()))
 }
 
 /// Returns a configuration document with only the defaults that an image gives to containers.
 pub fn configuration(engine: Engine, image: &str) -> Result<String> {
-    run(Command::new(engine.program()).args([
-        "image",
-        "inspect",
-        "--format",
-        r#"{"config": {{json .Config}} }"#,
-        image,
-    ]))
+    let mut document: Value = serde_json::from_str(&inspect(engine, image, r#"{"config": {{json .Config}} }"#)?)?;
+    // Podman reports the health check outside the configuration.
+    if engine == Engine::Podman
+        && let Some(Value::Object(config)) = document.get_mut("config")
+        && let Ok(check) = inspect(engine, image, "{{json .HealthCheck}}")
+    {
+        config.entry("Healthcheck").or_insert(serde_json::from_str(&check).unwrap_or_default());
+    }
+    Ok(document.to_string())
+}
+
+fn inspect(engine: Engine, image: &str, format: &str) -> Result<String> {
+    run(Command::new(engine.program()).args(["image", "inspect", "--format", format, image]))
 }
 
 /// Runs a command of an engine, and returns its output.

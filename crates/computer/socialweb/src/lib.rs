@@ -10,6 +10,8 @@ pub mod arguments;
 mod command_line;
 #[doc(hidden)]
 pub mod commands;
+mod compose;
+mod dotenv;
 #[doc(hidden)]
 pub mod engine;
 #[doc(hidden)]

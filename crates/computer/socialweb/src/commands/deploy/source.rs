@@ -1,9 +1,10 @@
-//! Finds the image that `deploy` names, and uploads it if it is on this host.
+//! Finds the image that `deploy` names or builds, and uploads it if it is on this host.
 
 use crate::arguments::deploy::ImageSource;
 use crate::commands::cluster::Backend;
 use crate::commands::registry::{self, DefaultTag};
-use crate::engine::{self, Engine};
+use crate::compose;
+use crate::engine::{self, Build, Builder, Engine};
 use crate::output::Progress;
 use crate::paths::Paths;
 use crate::platform::TEMP_VARIABLE;
@@ -26,6 +27,8 @@ pub(super) enum Source {
     Registry(String),
     Archive(PathBuf),
     Engine(Engine, String),
+    /// The absolute path of a directory with a Dockerfile, which is not built yet.
+    Directory(PathBuf),
 }
 
 impl Source {
@@ -35,10 +38,15 @@ impl Source {
         if from.is_none() && path.is_file() {
             return Ok(Self::Archive(path.to_owned()));
         }
-        // A project's directory often has the name of its image, so a directory is an error only if it is no name.
+        // A project's directory often has the name of its image, and such a name means the image.
         if !engine::is_image_name(argument) {
-            ensure!(!path.is_dir(), "{argument} is a directory; build an image from it first, and deploy that");
-            bail!("{argument:?} is neither a file nor an image reference such as nginx:1.27");
+            ensure!(path.is_dir(), "{argument:?} is neither a file nor an image reference such as nginx:1.27");
+            ensure!(
+                engine::find_dockerfile(path).is_some(),
+                "{argument} is a directory without a compose.yaml or a Dockerfile; add one, or deploy an image"
+            );
+            ensure!(from.is_none(), "{argument} is a directory, and --from applies only to an image");
+            return Ok(Self::Directory(compose::absolute(path)?));
         }
         let engines: &[Engine] = match from {
             None => &[Engine::Docker, Engine::Podman],
@@ -64,21 +72,32 @@ impl Source {
         Ok(Self::Registry(argument.to_owned()))
     }
 
+    /// Builds the image of a directory. Any other source is returned unchanged.
+    pub(super) fn build(self, selected: Option<Architecture>) -> Result<Self> {
+        let Self::Directory(context) = self else { return Ok(self) };
+        let name = context.display().to_string();
+        let mut builder = Builder::find(selected.unwrap_or_default())?;
+        let id = builder.build(&name, &Build { context, ..Build::default() })?;
+        Ok(Self::Engine(builder.engine, id))
+    }
+
     pub(super) fn is_uploaded(&self) -> bool {
         !matches!(self, Self::Registry(_))
     }
 
+    /// Call this before [`Self::build`], whose result has only an ID.
     pub(super) fn default_name(&self) -> Option<String> {
         match self {
             Self::Registry(image) | Self::Engine(_, image) => deploy::default_name(image),
             Self::Archive(path) => deploy::default_name(path.file_name()?.to_str()?.split('.').next()?),
+            Self::Directory(path) => compose::app_name(path.file_name()?.to_str()?),
         }
     }
 
     /// Reads the declarations of an image on this host. A gateway reads those of the images in its registry.
     pub(super) fn image_defaults(&self, selected: Option<Architecture>) -> Result<Option<ImageDefaults>> {
         let document: ImageDocument = match self {
-            Self::Registry(_) => return Ok(None),
+            Self::Registry(_) | Self::Directory(_) => return Ok(None),
             Self::Archive(path) => {
                 read_document(path, selected).with_context(|| format!("cannot read {}", path.display()))?
             }
@@ -113,6 +132,7 @@ impl Source {
         let mut progress = Progress::new();
         let archive = match self {
             Self::Registry(reference) => return Ok(reference.clone()),
+            Self::Directory(path) => bail!("{} has not been built", path.display()),
             Self::Archive(path) => File::open(path).with_context(|| format!("cannot read {}", path.display()))?,
             Self::Engine(engine, image) => {
                 progress.update(&format!("reading {image} from {}", engine.program()));
