@@ -93,7 +93,32 @@ fn run(mut command: Command, findings: &mut Findings) -> Result<Document> {
     // Compose doubles every `$` of its output.
     let text = String::from_utf8_lossy(&output.stdout).replace("$$", "$");
     ensure!(!text.contains(": !!binary "), "a variable is not UTF-8 text; save the project's dotenv files as UTF-8");
-    serde_yaml_ng::from_str(&text).context("cannot use the output of `docker compose config`")
+    serde_yaml_ng::from_str(&with_indentation_indicators(&text))
+        .context("cannot use the output of `docker compose config`")
+}
+
+/// States the indentation of each block scalar, which is always 2. Compose omits it for a value that starts with a
+/// newline or a tab, so a parser would drop the value's leading spaces, or fail.
+fn with_indentation_indicators(yaml: &str) -> String {
+    let mut result = String::new();
+    let mut block_indent: Option<String> = None;
+    for line in yaml.split_inclusive('\n') {
+        if block_indent.as_ref().is_some_and(|indent| line == "\n" || line.starts_with(indent)) {
+            result.push_str(line);
+            continue;
+        }
+        block_indent = None;
+        let header = line.trim_end_matches(['\n', '-', '+', '2']);
+        let node = header.trim_start_matches(' ').trim_start_matches("- ");
+        if node == "|" || node.ends_with(": |") {
+            let column = header.len() - node.len();
+            block_indent = Some(" ".repeat(if node == "|" { column } else { column + 2 }));
+            result.extend([header, "2", line[header.len()..].trim_start_matches('2')]);
+        } else {
+            result.push_str(line);
+        }
+    }
+    result
 }
 
 /// Records the warnings in Compose's standard error, and returns the remaining text without values.

@@ -96,6 +96,14 @@ fn keys_are_translated() {
 }
 
 #[test]
+fn text_is_unchanged() {
+    let Some(fixture) = Fixture::new() else { return };
+    let words = ["\n a\nb", " a\nb\n\n", "\ta\nb", "a: |\n  b\n", "a - |", "|", "~", "1.10", &"a: | ".repeat(99)];
+    let (service, _) = fixture.service(&format!("image: app, command: {}", json!(words))).unwrap();
+    assert_eq!(service.arguments, words);
+}
+
+#[test]
 fn services_refer_to_each_other() {
     let Some(fixture) = Fixture::new() else { return };
     fixture.write(".env", "TOKEN_='a\n$b'");
