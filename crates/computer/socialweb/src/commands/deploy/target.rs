@@ -10,7 +10,7 @@ use api::Cluster;
 use atproto::xrpc::Call;
 use controller_runtime::Client;
 use deploy::{
-    App, AppDetails, AppList, ClusterSettings, DeletedApp, Deployed, LogQuery, Logs, Release, Rollback, Rollout, Settings,
+    App, AppDetails, AppList, ClusterSettings, DeletedApp, LogQuery, Logs, Release, Rollback, Rollout, Settings,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
