@@ -28,7 +28,9 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: AppOptions) -> R
     let AppOptions { cluster, local, remote, command } = options;
     let cluster_of = |app: &str| cluster.clone().unwrap_or_else(|| app.to_owned());
     let changed_cluster = match &command {
-        AppCommand::Rollback { name, .. } | AppCommand::Delete { name, .. } | AppCommand::Run { name, .. } => Some(cluster_of(name)),
+        AppCommand::Rollback { name, .. } | AppCommand::Delete { name, .. } | AppCommand::Run { name, .. } => {
+            Some(cluster_of(name))
+        }
         AppCommand::Exec { name, .. } | AppCommand::Restore(AppRestoreOptions { name, .. }) => Some(cluster_of(name)),
         _ => None,
     };

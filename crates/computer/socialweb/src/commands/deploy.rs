@@ -10,9 +10,9 @@ mod source;
 mod target;
 mod wait;
 
+pub(super) use command_output::CommandOutput;
 pub(super) use target::{Target, list_local_apps};
 pub(super) use wait::{OUTAGE_TIMEOUT, Wait, is_outage};
-pub(super) use command_output::CommandOutput;
 
 use super::cluster::connect_to_target;
 use crate::arguments::deploy::DeployOptions;
@@ -123,11 +123,14 @@ fn settings(options: &DeployOptions, source: &Source) -> Result<Settings> {
     for file in &options.env_files {
         settings.secrets.extend(crate::dotenv::read(file)?);
     }
-    settings.secrets.retain(|key, _| !settings.env.contains_key(key) && !settings.url_variables.contains_key(key) && !options.unset.contains(key));
+    settings.secrets.retain(|key, _| {
+        !settings.env.contains_key(key) && !settings.url_variables.contains_key(key) && !options.unset.contains(key)
+    });
     settings.secrets.extend(variables("--secret", &options.secrets)?);
     settings.has_url = (options.url || options.no_url).then_some(options.url);
     settings.release_command = options.release_command.as_deref().map(shell_command);
-    settings.depends_on = options.depends_on.as_ref().map(|apps| apps.iter().filter(|app| !app.is_empty()).cloned().collect());
+    settings.depends_on =
+        options.depends_on.as_ref().map(|apps| apps.iter().filter(|app| !app.is_empty()).cloned().collect());
     if let Some(script) = &options.health_command {
         settings.health_check.insert(HealthCheck::default()).command = shell_command(script);
     }

@@ -19,7 +19,9 @@ pub(super) async fn run(target: &Target, name: &str, command: &Command) -> Resul
         Ok(result) => result?,
         Err(code) => End::Interrupted(code),
     };
-    let stop = async || target.stop_command(name, &id).await.with_context(|| format!("cannot stop the Job {}", printable(&id)));
+    let stop = async || {
+        target.stop_command(name, &id).await.with_context(|| format!("cannot stop the Job {}", printable(&id)))
+    };
     match result {
         End::Exited(code) => Ok(code),
         End::Interrupted(code) => stop().await.map(|()| code),
@@ -56,7 +58,10 @@ async fn follow(target: &Target, name: &str, id: &str) -> Result<End> {
             progress.update(&message);
         }
         let mut stdout = std::io::stdout();
-        stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()).context("cannot write the output; the command continues")?;
+        stdout
+            .write_all(text.as_bytes())
+            .and_then(|()| stdout.flush())
+            .context("cannot write the output; the command continues")?;
         if status.has_ended() {
             status.warning.iter().for_each(|warning| eprintln!("warning: {}", printable(warning)));
         }

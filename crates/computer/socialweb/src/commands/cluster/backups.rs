@@ -83,7 +83,11 @@ pub(super) async fn list(
 }
 
 /// Returns the earliest moment of a cluster's continuous backup, if it has one.
-pub(crate) async fn continuous_backup_start(backend: &Backend, paths: &Paths, cluster: &str) -> Result<Option<jiff::Timestamp>> {
+pub(crate) async fn continuous_backup_start(
+    backend: &Backend,
+    paths: &Paths,
+    cluster: &str,
+) -> Result<Option<jiff::Timestamp>> {
     let backups = client(backend, paths)?.cluster_backups(&[("cluster", cluster)]).await?;
     Ok(backups.iter().filter_map(|backup| backup.continuous_since).min())
 }

@@ -27,7 +27,13 @@ impl CommandOutput {
     }
 
     /// Prints the new lines of a release's command to standard error.
-    pub(super) async fn follow(&mut self, target: &Target, app: &str, rollout: &Rollout, progress: &mut Progress) -> Result<()> {
+    pub(super) async fn follow(
+        &mut self,
+        target: &Target,
+        app: &str,
+        rollout: &Rollout,
+        progress: &mut Progress,
+    ) -> Result<()> {
         let Some(id) = &rollout.command else { return Ok(()) };
         if self.status.as_ref().is_some_and(Status::has_ended) {
             return Ok(());
@@ -36,7 +42,8 @@ impl CommandOutput {
             Err(error) if is_outage(&error) => return Ok(()),
             result => result?.unwrap_or_default(),
         };
-        let mut lines: Vec<String> = output.lines().map(|line| format!("{app} | {}", line.replace('\t', "    "))).collect();
+        let mut lines: Vec<String> =
+            output.lines().map(|line| format!("{app} | {}", line.replace('\t', "    "))).collect();
         let ended = self.status.iter().filter(|status| status.has_ended());
         lines.extend(ended.filter_map(|status| Some(format!("warning: {app}: {}", status.warning.as_ref()?))));
         if !lines.is_empty() {
@@ -48,7 +55,9 @@ impl CommandOutput {
     /// Describes the step of a release, which may be its command.
     pub(super) fn describe(&self, rollout: &Rollout) -> String {
         match &self.status {
-            Some(status) if !status.has_ended() && rollout.outcome != Some(deploy::Outcome::Failed) => format!("the command {}", status.message),
+            Some(status) if !status.has_ended() && rollout.outcome != Some(deploy::Outcome::Failed) => {
+                format!("the command {}", status.message)
+            }
             _ => rollout.message.clone(),
         }
     }

@@ -37,7 +37,9 @@ pub(super) async fn run(paths: &Paths, output: Format, options: &DeployOptions, 
         eprintln!("{} is no longer in the project, so the run deletes it and keeps its volumes", printable(name));
     }
     if options.dry_run {
-        eprintln!("note: a dry run builds and reads no image, so it omits the volumes of new images. Secret values are left empty");
+        eprintln!(
+            "note: a dry run builds and reads no image, so it lacks changes of code and new images' volumes. Secret values are left empty"
+        );
         let manifests = to_yaml(&deployed.objects);
         return output.print(&json!({"apiVersion": "v1", "kind": "List", "items": deployed.objects}), || manifests);
     }
@@ -70,7 +72,10 @@ fn reject_container_flags(options: &DeployOptions) -> Result<()> {
         ("--replicas", options.replicas.is_some()),
         ("--url", options.url),
         ("--no-url", options.no_url),
-        ("--unset of a variable or a mount", options.unset.iter().any(|item| !item.contains('.') || item.starts_with('/'))),
+        (
+            "--unset of a variable or a mount",
+            options.unset.iter().any(|item| !item.contains('.') || item.starts_with('/')),
+        ),
     ];
     if let Some((flag, _)) = flags.iter().find(|(_, is_given)| *is_given) {
         bail!("{flag} applies to a single image; for a project, change the service in the Compose file");
@@ -103,12 +108,14 @@ fn apply_flags(project: &mut Project, options: &DeployOptions) -> Result<()> {
 /// Returns the position of the only service with a URL on which no other such service depends.
 fn front_service(services: &[Service]) -> Option<usize> {
     let is_behind = |name: &String| services.iter().any(|other| other.has_url && other.depends_on.contains(name));
-    let fronts: Vec<usize> = (0..services.len()).filter(|index| services[*index].has_url && !is_behind(&services[*index].name)).collect();
+    let fronts: Vec<usize> =
+        (0..services.len()).filter(|index| services[*index].has_url && !is_behind(&services[*index].name)).collect();
     if let [index] = fronts[..] { Some(index) } else { None }
 }
 
 fn report_changes(deployed: &DeployedProject) {
-    let changed: Vec<&str> = deployed.services.iter().filter(|service| service.changed).map(|service| &*service.name).collect();
+    let changed: Vec<&str> =
+        deployed.services.iter().filter(|service| service.changed).map(|service| &*service.name).collect();
     if changed.is_empty() {
         eprintln!("applied the project; no service has changed");
     } else {
@@ -125,7 +132,13 @@ fn print_result(output: Format, cluster: &str, project: &Project, deployed: &Dep
     if urls.is_empty() && project.services.iter().any(|service| service.has_url) {
         eprintln!("warning: {}", deploy::NO_INGRESS);
     }
-    let services: Vec<Value> = deployed.services.iter().map(|service| json!({"name": service.name, "changed": service.changed, "url": service.url})).collect();
+    let services: Vec<Value> = deployed
+        .services
+        .iter()
+        .map(|service| json!({"name": service.name, "changed": service.changed, "url": service.url}))
+        .collect();
     let result = json!({"cluster": cluster, "namespace": deploy::NAMESPACE, "name": project.name, "url": urls.first(), "services": services});
-    output.print(&result, || if urls.is_empty() { format!("project {} is in {cluster}", project.name) } else { printable(&urls.join("\n")) })
+    output.print(&result, || {
+        if urls.is_empty() { format!("project {} is in {cluster}", project.name) } else { printable(&urls.join("\n")) }
+    })
 }

@@ -3,12 +3,12 @@
 mod submit;
 
 use crate::commands::cluster::Backend;
-use deploy::command::{Command, Status};
 use crate::remote::{Session, error_name, gateway_nsid, printable};
 use anyhow::{Result, ensure};
 use api::Cluster;
 use atproto::xrpc::Call;
 use controller_runtime::Client;
+use deploy::command::{Command, Status};
 use deploy::{
     App, AppDetails, AppList, ClusterSettings, DeletedApp, LogQuery, Logs, Release, Rollback, Rollout, Settings,
 };
@@ -136,7 +136,9 @@ impl Target {
 
     pub(crate) async fn stop_command(&self, name: &str, id: &str) -> Result<()> {
         match &self.backend {
-            Backend::Gateway(session) => self.procedure::<Value>(session, "stopAppCommand", name, &json!({"id": id})).await.map(drop),
+            Backend::Gateway(session) => {
+                self.procedure::<Value>(session, "stopAppCommand", name, &json!({"id": id})).await.map(drop)
+            }
             Backend::Local(_) => Ok(deploy::command::stop(&self.open_local().await?.0, name, id).await?),
         }
     }

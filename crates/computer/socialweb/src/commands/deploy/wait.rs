@@ -1,13 +1,13 @@
 //! Watches a release until the server has judged it, checks its URL from this host, and explains a failure.
 
 use super::command_output::CommandOutput;
-use crate::commands::cluster::{Backend, continuous_backup_start};
-use crate::paths::Paths;
-use crate::program::PROGRAM;
 use super::probe::Probe;
 use super::target::Target;
 use crate::arguments::deploy::WaitFlags;
+use crate::commands::cluster::{Backend, continuous_backup_start};
 use crate::output::Progress;
+use crate::paths::Paths;
+use crate::program::PROGRAM;
 use crate::remote::printable;
 use anyhow::{Result, anyhow, ensure};
 use atproto::xrpc;
@@ -159,7 +159,11 @@ impl Wait<'_> {
     }
 
     /// Repeats `read` while the server restarts or fails over.
-    pub(super) async fn through_outage<T>(&self, progress: &mut Progress, read: impl AsyncFn() -> Result<T>) -> Result<T> {
+    pub(super) async fn through_outage<T>(
+        &self,
+        progress: &mut Progress,
+        read: impl AsyncFn() -> Result<T>,
+    ) -> Result<T> {
         let deadline = Instant::now() + OUTAGE_TIMEOUT.min(self.timeout());
         loop {
             let error = match read().await {
@@ -200,7 +204,9 @@ impl Wait<'_> {
         let summary = match outcome {
             Outcome::Serving => return Vec::new(),
             Outcome::Failed => return describe_failure(name, rollout),
-            Outcome::TimedOut => format!("{name} is not ready after {:?}: {message}. The rollout continues", self.timeout()),
+            Outcome::TimedOut => {
+                format!("{name} is not ready after {:?}: {message}. The rollout continues", self.timeout())
+            }
             Outcome::UrlFailed(error) => format!("the Pods of {name} are ready, but {error:#}"),
         };
         with_log(summary, rollout)
@@ -229,9 +235,13 @@ pub(super) async fn restore_advice(wait: &Wait<'_>, paths: &Paths) -> String {
         "`{PROGRAM} app restore {name} --cluster {cluster} --all-apps --at {deployed_at}` returns the whole cluster to just before the run, without any later write"
     );
     match continuous_backup_start(&target.backend, paths, cluster).await {
-        Ok(Some(start)) if deployed_at.parse().is_ok_and(|time: jiff::Timestamp| start <= time) => format!("{FACT}; {restore}"),
+        Ok(Some(start)) if deployed_at.parse().is_ok_and(|time: jiff::Timestamp| start <= time) => {
+            format!("{FACT}; {restore}")
+        }
         // A token cannot list the backups.
-        Err(_) if matches!(&target.backend, Backend::Gateway(_)) => format!("{FACT}. If the server has a continuous backup, {restore}"),
+        Err(_) if matches!(&target.backend, Backend::Gateway(_)) => {
+            format!("{FACT}. If the server has a continuous backup, {restore}")
+        }
         _ => FACT.to_owned(),
     }
 }

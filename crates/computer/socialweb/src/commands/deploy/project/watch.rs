@@ -1,11 +1,13 @@
 //! Watches the releases of a project's run, checks its other services and its URLs, and reports what serves.
 
 use crate::arguments::deploy::WaitFlags;
+use crate::commands::app::describe_pods;
 use crate::commands::deploy::command_output::CommandOutput;
 use crate::commands::deploy::probe::Probe;
 use crate::commands::deploy::target::Target;
-use crate::commands::deploy::wait::{POLL_INTERVAL, RETURN_TIMEOUT, URL_TIMEOUT, Wait, describe_failure, restore_advice};
-use crate::commands::app::describe_pods;
+use crate::commands::deploy::wait::{
+    POLL_INTERVAL, RETURN_TIMEOUT, URL_TIMEOUT, Wait, describe_failure, restore_advice,
+};
 use crate::output::{Progress, table};
 use crate::paths::Paths;
 use crate::remote::printable;
@@ -53,7 +55,9 @@ impl Watch<'_> {
         for service in &self.deployed.services {
             let name = &service.name;
             let release = releases.iter().find(|release| release.name == name);
-            let Some(app) = apps.iter().find(|app| app.name == *name) else { bail!("{name} was deleted during the rollout") };
+            let Some(app) = apps.iter().find(|app| app.name == *name) else {
+                bail!("{name} was deleted during the rollout")
+            };
             if let Some(rollout) = release.and_then(Release::failure).filter(|rollout| !rollout.is_aborted) {
                 errors.extend(describe_failure(name, rollout));
             }
@@ -83,7 +87,12 @@ impl Watch<'_> {
     async fn watch_releases(&self, progress: &mut Progress) -> Result<Vec<Release<'_>>> {
         let mut releases = Vec::new();
         for service in self.deployed.services.iter().filter(|service| service.changed) {
-            releases.push(Release { name: &service.name, command: CommandOutput::default(), step: String::new(), end: None });
+            releases.push(Release {
+                name: &service.name,
+                command: CommandOutput::default(),
+                step: String::new(),
+                end: None,
+            });
         }
         let mut last_end = Instant::now();
         loop {
@@ -118,8 +127,11 @@ impl Watch<'_> {
         let started = Instant::now();
         let is_service = |app: &&App| self.deployed.services.iter().any(|service| service.name == app.name);
         loop {
-            let apps = self.wait("the project").through_outage(progress, async || self.target.list_apps().await).await?;
-            let Some(app) = apps.iter().filter(is_service).filter(|app| !is_ready(app)).max_by_key(|app| app.failure.is_some()) else {
+            let apps =
+                self.wait("the project").through_outage(progress, async || self.target.list_apps().await).await?;
+            let Some(app) =
+                apps.iter().filter(is_service).filter(|app| !is_ready(app)).max_by_key(|app| app.failure.is_some())
+            else {
                 return Ok(apps);
             };
             let time_limit = if app.failure.is_some() { RECOVERY_TIMEOUT.min(self.timeout()) } else { self.timeout() };
@@ -179,7 +191,9 @@ impl Watch<'_> {
             (false, true) => "the previous releases serve; fix the cause and deploy again",
             (false, false) => "the server has returned to the previous releases, but not all of them start; `app get` shows the cause",
         }.to_owned());
-        let may_have_written = |release: &&Release<'_>| release.command.has_run() || release.failure().is_some_and(|rollout| rollout.was_interrupted);
+        let may_have_written = |release: &&Release<'_>| {
+            release.command.has_run() || release.failure().is_some_and(|rollout| rollout.was_interrupted)
+        };
         if let Some(release) = releases.iter().find(may_have_written)
             && !self.deployed.cluster_created
         {

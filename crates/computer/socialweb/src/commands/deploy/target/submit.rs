@@ -60,7 +60,13 @@ impl Target {
     }
 
     /// Like [`Self::deploy`], for a project.
-    pub(crate) async fn deploy_project(&self, paths: &Paths, project: &Project, cluster_settings: &ClusterSettings, dry_run: bool) -> Result<DeployedProject> {
+    pub(crate) async fn deploy_project(
+        &self,
+        paths: &Paths,
+        project: &Project,
+        cluster_settings: &ClusterSettings,
+        dry_run: bool,
+    ) -> Result<DeployedProject> {
         #[derive(Serialize)]
         #[serde(rename_all = "camelCase")]
         struct Input<'a> {
@@ -73,7 +79,8 @@ impl Target {
         let root = match &self.backend {
             Backend::Local(root) => root,
             Backend::Gateway(session) => {
-                let call = self.procedure_call("deployProject", &project.name, &Input { project, cluster_settings, dry_run })?;
+                let call =
+                    self.procedure_call("deployProject", &project.name, &Input { project, cluster_settings, dry_run })?;
                 return call_with_fork(session, &call.max_response_bytes(MAX_RESPONSE_BYTES)).await;
             }
         };
@@ -111,7 +118,13 @@ impl Target {
         Ok(Some(open_running(&self.backend, &self.backend.get(source).await?).await?))
     }
 
-    async fn open_or_create(&self, root: &Client, paths: &Paths, settings: &ClusterSettings, existing: Option<Cluster>) -> Result<(Client, Cluster)> {
+    async fn open_or_create(
+        &self,
+        root: &Client,
+        paths: &Paths,
+        settings: &ClusterSettings,
+        existing: Option<Cluster>,
+    ) -> Result<(Client, Cluster)> {
         let name = &self.cluster;
         let is_missing = existing.is_none();
         let mut cluster = match (existing, &settings.fork_of) {
@@ -138,7 +151,8 @@ async fn call_with_fork<T: DeserializeOwned>(session: &Session, call: &Call) -> 
     let started = Instant::now();
     loop {
         match session.call(call).await {
-            Err(error) if error_name(&error) == Some("RateLimitExceeded") && started.elapsed() < FORK_QUEUE_TIMEOUT => {}
+            Err(error) if error_name(&error) == Some("RateLimitExceeded") && started.elapsed() < FORK_QUEUE_TIMEOUT => {
+            }
             result => return result,
         }
     }
