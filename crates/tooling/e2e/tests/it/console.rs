@@ -160,6 +160,11 @@ mod long {
     }
 
     #[test]
+    fn a_user_opens_a_project_and_deploys_an_app_without_a_url() -> Result<()> {
+        run_on_local_network(Mode::InProcess, "project")
+    }
+
+    #[test]
     fn objects_of_any_kind_open_and_edits_merge_or_conflict() -> Result<()> {
         run_on_local_network(Mode::InProcess, "objects")
     }

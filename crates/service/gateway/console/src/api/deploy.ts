@@ -11,6 +11,7 @@ export interface DeployInput {
   cluster?: string;
   name?: string;
   port?: number;
+  hasUrl?: boolean;
   replicas?: number;
   memoryMiB?: number;
   cpuMillis?: number;
@@ -66,6 +67,17 @@ export interface App extends AppId {
   failedRelease?: number;
   /** The current release, while the server has not judged it. */
   pendingRelease?: number;
+  /** The project of which it is a service. */
+  project?: string;
+  /** Whether only the other apps of its cluster reach it. */
+  internal?: boolean;
+  /** Whether it is a one-time service, which has no replicas. */
+  runsOnce?: boolean;
+}
+
+interface AppList {
+  apps: App[];
+  warnings: string[];
 }
 
 export interface Release {
@@ -91,6 +103,8 @@ export interface AppDetails extends App {
   /** The claim at each mount path. */
   volumes: Record<string, string>;
   domains: string[];
+  dependsOn?: string[];
+  releaseCommand?: string[];
   /** Newest first. */
   releases: Release[];
 }
@@ -104,6 +118,8 @@ export interface Deployed {
   cluster: string;
   name: string;
   objects: JsonObject[];
+  /** Whether the app already ran with these settings, and has no new release. */
+  unchanged?: boolean;
   warnings: string[];
 }
 
@@ -128,7 +144,9 @@ export function getRolloutWithUrlCheck(app: AppId, signal: AbortSignal) {
 }
 
 export const apps = {
-  list: (signal: AbortSignal) => getJson<{ apps: App[]; warnings: string[] }>(`${GATEWAY}.listApps`, signal),
+  list: (signal: AbortSignal) => getJson<AppList>(`${GATEWAY}.listApps`, signal),
+  listIn: (cluster: string, signal: AbortSignal) =>
+    getJson<AppList>(withQuery(`${GATEWAY}.listApps`, { cluster }), signal),
   get: (app: AppId, signal?: AbortSignal) => getJson<AppDetails>(withQuery(`${GATEWAY}.getApp`, { ...app }), signal),
   logs: (app: AppId, signal: AbortSignal) => getJson<AppLogs>(withQuery(`${GATEWAY}.getAppLogs`, { ...app }), signal),
   /** The counts and the log cover the whole cluster. */

@@ -13,8 +13,10 @@ import { Table } from "../ui/table";
 
 const POLL_INTERVAL_MS = 10_000;
 
-function statusOf({ failure, asleep, readyReplicas, replicas, pendingRelease }: App): Status {
+function statusOf({ failure, asleep, readyReplicas, replicas, pendingRelease, runsOnce }: App): Status {
   if (failure) return { label: "Failed", tone: "bad" };
+  if (runsOnce && pendingRelease !== undefined) return { label: "Not completed", tone: "neutral" };
+  if (runsOnce) return { label: "Completed", tone: "good" };
   if (asleep) return { label: "Sleeping", tone: "neutral" };
   const label = `${readyReplicas}/${replicas} ready`;
   if (readyReplicas < replicas) return { label, tone: "warning" };
@@ -23,13 +25,33 @@ function statusOf({ failure, asleep, readyReplicas, replicas, pendingRelease }: 
 }
 
 export function AppBadges({ app }: { app: App }) {
+  // No earlier release of a one-time service runs in place of one that has failed.
+  const hasFailedRun = app.runsOnce && app.failedRelease !== undefined;
   return (
     <div class="row">
-      <Badge {...statusOf(app)} />
+      {!hasFailedRun && <Badge {...statusOf(app)} />}
       {app.failedRelease !== undefined && <Badge label={`Release ${app.failedRelease} failed`} tone="warning" />}
       {app.pendingRelease !== undefined && <Badge label={`Release ${app.pendingRelease} pending`} tone="warning" />}
     </div>
   );
+}
+
+/** Shows an app's URL, or the reason that it has none. */
+export function AppAddress({ app }: { app: App }) {
+  if (app.url) return <WebAddress url={app.url} />;
+  return <span class="muted">{app.runsOnce ? "One-time service" : "No URL"}</span>;
+}
+
+/** A cluster has at most one project, whose services precede its other apps. */
+function compareApps(one: App, other: App): number {
+  if (one.cluster !== other.cluster) return one.cluster.localeCompare(other.cluster);
+  if (Boolean(one.project) !== Boolean(other.project)) return one.project ? -1 : 1;
+  return one.name.localeCompare(other.name);
+}
+
+function projectColumn(rows: App[]): Record<string, (app: App) => string> {
+  if (!rows.some(({ project }) => project)) return {};
+  return { Project: ({ project }) => project ?? "–" };
 }
 
 /** Renders nothing for an account without apps. */
@@ -40,7 +62,7 @@ export function createAppList(lifetime: AbortSignal, account: Account): View {
       <Card title="Apps">
         <ErrorNotice error={list.error} />
         <Table
-          rows={list.value?.apps ?? []}
+          rows={list.value?.apps.toSorted(compareApps) ?? []}
           rowKey={({ cluster, name }) => `${cluster}/${name}`}
           columns={{
             App: (app) => [
@@ -49,9 +71,10 @@ export function createAppList(lifetime: AbortSignal, account: Account): View {
               </a>,
               app.failure && <p class="explanation bad">{sentence(app.failure)}</p>,
             ],
+            ...projectColumn(list.value?.apps ?? []),
             Cluster: ({ cluster }) => [cluster, <PreviewNote account={account} cluster={cluster} />],
             Status: (app) => <AppBadges app={app} />,
-            URL: ({ url }) => (url ? <WebAddress url={url} /> : "–"),
+            URL: (app) => <AppAddress app={app} />,
           }}
         />
         {list.value?.warnings.map((warning) => (

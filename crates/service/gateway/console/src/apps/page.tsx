@@ -8,12 +8,13 @@ import { sentence } from "../core/format";
 import { Poller } from "../core/poller";
 import { clusterLink, deployLink, objectLink, setTitle } from "../core/router";
 import { PreviewNote } from "../pages/cluster-actions";
-import { AppHeading, followRollout, rememberWarnings } from "../pages/rollout";
+import { AppHeading, followRollout, reportRun } from "../pages/rollout";
 import { Button, ButtonLink, Checkbox, IconButton } from "../ui/controls";
 import { openDialog } from "../ui/dialog";
-import { Badge, Card, Notice, WebAddress, whenLoaded } from "../ui/display";
+import { Badge, Card, Notice, whenLoaded } from "../ui/display";
 import { toast } from "../ui/toast";
-import { AppBadges } from "./list";
+import { AppAddress, AppBadges } from "./list";
+import { StartupCard, createProjectCard } from "./project";
 import { createReleasesCard } from "./releases";
 import { createRequestCards } from "./requests";
 import { DomainsCard, type Editor, VariablesCard, VolumesCard, openImageDialog } from "./settings";
@@ -24,12 +25,14 @@ export function createAppPage(lifetime: AbortSignal, account: Account, id: AppId
   const details = new Poller(lifetime, (signal) => apps.get(id, signal));
   const logs = new Poller(lifetime, (signal) => apps.logs(id, signal));
   const { rollout, summary } = followRollout(lifetime, id, ROLLOUT_INTERVAL_MS);
-  const requestCards = createRequestCards(lifetime, id);
+  // These cards poll the gateway, so they are created only for an app that shows them.
+  let requestCards: ReturnType<typeof createRequestCards> | undefined;
+  let projectCard: ReturnType<typeof createProjectCard> | undefined;
   const refresh = () => Promise.all([details.refresh(), rollout.refresh()]);
   const releasesCard = createReleasesCard(id, refresh);
 
   const change: Editor["change"] = async (settings) => {
-    rememberWarnings(await deployImage({ ...id, ...settings }));
+    reportRun(await deployImage({ ...id, ...settings }));
     await refresh();
   };
 
@@ -63,7 +66,7 @@ export function createAppPage(lifetime: AbortSignal, account: Account, id: AppId
         ) : (
           <AppBadges app={editor.app} />
         )}
-        {editor.app.url && <WebAddress url={editor.app.url} />}
+        <AppAddress app={editor.app} />
         <PreviewNote account={account} cluster={id.cluster} />
       </div>
       <div class="row">
@@ -104,22 +107,26 @@ export function createAppPage(lifetime: AbortSignal, account: Account, id: AppId
 
   const content = (app: AppDetails) => {
     const editor = { app, change };
+    if (!app.internal) requestCards ??= createRequestCards(lifetime, id);
+    if (app.project) projectCard ??= createProjectCard(lifetime, id.cluster);
     return (
       <>
         {header(editor)}
         {app.asleep ? (
-          <Notice tone="neutral">The cluster sleeps. The next request wakes it.</Notice>
+          <Notice tone="neutral">The cluster sleeps.{!app.internal && " The next request wakes it."}</Notice>
         ) : (
-          whenLoaded(rollout, summary)
+          whenLoaded(rollout, (state) => summary(state, app.runsOnce))
         )}
         <div key="columns" class="app-columns">
           <div class="stack">
-            {requestCards(app)}
+            {!app.internal && requestCards?.(app)}
             {releasesCard(app)}
           </div>
           <div class="stack">
+            {app.project && projectCard?.(app)}
+            <StartupCard app={app} />
             <VariablesCard editor={editor} />
-            <DomainsCard editor={editor} />
+            {!app.internal && <DomainsCard editor={editor} />}
             <VolumesCard editor={editor} />
           </div>
         </div>

@@ -57,7 +57,7 @@ export function createReleasesCard(id: AppId, refresh: () => Promise<unknown>) {
     );
   }
 
-  return ({ releases }: AppDetails) => (
+  return ({ releases, runsOnce }: AppDetails) => (
     <Card title="Releases">
       <ShortTable
         state={list}
@@ -84,7 +84,7 @@ export function createReleasesCard(id: AppId, refresh: () => Promise<unknown>) {
           ),
           Deployed: ({ deployedAt, author }) => [formatDate(deployedAt), author && <p class="hint">by {author}</p>],
         }}
-        actions={action}
+        actions={runsOnce ? undefined : action}
         empty="No releases yet."
       />
     </Card>

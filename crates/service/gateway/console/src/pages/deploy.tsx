@@ -14,7 +14,7 @@ import { Button, Field, Form, TextArea, bind } from "../ui/controls";
 import { Card, ErrorNotice } from "../ui/display";
 import { Snippet } from "../ui/export";
 import { type DeployForm, EMPTY_FORM, toDeployInput } from "./deploy-input";
-import { rememberWarnings } from "./rollout";
+import { reportRun } from "./rollout";
 
 const IMAGES_INTERVAL_MS = 30_000;
 const MAX_SUGGESTED_IMAGES = 100;
@@ -46,7 +46,7 @@ export function createDeployForm(lifetime: AbortSignal, account: Account, initia
 
   async function deploy() {
     const deployed = await deployImage(toDeployInput(form));
-    rememberWarnings(deployed);
+    reportRun(deployed);
     location.hash = rolloutLink(deployed);
     await account.refresh();
   }
@@ -88,7 +88,7 @@ export function createDeployForm(lifetime: AbortSignal, account: Account, initia
           />
           <Field
             label="Port"
-            hint="The container's HTTP port. An image in your registry that exposes one needs none."
+            hint="The container's port. Optional without a URL, or if an image in your registry exposes one."
             type="number"
             min="1"
             max="65535"
@@ -99,10 +99,14 @@ export function createDeployForm(lifetime: AbortSignal, account: Account, initia
             hint="Defaults to the image's name. An existing app is updated."
             {...control("name")}
           />
-          <TextArea label="Variables" hint="NAME=value, one on each line." {...control("env")} />
+          <TextArea
+            label="Variables"
+            hint="NAME=value, as in a .env file. Put a value with $ or # in single quotes."
+            {...control("env")}
+          />
           <TextArea
             label="Secret variables"
-            hint="NAME=value, one on each line. Stored in a Secret."
+            hint="In the same format. Stored in a Secret."
             class="masked"
             {...control("secrets")}
           />
@@ -112,6 +116,17 @@ export function createDeployForm(lifetime: AbortSignal, account: Account, initia
             list="deploy-clusters"
             {...control("cluster")}
           />
+          <div class="field">
+            <label for="deploy-hasUrl">URL</label>
+            <select aria-describedby="deploy-hasUrl-hint" {...control("hasUrl")}>
+              <option value="">{isUpdate ? "Keep the present setting" : "Public URL, unless it is a database"}</option>
+              <option value="true">Public URL</option>
+              <option value="false">No URL</option>
+            </select>
+            <p class="hint" id="deploy-hasUrl-hint">
+              Without a URL, only the cluster's other apps reach it, by its name.
+            </p>
+          </div>
         </div>
         <details class="card-body">
           <summary>More settings</summary>

@@ -1,6 +1,6 @@
 // The progress of a deployment, which ends at the app's URL or at the cause of a failure.
 
-import { APP_NAMESPACE, type AppId, type Rollout, getRollout } from "../api/deploy";
+import { APP_NAMESPACE, type AppId, type Deployed, type Rollout, getRollout } from "../api/deploy";
 import { needsRole } from "../api/roles";
 import { UrlChecker } from "../apps/url-check";
 import { Fragment, type View, h } from "../core/dom";
@@ -10,14 +10,15 @@ import { appLink, deployLink, objectLink, setTitle } from "../core/router";
 import type { Status } from "../kubernetes/status";
 import { Button, ButtonLink } from "../ui/controls";
 import { Badge, Card, Notice, WebAddress, whenLoaded } from "../ui/display";
+import { toast } from "../ui/toast";
 
 const POLL_INTERVAL_MS = 1000;
 
 const STEPS: [Rollout["step"], string][] = [
   ["Node", "Start a node"],
   ["Image", "Start the container"],
-  ["Port", "Wait for the port"],
-  ["Route", "Publish the address"],
+  ["Port", "Wait until it is ready"],
+  ["Route", "Route the traffic"],
 ];
 
 export const STATUSES: Record<Rollout["phase"], Status> = {
@@ -31,6 +32,12 @@ let lastRun: (AppId & { warnings: string[] }) | undefined;
 
 export function rememberWarnings({ cluster, name, warnings }: AppId & { warnings: string[] }): void {
   lastRun = { cluster, name, warnings };
+}
+
+/** Shows the result of `deployImage`. */
+export function reportRun(deployed: Deployed): void {
+  rememberWarnings(deployed);
+  if (deployed.unchanged) toast(`${deployed.name} is unchanged, so it was not restarted.`);
 }
 
 /** Follows the rollout of an app's newest release. The server judges it, and returns to an earlier one if it fails. */
@@ -53,11 +60,11 @@ export function followRollout(lifetime: AbortSignal, app: AppId, intervalMs = PO
   const warningNotices = (warnings: string[]) =>
     [...(ownRun()?.warnings ?? []), ...warnings].map((warning) => <Notice tone="warning">{sentence(warning)}</Notice>);
 
-  const progress = ({ release, phase, step, message, url, pod, log, warnings, urlCheck, ...state }: Rollout) => (
+  const progress = ({ release, phase, step, message, url, pod, log, warnings, urlCheck, ...state }: Rollout, runsOnce = false) => (
     <>
       <Card title="Rollout" description={release === undefined ? undefined : `Release ${release}`}>
         <div class="card-body stack">
-          <Steps current={step} hasFailed={phase === "Failed" || state.outcome === "Failed"} />
+          {!runsOnce && <Steps current={step} hasFailed={phase === "Failed" || state.outcome === "Failed"} />}
           <Notice tone={phase === "Progressing" ? "neutral" : STATUSES[phase].tone}>
             {sentence(message)}
             {phase === "Ready" && url && (
@@ -66,7 +73,9 @@ export function followRollout(lifetime: AbortSignal, app: AppId, intervalMs = PO
               </p>
             )}
           </Notice>
-          {phase === "Failed" && state.previousRelease && <Notice tone="warning">{describeReturn(state)}</Notice>}
+          {phase === "Failed" && state.previousRelease && !runsOnce && (
+            <Notice tone="warning">{describeReturn(state)}</Notice>
+          )}
           {urlCheck?.answers === false && (
             <Notice tone="warning">
               <div class="row spread">
@@ -89,10 +98,10 @@ export function followRollout(lifetime: AbortSignal, app: AppId, intervalMs = PO
   );
 
   /** Like `progress`, but omits the steps of a finished rollout. */
-  function summary(state: Rollout) {
+  function summary(state: Rollout, runsOnce = false) {
     // Each visit checks the URL, and the steps would move the rest of the page meanwhile.
     const isCheckingUrl = state.phase === "Progressing" && state.step === "Route";
-    if (state.phase !== "Ready" && !isCheckingUrl) return progress(state);
+    if (state.phase !== "Ready" && !isCheckingUrl) return progress(state, runsOnce);
     return (
       <section class="stack tight" aria-label="Rollout">
         <Notice tone={isCheckingUrl ? "neutral" : "good"}>{sentence(state.message)}</Notice>
