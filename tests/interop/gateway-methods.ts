@@ -242,6 +242,28 @@ async function checkDeploy(): Promise<void> {
   assert.deepEqual((await call("deleteApp", target)).keptClaims, []);
 }
 
+async function checkProject(): Promise<void> {
+  const target = { cluster: name, name: "migrate" };
+  const defaults = { healthCheck: { command: ["true"] } };
+  const service = { name: "migrate", image: { reference: image, defaults }, entrypoint: ["true"], runsOnce: true };
+  const project = { cluster: name, name: "shop", services: [service] };
+  const deploy = async () => (await call<{ services: Fields[] }>("deployProject", project)).services[0];
+  assert.equal((await deploy()).changed, true);
+  await until("the one-time service", async () => (await call("getRollout", target)).outcome === "Worked");
+  assert.equal((await deploy()).changed, false);
+  const app = await call("getApp", target);
+  assert.deepEqual([app.project, app.internal, app.runsOnce], ["shop", true, true]);
+
+  const { id } = await call("startAppCommand", { ...target, command: ["sh", "-c", "echo hello; exit 3"] });
+  const command = { ...target, id };
+  await until("the command", async () => (await call("getAppCommand", command)).state === "Failed");
+  const { exitCode, output } = await call("getAppCommand", { ...command, offset: 1 });
+  assert.deepEqual([exitCode, output], [3, "ello\n"]);
+  await call("stopAppCommand", command);
+  await assert.rejects(call("getAppCommand", command), /no such command/);
+  await call("deleteApp", target);
+}
+
 async function checkTokens(): Promise<void> {
   const oidc = { issuer: "https://ci.test", claims: { repository: "team/shop" } };
   const { id } = await call("createToken", { name: "ci", actions: ["deploy"], clusters: ["pr-*"], oidc });
@@ -307,6 +329,7 @@ await checkSecrets();
 await checkCopies();
 await checkJob();
 await checkDeploy();
+await checkProject();
 await checkOperatorMethods();
 await assert.rejects(call("listBidders"), /does not use the compute market/);
 assert.deepEqual(await call("getWebhook"), {});

@@ -120,6 +120,7 @@ fn two_accounts_with_a_cluster_named_ci_are_isolated_on_every_route() -> Result<
                     "getJob" | "deleteObject" => "404 NotFound",
                     "patchObject" | "getRollout" => "404 NotFound",
                     "getApp" | "getAppLogs" | "rollbackApp" | "deleteApp" | "revokeToken" => "404 NotFound",
+                    "startAppCommand" | "getAppCommand" => "404 NotFound",
                     // The input has neither a resourceVersion nor a port.
                     "updateObject" | "deployImage" => "400 InvalidRequest",
                     // The input has no URL.
@@ -140,6 +141,14 @@ fn two_accounts_with_a_cluster_named_ci_are_isolated_on_every_route() -> Result<
                     "revokeIdentity" => {
                         assert_eq!(gateway.outcome(&tokens, method, &json!({"did": other.did}))?, "403 Forbidden");
                         gateway.try_call(&tokens, method, &json!({}))?
+                    }
+                    "deployProject" => {
+                        let services = json!([{"name": "worker", "image": {"name": e2e::IMAGE}}]);
+                        let project =
+                            json!({"cluster": "private", "name": "shop", "services": services, "dryRun": true});
+                        let response = gateway.try_call(&session, method, &project)?;
+                        assert_eq!(output(&response)?["clusterCreated"], true);
+                        response
                     }
                     _ => gateway.try_call(&session, method, &input("ci"))?,
                 };

@@ -37,10 +37,10 @@ const ANY_TOKEN: Option<&str> = Some("read");
 const ROWS: &[(Needs, Option<&str>, &str)] = &[
     (Needs::AnyCluster("view"), ANY_TOKEN, "listClusters listClusterDetails"),
     (Needs::AnyCluster("view"), NO_TOKEN, "listClusterHealth subscribeClusters listMembers"),
-    (Needs::Cluster("view"), ANY_TOKEN, "getCluster getRollout listApps getApp getAppLogs"),
+    (Needs::Cluster("view"), ANY_TOKEN, "getCluster getRollout listApps getApp getAppLogs getAppCommand"),
     (Needs::Cluster("view"), NO_TOKEN, "getKubeconfig listKubeconfigs revokeKubeconfig getJob getNodeHistory"),
     (Needs::Cluster("view"), NO_TOKEN, "getRequests /k8s/"),
-    (Needs::Cluster("edit"), Some("deploy"), "deployImage rollbackApp"),
+    (Needs::Cluster("edit"), Some("deploy"), "deployImage deployProject rollbackApp startAppCommand stopAppCommand"),
     (Needs::Cluster("edit"), Some("delete"), "deleteApp"),
     (Needs::Cluster("edit"), NO_TOKEN, "createCluster controlPlaneUp sleepCluster wakeCluster execPod"),
     (Needs::Cluster("edit"), NO_TOKEN, "kubectlApplyServerSide applyManifests updateObject patchObject deleteObject"),
@@ -92,6 +92,15 @@ fn input(method: &str, cluster: &str) -> Value {
         "apiVersion": "v1", "kind": "ConfigMap", "namespace": "default", "patchType": "merge", "patch": {},
         "serial": "0a", "spec": {}, "member": "first.test", "role": "view",
     });
+    match method {
+        "deployProject" => {
+            input["services"] = json!([{"name": "worker", "image": {"reference": e2e::IMAGE, "defaults": {}}}]);
+            input["dryRun"] = json!(true);
+        }
+        "startAppCommand" => input["command"] = json!(["true"]),
+        "getAppCommand" | "stopAppCommand" => input["id"] = json!("absent"),
+        _ => {}
+    }
     if method.contains("Secret") {
         input = json!({"cluster": cluster});
         let fields = match method {

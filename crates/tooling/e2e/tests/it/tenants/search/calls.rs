@@ -20,6 +20,20 @@ const CONCURRENT_CALLS: usize = 40;
 /// The name of nothing that exists, so that a procedure deletes nothing.
 const ABSENT: &str = "absent";
 const NODE_ROUTER: &str = include_str!("../../../../../../computer/server/src/node_services.rs");
+/// The most services that a project may have.
+const PROJECT_SERVICES: usize = 32;
+/// The most variables, and the most files, that a service may have.
+const SERVICE_ENTRIES: usize = 256;
+
+/// The services of valid projects. The gateway refuses the generic shapes before it builds any object.
+const PROJECTS: &[Shape] = &[
+    ("variables", |bytes| project_services("variables", service_entries(bytes, |text| json!(text)))),
+    ("files", |bytes| {
+        let files = service_entries(bytes, |text| json!({"content": text}));
+        project_services("mounts", json!({"/etc/app": {"directory": files}}))
+    }),
+    ("arguments", |bytes| project_services("arguments", json!(vec!["a"; bytes / PROJECT_SERVICES / 4]))),
+];
 
 /// A request of the heavy account, of its node or of a visitor.
 #[derive(Clone, Debug)]
@@ -174,6 +188,7 @@ pub(super) fn generate() -> Result<Vec<GrownCall>> {
     for route in ROUTES {
         add_route(route, &mut cases).with_context(|| route.path)?;
     }
+    cases.push(largest_project());
     for (service, request) in node_requests()? {
         let mut pointers = Vec::new();
         list_pointers(&request, String::new(), &mut pointers);
@@ -185,6 +200,36 @@ pub(super) fn generate() -> Result<Vec<GrownCall>> {
         }
     }
     Ok(cases)
+}
+
+/// A dry run builds and returns every object, and leaves the scene as it is.
+fn largest_project() -> GrownCall {
+    let path = "/xrpc/computer.socialweb.gateway.deployProject";
+    let build = move |services: Value| {
+        let input = json!({"cluster": CLUSTER, "name": "grown", "services": services, "dryRun": true});
+        Call::gateway(Method::POST, path.to_owned(), input.to_string())
+    };
+    GrownCall::new(format!("route {path} largest project"), PROJECTS, build)
+}
+
+/// Each service has `value` in `field`, and depends on all earlier ones.
+fn project_services(field: &str, value: Value) -> Value {
+    let names: Vec<String> = (0..PROJECT_SERVICES).map(|index| format!("service-{index}")).collect();
+    let mut service = json!({"image": {"name": IMAGE}, "hasUrl": true, "port": 80});
+    service[field] = value;
+    let mut services = Vec::new();
+    for (index, name) in names.iter().enumerate() {
+        service["name"] = json!(name);
+        service["dependsOn"] = json!(names[..index]);
+        services.push(service.clone());
+    }
+    Value::Array(services)
+}
+
+/// Returns one service's share of `bytes`, as entries that `create` makes from valid base64.
+fn service_entries(bytes: usize, create: fn(&str) -> Value) -> Value {
+    let text = "AAAA".repeat(bytes / PROJECT_SERVICES / SERVICE_ENTRIES / 4);
+    (0..SERVICE_ENTRIES).map(|index| (format!("n{index}"), create(&text))).collect()
 }
 
 fn add_route(route: &'static Route, cases: &mut Vec<GrownCall>) -> Result<()> {
