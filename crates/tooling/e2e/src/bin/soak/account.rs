@@ -7,6 +7,7 @@ use crate::deployment::{BIDDER_HANDLES, Deployment, Host};
 use crate::gateway::{REQUEST_TIMEOUT, Session, with_timeout};
 use crate::journal::Journal;
 use crate::moments::wait_for_continuous_backup;
+use crate::project::Project;
 use crate::records::publish_and_withdraw;
 use crate::sharing::{share_with_member, share_with_token};
 use anyhow::{Context, Result, bail, ensure};
@@ -53,6 +54,8 @@ enum Step {
     Fork,
     /// Deploys an app with a short name to a fork that expires, and then a release that fails. Deletes the fork.
     Preview,
+    /// Deploys a project to a fork, and then an update that may fail. Deletes the fork.
+    Project,
     /// Gives a token and a member access, and ends it.
     Share,
     /// Publishes, mirrors and withdraws a record.
@@ -69,7 +72,7 @@ enum Step {
     Delete,
 }
 
-const STEP_WEIGHTS: [(Step, u32); 19] = [
+const STEP_WEIGHTS: [(Step, u32); 20] = [
     (Step::Create, 2),
     (Step::Write, 2),
     (Step::Record, 2),
@@ -81,6 +84,7 @@ const STEP_WEIGHTS: [(Step, u32); 19] = [
     (Step::SleepWithWaitingJob, 1),
     (Step::Fork, 2),
     (Step::Preview, 1),
+    (Step::Project, 1),
     (Step::Share, 2),
     (Step::RentVm, 3),
     (Step::Snapshot, 2),
@@ -148,8 +152,10 @@ impl<'a> Account<'a> {
         let random_step = STEP_WEIGHTS.choose_weighted(&mut self.random, |(_, weight)| *weight)?.0;
         let wanted_step = self.script.front().copied().unwrap_or(random_step);
         let index = self.random.random_range(..self.applications.len().max(1));
-        let adds_cluster =
-            matches!(wanted_step, Step::Create | Step::Fork | Step::Preview | Step::BackUp | Step::RestoreMoment);
+        let adds_cluster = matches!(
+            wanted_step,
+            Step::Create | Step::Fork | Step::Preview | Step::Project | Step::BackUp | Step::RestoreMoment
+        );
         let is_account_full = self.applications.len() >= MAX_CLUSTERS;
         let mut step = wanted_step;
         if self.applications.is_empty() {
@@ -175,6 +181,7 @@ impl<'a> Account<'a> {
                 | Step::SleepWithWaitingJob
                 | Step::Record
                 | Step::Preview
+                | Step::Project
                 | Step::RentVm
                 | Step::Share
         );
@@ -213,6 +220,7 @@ impl<'a> Account<'a> {
             }
             Step::Fork | Step::BackUp | Step::RestoreMoment => self.copy(index, step),
             Step::Preview => self.preview(index),
+            Step::Project => self.deploy_project(index),
             Step::Share => {
                 let cluster = &self.applications[index].cluster;
                 share_with_token(self.deployment, self.journal, self.session, cluster)?;
@@ -363,6 +371,16 @@ impl<'a> Account<'a> {
         wait_until_it_serves("Worked")?;
         self.call("deployImage", &json!({"cluster": name, "name": "web", "command": ["false"]}))?;
         wait_until_it_serves("Failed")?;
+        let index = self.connect(&name, source.content.clone())?;
+        self.delete(index)
+    }
+
+    fn deploy_project(&mut self, index: usize) -> Result<()> {
+        let name = self.new_name("c");
+        let update_fails = self.random.random();
+        let source = &self.applications[index];
+        let project = Project { journal: self.journal, session: self.session, source: &source.cluster, cluster: &name };
+        project.deploy_and_update(update_fails)?;
         let index = self.connect(&name, source.content.clone())?;
         self.delete(index)
     }

@@ -19,6 +19,7 @@ mod journal;
 mod moments;
 mod namespace;
 mod process;
+mod project;
 mod records;
 mod run;
 mod samples;
