@@ -2,7 +2,10 @@
 //! attempt. It is a release command, a one-time service, or that of `app run`.
 
 use crate::failures::{BACKING_OFF, REGISTRY_UNAVAILABLE, describe_exit};
-use crate::objects::{self, annotation, escape, find_container, remove, short_hash, template_deployed_at};
+use crate::objects::{
+    self, JOINING_CPU_MILLIS, JOINING_MEMORY_MIB, annotation, escape, find_container, remove, short_hash,
+    template_deployed_at,
+};
 use crate::releases::{History, SUBMISSION_ANNOTATION, check_timeout};
 use crate::rollout::{SCALER_DELAY, awaited_apps, condition, log_path};
 use crate::{Error, NAMESPACE, container_failure, elements, list_path, scaling_failure, text};
@@ -284,6 +287,10 @@ fn build_job(deployment: &Value, mut template: Value, name: &str, command: &[Str
     if !command.is_empty() {
         remove(&mut container, "args");
         container["command"] = command.iter().map(|word| escape(word)).collect();
+    }
+    if objects::has_claims(&template["spec"]) {
+        container["resources"]["requests"] =
+            json!({"cpu": format!("{JOINING_CPU_MILLIS}m"), "memory": format!("{JOINING_MEMORY_MIB}Mi")});
     }
     let labels = json!({APP_LABEL: deployment["metadata"]["name"]});
     objects::set_annotation(&mut template, SUBMISSION_ANNOTATION, "");

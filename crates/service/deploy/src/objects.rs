@@ -8,7 +8,9 @@ mod volumes;
 
 pub(crate) use network::{has_url, http_port, main_port, remove_ingress_port};
 pub(crate) use project::{IMAGE_ANNOTATION, PROJECT_LABEL};
-pub(crate) use volumes::{has_claims, keep_volumes, persistent_mounts, short_hash, volume_warnings};
+pub(crate) use volumes::{
+    JOINING_CPU_MILLIS, JOINING_MEMORY_MIB, has_claims, keep_volumes, persistent_mounts, short_hash, volume_warnings,
+};
 
 use crate::command::{RELEASE_COMMAND_ANNOTATION, runs_once};
 use crate::hosts::Address;

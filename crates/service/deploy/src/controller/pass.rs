@@ -162,7 +162,13 @@ impl Pass<'_> {
             Verdict::TimedOut(findings) => self.fail(findings).await?,
             Verdict::Failed { findings, since } => {
                 let others = neighbours::list(client, self.name).await?;
-                if neighbours::were_starting(cluster, &others, since, snapshot.now) {
+                // The scaler moves such a Pod to a larger node. Compose files seldom reserve memory.
+                let has_exhausted_node =
+                    |pod: &Value| condition(pod, node_api::exhaustion::CONDITION_TYPE)["status"] == "True";
+                let will_move = is_in_project
+                    && snapshot.pods.iter().any(has_exhausted_node)
+                    && crate::scaling_failure(cluster).is_none();
+                if will_move || neighbours::were_starting(cluster, &others, since, snapshot.now) {
                     progress.excuse();
                     return Ok(Action::After(POLL_INTERVAL));
                 }

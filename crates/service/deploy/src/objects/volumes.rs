@@ -12,6 +12,9 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
 const MAX_VOLUME_PREFIX_BYTES: usize = 15;
+/// The default reservation of a Pod that must join another one on its node, which may be almost full, to share a volume.
+pub(crate) const JOINING_MEMORY_MIB: u32 = 8;
+pub(crate) const JOINING_CPU_MILLIS: u32 = 1;
 const NAME_HASH_BYTES: usize = 3;
 
 /// The name of a claim has a hash of the app and the path, so a claim with that name was restored for this app.

@@ -2,6 +2,7 @@
 
 use super::{CAPABILITIES, File, MAX_FILE_BYTES, MAX_FILES, MAX_MOUNTS, MAX_SERVICES, Mount, Project, Service};
 use crate::image_defaults::is_database_port;
+use crate::objects::{JOINING_CPU_MILLIS, JOINING_MEMORY_MIB};
 use crate::settings::{is_mount_path, require};
 use crate::{Error, HealthCheck, Settings, Volume, check_name, command, urls};
 use apimachinery::validation::dns1123_label;
@@ -85,6 +86,17 @@ impl Plan {
         self.find(name).is_some_and(|service| service.runs_once)
     }
 
+    /// Whether the Pods of an earlier service mount one of the volumes of `service`.
+    fn shares_volume(&self, service: &Service) -> bool {
+        let running = self.services.iter().filter(|other| !self.runs_once(&other.name));
+        let names: BTreeSet<&String> =
+            running.flat_map(|other| &other.volumes).filter_map(|volume| volume.shared_name.as_ref()).collect();
+        service
+            .mounts
+            .values()
+            .any(|mount| matches!(mount, Mount::Volume { name: Some(name), .. } if names.contains(name)))
+    }
+
     fn add(&mut self, project: &Project, service: &Service) -> Result<(), Error> {
         let mut dependencies = service.depends_on.clone();
         // A one-time service has no Pods to wait for, so its own dependencies take its place.
@@ -97,7 +109,12 @@ impl Plan {
                 awaited.insert(other.name.clone());
             }
         }
-        let mut settings = settings_of(project, service);
+        let mut adapted = service.clone();
+        if self.shares_volume(service) {
+            adapted.reservations.memory_mib.get_or_insert(JOINING_MEMORY_MIB);
+            adapted.reservations.cpu_millis.get_or_insert(JOINING_CPU_MILLIS);
+        }
+        let mut settings = settings_of(project, adapted);
         settings.depends_on = Some(awaited.into_iter().collect());
         settings.normalize_domains();
         settings.validate()?;
@@ -125,8 +142,7 @@ pub(super) fn in_service(name: &str, error: Error) -> Error {
     }
 }
 
-fn settings_of(project: &Project, service: &Service) -> Settings {
-    let mut service = service.clone();
+fn settings_of(project: &Project, mut service: Service) -> Settings {
     add_image_volumes(&mut service);
     service.variables.retain(|name, _| !service.url_variables.contains_key(name));
     service.domains = service.domains.iter().map(|domain| crate::domains::normalize(domain)).collect();

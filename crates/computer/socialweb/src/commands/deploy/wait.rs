@@ -234,12 +234,13 @@ pub(super) async fn restore_advice(wait: &Wait<'_>, paths: &Paths) -> String {
     let restore = format!(
         "`{PROGRAM} app restore {name} --cluster {cluster} --all-apps --at {deployed_at}` returns the whole cluster to just before the run, without any later write"
     );
+    let has_token = matches!(&target.backend, Backend::Gateway(session) if gateway_protocol::token_account(session.login.token.expose()).is_some());
     match continuous_backup_start(&target.backend, paths, cluster).await {
         Ok(Some(start)) if deployed_at.parse().is_ok_and(|time: jiff::Timestamp| start <= time) => {
             format!("{FACT}; {restore}")
         }
         // A token cannot list the backups.
-        Err(_) if matches!(&target.backend, Backend::Gateway(_)) => {
+        Err(_) if has_token => {
             format!("{FACT}. If the server has a continuous backup, {restore}")
         }
         _ => FACT.to_owned(),

@@ -4,13 +4,16 @@ use super::{Run, Work, check_short_name_of_token, may_move_short_names, resolve_
 use crate::Result;
 use crate::auth::Caller;
 use crate::cluster::ClusterName;
-use crate::methods::{Call, apps};
+use crate::methods::{Call, Input, apps};
 use api::Cluster;
 use controller_runtime::Client;
 use deploy::project::{DeployedProject, Image, Plan, Project, Service};
 use deploy::{ClusterSettings, Settings};
 use serde::Deserialize;
 use serde_json::{Value, json};
+
+/// The plan, the objects and the output each hold the parts of a service again, and the objects have more fields.
+const INPUT_COPIES: usize = 6;
 
 /// `deployProject`.
 pub(crate) async fn deploy(Call { caller, input }: Call) -> Result<Value> {
@@ -20,6 +23,12 @@ pub(crate) async fn deploy(Call { caller, input }: Call) -> Result<Value> {
         cluster: ClusterName,
         #[serde(default)]
         dry_run: bool,
+    }
+    let mut reservation = caller.budget.reservation();
+    if let Input::Json(body) = &input {
+        for _ in 0..INPUT_COPIES {
+            reservation.add_json(body).await?;
+        }
     }
     let Request { cluster, dry_run } = input.parse()?;
     let cluster_settings: ClusterSettings = input.parse()?;

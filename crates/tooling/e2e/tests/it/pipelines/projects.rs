@@ -78,6 +78,8 @@ fn a_project_changes_only_what_has_changed_sleeps_and_has_previews() -> Result<(
     let directory = cli.home().join("checkout");
     let mut file = shop("1");
     file["services"]["worker"]["depends_on"] = json!(["db"]);
+    // The migration must then fit on the worker's node.
+    file["services"]["worker"]["volumes"] = json!(["schema:/schema"]);
     write_project(&directory, &file, "first")?;
     let run = cli.run("deploy ./checkout")?;
     ensure!(run.errors.contains("migrate | starting 1"), "{run:?}");
