@@ -18,6 +18,9 @@ pub const USER_ANNOTATION: &str = "socialweb.computer/user";
 /// If this Pod annotation is `true`, a readiness probe runs every second until its first success.
 pub const PROBE_EARLY_ANNOTATION: &str = "socialweb.computer/probe-early";
 
+/// If this annotation of a Job or a Pod is `true`, a fork, an export or a restore of its cluster omits it.
+pub const NOT_COPIED_ANNOTATION: &str = "socialweb.computer/not-copied";
+
 /// Further names of a list are ignored.
 pub const MAX_NAMES: usize = 32;
 

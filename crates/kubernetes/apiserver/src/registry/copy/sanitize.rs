@@ -8,6 +8,7 @@ use apimachinery::builtin::{has_status_rules, repair_status};
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
 use bytes::Bytes;
+use node_api::apps::NOT_COPIED_ANNOTATION;
 use serde_json::{Value, json};
 
 const BOOTSTRAP_TOKEN_TYPE: &str = "bootstrap.kubernetes.io/token";
@@ -46,6 +47,7 @@ pub(super) fn stored(
     let Some(kind) = definitions.resource(&resource) else { return Ok(Some(value.clone())) };
     let edit: Option<fn(Value) -> Option<Value>> = match path.kind {
         "core/pods" => Some(pod),
+        "batch/jobs" if object.may_contain_field(NOT_COPIED_ANNOTATION) => Some(unless_marked),
         "core/secrets" if object.field("type") != Some("Opaque") => Some(secret),
         "core/services" | "networking.k8s.io/ingresses" if object.may_contain_field("ingress") => Some(load_balancer),
         "core/persistentvolumeclaims" => Some(claim),
@@ -64,8 +66,14 @@ pub(super) fn stored(
     Ok(edit.unwrap_or(Some)(object).map(|object| kind.encode(&object).bytes()))
 }
 
+/// Omits a Job or a Pod whose command must not run again in the copy.
+fn unless_marked(object: Value) -> Option<Value> {
+    (object["metadata"]["annotations"][NOT_COPIED_ANNOTATION] != "true").then_some(object)
+}
+
 /// Keeps a finished Pod, and omits a running one that its controller will replace. Any other Pod is scheduled again.
-fn pod(mut pod: Value) -> Option<Value> {
+fn pod(pod: Value) -> Option<Value> {
+    let mut pod = unless_marked(pod)?;
     // Ephemeral containers are debugging sessions, and a new Pod cannot have any.
     meta::object_mut(&mut pod, "spec").remove("ephemeralContainers");
     meta::object_mut(&mut pod, "status").remove("ephemeralContainerStatuses");
@@ -124,6 +132,7 @@ mod tests {
             (source("Running", Some("a"), json!({"deletionTimestamp": "2026-01-01T00:00:00Z"})), None),
             (source("Running", Some("a"), json!({})), pending(json!({}))),
             (source("Pending", None, owned()), pending(owned())),
+            (source("Pending", None, json!({"annotations": {NOT_COPIED_ANNOTATION: "true"}})), None),
             (finished.clone(), Some(finished)),
         ] {
             assert_eq!(pod(source), expected);
