@@ -239,6 +239,15 @@ pub(crate) async fn read_deployment(client: &Client, name: &str) -> Result<Value
 /// Begins to delete the objects of an app. Its claims are kept, unless `delete_volumes` is set and no other app
 /// mounts them.
 pub async fn delete_app(client: &Client, name: &str, delete_volumes: bool) -> Result<DeletedApp, Error> {
+    delete_objects(client, name, delete_volumes, None).await
+}
+
+pub(crate) async fn delete_objects(
+    client: &Client,
+    name: &str,
+    delete_volumes: bool,
+    kept_secret: Option<&str>,
+) -> Result<DeletedApp, Error> {
     check_name(name)?;
     let selector = ListOptions::labels(format!("{},{NAME_LABEL}={name}", managed_selector()));
     let mut result = DeletedApp::default();
@@ -253,6 +262,9 @@ pub async fn delete_app(client: &Client, name: &str, delete_volumes: bool) -> Re
         let api = client.dynamic(kind.api_kind());
         for object in api.list(NAMESPACE, &selector).await? {
             let object_name = text(&object["metadata"]["name"]);
+            if kind == Kind::Secret && kept_secret == Some(object_name) {
+                continue;
+            }
             if kind == Kind::PersistentVolumeClaim && (!delete_volumes || shared_claims.contains(object_name)) {
                 result.kept_claims.push(object_name.to_owned());
                 continue;

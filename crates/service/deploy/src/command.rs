@@ -13,6 +13,7 @@ use api::Cluster;
 use controller_runtime::{ApiKind, Client, ClientError, DeleteOptions, Propagation, ResourceClient};
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
+use node_api::apps::{NOT_COPIED_ANNOTATION, START_AFTER_ANNOTATION, names};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -22,7 +23,7 @@ pub(crate) const RELEASE_COMMAND_ANNOTATION: &str = "socialweb.computer/release-
 pub(crate) const ONCE_ANNOTATION: &str = "socialweb.computer/runs-once";
 /// The label of a Job and its Pod with the name of their app. The app's own labels would give the Pod traffic.
 pub(crate) const APP_LABEL: &str = "socialweb.computer/command-of";
-/// Marks the Job of a release.
+/// Marks the Job of a release, and its Pod.
 const RELEASE_LABEL: &str = "socialweb.computer/release-command";
 const DEFAULT_TIMEOUT_SECONDS: u32 = 3600;
 const KEPT_SECONDS: u32 = 3600;
@@ -94,9 +95,11 @@ impl Command {
             return Err(Error::Invalid(format!("name the command, as in `app run {name} -- ls /`")));
         }
         objects::pin_image(&mut template, release.findings.digest.as_deref());
-        let id = format!("{name}-run-{}", short_hash(&Timestamp::now().to_string(), 6));
+        let id = format!("{name}-run-{}", job_suffix(&Timestamp::now().to_string()));
+        objects::set_annotation(&mut template, NOT_COPIED_ANNOTATION, "true");
         let seconds = self.timeout_seconds.unwrap_or(DEFAULT_TIMEOUT_SECONDS);
         let mut job = build_job(&deployment, template, &id, &self.command, seconds.into());
+        objects::set_annotation(&mut job, NOT_COPIED_ANNOTATION, "true");
         job["spec"]["ttlSecondsAfterFinished"] = KEPT_SECONDS.into();
         jobs(client).create(NAMESPACE, &job).await?;
         Ok(Status { id, message: "waits for its Pod".to_owned(), ..Status::default() })
@@ -258,7 +261,22 @@ pub(crate) fn has_command(template: &Value) -> bool {
 
 /// The name follows from the run, so the command of a release runs once although the controller restarts.
 pub(crate) fn release_job_name(app: &str, template: &Value) -> String {
-    format!("{app}-release-{}", short_hash(template_deployed_at(template), 6))
+    format!("{app}-release-{}", job_suffix(template_deployed_at(template)))
+}
+
+/// The scaler takes Jobs whose names differ only in a long number for one workload, as it does those of a CronJob. A command
+/// that has exhausted its node then gets a larger one in the next run.
+fn job_suffix(time: &str) -> String {
+    format!("{:013}", u64::from_str_radix(&short_hash(time, 5), 16).unwrap_or_default())
+}
+
+/// Whether the command of another app's release runs, and depends on `app`.
+pub(crate) async fn is_needed(client: &Client, app: &str) -> Result<bool, ClientError> {
+    let path = format!("{}&fieldSelector=status.phase%3DRunning", list_path("/api/v1", "pods", RELEASE_LABEL));
+    let pods: Value = client.get_json(&path).await?;
+    Ok(elements(&pods["items"])
+        .iter()
+        .any(|pod| names(annotation(pod, START_AFTER_ANNOTATION)).any(|name| name == app)))
 }
 
 /// Lists the first Jobs of an app's releases.
@@ -274,6 +292,7 @@ pub(crate) fn release_job(deployment: &Value, timeout_seconds: i64) -> Value {
     let name = release_job_name(text(&deployment["metadata"]["name"]), template);
     let mut job = build_job(deployment, template.clone(), &name, &release_command(template), timeout_seconds);
     job["metadata"]["labels"][RELEASE_LABEL] = "true".into();
+    job["spec"]["template"]["metadata"]["labels"][RELEASE_LABEL] = "true".into();
     // The workloads that a wake waits for may need this release.
     job["metadata"]["annotations"][api::sleep::WAIT_ANNOTATION] = "false".into();
     job

@@ -92,6 +92,9 @@ pub(crate) fn build(
 ) -> Result<Objects, Error> {
     let mut remaining = settings.clone();
     remaining.volumes.retain(|volume| replacement_claim(settings, volume, current).is_none());
+    if let Some(secret) = current.get(&(Kind::Secret, secret_name(settings))) {
+        project::add_stored_values(&mut remaining, secret);
+    }
     let settings = &remaining;
     let mut desired = Objects::new();
     let mut template = Value::Null;

@@ -23,6 +23,10 @@ use controller_runtime::{Client, ListOptions};
 use jiff::Timestamp;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// The waits for the controller to record that all releases of an earlier run have worked.
+const COMMIT_DELAYS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(5)];
 
 /// The difference between a plan and a cluster.
 struct Difference<'a> {
@@ -60,7 +64,15 @@ impl Plan {
     ) -> Result<DeployedProject, Error> {
         self.check_images()?;
         let now = Timestamp::now();
-        let Difference { updates, urls, result } = self.compare(Some(client), cluster, now).await?;
+        let mut difference = self.compare(Some(client), cluster, now).await?;
+        for delay in COMMIT_DELAYS {
+            if !is_committing(&difference.updates) {
+                break;
+            }
+            tokio::time::sleep(delay).await;
+            difference = self.compare(Some(client), cluster, now).await?;
+        }
+        let Difference { updates, urls, result } = difference;
         // A refused volume or name leaves all releases as they are.
         let new_claims: BTreeMap<&String, &Value> = updates.iter().flat_map(Update::new_claims).collect();
         claims::create(client, &new_claims.into_values().collect::<Vec<_>>()).await?;
@@ -123,7 +135,7 @@ impl Plan {
         };
         for update in &mut updates {
             update.set_urls(&urls);
-            review::check(update, &removed)?;
+            review::check(update, &removed, crate::name_of(cluster))?;
             result.warnings.extend(review::warnings(update));
         }
         let edited: Vec<&String> =
@@ -140,6 +152,13 @@ impl Plan {
         }
         Ok(Difference { updates, urls, result })
     }
+}
+
+/// Whether only releases that have passed are pending. A run that replaced some of them would return to a mix of two runs.
+fn is_committing(updates: &[Update<'_>]) -> bool {
+    let current = updates.iter().filter_map(|update| Some(update.history()?.current()));
+    let pending: Vec<_> = current.filter(|record| record.outcome == Outcome::Pending).collect();
+    !pending.is_empty() && pending.iter().all(|record| record.findings.has_passed)
 }
 
 /// Whether the project has a state to return to. It has none before one of its services has worked, and a preview
@@ -177,12 +196,12 @@ fn current_image(update: &Update<'_>) -> Option<Image> {
     (find_container(&template["spec"]["containers"])["image"] == image.reference.as_str()).then_some(image)
 }
 
-/// Deletes those of the apps that belong to a project, and keeps their volumes.
+/// Deletes those of the apps that belong to a project. It keeps their volumes, and the secret values that their data may need.
 pub(crate) async fn remove_services(client: &Client, apps: &[String]) -> Result<(), Error> {
     for app in apps.iter().filter(|app| crate::check_name(app).is_ok()).take(MAX_SERVICES) {
         let deployment = client.dynamic(Kind::Deployment.api_kind()).get(NAMESPACE, app).await?;
         if deployment.is_some_and(|deployment| deployment["metadata"]["labels"][PROJECT_LABEL].is_string()) {
-            match crate::delete_app(client, app, false).await {
+            match crate::apps::delete_objects(client, app, false, Some(&crate::secrets::shared_name(app))).await {
                 Ok(_) | Err(Error::NoApp(_)) => {}
                 Err(error) => return Err(error),
             }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 /// Leaves room for the suffixes of Pods and claims.
 const MAX_NAME_BYTES: usize = 40;
 const MAX_REPLICAS: u32 = 100;
-const MAX_VARIABLES: usize = 256;
+pub(crate) const MAX_VARIABLES: usize = 256;
 const MAX_VARIABLE_NAME_BYTES: usize = 253;
 /// Linux accepts 128 KiB for a variable with its name.
 const MAX_VALUE_BYTES: usize = 64 << 10;

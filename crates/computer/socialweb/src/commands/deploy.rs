@@ -38,6 +38,10 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DeployOptions) -
         return Ok(ExitCode::SUCCESS);
     }
     let source = Source::find(&options.image, options.from, options.architecture)?;
+    let image = &options.image;
+    if options.from.is_none() && !source.is_uploaded() && std::path::Path::new(image).is_dir() {
+        eprintln!("note: {image} names an image; write ./{image} to deploy the directory");
+    }
     let mut settings = settings(&options, &source)?;
     let cluster = options.cluster.clone().unwrap_or_else(|| settings.name.clone());
     let backend = connect_to_target(paths, options.local, &options.remote, None).await?;

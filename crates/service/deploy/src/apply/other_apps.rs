@@ -13,7 +13,9 @@ const MAX_NAMED_APPS: usize = 8;
 
 /// Refuses a domain that another app has.
 pub(super) async fn check_domains(client: &Client, settings: &Settings) -> Result<(), Error> {
-    if settings.domains.is_empty() {
+    let declared = settings.service.iter().flat_map(|service| &service.domains);
+    let domains: Vec<&String> = settings.domains.iter().chain(declared).collect();
+    if domains.is_empty() {
         return Ok(());
     }
     let options = ListOptions::labels(managed_selector());
@@ -22,9 +24,17 @@ pub(super) async fn check_domains(client: &Client, settings: &Settings) -> Resul
         ingresses.iter().partition(|ingress| ingress["metadata"]["name"] == settings.name.as_str());
     let has_host = |ingress: &Value, domain: &str| hosts_of(ingress).any(|host| host == domain);
     // Apps may already share a domain, each with its own paths.
-    for domain in settings.domains.iter().filter(|domain| !own.iter().any(|ingress| has_host(ingress, domain))) {
+    for domain in domains.into_iter().filter(|domain| !own.iter().any(|ingress| has_host(ingress, domain))) {
         if let Some(other) = others.iter().find(|ingress| has_host(ingress, domain)) {
             let other = text(&other["metadata"]["name"]);
+            // Ingresses change at once, so a failed run would leave the domain at a service that does not run.
+            if settings.service.is_some() {
+                let name = &settings.name;
+                return Err(Error::Conflict(format!(
+                    "the app {other} of this cluster has {domain}; deploy {name} without it, and then move it in two runs: \
+                     one that removes it, and one that adds it"
+                )));
+            }
             return Err(Error::Conflict(format!(
                 "the app {other} of this cluster has {domain}; pass --name {other} to update that app, or deploy it with \
                  --unset {domain} first"

@@ -124,6 +124,7 @@ impl Pass<'_> {
         }
         let has_spoken_http = history.last_working().is_some_and(|record| record.findings.speaks_http);
         let is_in_project = trial.as_ref().is_some_and(|trial| trial.project.is_some());
+        let was_paused = is_in_project || command::has_command(&history.current().template);
         let answer = self.request(&mut snapshot).await?;
         snapshot.now = Timestamp::now();
         let has_restarted = match progress.pod_to_confirm(&snapshot) {
@@ -136,7 +137,11 @@ impl Pass<'_> {
             has_restarted,
             needs_http: has_url(&history.current().template) && (has_spoken_http || is_in_project),
             deferred_replicas: trial.as_ref().and_then(|trial| trial.deferred_replicas(deployment)),
-            submitted_at: trial.as_ref().and_then(|trial| trial.deployed_at.parse().ok()),
+            submitted_at: if was_paused {
+                None
+            } else {
+                trial.as_ref().and_then(|trial| trial.deployed_at.parse().ok())
+            },
             timeout: trial.as_ref().map_or(DEFAULT_TIMEOUT, Submission::timeout),
             has_chosen_timeout: trial.is_some_and(|trial| trial.timeout_seconds.is_some()),
         };
@@ -231,7 +236,8 @@ impl Pass<'_> {
     }
 
     async fn fail_if_refused(&self, write: &str, error: ClientError, findings: Findings) -> Result<(), Error> {
-        if !is_refusal(&error) || self.history.fallback().is_none() {
+        // The other releases of an atomic run may have worked already.
+        if !is_refusal(&error) || self.history.fallback().is_none() || findings.has_passed {
             return Err(error.into());
         }
         let cause = Some(format!("cannot {write}: {error}"));

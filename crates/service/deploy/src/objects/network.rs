@@ -5,7 +5,7 @@
 use super::{PORT_NAME, annotation, edit_list, find_container, remove, upsert};
 use crate::image_defaults::is_database_port;
 use crate::{Error, HealthCheck, Settings, elements, text};
-use node_api::apps::{ALIASES_ANNOTATION, ALL_PORTS_ANNOTATION};
+use node_api::apps::ALL_PORTS_ANNOTATION;
 use serde_json::{Value, json};
 
 /// Marks the Pod template of an app without a URL.
@@ -144,9 +144,6 @@ fn command_probe(check: &HealthCheck) -> Value {
 pub(super) fn edit_service(service: &mut Value, settings: &Settings, template: &Value) {
     let is_new = service["spec"]["ports"].is_null();
     let is_in_project = settings.service.is_some();
-    if is_new {
-        super::set_annotation(service, ALIASES_ANNOTATION, annotation(template, ALIASES_ANNOTATION));
-    }
     if is_new || !has_url(template) {
         service["metadata"]["annotations"][ALL_PORTS_ANNOTATION] = "true".into();
     }

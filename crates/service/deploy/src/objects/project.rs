@@ -31,6 +31,17 @@ pub(super) fn edit_secret(secret: &mut Value, service: &Service) {
     }
 }
 
+/// Gives each variable without a value the one in the app's Secret, which outlasts the removal of a service.
+pub(super) fn add_stored_values(settings: &mut Settings, secret: &Value) {
+    let variables = settings.service.iter().flat_map(|service| &service.variables);
+    for (name, _) in variables.filter(|(_, value)| value.is_none()) {
+        let bytes = secret["data"][name].as_str().and_then(|value| data_encoding::BASE64.decode(value.as_bytes()).ok());
+        if let Some(value) = bytes.and_then(|bytes| String::from_utf8(bytes).ok()) {
+            settings.secrets.insert(name.clone(), value);
+        }
+    }
+}
+
 /// No variable's name starts with a dot.
 fn file_key(mount_path: &str, name: &str, file: &File) -> String {
     let prefix = if file.is_secret { SECRET_KEY_PREFIX } else { CONFIG_KEY_PREFIX };
@@ -123,7 +134,7 @@ fn edit_mounts(pod: &mut Value, index: usize, settings: &Settings, service: &Ser
                 // The user may have mounted another claim in its place, such as one from a snapshot.
                 let old = old_volumes.iter().find(|old| old["name"] == volume["name"]);
                 let mounted = old.and_then(|old| old["persistentVolumeClaim"]["claimName"].as_str());
-                let replacement = mounted.filter(|name| !is_derived_name(name)).map(str::to_owned);
+                let replacement = mounted.filter(|name| !is_derived_name(&service.name, name)).map(str::to_owned);
                 let claim = replacement.unwrap_or_else(|| claim_name(settings, declared));
                 volume["persistentVolumeClaim"] = json!({"claimName": claim});
                 set(&mut mount, "subPath", json!(sub_path));

@@ -15,6 +15,7 @@ const MAX_VOLUME_PREFIX_BYTES: usize = 15;
 /// The default reservation of a Pod that must join another one on its node, which may be almost full, to share a volume.
 pub(crate) const JOINING_MEMORY_MIB: u32 = 8;
 pub(crate) const JOINING_CPU_MILLIS: u32 = 1;
+const SHARED_CLAIM_PREFIX: &str = "project";
 const NAME_HASH_BYTES: usize = 3;
 
 /// The name of a claim has a hash of the app and the path, so a claim with that name was restored for this app.
@@ -47,13 +48,14 @@ pub(super) fn volume_name(settings: &Settings, volume: &Volume) -> String {
 }
 
 pub(super) fn claim_name(settings: &Settings, volume: &Volume) -> String {
-    let owner = if volume.shared_name.is_some() { "project" } else { &settings.name };
+    let owner = if volume.shared_name.is_some() { SHARED_CLAIM_PREFIX } else { &settings.name };
     format!("{owner}-{}", volume_name(settings, volume))
 }
 
 /// Whether a name has the form that [`claim_name`] gives.
-pub(super) fn is_derived_name(claim: &str) -> bool {
-    let hash = claim.rsplit('-').next().unwrap_or_default();
+pub(super) fn is_derived_name(app: &str, claim: &str) -> bool {
+    let rest = [SHARED_CLAIM_PREFIX, app].into_iter().find_map(|owner| claim.strip_prefix(owner)?.strip_prefix('-'));
+    let Some((_, hash)) = rest.and_then(|rest| rest.split_once('-')) else { return false };
     HEXLOWER.decode(hash.as_bytes()).is_ok_and(|bytes| bytes.len() == NAME_HASH_BYTES)
 }
 

@@ -3,7 +3,7 @@
 use super::{CAPABILITIES, File, MAX_FILE_BYTES, MAX_FILES, MAX_MOUNTS, MAX_SERVICES, Mount, Project, Service};
 use crate::image_defaults::is_database_port;
 use crate::objects::{JOINING_CPU_MILLIS, JOINING_MEMORY_MIB};
-use crate::settings::{is_mount_path, require};
+use crate::settings::{MAX_VARIABLES, is_mount_path, require};
 use crate::{Error, HealthCheck, Settings, Volume, check_name, command, urls};
 use apimachinery::validation::dns1123_label;
 use node_api::apps::MAX_NAMES;
@@ -12,6 +12,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 const MAX_ALIAS_BYTES: usize = 200;
+const MAX_LIST_ITEMS: usize = 64;
 const MAX_IMAGE_BYTES: usize = 32 << 10;
 
 /// A valid project.
@@ -261,6 +262,21 @@ fn validate(project: &Project, service: &Service) -> Result<(), Error> {
     require(serde_json::json!(service.image).to_string().len() <= MAX_IMAGE_BYTES, || {
         format!("the name and the declarations of its image must have at most {} KiB", MAX_IMAGE_BYTES >> 10)
     })?;
+    let lists = [
+        service.extra_hosts.len(),
+        service.groups.len(),
+        service.added_capabilities.len(),
+        service.dropped_capabilities.len(),
+    ];
+    require(lists.iter().all(|length| *length <= MAX_LIST_ITEMS) && service.variables.len() <= MAX_VARIABLES, || {
+        format!(
+            "it can have at most {MAX_VARIABLES} variables, and {MAX_LIST_ITEMS} extra hosts, groups or capabilities"
+        )
+    })?;
+    require(service.variables.keys().all(|name| !name.starts_with('.')), || {
+        "the name of a variable cannot start with a dot".to_owned()
+    })?;
+    command::check_words(&service.entrypoint)?;
     command::check_words(&service.arguments)?;
     validate_mounts(service)
 }

@@ -4,13 +4,14 @@ use crate::commands::deploy::{CommandOutput, OUTAGE_TIMEOUT, Target, is_outage};
 use crate::commands::signals::Signals;
 use crate::output::Progress;
 use crate::remote::printable;
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use deploy::command::{Command, State};
-use std::io::Write;
+use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const MAX_INCOMPLETE_READS: usize = 5;
 
 pub(super) async fn run(target: &Target, name: &str, command: &Command) -> Result<ExitCode> {
     let signals = Signals::new()?;
@@ -43,6 +44,7 @@ async fn follow(target: &Target, name: &str, id: &str) -> Result<End> {
     let mut progress = Some(Progress::new());
     let mut output = CommandOutput::default();
     let mut last_response = Instant::now();
+    let mut incomplete_reads = 0;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let text = match output.read(target, name, id).await {
@@ -62,8 +64,20 @@ async fn follow(target: &Target, name: &str, id: &str) -> Result<End> {
             .write_all(text.as_bytes())
             .and_then(|()| stdout.flush())
             .context("cannot write the output; the command continues")?;
-        if status.has_ended() {
-            status.warning.iter().for_each(|warning| eprintln!("warning: {}", printable(warning)));
+        if let Some(warning) = &status.warning
+            && status.has_ended()
+        {
+            incomplete_reads += 1;
+            if incomplete_reads < MAX_INCOMPLETE_READS {
+                continue;
+            }
+            // A script must not continue with a part of a dump.
+            ensure!(
+                status.state == State::Failed || stdout.is_terminal(),
+                "{message}, but {}. `app exec` streams any amount",
+                printable(warning)
+            );
+            eprintln!("warning: {}", printable(warning));
         }
         match status.state {
             State::Waiting | State::Running => {}

@@ -121,7 +121,8 @@ impl Wait<'_> {
             // The certificate may have been issued since the failure that the server reports.
             let has_ready_pods = rollout.phase == Phase::Ready || rollout.lacks_certificate;
             if matches!(rollout.outcome, Some(deploy::Outcome::Pending | deploy::Outcome::Failed)) {
-                time_limit = self.timeout() + RETURN_TIMEOUT;
+                let step_count = if rollout.command.is_some() { 2 } else { 1 };
+                time_limit = self.timeout() * step_count + RETURN_TIMEOUT;
             }
             match &rollout.url {
                 Some(url) if has_ready_pods && !self.flags.skip_url_check => {

@@ -3,8 +3,8 @@
 use super::{Pass, is_refusal};
 use crate::command::{self, State, Status};
 use crate::controller::judge::{POLL_INTERVAL, Progress};
-use crate::controller::neighbours;
 use crate::controller::votes::{self, Decision};
+use crate::controller::{neighbours, routes};
 use crate::objects::{Kind, annotation, has_claims};
 use crate::releases::{Findings, Submission, pause};
 use crate::{Error, NAMESPACE, Outcome, Step, text};
@@ -29,6 +29,7 @@ impl Pass<'_> {
         if record.outcome == Outcome::Failed {
             // A service that the failed run has added has no release to return to.
             if trial.is_atomic() {
+                routes::set_aliases(self.client, self.name, &Value::Null).await?;
                 self.edit_deployment(pause::stop).await?;
             }
             return Ok((is_paused || trial.is_atomic()).then_some(Action::Done));
@@ -44,7 +45,12 @@ impl Pass<'_> {
         match decision {
             Decision::Abort(cause) => {
                 // A migration that is cut off may leave the data unusable for both releases.
-                if is_paused && self.discard_commands(None).await? {
+                let is_in_use = if is_paused {
+                    self.discard_commands(None).await?
+                } else {
+                    command::is_needed(self.client, self.name).await?
+                };
+                if is_in_use {
                     return Ok(Some(Action::After(POLL_INTERVAL)));
                 }
                 let findings = record.findings.clone();
@@ -65,6 +71,10 @@ impl Pass<'_> {
     /// Runs the release's command, and then lets its Pods start.
     async fn start(&self, trial: &Submission, progress: &Progress) -> Result<Action, Error> {
         let template = &self.deployment["spec"]["template"];
+        // The migration of an earlier run may still use this database.
+        if command::is_needed(self.client, self.name).await? {
+            return Ok(Action::After(POLL_INTERVAL));
+        }
         if command::has_command(template) {
             let id = command::release_job_name(self.name, template);
             let Some(job) = command::jobs(self.client).get(NAMESPACE, &id).await? else {
@@ -105,8 +115,14 @@ impl Pass<'_> {
         if has_claims(&template["spec"]) {
             self.edit_deployment(pause::stop).await?;
             let has_ended = |pod: &Value| matches!(text(&pod["status"]["phase"]), "Succeeded" | "Failed");
-            let mut own_pods = self.pods.iter().filter(|pod| crate::objects::is_managed(pod));
-            if deployment["spec"]["replicas"] != 0 || !own_pods.all(has_ended) {
+            let remaining = self.pods.iter().find(|pod| crate::objects::is_managed(pod) && !has_ended(pod));
+            let due_at = remaining.and_then(|pod| text(&pod["metadata"]["deletionTimestamp"]).parse().ok());
+            if due_at.is_some_and(|time| now.duration_since(time) > trial.timeout()) {
+                return self
+                    .fail_command("has not run, because a Pod of the earlier release does not stop", None)
+                    .await;
+            }
+            if deployment["spec"]["replicas"] != 0 || remaining.is_some() {
                 return Ok(Action::After(POLL_INTERVAL));
             }
         }

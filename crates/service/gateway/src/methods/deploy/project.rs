@@ -65,7 +65,9 @@ async fn find_in_registry(caller: &Caller, service: &Service) -> Result<Option<I
     let mut settings = Settings::default();
     settings.image.clone_from(&service.image.name);
     settings.architecture = service.architecture;
-    resolve_image(caller, &mut settings, true).await?;
+    // A missing tag of the account's own repository must not select a stranger's image on Docker Hub.
+    let is_official_name = !settings.image.contains('/');
+    resolve_image(caller, &mut settings, is_official_name).await?;
     let Some(defaults) = settings.image_defaults else { return Ok(None) };
     Ok(Some(Image { name: service.image.name.clone(), reference: settings.image, id: None, defaults: Some(defaults) }))
 }

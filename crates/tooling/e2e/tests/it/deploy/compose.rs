@@ -87,9 +87,9 @@ impl Shop {
     }
 
     fn deploy(&self, flags: &str) -> Result<CommandOutput> {
-        let mut command = self.fixture.cli.command(&format!("deploy shop {flags}"));
+        let mut command = self.fixture.cli.command(&format!("deploy ./shop {flags}"));
         let result = Cli::run_command_within(command.envs(self.podman.variables.clone()), DEPLOY_TIMEOUT)?;
-        eprintln!("--- deploy shop {flags}\n{}", result.errors);
+        eprintln!("--- deploy ./shop {flags}\n{}", result.errors);
         Ok(result)
     }
 

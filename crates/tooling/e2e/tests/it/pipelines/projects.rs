@@ -208,6 +208,10 @@ mod long {
         let kubectl = cli.kubectl("kubeconfig", "shop")?;
         deploy(&file, "first", "--name other --cluster shop")?.expect_error("pass --name shop")?;
 
+        let mut emptied = file.clone();
+        emptied["services"]["db"]["volumes"] = json!([]);
+        deploy(&emptied, "first", "")?.expect_error("db would get an empty volume at /data")?;
+
         // The web app and a new service have passed when the worker fails.
         let mut broken = file.clone();
         set_version(&mut broken, &["web"], "2");
@@ -223,8 +227,17 @@ mod long {
         cli.output("app rollback web --cluster shop")?;
         production.expect("/", 200, "first")?;
 
-        // A plain fork starts in order, and gets its own URL.
+        // A plain fork gets its own URL, and repeats no command.
+        let command = e2e::Streaming::start(
+            cli.command("app run web --cluster shop -- sh -c").arg("echo begun; sleep infinity"),
+        )?;
+        command.wait_for_output("begun", WAIT_TIMEOUT)?;
         cli.output("cluster fork shop copy")?;
+        ensure!(
+            cli.kubectl("copy-kubeconfig", "copy")?
+                .list(&["jobs", "--selector=socialweb.computer/command-of=web"])?
+                .is_empty()
+        );
         let url = string(&cli.json("app get web --cluster copy")?["url"])?;
         site(&url)?.wait_for("/", 200, &url)?;
         // A reviewer would take the source's release for that of the pull request.
@@ -243,6 +256,10 @@ mod long {
         assert_eq!(cli.output("app exec postgres --cluster shop -- cat /data/starts")?, "1\n1\n");
         until("the deletion of the removed services", WAIT_TIMEOUT, || Ok(kubectl.list(&["deployments"])?.len() == 2))?;
         ensure!(kubectl.list(&["ingresses"])?.is_empty() && kubectl.list(&["persistentvolumeclaims"])?.len() == 2);
+        renamed["services"]["worker"] = service("", "sleep infinity");
+        renamed["services"]["worker"]["environment"] = json!(["V"]);
+        deploy(&renamed, "", "")?.ok()?;
+        assert_eq!(cli.output("app exec worker --cluster shop -- cat /version")?, "1\n");
         for cluster in ["copy", "pr-1", "shop"] {
             cli.output(&format!("cluster delete {cluster}"))?;
         }

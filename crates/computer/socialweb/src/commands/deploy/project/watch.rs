@@ -94,7 +94,7 @@ impl Watch<'_> {
                 end: None,
             });
         }
-        let mut last_end = Instant::now();
+        let mut last_step = Instant::now();
         loop {
             let mut open_count = 0;
             for release in releases.iter_mut().filter(|release| release.end.is_none()) {
@@ -103,21 +103,21 @@ impl Watch<'_> {
                 release.command.follow(self.target, name, &rollout, progress).await?;
                 if rollout.phase != Phase::Progressing {
                     release.end = Some(rollout);
-                    last_end = Instant::now();
+                    last_step = Instant::now();
                     continue;
                 }
                 let step = printable(&format!("{name}: {}", release.command.describe(&rollout)));
                 if step != release.step {
                     progress.update(&step);
                     release.step = step;
+                    last_step = Instant::now();
                 }
                 open_count += 1;
             }
             let Some(open) = releases.iter().find(|release| release.end.is_none()) else { return Ok(releases) };
-            // The server gives each command the whole timeout.
-            let command_count = releases.iter().filter(|release| release.command.status.is_some()).count() as u32;
-            let time_limit = self.timeout() * (command_count + 1) + RETURN_TIMEOUT;
-            ensure!(last_end.elapsed() < time_limit, "the rollout has not ended, and continues. {}", open.step);
+            // The server gives each command and each service the whole timeout.
+            let time_limit = self.timeout() + RETURN_TIMEOUT;
+            ensure!(last_step.elapsed() < time_limit, "the rollout has not ended, and continues. {}", open.step);
             tokio::time::sleep(POLL_INTERVAL.max(MIN_REQUEST_INTERVAL * open_count)).await;
         }
     }
