@@ -3,6 +3,7 @@
 //! Every replica can read the repository, and the leader runs the schedule. The results are in the store, so the
 //! schedule continues after a restart or a failover.
 
+mod clock;
 mod continuous;
 mod current_state;
 mod findings;
@@ -25,6 +26,7 @@ use apimachinery::status::ApiError;
 use apiserver::request::RequestInfo;
 use backup::Disk;
 use backup::repository::{BackupInfo, ClusterInfo, Location, Repository, Retention, Source, Verification, server_of};
+use clock::BootTime;
 use continuous::Continuous;
 use health::{Observer, Reader};
 use jiff::Timestamp;
@@ -190,6 +192,9 @@ impl Backups {
     async fn status(&self) -> Result<Status> {
         let mut status = Status::load(&*self.store, &self.target.repository.to_string()).await?;
         status.active_key_id.clone_from(&self.target.active_key_id);
+        if let Some(boot_time) = &status.boot_time {
+            status.backward_step = boot_time.backward_step();
+        }
         Ok(status)
     }
 
@@ -275,12 +280,23 @@ impl Backups {
         ensure!(!is_drill, "this server is a drill copy, which never writes to a repository");
         let mut status = self.status().await?;
         let (server, uploaded_before) = (status.server.clone(), repository.uploaded_bytes());
-        let result =
-            self.observe(Operation::Backup, &mut status, repository.create(self.source.clone(), &server)).await;
+        let boot_time = BootTime::read();
+        let mut earlier_backups = Vec::new();
+        let create = async {
+            // The status has no record of temporary backups. A manifest that cannot be read must not prevent this one.
+            if let Ok(listing) = repository.list().await {
+                earlier_backups = listing.backups;
+            }
+            repository.create(self.source.clone(), &server).await
+        };
+        let result = self.observe(Operation::Backup, &mut status, Box::pin(create)).await;
         let uploaded_bytes = repository.uploaded_bytes() - uploaded_before;
         if let Ok(info) = &result {
             tracing::info!(id = info.id, uploaded_bytes, omissions = info.omissions.len(), "took a backup");
-            status.record_backup(info);
+            for earlier in &earlier_backups {
+                status.record_backup_id(&earlier.id);
+            }
+            status.record_backup(info, boot_time);
         }
         status.save(&*self.store).await?;
 

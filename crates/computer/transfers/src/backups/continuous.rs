@@ -22,6 +22,7 @@ pub use last_moment::LastMomentSaver;
 pub(crate) use report::Report;
 
 use super::Backups;
+use super::clock::BootTime;
 use super::health::{Health, Reader};
 use anyhow::{Context, Result, bail};
 use backup::repository::{Follower, Progress, Repository, UploadError, server_of};
@@ -128,6 +129,9 @@ impl Backups {
             Some(cluster) => continuous.request(|requests| requests.clusters.extend([cluster.to_owned()])),
             None => Timestamp::now(),
         };
+        if let Some(boot_time) = &report.boot_time {
+            report.backward_step = boot_time.backward_step();
+        }
         report.error = continuous.upload_error.lock().get().or(report.error);
         Some(report)
     }
@@ -339,6 +343,7 @@ impl<'a> Leader<'a> {
                 return anyhow::anyhow!(super::succession::describe_replacement(&successor));
             }
             let round_started = Instant::now();
+            let boot_time = BootTime::read();
             let (captured_at, requests) = continuous.start_round();
             if requests.is_sweep {
                 follower.request_sweep();
@@ -358,7 +363,7 @@ impl<'a> Leader<'a> {
             backoff.reset();
             let timeline = server_of(&progress.moment).to_owned();
             let new_objects = continuous.new_objects.fetch_add(progress.new_objects, Ordering::Relaxed);
-            self.record_progress(captured_at, progress).await;
+            self.record_progress(captured_at, boot_time, progress).await;
             let requested_check = Some(self.last_check_request().await);
             if requested_check != handled_check || new_objects >= maintenance::MAX_OBJECTS_PER_CHECKPOINT {
                 handled_check = requested_check;
@@ -380,13 +385,13 @@ impl<'a> Leader<'a> {
         self.backups.metrics.backups.uploaded_bytes.inc_by(uploaded_bytes - counted_bytes);
     }
 
-    async fn record_progress(&self, captured_at: Timestamp, progress: Progress) {
+    async fn record_progress(&self, captured_at: Timestamp, boot_time: Option<BootTime>, progress: Progress) {
         let Self { backups, continuous } = self;
         // This precedes the report, so a deletion that has waited for the round finds the entry that it replaces.
         if let Err(error) = deleted::record(&*backups.store, &progress.deleted_clusters).await {
             tracing::warn!(error = format!("{error:#}"), "cannot list a deleted cluster as restorable");
         }
-        continuous.update(|report| report.record(captured_at, progress));
+        continuous.update(|report| report.record(captured_at, boot_time, progress));
     }
 
     /// Identifies the last [`Backups::request_timeline_check`] of any replica. An error only causes another check.

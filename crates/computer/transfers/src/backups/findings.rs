@@ -177,7 +177,7 @@ fn of_own_backups(health: &Health, survey: &Survey, settings: &Settings, now: Ti
         return vec![Finding::error(CHECK, format!("no backup of this server can be restored: {cause}"), CREATE_FIX)];
     };
     let mut findings = of_plan(plan, now);
-    if status.is_dated_after_last_backup(&plan.id) {
+    if status.is_dated_after_last_backup(&plan.id) || may_precede_last_moment(plan, status) {
         findings.push(of_wrong_clock(plan));
     }
     findings.extend(of_last_backup(plan, status, settings.interval, now));
@@ -189,7 +189,7 @@ fn of_own_backups(health: &Health, survey: &Survey, settings: &Settings, now: Ti
     }
     let is_last_backup = plan.last_backup.as_ref().is_some_and(|last| last.id == plan.id);
     if !is_last_backup && !health.has_last_moment() {
-        findings.push(describe_restore(plan, now));
+        findings.push(describe_restore(plan, status.corrected_time(now)));
     }
     if survey.plans.len() > 1 {
         let message = "the repository has the backups of an unrelated server, so a restore needs --backup";
@@ -197,6 +197,15 @@ fn of_own_backups(health: &Health, survey: &Survey, settings: &Settings, now: Ti
         findings.push(Finding::warning(CHECK, message, fix));
     }
     findings
+}
+
+/// Whether the restore may prefer a backup to the last moment only because the clock was set back between them.
+fn may_precede_last_moment(plan: &RestorePlan, status: &Status) -> bool {
+    if plan.is_moment() || status.backward_step.is_zero() {
+        return false;
+    }
+    let moment_time = plan.last_moment.as_deref().and_then(exact_time_of);
+    moment_time.is_some_and(|time| status.corrected_time(time) > plan.captured_at)
 }
 
 /// Reports the reasons for which a restore fails unless the user names a state.
@@ -251,7 +260,13 @@ fn of_last_backup(plan: &RestorePlan, status: &Status, interval: Duration, now: 
         }
         return vec![of_missing_backup(status)];
     };
-    let age = lag(last.started_at, now);
+    let mut started_at = last.started_at;
+    if let Some(recorded) = &status.last_backup
+        && status.is_dated_after_last_backup(&last.id)
+    {
+        started_at = recorded.started_at;
+    }
+    let age = lag(started_at, status.corrected_time(now));
     let message = format!("the last backup, {}, is {age:#} old", last.id);
     let mut findings = vec![if interval.is_zero() {
         Finding::warning(CHECK, format!("{message}, and none is scheduled"), "pass a --backup-interval other than 0")
@@ -312,7 +327,7 @@ fn of_continuous(health: &Health, now: Timestamp) -> Vec<Finding> {
         let message = format!("a restore does not give the last moment of the continuous backup, {moment}");
         return vec![Finding::error(CHECK, message, "wait for a new timeline, which uploads lost data again")];
     }
-    let now = now.max(report.time);
+    let now = now.max(report.time.checked_add(report.backward_step).unwrap_or(Timestamp::MAX));
     let complete_until = report.complete_until();
     let lag = lag(complete_until.unwrap_or(report.started_at), now);
     let mut message = match complete_until {
@@ -495,8 +510,36 @@ mod tests {
         let postdated = "20260101-001000-000-0000000a";
         let mut health = health(|plan| plan.id = postdated.to_owned());
         assert_eq!(judge(&health, false, 2000), ["ok"]);
-        health.status.highest_backup_id = postdated.to_owned();
+        health.status.record_backup_id("20270101-000000-000-0000000c");
+        assert_eq!(judge(&health, false, 2000), ["ok"]);
+        health.status.record_backup_id(postdated);
         assert_eq!(judge(&health, false, 2000), ["error"]);
+    }
+
+    #[test]
+    fn a_clock_that_is_set_back_shortens_no_age_or_lag() {
+        let mut health = health(|_| ());
+        health.status.backward_step = SignedDuration::from_secs(30);
+        let findings = of_last_backup(health.plan().unwrap(), &health.status, Duration::from_secs(3600), time(5));
+        assert_eq!(findings[0].message, format!("the last backup, {BACKUP}, is 35s old"));
+        assert_eq!(judge(&health, false, 7171), ["error"]);
+
+        let report = health.report.as_mut().unwrap();
+        report.time = time(990);
+        report.backward_step = SignedDuration::from_secs(30);
+        assert_eq!(of_continuous(&health, time(990))[0].message, "the continuous backup is 20s behind");
+    }
+
+    #[test]
+    fn a_backup_that_may_be_dated_after_a_later_moment_is_an_error() {
+        let mut health = health(|plan| {
+            plan.id = "20260101-000030-000-0000000a".to_owned();
+            plan.captured_at = time(30);
+        });
+        for (step, expected) in [(0, &["ok", "ok"][..]), (19, &["ok", "ok"]), (21, &["error"])] {
+            health.status.backward_step = SignedDuration::from_secs(step);
+            assert_eq!(judge(&health, true, 1005), expected);
+        }
     }
 
     #[test]

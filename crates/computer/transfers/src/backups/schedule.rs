@@ -43,7 +43,11 @@ impl Job {
         };
         // A last run in the future means that the clock was set back.
         let age = last_run.and_then(|time| Duration::try_from(now.duration_since(time)).ok());
-        Some(age.map_or(Duration::ZERO, |age| self.interval.saturating_sub(age)))
+        let Some(mut age) = age else { return Some(Duration::ZERO) };
+        if self.operation == Operation::Backup {
+            age += status.backward_step.unsigned_abs();
+        }
+        Some(self.interval.saturating_sub(age))
     }
 }
 
@@ -124,6 +128,9 @@ mod tests {
         assert_eq!(hours(&status, start + 4 * HOUR), [Some(20), Some(164)]);
         assert_eq!(hours(&status, start + 30 * HOUR), [Some(0), Some(138)]);
         assert_eq!(hours(&status, start - HOUR), [Some(0), Some(0)]);
+        let mut set_back = status.clone();
+        set_back.backward_step = jiff::SignedDuration::from_hours(3);
+        assert_eq!(hours(&set_back, start + HOUR), [Some(20), Some(167)]);
 
         status.record_verification(["a".to_owned()].into_iter(), start);
         assert_eq!(hours(&status, start), [Some(0), Some(168)]);

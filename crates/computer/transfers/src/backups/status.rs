@@ -1,9 +1,10 @@
 //! The results of the last operations on the backups. They are in the store, but in no backup.
 
+use super::clock::BootTime;
 use anyhow::{Context, Result};
 use backup::repository::{BackupInfo, Pruned, new_server_id, server_of};
 use backup::server::STATUS_PREFIX;
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Commit, Condition, Op, Store, Txn};
@@ -68,6 +69,11 @@ pub(super) struct Status {
     #[serde(skip)]
     pub(super) active_key_id: String,
     pub(super) last_backup: Option<LastBackup>,
+    /// The value at the start of the last backup.
+    pub(super) boot_time: Option<BootTime>,
+    /// How far the clock was set back since the start of the last backup.
+    #[serde(skip)]
+    pub(super) backward_step: SignedDuration,
     /// The ID of the checkpoint with which this server has started its last timeline.
     pub(super) first_checkpoint: Option<String>,
     /// It is above the ID of the last backup if the clock was set back.
@@ -124,10 +130,22 @@ impl Status {
         server_of(id) == self.server && is_after_last && id <= self.highest_backup_id.as_str()
     }
 
-    pub(super) fn record_backup(&mut self, info: &BackupInfo) {
-        if info.id > self.highest_backup_id {
-            self.highest_backup_id.clone_from(&info.id);
+    /// Returns the time that the clock would show at `now` if it had not been set back since the last backup.
+    pub(super) fn corrected_time(&self, now: Timestamp) -> Timestamp {
+        now.checked_add(self.backward_step).unwrap_or(Timestamp::MAX)
+    }
+
+    /// Records the ID of the last backup, or of one that was taken before it.
+    pub(super) fn record_backup_id(&mut self, id: &str) {
+        if server_of(id) == self.server && id > self.highest_backup_id.as_str() {
+            id.clone_into(&mut self.highest_backup_id);
         }
+    }
+
+    pub(super) fn record_backup(&mut self, info: &BackupInfo, boot_time: Option<BootTime>) {
+        self.record_backup_id(&info.id);
+        self.boot_time = boot_time;
+        self.backward_step = SignedDuration::ZERO;
         let (id, started_at, key_id) = (info.id.clone(), info.created_at, info.key_id.clone());
         self.last_backup = Some(LastBackup { id, started_at, omitted_files: info.omissions.len(), key_id });
         self.verified_at.get_or_insert(started_at);

@@ -1,7 +1,8 @@
 //! The state of the continuous backup, as the leader reports it. It is in no store, so it is never outdated.
 
+use crate::backups::clock::BootTime;
 use backup::repository::{Delay, Gap, Progress};
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use stored_files::{ClustersDirectory, Kind};
 
@@ -20,6 +21,12 @@ pub(crate) struct Report {
     pub(crate) moment: Option<String>,
     /// That moment has all writes before this time, except in `delays`.
     pub(crate) captured_at: Option<Timestamp>,
+    /// The leader's value at `captured_at`.
+    #[serde(skip)]
+    pub(crate) boot_time: Option<BootTime>,
+    /// How far the leader's clock was set back between `captured_at` and `time`.
+    #[serde(default)]
+    pub(crate) backward_step: SignedDuration,
     /// That moment has all secrets that were written before this time.
     pub(crate) secrets_at: Option<Timestamp>,
     pub(crate) delays: Vec<Delay>,
@@ -40,6 +47,8 @@ impl Report {
             first_moment_at: None,
             moment: None,
             captured_at: None,
+            boot_time: None,
+            backward_step: SignedDuration::ZERO,
             secrets_at: None,
             delays: Vec::new(),
             gaps: Vec::new(),
@@ -48,7 +57,7 @@ impl Report {
         }
     }
 
-    pub(super) fn record(&mut self, captured_at: Timestamp, progress: Progress) {
+    pub(super) fn record(&mut self, captured_at: Timestamp, boot_time: Option<BootTime>, progress: Progress) {
         if let Some(previous) = self.captured_at {
             self.record_gap(None, previous, captured_at);
         }
@@ -61,6 +70,7 @@ impl Report {
         }
         self.moment = Some(progress.moment);
         self.captured_at = Some(captured_at);
+        self.boot_time = boot_time;
         self.secrets_at = Some(progress.secrets_at);
         self.delays = progress.delays;
         self.error = None;
