@@ -11,7 +11,7 @@ const LAG_PRECISION: SignedDuration = SignedDuration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// A restore has every write before this time, by the host's clock.
+    /// A restore has every write before this time, by the test's clock.
     Passed(Timestamp),
     /// The command has exited with 0, but says that it cannot judge the backups.
     Unknown,
@@ -19,7 +19,7 @@ pub(super) enum Verdict {
 }
 
 pub(super) fn run(host: &Host, is_continuous: bool) -> Result<Verdict> {
-    let asked_at = host.now();
+    let asked_at = Timestamp::now();
     let output = host.run(&["doctor", "-o=json"])?;
     let report: Value = serde_json::from_str(&output.output).with_context(|| format!("invalid report: {output:?}"))?;
     let mut findings = Vec::new();

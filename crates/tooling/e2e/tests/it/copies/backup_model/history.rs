@@ -1,6 +1,6 @@
 //! The states that the current server and its predecessors have had. A state's index is its *position*.
 //!
-//! The writes of a drill copy and of a replaced host are not in it. Times are by the clock of the server's host.
+//! The writes of a drill copy and of a replaced host are not in it. Times are by the test's clock, which no step sets.
 
 use super::state::{Data, State};
 use jiff::{SignedDuration, Timestamp};

@@ -170,7 +170,7 @@ impl Sequence {
 
     fn start_epoch(&mut self, state: State) {
         self.host.log.add(&format!("  the server has {state:?}"));
-        self.invariants.history.start_epoch(state, self.host.now());
+        self.invariants.history.start_epoch(state, Timestamp::now());
     }
 
     fn ensure_cluster(&mut self) -> Result<()> {
@@ -186,7 +186,7 @@ impl Sequence {
         let mut data = self.invariants.history.current().clone().context("there is no cluster")?;
         self.last_write += 1;
         let has_added_row = self.host.write(self.last_write, writes_volume)?;
-        let now = self.host.now();
+        let now = Timestamp::now();
         if has_added_row {
             data.volume.insert(self.last_write);
             self.invariants.history.add_write(data.clone(), now);
