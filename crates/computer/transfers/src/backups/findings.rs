@@ -194,7 +194,7 @@ fn of_own_backups(health: &Health, survey: &Survey, settings: &Settings, now: Ti
     if survey.plans.len() > 1 {
         let message = "the repository has the backups of an unrelated server, so a restore needs --backup";
         let fix = "give each server its own prefix, or remove the other's backups with `admin backup delete ID`";
-        findings.push(Finding::warning(CHECK, message, fix));
+        findings.push(Finding::error(CHECK, message, fix));
     }
     findings
 }
@@ -455,6 +455,15 @@ mod tests {
             assert_eq!(judge(&health(problem), true, 1005), ["error"]);
         }
         assert_eq!(judge(&health(|plan| plan.pending.push("new".to_owned())), true, 1005), ["unknown", "ok", "ok"]);
+    }
+
+    #[test]
+    fn the_backups_of_an_unrelated_server_are_an_error() {
+        let mut health = health(|_| ());
+        let mut survey = health.observation.survey.as_ref().unwrap().clone();
+        survey.plans.insert("0000000c".to_owned(), Some(RestorePlan::default()));
+        set_survey(&mut health, Ok(survey));
+        assert_eq!(judge(&health, true, 1005), ["error"]);
     }
 
     #[test]

@@ -121,6 +121,10 @@ impl Observation {
 
     fn has_problem(&self) -> bool {
         let Ok(survey) = &self.survey else { return true };
+        let has_unrelated_server = survey.plans.len() > 1;
+        if has_unrelated_server {
+            return true;
+        }
         let is_plan_usable = match self.plan() {
             Some(plan) => plan.outdated_because.is_none() && plan.describe_absent_files().is_none(),
             None => self.written.backup.is_none(),
