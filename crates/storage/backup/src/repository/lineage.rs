@@ -16,7 +16,8 @@
 //! or deleted. Releases without lineages ignore the directory.
 //!
 //! The exception is a restored server whose lineage has gained a record since the restore. It writes the generation 0,
-//! so a forgotten host that starts late does not replace the server that is in use.
+//! so a forgotten host that starts late does not replace the server that is in use. A restore from a file does not read
+//! the records, so its server writes the generation 0 unless its predecessor is still the current server.
 
 use super::manifest::{Backup, BackupInfo, server_of};
 use super::{Session, is_hex};
@@ -212,7 +213,10 @@ impl Session {
             && self.objects.check_format()?
         {
             let highest = lineages.generation(&predecessor.server);
-            let is_superseded = predecessor.known_generation.is_some_and(|known| known < highest);
+            let is_superseded = match predecessor.known_generation {
+                Some(known) => known < highest,
+                None => lineages.current(&predecessor.server) != predecessor.server,
+            };
             let generation = if is_superseded { 0 } else { lineages.next_generation(&predecessor.server) };
             self.add_record(&Record { server: server.to_owned(), generation, predecessor: Some(predecessor) })?;
             lineages = self.lineages()?;

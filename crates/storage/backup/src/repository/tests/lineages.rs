@@ -95,6 +95,25 @@ async fn a_restored_host_that_starts_after_a_later_one_replaces_it_only_when_pro
 }
 
 #[tokio::test]
+async fn a_host_that_is_restored_from_a_file_replaces_only_the_server_that_wrote_it() {
+    const LATE: &str = "00000002";
+    const NEXT: &str = "00000003";
+    let directory = tempfile::tempdir().unwrap();
+    let old = Server::new(OLD, directory.path()).await;
+    let repository = &old.repository;
+    let file_of =
+        |server: &str| Predecessor { server: server.to_owned(), restored_at: Timestamp::now(), known_generation: None };
+    old.back_up().await;
+    let forgotten = file_of(OLD);
+    assert_eq!(repository.check_lineage(NEW, Some(file_of(OLD))).await.unwrap(), None);
+    assert_eq!(repository.check_lineage(LATE, Some(forgotten)).await.unwrap().as_deref(), Some(NEW));
+    assert_eq!(repository.check_lineage(NEW, None).await.unwrap(), None);
+
+    assert_eq!(repository.check_lineage(NEXT, Some(file_of(NEW))).await.unwrap(), None);
+    assert_eq!(repository.promote(LATE).await.unwrap().as_deref(), Some(NEXT));
+}
+
+#[tokio::test]
 async fn unrelated_servers_need_a_choice_and_only_earlier_backups_can_be_a_predecessors() {
     let directory = tempfile::tempdir().unwrap();
     let old = Server::new(OLD, directory.path()).await;
