@@ -4,7 +4,7 @@ use super::Session;
 use super::chunk_table::{ChunkTable, Position, StoredChunk};
 use super::pack::{ChunkId, PACKS, Pack, TABLE_ENTRY_BYTES, Table};
 use super::timeline::change::ChangePack;
-use crate::Result;
+use crate::{Error, Result};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use std::collections::HashSet;
 use vault::Key;
@@ -30,6 +30,15 @@ impl Session {
         let mut packs: Vec<Pack> = packs.filter(|pack| pack.key_id() == key_id).collect();
         packs.iter_mut().for_each(|pack| pack.is_damaged = marked.contains(&pack.name));
         Ok(packs)
+    }
+
+    /// Fails unless all these packs exist. Call this before writing a manifest, because a pruner may have had no lock.
+    pub(super) fn require_packs<'a>(&self, key_id: &str, names: impl IntoIterator<Item = &'a String>) -> Result<()> {
+        let existing: HashSet<String> = self.packs(key_id)?.into_iter().map(|pack| pack.name).collect();
+        if let Some(name) = names.into_iter().find(|name| !existing.contains(*name)) {
+            return Err(Error::Repository(format!("the pack {name} was deleted during the backup; try again")));
+        }
+        Ok(())
     }
 }
 

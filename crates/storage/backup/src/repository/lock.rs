@@ -121,7 +121,7 @@ impl Lock {
         let task =
             objects.runtime.spawn(hold(objects.clone(), mode, name.clone(), renewed_at.clone(), release.clone()));
         let mut lock = Self { objects: objects.clone(), taken_at: 0, renewed_at, release, task: Some(task) };
-        if let Err(error) = objects.wait(objects.put_marker(&path)) {
+        if let Err(error) = objects.wait(put_lock(objects, mode, &path)) {
             return Ok(Attempt::Unwritable(error));
         }
 
@@ -159,6 +159,15 @@ impl Drop for Lock {
     }
 }
 
+/// Only pruning can succeed in a full storage, so only its lock falls back to an empty object.
+async fn put_lock(objects: &Objects, mode: Mode, path: &str) -> Result<()> {
+    let result = objects.put_marker(path).await;
+    if result.is_err() && mode == Mode::Exclusive {
+        return objects.put_empty_marker(path).await;
+    }
+    result
+}
+
 fn has_lapsed(renewed_at: &Mutex<SystemTime>) -> bool {
     renewed_at.lock().elapsed().is_ok_and(|age| age >= RENEW_DEADLINE)
 }
@@ -169,13 +178,13 @@ async fn hold(objects: Objects, mode: Mode, name: String, renewed_at: Arc<Mutex<
         loop {
             tokio::time::sleep(RENEW_INTERVAL).await;
             let started = SystemTime::now();
-            let mut result = objects.put_marker(&format!("{LOCKS}/{}", names[0])).await;
+            let mut result = put_lock(&objects, mode, &format!("{LOCKS}/{}", names[0])).await;
             if result.is_err() {
                 let name = mode.new_lock_name();
                 let path = format!("{LOCKS}/{name}");
                 names.insert(0, name);
                 names.truncate(MAX_LIVE_NAMES);
-                result = objects.put_marker(&path).await;
+                result = put_lock(&objects, mode, &path).await;
             }
             match result {
                 // Another process may have pruned since a lock lapsed, so it stays lapsed.

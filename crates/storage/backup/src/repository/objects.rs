@@ -232,6 +232,12 @@ impl Objects {
         result.map(drop).map_err(|error| self.failed("write", path, &error))
     }
 
+    /// Like [`Self::put_marker`], without content. A full disk usually still accepts an empty file.
+    pub(super) async fn put_empty_marker(&self, path: &str) -> Result<()> {
+        self.require_writable()?;
+        self.write(path, Bytes::new()).await.map(drop).map_err(|error| self.failed("write", path, &error))
+    }
+
     async fn write(&self, path: &str, content: Bytes) -> object_store::Result<PutResult> {
         let length = content.len() as u64;
         let result = self.backend.store.put(&path.into(), content.into()).await?;

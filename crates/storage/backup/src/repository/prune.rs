@@ -8,6 +8,7 @@
 //! The operator's [`expire`] and [`prune_now`] need only listings, reads and deletions. A backup whose marker cannot be
 //! written loses its manifest at once. While no lock can be written, no backup can start or finish either. Before each
 //! batch of packs, the pruner tries again to take its lock, and stops if another process has a lock or has added a backup.
+//! A backup or a checkpoint that starts during a batch lists its packs before it writes its manifest.
 
 use super::catalog::{self, CATALOGS, Catalog, Content, chunk_ids};
 use super::index::{DAMAGED, Index};

@@ -112,11 +112,8 @@ pub(super) fn create(
     catalog::upload(objects, key, &id, Content::Entries, entries)?;
     catalog::upload(objects, key, &id, Content::Files, catalog.finish()?)?;
 
-    let existing: BTreeSet<_> = session.packs(&key.id())?.into_iter().map(|pack| pack.name).collect();
     let reused_packs = used_packs.iter().filter_map(|number| index.packs.get(*number as usize)).map(|pack| &pack.name);
-    if let Some(name) = reused_packs.chain(&new_packs).find(|name| !existing.contains(*name)) {
-        return Err(Error::Repository(format!("the pack {name} was deleted during the backup; try again")));
-    }
+    session.require_packs(&key.id(), reused_packs.chain(&new_packs))?;
     lock.check()?;
     let Report { summary, omissions } = report;
     let moment = checkpoint_of.map(|server| MomentInfo {

@@ -1,6 +1,7 @@
 //! A storage that refuses some requests.
 
 use super::*;
+use crate::repository::lock::{Lock, Mode};
 use crate::repository::pack::CHUNK_BYTES;
 use async_trait::async_trait;
 use futures_util::stream::BoxStream;
@@ -25,6 +26,8 @@ struct Faults {
     refused_reads: AtomicUsize,
     /// The limit of the size of all objects.
     quota: parking_lot::Mutex<Option<u64>>,
+    /// The file that is deleted at the next upload of a catalog, as by a pruner without a lock.
+    pruned_file: parking_lot::Mutex<Option<PathBuf>>,
 }
 
 #[derive(Clone, Debug)]
@@ -77,6 +80,11 @@ impl ObjectStore for Bucket {
             self.files.put(path, payload.clone()).await?;
         }
         self.check_lock(path).await?;
+        if path.as_ref().starts_with("catalogs/")
+            && let Some(file) = self.faults.pruned_file.lock().take()
+        {
+            fs::remove_file(file).unwrap();
+        }
         let quota = *self.faults.quota.lock();
         if let Some(quota) = quota
             && stored_bytes(&self.files).await + payload.content_length() as u64 > quota
@@ -220,6 +228,47 @@ async fn a_full_repository_is_freed_of_only_what_the_operator_has_named() {
         repository.force_expire(&newest.id).await.unwrap();
         prune().await.unwrap();
         assert_eq!(["packs", "catalogs", "backups"].map(count), [0; 3]);
+    }
+}
+
+#[tokio::test]
+async fn the_pruner_of_a_full_disk_excludes_backups() {
+    let directory = tempfile::tempdir().unwrap();
+    let files = LocalFileSystem::new_with_prefix(directory.path()).unwrap();
+    let mut server = Server::new(SERVER, directory.path()).await;
+    let faults = Bucket::insert(&mut server, directory.path());
+    server.back_up().await;
+    let quota = stored_bytes(&files).await;
+    *faults.quota.lock() = Some(quota);
+    let start_backup_while_pruning = move |session: &Session| {
+        let _lock = Lock::try_take(&session.objects, Mode::Exclusive)?;
+        *faults.quota.lock() = None;
+        Lock::shared(&session.objects).map(drop)
+    };
+    assert_error(server.repository.run(start_backup_while_pruning).await, "another process is pruning");
+}
+
+#[tokio::test]
+async fn a_backup_or_a_checkpoint_fails_if_a_pack_that_it_reuses_is_pruned_meanwhile() {
+    for is_checkpoint in [false, true] {
+        let directory = tempfile::tempdir().unwrap();
+        let mut server = Server::new(SERVER, directory.path()).await;
+        let faults = Bucket::insert(&mut server, directory.path());
+        let repository = &server.repository;
+        let mut follower = server.follow().await;
+        server.write(0, b"row").await;
+        let moment = advance(&mut follower).await.moment;
+        repository.force_expire(&server.back_up().await.id).await.unwrap();
+        let pack = fs::read_dir(directory.path().join("packs")).unwrap().next().unwrap().unwrap();
+        *faults.pruned_file.lock() = Some(pack.path());
+
+        let result = if is_checkpoint {
+            repository.create_checkpoint(&moment).await
+        } else {
+            repository.create(server.source.clone(), SERVER).await
+        };
+        assert_error(result, "was deleted during the backup");
+        assert_eq!(server.restore(&moment).await, b"row");
     }
 }
 

@@ -13,7 +13,7 @@ use crate::repository::manifest::BackupInfo;
 use crate::repository::pack::{ChunkId, Packer, open_chunk};
 use crate::{Error, Result};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::ops::Range;
 
@@ -35,21 +35,23 @@ pub(in crate::repository) fn create(session: &Session, moment: &str) -> Result<B
     }
     let mut replayed = session.replay(&history, moment)?;
     let catalogs = replayed.write_catalogs(session, Purpose::Checkpoint)?;
-    copy_chunks(session, &replayed, Catalog::open_file(catalogs.files.try_clone()?, &replayed.key)?)?;
+    let packs = copy_chunks(session, &replayed, Catalog::open_file(catalogs.files.try_clone()?, &replayed.key)?)?;
     catalog::upload(objects, &replayed.key, moment, Content::Entries, catalogs.entries)?;
     catalog::upload(objects, &replayed.key, moment, Content::Files, catalogs.files)?;
     catalog::upload(objects, &replayed.key, moment, Content::Stamps, write_stamps(session, &replayed)?)?;
+    session.require_packs(&replayed.key.id(), &packs)?;
     lock.check()?;
     session.write_manifest(&catalogs.info)?;
     Ok(catalogs.info)
 }
 
-/// Copies the chunks of `files` that no ordinary pack has.
-fn copy_chunks(session: &Session, replayed: &Replayed, mut files: Catalog) -> Result<()> {
+/// Copies the chunks of `files` that no ordinary pack has. Returns the names of the packs that the checkpoint needs.
+fn copy_chunks(session: &Session, replayed: &Replayed, mut files: Catalog) -> Result<Vec<String>> {
     let mut index = Index::load(session, &replayed.key)?;
     let ordinary_packs = index.packs.len();
     index.add_changes(session, &replayed.key, replayed.files.values().flat_map(|file| &file.packs))?;
     let mut packer = Packer::new(&session.objects, &replayed.key);
+    let mut reused_packs = BTreeSet::new();
     let mut waiting = Waiting::new();
     let mut waiting_chunks = 0;
     while let Some(record) = files.next_record()? {
@@ -58,7 +60,12 @@ fn copy_chunks(session: &Session, replayed: &Replayed, mut files: Catalog) -> Re
             let copies = index.find(id)?;
             let missing = || Error::DamagedBackup(format!("a chunk of the moment {} is missing", replayed.info.id));
             let copy = copies.first().ok_or_else(missing)?;
-            if (copy.position.pack as usize) < ordinary_packs || copy.is_needed {
+            let number = copy.position.pack as usize;
+            if number < ordinary_packs {
+                reused_packs.insert(number);
+                continue;
+            }
+            if copy.is_needed {
                 continue;
             }
             index.chunks.mark_needed(copy)?;
@@ -73,7 +80,9 @@ fn copy_chunks(session: &Session, replayed: &Replayed, mut files: Catalog) -> Re
         }
     }
     download(session, replayed, &index, waiting, &mut packer)?;
-    packer.finish().map(drop)
+    let mut names = packer.finish()?;
+    names.extend(reused_packs.into_iter().map(|number| index.packs[number].name.clone()));
+    Ok(names)
 }
 
 fn download(
