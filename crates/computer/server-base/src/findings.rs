@@ -132,6 +132,12 @@ impl Checks {
         self.register(name, move || check(input.clone()));
     }
 
+    /// Returns the names under which the checks are registered.
+    #[doc(hidden)]
+    pub fn names(&self) -> Vec<&'static str> {
+        self.0.lock().iter().map(|(name, _)| *name).collect()
+    }
+
     /// Runs all checks concurrently. A check that exceeds its time limit yields an error.
     pub async fn run(&self) -> Vec<Finding> {
         self.run_each().await.into_iter().flat_map(|(_, findings)| findings).collect()

@@ -5,7 +5,7 @@
 
 use parking_lot::Mutex;
 use runtime::{Shutdown, TaskSet};
-use server_base::findings::Finding;
+use server_base::findings::{Checks, Finding};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -43,7 +43,13 @@ pub(crate) struct Phases(Arc<Mutex<BTreeMap<Phase, Shutdown>>>);
 
 impl Phases {
     /// Records that `phase` has registered its checks, and runs until `tasks` shuts down.
-    pub(crate) fn set_started(&self, phase: Phase, tasks: &TaskSet) {
+    ///
+    /// # Panics
+    /// If a check has no phase. The names are constants, so every test that starts the check's component then fails.
+    pub(crate) fn set_started(&self, phase: Phase, checks: &Checks, tasks: &TaskSet) {
+        for name in checks.names() {
+            assert!(Phase::of_check(name).is_some(), "add the check {name:?} to `Phase::of_check`");
+        }
         self.0.lock().insert(phase, tasks.shutdown().clone());
     }
 
@@ -79,17 +85,25 @@ mod tests {
     use super::*;
 
     #[tokio::test]
+    #[should_panic(expected = "add the check \"new\"")]
+    async fn a_check_needs_a_phase() {
+        let checks = Checks::default();
+        checks.register("new", || std::future::ready(Vec::new()));
+        Phases::default().set_started(Phase::Controllers, &checks, &TaskSet::new(Shutdown::new()));
+    }
+
+    #[tokio::test]
     async fn a_phase_runs_from_its_start_until_its_tasks_stop() {
         let phases = Phases::default();
         assert!(phases.check()[0].unknown);
 
         let controllers = TaskSet::new(Shutdown::new());
-        phases.set_started(Phase::Controllers, &controllers);
+        phases.set_started(Phase::Controllers, &Checks::default(), &controllers);
         assert_eq!(phases.current(), Phase::Controllers);
         assert!(phases.check().is_empty());
 
         let leader = TaskSet::new(controllers.shutdown().child());
-        phases.set_started(Phase::Leader, &leader);
+        phases.set_started(Phase::Leader, &Checks::default(), &leader);
         assert_eq!(phases.current(), Phase::Leader);
         leader.shutdown().trigger();
         assert_eq!(phases.current(), Phase::Controllers);

@@ -231,7 +231,7 @@ impl Core {
             gateway.start(self, informers, market.clone(), endpoint, webhooks, tasks).await?;
         }
         self.application.finish_startup();
-        self.phases.set_started(Phase::Controllers, tasks);
+        self.phases.set_started(Phase::Controllers, &self.checks, tasks);
         Ok(controllers)
     }
 
@@ -273,7 +273,7 @@ impl Core {
         self.transfers.start_cleanup(&self.peers, tasks);
         self.acme.start_orders(&self.peers, tasks);
         application.finish_startup();
-        self.phases.set_started(Phase::Leader, tasks);
+        self.phases.set_started(Phase::Leader, &self.checks, tasks);
         Ok(())
     }
 
