@@ -238,8 +238,14 @@ fn of_wrong_clock(plan: &RestorePlan) -> Finding {
 }
 
 fn describe_restore(plan: &RestorePlan, now: Timestamp) -> Finding {
-    let lag = lag(plan.complete_until(), now);
+    let lag = lag(oldest_time(plan.captured_at, &plan.delays), now);
     Finding::ok(CHECK, format!("a restore gives {}, which may lack the writes of the last {lag:#}", plan.id))
+}
+
+/// Returns the time of the oldest part of a state. That includes a file that the host had lost, because it may be back
+/// with later writes, and the check `files` then passes.
+fn oldest_time(captured_at: Timestamp, delays: &[Delay]) -> Timestamp {
+    delays.iter().map(|delay| delay.since).fold(captured_at, Timestamp::min)
 }
 
 /// Rounds up, so that no lag is understated.
@@ -328,7 +334,7 @@ fn of_continuous(health: &Health, now: Timestamp) -> Vec<Finding> {
         return vec![Finding::error(CHECK, message, "wait for a new timeline, which uploads lost data again")];
     }
     let now = now.max(report.time.checked_add(report.backward_step).unwrap_or(Timestamp::MAX));
-    let complete_until = report.complete_until();
+    let complete_until = report.captured_at.map(|time| oldest_time(time, &report.delays));
     let lag = lag(complete_until.unwrap_or(report.started_at), now);
     let mut message = match complete_until {
         Some(_) => format!("the continuous backup is {lag:#} behind"),
@@ -464,6 +470,20 @@ mod tests {
         survey.plans.insert("0000000c".to_owned(), Some(RestorePlan::default()));
         set_survey(&mut health, Ok(survey));
         assert_eq!(judge(&health, true, 1005), ["error"]);
+    }
+
+    #[test]
+    fn the_lag_includes_a_volume_that_was_truncated_in_the_last_round() {
+        let reason = "the file is truncated on the host; `admin missing-files` lists all of them";
+        let delay = serde_json::json!({"path": "clusters/a/volumes/v.img", "since": time(5), "reason": reason});
+        let delay: Delay = serde_json::from_value(delay).unwrap();
+        assert!(delay.is_missing_on_host());
+        let mut health = health(|plan| plan.delays.push(delay.clone()));
+        assert!(describe_restore(health.plan().unwrap(), time(12)).message.ends_with("the last 7s"));
+        let report = health.report.as_mut().unwrap();
+        report.captured_at = Some(time(10));
+        report.delays.push(delay);
+        assert_eq!(of_continuous(&health, time(12))[0].message, "the continuous backup is 7s behind");
     }
 
     #[test]
