@@ -149,11 +149,13 @@ impl Rollout {
         let (deployments, ingresses) =
             (client.dynamic(Kind::Deployment.api_kind()), client.dynamic(Kind::Ingress.api_kind()));
         let (deployment, ingress) = tokio::try_join!(deployments.get(NAMESPACE, name), ingresses.get(NAMESPACE, name))?;
-        let deployment = deployment.ok_or_else(|| Error::NotFound(name.to_owned()))?;
+        let mut deployment = deployment.ok_or_else(|| Error::NotFound(name.to_owned()))?;
         let ingress = ingress.unwrap_or_default();
         let history = History::read(client, &deployment).await?;
         let replica_sets = list_replica_sets(client, &deployment).await?;
-        let pods = current_pods(&deployment, &replica_sets, &list_pods(client, name).await?);
+        let all_pods = list_pods(client, name).await?;
+        limit_ready_replicas(&mut deployment, &all_pods);
+        let pods = current_pods(&deployment, &replica_sets, &all_pods);
         let is_preview = history.trial().is_some_and(|trial| trial.replaces_source);
         let snapshot = Snapshot {
             service_failure: service::read_failure(client, &deployment, &ingress).await?,
@@ -201,6 +203,14 @@ impl Rollout {
 
     fn failed(step: Step, message: impl Into<String>) -> Self {
         Self::new(Phase::Failed, step, message)
+    }
+}
+
+/// Right after a fork or a restore, the status of a Deployment still counts Pods that the cluster does not have.
+fn limit_ready_replicas(deployment: &mut Value, pods: &[Value]) {
+    let ready_count = pods.iter().filter(|pod| is_active(pod) && is_ready(pod)).count() as u64;
+    if deployment["status"]["readyReplicas"].as_u64() > Some(ready_count) {
+        deployment["status"]["readyReplicas"] = ready_count.into();
     }
 }
 

@@ -156,3 +156,12 @@ fn the_previous_release_serves_only_with_a_ready_pod_of_its_own() {
         assert_eq!(snapshot.assess().previous_release, None);
     }
 }
+
+#[test]
+fn a_restored_status_without_its_pods_is_not_ready() {
+    let mut deployment = json!({"status": {"replicas": 1, "updatedReplicas": 1, "readyReplicas": 1}});
+    limit_ready_replicas(&mut deployment, &[]);
+    let cluster = Cluster::default();
+    let rollout = Snapshot::new(&cluster, deployment, Vec::new(), Timestamp::UNIX_EPOCH).assess();
+    assert_eq!(rollout.phase, Phase::Progressing);
+}
