@@ -10,7 +10,9 @@ use crate::releases::{History, SUBMISSION_ANNOTATION, check_timeout};
 use crate::rollout::{SCALER_DELAY, awaited_apps, condition, log_path};
 use crate::{Error, NAMESPACE, container_failure, elements, list_path, scaling_failure, text};
 use api::Cluster;
-use controller_runtime::{ApiKind, Client, ClientError, DeleteOptions, Propagation, ResourceClient};
+use controller_runtime::{
+    ApiKind, Client, ClientError, DeleteOptions, ListOptions, Patch, Propagation, ResourceClient,
+};
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
 use node_api::apps::{NOT_COPIED_ANNOTATION, START_AFTER_ANNOTATION, names};
@@ -25,6 +27,7 @@ pub(crate) const ONCE_ANNOTATION: &str = "socialweb.computer/runs-once";
 pub(crate) const APP_LABEL: &str = "socialweb.computer/command-of";
 /// Marks the Job of a release, and its Pod.
 const RELEASE_LABEL: &str = "socialweb.computer/release-command";
+const CANCELLED_ANNOTATION: &str = "socialweb.computer/cancelled";
 const DEFAULT_TIMEOUT_SECONDS: u32 = 3600;
 const KEPT_SECONDS: u32 = 3600;
 const MAX_COMMAND_BYTES: usize = 64 << 10;
@@ -179,6 +182,9 @@ fn assess(cluster: &Cluster, job: &Value, pod: &Value, now: Timestamp) -> (State
     if container["running"].is_object() && pod["status"]["phase"] != "Failed" {
         return (State::Running, "runs".to_owned());
     }
+    if is_late && annotation(job, CANCELLED_ANNOTATION) == "true" {
+        return (State::Failed, "was cancelled".to_owned());
+    }
     if is_late {
         return (State::Failed, format!("has not completed within {} s", job["spec"]["activeDeadlineSeconds"]));
     }
@@ -208,16 +214,33 @@ fn assess(cluster: &Cluster, job: &Value, pod: &Value, now: Timestamp) -> (State
     }
 }
 
-/// Stops a command that [`Command::start`] has started, and discards its output.
-pub async fn stop(client: &Client, name: &str, id: &str) -> Result<(), Error> {
-    match find_job(client, name, id).await? {
-        // The controller would start it again.
-        Some(job) if job["metadata"]["labels"][RELEASE_LABEL].is_string() => {
-            Err(Error::Invalid("the command of a release stops only at its timeout".to_owned()))
+/// Stops the command `id` of an app, or else all of its commands, and discards their output. Returns the IDs of those that
+/// had not ended. The release of such a command fails.
+pub async fn stop(client: &Client, name: &str, id: Option<&str>) -> Result<Vec<String>, Error> {
+    let selected = match id {
+        Some(id) => Vec::from_iter(find_job(client, name, id).await?),
+        None => {
+            crate::apps::read_deployment(client, name).await?;
+            jobs(client).list(NAMESPACE, &ListOptions::labels(format!("{APP_LABEL}={name}"))).await?
         }
-        Some(_) => Ok(delete_job(client, id).await?),
-        None => Ok(()),
+    };
+    // The controller would create a deleted Job again.
+    let patch = Patch::Merge(
+        json!({"metadata": {"annotations": {CANCELLED_ANNOTATION: "true"}}, "spec": {"activeDeadlineSeconds": 1}}),
+    );
+    let mut stopped = Vec::new();
+    for job in
+        selected.iter().filter(|job| ["Complete", "Failed"].iter().all(|end| condition(job, end)["status"] != "True"))
+    {
+        let id = text(&job["metadata"]["name"]);
+        if job["metadata"]["labels"][RELEASE_LABEL].is_string() {
+            jobs(client).patch(NAMESPACE, id, &patch).await?;
+        } else {
+            delete_job(client, id).await?;
+        }
+        stopped.push(id.to_owned());
     }
+    Ok(stopped)
 }
 
 async fn find_job(client: &Client, name: &str, id: &str) -> Result<Option<Value>, Error> {
@@ -272,11 +295,29 @@ fn job_suffix(time: &str) -> String {
 
 /// Whether the command of another app's release runs, and depends on `app`.
 pub(crate) async fn is_needed(client: &Client, app: &str) -> Result<bool, ClientError> {
+    Ok(running_release_commands(client).await?.iter().any(|pod| depends_on(pod, app)))
+}
+
+/// Returns the app whose command from an earlier run keeps the Deployment's release from starting.
+pub(crate) async fn find_earlier(client: &Client, deployment: &Value) -> Result<Option<String>, ClientError> {
+    let app = text(&deployment["metadata"]["name"]);
+    for pod in running_release_commands(client).await? {
+        let owner = text(&pod["metadata"]["labels"][APP_LABEL]);
+        if template_deployed_at(&pod) != objects::deployed_at(deployment) && (owner == app || depends_on(&pod, app)) {
+            return Ok(Some(owner.to_owned()));
+        }
+    }
+    Ok(None)
+}
+
+async fn running_release_commands(client: &Client) -> Result<Vec<Value>, ClientError> {
     let path = format!("{}&fieldSelector=status.phase%3DRunning", list_path("/api/v1", "pods", RELEASE_LABEL));
     let pods: Value = client.get_json(&path).await?;
-    Ok(elements(&pods["items"])
-        .iter()
-        .any(|pod| names(annotation(pod, START_AFTER_ANNOTATION)).any(|name| name == app)))
+    Ok(elements(&pods["items"]).to_vec())
+}
+
+fn depends_on(pod: &Value, app: &str) -> bool {
+    names(annotation(pod, START_AFTER_ANNOTATION)).any(|name| name == app)
 }
 
 /// Lists the first Jobs of an app's releases.

@@ -133,6 +133,13 @@ impl Plan {
             removed: removed.iter().map(|app| text(&app["metadata"]["name"]).to_owned()).collect(),
             ..DeployedProject::default()
         };
+        if apps.iter().all(|app| app["metadata"]["labels"][PROJECT_LABEL].is_null()) {
+            for name in apps.iter().map(|app| text(&app["metadata"]["name"])).take(MAX_SERVICES) {
+                result
+                    .warnings
+                    .push(format!("the app {name} is not in the project, and keeps running with its own data"));
+            }
+        }
         for update in &mut updates {
             update.set_urls(&urls);
             review::check(update, &removed, crate::name_of(cluster))?;

@@ -165,6 +165,13 @@ impl Rollout {
             ..Snapshot::new(cluster, deployment, pods, Timestamp::now())
         };
         let mut rollout = judged::report(&history, &snapshot);
+        if rollout.outcome == Some(Outcome::Pending)
+            && pause::is_paused(&snapshot.deployment)
+            && let Some(app) = command::find_earlier(client, &snapshot.deployment).await?
+        {
+            let cancel = format!("app cancel {app} --cluster {}", crate::name_of(cluster));
+            rollout.message = format!("waiting for the command of an earlier release of {app}; `{cancel}` stops it");
+        }
         // Reading a log would wake a suspended cluster.
         if let Some(pod) = &rollout.pod
             && rollout.outcome != Some(Outcome::Failed)
@@ -414,8 +421,7 @@ impl<'a> Snapshot<'a> {
         }
         let states = self.pods.iter().map(|pod| self.assess_pod(pod));
         states.min_by_key(|state| (state.phase != Phase::Failed, state.step)).unwrap_or_else(|| {
-            let is_stopping = self.deployment["spec"]["strategy"]["type"] == "Recreate"
-                && self.deployment["metadata"]["generation"].as_u64() > Some(1);
+            let is_stopping = self.deployment["spec"]["strategy"]["type"] == "Recreate" && self.has_previous_release;
             Rollout::progressing(Step::Node, if is_stopping { "stopping the old Pods" } else { "creating the Pods" })
         })
     }

@@ -61,6 +61,11 @@ pub enum AppCommand {
         #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = units::seconds, help_heading = "Command")]
         timeout: u32,
     },
+    /// Stop an app's running commands, such as a migration that hangs. Their release fails
+    Cancel {
+        /// The app's name
+        name: String,
+    },
     /// Return an app with its data to a backup. This replaces the content of its whole cluster, after a backup of that
     Restore(AppRestoreOptions),
     /// Return to an earlier release. Volumes stay as they are, and by default so do the values of secrets

@@ -32,6 +32,7 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: AppOptions) -> R
             Some(cluster_of(name))
         }
         AppCommand::Exec { name, .. } | AppCommand::Restore(AppRestoreOptions { name, .. }) => Some(cluster_of(name)),
+        AppCommand::Cancel { name } => Some(cluster_of(name)),
         _ => None,
     };
     let backend = connect_to_target(paths, local, &remote, changed_cluster.as_deref()).await?;
@@ -50,6 +51,13 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: AppOptions) -> R
         AppCommand::Run { name, command, timeout } => {
             let command = deploy::command::Command { command: command.clone(), timeout_seconds: Some(*timeout) };
             return run::run(&Target::new(backend, cluster_of(name)), name, &command).await;
+        }
+        AppCommand::Cancel { name } => {
+            let stopped = Target::new(backend, cluster_of(name)).stop_commands(name, None).await?;
+            output.print(&json!({"stopped": stopped}), || match &stopped[..] {
+                [] => format!("{name} runs no command"),
+                ids => printable(&format!("stopping {}", ids.join(", "))),
+            })?
         }
         AppCommand::Restore(options) => {
             restore::run(&Target::new(backend, cluster_of(&options.name)), paths, output, options).await?
@@ -78,6 +86,7 @@ async fn check_default_cluster(backend: &Backend, command: &AppCommand) -> Resul
         AppCommand::Get { name }
         | AppCommand::Logs { name, .. }
         | AppCommand::Exec { name, .. }
+        | AppCommand::Cancel { name }
         | AppCommand::Run { name, .. }
         | AppCommand::Rollback { name, .. }
         | AppCommand::Delete { name, .. } => name,
@@ -238,7 +247,8 @@ async fn delete(target: &Target, output: Format, name: &str, delete_volumes: boo
     }
     output.print(&deleted, || {
         let mut lines = vec![format!("app {name} is {}", if no_wait { "being deleted" } else { "deleted" })];
-        let describe_claim = |claim| format!("the volume {claim} keeps its data; `deploy --volume` mounts it again");
+        let describe_claim =
+            |claim| format!("the volume {claim} keeps its data; deploy with that volume to mount it again");
         lines.extend(deleted.kept_claims.iter().map(describe_claim));
         printable(&lines.join("\n"))
     })

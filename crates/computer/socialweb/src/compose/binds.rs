@@ -72,7 +72,11 @@ impl<'a> Binds<'a> {
             let name = self.volume_name(data_source, findings)?;
             let sub_path = relative(source, data_source).filter(|path| !path.is_empty());
             let volume = Mount::Volume { name, sub_path, size_mib, read_only: mount.read_only };
-            (volume, "becomes a persistent volume, and its local files are not copied")
+            if self.input.files.entry(source) == Entry::Absent {
+                (volume, "is missing or empty, and becomes a persistent volume")
+            } else {
+                (volume, "becomes a persistent volume, and its local files are not copied")
+            }
         } else if kind == Kind::Image {
             (
                 Mount::Image,

@@ -76,7 +76,9 @@ pub(super) fn check(prefix: &str, keys: &OtherKeys, findings: &mut Findings) {
             Value::String(text) => is_listed(DEFAULTS, &format!("{path}={text}")),
             _ => false,
         };
-        let is_foreign_extension = key.starts_with("x-") && !key.starts_with("x-social");
+        // A misspelled x-socialweb could publish a service.
+        let is_misspelled = key.starts_with("x-social") || (key.starts_with("x-s") && key.ends_with("web"));
+        let is_foreign_extension = key.starts_with("x-") && !is_misspelled;
         if is_default || is_foreign_extension || is_listed(HARMLESS, &path) {
             continue;
         }

@@ -165,7 +165,7 @@ impl Pass<'_> {
             Verdict::Wait(delay) => return Ok(Action::After(delay)),
             Verdict::Worked(findings) => self.accept(findings).await?,
             Verdict::TimedOut(findings) => self.fail(findings).await?,
-            Verdict::Failed { findings, since } => {
+            Verdict::Failed { mut findings, since } => {
                 let others = neighbours::list(client, self.name).await?;
                 // The scaler moves such a Pod to a larger node. Compose files seldom reserve memory.
                 let has_exhausted_node =
@@ -176,6 +176,15 @@ impl Pass<'_> {
                 if will_move || neighbours::were_starting(cluster, &others, since, snapshot.now) {
                     progress.excuse();
                     return Ok(Action::After(POLL_INTERVAL));
+                }
+                let has_completed = |pod: &Value| {
+                    judge::last_exit(find_container(&pod["status"]["containerStatuses"]))["exitCode"] == 0
+                };
+                if is_in_project
+                    && snapshot.pods.iter().any(has_completed)
+                    && let Some(cause) = &mut findings.cause
+                {
+                    cause.push_str("; if the service is meant to end, set x-socialweb.once");
                 }
                 self.fail(findings).await?;
             }

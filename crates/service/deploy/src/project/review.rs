@@ -16,7 +16,8 @@ pub(super) fn removed_services<'a>(plan: &Plan, apps: &'a [Value]) -> Result<Vec
         match (app["metadata"]["labels"][PROJECT_LABEL].as_str(), plan.find(name)) {
             (Some(project), _) if project != plan.name => {
                 return Err(Error::Conflict(format!(
-                    "the cluster has the project {project}, not {}; pass --name {project} to update that project, or choose another cluster",
+                    "the cluster has the project {project}, not {}; pass --name {project} to update that \
+                     project, or choose another cluster",
                     plan.name
                 )));
             }
@@ -43,7 +44,8 @@ pub(super) fn check(update: &Update<'_>, removed: &[&Value], cluster: &str) -> R
         && command::runs_once(&working.template) != command::runs_once(update.template())
     {
         return Err(Error::Conflict(format!(
-            "{name} cannot change between a one-time service and one that keeps running; run `app delete {name} --cluster {cluster}` first, which keeps its volumes"
+            "{name} cannot change between a one-time service and one that keeps running; \
+             run `app delete {name} --cluster {cluster}` first, which keeps its volumes"
         )));
     }
     // A removed service runs until the run has worked, so a renamed database would have two writers.
@@ -55,7 +57,8 @@ pub(super) fn check(update: &Update<'_>, removed: &[&Value], cluster: &str) -> R
         {
             let other = text(&other["metadata"]["name"]);
             return Err(Error::Conflict(format!(
-                "{name} would write to its volume at {path} while the removed service {other} still does; run `app delete {other} --cluster {cluster}` first, which keeps the volume"
+                "{name} would write to its volume at {path} while the removed service {other} still does; \
+                 run `app delete {other} --cluster {cluster}` first, which keeps the volume"
             )));
         }
     }
@@ -80,14 +83,15 @@ fn check_new_claims(update: &Update<'_>, removed: &[&Value], cluster: &str) -> R
     for path in update.new_claims().filter_map(|(claim, _)| after.get(claim.as_str())) {
         let overlaps = |other: &str| Path::new(path).starts_with(other) || Path::new(other).starts_with(path);
         for app in &predecessors {
-            if let Some((claim, _)) =
-                claims_of(app).into_iter().find(|(claim, other)| overlaps(other) && !after.contains_key(claim))
-            {
+            let is_hidden =
+                |(claim, other): &(&str, &str)| other == path || (overlaps(other) && !after.contains_key(claim));
+            if let Some((claim, _)) = claims_of(app).into_iter().find(is_hidden) {
                 let owner = text(&app["metadata"]["name"]);
                 return Err(Error::Conflict(format!(
                     "{name} would get an empty volume at {path}, without the data that {owner} has in the claim {claim}. To keep \
-                     the data, keep the earlier names of the service and the volume; a mount without a `source` can have a size \
-                     too. To start without it, run `app delete {owner} --cluster {cluster}` first"
+                     the data, keep the service's name, and the volume's name and path; a mount without a `source` can have a size \
+                     too. To start without it, run `app delete {owner} --cluster {cluster}` first, and likewise for each service \
+                     that shares the volume. That also deletes their secret values"
                 )));
             }
         }
@@ -100,9 +104,10 @@ pub(super) fn warnings(update: &Update<'_>) -> Vec<String> {
     let mut warnings = Vec::new();
     let after = claims_of(update.after(Kind::Deployment));
     for (claim, path) in claims_of(update.before(Kind::Deployment)) {
-        if !after.contains_key(claim) && update.settings.image_defaults.is_some() {
+        if after.get(claim) != Some(&path) && update.settings.image_defaults.is_some() {
             warnings.push(format!(
-                "{name} no longer has its earlier data at {path}; the claim {claim} keeps it, and returns with the earlier mount"
+                "{name} no longer has its earlier data at {path}; the claim {claim} keeps it, and \
+                 returns with the earlier mount"
             ));
         }
     }

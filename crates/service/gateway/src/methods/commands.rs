@@ -32,8 +32,12 @@ pub(crate) async fn get(Call { caller, input }: Call) -> Result<Value> {
 
 /// `stopAppCommand`.
 pub(crate) async fn stop(Call { caller, input }: Call) -> Result<Value> {
+    #[derive(Deserialize)]
+    struct Request {
+        id: Option<String>,
+    }
     let Target { cluster, name } = input.parse()?;
-    let Selection { id, .. } = input.parse()?;
-    deploy::command::stop(&caller.owner_client(&cluster).await?, &name, &id).await?;
-    Ok(json!({}))
+    let Request { id } = input.parse()?;
+    let stopped = deploy::command::stop(&caller.owner_client(&cluster).await?, &name, id.as_deref()).await?;
+    Ok(json!({"stopped": stopped}))
 }

@@ -43,10 +43,18 @@ pub(super) async fn run(target: &Target, paths: &Paths, output: Format, options:
     let (restored, summary) = restore_from_backup(backend, paths, restore).await?;
     eprintln!("{summary}");
     let serve = async {
-        target.find_app(name).await?.with_context(|| format!("the backup has no app {name:?}"))?;
+        let details = target.find_app(name).await?.with_context(|| format!("the backup has no app {name:?}"))?;
         wake_and_wait(backend, cluster).await?;
-        let deployed_at = target.rollout(name).await?.deployed_at.unwrap_or_default();
-        Wait { target, name, deployed_at: &deployed_at, flags: &options.wait }.run_until_app_serves().await?;
+        let mut names = vec![name.clone()];
+        if details.app.project.is_some() {
+            let services =
+                target.list_apps().await?.into_iter().filter(|app| app.project.is_some() && app.name != *name);
+            names.extend(services.filter(|app| app.replicas > 0 && app.failure.is_none()).map(|app| app.name));
+        }
+        for name in &names {
+            let deployed_at = target.rollout(name).await?.deployed_at.unwrap_or_default();
+            Wait { target, name, deployed_at: &deployed_at, flags: &options.wait }.run_until_app_serves().await?;
+        }
         anyhow::Ok(target.rollout(name).await?.url)
     };
     let url = serve.await.with_context(|| format!("the cluster is restored, but {name} does not serve"))?;

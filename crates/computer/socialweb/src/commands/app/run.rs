@@ -21,11 +21,11 @@ pub(super) async fn run(target: &Target, name: &str, command: &Command) -> Resul
         Err(code) => End::Interrupted(code),
     };
     let stop = async || {
-        target.stop_command(name, &id).await.with_context(|| format!("cannot stop the Job {}", printable(&id)))
+        target.stop_commands(name, Some(&id)).await.with_context(|| format!("cannot stop the Job {}", printable(&id)))
     };
     match result {
         End::Exited(code) => Ok(code),
-        End::Interrupted(code) => stop().await.map(|()| code),
+        End::Interrupted(code) => stop().await.map(|_| code),
         End::Blocked(message) => {
             // It would otherwise start unobserved when the cause has gone.
             stop().await?;

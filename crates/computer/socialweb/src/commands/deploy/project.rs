@@ -38,7 +38,8 @@ pub(super) async fn run(paths: &Paths, output: Format, options: &DeployOptions, 
     }
     if options.dry_run {
         eprintln!(
-            "note: a dry run builds and reads no image, so it lacks changes of code and new images' volumes. Secret values are left empty"
+            "note: a dry run builds and reads no image, so it lacks changes of code and new images' volumes. \
+             Secret values are left empty"
         );
         let manifests = to_yaml(&deployed.objects);
         return output.print(&json!({"apiVersion": "v1", "kind": "List", "items": deployed.objects}), || manifests);
@@ -97,7 +98,8 @@ fn apply_flags(project: &mut Project, options: &DeployOptions) -> Result<()> {
         return Ok(());
     }
     let index = front_service(&project.services).context(
-        "--short-name and --domain need one service with a URL in front of the others; set them in a service's x-socialweb",
+        "--short-name and --domain need one service with a URL in front of the others; set \
+         them in a service's x-socialweb",
     )?;
     let service = &mut project.services[index];
     service.short_name = options.short_name.clone().or(service.short_name.take());

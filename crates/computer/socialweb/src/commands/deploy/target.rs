@@ -12,8 +12,8 @@ use deploy::command::{Command, Status};
 use deploy::{
     App, AppDetails, AppList, ClusterSettings, DeletedApp, LogQuery, Logs, Release, Rollback, Rollout, Settings,
 };
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
@@ -46,7 +46,7 @@ impl Target {
         Self { backend, cluster, local_client: Mutex::default() }
     }
 
-    pub(super) async fn list_apps(&self) -> Result<Vec<App>> {
+    pub(crate) async fn list_apps(&self) -> Result<Vec<App>> {
         if let Backend::Gateway(session) = &self.backend {
             let call = Call::query(&gateway_nsid("listApps")).param("cluster", &self.cluster);
             let list: AppList = session.call(&call).await?;
@@ -134,10 +134,16 @@ impl Target {
         Ok(Status::read(&client, &cluster, name, id, offset).await?)
     }
 
-    pub(crate) async fn stop_command(&self, name: &str, id: &str) -> Result<()> {
+    /// Stops one command of an app, or all. Returns the IDs of those that had not ended.
+    pub(crate) async fn stop_commands(&self, name: &str, id: Option<&str>) -> Result<Vec<String>> {
+        #[derive(Deserialize)]
+        struct Output {
+            stopped: Vec<String>,
+        }
         match &self.backend {
             Backend::Gateway(session) => {
-                self.procedure::<Value>(session, "stopAppCommand", name, &json!({"id": id})).await.map(drop)
+                let input = id.map_or_else(|| json!({}), |id| json!({"id": id}));
+                Ok(self.procedure::<Output>(session, "stopAppCommand", name, &input).await?.stopped)
             }
             Backend::Local(_) => Ok(deploy::command::stop(&self.open_local().await?.0, name, id).await?),
         }

@@ -233,16 +233,17 @@ pub(super) async fn restore_advice(wait: &Wait<'_>, paths: &Paths) -> String {
     let Wait { target, name, deployed_at, .. } = wait;
     let cluster = &target.cluster;
     let restore = format!(
-        "`{PROGRAM} app restore {name} --cluster {cluster} --all-apps --at {deployed_at}` returns the whole cluster to just before the run, without any later write"
+        "`{PROGRAM} app restore {name} --cluster {cluster} --all-apps --at {deployed_at}` returns the whole \
+         cluster to its last moment before the run. That discards all later writes, and those of the seconds before it"
     );
     let has_token = matches!(&target.backend, Backend::Gateway(session) if gateway_protocol::token_account(session.login.token.expose()).is_some());
     match continuous_backup_start(&target.backend, paths, cluster).await {
         Ok(Some(start)) if deployed_at.parse().is_ok_and(|time: jiff::Timestamp| start <= time) => {
-            format!("{FACT}; {restore}")
+            format!("{FACT}. If it is damaged, {restore}")
         }
         // A token cannot list the backups.
         Err(_) if has_token => {
-            format!("{FACT}. If the server has a continuous backup, {restore}")
+            format!("{FACT}. If it is damaged, and the server has a continuous backup, {restore}")
         }
         _ => FACT.to_owned(),
     }

@@ -209,8 +209,23 @@ mod long {
         deploy(&file, "first", "--name other --cluster shop")?.expect_error("pass --name shop")?;
 
         let mut emptied = file.clone();
-        emptied["services"]["db"]["volumes"] = json!([]);
-        deploy(&emptied, "first", "")?.expect_error("db would get an empty volume at /data")?;
+        for mounts in [json!([]), json!(["rows:/dta"])] {
+            emptied["services"]["db"]["volumes"] = mounts;
+            deploy(&emptied, "first", "")?.expect_error("db would get an empty volume at /data")?;
+        }
+
+        // A later run waits for a migration that hangs, and names the way out.
+        let mut hanging = file.clone();
+        hanging["services"]["migrate"]["command"] = json!(["echo begun; sleep infinity"]);
+        write_project(&cli.home().join("shop"), &hanging, "first")?;
+        cli.stream("deploy ./shop")?.wait_for_output("begun", WAIT_TIMEOUT)?;
+        let second = cli.stream("deploy ./shop")?;
+        for expected in ["`app cancel migrate --cluster shop` stops it", "begun"] {
+            second.wait_for_output(expected, WAIT_TIMEOUT)?;
+            cli.output("app cancel migrate --cluster shop")?;
+        }
+        let (status, output) = second.wait(WAIT_TIMEOUT)?;
+        ensure!(!status.success() && output.contains("the command was cancelled"), "{output}");
 
         // The web app and a new service have passed when the worker fails.
         let mut broken = file.clone();

@@ -171,7 +171,8 @@ impl Watch<'_> {
             ensure!(!rollout.lacks_certificate, "{}", rollout.message);
             ensure!(
                 started.elapsed() < URL_TIMEOUT,
-                "its Pods are ready, but {error:#}. The new releases stay; deploy the earlier project to return. If only this host cannot reach the URL, pass --skip-url-check"
+                "its Pods are ready, but {error:#}. The new releases stay; deploy the earlier project to return. \
+                 If only this host cannot reach the URL, pass --skip-url-check"
             );
             tokio::time::sleep(POLL_INTERVAL).await;
         }
