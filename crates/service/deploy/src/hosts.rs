@@ -6,6 +6,10 @@ use api::ingress::challenge_name;
 use api::short_names::REQUEST_ANNOTATION;
 use serde_json::Value;
 
+/// Marks the Ingress of the service in front of a project, which has the cluster's subdomain itself. A wildcard certificate
+/// for the server's domain covers no name below that.
+pub(crate) const FRONT_ANNOTATION: &str = "socialweb.computer/front";
+
 /// The address of a deployment: its short name, or a name in its cluster's subdomain.
 pub(crate) struct Address {
     pub(crate) host: String,
@@ -20,6 +24,12 @@ impl Address {
         Self::derive(cluster, |subdomain| {
             Some(if has_cluster_name { subdomain.to_owned() } else { format!("{name}.{subdomain}") })
         })
+    }
+
+    /// Like [`Self::of`], for an app that may be in front of a project.
+    pub(crate) fn in_subdomain(cluster: &Cluster, name: &str, ingress: &Value) -> Option<Self> {
+        let is_front = ingress["metadata"]["annotations"][FRONT_ANNOTATION] == "true";
+        Self::of(cluster, if is_front { crate::name_of(cluster) } else { name })
     }
 
     /// The address of a short name, whether or not the cluster has it.
@@ -38,7 +48,7 @@ impl Address {
             let is_held = cluster.short_hosts().any(|host| host == address.host);
             return (is_held && address.has_rule(ingress)).then_some(address);
         }
-        let own = Self::of(cluster, name)?;
+        let own = Self::in_subdomain(cluster, name, ingress)?;
         let is_in_subdomain = |host: &str| host.split('.').any(api::account::is_logical_cluster_name);
         if cluster.is_copy() && !hosts_of(ingress).any(is_in_subdomain) {
             return Self::inherited(cluster, ingress).or(Some(own));

@@ -13,7 +13,7 @@ pub(crate) use volumes::{
 };
 
 use crate::command::{RELEASE_COMMAND_ANNOTATION, runs_once};
-use crate::hosts::Address;
+use crate::hosts::{Address, FRONT_ANNOTATION};
 use crate::releases::pause;
 use crate::{Error, NAMESPACE, Settings, elements, short_names, text, urls};
 use api::Cluster;
@@ -410,11 +410,14 @@ fn edit_container(container: &mut Value, settings: &Settings, had_url: bool, has
 
 /// Returns the address for which an Ingress gets a rule.
 pub(crate) fn address(cluster: &Cluster, name: &str, ingress: &Value) -> Option<Address> {
-    Address::requested(cluster, ingress).or_else(|| Address::of(cluster, name))
+    Address::requested(cluster, ingress).or_else(|| Address::in_subdomain(cluster, name, ingress))
 }
 
 /// With a short name, an app gets no new host in the cluster's subdomain, which might need a certificate of its own.
 fn edit_ingress(ingress: &mut Value, settings: &Settings, cluster: &Cluster) {
+    if settings.is_front {
+        set_annotation(ingress, FRONT_ANNOTATION, "true");
+    }
     if let Some(label) = &settings.short_name {
         short_names::edit_ingress(ingress, cluster, label);
     }

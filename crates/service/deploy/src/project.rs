@@ -10,7 +10,7 @@ mod spec;
 mod tests;
 
 pub use crate::image_defaults::is_database_port;
-pub use plan::Plan;
+pub use plan::{Plan, front_service};
 pub use spec::*;
 
 use crate::apply::Update;
@@ -22,6 +22,7 @@ use api::Cluster;
 use controller_runtime::{Client, ListOptions};
 use jiff::Timestamp;
 use serde_json::Value;
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -38,7 +39,8 @@ struct Difference<'a> {
 impl Plan {
     /// Returns the result of a dry run. For a `cluster` that does not exist yet, `client` is that of its source, if any.
     pub async fn preview(&self, client: Option<&Client>, cluster: &Cluster) -> Result<DeployedProject, Error> {
-        let Difference { updates, mut result, .. } = self.compare(client, cluster, Timestamp::now()).await?;
+        let plan = self.with_front(client, cluster).await?;
+        let Difference { updates, mut result, .. } = plan.compare(client, cluster, Timestamp::now()).await?;
         let mut written = BTreeSet::new();
         for update in updates {
             for (key, object) in update.desired.into_iter().filter(|(key, _)| written.insert(key.clone())) {
@@ -64,19 +66,20 @@ impl Plan {
     ) -> Result<DeployedProject, Error> {
         self.check_images()?;
         let now = Timestamp::now();
-        let mut difference = self.compare(Some(client), cluster, now).await?;
+        let plan = self.with_front(Some(client), cluster).await?;
+        let mut difference = plan.compare(Some(client), cluster, now).await?;
         for delay in COMMIT_DELAYS {
             if !is_committing(&difference.updates) {
                 break;
             }
             tokio::time::sleep(delay).await;
-            difference = self.compare(Some(client), cluster, now).await?;
+            difference = plan.compare(Some(client), cluster, now).await?;
         }
         let Difference { updates, urls, result } = difference;
         // A refused volume or name leaves all releases as they are.
         let new_claims: BTreeMap<&String, &Value> = updates.iter().flat_map(Update::new_claims).collect();
         claims::create(client, &new_claims.into_values().collect::<Vec<_>>()).await?;
-        for settings in &self.services {
+        for settings in &plan.services {
             crate::claim_short_name(workspace, client, cluster, settings, may_move).await?;
         }
         let changed: Vec<String> =
@@ -106,6 +109,25 @@ impl Plan {
             remove_services(client, &result.removed).await?;
         }
         Ok(result)
+    }
+
+    /// Gives the cluster's subdomain to the service in front, if the cluster has no Ingress yet. No later run moves a URL.
+    async fn with_front(&self, client: Option<&Client>, cluster: &Cluster) -> Result<Cow<'_, Self>, Error> {
+        let mut is_taken = self
+            .find(crate::name_of(cluster))
+            .is_some_and(|service| service.has_url && self.front.as_ref() != Some(&service.name));
+        if let Some(client) = client {
+            let ingresses: Value = client.get_json("/apis/networking.k8s.io/v1/ingresses?limit=1").await?;
+            is_taken |= !crate::elements(&ingresses["items"]).is_empty();
+        }
+        if is_taken {
+            return Ok(Cow::Borrowed(self));
+        }
+        let mut plan = self.clone();
+        for settings in &mut plan.services {
+            settings.is_front = self.front.as_ref() == Some(&settings.name);
+        }
+        Ok(Cow::Owned(plan))
     }
 
     async fn compare<'a>(

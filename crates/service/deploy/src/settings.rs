@@ -94,6 +94,9 @@ pub struct Settings {
     /// The name of the project whose run has made these settings.
     #[serde(skip)]
     pub(crate) project: Option<String>,
+    /// Whether it gets the cluster's subdomain although it has another name.
+    #[serde(skip)]
+    pub(crate) is_front: bool,
     /// The complete description of that project's service.
     #[serde(skip)]
     pub(crate) service: Option<Arc<Service>>,

@@ -22,7 +22,7 @@ const MAX_ENTRIES: usize = 4 * MAX_FILES;
 pub(super) const READABLE_MODE: u32 = 0o644;
 const EXECUTABLE_MODE: u32 = 0o755;
 
-/// What exists at a path.
+/// The kind of file at a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Entry {
     /// Nothing, or an empty directory. Git does not distinguish them.

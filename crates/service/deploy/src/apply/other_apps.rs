@@ -1,6 +1,6 @@
 //! Checks the settings of a run against the other apps of the cluster.
 
-use crate::hosts::hosts_of;
+use crate::hosts::{FRONT_ANNOTATION, hosts_of};
 use crate::objects::{Kind, annotation, managed_selector};
 use crate::urls::{Urls, split_source};
 use crate::{Error, NAMESPACE, Settings, elements, list_path, text};
@@ -42,6 +42,19 @@ pub(super) async fn check_domains(client: &Client, settings: &Settings) -> Resul
         }
     }
     Ok(())
+}
+
+/// Refuses a new app that would get the cluster's subdomain, if a project's service has that.
+pub(super) async fn check_no_front(client: &Client) -> Result<(), Error> {
+    let options = ListOptions::labels(managed_selector());
+    let ingresses = client.dynamic(Kind::Ingress.api_kind()).list(NAMESPACE, &options).await?;
+    let Some(front) = ingresses.iter().find(|ingress| annotation(ingress, FRONT_ANNOTATION) == "true") else {
+        return Ok(());
+    };
+    let other = text(&front["metadata"]["name"]);
+    Err(Error::Conflict(format!(
+        "the service {other} has the URL of an app with the cluster's name; choose another name"
+    )))
 }
 
 /// Warns that a preview's source lacks the app `name`, if it has others.

@@ -36,6 +36,14 @@ impl<'a> Update<'a> {
             other_apps::check_domains(client, settings).await?;
         }
         let desired = objects::build(settings, cluster, &base.objects, now)?;
+        let ingress_key = (Kind::Ingress, settings.name.clone());
+        let gets_url = desired.contains_key(&ingress_key) && !current.contains_key(&ingress_key);
+        if let Some(client) = client
+            && gets_url
+            && settings.name == crate::name_of(cluster)
+        {
+            other_apps::check_no_front(client).await?;
+        }
         Ok(Self { settings, desired, base, cluster, current, now })
     }
 

@@ -16,8 +16,11 @@ const MAX_LIST_ITEMS: usize = 64;
 const MAX_IMAGE_BYTES: usize = 32 << 10;
 
 /// A valid project.
+#[derive(Clone)]
 pub struct Plan {
     pub(super) name: String,
+    /// The name of the [`front_service`].
+    pub(super) front: Option<String>,
     /// Each service follows its dependencies.
     pub(super) services: Vec<Settings>,
     /// The direct and indirect dependencies of each service.
@@ -31,7 +34,8 @@ impl Plan {
         require((1..=MAX_SERVICES).contains(&project.services.len()), || {
             format!("a project must have 1 to {MAX_SERVICES} services")
         })?;
-        let mut plan = Self { name: project.name.clone(), services: Vec::new(), dependencies: BTreeMap::new() };
+        let front = front_service(&project.services).map(|index| project.services[index].name.clone());
+        let mut plan = Self { name: project.name.clone(), front, services: Vec::new(), dependencies: BTreeMap::new() };
         for service in &project.services {
             check_name(&service.name)?;
             validate(project, service).map_err(|error| in_service(&service.name, error))?;
@@ -134,6 +138,14 @@ impl Mount {
             _ => Vec::new(),
         }
     }
+}
+
+/// Returns the position of the only service with a URL on which no other such service depends.
+pub fn front_service(services: &[Service]) -> Option<usize> {
+    let is_behind = |name: &String| services.iter().any(|other| other.has_url && other.depends_on.contains(name));
+    let fronts: Vec<usize> =
+        (0..services.len()).filter(|index| services[*index].has_url && !is_behind(&services[*index].name)).collect();
+    if let [index] = fronts[..] { Some(index) } else { None }
 }
 
 pub(super) fn in_service(name: &str, error: Error) -> Error {

@@ -11,7 +11,7 @@ use crate::output::Format;
 use crate::paths::Paths;
 use crate::remote::printable;
 use anyhow::{Context, Result, bail};
-use deploy::project::{DeployedProject, Plan, Project, Service};
+use deploy::project::{DeployedProject, Plan, Project, front_service};
 use serde_json::{Value, json};
 use std::path::Path;
 use watch::Watch;
@@ -105,14 +105,6 @@ fn apply_flags(project: &mut Project, options: &DeployOptions) -> Result<()> {
     service.short_name = options.short_name.clone().or(service.short_name.take());
     service.added_domains.clone_from(&options.domains);
     Ok(())
-}
-
-/// Returns the position of the only service with a URL on which no other such service depends.
-fn front_service(services: &[Service]) -> Option<usize> {
-    let is_behind = |name: &String| services.iter().any(|other| other.has_url && other.depends_on.contains(name));
-    let fronts: Vec<usize> =
-        (0..services.len()).filter(|index| services[*index].has_url && !is_behind(&services[*index].name)).collect();
-    if let [index] = fronts[..] { Some(index) } else { None }
 }
 
 fn report_changes(deployed: &DeployedProject) {

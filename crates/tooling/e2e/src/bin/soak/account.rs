@@ -379,7 +379,14 @@ impl<'a> Account<'a> {
         let name = self.new_name("c");
         let update_fails = self.random.random();
         let source = &self.applications[index];
-        let project = Project { journal: self.journal, session: self.session, source: &source.cluster, cluster: &name };
+        let short_name = format!("project-{}", self.name.replace('.', "-"));
+        let project = Project {
+            journal: self.journal,
+            session: self.session,
+            source: &source.cluster,
+            cluster: &name,
+            short_name: &short_name,
+        };
         project.deploy_and_update(update_fails)?;
         let index = self.connect(&name, source.content.clone())?;
         self.delete(index)

@@ -18,6 +18,7 @@ pub(crate) struct Project<'a> {
     /// The cluster that the first run forks.
     pub(crate) source: &'a str,
     pub(crate) cluster: &'a str,
+    pub(crate) short_name: &'a str,
 }
 
 impl Project<'_> {
@@ -68,6 +69,8 @@ impl Project<'_> {
             service["image"] = json!({"reference": e2e::IMAGE, "defaults": {}});
             service["variables"] = json!({"VERSION": version});
         }
+        // The source's application has the subdomain, and the certificate covers no name below it.
+        services[2]["shortName"] = self.short_name.into();
         json!({
             "cluster": self.cluster, "forkOf": self.source, "expiresAfterSeconds": 86_400,
             "name": "shop", "services": services,

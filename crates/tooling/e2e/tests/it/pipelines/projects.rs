@@ -86,6 +86,9 @@ fn a_project_changes_only_what_has_changed_sleeps_and_has_previews() -> Result<(
     let url = run.ok()?;
     let production = site(&url)?;
     production.expect("/", 200, &format!("V=1 {url}first"))?;
+    // A wildcard certificate for the server's domain covers only this name.
+    assert_eq!(cli.json("cluster get shop")?["status"]["ingressUrl"], url.trim());
+    cli.run(&format!("deploy {IMAGE} --name shop --port 80"))?.expect_error("the service web has the URL")?;
     let kubectl = cli.kubectl("kubeconfig", "shop")?;
     assert_eq!(kubectl.list(&["ingresses"])?.len(), 1);
     assert_eq!(cli.json("app get db --cluster shop")?["secrets"], json!(["V"]));
