@@ -259,8 +259,10 @@ async function checkProject(): Promise<void> {
   await until("the command", async () => (await call("getAppCommand", command)).state === "Failed");
   const { exitCode, output } = await call("getAppCommand", { ...command, offset: 1 });
   assert.deepEqual([exitCode, output], [3, "ello\n"]);
-  await call("stopAppCommand", command);
-  await assert.rejects(call("getAppCommand", command), /no such command/);
+  const { id: runningId } = await call("startAppCommand", { ...target, command: ["sleep", "600"] });
+  const running = { ...target, id: runningId };
+  assert.deepEqual((await call("stopAppCommand", running)).stopped, [runningId]);
+  await assert.rejects(call("getAppCommand", running), /no such command/);
   await call("deleteApp", target);
 }
 
