@@ -198,9 +198,20 @@ impl Watch<'_> {
         if let Some(release) = releases.iter().find(may_have_written)
             && !self.deployed.cluster_created
         {
-            errors.push(restore_advice(&self.wait(release.name), self.paths).await);
+            let name = service_to_restore(&self.deployed.services, releases).unwrap_or(release.name);
+            errors.push(restore_advice(&self.wait(name), self.paths).await);
         }
     }
+}
+
+/// Returns a service that existed before the run, preferably one with a URL. `app restore` fails for any other app.
+fn service_to_restore<'a>(services: &'a [DeployedService], releases: &[Release<'_>]) -> Option<&'a str> {
+    let has_returned = |name: &str| {
+        let failure = releases.iter().find(|release| release.name == name).and_then(Release::failure);
+        failure.is_some_and(|rollout| rollout.serving_release.is_some())
+    };
+    let earlier_services = services.iter().filter(|service| !service.changed || has_returned(&service.name));
+    earlier_services.max_by_key(|service| service.url.is_some()).map(|service| service.name.as_str())
 }
 
 fn is_ready(app: &App) -> bool {
@@ -216,4 +227,28 @@ fn describe_release(release: Option<&Release<'_>>) -> String {
     let fate = if rollout.is_aborted { "cancelled" } else { "failed" };
     let serving = rollout.serving_release.map_or_else(|| "none".to_owned(), |serving| serving.to_string());
     format!("{serving} ({number} {fate})")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_restore_command_names_a_service_that_existed_before_the_run() {
+        let service = |name: &str, changed: bool, url: Option<&str>| DeployedService {
+            name: name.to_owned(),
+            changed,
+            url: url.map(str::to_owned),
+            ..DeployedService::default()
+        };
+        let services = [
+            service("proxy", false, Some("https://shop.test")),
+            service("db", false, None),
+            service("migrate", true, None),
+            service("web", true, Some("https://web.shop.test")),
+        ];
+        assert_eq!(service_to_restore(&services, &[]), Some("proxy"));
+        assert_eq!(service_to_restore(&services[1..], &[]), Some("db"));
+        assert_eq!(service_to_restore(&services[2..], &[]), None);
+    }
 }
