@@ -164,7 +164,7 @@ impl Plan {
         }
         for update in &mut updates {
             update.set_urls(&urls);
-            review::check(update, &removed, crate::name_of(cluster))?;
+            review::check(update, &removed, cluster)?;
             result.warnings.extend(review::warnings(update));
         }
         let edited: Vec<&String> =

@@ -3,7 +3,8 @@
 use super::{Image, Plan};
 use crate::apply::Update;
 use crate::objects::{IMAGE_ANNOTATION, Kind, PROJECT_LABEL, annotation, persistent_mounts};
-use crate::{Error, command, text};
+use crate::{Error, command, name_of, text};
+use api::Cluster;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -38,14 +39,28 @@ fn claims_of(deployment: &Value) -> BTreeMap<&str, &str> {
     persistent_mounts(&deployment["spec"]["template"]["spec"]).map(|(path, claim)| (claim, path)).collect()
 }
 
-pub(super) fn check(update: &Update<'_>, removed: &[&Value], cluster: &str) -> Result<(), Error> {
+/// A run that would create a preview is checked against the source, and the refusal leaves no cluster.
+fn deletion_advice(app: &str, cluster: &Cluster) -> String {
+    let name = name_of(cluster);
+    let advice =
+        format!("run `app delete {app} --cluster {name}` first, which keeps its volumes but deletes its secret values");
+    if cluster.metadata.uid.is_some() {
+        return advice;
+    }
+    format!(
+        "{advice}. The cluster {name} does not exist yet; to create it, deploy the source's Compose file with the \
+         same --cluster and --fork-of"
+    )
+}
+
+pub(super) fn check(update: &Update<'_>, removed: &[&Value], cluster: &Cluster) -> Result<(), Error> {
     let name = &update.settings.name;
     if let Some(working) = update.history().and_then(|history| history.last_working())
         && command::runs_once(&working.template) != command::runs_once(update.template())
     {
         return Err(Error::Conflict(format!(
-            "{name} cannot change between a one-time service and one that keeps running; \
-             run `app delete {name} --cluster {cluster}` first, which keeps its volumes"
+            "{name} cannot change between a one-time service and one that keeps running; {}",
+            deletion_advice(name, cluster)
         )));
     }
     // A removed service runs until the run has worked, so a renamed database would have two writers.
@@ -57,8 +72,8 @@ pub(super) fn check(update: &Update<'_>, removed: &[&Value], cluster: &str) -> R
         {
             let other = text(&other["metadata"]["name"]);
             return Err(Error::Conflict(format!(
-                "{name} would write to its volume at {path} while the removed service {other} still does; \
-                 run `app delete {other} --cluster {cluster}` first, which keeps the volume"
+                "{name} would write to its volume at {path} while the removed service {other} still does; {}",
+                deletion_advice(other, cluster)
             )));
         }
     }
@@ -67,7 +82,7 @@ pub(super) fn check(update: &Update<'_>, removed: &[&Value], cluster: &str) -> R
 
 /// Refuses an empty volume in place of one with data, in this service or in a removed one with its image. A database would
 /// start, and the run would work.
-fn check_new_claims(update: &Update<'_>, removed: &[&Value], cluster: &str) -> Result<(), Error> {
+fn check_new_claims(update: &Update<'_>, removed: &[&Value], cluster: &Cluster) -> Result<(), Error> {
     let name = &update.settings.name;
     let image_name = |deployment: &Value| {
         let image = serde_json::from_str::<Image>(annotation(&deployment["spec"]["template"], IMAGE_ANNOTATION));
@@ -90,8 +105,8 @@ fn check_new_claims(update: &Update<'_>, removed: &[&Value], cluster: &str) -> R
                 return Err(Error::Conflict(format!(
                     "{name} would get an empty volume at {path}, without the data that {owner} has in the claim {claim}. To keep \
                      the data, keep the service's name, and the volume's name and path; a mount without a `source` can have a size \
-                     too. To start without it, run `app delete {owner} --cluster {cluster}` first, and likewise for each service \
-                     that shares the volume. That also deletes their secret values"
+                     too. To start without it, delete each service that uses the volume: {}",
+                    deletion_advice(owner, cluster)
                 )));
             }
         }
@@ -111,10 +126,16 @@ pub(super) fn warnings(update: &Update<'_>) -> Vec<String> {
             ));
         }
     }
+    let fix = match update.history().and_then(|history| history.last_working()) {
+        Some(working) if !command::runs_once(update.template()) => {
+            format!("`app rollback {name} --to {} --with-secrets` restores it with that release", working.number)
+        }
+        _ => "if it needs the value, set it and deploy again".to_owned(),
+    };
     let values = &update.after(Kind::Secret)["data"];
     for (key, value) in update.before(Kind::Secret)["data"].as_object().into_iter().flatten() {
         if !key.starts_with('.') && value != "" && text(&values[key]).is_empty() {
-            warnings.push(format!("{name} loses the value of its variable {key}"));
+            warnings.push(format!("{name} loses the value of its variable {key}; {fix}"));
         }
     }
     let variables = update.settings.service.iter().flat_map(|service| service.variables.keys());
@@ -123,4 +144,20 @@ pub(super) fn warnings(update: &Update<'_>) -> Vec<String> {
             .push(format!("{name} runs without the variable {key}, which has neither a given nor a deployed value"));
     }
     warnings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_advised_deletion_names_its_loss_and_a_missing_cluster() {
+        let mut cluster = crate::new_cluster("pr-1");
+        assert!(deletion_advice("db", &cluster).contains("pr-1 does not exist yet"));
+        cluster.metadata.uid = Some("1".to_owned());
+        assert_eq!(
+            deletion_advice("db", &cluster),
+            "run `app delete db --cluster pr-1` first, which keeps its volumes but deletes its secret values"
+        );
+    }
 }
