@@ -70,7 +70,7 @@ impl Watch<'_> {
         drop(progress);
         eprintln!("{}", printable(table(&["SERVICE", "RELEASE", "STATE", "URL"], &rows).trim_end()));
         if has_failed {
-            self.explain(&releases, &mut errors).await;
+            self.explain(&releases, &apps, &mut errors).await;
         }
         ensure!(errors.is_empty(), "{}", printable(&errors.join("\n")));
         Ok(())
@@ -180,18 +180,23 @@ impl Watch<'_> {
     }
 
     /// Adds the consequences of a failed run to its `errors`.
-    async fn explain(&self, releases: &[Release<'_>], errors: &mut Vec<String>) {
+    async fn explain(&self, releases: &[Release<'_>], apps: &[App], errors: &mut Vec<String>) {
         let failures: Vec<&Rollout> = releases.iter().filter_map(Release::failure).collect();
         if errors.is_empty() {
             errors.extend(failures.first().map(|rollout| rollout.message.clone()));
         }
         let returned: Vec<_> = failures.iter().filter(|rollout| rollout.serving_release.is_some()).collect();
         let are_serving = returned.iter().all(|rollout| rollout.previous_release == Some(PreviousRelease::Serving));
-        errors.push(match (returned.is_empty(), are_serving) {
-            (true, _) => "fix the cause and deploy again",
-            (false, true) => "the previous releases serve; fix the cause and deploy again",
-            (false, false) => "the server has returned to the previous releases, but not all of them start; `app get` shows the cause",
-        }.to_owned());
+        let mut unavailable = Vec::new();
+        for app in apps.iter().filter(|app| app.project.is_some() && !app.runs_once) {
+            let failure = releases.iter().find(|release| release.name == app.name).and_then(Release::failure);
+            let lacks_previous_release = failure.is_some_and(|rollout| rollout.serving_release.is_none());
+            let lacks_pod = app.replicas > 0 && app.ready_replicas == 0;
+            if lacks_previous_release || lacks_pod {
+                unavailable.push(app.name.as_str());
+            }
+        }
+        errors.push(describe_return(!returned.is_empty(), are_serving, &unavailable));
         let may_have_written = |release: &&Release<'_>| {
             release.command.has_run() || release.failure().is_some_and(|rollout| rollout.was_interrupted)
         };
@@ -202,6 +207,22 @@ impl Watch<'_> {
             errors.push(restore_advice(&self.wait(name), self.paths).await);
         }
     }
+}
+
+/// Describes the state after a failed run. The `unavailable` services have no previous release or no ready Pod.
+fn describe_return(has_returned: bool, are_serving: bool, unavailable: &[&str]) -> String {
+    let fix = "fix the cause and deploy again";
+    if !has_returned {
+        return fix.to_owned();
+    }
+    if !are_serving {
+        return "the server has returned to the previous releases, but not all of them start; `app get` shows the cause"
+            .to_owned();
+    }
+    if unavailable.is_empty() {
+        return format!("the previous releases serve; {fix}");
+    }
+    format!("no previous release of {} is ready; {fix}", unavailable.join(" or "))
 }
 
 /// Returns a service that existed before the run, preferably one with a URL. `app restore` fails for any other app.
@@ -232,6 +253,12 @@ fn describe_release(release: Option<&Release<'_>>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_previous_releases_serve_only_if_each_service_has_a_ready_one() {
+        assert!(describe_return(true, true, &[]).starts_with("the previous releases serve;"));
+        assert!(describe_return(true, true, &["db"]).starts_with("no previous release of db is ready;"));
+    }
 
     #[test]
     fn the_restore_command_names_a_service_that_existed_before_the_run() {
