@@ -26,7 +26,7 @@ pub(crate) const ONCE_ANNOTATION: &str = "socialweb.computer/runs-once";
 /// The label of a Job and its Pod with the name of their app. The app's own labels would give the Pod traffic.
 pub(crate) const APP_LABEL: &str = "socialweb.computer/command-of";
 /// Marks the Job of a release, and its Pod.
-const RELEASE_LABEL: &str = "socialweb.computer/release-command";
+pub(crate) const RELEASE_LABEL: &str = "socialweb.computer/release-command";
 const CANCELLED_ANNOTATION: &str = "socialweb.computer/cancelled";
 const DEFAULT_TIMEOUT_SECONDS: u32 = 3600;
 const KEPT_SECONDS: u32 = 3600;
@@ -287,6 +287,12 @@ pub(crate) fn release_job_name(app: &str, template: &Value) -> String {
     format!("{app}-release-{}", job_suffix(template_deployed_at(template)))
 }
 
+/// Whether `id` names a release command or a one-time service of `app`, and not a command of `app run`.
+#[doc(hidden)]
+pub fn belongs_to_release(app: &str, id: &str) -> bool {
+    id.strip_prefix(app).is_some_and(|rest| rest.starts_with("-release-"))
+}
+
 /// The scaler takes Jobs whose names differ only in a long number for one workload, as it does those of a CronJob. A command
 /// that has exhausted its node then gets a larger one in the next run.
 fn job_suffix(time: &str) -> String {
@@ -370,6 +376,12 @@ fn build_job(deployment: &Value, mut template: Value, name: &str, command: &[Str
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_command_of_app_run_belongs_to_no_release() {
+        assert!(belongs_to_release("web", &release_job_name("web", &json!({}))));
+        assert!(!belongs_to_release("web-release", "web-release-run-1"));
+    }
 
     #[test]
     fn a_command_has_succeeded_only_if_it_has_ended_by_itself_with_0() {

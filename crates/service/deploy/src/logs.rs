@@ -70,7 +70,7 @@ impl LogQuery {
         let mut logs = Logs::default();
         let name = text(&deployment["metadata"]["name"]);
         let selector = if command::runs_once(&deployment["spec"]["template"]) {
-            format!("{}={name}", command::APP_LABEL)
+            format!("{}={name},{}", command::APP_LABEL, command::RELEASE_LABEL)
         } else {
             format!("{},{NAME_LABEL}={name}", managed_selector())
         };

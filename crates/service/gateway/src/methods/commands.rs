@@ -2,8 +2,10 @@
 
 use super::Call;
 use super::apps::Target;
+use crate::permissions::Action;
 use crate::{ErrorKind, Result};
-use deploy::command::{Command, Status};
+use api::account::MemberRole;
+use deploy::command::{Command, Status, belongs_to_release};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -25,9 +27,20 @@ pub(crate) async fn start(Call { caller, input }: Call) -> Result<Value> {
 pub(crate) async fn get(Call { caller, input }: Call) -> Result<Value> {
     let Target { cluster, name } = input.parse()?;
     let Selection { id, offset } = input.parse()?;
+    let cluster_name = cluster.to_string();
     let cluster = caller.ready_cluster(&cluster).await?;
     let status = Status::read(&caller.client_of(&cluster), &cluster, &name, &id, offset).await?;
-    Ok(json!(status.ok_or_else(|| ErrorKind::NotFound.with("the app has no such command"))?))
+    let status = status.ok_or_else(|| ErrorKind::NotFound.with("the app has no such command"))?;
+    // The output of `app run` often has secrets, so it needs the rights of `startAppCommand`.
+    if !belongs_to_release(&name, &id) {
+        if let Some(member) = &caller.member {
+            member.check_cluster(&cluster_name, Some(&cluster), MemberRole::Edit)?;
+        }
+        if let Some(permissions) = caller.permissions() {
+            permissions.check_action(Action::Deploy)?;
+        }
+    }
+    Ok(json!(status))
 }
 
 /// `stopAppCommand`.
