@@ -120,9 +120,22 @@ impl Status {
     ) -> Result<Option<Self>, Error> {
         let Some(job) = find_job(client, name, id).await? else { return Ok(None) };
         let mut status = Self::of_job(client, cluster, &job).await?;
+        if status.state == State::Waiting
+            && status.pod.is_none()
+            && let Some(cause) = creation_failure(client, id).await
+        {
+            status.message = format!("waits for its Pod: {cause}");
+        }
         if let Some(pod) = &status.pod
             && !matches!(status.state, State::Waiting | State::Blocked)
         {
+            // A request for the log would wake the cluster.
+            if cluster.is_asleep() {
+                let cluster = crate::name_of(cluster);
+                status.warning =
+                    Some(format!("the output is unavailable until `cluster wake {cluster}` wakes the cluster"));
+                return Ok(Some(status));
+            }
             match client.get_text(&format!("{}&limitBytes={MAX_OUTPUT_BYTES}", log_path(pod))).await {
                 Ok(log) => status.set_output(&log, offset),
                 Err(error) => status.warning = Some(format!("cannot read the output: {error}")),
@@ -163,6 +176,14 @@ impl Status {
             ..Self::default()
         })
     }
+}
+
+/// Returns the reason that the Job `id` cannot create its Pod, such as a ResourceQuota. Only an Event has it.
+async fn creation_failure(client: &Client, id: &str) -> Option<String> {
+    let path = format!("/api/v1/namespaces/{NAMESPACE}/events?fieldSelector=involvedObject.name%3D{id}");
+    let events: Value = client.get_json(&path).await.ok()?;
+    let event = elements(&events["items"]).iter().rfind(|event| event["reason"] == "FailedCreate")?;
+    Some(text(&event["message"]).chars().take(MAX_MESSAGE_CHARS).collect())
 }
 
 fn container_state(pod: &Value) -> &Value {
