@@ -69,7 +69,7 @@ fn a_fork_and_a_backup_in_s3_of_postgresql_have_its_rows() -> Result<()> {
     let refusal = restored.run(&["admin", "restore", "--from", &repository, &endpoint, &wrong, &key]);
     let refusal = refusal.err().context("wrong credentials were accepted")?.to_string();
     ensure!(refusal.contains("403") && !refusal.contains("hunter2"), "{refusal}");
-    expect_error(restored.run(&restore), "the backup is damaged: a part of clusters/fork-")?;
+    expect_error(restored.run(&restore), "cannot be restored: a part of clusters/fork-")?;
     restored.run(&[&restore[..], &["--backup", backup["id"].as_str().context("no ID")?]].concat())?;
     restored.start()?;
     assert_ne!(fs::read_to_string(restored.directory().join("state/address"))?, address);
