@@ -88,15 +88,17 @@ fn open(repository: &Path, scratch: &Path, keys: &[u8]) -> Repository {
 
 /// Runs rounds until none of the follower's tasks is still running.
 async fn advance(follower: &mut Follower) -> Progress {
-    for _ in 0..20 {
+    // A round does not wait for the tasks of earlier rounds, so no number of rounds is enough.
+    let deadline = std::time::Instant::now() + Duration::from_secs(60);
+    loop {
         let progress = follower.advance(Timestamp::now(), vec!["a".to_owned()]).await.unwrap();
+        // A moment's time is rounded up.
+        tokio::time::sleep(Duration::from_millis(3)).await;
         if progress.delays.iter().all(|delay| delay.reason.is_some()) {
-            // A moment's time is rounded up.
-            tokio::time::sleep(Duration::from_millis(3)).await;
             return progress;
         }
+        assert!(std::time::Instant::now() < deadline, "the follower does not catch up");
     }
-    panic!("the follower does not catch up");
 }
 
 fn keep_only_last() -> Retention {
