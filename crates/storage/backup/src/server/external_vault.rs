@@ -25,7 +25,7 @@ impl ExternalVault {
     }
 
     /// Whether the vault's secrets replace the store entry with this key.
-    pub(super) fn replaces(&self, key: &[u8]) -> bool {
+    pub(crate) fn replaces(&self, key: &[u8]) -> bool {
         key == self.reference_key.as_bytes()
     }
 

@@ -77,6 +77,9 @@ impl FollowedStore {
         match entries {
             Entries::Changed(batch) => {
                 for entry in batch.entries.into_values() {
+                    if self.source.vault.as_ref().is_some_and(|vault| vault.replaces(&entry.key)) {
+                        continue;
+                    }
                     former_clusters.extend(self.clusters.remove_entry(&entry.key));
                     self.observe(&entry);
                     visit(&entry);
