@@ -6,19 +6,12 @@ use std::path::Path;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use store::Store;
+use store::keys::{self, KeyKind};
 use vault::{Encryption, EncryptionError, SharedEncryption, WrappedKeys};
 use vault_openbao::transit::TransitWrapper;
 
-/// Values are encrypted if their store key has one of these prefixes. If a prefix is added, the next start encrypts its
-/// existing values.
-const ENCRYPTED_PREFIXES: &[&str] = &[
-    "r/core/secrets/",
-    // The API server's record of each hosted cluster contains its CA key.
-    "lc/",
-    "pki/",
-    vault::Embedded::KEY_PREFIX,
-    atproto_server::SECRET_KEY_PREFIX,
-];
+/// The prefix of the only objects that are encrypted.
+const SECRETS_PREFIX: &str = "r/core/secrets/";
 const DEFAULT_KEY_FILE: &str = "encryption.key";
 /// How long to retry while the store is locked.
 pub(crate) const STORE_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -66,10 +59,20 @@ pub async fn open_store_with(
     Ok(store)
 }
 
+/// Returns the prefixes of the encrypted values. The store records this list, and encrypts its values again if the list
+/// grows, so it has no prefix that another one covers.
+fn encrypted_prefixes() -> Vec<&'static str> {
+    let kinds = KeyKind::ALL.iter().filter(|kind| kind.declaration().encryption == keys::Encryption::Encrypted);
+    let mut prefixes: Vec<&str> = kinds.map(|kind| kind.prefix()).chain([SECRETS_PREFIX]).collect();
+    prefixes.sort_unstable();
+    prefixes.dedup_by(|longer, shorter| longer.starts_with(*shorter));
+    prefixes
+}
+
 /// Returns the encryption settings of the store in `state_dir`.
 pub fn settings(state_dir: &Path, key_file: Option<&Path>) -> Encryption {
     let path = key_file.map_or_else(|| state_dir.join(DEFAULT_KEY_FILE), Path::to_owned);
-    let mut encryption = Encryption::new(state_dir.join("store"), path, ENCRYPTED_PREFIXES);
+    let mut encryption = Encryption::new(state_dir.join("store"), path, &encrypted_prefixes());
     // Generate a key only at the default path. A missing explicit path may be a typo or an unmounted volume, where a
     // new key could get lost.
     encryption.generate_key = key_file.is_none();
@@ -80,7 +83,7 @@ pub fn settings(state_dir: &Path, key_file: Option<&Path>) -> Encryption {
 /// Returns the encryption settings of a store in etcd or PostgreSQL.
 pub fn shared_settings(state_dir: &Path, key_file: Option<&Path>) -> SharedEncryption {
     let embedded = settings(state_dir, key_file);
-    let mut encryption = SharedEncryption::new(embedded.key_file, ENCRYPTED_PREFIXES);
+    let mut encryption = SharedEncryption::new(embedded.key_file, &encrypted_prefixes());
     encryption.generate_key = embedded.generate_key;
     encryption.key_wrapper = embedded.key_wrapper;
     encryption
@@ -128,4 +131,38 @@ pub fn with_hint(error: EncryptionError) -> anyhow::Error {
         _ => return error.into(),
     };
     anyhow!("{error}. {hint}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs;
+    use store::{Op, Txn};
+
+    #[test]
+    fn a_store_of_an_earlier_release_needs_no_rotation() {
+        assert_eq!(encrypted_prefixes(), ["atproto/secrets/", "lc/", "pki/", "r/core/secrets/", "vault/"]);
+    }
+
+    #[tokio::test]
+    async fn each_kind_of_key_is_encrypted_as_declared() {
+        let state = tempfile::tempdir().unwrap();
+        let store = open_store(state.path(), None).await.unwrap();
+        let value = |kind: &KeyKind| format!("<value of {kind:?}>");
+        let put = |kind: &KeyKind| Op::Put { key: kind.example("a").into(), value: value(kind).into() };
+        store.commit(Txn { conditions: Vec::new(), ops: KeyKind::ALL.iter().map(put).collect() }).await.unwrap();
+        drop(store);
+
+        let mut content = Vec::new();
+        for file in fs::read_dir(state.path().join("store")).unwrap() {
+            content.extend(fs::read(file.unwrap().path()).unwrap());
+        }
+        // The files are mostly unused space, which would slow down the search.
+        content.retain(|byte| *byte != 0);
+        let text = String::from_utf8_lossy(&content);
+        for kind in KeyKind::ALL {
+            let is_plain = kind.declaration().encryption == keys::Encryption::Plain;
+            assert_eq!(text.contains(&value(kind)), is_plain, "{kind:?}");
+        }
+    }
 }

@@ -2,9 +2,10 @@
 
 use anyhow::{Context, Result};
 use links::{Endpoint, SecretKey};
+use store::keys::KeyKind;
 use vault::{Expected, Vault};
 
-const KEY_PATH: &str = "links/endpoint-key";
+const KEY_PATH: &str = KeyKind::LinkKey.vault_path();
 
 /// Binds an endpoint with the key in `vault`.
 pub async fn bind(vault: &dyn Vault, options: links::Options) -> Result<Endpoint> {

@@ -19,12 +19,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
+use store::keys::KeyKind;
 use store::{Commit, Condition, KeyRange, Op, Store, Txn};
 use tokio::sync::watch;
 
 /// The subresource of the Gateway object.
 pub(crate) const SUBRESOURCE: &str = "bidders";
-const STORE_KEY: &str = "admitted-bidders";
+const STORE_KEY: &str = KeyKind::AdmittedBidders.prefix();
 const MAX_BIDDERS: usize = 256;
 const MAX_NAME_BYTES: usize = 63;
 

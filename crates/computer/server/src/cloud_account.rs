@@ -16,6 +16,7 @@ use server_base::findings::{Checks, Finding};
 use server_base::stores::Storage;
 use std::sync::Arc;
 use store::Store;
+use store::keys::KeyKind;
 use vault::Expected;
 
 pub(crate) const CHECK: &str = "cloud";
@@ -70,7 +71,7 @@ async fn open_configured(config: &CloudConfig, storage: &Storage) -> Result<Clou
 /// vendor.
 async fn load_token(config: &CloudConfig, storage: &Storage) -> Result<Option<compute_api::Secret>> {
     let vault = &storage.vault;
-    let path = format!("cloud/tokens/{}", config.driver.driver.as_str());
+    let path = format!("{}tokens/{}", KeyKind::CloudSecret.vault_path(), config.driver.driver.as_str());
     let stored = vault.get(&path).await.context("cannot read the cloud's token from the vault")?;
     let stored = stored.and_then(|stored| cloud::parse_token(stored.value.expose()).ok());
     let Some(token) = &config.token else { return Ok(stored) };

@@ -26,10 +26,11 @@ use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use store::keys::KeyKind;
 use vault::{Expected, Vault};
 
 /// The account ID follows, so an account that is created again does not inherit the webhook.
-const VAULT_PREFIX: &str = "gateway/webhooks/";
+const VAULT_PREFIX: &str = KeyKind::OwnerWebhook.vault_path();
 /// The pause before each attempt to deliver a notification.
 const ATTEMPT_DELAYS: [Duration; 4] =
     [Duration::ZERO, Duration::from_secs(5), Duration::from_secs(60), Duration::from_secs(600)];

@@ -254,8 +254,7 @@ impl Registry {
     /// If the store fails, or the cluster is being restored in place. The caller should retry.
     pub async fn purge_logical_cluster(&self, name: &str) -> Result<(), ApiError> {
         self.require_no_restore(name).await?;
-        // The `join` keys record the single-use tokens with which nodes have joined the cluster.
-        let mut other_keys = vec![keys::cluster_range("join", name)];
+        let mut other_keys = keys::purged_ranges(name);
         other_keys.extend(self.0.strategies.iter().flat_map(|strategy| strategy.cluster_keys(name)));
         // This key is last, because its deletion makes the informers load whatever remains of a hibernated cluster.
         other_keys.push(KeyRange::key(hibernation::marker_key(name)));

@@ -20,14 +20,15 @@ use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
+use store::keys::KeyKind;
 use store::{Commit, Condition, KeyRange, Op, RangeOptions, Revision, Store, Txn, WatchStream};
 use tokio::sync::mpsc;
 
 /// The prefix of every store key of the local network.
-pub const KEY_PREFIX: &str = "atproto/";
+pub const KEY_PREFIX: &str = KeyKind::Atproto.prefix();
 
 /// The prefix of the store keys whose values hold private keys, password hashes and token hashes. Encrypt these.
-pub const SECRET_KEY_PREFIX: &str = "atproto/secrets/";
+pub const SECRET_KEY_PREFIX: &str = KeyKind::AtprotoSecret.prefix();
 
 const FORMAT: u32 = 1;
 

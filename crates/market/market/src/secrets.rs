@@ -6,7 +6,9 @@ use atproto::oauth::{BoxError, Session, SessionStore};
 use atproto::{Curve, Did, Secret, SigningKey};
 use market_protocol::Signer;
 use std::sync::Arc;
-use vault::{Expected, Vault};
+use vault::{Expected, KeyKind, Vault};
+
+pub(crate) const VAULT_PREFIX: &str = KeyKind::MarketSecret.vault_path();
 
 /// Returns the key at `path`, and generates it on first use.
 pub(crate) async fn load_key(vault: &dyn Vault, path: &str, curve: Curve) -> Result<SigningKey> {
@@ -26,7 +28,7 @@ pub(crate) async fn load_key(vault: &dyn Vault, path: &str, curve: Curve) -> Res
 
 /// Returns the path of the key with which an account signs its market records.
 pub(crate) fn signer_path(did: &Did) -> String {
-    format!("market/attestation-keys/{did}")
+    format!("{VAULT_PREFIX}attestation-keys/{did}")
 }
 
 pub(crate) async fn load_signer(vault: &dyn Vault, did: &Did) -> Result<Signer> {
@@ -37,7 +39,7 @@ pub(crate) async fn load_signer(vault: &dyn Vault, did: &Did) -> Result<Signer> 
 pub struct VaultSessions(pub Arc<dyn Vault>);
 
 fn session_path(did: &Did) -> String {
-    format!("market/sessions/{did}")
+    format!("{VAULT_PREFIX}sessions/{did}")
 }
 
 #[async_trait]
@@ -59,7 +61,7 @@ impl SessionStore for VaultSessions {
 }
 
 fn password_session_path(did: &Did) -> String {
-    format!("market/password-sessions/{did}")
+    format!("{VAULT_PREFIX}password-sessions/{did}")
 }
 
 #[async_trait]

@@ -42,7 +42,8 @@ pub struct TokenIssuer {
 impl TokenIssuer {
     /// Loads the key from the vault, or generates it.
     pub async fn open(vault: &dyn Vault) -> Result<Self> {
-        Ok(Self { key: secrets::load_key(vault, "market/workload-token-key", Curve::P256).await? })
+        let path = format!("{}workload-token-key", secrets::VAULT_PREFIX);
+        Ok(Self { key: secrets::load_key(vault, &path, Curve::P256).await? })
     }
 
     /// Returns a token that is valid for five minutes.

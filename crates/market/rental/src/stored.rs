@@ -10,6 +10,7 @@ use market_protocol::requester::{Contract, Step};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use vault::KeyKind;
 
 /// The annotation with the owner's name for the rental. It distinguishes rentals from the contracts of nodes.
 const NAME: &str = "rental.socialweb.computer/name";
@@ -22,7 +23,7 @@ pub(crate) const RELEASE_REASON: &str = "rental.socialweb.computer/release-reaso
 /// The release reason of an expired rental.
 pub(crate) const EXPIRED: &str = "the rental expired";
 
-pub(crate) const VAULT_PREFIX: &str = "requester/rentals/";
+pub(crate) const VAULT_PREFIX: &str = KeyKind::RentalSecret.vault_path();
 
 /// Returns the vault path of one of a rental's entries. All of them are deleted when the rental ends.
 pub(crate) fn vault_path(id: &str, entry: &str) -> String {

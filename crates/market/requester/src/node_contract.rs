@@ -8,6 +8,7 @@ use jiff::{SignedDuration, Timestamp};
 use market::Object;
 use market_protocol::requester::{Contract, Step};
 use std::sync::Arc;
+use vault::KeyKind;
 
 /// The annotation with the DID of the cluster's owner.
 pub(crate) const OWNER: &str = "requester.socialweb.computer/owner";
@@ -27,7 +28,7 @@ pub(crate) const LOSS: &str = "requester.socialweb.computer/loss";
 pub(crate) const RELEASED_AT: &str = "requester.socialweb.computer/released-at";
 
 /// The prefix of the vault paths of join credentials. The contract's name follows it.
-pub(crate) const SECRETS_PREFIX: &str = "requester/join/";
+pub(crate) const SECRETS_PREFIX: &str = KeyKind::RentedNodeSecret.vault_path();
 
 #[derive(Clone)]
 pub(crate) struct NodeContract(pub(crate) Arc<Object<Contract>>);

@@ -16,7 +16,7 @@ use runtime::BoxError;
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
 use tokio::sync::Mutex;
-use vault::{Expected, Vault};
+use vault::{Expected, KeyKind, Vault};
 
 pub(crate) struct Storage {
     vault: Arc<dyn Vault>,
@@ -27,7 +27,8 @@ pub(crate) struct Storage {
 
 impl Storage {
     pub(crate) fn new(vault: Arc<dyn Vault>, directory: &str) -> Self {
-        Self { vault, prefix: format!("certificates/{}/", fingerprint(directory)), ledger_lock: Mutex::default() }
+        let prefix = format!("{}{}/", KeyKind::AcmeSecret.vault_path(), fingerprint(directory));
+        Self { vault, prefix, ledger_lock: Mutex::default() }
     }
 
     /// Returns the account's key, which the first call creates.

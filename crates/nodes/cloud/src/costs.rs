@@ -6,6 +6,7 @@ use api::account::{Month, ROOT, account_of};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use store::keys::KeyKind;
 use store::{Entry, KeyRange, Op, RangeOptions, Store};
 
 /// The further clusters of an account are summed in one entry, which limits the size of its record.
@@ -27,7 +28,7 @@ pub struct Cost {
 }
 
 fn month_prefix(month: Month) -> String {
-    format!("cloud/costs/{month}/")
+    KeyKind::CloudCosts.key(&format!("{month}/"))
 }
 
 fn decode(entry: &Entry) -> Result<Vec<Cost>, LedgerError> {

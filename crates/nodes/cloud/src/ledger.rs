@@ -9,9 +9,10 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use store::keys::KeyKind;
 use store::{Commit, Condition, Op, Revision, Store, Txn};
 
-const KEY: &str = "cloud/ledger";
+const KEY: &str = KeyKind::CloudLedger.prefix();
 const VERSION: u32 = 1;
 const MAX_ATTEMPTS: usize = 50;
 /// The time between two writes of [`Machine::seen_at`].

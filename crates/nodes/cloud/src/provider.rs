@@ -22,6 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use store::Store;
+use store::keys::KeyKind;
 use vault::{Expected, Vault};
 
 /// The maximum age of the offerings that the scaler uses.
@@ -61,7 +62,7 @@ pub struct CloudNodes {
 
 /// The path of a node's join credential in the vault.
 pub(crate) fn secrets_path(id: &str) -> String {
-    format!("cloud/join/{id}")
+    format!("{}join/{id}", KeyKind::CloudSecret.vault_path())
 }
 
 impl CloudNodes {

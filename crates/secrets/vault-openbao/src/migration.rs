@@ -11,11 +11,12 @@ use crate::{EnginePath, Error, KvVault, sync};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use store::keys::KeyKind;
 use store::{Commit, Condition, Op, Store, Txn};
 use vault::{Embedded, Expected, Vault};
 
 /// The store key of the placement. A backup that contains the secrets must omit it.
-pub const PLACEMENT_KEY: &str = "vault-placement";
+pub const PLACEMENT_KEY: &str = KeyKind::VaultPlacement.prefix();
 const FORMAT_VERSION: u32 = 1;
 
 #[derive(Serialize, Deserialize)]

@@ -20,10 +20,11 @@ use jiff::Timestamp;
 use record::Record;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
+use store::keys::KeyKind;
 use tokio::sync::{Mutex, MutexGuard, Semaphore, broadcast};
 
 /// The prefix of all clusters' entries in the driver. No other component may use it.
-pub const PATH_PREFIX: &str = "clusters/";
+pub const PATH_PREFIX: &str = KeyKind::ClusterSecret.vault_path();
 /// How many changes a subscriber may fall behind.
 const CHANGE_BUFFER: usize = 1024;
 /// How often a write is attempted while other writers change the same secret.

@@ -8,6 +8,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
+use store::keys::KeyKind;
 use store::{Commit, Condition, KeyRange, Op, RangeOptions, Revision, Store, Txn};
 
 /// Number of entries per read of a list, which bounds the values held in memory.
@@ -20,7 +21,7 @@ pub struct Embedded {
 
 impl Embedded {
     /// The prefix of the vault's keys in the store.
-    pub const KEY_PREFIX: &str = "vault/";
+    pub const KEY_PREFIX: &str = KeyKind::Vault.prefix();
 
     /// Creates a vault in `store`, which is responsible for encrypting the values under [`Self::KEY_PREFIX`].
     #[must_use]

@@ -3,10 +3,10 @@
 use market::{ErrorKind, Result};
 use russh::keys::ssh_key::private::Ed25519Keypair;
 use russh::keys::{HashAlg, PrivateKey};
-use vault::{Expected, Vault};
+use vault::{Expected, KeyKind, Vault};
 
 /// Holds the 32-byte seed of the Ed25519 key.
-const VAULT_PATH: &str = "ssh-gateway/host-key";
+const VAULT_PATH: &str = KeyKind::SshHostKey.vault_path();
 
 /// The gateway's Ed25519 host key.
 #[derive(Clone)]

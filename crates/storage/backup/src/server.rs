@@ -17,7 +17,8 @@ pub use external_vault::ExternalVault;
 pub(crate) use files::FileWriter;
 pub(crate) use restore::describes_a_node;
 pub use restore::{
-    Report, Summary, inspect, inspect_from, restore, restore_except, restore_from, significant_revision, verify,
+    Report, Summary, drill_skipped_prefixes, inspect, inspect_from, restore, restore_except, restore_from,
+    significant_revision, verify,
 };
 pub(crate) use scan::all_keys;
 
@@ -31,6 +32,7 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Seek};
 use std::sync::Arc;
+use store::keys::{Backup, KeyKind};
 use store::{Revision, Store};
 use tokio::runtime::Handle;
 use vault::Key;
@@ -39,17 +41,11 @@ use vault::Key;
 const MAX_SCAN_ATTEMPTS: usize = 3;
 /// The free space is checked once for this many bytes of entries.
 const RESERVATION_BYTES: usize = 1 << 20;
-/// The leases of the running server processes.
-const LEASE_PREFIX: &[u8] = b"replicas/";
-/// The prefix of the keys that show which clusters exist.
-pub(crate) const CLUSTER_PREFIX: &[u8] = b"lc/";
 /// The prefix of the keys of Cluster objects.
 pub(crate) const CLUSTER_OBJECT_PREFIX: &[u8] = b"r/socialweb.computer/clusters/";
 /// The prefix of the store keys that describe a server's own backups. No backup includes them, so a restored server
 /// does not take the original's place in a repository. The exception is `backups/deleted/`.
-pub const STATUS_PREFIX: &str = "backups/";
-/// The last moments of the deleted clusters, which a restored server also offers.
-const DELETED_CLUSTERS_PREFIX: &[u8] = b"backups/deleted/";
+pub const STATUS_PREFIX: &str = KeyKind::BackupState.prefix();
 
 type OmissionHandler = Box<dyn FnMut(Omission) + Send>;
 
@@ -122,9 +118,12 @@ async fn start(
 
 /// Whether a backup has this key. The others describe this server, and not the one that a restore creates.
 pub(crate) fn is_backed_up(key: &[u8]) -> bool {
-    !key.starts_with(LEASE_PREFIX)
-        && (!key.starts_with(STATUS_PREFIX.as_bytes()) || key.starts_with(DELETED_CLUSTERS_PREFIX))
-        && key != stored_files::DIRECTORY_ID_KEY.as_bytes()
+    declared_backup(key) != Backup::Omitted
+}
+
+/// A key without a kind, such as that of an object, is restored.
+fn declared_backup(key: &[u8]) -> Backup {
+    KeyKind::of(key).map_or(Backup::Restored, |kind| kind.declaration().backup)
 }
 
 /// Starts an archive with all entries of the current revision. Also returns the names of the clusters, and
@@ -165,7 +164,7 @@ fn write_store(
             disk.reserve(reserved_bytes)?;
         }
         reserved_bytes -= bytes;
-        clusters.extend(entry.key.strip_prefix(CLUSTER_PREFIX).map(|name| String::from_utf8_lossy(name).into()));
+        clusters.extend(KeyKind::LogicalCluster.cluster_of(&entry.key).map(str::to_owned));
         writer.write(&Record::Entry(entry))?;
     }
     if let Some(vault) = vault {

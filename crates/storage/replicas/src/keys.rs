@@ -4,12 +4,13 @@ use crate::Error;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use store::keys::KeyKind;
 use store::{Condition, Entry, Op};
 
 /// The prefix of the table, the heartbeats and the fence keys, which one range read returns together.
-pub(crate) const LEASES_PREFIX: &str = "replicas/leases/";
-pub(crate) const TABLE: Bytes = Bytes::from_static(b"replicas/leases/table");
-pub(crate) const MACHINES_PREFIX: &str = "replicas/machines/";
+pub(crate) const LEASES_PREFIX: &str = KeyKind::ReplicaLease.prefix();
+pub(crate) const TABLE: Bytes = Bytes::from_static(KeyKind::ShardTable.prefix().as_bytes());
+pub(crate) const MACHINES_PREFIX: &str = KeyKind::MachineHost.prefix();
 
 /// The value is the set of shards that have VMs on the replica's host.
 pub(crate) fn heartbeat(replica: &str) -> Bytes {
@@ -28,7 +29,7 @@ pub(crate) fn machine(id: &str) -> Bytes {
 
 /// A key that asks a replica to destroy one of its VMs. With an empty `id`, this is the prefix of all such keys.
 pub(crate) fn release_request(replica: &str, id: &str) -> Bytes {
-    format!("replicas/releases/{replica}/{id}").into()
+    KeyKind::ReleaseRequest.key(&format!("{replica}/{id}")).into()
 }
 
 pub(crate) fn put(key: Bytes, value: &impl Serialize) -> Op {

@@ -7,6 +7,8 @@ mod closable;
 pub mod conformance;
 pub mod driver;
 pub mod embedded;
+#[doc(hidden)]
+pub mod keys;
 pub mod memory;
 mod model;
 pub mod shards;

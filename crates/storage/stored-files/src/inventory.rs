@@ -26,13 +26,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fmt, io};
 use store::Store;
+use store::keys::KeyKind;
 use tokio::sync::broadcast;
 
 /// The store key with the ID of the directory `clusters`. No backup includes it, because a restore creates a new directory.
-pub const DIRECTORY_ID_KEY: &str = "files/directory-id";
+pub const DIRECTORY_ID_KEY: &str = KeyKind::DirectoryId.prefix();
 /// An ID that no directory has.
 const UNKNOWN_DIRECTORY_ID: &str = "unknown";
-const INITIALIZED_KEY: &str = "files/initialized";
+const INITIALIZED_KEY: &str = KeyKind::FilesInitialized.prefix();
 /// A subscriber that is this far behind misses reports, which the next survey repeats.
 const MAX_QUEUED_REPORTS: usize = 1024;
 

@@ -7,11 +7,12 @@ use futures_util::TryStreamExt;
 use runtime::{BackoffOptions, BoxError, TaskPolicy, TaskSet};
 use serde_json::json;
 use std::sync::Arc;
+use store::keys::KeyKind;
 use store::{Change, KeyRange, Op, Store, Txn, WatchItem};
 use vault::clusters::ClusterVaults;
 
 /// The value is the JSON array `[sender, logical cluster, path]`.
-const KEY: &str = "replicas/changed-secret";
+const KEY: &str = KeyKind::ChangedSecret.prefix();
 
 /// Sends announcements.
 #[derive(Clone)]

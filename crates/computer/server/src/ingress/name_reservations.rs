@@ -11,10 +11,11 @@ use ingress::{NameReservations, Reservation};
 use runtime::BoxError;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
+use store::keys::KeyKind;
 use store::{Commit, Condition, KeyRange, Op, RangeOptions, Store, Txn};
 
-const LABELS_PREFIX: &str = "short-names/labels/";
-const ACCOUNTS_PREFIX: &str = "short-names/accounts/";
+const LABELS_PREFIX: &str = KeyKind::ShortName.prefix();
+const ACCOUNTS_PREFIX: &str = KeyKind::AccountShortName.prefix();
 const PAGE_SIZE: Option<NonZeroUsize> = NonZeroUsize::new(500);
 
 pub(super) struct StoredNames(pub(super) Arc<dyn Store>);

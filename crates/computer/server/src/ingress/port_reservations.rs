@@ -8,10 +8,11 @@ use jiff::{SignedDuration, Timestamp};
 use runtime::BoxError;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
+use store::keys::KeyKind;
 use store::{Commit, Condition, Op, Store, Txn};
 
 /// A key is reused and never deleted, so there is at most one for each port of the range.
-const KEY_PREFIX: &str = "replicas/ports/";
+const KEY_PREFIX: &str = KeyKind::PortReservation.prefix();
 const RESERVATION_DURATION: SignedDuration = SignedDuration::from_secs(60);
 
 #[derive(Serialize, Deserialize)]

@@ -23,13 +23,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use store::keys::KeyKind;
 use store::{KeyRange, Op, RangeOptions, Store};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 const SERVICE: &str = "disks";
 /// The prefix of the store keys of attachments. Like all keys of replicas, they are in no backup.
-const KEY_PREFIX: &str = "replicas/disks/";
+const KEY_PREFIX: &str = KeyKind::RentedDisk.prefix();
 /// A write blocks the other attachments' changes, and a handover.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Anyone who knows the server's ticket can cause lookups, which must leave room in the store for the heartbeats.

@@ -7,10 +7,11 @@ use super::identity;
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use std::path::Path;
+use store::keys::KeyKind;
 use store::{Op, Store, Txn};
 
 /// The value is the name of the replica that must start first.
-const FIRST_REPLICA_KEY: Bytes = Bytes::from_static(b"replicas/first");
+const FIRST_REPLICA_KEY: Bytes = Bytes::from_static(KeyKind::FirstReplica.prefix().as_bytes());
 
 /// Records in the target of a migration that the server of `state_dir` must start first. The caller must have locked
 /// that directory.

@@ -27,21 +27,6 @@ const STORE_DIRECTORY: &str = "store";
 const INCOMPLETE_EXIT_CODE: u8 = 3;
 const DRILL_NOTE: &str = "\nthis is a drill copy, which cannot replace the original; it runs the tenants' Pods and calls \
                           their webhooks";
-/// The store keys that `--drill` skips. With them, a copy could act as the original toward other servers.
-const OUTWARD_IDENTITY: [&str; 12] = [
-    "lineage/",
-    "cloud/ledger",
-    "vault/cloud/",
-    "vault/certificates/",
-    "vault/links/",
-    "vault/gateway/oauth/",
-    "vault/gateway/client-key",
-    "vault/gateway/webhooks/",
-    "vault/ssh-gateway/host-key",
-    "vault/market/",
-    "vault/requester/",
-    "r/market.socialweb.computer/",
-];
 
 /// The role of a restored server.
 enum Purpose {
@@ -320,16 +305,16 @@ async fn extract(
     shutdown.trigger_on_signals().context("cannot handle signals")?;
     let store = encryption::open_store(directory, Some(key_file)).await?;
     let disk = Disk { state_dir: directory.to_owned(), min_free_bytes: 0, shutdown };
-    let skipped_prefixes: &[&str] = match purpose {
-        Purpose::Replacement { .. } => &[],
+    let skipped_prefixes = match purpose {
+        Purpose::Replacement { .. } => Vec::new(),
         Purpose::Drill => {
             server::backups::mark_as_drill(&*store).await?;
-            &OUTWARD_IDENTITY
+            backup::server::drill_skipped_prefixes()
         }
     };
     // All handles of the store are dropped here, so it is closed before its directory is moved.
     let target = store.clone();
-    let restore = move || backup::server::restore_from(&mut *records, &*target, &disk, skipped_prefixes);
+    let restore = move || backup::server::restore_from(&mut *records, &*target, &disk, &skipped_prefixes);
     let report = runtime::spawn_blocking(restore).await??;
     if let Purpose::Replacement { server, generation, created_at } = purpose {
         server::backups::record_predecessor(&*store, server, generation, created_at).await?;

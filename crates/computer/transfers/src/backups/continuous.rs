@@ -33,6 +33,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use store::keys::KeyKind;
 use store::{Op, Revision, Txn};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
@@ -48,7 +49,7 @@ const MAX_RESTART_DELAY: Duration = Duration::from_secs(60);
 const ROUND_BACKOFF: BackoffOptions =
     BackoffOptions { initial: Duration::from_secs(2), max: Duration::from_secs(20), factor: 2.0, jitter: 0.2 };
 /// A write to this key makes the leader look for its timeline in the repository. No backup has it.
-const TIMELINE_CHECK_KEY: &str = "backups/check-timeline";
+const TIMELINE_CHECK_KEY: &str = KeyKind::TimelineCheck.prefix();
 /// How long [`Backups::save_moment`] waits. A large volume is read once after its node has stopped.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(600);
 const SAVE_POLL_INTERVAL: Duration = Duration::from_millis(200);

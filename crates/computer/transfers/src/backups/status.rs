@@ -3,29 +3,24 @@
 use super::clock::BootTime;
 use anyhow::{Context, Result};
 use backup::repository::{BackupInfo, Pruned, new_server_id, server_of};
-use backup::server::STATUS_PREFIX;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use store::keys::KeyKind;
 use store::{Commit, Condition, Op, Store, Txn};
 
-fn status_key() -> String {
-    format!("{STATUS_PREFIX}status")
-}
-
-fn drill_key() -> String {
-    format!("{STATUS_PREFIX}drill")
-}
+const STATUS_KEY: &str = KeyKind::BackupStatus.prefix();
+const DRILL_KEY: &str = KeyKind::DrillMarker.prefix();
 
 /// Records in a restored store that its server must never write to a backup repository.
 pub async fn mark_as_drill(store: &dyn Store) -> Result<()> {
-    let ops = vec![Op::Put { key: drill_key().into(), value: "true".into() }];
+    let ops = vec![Op::Put { key: DRILL_KEY.into(), value: "true".into() }];
     Ok(store.commit(Txn { conditions: Vec::new(), ops }).await.map(drop)?)
 }
 
 /// Whether the store was restored with `--drill`.
 pub async fn is_drill(store: &dyn Store) -> Result<bool> {
-    Ok(store.get(drill_key().as_bytes(), None).await?.is_some())
+    Ok(store.get(DRILL_KEY.as_bytes(), None).await?.is_some())
 }
 
 /// An operation on the repository.
@@ -95,7 +90,7 @@ impl Status {
     pub(super) async fn load(store: &dyn Store, repository: &str) -> Result<Self> {
         let empty = |server| Self { server, repository: repository.to_owned(), ..Self::default() };
         loop {
-            if let Some(entry) = store.get(status_key().as_bytes(), None).await? {
+            if let Some(entry) = store.get(STATUS_KEY.as_bytes(), None).await? {
                 let status: Self = serde_json::from_slice(&entry.value).context("invalid status of the backups")?;
                 return Ok(if status.repository == repository { status } else { empty(status.server) });
             }
@@ -114,8 +109,8 @@ impl Status {
     }
 
     async fn write(&self, store: &dyn Store, condition: Option<Condition>) -> Result<Commit> {
-        let conditions = condition.into_iter().map(|condition| (status_key().into(), condition)).collect();
-        let ops = vec![Op::Put { key: status_key().into(), value: serde_json::to_vec(self)?.into() }];
+        let conditions = condition.into_iter().map(|condition| (STATUS_KEY.into(), condition)).collect();
+        let ops = vec![Op::Put { key: STATUS_KEY.into(), value: serde_json::to_vec(self)?.into() }];
         store.commit(Txn { conditions, ops }).await.context("cannot store the status of the backups")
     }
 

@@ -15,13 +15,14 @@ use jiff::{SignedDuration, Timestamp};
 use runtime::{Backoff, BackoffOptions, BoxError};
 use std::sync::Arc;
 use std::time::Duration;
+use store::keys::KeyKind;
 use store::{Condition, Op, Store, Txn};
 use tokio::sync::OnceCell;
 use tokio::time::{sleep, timeout};
 
-const SERVER_KEY: &str = "lineage/server";
-const PREDECESSOR_KEY: &str = "backups/predecessor";
-const SUCCESSOR_KEY: &str = "backups/successor";
+const SERVER_KEY: &str = KeyKind::ServerId.prefix();
+const PREDECESSOR_KEY: &str = KeyKind::Predecessor.prefix();
+const SUCCESSOR_KEY: &str = KeyKind::Successor.prefix();
 /// A check takes one request. With maintenance and `doctor`, an idle server sends less than one a minute.
 const POLL_INTERVAL: Duration = Duration::from_secs(180);
 const RETRY_BACKOFF: BackoffOptions =

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use server_base::vault_errors::redacted_api_error;
 use std::sync::Arc;
+use store::keys::{Fork, KeyKind};
 use store::{Entry, Memory, Op, Store, Txn};
 use vault::clusters::ClusterVaults;
 
@@ -72,15 +73,18 @@ impl SavedCluster {
     }
 }
 
-/// Whether a key holds the record, a secret, or an object other than an Event of a logical cluster, or shows that a
-/// restore was replacing those.
+/// Whether a copy of a logical cluster reads this key: an object other than an Event, a kind that forks copy, the
+/// cluster's record, or the marker of a restore that was replacing those.
 fn is_copied(key: &[u8], logical_cluster: &str) -> bool {
+    if let Some(kind) = KeyKind::of(key) {
+        let is_read = kind.declaration().fork == Fork::Copied
+            || matches!(kind, KeyKind::LogicalCluster | KeyKind::ReplacingMarker);
+        return is_read && kind.cluster_of(key) == Some(logical_cluster);
+    }
     let Ok(key) = str::from_utf8(key) else { return false };
     match key.splitn(5, '/').collect::<Vec<_>>()[..] {
         ["r", "core", "events", ..] => false,
-        ["r", _, _, cluster, _] | ["lc" | "replacing", cluster] | ["vault", "clusters", cluster, _, ..] => {
-            cluster == logical_cluster
-        }
+        ["r", _, _, cluster, _] => cluster == logical_cluster,
         _ => false,
     }
 }

@@ -18,6 +18,7 @@ use http::{HeaderMap, Response, StatusCode};
 use node_api::{JoinRequest, JoinResponse};
 use std::num::NonZeroUsize;
 use std::time::Duration;
+use store::keys::KeyKind;
 use store::{Commit, Condition, KeyRange, Op, RangeOptions, Txn};
 
 /// Maximum number of expired token records that one join deletes.
@@ -25,7 +26,7 @@ const MAX_CLEANUP_PER_JOIN: NonZeroUsize = NonZeroUsize::new(64).expect("not zer
 
 /// The key prefix under which used join tokens are recorded.
 pub(crate) fn join_prefix(cluster: &str) -> String {
-    format!("join/{cluster}/")
+    KeyKind::JoinToken.key(cluster)
 }
 
 /// Issues node certificates.
@@ -130,7 +131,7 @@ impl NodeJoinHandler {
             .collect();
         ops.push(Op::Put { key: key.clone(), value: expires_at.to_string().into() });
         // This key exists for as long as the cluster does.
-        let cluster_key = Bytes::from(format!("lc/{cluster}"));
+        let cluster_key = Bytes::from(KeyKind::LogicalCluster.key(cluster));
         let conditions = vec![(cluster_key, Condition::Present), (key, Condition::Absent)];
         match store.commit(Txn { conditions, ops }).await.map_err(to_api_error)? {
             Commit::Done { .. } => {

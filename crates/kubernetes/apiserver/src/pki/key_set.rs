@@ -17,20 +17,21 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
+use store::keys::KeyKind;
 use store::{Condition, Entry, KeyRange, Op, RangeOptions, RangeResult, Revision, Store, Txn};
 
 /// The prefix of all keys below.
-pub(super) const STORE_PREFIX: &str = "pki/";
+pub(super) const STORE_PREFIX: &str = KeyKind::Pki.prefix();
 /// The CA that signs the serving certificate.
-const CA_KEY: &str = "pki/serving-authority";
+const CA_KEY: &str = KeyKind::ServingAuthority.prefix();
 /// Its successor, during an overlap.
-const NEXT_CA_KEY: &str = "pki/serving-authority-next";
+const NEXT_CA_KEY: &str = KeyKind::NextServingAuthority.prefix();
 /// The PKCS #8 key that signs tokens.
-pub(super) const SIGNER_KEY: &str = "pki/token-signing-key";
+pub(super) const SIGNER_KEY: &str = KeyKind::TokenKey.prefix();
 /// Its predecessor in base64, during an overlap.
-const PREVIOUS_SIGNER_KEY: &str = "pki/token-signing-key-previous";
+const PREVIOUS_SIGNER_KEY: &str = KeyKind::PreviousTokenKey.prefix();
 /// The serving certificate and its key.
-pub(super) const CERTIFICATE_KEY: &str = "pki/serving-certificate";
+pub(super) const CERTIFICATE_KEY: &str = KeyKind::ServingCertificate.prefix();
 
 /// The serving CA is valid for twenty years, because replacing it invalidates every kubeconfig.
 const AUTHORITY_LIFETIME: Duration = Duration::from_secs(20 * 365 * 86_400);

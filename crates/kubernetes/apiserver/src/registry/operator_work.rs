@@ -6,7 +6,7 @@
 use super::{Registry, Transaction};
 use crate::auth::author::Author;
 use crate::storage::kinds::is_core;
-use crate::storage::tenancy::{Key, PURGED_PREFIX};
+use crate::storage::tenancy::Key;
 use crate::storage::{LogicalClusterKind, Storage, Target, meta};
 use api::sleep::{OperatorWork, RESPONSE_PERIOD};
 use apimachinery::status::ApiError;
@@ -15,6 +15,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::time::Duration;
+use store::keys::KeyKind;
 use store::{Change, KeyRange, Op, Txn, WatchItem};
 
 const CRD_FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
@@ -233,7 +234,7 @@ impl Registry {
     }
 
     async fn watch_operator_work(&self, on_change: &(dyn Fn(Option<&str>) + Send + Sync)) -> Result<(), store::Error> {
-        let mut items = self.store().watch(&KeyRange::prefix(PURGED_PREFIX), self.store().revision()).await?;
+        let mut items = self.store().watch(&KeyRange::prefix(KeyKind::Work.prefix()), self.store().revision()).await?;
         on_change(None);
         while let Some(item) = items.next().await {
             if let WatchItem::Changes { changes, .. } = item? {
@@ -245,9 +246,8 @@ impl Registry {
 }
 
 fn cluster_with_work(change: &Change) -> Option<&str> {
-    let key = std::str::from_utf8(&change.entry()?.key).ok()?.strip_prefix(PURGED_PREFIX)?.strip_prefix('/')?;
-    let (cluster, record) = key.split_once('/')?;
-    ["work", "answered-work"].contains(&record).then_some(cluster)
+    let key = &change.entry()?.key;
+    KeyKind::Work.cluster_of(key).or(KeyKind::AnsweredWork.cluster_of(key))
 }
 
 #[cfg(test)]

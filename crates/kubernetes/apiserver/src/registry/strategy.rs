@@ -121,6 +121,7 @@ pub trait Strategy: std::fmt::Debug + Send + Sync + 'static {
     }
 
     /// The key ranges that this strategy writes for a logical cluster. They are deleted when the cluster is purged.
+    /// The built-in strategies declare theirs in `store::keys` instead.
     fn cluster_keys(&self, _cluster: &str) -> Vec<KeyRange> {
         Vec::new()
     }

@@ -7,7 +7,7 @@ use super::Server;
 use crate::registry::{Registry, custom_objects};
 use crate::storage::custom_kinds::is_custom;
 use crate::storage::encoding::Stored;
-use crate::storage::hibernation::{MARKERS_PREFIX, Scan, decode_marker, marked_cluster};
+use crate::storage::hibernation::{Scan, decode_marker, marked_cluster};
 use crate::storage::{Kind, keys};
 use apimachinery::status::ApiError;
 use async_trait::async_trait;
@@ -16,6 +16,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream};
 use jiff::Timestamp;
 use std::sync::Arc;
+use store::keys::KeyKind;
 use store::{Entry, KeyRange, Revision, WatchItem};
 
 type Visitor<'a> = dyn for<'json> FnMut(&'json [u8]) + Send + 'a;
@@ -37,7 +38,8 @@ impl HibernationStore for RegistryHibernation {
     }
 
     async fn watch(&self, after: u64) -> Result<BoxStream<'static, Result<MarkerChange, BoxError>>, BoxError> {
-        let items = self.0.store().watch(&KeyRange::prefix(MARKERS_PREFIX), Revision(after)).await?;
+        let items =
+            self.0.store().watch(&KeyRange::prefix(KeyKind::HibernationMarker.prefix()), Revision(after)).await?;
         Ok(Box::pin(items.map(marker_changes).flat_map(stream::iter)))
     }
 

@@ -6,9 +6,10 @@
 
 use crate::concurrency::sessions::Revocation;
 use crate::storage::Storage;
-use crate::storage::tenancy::{PURGED_PREFIX, decode};
+use crate::storage::tenancy::decode;
 use futures_util::StreamExt as _;
 use std::time::Duration;
+use store::keys::KeyKind;
 use store::{Change, KeyRange, Revision, WatchItem};
 
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -30,7 +31,8 @@ pub(super) async fn follow(storage: Storage, mut revision: Revision) {
 }
 
 async fn watch(storage: &Storage, after: &mut Revision) -> Result<(), store::Error> {
-    let mut items = storage.store().watch(&KeyRange::prefix(PURGED_PREFIX), *after).await?;
+    // All kinds of revocation have this prefix.
+    let mut items = storage.store().watch(&KeyRange::prefix(KeyKind::Closed.prefix()), *after).await?;
     while let Some(item) = items.next().await {
         *after = match item? {
             WatchItem::Progress(revision) => revision,
@@ -44,15 +46,18 @@ async fn watch(storage: &Storage, after: &mut Revision) -> Result<(), store::Err
 }
 
 fn revocation_in(change: &Change) -> Option<Revocation> {
-    let key = std::str::from_utf8(&change.entry()?.key).ok()?.strip_prefix(PURGED_PREFIX)?;
-    match key.split('/').collect::<Vec<_>>()[..] {
-        ["", cluster, "closed"] => Some(Revocation::Cluster(cluster.to_owned())),
-        ["", account, "denied"] => Some(Revocation::Account(account.to_owned())),
-        ["", cluster, "released"] => {
-            Some(Revocation::Node { cluster: cluster.to_owned(), node: decode(change.entry()?).ok()? })
-        }
+    let entry = change.entry()?;
+    let kind = KeyKind::of(&entry.key)?;
+    let cluster = kind.cluster_of(&entry.key)?;
+    match kind {
+        KeyKind::Closed => Some(Revocation::Cluster(cluster.to_owned())),
+        KeyKind::LastDenied => Some(Revocation::Account(cluster.to_owned())),
+        KeyKind::LastReleased => Some(Revocation::Node { cluster: cluster.to_owned(), node: decode(entry).ok()? }),
         // The record of a certificate is rewritten only to revoke it.
-        ["", _, "certificates", serial] => change.previous().map(|_| Revocation::Certificate(serial.to_owned())),
+        KeyKind::Certificate if change.previous().is_some() => {
+            let serial = str::from_utf8(&entry.key[kind.key(cluster).len()..]).ok()?;
+            Some(Revocation::Certificate(serial.to_owned()))
+        }
         _ => None,
     }
 }

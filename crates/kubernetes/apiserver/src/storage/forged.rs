@@ -10,10 +10,11 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::num::NonZeroUsize;
+use store::keys::KeyKind;
 use store::{Entry, KeyRange, Op, RangeOptions, Txn};
 
 /// Present after a scan of all objects has found nothing. Later scans read only the CRDs.
-const CHECKED_KEY: &[u8] = b"checked/object-keys";
+const CHECKED_KEY: &[u8] = KeyKind::CheckedObjectKeys.prefix().as_bytes();
 /// The number of entries per read. It is small, because each entry can have several megabytes.
 const PAGE_ENTRIES: usize = 64;
 /// The number of findings that are described. Further ones are only counted.

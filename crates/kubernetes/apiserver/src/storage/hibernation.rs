@@ -13,9 +13,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
+use store::keys::KeyKind;
 use store::{Commit, Condition, Entry, KeyRange, Op, RangeOptions, Revision, Txn};
-
-pub(crate) const MARKERS_PREFIX: &str = "hibernation/";
 
 /// The JSON value of a marker.
 #[derive(Serialize, Deserialize)]
@@ -28,7 +27,7 @@ struct StoredMarker {
 }
 
 pub(crate) fn marker_key(cluster: &str) -> Bytes {
-    [MARKERS_PREFIX, cluster].concat().into()
+    KeyKind::HibernationMarker.key(cluster).into()
 }
 
 /// The operation that hides a fork or import from controllers until [`wake_op`].
@@ -43,7 +42,7 @@ pub(crate) fn wake_op(cluster: &str) -> Op {
 
 /// The cluster that a marker's key names.
 pub(crate) fn marked_cluster(key: &[u8]) -> Arc<str> {
-    String::from_utf8_lossy(key.strip_prefix(MARKERS_PREFIX.as_bytes()).unwrap_or_default()).into()
+    KeyKind::HibernationMarker.cluster_of(key).unwrap_or_default().into()
 }
 
 /// Returns `None` if the cluster is active. That includes a value in an unknown format, because it is always safe to
@@ -141,7 +140,8 @@ fn spans(hibernated: impl Iterator<Item = Arc<str>>, active: Vec<Arc<str>>) -> V
 impl Storage {
     /// Reads all markers at the latest revision.
     pub(crate) async fn marker_snapshot(&self) -> Result<MarkerSnapshot, ApiError> {
-        let (mut scan, mut markers) = (Scan::new(KeyRange::prefix(MARKERS_PREFIX), &[], None), Vec::new());
+        let (mut scan, mut markers) =
+            (Scan::new(KeyRange::prefix(KeyKind::HibernationMarker.prefix()), &[], None), Vec::new());
         while let Some(page) = scan.next_page(self).await? {
             markers.extend(page.iter().filter_map(|entry| Some((marked_cluster(&entry.key), decode_marker(entry)?))));
         }
@@ -149,9 +149,9 @@ impl Storage {
         let hibernated: BTreeSet<Arc<str>> = markers.iter().map(|(name, _)| Arc::clone(name)).collect();
         let mut active = Vec::new();
         if hibernated.len() > 1 {
-            let mut scan = Scan::new(KeyRange::prefix(keys::LOGICAL_CLUSTERS_PREFIX), &[], Some(revision));
+            let mut scan = Scan::new(KeyRange::prefix(KeyKind::LogicalCluster.prefix()), &[], Some(revision));
             while let Some(page) = scan.next_page(self).await? {
-                let prefix_length = keys::LOGICAL_CLUSTERS_PREFIX.len();
+                let prefix_length = KeyKind::LogicalCluster.prefix().len();
                 let names = page.iter().map(|entry| String::from_utf8_lossy(&entry.key[prefix_length..]));
                 active.extend(names.filter(|name| !hibernated.contains(&**name)).map(Arc::from));
             }

@@ -6,6 +6,7 @@ use apimachinery::definition::GroupResource;
 use bytes::Bytes;
 use std::borrow::Cow;
 use store::KeyRange;
+use store::keys::{Deletion, InPlace, KeyKind};
 
 /// The common prefix of all object keys.
 pub(crate) const OBJECTS_PREFIX: &str = "r/";
@@ -82,73 +83,66 @@ pub(crate) fn object(resource: &GroupResource, cluster: &str, namespace: Option<
     join([objects, group, resource, Segment::new(cluster), Segment::namespace(namespace), Segment::new(name)]).into()
 }
 
-/// The key `<prefix>/<cluster>/<name>`, which is in [`cluster_range`].
-fn cluster_key(prefix: &str, cluster: &str, name: &str) -> Bytes {
-    join([prefix, cluster, name].map(Segment::new)).into()
+/// The key of a kind that belongs to a cluster. `name` is empty unless the cluster has several of them.
+fn cluster_key(kind: KeyKind, cluster: &str, name: &str) -> Bytes {
+    let mut key = kind.key(&Segment::new(cluster).0);
+    key.push_str(&Segment::new(name).0);
+    key.into()
 }
 
 /// Key of a logical cluster's record, which holds its UID and client CA.
 pub(crate) fn logical_cluster(name: &str) -> Bytes {
-    [LOGICAL_CLUSTERS_PREFIX, &Segment::new(name).0].concat().into()
+    cluster_key(KeyKind::LogicalCluster, name, "")
 }
-
-/// The prefix of all logical cluster records.
-pub(crate) const LOGICAL_CLUSTERS_PREFIX: &str = "lc/";
 
 /// The key that marks a logical cluster as permanently deleted, so that no other cluster gets its name.
 pub(crate) fn purged(name: &str) -> Bytes {
-    join(["deny", name].map(Segment::new)).into()
+    cluster_key(KeyKind::PurgeMarker, name, "")
 }
-
-/// The prefix of the keys that [`staging`] returns.
-pub(crate) const STAGING_PREFIX: &str = "staging/";
 
 /// The key that marks a fork or import in progress.
 pub(crate) fn staging(cluster: &str) -> Bytes {
-    [STAGING_PREFIX, &Segment::new(cluster).0].concat().into()
+    cluster_key(KeyKind::StagingMarker, cluster, "")
 }
-
-/// The prefix of the keys that [`restore`] returns.
-pub(crate) const RESTORES_PREFIX: &str = "restores/";
 
 /// The key that marks a restore in place. While it exists, the cluster cannot start, get a node or be purged.
 pub(crate) fn restore(cluster: &str) -> Bytes {
-    [RESTORES_PREFIX, &Segment::new(cluster).0].concat().into()
+    cluster_key(KeyKind::RestoreMarker, cluster, "")
 }
 
 /// The key that exists while a restore replaces the cluster's content. It blocks all other writes to its objects.
 pub(crate) fn replacing(cluster: &str) -> Bytes {
-    join(["replacing", cluster].map(Segment::new)).into()
+    cluster_key(KeyKind::ReplacingMarker, cluster, "")
 }
 
 /// The entries `staged/<staged cluster>/<key>`, which a restore in place copies to `<key>`.
 pub(crate) fn staged_entries(staged_cluster: &str) -> KeyRange {
-    cluster_range("staged", staged_cluster)
+    KeyRange::prefix(cluster_key(KeyKind::StagedEntry, staged_cluster, ""))
 }
 
 /// Key of an allocated Service address.
 pub(crate) fn cluster_ip(cluster: &str, address: &str) -> Bytes {
-    cluster_key("ip", cluster, address)
+    cluster_key(KeyKind::ClusterIp, cluster, address)
 }
 
 /// Key of an allocated node port.
 pub(crate) fn node_port(cluster: &str, port: i64) -> Bytes {
-    cluster_key("port", cluster, &port.to_string())
+    cluster_key(KeyKind::NodePort, cluster, &port.to_string())
 }
 
 /// The key that serializes changes to the accepted names of a cluster's CRDs.
 pub(crate) fn crd_names(cluster: &str) -> Bytes {
-    cluster_key("names", cluster, "")
+    cluster_key(KeyKind::CrdNames, cluster, "")
 }
 
 /// The key that serializes changes to a namespace's quota usage. It exists while the namespace has a ResourceQuota.
 pub(crate) fn quota_ledger(cluster: &str, namespace: &str) -> Bytes {
-    cluster_key("quota", cluster, namespace)
+    cluster_key(KeyKind::QuotaLedger, cluster, namespace)
 }
 
 /// The key that is rewritten whenever a cluster's admission webhooks or policies change.
 pub(crate) fn admission(cluster: &str) -> Bytes {
-    cluster_key("admission", cluster, "")
+    cluster_key(KeyKind::AdmissionMarker, cluster, "")
 }
 
 /// The parsed segments of an object's key.
@@ -170,7 +164,17 @@ impl<'a> KeyParts<'a> {
     }
 }
 
-/// The keys `<prefix>/<cluster>/...`, which hold a cluster's data other than objects.
-pub(crate) fn cluster_range(prefix: &str, cluster: &str) -> KeyRange {
-    KeyRange::prefix(format!("{prefix}/{}/", Segment::new(cluster).0))
+/// The private keys that a purge deletes after the objects. Kinds with the same prefix share a range.
+pub(crate) fn purged_ranges(cluster: &str) -> Vec<KeyRange> {
+    let kinds = KeyKind::ALL.iter().filter(|kind| kind.declaration().deletion == Deletion::Purged);
+    let mut prefixes: Vec<String> =
+        kinds.map(|kind| format!("{}{}/", kind.prefix(), Segment::new(cluster).0)).collect();
+    prefixes.dedup();
+    prefixes.into_iter().map(KeyRange::prefix).collect()
+}
+
+/// The private keys that a restore in place deletes after the objects.
+pub(crate) fn derived_ranges(cluster: &str) -> Vec<KeyRange> {
+    let kinds = KeyKind::ALL.iter().filter(|kind| kind.declaration().in_place == InPlace::Derived);
+    kinds.map(|kind| KeyRange::prefix(cluster_key(*kind, cluster, ""))).collect()
 }

@@ -16,6 +16,7 @@ use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
+use store::keys::KeyKind;
 use store::{Commit, Condition, Entry, KeyRange, Op, RangeOptions, Revision, Txn};
 
 /// How long an unused record stays cached. This is short because decoding it again is cheap.
@@ -60,7 +61,7 @@ impl LogicalClusterRecord {
             tracing::error!(%error, "the record of a logical cluster is corrupt");
             ApiError::internal("the record of the logical cluster is corrupt")
         })?;
-        let name = entry.key.strip_prefix(keys::LOGICAL_CLUSTERS_PREFIX.as_bytes()).unwrap_or_default();
+        let name = entry.key.strip_prefix(KeyKind::LogicalCluster.prefix().as_bytes()).unwrap_or_default();
         record.name = String::from_utf8_lossy(name).into_owned();
         record.revision = entry.created.0;
         Ok(record)
@@ -133,7 +134,7 @@ impl Storage {
 
     /// Lists all logical clusters, sorted by name.
     pub(crate) async fn logical_clusters(&self) -> Result<Vec<Arc<LogicalClusterRecord>>, ApiError> {
-        let range = KeyRange::prefix(keys::LOGICAL_CLUSTERS_PREFIX);
+        let range = KeyRange::prefix(KeyKind::LogicalCluster.prefix());
         let found = self.store().range(&range, RangeOptions::default()).await.map_err(store_error)?;
         found.entries.iter().map(|entry| LogicalClusterRecord::decode(entry).map(Arc::new)).collect()
     }

@@ -30,6 +30,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use store::keys::KeyKind;
 use store::{Condition, Entry, KeyRange, Op};
 
 /// The group under which the kinds of `apis.kcp.io` are stored, apart from the objects of a tenant's CRD in that group.
@@ -37,9 +38,6 @@ pub(crate) const INTERNAL_GROUP: &str = "apis.kcp.io.internal.socialweb.computer
 pub(crate) const BINDINGS: &str = "apibindings";
 pub(crate) const EXPORTS: &str = "apiexports";
 pub(crate) const SCHEMAS: &str = "apiresourceschemas";
-pub(crate) const PENDING_PREFIX: &str = "apis/pending/";
-/// Keys below `<prefix>/<logical cluster>/` are purged with that logical cluster.
-pub(crate) const CLUSTERS_PREFIX: &str = "apis/clusters";
 /// In the digest of an exported schema, this character precedes the export's identity.
 pub(crate) const IDENTITY_SEPARATOR: char = '@';
 
@@ -66,7 +64,7 @@ pub(crate) fn identity(cluster: &str, export: &str) -> String {
 }
 
 pub(crate) fn export_prefix(identity: &str) -> String {
-    format!("apis/exports/{identity}/")
+    KeyKind::Export.key(&format!("{identity}/"))
 }
 
 pub(crate) fn export_key(identity: &str) -> Bytes {
@@ -78,16 +76,16 @@ pub(crate) fn schema_key(identity: &str, resource: &str) -> Bytes {
 }
 
 pub(crate) fn bindings_key(cluster: &str) -> Bytes {
-    format!("{CLUSTERS_PREFIX}/{cluster}/bindings").into()
+    KeyKind::Bindings.key(cluster).into()
 }
 
 pub(crate) fn created_key(cluster: &str) -> Bytes {
-    format!("{CLUSTERS_PREFIX}/{cluster}/created").into()
+    KeyKind::BoundCreation.key(cluster).into()
 }
 
 /// The operation that schedules an update of an export's bindings.
 pub(crate) fn pending_op(identity: &str) -> Op {
-    Op::Put { key: [PENDING_PREFIX, identity].concat().into(), value: Bytes::new() }
+    Op::Put { key: KeyKind::PendingExport.key(identity).into(), value: Bytes::new() }
 }
 
 pub(crate) fn encode(record: &impl Serialize) -> Result<Bytes, ApiError> {

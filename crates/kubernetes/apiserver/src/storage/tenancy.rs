@@ -18,6 +18,7 @@ use jiff::Timestamp;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use store::keys::KeyKind;
 use store::{Entry, KeyRange, Op, RangeOptions, Revision};
 
 /// The key of a record. Each variant documents the value stored under it. `account` is an account ID, and `cluster` is
@@ -84,9 +85,6 @@ const STOPPED_MESSAGE: &str = "the cluster is stopped; start it with `cluster st
 pub(crate) const ASLEEP_MESSAGE: &str =
     "the cluster is asleep, so its Pods are not running; wake it with `cluster wake NAME`";
 
-/// Keys below `<prefix>/<logical cluster>/` are purged with that logical cluster.
-pub(crate) const PURGED_PREFIX: &str = "tenancy/lc";
-
 impl<'a> Key<'a> {
     /// The key that resolves the Workspace `name` in the logical cluster `parent`.
     pub(crate) fn child(parent: &'a str, name: &'a str) -> Self {
@@ -95,35 +93,35 @@ impl<'a> Key<'a> {
 
     pub(crate) fn bytes(self) -> Bytes {
         Bytes::from(match self {
-            Self::AccountId { workspace } => format!("tenancy/workspaces/{workspace}"),
-            Self::Denial { workspace } => format!("tenancy/denials/{workspace}"),
-            Self::Account { account } => format!("tenancy/accounts/{account}"),
-            Self::Child { workspace, name } => format!("{PURGED_PREFIX}/{workspace}/children/{name}"),
-            Self::Member { account, workspace } => format!("{PURGED_PREFIX}/{account}/members/{workspace}"),
-            Self::Mount { workspace, target } => format!("{PURGED_PREFIX}/{workspace}/mounts/{target}"),
+            Self::AccountId { workspace } => KeyKind::AccountId.key(workspace),
+            Self::Denial { workspace } => KeyKind::Denial.key(workspace),
+            Self::Account { account } => KeyKind::Account.key(account),
+            Self::Child { workspace, name } => KeyKind::ChildWorkspace.key(workspace) + name,
+            Self::Member { account, workspace } => KeyKind::AccountWorkspace.key(account) + workspace,
+            Self::Mount { workspace, target } => KeyKind::Mount.key(workspace) + target,
             Self::Cluster { workspace, name } => {
                 match owning_account(workspace).filter(|_| !is_account_id(workspace)) {
-                    Some(account) => format!("{PURGED_PREFIX}/{account}/clusters/{workspace}:{name}"),
-                    None => format!("{PURGED_PREFIX}/{workspace}/clusters/{name}"),
+                    Some(account) => format!("{}{workspace}:{name}", KeyKind::AccountCluster.key(account)),
+                    None => KeyKind::AccountCluster.key(workspace) + name,
                 }
             }
-            Self::Export { account, identity } => format!("{PURGED_PREFIX}/{account}/exports/{identity}"),
-            Self::LastDenied { account } => format!("{PURGED_PREFIX}/{account}/denied"),
-            Self::SignedOutUntil { account } => format!("{PURGED_PREFIX}/{account}/signed-out"),
-            Self::Ledger { account } => format!("{PURGED_PREFIX}/{account}/ledger"),
-            Self::Closed { cluster } => format!("{PURGED_PREFIX}/{cluster}/closed"),
-            Self::Sleep { cluster } => format!("{PURGED_PREFIX}/{cluster}/sleep"),
-            Self::IgnoresWork { cluster } => format!("{PURGED_PREFIX}/{cluster}/ignores-work"),
-            Self::Work { cluster } => format!("{PURGED_PREFIX}/{cluster}/work"),
-            Self::AnsweredWork { cluster } => format!("{PURGED_PREFIX}/{cluster}/answered-work"),
-            Self::LastResponse { cluster } => format!("{PURGED_PREFIX}/{cluster}/last-response"),
-            Self::Certificate { cluster, serial } => format!("{PURGED_PREFIX}/{cluster}/certificates/{serial}"),
-            Self::CustomKind { cluster, prefix } => format!("{PURGED_PREFIX}/{cluster}/kinds/{prefix}"),
-            Self::Restored { cluster } => format!("{PURGED_PREFIX}/{cluster}/restored"),
-            Self::Nodes { cluster } => format!("{PURGED_PREFIX}/{cluster}/nodes"),
-            Self::LastReleased { cluster } => format!("{PURGED_PREFIX}/{cluster}/released"),
-            Self::Usage { month, account } => format!("tenancy/usage/{month}/{account}"),
-            Self::StorageSizes { account } => format!("tenancy/storage/{account}"),
+            Self::Export { account, identity } => KeyKind::ExportSize.key(account) + identity,
+            Self::LastDenied { account } => KeyKind::LastDenied.key(account),
+            Self::SignedOutUntil { account } => KeyKind::SignedOutUntil.key(account),
+            Self::Ledger { account } => KeyKind::AccountLedger.key(account),
+            Self::Closed { cluster } => KeyKind::Closed.key(cluster),
+            Self::Sleep { cluster } => KeyKind::Sleep.key(cluster),
+            Self::IgnoresWork { cluster } => KeyKind::IgnoresWork.key(cluster),
+            Self::Work { cluster } => KeyKind::Work.key(cluster),
+            Self::AnsweredWork { cluster } => KeyKind::AnsweredWork.key(cluster),
+            Self::LastResponse { cluster } => KeyKind::LastResponse.key(cluster),
+            Self::Certificate { cluster, serial } => KeyKind::Certificate.key(cluster) + serial,
+            Self::CustomKind { cluster, prefix } => KeyKind::CustomKind.key(cluster) + prefix,
+            Self::Restored { cluster } => KeyKind::LastRestore.key(cluster),
+            Self::Nodes { cluster } => KeyKind::JoinedNodes.key(cluster),
+            Self::LastReleased { cluster } => KeyKind::LastReleased.key(cluster),
+            Self::Usage { month, account } => KeyKind::Usage.key(&format!("{month}/{account}")),
+            Self::StorageSizes { account } => KeyKind::StorageSizes.key(account),
         })
     }
 

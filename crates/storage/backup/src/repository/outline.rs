@@ -6,14 +6,11 @@ use super::timeline::change::{Change, ChangePack, is_deletion};
 use super::timeline::{Delay, MomentInfo};
 use crate::Result;
 use crate::archive::Record;
-use crate::server::CLUSTER_PREFIX;
 use jiff::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use store::keys::KeyKind;
 use stored_files::{Kind, Owner};
-
-/// The prefix of the store's records of the files that must exist.
-const RECORD_PREFIX: &[u8] = b"files/";
 
 /// Whether each changed name exists afterwards.
 type Changes = BTreeMap<String, bool>;
@@ -52,8 +49,9 @@ impl Outline {
     pub(super) fn add(&mut self, record: &Record) {
         match record {
             Record::Entry(entry) => {
-                for (prefix, changes) in [(CLUSTER_PREFIX, &mut self.owners), (RECORD_PREFIX, &mut self.records)] {
-                    if let Some(name) = entry.key.strip_prefix(prefix) {
+                for (kind, changes) in [(KeyKind::LogicalCluster, &mut self.owners), (KeyKind::File, &mut self.records)]
+                {
+                    if let Some(name) = entry.key.strip_prefix(kind.prefix().as_bytes()) {
                         changes.insert(String::from_utf8_lossy(name).into_owned(), !is_deletion(entry));
                     }
                 }

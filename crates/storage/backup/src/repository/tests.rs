@@ -5,6 +5,7 @@ mod followers;
 mod lineages;
 mod lost_objects;
 mod plans;
+mod private_keys;
 mod volume_files;
 
 use super::*;

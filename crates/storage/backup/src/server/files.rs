@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::OpenOptionsExt;
+use store::keys::KeyKind;
 use store::{Revision, Store};
 use stored_files::{Backup, ClustersDirectory, INDEX_FILE, Kind, Owner};
 use tokio::runtime::Handle;
@@ -210,7 +211,7 @@ impl<'a, W: RecordSink> FileWriter<'a, W> {
 fn require_not_restored(runtime: &Handle, entries: Option<(&dyn Store, Revision)>, cluster: &str) -> Result<()> {
     let Some((store, revision)) = entries else { return Ok(()) };
     // A restore writes this key before it replaces the volumes.
-    let restored = runtime.block_on(store.get(format!("tenancy/lc/{cluster}/restored").as_bytes(), None))?;
+    let restored = runtime.block_on(store.get(KeyKind::LastRestore.key(cluster).as_bytes(), None))?;
     if restored.is_some_and(|entry| entry.modified > revision) {
         return Err(io::Error::other(REPLACED).into());
     }

@@ -2,7 +2,7 @@
 //!
 //! The nodes of the original server are not restored, so the restored server starts new ones for its Pods.
 
-use super::{CLUSTER_OBJECT_PREFIX, Omission};
+use super::{CLUSTER_OBJECT_PREFIX, Omission, declared_backup};
 use crate::archive::{Reader, Record, RecordSource};
 use crate::disk::Extraction;
 use crate::{Disk, Error, Result};
@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Component, Path};
+use store::keys::{Backup, KeyKind};
 use store::{Entry, Op, Revision, Store, Txn};
 use stored_files::Kind;
 use tokio::runtime::Handle;
@@ -17,6 +18,8 @@ use tokio::runtime::Handle;
 /// The limits of one transaction, which every store driver accepts. A larger entry is written alone.
 const MAX_TXN_OPS: usize = 90;
 const MAX_TXN_BYTES: usize = 900 << 10;
+/// The prefix of the objects that hold the contracts of the market.
+const MARKET_OBJECT_PREFIX: &str = "r/market.socialweb.computer/";
 
 /// The content of a backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -161,6 +164,14 @@ pub fn restore_from(
     Ok(report)
 }
 
+/// Returns the prefixes of the keys with which a restored copy could act as the original toward other servers.
+#[doc(hidden)]
+#[must_use]
+pub fn drill_skipped_prefixes() -> Vec<&'static str> {
+    let kinds = KeyKind::ALL.iter().filter(|kind| kind.declaration().backup == Backup::NotInDrill);
+    kinds.map(|kind| kind.prefix()).chain([MARKET_OBJECT_PREFIX]).collect()
+}
+
 fn is_restorable(path: &Path) -> bool {
     Kind::ALL.iter().any(|kind| path.starts_with(kind.declaration().owner.parent()))
         && path.components().all(|component| matches!(component, Component::Normal(_)))
@@ -168,13 +179,15 @@ fn is_restorable(path: &Path) -> bool {
 
 /// Whether a key holds a NodeClaim, a Node, a node's Lease, or a cluster's set of nodes.
 pub(crate) fn describes_a_node(key: &[u8]) -> bool {
+    if declared_backup(key) == Backup::Unrestored {
+        return true;
+    }
     let key = String::from_utf8_lossy(key);
     matches!(
         key.split('/').collect::<Vec<_>>()[..],
         ["r", "socialweb.computer", "nodeclaims", ..]
             | ["r", "core", "nodes", ..]
             | ["r", "coordination.k8s.io", "leases", _, "kube-node-lease", _]
-            | ["tenancy", "lc", _, "nodes"]
     )
 }
 
@@ -183,11 +196,10 @@ pub(crate) fn describes_a_node(key: &[u8]) -> bool {
 /// these entries one at a time in their original order.
 #[must_use]
 pub fn significant_revision(entry: &Entry) -> Option<Revision> {
-    let key = str::from_utf8(entry.key.strip_prefix(b"tenancy/lc/")?).ok()?;
-    match key.split('/').nth(1)? {
-        "certificates" => Some(entry.created),
-        "denied" => Some(entry.modified),
-        _ => None,
+    match declared_backup(&entry.key) {
+        Backup::ByCreation => Some(entry.created),
+        Backup::ByLastWrite => Some(entry.modified),
+        Backup::Restored | Backup::NotInDrill | Backup::UnlessVault | Backup::Unrestored | Backup::Omitted => None,
     }
 }
 

@@ -1,17 +1,16 @@
 //! Reads and writes the inventory's keys in the store.
 
-use crate::{ClustersDirectory, Kind, Owner};
+use crate::{Kind, Owner};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
+use store::keys::KeyKind;
 use store::{Condition, KeyRange, Op, RangeOptions, Revision, Store, Txn};
 
-pub(super) const PREFIX: &str = "files/";
+pub(super) const PREFIX: &str = KeyKind::File.prefix();
 /// The value of a record without a length. Releases up to 0.1.4 wrote only this one, and read none.
 pub(super) const NO_LENGTH: &str = "true";
-/// The prefix of the keys that show which logical clusters exist. An account is a logical cluster too.
-const LOGICAL_CLUSTER_PREFIX: &str = "lc/";
 const PAGE_ENTRIES: usize = 1024;
 /// Every store driver accepts a transaction of this size.
 const MAX_TXN_OPS: usize = 64;
@@ -106,12 +105,12 @@ impl Records {
     }
 
     pub(super) async fn remove_owner(&self, logical_cluster: &str) -> io::Result<()> {
-        let prefix = format!("{PREFIX}{}/{logical_cluster}/", ClustersDirectory::NAME);
+        let range = KeyRange::prefix(KeyKind::ClusterFile.key(logical_cluster));
         // Most clusters have no file, and their deletion then needs no further write.
-        if self.read(prefix.clone()).await?.is_empty() {
+        if self.0.count(&range, None).await.map_err(io::Error::other)? == 0 {
             return Ok(());
         }
-        self.commit(None, vec![Op::DeleteRange { range: KeyRange::prefix(prefix) }]).await
+        self.commit(None, vec![Op::DeleteRange { range }]).await
     }
 
     async fn read(&self, prefix: String) -> io::Result<RecordedFiles> {
@@ -146,7 +145,7 @@ fn key(kind: Kind, owner: &str, name: &str) -> String {
 /// Returns the key that exists for as long as the owner does, unless the owner is permanent.
 fn owner_key(kind: Kind, owner: &str) -> Option<String> {
     match kind.declaration().owner {
-        Owner::Cluster | Owner::Account => Some(format!("{LOGICAL_CLUSTER_PREFIX}{owner}")),
+        Owner::Cluster | Owner::Account => Some(KeyKind::LogicalCluster.key(owner)),
         Owner::ImageStore => None,
     }
 }

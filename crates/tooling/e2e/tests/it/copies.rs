@@ -12,6 +12,7 @@ mod in_place;
 mod lineage;
 mod missing_files;
 mod notifications;
+mod private_keys;
 mod repository;
 pub(crate) mod restores;
 mod schedule;

@@ -5,9 +5,10 @@
 //! condition that this key is unchanged since the write began.
 
 use bytes::Bytes;
+use store::keys::KeyKind;
 use store::{Commit, Condition, Error, Op, Store, Txn};
 
-const ORDER_KEY_PREFIX: &str = "replicas/disk-order/";
+const ORDER_KEY_PREFIX: &str = KeyKind::RentedDiskOrder.prefix();
 /// Records whose IDs start with the same digits share an order key, so that no such key must ever be deleted.
 const SHARED_DIGITS: usize = 2;
 

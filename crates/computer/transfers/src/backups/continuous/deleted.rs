@@ -9,9 +9,9 @@
 use crate::backups::Backups;
 use anyhow::Result;
 use backup::repository::{ClusterInfo, LastMoment, exact_time_of};
-use backup::server::STATUS_PREFIX;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
+use store::keys::KeyKind;
 use store::{Commit, Condition, KeyRange, Op, RangeOptions, Store, Txn};
 
 const MAX_CLUSTERS_PER_WORKSPACE: usize = 20;
@@ -41,7 +41,7 @@ impl DeletedCluster {
 }
 
 fn key(workspace: &str) -> String {
-    format!("{STATUS_PREFIX}deleted/{workspace}")
+    KeyKind::DeletedClusters.key(workspace)
 }
 
 impl Backups {

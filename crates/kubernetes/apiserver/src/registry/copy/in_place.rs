@@ -9,8 +9,7 @@ use crate::registry::accounts::Writer;
 use crate::registry::transaction::Outcome;
 use crate::registry::{Registry, Transaction};
 use crate::storage::kinds::core;
-use crate::storage::sharing::PENDING_PREFIX;
-use crate::storage::tenancy::{Key, PURGED_PREFIX, being_restored};
+use crate::storage::tenancy::{Key, being_restored};
 use crate::storage::usage::Allowance;
 use crate::storage::{Target, hibernation, keys, meta, store_error};
 use api::account::workspace_of;
@@ -19,6 +18,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::num::NonZeroUsize;
+use store::keys::KeyKind;
 use store::{Condition, Entry, KeyRange, Op, RangeOptions, Revision, Txn};
 
 /// Changes a Cluster object, and returns the rest of the transaction that writes it.
@@ -73,7 +73,7 @@ pub enum DataReplacement {
 
 impl InPlaceRestore {
     fn decode(entry: &Entry) -> Result<Self, ApiError> {
-        let cluster = String::from_utf8_lossy(&entry.key[keys::RESTORES_PREFIX.len()..]).into_owned();
+        let cluster = String::from_utf8_lossy(&entry.key[KeyKind::RestoreMarker.prefix().len()..]).into_owned();
         let marker = serde_json::from_slice(&entry.value).map_err(ApiError::internal)?;
         Ok(Self { cluster, marker, revision: entry.modified })
     }
@@ -117,7 +117,7 @@ impl Registry {
     /// # Errors
     /// If the store fails.
     pub async fn in_place_restores(&self) -> Result<Vec<InPlaceRestore>, ApiError> {
-        let range = KeyRange::prefix(keys::RESTORES_PREFIX);
+        let range = KeyRange::prefix(KeyKind::RestoreMarker.prefix());
         let found = self.store().range(&range, RangeOptions::default()).await.map_err(store_error)?;
         found.entries.iter().map(InPlaceRestore::decode).collect()
     }
@@ -197,8 +197,8 @@ impl Registry {
         let cluster = restore.cluster();
         let conditions = [restore.condition()];
         let mut ranges = storage.object_ranges(cluster).await?;
-        let other_keys = self.0.strategies.iter().flat_map(|strategy| strategy.cluster_keys(cluster));
-        ranges.extend(other_keys.filter(|range| !range.start.starts_with(PURGED_PREFIX.as_bytes())));
+        ranges.extend(keys::derived_ranges(cluster));
+        ranges.extend(self.0.strategies.iter().flat_map(|strategy| strategy.cluster_keys(cluster)));
         for range in ranges {
             storage.remove_range(range, &conditions).await?;
         }
@@ -223,7 +223,7 @@ impl Registry {
             let mut entries = Vec::new();
             for Entry { key, value, .. } in &page.entries {
                 let key = Bytes::from([&prefix.target[..], &key[prefix.staged.len()..]].concat());
-                let is_pending = key.starts_with(PENDING_PREFIX.as_bytes());
+                let is_pending = key.starts_with(KeyKind::PendingExport.prefix().as_bytes());
                 if is_pending { &mut pending_exports } else { &mut entries }.push((key, value.clone()));
             }
             let counted = counted_entries(entries.iter());

@@ -15,7 +15,7 @@ use crate::registry::transaction::Outcome;
 use crate::registry::{Registry, Transaction, WriteContext, create, input};
 use crate::request::query::FieldValidation;
 use crate::request::{AuditAnnotations, ClusterScope, RequestContext, RequestInfo, ResourceRequest};
-use crate::storage::keys::{STAGING_PREFIX, staging as staging_key};
+use crate::storage::keys::staging as staging_key;
 use crate::storage::logical_clusters::new_authority;
 use crate::storage::objects::with_resource_version;
 use crate::storage::tenancy::{Key, being_restored};
@@ -34,6 +34,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use store::keys::KeyKind;
 use store::{Commit, Condition, KeyRange, Op, RangeOptions, Revision, Txn};
 
 /// The limits of one transaction, which every store driver accepts. A larger object is written alone.
@@ -180,9 +181,9 @@ impl Registry {
     /// # Errors
     /// If the store fails.
     pub async fn staged_clusters(&self) -> Result<Vec<String>, ApiError> {
-        let range = KeyRange::prefix(STAGING_PREFIX);
+        let range = KeyRange::prefix(KeyKind::StagingMarker.prefix());
         let found = self.store().range(&range, RangeOptions::default()).await.map_err(store_error)?;
-        let name = |key: &[u8]| String::from_utf8_lossy(&key[STAGING_PREFIX.len()..]).into_owned();
+        let name = |key: &[u8]| String::from_utf8_lossy(&key[KeyKind::StagingMarker.prefix().len()..]).into_owned();
         Ok(found.entries.iter().map(|entry| name(&entry.key)).collect())
     }
 
@@ -384,7 +385,9 @@ pub(super) fn still_staged(cluster: &str) -> Vec<(Bytes, Condition)> {
 
 /// Selects the entries that count toward an account's limit.
 pub(super) fn counted_entries<'a>(entries: impl Iterator<Item = &'a (Bytes, Bytes)>) -> Entries {
-    let is_counted = |key: &Bytes| key.starts_with(keys::OBJECTS_PREFIX.as_bytes()) || key.starts_with(b"tenancy/");
+    let is_counted = |key: &Bytes| {
+        key.starts_with(keys::OBJECTS_PREFIX.as_bytes()) || key.starts_with(KeyKind::CustomKind.prefix().as_bytes())
+    };
     entries.filter(|(key, _)| is_counted(key)).cloned().collect()
 }
 

@@ -15,7 +15,7 @@ use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
 use async_trait::async_trait;
 use serde_json::{Value, json};
-use store::{KeyRange, Op, Txn};
+use store::{Op, Txn};
 
 #[derive(Debug)]
 pub(super) struct ApiBindings;
@@ -106,10 +106,6 @@ impl Strategy for ApiBindings {
             }
         }
         Ok(())
-    }
-
-    fn cluster_keys(&self, cluster: &str) -> Vec<KeyRange> {
-        vec![keys::cluster_range(sharing::CLUSTERS_PREFIX, cluster)]
     }
 }
 

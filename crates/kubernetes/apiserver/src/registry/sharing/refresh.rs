@@ -12,11 +12,12 @@ use crate::registry::{Registry, Transaction};
 use crate::storage::hibernation::Scan;
 use crate::storage::keys::KeyParts;
 use crate::storage::sharing::grants::{self, StoredGrant};
-use crate::storage::sharing::{self, BINDINGS, EXPORTS, PENDING_PREFIX};
+use crate::storage::sharing::{self, BINDINGS, EXPORTS};
 use crate::storage::{Kind, Target, store_error};
 use apimachinery::status::ApiError;
 use futures_util::{StreamExt as _, stream};
 use std::time::Duration;
+use store::keys::KeyKind;
 use store::{Condition, Entry, KeyRange, Op, RangeOptions, Txn, WatchItem};
 
 const RETRY_DELAY: Duration = Duration::from_secs(2);
@@ -58,7 +59,7 @@ async fn refresh_urls(registry: &Registry) -> Result<(), ApiError> {
 }
 
 async fn process_and_wait(registry: &Registry, kind: &Kind) -> Result<(), ApiError> {
-    let range = KeyRange::prefix(PENDING_PREFIX);
+    let range = KeyRange::prefix(KeyKind::PendingExport.prefix());
     let pending = registry.store().range(&range, RangeOptions::default()).await.map_err(store_error)?;
     let mut result = Ok(());
     for marker in &pending.entries {
@@ -72,7 +73,7 @@ async fn process_and_wait(registry: &Registry, kind: &Kind) -> Result<(), ApiErr
 }
 
 async fn refresh_export(registry: &Registry, kind: &Kind, marker: &Entry) -> Result<(), ApiError> {
-    let identity = String::from_utf8_lossy(&marker.key[PENDING_PREFIX.len()..]).into_owned();
+    let identity = String::from_utf8_lossy(&marker.key[KeyKind::PendingExport.prefix().len()..]).into_owned();
     // Every binding grants its provider access to the APIBinding itself, so those grants list the consumers.
     let prefix = grants::prefix(kind.storage_resource());
     let mut scan = Scan::new(KeyRange::prefix(prefix.clone()), &[], None);

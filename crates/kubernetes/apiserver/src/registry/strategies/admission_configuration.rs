@@ -10,7 +10,7 @@ use apimachinery::status::ApiError;
 use async_trait::async_trait;
 use bytes::Bytes;
 use serde_json::Value;
-use store::{KeyRange, Op};
+use store::Op;
 
 #[derive(Debug)]
 pub(super) struct AdmissionConfiguration;
@@ -49,10 +49,6 @@ impl Strategy for AdmissionConfiguration {
         let key = keys::admission(&transaction.target.record.name);
         transaction.txn.ops.push(Op::Put { key, value: Bytes::new() });
         Ok(())
-    }
-
-    fn cluster_keys(&self, cluster: &str) -> Vec<KeyRange> {
-        vec![keys::cluster_range("admission", cluster)]
     }
 }
 

@@ -14,7 +14,7 @@ use apimachinery::status::{ApiError, FieldError, FieldErrorKind};
 use async_trait::async_trait;
 use bytes::Bytes;
 use serde_json::Value;
-use store::{KeyRange, Op};
+use store::Op;
 
 #[derive(Debug)]
 pub(super) struct Crds;
@@ -65,10 +65,6 @@ impl Strategy for Crds {
         let existing = transaction.reader().list_in(cluster_record, kind.resource(), None).await?;
         accept_names(new, &existing, &meta::rfc3339(meta::now()));
         Ok(())
-    }
-
-    fn cluster_keys(&self, cluster: &str) -> Vec<KeyRange> {
-        vec![keys::cluster_range("names", cluster)]
     }
 }
 

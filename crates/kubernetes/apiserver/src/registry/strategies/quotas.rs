@@ -147,10 +147,6 @@ impl Strategy for Quotas {
         txn.ops.push(if has_quotas { Op::Put { key, value: Bytes::new() } } else { Op::Delete { key } });
         Ok(())
     }
-
-    fn cluster_keys(&self, cluster: &str) -> Vec<KeyRange> {
-        vec![keys::cluster_range("quota", cluster)]
-    }
 }
 
 async fn ledger_revision(registry: &Registry, key: &Bytes) -> Result<Option<Revision>, ApiError> {

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
-use store::{Condition, KeyRange, Op};
+use store::{Condition, Op};
 
 /// The field with the port on which nodes report to a load balancer whether they have local endpoints.
 const HEALTH_PORT_FIELD: &str = "healthCheckNodePort";
@@ -58,10 +58,6 @@ impl Strategy for Services {
             transaction.txn.ops.extend(release_ops(&transaction.target, old));
         }
         Ok(())
-    }
-
-    fn cluster_keys(&self, cluster: &str) -> Vec<KeyRange> {
-        vec![keys::cluster_range("ip", cluster), keys::cluster_range("port", cluster)]
     }
 }
 

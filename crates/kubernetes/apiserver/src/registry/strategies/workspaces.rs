@@ -21,9 +21,9 @@ pub(super) use types::WorkspaceTypes;
 use crate::registry::{Strategy, Transaction, WriteContext};
 use crate::request::ROOT_CLUSTER;
 use crate::storage::kinds::INTERNAL_GROUP_SUFFIX;
-use crate::storage::tenancy::{Key, PURGED_PREFIX};
+use crate::storage::tenancy::Key;
 use crate::storage::workspaces::WorkspaceInfo;
-use crate::storage::{Part, Storage, keys, meta};
+use crate::storage::{Part, Storage, meta};
 use api::account::{nested_workspace_name, owning_account};
 use api::kcp::tenancy::{TypeReference, UNIVERSAL_TYPE};
 use apimachinery::definition::GroupResource;
@@ -31,7 +31,6 @@ use apimachinery::status::ApiError;
 use async_trait::async_trait;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
-use store::KeyRange;
 
 /// The group and the resource of Workspaces, and of WorkspaceTypes.
 const WORKSPACES: (&str, &str) = (api::TENANCY_GROUP, "workspaces");
@@ -122,10 +121,6 @@ impl Strategy for Workspaces {
             }
             _ => Ok(()),
         }
-    }
-
-    fn cluster_keys(&self, cluster: &str) -> Vec<KeyRange> {
-        vec![keys::cluster_range(PURGED_PREFIX, cluster)]
     }
 }
 

@@ -1,13 +1,12 @@
 //! The followed files of one kind and owner, such as the volumes of a cluster. At most one task works on them.
 
 use super::file::FollowedFile;
-use super::replacements::restored_key;
 use super::{Connection, images, trees};
 use crate::Result;
 use crate::error::blocking;
 use crate::repository::objects::Objects;
 use crate::repository::timeline::chunk_map::MapFile;
-use crate::server::{CLUSTER_PREFIX, NOT_MOUNTED};
+use crate::server::NOT_MOUNTED;
 use crate::volumes::Volumes;
 use api::account::owning_account;
 use jiff::Timestamp;
@@ -19,6 +18,7 @@ use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
+use store::keys::KeyKind;
 use store::{Revision, Store};
 use stored_files::{Backup, Kind, Owner};
 use tokio::sync::Semaphore;
@@ -60,7 +60,7 @@ impl Context {
         if kind.declaration().owner == Owner::ImageStore {
             return Ok(true);
         }
-        Ok(self.store.get(&[CLUSTER_PREFIX, owner.as_bytes()].concat(), None).await?.is_some())
+        Ok(self.store.get(KeyKind::LogicalCluster.key(owner).as_bytes(), None).await?.is_some())
     }
 
     async fn wait_for_deletion(&self, kind: Kind, owner: &str) {
@@ -194,7 +194,7 @@ impl Directory {
         match is_in_use {
             Ok(true) if self.has_images() => {
                 self = images::follow(self, context).await?;
-                let restored = context.store.get(restored_key(&self.owner).as_bytes(), None).await;
+                let restored = context.store.get(KeyKind::LastRestore.key(&self.owner).as_bytes(), None).await;
                 match restored {
                     Ok(entry) => self.last_restore = entry.map(|entry| entry.modified),
                     Err(error) => drop(self.failures.insert(self.relative_path(), error.to_string())),

@@ -1,8 +1,8 @@
 //! Finds the clusters whose objects and volumes in a moment are from different sides of a restore.
 //!
-//! A restore in place writes `replacing/CLUSTER`, replaces the objects, writes [`restored_key`], replaces the volumes,
-//! and deletes the first key. The restore of a deleted cluster creates `lc/CLUSTER` again. In both cases a moment gets
-//! the objects at once, but the volumes only when they are uploaded.
+//! A restore in place writes [`KeyKind::ReplacingMarker`], replaces the objects, writes [`KeyKind::LastRestore`],
+//! replaces the volumes, and deletes the marker. The restore of a deleted cluster creates its record again. In both
+//! cases a moment gets the objects at once, but the volumes only when they are uploaded.
 //!
 //! Until then, the moments name the volumes in a delay, and a restore omits them. Their removal from the timeline would
 //! have the same effect, but the chunks that the restore has not changed would then be uploaded again.
@@ -11,13 +11,9 @@ use crate::repository::timeline::Delay;
 use crate::repository::timeline::change::is_deletion;
 use jiff::Timestamp;
 use std::collections::BTreeMap;
+use store::keys::KeyKind;
 use store::{Entry, Revision};
 use stored_files::Kind;
-
-/// The key that a restore in place writes before it replaces the volumes of `cluster`.
-pub(super) fn restored_key(cluster: &str) -> String {
-    format!("tenancy/lc/{cluster}/restored")
-}
 
 /// A restore of which the timeline does not have the volumes yet.
 struct Pending {
@@ -60,13 +56,11 @@ impl Replacements {
     /// Notes an entry that was read from the store before `now`.
     pub(super) fn observe(&mut self, entry: &Entry, now: Timestamp) {
         let Ok(key) = str::from_utf8(&entry.key) else { return };
-        if let Some(cluster) = key.strip_prefix("replacing/") {
+        if let Some(cluster) = KeyKind::ReplacingMarker.cluster_of(&entry.key) {
             self.add(cluster, now).ended_at = is_deletion(entry).then_some(now);
-        } else if let Some(cluster) = key.strip_prefix("lc/") {
+        } else if let Some(cluster) = KeyKind::LogicalCluster.cluster_of(&entry.key) {
             self.observe_revision(key, cluster, entry.created, now);
-        } else if let Some(cluster) = key.strip_prefix("tenancy/lc/").and_then(|rest| rest.strip_suffix("/restored"))
-            && !cluster.contains('/')
-        {
+        } else if let Some(cluster) = KeyKind::LastRestore.cluster_of(&entry.key) {
             self.observe_revision(key, cluster, entry.modified, now);
         }
     }
@@ -113,7 +107,7 @@ impl Replacements {
         }
         // The volumes are read after the store, so they can also be the newer part.
         for (cluster, revision) in restores {
-            let is_newer = self.revisions.get(&restored_key(cluster)).is_none_or(|known| known < revision);
+            let is_newer = self.revisions.get(&KeyKind::LastRestore.key(cluster)).is_none_or(|known| known < revision);
             if is_newer && !self.pending.contains_key(cluster) {
                 delays.push(Delay::of_replaced_volumes(cluster, self.last_round_at));
             }

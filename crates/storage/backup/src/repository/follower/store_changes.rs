@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
+use store::keys::KeyKind;
 use store::{Change, Entry, RangeOptions, Revision, Store, WatchItem};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
@@ -56,10 +57,11 @@ pub(super) fn is_followed(key: &[u8]) -> bool {
 /// Returns the logical cluster in which a change of this key can go with a change of the volumes. That includes a Node,
 /// which can join, write and leave between two rounds.
 fn cluster_with_changed_volumes(key: &[u8]) -> Option<String> {
+    if let Some(cluster) = KeyKind::LogicalCluster.cluster_of(key).or(KeyKind::ClusterFile.cluster_of(key)) {
+        return Some(cluster.to_owned());
+    }
     match Vec::from_iter(str::from_utf8(key).ok()?.split('/'))[..] {
-        ["lc", cluster] | ["files", _, cluster, ..] | ["r", "core", "nodes" | "persistentvolumes", cluster, ..] => {
-            Some(cluster.to_owned())
-        }
+        ["r", "core", "nodes" | "persistentvolumes", cluster, ..] => Some(cluster.to_owned()),
         _ => None,
     }
 }

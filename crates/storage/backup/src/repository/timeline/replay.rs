@@ -8,7 +8,7 @@ use crate::repository::Session;
 use crate::repository::catalog::{Catalog, Content, chunk_ids};
 use crate::repository::manifest::{BackupInfo, Space};
 use crate::repository::pack::CHUNK_BYTES;
-use crate::server::{CLUSTER_OBJECT_PREFIX, CLUSTER_PREFIX, Omission, Report, omission};
+use crate::server::{CLUSTER_OBJECT_PREFIX, Omission, Report, omission};
 use crate::{Error, Result};
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -16,12 +16,11 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::File;
 use std::sync::Arc;
 use store::Entry;
+use store::keys::KeyKind;
 use stored_files::{Kind, Owner};
 use vault::Key;
 
 const MAX_CONCURRENT_READS: usize = 16;
-/// The prefix of the store's records of the files that must exist.
-const RECORD_PREFIX: &[u8] = b"files/";
 const NOT_UPLOADED: &str = "the continuous backup had not uploaded it yet";
 const REPLACED: &str = "the cluster was being restored, and the continuous backup had not uploaded the result yet";
 
@@ -189,10 +188,12 @@ impl Replayed {
         let mut recorded = Vec::new();
         let mut entries = new_writer()?;
         self.for_each_entry(session, |entry| {
-            let text_after =
-                |prefix| entry.key.strip_prefix(prefix).map(|rest| String::from_utf8_lossy(rest).into_owned());
-            owners.extend(text_after(CLUSTER_PREFIX));
-            recorded.extend(text_after(RECORD_PREFIX));
+            let text_after = |kind: KeyKind| {
+                let rest = entry.key.strip_prefix(kind.prefix().as_bytes())?;
+                Some(String::from_utf8_lossy(rest).into_owned())
+            };
+            owners.extend(text_after(KeyKind::LogicalCluster));
+            recorded.extend(text_after(KeyKind::File));
             if entry.key.starts_with(CLUSTER_OBJECT_PREFIX) {
                 clusters.extend((session.describe_cluster)(&entry));
             }

@@ -16,9 +16,10 @@ use apimachinery::status::ApiError;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::json;
+use store::keys::KeyKind;
 use store::{KeyRange, Op, Txn};
 
-const URL_KEY: Bytes = Bytes::from_static(b"workspaces/url");
+const URL_KEY: Bytes = Bytes::from_static(KeyKind::WorkspaceUrl.prefix().as_bytes());
 /// Concurrent transactions share an fsync.
 const CONCURRENT_WRITES: usize = 16;
 
