@@ -6,6 +6,8 @@
 //! blocked.
 
 pub mod account;
+#[doc(hidden)]
+pub mod certificate_events;
 pub mod cloud;
 pub mod cluster_link;
 mod definitions;
@@ -14,6 +16,8 @@ pub mod host_process;
 pub mod ingress;
 pub mod kcp;
 pub mod market;
+#[doc(hidden)]
+pub mod released_messages;
 pub mod requests;
 mod resource;
 mod rules;

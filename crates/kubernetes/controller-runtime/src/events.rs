@@ -105,6 +105,27 @@ impl EventRecorder {
         self.record_for(cluster, object, EventType::Warning, reason, message.into());
     }
 
+    /// Records an event about the part of `object` that `field_path` names.
+    #[doc(hidden)]
+    pub fn record_for_field<K: ApiResource>(
+        &self,
+        cluster: &Arc<str>,
+        object: &K,
+        field_path: String,
+        type_: EventType,
+        reason: &str,
+        message: String,
+    ) {
+        self.record(NewEvent {
+            cluster: cluster.clone(),
+            about: ObjectReference { field_path: Some(field_path), ..reference(object) },
+            type_,
+            reason: reason.to_owned(),
+            message,
+            at: jiff::Timestamp::now(),
+        });
+    }
+
     fn record_for<K: ApiResource>(
         &self,
         cluster: &Arc<str>,

@@ -37,8 +37,8 @@ impl Failure {
 
     /// Whether this failure of the scaler keeps the Pod with this name from getting a node.
     pub(crate) fn blocks_pod(&self, name: &str) -> bool {
-        let named_pod = self.message.split([' ', ':']).nth(1);
-        !POD_OBSTACLES.contains(&self.reason.as_str()) || named_pod == Some(&format!("{NAMESPACE}/{name}"))
+        !POD_OBSTACLES.contains(&self.reason.as_str())
+            || api::released_messages::is_about_pod(&self.message, NAMESPACE, name)
     }
 }
 

@@ -22,6 +22,7 @@ mod objects;
 mod probe;
 #[doc(hidden)]
 pub mod project;
+mod released_messages;
 mod releases;
 mod rollback;
 mod rollout;

@@ -338,8 +338,13 @@ impl<'a> Snapshot<'a> {
         };
         let domains = crate::hosts::hosts_of(&self.ingress)
             .filter(|host| address.as_ref().is_none_or(|address| address.host != *host));
-        let explain = |host| explain_unserved(self.cluster, host).or_else(|| self.certificate_failure(host));
+        let explain = |host| explain_unserved(self.cluster, host).or_else(|| self.certificate_warning(host));
         rollout.warnings = domains.filter_map(explain).take(MAX_WARNINGS).collect();
+        if let Some(address) = &address
+            && certificates::state(&self.certificate_events, &address.host, self.now) == State::Unknown
+        {
+            rollout.warnings.push(certificates::unknown_warning(&address.host));
+        }
         if has_url(template) {
             rollout.warnings.extend(address.is_none().then(|| NO_INGRESS.to_owned()));
             rollout.url = Address::of_app(self.cluster, name, &self.ingress).map(|address| address.url);
@@ -349,10 +354,11 @@ impl<'a> Snapshot<'a> {
         rollout
     }
 
-    fn certificate_failure(&self, host: &str) -> Option<String> {
+    fn certificate_warning(&self, host: &str) -> Option<String> {
         match certificates::state(&self.certificate_events, host, self.now) {
             State::Failed(message) => Some(message.to_owned()),
-            _ => None,
+            State::Unknown => Some(certificates::unknown_warning(host)),
+            State::Ordered(_) | State::Available => None,
         }
     }
 
@@ -397,7 +403,8 @@ impl<'a> Snapshot<'a> {
                 return Rollout { lacks_certificate: true, ..Rollout::failed(Step::Route, message) };
             }
             State::Ordered(message) => return Rollout::progressing(Step::Route, message),
-            State::Available => {}
+            // A restarted controller adds no Event for a host that now has a certificate, so `Unknown` only warns.
+            State::Available | State::Unknown => {}
         }
         if !elements(&self.ingress["status"]["loadBalancer"]["ingress"]).is_empty() {
             return Rollout::new(Phase::Ready, Step::Done, "the Pods are ready, and the Ingress is served");

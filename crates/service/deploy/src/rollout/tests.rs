@@ -103,12 +103,18 @@ fn a_recent_certificate_failure_fails_the_url_and_warns_about_a_domain() {
         let mut snapshot = snapshot(&cluster, status(2, 1), Vec::new());
         snapshot.ingress["spec"]["rules"] = json!([{"host": "shop-1.apps.test"}, {"host": "www.shop-1.apps.test"}]);
         let message = format!("cannot obtain a certificate for {host}: the share is used up");
-        snapshot.certificate_events.push(json!({"message": message, "lastTimestamp": time}));
+        snapshot
+            .certificate_events
+            .push(json!({"reason": "CertificateFailed", "message": message, "lastTimestamp": time}));
         snapshot.assess()
     };
     let failed = assess("shop-1.apps.test", NOW);
     assert!(failed.phase == Phase::Failed && failed.lacks_certificate && failed.message.ends_with("is used up"));
-    assert_eq!(assess("shop-1.apps.test", LONG_AGO).phase, Phase::Ready);
+    for host in ["shop-1.apps.test", "www.shop-1.apps.test"] {
+        let unknown = assess(host, LONG_AGO);
+        assert_eq!(unknown.phase, Phase::Ready);
+        assert_eq!(unknown.warnings, [certificates::unknown_warning(host)]);
+    }
     let warned = assess("www.shop-1.apps.test", NOW);
     assert_eq!((warned.phase, warned.warnings.len()), (Phase::Ready, 1));
 }
@@ -117,12 +123,12 @@ fn a_recent_certificate_failure_fails_the_url_and_warns_about_a_domain() {
 fn a_rollout_waits_for_its_certificate_and_its_short_name() {
     let mut cluster = cluster();
     let mut ordering = snapshot(&cluster, status(2, 1), Vec::new());
-    for (message, phase) in [
-        ("waiting for a certificate for shop-1.apps.test", Phase::Progressing),
-        ("cannot obtain a certificate for shop-1.apps.test: the CA is down", Phase::Failed),
-        ("shop-1.apps.test has a certificate", Phase::Ready),
+    for (reason, message, phase) in [
+        ("CertificateOrdered", "waiting for a certificate for shop-1.apps.test", Phase::Progressing),
+        ("CertificateFailed", "cannot obtain a certificate for shop-1.apps.test: the CA is down", Phase::Failed),
+        ("CertificateIssued", "shop-1.apps.test has a certificate", Phase::Ready),
     ] {
-        ordering.certificate_events.insert(0, json!({"message": message, "lastTimestamp": NOW}));
+        ordering.certificate_events.insert(0, json!({"reason": reason, "message": message, "lastTimestamp": NOW}));
         assert_eq!(ordering.assess().phase, phase, "{message}");
     }
     for (annotation, value, phase) in [
