@@ -17,12 +17,15 @@ mod error;
 mod header;
 mod omission;
 mod reader;
+#[doc(hidden)]
+pub mod released_messages;
 pub mod stream;
 
 pub use error::{Error, Result};
 pub use header::{Header, Kind};
-pub use omission::{MISSING, NOT_MOUNTED, Omission, TRUNCATED};
+pub use omission::Omission;
 pub use reader::Reader;
+pub use released_messages::{MISSING, NOT_MOUNTED, TRUNCATED};
 
 /// The media type of an archive.
 pub const MEDIA_TYPE: &str = "application/octet-stream";

@@ -1,15 +1,8 @@
 //! The files that a backup lacks. The archive has one `Manifest` record for each.
 
+use crate::released_messages;
 use serde::{Deserialize, Serialize};
 use std::fmt;
-
-/// The cause for a file that must exist, but does not. Backups store this text.
-pub const MISSING: &str = "the file is missing on the host; `admin missing-files` lists all of them";
-/// The cause for a disk image that is shorter than it once was. Backups store this text.
-#[doc(hidden)]
-pub const TRUNCATED: &str = "the file is truncated on the host; `admin missing-files` lists all of them";
-/// The cause for the directory `clusters` if it is not mounted. Backups store this text.
-pub const NOT_MOUNTED: &str = "it is not the directory to which the server wrote its files; mount their disk there";
 
 /// A file or directory that is missing, or could not be copied.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,7 +24,7 @@ impl Omission {
     /// Whether the server had lost the file or its end, so that an earlier backup may hold its only copy.
     #[must_use]
     pub fn is_missing_on_host(&self) -> bool {
-        [MISSING, TRUNCATED, NOT_MOUNTED].iter().any(|cause| self.reason.contains(cause))
+        released_messages::loss(&self.reason).is_some()
     }
 }
 

@@ -31,8 +31,8 @@ use super::catalog::Paths;
 use super::lineage::Ancestry;
 use super::manifest::{Backup, ClusterInfo, exact_time_of, server_of};
 use super::{KEY_ID_LENGTH, Session, is_hex};
-use crate::server::{MISSING, TRUNCATED};
 use crate::{Error, Result};
+use archive_format::released_messages::{self, Loss};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -103,7 +103,7 @@ impl Delay {
     /// Whether the server had lost the file or its end. The moment then has its last known content.
     #[must_use]
     pub fn is_missing_on_host(&self) -> bool {
-        self.reason.as_ref().is_some_and(|reason| reason.contains(MISSING) || reason.contains(TRUNCATED))
+        matches!(self.reason.as_deref().and_then(released_messages::loss), Some(Loss::Missing | Loss::Truncated))
     }
 
     /// Describes the volumes of a logical cluster that a restore has separated from its objects after `since`.
