@@ -18,6 +18,8 @@ pub mod join_drive;
 pub mod kernel;
 pub mod mesh;
 pub mod peers;
+#[doc(hidden)]
+pub mod released_messages;
 pub mod rented;
 pub mod size;
 pub mod stats;

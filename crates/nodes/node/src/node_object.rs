@@ -188,7 +188,9 @@ pub(crate) fn now_rfc3339() -> String {
 
 /// Whether admission control rejected the Node. The agent then stops retrying early, so that the cause is reported.
 pub(crate) fn is_rejected(error: &ClientError) -> bool {
-    error.is_forbidden() || error.is_invalid() || error.api().is_some_and(|status| status.message.contains("webhook"))
+    error.is_forbidden()
+        || error.is_invalid()
+        || error.api().is_some_and(|status| node_api::released_messages::is_from_webhook(&status.message))
 }
 
 /// Builds the node's Lease with `now` as its renew time.

@@ -7,17 +7,21 @@ use std::io;
 
 use crate::digest::{Digest, InvalidDigest};
 
-/// Parts of the messages of failed connections that come from a wrong name or setting. The resolvers and the HTTP
-/// clients give these causes only as text.
-const PERMANENT_CONNECTION_FAILURES: [&str; 5] = [
+/// Parts of the messages with which rustls and libc report a wrong name or setting. The HTTP clients give these causes only
+/// as text.
+const PERMANENT_CONNECTION_FAILURES: [&str; 4] = [
     "invalid peer certificate",
     // The server does not use TLS.
     "received corrupt message",
-    // The resolvers of the agent, glibc and musl.
-    "no such host",
+    // The resolvers of glibc and musl.
     "Name or service not known",
     "Name does not resolve",
 ];
+
+/// The name servers know no address for a name. The agent's resolver returns it inside an [`io::Error`].
+#[derive(Debug, thiserror::Error)]
+#[error("no such host: {0}")]
+pub struct NoSuchHost(pub String);
 
 /// Why an operation on an image failed.
 #[derive(Debug, thiserror::Error)]
@@ -149,10 +153,7 @@ impl Error {
         match self.without_reason() {
             // Podman and Buildah give this registry to images that exist only on the user's machine.
             Self::Connection { host, .. } if host == "localhost" => false,
-            Self::Connection { .. } => {
-                let message = runtime::error_chain(self);
-                !PERMANENT_CONNECTION_FAILURES.into_iter().any(|cause| message.contains(cause))
-            }
+            Self::Connection { source, .. } => !is_permanent_connection_failure(&**source),
             Self::Status { .. } => self.is_retryable(),
             _ => false,
         }
@@ -168,6 +169,15 @@ impl Error {
     pub fn malformed(error: impl std::fmt::Display) -> Self {
         Self::Malformed(error.to_string())
     }
+}
+
+fn is_permanent_connection_failure(error: &(dyn std::error::Error + 'static)) -> bool {
+    let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
+    if inner.is_some_and(|inner| inner.is::<NoSuchHost>()) {
+        return true;
+    }
+    let message = runtime::error_chain(error);
+    PERMANENT_CONNECTION_FAILURES.into_iter().any(|cause| message.contains(cause))
 }
 
 fn reason_phrase(status: u16) -> &'static str {
@@ -194,6 +204,7 @@ mod tests {
     fn a_registry_is_unavailable_only_after_a_failure_that_can_end_by_itself() {
         let connection = |host: &str, cause: &str| Error::Connection { host: host.into(), source: cause.into() };
         let status = |status: u16| Error::Status { host: "r.test".into(), status };
+        let no_such_host = io::Error::new(io::ErrorKind::NotFound, NoSuchHost("r.test".into()));
         let untrusted = rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer).to_string();
         for (error, expected) in [
             (connection("r.test", "connection reset by peer"), true),
@@ -202,7 +213,8 @@ mod tests {
             (status(503), true),
             (Error::WithReason { error: Box::new(status(429)), reason: "no such host".into() }, true),
             (connection("localhost", "connection refused"), false),
-            (connection("r.test", "no such host: r.test"), false),
+            (Error::Connection { host: "r.test".into(), source: no_such_host.into() }, false),
+            (connection("r.test", "failed to lookup address information: Name does not resolve"), false),
             (connection("r.test", &untrusted), false),
             (status(451), false),
             (Error::Denied { host: "r.test".into() }, false),

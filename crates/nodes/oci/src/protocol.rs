@@ -12,16 +12,14 @@ use serde::{Deserialize, Serialize};
 use crate::registry::Proxy;
 use crate::{Digest, ImageConfig, RegistryAuth};
 
+#[doc(hidden)]
+pub use crate::released_messages::TEMPORARY_FAILURE_PREFIX;
+
 /// The last segment of the URL path to which nodes post these requests.
 pub const SERVICE: &str = "images";
 
 /// Maximum number of credentials that one pull tries.
 pub const MAX_CREDENTIALS: usize = 16;
-
-/// Starts the message of a failed pull that can succeed later without any change. It is part of the message, because
-/// older agents cannot decode another [`PullStatus`].
-#[doc(hidden)]
-pub const TEMPORARY_FAILURE_PREFIX: &str = "temporary failure: ";
 
 /// A request from a node to the host.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -14,6 +14,7 @@ mod files;
 mod objects;
 mod patches;
 mod plan;
+mod released_messages;
 mod service;
 pub mod snapshots;
 pub mod suspended_nodes;

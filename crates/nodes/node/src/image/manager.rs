@@ -9,14 +9,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use node_api::BootConfig;
-use oci::protocol::{DirectPull, Pull, PullStatus, Request, SERVICE, TEMPORARY_FAILURE_PREFIX};
+use oci::protocol::{DirectPull, Pull, PullStatus, Request, SERVICE};
 use oci::registry::Warn;
 use runtime::{BoxError, error_chain};
 use tokio::sync::Mutex;
 
 use super::attached::AttachedImages;
 use super::volumes::ImageVolumes;
-use super::{DEFAULT_REGISTRY, Images, PreparedImage, Reference, RegistryAuth, direct};
+use super::{DEFAULT_REGISTRY, Images, PreparedImage, PullError, Reference, RegistryAuth, direct};
 use crate::container::Runtime;
 use crate::control_plane::{ControlPlane, retry_lost_requests};
 
@@ -89,7 +89,7 @@ impl ImageManager {
                         .await?
                         .ok_or("the host evicted the image after the pull")?);
                 }
-                Ok(PullStatus::Failed(message)) => return Err(message.into()),
+                Ok(PullStatus::Failed(message)) => return Err(PullError::from_host(&message).into()),
                 Ok(PullStatus::Direct(settings)) => break settings,
                 Err(error) if error.is_not_found() => break DirectPull::default(),
                 Err(error) => return Err(error.into()),
@@ -102,10 +102,12 @@ impl ImageManager {
             settings,
         ))?;
         store.pull(&reference, &pull.credentials, warn).await.map_err(|error| {
-            let prefix = if error.is_registry_unavailable() { TEMPORARY_FAILURE_PREFIX } else { "" };
             let hint =
                 if error.is_disk_full() { "; the node's disk is full, raise the cluster's `--disk`" } else { "" };
-            format!("{prefix}{}{hint}{}", error_chain(&error), reason.unwrap_or_default()).into()
+            let cause = format!("{}{hint}{}", error_chain(&error), reason.unwrap_or_default());
+            let error =
+                if error.is_registry_unavailable() { PullError::Temporary(cause) } else { PullError::Other(cause) };
+            error.into()
         })
     }
 

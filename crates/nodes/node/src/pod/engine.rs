@@ -2,7 +2,7 @@
 
 use crate::container::memory::NodeOomKills;
 use crate::container::{ContainerSpec, ExitStatus, PodSettings, Resources, Started};
-use crate::image::{PreparedImage, RegistryAuth};
+use crate::image::{PreparedImage, PullError, RegistryAuth};
 use async_trait::async_trait;
 use oci::registry::Warn;
 use std::path::{Path, PathBuf};
@@ -12,15 +12,14 @@ use std::time::Duration;
 #[async_trait]
 pub(crate) trait Engine: Send + Sync + 'static {
     /// Returns an image that is available without contacting a registry.
-    async fn find_image(&self, name: &str) -> Result<Option<PreparedImage>, String>;
-    /// Pulls an image, trying the credentials in order. The message of a temporary failure starts with
-    /// [`oci::protocol::TEMPORARY_FAILURE_PREFIX`].
+    async fn find_image(&self, name: &str) -> Result<Option<PreparedImage>, PullError>;
+    /// Pulls an image, trying the credentials in order.
     async fn pull_image(
         &self,
         name: &str,
         credentials: Vec<RegistryAuth>,
         warn: Warn<'_>,
-    ) -> Result<PreparedImage, String>;
+    ) -> Result<PreparedImage, PullError>;
     /// Whether an image volume is mounted at `target`.
     fn is_image_mounted(&self, target: &Path) -> bool;
     /// Mounts an image read-only. The image is kept until `target` is unmounted and removed.

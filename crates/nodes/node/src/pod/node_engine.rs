@@ -5,12 +5,9 @@ use crate::container::memory::NodeOomKills;
 use crate::container::{
     ContainerSpec, ExecSpec, ExitStatus, PodSettings, Resources, Runtime, Started, pause_container,
 };
-use crate::image::{ImageManager, PreparedImage, RegistryAuth};
+use crate::image::{ImageManager, PreparedImage, PullError, RegistryAuth};
 use async_trait::async_trait;
-use controller_runtime::ClientError;
-use oci::protocol::TEMPORARY_FAILURE_PREFIX;
 use oci::registry::Warn;
-use runtime::BoxError;
 use rustix::process::Signal;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -30,23 +27,12 @@ pub(crate) struct NodeEngine {
     pub(crate) images_imported: watch::Receiver<bool>,
 }
 
-/// Returns the message of an error, which is marked as temporary if the host's image service is unreachable or busy.
-fn describe_image_error(error: BoxError) -> String {
-    let is_temporary = match error.downcast_ref::<ClientError>() {
-        Some(ClientError::Transport { .. } | ClientError::Timeout { .. }) => true,
-        Some(ClientError::Api(status)) => matches!(status.code, 429 | 502..=504),
-        _ => false,
-    };
-    let prefix = if is_temporary { TEMPORARY_FAILURE_PREFIX } else { "" };
-    format!("{prefix}{}", runtime::error_chain(&*error))
-}
-
 #[async_trait]
 impl Engine for NodeEngine {
-    async fn find_image(&self, name: &str) -> Result<Option<PreparedImage>, String> {
+    async fn find_image(&self, name: &str) -> Result<Option<PreparedImage>, PullError> {
         // The image may be in an archive that is still being imported.
         let _ = self.images_imported.clone().wait_for(|imported| *imported).await;
-        self.images.find(name).await.map_err(describe_image_error)
+        self.images.find(name).await.map_err(PullError::from_manager)
     }
 
     async fn pull_image(
@@ -54,8 +40,8 @@ impl Engine for NodeEngine {
         name: &str,
         credentials: Vec<RegistryAuth>,
         warn: Warn<'_>,
-    ) -> Result<PreparedImage, String> {
-        self.images.pull(name, credentials, warn).await.map_err(describe_image_error)
+    ) -> Result<PreparedImage, PullError> {
+        self.images.pull(name, credentials, warn).await.map_err(PullError::from_manager)
     }
 
     fn is_image_mounted(&self, target: &Path) -> bool {

@@ -18,11 +18,10 @@ use crate::container::{
     BindMount, ContainerSpec, Invocation, PodSettings, Propagation, Resources, Seccomp, Security, UserSpec, logs,
 };
 use crate::control_plane::retry_lost_requests;
-use crate::image::{PreparedImage, PullPolicy, RegistryAuth, pull_secrets};
+use crate::image::{PreparedImage, PullError, PullPolicy, RegistryAuth, pull_secrets};
 use crate::net::pods::PodNetwork;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, Secret, VolumeMount};
-use oci::protocol::TEMPORARY_FAILURE_PREFIX;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -173,15 +172,14 @@ async fn ensure_image(
         Some("Never") => PullPolicy::Never,
         _ => PullPolicy::IfNotPresent,
     };
-    let pull_failure = |error: String| {
+    let pull_failure = |error: PullError| {
         context.recorder.warning(
             pod,
             container_name,
             "Failed",
             format!("Failed to pull image {image_name:?}: {error}"),
         );
-        // `RegistryUnavailable` stays during the back-off, so that a release can tell it from a refusal.
-        let reason = if error.starts_with(TEMPORARY_FAILURE_PREFIX) { "RegistryUnavailable" } else { "ErrImagePull" };
+        let reason = error.reason();
         context.recorder.warning(pod, container_name, "Failed", format!("Error: {reason}"));
         StartFailure(reason, format!("failed to pull image {image_name:?}: {error}"))
     };

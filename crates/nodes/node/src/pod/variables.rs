@@ -158,6 +158,13 @@ mod tests {
     }
 
     #[test]
+    fn the_server_recognises_each_invalid_value() {
+        for error in [ValueError::Nul, ValueError::TooLarge, ValueError::TotalTooLarge] {
+            assert!(node_api::released_messages::is_invalid_configuration(&error.to_string()), "{error}");
+        }
+    }
+
+    #[test]
     fn sizes_are_limited_as_in_linux() {
         let mut value = vec![b'x'; MAX_STRING_BYTES - "A=\0".len()];
         let mut variables = with_value(&value);

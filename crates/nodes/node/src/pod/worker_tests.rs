@@ -14,7 +14,7 @@ use super::worker::{DesiredPod, ProbeKind, Report, run};
 use crate::container::memory::NodeOomKills;
 use crate::container::{ContainerSpec, ExitStatus, PodSettings, Resources, Started};
 use crate::events::{EventOptions, recorder};
-use crate::image::{ImageConfig, PreparedImage, RegistryAuth};
+use crate::image::{ImageConfig, PreparedImage, PullError, RegistryAuth};
 use async_trait::async_trait;
 use bytes::Bytes;
 use controller_runtime::{Body, BoxError, Client, Transport};
@@ -22,7 +22,6 @@ use http_body_util::{BodyExt, Full};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use oci::protocol::TEMPORARY_FAILURE_PREFIX;
 use oci::registry::Warn;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -143,18 +142,23 @@ impl FakeEngine {
 
 #[async_trait]
 impl Engine for FakeEngine {
-    async fn find_image(&self, _: &str) -> Result<Option<PreparedImage>, String> {
+    async fn find_image(&self, _: &str) -> Result<Option<PreparedImage>, PullError> {
         Ok(None)
     }
 
-    async fn pull_image(&self, _: &str, credentials: Vec<RegistryAuth>, _: Warn<'_>) -> Result<PreparedImage, String> {
+    async fn pull_image(
+        &self,
+        _: &str,
+        credentials: Vec<RegistryAuth>,
+        _: Warn<'_>,
+    ) -> Result<PreparedImage, PullError> {
         *self.credentials.lock() = credentials;
         self.pull_count.fetch_add(1, Ordering::Relaxed);
         if self.registry_unavailable.load(Ordering::Relaxed) {
-            return Err(format!("{TEMPORARY_FAILURE_PREFIX}cannot talk to r.test"));
+            return Err(PullError::Temporary("cannot talk to r.test".into()));
         }
         if self.image_missing {
-            return Err("not there".into());
+            return Err(PullError::Other("not there".into()));
         }
         Ok(PreparedImage {
             id: "sha256:1".into(),

@@ -1,20 +1,8 @@
 //! Reads from a Pod whether it has run, and why its node cannot start it.
 
 use k8s_openapi::api::core::v1::{ContainerStateWaiting, ContainerStatus, Pod, Taint};
+use node_api::released_messages::{self, ImageFailure};
 use scheduling::taints::UNSCHEDULABLE;
-
-/// Parts of the messages of pulls that no retry can fix, and their descriptions.
-const IMAGE_FAILURES: [(&str, &str); 5] = [
-    ("invalid reference format", "whose name is invalid"),
-    (": not found", "which does not exist"),
-    ("pull access denied", "which does not exist or needs a pull secret"),
-    ("is not present", "which is not present and may not be pulled"),
-    ("is not a public address", "whose registry is not allowed"),
-];
-
-/// Parts of the messages of a `CreateContainerConfigError` that no retry can fix.
-const CONFIGURATION_FAILURES: [&str; 4] =
-    ["contains a NUL byte", "Linux's limit", "has runAsNonRoot", "breaks non-root policy"];
 
 fn containers(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
     pod.status
@@ -54,7 +42,7 @@ pub(super) fn reports_missing_reference(pod: &Pod) -> bool {
     containers(pod).filter_map(waiting_state).any(|waiting| {
         let message = waiting.message.as_deref().unwrap_or_default();
         waiting.reason.as_deref() == Some("CreateContainerConfigError")
-            && (message.ends_with("\" not found") || message.starts_with("couldn't find key"))
+            && released_messages::is_missing_reference(message)
     })
 }
 
@@ -64,7 +52,7 @@ pub(super) fn configuration_failure(pod: &Pod) -> Option<String> {
         let waiting = waiting_state(status)?;
         let message = waiting.message.as_deref()?;
         let is_permanent = waiting.reason.as_deref() == Some("CreateContainerConfigError")
-            && CONFIGURATION_FAILURES.into_iter().any(|text| message.contains(text));
+            && released_messages::is_invalid_configuration(message);
         is_permanent.then(|| format!("a valid configuration of container {}: {message}", status.name))
     })
 }
@@ -78,7 +66,13 @@ pub(super) fn image_failure(pod: &Pod) -> Option<String> {
             return None;
         }
         let message = waiting.message.as_deref()?;
-        let (_, description) = IMAGE_FAILURES.into_iter().find(|(text, _)| message.contains(*text))?;
+        let description = match released_messages::image_failure(message)? {
+            ImageFailure::InvalidName => "whose name is invalid",
+            ImageFailure::NotFound => "which does not exist",
+            ImageFailure::Denied => "which does not exist or needs a pull secret",
+            ImageFailure::NotPresent => "which is not present and may not be pulled",
+            ImageFailure::ForbiddenRegistry => "whose registry is not allowed",
+        };
         let mut specs = spec.init_containers.iter().flatten().chain(&spec.containers);
         let image = specs.find(|container| container.name == status.name)?.image.as_deref()?;
         // The user may have changed the image since the pull.

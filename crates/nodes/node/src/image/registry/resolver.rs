@@ -33,7 +33,7 @@ pub(super) async fn resolve(host: &str, port: u16, name_servers: &[SocketAddr]) 
             Ok(Ok(addresses)) if !addresses.is_empty() => {
                 return Ok(addresses.into_iter().map(|address| SocketAddr::new(address.into(), port)).collect());
             }
-            Ok(Ok(_)) => last_error = io::Error::new(io::ErrorKind::NotFound, format!("no such host: {host}")),
+            Ok(Ok(_)) => last_error = io::Error::new(io::ErrorKind::NotFound, oci::NoSuchHost(host.to_owned())),
             Ok(Err(error)) => last_error = error,
             Err(_) => {}
         }
