@@ -27,6 +27,7 @@ pub mod node_lifecycle;
 mod pod_control;
 mod pods;
 mod quotas;
+mod released_messages;
 mod replicaset;
 mod scale;
 pub mod scheduler;

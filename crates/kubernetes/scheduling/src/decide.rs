@@ -89,6 +89,14 @@ pub fn filter(snapshot: &Snapshot, pod: &Pod, node: &str) -> Result<(), Vec<Stri
     if reasons.is_empty() { Ok(()) } else { Err(reasons) }
 }
 
+/// Whether another Pod's use of a claim keeps the Pod off the node.
+pub fn has_claim_conflict(snapshot: &Snapshot, pod: &Pod, node: &str) -> bool {
+    Claims::of(&snapshot.storage, pod).is_ok_and(|claims| {
+        claims.has_exclusive_conflict(snapshot, pod)
+            || claims.disk_nodes(snapshot, pod).iter().any(|other| *other != node)
+    })
+}
+
 /// The state of the filters for one Pod, which is computed once for all nodes.
 struct Filters<'a> {
     snapshot: &'a Snapshot,

@@ -74,7 +74,13 @@ pub(super) fn no_larger_size(resource: Resource) -> String {
 
 /// Explains why a new `node` would not run the Pod: the scheduler's `reasons`, plus the labels and volumes that cause
 /// them.
-pub(super) fn constraints(pod: &Pod, reasons: &[String], node: &Node, storage: &Storage) -> Obstacle {
+pub(super) fn constraints(
+    pod: &Pod,
+    reasons: &[String],
+    node: &Node,
+    storage: &Storage,
+    has_claim_conflict: bool,
+) -> Obstacle {
     let mut parts = vec![format!("a new node would not run it: {}", reasons.join(", "))];
     parts.extend(missing_labels(pod, node).into_iter().map(|label| format!("new nodes do not have the label {label}")));
     if missing_labels(pod, node).iter().any(|label| label.contains(ARCHITECTURE_LABEL)) {
@@ -89,7 +95,7 @@ pub(super) fn constraints(pod: &Pod, reasons: &[String], node: &Node, storage: &
             name(&volume.metadata)
         )
     }));
-    if reasons.iter().any(|reason| reason.contains("ReadWriteOnce") || reason.contains("share a claim")) {
+    if has_claim_conflict {
         let fix = "Pods that share a claim must fit on one node: give a Deployment `strategy: {type: Recreate}`, or use \
                    larger nodes";
         parts.push(fix.to_owned());

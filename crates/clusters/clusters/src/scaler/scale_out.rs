@@ -297,7 +297,9 @@ impl Trials {
             trials.max_by_key(|(machine_type, _)| *machine_type).expect("there is at least one size");
         Err(match reasons {
             Some(reasons) => {
-                explain::constraints(pod, &reasons, &new_node(TRIAL_NODE, *machine_type, settings), &view.storage)
+                let node = new_node(TRIAL_NODE, *machine_type, settings);
+                let has_claim_conflict = scheduling::has_claim_conflict(largest, pod, TRIAL_NODE);
+                explain::constraints(pod, &reasons, &node, &view.storage, has_claim_conflict)
             }
             None => explain::too_large(requested, &largest.free(TRIAL_NODE)),
         })

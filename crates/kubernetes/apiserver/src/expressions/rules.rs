@@ -54,6 +54,8 @@ struct Limits {
     budget: Budget,
     /// A rule that is constant or skipped has no cost, but takes time too.
     rules_left: u64,
+    /// Whether a rule has exceeded a limit, so that no further rules run.
+    is_exceeded: bool,
 }
 
 /// The previous value of a node during an update.
@@ -160,7 +162,7 @@ impl SchemaRules {
     pub(crate) fn check(&self, new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         let check = |cost_budget| {
             let (mut errors, mut limits) =
-                (Vec::new(), Limits { budget: Budget::new(cost_budget), rules_left: cost_budget });
+                (Vec::new(), Limits { budget: Budget::new(cost_budget), rules_left: cost_budget, is_exceeded: false });
             self.check_node(new, OldValue { old, is_correlated: true }, "", &mut limits, &mut errors);
             (errors, limits.budget.left().min(limits.rules_left))
         };
@@ -178,7 +180,7 @@ impl SchemaRules {
         limits: &mut Limits,
         errors: &mut Vec<FieldError>,
     ) {
-        if is_finished(errors) {
+        if is_finished(errors, limits) {
             return;
         }
         // Each item below this node copies the path.
@@ -197,11 +199,12 @@ impl SchemaRules {
             let old = previous.old.filter(|old| previous.is_correlated && !old.is_null());
             let old_value = old.and_then(|old| Cel::from_json(old, type_).ok());
             for compiled in &self.rules {
-                if is_finished(errors) {
+                if is_finished(errors, limits) {
                     return;
                 }
                 limits.rules_left = limits.rules_left.saturating_sub(1);
                 if limits.rules_left == 0 {
+                    limits.is_exceeded = true;
                     return errors.push(violation(path, &self.type_name, BUDGET_EXCEEDED.into()));
                 }
                 let is_transition_rule = compiled.program.reads("oldSelf");
@@ -211,7 +214,7 @@ impl SchemaRules {
                 {
                     continue;
                 }
-                errors.extend(compiled.check(&self.type_name, &value, old_value.as_ref(), path, &mut limits.budget));
+                errors.extend(compiled.check(&self.type_name, &value, old_value.as_ref(), path, limits));
             }
         }
         match new {
@@ -255,7 +258,7 @@ impl CompiledRule {
         value: &Cel<'_>,
         old_value: Option<&Cel<'_>>,
         path: &str,
-        budget: &mut Budget,
+        limits: &mut Limits,
     ) -> Option<FieldError> {
         let mut variables = vec![("self", value.clone())];
         if self.rule.optional_old_self {
@@ -265,19 +268,27 @@ impl CompiledRule {
         }
         let (source, message) = (self.rule.rule.trim(), self.rule.message.trim());
         let rule = if message.is_empty() { source } else { message };
-        match self.program.evaluate(&variables, budget) {
+        match self.program.evaluate(&variables, &mut limits.budget) {
             Ok(result) if result.as_bool() == Some(true) => return None,
             Ok(_) => {}
-            Err(Error::CostLimit) if budget.left() == 0 => {
-                return Some(violation(path, type_name, BUDGET_EXCEEDED.into()));
+            Err(Error::CostLimit) => {
+                limits.is_exceeded = true;
+                let detail = if limits.budget.left() == 0 {
+                    BUDGET_EXCEEDED.to_owned()
+                } else {
+                    format!("{CALL_LIMIT_EXCEEDED}{rule}")
+                };
+                return Some(violation(path, type_name, detail));
             }
-            Err(Error::CostLimit) => return Some(violation(path, type_name, format!("{CALL_LIMIT_EXCEEDED}{rule}"))),
             Err(error) => {
                 return Some(violation(path, type_name, format!("{error} evaluating rule: {rule}")));
             }
         }
-        let field_error =
-            violation(&format!("{path}{}", self.rule.field_path), type_name, self.message(&variables, budget));
+        let field_error = violation(
+            &format!("{path}{}", self.rule.field_path),
+            type_name,
+            self.message(&variables, &mut limits.budget),
+        );
         Some(match self.rule.reason.as_str() {
             "FieldValueRequired" => FieldError { kind: FieldErrorKind::Required, value: None, ..field_error },
             "FieldValueForbidden" => FieldError { kind: FieldErrorKind::Forbidden, value: None, ..field_error },
@@ -299,10 +310,8 @@ impl CompiledRule {
     }
 }
 
-fn is_finished(errors: &[FieldError]) -> bool {
-    let is_cost_error =
-        |error: &FieldError| error.detail == BUDGET_EXCEEDED || error.detail.starts_with(CALL_LIMIT_EXCEEDED);
-    errors.len() >= MAX_ERRORS || errors.last().is_some_and(is_cost_error)
+fn is_finished(errors: &[FieldError], limits: &Limits) -> bool {
+    errors.len() >= MAX_ERRORS || limits.is_exceeded
 }
 
 /// Returns the memory of the CEL type of `schema`, and that of the rules in and below it. Each node with rules has its

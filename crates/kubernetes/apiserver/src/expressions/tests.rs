@@ -255,6 +255,15 @@ fn an_exhausted_budget_or_call_limit_is_reported_once() {
     }
 }
 
+#[test]
+fn the_message_of_a_rule_does_not_stop_the_later_rules() {
+    let message = "validation failed due to running out of cost budget, no further validation rules will be run";
+    let rule = json!({"rule": "false", "message": message});
+    let schema = json!({"type": "object", "x-kubernetes-validations": vec![rule; 2]});
+    let rules = SchemaRules::new(&Arc::new(Schema::from_props(&schema)));
+    assert_eq!(rules.check(&json!({}), None).len(), 2);
+}
+
 /// Each list has the largest `maxItems` with which kube-apiserver 1.34.3 accepts the rule on its items.
 #[test]
 fn rules_at_the_limit_of_kube_apiserver_are_accepted() {

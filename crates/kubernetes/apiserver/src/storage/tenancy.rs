@@ -303,14 +303,12 @@ impl Storage {
     /// Like [`Self::check_access`], but admits the remaining nodes of a stopped cluster, so that they can terminate
     /// their Pods.
     pub(crate) async fn check_node_access(&self, cluster: &str, node: &str) -> Result<(), ApiError> {
-        match self.check_access(cluster, None).await {
-            Err(error)
-                if error.message == STOPPED_MESSAGE && self.joined_nodes(cluster).await?.names.contains(node) =>
-            {
-                Ok(())
-            }
-            result => result,
+        self.check_account_allowed(cluster).await?;
+        let closed: Option<Closed> = self.tenancy_record(Key::Closed { cluster }).await?;
+        if closed == Some(Closed::Stopped) && self.joined_nodes(cluster).await?.names.contains(node) {
+            return Ok(());
         }
+        check_open(closed)
     }
 
     /// Fails if the owner certificate `serial` is revoked or has no record, the account is denied, or the cluster is
@@ -323,15 +321,24 @@ impl Storage {
         {
             return Err(ApiError::unauthorized());
         }
+        self.check_account_allowed(cluster).await?;
+        check_open(self.tenancy_record(Key::Closed { cluster }).await?)
+    }
+
+    async fn check_account_allowed(&self, cluster: &str) -> Result<(), ApiError> {
         if let Some(account) = owning_account(cluster)
             && self.tenancy_record::<Account>(Key::Account { account }).await?.is_some_and(|record| record.denied)
         {
             return Err(account_denied());
         }
-        match self.tenancy_record(Key::Closed { cluster }).await? {
-            None => Ok(()),
-            Some(Closed::Stopped) => Err(ApiError::unavailable(STOPPED_MESSAGE)),
-            Some(Closed::Deleted) => Err(ApiError::unauthorized()),
-        }
+        Ok(())
+    }
+}
+
+fn check_open(closed: Option<Closed>) -> Result<(), ApiError> {
+    match closed {
+        None => Ok(()),
+        Some(Closed::Stopped) => Err(ApiError::unavailable(STOPPED_MESSAGE)),
+        Some(Closed::Deleted) => Err(ApiError::unauthorized()),
     }
 }

@@ -183,6 +183,9 @@ fn a_disk_is_used_on_one_node_at_a_time() {
     assert_eq!(placement(&snapshot, &pod_with_claims("p", &["a"])), "n1");
     snapshot.place(pod_with_claims("first", &["a"]), "n2");
     assert_eq!(placement(&snapshot, &pod_with_claims("p", &["a"])), "n2");
+    assert!(crate::has_claim_conflict(&snapshot, &pod_with_claims("p", &["a"]), "n1"));
+    assert!(!crate::has_claim_conflict(&snapshot, &pod_with_claims("p", &["a"]), "n2"));
+    assert!(!crate::has_claim_conflict(&snapshot, &pod_with_claims("p", &["b"]), "n1"));
     snapshot.place(pod_with_claims("second", &["b"]), "n1");
     assert!(
         placement(&snapshot, &pod_with_claims("p", &["a", "b"]))

@@ -26,6 +26,29 @@ use std::time::Duration;
 const SYNCED: &str = "SecretSynced";
 const SYNCED_MESSAGE: &str = "secret synced";
 
+/// The result of a refresh that has succeeded.
+struct Outcome {
+    ready: Ready,
+    /// Whether the target has the values of the stores.
+    is_synced: bool,
+}
+
+impl Outcome {
+    fn of(plan: &Plan) -> Self {
+        let ready = match plan {
+            Plan::Create(_) | Plan::Update(_) | Plan::Keep => Ready::success(SYNCED, SYNCED_MESSAGE),
+            Plan::Retain => Ready::success(SYNCED, "the store has no values, so the Secret was left unchanged"),
+            Plan::Delete | Plan::StayDeleted => {
+                Ready::success("SecretDeleted", "the store has no values, so there is no Secret")
+            }
+            Plan::WaitForSecret => {
+                Ready::success("SecretMissing", "creationPolicy Merge waits for the Secret to be created")
+            }
+        };
+        Self { ready, is_synced: matches!(plan, Plan::Create(_) | Plan::Update(_) | Plan::Keep) }
+    }
+}
+
 pub(super) struct SyncReconciler(pub(super) Arc<Context>);
 
 #[async_trait]
@@ -86,14 +109,14 @@ impl Refresher<'_> {
         if self.context.has_own_operator(self.client).await? {
             return Ok(Action::Done);
         }
-        let ready = match self.write_secret(&spec, content).await? {
-            Ok(ready) => ready,
+        let Outcome { ready, is_synced } = match self.write_secret(&spec, content).await? {
+            Ok(outcome) => outcome,
             Err(failure) => {
                 let subject = format!("cannot write the Secret {:?}", object.target_name());
                 return self.report_failure(failure.context(subject), interval).await;
             }
         };
-        let has_secret = ready.message == SYNCED_MESSAGE && spec.target.creation_policy != CreationPolicy::None;
+        let has_secret = is_synced && spec.target.creation_policy != CreationPolicy::None;
         let mut status =
             json!({"refreshTime": rfc3339(Timestamp::now()), "syncedResourceVersion": schedule::version(object)});
         if has_secret {
@@ -165,7 +188,7 @@ impl Refresher<'_> {
     }
 
     /// The outer error is a race with another writer, which the work queue retries without a change of status.
-    async fn write_secret(&self, spec: &Spec, mut content: Content) -> Result<Result<Ready, Failure>, ClientError> {
+    async fn write_secret(&self, spec: &Spec, mut content: Content) -> Result<Result<Outcome, Failure>, ClientError> {
         let (object, existing) = (self.object(), self.get_secret().await?);
         let missing = std::mem::take(&mut content.missing);
         let shares_target = |name: &str| {
@@ -176,21 +199,12 @@ impl Refresher<'_> {
             Ok(plan) => plan,
             Err(failure) => return Ok(Err(failure)),
         };
-        let ready = match &plan {
-            Plan::Create(_) | Plan::Update(_) | Plan::Keep => Ready::success(SYNCED, SYNCED_MESSAGE),
-            Plan::Retain => Ready::success(SYNCED, "the store has no values, so the Secret was left unchanged"),
-            Plan::Delete | Plan::StayDeleted => {
-                Ready::success("SecretDeleted", "the store has no values, so there is no Secret")
-            }
-            Plan::WaitForSecret => {
-                Ready::success("SecretMissing", "creationPolicy Merge waits for the Secret to be created")
-            }
-        };
+        let outcome = Outcome::of(&plan);
         let (result, reason, message) = match (plan, &existing) {
             (Plan::Create(secret), _) => (self.client.create(&secret).await.map(drop), "Created", "secret created"),
             (Plan::Update(secret), _) => (self.client.update(&secret).await.map(drop), "Updated", "secret updated"),
             (Plan::Delete, Some(secret)) => (self.delete_secret(&secret.metadata).await, "Deleted", "secret deleted"),
-            _ => return Ok(Ok(ready)),
+            _ => return Ok(Ok(outcome)),
         };
         match result {
             Err(error) if error.is_conflict() || error.is_already_exists() => return Err(error),
@@ -203,7 +217,7 @@ impl Refresher<'_> {
             recorder.normal(&self.key.cluster, &self.external, "MissingProviderSecret", message);
         }
         recorder.normal(&self.key.cluster, &self.external, reason, message);
-        Ok(Ok(ready))
+        Ok(Ok(outcome))
     }
 
     async fn delete_secret(&self, secret: &ObjectMeta) -> Result<(), ClientError> {
@@ -250,5 +264,19 @@ impl Refresher<'_> {
             .patch_status::<ExternalSecret>(&self.key.namespace, &self.key.name, &Patch::Merge(patch))
             .await
             .map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_retained_secret_is_ready_but_not_synced() {
+        assert!(Outcome::of(&Plan::Keep).is_synced);
+        for plan in [Plan::Retain, Plan::Delete, Plan::StayDeleted, Plan::WaitForSecret] {
+            let outcome = Outcome::of(&plan);
+            assert!(outcome.ready.is_true && !outcome.is_synced, "{}", outcome.ready.message);
+        }
     }
 }

@@ -1,0 +1,26 @@
+//! The message texts of conditions that the controllers read back. Released versions have stored them, so they must not
+//! change.
+
+const RESTORE_PREFIX: &str = "Pods to restore: ";
+
+/// Returns the message of the condition of a StatefulSet that must restore `count` members.
+pub(crate) fn restore_message(count: i32) -> String {
+    format!("{RESTORE_PREFIX}{count}")
+}
+
+/// Returns the number in a [`restore_message`].
+pub(crate) fn restore_count(message: &str) -> Option<i32> {
+    message.strip_prefix(RESTORE_PREFIX)?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_stored_number_of_members_keeps_its_format() {
+        assert_eq!(restore_message(3), "Pods to restore: 3");
+        assert_eq!(restore_count("Pods to restore: 3"), Some(3));
+        assert_eq!(restore_count("3"), None);
+    }
+}
