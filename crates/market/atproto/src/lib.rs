@@ -14,6 +14,7 @@ pub mod jwt;
 pub mod keys;
 pub mod oauth;
 pub mod rate_limit;
+mod released_messages;
 mod secret;
 pub mod service_auth;
 mod syntax;

@@ -7,6 +7,8 @@
 use crate::http::Response;
 use jiff::{SignedDuration, Timestamp};
 
+pub use crate::released_messages::{retry_time, with_retry_time};
+
 /// The points that creating a record costs.
 pub const CREATE_POINTS: u32 = 3;
 /// The points that replacing a record costs. `putRecord` costs this even if the record is new.
@@ -17,7 +19,6 @@ pub const DELETE_POINTS: u32 = 1;
 /// The longest wait that a server can ask for. It is the longest window of the reference PDS.
 pub const MAX_RETRY_DELAY: SignedDuration = SignedDuration::from_hours(24);
 const MIN_RETRY_DELAY: SignedDuration = SignedDuration::from_secs(1);
-const RETRY_TIME_PREFIX: &str = "; retry after ";
 
 /// A number of points per window of time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,18 +64,6 @@ impl Window {
         self.points = self.points.saturating_add(points);
         if self.points <= limit.points { Ok(()) } else { Err(self.ends_at) }
     }
-}
-
-/// Appends to an error message the time before which a retry is useless, rounded up to a second.
-pub fn with_retry_time(message: &str, time: Timestamp) -> String {
-    let rounded = Timestamp::from_second(time.as_second() + i64::from(time.subsec_nanosecond() > 0));
-    format!("{message}{RETRY_TIME_PREFIX}{}", rounded.unwrap_or(time))
-}
-
-/// Returns the time that [`with_retry_time`] has added to a message. A server can forge it, so limit the wait.
-pub fn retry_time(message: &str) -> Option<Timestamp> {
-    let (_, rest) = message.rsplit_once(RETRY_TIME_PREFIX)?;
-    rest.split_inclusive('Z').next()?.parse().ok()
 }
 
 /// Returns the time at which the limit behind a 429 response resets, between a second and a day from `now`.

@@ -76,10 +76,9 @@ fn render(status: &Status, usage: &Usage, vms: &[Vm], now: Timestamp) -> String 
         Phase::SignInRequired => ("bad", "Sign-in required"),
         Phase::Unavailable => ("bad", "Unavailable"),
     };
-    let message = match &status.sign_in_url {
-        Some(url) => status.message.replace(&format!(", or open {url}"), "").replace(" in a browser", ""),
-        None => status.message.clone(),
-    };
+    // In this state, the message has the sign-in link, which is secret.
+    let has_link = matches!(status.phase, Phase::SignInRequired) && status.sign_in_url.is_some();
+    let message = if has_link { "run `bidder sign-in`".to_owned() } else { status.message.clone() };
     let message = if message.is_empty() { message } else { format!("<p class=\"notice\">{}</p>", escape(&message)) };
     let operators: Vec<&str> = status.operators.iter().map(|operator| operator.as_str()).collect();
     let operators = if operators.is_empty() { "none".to_owned() } else { escape(&operators.join(", ")) };
@@ -170,12 +169,12 @@ mod tests {
     fn the_page_has_neither_foreign_markup_nor_the_sign_in_link() {
         let (did, url): (atproto::Did, _) = ("did:web:a.test".parse().unwrap(), "https://a.test/sign-in?secret");
         let resources = Resources { cpus: 2, memory_mib: 512, disk_mib: 1024 };
-        let status = Status {
+        let mut status = Status {
             did: did.clone(),
             handle: None,
             role: "bidder".into(),
             phase: Phase::SignInRequired,
-            message: format!("<script>; run `bidder sign-in`, or open {url} in a browser"),
+            message: format!("sign in at {url}"),
             suspended: false,
             capacity: resources,
             policy: "<script>".into(),
@@ -186,7 +185,13 @@ mod tests {
         let (name, phase, kind) = ("vm1".to_owned(), "Running".to_owned(), VmKind::Node);
         let vm = VmStatus { name, bid: String::new(), kind, phase, requester: did, resources };
         let vm = Vm { status: vm, requester_handle: Some("<script>".into()), expires_at: None };
-        let page = render(&status, &Usage { reserved: resources, open_bids: 0 }, &[vm], Timestamp::UNIX_EPOCH);
+        let vms = [vm];
+        let usage = Usage { reserved: resources, open_bids: 0 };
+        let page = render(&status, &usage, &vms, Timestamp::UNIX_EPOCH);
+        assert!(page.contains("bidder sign-in") && !page.contains("secret"), "{page}");
+        status.phase = Phase::Unavailable;
+        status.message = "<script>".into();
+        let page = render(&status, &usage, &vms, Timestamp::UNIX_EPOCH);
         assert_eq!(page.matches("&lt;script&gt;").count(), 3);
         assert!(!page.contains("<script") && !page.contains("secret"), "{page}");
         assert!(page.contains("<td>vm1</td>") && page.contains("2 of 2 rented"), "{page}");

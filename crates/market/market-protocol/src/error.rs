@@ -1,12 +1,10 @@
 //! The protocol's errors and their XRPC form.
 
+use crate::released_messages;
 use serde::{Deserialize, Serialize};
 
 /// Messages can quote a peer's input and are stored, so they are truncated.
 const MAX_MESSAGE_CHARS: usize = 512;
-
-/// Starts the message of an error that [`Error::is_unsent`].
-const UNSENT_PREFIX: &str = "not sent: ";
 
 /// A result with a protocol [`Error`].
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -62,12 +60,12 @@ pub struct Error {
 impl Error {
     /// Creates the retryable error of a call that failed on the caller's side, for example at its own PDS.
     pub fn unsent(cause: impl std::fmt::Display) -> Self {
-        ErrorKind::Unavailable.error(format!("{UNSENT_PREFIX}{cause}"))
+        ErrorKind::Unavailable.error(released_messages::unsent(cause))
     }
 
     /// Returns whether a call failed on the caller's side, so that the peer is not at fault.
     pub fn is_unsent(&self) -> bool {
-        self.is_retryable() && self.message.starts_with(UNSENT_PREFIX)
+        self.is_retryable() && released_messages::is_unsent(&self.message)
     }
 
     /// Returns whether the same operation may succeed later.

@@ -31,6 +31,8 @@ pub mod pause;
 pub mod policy;
 mod record;
 pub mod records;
+#[doc(hidden)]
+pub mod released_messages;
 pub mod requester;
 pub mod rkey;
 pub mod sealing;

@@ -1,7 +1,7 @@
 //! Stops an account's calls to its PDS while they cannot succeed: until a rate limit resets, or while the account is
 //! deactivated or taken down.
 
-use crate::{Error, ErrorKind, Result};
+use crate::{Error, ErrorKind, Result, released_messages};
 use atproto::rate_limit::{self, MAX_RETRY_DELAY};
 use atproto::xrpc;
 use jiff::{SignedDuration, Timestamp};
@@ -9,11 +9,6 @@ use jiff::{SignedDuration, Timestamp};
 /// The first probe comes soon, because an account that has moved is deactivated only at its old PDS.
 const MIN_PROBE_INTERVAL: SignedDuration = SignedDuration::from_mins(1);
 const MAX_PROBE_INTERVAL: SignedDuration = SignedDuration::from_mins(15);
-/// The XRPC error name and the explanation of each state in which an account cannot write.
-const INACTIVE_STATES: [(&str, &str); 2] = [
-    ("AccountDeactivated", "the account is deactivated; reactivate it at its PDS, or sign in again if it has moved"),
-    ("AccountTakedown", "the account is taken down; contact the operator of its PDS"),
-];
 
 /// The kind of a call to the account's PDS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,7 +39,7 @@ impl Pause {
         if let Some(previous) = previous.filter(|previous| previous.check(kind, now).is_err()) {
             return Some(previous.clone());
         }
-        if INACTIVE_STATES.iter().any(|(_, explanation)| error.message.contains(explanation)) {
+        if released_messages::is_inactive_account(error) {
             let last_interval = previous.and_then(|previous| previous.probe_interval);
             let interval = last_interval.map_or(MIN_PROBE_INTERVAL, |last| MAX_PROBE_INTERVAL.min(last * 2));
             let ends_at = now + interval;
@@ -76,10 +71,7 @@ pub fn retry_time(error: &Error, now: Timestamp) -> Option<Timestamp> {
 pub fn pds_error(error: &xrpc::Error) -> Option<Error> {
     let message = match error.retry_time() {
         Some(time) => rate_limit::with_retry_time("the account's PDS has reached a rate limit (HTTP 429)", time),
-        None => {
-            let (name, explanation) = INACTIVE_STATES.iter().find(|(name, _)| error.name() == Some(name))?;
-            format!("{explanation} ({name})")
-        }
+        None => released_messages::inactive_account(error.name()?)?,
     };
     Some(ErrorKind::Unavailable.error(message))
 }

@@ -9,6 +9,7 @@
 //! `docs/glossary.md` defines the terms, and `docs/internals/market.md` describes the design.
 
 mod bids;
+mod call_error;
 mod contracts;
 mod driver;
 mod guest_events;

@@ -19,6 +19,7 @@ pub(crate) use reads::Reads;
 pub use relays::RelayRegistration;
 pub use sources::Sources;
 
+use crate::call_error::CallError;
 use crate::{ErrorKind, Result, unavailable};
 use atproto::xrpc::{self, Call};
 use atproto::{Did, DidDocument, ResolveError, Resolver, http};
@@ -82,13 +83,23 @@ impl Network {
     ///
     /// Fails with `Forbidden` if the account is deactivated, taken down or deleted.
     pub async fn record(&self, uri: &RecordUri) -> Result<Option<Record>> {
+        Box::pin(self.read_record(uri)).await.map_err(CallError::into_error)
+    }
+
+    /// Returns whether a read of the record gets no response from its PDS.
+    #[doc(hidden)]
+    pub async fn is_unreachable(&self, uri: &RecordUri) -> bool {
+        Box::pin(self.read_record(uri)).await.is_err_and(|failure| failure.is_unreachable())
+    }
+
+    async fn read_record(&self, uri: &RecordUri) -> Result<Option<Record>, CallError> {
         let pds = match pds_url(&self.resolver, &uri.repo).await {
             Err(ResolveError::Tombstoned(_)) => return Ok(None),
             result => result.map_err(unavailable)?,
         };
         let mut response = self.get_record(pds, uri).await;
         if response.as_ref().is_err_and(|error| needs_account_status(uri, error)) {
-            match self.account_status(&uri.repo).await? {
+            match self.read_account_status(&uri.repo).await? {
                 AccountStatus::Tombstoned => return Ok(None),
                 status => status.check(&uri.repo)?,
             }
@@ -97,12 +108,14 @@ impl Network {
         }
         match response {
             Ok(record) if record.uri == *uri => Ok(Some(record)),
-            Ok(_) => Err(ErrorKind::Unavailable.error(format!("the PDS returned another record for {uri}"))),
+            Ok(_) => Err(ErrorKind::Unavailable.error(format!("the PDS returned another record for {uri}")).into()),
             Err(error) if error.name() == Some("RecordNotFound") => Ok(None),
             Err(xrpc::Error::Http(http::Error { kind: http::ErrorKind::TooLarge(limit), .. })) => {
-                Err(ErrorKind::InvalidRequest.error(format!("{uri} is larger than {limit} bytes")))
+                Err(ErrorKind::InvalidRequest.error(format!("{uri} is larger than {limit} bytes")).into())
             }
-            Err(error) => Err(ErrorKind::Unavailable.error(format!("cannot read {uri}: {error}"))),
+            Err(error) => {
+                Err(CallError::new(error, |error| ErrorKind::Unavailable.error(format!("cannot read {uri}: {error}"))))
+            }
         }
     }
 

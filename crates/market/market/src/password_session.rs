@@ -3,6 +3,7 @@
 //! A PDS permits few sign-ins: the reference server 30 in five minutes and 300 a day, failed ones included. A session
 //! is therefore stored and refreshed, and a refused password is sent again only after a growing delay.
 
+use crate::call_error::CallError;
 use crate::network::pds_client;
 use crate::repository::{token_field, xrpc_error};
 use crate::{Error, Result, unavailable};
@@ -115,7 +116,7 @@ impl PasswordSession {
         Self { resolver, state: Mutex::new(State::new(&password)), password, store }
     }
 
-    pub(crate) async fn call(&self, did: &Did, call: &Call) -> Result<Value> {
+    pub(crate) async fn call(&self, did: &Did, call: &Call) -> Result<Value, CallError> {
         let (pds, mut token) = self.client(did).await?;
         let mut result = pds.call(call).await;
         for _ in 0..MAX_TOKEN_RENEWALS {
@@ -126,7 +127,7 @@ impl PasswordSession {
             token = self.access_token(did, Some(&token)).await?;
             result = pds.with_bearer(token.clone()).call(call).await;
         }
-        result.map_err(xrpc_error)
+        result.map_err(|error| CallError::new(error, xrpc_error))
     }
 
     /// Returns an authenticated client and its token, after signing in if necessary.

@@ -1,5 +1,6 @@
 //! Writes an account's records.
 
+use crate::call_error::CallError;
 use crate::network::get_record_call;
 use crate::password_session::{PasswordSession, PasswordSessionStore};
 use crate::pauses::Pauses;
@@ -156,8 +157,8 @@ impl Repository {
                 Some(cid) => Ok(Some(cid.into())),
                 None => Err(ErrorKind::Unavailable.error("the PDS returned no CID")),
             },
-            Err(error) if is_failed_swap(&error) => Ok(None),
-            Err(error) => Err(error),
+            Err(failure) if failure.is_failed_swap() => Ok(None),
+            Err(failure) => Err(failure.error),
         }
     }
 
@@ -167,8 +168,8 @@ impl Repository {
         let input = json!({"repo": repo, "collection": collection, "rkey": rkey, "swapRecord": version.cid});
         match self.call_write("deleteRecord", DELETE_POINTS, &input).await {
             Ok(_) => Ok(true),
-            Err(error) if is_failed_swap(&error) => Ok(false),
-            Err(error) => Err(error),
+            Err(failure) if failure.is_failed_swap() => Ok(false),
+            Err(failure) => Err(failure.error),
         }
     }
 
@@ -181,15 +182,11 @@ impl Repository {
     pub async fn service_token(&self, audience: &str, method: &str) -> Result<Secret> {
         let call =
             |audience| Call::query("com.atproto.server.getServiceAuth").param("aud", audience).param("lxm", method);
-        // Some servers reject an audience of the form `DID#service`, the reference PDS 0.4 with status 500.
-        let is_rejection = |error: &crate::Error| {
-            let is_response = error.kind == ErrorKind::InvalidRequest || error.message.contains(", HTTP ");
-            is_response && !error.message.contains("HTTP 429")
-        };
-        let output = match (self.call(&call(audience)).await, audience.split_once('#')) {
-            // Peers also accept the DID alone.
-            (Err(error), Some((did, _))) if is_rejection(&error) => self.call(&call(did)).await?,
-            (result, _) => result?,
+        let output = match (self.send(CallKind::Query, &call(audience)).await, audience.split_once('#')) {
+            // Some servers reject an audience of the form `DID#service`, the reference PDS 0.4 with status 500. Peers also
+            // accept the DID alone.
+            (Err(failure), Some((did, _))) if failure.is_rejection() => self.call(&call(did)).await?,
+            (result, _) => result.map_err(CallError::into_error)?,
         };
         token_field(&output, "token")
     }
@@ -215,28 +212,32 @@ impl Repository {
             Action::DeleteRecord(_) => DELETE_POINTS,
             _ => 0,
         });
-        self.call_write("applyWrites", points.sum(), &input).await.map(drop)
+        self.call_write("applyWrites", points.sum(), &input).await.map(drop).map_err(CallError::into_error)
     }
 
     /// Calls a method of the account's PDS.
     pub(crate) async fn call(&self, call: &Call) -> Result<Value> {
-        self.send(CallKind::Query, call).await
+        self.send(CallKind::Query, call).await.map_err(CallError::into_error)
     }
 
     /// Calls a procedure of `com.atproto.repo` that costs `points`.
-    async fn call_write(&self, method: &str, points: u32, input: &Value) -> Result<Value> {
+    async fn call_write(&self, method: &str, points: u32, input: &Value) -> Result<Value, CallError> {
         let call = Call::procedure(&format!("com.atproto.repo.{method}")).json(input);
         self.send(CallKind::Write, &call).await.inspect(|_| self.budget().spend(points, Timestamp::now()))
     }
 
-    async fn send(&self, kind: CallKind, call: &Call) -> Result<Value> {
+    async fn send(&self, kind: CallKind, call: &Call) -> Result<Value, CallError> {
         self.check_guard()?;
         self.check_pause(kind)?;
         let result = match &self.credential {
-            Credential::OAuth(client) => Box::pin(client.call(&self.did, call)).await.map_err(oauth_error),
+            Credential::OAuth(client) => Box::pin(client.call(&self.did, call)).await.map_err(oauth_call_error),
             Credential::Password(session) => Box::pin(session.call(&self.did, call)).await,
         };
-        self.pauses.observe(&self.did, kind, result)
+        let (result, response) = match result {
+            Ok(output) => (Ok(output), None),
+            Err(failure) => (Err(failure.error), failure.response),
+        };
+        self.pauses.observe(&self.did, kind, result).map_err(|error| CallError { error, response })
     }
 
     async fn write(&self, method: &str, points: u32, uri: &RecordUri, record: Option<&Value>) -> Result<()> {
@@ -244,16 +245,19 @@ impl Repository {
         if let Some(record) = record {
             input["record"] = record.clone();
         }
-        self.call_write(method, points, &input).await.map(drop)
+        self.call_write(method, points, &input).await.map(drop).map_err(CallError::into_error)
     }
-}
-
-fn is_failed_swap(error: &crate::Error) -> bool {
-    error.kind == ErrorKind::InvalidRequest && error.message.contains("(InvalidSwap,")
 }
 
 pub(crate) fn token_field(output: &Value, name: &str) -> Result<Secret> {
     output[name].as_str().map(Secret::new).ok_or_else(|| ErrorKind::Unavailable.error("the PDS returned no token"))
+}
+
+fn oauth_call_error(error: oauth::Error) -> CallError {
+    match error {
+        oauth::Error::Xrpc(error) => CallError::new(error, xrpc_error),
+        error => oauth_error(error).into(),
+    }
 }
 
 fn oauth_error(error: oauth::Error) -> crate::Error {

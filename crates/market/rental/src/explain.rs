@@ -1,7 +1,7 @@
 //! Explains to the user why a rental ended.
 
-use crate::ErrorKind;
 use market_protocol::records::TerminationReason;
+use market_protocol::released_messages::lacks_vouch;
 use market_protocol::requester::{Contract, Outcome};
 
 /// The number of bidders whose responses are quoted.
@@ -39,8 +39,7 @@ fn no_winner(contract: &Contract) -> String {
         return format!("{summary}: {}. Check that a bidder is online, or request a smaller VM", contract.message);
     }
     let quoted: Vec<_> = responses.iter().map(|(bidder, error)| format!("{bidder}: {error}")).collect();
-    let needs_vouch =
-        responses.iter().any(|(_, error)| error.kind == ErrorKind::Forbidden && error.message.contains("vouch"));
+    let needs_vouch = responses.iter().any(|(_, error)| lacks_vouch(error));
     let fix = if needs_vouch {
         ". You and the bidder must each run `socialweb-computer market vouch add` for the other"
     } else {

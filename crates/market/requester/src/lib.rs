@@ -14,6 +14,7 @@ mod guest_api;
 mod node_contract;
 mod options;
 mod provider;
+mod released_messages;
 mod rental;
 mod report;
 mod router;

@@ -283,12 +283,7 @@ impl Requester {
     }
 
     async fn is_unreachable(&self, uri: &RecordUri) -> bool {
-        match tokio::time::timeout(PROBE_TIMEOUT, self.contracts.network().record(uri)).await {
-            Ok(Ok(_)) => false,
-            // An error status is a response.
-            Ok(Err(error)) => error.is_retryable() && !error.message.contains("HTTP "),
-            Err(_) => true,
-        }
+        tokio::time::timeout(PROBE_TIMEOUT, self.contracts.network().is_unreachable(uri)).await.unwrap_or(true)
     }
 
     /// Deletes the node's join credential, and stores the current time in `annotation` unless it has a value.

@@ -4,11 +4,12 @@
 mod tests;
 
 use crate::node_contract::{JOINED_AT, NodeContract};
-use crate::volume_support;
+use crate::{released_messages, volume_support};
 use api::market::{Rental, RentalBid, RentalStep};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use market_protocol::ErrorKind;
+use market_protocol::released_messages::lacks_vouch;
 use market_protocol::requester::{Candidate, Contract, Outcome, Step};
 use std::collections::BTreeSet;
 
@@ -36,7 +37,7 @@ pub(crate) fn summarize(contract: &NodeContract) -> Rental {
     };
     let mut bids = bids(contract.state());
     if let Some(winning_bid) = bids.first_mut().filter(|_| contract.lacks_volumes()) {
-        winning_bid.message = Some(volume_support::NO_VOLUMES.to_owned());
+        winning_bid.message = Some(released_messages::NO_VOLUMES.to_owned());
     }
     Rental {
         node: contract.node_name().to_owned(),
@@ -160,10 +161,11 @@ pub(crate) fn failure(contract: &NodeContract) -> Option<(&'static str, String)>
 /// Returns `None` if neither party's policy denied a bid.
 fn explain_denials(state: &Contract) -> Option<String> {
     let errors = state.denied.values().chain(state.declined.values());
-    let denials = errors.filter(|error| error.kind == ErrorKind::Forbidden).take(MAX_DENIALS_IN_MESSAGE);
+    let denials: Vec<_> =
+        errors.filter(|error| error.kind == ErrorKind::Forbidden).take(MAX_DENIALS_IN_MESSAGE).collect();
     let reasons =
-        denials.map(|error| single_line(&error.message)).reduce(|text, reason| format!("{text}; {reason}"))?;
-    let fix = if reasons.contains("vouch") {
+        denials.iter().map(|error| single_line(&error.message)).reduce(|text, reason| format!("{text}; {reason}"))?;
+    let fix = if denials.into_iter().any(lacks_vouch) {
         "The owner and the bidder must each run `socialweb-computer market vouch add` for the other"
     } else {
         "Change the cluster's policy with `cluster update --market-policy`, or contact the bidder's operator"

@@ -3,13 +3,12 @@
 //! A bid does not describe the guest kernel, so the cluster learns this from the bidder's first node. The fact is kept
 //! in the Cluster's status, as the message of the winning bid.
 
+use crate::released_messages;
 use api::market::Rental;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Node, Pod, PodSpec};
 use std::collections::BTreeSet;
 
-/// The message of a winning bid whose node cannot attach volumes.
-pub(crate) const NO_VOLUMES: &str = "its nodes cannot attach volumes";
 /// After this time the bidder is tried again, because its kernel may have changed.
 const RETRY_INTERVAL: SignedDuration = SignedDuration::from_hours(24);
 
@@ -19,7 +18,7 @@ pub(crate) fn cannot_attach_volumes(node: &Node) -> bool {
 }
 
 pub(crate) fn lacks_volumes(rental: &Rental) -> bool {
-    rental.bids.first().is_some_and(|bid| bid.result == "Won" && bid.message.as_deref() == Some(NO_VOLUMES))
+    rental.bids.first().is_some_and(|bid| bid.result == "Won" && released_messages::lacks_volumes(bid))
 }
 
 /// Lists the bidders whose current or recent nodes could not attach volumes.
@@ -48,6 +47,7 @@ fn has_claim(spec: &PodSpec) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::released_messages::NO_VOLUMES;
     use serde_json::json;
 
     #[test]

@@ -6,7 +6,8 @@
 use super::auction::MAX_BIDDERS;
 use super::{Context, Contract};
 use crate::outbox::{Action, Call};
-use crate::{Error, Message, Result};
+use crate::released_messages::is_temporary_refusal;
+use crate::{Message, Result};
 use atproto::Did;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -17,8 +18,6 @@ const MAX_EAGERLY_POLLED_BIDDERS: usize = 2;
 /// The number of bidders that an auction polls, on average, in one poll interval.
 const POLLS_PER_INTERVAL: usize = 4;
 const MAX_STANDBY_BIDDERS: usize = 8;
-/// The protocol has no field that marks a refusal as temporary, so bidders say it in the reason.
-const TEMPORARY_REFUSAL_PHRASE: &str = "try again";
 
 /// The progress of the current RFP's invitations.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -120,9 +119,4 @@ impl Contract {
         }
         interval * i32::try_from(self.invited.len().div_ceil(POLLS_PER_INTERVAL)).unwrap_or(1).max(1)
     }
-}
-
-/// Returns whether a bidder has declined, and has asked to be called again.
-fn is_temporary_refusal(error: &Error) -> bool {
-    !error.is_retryable() && error.message.contains(TEMPORARY_REFUSAL_PHRASE)
 }

@@ -4,6 +4,7 @@
 //! HTTP 400 if the account is inactive, and `RecordNotFound` if it is active on another PDS.
 
 use super::Network;
+use crate::call_error::CallError;
 use crate::{ErrorKind, Result, unavailable};
 use atproto::xrpc::{self, Call};
 use atproto::{Did, ResolveError, Url};
@@ -43,6 +44,10 @@ impl AccountStatus {
 impl Network {
     /// Looks up the DID again, and asks its PDS whether the account is active. An outage is `Unavailable`.
     pub async fn account_status(&self, did: &Did) -> Result<AccountStatus> {
+        Box::pin(self.read_account_status(did)).await.map_err(CallError::into_error)
+    }
+
+    pub(super) async fn read_account_status(&self, did: &Did) -> Result<AccountStatus, CallError> {
         let document = match self.resolver.refresh_did(did).await {
             Err(ResolveError::Tombstoned(_)) => return Ok(AccountStatus::Tombstoned),
             result => result.map_err(unavailable)?,
@@ -51,7 +56,7 @@ impl Network {
         self.repo_status(pds, did).await
     }
 
-    async fn repo_status(&self, pds: Url, did: &Did) -> Result<AccountStatus> {
+    async fn repo_status(&self, pds: Url, did: &Did) -> Result<AccountStatus, CallError> {
         #[derive(Deserialize)]
         struct Output {
             active: bool,
@@ -66,15 +71,17 @@ impl Network {
                 Some("takendown" | "suspended") => Ok(AccountStatus::TakenDown),
                 Some("deleted") => Ok(AccountStatus::Deleted),
                 // `desynchronized` and `throttled` describe a problem of the server.
-                Some(_) => {
-                    Err(ErrorKind::Unavailable.error(format!("the PDS of {did} does not serve it at the moment")))
-                }
+                Some(_) => Err(ErrorKind::Unavailable
+                    .error(format!("the PDS of {did} does not serve it at the moment"))
+                    .into()),
             },
             Err(error) if error.name() == Some("RepoNotFound") => Ok(AccountStatus::Deleted),
             Err(xrpc::Error::Status { status, .. }) if matches!(status.as_u16(), 400 | 401 | 404 | 501) => {
                 Ok(AccountStatus::Active)
             }
-            Err(error) => Err(ErrorKind::Unavailable.error(format!("cannot read the status of {did}: {error}"))),
+            Err(error) => Err(CallError::new(error, |error| {
+                ErrorKind::Unavailable.error(format!("cannot read the status of {did}: {error}"))
+            })),
         }
     }
 }

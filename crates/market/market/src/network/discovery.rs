@@ -3,6 +3,7 @@
 //! Most listed offerings are abandoned. The `Directory` remembers their accounts, so that a search reads few of them.
 
 use super::{Network, Reads, pds_url};
+use crate::call_error::CallError;
 use crate::{Error, ErrorKind, Result, trust};
 use atproto::http::origin;
 use atproto::{Did, Url};
@@ -61,6 +62,8 @@ enum Status {
     Online(Box<[Record; 2]>),
     Offline,
     Unreadable(Error),
+    /// The check has timed out.
+    Silent,
     /// The PDS refused the read because of its rate limit.
     Throttled(Error),
 }
@@ -163,8 +166,7 @@ impl Network {
         // The checks that only the deadline has ended remain due.
         if Instant::now() < deadline {
             for did in unanswered {
-                let status = Status::Unreadable(no_response(&did));
-                accounts.insert(did, Check { time: Instant::now(), status });
+                accounts.insert(did, Check { time: Instant::now(), status: Status::Silent });
             }
         }
     }
@@ -190,25 +192,25 @@ impl Network {
             }
             Some(match self.read_status(&did).await {
                 Ok(status) => status,
-                Err(error) if error.message.contains("HTTP 429") => {
+                Err(failure) if failure.is_rate_limited() => {
+                    let error = failure.error;
                     let message = format!("the PDS {host} is limiting the requests from this host: {error}");
                     throttled_hosts.lock().insert(host);
                     Status::Throttled(error.kind.error(message))
                 }
-                Err(error) => Status::Unreadable(error),
+                Err(failure) => Status::Unreadable(failure.error),
             })
         };
-        let status = timeout(CHECK_TIMEOUT, check).await;
-        let status = status.unwrap_or_else(|_| Some(Status::Unreadable(no_response(&did))));
+        let status = timeout(CHECK_TIMEOUT, check).await.unwrap_or(Some(Status::Silent));
         (did, status)
     }
 
-    async fn read_status(&self, bidder: &Did) -> Result<Status> {
+    async fn read_status(&self, bidder: &Did) -> Result<Status, CallError> {
         Ok(self.online_records(bidder).await?.map_or(Status::Offline, |records| Status::Online(Box::new(records))))
     }
 
     /// Returns the heartbeat and the offering of a bidder that is online.
-    pub(super) async fn online_records(&self, bidder: &Did) -> Result<Option<[Record; 2]>> {
+    pub(super) async fn online_records(&self, bidder: &Did) -> Result<Option<[Record; 2]>, CallError> {
         let Some(heartbeat) = self.read_valid::<Heartbeat>(bidder).await?.filter(is_recent) else { return Ok(None) };
         Ok(self.read_valid::<Offering>(bidder).await?.map(|offering| [heartbeat, offering]))
     }
@@ -219,8 +221,8 @@ impl Network {
         accounts.iter().filter(|(_, check)| check.is_online()).map(|(did, _)| did.clone()).collect()
     }
 
-    async fn read_valid<T: RecordType>(&self, bidder: &Did) -> Result<Option<Record>> {
-        let record = self.record(&RecordUri::new::<T>(bidder, rkey::singleton())).await?;
+    async fn read_valid<T: RecordType>(&self, bidder: &Did) -> Result<Option<Record>, CallError> {
+        let record = self.read_record(&RecordUri::new::<T>(bidder, rkey::singleton())).await?;
         Ok(record.filter(|record| record.parse::<T>().is_ok()))
     }
 }
@@ -273,10 +275,7 @@ fn plan_checks(
 /// Returns the accounts that get a second check: all of them if none has responded, because a pause of this host or its
 /// network is then the likely cause.
 fn plan_repeated_checks(candidates: &[Did], accounts: &HashMap<Did, Check>) -> Vec<(Did, Priority)> {
-    let is_silent = |did: &Did| match accounts.get(did).map(|check| &check.status) {
-        Some(Status::Unreadable(error)) => error.message == no_response(did).message,
-        _ => false,
-    };
+    let is_silent = |did: &Did| accounts.get(did).is_some_and(|check| matches!(check.status, Status::Silent));
     if !candidates.iter().all(is_silent) {
         return Vec::new();
     }
@@ -287,12 +286,13 @@ fn plan_repeated_checks(candidates: &[Did], accounts: &HashMap<Did, Check>) -> V
 fn explain_failed_checks(accounts: &HashMap<Did, Check>, started: Instant) -> Option<Error> {
     let mut cause = None;
     let mut has_read_any = false;
-    for check in accounts.values() {
+    for (did, check) in accounts {
         match &check.status {
             Status::Throttled(error) if check.time >= started => {
                 return Some(error.kind.error(format!("cannot search for bidders: {error}")));
             }
-            Status::Throttled(error) | Status::Unreadable(error) => cause = Some(error),
+            Status::Throttled(error) | Status::Unreadable(error) => cause = Some(error.clone()),
+            Status::Silent => cause = Some(no_response(did)),
             Status::Online(_) | Status::Offline => has_read_any = true,
         }
     }
@@ -317,12 +317,12 @@ mod tests {
         let first: Did = "did:web:first.example".parse().unwrap();
         let second: Did = "did:web:second.example".parse().unwrap();
         let repeated = |status: Status| {
-            let silent = Check { time: Instant::now(), status: Status::Unreadable(no_response(&first)) };
+            let silent = Check { time: Instant::now(), status: Status::Silent };
             let accounts =
                 HashMap::from([(first.clone(), silent), (second.clone(), Check { time: Instant::now(), status })]);
             plan_repeated_checks(&[first.clone(), second.clone()], &accounts).len()
         };
-        assert_eq!(repeated(Status::Unreadable(no_response(&second))), 2);
+        assert_eq!(repeated(Status::Silent), 2);
         assert_eq!(repeated(Status::Offline), 0);
         assert_eq!(repeated(Status::Unreadable(ErrorKind::Unavailable.error("HTTP 500"))), 0);
     }

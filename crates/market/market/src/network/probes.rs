@@ -76,7 +76,7 @@ impl Network {
         let Ok(records) = timeout(READ_TIMEOUT, self.online_records(bidder)).await else {
             return Err(ErrorKind::Unavailable.error(format!("no response within {} s", READ_TIMEOUT.as_secs())));
         };
-        let Some([heartbeat, offering]) = records? else { return Ok(None) };
+        let Some([heartbeat, offering]) = records.map_err(|failure| failure.error)? else { return Ok(None) };
         let offering = offering.parse::<Offering>().ok().filter(|offering| !offering.applies_to.is_empty());
         Ok(heartbeat.created_at().zip(offering))
     }
