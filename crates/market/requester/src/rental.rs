@@ -166,7 +166,8 @@ fn explain_denials(state: &Contract) -> Option<String> {
     let reasons =
         denials.iter().map(|error| single_line(&error.message)).reduce(|text, reason| format!("{text}; {reason}"))?;
     let fix = if denials.into_iter().any(lacks_vouch) {
-        "The owner and the bidder must each run `socialweb-computer market vouch add` for the other"
+        "The owner and the bidder must vouch for each other, on the Market page of a gateway's console or with \
+         `socialweb-computer market vouch add`"
     } else {
         "Change the cluster's policy with `cluster update --market-policy`, or contact the bidder's operator"
     };
