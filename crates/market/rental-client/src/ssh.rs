@@ -17,7 +17,7 @@ use russh::keys::{Algorithm, HashAlg, PrivateKey, PrivateKeyWithHashAlg, PublicK
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::{ErrorKind, Rental, Result};
+use crate::{Error, ErrorKind, Rental, Result};
 pub use progress::{Progress, describe_end, progress_lines};
 
 /// The account that a rental's keys log in to.
@@ -51,15 +51,27 @@ pub fn ticket(rental: &Rental) -> Result<Ticket> {
 /// # Errors
 /// Fails if the VM has no usable address or does not respond.
 pub async fn open_stream(endpoint: &Endpoint, rental: &Rental) -> Result<Stream> {
+    Box::pin(open_stream_with_hint(endpoint, rental, "")).await
+}
+
+/// Like [`open_stream`], but appends `forbidden_hint` to the error if the endpoint must not use the VM's addresses.
+#[doc(hidden)]
+pub async fn open_stream_with_hint(endpoint: &Endpoint, rental: &Rental, forbidden_hint: &str) -> Result<Stream> {
     // A busy VM can be silent for seconds, and closing the connection would end the user's command.
     let client = endpoint.client(ticket(rental)?).without_restart_detection();
-    client.open(links::dumbpipe::ALPN).await.map_err(|error| {
-        let kind = match error {
-            links::Error::NoAddress | links::Error::Forbidden(_) => ErrorKind::InvalidRequest,
-            _ => ErrorKind::Unavailable,
-        };
-        kind.error(format!("cannot reach VM {}: {error}", rental.name))
-    })
+    client.open(links::dumbpipe::ALPN).await.map_err(|error| dial_error(&rental.name, &error, forbidden_hint))
+}
+
+fn dial_error(vm: &str, error: &links::Error, forbidden_hint: &str) -> Error {
+    let (kind, hint) = match error {
+        links::Error::Forbidden(_) => (ErrorKind::InvalidRequest, forbidden_hint),
+        links::Error::NoAddress => (ErrorKind::InvalidRequest, ""),
+        _ => (ErrorKind::Unavailable, ""),
+    };
+    let mut failure = kind.error(format!("cannot reach VM {vm}: {error}"));
+    // A long list of addresses is truncated, but the hint is not.
+    failure.message.push_str(hint);
+    failure
 }
 
 /// Logs in to the VM as [`USER`] with an unencrypted OpenSSH private key. It retries for 45 seconds while the SSH

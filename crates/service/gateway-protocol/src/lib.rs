@@ -4,6 +4,8 @@ mod backups;
 pub mod files;
 pub mod kubeconfig;
 mod registry;
+#[doc(hidden)]
+pub mod released_messages;
 pub mod ssh_keys;
 pub mod tokens;
 pub mod version;

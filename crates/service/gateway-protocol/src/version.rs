@@ -4,16 +4,15 @@
 //! gateway ignores most input fields that it does not know, so a client must [check](GatewayVersion::is_at_least) the
 //! version before it relies on a field that was added to an existing method.
 
+use crate::released_messages::is_unknown_to_gateway;
 use atproto::xrpc;
 use std::cmp::Ordering;
 use std::fmt;
 
+pub use crate::released_messages::{NO_SUCH_METHOD, NO_SUCH_PATH};
+
 /// The response header with the version of the replica that served the request.
 pub const HEADER: &str = "socialweb-version";
-/// The message for an unknown method. Its error name is not enough, because a disabled feature has the same one.
-pub const NO_SUCH_METHOD: &str = "the gateway has no such method";
-/// The message for an unknown route. Its error name is not enough, because a missing object has the same one.
-pub const NO_SUCH_PATH: &str = "the gateway has no such path";
 
 /// The oldest client that a gateway serves. Releases up to 0.1.3 all report 0.1.0.
 const MIN_CLIENT: Version = Version::new(0, 1, 0);
@@ -107,16 +106,6 @@ pub fn explain(error: &xrpc::Error, client: Version, gateway: GatewayVersion, or
         Ordering::Less => Some(gateway_too_old(gateway, "this command", client)),
         Ordering::Equal => None,
         Ordering::Greater => Some(client_too_old(client, version, origin)),
-    }
-}
-
-/// Whether an error says that the gateway lacks the method, the route, a field of a VM or a setting of a cluster.
-fn is_unknown_to_gateway(name: &str, message: &str) -> bool {
-    match name {
-        "MethodNotImplemented" => message == NO_SUCH_METHOD,
-        "NotFound" => message == NO_SUCH_PATH,
-        "InvalidRequest" => message.starts_with("unknown field `") || message.ends_with(" is not a setting"),
-        _ => false,
     }
 }
 

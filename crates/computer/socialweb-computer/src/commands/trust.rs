@@ -109,8 +109,7 @@ async fn set_operator(
     };
     let (repository, token) = (access.repository()?, options.email_token.as_deref());
     match trust::set_agent_of(&access.network, &repository, &operator, is_agent, token).await {
-        // The protocol defines no error name for a missing code.
-        Err(error) if token.is_none() && error.message.contains("email") => {
+        Err(error) if token.is_none() && needs_email_code(&error.message) => {
             trust::request_email_token(&repository).await?;
             bail!("the server of {agent} has emailed a confirmation code; repeat the command with --email-token CODE");
         }
@@ -147,4 +146,20 @@ fn accounts_table(handle_heading: &str, confirmed_heading: &str, accounts: &[Rel
         [account.handle.as_ref().map_or("-", Handle::as_str), account.did.as_str(), confirmed].map(String::from).into()
     };
     table(&[handle_heading, "DID", confirmed_heading], &accounts.iter().map(row).collect::<Vec<_>>())
+}
+
+/// Whether a PDS asks for a confirmation code. The protocol defines no error name for that.
+fn needs_email_code(message: &str) -> bool {
+    message.contains("email")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::needs_email_code;
+
+    #[test]
+    fn only_a_refusal_that_mentions_email_asks_for_a_code() {
+        assert!(needs_email_code("email confirmation token required (InvalidRequest, HTTP 400)"));
+        assert!(!needs_email_code("the token is invalid (InvalidToken, HTTP 400)"));
+    }
 }

@@ -13,7 +13,8 @@ use crate::output::{Format, Progress, table};
 use crate::program::PROGRAM;
 use crate::remote::{GatewayUrl, Session, gateway_nsid, printable};
 use anyhow::{Context, Result, bail};
-use atproto::xrpc::Call;
+use atproto::xrpc::{self, Call};
+use gateway_protocol::released_messages::is_image_in_use;
 use gateway_protocol::version::Version;
 use registry_protocol::{Image, ImageKind, Retention};
 use serde::{Deserialize, Serialize};
@@ -61,7 +62,7 @@ pub(crate) async fn run(output: Format, RegistryOptions { remote, command }: Reg
                 session.require_version(Version::new(0, 1, 4), feature).await?;
             }
             match session.call::<Value>(&call).await {
-                Err(error) if error.to_string().contains(" is in use by ") => {
+                Err(error) if error.downcast_ref::<xrpc::Error>().is_some_and(is_image_in_use) => {
                     bail!("{error}; deploy another image first, or pass --force")
                 }
                 result => result?,

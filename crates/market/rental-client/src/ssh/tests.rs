@@ -153,3 +153,11 @@ fn explains_the_end() {
     assert_eq!(describe("complete", true, Some("deleted_on_request")), "it expired");
     assert_eq!(describe("no_bids", false, None), "no [2J");
 }
+
+#[test]
+fn only_a_forbidden_address_gets_the_hint() {
+    let message = |error: links::Error| super::dial_error("box", &error, "; hint").message;
+    assert!(message(links::Error::Forbidden("10.0.0.1, ".repeat(100))).ends_with("; hint"));
+    assert!(!message(links::Error::NoAddress).contains("hint"));
+    assert!(!message(links::Error::Timeout).contains("hint"));
+}

@@ -7,6 +7,8 @@ use anyhow::Result;
 use links::Endpoint;
 use rental_client::Rental;
 
+const RELAY_HINT: &str = ". If you trust that relay, pass it with --link-relay";
+
 pub(super) type Stream = Box<dyn transport::tcp::Stream>;
 
 pub(super) enum Dialer {
@@ -25,7 +27,9 @@ impl Dialer {
 
     pub(super) async fn open(&self, rental: &Rental) -> rental_client::Result<Stream> {
         Ok(match self {
-            Self::Link(endpoint) => Box::new(rental_client::ssh::open_stream(endpoint, rental).await?),
+            Self::Link(endpoint) => {
+                Box::new(rental_client::ssh::open_stream_with_hint(endpoint, rental, RELAY_HINT).await?)
+            }
             Self::WebRtc(tunnel) => Box::new(tunnel.open().await?),
         })
     }

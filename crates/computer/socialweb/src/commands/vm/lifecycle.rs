@@ -3,7 +3,6 @@
 use super::backend::Backend;
 use super::dialer::Dialer;
 use super::lease::{self, Terms};
-use super::link_settings::with_hint;
 use super::plan::Plan;
 use super::session::{self, Command, Exit};
 use super::stdio::note;
@@ -123,9 +122,7 @@ impl<'a> Lifecycle<'a> {
             error = tracker.end() => return Err(error),
         };
         let session = async {
-            let connection = rental_client::ssh::connect_over(rental, key.expose(), || dialer.open(rental))
-                .await
-                .map_err(with_hint)?;
+            let connection = rental_client::ssh::connect_over(rental, key.expose(), || dialer.open(rental)).await?;
             session::run(&connection, command).await
         };
         let end = async {

@@ -54,13 +54,3 @@ impl LinkSettings {
         Endpoint::bind(SecretKey::generate(), self.options()?).await.context("cannot start the link endpoint")
     }
 }
-
-/// Adds the flag that fixes a failure to dial a VM, if there is one.
-pub(super) fn with_hint(error: rental_client::Error) -> anyhow::Error {
-    let is_forbidden_address = error.message.contains(&links::Error::Forbidden(String::new()).to_string());
-    if is_forbidden_address {
-        anyhow::anyhow!("{error}. If you trust that relay, pass it with --link-relay")
-    } else {
-        error.into()
-    }
-}

@@ -2,7 +2,6 @@
 
 use super::backend::Backend;
 use super::dialer::{Dialer, Stream};
-use super::link_settings::with_hint;
 use super::session::join_quoted;
 use super::stdio::{self, CHUNK_BYTES, Chunk, Output};
 use super::tracker::Tracker;
@@ -57,7 +56,7 @@ async fn open_when_listening(dialer: &Dialer, rental: &Rental) -> Result<BufRead
                 }
             }
             Err(error) if error.is_retryable() => {}
-            Err(error) => return Err(with_hint(error)),
+            Err(error) => return Err(error.into()),
         }
         sleep(RETRY_INTERVAL).await;
     }
