@@ -32,6 +32,7 @@ mod fleet;
 pub mod odin;
 pub mod provision;
 pub mod release;
+mod released_messages;
 pub mod route;
 pub mod source;
 pub mod state;

@@ -9,11 +9,12 @@ use super::shared::{BoxError, Daemon};
 use crate::build::BuiltRelease;
 use crate::config::document::text::AbsolutePath;
 use crate::release;
+use crate::released_messages;
 use crate::route;
 use crate::state::access::{self, Access};
 use crate::util::atomic_file::volatile_file;
 use crate::workload;
-use crate::workload::supervisor::{HELD_DETAIL, SUCCESSOR_FILE};
+use crate::workload::supervisor::SUCCESSOR_FILE;
 use idunn_promotion::{Health, Observed, Phase, TargetState, Time, Via, WriteLease};
 use idunn_runtime::{Digest, IdentityBundle};
 
@@ -65,7 +66,7 @@ impl Daemon {
         }
         let built = self.release_store.get(&state.target, &bundle.spec().release)?;
         let (report, _) = self.verified_report(&built, &bundle, Via::Private)?;
-        Ok(accepted_health.contains(&report.health()) || report.detail.ends_with(HELD_DETAIL))
+        Ok(accepted_health.contains(&report.health()) || released_messages::is_held(&report.detail))
     }
 
     /// Makes the state writable for the recorded holder of the lease, and read-only for the service's other processes.

@@ -3,11 +3,12 @@
 use super::shared::{BoxError, Daemon, now};
 use crate::build::BuiltRelease;
 use crate::config::binding::SnapshotPolicy;
+use crate::released_messages;
 use crate::state::restore_point::{Records, Request};
 use crate::state::snapshots::Snapshots;
 use crate::store::release_changes;
 use crate::util::atomic_file::volatile_file;
-use crate::workload::supervisor::{ADMITTED_FILE, HELD_DETAIL, PROCEED_FILE, Start, control, has_trial_run};
+use crate::workload::supervisor::{ADMITTED_FILE, PROCEED_FILE, Start, control, has_trial_run};
 use idunn_promotion::{Operation, Phase, TargetState, Transaction, Via};
 use idunn_runtime::{Digest, IdentityBundle};
 use std::time::Duration;
@@ -74,7 +75,8 @@ impl Daemon {
         if has_restore_point {
             let is_held = || -> Result<bool, BoxError> {
                 let (built, bundle) = (self.release_of(state, &tx.instance)?, IdentityBundle::read(&directory)?);
-                Ok(self.verified_report(&built, &bundle, Via::Private)?.0.detail.ends_with(HELD_DETAIL))
+                let (report, _) = self.verified_report(&built, &bundle, Via::Private)?;
+                Ok(released_messages::is_held(&report.detail))
             };
             // A supervisor that does not answer has not started the program either.
             return Ok(!is_held().unwrap_or(false));

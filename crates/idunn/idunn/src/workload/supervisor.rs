@@ -22,12 +22,12 @@ mod tasks;
 
 pub(crate) use child::TRIAL_VARIABLE;
 pub(crate) use config::{
-    ADMITTED_FILE, HELD_DETAIL, HOST_NAMES_VARIABLE, PROCEED_FILE, SUCCESSOR_FILE, Start, StateCopy, VARIABLES,
-    has_trial_run, wrap,
+    ADMITTED_FILE, HOST_NAMES_VARIABLE, PROCEED_FILE, SUCCESSOR_FILE, Start, StateCopy, VARIABLES, has_trial_run, wrap,
 };
 pub(crate) use standalone::STANDALONE_ARGUMENT;
 
 use crate::config::recipe::Recipe;
+use crate::released_messages::{self, CUT_PREFIX, HEALTHY_PREFIX, HELD_DETAIL};
 use activity::Activity;
 use child::Child;
 use config::Config;
@@ -35,7 +35,7 @@ use control::PendingCommand;
 use health::DefaultCheck;
 use idunn_runtime::{Digest, Health, Service};
 use proxy::Proxy;
-use report::{INTERRUPTED_PREFIX, Recorder, describe_job, describe_worker};
+use report::{Recorder, describe_job, describe_worker};
 use std::fs;
 use std::path::Path;
 use std::process::ExitCode;
@@ -54,10 +54,6 @@ const FAST_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const SLOW_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Consecutive failed checks after which the service is reported as failed.
 const FAILURE_THRESHOLD: u32 = 3;
-/// The start of the log line that reports a healthy program.
-const HEALTHY_PREFIX: &str = "idunn: the program became healthy";
-/// The start of the log line that reports requests which were still in flight when the program had to stop.
-const CUT_PREFIX: &str = "idunn: requests cut off: ";
 /// The state directory of a trial run on empty state, in the instance's private `/tmp`.
 const TRIAL_STATE_DIR: &str = "/tmp/idunn-trial";
 
@@ -80,11 +76,6 @@ pub fn main(arguments: &[String]) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// Returns how many requests a supervisor cut off when it last stopped its program, according to its log.
-pub(crate) fn cut_requests(log: &str) -> Option<usize> {
-    last_run_entries(log, CUT_PREFIX).find_map(|count| count.parse().ok())
-}
-
 /// Describes the jobs and workers of `recipe` that could not finish when a supervisor last stopped its program, according
 /// to its log. Returns the description of each task, and a message for the operator.
 pub(crate) fn interrupted_tasks(log: &str, recipe: &Recipe) -> Vec<(String, String)> {
@@ -99,14 +90,8 @@ pub(crate) fn interrupted_tasks(log: &str, recipe: &Recipe) -> Vec<(String, Stri
         let message = format!("{worker} was killed after SIGTERM: `workers.{name}.stop_seconds` gives it more time");
         (worker, message)
     });
-    let interrupted: Vec<&str> = last_run_entries(log, INTERRUPTED_PREFIX).collect();
+    let interrupted = released_messages::interrupted_tasks(log);
     jobs.chain(workers).filter(|(task, _)| interrupted.contains(&task.as_str())).collect()
-}
-
-/// Returns the text after `prefix` in the log lines since the program last became healthy, newest first.
-fn last_run_entries<'a>(log: &'a str, prefix: &'a str) -> impl Iterator<Item = &'a str> {
-    let lines = log.lines().rev().take_while(|line| !line.starts_with(HEALTHY_PREFIX));
-    lines.filter_map(move |line| line.split_once(prefix)).map(|(_, text)| text)
 }
 
 struct Supervisor {

@@ -26,9 +26,6 @@ pub(crate) const ADMITTED_FILE: &str = "admitted";
 /// A file in an instance's directory that lets a held program start.
 pub(crate) const PROCEED_FILE: &str = "proceed";
 
-/// The end of the health report of a supervisor that waits for [`PROCEED_FILE`].
-pub(crate) const HELD_DETAIL: &str = "`before_release` has finished";
-
 /// A file in an instance's directory with its [`StateCopy`].
 const STATE_COPY_FILE: &str = "state-copy";
 

@@ -10,9 +10,6 @@ use std::sync::Arc;
 /// How many responses are remembered, for reads and for writes.
 const RESPONSE_WINDOW: usize = 200;
 
-/// The start of the log line that names a job or worker that could not finish when the program stopped.
-pub(super) const INTERRUPTED_PREFIX: &str = "idunn: interrupted: ";
-
 /// A supervisor's report. Its text comes from inside the sandbox.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Report {
