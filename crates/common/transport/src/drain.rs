@@ -29,6 +29,10 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 /// How long a server may take to register a connection that it has accepted.
 pub const REGISTRATION_DELAY: Duration = Duration::from_millis(25);
+/// How long [`Drain::complete`] waits for a further request on an idle HTTP/1.1 connection.
+const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long [`Drain::complete`] waits for the open work.
+const COMPLETION_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Stage {
@@ -137,6 +141,17 @@ impl Drain {
     /// Waits until no connection, exchange or stream is open.
     pub async fn finish(&self) {
         wait_until_empty(&self.0.open).await;
+    }
+
+    /// Drains a server that has no successor and no stages of its own, within six seconds.
+    #[doc(hidden)]
+    pub async fn complete(&self) {
+        let _ = tokio::time::timeout(KEEP_ALIVE_TIMEOUT, self.disable_keep_alive()).await;
+        let close = async {
+            self.close().await;
+            self.finish().await;
+        };
+        let _ = tokio::time::timeout(COMPLETION_TIMEOUT, close).await;
     }
 
     /// Whether the servers have stopped accepting connections.

@@ -10,11 +10,12 @@
 //! | `key_pair` | `tls` | Certificates and keys that a tenant or the operator supplies |
 //! | `certificates` | `tls` | Certificates that a server obtains while it runs |
 //! | `http1` | `http1` | HTTP/1.1 requests over a connection that the caller has opened |
+//! | `http_server` | `http1` | The limits of HTTP/1 and HTTP/2 servers, and their graceful shutdown |
 //! | `proxy` | `http1` | Hop-by-hop headers, forwarding headers and protocol upgrades |
 //! | `owners` | `owners` | Forwarding of requests and connections to the replica that owns a cluster |
 //! | `http_client` | `reqwest` | Pooled HTTP clients |
 //!
-//! The caller sets the limits and timeouts, and decides which addresses it may connect to.
+//! Outside `http_server`, the caller sets the limits and timeouts. It also decides which addresses it may connect to.
 //!
 //! ```no_run
 //! use transport::{http_client, roots, tcp, tls};
@@ -43,6 +44,9 @@ pub mod drain;
 pub mod http1;
 #[cfg(feature = "reqwest")]
 pub mod http_client;
+#[cfg(feature = "http1")]
+#[doc(hidden)]
+pub mod http_server;
 #[cfg(feature = "tls")]
 pub mod key_pair;
 #[cfg(feature = "owners")]

@@ -90,6 +90,29 @@ impl Connection {
         }
     }
 
+    /// Registers a request as an [exchange](Drain::exchange) until the body of `response` has been sent. It replaces
+    /// the calls of [`Self::begin_request`] and [`Self::finish_response`].
+    #[doc(hidden)]
+    pub fn exchange<B, E, F>(
+        &self,
+        version: Version,
+        response: F,
+    ) -> impl Future<Output = Result<Response<HeldBody<B>>, E>> + Send + use<B, E, F>
+    where
+        F: Future<Output = Result<Response<B>, E>> + Send,
+    {
+        let hold = self.0.drain.exchange();
+        self.begin_request(version);
+        let connection = self.clone();
+        // Boxed, because the returned future would hold two copies of it.
+        let response = Box::pin(response);
+        async move {
+            let mut response = response.await?;
+            connection.finish_response(&mut response);
+            Ok(response.map(|body| HeldBody::new(body, Some(hold))))
+        }
+    }
+
     /// Tells an HTTP/1.1 client not to reuse the connection, if the server is about to close it.
     pub fn finish_response<B>(&self, response: &mut Response<B>) {
         if self.0.version.get() == Some(&Version::HTTP_2) || response.status() == StatusCode::SWITCHING_PROTOCOLS {

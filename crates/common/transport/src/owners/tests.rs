@@ -3,10 +3,10 @@
 use super::stream::FORMER_OWNER_TIMEOUT;
 use super::testing::Replicas;
 use super::*;
+use crate::http_server::Config;
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::{Bytes, Incoming};
 use hyper::{Request, Response};
-use hyper_util::rt::{TokioExecutor, TokioIo};
 use std::net::Ipv4Addr;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -23,8 +23,7 @@ fn start() -> (Replicas, TaskSet) {
             let text = format!("{client} {note} {} {}", head.uri, body.escape_ascii());
             hyper::Result::Ok(Response::new(Full::<Bytes>::from(text)))
         };
-        let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
-        let connection = server.serve_connection(TokioIo::new(stream), hyper::service::service_fn(describe));
+        let connection = Config::new().serve_http2(stream, hyper::service::service_fn(describe));
         Box::pin(async move { drop(connection.await) })
     });
     let frozen: Handler = Box::new(|stream, _| {
