@@ -3,6 +3,8 @@
 
 mod deprecated;
 mod fuzz;
+#[doc(hidden)]
+pub mod http_listeners;
 mod json;
 mod named;
 mod pebble;
