@@ -32,8 +32,6 @@ use crate::routing::{self, Hello};
 use crate::storage::expire::ExpiringKind;
 use apimachinery::auth::UserInfo;
 use apimachinery::builtin::admission::signers;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::server::conn::auto;
 use runtime::{Shutdown, SystemClock, error_chain};
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -42,8 +40,8 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
-use transport::drain;
 use transport::tcp::{CountedStream, Listener};
+use transport::{drain, http_server};
 
 /// Maximum time between cache sweeps and checks of the serving certificate's expiry.
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(60);
@@ -309,40 +307,24 @@ impl Connection {
                 }
             }
         };
-        let builder = http_builder(options);
         let requests = requests::Requests { filters: Arc::clone(&filters), peer, connection: tracked.clone(), upgrade };
         let requests = Arc::new(requests);
         let handler = hyper::service::service_fn(|request| Arc::clone(&requests).serve(request));
-        let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(tls), handler));
-        let result = tokio::select! {
-            // A request that has arrived is read before the connection counts as idle.
-            biased;
-            result = connection.as_mut() => result,
-            _ = shutdown.unless_triggered(tracked.closing()) => {
-                connection.as_mut().graceful_shutdown();
-                connection.await
-            }
+        let closing = async {
+            shutdown.unless_triggered(tracked.closing()).await;
         };
+        let result = http_config(options).serve_auto(tls, handler).with_graceful_shutdown(closing).await;
         if let Err(error) = result {
             tracing::debug!(%address, error = error.to_string(), "connection error");
         }
     }
 }
 
-fn http_builder(options: &Options) -> auto::Builder<TokioExecutor> {
-    let mut builder = auto::Builder::new(TokioExecutor::new());
-    let header_bytes = usize::try_from(options.max_header_bytes).unwrap_or(usize::MAX);
-    builder
-        .http1()
-        .timer(TokioTimer::new())
-        .header_read_timeout(options.header_timeout)
-        // hyper requires a buffer of at least 8192 bytes.
-        .max_buf_size(header_bytes.max(8192))
-        .http2()
-        .timer(TokioTimer::new())
-        .max_concurrent_streams(options.max_concurrent_streams)
-        .max_header_list_size(options.max_header_bytes)
-        .keep_alive_interval(options.keep_alive)
-        .keep_alive_timeout(options.keep_alive);
-    builder
+fn http_config(options: &Options) -> http_server::Config {
+    http_server::Config::new()
+        .header_timeout(options.header_timeout)
+        .max_header_bytes(options.max_header_bytes)
+        .max_streams(options.max_concurrent_streams)
+        .ping_interval(options.keep_alive)
+        .ping_timeout(options.keep_alive)
 }

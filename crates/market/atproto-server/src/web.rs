@@ -1,14 +1,15 @@
 //! HTTP code that the embedded AT Protocol servers share: serving, CORS, extractors and pagination.
 
 use crate::error::{Error, Result};
-use axum::extract::{DefaultBodyLimit, FromRequest, FromRequestParts, Request};
+use axum::extract::{ConnectInfo, DefaultBodyLimit, FromRequest, FromRequestParts, Request};
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use axum::serve::ListenerExt;
 use axum::{Json, Router};
+use hyper::body::Incoming;
+use hyper::service::service_fn;
 use runtime::Shutdown;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -17,6 +18,8 @@ use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::net::TcpListener;
+use tower_service::Service as _;
+use transport::http_server::Config;
 
 const MAX_BODY_BYTES: usize = 1_000_000;
 const EXPOSED_HEADERS: &str = "dpop-nonce, www-authenticate, retry-after, ratelimit-limit, ratelimit-remaining, \
@@ -39,15 +42,17 @@ pub(crate) fn with_common_routes(router: Router) -> Router {
 
 /// Serves `router` in a new task until the shutdown.
 pub(crate) fn serve(socket: TcpListener, router: Router, shutdown: &Shutdown) {
-    let socket = socket.tap_io(|stream| {
-        // A failure only adds latency.
-        let _ = stream.set_nodelay(true);
+    // `with_state` builds the routes once, instead of for each request.
+    let router: Router = with_common_routes(router).with_state(());
+    let serving = Config::new().serve_listener(socket, "an AT Protocol server", move |peer: SocketAddr| {
+        let router = router.clone();
+        service_fn(move |mut request: Request<Incoming>| {
+            request.extensions_mut().insert(ConnectInfo(peer));
+            router.clone().call(request)
+        })
     });
     let shutdown = shutdown.clone();
-    let service = with_common_routes(router).into_make_service_with_connect_info::<SocketAddr>();
-    runtime::spawn(
-        axum::serve(socket, service).with_graceful_shutdown(async move { shutdown.triggered().await }).into_future(),
-    );
+    runtime::spawn(async move { shutdown.unless_triggered(serving).await });
 }
 
 async fn unknown_route(uri: Uri) -> Error {

@@ -8,21 +8,19 @@ use axum::Router;
 use axum::response::Response;
 use hyper::Request;
 use hyper::body::Incoming;
-use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::TokioIo;
 use runtime::{BackoffOptions, TaskPolicy, TaskSet};
 use std::collections::VecDeque;
-use std::pin::pin;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::task::{AbortHandle, JoinError, JoinSet};
 use tower_service::Service;
 use transport::drain::{Connection, Drain};
+use transport::http_server::Config;
 use transport::tcp::{Listener, Stream};
 
 const MAX_CONNECTIONS: usize = 256;
-const MAX_HEADER_BYTES: usize = 16 << 10;
+const HTTP: Config = Config::new().max_header_bytes(16 << 10);
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Serves `router` until the shutdown, and registers the connections and requests in `drain`.
@@ -57,17 +55,7 @@ pub(crate) fn serve_connection(stream: impl Stream, router: Router, drain: Drain
     let tracked = drain.connection();
     async move {
         let service = service_fn(|request| respond(request, router.clone(), &drain, &tracked));
-        let connection =
-            http1::Builder::new().max_buf_size(MAX_HEADER_BYTES).serve_connection(TokioIo::new(stream), service);
-        let serving = async {
-            let mut connection = pin!(connection.with_upgrades());
-            tokio::select! {
-                biased;
-                result = connection.as_mut() => return result,
-                () = tracked.closing() => connection.as_mut().graceful_shutdown(),
-            }
-            connection.await
-        };
+        let serving = HTTP.serve_http1(stream, service).with_graceful_shutdown(tracked.closing());
         if let Ok(Err(error)) = tokio::time::timeout(CONNECTION_TIMEOUT, tracked.run(serving)).await {
             tracing::debug!(%error, "an HTTP connection failed");
         }

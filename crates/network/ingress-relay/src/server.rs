@@ -27,6 +27,7 @@ use subscribers::Subscribers;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use transport::certificates::CertificateSource;
+use transport::drain::Drain;
 use transport::tcp::Listener;
 use transport::tls::ReloadingConfig;
 
@@ -125,6 +126,8 @@ pub enum ServerError {
 pub struct Server {
     url: RelayUrl,
     address: SocketAddr,
+    /// `None` if the listener belongs to another server, which drains it.
+    drain: Option<Drain>,
     shutdown: Shutdown,
     task: JoinHandle<()>,
 }
@@ -142,7 +145,11 @@ impl Server {
         let socket = TcpListener::bind(listen).await.map_err(failed)?;
         let address = socket.local_addr().map_err(failed)?;
         let url = if url.port() == 0 { url.with_port(address.port()) } else { url };
-        Ok(Self::spawn(Relay::new(url, allowed_keys, limits, None), socket.into(), address, tls))
+        let listener = Listener::from(socket);
+        let drain = listener.drain().clone();
+        let mut server = Self::spawn(Relay::new(url, allowed_keys, limits, None), listener, address, tls);
+        server.drain = Some(drain);
+        Ok(server)
     }
 
     /// Serves HTTPS on the connections of another server, and passes visitors only to subscribers that have an owner.
@@ -160,7 +167,8 @@ impl Server {
 
     fn spawn(relay: Relay, listener: Listener, address: SocketAddr, tls: Option<ReloadingConfig>) -> Self {
         let (url, shutdown) = (relay.url.clone(), relay.shutdown.clone());
-        Self { url, address, shutdown, task: runtime::spawn(listener::serve(Arc::new(relay), listener, tls)) }
+        let task = runtime::spawn(listener::serve(Arc::new(relay), listener, tls));
+        Self { url, address, drain: None, shutdown, task }
     }
 
     /// Returns the URL for clients.
@@ -173,8 +181,12 @@ impl Server {
         self.address
     }
 
-    /// Closes the listener and disconnects the subscribers. Requests in flight fail.
+    /// Closes the listener and disconnects the subscribers. A relay with a socket of its own first gives the requests
+    /// in flight five seconds to finish.
     pub async fn shutdown(mut self) {
+        if let Some(drain) = &self.drain {
+            drain.complete().await;
+        }
         self.shutdown.trigger();
         let _ = (&mut self.task).await;
     }

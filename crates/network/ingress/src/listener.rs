@@ -11,8 +11,6 @@ use crate::socket::ClientSocket;
 use crate::{Stream, proxy, tls};
 use futures_util::FutureExt as _;
 use hyper::body::Incoming;
-use hyper_util::rt::{TokioExecutor, TokioIo};
-use hyper_util::server::conn::auto;
 use parking_lot::Mutex;
 use runtime::{BoxError, TaskSet};
 use std::collections::VecDeque;
@@ -22,13 +20,14 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use transport::drain::{self, HeldBody};
+use transport::http_server::Config;
 use transport::owners::{Forwarded, Handler, Upstreams};
 use transport::tcp::Listener;
 
 /// The name under which the proxies of the replicas reach each other.
 const SERVICE: &str = "ingress";
-const MAX_HEADER_BYTES: u32 = 64 << 10;
-const MAX_HTTP2_STREAMS: u32 = 128;
+/// The timeouts of unassigned and of unused connections replace the header timeout, and cover HTTP/2 too.
+const HTTP: Config = Config::new().without_header_timeout().max_streams(128);
 /// The time that a connection without requests gets to send its buffered data before it is dropped.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -186,18 +185,15 @@ async fn serve_http(
             Ok::<_, Infallible>(response.map(|body| HeldBody::new(body, Some(hold))))
         })
     });
-    let mut builder = auto::Builder::new(TokioExecutor::new());
-    builder.http1().max_buf_size(MAX_HEADER_BYTES as usize);
-    builder.http2().max_header_list_size(MAX_HEADER_BYTES).max_concurrent_streams(MAX_HTTP2_STREAMS);
-    let mut serving = std::pin::pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
+    let mut serving = HTTP.serve_auto(stream, service);
     tokio::select! {
         // A request that has arrived is read before the connection counts as idle.
         biased;
-        result = serving.as_mut() => return result,
+        result = &mut serving => return result,
         () = connection.unused_for(keep_alive_timeout) => {}
         () = tracked.closing() => {}
     }
-    serving.as_mut().graceful_shutdown();
+    serving.graceful_shutdown();
     tokio::select! {
         result = serving => result,
         () = connection.unused_for(CLOSE_TIMEOUT) => Ok(()),

@@ -10,10 +10,10 @@ use http::{HeaderValue, Request, Response, Uri};
 use http_body_util::{Full, LengthLimitError};
 use hyper::body::{Body, Incoming};
 use hyper::service::{Service as _, service_fn};
-use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use runtime::BoxError;
 use tokio::time::timeout;
+use transport::http_server::Config;
 use transport::http1;
 
 use crate::{Client, EndpointId, Error, Handler, Stream};
@@ -21,11 +21,10 @@ use crate::{Client, EndpointId, Error, Handler, Stream};
 /// The ALPN for HTTP on an endpoint that uses [`dumbpipe::ALPN`](crate::dumbpipe::ALPN) for another service.
 pub const ALPN: &[u8] = b"socialweb/http/1";
 
-/// The time limit for [`send`], and for the server to receive the headers of a request.
+/// The time limit for [`send`].
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time limit for the server to read the body of a request and start its response.
 const HANDLER_TIMEOUT: Duration = Duration::from_secs(120);
-const MAX_HEADER_BYTES: usize = 64 << 10;
 
 /// A request extension that holds the caller's verified endpoint ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,12 +46,7 @@ where
             let response = timeout(HANDLER_TIMEOUT, service.call(request));
             async move { response.await?.map_err(std::io::Error::other) }
         });
-        let connection = hyper::server::conn::http1::Builder::new()
-            .timer(TokioTimer::new())
-            .header_read_timeout(REQUEST_TIMEOUT)
-            .max_buf_size(MAX_HEADER_BYTES)
-            .half_close(true)
-            .serve_connection(TokioIo::new(stream), service);
+        let connection = Config::new().half_close().serve_http1(stream, service);
         async move {
             if let Err(error) = connection.await {
                 tracing::debug!(%error, "an HTTP connection on a link failed");

@@ -15,13 +15,14 @@ pub(crate) use service::TunnelHandler;
 use crate::identity::NodeTransport;
 use http::header;
 use http_body_util::Empty;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
+use hyper_util::rt::TokioIo;
 use node_api::{BootConfig, tunnel, tunnel_path};
 use runtime::{Backoff, BackoffOptions, BoxError, Shutdown};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
+use transport::http_server::Config;
 use transport::{http1, tls};
 
 /// The HTTP/2 receive window of one stream, which limits the data that is buffered for a slow Pod.
@@ -90,7 +91,7 @@ async fn serve_and_reconnect(
                 let serving = serve(upgraded, handler.clone(), options, handed_over.clone());
                 tunnels.spawn(async move {
                     if let Err(error) = serving.await {
-                        tracing::info!(error = runtime::error_chain(&error), "the tunnel ended");
+                        tracing::info!(error = runtime::error_chain(&*error), "the tunnel ended");
                     }
                     drop(closed_sender);
                 });
@@ -135,27 +136,21 @@ async fn serve(
     handler: TunnelHandler,
     options: TunnelOptions,
     handed_over: Shutdown,
-) -> hyper::Result<()> {
-    hyper::server::conn::http2::Builder::new(TokioExecutor::new())
-        .timer(TokioTimer::new())
-        .keep_alive_interval(options.ping_interval)
-        .keep_alive_timeout(options.ping_interval)
-        .max_concurrent_streams(options.max_streams)
-        .max_header_list_size(tunnel::MAX_HEADER_BYTES)
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+) -> Result<(), BoxError> {
+    let config = Config::new()
+        .ping_interval(options.ping_interval)
+        .ping_timeout(options.ping_interval)
+        .max_streams(options.max_streams)
+        .max_header_bytes(tunnel::MAX_HEADER_BYTES)
+        .windows(STREAM_WINDOW_BYTES, CONNECTION_WINDOW_BYTES)
         // Cancelled requests reset their streams, which must never close the tunnel.
-        .max_pending_accept_reset_streams(usize::MAX)
-        .max_local_error_reset_streams(None)
-        .serve_connection(
-            io,
-            hyper::service::service_fn(move |request: http::Request<hyper::body::Incoming>| {
-                if request.uri().path() == tunnel::HANDOVER_PATH {
-                    handed_over.trigger();
-                }
-                let handler = handler.clone();
-                async move { Ok::<_, std::convert::Infallible>(handler.handle(request).await) }
-            }),
-        )
-        .await
+        .without_reset_limits();
+    let service = hyper::service::service_fn(move |request: http::Request<hyper::body::Incoming>| {
+        if request.uri().path() == tunnel::HANDOVER_PATH {
+            handed_over.trigger();
+        }
+        let handler = handler.clone();
+        async move { Ok::<_, std::convert::Infallible>(handler.handle(request).await) }
+    });
+    config.serve_http2(TokioIo::new(io), service).await
 }

@@ -21,9 +21,7 @@ use http::request::Parts;
 use http::{HeaderValue, Request, header};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
-use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::TokioIo;
 use serde::Deserialize;
 use std::sync::Arc;
 use tokio::io::DuplexStream;
@@ -31,6 +29,7 @@ use tokio::time::Instant;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::tungstenite::{self, Message as PodMessage};
+use transport::http_server::Config;
 
 const PROTOCOL: &str = "v5.channel.k8s.io";
 /// 64 KiB and the channel's number.
@@ -136,9 +135,9 @@ fn connect(transport: Arc<dyn Transport>) -> DuplexStream {
             response.map(|response| response.map(axum::body::Body::new)).map_err(axum::Error::new)
         }
     });
+    let connection = Config::new().without_header_timeout().serve_http1(server, service);
     runtime::spawn(async move {
-        if let Err(error) = http1::Builder::new().serve_connection(TokioIo::new(server), service).with_upgrades().await
-        {
+        if let Err(error) = connection.await {
             tracing::debug!(%error, "the connection for an exec request failed");
         }
     });

@@ -8,19 +8,17 @@ use axum::body::Body;
 use axum::response::IntoResponse as _;
 use http::{HeaderValue, StatusCode, header};
 use hyper::body::Incoming;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::server::conn::auto;
 use runtime::{BoxError, TaskSet};
 use rustls::ServerConfig;
 use std::convert::Infallible;
 use std::net::IpAddr;
-use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use transport::certificates::{self, Holder};
 use transport::drain::{self, Drain, HeldBody, Hold};
+use transport::http_server::Config;
 use transport::owners::{Forwarded, Handler, Upstreams};
 use transport::tcp::{Listener, Stream};
 use transport::tls::{self, ReloadingConfig};
@@ -154,20 +152,8 @@ async fn serve_client(
     // Only the first request is filtered, so a second one with the same cookies could exceed the limit.
     let serves_one_request = foreign_cookie_bytes > MAX_HEADER_BYTES / 2;
     let service = hyper::service::service_fn(|request| connection.respond(request, serves_one_request));
-    let serving = hyper::server::conn::http1::Builder::new()
-        .timer(TokioTimer::new())
-        .header_read_timeout(read_timeout)
-        .max_buf_size(MAX_HEADER_BYTES)
-        .serve_connection(TokioIo::new(socket), service)
-        .with_upgrades();
-    let mut serving = pin!(serving);
-    tokio::select! {
-        // A request that has arrived is read before the connection counts as idle.
-        biased;
-        result = serving.as_mut() => return Ok(result?),
-        () = connection.tracked.closing() => serving.as_mut().graceful_shutdown(),
-    }
-    Ok(serving.await?)
+    let config = Config::new().header_timeout(read_timeout).max_header_bytes(MAX_HEADER_BYTES as u32);
+    config.serve_http1(socket, service).with_graceful_shutdown(connection.tracked.closing()).await
 }
 
 /// The other replica has applied the limits and timeouts, and closes the connection with that of its client.
@@ -177,19 +163,9 @@ async fn serve_replica(connection: Connection, stream: Box<dyn Stream>) -> Resul
         Forwarded::receive(&mut request);
         connection.respond(request, false)
     });
-    let mut builder = auto::Builder::new(TokioExecutor::new());
-    builder
-        .http2()
-        .timer(TokioTimer::new())
-        .keep_alive_interval(ping_interval)
-        .max_header_list_size(MAX_HTTP2_HEADER_BYTES);
-    let mut serving = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
-    tokio::select! {
-        biased;
-        result = serving.as_mut() => return result,
-        () = tracked.closing() => serving.as_mut().graceful_shutdown(),
-    }
-    serving.await
+    let config =
+        Config::new().without_header_timeout().max_header_bytes(MAX_HTTP2_HEADER_BYTES).ping_interval(ping_interval);
+    config.serve_auto(stream, service).with_graceful_shutdown(tracked.closing()).await
 }
 
 /// The response to a request that has outlasted the drain.

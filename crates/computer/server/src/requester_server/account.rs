@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::net::TcpListener;
+use transport::http_server::{self, TowerToHyperService};
 use vault::Vault;
 
 const CLIENT_KEY_PATH: &str = "requester-server/oauth-client-key";
@@ -90,7 +91,9 @@ impl Account {
         let router = page.router(did.clone(), move || {
             counter.fetch_add(1, Ordering::SeqCst);
         });
-        let server = runtime::spawn(axum::serve(listener, router).into_future());
+        let service = TowerToHyperService::new(router);
+        let serving = http_server::Config::new().serve_listener(listener, "the sign-in page", move |_| service.clone());
+        let server = runtime::spawn(serving);
         tasks.on_shutdown("sign-in page", async move { server.abort() });
         Ok(Self { repository: page.repository(did), page: Some(page), sign_ins })
     }

@@ -105,6 +105,7 @@ fn respond(
             .extend(line.split_once(':').map(|(name, value)| (name.to_ascii_lowercase(), value.trim().to_owned())));
         line.clear();
     }
+    let has_large_headers = head.limit() == 0 && !line.ends_with('\n');
     let body_length = request.header("content-length").and_then(|value| value.parse().ok()).unwrap_or(0);
     let max_body_length = max_bytes(&request.path).unwrap_or(head.limit());
     head.set_limit(max_body_length.min(body_length));
@@ -113,7 +114,12 @@ fn respond(
         status: "503 Service Unavailable",
         ..Response::text(runtime::error_chain(&*error) + "\n")
     };
-    let Response { status, content_type, body } = if body_length > max_body_length {
+    let Response { status, content_type, body } = if has_large_headers {
+        Response {
+            status: "431 Request Header Fields Too Large",
+            ..Response::text(format!("the headers may have {MAX_REQUEST_BYTES} bytes\n"))
+        }
+    } else if body_length > max_body_length {
         Response {
             status: "413 Content Too Large",
             ..Response::text(format!("the body may have {max_body_length} bytes\n"))
@@ -126,4 +132,20 @@ fn respond(
         "HTTP/1.1 {status}\r\nContent-Type: {content_type}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n"
     );
     DeadlineStream::new(client, CLIENT_TIMEOUT).write_all(&[head.into_bytes(), body].concat())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use test_support::http_listeners::{self, HttpListener};
+
+    #[test]
+    fn slow_and_large_headers_are_refused() {
+        let socket = TcpListener::bind("127.0.0.1:0").unwrap();
+        let listener = HttpListener::new("the status server", socket.local_addr().unwrap());
+        let listeners = [listener.limits(CLIENT_TIMEOUT.as_secs(), MAX_REQUEST_BYTES as usize)];
+        std::thread::spawn(move || serve(&socket, |_, _| Ok(Response::text("ok\n"))));
+        http_listeners::check_large_headers(&listeners);
+        http_listeners::check_slow_headers(&listeners);
+    }
 }

@@ -189,6 +189,19 @@ fn doctor_quotes_a_failing_check_until_it_passes_again() {
 
 mod long {
     use super::*;
+    use test_support::http_listeners::{self, HttpListener};
+
+    /// The requests pass through the `l4` proxy and the supervisor.
+    #[test]
+    fn a_route_refuses_slow_and_large_headers_and_drains() {
+        let program = NODE_APP.replace("createServer(", "createServer({ maxHeaderSize: 1 << 20 }, ");
+        let env = TestEnv::with_app(&[("server.js", &program)], &[]);
+        env.deploy_app();
+        let listeners = [HttpListener::new("the route", env.service_address).limits(120, 64 << 10)];
+        http_listeners::check_large_headers(&listeners);
+        http_listeners::check_slow_headers(&listeners);
+        http_listeners::check_drain(&listeners, || env.run_ok(&["restart", "app"]));
+    }
 
     #[test]
     fn ten_redeployments_with_daemon_kills_fail_no_request_and_lose_no_write() {

@@ -7,7 +7,8 @@ use crate::event_log::EventLog;
 use crate::web;
 use atproto::Resolver;
 use axum::Router;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper::Request;
+use hyper::body::Incoming;
 use runtime::{BoxError, Shutdown};
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -16,6 +17,8 @@ use store::Store;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tower_service::Service;
+use transport::drain::{self, Drain};
+use transport::http_server::Config;
 use transport::tcp::{Acceptor, CountedStream, Stream};
 use transport::tls::{self, ReloadingConfig};
 
@@ -23,10 +26,10 @@ use transport::tls::{self, ReloadingConfig};
 const MAX_CALLER_CONNECTIONS: usize = 1024;
 /// The time limit for a TLS handshake, and for the headers of each request.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
-const MAX_HEADER_BYTES: usize = 16 << 10;
+const HTTP: Config = Config::new().header_timeout(READ_TIMEOUT).max_header_bytes(16 << 10);
 
 /// Follows the accounts that write market records, and lists the bidders. Dropping it stops the crawls and streams.
-pub struct MarketRelay(Arc<Relay>);
+pub struct MarketRelay(Arc<Relay>, Drain);
 
 impl MarketRelay {
     /// Resumes the crawls in `store`. Every request passes the address guard of `resolver`.
@@ -47,7 +50,7 @@ impl MarketRelay {
             relay.shared_db = Some(Db::open(shared_store).await?.0);
             relay.events.skip_to(jiff::Timestamp::now().as_microsecond().unsigned_abs()).await?;
         }
-        let started = Self(Arc::new(relay));
+        let started = Self(Arc::new(relay), Drain::default());
         started.0.load_accounts().await?;
         started.0.resume_hosts().await?;
         Ok(started)
@@ -70,18 +73,32 @@ impl MarketRelay {
             }
             let config = tls.as_ref().map(ReloadingConfig::current);
             let handshake = tls::accept(config, CountedStream::new(stream, slot), READ_TIMEOUT);
-            let connection = async move { serve_connection(handshake.await?, router).await };
+            let tracked = self.1.connection();
+            let connection = async move {
+                let serving = async { serve_connection(handshake.await?, router, &tracked).await };
+                tracked.run(Box::pin(serving)).await
+            };
             let shutdown = self.0.shutdown.clone();
             runtime::spawn(async move { shutdown.unless_triggered(connection).await });
         }
     }
+
+    /// Gives the requests in flight five seconds to finish. Call it after dropping the future of [`Self::serve`].
+    #[doc(hidden)]
+    pub async fn drain(&self) {
+        self.1.complete().await;
+    }
 }
 
-async fn serve_connection(stream: Box<dyn Stream>, router: Router) -> std::result::Result<(), BoxError> {
-    let mut builder = hyper::server::conn::http1::Builder::new();
-    builder.timer(TokioTimer::new()).header_read_timeout(READ_TIMEOUT).max_buf_size(MAX_HEADER_BYTES);
-    let service = hyper::service::service_fn(move |request| router.clone().call(request));
-    Ok(builder.serve_connection(TokioIo::new(stream), service).with_upgrades().await?)
+async fn serve_connection(
+    stream: Box<dyn Stream>,
+    router: Router,
+    tracked: &drain::Connection,
+) -> std::result::Result<(), BoxError> {
+    let service = hyper::service::service_fn(move |request: Request<Incoming>| {
+        tracked.exchange(request.version(), router.clone().call(request))
+    });
+    HTTP.serve_http1(stream, service).with_graceful_shutdown(tracked.closing()).await
 }
 
 impl Drop for MarketRelay {

@@ -1,9 +1,9 @@
 //! Accepts connections, terminates TLS and serves HTTP/1.1.
 
+use super::respond::Request;
 use super::{Relay, ServerError, TlsFiles};
 use crate::stream::WRITE_TIMEOUT;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
 use runtime::{BoxError, KeyedRefs, address_key};
 use rustix::net::sockopt;
 use rustls::ServerConfig;
@@ -14,14 +14,12 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use transport::certificates::server_config;
-use transport::key_pair;
+use transport::http_server::Config;
 use transport::tcp::{CountedStream, Listener, Stream};
 use transport::tls::{self, ReloadingConfig};
+use transport::{drain, key_pair};
 
-/// The time limit for the TLS handshake and for each request's headers. It also closes idle connections.
-const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
-/// The size of a connection's buffers, which limits a request's headers.
-const BUFFER_BYTES: usize = 64 << 10;
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Loads the certificate.
@@ -50,9 +48,11 @@ pub(super) async fn serve(relay: Arc<Relay>, listener: Listener, tls: Option<Rel
             // connection is already closed, which the first read reports.
             let _ = sockopt::set_tcp_user_timeout(&stream, WRITE_TIMEOUT.as_millis() as u32);
             let (relay, tls) = (relay.clone(), tls.as_ref().map(ReloadingConfig::current));
+            let tracked = listener.drain().connection();
             runtime::spawn(async move {
                 let connection = CountedStream::new(stream, (slot, address_slot));
-                relay.shutdown.unless_triggered(serve_connection(&relay, connection, peer.ip(), tls)).await
+                let serving = Box::pin(serve_connection(&relay, connection, peer.ip(), tls, &tracked));
+                relay.shutdown.unless_triggered(tracked.run(serving)).await
             });
         }
     };
@@ -67,23 +67,23 @@ async fn accept_tls(
     tls: Option<Arc<ServerConfig>>,
 ) -> Result<Box<dyn Stream>, BoxError> {
     match &relay.host {
-        Some(host) => timeout(HEADER_TIMEOUT, host.accept_tls(relay, connection)).await?,
-        None => Ok(tls::accept(tls, connection, HEADER_TIMEOUT).await?),
+        Some(host) => timeout(HANDSHAKE_TIMEOUT, host.accept_tls(relay, connection)).await?,
+        None => Ok(tls::accept(tls, connection, HANDSHAKE_TIMEOUT).await?),
     }
 }
 
-async fn serve_connection(relay: &Arc<Relay>, connection: impl Stream, peer: IpAddr, tls: Option<Arc<ServerConfig>>) {
+async fn serve_connection(
+    relay: &Arc<Relay>,
+    connection: impl Stream,
+    peer: IpAddr,
+    tls: Option<Arc<ServerConfig>>,
+    tracked: &drain::Connection,
+) {
     let Ok(connection) = accept_tls(relay, connection, tls).await else { return };
-    let service = service_fn(|request| {
+    let service = service_fn(|request: Request| {
         let relay = relay.clone();
-        async move { Ok::<_, Infallible>(relay.handle(request, peer).await) }
+        tracked.exchange(request.version(), async move { Ok::<_, Infallible>(relay.handle(request, peer).await) })
     });
     // An error here concerns only the peer, which has sent a malformed request or disconnected.
-    let _ = hyper::server::conn::http1::Builder::new()
-        .timer(TokioTimer::new())
-        .header_read_timeout(HEADER_TIMEOUT)
-        .max_buf_size(BUFFER_BYTES)
-        .serve_connection(TokioIo::new(connection), service)
-        .with_upgrades()
-        .await;
+    let _ = Config::new().serve_http1(connection, service).with_graceful_shutdown(tracked.closing()).await;
 }

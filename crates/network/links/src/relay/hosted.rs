@@ -10,12 +10,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::FutureExt as _;
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode};
 use http_body_util::Empty;
 use hyper::body::Incoming;
 use hyper::service::{Service as _, service_fn};
-use hyper_util::rt::TokioIo;
 use iroh_relay::KeyCache;
 use iroh_relay::http::RELAY_PROBE_PATH;
 use iroh_relay::server::http_server::{BytesBody, HyperResult, RelayServiceWithNotify};
@@ -26,12 +24,15 @@ use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio_rustls::TlsAcceptor;
 use transport::certificates::{self, CertificateSource, Holder};
+use transport::drain;
+use transport::http_server::Config;
 use transport::tcp::Listener;
 
 use super::clients::{ADDRESS_HEADER, ClientLimit, OwnEndpoints};
 use super::{DEFAULT_MAX_CLIENTS, KEY_CACHE_CAPACITY};
 
-const MAX_HEADER_BYTES: usize = 16 << 10;
+/// [`HostedOptions::handshake_timeout`] replaces the header timeout.
+const HTTP: Config = Config::new().without_header_timeout().max_header_bytes(16 << 10);
 
 /// The configuration of a [`HostedRelay`]. An IPv6 /64 counts as one address.
 #[derive(Clone, Debug)]
@@ -118,8 +119,9 @@ impl HostedRelay {
             self.evict_if_full(&mut handshakes, address);
             let (relay, ended) = (self.clone(), shutdown.child());
             handshakes.push_back((address, ended.clone()));
+            let tracked = listener.drain().connection();
             runtime::spawn(async move {
-                if let Err(error) = relay.admit(stream, address, &ended).await {
+                if let Err(error) = relay.admit(stream, address, &tracked, &ended).await {
                     tracing::debug!(%peer, %error, "a connection to the link relay failed");
                 }
                 ended.trigger();
@@ -144,10 +146,17 @@ impl HostedRelay {
     }
 
     /// Closes the connection unless an endpoint authenticates on it in time, and before `shutdown`.
-    async fn admit(&self, stream: TcpStream, address: IpAddr, shutdown: &runtime::Shutdown) -> Result<(), BoxError> {
+    async fn admit(
+        &self,
+        stream: TcpStream,
+        address: IpAddr,
+        tracked: &drain::Connection,
+        shutdown: &runtime::Shutdown,
+    ) -> Result<(), BoxError> {
         // After the WebSocket upgrade, a task of iroh owns the stream and waits for the endpoint without a time limit.
         let duplicate = std::net::TcpStream::from(stream.as_fd().try_clone_to_owned()?);
-        let handshake = tokio::time::timeout(self.options.handshake_timeout, self.handshake(stream, address));
+        let handshake = Box::pin(self.handshake(stream, address, tracked));
+        let handshake = tokio::time::timeout(self.options.handshake_timeout, tracked.run(handshake));
         match shutdown.unless_triggered(handshake).await {
             Some(Ok(result)) => result,
             Some(Err(_)) | None => Ok(duplicate.shutdown(Shutdown::Both)?),
@@ -155,7 +164,7 @@ impl HostedRelay {
     }
 
     /// Completes when the connection has closed, or when iroh has admitted its endpoint.
-    async fn handshake(&self, stream: TcpStream, address: IpAddr) -> Result<(), BoxError> {
+    async fn handshake(&self, stream: TcpStream, address: IpAddr, tracked: &drain::Connection) -> Result<(), BoxError> {
         let certificate = self.options.certificates.certificate(&self.options.host, Holder::Operator).await?;
         let stream = TlsAcceptor::from(Arc::new(certificates::server_config(certificate))).accept(stream).await?;
 
@@ -165,18 +174,15 @@ impl HostedRelay {
         let (address, is_upgraded) = (HeaderValue::try_from(address.to_string())?, AtomicBool::new(false));
         let service = service_fn(|mut request: Request<Incoming>| {
             request.headers_mut().insert(ADDRESS_HEADER, address.clone());
-            let response = relay.call(request).into_inner();
-            if response.as_ref().is_ok_and(|response| response.status() == StatusCode::SWITCHING_PROTOCOLS) {
-                is_upgraded.store(true, Ordering::Relaxed);
+            tracked.begin_request(request.version());
+            let mut response = relay.call(request).into_inner();
+            if let Ok(response) = &mut response {
+                tracked.finish_response(response);
+                is_upgraded.fetch_or(response.status() == StatusCode::SWITCHING_PROTOCOLS, Ordering::Relaxed);
             }
             std::future::ready(response)
         });
-        hyper::server::conn::http1::Builder::new()
-            .max_buf_size(MAX_HEADER_BYTES)
-            .serve_connection(TokioIo::new(MaybeTlsStream::Tls(stream)), service)
-            .with_upgrades()
-            .boxed()
-            .await?;
+        HTTP.serve_http1(MaybeTlsStream::Tls(stream), service).with_graceful_shutdown(tracked.closing()).await?;
         if is_upgraded.load(Ordering::Relaxed) {
             admitted.await;
         }

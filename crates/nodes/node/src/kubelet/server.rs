@@ -11,7 +11,6 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::Full;
-use hyper_util::rt::{TokioIo, TokioTimer};
 use node_api::stats::KUBELET_PORT;
 use runtime::{BoxError, KeyedRefs, RefCounts, error_chain};
 use rustls::ServerConfig;
@@ -21,13 +20,14 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
+use transport::http_server::Config;
 use transport::tcp::Acceptor;
 use transport::tls;
 
 /// Further connections are closed immediately.
 const MAX_CONNECTIONS: usize = 128;
 pub(super) const MAX_CONNECTIONS_PER_CLIENT: usize = 16;
-const MAX_HEADER_BYTES: usize = 32 << 10;
+const MAX_HEADER_BYTES: u32 = 32 << 10;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a connection may wait for the headers of its next request. It exceeds the usual scrape intervals.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
@@ -86,14 +86,10 @@ impl Server {
         let service = hyper::service::service_fn(move |request: Request<hyper::body::Incoming>| {
             self.clone().handle(peer, request.map(drop)).map(Ok::<_, Infallible>).boxed()
         });
-        let connection = hyper::server::conn::http1::Builder::new()
-            .timer(TokioTimer::new())
-            .header_read_timeout(IDLE_TIMEOUT)
-            .max_buf_size(MAX_HEADER_BYTES)
-            .serve_connection(TokioIo::new(stream), service);
-        let mut connection = std::pin::pin!(connection);
-        if tokio::time::timeout(MAX_CONNECTION_AGE, connection.as_mut()).await.is_err() {
-            connection.as_mut().graceful_shutdown();
+        let config = Config::new().header_timeout(IDLE_TIMEOUT).max_header_bytes(MAX_HEADER_BYTES);
+        let mut connection = config.serve_http1(stream, service);
+        if tokio::time::timeout(MAX_CONNECTION_AGE, &mut connection).await.is_err() {
+            connection.graceful_shutdown();
             let _ = tokio::time::timeout(DRAIN_TIMEOUT, connection).await;
         }
     }

@@ -8,7 +8,7 @@ use http::{Request, StatusCode, header};
 use http_body_util::Empty;
 use hyper::body::Incoming;
 use hyper::upgrade::Upgraded;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
+use hyper_util::rt::TokioIo;
 use node_api::{tunnel, tunnel_path};
 use runtime::{Backoff, BoxError, Shutdown, error_chain};
 use std::convert::Infallible;
@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
+use transport::http_server::Config;
 use transport::{http1, roots, tls};
 
 const OPEN_TIMEOUT: Duration = Duration::from_secs(15);
@@ -94,21 +95,16 @@ async fn serve(connection: Upgraded, node: Arc<Node>, handed_over: Shutdown, clo
         let node = node.clone();
         async move { Ok::<_, Infallible>(requests::handle(&node, request).await) }
     });
-    let result = hyper::server::conn::http2::Builder::new(TokioExecutor::new())
-        .timer(TokioTimer::new())
-        .keep_alive_interval(PING_INTERVAL)
-        .keep_alive_timeout(PING_INTERVAL)
-        .max_concurrent_streams(MAX_STREAMS)
-        .max_header_list_size(node_api::tunnel::MAX_HEADER_BYTES)
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+    let config = Config::new()
+        .ping_interval(PING_INTERVAL)
+        .ping_timeout(PING_INTERVAL)
+        .max_streams(MAX_STREAMS)
+        .max_header_bytes(tunnel::MAX_HEADER_BYTES)
+        .windows(STREAM_WINDOW_BYTES, CONNECTION_WINDOW_BYTES)
         // Cancelled requests reset their streams, which must never close the tunnel.
-        .max_pending_accept_reset_streams(usize::MAX)
-        .max_local_error_reset_streams(None)
-        .serve_connection(connection, service)
-        .await;
-    if let Err(error) = result {
-        tracing::debug!(error = error_chain(&error), "the tunnel of a simulated node has ended");
+        .without_reset_limits();
+    if let Err(error) = config.serve_http2(TokioIo::new(connection), service).await {
+        tracing::debug!(error = error_chain(&*error), "the tunnel of a simulated node has ended");
     }
     closed.trigger();
 }

@@ -20,12 +20,14 @@ use ingress_relay::{ClientOptions, RelayUrl};
 use market::{PasswordSessionStore, Repository, SignInPage};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
+use transport::http_server::{Config, TowerToHyperService};
 
 const PASSWORD_FILE: &str = "password.json";
 const OAUTH_FILE: &str = "oauth.json";
@@ -58,7 +60,7 @@ impl RelayedClient {
 /// Serves a sign-in page until it is dropped.
 pub(super) struct PageServer {
     pub(super) page: SignInPage,
-    server: JoinHandle<std::io::Result<()>>,
+    server: JoinHandle<Infallible>,
     relay_client: Option<ingress_relay::Client>,
 }
 
@@ -132,7 +134,9 @@ impl Sessions {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.context("cannot serve the sign-in page")?;
         let address = listener.local_addr()?;
         let page = self.page(client, address)?;
-        let server = runtime::spawn(axum::serve(listener, page.router(self.did.clone(), on_sign_in)).into_future());
+        let service = TowerToHyperService::new(page.router(self.did.clone(), on_sign_in));
+        let server =
+            runtime::spawn(Config::new().serve_listener(listener, "the sign-in page", move |_| service.clone()));
         let relay_client = client.map(|client| {
             ingress_relay::Client::start(ClientOptions::new(client.relay.clone(), client.relay_key.clone(), address))
         });

@@ -4,15 +4,20 @@
 
 use hyper::body::Incoming;
 use hyper::header::{HeaderMap, HeaderValue};
-use hyper::{Request, StatusCode, client, server, upgrade};
+use hyper::{Request, StatusCode, client, upgrade};
 use hyper_util::rt::TokioIo;
+use runtime::BoxError;
 use std::net::IpAddr;
 use std::pin::pin;
 use std::time::Duration;
 use tokio::net::TcpStream;
+use transport::http_server::Config;
 
 const FORWARDED_FOR: &str = "x-forwarded-for";
 const FORWARDED_PROTO: &str = "x-forwarded-proto";
+
+/// Closes a connection that sends no request header for this long.
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The first bytes that an HTTP/2 client sends.
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -21,7 +26,7 @@ const PREFACE_ATTEMPTS: u32 = 100;
 const PREFACE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Waits for the first bytes of a connection without consuming them. Returns false if the client begins with HTTP/2's
-/// preface, or if the backend sends or closes first, as an HTTP/2 server may.
+/// preface, or if the backend sends first, as an HTTP/2 server may.
 pub(super) async fn is_http1(client: &TcpStream, backend: &TcpStream) -> bool {
     let client_sends_preface = async {
         let mut start = [0; HTTP2_PREFACE.len()];
@@ -40,13 +45,14 @@ pub(super) async fn is_http1(client: &TcpStream, backend: &TcpStream) -> bool {
     tokio::select! {
         biased;
         is_http2 = client_sends_preface => !is_http2,
-        _ = backend.peek(&mut backend_start) => false,
+        // After the backend has closed, `forward` closes the client's connection without waiting for the client.
+        received = backend.peek(&mut backend_start) => !matches!(received, Ok(1..)),
     }
 }
 
 /// Returns when either side has closed its connection.
 #[expect(clippy::disallowed_methods, reason = "the connection must end with this future, so it gets no task")]
-pub(super) async fn forward(client: TcpStream, client_ip: IpAddr, backend: TcpStream) -> hyper::Result<()> {
+pub(super) async fn forward(client: TcpStream, client_ip: IpAddr, backend: TcpStream) -> Result<(), BoxError> {
     let (sender, backend) =
         client::conn::http1::Builder::new().preserve_header_case(true).handshake(TokioIo::new(backend)).await?;
     // The sender is locked while a request waits for its response.
@@ -62,9 +68,13 @@ pub(super) async fn forward(client: TcpStream, client_ip: IpAddr, backend: TcpSt
         }
         Ok::<_, hyper::Error>(response)
     });
-    let mut builder = server::conn::http1::Builder::new();
-    builder.preserve_header_case(true).auto_date_header(false).half_close(true);
-    let mut client = pin!(builder.serve_connection(TokioIo::new(client), service).with_upgrades());
+    let config = Config::new()
+        .header_timeout(IDLE_TIMEOUT)
+        .large_buffers()
+        .preserve_header_case()
+        .without_date_header()
+        .half_close();
+    let mut client = config.serve_http1(client, service);
     let backend_finished = async {
         // A request in flight sees the error too.
         let _ = backend.with_upgrades().await;
@@ -81,7 +91,7 @@ pub(super) async fn forward(client: TcpStream, client_ip: IpAddr, backend: TcpSt
         }
         () = &mut backend_finished => {
             if !is_upgraded() {
-                client.as_mut().graceful_shutdown();
+                client.graceful_shutdown();
             }
             client.await?;
         }

@@ -1,6 +1,6 @@
 //! Forwards one TCP connection until it closes or its drain timeout expires.
 
-use super::Limits;
+use super::{Limits, http};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use tokio::io::copy_bidirectional;
@@ -49,8 +49,10 @@ pub(super) async fn forward(
     let _ = (client.set_nodelay(true), upstream.set_nodelay(true));
     // An error affects only this connection, and the client sees it close.
     let transfer = async {
-        if backend.is_http && super::http::is_http1(&client, &upstream).await {
-            let _ = Box::pin(super::http::forward(client, client_ip, upstream)).await;
+        let detect = async { backend.is_http && http::is_http1(&client, &upstream).await };
+        let Ok(is_http1) = tokio::time::timeout(http::IDLE_TIMEOUT, detect).await else { return };
+        if is_http1 {
+            let _ = Box::pin(http::forward(client, client_ip, upstream)).await;
         } else {
             let _ = copy_bidirectional(&mut client, &mut upstream).await;
         }

@@ -9,14 +9,14 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{CONNECTION, CONTENT_TYPE, HeaderValue, UPGRADE};
 use hyper::upgrade::{self, OnUpgrade};
-use hyper::{Method, Request, StatusCode, Version, client, server};
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper::{Method, Request, StatusCode, Version, client};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
+use transport::http_server::Config;
 
 /// Closes a connection that sends no request header for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -27,19 +27,12 @@ type Response = hyper::Response<BoxBody<Bytes, hyper::Error>>;
 
 pub(super) async fn serve(proxy: Arc<Proxy>, client: TcpStream, mut stopping: watch::Receiver<bool>) {
     let service = hyper::service::service_fn(|request| respond(proxy.clone(), request));
-    let mut builder = server::conn::http1::Builder::new();
-    builder.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).preserve_header_case(true).half_close(true);
-    let mut connection = std::pin::pin!(builder.serve_connection(TokioIo::new(client), service).with_upgrades());
+    let config = Config::new().header_timeout(IDLE_TIMEOUT).large_buffers().preserve_header_case().half_close();
     let stop = async {
         let _ = stopping.wait_for(|stopping| *stopping).await;
         tokio::time::sleep(SHUTDOWN_LINGER).await;
     };
-    tokio::select! {
-        _ = &mut connection => return,
-        () = stop => {}
-    }
-    connection.as_mut().graceful_shutdown();
-    let _ = connection.await;
+    let _ = config.serve_http1(client, service).with_graceful_shutdown(stop).await;
 }
 
 async fn respond(proxy: Arc<Proxy>, request: Request<Incoming>) -> Result<Response, Infallible> {
