@@ -57,6 +57,7 @@ async fn publish(relay: &Server, target: SocketAddr) -> Client {
     client
 }
 
+#[expect(clippy::disallowed_methods, reason = "a peer of the code under test")]
 async fn serve(router: Router) -> SocketAddr {
     let listener = TcpListener::bind(ANY_PORT).await.unwrap();
     let address = listener.local_addr().unwrap();

@@ -120,6 +120,7 @@ mod tests {
     use http::{HeaderMap, StatusCode};
 
     #[tokio::test]
+    #[expect(clippy::disallowed_methods, reason = "a peer of the code under test")]
     async fn the_request_reaches_only_the_listener_and_has_the_public_host() {
         let socket = tokio::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let mut listener = IngressListener::new(socket.local_addr().unwrap());

@@ -51,6 +51,7 @@ impl SimulatedCloud {
     ///
     /// # Errors
     /// If no port or thread is available.
+    #[expect(clippy::disallowed_methods, reason = "simulates a server outside the product")]
     pub fn start(hypervisor: Option<Arc<dyn Hypervisor>>) -> io::Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         listener.set_nonblocking(true)?;

@@ -77,6 +77,7 @@ fn listen(process: &Process, port: &str) -> Result<Listener, Failure> {
 type Handler = Box<dyn Fn(Request<Incoming>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
 
 /// Serves HTTP/1 until the connection closes.
+#[expect(clippy::disallowed_methods, reason = "simulates a server outside the product")]
 fn serve_connection(stream: DuplexStream, keep_alive: bool, handler: Handler) -> BoxFuture<'static, i32> {
     let service = hyper::service::service_fn(move |request| handler(request).map(Ok::<_, Infallible>));
     let mut builder = hyper::server::conn::http1::Builder::new();

@@ -67,6 +67,7 @@ struct Issuer {
 }
 
 impl Issuer {
+    #[expect(clippy::disallowed_methods, reason = "a peer of the code under test")]
     async fn start() -> Self {
         let random = SystemRandom::new();
         let pkcs8 = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &random).unwrap();

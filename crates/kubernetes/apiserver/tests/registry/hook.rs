@@ -59,6 +59,7 @@ impl MockWebhook {
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "a peer of the code under test")]
 async fn serve(listener: TcpListener, tls: TlsAcceptor, handler: Arc<Handler>, requests: Arc<Mutex<Vec<Value>>>) {
     loop {
         let (stream, _) = Acceptor::new(&listener, "the test server").accept().await;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use transport::tcp::Acceptor;
 
+#[expect(clippy::disallowed_methods, reason = "a peer of the code under test")]
 pub(crate) async fn http(router: Router) -> Url {
     let listener = Listener::loopback(0).await.unwrap();
     runtime::spawn(axum::serve(listener.socket, router).into_future());

@@ -33,6 +33,7 @@ fn digest(content: impl AsRef<[u8]>) -> String {
 }
 
 impl Fixture {
+    #[expect(clippy::disallowed_methods, reason = "a peer of the code under test")]
     async fn start() -> Self {
         let server = Arc::<Mutex<Server>>::default();
         let shared = server.clone();

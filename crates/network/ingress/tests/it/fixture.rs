@@ -198,6 +198,7 @@ impl ingress::Clusters for FakeClusters {
         Box::new(self.awake_token.clone())
     }
 
+    #[expect(clippy::disallowed_methods, reason = "a peer of the code under test")]
     async fn connect(&self, cluster: &str, node: &str, _address: SocketAddr) -> Result<Box<dyn Stream>, BoxError> {
         self.connection_count.fetch_add(1, Ordering::Relaxed);
         let (proxy_end, mut pod_end) = tokio::io::duplex(4096);

@@ -59,6 +59,7 @@ async fn own_relay_is_allowed_but_other_ports_of_its_host_are_not() {
 }
 
 #[tokio::test]
+#[expect(clippy::disallowed_methods, reason = "a peer of the code under test")]
 async fn discovered_addresses_are_guarded() {
     let (relay, key) = (start_relay().await, SecretKey::generate());
     let server = bind_with_key(key.clone(), relay_only(relay.url())).await;

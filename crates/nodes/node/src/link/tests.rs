@@ -44,6 +44,7 @@ impl ScriptedServer {
         Response::builder().status(status).body(body.to_string().into())
     }
 
+    #[expect(clippy::disallowed_methods, reason = "a peer of the code under test")]
     async fn serve(self: Arc<Self>, stream: impl AsyncRead + AsyncWrite + Unpin) {
         let service = hyper::service::service_fn(move |request| self.clone().respond(request));
         let _ = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service).await;

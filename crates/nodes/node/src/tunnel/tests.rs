@@ -70,6 +70,7 @@ fn resize_messages_are_parsed() {
 }
 
 #[tokio::test]
+#[expect(clippy::disallowed_methods, reason = "a peer of the code under test")]
 async fn connect_proxies_both_directions_until_eof() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();

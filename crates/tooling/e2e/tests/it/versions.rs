@@ -22,6 +22,7 @@ struct StubGateway {
 }
 
 impl StubGateway {
+    #[expect(clippy::disallowed_methods, reason = "a peer of the code under test")]
     fn start(version: Option<&'static str>) -> Result<Self> {
         let calls = Arc::<Mutex<Vec<String>>>::default();
         let recorded = calls.clone();

@@ -17,6 +17,7 @@ use serde_json::json;
 type Parameters = Vec<(String, String)>;
 
 /// Starts the server on loopback, and returns its URL.
+#[expect(clippy::disallowed_methods, reason = "a peer of the code under test")]
 pub(crate) async fn start(relay_url: &Url) -> Result<Url> {
     let relay = xrpc::Client::new(e2e::gateway::http_client(), relay_url.clone());
     let epoch = jiff::Timestamp::now().as_microsecond();

@@ -67,6 +67,7 @@ pub(crate) fn fake_did(index: usize) -> Did {
 }
 
 impl PublicNetwork {
+    #[expect(clippy::disallowed_methods, reason = "a peer of the code under test")]
     pub(crate) async fn start(fixture: &Fixture) -> Result<Arc<Self>> {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
         let network = Arc::new(Self {

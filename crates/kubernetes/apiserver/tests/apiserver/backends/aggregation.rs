@@ -24,6 +24,7 @@ const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGrou
 
 /// Starts an extension API server for `v1.example.com` that requires the front proxy's client certificate. Returns its
 /// port and its serving certificate.
+#[expect(clippy::disallowed_methods, reason = "a peer of the code under test")]
 async fn start_extension_server(admin: &impl Transport) -> (u16, String) {
     let path = "/api/v1/namespaces/kube-system/configmaps/extension-apiserver-authentication";
     let auth_config = get(admin, path).await.json()["data"].take();

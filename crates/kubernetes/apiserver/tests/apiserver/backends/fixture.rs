@@ -54,6 +54,7 @@ pub(crate) fn upgrade_request(path: &str, protocol: &str) -> Request<Empty<Bytes
 }
 
 /// Opens a node's tunnel, which forwards connections for as long as the server lives.
+#[expect(clippy::disallowed_methods, reason = "a peer of the code under test")]
 pub(super) async fn start_node(env: &TestServer, cluster: &str) {
     let credential = env.credential(cluster, &format!("system:node:{NODE}"), &[GROUP_NODES]).await;
     let mut sender = connect(env, &credential).await;
@@ -103,6 +104,7 @@ pub(super) async fn start_echo_backend() -> u16 {
 }
 
 /// Serves the echo backend on one connection.
+#[expect(clippy::disallowed_methods, reason = "a peer of the code under test")]
 pub(super) async fn serve(connection: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) {
     let server = hyper::server::conn::http1::Builder::new();
     let _ = server.serve_connection(TokioIo::new(connection), service_fn(handle_echo)).with_upgrades().await;

@@ -44,6 +44,7 @@ fn self_signed() -> rcgen::CertifiedKey<rcgen::KeyPair> {
 }
 
 /// Serves a webhook, and returns its port and its CA bundle.
+#[expect(clippy::disallowed_methods, reason = "a peer of the code under test")]
 async fn start_webhook(webhook: Arc<Webhook>) -> (u16, String) {
     let rcgen::CertifiedKey { cert, signing_key } = self_signed();
     let key = PrivatePkcs8KeyDer::from(signing_key.serialize_der()).into();

@@ -43,6 +43,7 @@ struct TestRegistry {
 }
 
 impl TestRegistry {
+    #[expect(clippy::disallowed_methods, reason = "a peer of the code under test")]
     async fn start(state: RegistryState) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();

@@ -15,6 +15,7 @@ mod long {
     use super::*;
 
     #[test]
+    #[expect(clippy::disallowed_methods, reason = "a peer of the code under test")]
     fn a_wrong_s3_secret_notifies_once_and_so_does_its_repair() -> Result<()> {
         let (sender, received) = mpsc::channel();
         let is_up = Arc::new(AtomicBool::new(false));

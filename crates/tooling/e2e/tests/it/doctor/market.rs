@@ -11,6 +11,7 @@ use tokio::net::{TcpListener, UdpSocket};
 const STAND_IN_CHECKS: [&str; 3] = ["link-discovery", "ingress-relay", "market-jetstream"];
 
 /// Plays a pkarr server, an ingress relay, a Jetstream and a STUN server until `shutdown`. Returns their flags.
+#[expect(clippy::disallowed_methods, reason = "a peer of the code under test")]
 async fn start_stand_ins(shutdown: Shutdown) -> Result<Vec<String>> {
     let http = TcpListener::bind("127.0.0.1:0").await?;
     let mut jetstream = TcpListener::bind("127.0.0.1:0").await?;

@@ -107,6 +107,7 @@ fn the_operator_limits_suspends_resumes_and_deletes_an_account() -> Result<()> {
 }
 
 /// Starts a proxy for a PLC directory. While `failure` is not zero, the proxy responds with that status.
+#[expect(clippy::disallowed_methods, reason = "a peer of the code under test")]
 async fn unreliable_directory(directory: Url, failure: Arc<AtomicU16>) -> Result<Url> {
     let respond = move |uri: Uri| async move {
         if let Ok(status) = StatusCode::from_u16(failure.load(Ordering::SeqCst)) {

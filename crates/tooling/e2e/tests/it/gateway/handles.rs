@@ -16,6 +16,7 @@ use std::sync::Arc;
 type Handles = Arc<Mutex<BTreeMap<Did, &'static str>>>;
 
 /// Starts a PLC directory and handle resolver that reports `handles`, which the local network cannot change.
+#[expect(clippy::disallowed_methods, reason = "a peer of the code under test")]
 async fn renaming_directory(directory: Url, handles: Handles) -> Result<Url> {
     let respond = move |uri: Uri| async move {
         if let Some(wanted) = uri.query().and_then(|query| query.strip_prefix("handle=")) {

@@ -24,6 +24,7 @@ struct Receiver {
 }
 
 impl Receiver {
+    #[expect(clippy::disallowed_methods, reason = "a peer of the code under test")]
     fn start() -> Result<Self> {
         let received = Arc::<Mutex<Vec<_>>>::default();
         let log = received.clone();

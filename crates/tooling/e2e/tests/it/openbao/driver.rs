@@ -92,6 +92,7 @@ fn tokens_are_verified_renewed_and_replaced() -> Result<()> {
 }
 
 /// Forwards to `bao` like a standby that lags: after a write, it returns the entry's previous state and empty lists.
+#[expect(clippy::disallowed_methods, reason = "a peer of the code under test")]
 async fn lagging_proxy(bao: &OpenBao, lag: Duration) -> Result<atproto::Url> {
     use atproto::http::Request;
     use axum::http::{Method, StatusCode, Uri};

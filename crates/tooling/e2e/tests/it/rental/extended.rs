@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 const TARGET_OVERHEAD: Duration = Duration::from_secs(2);
 
 /// Serves an apt repository with the package `greeting` on loopback, and returns its port.
+#[expect(clippy::disallowed_methods, reason = "a peer of the code under test")]
 fn serve_repository() -> Result<u16> {
     let dir = tempfile::tempdir()?;
     let control = "Package: greeting\nVersion: 1\nArchitecture: all\nMaintainer: Tests\nDescription: A test\n";

@@ -14,6 +14,7 @@ pub(super) struct ServedImage {
 }
 
 impl ServedImage {
+    #[expect(clippy::disallowed_methods, reason = "a peer of the code under test")]
     pub(super) fn start() -> Result<Self> {
         let image = GuestImage::load(&guest_image()?, None)?;
         let mut router = axum::Router::new();

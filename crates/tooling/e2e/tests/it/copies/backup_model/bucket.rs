@@ -56,6 +56,7 @@ pub(super) struct Bucket {
 }
 
 impl Bucket {
+    #[expect(clippy::disallowed_methods, reason = "a peer of the code under test")]
     pub(super) fn start() -> Result<Self> {
         let storage = Arc::new(Storage::default());
         let directory = tempfile::tempdir()?;

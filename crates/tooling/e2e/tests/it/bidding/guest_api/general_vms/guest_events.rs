@@ -159,6 +159,7 @@ impl Fixture {
         self.start_requester_with(rental::Options::default(), is_reachable, tasks)
     }
 
+    #[expect(clippy::disallowed_methods, reason = "a peer of the code under test")]
     fn start_requester_with(
         &self,
         mut options: rental::Options,
