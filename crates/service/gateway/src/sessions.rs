@@ -23,14 +23,14 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use vault::{Expected, Vault};
+use vault::{Expected, KeyKind, Vault};
 
 pub(crate) const TOKEN_PREFIX: &str = gateway_protocol::tokens::SESSION_PREFIX;
 const SESSIONS_PREFIX: &str = "gateway/sessions/";
-const OAUTH_PREFIX: &str = "gateway/oauth/";
+const OAUTH_PREFIX: &str = KeyKind::OauthTokens.vault_path();
 const LEASE_PREFIX: &str = "gateway/refresh-leases/";
 const CREDENTIAL_PREFIXES: [&str; 3] = [SESSIONS_PREFIX, registry_tokens::PATH_PREFIX, api_tokens::PATH_PREFIX];
-const CLIENT_KEY_PATH: &str = "gateway/client-key";
+const CLIENT_KEY_PATH: &str = KeyKind::OauthClientKey.vault_path();
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum SessionKind {
