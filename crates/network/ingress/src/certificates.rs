@@ -8,8 +8,9 @@ use crate::context::Context;
 use crate::limits::tenant_of;
 use crate::routes::{default_backend, host_of, named_hosts, rules};
 use crate::status::ingress_controller;
+use api::certificate_events::{FAILED, ISSUED, ORDERED, field_path};
 use async_trait::async_trait;
-use controller_runtime::{Action, BoxError, EventRecorder, ObjectKey, Reconciler};
+use controller_runtime::{Action, BoxError, EventRecorder, EventType, ObjectKey, Reconciler};
 use parking_lot::Mutex;
 use runtime::TaskSet;
 use std::collections::{BTreeSet, HashMap};
@@ -93,6 +94,9 @@ impl Reconciler for CertificateReconciler {
             default_backend(&ingress).is_some() || rules(&ingress).any(|rule| host_of(rule).is_empty());
         let subdomain = serves_any_host.then(|| context.hosts.subdomain_of(cluster));
         let hosts = first_owned_hosts(context, cluster, subdomain.as_deref().into_iter().chain(named_hosts(&ingress)));
+        let record = |host: &str, type_: EventType, reason: &str, message: String| {
+            self.events.record_for_field(cluster, &*ingress, field_path(host), type_, reason, message);
+        };
         let mut unsettled = self.unsettled.lock().get(key).cloned().unwrap_or_default();
         unsettled.retain(|host| hosts.contains(host));
         let deadline = Instant::now() + LOOKUP_WAIT;
@@ -100,19 +104,19 @@ impl Reconciler for CertificateReconciler {
             if !unsettled.contains(host) && certificate_state(context, cluster, host, deadline).await? == State::Pending
             {
                 let message = format!("waiting for a certificate for {host}");
-                self.events.normal(cluster, &*ingress, "CertificateOrdered", message);
+                record(host, EventType::Normal, ORDERED, message);
                 unsettled.insert(host.clone());
             }
         }
         let (action, failures) = order(context, cluster, hosts).await?;
         if !matches!(action, Action::After(POLL_INTERVAL)) {
             for host in unsettled.iter().filter(|host| !failures.iter().any(|(failed, _)| failed == *host)) {
-                self.events.normal(cluster, &*ingress, "CertificateIssued", format!("{host} has a certificate"));
+                record(host, EventType::Normal, ISSUED, format!("{host} has a certificate"));
             }
             unsettled = failures.iter().map(|(host, _)| host.clone()).collect();
         }
-        for (_, message) in failures {
-            self.events.warning(cluster, &*ingress, "CertificateFailed", message);
+        for (host, message) in failures {
+            record(&host, EventType::Warning, FAILED, message);
         }
         if unsettled.is_empty() {
             self.unsettled.lock().remove(key);

@@ -18,6 +18,8 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 pub struct Error {
     pub(crate) kind: ErrorKind,
     pub(crate) message: String,
+    /// Distinguishes this error from others of its kind.
+    reason: Option<&'static str>,
 }
 
 /// The `error` field of an XRPC error response. The variant names are part of the API.
@@ -79,7 +81,7 @@ pub enum ErrorKind {
 impl ErrorKind {
     /// Creates an error of this kind.
     pub fn with(self, message: impl ToString) -> Error {
-        Error { kind: self, message: message.to_string() }
+        Error { kind: self, message: message.to_string(), reason: None }
     }
 
     pub(crate) fn name(self) -> String {
@@ -111,6 +113,10 @@ impl ErrorKind {
 }
 
 impl Error {
+    /// The `reason` of a restore that `allowMissingVolumes` would permit, also in the `details` of an [`ApiError`].
+    #[doc(hidden)]
+    pub const MISSING_VOLUMES: &'static str = "MissingVolumes";
+
     /// Logs `cause`, and returns an error that does not reveal it.
     pub fn internal(cause: impl Into<runtime::BoxError>) -> Self {
         tracing::error!(error = runtime::error_chain(&*cause.into()), "a gateway operation failed");
@@ -131,14 +137,18 @@ impl Error {
             429 => ErrorKind::RateLimitExceeded,
             400..500 => ErrorKind::InvalidRequest,
             // Kubernetes reports an applied object that violates its schema as a server error.
-            500 if message.starts_with("failed to create typed patch object") => ErrorKind::InvalidRequest,
+            500 if gateway_protocol::released_messages::is_schema_violation(message) => ErrorKind::InvalidRequest,
             _ => ErrorKind::ClusterUnavailable,
         };
         kind.with(message)
     }
 
     pub(crate) fn to_json(&self) -> Value {
-        json!({"error": self.kind.name(), "message": self.message})
+        let mut body = json!({"error": self.kind.name(), "message": self.message});
+        if let Some(reason) = self.reason {
+            body["reason"] = reason.into();
+        }
+        body
     }
 }
 
@@ -153,7 +163,11 @@ impl From<ClientError> for Error {
 
 impl From<ApiError> for Error {
     fn from(error: ApiError) -> Self {
-        if error.code == 500 { Self::internal(error) } else { Self::from_status(error.code, &error.message) }
+        if error.code == 500 {
+            return Self::internal(error);
+        }
+        let lacks_volumes = error.details.as_ref().is_some_and(|details| details["reason"] == Self::MISSING_VOLUMES);
+        Self { reason: lacks_volumes.then_some(Self::MISSING_VOLUMES), ..Self::from_status(error.code, &error.message) }
     }
 }
 

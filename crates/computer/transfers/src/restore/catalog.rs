@@ -233,7 +233,12 @@ pub(super) fn find(backups: &[BackupInfo], workspace: &str, request: &RestoreReq
 
 pub(super) fn missing_volume(backup: &str, volume: &str) -> ApiError {
     let message = format!("backup {backup} lacks {volume}; choose another backup, or allow missing volumes");
-    ApiError::new(409, "Conflict", message)
+    with_missing_volumes_reason(ApiError::new(409, "Conflict", message))
+}
+
+/// Marks a refusal that the user can override by allowing missing volumes.
+pub(super) fn with_missing_volumes_reason(error: ApiError) -> ApiError {
+    error.with_details(serde_json::json!({"reason": gateway::Error::MISSING_VOLUMES}))
 }
 
 #[cfg(test)]

@@ -60,7 +60,7 @@ impl Transfers {
             "cannot restore the removed images that the cluster needs: {}. To continue without them, allow missing volumes",
             error.message
         );
-        Err(error)
+        Err(super::catalog::with_missing_volumes_reason(error))
     }
 
     fn copy_images(&self, target: &str, images: &SavedImages) -> Result<(), ApiError> {

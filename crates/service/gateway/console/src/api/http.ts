@@ -13,10 +13,11 @@ export class NetworkError extends Error {
 }
 
 export class ResponseError extends Error {
-  /** `code` is the name of the XRPC error. */
+  /** `code` is the name of the XRPC error. `reason` distinguishes some errors with the same name. */
   constructor(
     message: string,
     readonly code?: string,
+    readonly reason?: string,
   ) {
     super(message);
   }
@@ -46,11 +47,11 @@ export async function send(url: string, init: RequestInit, timeoutMs = REQUEST_T
   connection.offline = false;
   if (response.ok) return response;
   // An error page from a reverse proxy is not JSON.
-  const body = (await response.json().catch(() => ({}))) as { error?: string; message?: string };
+  const body = (await response.json().catch(() => ({}))) as { error?: string; message?: string; reason?: string };
   if (response.status === 401) connection.onSessionEnded?.();
   else if (body.error === "IdentityRevoked") connection.onSessionEnded?.(body.message);
   const message = body.message?.replace(FORBIDDEN_PREFIX, "");
-  throw new ResponseError(message ?? `The server responded with status ${response.status}.`, body.error);
+  throw new ResponseError(message ?? `The server responded with status ${response.status}.`, body.error, body.reason);
 }
 
 export async function getJson<T>(url: string, signal?: AbortSignal): Promise<T> {

@@ -2,6 +2,7 @@
 
 import type { Account } from "../api/account";
 import { type Backup, gateway } from "../api/gateway";
+import { ResponseError } from "../api/http";
 import { h } from "../core/dom";
 import { formatDate } from "../core/format";
 import { clusterLink } from "../core/router";
@@ -129,7 +130,7 @@ export function openRestoreDialog(account: Account, backup: Backup): void {
     submit: async () => {
       const name = checkNewName(account, form.name);
       await gateway.restoreCluster({ ...form, source, backup: backup.id, name }).catch((error: unknown) => {
-        mayLackVolumes ||= String(error).includes("allow missing volumes");
+        mayLackVolumes ||= error instanceof ResponseError && error.reason === "MissingVolumes";
         throw error;
       });
       await openCluster(account, name);
@@ -174,7 +175,7 @@ export function openRestoreInPlaceDialog(account: Account, backup: Backup): void
     submit: async () => {
       const input = { ...form, source: name, backup: backup.id, name, inPlace: true };
       const { undoBackup } = await gateway.restoreCluster(input).catch((error: unknown) => {
-        mayLackVolumes ||= String(error).includes("allow missing volumes");
+        mayLackVolumes ||= error instanceof ResponseError && error.reason === "MissingVolumes";
         throw error;
       });
       await openCluster(account, name);
