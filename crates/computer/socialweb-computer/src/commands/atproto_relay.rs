@@ -44,5 +44,6 @@ pub(crate) async fn run(paths: &Paths, output: Format, flags: AtprotoRelayOption
     let url = format!("{}://{}", if tls.is_some() { "https" } else { "http" }, socket.local_addr()?);
     output.print(&json!({"url": url}), || format!("The AT Protocol relay is listening on {url}"))?;
     shutdown.unless_triggered(relay.serve(socket, tls)).await;
+    relay.drain().await;
     Ok(ExitCode::SUCCESS)
 }

@@ -42,6 +42,7 @@ mod external_secrets;
 mod finished_pods;
 mod gateway;
 mod hibernation;
+mod http_listeners;
 mod http_routes;
 mod idunn;
 mod images;
