@@ -1,8 +1,10 @@
 //! Decides what a token may do. A token reaches only the routes that [`required`] lists.
 //!
-//! Every token may read the clusters that it covers. Each listed method must find its clusters through
-//! [`Caller::cluster`](crate::auth::Caller::cluster) or [`Caller::clusters`](crate::auth::Caller::clusters), which apply
-//! that limit.
+//! A token may read the clusters that it covers, unless [`test_clusters`] confines it further. Each listed method must
+//! find its clusters through [`Caller::cluster`](crate::auth::Caller::cluster) or
+//! [`Caller::clusters`](crate::auth::Caller::clusters), which apply that limit.
+
+pub(crate) mod test_clusters;
 
 use crate::{Error, ErrorKind, Result};
 use apimachinery::validation::dns1123_label;
@@ -25,6 +27,8 @@ pub(crate) enum Action {
     Delete,
     /// Push and pull images.
     Push,
+    /// Create test clusters, get their kubeconfigs, load images into them, and wake and delete them.
+    Test,
 }
 
 /// The condition under which a token may call a route.
@@ -32,6 +36,10 @@ pub(crate) enum Action {
 enum Requirement {
     AnyToken,
     Action(Action),
+    /// The action, or [`Action::Test`]. The method checks which one applies to its cluster.
+    ActionOrTest(Action),
+    /// No token may call it, because it creates a cluster without an expiry.
+    Expiry,
 }
 
 fn required(nsid: &str) -> Option<Requirement> {
@@ -42,7 +50,11 @@ fn required(nsid: &str) -> Option<Requirement> {
         "deployImage" | "deployProject" | "rollbackApp" => Some(Requirement::Action(Action::Deploy)),
         // A deployment can run any command in an app too.
         "startAppCommand" | "stopAppCommand" => Some(Requirement::Action(Action::Deploy)),
-        "deleteApp" | "deleteCluster" => Some(Requirement::Action(Action::Delete)),
+        "deleteApp" => Some(Requirement::Action(Action::Delete)),
+        "deleteCluster" => Some(Requirement::ActionOrTest(Action::Delete)),
+        "createTemporaryCluster" | "wakeCluster" => Some(Requirement::Action(Action::Test)),
+        "getKubeconfig" | "listKubeconfigs" | "revokeKubeconfig" => Some(Requirement::Action(Action::Test)),
+        "createCluster" | "forkCluster" => Some(Requirement::Expiry),
         "listImages" => Some(Requirement::Action(Action::Push)),
         _ => None,
     }
@@ -55,7 +67,7 @@ pub(crate) struct Permissions {
     actions: BTreeSet<Action>,
     /// The patterns of the clusters that the token may read and act on.
     clusters: BTreeSet<String>,
-    /// The patterns of further clusters that a deployment may copy.
+    /// The patterns of further clusters that a deployment or a test cluster may copy.
     fork_sources: BTreeSet<String>,
     /// The patterns of the `REPOSITORY:TAG` that the token may push.
     images: BTreeSet<String>,
@@ -81,8 +93,8 @@ impl Permissions {
         if self.clusters.is_empty() && !only_pushes {
             return Err(Error::invalid("name the clusters that the token may use, such as pr-*, or all with *"));
         }
-        if !self.fork_sources.is_empty() && !self.actions.contains(&Action::Deploy) {
-            return Err(Error::invalid("only a token with the action deploy can fork a cluster"));
+        if !self.fork_sources.is_empty() && !self.allows(Action::Deploy) && !self.allows(Action::Test) {
+            return Err(Error::invalid("only a token with the action deploy or test can fork a cluster"));
         }
         Ok(())
     }
@@ -91,13 +103,20 @@ impl Permissions {
     pub(crate) fn check_route(&self, nsid: Option<&str>) -> Result<()> {
         match nsid.and_then(required) {
             Some(Requirement::AnyToken) => Ok(()),
-            Some(Requirement::Action(action)) => self.check_action(action),
+            Some(Requirement::ActionOrTest(_)) if self.allows(Action::Test) => Ok(()),
+            Some(Requirement::Action(action) | Requirement::ActionOrTest(action)) => self.check_action(action),
+            Some(Requirement::Expiry) => Err(ErrorKind::Forbidden.with(
+                "no token may do this without an expiry; pass --expires-after, with a token that has --allow test",
+            )),
             None => Err(ErrorKind::Forbidden.with("no token may do this; log in with `socialweb login`")),
         }
     }
 
     /// Checks a request of the OCI distribution API.
     pub(crate) fn check_registry_request(&self, method: &Method, path: &str) -> Result<()> {
+        if self.may_load_image(method, path) {
+            return Ok(());
+        }
         self.check_action(Action::Push)?;
         if let Some((repository, reference)) = pushed_name(method, path)
             && !self.may_push(repository, reference)
@@ -138,17 +157,25 @@ impl Permissions {
         if self.covers(cluster) || matches_any(&self.fork_sources, cluster) {
             return Ok(());
         }
-        let message = format!("this token may not fork the cluster {cluster:?}; create one with --fork-of {cluster}");
-        Err(ErrorKind::Forbidden.with(message))
+        Err(fork_refusal(cluster))
+    }
+
+    pub(crate) fn allows(&self, action: Action) -> bool {
+        self.actions.contains(&action)
     }
 
     pub(crate) fn check_action(&self, action: Action) -> Result<()> {
-        if self.actions.contains(&action) {
+        if self.allows(action) {
             return Ok(());
         }
         let action = format!("{action:?}").to_lowercase();
         Err(ErrorKind::Forbidden.with(format!("this token may not {action}; create one with --allow {action}")))
     }
+}
+
+fn fork_refusal(cluster: &str) -> Error {
+    ErrorKind::Forbidden
+        .with(format!("this token may not fork the cluster {cluster:?}; create one with --fork-of {cluster}"))
 }
 
 /// Returns the repository and the tag or digest, if a request of the OCI distribution API writes a manifest.

@@ -4,9 +4,12 @@
 //! the authenticated caller's *workspace*, the Kubernetes-style API of their account. A `Draining` cluster is being
 //! deleted.
 
+pub(crate) mod temporary;
+
 use super::{Call, datetime, kubeconfigs};
 use crate::auth::Caller;
 use crate::cluster::{ClusterName, Phase, check_not_draining, name_of, not_found};
+use crate::permissions::Action;
 use crate::service::Gateway;
 use crate::{AccessRules, Error, Result};
 use api::Cluster;
@@ -49,7 +52,7 @@ pub(crate) async fn sleep(call: Call) -> Result<Value> {
 
 async fn annotate(Call { caller, input }: Call, patch: Value) -> Result<Value> {
     let name = input.cluster_name()?;
-    caller.ready_cluster(&name).await?;
+    caller.check_test_cluster(&caller.ready_cluster(&name).await?)?;
     let cluster = caller.workspace().patch("", &name, &Patch::Merge(patch)).await?;
     Ok(json!({"phase": Phase::of(&cluster), "cluster": public_object(&caller, cluster)}))
 }
@@ -71,6 +74,9 @@ pub(crate) async fn delete(Call { caller, input }: Call) -> Result<Value> {
     let name = input.cluster_name()?;
     let _lock = caller.gateway.lock_account(&caller.account.did).await;
     let cluster = caller.cluster(&name).await?;
+    if caller.permissions().is_some_and(|permissions| !permissions.allows(Action::Delete)) {
+        caller.check_test_cluster(&cluster)?;
+    }
     kubeconfigs::revoke_all(&caller, &cluster, None).await?;
     let options = DeleteOptions::of_uid(cluster.metadata.uid.unwrap_or_default());
     match caller.workspace().delete::<Cluster>("", &name, &options).await {

@@ -12,6 +12,7 @@ use crate::{Error, ErrorKind, Result};
 use api::Cluster;
 use api::account::{CertificateRecord, MemberRole};
 use atproto::Secret;
+use jiff::Timestamp;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -51,11 +52,13 @@ impl KubeconfigRequest {
 }
 
 /// `getKubeconfig`: issues a new kubeconfig for a Ready cluster. A missing cluster is created in the stopped state, and
-/// the call then fails until the user starts it.
+/// the call then fails until the user starts it. A token creates no cluster in this way.
 pub(crate) async fn issue(Call { caller, input }: Call) -> Result<Value> {
     let request: KubeconfigRequest = input.parse()?;
     let (gateway, name, lifetime) = (&caller.gateway, &*request.name, request.lifetime()?);
-    caller.ensure_cluster(name, false).await?;
+    if caller.token().is_none() {
+        caller.ensure_cluster(name, false).await?;
+    }
     caller.ready_cluster(name).await?;
     let _lock = gateway.lock_account(&caller.account.did).await;
     // A sign-out or a deletion may have finished while this call waited.
@@ -63,14 +66,32 @@ pub(crate) async fn issue(Call { caller, input }: Call) -> Result<Value> {
     let cluster = caller.cluster(name).await?;
     check_ready(&cluster)?;
     let issued_by = caller.session.as_ref().map_or("", Session::id);
-    let (kubeconfig, CertificateRecord { serial, not_after, .. }) = match &caller.member {
-        Some(member) => issue_for_member(&caller, member, &cluster, lifetime, issued_by).await?,
-        None => gateway.control_plane.issue_kubeconfig(&caller.account, &cluster, lifetime, issued_by).await?,
+    let (kubeconfig, CertificateRecord { serial, not_after, .. }) = match (&caller.member, caller.token()) {
+        (_, Some(token)) => issue_for_token(&caller, token, &cluster, lifetime).await?,
+        (Some(member), None) => issue_for_member(&caller, member, &cluster, lifetime, issued_by).await?,
+        (None, None) => gateway.control_plane.issue_kubeconfig(&caller.account, &cluster, lifetime, issued_by).await?,
     };
     tracing::info!(did = %caller.user(), cluster = name, %serial, "issued a kubeconfig");
     Ok(
         json!({"kubeconfig": kubeconfig, "instance": cluster.metadata.uid, "serial": serial, "notAfter": datetime(not_after)}),
     )
+}
+
+/// Issues the certificate of an administrator. Unlike with the owner's, the credentials that it obtains end with it.
+async fn issue_for_token(
+    caller: &Caller,
+    token: &Session,
+    cluster: &Cluster,
+    lifetime: Option<Duration>,
+) -> Result<(Secret, CertificateRecord)> {
+    caller.check_test_cluster(cluster)?;
+    let lifetime =
+        lifetime.ok_or_else(|| ErrorKind::Forbidden.with("a token's kubeconfig must expire; pass --lifetime"))?;
+    let ends_at = cluster.expires_at().unwrap_or_default().min(token.expires_at);
+    let time_left = Duration::try_from(Timestamp::now().duration_until(ends_at)).unwrap_or_default();
+    let issued_by = token.issuer_prefix() + token.id();
+    let access = caller.gateway.member_access()?;
+    access.issue_kubeconfig(cluster, &caller.account.did, MemberRole::Admin, lifetime.min(time_left), &issued_by).await
 }
 
 async fn issue_for_member(
@@ -100,17 +121,22 @@ async fn issue_for_member(
     member.access.issue_kubeconfig(cluster, did, member.role_in(cluster), lifetime, &issued_by).await
 }
 
-/// Lists the certificates that the caller may see and revoke. A member who is not an administrator has only their own.
+/// Lists the certificates that the caller may see and revoke. A token, and a member who is not an administrator, have
+/// only their own.
 async fn visible_certificates(caller: &Caller, cluster: &Cluster) -> Result<Vec<CertificateRecord>> {
     let mut records = caller.gateway.control_plane.certificates(cluster).await?;
-    if !is_administrator(caller, cluster) {
+    if let Some(token) = caller.token() {
+        caller.check_test_cluster(cluster)?;
+        let prefix = token.issuer_prefix();
+        records.retain(|record| record.issued_by.starts_with(&prefix));
+    } else if !is_administrator(caller, cluster) {
         records.retain(|record| record.member() == Some(caller.user().as_str()));
     }
     Ok(records)
 }
 
 fn is_administrator(caller: &Caller, cluster: &Cluster) -> bool {
-    caller.member.as_ref().is_none_or(|member| member.role_in(cluster) == MemberRole::Admin)
+    caller.token().is_none() && caller.member.as_ref().is_none_or(|member| member.role_in(cluster) == MemberRole::Admin)
 }
 
 /// `getWorkspaceKubeconfig`: issues a kubeconfig for the caller's workspace and those below it. It always expires,

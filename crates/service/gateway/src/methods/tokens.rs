@@ -1,12 +1,15 @@
 //! The methods that create, list and revoke the tokens of pipelines, and exchange OIDC tokens for them.
 
 use super::{AnonymousCall, Call, datetime, omit_nulls};
+use crate::auth::Caller;
+use crate::oidc::selection;
 use crate::permissions::Permissions;
 use crate::registry::tokens::{check_name, expiry, public_id};
 use crate::service::Gateway;
 use crate::sessions::Session;
 use crate::sessions::api_tokens::Scope;
 use crate::{Account, Error, ErrorKind, Result, oidc};
+use atproto::Did;
 use jiff::{SignedDuration, Timestamp};
 use jws::UnverifiedToken;
 use serde::Deserialize;
@@ -48,11 +51,15 @@ pub(crate) async fn create(Call { caller, input }: Call) -> Result<Value> {
         return Err(ErrorKind::Conflict.with("a token has this name; choose another, or revoke that token"));
     }
     let is_rule = oidc.is_some();
+    let warnings = oidc.as_ref().map(|rule| warn_about_rule(rule, &existing)).unwrap_or_default();
     let created_by = caller.member.as_ref().map(|member| member.account.did.clone());
-    let scope = Scope { name, permissions, oidc, rule_id: None, created_by };
+    let scope = Scope { name, permissions, oidc, rule_id: None, created_by, cleanup_only_from: None };
     let (secret, token) = gateway.sessions.create_api_token(&caller.account, scope, expires_at).await?;
     tracing::info!(did = %token.did, id = public_id(&token), is_rule, "created a token");
     let mut output = describe(gateway, &token);
+    if !warnings.is_empty() {
+        output["warnings"] = warnings.into();
+    }
     if !is_rule {
         output["token"] = secret.expose().into();
     }
@@ -61,29 +68,60 @@ pub(crate) async fn create(Call { caller, input }: Call) -> Result<Value> {
 
 /// `listTokens`.
 pub(crate) async fn list(Call { caller, .. }: Call) -> Result<Value> {
-    let tokens = named_tokens(&caller.gateway, &caller.account).await?;
-    Ok(json!({"tokens": tokens.iter().map(|token| describe(&caller.gateway, token)).collect::<Value>()}))
+    let mut entries = Vec::new();
+    for token in named_tokens(&caller.gateway, &caller.account).await? {
+        let author = token.api.as_ref().and_then(|scope| scope.created_by.as_ref()).unwrap_or(&token.did);
+        let mut entry = describe(&caller.gateway, &token);
+        entry["author"] = describe_author(&caller, author).await?;
+        entries.push(entry);
+    }
+    Ok(json!({"tokens": entries}))
 }
 
-/// `revokeToken`: deletes a token, or a rule with the tokens from its exchanges, and ends their transfers.
+/// Describes the owner of the caller's account, or one of its present or former members.
+pub(crate) async fn describe_author(caller: &Caller, did: &Did) -> Result<Value> {
+    let Caller { gateway, account, .. } = caller;
+    if *did == account.did {
+        return Ok(omit_nulls(json!({"did": did, "handle": account.handle})));
+    }
+    let handle = gateway.control_plane.account(did).await?.and_then(|account| account.handle);
+    let is_removed = gateway.sessions.membership(&account.did, did).await?.is_none();
+    Ok(omit_nulls(json!({"did": did, "handle": handle, "removed": is_removed})))
+}
+
+/// `revokeToken`.
 pub(crate) async fn revoke(Call { caller, input }: Call) -> Result<Value> {
     #[derive(Deserialize)]
     struct Revocation {
         id: String,
     }
     let Revocation { id } = input.parse()?;
-    let gateway = &caller.gateway;
-    let tokens = named_tokens(gateway, &caller.account).await?;
+    let tokens = named_tokens(&caller.gateway, &caller.account).await?;
     let token = tokens.iter().find(|token| public_id(token) == id);
     let token = token.ok_or_else(|| ErrorKind::NotFound.with("this account has no token with this ID"))?;
-    // The rule stays listed until its tokens are gone, so that the client can repeat the call after a failure.
+    revoke_listed(&caller, token).await?;
+    Ok(json!({}))
+}
+
+/// Deletes a token, or a rule with the tokens from its exchanges, and ends their kubeconfigs and transfers.
+pub(super) async fn revoke_listed(caller: &Caller, token: &Session) -> Result<()> {
+    let gateway = &caller.gateway;
+    // No kubeconfig is issued while the lock is held.
+    let _lock = gateway.lock_account(&caller.account.did).await;
+    // The entry stays listed until its credentials are gone, so that the client can repeat the call after a failure.
+    let prefix = token.issuer_prefix();
+    for cluster in gateway.clusters_of(&caller.account).await? {
+        if cluster.test_token().is_some() {
+            gateway.revoke_issued(&cluster, &prefix).await?;
+        }
+    }
     delete_exchanged(gateway, &caller.account, token).await?;
     gateway.sessions.delete(token).await?;
     // An exchange may have finished in the meantime. Any later one finds that the rule is gone.
     delete_exchanged(gateway, &caller.account, token).await?;
     gateway.sign_outs.acquire(token.did.clone()).value().notify_waiters();
-    tracing::info!(did = %token.did, id, "revoked a token");
-    Ok(json!({}))
+    tracing::info!(did = %token.did, id = public_id(token), "revoked a token");
+    Ok(())
 }
 
 /// `exchangeOidcToken`. Any replica serves it, so it cannot use the account's lock.
@@ -100,10 +138,11 @@ pub(crate) async fn exchange(AnonymousCall { gateway, input, .. }: AnonymousCall
             .with(format!("the OIDC token's audience must be {origin}/DID, as `token list` shows it"))
     })?;
     oidc::check_lifetime(token.claims(), Timestamp::now().as_second())?;
-    let no_rule = || ErrorKind::Unauthorized.with("no rule of the account accepts this OIDC token; see `token list`");
+    let refusal = ErrorKind::Unauthorized.with(selection::refusal(token.claims()));
+    let no_rule = || refusal.clone();
     let account = gateway.control_plane.account(&did).await?.ok_or_else(no_rule)?;
     let existing = gateway.sessions.api_tokens(&account).await?;
-    let (entry, scope, rule) = newest_rule(&existing, token.claims()).ok_or_else(no_rule)?;
+    let (entry, scope, rule) = select_rule(&existing, token.claims()).ok_or_else(no_rule)?;
     let keys = rule.fetch_keys(gateway.resolver.http()).await?;
     let claims =
         token.verify(&keys).ok_or_else(|| ErrorKind::Unauthorized.with("the issuer has not signed this token"))?;
@@ -124,12 +163,23 @@ pub(crate) async fn exchange(AnonymousCall { gateway, input, .. }: AnonymousCall
     Ok(json!({"token": secret.expose(), "expiresAt": datetime(expires_at)}))
 }
 
-fn newest_rule<'a>(entries: &'a [Session], claims: &Value) -> Option<(&'a Session, &'a Scope, &'a oidc::Rule)> {
-    entries.iter().rev().find_map(|entry| {
-        let scope = entry.api.as_ref()?;
-        let rule = scope.oidc.as_ref().filter(|rule| rule.matches(claims))?;
-        Some((entry, scope, rule))
-    })
+type RuleEntry<'a> = (&'a Session, &'a Scope, &'a oidc::Rule);
+
+fn as_rule(entry: &Session) -> Option<RuleEntry<'_>> {
+    let scope = entry.api.as_ref()?;
+    Some((entry, scope, scope.oidc.as_ref()?))
+}
+
+fn select_rule<'a>(entries: &'a [Session], claims: &Value) -> Option<RuleEntry<'a>> {
+    let candidates: Vec<RuleEntry<'a>> = entries.iter().filter_map(as_rule).collect();
+    let rules: Vec<&oidc::Rule> = candidates.iter().map(|(_, _, rule)| *rule).collect();
+    selection::select(&rules, claims).map(|index| candidates[index])
+}
+
+fn warn_about_rule(rule: &oidc::Rule, entries: &[Session]) -> Vec<String> {
+    let others: Vec<_> =
+        entries.iter().filter_map(as_rule).map(|(_, scope, other)| (scope.name.as_str(), other)).collect();
+    selection::warnings(rule, &others)
 }
 
 /// Lists the tokens and rules from `createToken`.
