@@ -41,6 +41,9 @@ const ATTEMPT_DELAYS: [Duration; 4] =
 struct Record {
     url: Secret,
     did: Did,
+    /// The owner or the member who has set it. Release 0.1.4 records none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    author: Option<Did>,
     /// Whether the owner was notified that the sign-in for renting is lost, and has not signed in since.
     #[serde(default)]
     is_sign_in_reported: bool,
@@ -162,10 +165,15 @@ impl gateway::Webhooks for OwnerWebhooks {
         let id = self.account_id(account).await?;
         let Some((record, _)) = self.read(&id).await.map_err(Error::internal)? else { return Ok(None) };
         let url: Url = record.url.expose().parse().map_err(Error::internal)?;
-        Ok(Some(WebhookStatus::new(&url, self.with_outbox(&id, |outbox| outbox.last_error.clone()).flatten())))
+        let last_error = self.with_outbox(&id, |outbox| outbox.last_error.clone()).flatten();
+        Ok(Some(WebhookStatus::new(&url, last_error).with_author(record.author)))
     }
 
     async fn put(&self, account: &Account, url: &Url) -> gateway::Result<()> {
+        self.put_with_author(account, url, &account.did).await
+    }
+
+    async fn put_with_author(&self, account: &Account, url: &Url, author: &Did) -> gateway::Result<()> {
         let id = self.account_id(account).await?;
         let test = Notification::test();
         if !self.outboxes.lock().entry(id.clone()).or_default().admit(&test, Instant::now()) {
@@ -173,7 +181,12 @@ impl gateway::Webhooks for OwnerWebhooks {
             // A client would repeat a call that is refused with 429 after a second.
             return Err(ErrorKind::Forbidden.with(message));
         }
-        let record = Record { url: Secret::new(url.as_str()), did: account.did.clone(), is_sign_in_reported: false };
+        let record = Record {
+            url: Secret::new(url.as_str()),
+            did: account.did.clone(),
+            author: Some(author.clone()),
+            is_sign_in_reported: false,
+        };
         if let Err(error) = self.post(&record, &test).await {
             let message = format!("the webhook is not set, because the test notification failed: {error:#}");
             return Err(ErrorKind::InvalidRequest.with(message));

@@ -3,10 +3,11 @@
 //! The path and the query of its URL are a secret: no output, error or audit event contains them.
 
 use crate::auth::Caller;
+use crate::methods::tokens::describe_author;
 use crate::methods::{Call, omit_nulls};
 use crate::{Account, Error, ErrorKind, Result};
 use async_trait::async_trait;
-use atproto::Url;
+use atproto::{Did, Url};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -21,6 +22,11 @@ pub trait Webhooks: Send + Sync + 'static {
     /// Sends a test notification to `url`, and makes that the account's webhook if it accepts the notification.
     async fn put(&self, account: &Account, url: &Url) -> Result<()>;
 
+    /// Like [`Self::put`], and records the user who sets the webhook. The default records none.
+    async fn put_with_author(&self, account: &Account, url: &Url, _author: &Did) -> Result<()> {
+        self.put(account, url).await
+    }
+
     /// Removes the account's webhook, and returns whether it had one.
     async fn delete(&self, account: &Account) -> Result<bool>;
 }
@@ -34,15 +40,22 @@ impl std::fmt::Debug for dyn Webhooks {
 /// The state of an account's webhook.
 #[derive(Clone, Debug)]
 pub struct WebhookStatus {
-    origin: String,
+    pub(crate) origin: String,
     last_error: Option<String>,
+    pub(crate) author: Option<Did>,
 }
 
 impl WebhookStatus {
     /// Describes the webhook at `url`. `last_error` is the cause if the last delivery has failed.
     #[must_use]
     pub fn new(url: &Url, last_error: Option<String>) -> Self {
-        Self { origin: atproto::http::origin(url), last_error }
+        Self { origin: atproto::http::origin(url), last_error, author: None }
+    }
+
+    /// Adds the user who has set the webhook, if that is known.
+    #[must_use]
+    pub fn with_author(self, author: Option<Did>) -> Self {
+        Self { author, ..self }
     }
 
     fn to_json(&self) -> Value {
@@ -50,15 +63,21 @@ impl WebhookStatus {
     }
 }
 
-fn webhooks(caller: &Caller) -> Result<&dyn Webhooks> {
+pub(crate) fn webhooks(caller: &Caller) -> Result<&dyn Webhooks> {
     let webhooks = caller.gateway.options.webhooks.as_deref();
     webhooks.ok_or_else(|| ErrorKind::MethodNotImplemented.with("this gateway sends no notifications"))
 }
 
 /// `getWebhook`.
 pub(crate) async fn get(Call { caller, .. }: Call) -> Result<Value> {
-    let status = webhooks(&caller)?.get(&caller.account).await?;
-    Ok(status.map_or_else(|| json!({}), |status| status.to_json()))
+    let Some(status) = webhooks(&caller)?.get(&caller.account).await? else { return Ok(json!({})) };
+    let mut output = status.to_json();
+    if let Some(author) = &status.author
+        && *author != caller.account.did
+    {
+        output["author"] = describe_author(&caller, author).await?;
+    }
+    Ok(output)
 }
 
 /// `putWebhook`.
@@ -68,7 +87,7 @@ pub(crate) async fn put(Call { caller, input }: Call) -> Result<Value> {
         url: String,
     }
     let url = parse_url(&input.parse::<Input>()?.url)?;
-    webhooks(&caller)?.put(&caller.account, &url).await?;
+    webhooks(&caller)?.put_with_author(&caller.account, &url, caller.user()).await?;
     Ok(WebhookStatus::new(&url, None).to_json())
 }
 

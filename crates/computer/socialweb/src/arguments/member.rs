@@ -37,6 +37,10 @@ pub enum MemberCommand {
         /// Remove only the role in this cluster [default: every role]
         #[arg(long, value_name = "NAME", help_heading = "Rights")]
         cluster: Option<String>,
+        /// Also revoke their tokens, rules and webhook, the members that they added, and their bindings and token
+        /// Secrets. It also works after the removal
+        #[arg(long, help_heading = "Rights")]
+        revoke: bool,
     },
     /// List the accounts of which you are a member
     Accounts,

@@ -38,7 +38,7 @@ pub struct CreateOptions {
     /// A cluster that it may use, a prefix such as `pr-*`, or `*` for all
     #[arg(long = "cluster", value_name = "PATTERN", help_heading = "Rights")]
     pub(crate) clusters: Vec<String>,
-    /// A further cluster that `deploy --fork-of` may copy, with its data and secrets
+    /// A further cluster that it may copy, with its data and secrets
     #[arg(long = "fork-of", value_name = "PATTERN", help_heading = "Rights")]
     pub(crate) fork_sources: Vec<String>,
     /// A name that it may push to, such as `shop:1`, a prefix such as `shop:pr-*`, or `*` for all
@@ -50,7 +50,7 @@ pub struct CreateOptions {
     /// Create a rule for the OIDC tokens of this issuer, instead of a secret
     #[arg(long, value_name = "URL", requires = "oidc_claims", help_heading = "OIDC")]
     pub(crate) oidc_issuer: Option<String>,
-    /// A claim that the OIDC token must have, such as repository=team/shop
+    /// A claim that the OIDC token must have, such as repository_id=123456
     #[arg(long = "oidc-claim", value_name = "NAME=VALUE", value_parser = parse_claim)]
     #[arg(requires = "oidc_issuer", help_heading = "OIDC")]
     pub(crate) oidc_claims: Vec<(String, String)>,
@@ -65,6 +65,8 @@ pub enum Action {
     Delete,
     /// Push to the names of --image, and pull from the account's registry
     Push,
+    /// Create clusters that expire within a day, and use and delete those, as `cluster run` does
+    Test,
 }
 
 fn parse_claim(text: &str) -> Result<(String, String), &'static str> {

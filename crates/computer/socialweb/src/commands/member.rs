@@ -46,14 +46,20 @@ struct Addition {
 struct Removal {
     remaining_access: Vec<RemainingAccess>,
     unchecked: Vec<String>,
+    /// Set after `--revoke`, unless the gateway ignores that field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    revoked: Option<Vec<RemainingAccess>>,
 }
 
 #[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 struct RemainingAccess {
     cluster: Option<String>,
     kind: String,
     namespace: Option<String>,
     name: String,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    author_unknown: bool,
 }
 
 /// Runs `member`.
@@ -76,11 +82,17 @@ pub(crate) async fn run(output: Format, MemberOptions { remote, command }: Membe
             let List { members } = session.call(&Call::query(&gateway_nsid("listMembers"))).await?;
             output.print(&members, || printable(&render_members(&members)))?;
         }
-        MemberCommand::Remove { member, cluster } => {
-            let input = json!({"member": member, "cluster": cluster});
+        MemberCommand::Remove { member, cluster, revoke } => {
+            let mut input = json!({"member": member, "cluster": cluster});
+            if revoke {
+                input["revoke"] = true.into();
+            }
             let removal: Removal = session.call(&Call::procedure(&gateway_nsid("removeMember")).json(&input)).await?;
             let scope = cluster.map(|name| format!(" from the cluster {name}")).unwrap_or_default();
             output.print(&removal, || printable(&format!("removed {member}{scope}{}", render_removal(&removal))))?;
+            if revoke {
+                check_revoked(&removal)?;
+            }
             let mut login = session.login;
             if scope.is_empty() && [login.account(), login.did.as_str()].contains(&member.to_string().as_str()) {
                 login.switch_to(None, None);
@@ -94,6 +106,15 @@ pub(crate) async fn run(output: Format, MemberOptions { remote, command }: Membe
         MemberCommand::Switch { owner } => switch(output, &store, session, owner).await?,
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn check_revoked(removal: &Removal) -> Result<()> {
+    ensure!(removal.revoked.is_some(), "the gateway is too old for --revoke, and has only removed the member");
+    ensure!(
+        removal.remaining_access.is_empty() && removal.unchecked.is_empty(),
+        "the member is removed, but some access may remain; remove it by hand, or start the clusters and repeat this"
+    );
+    Ok(())
 }
 
 async fn memberships(session: &Session) -> Result<Vec<Membership>> {
@@ -174,15 +195,28 @@ fn render_memberships(memberships: &[Membership]) -> String {
     table(&["OWNER", "ROLE", "CLUSTER", "DID"], &memberships.iter().map(row).collect::<Vec<_>>())
 }
 
+fn render_access(entries: &[RemainingAccess]) -> String {
+    let row = |entry: &RemainingAccess| {
+        let name = if entry.author_unknown { format!("{} (author unknown)", entry.name) } else { entry.name.clone() };
+        vec![cell(&entry.cluster, "-"), entry.kind.clone(), cell(&entry.namespace, "-"), name]
+    };
+    table(&["CLUSTER", "KIND", "NAMESPACE", "NAME"], &entries.iter().map(row).collect::<Vec<_>>())
+}
+
 fn render_removal(removal: &Removal) -> String {
     let mut text = String::new();
+    let revoked = removal.revoked.as_deref().unwrap_or_default();
+    if !revoked.is_empty() {
+        text.push_str("\nthese are revoked:\n");
+        text.push_str(&render_access(revoked));
+    }
     if !removal.remaining_access.is_empty() {
-        let row = |entry: &RemainingAccess| {
-            vec![cell(&entry.cluster, "-"), entry.kind.clone(), cell(&entry.namespace, "-"), entry.name.clone()]
+        let advice = match removal.revoked {
+            Some(_) => "delete those that you do not need",
+            None => "delete those that you do not need, or all with `member remove --revoke`",
         };
-        let rows: Vec<_> = removal.remaining_access.iter().map(row).collect();
-        text.push_str("\nthese still grant access; delete those that you do not need:\n");
-        text.push_str(&table(&["CLUSTER", "KIND", "NAMESPACE", "NAME"], &rows));
+        text.push_str(&format!("\nthese still grant access; {advice}:\n"));
+        text.push_str(&render_access(&removal.remaining_access));
     }
     if !removal.unchecked.is_empty() {
         let clusters = removal.unchecked.join(", ");

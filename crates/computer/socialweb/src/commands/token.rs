@@ -35,9 +35,32 @@ struct Token {
     oidc: Option<Rule>,
     #[serde(skip_serializing_if = "Option::is_none")]
     audience: Option<String>,
+    /// Only a listed token has it, and only from a gateway after 0.1.4.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    author: Option<Author>,
+    /// Only a new rule has them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
     /// Only a new token has it.
     #[serde(skip_serializing_if = "Option::is_none")]
     token: Option<Secret>,
+}
+
+/// The owner or the member who has created a token or set the webhook.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Author {
+    did: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    handle: Option<String>,
+    #[serde(default)]
+    removed: bool,
+}
+
+impl Author {
+    pub(super) fn describe(&self) -> String {
+        let name = self.handle.as_ref().unwrap_or(&self.did);
+        if self.removed { format!("{name} (removed)") } else { name.clone() }
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -80,6 +103,9 @@ async fn create(output: Format, session: &Session, options: CreateOptions) -> Re
         input["oidc"] = json!(Rule { issuer, claims });
     }
     let created: Token = session.call(&Call::procedure(&gateway_nsid("createToken")).json(&input)).await?;
+    for warning in &created.warnings {
+        eprintln!("warning: {}", printable(warning));
+    }
     let expires_at = created.expires_at;
     output.print(&created, || match &created.token {
         Some(secret) => {
@@ -137,9 +163,10 @@ fn render(tokens: &[Token]) -> String {
         let mut row = vec![token.id.clone(), token.name.clone()];
         row.extend(rights);
         row.push(format!("{:.0}", token.expires_at));
+        row.push(token.author.as_ref().map_or_else(|| "-".to_owned(), Author::describe));
         row
     };
-    let headings = ["ID", "NAME", "ALLOWS", "CLUSTERS", "FORKS", "IMAGES", "EXPIRES"];
+    let headings = ["ID", "NAME", "ALLOWS", "CLUSTERS", "FORKS", "IMAGES", "EXPIRES", "AUTHOR"];
     let mut text = table(&headings, &tokens.iter().map(row).collect::<Vec<_>>());
     for token in tokens {
         if let (Some(Rule { issuer, claims }), Some(audience)) = (&token.oidc, &token.audience) {

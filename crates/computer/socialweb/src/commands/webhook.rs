@@ -1,11 +1,13 @@
 //! The `webhook` commands, which manage the URL to which a gateway sends the notifications of the logged-in account.
 
+use super::token::Author;
 use crate::arguments::webhook::{WebhookCommand, WebhookOptions};
 use crate::output::Format;
 use crate::program::PROGRAM;
 use crate::remote::{Session, gateway_nsid, printable};
 use anyhow::{Context, Result};
 use atproto::xrpc::Call;
+use serde::Deserialize;
 use serde_json::{Value, json};
 use std::io::{BufRead as _, Read as _};
 use std::process::ExitCode;
@@ -46,7 +48,10 @@ fn describe(webhook: &Value) -> String {
     let Some(origin) = webhook["origin"].as_str() else {
         return format!("no webhook; set one with `{PROGRAM} webhook set URL`");
     };
-    let destination = format!("notifications go to {}", printable(origin));
+    let mut destination = format!("notifications go to {}", printable(origin));
+    if let Ok(author) = Author::deserialize(&webhook["author"]) {
+        destination.push_str(&format!(", which {} has set", printable(&author.describe())));
+    }
     match webhook["lastError"].as_str() {
         Some(error) => format!("{destination}\nthe last delivery failed: {}", printable(error)),
         None => destination,

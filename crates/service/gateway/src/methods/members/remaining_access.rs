@@ -1,31 +1,100 @@
-//! Lists what a removed member created, or what names them, that still grants access.
+//! Lists the objects and credentials that still grant access after a member's removal: those that the member created,
+//! and the bindings that name them.
+
+mod revocation;
+
+pub(super) use revocation::revoke;
 
 use crate::auth::Caller;
 use crate::cluster::{check_ready, name_of};
 use crate::members::Membership;
-use crate::methods::{elements, omit_nulls};
+use crate::methods::elements;
+use crate::sessions::Session;
 use crate::{ErrorKind, Result};
 use api::Cluster;
 use api::account::{GRANTED_BY_ANNOTATION, MemberRole};
-use controller_runtime::encode;
+use atproto::Did;
+use controller_runtime::{ApiKind, encode};
+use serde::Serialize;
 use serde_json::{Value, json};
 use std::time::Duration;
 
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 const OBJECTS_PER_PAGE: usize = 100;
 const MAX_ENTRIES: usize = 500;
+const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
 
-/// The kinds that grant access, with the path and the start of the query of their lists.
-const COLLECTIONS: [(&str, &str); 5] = [
-    ("ClusterRoleBinding", "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings?"),
-    ("RoleBinding", "/apis/rbac.authorization.k8s.io/v1/rolebindings?"),
-    ("CertificateSigningRequest", "/apis/certificates.k8s.io/v1/certificatesigningrequests?"),
-    ("Secret", "/api/v1/secrets?fieldSelector=type%3Dkubernetes.io%2Fservice-account-token&"),
-    ("Secret", "/api/v1/secrets?fieldSelector=type%3Dbootstrap.kubernetes.io%2Ftoken&"),
+/// Objects that grant access.
+struct Collection {
+    group: &'static str,
+    kind: &'static str,
+    field_selector: &'static str,
+}
+
+static COLLECTIONS: [Collection; 5] = [
+    Collection { group: RBAC_GROUP, kind: "ClusterRoleBinding", field_selector: "" },
+    Collection { group: RBAC_GROUP, kind: "RoleBinding", field_selector: "" },
+    Collection { group: "certificates.k8s.io", kind: "CertificateSigningRequest", field_selector: "" },
+    Collection { group: "", kind: "Secret", field_selector: "type=kubernetes.io/service-account-token" },
+    Collection { group: "", kind: "Secret", field_selector: "type=bootstrap.kubernetes.io/token" },
 ];
+
+impl Collection {
+    fn api_kind(&self) -> ApiKind {
+        ApiKind {
+            group: self.group.into(),
+            version: "v1".into(),
+            kind: self.kind.into(),
+            plural: format!("{}s", self.kind.to_lowercase()).into(),
+            namespaced: matches!(self.kind, "RoleBinding" | "Secret"),
+        }
+    }
+}
+
+/// An element of `remainingAccess`.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Entry {
+    kind: &'static str,
+    name: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cluster: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    namespace: Option<String>,
+    /// Set for a webhook from a release that recorded no author.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    author_unknown: bool,
+    #[serde(skip)]
+    target: Target,
+}
+
+enum Target {
+    Token(Box<Session>),
+    Webhook,
+    Member(Did),
+    Object(&'static Collection),
+}
+
+impl Entry {
+    fn new(kind: &'static str, name: &str, target: Target) -> Self {
+        Self { kind, name: name.to_owned(), cluster: None, namespace: None, author_unknown: false, target }
+    }
+}
+
+struct Findings {
+    entries: Vec<Entry>,
+    /// The clusters that could not be read.
+    unchecked: Vec<String>,
+}
 
 pub(super) fn none() -> Value {
     json!({"remainingAccess": [], "unchecked": []})
+}
+
+/// Whether the output of `removeMember` has no entry that is known to concern the member.
+pub(super) fn is_empty(report: &Value) -> bool {
+    elements(&report["revoked"]).is_empty()
+        && elements(&report["remainingAccess"]).iter().all(|entry| entry["authorUnknown"] == true)
 }
 
 /// Returns the output of `removeMember`. `membership` has the grants that the member keeps, `scope` is the cluster that
@@ -36,22 +105,19 @@ pub(super) async fn report(
     scope: Option<&str>,
     clusters: &[Cluster],
 ) -> Result<Value> {
+    let Findings { entries, unchecked } = find(caller, membership, scope, clusters).await?;
+    Ok(json!({"remainingAccess": entries, "unchecked": unchecked}))
+}
+
+async fn find(caller: &Caller, membership: &Membership, scope: Option<&str>, clusters: &[Cluster]) -> Result<Findings> {
     let did = &membership.member;
-    let mut entries = Vec::new();
-    if scope.is_none() {
-        for token in caller.gateway.sessions.api_tokens(&caller.account).await? {
-            if let Some(token) = token.api.filter(|token| token.rule_id.is_none())
-                && token.created_by.as_ref() == Some(did)
-            {
-                entries.push(json!({"kind": "Token", "name": token.name}));
-            }
-        }
-    }
+    let mut entries = if scope.is_none() { search_account(caller, did).await? } else { Vec::new() };
     for other in caller.gateway.sessions.members(&caller.account).await? {
         for grant in other.grants.iter().filter(|grant| grant.created_by.as_ref() == Some(did)) {
             if scope.is_none() || grant.cluster_name() == scope {
                 let name = other.handle.as_ref().map_or(other.member.as_str(), |handle| handle.as_str());
-                entries.push(omit_nulls(json!({"kind": "Member", "name": name, "cluster": grant.cluster_name()})));
+                let entry = Entry::new("Member", name, Target::Member(other.member.clone()));
+                entries.push(Entry { cluster: grant.cluster_name().map(str::to_owned), ..entry });
             }
         }
     }
@@ -63,16 +129,39 @@ pub(super) async fn report(
         }
         let search = search_cluster(caller, cluster, did.as_str(), &mut entries);
         if !matches!(tokio::time::timeout_at(deadline, search).await, Ok(Ok(()))) {
-            unchecked.push(name_of(cluster));
+            unchecked.push(name_of(cluster).to_owned());
         }
     }
-    Ok(json!({"remainingAccess": entries, "unchecked": unchecked}))
+    Ok(Findings { entries, unchecked })
 }
 
-async fn search_cluster(caller: &Caller, cluster: &Cluster, did: &str, entries: &mut Vec<Value>) -> Result<()> {
+/// Finds the tokens, the rules and the webhook of a member.
+async fn search_account(caller: &Caller, did: &Did) -> Result<Vec<Entry>> {
+    let mut entries = Vec::new();
+    for token in caller.gateway.sessions.api_tokens(&caller.account).await? {
+        if let Some(scope) = &token.api
+            && scope.rule_id.is_none()
+            && scope.created_by.as_ref() == Some(did)
+        {
+            entries.push(Entry::new("Token", &scope.name, Target::Token(Box::new(token.clone()))));
+        }
+    }
+    if let Some(webhooks) = &caller.gateway.options.webhooks
+        && let Some(webhook) = webhooks.get(&caller.account).await?
+        && webhook.author.as_ref().is_none_or(|author| author == did)
+    {
+        let entry = Entry::new("Webhook", &webhook.origin, Target::Webhook);
+        entries.push(Entry { author_unknown: webhook.author.is_none(), ..entry });
+    }
+    Ok(entries)
+}
+
+async fn search_cluster(caller: &Caller, cluster: &Cluster, did: &str, entries: &mut Vec<Entry>) -> Result<()> {
     check_ready(cluster)?;
-    for (kind, collection) in COLLECTIONS {
-        let first_page = format!("{collection}limit={OBJECTS_PER_PAGE}");
+    for collection in &COLLECTIONS {
+        let selector = encode(collection.field_selector);
+        let first_page =
+            format!("{}?fieldSelector={selector}&limit={OBJECTS_PER_PAGE}", collection.api_kind().path(""));
         let mut path = first_page.clone();
         loop {
             let page: Value = caller.client_of(cluster).get_json(&path).await?;
@@ -81,12 +170,12 @@ async fn search_cluster(caller: &Caller, cluster: &Cluster, did: &str, entries: 
                     return Err(ErrorKind::ClusterUnavailable.with("the list is too long"));
                 }
                 let metadata = &object["metadata"];
-                entries.push(omit_nulls(json!({
-                    "cluster": name_of(cluster),
-                    "kind": kind,
-                    "namespace": metadata["namespace"],
-                    "name": metadata["name"],
-                })));
+                let name = metadata["name"].as_str().unwrap_or_default();
+                entries.push(Entry {
+                    cluster: Some(name_of(cluster).to_owned()),
+                    namespace: metadata["namespace"].as_str().map(str::to_owned),
+                    ..Entry::new(collection.kind, name, Target::Object(collection))
+                });
             }
             let Some(token) = page["metadata"]["continue"].as_str().filter(|token| !token.is_empty()) else { break };
             path = format!("{first_page}&continue={}", encode(token));
@@ -96,7 +185,13 @@ async fn search_cluster(caller: &Caller, cluster: &Cluster, did: &str, entries: 
 }
 
 fn concerns(object: &Value, did: &str) -> bool {
-    object["metadata"]["annotations"][GRANTED_BY_ANNOTATION] == did
-        || object["spec"]["username"] == did
-        || elements(&object["subjects"]).iter().any(|subject| subject["kind"] == "User" && subject["name"] == did)
+    is_author(object, did) || elements(&object["subjects"]).iter().any(|subject| is_user(subject, did))
+}
+
+fn is_author(object: &Value, did: &str) -> bool {
+    object["metadata"]["annotations"][GRANTED_BY_ANNOTATION] == did || object["spec"]["username"] == did
+}
+
+fn is_user(subject: &Value, did: &str) -> bool {
+    subject["kind"] == "User" && subject["name"] == did
 }

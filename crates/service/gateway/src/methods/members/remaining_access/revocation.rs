@@ -1,0 +1,112 @@
+//! Revokes the access that a removed member has left, and in turn that of the members whom they added.
+
+use super::{Collection, Entry, Target, elements, find, is_author, is_user};
+use crate::Result;
+use crate::auth::Caller;
+use crate::cluster::{name_of, not_found};
+use crate::members::Membership;
+use crate::methods::members::{current_members, replace};
+use crate::methods::tokens;
+use api::Cluster;
+use atproto::Did;
+use controller_runtime::DeleteOptions;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+
+/// A member whose role has fallen. The fields are the arguments of [`super::report`].
+struct Removed {
+    membership: Membership,
+    scope: Option<String>,
+    clusters: Vec<Cluster>,
+}
+
+/// Like [`super::report`], but revokes each entry. Those that it cannot revoke stay in `remainingAccess`.
+pub(in crate::methods::members) async fn revoke(
+    caller: &Caller,
+    membership: Membership,
+    scope: Option<&str>,
+    clusters: Vec<Cluster>,
+) -> Result<Value> {
+    let mut revoked = Vec::new();
+    let mut remaining: Vec<Entry> = Vec::new();
+    let mut unchecked = BTreeSet::new();
+    // Each further element has lost a grant, so the loop ends.
+    let mut pending = vec![Removed { membership, scope: scope.map(str::to_owned), clusters }];
+    while let Some(removed) = pending.pop() {
+        let findings = find(caller, &removed.membership, removed.scope.as_deref(), &removed.clusters).await?;
+        unchecked.extend(findings.unchecked);
+        for entry in findings.entries {
+            match revoke_entry(caller, &removed, &entry, &mut pending).await {
+                Ok(true) => revoked.push(entry),
+                Ok(false) if remaining.iter().any(|other| json!(other) == json!(entry)) => {}
+                Ok(false) => remaining.push(entry),
+                Err(error) => {
+                    tracing::warn!(did = %caller.account.did, kind = entry.kind, %error, "cannot revoke access");
+                    remaining.push(entry);
+                }
+            }
+        }
+    }
+    tracing::info!(did = %caller.account.did, revoked = revoked.len(), "revoked the access that a member has left");
+    Ok(json!({"revoked": revoked, "remainingAccess": remaining, "unchecked": unchecked}))
+}
+
+/// Returns `false` for an entry that must stay.
+async fn revoke_entry(caller: &Caller, removed: &Removed, entry: &Entry, pending: &mut Vec<Removed>) -> Result<bool> {
+    let author = &removed.membership.member;
+    match &entry.target {
+        Target::Token(token) => tokens::revoke_listed(caller, token).await?,
+        Target::Webhook if entry.author_unknown => return Ok(false),
+        Target::Webhook => {
+            crate::webhooks::webhooks(caller)?.delete(&caller.account).await?;
+        }
+        Target::Member(member) if member == caller.user() => return Ok(false),
+        Target::Member(member) => pending.extend(remove_grant(caller, member, entry.cluster.as_deref(), author).await?),
+        Target::Object(collection) => {
+            let name = entry.cluster.as_deref().unwrap_or_default();
+            let cluster = removed.clusters.iter().find(|cluster| name_of(cluster) == name);
+            revoke_object(caller, cluster.ok_or_else(|| not_found(name))?, collection, entry, author.as_str()).await?;
+        }
+    }
+    Ok(true)
+}
+
+/// Removes the grant that `author` has added for `scope`. Returns `None` if no role of the member has fallen.
+async fn remove_grant(caller: &Caller, member: &Did, scope: Option<&str>, author: &Did) -> Result<Option<Removed>> {
+    let _lock = caller.gateway.lock_account(&caller.account.did).await;
+    caller.revalidate().await?;
+    let clusters = caller.gateway.clusters_of(&caller.account).await?;
+    let members = current_members(caller, &clusters).await?;
+    let Some(previous) = members.into_iter().find(|membership| membership.member == *member) else { return Ok(None) };
+    let mut membership = previous.clone();
+    membership.grants.retain(|grant| grant.cluster_name() != scope || grant.created_by.as_ref() != Some(author));
+    let clusters = replace(caller, Some(&previous), &membership, &clusters).await?;
+    if membership.includes(&previous) {
+        return Ok(None);
+    }
+    Ok(Some(Removed { membership, scope: scope.map(str::to_owned), clusters }))
+}
+
+/// Deletes an object of the member. A binding of another author loses only the subjects that name the member.
+async fn revoke_object(
+    caller: &Caller,
+    cluster: &Cluster,
+    collection: &Collection,
+    entry: &Entry,
+    did: &str,
+) -> Result<()> {
+    let client = caller.client_of(cluster);
+    let objects = client.dynamic(collection.api_kind());
+    let namespace = entry.namespace.as_deref().unwrap_or_default();
+    let Some(mut object) = objects.get(namespace, &entry.name).await? else { return Ok(()) };
+    if is_author(&object, did) {
+        let options = DeleteOptions::of_uid(object["metadata"]["uid"].as_str().unwrap_or_default());
+        objects.delete(namespace, &entry.name, &options).await?;
+        return Ok(());
+    }
+    let others: Value =
+        elements(&object["subjects"]).iter().filter(|subject| !is_user(subject, did)).cloned().collect();
+    object["subjects"] = others;
+    objects.update(namespace, &entry.name, &object).await?;
+    Ok(())
+}
