@@ -7,7 +7,12 @@ use super::renting::ClusterMarketFlags;
 use super::units;
 use atproto::AtIdentifier;
 use clap::{Args, Subcommand, ValueEnum};
+use std::ffi::OsString;
 use std::path::PathBuf;
+
+const MAX_EXPIRY_SECS: u32 = 366 * 86_400;
+/// A gateway issues no longer kubeconfig.
+const MAX_RUN_SECS: u32 = 86_400;
 
 #[derive(Args, Debug)]
 pub struct ClusterOptions {
@@ -26,8 +31,26 @@ pub enum ClusterCommand {
     Create {
         /// The cluster's name
         name: String,
+        /// Delete the cluster with its data after this time, such as 1h [default: never]
+        #[arg(long, value_name = "DURATION", value_parser = parse_expiry, help_heading = "Settings")]
+        expires_after: Option<u32>,
         #[command(flatten)]
         nodes: NodeFlags,
+    },
+    /// Run a command with the kubeconfig of a new cluster, and then delete the cluster
+    Run {
+        #[command(flatten)]
+        options: RunOptions,
+        #[command(flatten)]
+        nodes: NodeFlags,
+    },
+    /// Make images of this machine available to the new Pods of a cluster, under their own names
+    Load {
+        /// The cluster's name
+        name: String,
+        /// An image of Docker or Podman, or an archive from `docker save`
+        #[arg(value_name = "IMAGE", required = true)]
+        images: Vec<String>,
     },
     /// Create a cluster as a copy of another, with its objects, vault and volumes but new credentials
     Fork(ForkOptions),
@@ -118,10 +141,29 @@ pub enum ClusterCommand {
         /// Do not ask before deleting volumes. The command asks only on a terminal
         #[arg(long, help_heading = "Deletion")]
         yes: bool,
+        /// Succeed if there is no such cluster
+        #[arg(long, help_heading = "Deletion")]
+        ignore_not_found: bool,
         /// Do not wait for the deletion to finish
         #[arg(long, help_heading = "Waiting")]
         no_wait: bool,
     },
+}
+
+#[derive(Args, Debug)]
+pub struct RunOptions {
+    /// Start with a copy of this cluster, with its data and secrets
+    #[arg(long, value_name = "CLUSTER", help_heading = "Cluster")]
+    pub(crate) fork_of: Option<String>,
+    /// Delete the cluster after this time, at most 24h, even if the command still runs or this program was killed
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = parse_run_expiry, help_heading = "Cluster")]
+    pub(crate) expires_after: u32,
+    /// Load this image first, as `cluster load` does. Repeatable
+    #[arg(long = "load", value_name = "IMAGE", help_heading = "Cluster")]
+    pub(crate) images: Vec<String>,
+    /// The program and its arguments. It gets `KUBECONFIG`, and the cluster's name in `SOCIALWEB_TEST_CLUSTER`
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    pub(crate) command: Vec<OsString>,
 }
 
 #[derive(Args, Debug)]
@@ -133,6 +175,10 @@ pub struct ForkOptions {
     /// Create the cluster stopped, so that its workloads do not run until `cluster start`
     #[arg(long, help_heading = "Settings")]
     pub(crate) stopped: bool,
+    /// Delete the new cluster with its data after this time, such as 1h [default: never]
+    #[arg(long, value_name = "DURATION", value_parser = parse_expiry, conflicts_with = "stopped")]
+    #[arg(help_heading = "Settings")]
+    pub(crate) expires_after: Option<u32>,
 }
 
 #[derive(Args, Debug)]
@@ -334,6 +380,20 @@ impl Setting {
             Self::Disk => ("nodes", "diskMiB"),
             Self::StorageLimit => ("storage", "limitMiB"),
         }
+    }
+}
+
+fn parse_expiry(text: &str) -> Result<u32, String> {
+    match units::positive_seconds(text)? {
+        seconds if seconds > MAX_EXPIRY_SECS => Err("the maximum is 366d".to_owned()),
+        seconds => Ok(seconds),
+    }
+}
+
+fn parse_run_expiry(text: &str) -> Result<u32, String> {
+    match units::positive_seconds(text)? {
+        seconds if seconds > MAX_RUN_SECS => Err("the maximum is 24h; use `cluster create` for longer".to_owned()),
+        seconds => Ok(seconds),
     }
 }
 

@@ -9,9 +9,12 @@ mod copies;
 mod delete;
 mod exec_plugin;
 mod kubeconfigs;
+mod load;
 mod rentals;
+mod run;
 mod sleep;
 mod target;
+mod temporary;
 mod wake;
 pub mod workspace;
 
@@ -34,6 +37,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use target::Target;
+use temporary::TemporaryCluster;
 
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a cluster can remain `Suspended` after the cause has ended.
@@ -46,7 +50,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Runs one of the commands.
 pub(crate) async fn run(paths: &Paths, output: Format, mut options: ClusterOptions) -> Result<ExitCode> {
     let backend = &select_backend(paths, &options).await?;
-    if let ClusterCommand::Create { nodes, .. } | ClusterCommand::Update { nodes, .. } = &mut options.command {
+    if let ClusterCommand::Create { nodes, .. }
+    | ClusterCommand::Update { nodes, .. }
+    | ClusterCommand::Run { nodes, .. } = &mut options.command
+    {
         for accounts in [&mut nodes.market.bidders, &mut nodes.market.denied_bidders] {
             *accounts = backend.directory().to_dids(accounts).await?.into_iter().map(Into::into).collect();
         }
@@ -59,13 +66,21 @@ pub(crate) async fn run(paths: &Paths, output: Format, mut options: ClusterOptio
         None if options.local => " --local".to_owned(),
         None => String::new(),
     };
-    if let ClusterCommand::Create { nodes, .. } | ClusterCommand::Update { nodes, .. } = &options.command
+    if let ClusterCommand::Create { nodes, .. }
+    | ClusterCommand::Update { nodes, .. }
+    | ClusterCommand::Run { nodes, .. } = &options.command
         && matches!(backend, Backend::Local(_))
     {
         rentals::warn_about_missing_owner(nodes.market.node_provider.map(NodeProvider::source));
     }
     match options.command {
-        ClusterCommand::Create { name, nodes } => create(backend, output, &name, &nodes, &target_flag).await?,
+        ClusterCommand::Create { name, expires_after, nodes } => {
+            create(backend, paths, output, &name, &nodes, expires_after, &target_flag).await?
+        }
+        ClusterCommand::Run { options, nodes } => {
+            return Box::pin(run::run(backend, paths, options, requested_cluster(&nodes))).await;
+        }
+        ClusterCommand::Load { name, images } => load::run(backend, paths, output, &name, &images).await?,
         ClusterCommand::Update { name, nodes, reset } => update(backend, output, &name, &nodes, &reset).await?,
         ClusterCommand::Fork(options) => copies::fork(backend, paths, output, options).await?,
         ClusterCommand::Export(options) => copies::export(backend, paths, output, options).await?,
@@ -100,7 +115,9 @@ pub(crate) async fn run(paths: &Paths, output: Format, mut options: ClusterOptio
             kubeconfigs::revoke(backend, output, &name, &serial).await?
         }
         ClusterCommand::Credential(options) => exec_plugin::run(backend, config, options).await?,
-        ClusterCommand::Delete { name, no_wait, yes } => delete::run(backend, output, &name, no_wait, yes).await?,
+        ClusterCommand::Delete { name, no_wait, yes, ignore_not_found } => {
+            delete::run(backend, output, &name, delete::Flags { no_wait, yes, ignore_not_found }).await?
+        }
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -135,9 +152,25 @@ pub(super) async fn connect_to_target(
     connect(paths).await.map(Backend::Local)
 }
 
-async fn create(backend: &Backend, output: Format, name: &str, nodes: &NodeFlags, target_flag: &str) -> Result<()> {
+async fn create(
+    backend: &Backend,
+    paths: &Paths,
+    output: Format,
+    name: &str,
+    nodes: &NodeFlags,
+    expires_after: Option<u32>,
+    target_flag: &str,
+) -> Result<()> {
     let started = Instant::now();
-    let cluster = wait_for_new_cluster(backend, name, backend.create(name, requested_cluster(nodes)).await?).await?;
+    let settings = requested_cluster(nodes);
+    let created = match expires_after {
+        Some(lifetime_secs) => {
+            let request = TemporaryCluster { name: Some(name), lifetime_secs, settings, ..Default::default() };
+            request.create(backend, paths).await?
+        }
+        None => backend.create(name, settings).await?,
+    };
+    let cluster = wait_for_new_cluster(backend, name, created).await?;
     let elapsed = started.elapsed();
     let phase = if suspension_message(name, &cluster).is_some() { "Suspended" } else { "Ready" };
     if let Some(limited) = condition(&cluster, "DiskLimited") {
@@ -145,11 +178,22 @@ async fn create(backend: &Backend, output: Format, name: &str, nodes: &NodeFlags
     }
     output.print(&cluster, || {
         format!(
-            "cluster {name} is {phase} with no nodes, after {:.1} ms\n\
+            "cluster {name} is {phase} with no nodes, after {:.1} ms{}\n\
              next: {PROGRAM} cluster kubeconfig {name}{target_flag}",
-            elapsed.as_secs_f64() * 1000.0
+            elapsed.as_secs_f64() * 1000.0,
+            expiry_note(&cluster)
         )
     })
+}
+
+/// Returns the end of the line that reports a new cluster.
+fn expiry_note(cluster: &Cluster) -> String {
+    cluster.expires_at().map(|time| format!("; it expires at {time:.0}")).unwrap_or_default()
+}
+
+/// Most changes take milliseconds, so the interval starts short.
+fn poll_interval(started: Instant) -> Duration {
+    (started.elapsed() / 4).clamp(MIN_POLL_INTERVAL, POLL_INTERVAL)
 }
 
 async fn start(backend: &Backend, output: Format, name: &str) -> Result<()> {
@@ -194,7 +238,7 @@ async fn wait_until_ready_or_suspended(backend: &Backend, name: &str, mut cluste
             started.elapsed() < READY_TIMEOUT,
             "cluster {name:?} is not Ready after {READY_TIMEOUT:?}; see `cluster get` and the server's log"
         );
-        tokio::time::sleep((started.elapsed() / 4).clamp(MIN_POLL_INTERVAL, POLL_INTERVAL)).await;
+        tokio::time::sleep(poll_interval(started)).await;
         cluster = backend.get(name).await?;
     }
     Ok(cluster)
@@ -350,23 +394,39 @@ fn settings(cluster: &Cluster) -> String {
 
 fn rows(clusters: &[Cluster]) -> String {
     let now = jiff::Timestamp::now();
+    let has_expiry = clusters.iter().any(|cluster| cluster.expires_at().is_some());
     let row = |cluster: &Cluster| {
         let created = cluster.metadata.creation_timestamp.as_ref();
-        vec![
+        let mut cells = vec![
             cluster.metadata.name.clone().unwrap_or_default(),
             cluster.display_phase().to_owned(),
             cluster.status.nodes.unwrap_or(0).to_string(),
             created.map_or_else(String::new, |time| {
                 apimachinery::table::human_duration(now.duration_since(time.0).unsigned_abs())
             }),
-            suspension_of(cluster).unwrap_or_default(),
-        ]
+        ];
+        if has_expiry {
+            cells.push(time_to_expiry(cluster, now));
+        }
+        cells.push(suspension_of(cluster).unwrap_or_default());
+        cells
     };
     let mut headings = vec!["NAME", "PHASE", "NODES", "AGE"];
+    if has_expiry {
+        headings.push("EXPIRES");
+    }
     if clusters.iter().any(|cluster| suspension_of(cluster).is_some()) {
         headings.push("SUSPENSION");
     }
     table(&headings, &clusters.iter().map(row).collect::<Vec<_>>())
+}
+
+fn time_to_expiry(cluster: &Cluster, now: jiff::Timestamp) -> String {
+    match cluster.expires_at() {
+        None => "never".to_owned(),
+        Some(time) if time <= now => "now".to_owned(),
+        Some(time) => format!("in {}", apimachinery::table::human_duration(now.duration_until(time).unsigned_abs())),
+    }
 }
 
 /// Describes the saved nodes of a cluster, or the step that saves or resumes them.

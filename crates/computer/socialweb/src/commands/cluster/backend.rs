@@ -13,7 +13,7 @@ use crate::remote::{Session, cluster_nsid, error_name, gateway_nsid};
 use anyhow::{Context, Result, bail, ensure};
 use api::{API_VERSION, Cluster};
 use atproto::xrpc::Call;
-use controller_runtime::{ApiKind, Client, DeleteOptions, HttpOptions, HttpTransport, ListOptions, Patch};
+use controller_runtime::{ApiKind, Client, ClientError, DeleteOptions, HttpOptions, HttpTransport, ListOptions, Patch};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::{Deserialize, Serialize};
@@ -39,6 +39,8 @@ pub(crate) struct Issued {
     pub(crate) access: Access,
     /// Only a gateway records serial numbers.
     pub(crate) serial: Option<String>,
+    /// Only a gateway states it. It shortens the lifetime of a token's certificate.
+    pub(crate) not_after: Option<Timestamp>,
 }
 
 /// Creates a client for the objects inside `cluster`, where neither the operator's credential nor a gateway's session is
@@ -168,6 +170,18 @@ impl Backend {
         }
     }
 
+    /// Like [`Self::delete`], and succeeds if the cluster is gone, for example because it has just expired.
+    pub(super) async fn delete_if_present(&self, name: &str) -> Result<()> {
+        let is_not_found = |error: &anyhow::Error| {
+            error_name(error) == Some("ClusterNotFound")
+                || error.downcast_ref::<ClientError>().is_some_and(ClientError::is_not_found)
+        };
+        match self.delete(name).await {
+            Err(error) if is_not_found(&error) => Ok(()),
+            result => result,
+        }
+    }
+
     /// The name of a cluster's kubeconfig context.
     pub(super) fn context_name(&self, name: &str) -> String {
         match self {
@@ -205,6 +219,7 @@ impl Backend {
         Ok(Issued {
             access: access.context("the response contains no valid kubeconfig")?,
             serial: field(&output, "serial")?,
+            not_after: field(&output, "notAfter")?,
         })
     }
 

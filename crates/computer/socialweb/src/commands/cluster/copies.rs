@@ -1,7 +1,8 @@
 //! The commands `cluster fork`, `cluster export` and `cluster import`.
 
 use super::backend::Backend;
-use super::wait_for_new_cluster;
+use super::temporary::TemporaryCluster;
+use super::{expiry_note, wait_for_new_cluster};
 use crate::arguments::{ExportOptions, ForkOptions, ImportOptions};
 use crate::commands::transfer::TransferClient;
 use crate::output::Format;
@@ -19,6 +20,17 @@ pub(super) fn client(backend: &Backend, paths: &Paths) -> Result<TransferClient>
 }
 
 pub(super) async fn fork(backend: &Backend, paths: &Paths, output: Format, options: ForkOptions) -> Result<()> {
+    if let Some(lifetime_secs) = options.expires_after {
+        let started = Instant::now();
+        let request = TemporaryCluster {
+            name: Some(&options.name),
+            fork_of: Some(&options.source),
+            lifetime_secs,
+            ..Default::default()
+        };
+        let cluster = request.create(backend, paths).await?;
+        return report(backend, output, &options.name, cluster, started).await;
+    }
     // This request has better errors for a missing cluster and an ended login.
     backend.get(&options.source).await?;
     let client = client(backend, paths)?;
@@ -56,5 +68,7 @@ async fn report(backend: &Backend, output: Format, name: &str, mut cluster: Clus
         cluster = wait_for_new_cluster(backend, name, cluster).await?;
     }
     let milliseconds = started.elapsed().as_secs_f64() * 1000.0;
-    output.print(&cluster, || format!("cluster {name} is {}, after {milliseconds:.1} ms", cluster.display_phase()))
+    output.print(&cluster, || {
+        format!("cluster {name} is {}, after {milliseconds:.1} ms{}", cluster.display_phase(), expiry_note(&cluster))
+    })
 }

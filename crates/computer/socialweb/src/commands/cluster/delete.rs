@@ -1,7 +1,7 @@
 //! `cluster delete`: asks before it destroys volumes or snapshots, deletes the cluster, and removes its kubeconfig contexts.
 
 use super::backend::{Backend, Issued, MIN_LOCAL_LIFETIME_SECS, client_inside};
-use super::{POLL_INTERVAL, RELEASE_TIMEOUT, release_hint};
+use super::{RELEASE_TIMEOUT, poll_interval, release_hint};
 use crate::kubeconfig::{self, ClusterIdentity};
 use crate::output::{Format, Progress};
 use crate::remote::printable;
@@ -16,13 +16,23 @@ use std::time::{Duration, Instant};
 const MAX_LISTED_VOLUMES: usize = 10;
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) async fn run(backend: &Backend, output: Format, name: &str, no_wait: bool, yes: bool) -> Result<()> {
-    let cluster = backend.get(name).await?;
+pub(super) struct Flags {
+    pub(super) no_wait: bool,
+    pub(super) yes: bool,
+    pub(super) ignore_not_found: bool,
+}
+
+pub(super) async fn run(backend: &Backend, output: Format, name: &str, flags: Flags) -> Result<()> {
+    let Flags { no_wait, yes, ignore_not_found } = flags;
+    let found = if ignore_not_found { backend.find(name).await? } else { Some(backend.get(name).await?) };
+    let Some(cluster) = found else {
+        return output.print(&json!({"notFound": name}), || format!("there is no cluster {name}"));
+    };
     let is_interactive = std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
     if is_interactive && !yes && cluster.metadata.deletion_timestamp.is_none() {
         confirm(backend, name, &cluster).await?;
     }
-    backend.delete(name).await?;
+    backend.delete_if_present(name).await?;
     // A deletion cannot be undone, so the contexts are useless even if the wait fails.
     remove_contexts(&backend.context_name(name), &cluster);
     if no_wait {
@@ -56,7 +66,7 @@ async fn confirm(backend: &Backend, name: &str, cluster: &Cluster) -> Result<()>
 
 /// Describes each volume and snapshot. Returns `None` if they are unknown, for example because the cluster is stopped.
 async fn list_volumes(backend: &Backend, name: &str, cluster: &Cluster) -> Option<Vec<String>> {
-    let Issued { access, serial } = backend.issue(name, Some(MIN_LOCAL_LIFETIME_SECS)).await.ok()?;
+    let Issued { access, serial, .. } = backend.issue(name, Some(MIN_LOCAL_LIFETIME_SECS)).await.ok()?;
     let list = async {
         let client = client_inside(cluster, access).ok()?;
         let volumes = client.list::<PersistentVolume>("", &ListOptions::default()).await.ok()?;
@@ -135,7 +145,7 @@ fn remove_contexts(context: &str, cluster: &Cluster) {
 }
 
 /// Returns the server's message if its continuous backup lacks the last writes of the cluster.
-async fn wait_until_deleted(backend: &Backend, name: &str, deleted: &Cluster) -> Result<Option<String>> {
+pub(super) async fn wait_until_deleted(backend: &Backend, name: &str, deleted: &Cluster) -> Result<Option<String>> {
     let started = Instant::now();
     let mut not_saved = None;
     let mut progress = Progress::new();
@@ -159,7 +169,7 @@ async fn wait_until_deleted(backend: &Backend, name: &str, deleted: &Cluster) ->
             }
         }
         progress.update(&format!("{step} {name}"));
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep(poll_interval(started)).await;
     }
     Ok(not_saved)
 }

@@ -3,7 +3,7 @@
 //! The `Backend` that issues the client certificate is either the server on this host or a gateway, the public API of a
 //! remote server. Only a gateway can list and revoke certificates.
 
-use super::backend::{Backend, KubeconfigRecord};
+use super::backend::{Backend, Issued, KubeconfigRecord};
 use super::exec_plugin;
 use crate::arguments::KubeconfigOptions;
 use crate::arguments::remote::ConfigFlag;
@@ -51,7 +51,7 @@ pub(super) async fn issue(
             let validity = match (exec, no_expiry) {
                 (true, _) => "which renews its certificate".to_owned(),
                 (_, true) => "valid until it is revoked".to_owned(),
-                _ => format!("valid for {} minutes", lifetime.div_ceil(60)),
+                _ => format!("valid for {} minutes", granted_seconds(&issued, lifetime).div_ceil(60)),
             };
             let message = format!("wrote {}, {validity}; its current context is {context}", file.display());
             (json!({"file": file.to_string_lossy(), "context": context}), message)
@@ -61,6 +61,11 @@ pub(super) async fn issue(
         result["serial"] = serial.into();
     }
     output.print(&result, || printable(&message))
+}
+
+fn granted_seconds(issued: &Issued, requested: u32) -> u32 {
+    let Some(not_after) = issued.not_after else { return requested };
+    u32::try_from(Timestamp::now().duration_until(not_after).as_secs()).map_or(requested, |left| left.min(requested))
 }
 
 pub(super) async fn list(backend: &Backend, output: Format, name: &str) -> Result<()> {

@@ -1,7 +1,11 @@
 //! SIGINT, SIGTERM and SIGHUP.
 
 use futures_util::future::select_all;
+use rustix::process::{Pid, getpgrp, kill_process};
+use rustix::termios::tcgetpgrp;
 use std::io::{self, IsTerminal};
+use std::os::unix::process::ExitStatusExt;
+use std::process::ExitStatus;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 pub(super) struct Listener(Vec<(SignalKind, Signal)>);
@@ -25,6 +29,30 @@ impl Listener {
         });
         select_all(receivers).await.0
     }
+}
+
+/// Sends a signal to a child. `is_repeated` is set if this process has received one before.
+pub(super) fn pass_on(process_id: u32, number: u8, is_repeated: bool) {
+    let number = i32::from(number);
+    // A terminal has sent Ctrl-C to the child too, and many programs skip their cleanup after a second one.
+    if number == SignalKind::interrupt().as_raw_value() && !is_repeated && is_in_foreground() {
+        return;
+    }
+    if let Some(pid) = Pid::from_raw(process_id.cast_signed())
+        && let Some(signal) = rustix::process::Signal::from_named_raw(number)
+    {
+        // The child may have exited already.
+        let _ = kill_process(pid, signal);
+    }
+}
+
+fn is_in_foreground() -> bool {
+    tcgetpgrp(io::stdin()).or_else(|_| tcgetpgrp(io::stderr())).is_ok_and(|group| group == getpgrp())
+}
+
+pub(super) fn exit_code(status: ExitStatus) -> u8 {
+    let code = status.code().or_else(|| Some(i32::from(super::SIGNAL_EXIT_BASE) + status.signal()?));
+    code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1)
 }
 
 /// Whether the parent process, such as `nohup`, may have set SIGHUP to be ignored. A handler would undo that.
