@@ -1,0 +1,65 @@
+// An owner sees the tokens with their authors, creates and revokes one, and removes a member with all that they left.
+
+import assert from "node:assert/strict";
+import type { Page } from "playwright-core";
+import { input, runScenario } from "./harness.ts";
+import {
+  MARKUP,
+  assertFitsScreen,
+  assertMarkupIsText,
+  button,
+  card,
+  checkPage,
+  field,
+  link,
+  row,
+  signIn,
+  submitDialog,
+  waitForText,
+} from "./steps.ts";
+
+/** An administrator, who has created the rule `github`. */
+const { member } = input as typeof input & { member: string };
+
+async function statusWith(token: string): Promise<number> {
+  const url = `${input.origin}/xrpc/computer.socialweb.gateway.listClusterDetails`;
+  return (await fetch(url, { headers: { authorization: `Bearer ${token}` } })).status;
+}
+
+async function createAndRevoke(page: Page) {
+  await button(page, "New token").click();
+  await field(page, "Name").fill(MARKUP);
+  await field(page, "Create and use test clusters").check();
+  await field(page, "Clusters").fill("ci-*");
+  await checkPage(page, "new-token");
+  await submitDialog(page, "Create token");
+  const token = await page.getByText(/^swt_/).innerText();
+  assert.equal(await statusWith(token), 200);
+  await row(page, input.handle, "test", "ci-*", "Secret").waitFor();
+  await assertMarkupIsText(card(page, "Tokens and rules of pipelines"));
+  await checkPage(page, "tokens");
+
+  await button(page, `Revoke ${MARKUP}`).click();
+  await submitDialog(page, "Revoke");
+  assert.equal(await statusWith(token), 401);
+}
+
+async function removeMember(page: Page) {
+  await link(page, "Members").click();
+  await button(page, `Remove ${member}`).click();
+  await field(page, "Also revoke their tokens, webhook, members and bindings").check();
+  await submitDialog(page, "Remove");
+  await waitForText(card(page, "Revoked"), "github");
+  await link(page, "Tokens").click();
+  await waitForText(page, "No tokens.");
+}
+
+await runScenario(async (page) => {
+  await signIn(page);
+  await link(page, "Tokens").click();
+  await row(page, "github", member, "deploy", "pr-*", "repository_id=7").waitFor();
+  await createAndRevoke(page);
+  await page.setViewportSize({ width: 375, height: 800 });
+  await assertFitsScreen(page, "tokens");
+  await removeMember(page);
+});
