@@ -187,7 +187,8 @@ async function checkCopies(): Promise<void> {
   await call("restoreCluster", { source: "fork", backup: backups[0].id, name: "restored" });
   await call("restoreCluster", { source: "fork", backup: backups[0].id, inPlace: true });
   await call("deleteObject", { cluster: "restored", apiVersion: "example.com/v1", kind: "Widget", name: "a" });
-  for (const copy of ["fork", "restored"]) await call("deleteCluster", { name: copy });
+  await call("createTemporaryCluster", { name: "temporary", expiresAfterSeconds: 3600 });
+  for (const copy of ["fork", "restored", "temporary"]) await call("deleteCluster", { name: copy });
   await until("the deletions", async () => (await call<{ clusters: Fields[] }>("listClusters")).clusters.length === 2);
 }
 

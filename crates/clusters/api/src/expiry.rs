@@ -5,8 +5,16 @@ use jiff::Timestamp;
 
 /// The annotation of a `Cluster` with its expiry, in RFC 3339 format. A copy of the cluster does not have it.
 pub const EXPIRES_AT_ANNOTATION: &str = "socialweb.computer/expires-at";
+/// The annotation of a `Cluster` that a pipeline's token has created for tests, with the IDs of its rule and of itself.
+pub const TEST_TOKEN_ANNOTATION: &str = "socialweb.computer/test-token";
 
 impl Cluster {
+    /// The value of [`TEST_TOKEN_ANNOTATION`].
+    #[must_use]
+    pub fn test_token(&self) -> Option<&str> {
+        self.metadata.annotations.as_ref()?.get(TEST_TOKEN_ANNOTATION).map(String::as_str)
+    }
+
     /// The time at which the server deletes the cluster with its data. An invalid annotation deletes nothing.
     #[must_use]
     pub fn expires_at(&self) -> Option<Timestamp> {

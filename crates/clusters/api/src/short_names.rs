@@ -48,10 +48,13 @@ pub enum Refusal {
     Limit,
     /// The server gives out no new names.
     Disabled,
+    /// A token has created the cluster for tests. The names of such clusters would soon use up the account's limit.
+    TestCluster,
 }
 
 impl Refusal {
-    const ALL: [Self; 6] = [Self::Reserved, Self::InUse, Self::Held, Self::Taken, Self::Limit, Self::Disabled];
+    const ALL: [Self; 7] =
+        [Self::Reserved, Self::InUse, Self::Held, Self::Taken, Self::Limit, Self::Disabled, Self::TestCluster];
 
     /// The value in [`REFUSED_ANNOTATION`].
     #[must_use]
@@ -63,6 +66,7 @@ impl Refusal {
             Self::Taken => "Taken",
             Self::Limit => "Limit",
             Self::Disabled => "Disabled",
+            Self::TestCluster => "TestCluster",
         }
     }
 
@@ -82,6 +86,7 @@ impl Refusal {
                  including those released in the last {HOLD_DAYS} days; use one of those again"
             ),
             Self::Disabled => format!("cannot take {host}, because this server gives out no short names"),
+            Self::TestCluster => format!("a token's test cluster cannot take {host}; use the cluster's subdomain"),
         }
     }
 }

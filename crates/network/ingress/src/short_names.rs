@@ -138,6 +138,8 @@ impl Reconciler<Arc<str>> for ShortNameReconciler {
         for host in kept.into_iter().chain(new).take(2 * MAX_PER_CLUSTER) {
             let outcome = if self.context.hosts.is_withheld_from(name, host) {
                 Err(Refusal::Reserved)
+            } else if cluster.test_token().is_some() {
+                Err(Refusal::TestCluster)
             } else if before.held.contains(host) {
                 Ok(())
             } else if after.held.len() == MAX_PER_CLUSTER {

@@ -9,11 +9,12 @@ pub const NO_SUCH_PATH: &str = "the gateway has no such path";
 /// Separates an image from its users. The error name is not enough, because a part of an index has the same one.
 const IN_USE_INFIX: &str = " is in use by ";
 
-/// Whether an error says that the gateway lacks the method, the route, a field of a VM or a setting of a cluster.
+/// Whether an error says that the gateway lacks the method, the route, a field of a VM, an action or a setting of a cluster.
 pub(crate) fn is_unknown_to_gateway(name: &str, message: &str) -> bool {
     match name {
         "MethodNotImplemented" => message == NO_SUCH_METHOD,
         "NotFound" => message == NO_SUCH_PATH,
+        "InvalidRequest" if message.starts_with("unknown variant `") => true,
         "InvalidRequest" => message.starts_with("unknown field `") || message.ends_with(" is not a setting"),
         _ => false,
     }

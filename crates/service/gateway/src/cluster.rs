@@ -112,7 +112,10 @@ impl Caller {
         if let Some(permissions) = self.permissions() {
             permissions.check_cluster(name)?;
         }
-        let cluster = self.workspace().get("", name).await?;
+        let cluster: Option<Cluster> = self.workspace().get("", name).await?;
+        if let Some(cluster) = &cluster {
+            self.check_readable(cluster)?;
+        }
         if let Some(member) = &self.member {
             member.check_cluster(name, cluster.as_ref(), member.needed)?;
         }
@@ -133,7 +136,7 @@ impl Caller {
     pub(crate) async fn clusters(&self) -> Result<Vec<Cluster>> {
         let mut clusters: Vec<Cluster> = self.workspace().list("", &ListOptions::default()).await?;
         if let Some(permissions) = self.permissions() {
-            clusters.retain(|cluster| permissions.covers(name_of(cluster)));
+            clusters.retain(|cluster| permissions.covers(name_of(cluster)) && self.check_readable(cluster).is_ok());
         }
         if let Some(member) = &self.member {
             clusters.retain(|cluster| member.reaches(cluster.metadata.uid.as_deref()));

@@ -3,6 +3,8 @@
 //! The audience of such a token is `ORIGIN/DID`. It names the gateway and the account, so no other gateway or account
 //! accepts the token, and the pipeline needs no further setting.
 
+pub(crate) mod selection;
+
 use crate::service::Gateway;
 use crate::{Error, ErrorKind, Result};
 use atproto::http::{Request, append_path};

@@ -5,6 +5,7 @@
 
 pub(crate) mod defaults;
 pub(crate) mod images;
+pub(crate) mod loaded_images;
 pub(crate) mod pinning;
 pub(crate) mod tokens;
 

@@ -129,6 +129,7 @@ pub static ROUTES: &[Route] = &[
     xrpc!(POST, "computer.socialweb.gateway.updateCluster", Full, clusters::update),
     xrpc!(POST, "computer.socialweb.gateway.sleepCluster", Full, clusters::sleep),
     xrpc!(POST, "computer.socialweb.gateway.wakeCluster", Full, clusters::wake),
+    xrpc!(POST, "computer.socialweb.gateway.createTemporaryCluster", Full, clusters::temporary::create),
     xrpc!(POST, "computer.socialweb.gateway.forkCluster", Full, crate::transfers::fork),
     Route::new(Method::GET, "/xrpc/computer.socialweb.gateway.exportCluster", Handler::Export),
     Route::new(Method::POST, "/xrpc/computer.socialweb.gateway.importCluster", Handler::Import),

@@ -61,7 +61,7 @@ pub(crate) fn reach(path: &str) -> Reach {
 
         // A backup with the name of a shared cluster may be that of an earlier one.
         "getUsage" | "listBackups" => Reach::Account(View),
-        "forkCluster" => Reach::Account(Edit),
+        "forkCluster" | "createTemporaryCluster" => Reach::Account(Edit),
         "importCluster" | "restoreCluster" | "deleteImage" | "setImageRetention" => Reach::Account(Admin),
         "createToken" | "listTokens" | "revokeToken" => Reach::Account(Admin),
         "getWebhook" | "putWebhook" | "deleteWebhook" => Reach::Account(Admin),

@@ -145,6 +145,9 @@ impl<W: Work> Run<'_, W> {
     async fn update(&self) -> Result<Outcome<W::Output>> {
         let Self { caller, cluster_settings, .. } = self;
         let cluster = caller.ready_cluster(self.cluster_name).await?;
+        if cluster_settings.expires_after_seconds.is_some() {
+            caller.check_expiry_change(&cluster)?;
+        }
         if let Some(permissions) = caller.permissions()
             && cluster_settings.shortens_lifetime(&cluster)
         {

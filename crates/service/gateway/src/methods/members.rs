@@ -2,7 +2,7 @@
 
 mod remaining_access;
 
-use super::{Call, datetime, elements, omit_nulls};
+use super::{Call, datetime, omit_nulls};
 use crate::auth::{Caller, resolve_error};
 use crate::cluster::{ClusterName, check_not_draining, name_of};
 use crate::members::{Grant, GrantedCluster, Membership, issuer_prefix};
@@ -96,14 +96,19 @@ pub(crate) async fn remove(Call { caller, input }: Call) -> Result<Value> {
     struct Request {
         member: AtIdentifier,
         cluster: Option<ClusterName>,
+        #[serde(default)]
+        revoke: bool,
     }
-    let Request { member, cluster } = input.parse()?;
+    let Request { member, cluster, revoke } = input.parse()?;
     let gateway = &caller.gateway;
     let lock = gateway.lock_account(&caller.account.did).await;
     caller.revalidate().await?;
     let clusters = gateway.clusters_of(&caller.account).await?;
     let previous = find_member(&caller, current_members(&caller, &clusters).await?, &member).await?;
     let is_leaving = previous.as_ref().is_some_and(|membership| membership.member == *caller.user());
+    if is_leaving && revoke {
+        return Err(Error::invalid("a member who leaves cannot revoke; ask an administrator, or omit --revoke"));
+    }
     if let Some(remover) = caller.member.as_ref().filter(|_| !is_leaving) {
         match &cluster {
             Some(name) => remover.check_cluster(name, caller.find_cluster(name).await?.as_ref(), MemberRole::Admin)?,
@@ -112,7 +117,7 @@ pub(crate) async fn remove(Call { caller, input }: Call) -> Result<Value> {
     }
     let Some(previous) = previous else {
         drop(lock);
-        return report_former_member(&caller, &member, cluster.as_deref()).await;
+        return report_former_member(&caller, &member, cluster.as_deref(), revoke).await;
     };
     let mut membership = previous.clone();
     match cluster.as_deref() {
@@ -129,11 +134,19 @@ pub(crate) async fn remove(Call { caller, input }: Call) -> Result<Value> {
     if is_leaving {
         return Ok(remaining_access::none());
     }
+    if revoke {
+        return remaining_access::revoke(&caller, membership, cluster.as_deref(), reduced).await;
+    }
     remaining_access::report(&caller, &membership, cluster.as_deref(), &reduced).await
 }
 
 /// Repeats the report for an account that has left or was removed, and fails if the report is empty.
-async fn report_former_member(caller: &Caller, member: &AtIdentifier, scope: Option<&str>) -> Result<Value> {
+async fn report_former_member(
+    caller: &Caller,
+    member: &AtIdentifier,
+    scope: Option<&str>,
+    revoke: bool,
+) -> Result<Value> {
     let not_a_member = || ErrorKind::NotFound.with(format!("{member} is not a member; see `member list`"));
     let did = caller.gateway.resolver.resolve(member).await.map_err(|_| not_a_member())?.did.clone();
     if did == caller.account.did {
@@ -141,8 +154,13 @@ async fn report_former_member(caller: &Caller, member: &AtIdentifier, scope: Opt
     }
     let mut clusters = caller.clusters().await?;
     clusters.retain(|cluster| scope.is_none_or(|name| name == name_of(cluster)));
-    let report = remaining_access::report(caller, &new_membership(caller, did), scope, &clusters).await?;
-    if elements(&report["remainingAccess"]).is_empty() { Err(not_a_member()) } else { Ok(report) }
+    let membership = new_membership(caller, did);
+    let report = if revoke {
+        remaining_access::revoke(caller, membership, scope, clusters).await?
+    } else {
+        remaining_access::report(caller, &membership, scope, &clusters).await?
+    };
+    if remaining_access::is_empty(&report) { Err(not_a_member()) } else { Ok(report) }
 }
 
 /// Finds a member by DID or by the handle that `listMembers` shows. That needs no resolver, and a handle that has moved

@@ -8,7 +8,10 @@ mod projects;
 mod registry;
 mod release_model;
 mod releases;
+mod removal;
+mod rules;
 mod short_names;
+mod test_clusters;
 
 use crate::remote_cli::Fixture;
 use crate::tutorials::code_blocks;

@@ -16,9 +16,18 @@ interface Grant {
 export type Member = Grant & { did: string; createdAt: string };
 export type Membership = Grant & { owner: string };
 
+export interface AccessEntry {
+  cluster?: string;
+  kind: string;
+  namespace?: string;
+  name: string;
+  authorUnknown?: boolean;
+}
+
 /** What still grants access after a role was removed or lowered. */
 export interface RemainingAccess {
-  remainingAccess: { cluster?: string; kind: string; namespace?: string; name: string }[];
+  remainingAccess: AccessEntry[];
+  revoked?: AccessEntry[];
   /** The clusters that could not be read. */
   unchecked: string[];
 }
@@ -28,5 +37,6 @@ export const members = {
   listOwn: (signal: AbortSignal) => getJson<{ memberships: Membership[] }>(`${GATEWAY}.listMemberships`, signal),
   add: (input: { member: string; role: Role; cluster?: string }) =>
     postJson<RemainingAccess>(`${GATEWAY}.addMember`, input),
-  remove: ({ did, cluster }: Member) => postJson<RemainingAccess>(`${GATEWAY}.removeMember`, { member: did, cluster }),
+  remove: ({ did, cluster }: Member, revoke: boolean) =>
+    postJson<RemainingAccess>(`${GATEWAY}.removeMember`, { member: did, cluster, revoke }),
 };

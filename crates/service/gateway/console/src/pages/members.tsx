@@ -1,12 +1,12 @@
 // The Members page: the other accounts that have a role in this account or in one of its clusters.
 
 import type { Account } from "../api/account";
-import { type Member, ROLES, type RemainingAccess, type Role, members } from "../api/members";
+import { type AccessEntry, type Member, ROLES, type RemainingAccess, type Role, members } from "../api/members";
 import { needsRole, needsRoleInAnyCluster } from "../api/roles";
 import { Fragment, type View, h } from "../core/dom";
 import { Poller } from "../core/poller";
 import { setTitle } from "../core/router";
-import { Button, Field, Select, bind } from "../ui/controls";
+import { Button, Checkbox, Field, Select, bind } from "../ui/controls";
 import { openDialog } from "../ui/dialog";
 import { Age, Card, Notice, whenLoaded } from "../ui/display";
 import { Table } from "../ui/table";
@@ -46,17 +46,25 @@ export function createMembersPage(lifetime: AbortSignal, account: Account): View
     });
   }
 
-  const confirmRemove = (member: Member) =>
+  function confirmRemove(member: Member) {
+    const form = { revoke: false };
     openDialog({
       title: `Remove ${nameOf(member)}?`,
       description: `They lose ${member.cluster ? `their role in ${member.cluster}` : "all their roles"}. Their kubeconfigs and shells there end at once.`,
+      fields: () =>
+        member.did !== account.value?.did && (
+          <Checkbox state={form} name="revoke">
+            Also revoke their tokens, webhook, members and bindings
+          </Checkbox>
+        ),
       submitLabel: "Remove",
       destructive: true,
       submit: async () => {
-        remaining = await members.remove(member);
+        remaining = await members.remove(member, form.revoke);
         await list.refresh();
       },
     });
+  }
 
   return () => {
     setTitle("Members");
@@ -99,19 +107,30 @@ export function createMembersPage(lifetime: AbortSignal, account: Account): View
   };
 }
 
-function Remaining({ report: { remainingAccess, unchecked } }: { report: RemainingAccess }) {
+function AccessTable({ entries }: { entries: AccessEntry[] }) {
+  return (
+    <Table
+      rows={entries}
+      columns={{
+        Cluster: ({ cluster }) => cluster ?? "–",
+        Kind: ({ kind, authorUnknown }) => (authorUnknown ? `${kind} (author unknown)` : kind),
+        Name: ({ namespace, name }) => (namespace ? `${namespace}/${name}` : name),
+      }}
+    />
+  );
+}
+
+function Remaining({ report: { remainingAccess, revoked = [], unchecked } }: { report: RemainingAccess }) {
   return (
     <>
+      {revoked.length > 0 && (
+        <Card title="Revoked">
+          <AccessTable entries={revoked} />
+        </Card>
+      )}
       {remainingAccess.length > 0 && (
         <Card title="Remaining access" description="These still grant access. Delete those that you do not need.">
-          <Table
-            rows={remainingAccess}
-            columns={{
-              Cluster: ({ cluster }) => cluster ?? "–",
-              Kind: ({ kind }) => kind,
-              Name: ({ namespace, name }) => (namespace ? `${namespace}/${name}` : name),
-            }}
-          />
+          <AccessTable entries={remainingAccess} />
         </Card>
       )}
       {unchecked.length > 0 && (

@@ -22,6 +22,7 @@ import { createRolloutPage } from "./rollout";
 import { createVmSection } from "./vm-list";
 import { SignInRenewal } from "./sign-in-renewal";
 import { createSshPage } from "./ssh";
+import { createTokensPage } from "./tokens";
 
 interface SessionCallbacks {
   signedOut: () => void;
@@ -47,6 +48,7 @@ export function createShell(lifetime: AbortSignal, account: Account, callbacks: 
       return outlet.render(location.hash, (signal) => createAppPage(signal, account, { cluster: name, name: app }));
     }
     if (section === "members") return outlet.render("members", (signal) => createMembersPage(signal, account));
+    if (section === "tokens") return outlet.render("tokens", createTokensPage);
     if (section === "images") return outlet.render("images", (signal) => createImagesPage(signal, state));
     if (section === "market" && state.market)
       return outlet.render("market", (signal) => createMarketPage(signal, account));
@@ -92,6 +94,7 @@ export function createShell(lifetime: AbortSignal, account: Account, callbacks: 
           <a href="/#/">Clusters</a>
           <a href="/#/images">Images</a>
           <a href="/#/members">Members</a>
+          <a href="/#/tokens">Tokens</a>
           {account.value?.market && <a href="/#/market">Market</a>}
           {account.value?.market && <a href="/#/vms">VMs</a>}
           {account.value?.ssh && <a href="/#/ssh">SSH</a>}

@@ -15,15 +15,34 @@ pub(crate) fn share_with_token(
     owner: &Session,
     cluster: &str,
 ) -> Result<()> {
+    let test_cluster = format!("{cluster}-{}", jiff::Timestamp::now().as_millisecond());
     let token = journal.retry(format_args!("create a token for {cluster}"), || {
         // The response to an earlier attempt may have been lost.
         revoke_all_tokens(owner)?;
-        string(&owner.call("createToken", &json!({"name": "pipeline", "clusters": [cluster]}))?["token"])
+        string(
+            &owner.call(
+                "createToken",
+                &json!({"name": "pipeline", "actions": ["deploy", "test"], "clusters": [cluster, test_cluster]}),
+            )?["token"],
+        )
     })?;
     let client = Cli::client(Artifacts::from_environment()?)?;
     let mut read = client.command(&format!("cluster get {cluster} --gateway https://{DOMAIN}"));
     read.env("SOCIALWEB_TOKEN", &token).env("SSL_CERT_FILE", deployment.directory.join(ROOTS_FILE));
     journal.retry(format_args!("read {cluster} with the client and a token"), || Cli::run_command(&mut read)?.ok())?;
+    journal.retry(format_args!("get the kubeconfig of the test cluster {test_cluster}"), || {
+        let input = json!({"name": test_cluster, "expiresAfterSeconds": 30});
+        let created = owner.try_call_with_token(&token, "createTemporaryCluster", &input)?;
+        // An earlier attempt may have created it. The account's last check finds a cluster that does not expire.
+        if created.status != StatusCode::CONFLICT {
+            output(&created)?;
+        }
+        output(&owner.try_call_with_token(&token, "getKubeconfig", &input)?)?;
+        if owner.try_call_with_token(&token, "getKubeconfig", &json!({"name": cluster}))?.status.is_success() {
+            return Err(Violation("a token has got the kubeconfig of a lasting cluster".into()).into());
+        }
+        Ok(())
+    })?;
     journal.retry("revoke the token", || revoke_all_tokens(owner))?;
     journal.retry("see the refusal of a revoked token", || {
         let response = owner.try_call_with_token(&token, "getCluster", &json!({"name": cluster}))?;

@@ -115,6 +115,7 @@ fn two_accounts_with_a_cluster_named_ci_are_isolated_on_every_route() -> Result<
                     "revokeKubeconfig" => "404 KubeconfigNotFound",
                     "deleteImage" | "revokeRegistryToken" => "404 NotFound",
                     "forkCluster" => "409 Conflict",
+                    "createTemporaryCluster" => "404 ClusterNotFound",
                     // The input is not an archive.
                     "importCluster" => "400 InvalidRequest",
                     "getJob" | "deleteObject" => "404 NotFound",
@@ -150,14 +151,18 @@ fn two_accounts_with_a_cluster_named_ci_are_isolated_on_every_route() -> Result<
                         assert_eq!(output(&response)?["clusterCreated"], true);
                         response
                     }
+                    "createTemporaryCluster" => {
+                        gateway.try_call(&session, method, &json!({"forkOf": "private", "expiresAfterSeconds": 60}))?
+                    }
                     _ => gateway.try_call(&session, method, &input("ci"))?,
                 };
                 assert_eq!(outcome(&response), expected, "{method}");
                 if response.status.is_success() {
                     assert_no_leak(&String::from_utf8_lossy(&response.body));
                 }
-                // getKubeconfig would create the caller's own cluster of that name.
-                let names_own_cluster = !route.is_for_operators() && method != "getKubeconfig";
+                // These would create the caller's own cluster of that name.
+                let names_own_cluster =
+                    !route.is_for_operators() && !matches!(method, "getKubeconfig" | "createTemporaryCluster");
                 if names_own_cluster && lexicon(method)?.1.to_string().contains("ClusterNotFound") {
                     assert_eq!(gateway.outcome(&tokens, method, &input("private"))?, "404 ClusterNotFound", "{method}");
                 }

@@ -3,7 +3,7 @@
 use anyhow::Result;
 use atproto::jwt::{self, Header};
 use atproto::{Curve, SigningKey};
-use serde_json::json;
+use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
 
@@ -34,7 +34,13 @@ impl Issuer {
     }
 
     pub(super) fn sign(&self, audience: &str, repository: &str) -> String {
-        let claims = json!({"iss": self.url, "aud": audience, "repository": repository, "exp": jwt::now() + 300});
+        self.sign_claims(audience, json!({"repository": repository}))
+    }
+
+    pub(super) fn sign_claims(&self, audience: &str, mut claims: Value) -> String {
+        claims["iss"] = json!(self.url);
+        claims["aud"] = json!(audience);
+        claims["exp"] = json!(jwt::now() + 300);
         jwt::sign(&self.key, Header::with_type("JWT"), &claims).expose().to_owned()
     }
 }

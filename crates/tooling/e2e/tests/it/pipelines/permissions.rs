@@ -29,7 +29,7 @@ enum Needs {
     Owner,
 }
 
-/// The scope that a token needs to call a route. `None` means that the route accepts no token.
+/// The actions of which a token needs one to call a route. `None` means that the route accepts no token.
 const NO_TOKEN: Option<&str> = None;
 const ANY_TOKEN: Option<&str> = Some("read");
 
@@ -38,11 +38,13 @@ const ROWS: &[(Needs, Option<&str>, &str)] = &[
     (Needs::AnyCluster("view"), ANY_TOKEN, "listClusters listClusterDetails"),
     (Needs::AnyCluster("view"), NO_TOKEN, "listClusterHealth subscribeClusters listMembers"),
     (Needs::Cluster("view"), ANY_TOKEN, "getCluster getRollout listApps getApp getAppLogs getAppCommand"),
-    (Needs::Cluster("view"), NO_TOKEN, "getKubeconfig listKubeconfigs revokeKubeconfig getJob getNodeHistory"),
+    (Needs::Cluster("view"), Some("test"), "getKubeconfig listKubeconfigs revokeKubeconfig"),
+    (Needs::Cluster("view"), NO_TOKEN, "getJob getNodeHistory"),
     (Needs::Cluster("view"), NO_TOKEN, "getRequests /k8s/"),
     (Needs::Cluster("edit"), Some("deploy"), "deployImage deployProject rollbackApp startAppCommand stopAppCommand"),
     (Needs::Cluster("edit"), Some("delete"), "deleteApp"),
-    (Needs::Cluster("edit"), NO_TOKEN, "createCluster controlPlaneUp sleepCluster wakeCluster execPod"),
+    (Needs::Cluster("edit"), NO_TOKEN, "createCluster controlPlaneUp sleepCluster execPod"),
+    (Needs::Cluster("edit"), Some("test"), "wakeCluster"),
     (Needs::Cluster("edit"), NO_TOKEN, "kubectlApplyServerSide applyManifests updateObject patchObject deleteObject"),
     (Needs::Cluster("edit"), NO_TOKEN, "listSecrets getSecret getSecretHistory putSecret rollbackSecret"),
     (Needs::Cluster("edit"), NO_TOKEN, "deleteSecret undeleteSecret"),
@@ -50,11 +52,12 @@ const ROWS: &[(Needs, Option<&str>, &str)] = &[
     (Needs::Registry, Some("push"), "listImages"),
     (Needs::Account("view"), NO_TOKEN, "getUsage listBackups"),
     (Needs::Account("edit"), NO_TOKEN, "forkCluster"),
+    (Needs::Account("edit"), Some("test"), "createTemporaryCluster"),
     (Needs::Account("admin"), NO_TOKEN, "importCluster restoreCluster deleteImage setImageRetention"),
     (Needs::Account("admin"), NO_TOKEN, "createToken listTokens revokeToken getWebhook putWebhook deleteWebhook"),
     (Needs::Owner, NO_TOKEN, "getWorkspaceKubeconfig"),
     (Needs::Cluster("admin"), NO_TOKEN, "controlPlaneDown"),
-    (Needs::Cluster("admin"), Some("delete"), "deleteCluster"),
+    (Needs::Cluster("admin"), Some("delete test"), "deleteCluster"),
     (Needs::Personal, ANY_TOKEN, "getSession"),
     (Needs::Personal, NO_TOKEN, "listMemberships listRegistryTokens revokeRegistryToken createRegistryToken"),
     (Needs::Personal, NO_TOKEN, "getTrust resolveAccounts updateTrust listBidders getDeviceLogin approveDeviceLogin"),
@@ -150,7 +153,7 @@ fn a_token_reaches_only_the_routes_and_the_clusters_of_its_scope() -> Result<()>
     let gateway = &fixture.gateway;
     let session = gateway.sign_in("first.test")?;
     gateway.call(&session, "createCluster", &json!({"name": "prod"}))?;
-    for action in [None, Some("deploy"), Some("delete"), Some("push")] {
+    for action in [None, Some("deploy"), Some("delete"), Some("push"), Some("test")] {
         let mut request = json!({"name": action.unwrap_or("read"), "actions": action.as_slice(), "clusters": ["pr-*"]});
         if action == Some("push") {
             request["images"] = json!(["shop:*"]);
@@ -158,7 +161,8 @@ fn a_token_reaches_only_the_routes_and_the_clusters_of_its_scope() -> Result<()>
         let token = Credential::Bearer(string(&gateway.call(&session, "createToken", &request)?["token"])?);
         let is_refused = |method, cluster| is_refused(gateway, &token, method, cluster, &["token", "operator"]);
         for (needs, needed_action, method) in rows() {
-            let has_action = needed_action == ANY_TOKEN || (needed_action.is_some() && needed_action == action);
+            let has_action = needed_action == ANY_TOKEN
+                || needed_action.is_some_and(|names| names.split(' ').any(|name| Some(name) == action));
             assert_eq!(is_refused(method, "pr-1")?, !has_action, "{method} with {action:?}");
             if has_action {
                 assert_eq!(is_refused(method, "prod")?, matches!(needs, Needs::Cluster(_)), "{method} on prod");
