@@ -5,6 +5,7 @@
 //! logical cluster. A *provider* supplies the machines (VMs) for nodes. A *denied* account is one whose access is
 //! blocked.
 
+pub mod access;
 pub mod account;
 #[doc(hidden)]
 pub mod certificate_events;

@@ -34,8 +34,10 @@ const SCALING_MINIMUMS: [(&str, i64); 6] = [
     ("diskMiB", MIN_DISK_MIB),
 ];
 
-/// Resets the status on create. On update, restores `status.logicalCluster` if the client omitted it.
+/// Resets the status on create. On update, restores `status.logicalCluster` and the access settings if the client
+/// omitted them.
 fn prepare_cluster(new: &mut Value, old: Option<&Value>) {
+    crate::access::validation::prepare(new, old);
     match old {
         None => set(new, "status", json!({"phase": "Initializing"})),
         Some(old) => {
@@ -50,6 +52,7 @@ fn prepare_cluster(new: &mut Value, old: Option<&Value>) {
 
 fn validate_cluster(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = validate_name(new);
+    errors.extend(crate::access::validation::validate(new, old));
     check_minimum(&mut errors, "spec.sleep.afterSeconds", &new["spec"]["sleep"]["afterSeconds"], 1);
     let sleep_mode = &new["spec"]["sleep"]["mode"];
     if let Some(Err(detail)) = sleep_mode.as_str().map(str::parse::<SleepMode>) {
