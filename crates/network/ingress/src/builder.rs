@@ -1,5 +1,6 @@
 //! Starts the proxy and its controllers, with the optional features that [`Options`] does not cover.
 
+use crate::access::{Access, PrivateSites};
 use crate::context::{Context, Replicas};
 use crate::gateway_api::Gateways;
 use crate::hosts::{Hosts, ServerHost, ServerNames};
@@ -27,6 +28,7 @@ pub struct Builder {
     short_names: Option<ShortNames>,
     public_port: Option<u16>,
     takedowns: Takedowns,
+    private_sites: Option<PrivateSites>,
     request_log: Option<Arc<dyn RequestLog>>,
     server_names: ServerNames,
     serves_gateways: bool,
@@ -44,6 +46,7 @@ impl Builder {
             short_names: None,
             public_port: None,
             takedowns: Takedowns::default(),
+            private_sites: None,
             request_log: None,
             server_names: ServerNames::default(),
             serves_gateways: false,
@@ -70,6 +73,12 @@ impl Builder {
     /// Responds with `page` for the host names and clusters that are offline. The caller starts the informer.
     pub fn takedowns(self, informer: Informer<Takedown>, page: String) -> Self {
         Self { takedowns: Takedowns::new(informer, page), ..self }
+    }
+
+    /// Lets private clusters admit share links and members. Header secrets and exempt paths work without this.
+    #[doc(hidden)]
+    pub fn private_sites(self, private_sites: PrivateSites) -> Self {
+        Self { private_sites: Some(private_sites), ..self }
     }
 
     /// Reports the requests and connections of the clusters to `log`.
@@ -126,6 +135,7 @@ impl Builder {
             short_names,
             public_port,
             takedowns,
+            private_sites,
             request_log,
             mut server_names,
             serves_gateways,
@@ -140,7 +150,8 @@ impl Builder {
         let directory = all_clusters.unwrap_or_else(|| informers.of());
         let events = EventRecorder::start(client, "ingress-controller", EventOptions::default(), tasks);
         let shutdown = tasks.shutdown().clone();
-        let context = Context::new(clusters, client.clone(), informers, options, hosts, shutdown);
+        let access = Access::new(clusters.clone(), private_sites);
+        let context = Context::new(clusters, client.clone(), informers, options, hosts, access, shutdown);
         let context = Context { takedowns, request_log, ..context };
         let gateways = serves_gateways.then(|| Gateways::new(informers, &context.options.domain));
         let routes = Routes { gateways: gateways.clone(), ..context.routes.clone() };

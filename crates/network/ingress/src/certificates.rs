@@ -6,7 +6,7 @@
 
 use crate::context::Context;
 use crate::limits::tenant_of;
-use crate::routes::{default_backend, host_of, named_hosts, rules};
+use crate::routes::{Routes, default_backend, host_of, named_hosts, rules};
 use crate::status::ingress_controller;
 use api::certificate_events::{FAILED, ISSUED, ORDERED, field_path};
 use async_trait::async_trait;
@@ -35,7 +35,11 @@ pub(crate) async fn request<'a>(
     cluster: &'a Arc<str>,
     host: &'a str,
 ) -> Option<PendingCertificate<'a>> {
-    if is_automatic(context, cluster, host).await { request_unchecked(context, cluster, host) } else { None }
+    if is_automatic(context, &context.routes, cluster, host).await {
+        request_unchecked(context, cluster, host)
+    } else {
+        None
+    }
 }
 
 /// Requests the certificate of a host name for which the cluster's owner has checked [`is_automatic`].
@@ -50,18 +54,20 @@ pub(crate) fn request_unchecked<'a>(
 /// Whether a host name that `cluster` owns has a certificate, or can get one.
 pub(crate) async fn has_tls(context: &Context, cluster: &Arc<str>, host: &str) -> bool {
     default_covers(context, host)
-        || is_automatic(context, cluster, host).await
+        || is_automatic(context, &context.routes, cluster, host).await
         || context.routes.tls_secret(cluster, host).await.is_some()
 }
 
 /// Whether a host name that `cluster` owns gets an automatic certificate, unless it has a TLS Secret.
-pub(crate) async fn is_automatic(context: &Context, cluster: &Arc<str>, host: &str) -> bool {
-    context.certificate_source.is_some() && !default_covers(context, host) && may_order(context, cluster, host).await
+pub(crate) async fn is_automatic(context: &Context, routes: &Routes, cluster: &Arc<str>, host: &str) -> bool {
+    context.certificate_source.is_some()
+        && !default_covers(context, host)
+        && may_order(context, routes, cluster, host).await
 }
 
 /// Whether a host name that `cluster` owns may cause an order.
-pub(crate) async fn may_order(context: &Context, cluster: &Arc<str>, host: &str) -> bool {
-    host == context.hosts.subdomain_of(cluster) || context.routes.names_exactly(cluster, host).await
+pub(crate) async fn may_order(context: &Context, routes: &Routes, cluster: &Arc<str>, host: &str) -> bool {
+    host == context.hosts.subdomain_of(cluster) || routes.names_exactly(cluster, host).await
 }
 
 pub(crate) fn default_covers(context: &Context, host: &str) -> bool {

@@ -1,5 +1,6 @@
 //! The state that the listeners and the controllers of this crate share.
 
+use crate::access::Access;
 use crate::copies::Copies;
 use crate::domains::{self, Trigger};
 use crate::endpoints::Endpoints;
@@ -16,7 +17,7 @@ use api::Cluster;
 use controller_runtime::{Client, Informer, Informers};
 use k8s_openapi::api::core::v1::{Pod, Secret, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use runtime::Shutdown;
+use runtime::{KeyedMutex, Shutdown};
 use std::sync::{Arc, OnceLock};
 use transport::certificates::CertificateSource;
 use transport::drain::Drain;
@@ -48,9 +49,12 @@ pub(crate) struct Context {
     pub(crate) secrets: Informer<Secret>,
     pub(crate) endpoints: Endpoints,
     pub(crate) hosts: Hosts,
+    pub(crate) access: Arc<Access>,
     pub(crate) takedowns: Takedowns,
     pub(crate) request_log: Option<Arc<dyn RequestLog>>,
     pub(crate) routes: Routes,
+    /// Lets each tenant read the routes of one hibernated cluster at a time.
+    pub(crate) stored_route_reads: KeyedMutex<String>,
     pub(crate) certificates: SecretCertificates,
     pub(crate) certificate_source: Option<Arc<dyn CertificateSource>>,
     /// The HTTPS port of the trusted proxies.
@@ -70,6 +74,7 @@ impl Context {
         informers: &Informers,
         options: Options,
         hosts: Hosts,
+        access: Arc<Access>,
         shutdown: Shutdown,
     ) -> Self {
         Self {
@@ -82,6 +87,8 @@ impl Context {
             secrets: informers.of(),
             endpoints: Endpoints::new(informers),
             hosts,
+            access,
+            stored_route_reads: KeyedMutex::default(),
             routes: Routes::new(informers, Copies::new(&options.domain, clusters.clone())),
             certificates: SecretCertificates::new(client.clone(), informers.of().store().clone()),
             certificate_source: None,

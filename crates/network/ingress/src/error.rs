@@ -20,6 +20,14 @@ pub(crate) enum Error {
     Restricted,
     #[error("{0}")]
     Offline(std::sync::Arc<str>),
+    /// The cluster is private, and the request has no valid credential.
+    #[error("{0}")]
+    Unauthorized(&'static str),
+    /// The cluster is private, and refuses the request's credential.
+    #[error("{0}")]
+    Forbidden(&'static str),
+    #[error("the visitor's access has ended")]
+    AccessEnded,
     #[error("this TLS connection was opened for another site")]
     Misdirected,
     #[error("too many connections or requests {0}; try again later")]
@@ -45,7 +53,8 @@ impl Error {
             Self::NotFound | Self::NoRoute => StatusCode::NOT_FOUND,
             Self::InvalidRule(_) => StatusCode::INTERNAL_SERVER_ERROR,
             Self::Timeout => StatusCode::GATEWAY_TIMEOUT,
-            Self::Restricted | Self::Offline(_) => StatusCode::FORBIDDEN,
+            Self::Unauthorized(_) => StatusCode::UNAUTHORIZED,
+            Self::Restricted | Self::Offline(_) | Self::Forbidden(_) | Self::AccessEnded => StatusCode::FORBIDDEN,
             Self::Misdirected => StatusCode::MISDIRECTED_REQUEST,
             Self::LimitReached(_) | Self::Moved | Self::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
             Self::BadGateway(_) => StatusCode::BAD_GATEWAY,
@@ -54,6 +63,12 @@ impl Error {
         response.headers_mut().insert("proxy-status", HeaderValue::from_static(api::ingress::PROXY_STATUS));
         if status == StatusCode::SERVICE_UNAVAILABLE {
             response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("5"));
+        }
+        if status == StatusCode::UNAUTHORIZED {
+            response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Socialweb-Access"));
+        }
+        if matches!(self, Self::Unauthorized(_) | Self::Forbidden(_)) {
+            crate::access::headers::repel_crawlers(response.headers_mut());
         }
         response
     }

@@ -29,8 +29,9 @@ pub use warnings::{GatewayReader, gateway_warnings};
 
 use crate::backend::Backend;
 use crate::context::Context;
+use crate::stored_routes::fill;
 use attachments::Snapshot;
-use controller_runtime::{ApiResource, Change, Controller, Informer, Informers, ObjectKey};
+use controller_runtime::{ApiResource, Change, Client, ClientError, Controller, Informer, Informers, ObjectKey};
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::networking::v1::ServiceBackendPort;
 use objects::{Gateway, GatewayClass, HttpRoute, Object, Problem, Reference, ReferenceGrant, Spec};
@@ -73,6 +74,27 @@ impl Gateways {
             cache,
             domain: domain.into(),
         }
+    }
+
+    /// Reads the objects of the client's cluster once, into `informers` that never start.
+    pub(crate) async fn read(client: &Client, informers: &Informers, domain: &str) -> Result<Self, ClientError> {
+        let this = Self {
+            classes: informers.of(),
+            gateways: informers.of(),
+            routes: informers.of(),
+            grants: informers.of(),
+            namespaces: informers.of(),
+            cache: Arc::default(),
+            domain: domain.into(),
+        };
+        fill(client, &this.gateways).await?;
+        if this.exist_in(client.cluster_name()) {
+            fill(client, &this.classes).await?;
+            fill(client, &this.routes).await?;
+            fill(client, &this.grants).await?;
+            fill(client, &this.namespaces).await?;
+        }
+        Ok(this)
     }
 
     pub(crate) async fn synced(&self) {

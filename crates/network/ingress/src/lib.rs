@@ -1,8 +1,8 @@
 //! The built-in Ingress and Gateway API controllers and TCP load balancer. One instance serves all clusters.
 //!
 //! ```text
-//! client -> listener -> tls -> proxy (hosts, routes) -+-> backend -> Clusters::connect -> node -> Pod
-//! client -> load_balancer ----------------------------+
+//! client -> listener -> tls -> proxy (hosts, access, routes) -+-> backend -> Clusters::connect -> node -> Pod
+//! client -> load_balancer ------------------------------------+
 //! ```
 //!
 //! Requests are routed directly from the shared informer caches, so a cluster without traffic has no state here. This
@@ -14,6 +14,7 @@
 //! A cluster is identified by `status.logicalCluster`, its unique name on the server. A *tenant* is the account that
 //! owns a cluster, or the cluster itself if the operator owns it.
 
+mod access;
 mod annotations;
 mod backend;
 mod builder;
@@ -38,11 +39,14 @@ mod sleep;
 mod slow_start;
 mod socket;
 mod status;
+mod stored_routes;
 mod takedowns;
 mod timeouts;
 mod tls;
 mod warnings;
 
+#[doc(hidden)]
+pub use access::{PrivateSites, Visitors};
 pub use builder::Builder;
 pub use domains::TenantDomains;
 pub use gateway_api::{GatewayReader, gateway_warnings, watched_crds};

@@ -48,9 +48,12 @@ pub(crate) fn spawn(context: Arc<Context>, events: EventRecorder, tasks: &mut Ta
             if is_relevant { vec![change.key.cluster.clone()] } else { Vec::new() }
         })
         .watch(&context.cluster_objects, |change| {
-            let statuses = change.before.iter().chain(&change.after).map(|cluster| &cluster.status);
-            let with_ports = statuses.filter(|status| !status.load_balancers.is_empty());
-            with_ports.filter_map(|status| status.logical_cluster.as_deref().map(Arc::from)).collect()
+            let versions = change.before.iter().chain(&change.after);
+            let was_closed = change.before.as_ref().is_some_and(|cluster| !cluster.has_open_load_balancers());
+            let is_opened =
+                was_closed && change.after.as_ref().is_some_and(|cluster| cluster.has_open_load_balancers());
+            let affected = versions.filter(|cluster| is_opened || !cluster.status.load_balancers.is_empty());
+            affected.filter_map(|cluster| cluster.status.logical_cluster.as_deref().map(Arc::from)).collect()
         })
         .spawn(tasks, Arc::new(LoadBalancerReconciler { context, events, listeners, assigning: Default::default() }));
 }
@@ -77,10 +80,11 @@ impl Reconciler<Arc<str>> for LoadBalancerReconciler {
             return Ok(Action::Done);
         }
         let services = self.context.services.store().in_cluster(cluster_name);
-        let wanted = wanted_targets(cluster_name, &services);
+        let is_open = cluster.has_open_load_balancers();
+        let wanted = if is_open { wanted_targets(cluster_name, &services) } else { Vec::new() };
         let mut assigned = self.ports_to_keep(&cluster, &wanted);
         let cluster = self.store_records(cluster_name, cluster, &assigned).await?;
-        let mut failure = AssignError::Exhausted;
+        let mut failure = if is_open { AssignError::Exhausted } else { AssignError::Private };
         if assigned.len() < wanted.len() {
             let _lock = self.assigning.lock().await;
             for target in &wanted {

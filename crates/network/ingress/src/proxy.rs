@@ -4,12 +4,14 @@ mod headers;
 mod http_route;
 mod https;
 mod pool;
+mod private;
 mod replicas;
 
 pub(crate) use https::SUPPORTED_ANNOTATIONS;
 pub(crate) use pool::Pool;
 pub(crate) use replicas::request_choice;
 
+use crate::access::{self, Grant, Visit};
 use crate::annotations;
 use crate::backend::{Backend, Balancer};
 use crate::context::Context;
@@ -19,10 +21,12 @@ use crate::listener::Connection;
 use crate::request_log::RequestRecord;
 use crate::routes::Route;
 use crate::timeouts::{self, Timer};
+use api::access::USER_HEADER;
 use bytes::Bytes;
+use futures_util::future::{BoxFuture, OptionFuture};
 use headers::Target;
 use http::request::Parts;
-use http::{Request, Response, StatusCode, Version};
+use http::{HeaderValue, Request, Response, StatusCode, Version};
 use http_body_util::{Either, Empty, Full};
 use http_route::Changes;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
@@ -69,7 +73,7 @@ async fn route(
     };
     // Routing needs the caches and may wake a cluster, so a draining server keeps its state until it is done.
     let routing = context.drain.request();
-    let (head, body) = request.into_parts();
+    let (mut head, body) = request.into_parts();
     let target = Target::parse(&head)?;
     let is_trusted = context.options.trusted_proxies.contains(&connection.peer);
     if is_trusted && https::is_host_check(&head.headers, &target) {
@@ -93,7 +97,19 @@ async fn route(
     context.takedowns.check_site(&target.host, owner.as_deref())?;
     let cluster = owner.ok_or(Error::NotFound)?;
     // Routing can wait for the caches and for the account's threads, and the request holds its headers meanwhile.
-    let guard = RequestGuard::acquire(context, &connection, &cluster)?;
+    let mut guard = RequestGuard::acquire(context, &connection, &cluster)?;
+    let visit = match private::admit(context, &cluster, &mut head, &target, is_plain).await? {
+        ControlFlow::Continue(visit) => visit,
+        ControlFlow::Break(response) => return Ok(response.map(Either::Right)),
+    };
+    let is_private = !matches!(visit.grant, Grant::Public);
+    let finish = move |mut response: ProxyResponse| {
+        if is_private {
+            access::headers::mark_private(response.headers_mut());
+        }
+        response
+    };
+    guard.visit = Some(visit);
     context.check_monthly_limits(&cluster)?;
     context.load(&cluster).await?;
     let describe = |host| http_route::describe(host, &head, &target, &connection, is_trusted);
@@ -102,7 +118,8 @@ async fn route(
     let (ingress, backend) = match route {
         Some(Route::Ingress(ingress, backend)) => (ingress, backend),
         Some(Route::Http(rule)) => {
-            return http_route::serve(context, guard, &cluster, &rule, target, Request::from_parts(head, body)).await;
+            let request = Request::from_parts(head, body);
+            return http_route::serve(context, guard, &cluster, &rule, target, request).await.map(finish);
         }
         None if context.routes.has_gateway(&cluster) => return Err(context.absence_error(&cluster, Error::NoRoute)),
         None => return Err(context.absence_error(&cluster, Error::NotFound)),
@@ -116,7 +133,7 @@ async fn route(
     let backend = Backend::of_ingress(context, &ingress, &backend)?;
     let request = Request::from_parts(head, body);
     let response = forward(context, guard, &cluster, backend, target, request, &Changes::default()).await?;
-    Ok(response.map(Either::Left))
+    Ok(finish(response.map(Either::Left)))
 }
 
 async fn forward(
@@ -137,6 +154,11 @@ async fn forward(
     let is_upgrade = headers::remove_hop_by_hop(&mut head.headers);
     let client_upgrade = head.extensions.remove::<OnUpgrade>().filter(|_| is_upgrade);
     headers::set_forwarding_headers(&mut head.headers, &target, &connection, is_trusted)?;
+    if let Some(user) = guard.visit.as_ref().and_then(|visit| visit.visitor.user.as_deref())
+        && let Ok(value) = HeaderValue::from_str(user)
+    {
+        head.headers.insert(USER_HEADER, value);
+    }
     changes.apply_to_request(&mut head.headers, &mut target)?;
     let mut balancer = Balancer::new(context, backend, connection.peer);
     balancer.timer = Timer::start(changes.timeouts);
@@ -146,11 +168,13 @@ async fn forward(
     headers::remove_hop_by_hop(response.headers_mut());
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         let timeout = deadline.map(|deadline| Box::pin(tokio::time::sleep_until(deadline)));
-        return Ok(response.map(|body| ResponseBody { body, timeout, _guard: Some(guard) }));
+        let is_stream = response.body().size_hint().exact().is_none();
+        let access_end = if is_stream { guard.access_end(context, cluster) } else { None };
+        return Ok(response.map(|body| ResponseBody { body, timeout, access_end, _guard: Some(guard) }));
     }
     let unexpected = || Error::BadGateway("it switched protocols without an upgrade request".to_owned());
-    spawn_relay(context, client_upgrade.ok_or_else(unexpected)?, hyper::upgrade::on(&mut response), guard);
-    Ok(response.map(|body| ResponseBody { body, timeout: None, _guard: None }))
+    spawn_relay(context, cluster, client_upgrade.ok_or_else(unexpected)?, hyper::upgrade::on(&mut response), guard);
+    Ok(response.map(|body| ResponseBody { body, timeout: None, access_end: None, _guard: None }))
 }
 
 /// Sends the request to an endpoint. Tries another one if nothing was sent, or if the request is safe to repeat.
@@ -208,12 +232,16 @@ async fn send(
 }
 
 /// Relays an upgraded connection, such as a WebSocket, in a new task.
-fn spawn_relay(context: &Context, client: OnUpgrade, backend: OnUpgrade, guard: RequestGuard) {
+fn spawn_relay(context: &Context, cluster: &Arc<str>, client: OnUpgrade, backend: OnUpgrade, guard: RequestGuard) {
     let (shutdown, idle_timeout) = (context.shutdown.clone(), context.options.idle_timeout);
     let (drain, hold) = (context.drain.clone(), context.drain.stream());
+    let access_end = OptionFuture::from(guard.access_end(context, cluster));
     let relaying = async move {
         let _guards = (guard, hold);
-        transport::proxy::copy_upgraded(client, backend, idle_timeout).await
+        tokio::select! {
+            result = transport::proxy::copy_upgraded(client, backend, idle_timeout) => result,
+            Some(()) = access_end => Err(BoxError::from(Error::AccessEnded)),
+        }
     };
     runtime::spawn(async move {
         if let Some(Err(error)) = drain.unless_stopped(&shutdown, relaying).await {
@@ -225,6 +253,8 @@ fn spawn_relay(context: &Context, client: OnUpgrade, backend: OnUpgrade, guard: 
 /// Counts an open request against the limits, and keeps its connection open. It can also keep its cluster awake.
 struct RequestGuard {
     connection: Arc<Connection>,
+    /// Set once the cluster's owner has admitted the request.
+    visit: Option<Visit>,
     _permit: Permit,
     _keep_awake: Option<Box<dyn Send + Sync>>,
 }
@@ -233,7 +263,12 @@ impl RequestGuard {
     fn acquire(context: &Context, connection: &Arc<Connection>, cluster: &str) -> Result<Self, Error> {
         let _permit = context.request_limiter.try_acquire(cluster, connection.peer)?;
         connection.open_requests.send_modify(|count| *count += 1);
-        Ok(Self { connection: connection.clone(), _permit, _keep_awake: None })
+        Ok(Self { connection: connection.clone(), visit: None, _permit, _keep_awake: None })
+    }
+
+    /// Returns a future that completes when the visitor has lost access, also because a public cluster became private.
+    fn access_end(&self, context: &Context, cluster: &Arc<str>) -> Option<BoxFuture<'static, ()>> {
+        Some(context.access.wait_for_end(cluster, &self.visit.as_ref()?.grant))
     }
 
     fn keep_awake(&mut self, context: &Context, cluster: &str, head: &Parts) -> Result<(), Error> {
@@ -253,6 +288,8 @@ pub(crate) struct ResponseBody {
     body: Incoming,
     /// Expires at the deadline of an HTTPRoute.
     timeout: Option<Pin<Box<Sleep>>>,
+    /// Set for a body without a length, which may never end.
+    access_end: Option<BoxFuture<'static, ()>>,
     _guard: Option<RequestGuard>,
 }
 
@@ -268,6 +305,12 @@ impl Body for ResponseBody {
             && timeout.as_mut().poll(cx).is_ready()
         {
             return Poll::Ready(Some(Err(Error::Timeout.into())));
+        }
+        if let Some(access_end) = &mut self.access_end
+            && access_end.as_mut().poll(cx).is_ready()
+        {
+            self.access_end = None;
+            return Poll::Ready(Some(Err(Error::AccessEnded.into())));
         }
         Pin::new(&mut self.body).poll_frame(cx).map_err(BoxError::from)
     }

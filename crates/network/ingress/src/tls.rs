@@ -3,8 +3,9 @@
 
 use crate::context::Context;
 use crate::listener::Connection;
+use crate::routes::Routes;
 use crate::socket::ClientSocket;
-use crate::{Stream, certificates, proxy};
+use crate::{Stream, certificates, proxy, stored_routes};
 use controller_runtime::{Client, ClientError, ObjectKey, Store};
 use futures_util::FutureExt as _;
 use k8s_openapi::api::core::v1::Secret;
@@ -51,6 +52,12 @@ pub(crate) enum CertificateChoice {
     Default,
 }
 
+impl CertificateChoice {
+    fn of_secret(secret: &ObjectKey, resource_version: Option<String>) -> Self {
+        Self::Secret { namespace: secret.namespace.to_string(), name: secret.name.to_string(), resource_version }
+    }
+}
+
 /// Performs the handshake. Returns the decrypted stream, and the cluster that owns the requested server name.
 pub(crate) async fn accept(
     context: &Context,
@@ -89,15 +96,42 @@ pub(crate) async fn choose(context: &Context, cluster: &Arc<str>, host: &str) ->
     if let Some(choice) = crate::takedowns::certificate_choice(context, cluster, host) {
         return Ok(choice);
     }
+    if let Some(routes) = Box::pin(stored_routes::of_hibernated(context, cluster)).await {
+        return Box::pin(choose_from_store(context, &routes, cluster, host)).await;
+    }
     context.load(cluster).await?;
     if let Some(secret) = valid_secret(context, cluster, host).await? {
         let resource_version =
             context.secrets.store().get(&secret).and_then(|secret| secret.metadata.resource_version.clone());
-        let (namespace, name) = (secret.namespace.to_string(), secret.name.to_string());
-        return Ok(CertificateChoice::Secret { namespace, name, resource_version });
+        return Ok(CertificateChoice::of_secret(&secret, resource_version));
     }
-    let is_automatic = certificates::is_automatic(context, cluster, host).await;
-    Ok(if is_automatic { CertificateChoice::Automatic } else { CertificateChoice::Default })
+    Ok(choose_without_secret(context, &context.routes, cluster, host).await)
+}
+
+/// Makes the same choice for a cluster whose Secrets are not in the caches.
+async fn choose_from_store(
+    context: &Context,
+    routes: &Routes,
+    cluster: &Arc<str>,
+    host: &str,
+) -> Result<CertificateChoice, BoxError> {
+    if let Some(secret) = routes.tls_secret(cluster, host).await {
+        let entry = context.certificates.read(&secret).await?;
+        if entry.certificate.is_ok() {
+            return Ok(CertificateChoice::of_secret(&secret, entry.resource_version));
+        }
+    }
+    Ok(choose_without_secret(context, routes, cluster, host).await)
+}
+
+async fn choose_without_secret(
+    context: &Context,
+    routes: &Routes,
+    cluster: &Arc<str>,
+    host: &str,
+) -> CertificateChoice {
+    let is_automatic = certificates::is_automatic(context, routes, cluster, host).await;
+    if is_automatic { CertificateChoice::Automatic } else { CertificateChoice::Default }
 }
 
 /// Returns the key of the host's TLS Secret, if it has a valid one.
@@ -143,6 +177,7 @@ pub(crate) struct SecretCertificates {
     cache: Mutex<LruCache<ObjectKey, CacheEntry>>,
 }
 
+#[derive(Clone)]
 struct CacheEntry {
     resource_version: Option<String>,
     certificate: ParsedCertificate,
@@ -169,13 +204,18 @@ impl SecretCertificates {
         {
             return Ok(entry.certificate.clone());
         }
+        Ok(self.read(key).await?.certificate)
+    }
+
+    /// Reads the current version of a Secret, and caches it.
+    async fn read(&self, key: &ObjectKey) -> Result<CacheEntry, ClientError> {
         let secret = self.client.cluster(key.cluster.clone()).get(&key.namespace, &key.name).await?;
         let Secret { metadata, data, .. } = secret.unwrap_or_default();
         let field = |name: &str| data.as_ref().and_then(|data| data.get(name)).map_or(&[][..], |value| &value.0);
         let certificate = parse(field("tls.crt"), field("tls.key")).map(Arc::new);
-        let entry = CacheEntry { resource_version: metadata.resource_version, certificate: certificate.clone() };
-        self.cache.lock().put(key.clone(), entry);
-        Ok(certificate)
+        let entry = CacheEntry { resource_version: metadata.resource_version, certificate };
+        self.cache.lock().put(key.clone(), entry.clone());
+        Ok(entry)
     }
 }
 

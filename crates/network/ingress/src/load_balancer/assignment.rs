@@ -24,6 +24,8 @@ pub trait PortReservations: Debug + Send + Sync + 'static {
 pub(super) enum AssignError {
     #[error("only TCP is supported")]
     NotTcp,
+    #[error("the cluster is private; use `kubectl port-forward`, or ask its admin to open its LoadBalancers")]
+    Private,
     #[error("the limit of {0} LoadBalancer port(s) is reached; delete a Service, or use an Ingress")]
     LimitReached(usize),
     #[error("the server has no free port; ask the operator to extend --load-balancer-ports")]

@@ -113,6 +113,10 @@ pub(super) fn serve_replicas(context: &Arc<Context>, listeners: Arc<Listeners>, 
 async fn forward_to_pod(context: &Context, target: &Target, socket: impl Stream, peer: IpAddr) -> Result<(), BoxError> {
     crate::request_log::record_connection(context, &target.service, target.port, peer);
     context.takedowns.check_cluster(&target.service.cluster)?;
+    // The port closes only after the cluster's next reconcile.
+    if context.access.private_site(&target.service.cluster)?.is_some_and(|site| !site.rules.open_load_balancers) {
+        return Err("the cluster is private".into());
+    }
     context.check_monthly_limits(&target.service.cluster)?;
     context.load(&target.service.cluster).await?;
     let (services, cluster) = (context.services.store(), &target.service.cluster);

@@ -2,10 +2,10 @@
 //! that obtains certificates.
 
 use super::headers::Target;
-use crate::certificates;
 use crate::context::Context;
 use crate::error::{Error, text_response};
 use crate::listener::Connection;
+use crate::{certificates, stored_routes};
 use bytes::Bytes;
 use controller_runtime::ObjectKey;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
@@ -73,8 +73,11 @@ pub(super) async fn check_host(context: &Context, target: &Target) -> Result<Res
     let host = checked_host(target)?;
     let cluster = context.resolve(&host).filter(|_| !host.contains('*')).ok_or(Error::NotFound)?;
     context.takedowns.check_site(&host, Some(&cluster))?;
-    context.load(&cluster).await?;
-    if !certificates::may_order(context, &cluster, &host).await {
+    let stored = stored_routes::of_hibernated(context, &cluster).await;
+    if stored.is_none() {
+        context.load(&cluster).await?;
+    }
+    if !certificates::may_order(context, stored.as_ref().unwrap_or(&context.routes), &cluster, &host).await {
         return Err(context.absence_error(&cluster, Error::NotFound));
     }
     Ok(text_response(StatusCode::OK, format!("{host}\n")))

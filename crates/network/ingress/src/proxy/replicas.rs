@@ -114,14 +114,14 @@ pub(super) async fn route(
     if response.status() == StatusCode::SWITCHING_PROTOCOLS
         && let Some(client) = client_upgrade
     {
-        spawn_relay(context, client, hyper::upgrade::on(&mut response), guard);
+        spawn_relay(context, &cluster, client, hyper::upgrade::on(&mut response), guard);
         return Ok(ControlFlow::Break(pass_on(response, None)));
     }
     Ok(ControlFlow::Break(pass_on(response, Some(guard))))
 }
 
 fn pass_on(response: Response<Incoming>, guard: Option<RequestGuard>) -> ProxyResponse {
-    response.map(|body| Either::Left(ResponseBody { body, timeout: None, _guard: guard }))
+    response.map(|body| Either::Left(ResponseBody { body, timeout: None, access_end: None, _guard: guard }))
 }
 
 /// Returns the response to an HTTP-01 challenge of the leader, which runs the orders. Any other challenge may be one of

@@ -150,6 +150,11 @@ impl Proxy {
         self.clusters.connection_count.load(Ordering::Relaxed)
     }
 
+    /// The number of requests that have woken a cluster or kept it awake.
+    pub(crate) fn wake_count(&self) -> usize {
+        self.clusters.wake_count.load(Ordering::Relaxed)
+    }
+
     /// Waits until exactly `count` requests keep a cluster awake.
     pub(crate) async fn wait_for_open_requests(&self, count: usize) {
         let open = || Arc::strong_count(&self.clusters.awake_token) - 1;
@@ -184,6 +189,7 @@ struct FakeClusters {
     objects: Store<Cluster>,
     /// Each open request holds a clone.
     awake_token: Arc<()>,
+    wake_count: AtomicUsize,
     connection_count: AtomicUsize,
     is_listening: AtomicBool,
 }
@@ -195,6 +201,7 @@ impl ingress::Clusters for FakeClusters {
     }
 
     fn keep_awake(&self, _cluster: &str) -> Box<dyn Send + Sync> {
+        self.wake_count.fetch_add(1, Ordering::Relaxed);
         Box::new(self.awake_token.clone())
     }
 

@@ -4,6 +4,7 @@ mod copies;
 mod fixture;
 mod http_routes;
 mod https;
+mod private;
 mod protocols;
 mod replicas;
 mod restrictions;

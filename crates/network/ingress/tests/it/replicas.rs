@@ -1,7 +1,8 @@
 //! Two replicas on one API server. Clients connect to `front`, and `owner` owns the clusters `first` and `second`.
 
-use crate::fixture::{Proxy, backend, read_until};
+use crate::fixture::{Proxy, backend, read_until, wait_for_close};
 use api::Cluster;
+use api::access::{Credential, CredentialKind, MODE_ANNOTATION, RULES_ANNOTATION};
 use api::ingress::HOSTS_ANNOTATION;
 use async_trait::async_trait;
 use controller_runtime::{Client, FakeApi, InformerOptions, Informers, Patch};
@@ -9,6 +10,7 @@ use futures_util::{SinkExt as _, StreamExt as _};
 use ingress::{Options, PortReservations};
 use k8s_openapi::api::core::v1::{Secret, Service};
 use k8s_openapi::api::networking::v1::Ingress;
+use k8s_openapi::jiff::Timestamp;
 use runtime::BoxError;
 use serde_json::{Value, json};
 use std::net::Ipv4Addr;
@@ -190,4 +192,56 @@ async fn every_replica_opens_and_closes_the_port_of_a_load_balancer() {
     set_type(Value::Null).await;
     eventually("the port to close", || async { TcpStream::connect((FRONT_IP, port)).await.err().ok_or("it is open") })
         .await;
+}
+
+async fn make_private(proxy: &Proxy, rules: Value) {
+    let annotations = json!({MODE_ANNOTATION: "private", RULES_ANNOTATION: rules.to_string()});
+    let patch = Patch::Merge(json!({"metadata": {"annotations": annotations}}));
+    proxy.client("root").patch::<Cluster>("", "first", &patch).await.expect("the Cluster exists");
+}
+
+#[tokio::test]
+async fn a_private_cluster_is_closed_through_another_replica_and_after_a_failover() {
+    let Pair { front, owner, replicas, .. } = Pair::start(FrontCaches::Everything).await;
+    // The caches of `front` have these objects once they have the later ones.
+    front.create_service("first", "later", &[]).await;
+    front.create::<Ingress>("first", "later", json!({})).await;
+    let (secret, token) = Credential::generate(&owner.cluster("first"), CredentialKind::Secret, "ci", Timestamp::now());
+    make_private(&owner, json!({"credentials": [secret]})).await;
+    for proxy in [&front, &owner] {
+        eventually("the annotation", || async { proxy.cluster("first").is_private().then_some(()).ok_or(()) }).await;
+    }
+    let with_secret = format!("GET / HTTP/1.1\r\nHost: first.example\r\nSocialweb-Access: {token}\r\n\r\n");
+    for replica in ["owner", "front"] {
+        replicas.assign("first", replica);
+        front.expect("first.example", "/", "401 Unauthorized").await;
+        let response = read_until(&mut front.send(&with_secret).await, "served by first/node").await;
+        assert!(!response.contains(&token), "{response}");
+    }
+    assert_eq!((front.backend_connection_count(), owner.backend_connection_count()), (1, 1));
+}
+
+#[tokio::test]
+async fn the_load_balancer_of_a_private_cluster_is_closed_until_it_is_opened() {
+    let Pair { front: _front, owner, port, .. } = Pair::start(FrontCaches::Nothing).await;
+    let patch = Patch::Merge(json!({"spec": {"type": "LoadBalancer", "ports": [{"name": "a", "port": 80}]}}));
+    owner.client("first").patch::<Service>("", "web", &patch).await.unwrap();
+    let reach_pod = async || {
+        let mut socket = eventually("the port", || TcpStream::connect((FRONT_IP, port))).await;
+        socket.write_all(b"GET / HTTP/1.1\r\nHost: any\r\n\r\n").await.unwrap();
+        read_until(&mut socket, "served by first/node").await;
+        socket
+    };
+    let open_connection = reach_pod().await;
+
+    make_private(&owner, json!({})).await;
+    wait_for_close(open_connection).await;
+    for address in [Ipv4Addr::LOCALHOST, FRONT_IP] {
+        eventually("the port to close", || async {
+            TcpStream::connect((address, port)).await.err().ok_or("it is open")
+        })
+        .await;
+    }
+    make_private(&owner, json!({"openLoadBalancers": true})).await;
+    reach_pod().await;
 }

@@ -1,0 +1,198 @@
+//! Admits or refuses a request to a private cluster. This precedes the loading of a hibernated cluster and the wake of a
+//! sleeping one.
+
+mod sign_in;
+
+use super::headers::Target;
+use super::https;
+use crate::access::{Grant, Site, Visit, cookies, headers, origins};
+use crate::context::Context;
+use crate::error::{Error, text_response};
+use api::access::tickets::{Audience, CALLBACK_PATH, Subject, Visitor};
+use api::access::{CredentialKind, LINK_PATH, SECRET_HEADER};
+use bytes::Bytes;
+use http::request::Parts;
+use http::{HeaderValue, Method, Response, StatusCode, Uri, header};
+use http_body_util::Full;
+use k8s_openapi::jiff::Timestamp;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+/// Limits the work for one request. A browser has two cookies, unless another site has added some over plain HTTP.
+const MAX_TICKETS: usize = 4;
+const NO_CREDENTIAL: Error = Error::Unauthorized(
+    "this site is private; open it in a browser as a member, use a share link, or send a secret in the header \
+     Socialweb-Access",
+);
+const INVALID_SECRET: Error =
+    Error::Unauthorized("the secret in the header Socialweb-Access is unknown, has expired or was revoked");
+
+type OwnResponse = Response<Full<Bytes>>;
+/// The proxy's own response, or the admitted request.
+type Decision = ControlFlow<OwnResponse, Visit>;
+
+/// Decides on a request, and removes its credentials. `is_plain` is set if the client is known to use plain HTTP.
+pub(super) async fn admit(
+    context: &Context,
+    cluster: &Arc<str>,
+    head: &mut Parts,
+    target: &Target,
+    is_plain: bool,
+) -> Result<Decision, Error> {
+    let decision = match context.access.private_site(cluster)? {
+        Some(site) => {
+            let request = Request { context, site, head, target, is_plain };
+            Box::pin(request.decide()).await?
+        }
+        // A link keeps working while its cluster is public, and its token must not reach the Pod.
+        None if target.path == LINK_PATH || target.path == CALLBACK_PATH => {
+            ControlFlow::Break(redirect(&sign_in::LinkQuery::of(head).path, &[])?)
+        }
+        None => ControlFlow::Continue(Visit { grant: Grant::Public, visitor: Visitor::default() }),
+    };
+    headers::remove_credentials(&mut head.headers);
+    if matches!(decision, ControlFlow::Continue(Visit { grant: Grant::ExemptPath(_), .. })) {
+        headers::remove_path_overrides(&mut head.headers);
+    }
+    Ok(decision)
+}
+
+/// A request to a private cluster.
+struct Request<'a> {
+    context: &'a Context,
+    site: Site,
+    head: &'a Parts,
+    target: &'a Target,
+    is_plain: bool,
+}
+
+impl Request<'_> {
+    async fn decide(&self) -> Result<Decision, Error> {
+        let needs_https = self.is_plain && self.context.access.uses_https();
+        match self.target.path.as_str() {
+            LINK_PATH | CALLBACK_PATH if needs_https => return self.redirect_to_https().map(ControlFlow::Break),
+            LINK_PATH => return self.open_link().await.map(ControlFlow::Break),
+            CALLBACK_PATH => return self.finish_sign_in().await.map(ControlFlow::Break),
+            _ => {}
+        }
+        let identified = match self.head.headers.get(SECRET_HEADER) {
+            Some(secret) => self.identify_by_header(secret).await.map(Some),
+            None => self.identify_by_cookie().await,
+        };
+        let path = self.head.uri.path();
+        match identified {
+            Ok(Some(visit)) => return Ok(ControlFlow::Continue(visit)),
+            _ if self.site.rules.is_exempt(path) => {
+                let grant = Grant::ExemptPath(path.to_owned());
+                return Ok(ControlFlow::Continue(Visit { grant, visitor: Visitor::default() }));
+            }
+            Err(error) => return Err(error),
+            Ok(None) => {}
+        }
+        if let Some(response) = self.own_preflight() {
+            return Ok(ControlFlow::Break(response));
+        }
+        if !origins::is_page_load(self.head) {
+            return Err(NO_CREDENTIAL);
+        }
+        if needs_https {
+            return self.redirect_to_https().map(ControlFlow::Break);
+        }
+        self.start_sign_in().await.map(ControlFlow::Break)
+    }
+
+    async fn identify_by_header(&self, value: &HeaderValue) -> Result<Visit, Error> {
+        let Site { object, rules, .. } = &self.site;
+        let token = value.to_str().unwrap_or_default();
+        let now = Timestamp::now();
+        let subject = if token.starts_with(CredentialKind::Secret.prefix()) {
+            let credential = rules.find(object, CredentialKind::Secret, token, now);
+            credential.map(|credential| Subject::Credential(credential.id.clone()))
+        } else {
+            self.context.access.key().await?.verify(object, Audience::Header, token, now).and_then(Subject::parse)
+        };
+        self.visit_of(subject.ok_or(INVALID_SECRET)?).await?.ok_or(INVALID_SECRET)
+    }
+
+    async fn identify_by_cookie(&self) -> Result<Option<Visit>, Error> {
+        let access = &self.context.access;
+        let mut tickets: Vec<(&str, &str)> = cookies::own(&self.head.headers, access.uses_https())
+            .filter(|(name, _)| [cookies::MEMBER, cookies::LINK].contains(name))
+            .take(MAX_TICKETS)
+            .collect();
+        if tickets.is_empty() {
+            return Ok(None);
+        }
+        if origins::is_foreign(self.head, |url| self.is_own_url(url)) {
+            return Err(Error::Forbidden(
+                "this site is private, and accepts no requests from the pages of other sites",
+            ));
+        }
+        tickets.sort_by_key(|(name, _)| *name != cookies::MEMBER);
+        let key = access.key().await?;
+        for (_, ticket) in tickets {
+            let claim = key.verify(&self.site.object, Audience::Cookie(&self.target.host), ticket, Timestamp::now());
+            let Some(subject) = claim.and_then(Subject::parse) else { continue };
+            if let Some(visit) = self.visit_of(subject).await? {
+                return Ok(Some(visit));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn visit_of(&self, subject: Subject) -> Result<Option<Visit>, Error> {
+        let visitor = self.context.access.check(&self.site, &subject).await?;
+        Ok(visitor.map(|visitor| Visit { grant: Grant::Subject(subject), visitor }))
+    }
+
+    /// Whether this proxy serves a URL for the same cluster. Another port of the same host name can be the LoadBalancer
+    /// of another tenant.
+    fn is_own_url(&self, url: &Uri) -> bool {
+        let has_own_scheme = match url.scheme_str() {
+            Some("https") => true,
+            Some("http") => !self.context.access.uses_https(),
+            _ => false,
+        };
+        let owner = url.host().and_then(|host| self.context.hosts.owner(host));
+        has_own_scheme && url.port_u16() == self.target.port() && owner.as_ref() == Some(&self.site.cluster)
+    }
+
+    /// Responds to a CORS preflight from another host name of the cluster. A preflight has no cookie, and any client can
+    /// claim its origin, so it must not reach the Pod. The application's response to the next request still applies.
+    fn own_preflight(&self) -> Option<OwnResponse> {
+        let request_headers = &self.head.headers;
+        let method = request_headers.get(header::ACCESS_CONTROL_REQUEST_METHOD)?;
+        let origin = request_headers.get(header::ORIGIN)?;
+        let url = Uri::try_from(origin.as_bytes()).ok()?;
+        if self.head.method != Method::OPTIONS || !self.is_own_url(&url) {
+            return None;
+        }
+        let mut response = text_response(StatusCode::NO_CONTENT, String::new());
+        let response_headers = response.headers_mut();
+        response_headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
+        response_headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, method.clone());
+        response_headers.insert(header::ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"));
+        if let Some(names) = request_headers.get(header::ACCESS_CONTROL_REQUEST_HEADERS) {
+            response_headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, names.clone());
+        }
+        Some(response)
+    }
+
+    fn redirect_to_https(&self) -> Result<OwnResponse, Error> {
+        redirect(&format!("{}{}", self.context.access.origin_of(&self.target.host), self.target.path_and_query), &[])
+    }
+}
+
+/// Returns a redirect that no probe takes for the application's response.
+fn redirect(location: &str, set_cookies: &[String]) -> Result<OwnResponse, Error> {
+    const INVALID_URL: Error = Error::BadRequest("the URL is invalid");
+    let mut response = https::redirect_to(StatusCode::SEE_OTHER, location).ok_or(INVALID_URL)?;
+    let response_headers = response.headers_mut();
+    response_headers.insert("proxy-status", HeaderValue::from_static(api::ingress::PROXY_STATUS));
+    response_headers.insert(header::REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
+    headers::repel_crawlers(response_headers);
+    for cookie in set_cookies {
+        response_headers.append(header::SET_COOKIE, HeaderValue::from_str(cookie).map_err(|_| INVALID_URL)?);
+    }
+    Ok(response)
+}
