@@ -1,0 +1,37 @@
+//! The settings in which a copy can differ from its source from its first moment.
+
+use super::staging::NewCluster;
+use crate::storage::encoding::Stored;
+use crate::storage::meta;
+use api::access::{AccessMode, MODE_ANNOTATION};
+use apimachinery::definition::GroupResource;
+use apimachinery::status::ApiError;
+
+const CRON_JOBS_PREFIX: &str = "batch/cronjobs/";
+
+impl NewCluster {
+    /// Creates the Cluster with this access mode.
+    pub fn set_access_mode(&mut self, mode: AccessMode) {
+        self.object["metadata"]["annotations"][MODE_ANNOTATION] = mode.as_str().into();
+    }
+
+    /// Makes [`Self::stage`] set `spec.suspend` of each CronJob.
+    pub fn suspend_cron_jobs(&mut self) {
+        self.suspends_cron_jobs = true;
+    }
+
+    pub(super) fn write_suspensions(&mut self) -> Result<(), ApiError> {
+        if !self.suspends_cron_jobs {
+            return Ok(());
+        }
+        let resource = GroupResource { group: "batch".to_owned(), resource: "cronjobs".to_owned() };
+        let Some(kind) = self.registry.definitions().resource(&resource) else { return Ok(()) };
+        for (_, value) in self.content.objects.iter_mut().filter(|(path, _)| path.starts_with(CRON_JOBS_PREFIX)) {
+            let Some(stored) = Stored::decode(value)?.object() else { continue };
+            let mut cron_job = stored.parse()?;
+            meta::object_mut(&mut cron_job, "spec").insert("suspend".into(), true.into());
+            *value = kind.encode(&cron_job).bytes();
+        }
+        Ok(())
+    }
+}
