@@ -1,8 +1,9 @@
-//! The settings of a run that concern its cluster: the source of a preview, the expiry and the sleep mode.
+//! The settings of a run that concern its cluster: the source of a preview, the expiry, the sleep mode and the access.
 
 use crate::apply::SLEEP_AFTER_SECONDS;
 use crate::{Error, name_of};
 use api::Cluster;
+use api::access::{AccessMode, MODE_ANNOTATION};
 use api::expiry::EXPIRES_AT_ANNOTATION;
 use api::sleep::SleepMode;
 use controller_runtime::{Client, Patch};
@@ -28,6 +29,12 @@ pub struct ClusterSettings {
     /// How the cluster sleeps.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sleep_mode: Option<SleepMode>,
+    /// The visitors that the cluster admits. By default, a fork has the access of its source.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub access: Option<AccessMode>,
+    /// If the cluster is created as a fork, its CronJobs are suspended.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub suspend_cron_jobs: bool,
 }
 
 impl ClusterSettings {
@@ -42,6 +49,9 @@ impl ClusterSettings {
                 "cluster {name:?} exists, and is not a fork that `deploy` has created; name another cluster, or omit \
                  the source of the fork"
             )));
+        }
+        if self.suspend_cron_jobs && self.fork_of.is_none() {
+            return Err(Error::Invalid("only a fork can start with suspended CronJobs; name its source".to_owned()));
         }
         let Some(seconds) = self.expires_after_seconds else { return Ok(()) };
         if !(1..=MAX_LIFETIME_SECONDS).contains(&seconds) {
@@ -67,7 +77,19 @@ impl ClusterSettings {
         let mut cluster = crate::new_cluster(name);
         let annotation = |time| [(EXPIRES_AT_ANNOTATION.to_owned(), format!("{time:.0}"))].into();
         cluster.metadata.annotations = self.expiry(Timestamp::now()).map(annotation);
+        if self.access == Some(AccessMode::Private) {
+            cluster.set_access_mode(AccessMode::Private);
+        }
         cluster
+    }
+
+    /// Makes an existing cluster private if the run asks for that, and returns it. Call this before the run deploys
+    /// anything. [`Self::apply`] makes a cluster public afterwards.
+    pub async fn restrict_access(&self, workspace: &Client, cluster: Cluster) -> Result<Cluster, Error> {
+        if self.access != Some(AccessMode::Private) {
+            return Ok(cluster);
+        }
+        crate::access::set_mode(workspace, cluster, AccessMode::Private).await
     }
 
     /// The expiry that a run at `now` sets.
@@ -90,6 +112,9 @@ impl ClusterSettings {
         }
         if is_new && let Some(source) = &self.fork_of {
             patch["metadata"]["annotations"][FORK_OF_ANNOTATION] = source.as_str().into();
+        }
+        if let Some(mode) = self.access.filter(|mode| *mode != cluster.access_mode()) {
+            patch["metadata"]["annotations"][MODE_ANNOTATION] = mode.as_str().into();
         }
         if let Some(mode) = self.sleep_mode {
             patch["spec"]["sleep"]["mode"] = json!(mode);
@@ -133,5 +158,15 @@ mod tests {
         assert_eq!(cluster.expires_at(), Timestamp::from_second(60).ok());
         settings.validate("pr-1", Some(&cluster)).unwrap();
         assert_eq!(ClusterSettings::default().patch(&cluster, false, Timestamp::UNIX_EPOCH), None);
+    }
+
+    #[test]
+    fn a_run_changes_the_access_only_if_it_names_another_one() {
+        let with_access = |access| ClusterSettings { access, ..ClusterSettings::default() };
+        let cluster = with_access(Some(AccessMode::Private)).new_cluster("pr-1");
+        assert!(cluster.is_private());
+        let patch = |access| with_access(access).patch(&cluster, false, Timestamp::UNIX_EPOCH);
+        assert_eq!([patch(None), patch(Some(AccessMode::Private))], [None, None]);
+        assert_eq!(patch(Some(AccessMode::Public)).unwrap()["metadata"]["annotations"][MODE_ANNOTATION], "public");
     }
 }

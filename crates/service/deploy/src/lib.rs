@@ -4,6 +4,8 @@
 //! `getRollout` otherwise. A client only submits a release, with one write of the app's Deployment, and watches it. The
 //! server's controller records the release, judges it, and returns to the last one that worked.
 
+#[doc(hidden)]
+pub mod access;
 mod apply;
 mod apps;
 mod certificates;
