@@ -13,6 +13,12 @@ pub use crate::released_messages::{NO_SUCH_METHOD, NO_SUCH_PATH};
 
 /// The response header with the version of the replica that served the request.
 pub const HEADER: &str = "socialweb-version";
+/// The query that succeeds if a gateway has private clusters. An earlier gateway ignores the input fields `access` and
+/// `suspendCronJobs`, so a client calls this first. Every token and member may call it, and it reaches the replica that
+/// serves the selected account.
+pub const PRIVATE_CLUSTERS_QUERY: &str = "getAccessPolicy";
+/// The first release with private clusters.
+pub const PRIVATE_CLUSTERS: Version = Version::new(0, 1, 5);
 
 /// The oldest client that a gateway serves. Releases up to 0.1.3 all report 0.1.0.
 const MIN_CLIENT: Version = Version::new(0, 1, 0);

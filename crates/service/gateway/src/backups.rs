@@ -2,8 +2,9 @@
 
 use crate::cluster::ClusterName;
 use crate::methods::Call;
-use crate::transfers::{output, spec_filter, transfers};
+use crate::transfers::{CopyOptions, output, spec_filter, transfers};
 use crate::{Error, ErrorKind, Result};
+use api::access::AccessMode;
 use jiff::Timestamp;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -22,6 +23,10 @@ pub struct RestoreRequest {
     pub stopped: bool,
     /// Whether to continue if the backup lacks one of the cluster's volumes.
     pub allow_missing_volumes: bool,
+    /// The visitors that the new cluster admits. By default, it is private if its source was or has become private.
+    pub access: Option<AccessMode>,
+    /// Whether the new cluster's CronJobs have `spec.suspend: true`.
+    pub suspend_cron_jobs: bool,
 }
 
 pub(crate) fn not_enabled() -> Error {
@@ -54,17 +59,16 @@ pub(crate) async fn restore(Call { caller, input }: Call) -> Result<Value> {
         backup: Option<String>,
         name: Option<ClusterName>,
         #[serde(default)]
-        stopped: bool,
-        #[serde(default)]
         default_settings: bool,
         #[serde(default)]
         allow_missing_volumes: bool,
         #[serde(default)]
         in_place: bool,
     }
-    let Restore { source, backup, name, stopped, default_settings, allow_missing_volumes, in_place } = input.parse()?;
+    let Restore { source, backup, name, default_settings, allow_missing_volumes, in_place } = input.parse()?;
+    let CopyOptions { stopped, access, suspend_cron_jobs, .. } = input.parse()?;
     let (source, name) = (source.to_string(), name.as_deref().map(str::to_owned));
-    let request = RestoreRequest { source, backup, name, stopped, allow_missing_volumes };
+    let request = RestoreRequest { source, backup, name, stopped, allow_missing_volumes, access, suspend_cron_jobs };
     let filter = spec_filter(&caller, default_settings, "backup", "restore");
     let transfers = transfers(&caller.gateway)?;
     if !in_place {

@@ -5,6 +5,7 @@
 
 use crate::auth::Caller;
 use crate::{Error, ErrorKind, Result};
+use api::access::AccessMode;
 use api::account::MemberRole;
 use api::{API_VERSION, Cluster, ClusterPhase};
 use apimachinery::k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
@@ -146,6 +147,16 @@ impl Caller {
 
     /// Returns the cluster. If it is missing, creates it with the given `spec.running`.
     pub(crate) async fn ensure_cluster(&self, name: &str, running: bool) -> Result<Cluster> {
+        self.ensure_cluster_with_access(name, running, None).await
+    }
+
+    /// Like [`Self::ensure_cluster`]. `access` applies only if this call creates the cluster.
+    pub(crate) async fn ensure_cluster_with_access(
+        &self,
+        name: &str,
+        running: bool,
+        access: Option<AccessMode>,
+    ) -> Result<Cluster> {
         if let Some(cluster) = self.find_cluster(name).await? {
             return Ok(cluster);
         }
@@ -156,6 +167,9 @@ impl Caller {
         let mut cluster = Cluster { api_version: API_VERSION.into(), kind: "Cluster".into(), ..Cluster::default() };
         cluster.metadata.name = Some(name.to_owned());
         cluster.spec.running = Some(running);
+        if access == Some(AccessMode::Private) {
+            cluster.set_access_mode(AccessMode::Private);
+        }
         match workspace.create(&cluster).await {
             Ok(created) => Ok(created),
             // A concurrent call may have created it.

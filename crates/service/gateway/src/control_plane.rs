@@ -6,6 +6,7 @@
 
 use crate::{ErrorKind, Result};
 use api::Cluster;
+use api::access::tickets::Key;
 use api::account::{
     AccountUsage, CertificateRecord, Denial, LimitStatus, MemoryUsage, Month, MonthlyUsage, NodeHistory,
 };
@@ -129,8 +130,33 @@ pub trait ControlPlane: Send + Sync + 'static {
     /// Returns a cluster's node count over time.
     async fn node_history(&self, cluster: &Cluster) -> Result<NodeHistory>;
 
+    /// Returns the owner of a logical cluster, in any workspace. Without it, no member can visit a private cluster.
+    async fn cluster_owner(&self, _logical_cluster: &str) -> Result<Option<Did>> {
+        Ok(None)
+    }
+
+    /// Returns the key with which the Ingress proxy recognizes the visitors of private clusters.
+    #[doc(hidden)]
+    async fn visitor_key(&self) -> Result<Key> {
+        Err(no_private_clusters())
+    }
+
+    /// Whether an account's forks, and its clusters with an expiry, must be private.
+    async fn requires_private_previews(&self, _account: &Account) -> Result<bool> {
+        Ok(false)
+    }
+
+    /// Sets the result of [`Self::requires_private_previews`].
+    async fn require_private_previews(&self, _account: &Account, _is_required: bool) -> Result<()> {
+        Err(no_private_clusters())
+    }
+
     /// Adds an account's request to the audit log. It must not block. The default keeps no log.
     fn audit(&self, _action: crate::Action) {}
+}
+
+fn no_private_clusters() -> crate::Error {
+    ErrorKind::MethodNotImplemented.with("this gateway has no private clusters")
 }
 
 /// An account in the control plane.

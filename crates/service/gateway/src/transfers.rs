@@ -10,6 +10,7 @@ use crate::methods::{Call, Input};
 use crate::service::Gateway;
 use crate::{Account, ClusterBackup, Error, ErrorKind, RestoreRequest, RestoredCluster, Result, backups};
 use api::Cluster;
+use api::access::AccessMode;
 use async_trait::async_trait;
 use axum::Json;
 use axum::body::Body;
@@ -31,6 +32,32 @@ pub type Archive = BoxStream<'static, io::Result<Bytes>>;
 /// Turns the `spec` of an archived Cluster into the `spec` to use, or gives the reason why it is not allowed.
 pub type SpecFilter = Box<dyn FnOnce(Map<String, Value>) -> Result<Map<String, Value>, String> + Send>;
 
+/// The settings that a new copy has from its first moment.
+#[derive(Clone, Copy, Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+#[non_exhaustive]
+pub struct CopyOptions {
+    /// Whether it has `spec.running: false`.
+    pub stopped: bool,
+    /// The time at which it is deleted.
+    #[serde(skip)]
+    pub expires_at: Option<jiff::Timestamp>,
+    /// The visitors that it admits. The default is the mode of its source.
+    pub access: Option<AccessMode>,
+    /// Whether its CronJobs have `spec.suspend: true`.
+    pub suspend_cron_jobs: bool,
+}
+
+impl CopyOptions {
+    /// Fails if the methods of [`Transfers`] that take no options would ignore one.
+    fn require_basic(&self) -> Result<()> {
+        if self.access == Some(AccessMode::Private) || self.suspend_cron_jobs {
+            return Err(ErrorKind::MethodNotImplemented.with("this gateway makes no private or suspended copies"));
+        }
+        Ok(())
+    }
+}
+
 /// The component that copies clusters. It applies the account's limits, and finishes or undoes a copy even if the
 /// caller drops the future. With `stopped`, the new cluster has `spec.running: false`.
 #[async_trait]
@@ -41,6 +68,16 @@ pub trait Transfers: Send + Sync + 'static {
     /// Like [`Self::fork`], and the new cluster has an expiry from its first moment. The default leaves that to the caller.
     async fn fork_with_expiry(&self, source: &Cluster, name: &str, _expires_at: jiff::Timestamp) -> Result<Cluster> {
         self.fork(source, name, false).await
+    }
+
+    /// Like [`Self::fork`], with all options. The default refuses a private copy, and suspended CronJobs.
+    async fn fork_with_options(&self, source: &Cluster, name: &str, options: CopyOptions) -> Result<Cluster> {
+        let access = options.access.unwrap_or(source.access_mode());
+        CopyOptions { access: Some(access), ..options }.require_basic()?;
+        match options.expires_at {
+            Some(time) => self.fork_with_expiry(source, name, time).await,
+            None => self.fork(source, name, options.stopped).await,
+        }
     }
 
     /// Returns the archive of a cluster.
@@ -55,6 +92,19 @@ pub trait Transfers: Send + Sync + 'static {
         filter: SpecFilter,
         archive: Archive,
     ) -> Result<Cluster>;
+
+    /// Like [`Self::import`], with all options. The default refuses a private copy, and suspended CronJobs.
+    async fn import_with_options(
+        &self,
+        account: &Account,
+        name: &str,
+        options: CopyOptions,
+        filter: SpecFilter,
+        archive: Archive,
+    ) -> Result<Cluster> {
+        options.require_basic()?;
+        self.import(account, name, options.stopped, filter, archive).await
+    }
 
     /// Whether the server takes scheduled backups.
     fn has_backups(&self) -> bool {
@@ -106,13 +156,13 @@ pub(crate) async fn fork(Call { caller, input }: Call) -> Result<Value> {
     struct Fork {
         source: ClusterName,
         name: ClusterName,
-        #[serde(default)]
-        stopped: bool,
     }
-    let Fork { source, name, stopped } = input.parse()?;
+    let Fork { source, name } = input.parse()?;
+    let mut options: CopyOptions = input.parse()?;
     let source = caller.cluster(&source).await?;
     check_not_draining(&source)?;
-    Ok(output(&caller, transfers(&caller.gateway)?.fork(&source, &name, stopped).await?))
+    options.access = caller.access_of_new(options.access, Some(&source), false).await?;
+    Ok(output(&caller, transfers(&caller.gateway)?.fork_with_options(&source, &name, options).await?))
 }
 
 /// `exportCluster`.
@@ -135,15 +185,14 @@ pub(crate) async fn import(gateway: &Arc<Gateway>, parts: &Parts, nsid: Option<&
     struct Import {
         name: ClusterName,
         #[serde(default)]
-        stopped: bool,
-        #[serde(default)]
         default_settings: bool,
     }
     let caller = Arc::new(Caller::authenticate(gateway, parts, nsid, Access::Full).await?);
-    let Import { name, stopped, default_settings } = Input::query(parts).parse()?;
+    let Import { name, default_settings } = Input::query(parts).parse()?;
+    let options: CopyOptions = Input::query(parts).parse()?;
     let filter = spec_filter(&caller, default_settings, "archive", "import");
     let archive = until_access_ends(body.into_data_stream().map_err(io::Error::other).boxed(), caller.clone());
-    let cluster = transfers(gateway)?.import(&caller.account, &name, stopped, filter, archive).await?;
+    let cluster = transfers(gateway)?.import_with_options(&caller.account, &name, options, filter, archive).await?;
     Ok(Json(output(&caller, cluster)).into_response())
 }
 

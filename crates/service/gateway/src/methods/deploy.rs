@@ -8,7 +8,7 @@ use crate::auth::Caller;
 use crate::cluster::{ClusterName, check_ready};
 use crate::permissions::Action;
 use crate::registry::{defaults, pinning};
-use crate::transfers::transfers;
+use crate::transfers::{CopyOptions, transfers};
 use crate::{Error, ErrorKind, Result};
 use api::Cluster;
 use controller_runtime::Client;
@@ -47,6 +47,7 @@ pub(crate) async fn deploy_image(Call { caller, input }: Call) -> Result<Value> 
     deployed.cluster_created = outcome.cluster_created;
     deployed.expires_at = outcome.expires_at;
     deployed.warnings.extend(warning);
+    deployed.warnings.extend(outcome.warning);
     Ok(json!(deployed))
 }
 
@@ -139,6 +140,7 @@ struct Outcome<T> {
     output: T,
     cluster_created: bool,
     expires_at: Option<jiff::Timestamp>,
+    warning: Option<String>,
 }
 
 impl<W: Work> Run<'_, W> {
@@ -158,30 +160,41 @@ impl<W: Work> Run<'_, W> {
         {
             member.check_cluster(self.cluster_name, Some(&cluster), api::account::MemberRole::Admin)?;
         }
+        caller.check_access_change(&cluster, cluster_settings.access).await?;
+        let cluster =
+            if self.dry_run { cluster } else { cluster_settings.restrict_access(&caller.workspace(), cluster).await? };
         let output = self.work.write(caller, &cluster, self.dry_run).await?;
         let cluster =
             if self.dry_run { cluster } else { cluster_settings.apply(&caller.workspace(), cluster, false).await? };
-        Ok(Outcome { output, cluster_created: false, expires_at: cluster.expires_at() })
+        Ok(Outcome { output, cluster_created: false, expires_at: cluster.expires_at(), warning: None })
     }
 
     async fn create(&self) -> Result<Outcome<W::Output>> {
         let Self { caller, cluster_name, .. } = self;
         let source = self.fork_source().await?;
+        let mut settings = self.cluster_settings.clone();
+        let has_expiry = settings.expires_after_seconds.is_some();
+        settings.access = caller.access_of_new(settings.access, source.as_ref(), has_expiry).await?;
         // Settings that a first run cannot use must not leave a cluster.
         let output = self
             .work
             .preview_new(source.as_ref().map(|source| caller.client_of(source)).as_ref(), cluster_name)
             .await?;
         if self.dry_run {
-            return Ok(Outcome { output, cluster_created: true, expires_at: None });
+            return Ok(Outcome { output, cluster_created: true, expires_at: None, warning: None });
         }
         drop(output);
         let created = match &source {
-            Some(source) => match self.cluster_settings.expiry(jiff::Timestamp::now()) {
-                Some(time) => transfers(&caller.gateway)?.fork_with_expiry(source, cluster_name, time).await?,
-                None => transfers(&caller.gateway)?.fork(source, cluster_name, false).await?,
-            },
-            None => match caller.workspace().create(&self.cluster_settings.new_cluster(cluster_name)).await {
+            Some(source) => {
+                let options = CopyOptions {
+                    stopped: false,
+                    expires_at: settings.expiry(jiff::Timestamp::now()),
+                    access: settings.access,
+                    suspend_cron_jobs: settings.suspend_cron_jobs,
+                };
+                transfers(&caller.gateway)?.fork_with_options(source, cluster_name, options).await?
+            }
+            None => match caller.workspace().create(&settings.new_cluster(cluster_name)).await {
                 // A concurrent call has created it.
                 Err(error) if error.is_already_exists() => {
                     self.cluster_settings.validate(cluster_name, Some(&caller.cluster(cluster_name).await?))?;
@@ -190,12 +203,13 @@ impl<W: Work> Run<'_, W> {
                 created => created?,
             },
         };
-        self.cluster_settings.apply(&caller.workspace(), created, true).await?;
+        let warning = if source.is_some() { deploy::access::copy_warning(&created, settings.access) } else { None };
+        settings.apply(&caller.workspace(), created, true).await?;
         let cluster = caller.ready_cluster(cluster_name).await?;
         let written = self.work.write(caller, &cluster, false).await;
         let output = written
             .map_err(|error| error.kind.with(format!("{}. The new cluster {cluster_name} remains", error.message)))?;
-        Ok(Outcome { output, cluster_created: true, expires_at: cluster.expires_at() })
+        Ok(Outcome { output, cluster_created: true, expires_at: cluster.expires_at(), warning })
     }
 
     async fn fork_source(&self) -> Result<Option<Cluster>> {
@@ -226,7 +240,8 @@ pub(crate) async fn get_rollout(Call { caller, input }: Call) -> Result<Value> {
         && let Some(url) = &rollout.url
         && let Some(listener) = caller.gateway.options.ingress_listener
     {
-        output["urlCheck"] = json!(listener.check(url, rollout.health_path.as_deref()).await);
+        let secret = caller.gateway.url_check_secret(&cluster).await?;
+        output["urlCheck"] = json!(listener.check(url, rollout.health_path.as_deref(), secret.as_deref()).await);
     }
     Ok(output)
 }

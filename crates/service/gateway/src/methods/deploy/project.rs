@@ -51,6 +51,7 @@ pub(crate) async fn deploy(Call { caller, input }: Call) -> Result<Value> {
     let mut deployed = outcome.output;
     deployed.cluster_created = outcome.cluster_created;
     deployed.expires_at = outcome.expires_at;
+    deployed.warnings.extend(outcome.warning);
     for result in &mut deployed.services {
         if let Some(service) = project.services.iter().find(|service| service.name == result.name)
             && service.image.reference.is_empty()
