@@ -6,17 +6,27 @@ use super::{Destination, Transfers};
 use api::Cluster;
 use async_trait::async_trait;
 use backup::stream::StreamReader;
-use gateway::{Account, Archive, ClusterBackup, ErrorKind, RestoreRequest, RestoredCluster, Result, SpecFilter};
+use gateway::{
+    Account, Archive, ClusterBackup, CopyOptions, ErrorKind, RestoreRequest, RestoredCluster, Result, SpecFilter,
+};
 use jiff::Timestamp;
 
 #[async_trait]
 impl gateway::Transfers for Transfers {
     async fn fork(&self, source: &Cluster, name: &str, stopped: bool) -> Result<Cluster> {
-        Ok(Transfers::fork(self, source, name, stopped, None).await?)
+        let mut options = CopyOptions::default();
+        options.stopped = stopped;
+        self.fork_with_options(source, name, options).await
     }
 
     async fn fork_with_expiry(&self, source: &Cluster, name: &str, expires_at: Timestamp) -> Result<Cluster> {
-        Ok(Transfers::fork(self, source, name, false, Some(expires_at)).await?)
+        let mut options = CopyOptions::default();
+        options.expires_at = Some(expires_at);
+        self.fork_with_options(source, name, options).await
+    }
+
+    async fn fork_with_options(&self, source: &Cluster, name: &str, options: CopyOptions) -> Result<Cluster> {
+        Ok(Transfers::fork(self, source, name, options).await?)
     }
 
     async fn export(&self, cluster: &Cluster) -> Result<Archive> {
@@ -31,8 +41,21 @@ impl gateway::Transfers for Transfers {
         filter: SpecFilter,
         archive: Archive,
     ) -> Result<Cluster> {
+        let mut options = CopyOptions::default();
+        options.stopped = stopped;
+        self.import_with_options(account, name, options, filter, archive).await
+    }
+
+    async fn import_with_options(
+        &self,
+        account: &Account,
+        name: &str,
+        options: CopyOptions,
+        filter: SpecFilter,
+        archive: Archive,
+    ) -> Result<Cluster> {
         let input = StreamReader::new(archive);
-        let destination = Destination { workspace: self.account_id(account).await?, name: name.to_owned(), stopped };
+        let destination = Destination { workspace: self.account_id(account).await?, name: name.to_owned(), options };
         Ok(Transfers::import(self, destination, filter, input).await?)
     }
 

@@ -30,6 +30,9 @@ struct Manifest {
     base_uid: String,
     /// The Cluster's `spec`, without `running`.
     spec: Map<String, Value>,
+    /// Whether the cluster is private. Earlier releases would ignore this, so such an archive has its own format version.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    private: bool,
 }
 
 /// The disk space of a transfer's temporary files. A cluster of the operator has no charge.
@@ -49,6 +52,7 @@ impl Transfers {
     pub(super) async fn export(&self, cluster: &Cluster) -> Result<ByteStream, ApiError> {
         let source = logical_cluster(cluster)?.to_owned();
         let spec = settings(cluster)?;
+        let private = cluster.is_private();
         let permit = self.admission.admit_stream(workspace_of(&source))?;
         let work_permit = permit.try_work()?;
         let this = self.clone();
@@ -61,7 +65,8 @@ impl Transfers {
             this.require_unchanged(&source, revision).await?;
             let prepare = move || {
                 let _work_permit = work_permit;
-                let (mut records, mut disk_bytes) = spool_content(&this.disk, spec, content, vault)?.finish()?;
+                let manifest = Manifest { base_uid: content.base_uid().to_owned(), spec, private };
+                let (mut records, mut disk_bytes) = spool_content(&this.disk, &manifest, content, vault)?.finish()?;
                 for snapshot in &snapshots {
                     disk_bytes += snapshot.disk_bytes()?;
                 }
@@ -70,7 +75,11 @@ impl Transfers {
                 Ok(stream::produce(move |output| {
                     let _permit = permit;
                     let _charge = charge;
-                    let mut writer = Writer::new(output, Kind::Cluster, None)?;
+                    let mut writer = if private {
+                        Writer::for_private_cluster(output)?
+                    } else {
+                        Writer::new(output, Kind::Cluster, None)?
+                    };
                     while let Some(record) = records.next_record()? {
                         writer.write(&record)?;
                     }
@@ -101,10 +110,11 @@ impl Transfers {
                 Some(Record::Manifest(json)) if json.len() <= MAX_MANIFEST_BYTES => serde_json::from_slice(&json).ok(),
                 _ => None,
             };
-            let Manifest { base_uid, spec } =
+            let Manifest { base_uid, spec, private } =
                 manifest.ok_or(Error::Damaged("it has no manifest")).map_err(api_error)?;
             let spec = filter(spec).map_err(ApiError::bad_request)?;
-            let cluster = runtime.block_on(this.new_cluster(&destination, spec, &base_uid))?;
+            let mut cluster = runtime.block_on(this.new_cluster(&destination, spec, &base_uid))?;
+            destination.configure(&mut cluster, private);
             let target = cluster.logical_cluster().to_owned();
             let _staging = this.staging.begin(&target);
             let result = this.import_records(reader, cluster, &permit, &runtime);
@@ -158,13 +168,12 @@ impl Transfers {
 /// Spools all records of an export except its volumes, and frees their memory.
 fn spool_content(
     disk: &Disk,
-    spec: Map<String, Value>,
+    manifest: &Manifest,
     content: ClusterContent,
     vault: Vec<Record>,
 ) -> backup::Result<Spool> {
-    let manifest = Manifest { base_uid: content.base_uid().to_owned(), spec };
     let mut spool = Spool::new(disk)?;
-    spool.write(&Record::Manifest(serde_json::to_vec(&manifest).map_err(io::Error::other)?.into()))?;
+    spool.write(&Record::Manifest(serde_json::to_vec(manifest).map_err(io::Error::other)?.into()))?;
     for object in content.export() {
         let (path, json) = object.map_err(io::Error::other)?;
         spool.write(&Record::Object { path: path.to_owned(), json })?;

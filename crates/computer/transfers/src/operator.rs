@@ -11,19 +11,22 @@
 //! | `POST restore` | `source`, `sourceWorkspace`, `backup`, `workspace`, `name`, `stopped`, `defaultSettings`, `allowMissingVolumes`, `inPlace` | | `{"cluster": ..., "undoBackup": ...}` |
 //! | `missing-files`, `missing-files/...` | | | See [`crate::missing_files::serve`] |
 //! | `backups`, `backups/...` | | | See [`crate::backups::serve`] |
+//!
+//! `fork`, `import` and `restore` also take `access` and `suspendCronJobs`, and `fork` takes `expiresAt`.
 
 use super::restore::{Requester, Restore, Selection};
 use super::{Destination, Transfers};
 use api::Cluster;
+use api::access::AccessMode;
 use api::account::{ROOT, is_account_id};
 use apimachinery::status::ApiError;
 use apiserver::connect::ConnectHandler;
-use apiserver::request::RequestContext;
+use apiserver::request::{RequestContext, RequestInfo};
 use async_trait::async_trait;
 use backup::stream::{ByteStream, StreamReader};
 use controller_runtime::{Body, BoxError};
 use futures_util::{StreamExt, TryStreamExt};
-use gateway::{RestoreRequest, SpecFilter};
+use gateway::{CopyOptions, RestoreRequest, SpecFilter};
 use http::{Request, Response, header};
 use http_body::Frame;
 use http_body_util::{BodyExt, Full, StreamBody};
@@ -44,9 +47,10 @@ impl ConnectHandler for Transfers {
             ("post", "/transfers/fork") => {
                 let source = self.operator_cluster(required("source")?).await?;
                 let expires_at = info.query("expiresAt").map(str::parse).transpose();
-                let expires_at =
+                let mut options = copy_options(info)?;
+                options.expires_at =
                     expires_at.map_err(|_| ApiError::bad_request("expiresAt must be a time in RFC 3339"))?;
-                created(&self.fork(&source, required("name")?, is_set("stopped"), expires_at).await?)
+                created(&self.fork(&source, required("name")?, options).await?)
             }
             ("get", "/transfers/export") => {
                 download(self.export(&self.operator_cluster(required("name")?).await?).await?)
@@ -55,7 +59,7 @@ impl ConnectHandler for Transfers {
                 let input =
                     StreamReader::new(request.into_body().into_data_stream().map_err(std::io::Error::other).boxed());
                 let name = required("name")?.to_owned();
-                let destination = Destination { workspace: ROOT.to_owned(), name, stopped: is_set("stopped") };
+                let destination = Destination { workspace: ROOT.to_owned(), name, options: copy_options(info)? };
                 created(&self.import(destination, spec_filter(is_set("defaultSettings")), input).await?)
             }
             ("get", "/transfers/cluster-backups") => {
@@ -78,7 +82,11 @@ impl ConnectHandler for Transfers {
                 let mut request = RestoreRequest::default();
                 request.source = required("source")?.to_owned();
                 (request.backup, request.name) = (optional("backup"), optional("name"));
-                (request.stopped, request.allow_missing_volumes) = (is_set("stopped"), is_set("allowMissingVolumes"));
+                let options = copy_options(info)?;
+                request.stopped = options.stopped;
+                request.access = options.access;
+                request.suspend_cron_jobs = options.suspend_cron_jobs;
+                request.allow_missing_volumes = is_set("allowMissingVolumes");
                 let source_workspace = optional("sourceWorkspace").unwrap_or_else(|| workspace.clone());
                 let filter = spec_filter(is_set("defaultSettings"));
                 let restore = Restore { requester: Requester::Operator, source_workspace, workspace, request, filter };
@@ -107,6 +115,15 @@ impl Transfers {
     async fn operator_cluster(&self, name: &str) -> Result<Cluster, ApiError> {
         self.find_cluster(ROOT, name).await?.ok_or_else(|| ApiError::not_found(api::GROUP, "clusters", name))
     }
+}
+
+fn copy_options(info: &RequestInfo) -> Result<CopyOptions, ApiError> {
+    let access = info.query("access").map(str::parse::<AccessMode>).transpose();
+    let mut options = CopyOptions::default();
+    options.access = access.map_err(|detail| ApiError::bad_request(format!("access {detail}")))?;
+    options.stopped = info.query("stopped") == Some("true");
+    options.suspend_cron_jobs = info.query("suspendCronJobs") == Some("true");
+    Ok(options)
 }
 
 /// Keeps or drops the settings of a copy. The operator may choose any.

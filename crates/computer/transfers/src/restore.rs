@@ -6,6 +6,7 @@
 //! An owner finds a cluster by the ID of their account. An account that is deleted and created again has another ID,
 //! so only the operator can restore the clusters of its predecessor.
 
+mod access;
 mod catalog;
 mod images;
 mod in_place;
@@ -23,7 +24,7 @@ use backup::archive::{Record, RecordSource};
 use backup::repository::{BackupInfo, BackupReader, Repository};
 use backup::volumes::Limits;
 use catalog::{Catalog, Source};
-use gateway::{ClusterBackup, RestoreRequest, SpecFilter};
+use gateway::{ClusterBackup, CopyOptions, RestoreRequest, SpecFilter};
 use images::SavedImages;
 use parking_lot::Mutex;
 use runtime::{KeyedRef, KeyedRefs, Rate, RateLimiter, Shutdown};
@@ -73,6 +74,18 @@ pub(super) struct Restore {
     pub(super) workspace: String,
     pub(super) request: RestoreRequest,
     pub(super) filter: SpecFilter,
+}
+
+impl Restore {
+    fn destination(&self) -> Destination {
+        let request = &self.request;
+        let mut options = CopyOptions::default();
+        options.stopped = request.stopped;
+        options.access = request.access;
+        options.suspend_cron_jobs = request.suspend_cron_jobs;
+        let name = request.name.clone().unwrap_or_else(|| request.source.clone());
+        Destination { workspace: self.workspace.clone(), name, options }
+    }
 }
 
 /// The state that all restores share.
@@ -155,8 +168,7 @@ impl Transfers {
         let Restore { requester, source_workspace, workspace, request, .. } = &restore;
         let repository = self.require_repository()?.clone();
         let source = self.find_source(*requester, source_workspace, request).await?;
-        let name = request.name.clone().unwrap_or_else(|| request.source.clone());
-        let destination = Destination { workspace: workspace.clone(), name, stopped: request.stopped };
+        let destination = restore.destination();
         self.check_destination(&destination).await?;
         let permits = (self.admission.admit_copy(workspace)?, self.restores.admit(*requester, workspace)?);
         let this = self.clone();
@@ -191,10 +203,12 @@ impl Transfers {
         restore: Restore,
     ) -> Result<Cluster, ApiError> {
         let runtime = Handle::current();
+        let has_become_private = self.has_become_private(repository, source, &restore)?;
         let (object, content, data) = self.download(repository, source, &restore)?;
         let spec = (restore.filter)(settings(&object)?).map_err(ApiError::bad_request)?;
         let mut cluster = runtime.block_on(self.new_cluster(destination, spec, content.base_uid()))?;
         cluster.set_content(content);
+        destination.configure(&mut cluster, object.is_private() || has_become_private);
         let _staging = self.staging.begin(cluster.logical_cluster());
         runtime.block_on(secrets::require_available(&self.vaults, cluster.logical_cluster()))?;
         self.fill_and_publish(cluster, data)

@@ -31,8 +31,11 @@ pub use released_messages::{MISSING, NOT_MOUNTED, TRUNCATED};
 pub const MEDIA_TYPE: &str = "application/octet-stream";
 /// The first bytes of an archive.
 pub const MAGIC: &[u8; 26] = b"socialweb-computer archive";
-/// The version of the format that this release writes and reads.
+/// The version of the format that this release writes, unless [`PRIVATE_FORMAT_VERSION`] applies.
 pub const FORMAT_VERSION: u32 = 1;
+/// The version of a private cluster's export. It has the same layout, but the releases that would import it as a public
+/// cluster refuse it.
+pub const PRIVATE_FORMAT_VERSION: u32 = 2;
 /// The limit of a block, both compressed and uncompressed. It leaves room for the largest store entry.
 pub const MAX_BLOCK_BYTES: usize = 8 << 20;
 /// The frame length with which a writer reports a failure.

@@ -1,6 +1,6 @@
 //! Reads the header and the blocks of an archive, and verifies its checksum.
 
-use crate::{ABORT_MARKER, Error, FORMAT_VERSION, Header, MAGIC, MAX_BLOCK_BYTES, Result};
+use crate::{ABORT_MARKER, Error, FORMAT_VERSION, Header, MAGIC, MAX_BLOCK_BYTES, PRIVATE_FORMAT_VERSION, Result};
 use ring::digest::{Context, Digest, SHA256, SHA256_OUTPUT_LEN};
 use std::io::{ErrorKind, Read};
 
@@ -28,7 +28,7 @@ impl<R: Read> Reader<R> {
             Err(error) => return Err(error),
         }
         match u32::from_be_bytes(frames.read_array()?) {
-            FORMAT_VERSION => {}
+            FORMAT_VERSION | PRIVATE_FORMAT_VERSION => {}
             0 => return Err(Error::NotAnArchive),
             version => return Err(Error::NewerFormat(version)),
         }

@@ -8,7 +8,7 @@ pub use archive_format::{Kind, MEDIA_TYPE};
 pub use record::Record;
 
 use crate::{Error, Result};
-use archive_format::{ABORT_MARKER, FORMAT_VERSION, MAGIC, MAX_BLOCK_BYTES};
+use archive_format::{ABORT_MARKER, FORMAT_VERSION, MAGIC, MAX_BLOCK_BYTES, PRIVATE_FORMAT_VERSION};
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::read::DeflateDecoder;
@@ -120,18 +120,25 @@ impl<W: Write> Writer<W> {
         Self::with_revision(output, kind, key, None)
     }
 
-    pub(crate) fn with_revision(
-        mut output: W,
-        kind: Kind,
-        key: Option<Key>,
-        revision: Option<Revision>,
-    ) -> Result<Self> {
+    /// Writes the header of a private cluster's export.
+    ///
+    /// # Errors
+    /// If `output` fails.
+    pub fn for_private_cluster(output: W) -> Result<Self> {
+        Self::start(output, PRIVATE_FORMAT_VERSION, Kind::Cluster, None, None)
+    }
+
+    pub(crate) fn with_revision(output: W, kind: Kind, key: Option<Key>, revision: Option<Revision>) -> Result<Self> {
+        Self::start(output, FORMAT_VERSION, kind, key, revision)
+    }
+
+    fn start(mut output: W, version: u32, kind: Kind, key: Option<Key>, revision: Option<Revision>) -> Result<Self> {
         let mut nonce = [0; 16];
         SystemRandom::new().fill(&mut nonce).map_err(|_| random_failed())?;
         let (key_id, revision) = (key.as_ref().map(Key::id), revision.map(|revision| revision.0));
         let header = Header { kind, created_at: jiff::Timestamp::now(), key_id, revision, nonce };
         let header = serde_json::to_vec(&header).map_err(io::Error::other)?;
-        let start = [MAGIC.as_slice(), &FORMAT_VERSION.to_be_bytes(), &frame(&header)].concat();
+        let start = [MAGIC.as_slice(), &version.to_be_bytes(), &frame(&header)].concat();
         let mut checksum = Context::new(&SHA256);
         checksum.update(&start);
         output.write_all(&start)?;

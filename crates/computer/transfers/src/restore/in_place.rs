@@ -10,7 +10,7 @@
 //! 6. Wait until the continuous backup has the result.
 
 use super::catalog::Source;
-use super::{Requester, Restore, SavedData};
+use super::{Requester, Restore, SavedData, access};
 use crate::{Destination, Transfers, api_error, secrets, settings};
 use api::Cluster;
 use apimachinery::definition::GroupResource;
@@ -33,11 +33,13 @@ impl Transfers {
         }
         let repository = self.require_repository()?.clone();
         let source = self.find_source(*requester, workspace, request).await?;
-        let destination =
-            Destination { workspace: workspace.clone(), name: request.source.clone(), stopped: request.stopped };
+        let destination = restore.destination();
         let existing = self.find_cluster(workspace, &destination.name).await?;
         match &existing {
-            Some(cluster) => self.check_replaceable(cluster, &source).await?,
+            Some(cluster) => {
+                access::check_options_in_place(cluster, request)?;
+                self.check_replaceable(cluster, &source).await?;
+            }
             None => self.check_destination(&destination).await?,
         }
         let permits = (self.admission.admit_copy(workspace)?, self.restores.admit(*requester, workspace)?);
@@ -46,8 +48,9 @@ impl Transfers {
         let thread = runtime::spawn_blocking(move || {
             let _permits = permits;
             let mut restored = RestoredCluster::default();
-            if existing.is_some() {
-                restored.undo_backup = Some(this.replace_from(&repository, &source, &destination, &restore)?);
+            if let Some(existing) = &existing {
+                restored.undo_backup =
+                    Some(this.replace_from(&repository, &source, existing, &destination, &restore)?);
                 let cluster =
                     Handle::current().block_on(this.find_cluster(&destination.workspace, &destination.name))?;
                 restored.cluster = cluster.ok_or_else(being_deleted)?;
@@ -105,11 +108,13 @@ impl Transfers {
         let name = &source.logical_cluster;
         let in_progress = || ApiError::new(409, "Conflict", "another restore of this cluster is in progress");
         let _staging = self.staging.try_begin(name).ok_or_else(in_progress)?;
+        let has_become_private = self.has_become_private(repository, source, &restore)?;
         let (deleted, content, data) = self.download(repository, source, &restore)?;
         let spec = destination.spec((restore.filter)(settings(&deleted)?).map_err(ApiError::bad_request)?);
         let cluster = self.registry.returning_cluster(&destination.workspace, &deleted, spec, content.base_uid());
         let mut cluster = runtime.block_on(cluster)?;
         cluster.set_content(content);
+        destination.configure(&mut cluster, deleted.is_private() || has_become_private);
         runtime.block_on(secrets::require_available(&self.vaults, name))?;
         match runtime.block_on(cluster.claim_name()) {
             Ok(()) => self.fill_and_publish(cluster, data),
@@ -124,12 +129,14 @@ impl Transfers {
         &self,
         repository: &Repository,
         source: &Source,
+        existing: &Cluster,
         destination: &Destination,
         restore: &Restore,
     ) -> Result<String, ApiError> {
         let runtime = Handle::current();
         let cluster = &source.logical_cluster;
-        let (_, content, data) = self.download(repository, source, restore)?;
+        let (saved, content, data) = self.download(repository, source, restore)?;
+        access::check_content_in_place(existing, &saved, &restore.request)?;
         let mut replacement = runtime.block_on(self.registry.replacement(&destination.name, cluster, content))?;
         let staging = self.staging.begin(replacement.staged_cluster());
         runtime.block_on(secrets::require_available(&self.vaults, staging.cluster()))?;
@@ -182,7 +189,7 @@ impl Transfers {
         cluster: &str,
         requester: Requester,
     ) -> Result<String, ApiError> {
-        replacement.stop_cluster(destination.stopped).await?;
+        replacement.stop_cluster(destination.options.stopped).await?;
         let released = self.restores.shutdown.unless_triggered(self.wait_for_release(destination, cluster)).await;
         released.ok_or_else(|| ApiError::unavailable("the server is stopping; restore the cluster again"))??;
         let undo_backup = self.save_current_state(requester, cluster).await?;

@@ -63,8 +63,8 @@ fn an_encrypted_archive_needs_its_key_and_cannot_be_edited_with_a_new_checksum()
 #[test]
 fn a_newer_format_an_aborted_archive_and_an_oversized_block_have_their_own_errors() {
     let mut newer = write(&[], None);
-    newer[MAGIC.len() + 3] = 2;
-    assert!(matches!(read(&newer, &[]), Err(Error::NewerFormat(2))));
+    newer[MAGIC.len() + 3] = 3;
+    assert!(matches!(read(&newer, &[]), Err(Error::NewerFormat(3))));
 
     let mut aborted = Vec::new();
     Writer::new(&mut aborted, Kind::Server, None).unwrap().abort("the disk is full").unwrap();
@@ -76,4 +76,11 @@ fn a_newer_format_an_aborted_archive_and_an_oversized_block_have_their_own_error
     encoder.write_all(&vec![0; 2 * MAX_BLOCK_BYTES]).unwrap();
     oversized.extend(frame(&encoder.finish().unwrap()));
     assert!(matches!(read(&oversized, &[]), Err(Error::Damaged("a block cannot be decompressed"))));
+}
+
+#[test]
+fn the_export_of_a_private_cluster_has_a_version_that_earlier_releases_refuse() {
+    let bytes = Writer::for_private_cluster(Vec::new()).unwrap().finish().unwrap();
+    assert_eq!(bytes[MAGIC.len()..][..4], [0, 0, 0, 2]);
+    assert!(read(&bytes, &[]).unwrap().is_empty());
 }
