@@ -4,9 +4,13 @@
 
 mod name_reservations;
 mod port_reservations;
+mod visitors;
+
+pub(crate) use self::visitors::visitor_key;
 
 use self::name_reservations::StoredNames;
 use self::port_reservations::StoredReservations;
+use self::visitors::Visitors;
 use crate::components::Core;
 use crate::config::Config;
 use crate::exhausted_accounts::ExhaustedAccounts;
@@ -41,6 +45,8 @@ pub(super) struct Ingress {
     pub(super) listener: Option<IngressListener>,
     /// The connections that keep clusters awake.
     pub(super) traffic: Traffic,
+    /// Needs the gateway, to admit the members of private clusters.
+    pub(super) visitors: Arc<Visitors>,
 }
 
 /// Records the traffic of the nodes' tunnels, and starts the proxy if it is enabled.
@@ -51,8 +57,9 @@ pub(super) fn start(core: &Core, informers: &Informers, tasks: &mut TaskSet) -> 
     let read_traffic = traffic.clone();
     tunnels.observe_reads(move |cluster, node| read_traffic.begin_read(cluster, node));
     let takedowns = crate::takedowns::start(core, informers, tasks);
+    let visitors = Visitors::new(core.storage.vault.clone(), core.config.gateway.is_some());
     let (Some(config), Some(component)) = (&core.config.ingress, core.application.component(names::INGRESS)) else {
-        return Ok(Ingress { url: None, listener: None, traffic });
+        return Ok(Ingress { url: None, listener: None, traffic, visitors });
     };
     let exposures = component.listeners();
     let (_, first_address) = exposures.first().context("the ingress Component has no Exposure")?;
@@ -114,6 +121,7 @@ pub(super) fn start(core: &Core, informers: &Informers, tasks: &mut TaskSet) -> 
         .short_names(short_names)
         .gateway_api()
         .takedowns(takedowns, crate::takedowns::offline_page(&core.operator_info))
+        .private_sites(ingress::PrivateSites::new(visitors.clone(), &url))
         .request_log(core.api.request_logs.clone())
         .drain(core.ports.drain.clone())
         .certificates(core.certificates.clone())
@@ -123,7 +131,7 @@ pub(super) fn start(core: &Core, informers: &Informers, tasks: &mut TaskSet) -> 
         builder = builder.replicas(owners, Arc::new(StoredReservations(core.storage.store.clone())));
     }
     reserve_server_names(builder, &core.config).start(listeners, clusters, &core.api.client, informers, tasks);
-    Ok(Ingress { url: Some(url), listener, traffic })
+    Ok(Ingress { url: Some(url), listener, traffic, visitors })
 }
 
 /// Checks that the server can look up the TXT records of tenants' domains.

@@ -10,11 +10,13 @@ mod identity;
 mod locks;
 mod membership;
 mod migration;
+mod private_clusters;
 
 pub(crate) use self::flags::ACCEPTS_LINKS;
 pub(crate) use self::identity::shared_secret;
 pub(crate) use self::membership::Membership;
 pub use self::migration::reserve_first_start;
+pub(crate) use self::private_clusters::PrivateClusterGuard;
 
 use crate::config::{Config, Options};
 use anyhow::{Context, Result, anyhow};

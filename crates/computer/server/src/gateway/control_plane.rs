@@ -4,6 +4,8 @@
 //! DID (AT Protocol user ID). To *deny* an account is to block it.
 
 use crate::accounts::{OwnedAccounts, UsageReader};
+use api::access::PRIVATE_PREVIEWS_ANNOTATION;
+use api::access::tickets::Key;
 use api::account::{
     AccountUsage, CertificateRecord, Denial, LimitStatus, MemberRole, MemoryUsage, Month, MonthlyUsage, NodeHistory,
     SUSPENDED_AT_ANNOTATION, cluster_path, workspace_name, workspace_path,
@@ -11,17 +13,20 @@ use api::account::{
 use api::{Cluster, Workspace};
 use async_trait::async_trait;
 use atproto::{Did, Handle, Secret};
-use controller_runtime::{CallBudget, Client, Transport};
+use controller_runtime::{CallBudget, Client, Patch, Transport};
 use gateway::{Account, ControlPlane, ErrorKind, MemberAccess, Result};
+use serde_json::json;
 use server_base::kubeconfig;
 use std::sync::Arc;
 use std::time::Duration;
+use vault::Vault;
 
 pub(super) struct LocalControlPlane {
     pub(super) server: apiserver::Server,
     pub(super) accounts: apiserver::Accounts,
     pub(super) owned_accounts: OwnedAccounts,
     pub(super) root: Client,
+    pub(super) vault: Arc<dyn Vault>,
     pub(super) usage: UsageReader,
     pub(super) api_origin: String,
     pub(super) ca_pem: tokio::sync::watch::Receiver<String>,
@@ -188,6 +193,27 @@ impl ControlPlane for LocalControlPlane {
 
     async fn node_history(&self, cluster: &Cluster) -> Result<NodeHistory> {
         Ok(self.accounts.node_history(logical_cluster(cluster)).await?)
+    }
+
+    async fn cluster_owner(&self, logical_cluster: &str) -> Result<Option<Did>> {
+        Ok(self.usage.registry.cluster_owner(logical_cluster).await?.and_then(|did| did.parse().ok()))
+    }
+
+    async fn visitor_key(&self) -> Result<Key> {
+        Ok(crate::ingress::visitor_key(&*self.vault).await?)
+    }
+
+    async fn requires_private_previews(&self, account: &Account) -> Result<bool> {
+        let workspace = self.accounts.get(account.did.as_str()).await?;
+        let annotations = workspace.and_then(|workspace| workspace.metadata.annotations).unwrap_or_default();
+        Ok(annotations.get(PRIVATE_PREVIEWS_ANNOTATION).is_some_and(|value| value == "true"))
+    }
+
+    async fn require_private_previews(&self, account: &Account, is_required: bool) -> Result<()> {
+        let value = is_required.then_some("true");
+        let patch = Patch::Merge(json!({"metadata": {"annotations": {PRIVATE_PREVIEWS_ANNOTATION: value}}}));
+        self.root.patch::<Workspace>("", &workspace_name(account.did.as_str()), &patch).await?;
+        Ok(())
     }
 
     fn audit(&self, action: gateway::Action) {

@@ -11,6 +11,8 @@ use std::collections::BTreeMap;
 pub(super) const HAS_CHECKS: &str = "start-checks";
 /// The key that is present for a replica whose own endpoint accepts nodes. Those of earlier releases only dial.
 pub(crate) const ACCEPTS_LINKS: &str = "accepts-links";
+/// The key that is present for a replica that enforces the access settings of clusters.
+pub(super) const HAS_PRIVATE_CLUSTERS: &str = "private-clusters";
 /// The key that names a replica's release. Defaults can differ between releases, so only replicas with
 /// the same key are compared.
 const RELEASE: &str = concat!("release-", env!("CARGO_PKG_VERSION"));
@@ -56,7 +58,7 @@ pub(super) fn shared(config: &Config, options: &Options) -> BTreeMap<String, Str
     for root in config.roots() {
         add_fields(&root, &mut flags);
     }
-    flags.extend([HAS_CHECKS, RELEASE, ACCEPTS_LINKS].map(|key| (key.to_owned(), String::new())));
+    flags.extend([HAS_CHECKS, RELEASE, ACCEPTS_LINKS, HAS_PRIVATE_CLUSTERS].map(|key| (key.to_owned(), String::new())));
     if options.skipped_replica_checks.contains(&ReplicaCheck::Flags) {
         flags.insert(ACCEPTS_OTHER_FLAGS.to_owned(), String::new());
     }
