@@ -174,12 +174,29 @@ async function checkSecrets(): Promise<void> {
   await call("purgeSecret", secret);
 }
 
+async function checkAccess(cluster: string): Promise<void> {
+  assert.equal((await call("updateAccessPolicy", { privatePreviews: true })).privatePreviews, true);
+  await assert.rejects(call("forkCluster", { source: name, name: "open", access: "public" }), { error: "Forbidden" });
+  await call("updateAccessPolicy", { privatePreviews: false });
+  assert.equal((await call("getAccessPolicy")).privatePreviews, false);
+  const link = { cluster, kind: "link", name: "review" };
+  const { credential } = await call<{ credential: Fields }>("createAccessCredential", link);
+  const settings = await call("updateClusterAccess", { cluster, exemptPaths: ["/hooks"] });
+  assert.deepEqual([settings.access, settings.credentials], ["private", [credential]]);
+  await call("revokeAccessCredential", { cluster, id: credential.id });
+  assert.deepEqual((await call("getClusterAccess", { cluster })).credentials, []);
+  // This script has only service tokens.
+  await assert.rejects(call("createVisitToken", { cluster }), { error: "Forbidden" });
+}
+
 async function checkCopies(): Promise<void> {
-  await call("forkCluster", { source: name, name: "fork", stopped: true });
+  await call("forkCluster", { source: name, name: "fork", stopped: true, access: "private" });
+  await checkAccess("fork");
   const archive = await call<Uint8Array>("exportCluster", { name: "fork" });
   const { nsid, headers } = await prepare("importCluster");
   await gateway.call(nsid, { name: "imported" }, archive, { headers, encoding: "application/octet-stream" });
   await call("deleteObject", { cluster: "imported", apiVersion: "example.com/v1", kind: "Widget", name: "a" });
+  assert.equal((await call("getClusterAccess", { cluster: "imported" })).access, "private");
   await call("deleteCluster", { name: "imported" });
   await until("the deletion", async () => (await call<{ clusters: Fields[] }>("listClusters")).clusters.length === 3);
   execFileSync(backupCommand[0], backupCommand.slice(1));
@@ -187,6 +204,7 @@ async function checkCopies(): Promise<void> {
   await call("restoreCluster", { source: "fork", backup: backups[0].id, name: "restored" });
   await call("restoreCluster", { source: "fork", backup: backups[0].id, inPlace: true });
   await call("deleteObject", { cluster: "restored", apiVersion: "example.com/v1", kind: "Widget", name: "a" });
+  assert.equal((await call("getClusterAccess", { cluster: "restored" })).access, "private");
   await call("createTemporaryCluster", { name: "temporary", expiresAfterSeconds: 3600 });
   for (const copy of ["fork", "restored", "temporary"]) await call("deleteCluster", { name: copy });
   await until("the deletions", async () => (await call<{ clusters: Fields[] }>("listClusters")).clusters.length === 2);

@@ -102,10 +102,10 @@ impl BoundGateway {
         endpoint: Option<links::Endpoint>,
         webhooks: Option<Arc<OwnerWebhooks>>,
         tasks: &mut TaskSet,
-    ) -> Result<()> {
+    ) -> Result<Option<gateway::Admission>> {
         let Self { listener, terminates_tls, ssh, mut options, api_url } = self;
         let (server, state_dir) = (&core.api.server, &core.config.state_dir);
-        let Some(component) = core.application.component(names::GATEWAY) else { return Ok(()) };
+        let Some(component) = core.application.component(names::GATEWAY) else { return Ok(None) };
         component.report_address(names::GATEWAY, listener.local_addr()?);
         let vault = component.vault(core.storage.vault.clone());
         let control_plane = Arc::new(LocalControlPlane {
@@ -113,6 +113,7 @@ impl BoundGateway {
             accounts: server.accounts(),
             owned_accounts: OwnedAccounts::new(informers),
             root: core.api.client.cluster(api::account::ROOT),
+            vault: core.storage.vault.clone(),
             usage: UsageReader { registry: server.registry(), state_dir: state_dir.clone() },
             api_origin: origin(&api_url),
             ca_pem: server.key_updates().ca_bundle(),
@@ -140,9 +141,10 @@ impl BoundGateway {
             .await
             .context("cannot start the gateway")?;
         if let Some(ssh) = ssh {
-            ssh.start(core, admission, tasks)?;
+            ssh.start(core, admission.clone(), tasks)?;
         }
-        tolerate_full_disk(AtomicFile::new(state_dir.join(files::GATEWAY_URL)).write_if_changed(format!("{url}\n")))
+        tolerate_full_disk(AtomicFile::new(state_dir.join(files::GATEWAY_URL)).write_if_changed(format!("{url}\n")))?;
+        Ok(Some(admission))
     }
 }
 

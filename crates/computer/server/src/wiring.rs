@@ -214,6 +214,7 @@ impl Core {
             gateway.set_ingress_listener(ingress.listener);
         }
         let traffic = ingress.traffic.clone();
+        let visitors = ingress.visitors.clone();
         self.start_cluster_controllers(informers, provider, ingress, tasks);
         crate::releases::start(self, informers, &traffic, tasks);
         let renting = market.as_ref().map(|market| market.gateway_service.clone());
@@ -228,7 +229,9 @@ impl Core {
         crate::relays::start_forwarding(self, market.as_ref().map(|market| market.rentals.clone()), tasks);
         if let Some(gateway) = gateway {
             let endpoint = link.as_ref().map(|link| link.endpoint.clone());
-            gateway.start(self, informers, market.clone(), endpoint, webhooks, tasks).await?;
+            if let Some(admission) = gateway.start(self, informers, market.clone(), endpoint, webhooks, tasks).await? {
+                visitors.connect(admission);
+            }
         }
         self.application.finish_startup();
         self.phases.set_started(Phase::Controllers, &self.checks, tasks);

@@ -20,6 +20,7 @@ pub(crate) mod input;
 mod monthly_usage;
 pub(crate) mod operator_work;
 mod options;
+mod privacy;
 pub(crate) mod scale;
 pub(crate) mod sharing;
 pub(crate) mod strategies;

@@ -31,6 +31,7 @@ pub(crate) mod meta;
 pub(crate) mod nesting;
 pub(crate) mod objects;
 pub(crate) mod paging;
+pub(crate) mod privacy;
 mod reader;
 pub(crate) mod selection;
 pub(crate) mod sharing;

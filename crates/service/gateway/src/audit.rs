@@ -32,8 +32,20 @@ const TARGET_FIELDS: [&str; 14] = [
     "subject",
 ];
 
-/// The parameters of an operator's change to an account, and the mode of a restore or a removal. They are recorded as JSON.
-const CHANGE_FIELDS: [&str; 6] = ["inPlace", "limits", "reason", "resetLimits", "revoke", "suspended"];
+/// The parameters of an operator's change to an account, of a change of access, and the mode of a restore or a
+/// removal. They are recorded as JSON.
+const CHANGE_FIELDS: [&str; 10] = [
+    "access",
+    "exemptPaths",
+    "inPlace",
+    "limits",
+    "openLoadBalancers",
+    "privatePreviews",
+    "reason",
+    "resetLimits",
+    "revoke",
+    "suspended",
+];
 
 /// A request of an account that can change state, opens a shell, exports a cluster or reads Secrets.
 #[derive(Clone, Debug)]

@@ -247,7 +247,12 @@ fn session_cookie(gateway: &Gateway, parts: &Parts) -> Result<String> {
 
 /// Checks that the user has `access`, and returns their account. Returns `None` if they have none yet and may create
 /// one.
-async fn authorize(gateway: &Gateway, did: &Did, session: Option<&Session>, access: Access) -> Result<Option<Account>> {
+pub(crate) async fn authorize(
+    gateway: &Gateway,
+    did: &Did,
+    session: Option<&Session>,
+    access: Access,
+) -> Result<Option<Account>> {
     let account = gateway.control_plane.account(did).await?;
     if let Some(session) = session
         && !account.as_ref().is_some_and(|account| session.is_valid_for(account))

@@ -147,6 +147,7 @@ async fn route(gateway: Arc<Gateway>, address: IpAddr, request: Request) -> Resu
             sign_in::start(AnonymousCall { gateway, address, input }, &parts.headers).await
         }
         Handler::SignInCallback => Ok(sign_in::callback(&gateway, &parts).await),
+        Handler::VisitorSignIn => Ok(crate::private_sites::sign_in::serve(&gateway, &parts).await),
         Handler::Subscription => subscription::serve(&gateway, parts, route.nsid()).await,
         Handler::KubernetesProxy => proxy::serve(&gateway, parts).await,
         Handler::Terminal => crate::terminal::serve(&gateway, parts, route.nsid()).await,

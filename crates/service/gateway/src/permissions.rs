@@ -55,6 +55,8 @@ fn required(nsid: &str) -> Option<Requirement> {
         "createTemporaryCluster" | "wakeCluster" => Some(Requirement::Action(Action::Test)),
         "getKubeconfig" | "listKubeconfigs" | "revokeKubeconfig" => Some(Requirement::Action(Action::Test)),
         "createCluster" | "forkCluster" => Some(Requirement::Expiry),
+        "getAccessPolicy" => Some(Requirement::AnyToken),
+        "createVisitToken" => Some(Requirement::Action(Action::Deploy)),
         "listImages" => Some(Requirement::Action(Action::Push)),
         _ => None,
     }

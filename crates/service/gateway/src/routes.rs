@@ -9,6 +9,7 @@
 use crate::auth::Access;
 use crate::methods::{AnonymousCall, Call, account, clusters, device_login, jobs, kubeconfigs, objects, trust, vms};
 use crate::methods::{apps, commands, deploy, health, members, operator, requests, tokens};
+use crate::private_sites::methods as sites;
 use crate::{Result, backups, downloads, secrets};
 use futures_util::future::BoxFuture;
 use http::Method;
@@ -50,6 +51,7 @@ pub(crate) enum Handler {
     StartSignIn,
     SignInCallback,
     ClientMetadata,
+    VisitorSignIn,
     DidDocument,
     Health,
     Download,
@@ -130,6 +132,13 @@ pub static ROUTES: &[Route] = &[
     xrpc!(POST, "computer.socialweb.gateway.sleepCluster", Full, clusters::sleep),
     xrpc!(POST, "computer.socialweb.gateway.wakeCluster", Full, clusters::wake),
     xrpc!(POST, "computer.socialweb.gateway.createTemporaryCluster", Full, clusters::temporary::create),
+    xrpc!(GET, "computer.socialweb.gateway.getClusterAccess", Full, sites::get),
+    xrpc!(POST, "computer.socialweb.gateway.updateClusterAccess", Full, sites::update),
+    xrpc!(POST, "computer.socialweb.gateway.createAccessCredential", Full, sites::create_credential),
+    xrpc!(POST, "computer.socialweb.gateway.revokeAccessCredential", Revoke, sites::revoke_credential),
+    xrpc!(POST, "computer.socialweb.gateway.createVisitToken", Full, sites::create_visit_token),
+    xrpc!(GET, "computer.socialweb.gateway.getAccessPolicy", Full, sites::get_policy),
+    xrpc!(POST, "computer.socialweb.gateway.updateAccessPolicy", Full, sites::update_policy),
     xrpc!(POST, "computer.socialweb.gateway.forkCluster", Full, crate::transfers::fork),
     Route::new(Method::GET, "/xrpc/computer.socialweb.gateway.exportCluster", Handler::Export),
     Route::new(Method::POST, "/xrpc/computer.socialweb.gateway.importCluster", Handler::Import),
@@ -208,6 +217,7 @@ pub static ROUTES: &[Route] = &[
     Route::new(Method::GET, CLIENT_METADATA_PATH, Handler::ClientMetadata),
     Route::new(Method::GET, FORMER_CLIENT_METADATA_PATH, Handler::ClientMetadata),
     Route::new(Method::GET, "/.well-known/did.json", Handler::DidDocument),
+    Route::new(Method::GET, api::access::tickets::SIGN_IN_PATH, Handler::VisitorSignIn),
     Route::new(Method::GET, "/healthz", Handler::Health),
     Route::new(Method::GET, downloads::PAGE_PATH, Handler::Download),
     Route::new(Method::GET, downloads::FILES_PATH, Handler::Download),

@@ -51,15 +51,21 @@ impl IngressListener {
         Self { address, is_behind_proxy: false }
     }
 
-    pub(crate) async fn check(self, app_url: &str, health_path: Option<&str>) -> UrlCheck {
-        match self.request(app_url, health_path).await {
+    /// `secret` lets the request into a private cluster.
+    pub(crate) async fn check(self, app_url: &str, health_path: Option<&str>, secret: Option<&str>) -> UrlCheck {
+        match self.request(app_url, health_path, secret).await {
             Ok(warning) => UrlCheck { answers: true, message: warning.map(str::to_owned) },
             Err(cause) => UrlCheck { answers: false, message: Some(cause) },
         }
     }
 
     /// Returns a warning if the app answers, but its certificate is not verified.
-    async fn request(self, app_url: &str, health_path: Option<&str>) -> Result<Option<&'static str>, String> {
+    async fn request(
+        self,
+        app_url: &str,
+        health_path: Option<&str>,
+        secret: Option<&str>,
+    ) -> Result<Option<&'static str>, String> {
         let invalid = || format!("{app_url} is not a valid URL");
         let url = deploy::probe_url(app_url, health_path).map_err(|_| invalid())?;
         // A client connects to an IP address without a lookup, and so would bypass the listener.
@@ -77,6 +83,9 @@ impl IngressListener {
         }
         // Without this header, the listener could take the request for a trusted proxy's own.
         request = request.header("x-forwarded-for", self.address.ip().to_string());
+        if let Some(secret) = secret {
+            request = request.header(api::access::SECRET_HEADER, secret);
+        }
         deploy::probe(&url, request).await?;
         if self.is_behind_proxy {
             return Ok(Some(REVERSE_PROXY));
@@ -134,9 +143,12 @@ mod tests {
         server.spawn(axum::serve(socket, router).into_future());
 
         let url = "https://shop.localhost:8443";
-        assert_eq!(listener.request(url, Some("/health")).await, Ok(Some(REVERSE_PROXY)));
-        assert_eq!(listener.request(url, None).await, Err(format!("{url}/ responds with 503 Service Unavailable")));
-        let error = listener.request("https://127.0.0.1:8443", Some("/health")).await.unwrap_err();
+        assert_eq!(listener.request(url, Some("/health"), None).await, Ok(Some(REVERSE_PROXY)));
+        assert_eq!(
+            listener.request(url, None, None).await,
+            Err(format!("{url}/ responds with 503 Service Unavailable"))
+        );
+        let error = listener.request("https://127.0.0.1:8443", Some("/health"), None).await.unwrap_err();
         assert!(error.ends_with("is not a valid URL"), "{error}");
     }
 }

@@ -118,7 +118,7 @@ macro_rules! kinds {
 
 // The columns are: encryption, backup, fork, restore in place, deletion.
 kinds! {
-    /// The record of a logical cluster, with its CA key.
+    /// The record of a logical cluster, with its CA key. Releases before 0.1.5 cannot decode that of a private cluster.
     LogicalCluster "lc/*" => Encrypted, Restored, Omitted, Kept, Separate;
     /// Keeps other clusters from getting the name of a purged one.
     PurgeMarker "deny/*" => Plain, Restored, Omitted, Kept, Kept;

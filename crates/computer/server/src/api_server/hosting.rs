@@ -15,7 +15,7 @@ use crate::infra::InfraRules;
 use crate::ingress_warnings::{GatewayWarnings, IngressWarnings};
 use crate::node_services::{self, NodeServicePublisher};
 use crate::record_rules::RecordRules;
-use crate::replication::Replication;
+use crate::replication::{PrivateClusterGuard, Replication};
 use crate::request_log::RequestLogs;
 use crate::retained_logs::ArchiveReader;
 use crate::settings::LiveSettings;
@@ -88,6 +88,9 @@ impl Api {
         profile.base_objects = base_objects(config, advertised);
         profile.options = server_options(&config.api, address, advertised, listener.public_host);
         profile.registry = registry_options(config, tunnels.clone());
+        if let Some(replication) = replication {
+            profile.registry.strategies.push(Arc::new(PrivateClusterGuard(replication.replica.clone())));
+        }
         let default_crds = [external_secrets::crds(), volumes::snapshots::crds()].concat();
         let mut builder = profile.open(storage.store.clone()).await?.default_crds(default_crds).await?;
         builder = builder.default_objects(vec![volumes::snapshots::default_class()])?;

@@ -18,7 +18,7 @@ use crate::http_util::respond;
 use crate::pki::{Authority, KeySet, ServerKeys};
 use crate::request::{ROOT_CLUSTER, RequestInfo};
 use crate::storage::logical_clusters::new_authority;
-use crate::storage::{LogicalClusterRecord, Storage, keys, no_such_cluster, store_error};
+use crate::storage::{LogicalClusterRecord, Storage, keys, no_such_cluster, privacy, store_error};
 use apimachinery::status::ApiError;
 use controller_runtime::Body;
 use dependents::Dependents;
@@ -100,7 +100,8 @@ impl Rotation {
             Key::Token(keys) => keys.rotate_token_key(now).map_err(ApiError::internal)?,
             Key::ServingCa(keys) => keys.rotate_serving_ca(now).map_err(ApiError::internal)?,
             Key::ClientCa(record, modified) => {
-                replace_client_ca(record, *modified, new_authority(&record.name)?.succeeding(&record.authority, now))?
+                let authority = new_authority(&record.name)?.succeeding(&record.authority, now);
+                replace_client_ca(&self.storage, record, *modified, authority).await?
             }
         };
         self.commit(txn).await?;
@@ -122,7 +123,8 @@ impl Rotation {
             Key::Token(keys) => keys.retire_token_key(),
             Key::ServingCa(keys) => keys.retire_serving_ca().map_err(ApiError::internal)?,
             Key::ClientCa(record, modified) => {
-                replace_client_ca(record, *modified, record.authority.clone().without_predecessor())?
+                let authority = record.authority.clone().without_predecessor();
+                replace_client_ca(&self.storage, record, *modified, authority).await?
             }
         };
         self.commit(txn).await?;
@@ -181,9 +183,17 @@ impl Key {
 }
 
 /// The transaction that stores another CA in a cluster's record, unless the record changed after `modified`.
-fn replace_client_ca(record: &LogicalClusterRecord, modified: Revision, authority: Authority) -> Result<Txn, ApiError> {
-    let (key, value) =
-        (keys::logical_cluster(&record.name), LogicalClusterRecord { authority, ..record.clone() }.encode()?);
+async fn replace_client_ca(
+    storage: &Storage,
+    record: &LogicalClusterRecord,
+    modified: Revision,
+    authority: Authority,
+) -> Result<Txn, ApiError> {
+    let key = keys::logical_cluster(&record.name);
+    let mut value = LogicalClusterRecord { authority, ..record.clone() }.encode()?;
+    if storage.is_private(&record.name).await? {
+        value = privacy::with_mark(&value, true)?;
+    }
     Ok(Txn { conditions: vec![(key.clone(), Condition::ModifiedAt(modified))], ops: vec![Op::Put { key, value }] })
 }
 

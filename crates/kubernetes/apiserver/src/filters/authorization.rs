@@ -81,7 +81,10 @@ impl FilterChain {
             return self.authorizer.check(cluster, user, attributes, node_selector).await;
         }
         let cluster_exists = self.reader.has_logical_cluster(cluster).await.unwrap_or_default();
-        let reason = if cluster_exists {
+        // A binding inside a private cluster must not publish its Services or its objects.
+        let is_closed =
+            cluster_exists && attributes.path.is_none() && self.storage().is_private(cluster).await.unwrap_or(true);
+        let reason = if cluster_exists && !is_closed {
             self.authorizer.allow_reason(cluster, user, attributes, None).await.ok().flatten()
         } else {
             None

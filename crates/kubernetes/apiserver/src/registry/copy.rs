@@ -19,6 +19,7 @@ mod import;
 mod in_place;
 mod replacement;
 mod sanitize;
+mod settings;
 mod sharing;
 mod staging;
 

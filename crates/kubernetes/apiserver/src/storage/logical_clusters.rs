@@ -28,6 +28,7 @@ pub enum LogicalClusterKind {
     /// A workspace, which contains `Cluster` objects.
     Workspace,
     /// The Kubernetes cluster that a `Cluster` object represents.
+    #[serde(alias = "PrivateCluster")]
     Cluster,
 }
 

@@ -17,6 +17,7 @@ mod isolation;
 mod lists;
 mod pods;
 mod policies;
+mod privacy;
 mod properties;
 mod quotas;
 mod services;

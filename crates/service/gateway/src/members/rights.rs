@@ -66,6 +66,10 @@ pub(crate) fn reach(path: &str) -> Reach {
         "createToken" | "listTokens" | "revokeToken" => Reach::Account(Admin),
         "getWebhook" | "putWebhook" | "deleteWebhook" => Reach::Account(Admin),
 
+        "getClusterAccess" | "createVisitToken" | "getAccessPolicy" => Reach::Cluster(View),
+        "updateClusterAccess" | "createAccessCredential" | "revokeAccessCredential" => Reach::Cluster(Admin),
+        "updateAccessPolicy" => Reach::Account(Admin),
+
         "listImages" => Reach::Registry,
         _ => Reach::Owner,
     }

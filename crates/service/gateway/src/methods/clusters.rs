@@ -21,7 +21,7 @@ use serde_json::{Map, Value, json};
 
 /// `createCluster`.
 pub(crate) async fn create(Call { caller, input }: Call) -> Result<Value> {
-    let cluster = caller.ensure_cluster(&input.cluster_name()?, true).await?;
+    let cluster = crate::private_sites::methods::ensure_cluster(&caller, &input).await?;
     let cluster = set_running(&caller, cluster, true).await?;
     check_not_draining(&cluster)?;
     Ok(json!({"phase": Phase::of(&cluster)}))

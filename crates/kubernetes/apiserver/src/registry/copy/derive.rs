@@ -31,6 +31,7 @@ impl NewCluster {
         let mut other_keys = OtherKeys::new();
         self.allocate_services(&mut other_keys)?;
         self.issue_tokens()?;
+        self.write_suspensions()?;
         self.recount_quotas(&mut other_keys)?;
         let cluster = &self.record.name;
         if self.with_prefix("admissionregistration.k8s.io/").next().is_some() {

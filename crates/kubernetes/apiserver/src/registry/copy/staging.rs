@@ -70,7 +70,7 @@ pub struct NewCluster {
     pub(super) max_bytes: u64,
     workspace: Arc<LogicalClusterRecord>,
     /// The Cluster object to create, and its UID.
-    object: Value,
+    pub(super) object: Value,
     uid: String,
     /// Counts the objects toward the account's limit until the cluster is published.
     reservation: Option<Reservation>,
@@ -81,6 +81,7 @@ pub struct NewCluster {
     /// Whether the Cluster gets the [`COPY_ANNOTATION`].
     is_copy: bool,
     expires_at: Option<Timestamp>,
+    pub(super) suspends_cron_jobs: bool,
     has_staging_marker: bool,
 }
 
@@ -172,6 +173,7 @@ impl Registry {
             is_returning: false,
             is_copy: true,
             expires_at: None,
+            suspends_cron_jobs: false,
             has_staging_marker: false,
         })
     }

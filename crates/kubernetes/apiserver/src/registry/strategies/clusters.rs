@@ -74,6 +74,7 @@ impl Strategy for Clusters {
         new: Option<&Value>,
     ) -> Result<(), ApiError> {
         let cluster = new.or(old).map_or("", logical_cluster);
+        crate::registry::privacy::mark_record(transaction, cluster, old, new).await?;
         if account_of(cluster).is_some() && new.is_none() {
             let Target { record, name, .. } = transaction.target;
             transaction.txn.ops.push(Key::Cluster { workspace: &record.name, name }.delete());

@@ -13,7 +13,7 @@ use e2e::Mode;
 use e2e::gateway::{lexicon, outcome, output, string};
 use serde_json::json;
 
-const PUBLIC_PATHS: [&str; 13] = [
+const PUBLIC_PATHS: [&str; 14] = [
     "/xrpc/computer.socialweb.gateway.describeGateway",
     "/xrpc/computer.socialweb.gateway.startDeviceLogin",
     "/xrpc/computer.socialweb.gateway.pollDeviceLogin",
@@ -23,6 +23,7 @@ const PUBLIC_PATHS: [&str; 13] = [
     "/oauth-client-metadata.json",
     "/oauth/client-metadata.json",
     "/.well-known/did.json",
+    "/access/authorize",
     "/healthz",
     "/download",
     "/download/",
@@ -126,6 +127,9 @@ fn two_accounts_with_a_cluster_named_ci_are_isolated_on_every_route() -> Result<
                     "updateObject" | "deployImage" => "400 InvalidRequest",
                     // The input has no URL.
                     "putWebhook" => "400 InvalidRequest",
+                    // The input's `kind` is that of an object.
+                    "createAccessCredential" => "400 InvalidRequest",
+                    "revokeAccessCredential" => "404 NotFound",
                     "execPod" => "426 UpgradeRequired",
                     _ if route.is_for_operators() => "403 Forbidden",
                     // The backup has only the other account's clusters.
