@@ -164,7 +164,9 @@ impl Plan {
         }
         for update in &mut updates {
             update.set_urls(&urls);
-            review::check(update, &removed, cluster)?;
+        }
+        for update in &updates {
+            review::check(update, &updates, &removed, cluster)?;
             result.warnings.extend(review::warnings(update));
         }
         let edited: Vec<&String> =

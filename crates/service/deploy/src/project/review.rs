@@ -1,8 +1,8 @@
 //! Finds the changes of a run that would delete other apps, damage data or hide it. It performs no I/O.
 
-use super::{Image, Plan};
+use super::Plan;
 use crate::apply::Update;
-use crate::objects::{IMAGE_ANNOTATION, Kind, PROJECT_LABEL, annotation, persistent_mounts};
+use crate::objects::{Kind, PROJECT_LABEL, persistent_mounts};
 use crate::{Error, command, name_of, text};
 use api::Cluster;
 use serde_json::Value;
@@ -53,7 +53,13 @@ fn deletion_advice(app: &str, cluster: &Cluster) -> String {
     )
 }
 
-pub(super) fn check(update: &Update<'_>, removed: &[&Value], cluster: &Cluster) -> Result<(), Error> {
+/// `updates` are those of all services of the run.
+pub(super) fn check(
+    update: &Update<'_>,
+    updates: &[Update<'_>],
+    removed: &[&Value],
+    cluster: &Cluster,
+) -> Result<(), Error> {
     let name = &update.settings.name;
     if let Some(working) = update.history().and_then(|history| history.last_working())
         && command::runs_once(&working.template) != command::runs_once(update.template())
@@ -77,38 +83,42 @@ pub(super) fn check(update: &Update<'_>, removed: &[&Value], cluster: &Cluster) 
             )));
         }
     }
-    check_new_claims(update, removed, cluster)
+    check_new_claims(update, updates, removed, cluster)
 }
 
-/// Refuses an empty volume in place of one with data, in this service or in a removed one with its image. A database would
-/// start, and the run would work.
-fn check_new_claims(update: &Update<'_>, removed: &[&Value], cluster: &Cluster) -> Result<(), Error> {
+/// Refuses an empty volume in place of one with data. A database would start, and the run would work.
+///
+/// A new service may be any removed one under another name, with another image and another path.
+fn check_new_claims(
+    update: &Update<'_>,
+    updates: &[Update<'_>],
+    removed: &[&Value],
+    cluster: &Cluster,
+) -> Result<(), Error> {
     let name = &update.settings.name;
-    let image_name = |deployment: &Value| {
-        let image = serde_json::from_str::<Image>(annotation(&deployment["spec"]["template"], IMAGE_ANNOTATION));
-        image.ok().map(|image| crate::default_name(&image.name))
-    };
-    let desired = update.after(Kind::Deployment);
-    let mut predecessors: Vec<&Value> =
-        removed.iter().copied().filter(|app| image_name(app) == image_name(desired)).collect();
-    if update.history().is_some_and(|history| history.last_working().is_some()) {
-        predecessors = vec![update.before(Kind::Deployment)];
-    }
-    let after = claims_of(desired);
+    let has_worked = update.history().is_some_and(|history| history.last_working().is_some());
+    let predecessors = if has_worked { vec![update.before(Kind::Deployment)] } else { removed.to_vec() };
+    let after = claims_of(update.after(Kind::Deployment));
+    let is_mounted =
+        |claim: &str| updates.iter().any(|other| claims_of(other.after(Kind::Deployment)).contains_key(claim));
     for path in update.new_claims().filter_map(|(claim, _)| after.get(claim.as_str())) {
         let overlaps = |other: &str| Path::new(path).starts_with(other) || Path::new(other).starts_with(path);
         for app in &predecessors {
-            let is_hidden =
-                |(claim, other): &(&str, &str)| other == path || (overlaps(other) && !after.contains_key(claim));
-            if let Some((claim, _)) = claims_of(app).into_iter().find(is_hidden) {
-                let owner = text(&app["metadata"]["name"]);
-                return Err(Error::Conflict(format!(
-                    "{name} would get an empty volume at {path}, without the data that {owner} has in the claim {claim}. To keep \
-                     the data, keep the service's name, and the volume's name and path; a mount without a `source` can have a size \
-                     too. To start without it, delete each service that uses the volume: {}",
-                    deletion_advice(owner, cluster)
-                )));
-            }
+            let is_replaced = |(claim, other): &(&str, &str)| {
+                other == path || (overlaps(other) && !after.contains_key(claim)) || !is_mounted(claim)
+            };
+            let Some((claim, _)) = claims_of(app).into_iter().find(is_replaced) else { continue };
+            let owner = text(&app["metadata"]["name"]);
+            let other_way = if has_worked {
+                format!("delete each service that uses the volume: {}", deletion_advice(owner, cluster))
+            } else {
+                format!("add {name} in one run, and remove {owner} in the next")
+            };
+            return Err(Error::Conflict(format!(
+                "{name} would get an empty volume at {path}, without the data that {owner} has in the claim {claim}. To keep \
+                 the data, keep the service's name, and the volume's name and path; a mount without a `source` can have a size \
+                 too. To start without it, {other_way}"
+            )));
         }
     }
     Ok(())
