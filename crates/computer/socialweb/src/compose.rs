@@ -14,6 +14,7 @@ mod program;
 pub(crate) mod tests;
 mod translate;
 
+pub(crate) use files::git;
 pub(crate) use translate::app_name;
 
 use crate::engine::{self, Build};

@@ -1,6 +1,7 @@
 //! The settings of a run that concern its cluster: the source of a preview, the expiry, the sleep mode and the access.
 
 use crate::apply::SLEEP_AFTER_SECONDS;
+use crate::origin::{ORIGINS_ANNOTATION, Origin};
 use crate::{Error, name_of};
 use api::Cluster;
 use api::access::{AccessMode, MODE_ANNOTATION};
@@ -29,6 +30,10 @@ pub struct ClusterSettings {
     /// How the cluster sleeps.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sleep_mode: Option<SleepMode>,
+    /// The directory of the run, if it deploys one.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub origin: Option<Origin>,
     /// The visitors that the cluster admits. By default, a fork has the access of its source.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub access: Option<AccessMode>,
@@ -40,6 +45,9 @@ pub struct ClusterSettings {
 impl ClusterSettings {
     /// Checks the settings for the cluster `name`, which is `existing` unless this run creates it.
     pub fn validate(&self, name: &str, existing: Option<&Cluster>) -> Result<(), Error> {
+        if let Some(origin) = &self.origin {
+            origin.check(existing)?;
+        }
         if self.fork_of.as_deref() == Some(name) {
             return Err(Error::Invalid(format!("cluster {name:?} cannot be a fork of itself; name another cluster")));
         }
@@ -115,6 +123,9 @@ impl ClusterSettings {
         }
         if let Some(mode) = self.access.filter(|mode| *mode != cluster.access_mode()) {
             patch["metadata"]["annotations"][MODE_ANNOTATION] = mode.as_str().into();
+        }
+        if let Some(origins) = self.origin.as_ref().and_then(|origin| origin.annotation(cluster)) {
+            patch["metadata"]["annotations"][ORIGINS_ANNOTATION] = origins.into();
         }
         if let Some(mode) = self.sleep_mode {
             patch["spec"]["sleep"]["mode"] = json!(mode);

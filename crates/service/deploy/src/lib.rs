@@ -21,6 +21,7 @@ mod hosts;
 mod image_defaults;
 mod logs;
 mod objects;
+mod origin;
 mod probe;
 #[doc(hidden)]
 pub mod project;
@@ -41,6 +42,8 @@ pub use cluster_settings::ClusterSettings;
 pub use failures::{Failure, container_failure, scaling_failure};
 pub use image_defaults::{HealthCheck, ImageDefaults, ImageDocument};
 pub use logs::{LogLine, LogQuery, Logs};
+#[doc(hidden)]
+pub use origin::Origin;
 pub use probe::{probe, probe_url};
 pub use releases::{MAX_TIMEOUT_SECONDS, Outcome, Release, pinned_image};
 pub use rollback::Rollback;

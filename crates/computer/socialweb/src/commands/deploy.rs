@@ -4,6 +4,7 @@
 
 mod command_output;
 mod images;
+mod origin;
 mod probe;
 mod project;
 mod source;
@@ -48,9 +49,12 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DeployOptions) -
     settings.image = source.preview_reference(&backend, &settings.name);
     settings.validate()?;
     check_cluster_name(&cluster)?;
+    let mut cluster_settings = cluster_settings(&options);
+    if let Source::Directory(directory) = &source {
+        cluster_settings.origin = Some(origin::find(directory, &options)?);
+    }
     let source = if options.dry_run { source } else { source.build(options.architecture)? };
     settings.image_defaults = source.image_defaults(options.architecture)?;
-    let cluster_settings = cluster_settings(&options);
     let target = Target::new(backend, cluster);
     let run = Run { settings: &settings, cluster_settings: &cluster_settings, dry_run: false };
     if options.dry_run {
@@ -205,7 +209,9 @@ fn has_newer_settings(Run { settings, cluster_settings, .. }: Run<'_>) -> bool {
         || settings.cpu_millis.is_some()
         || settings.health_path.is_some()
         || settings.short_name.is_some()
-        || *cluster_settings != ClusterSettings::default()
+        || cluster_settings.fork_of.is_some()
+        || cluster_settings.expires_after_seconds.is_some()
+        || cluster_settings.sleep_mode.is_some()
 }
 
 /// Parses `KEY=VALUE` and `KEY`. No error contains an argument, which may be a secret's value without its key.

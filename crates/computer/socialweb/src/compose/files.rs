@@ -138,13 +138,19 @@ impl Files for HostFiles {
     }
 }
 
-/// Whether Git ignores all files of a directory. Without Git, none is ignored.
-fn is_ignored(directory: &Path) -> bool {
+/// Returns a command that runs Git in `directory`.
+pub(crate) fn git(directory: &Path) -> Command {
     let mut git = Command::new("git");
-    git.args(["-c", "core.fsmonitor=", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]);
+    git.current_dir(directory).args(["-c", "core.fsmonitor="]);
     // A Git hook sets these, and they do not apply to another directory.
     git.env_remove("GIT_DIR").env_remove("GIT_WORK_TREE").env_remove("GIT_INDEX_FILE");
-    let Ok(output) = git.current_dir(directory).output() else { return false };
+    git
+}
+
+/// Whether Git ignores all files of a directory. Without Git, none is ignored.
+fn is_ignored(directory: &Path) -> bool {
+    let arguments = ["ls-files", "-z", "--cached", "--others", "--exclude-standard"];
+    let Ok(output) = git(directory).args(arguments).output() else { return false };
     let names = String::from_utf8_lossy(&output.stdout);
     output.status.success() && names.split_terminator('\0').all(|name| is_placeholder(Path::new(name)))
 }

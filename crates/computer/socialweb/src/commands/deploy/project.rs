@@ -10,14 +10,11 @@ use crate::compose;
 use crate::output::Format;
 use crate::paths::Paths;
 use crate::remote::printable;
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 use deploy::project::{DeployedProject, Plan, Project, front_service};
 use serde_json::{Value, json};
 use std::path::Path;
 use watch::Watch;
-
-/// Compose names a project after its directory, and many repositories keep their Compose file in one of these.
-const GENERIC_NAMES: [&str; 6] = ["compose", "deploy", "deployment", "docker", "docker-compose", "infra"];
 
 pub(super) async fn run(paths: &Paths, output: Format, options: &DeployOptions, file: &Path) -> Result<()> {
     reject_container_flags(options)?;
@@ -25,13 +22,11 @@ pub(super) async fn run(paths: &Paths, output: Format, options: &DeployOptions, 
     warn(&std::mem::take(&mut translation.warnings));
     apply_flags(&mut translation.project, options)?;
     Plan::new(&translation.project)?;
-    let cluster = match &options.cluster {
-        Some(cluster) => cluster.clone(),
-        None => default_cluster(&translation.project.name)?,
-    };
+    let cluster = options.cluster.clone().unwrap_or_else(|| translation.project.name.clone());
     check_cluster_name(&cluster)?;
     let target = Target::new(connect_to_target(paths, options.local, &options.remote, None).await?, cluster);
-    let cluster_settings = cluster_settings(options);
+    let mut cluster_settings = cluster_settings(options);
+    cluster_settings.origin = Some(super::origin::find(file, options)?);
     // A mistake should not cost a build, and an image that is deployed needs no upload.
     let preview = target.deploy_project(paths, &translation.project, &cluster_settings, true).await?;
     images::resolve(paths, &target.backend, &mut translation, &preview, options.dry_run).await?;
@@ -56,16 +51,6 @@ pub(super) async fn run(paths: &Paths, output: Format, options: &DeployOptions, 
         Watch { target: &target, paths, deployed: &deployed, flags: &options.wait }.run().await?;
     }
     print_result(output, &target.cluster, project, &deployed)
-}
-
-/// Two projects with one name would replace each other's services, and use the same volumes.
-fn default_cluster(project: &str) -> Result<String> {
-    ensure!(
-        !GENERIC_NAMES.contains(&project),
-        "the project's name {project} is generic, so the run could replace another project and use its volumes; set a \
-         unique `name` in the Compose file, or pass --cluster"
-    );
-    Ok(project.to_owned())
 }
 
 fn warn(warnings: &[String]) {
@@ -151,15 +136,4 @@ fn print_result(output: Format, cluster: &str, project: &Project, deployed: &Dep
     output.print(&result, || {
         if urls.is_empty() { format!("project {} is in {cluster}", project.name) } else { printable(&urls.join("\n")) }
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_generic_name_selects_no_cluster() {
-        assert_eq!(default_cluster("docker-shop").unwrap(), "docker-shop");
-        assert!(default_cluster("docker").unwrap_err().to_string().contains("pass --cluster"));
-    }
 }

@@ -194,6 +194,38 @@ mod long {
     }
 
     #[test]
+    fn a_second_directory_with_the_same_name_does_not_replace_a_project() -> Result<()> {
+        let fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG])?;
+        let cli = &fixture.cli;
+        let write = |path: &str, version: &str, remote: Option<&str>| -> Result<()> {
+            let mut web = service(version, "mkdir /www; echo V=$V > /www/index.html; httpd -f -p 8000 -h /www");
+            web["ports"] = json!(["80:8000"]);
+            let directory = cli.home().join(path);
+            write_project(&directory, &json!({"services": {"web": web}}), "")?;
+            let Some(remote) = remote else { return Ok(()) };
+            for arguments in [&["init", "--quiet"][..], &["remote", "add", "origin", remote]] {
+                ensure!(std::process::Command::new("git").current_dir(&directory).args(arguments).status()?.success());
+            }
+            Ok(())
+        };
+        write("shop/app", "1", Some("git@git.invalid:team/shop.git"))?;
+        let production = site(&cli.output("deploy ./shop/app")?)?;
+        for (path, remote) in [("blog/app", Some("git@git.invalid:team/blog.git")), ("copy/app", None)] {
+            write(path, "2", remote)?;
+            cli.run(&format!("deploy ./{path}"))?.expect_error("was deployed from another directory")?;
+        }
+        production.expect("/", 200, "V=1")?;
+
+        write("clone/app", "3", Some("https://git.invalid/team/shop"))?;
+        cli.output("deploy ./clone/app")?;
+        production.expect("/", 200, "V=3")?;
+        cli.output("deploy ./copy/app --cluster app")?;
+        ensure!(cli.run("deploy ./copy/app")?.errors.contains("no service has changed"));
+        cli.output("cluster delete app")?;
+        fixture.gateway.env.teardown()
+    }
+
+    #[test]
     fn a_project_returns_as_a_whole_and_keeps_the_volumes_of_removed_services() -> Result<()> {
         let fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG])?;
         let cli = &fixture.cli;
@@ -216,6 +248,15 @@ mod long {
             emptied["services"]["db"]["volumes"] = mounts;
             deploy(&emptied, "first", "")?.expect_error("db would get an empty volume at /data")?;
         }
+
+        // The service, its image and its path change together.
+        let mut replaced = json!({"name": "shop", "services": {"store": service("1", "sleep infinity")}});
+        replaced["services"]["store"]["image"] = "other.invalid/store:1".into();
+        replaced["services"]["store"]["x-socialweb"]["image_volumes"] = json!(["/store"]);
+        deploy(&replaced, "first", "")?.expect_error("store would get an empty volume at /store")?;
+        emptied["services"]["db"]["volumes"] = json!([]);
+        emptied["services"]["db"]["x-socialweb"]["image_volumes"] = json!(["/store"]);
+        deploy(&emptied, "first", "")?.expect_error("db would get an empty volume at /store")?;
 
         // A later run waits for a migration that hangs, and names the way out.
         let mut hanging = file.clone();
