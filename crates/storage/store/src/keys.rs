@@ -229,6 +229,8 @@ kinds! {
     CloudSecret "vault/cloud/" => Encrypted, NotInDrill, Omitted, Kept, Kept;
     /// An ACME account or certificate.
     AcmeSecret "vault/certificates/" => Encrypted, NotInDrill, Omitted, Kept, Kept;
+    /// The key that signs the cookies and tickets of private clusters' visitors.
+    VisitorKey "vault/ingress/visitor-key" => Encrypted, NotInDrill, Omitted, Kept, Kept;
     /// The key of the server's links.
     LinkKey "vault/links/endpoint-key" => Encrypted, NotInDrill, Omitted, Kept, Kept;
     /// The tokens with which the gateway acts for an account.

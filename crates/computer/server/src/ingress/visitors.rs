@@ -8,7 +8,7 @@ use runtime::BoxError;
 use std::sync::{Arc, OnceLock};
 use vault::{Expected, Vault};
 
-const KEY_PATH: &str = "ingress/visitor-key";
+const KEY_PATH: &str = vault::KeyKind::VisitorKey.vault_path();
 
 /// Returns the key, which the first visit of a private cluster generates.
 pub(crate) async fn visitor_key(vault: &dyn Vault) -> Result<Key, vault::Error> {
