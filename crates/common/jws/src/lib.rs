@@ -76,6 +76,12 @@ impl<'a> UnverifiedToken<'a> {
         &self.claims
     }
 
+    /// Whether a published key can verify the token. That excludes a signature with a shared secret.
+    pub fn has_supported_algorithm(&self) -> bool {
+        let algorithm = self.header.alg.as_str();
+        rsa_parameters(algorithm).is_some() || matches!(algorithm, "ES256" | "ES384")
+    }
+
     /// Whether any of `keys` matches the token's key ID.
     pub fn has_key(&self, keys: &[Key]) -> bool {
         keys.iter().any(|key| self.header.kid.is_empty() || key.id == self.header.kid)

@@ -60,9 +60,16 @@ pub enum Error {
     #[error("{0}; start the sign-in again")]
     InvalidCallback(&'static str),
     /// The account has no session, or its session has expired or was revoked.
-    #[error("{0} has no valid session; sign in again")]
+    #[error("{}", describe_missing_session(.0))]
     SignInRequired(Did),
     /// The session store failed.
     #[error("cannot access the stored session: {0}")]
     Store(String),
+}
+
+fn describe_missing_session(did: &Did) -> String {
+    if did.is_from_issuer() {
+        return format!("this needs an atproto account, but {did} signs in through an issuer");
+    }
+    format!("{did} has no valid session; sign in again")
 }

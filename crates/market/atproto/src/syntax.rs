@@ -6,6 +6,9 @@ use std::str::FromStr;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 const TID_ALPHABET: &str = "234567abcdefghijklmnopqrstuvwxyz";
+/// The start of the DIDs that a gateway derives for the people of its issuers.
+const ISSUER_DID_PREFIX: &str = "did:sso:";
+const ISSUER_DID_HASH_BYTES: usize = 16;
 
 /// The text is not a valid identifier or datetime.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -158,6 +161,20 @@ fn trim_input(text: &str) -> &str {
     text.strip_prefix('@').or_else(|| text.strip_prefix("at://")).unwrap_or(text)
 }
 
+impl Did {
+    /// Returns the DID of a person who signs in through an OpenID Connect issuer or GitHub. It has no document and no
+    /// repository. Accounts are stored under it, so the derivation must never change.
+    pub fn from_issuer(issuer: &str, subject: &str) -> Self {
+        let hash = crate::sha256(format!("{}:{issuer}{subject}", issuer.len()));
+        Self(format!("{ISSUER_DID_PREFIX}{}", data_encoding::HEXLOWER.encode(&hash[..ISSUER_DID_HASH_BYTES])))
+    }
+
+    /// Whether the DID is one of [`Self::from_issuer`], and so not that of an AT Protocol account.
+    pub fn is_from_issuer(&self) -> bool {
+        self.0.starts_with(ISSUER_DID_PREFIX)
+    }
+}
+
 impl Handle {
     /// Parses user input such as ` @Name.Example `.
     pub fn from_input(text: &str) -> Result<Self, SyntaxError> {
@@ -295,6 +312,14 @@ mod tests {
             Handle::from_input("@name").unwrap_err().to_string(),
             "\"name\" is not a handle such as name.example.com"
         );
+    }
+
+    #[test]
+    fn the_did_of_an_issuers_person_is_stable_and_unambiguous() {
+        let did = Did::from_issuer("https://id.test", "1");
+        assert_eq!(did, "did:sso:bc638431abe2659f77b787e0a3a55660".parse::<Did>().unwrap());
+        assert!(did.is_from_issuer());
+        assert_ne!(Did::from_issuer("https://id.test/a", "b"), Did::from_issuer("https://id.test/", "ab"));
     }
 
     #[test]

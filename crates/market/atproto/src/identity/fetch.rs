@@ -42,6 +42,9 @@ fn document_url(did: &Did, plc_url: &Url) -> Option<Url> {
 }
 
 pub(super) async fn document(http: &HttpClient, plc_url: &Url, did: &Did) -> Result<DidDocument, ResolveError> {
+    if did.is_from_issuer() {
+        return Err(invalid(did, "it signs in through an issuer, and is not an atproto account"));
+    }
     let url = document_url(did, plc_url)
         .ok_or_else(|| invalid(did, "it is neither a did:plc nor the did:web of a host name"))?;
     let response = http.send(Request::get(url).max_response_bytes(MAX_DOCUMENT_BYTES)).await.map_err(|error| {
