@@ -1,12 +1,15 @@
 //! Authenticates a request by its bearer token or session cookie, and authorizes the account.
 //!
-//! Users are AT Protocol accounts. Each has a permanent ID (DID) and a user name (handle).
+//! Each user has a permanent ID (DID). An AT Protocol account also has a user name (handle). A person who signs in through
+//! an issuer has none, and their access ends unless they sign in again; see `person`.
 //!
 //! This server (the gateway) issues a session at sign-in. A *service token* is a short-lived JWT that the user's own
 //! server signs. It is valid for the one API method that `nsid` names.
 //!
 //! The operator's sign-in policy must allow the account, and the account must not be *denied* (blocked). Users can
 //! block their own account with the API method `revokeIdentity`. That is recorded as `Denial::User`.
+
+mod person;
 
 use crate::members::rights::{self, Reach};
 use crate::members::{Member, selection};
@@ -54,6 +57,8 @@ pub(crate) struct Caller {
     pub(crate) session: Option<Session>,
     /// Pays for everything that the call parses.
     pub(crate) budget: CallBudget,
+    /// The user's name, if they sign in through an issuer.
+    pub(crate) name: Option<String>,
     access: Access,
 }
 
@@ -111,6 +116,10 @@ impl Caller {
             }
         };
         crate::audit::set_account(parts, &did);
+        if crate::renting::needs_atproto_account(parts.uri.path()) {
+            crate::renting::check_atproto_account(&did)?;
+        }
+        let name = gateway.policy.people.name_of(&did).await?;
         if let Some(token) = session.as_ref().filter(|session| !session.is_sign_in()) {
             crate::audit::set_token(parts, crate::registry::tokens::public_id(token));
         }
@@ -131,7 +140,7 @@ impl Caller {
             Access::Cleanup => gateway.control_plane.call_budget(&account).await?.without_memory_limit(),
             Access::Revoke | Access::Operator => CallBudget::unlimited(),
         };
-        Ok(Self { gateway: gateway.clone(), account, member, selected, session, budget, access })
+        Ok(Self { gateway: gateway.clone(), account, member, selected, session, budget, name, access })
     }
 
     /// Checks that the caller is still authorized.
@@ -274,7 +283,7 @@ pub(crate) async fn authorize(
     account.as_ref().map_or(Ok(()), check_not_deleting)?;
     // A session relies on the handle that was verified at sign-in, so that it works during a resolver outage.
     let handle = session.and(account.as_ref()).and_then(|account| account.handle.as_ref());
-    gateway.policy.check(did, handle).await?;
+    person::check_policy(gateway, did, handle, session).await?;
     // Any application that the user has authorized may be able to obtain service tokens.
     if access == Access::Operator
         && (!session.is_some_and(Session::is_sign_in) || !gateway.is_operator(did, handle).await)

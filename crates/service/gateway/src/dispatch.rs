@@ -146,7 +146,7 @@ async fn route(gateway: Arc<Gateway>, address: IpAddr, request: Request) -> Resu
             let input = Input::read(&parts, body, MAX_BODY_BYTES, limits.read_timeout).await?;
             sign_in::start(AnonymousCall { gateway, address, input }, &parts.headers).await
         }
-        Handler::SignInCallback => Ok(sign_in::callback(&gateway, &parts).await),
+        Handler::SignInCallback => Ok(sign_in::callback(&gateway, address, &parts).await),
         Handler::VisitorSignIn => Ok(crate::private_sites::sign_in::serve(&gateway, &parts).await),
         Handler::Subscription => subscription::serve(&gateway, parts, route.nsid()).await,
         Handler::KubernetesProxy => proxy::serve(&gateway, parts).await,

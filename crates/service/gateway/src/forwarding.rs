@@ -5,9 +5,11 @@
 //! accounts, so that their limit is exact.
 
 use crate::auth::{Access, Caller};
+use crate::issuers::CALLBACK_PREFIX;
 use crate::limits::address_key;
 use crate::listener::ConnectionPermit;
 use crate::members::selection;
+use crate::methods::members::invitations::ACCEPT_PATH;
 use crate::routes::{self, Handler};
 use crate::service::Gateway;
 use crate::site::CookieKind;
@@ -99,6 +101,11 @@ async fn find_subject(gateway: &Gateway, address: IpAddr, parts: &Parts) -> Resu
     gateway.routing_rates.check(address_key(address), 1, Instant::now())?;
     if is_callback {
         let Ok(params) = CallbackParams::from_query(parts.uri.query().unwrap_or_default()) else { return Ok(None) };
+        if path.starts_with(CALLBACK_PREFIX) {
+            let pending = gateway.issuer_sign_ins.get(&params.state).await?;
+            let did = pending.as_ref().and_then(|pending| pending.did());
+            return Ok(did.map(|did| Subject::of(did, Credential::SignIn)));
+        }
         let pending = gateway.sign_ins.get(&params.state).await?;
         return Ok(pending.map(|pending| Subject::of(pending.did(), Credential::SignIn)));
     }
@@ -107,7 +114,15 @@ async fn find_subject(gateway: &Gateway, address: IpAddr, parts: &Parts) -> Resu
     }
     let token = registry::presented_token(&parts.headers);
     let token = token.or_else(|| gateway.site.cookie(&parts.headers, CookieKind::Session));
-    Ok(token.as_deref().and_then(Subject::of_token))
+    let subject = token.as_deref().and_then(Subject::of_token);
+    // The caller is not a member yet, but the new membership needs the lock of its owner.
+    if path == ACCEPT_PATH
+        && subject.as_ref().is_some_and(|subject| subject.credential == Credential::Session)
+        && let Some(owner) = selection::named_by(parts)?
+    {
+        return Ok(Some(Subject::of(&owner, Credential::Session)));
+    }
+    Ok(subject)
 }
 
 impl Subject {

@@ -7,6 +7,7 @@ pub(crate) mod rights;
 pub(crate) mod selection;
 
 use crate::cluster::name_of;
+use crate::issuers::AccessLevel;
 use crate::service::Gateway;
 use crate::{Account, Error, ErrorKind, Result};
 use api::Cluster;
@@ -81,7 +82,7 @@ impl GrantedCluster {
         }
     }
 
-    fn matches(&self, cluster: &Cluster) -> bool {
+    pub(crate) fn matches(&self, cluster: &Cluster) -> bool {
         let has_same_creation = self.created_at.is_none() || self.created_at == creation_time(cluster);
         cluster.metadata.uid.as_ref() == Some(&self.uid) && has_same_creation
     }
@@ -103,6 +104,27 @@ impl Grant {
 }
 
 impl Membership {
+    /// Returns a membership without grants.
+    pub(crate) fn new(owner: &Account, member: Did) -> Self {
+        Self {
+            id: atproto::random_token(),
+            owner: owner.did.clone(),
+            owner_epoch: owner.session_epoch.clone(),
+            member,
+            handle: None,
+            grants: Vec::new(),
+        }
+    }
+
+    /// Adds a grant, unless one for the same cluster has that role or a higher one.
+    pub(crate) fn raise(&mut self, grant: Grant) {
+        match self.grants.iter().position(|other| other.cluster_name() == grant.cluster_name()) {
+            Some(index) if self.grants[index].role >= grant.role => {}
+            Some(index) => self.grants[index] = grant,
+            None => self.grants.push(grant),
+        }
+    }
+
     /// The role in the cluster with this UID or, for `None`, in the whole account.
     pub(crate) fn role(&self, uid: Option<&str>) -> Option<MemberRole> {
         self.grants.iter().filter(|grant| grant.covers(uid)).map(|grant| grant.role).max()
@@ -197,7 +219,7 @@ impl Gateway {
         if membership.grants.is_empty() {
             return Err(not_a_member());
         }
-        self.policy.check(owner, account.handle.as_ref()).await?;
+        self.policy.check_level(owner, account.handle.as_ref(), AccessLevel::Members).await?;
         Ok((account, membership))
     }
 

@@ -36,6 +36,8 @@ pub struct Options {
     pub policy: SignInPolicy,
     /// The accounts that may manage all accounts. They may use the gateway regardless of `policy`.
     pub operators: Vec<AtIdentifier>,
+    /// The OpenID Connect issuers and GitHub sites through which people sign in. Each has its own rules for admission.
+    pub issuers: crate::Issuers,
     /// The operator's contact address and legal documents.
     pub operator_info: crate::OperatorInfo,
     /// Replaces `policy`, `operators` and the corresponding limits, and can change while the gateway runs.
@@ -86,6 +88,7 @@ impl Options {
             audiences: Vec::new(),
             policy: SignInPolicy::default(),
             operators: Vec::new(),
+            issuers: crate::Issuers::default(),
             operator_info: crate::OperatorInfo::default(),
             access_updates: None,
             http: HttpOptions::default(),

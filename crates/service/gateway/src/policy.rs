@@ -5,10 +5,15 @@
 //!
 //! Accounts that are listed as *vouchers* may also invite other users. An invitation (a *vouch*) is a public record on
 //! the inviter's data server (PDS). The gateway fetches that record and briefly caches the result.
+//!
+//! None of this admits a person who signs in through an issuer. Only the rules of that issuer do; see `people`.
 
 mod holders;
+mod people;
 
 use self::holders::Holders;
+use self::people::People;
+use crate::issuers::AccessLevel;
 use crate::{ErrorKind, Options, Result};
 use atproto::{AtIdentifier, Did, Handle, ResolveError, Resolver, xrpc};
 use parking_lot::Mutex;
@@ -64,6 +69,11 @@ impl AccessRules {
         }
     }
 
+    pub(crate) fn admits_atproto_accounts(&self) -> bool {
+        self.policy.anyone
+            || self.listed().any(|listed| !matches!(listed, AtIdentifier::Did(did) if did.is_from_issuer()))
+    }
+
     fn listed(&self) -> impl Iterator<Item = &AtIdentifier> {
         self.policy.accounts.iter().chain(&self.policy.vouchers).chain(&self.operators)
     }
@@ -96,6 +106,7 @@ pub(crate) struct PolicyChecker {
     rules: watch::Receiver<Arc<AccessRules>>,
     resolver: Resolver,
     holders: Holders,
+    pub(crate) people: People,
     vouched: Mutex<HashMap<Did, Decision>>,
 }
 
@@ -105,7 +116,8 @@ impl PolicyChecker {
         Self {
             rules: options.access_updates.clone().unwrap_or_else(fixed),
             resolver,
-            holders: Holders::new(vault),
+            holders: Holders::new(vault.clone()),
+            people: People::new(vault, options.issuers.clone()),
             vouched: Mutex::default(),
         }
     }
@@ -117,6 +129,19 @@ impl PolicyChecker {
 
     /// Fails unless the account is admitted. `verified_handle` is the one from its last sign-in.
     pub(crate) async fn check(&self, did: &Did, verified_handle: Option<&Handle>) -> Result<()> {
+        self.check_level(did, verified_handle, AccessLevel::Sessions).await
+    }
+
+    /// Like [`Self::check`], for a use of the account that does not need a recent sign-in at its issuer.
+    pub(crate) async fn check_level(
+        &self,
+        did: &Did,
+        verified_handle: Option<&Handle>,
+        level: AccessLevel,
+    ) -> Result<()> {
+        if did.is_from_issuer() {
+            return self.people.check(did, level).await;
+        }
         let rules = self.rules();
         if rules.policy.anyone || rules.listed().any(|listed| is_did(listed, did)) {
             return Ok(());

@@ -7,7 +7,7 @@ use crate::routes::MAX_BODY_BYTES;
 use crate::service::Gateway;
 use crate::sessions::Sessions;
 use crate::site::Site;
-use crate::{Account, Error, Options, Result, StartError, sign_in};
+use crate::{Account, Error, ErrorKind, Options, Result, StartError, sign_in};
 use api::Cluster;
 use api::market::{MarketSettings, NodeSource};
 use async_trait::async_trait;
@@ -96,6 +96,25 @@ pub(crate) fn is_route(path: &str) -> bool {
     path.starts_with(AGENT_PATH) || path.starts_with(MARKET_METHODS_PATH) || path.starts_with(GET_SECRETS_PATH)
 }
 
+/// Whether a route reads or writes the caller's own atproto repository.
+pub(crate) fn needs_atproto_account(path: &str) -> bool {
+    let method = path.strip_prefix("/xrpc/computer.socialweb.gateway.");
+    matches!(method, Some("getTrust" | "updateTrust" | "listBidders"))
+        || path.starts_with("/xrpc/computer.socialweb.vm.")
+        || crate::ssh::is_route(path)
+}
+
+/// Refuses an account that signs in through an issuer, and so has no repository for the market's records.
+pub(crate) fn check_atproto_account(did: &Did) -> Result<()> {
+    if did.is_from_issuer() {
+        return Err(ErrorKind::Forbidden.with(
+            "the compute market, its VMs and SSH keys need an atproto account, but this account signs in through an \
+             issuer; it can use local and cloud nodes",
+        ));
+    }
+    Ok(())
+}
+
 /// Reads the body within the gateway's limits, and forwards the request.
 #[expect(clippy::disallowed_methods, reason = "the caller has no account, and the body has a limit")]
 pub(crate) async fn serve(gateway: &Gateway, renting: &dyn Renting, parts: Parts, body: Body) -> Result<Response> {
@@ -112,6 +131,9 @@ pub(crate) async fn serve(gateway: &Gateway, renting: &dyn Renting, parts: Parts
 impl Gateway {
     /// Returns the `market` field of `getSession`.
     pub(crate) async fn describe_renting(&self, did: &Did) -> Option<Value> {
+        if did.is_from_issuer() {
+            return None;
+        }
         let renting = self.options.renting.as_ref()?;
         let is_required = renting.needs_sign_in(did).await;
         let mut market = json!({"defaultProvider": renting.default_source(), "signInRequired": is_required});
@@ -124,6 +146,9 @@ impl Gateway {
 
     /// Revokes the OAuth tokens of an account that has no session, unless it needs them to rent or release VMs.
     pub(crate) async fn revoke_tokens_unless_needed(&self, did: &Did) -> Result<()> {
+        if did.is_from_issuer() {
+            return Ok(());
+        }
         match &self.options.renting {
             Some(renting) if self.needs_tokens(&**renting, did).await? => return Ok(()),
             Some(renting) => renting.forget_account(did).await.map_err(Error::internal)?,
@@ -188,8 +213,11 @@ impl Gateway {
         let provider = spec.get_mut("nodes").and_then(Value::as_object_mut).and_then(|nodes| nodes.remove("provider"));
         let provider: Option<NodeSource> = serde_json::from_value(provider.unwrap_or_default())
             .map_err(|_| Error::invalid("spec.nodes.provider must be local, market or local-first"))?;
-        if renting.is_none() && provider.is_some_and(|provider| provider != NodeSource::Local) {
-            return Err(Error::invalid("this gateway does not rent nodes, so spec.nodes.provider must be local"));
+        if provider.is_some_and(|provider| provider != NodeSource::Local) {
+            check_atproto_account(owner)?;
+            if renting.is_none() {
+                return Err(Error::invalid("this gateway does not rent nodes, so spec.nodes.provider must be local"));
+            }
         }
         let mut fields = match spec.remove("market") {
             None | Some(Value::Null) => return Ok(spec),

@@ -4,6 +4,7 @@
 //! AT Protocol ID. Each `Leases` map counts an account's concurrent uses of something.
 
 use crate::downloads::Downloads;
+use crate::issuers::flow::PendingIssuerSignIn;
 use crate::limits::{Leases, RateLimiter};
 use crate::methods::device_login::DeviceLogin;
 use crate::pending::PendingLogins;
@@ -26,6 +27,7 @@ use transport::tcp::Listener;
 use vault::Vault;
 
 const SIGN_INS_PREFIX: &str = "gateway/sign-ins/";
+const ISSUER_SIGN_INS_PREFIX: &str = "gateway/issuer-sign-ins/";
 const DEVICE_LOGINS_PREFIX: &str = "gateway/device-logins/";
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
 /// At the account limit, the accounts are counted again at most this often.
@@ -43,6 +45,8 @@ pub(crate) struct Gateway {
     pub(crate) sessions: Sessions,
     /// Unfinished browser sign-ins.
     pub(crate) sign_ins: PendingLogins<PendingSignIn>,
+    /// Unfinished browser sign-ins through an issuer.
+    pub(crate) issuer_sign_ins: PendingLogins<PendingIssuerSignIn>,
     /// Unfinished command-line logins.
     pub(crate) device_logins: PendingLogins<DeviceLogin>,
     pub(crate) address_rates: RateLimiter<IpAddr>,
@@ -141,7 +145,12 @@ async fn expire_periodically(gateway: Arc<Gateway>) {
         gateway.downloads.rates.expire(now);
         gateway.policy.expire(now);
         gateway.resolver.remove_expired();
-        if let Err(error) = tokio::try_join!(gateway.sign_ins.expire(now), gateway.device_logins.expire(now)) {
+        let expired = tokio::try_join!(
+            gateway.sign_ins.expire(now),
+            gateway.issuer_sign_ins.expire(now),
+            gateway.device_logins.expire(now)
+        );
+        if let Err(error) = expired {
             tracing::debug!(%error, "cannot delete expired logins; the next sweep does");
         }
         // The leader creates the accounts, so any other replica's count becomes too low.
@@ -172,6 +181,7 @@ impl Gateway {
             oauth,
             policy: PolicyChecker::new(&options, resolver.clone(), vault.clone()),
             sign_ins: PendingLogins::new(vault.clone(), SIGN_INS_PREFIX, &options.limits),
+            issuer_sign_ins: PendingLogins::new(vault.clone(), ISSUER_SIGN_INS_PREFIX, &options.limits),
             device_logins: PendingLogins::new(vault, DEVICE_LOGINS_PREFIX, &options.limits),
             address_rates: RateLimiter::new(options.limits.requests_per_second),
             routing_rates: RateLimiter::new(options.limits.requests_per_second),
@@ -241,6 +251,7 @@ impl Gateway {
         tracing::info!(%did, ?reason, "revoked an account's credentials");
         self.sessions.delete_all(did).await?;
         self.sessions.delete_members(did).await?;
+        self.sessions.delete_invitations(did).await?;
         self.revoke_shared_kubeconfigs(did, None).await?;
         self.finish_sign_out(did).await
     }

@@ -6,6 +6,7 @@
 //! ID), so an account's sessions share a path prefix.
 
 pub(crate) mod api_tokens;
+pub(crate) mod invitations;
 mod lease;
 mod memberships;
 pub(crate) mod registry_tokens;

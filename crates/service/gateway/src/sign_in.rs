@@ -1,10 +1,11 @@
-//! Signs a browser in with atproto OAuth.
+//! Signs a browser in with atproto OAuth, and has the steps that a sign-in through an issuer shares.
 //!
 //! The user enters their AT Protocol user name (handle) or permanent ID (DID). `start` sends them to their own
 //! authorization server, and `callback` creates a session when they return. A *denial* blocks an account. If users
 //! blocked themselves by revoking their credentials (`Denial::User`), signing in again lifts the block.
 
 use crate::auth::{check_not_deleting, denied};
+use crate::issuers::{CALLBACK_PREFIX, flow};
 use crate::limits::address_key;
 use crate::methods::AnonymousCall;
 use crate::pending::LOGIN_TIMEOUT;
@@ -12,7 +13,7 @@ use crate::routes::{CALLBACK_PATH, CLIENT_METADATA_PATH, FORMER_CLIENT_METADATA_
 use crate::service::Gateway;
 use crate::sessions::{SessionKind, Sessions};
 use crate::site::{CookieKind, Site};
-use crate::{Error, ErrorKind, Result, StartError};
+use crate::{Account, Error, ErrorKind, Limits, Result, StartError};
 use api::account::Denial;
 use atproto::oauth::{self, CallbackParams, ClientConfig, PendingAuthorization};
 use atproto::{AtIdentifier, Did, Handle, Identity, ResolveError, Secret, Url};
@@ -23,12 +24,12 @@ use http::{HeaderMap, header};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::net::IpAddr;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// Proves the user's identity, and grants no access to their data.
 const SCOPE: &str = "atproto";
 /// The additional rate limit tokens that a login costs, because it causes outgoing requests.
-const LOGIN_COST: u32 = 9;
+pub(crate) const LOGIN_COST: u32 = 9;
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -90,8 +91,14 @@ pub(crate) async fn resolve_login(gateway: &Gateway, address: IpAddr, input: &st
 
 /// Fails unless the operator's policy allows the user, and the account is unblocked or blocked only by its owner.
 async fn check_admitted(gateway: &Gateway, did: &Did, handle: Option<&Handle>) -> Result<()> {
+    check_not_denied(gateway, did).await?;
+    gateway.policy.check(did, handle).await
+}
+
+/// Fails if the account has a denial that a sign-in does not lift.
+pub(crate) async fn check_not_denied(gateway: &Gateway, did: &Did) -> Result<()> {
     match gateway.control_plane.denial(did).await? {
-        None | Some(Denial::User) => gateway.policy.check(did, handle).await,
+        None | Some(Denial::User) => Ok(()),
         Some(reason) => Err(denied(reason)),
     }
 }
@@ -105,7 +112,33 @@ fn start_error(error: oauth::Error) -> Error {
     }
 }
 
-/// Serves `POST /oauth/login`, which returns the URL of the account's authorization page.
+/// The cookie that binds the pending sign-ins of a browser to it.
+pub(crate) struct BrowserBinding(String);
+
+impl BrowserBinding {
+    /// Reusing the cookie keeps the sign-ins of the browser's other tabs valid.
+    pub(crate) fn new(gateway: &Gateway, headers: &HeaderMap) -> Self {
+        Self(gateway.site.cookie(headers, CookieKind::SignIn).unwrap_or_else(atproto::random_token))
+    }
+
+    pub(crate) fn hash(&self) -> [u8; 32] {
+        atproto::sha256(&self.0)
+    }
+
+    /// Returns the response of `POST /oauth/login`.
+    pub(crate) fn respond(&self, gateway: &Gateway, authorization_url: &Url) -> Response {
+        let set_cookie = gateway.site.set_cookie(CookieKind::SignIn, &self.0, LOGIN_TIMEOUT);
+        ([(header::SET_COOKIE, set_cookie)], Json(json!({"url": authorization_url}))).into_response()
+    }
+
+    /// Fails unless a request comes from the browser whose cookie has this hash.
+    pub(crate) fn check(gateway: &Gateway, headers: &HeaderMap, hash: [u8; 32]) -> Result<()> {
+        let presented = gateway.site.cookie(headers, CookieKind::SignIn).map(atproto::sha256);
+        if presented == Some(hash) { Ok(()) } else { Err(not_pending()) }
+    }
+}
+
+/// Serves `POST /oauth/login`, which returns the URL of the account's or the issuer's authorization page.
 pub(crate) async fn start(
     AnonymousCall { gateway, address, input }: AnonymousCall,
     headers: &HeaderMap,
@@ -113,65 +146,113 @@ pub(crate) async fn start(
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]
     struct Login {
-        handle: String,
+        handle: Option<String>,
+        issuer: Option<String>,
         return_to: Option<String>,
     }
-    let Login { handle, return_to } = input.parse()?;
+    let Login { handle, issuer, return_to } = input.parse()?;
     let return_url = gateway.site.return_url(return_to.as_deref().unwrap_or("/"));
     let return_url = return_url.ok_or_else(|| Error::invalid("returnTo must be a short path on this gateway"))?;
+    let handle = match (handle, issuer) {
+        (Some(handle), None) => handle,
+        (None, Some(name)) => return flow::start(&gateway, address, headers, &name, return_url).await,
+        _ => return Err(Error::invalid("give either handle or issuer")),
+    };
     let identity = resolve_login(&gateway, address, &handle).await?;
     let identifier = identity.handle.map_or(identity.did.into(), AtIdentifier::from);
     let (url, authorization) = gateway.oauth.authorize(&identifier).await.map_err(start_error)?;
-    // Reusing the cookie keeps the sign-ins of the browser's other tabs valid.
-    let cookie = gateway.site.cookie(headers, CookieKind::SignIn).unwrap_or_else(atproto::random_token);
+    let binding = BrowserBinding::new(&gateway, headers);
     let state = authorization.state.clone();
-    let pending = PendingSignIn { authorization, cookie_hash: atproto::sha256(&cookie), return_url };
+    let pending = PendingSignIn { authorization, cookie_hash: binding.hash(), return_url };
     gateway.sign_ins.insert(&state, address, pending).await?;
-    let set_cookie = gateway.site.set_cookie(CookieKind::SignIn, &cookie, LOGIN_TIMEOUT);
-    Ok(([(header::SET_COOKIE, set_cookie)], Json(json!({"url": url}))).into_response())
+    Ok(binding.respond(&gateway, &url))
 }
 
-/// Serves the redirect URI. A failure redirects to the console with a fixed error code.
-pub(crate) async fn callback(gateway: &Gateway, parts: &Parts) -> Response {
-    match complete(gateway, parts).await {
-        Ok((token, return_url)) => {
-            let lifetime = gateway.options.limits.browser_session_lifetime;
-            let set_cookie = gateway.site.set_cookie(CookieKind::Session, token.expose(), lifetime);
-            ([(header::SET_COOKIE, set_cookie)], Redirect::to(return_url.as_str())).into_response()
-        }
-        Err(error) => {
-            let code = match error.kind {
-                ErrorKind::LoginNotFound => "SignInExpired",
-                ErrorKind::LoginDeclined => "SignInDeclined",
-                ErrorKind::Forbidden => "Forbidden",
-                ErrorKind::IdentityRevoked => "IdentityRevoked",
-                _ => "SignInFailed",
-            };
-            if error.kind != ErrorKind::LoginNotFound {
-                tracing::info!(%error, "a sign-in failed");
-            }
-            Redirect::to(&format!("/?error={code}")).into_response()
-        }
+/// Serves the redirect URIs. A failure redirects to the console with a fixed error code.
+pub(crate) async fn callback(gateway: &Gateway, address: IpAddr, parts: &Parts) -> Response {
+    if parts.uri.path().starts_with(CALLBACK_PREFIX) {
+        return Box::pin(flow::callback(gateway, address, parts)).await;
+    }
+    let (pending, params) = match take_pending(gateway, parts).await {
+        Ok(found) => found,
+        Err(error) => return redirect_after_error(None, &error),
+    };
+    let lifetime = gateway.options.limits.browser_session_lifetime;
+    match complete(gateway, parts, pending.authorization, &params).await {
+        Ok(token) => redirect_with_session(gateway, &token, lifetime, &pending.return_url),
+        Err(error) => redirect_after_error(Some(&pending.return_url), &error),
     }
 }
 
-/// Verifies the OAuth callback, and returns the new session's token and the page to open.
-async fn complete(gateway: &Gateway, parts: &Parts) -> Result<(Secret, Url)> {
-    let unknown = || ErrorKind::LoginNotFound.with("this browser has no such pending sign-in");
-    let params = CallbackParams::from_query(parts.uri.query().unwrap_or_default()).map_err(|_| unknown())?;
-    let pending = gateway.sign_ins.remove(&params.state).await?.ok_or_else(unknown)?;
-    if gateway.site.cookie(&parts.headers, CookieKind::SignIn).map(atproto::sha256) != Some(pending.cookie_hash) {
-        return Err(unknown());
+pub(crate) fn not_pending() -> Error {
+    ErrorKind::LoginNotFound.with("this browser has no such pending sign-in")
+}
+
+pub(crate) fn callback_params(parts: &Parts) -> Result<CallbackParams> {
+    CallbackParams::from_query(parts.uri.query().unwrap_or_default()).map_err(|_| not_pending())
+}
+
+async fn take_pending(gateway: &Gateway, parts: &Parts) -> Result<(PendingSignIn, CallbackParams)> {
+    let params = callback_params(parts)?;
+    let pending = gateway.sign_ins.remove(&params.state).await?.ok_or_else(not_pending)?;
+    BrowserBinding::check(gateway, &parts.headers, pending.cookie_hash)?;
+    Ok((pending, params))
+}
+
+pub(crate) fn redirect_with_session(
+    gateway: &Gateway,
+    token: &Secret,
+    lifetime: Duration,
+    return_url: &Url,
+) -> Response {
+    let set_cookie = gateway.site.set_cookie(CookieKind::Session, token.expose(), lifetime);
+    ([(header::SET_COOKIE, set_cookie)], Redirect::to(return_url.as_str())).into_response()
+}
+
+pub(crate) fn redirect_after_error(return_url: Option<&Url>, error: &Error) -> Response {
+    let code = match error.kind {
+        ErrorKind::LoginNotFound => "SignInExpired",
+        ErrorKind::LoginDeclined => "SignInDeclined",
+        ErrorKind::Forbidden => "Forbidden",
+        ErrorKind::IdentityRevoked => "IdentityRevoked",
+        _ => "SignInFailed",
+    };
+    if error.kind != ErrorKind::LoginNotFound {
+        tracing::info!(%error, "a sign-in failed");
     }
+    redirect_with_code(return_url, code)
+}
+
+pub(crate) fn redirect_with_code(return_url: Option<&Url>, code: &str) -> Response {
+    Redirect::to(&error_location(return_url, code)).into_response()
+}
+
+/// Keeps the console's page on which the sign-in started, so that another attempt has the same destination.
+fn error_location(return_url: Option<&Url>, code: &str) -> String {
+    let Some(url) = return_url.filter(|url| matches!(url.path(), "/" | "/device")) else {
+        return format!("/?error={code}");
+    };
+    let query = url.query().map(|query| format!("&{query}")).unwrap_or_default();
+    let fragment = url.fragment().map(|fragment| format!("#{fragment}")).unwrap_or_default();
+    format!("{}?error={code}{query}{fragment}", url.path())
+}
+
+/// Verifies the callback of an atproto account, and returns the new session's token.
+async fn complete(
+    gateway: &Gateway,
+    parts: &Parts,
+    authorization: PendingAuthorization,
+    params: &CallbackParams,
+) -> Result<Secret> {
     let could_not_rent = match &gateway.options.renting {
-        Some(renting) => renting.needs_sign_in(&pending.authorization.did).await,
+        Some(renting) => renting.needs_sign_in(&authorization.did).await,
         None => false,
     };
-    let verified = gateway.oauth.callback(pending.authorization, &params).await.map_err(|error| match error {
+    let verified = gateway.oauth.callback(authorization, params).await.map_err(|error| match error {
         oauth::Error::Denied => ErrorKind::LoginDeclined.with(error),
         error => Error::invalid(error),
     })?;
-    let token = create_session(gateway, &verified.did, verified.handle.as_ref()).await;
+    let token = admit(gateway, &verified.did, verified.handle.as_ref()).await;
     if token.is_err() {
         gateway.finish_sign_out(&verified.did).await?;
     }
@@ -180,20 +261,45 @@ async fn complete(gateway: &Gateway, parts: &Parts) -> Result<(Secret, Url)> {
         tracing::warn!(did = %verified.did, %error, "the account's clusters rent only after their backoff");
     }
     crate::audit::set_account(parts, &verified.did);
-    Ok((token, pending.return_url))
+    Ok(token)
 }
 
-async fn create_session(gateway: &Gateway, did: &Did, handle: Option<&Handle>) -> Result<Secret> {
+async fn admit(gateway: &Gateway, did: &Did, handle: Option<&Handle>) -> Result<Secret> {
     check_admitted(gateway, did, handle).await?;
     let account = gateway.ensure_account(did, handle).await?;
     check_not_deleting(&account)?;
+    create_session(gateway, &account, gateway.options.limits.browser_session_lifetime).await
+}
+
+/// Creates the browser session of an admitted account, and returns its token.
+pub(crate) async fn create_session(gateway: &Gateway, account: &Account, lifetime: Duration) -> Result<Secret> {
+    let did = &account.did;
     let _lock = gateway.lock_account(did).await;
     if gateway.control_plane.denial(did).await? == Some(Denial::User) {
         // A crash during the revocation can have left sessions behind.
         gateway.sessions.delete_all(did).await?;
         gateway.control_plane.lift_user_denial(did).await?;
     }
-    let (token, _) = gateway.sessions.create(&account, SessionKind::Browser, &gateway.options.limits).await?;
+    let limits = Limits { browser_session_lifetime: lifetime, ..gateway.options.limits.clone() };
+    let (token, _) = gateway.sessions.create(account, SessionKind::Browser, &limits).await?;
     tracing::info!(%did, "signed in");
     Ok(token)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_sign_in_keeps_its_destination_in_the_console() {
+        for (path, expected) in [
+            ("/", "/?error=A"),
+            ("/?return=%2Fa#/invitations/b", "/?error=A&return=%2Fa#/invitations/b"),
+            ("/device?code=B", "/device?error=A&code=B"),
+            ("//other.test", "/?error=A"),
+        ] {
+            let url: Url = format!("https://gateway.test{path}").parse().unwrap();
+            assert_eq!(error_location(Some(&url), "A"), expected);
+        }
+    }
 }

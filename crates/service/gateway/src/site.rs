@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use std::time::Duration;
 
 const SERVICE_ID: &str = "#socialweb_gateway";
-const MAX_RETURN_PATH_BYTES: usize = 1024;
+pub(crate) const MAX_RETURN_PATH_BYTES: usize = 4096;
 const SECURITY_HEADERS: [(&str, &str); 7] = [
     (
         "content-security-policy",

@@ -10,6 +10,7 @@
 //! (`Denial::User`): the owner's next sign-in lifts it, and it never replaces the operator's suspension.
 
 mod credentials;
+mod people;
 #[cfg(test)]
 mod tests;
 
@@ -32,6 +33,9 @@ pub(crate) async fn run(gateway: Arc<Gateway>) {
     tokio::time::sleep(gateway.options.sweep_interval.min(MAX_INITIAL_DELAY)).await;
     let (mut removed, mut signed_out) = (BTreeSet::new(), BTreeSet::new());
     loop {
+        if let Err(error) = people::revoke_lapsed(&gateway).await {
+            tracing::warn!(%error, "cannot revoke the certificates of people whose sign-in has ended");
+        }
         if let Err(error) = revoke_removed(&gateway, &mut removed).await {
             tracing::warn!(%error, "the tombstone sweep failed");
         }
@@ -39,10 +43,18 @@ pub(crate) async fn run(gateway: Arc<Gateway>) {
             tracing::warn!(%error, "cannot delete expired sessions, ended memberships and unneeded OAuth tokens");
         }
         if gateway.is_leader()
-            && let Err(error) =
-                tokio::try_join!(gateway.sign_ins.delete_abandoned(), gateway.device_logins.delete_abandoned())
+            && let Err(error) = tokio::try_join!(
+                gateway.sign_ins.delete_abandoned(),
+                gateway.issuer_sign_ins.delete_abandoned(),
+                gateway.device_logins.delete_abandoned()
+            )
         {
             tracing::warn!(%error, "cannot delete expired logins");
+        }
+        if gateway.is_leader()
+            && let Err(error) = people::delete_stale_entries(&gateway).await
+        {
+            tracing::warn!(%error, "cannot delete expired invitations and the sign-ins of deleted accounts");
         }
         if gateway.is_leader()
             && let Err(error) = gateway.policy.release_unlisted_handles().await

@@ -37,6 +37,7 @@ pub(crate) fn reach(path: &str) -> Reach {
     match path.rsplit('.').next().unwrap_or_default() {
         "getSession" | "deleteSession" | "deleteOtherSessions" | "revokeIdentity" => Reach::Personal,
         "getDeviceLogin" | "approveDeviceLogin" | "listMemberships" => Reach::Personal,
+        "getInvitation" | "acceptInvitation" => Reach::Personal,
         "createRegistryToken" | "listRegistryTokens" | "revokeRegistryToken" => Reach::Personal,
         "getTrust" | "updateTrust" | "resolveAccounts" | "listBidders" => Reach::Personal,
         "listAccounts" | "getAccount" | "updateAccount" | "getDoctorReport" | "getAccountRequests" => Reach::Personal,
@@ -58,6 +59,7 @@ pub(crate) fn reach(path: &str) -> Reach {
 
         "updateCluster" | "controlPlaneDown" | "deleteCluster" | "exportCluster" => Reach::Cluster(Admin),
         "destroySecret" | "purgeSecret" | "addMember" => Reach::Cluster(Admin),
+        "createInvitation" | "listInvitations" | "revokeInvitation" => Reach::Cluster(Admin),
 
         // A backup with the name of a shared cluster may be that of an earlier one.
         "getUsage" | "listBackups" => Reach::Account(View),

@@ -7,9 +7,10 @@
 use super::{AnonymousCall, Call, datetime, omit_nulls};
 use crate::auth::Caller;
 use crate::pending::LOGIN_TIMEOUT;
+use crate::service::Gateway;
 use crate::sessions::SessionKind;
 use crate::{Error, ErrorKind, Result, sign_in};
-use atproto::{Did, Handle, Secret};
+use atproto::{AtIdentifier, Did, Handle, Secret};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -24,7 +25,8 @@ const POLL_INTERVAL_SECS: u32 = 1;
 #[serde(rename_all = "camelCase")]
 pub(crate) struct DeviceLogin {
     device_code: Secret,
-    did: Did,
+    /// The only account that can approve the login. If the command named none, the approval sets it.
+    did: Option<Did>,
     handle: Option<Handle>,
     address: IpAddr,
     created_at: Timestamp,
@@ -66,19 +68,21 @@ fn not_found() -> Error {
 pub(crate) async fn start(AnonymousCall { gateway, address, input }: AnonymousCall) -> Result<Value> {
     #[derive(Deserialize)]
     struct Login {
-        handle: String,
+        handle: Option<String>,
     }
-    let identity = sign_in::resolve_login(&gateway, address, &input.parse::<Login>()?.handle).await?;
+    let Login { handle: typed } = input.parse()?;
+    let (did, handle) = find_account(&gateway, address, typed.as_deref()).await?;
     let device_code = Secret::new(atproto::random_token());
     let user_code = derive_user_code(&device_code);
     let mut url = gateway.site.url("/device");
-    url.query_pairs_mut()
-        .append_pair("code", &user_code)
-        .append_pair("handle", identity.handle.as_ref().map_or(identity.did.as_str(), Handle::as_str));
+    url.query_pairs_mut().append_pair("code", &user_code);
+    if let Some(did) = did.as_ref().filter(|did| !did.is_from_issuer()) {
+        url.query_pairs_mut().append_pair("handle", handle.as_ref().map_or(did.as_str(), Handle::as_str));
+    }
     let login = DeviceLogin {
         device_code: device_code.clone(),
-        did: identity.did,
-        handle: identity.handle,
+        did,
+        handle,
         address,
         created_at: Timestamp::now(),
         decision: None,
@@ -93,9 +97,26 @@ pub(crate) async fn start(AnonymousCall { gateway, address, input }: AnonymousCa
     }))
 }
 
+/// Returns the account that the command named. Only a sign-in tells whether an issuer's person is admitted.
+async fn find_account(
+    gateway: &Gateway,
+    address: IpAddr,
+    typed: Option<&str>,
+) -> Result<(Option<Did>, Option<Handle>)> {
+    let Some(typed) = typed else { return Ok((None, None)) };
+    if let Ok(AtIdentifier::Did(did)) = AtIdentifier::from_input(typed)
+        && did.is_from_issuer()
+    {
+        return Ok((Some(did), None));
+    }
+    let identity = sign_in::resolve_login(gateway, address, typed).await?;
+    Ok((Some(identity.did), identity.handle))
+}
+
 async fn undecided_login(caller: &Caller, user_code: &str) -> Result<DeviceLogin> {
     let login = caller.gateway.device_logins.get(user_code).await?;
-    login.filter(|login| login.did == caller.account.did && login.decision.is_none()).ok_or_else(not_found)
+    let is_for_caller = |login: &DeviceLogin| login.did.as_ref().is_none_or(|did| *did == caller.account.did);
+    login.filter(|login| is_for_caller(login) && login.decision.is_none()).ok_or_else(not_found)
 }
 
 /// `getDeviceLogin`.
@@ -104,7 +125,7 @@ pub(crate) async fn get(Call { caller, input }: Call) -> Result<Value> {
     let login = undecided_login(&caller, &user_code).await?;
     Ok(omit_nulls(json!({
         "userCode": user_code,
-        "did": login.did,
+        "did": caller.account.did,
         "handle": login.handle,
         "address": login.address,
         "createdAt": datetime(login.created_at),
@@ -131,8 +152,20 @@ pub(crate) async fn approve(Call { caller, input }: Call) -> Result<Value> {
             gateway.sessions.create(&caller.account, SessionKind::Cli, &gateway.options.limits).await?;
         Decision::Approved { token, expires_at }
     };
-    let is_recorded = gateway.device_logins.update(&user_code, |login| login.decision = Some(decision)).await?;
-    if is_recorded { Ok(json!({})) } else { Err(not_found()) }
+    // Without a named account, the lock does not keep another account from deciding first.
+    let mut is_first = false;
+    let record = |login: &mut DeviceLogin| {
+        is_first = login.decision.is_none();
+        if is_first {
+            login.decision = Some(decision);
+            if login.did.is_none() {
+                login.did = Some(caller.account.did.clone());
+                login.handle.clone_from(&caller.account.handle);
+            }
+        }
+    };
+    let is_recorded = gateway.device_logins.update(&user_code, record).await?;
+    if is_recorded && is_first { Ok(json!({})) } else { Err(not_found()) }
 }
 
 /// `pollDeviceLogin`.

@@ -1,11 +1,13 @@
 //! The methods that add, list and remove the members of an account.
 
+pub(crate) mod invitations;
 mod remaining_access;
 
 use super::{Call, datetime, omit_nulls};
 use crate::auth::{Caller, resolve_error};
 use crate::cluster::{ClusterName, check_not_draining, name_of};
 use crate::members::{Grant, GrantedCluster, Membership, issuer_prefix};
+use crate::service::Gateway;
 use crate::{Error, ErrorKind, Result};
 use api::Cluster;
 use api::account::MemberRole;
@@ -36,10 +38,7 @@ pub(crate) async fn add(Call { caller, input }: Call) -> Result<Value> {
         (None, Some(member)) => member.check_account(MemberRole::Admin)?,
         (None, None) => {}
     }
-    let identity = gateway.resolver.resolve(&member).await.map_err(|error| match error {
-        atproto::ResolveError::Tombstoned(_) => Error::invalid(format!("the account {member} has been deleted")),
-        error => Error::invalid(format!("cannot find the account {member}: {}", resolve_error(error))),
-    })?;
+    let identity = look_up(gateway, &member).await?;
     if identity.did == caller.account.did {
         return Err(Error::invalid(format!("{member} owns this account, and needs no role")));
     }
@@ -57,7 +56,7 @@ pub(crate) async fn add(Call { caller, input }: Call) -> Result<Value> {
         let message = format!("an account can have at most {MAX_MEMBERS} members; remove one first");
         return Err(ErrorKind::Forbidden.with(message));
     }
-    let mut membership = previous.cloned().unwrap_or_else(|| new_membership(&caller, identity.did.clone()));
+    let mut membership = previous.cloned().unwrap_or_else(|| Membership::new(&caller.account, identity.did.clone()));
     membership.handle = identity.handle.clone();
     let replaced = membership.grants.iter().position(|other| other.cluster_name() == grant.cluster_name());
     match replaced {
@@ -73,21 +72,34 @@ pub(crate) async fn add(Call { caller, input }: Call) -> Result<Value> {
     if is_lowered && membership.member != *caller.user() {
         output = remaining_access::report(&caller, &membership, grant.cluster_name(), &reduced).await?;
     }
-    if let Value::Object(fields) = describe(&membership.member, membership.handle.as_ref(), &grant) {
+    if let Value::Object(fields) = describe(&identity, &grant) {
         fields.into_iter().for_each(|(name, value)| output[name] = value);
     }
     Ok(output)
 }
 
-fn new_membership(caller: &Caller, member: Did) -> Membership {
-    Membership {
-        id: atproto::random_token(),
-        owner: caller.account.did.clone(),
-        owner_epoch: caller.account.session_epoch.clone(),
-        member,
-        handle: None,
-        grants: Vec::new(),
+/// An account with its handle or, if it signs in through an issuer, its name there.
+struct Identity {
+    did: Did,
+    handle: Option<Handle>,
+    name: Option<String>,
+}
+
+async fn look_up(gateway: &Gateway, member: &AtIdentifier) -> Result<Identity> {
+    if let AtIdentifier::Did(did) = member
+        && did.is_from_issuer()
+    {
+        let name = gateway.policy.people.name_of(did).await?;
+        if name.is_none() {
+            return Err(Error::invalid(format!("{did} has not signed in here; send them an invitation link")));
+        }
+        return Ok(Identity { did: did.clone(), handle: None, name });
     }
+    let identity = gateway.resolver.resolve(member).await.map_err(|error| match error {
+        atproto::ResolveError::Tombstoned(_) => Error::invalid(format!("the account {member} has been deleted")),
+        error => Error::invalid(format!("cannot find the account {member}: {}", resolve_error(error))),
+    })?;
+    Ok(Identity { did: identity.did, handle: identity.handle, name: None })
 }
 
 /// `removeMember`: removes the grant for one cluster, or all grants of a member.
@@ -148,13 +160,13 @@ async fn report_former_member(
     revoke: bool,
 ) -> Result<Value> {
     let not_a_member = || ErrorKind::NotFound.with(format!("{member} is not a member; see `member list`"));
-    let did = caller.gateway.resolver.resolve(member).await.map_err(|_| not_a_member())?.did.clone();
+    let did = look_up(&caller.gateway, member).await.map_err(|_| not_a_member())?.did;
     if did == caller.account.did {
         return Err(not_a_member());
     }
     let mut clusters = caller.clusters().await?;
     clusters.retain(|cluster| scope.is_none_or(|name| name == name_of(cluster)));
-    let membership = new_membership(caller, did);
+    let membership = Membership::new(&caller.account, did);
     let report = if revoke {
         remaining_access::revoke(caller, membership, scope, clusters).await?
     } else {
@@ -221,7 +233,9 @@ pub(crate) async fn list(Call { caller, .. }: Call) -> Result<Value> {
     let mut entries = Vec::new();
     for membership in current_members(&caller, &caller.clusters().await?).await? {
         let handle = shown_handle(&caller, &membership).await?;
-        entries.extend(membership.grants.iter().map(|grant| describe(&membership.member, handle.as_ref(), grant)));
+        let name = caller.gateway.policy.people.name_of(&membership.member).await?;
+        let identity = Identity { did: membership.member.clone(), handle, name };
+        entries.extend(membership.grants.iter().map(|grant| describe(&identity, grant)));
     }
     entries.sort_by(|first, second| first["createdAt"].as_str().cmp(&second["createdAt"].as_str()));
     Ok(json!({"members": entries}))
@@ -239,19 +253,25 @@ pub(crate) async fn list_own(Call { caller, .. }: Call) -> Result<Value> {
         if membership.grants.iter().any(|grant| grant.cluster.is_some()) {
             membership.retain_clusters(&gateway.clusters_of(&owner).await?);
         }
+        let name = gateway.policy.people.name_of(&owner.did).await?;
         entries.extend(membership.grants.iter().map(|grant| {
-            omit_nulls(
-                json!({"owner": owner.did, "handle": owner.handle, "role": grant.role, "cluster": grant.cluster_name()}),
-            )
+            omit_nulls(json!({
+                "owner": owner.did,
+                "handle": owner.handle,
+                "name": name,
+                "role": grant.role,
+                "cluster": grant.cluster_name(),
+            }))
         }));
     }
     Ok(json!({"memberships": entries}))
 }
 
-fn describe(member: &Did, handle: Option<&Handle>, grant: &Grant) -> Value {
+fn describe(member: &Identity, grant: &Grant) -> Value {
     omit_nulls(json!({
-        "did": member,
-        "handle": handle,
+        "did": member.did,
+        "handle": member.handle,
+        "name": member.name,
         "role": grant.role,
         "cluster": grant.cluster_name(),
         "createdAt": datetime(grant.created_at),

@@ -45,6 +45,13 @@ pub fn account_state(workspace: &Workspace) -> &'static str {
     }
 }
 
+/// Returns an account's handle, and its name at its issuer. It has at most one of them, in the same annotation.
+#[doc(hidden)]
+pub fn account_names(workspace: &Workspace) -> (Option<&str>, Option<&str>) {
+    let did: Option<Did> = workspace.did().and_then(|did| did.parse().ok());
+    if did.is_some_and(|did| did.is_from_issuer()) { (None, workspace.handle()) } else { (workspace.handle(), None) }
+}
+
 /// `listAccounts`.
 pub(crate) async fn list_accounts(Call { caller, input }: Call) -> Result<Value> {
     #[derive(Deserialize)]
@@ -105,7 +112,12 @@ pub(crate) async fn get_account(Call { caller, input }: Call) -> Result<Value> {
         subject: Did,
     }
     let (Query { subject }, root) = (input.parse()?, root_client(&caller.gateway)?);
-    describe_with_clusters(&root, &find_workspace(&root, &subject).await?).await
+    let mut account = describe_with_clusters(&root, &find_workspace(&root, &subject).await?).await?;
+    if let Some(person) = caller.gateway.policy.people.get(&subject).await? {
+        let level = caller.gateway.options.issuers.access_level(&person, Timestamp::now());
+        account["signIn"] = json!({"time": datetime(person.signed_in_at), "access": level});
+    }
+    Ok(account)
 }
 
 #[derive(Deserialize)]
@@ -209,9 +221,11 @@ async fn describe(root: &Client, workspace: &Workspace) -> Result<Value> {
     let (limits, usage) = amounts(report.quota, report.memory);
     let is_set = |annotation: &str| metadata.annotations.as_ref().is_some_and(|all| all.contains_key(annotation));
     let overridden: Vec<_> = LIMITS.iter().filter(|(_, annotation)| is_set(annotation)).map(|(name, _)| name).collect();
+    let (handle, issuer_name) = account_names(workspace);
     Ok(omit_nulls(json!({
         "did": workspace.did(),
-        "handle": workspace.handle(),
+        "handle": handle,
+        "name": issuer_name,
         "state": account_state(workspace),
         "suspensionReason": workspace.suspension_reason(),
         "createdAt": metadata.creation_timestamp.as_ref().map(|time| datetime(time.0)),

@@ -1,0 +1,65 @@
+//! Ties each credential to the last sign-in of the person who holds it, if that person uses an issuer.
+
+use super::Caller;
+use crate::issuers::AccessLevel;
+use crate::service::Gateway;
+use crate::sessions::Session;
+use crate::{ErrorKind, Result};
+use atproto::{Did, Handle};
+use jiff::Timestamp;
+use std::time::Duration;
+
+/// Returns the holder of a credential of the account `did`, and the level that they need for it.
+fn holder_of<'a>(did: &'a Did, session: Option<&'a Session>) -> (&'a Did, AccessLevel) {
+    let Some(session) = session else { return (did, AccessLevel::Sessions) };
+    let ends_with_session = session.registry.as_ref().is_some_and(|scope| scope.session_id.is_some());
+    if session.is_sign_in() || ends_with_session {
+        return (did, AccessLevel::Sessions);
+    }
+    let creator = session.api.as_ref().and_then(|scope| scope.created_by.as_ref());
+    (creator.unwrap_or(did), AccessLevel::Tokens)
+}
+
+/// Fails unless the policy admits the account, and the credential's holder has signed in recently enough.
+pub(super) async fn check_policy(
+    gateway: &Gateway,
+    did: &Did,
+    handle: Option<&Handle>,
+    session: Option<&Session>,
+) -> Result<()> {
+    let (holder, level) = holder_of(did, session);
+    if holder == did {
+        return gateway.policy.check_level(did, handle, level).await;
+    }
+    gateway.policy.check_level(did, handle, AccessLevel::Members).await?;
+    gateway.policy.people.check(holder, level).await
+}
+
+impl Caller {
+    /// Returns the time at which the credential stops working unless its holder signs in at their issuer again.
+    async fn sign_in_deadline(&self) -> Result<Option<Timestamp>> {
+        let (holder, level) = holder_of(self.user(), self.session.as_ref());
+        let person = self.gateway.policy.people.get(holder).await?;
+        Ok(person.map(|person| self.gateway.options.issuers.end_of(&person, level)))
+    }
+
+    /// Returns the time until which the session works. A service token has none.
+    pub(crate) async fn session_end(&self) -> Result<Option<Timestamp>> {
+        let Some(session) = &self.session else { return Ok(None) };
+        let deadline = self.sign_in_deadline().await?;
+        Ok(Some(deadline.map_or(session.expires_at, |deadline| deadline.min(session.expires_at))))
+    }
+
+    /// Shortens the lifetime of a certificate, which the API server accepts without the gateway's checks. `None` is no
+    /// expiry.
+    pub(crate) async fn limit_lifetime(&self, requested: Option<Duration>) -> Result<Option<Duration>> {
+        let Some(deadline) = self.sign_in_deadline().await? else { return Ok(requested) };
+        let requested = requested.ok_or_else(|| {
+            ErrorKind::Forbidden.with(
+                "your kubeconfigs must expire with your sign-in; use `cluster kubeconfig --exec`, which renews them",
+            )
+        })?;
+        let remaining = Duration::try_from(deadline.duration_since(Timestamp::now())).unwrap_or_default();
+        Ok(Some(requested.min(remaining)))
+    }
+}
