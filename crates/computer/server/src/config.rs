@@ -117,4 +117,6 @@ pub struct Options {
     pub no_short_names: bool,
     /// The cloud account in which clusters can run their nodes.
     pub cloud: Option<CloudConfig>,
+    /// The OpenID Connect issuers and GitHub sites through which people sign in to the gateway.
+    pub issuers: ::gateway::Issuers,
 }

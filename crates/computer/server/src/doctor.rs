@@ -5,6 +5,7 @@ mod certificate_files;
 mod checks;
 mod dns;
 mod host;
+mod issuers;
 mod nfs;
 mod notifications;
 mod oauth;
@@ -15,8 +16,8 @@ mod transitions;
 
 use crate::phases::{self, Phases};
 pub use bidder_server::check_offline as check_bidder_offline;
-pub use checks::check_offline;
 pub(crate) use checks::start;
+pub use checks::{check_offline, check_offline_with};
 pub(crate) use suspended_nodes::register as check_suspended_nodes;
 
 pub(crate) use server_base::findings::Checks;

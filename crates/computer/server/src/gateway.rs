@@ -106,6 +106,12 @@ impl BoundGateway {
         let Self { listener, terminates_tls, ssh, mut options, api_url } = self;
         let (server, state_dir) = (&core.api.server, &core.config.state_dir);
         let Some(component) = core.application.component(names::GATEWAY) else { return Ok(None) };
+        if core.config.gateway.as_ref().is_some_and(GatewayConfig::admits_nobody) && !core.issuers.has_rules() {
+            tracing::warn!(
+                "no account can sign in unless spec.signIn of the Gateway admits it; pass --allow-account, \
+                 --allow-vouched-by, --allow-anyone or --issuers-file"
+            );
+        }
         component.report_address(names::GATEWAY, listener.local_addr()?);
         let vault = component.vault(core.storage.vault.clone());
         let control_plane = Arc::new(LocalControlPlane {
@@ -125,6 +131,7 @@ impl BoundGateway {
         };
         // `gateway::Options` is non-exhaustive, so its services cannot be set in a struct expression.
         options.certificates = core.certificates.clone().filter(|_| terminates_tls);
+        options.issuers = core.issuers.clone();
         options.operator_info = core.operator_info.clone();
         options.atproto_relay = core.atproto_relay.as_ref().map(|relay| relay.router.subscribe());
         options.download_dirs = download_dirs(state_dir);
@@ -176,12 +183,6 @@ fn bind_listener(address: SocketAddr, last_port: Option<u16>) -> Result<TcpListe
 }
 
 fn gateway_options(config: &GatewayConfig, public_url: Url) -> gateway::Options {
-    if config.admits_nobody() {
-        tracing::warn!(
-            "no account can sign in unless spec.signIn of the Gateway admits it; pass --allow-account, \
-             --allow-vouched-by or --allow-anyone"
-        );
-    }
     let mut options = gateway::Options::new(public_url, config.resolver.clone());
     options.tls.clone_from(&config.tls);
     options.trusted_proxies.clone_from(&config.trusted_proxies);

@@ -5,6 +5,7 @@ mod config;
 mod config_file;
 mod domain;
 pub(crate) mod guest_account;
+mod issuers;
 pub(crate) mod requester;
 pub(crate) mod service;
 mod setup;
@@ -41,18 +42,20 @@ pub(crate) async fn run(paths: &Paths, command: ServeCommand) -> Result<ExitCode
     Ok(ExitCode::SUCCESS)
 }
 
-/// Returns the configuration in a gateway's file, and changes to the file's directory.
-pub(crate) fn read_config(paths: &Paths, file: &Path) -> Result<server::Config> {
+/// Returns the configuration in a gateway's file with the options that its checks need, and changes to the file's
+/// directory.
+pub(crate) fn read_config(paths: &Paths, file: &Path) -> Result<(server::Config, server::Options)> {
     let (paths, flags) = read_flags(paths, file)?;
-    server_config(&paths, flags)
+    let mut options = server::Options::default();
+    options.acme_dns_listen.clone_from(&flags.certificates.acme_dns_listen);
+    options.issuers = issuers::load(flags.gateway.issuers_file.as_deref())?;
+    Ok((server_config(&paths, flags)?, options))
 }
 
 /// Like [`read_config`], and returns the steps that remain for the operator.
 pub(crate) fn read_setup(paths: &Paths, file: &Path) -> Result<Option<Setup>> {
-    let (paths, flags) = read_flags(paths, file)?;
-    let mut options = server::Options::default();
-    options.acme_dns_listen.clone_from(&flags.certificates.acme_dns_listen);
-    Ok(Setup::new(&server_config(&paths, flags)?, &options, &server::public_addresses()))
+    let (config, options) = read_config(paths, file)?;
+    Ok(Setup::new(&config, &options, &server::public_addresses()))
 }
 
 fn read_flags(paths: &Paths, file: &Path) -> Result<(Paths, ServeOptions)> {

@@ -2,9 +2,12 @@
 
 use super::notifications::Notifier;
 use super::relays::Scope;
-use super::{Checks, Finding, Severity, bucket, certificate_files, dns, host, nfs, oauth, phases, ports, relays};
+use super::{
+    Checks, Finding, Severity, bucket, certificate_files, dns, host, issuers, nfs, oauth, phases, ports, relays,
+};
 use crate::components::Core;
-use crate::config::{Config, NotificationConfig};
+use crate::config::{Config, NotificationConfig, Options};
+use gateway::Issuers;
 use replicas::Replica;
 use runtime::TaskSet;
 use server_base::tasks::spawn_until_shutdown;
@@ -36,10 +39,13 @@ fn add_blocking(checks: &Checks, name: &'static str, config: &Arc<Config>, check
 }
 
 /// Adds the checks that also work while the server is down.
-fn add_offline(checks: &Checks, config: &Arc<Config>) {
+fn add_offline(checks: &Checks, config: &Arc<Config>, issuers: &Issuers) {
     add(checks, "dns", config, |config| async move { dns::check(&config).await });
     add_blocking(checks, "certificate-files", config, certificate_files::check);
-    add_blocking(checks, "oauth-settings", config, oauth::check_settings);
+    checks.register_with("oauth-settings", (config.clone(), issuers.clone()), |(config, issuers)| {
+        std::future::ready(oauth::check_settings(&config, &issuers))
+    });
+    checks.register_with(issuers::CHECK, issuers.clone(), issuers::check);
     add(checks, "market-relay", config, |config| async move { relays::check_market(&config).await });
     add(checks, "link-discovery", config, |config| async move { relays::check_link_discovery(&config).await });
     add(checks, "stun-server", config, |config| async move { relays::check_stun(&config).await });
@@ -63,9 +69,14 @@ fn check_drain(replica: &Replica) -> Vec<Finding> {
 
 /// Makes the checks that need no running server.
 pub async fn check_offline(config: Config) -> Vec<Finding> {
+    check_offline_with(config, Options::default()).await
+}
+
+/// Like [`check_offline`], with further settings.
+pub async fn check_offline_with(config: Config, options: Options) -> Vec<Finding> {
     let (config, checks) = (Arc::new(config), Checks::default());
     add_blocking(&checks, "configuration", &config, |config| vec![Finding::of_configuration(config.validate())]);
-    add_offline(&checks, &config);
+    add_offline(&checks, &config, &options.issuers);
     add(&checks, "backups", &config, |config| async move {
         let Some(backups) = &config.backups else { return Vec::new() };
         transfers::backups::check_offline(backups, &config.state_dir, config.storage.key_file.as_deref()).await
@@ -83,8 +94,8 @@ pub async fn check_offline(config: Config) -> Vec<Finding> {
 }
 
 /// Logs the mistakes in the configuration that break sign-in or HTTPS, although the server can start.
-fn warn_about_settings(config: &Config) {
-    for finding in certificate_files::check(config).into_iter().chain(oauth::check_port(config)) {
+fn warn_about_settings(config: &Config, issuers: &Issuers) {
+    for finding in certificate_files::check(config).into_iter().chain(oauth::check_port(config, issuers)) {
         if finding.severity != Severity::Ok {
             tracing::warn!("{}; {}", finding.message, finding.fix.unwrap_or_default());
         }
@@ -94,14 +105,16 @@ fn warn_about_settings(config: &Config) {
 /// Adds the general checks, serves `/doctor`, sends notifications, and exports the expiry of the certificate files as a metric.
 pub(crate) fn start(core: &Core, notifications: Option<NotificationConfig>, tasks: &mut TaskSet) {
     let Core { config, checks, api, .. } = core;
-    warn_about_settings(config);
-    add_offline(checks, config);
+    warn_about_settings(config, &core.issuers);
+    add_offline(checks, config, &core.issuers);
     let (ports_config, api_port, api_ca) = (config.clone(), api.address.port(), api.server.key_updates().ca_bundle());
     checks.register("ports", move || {
         let (config, ca_pem) = (ports_config.clone(), api_ca.borrow().clone());
         async move { ports::check(&config, api_port, &ca_pem).await }
     });
-    add(checks, "oauth", config, |config| async move { oauth::check_metadata(&config).await });
+    checks.register_with("oauth", (config.clone(), core.issuers.clone()), |(config, issuers)| async move {
+        oauth::check_metadata(&config, &issuers).await
+    });
     add(checks, "relay-urls", config, |config| async move { relays::check(&config, Scope::All).await });
     add_blocking(checks, "host", config, host::check_machines);
     checks.register_with(phases::CHECK, core.phases.clone(), |phases| std::future::ready(phases.check()));

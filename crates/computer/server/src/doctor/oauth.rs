@@ -2,27 +2,35 @@
 
 use super::{Finding, probe};
 use crate::config::Config;
-use atproto::Url;
+use atproto::{AtIdentifier, Url};
+use gateway::Issuers;
 use http::StatusCode;
 use serde_json::Value;
 
 const CHECK: &str = "oauth";
 const METADATA_PATH: &str = "/oauth-client-metadata.json";
 
-fn https_url(config: &Config) -> Option<&Url> {
-    config.gateway.as_ref()?.public_url.as_ref().filter(|url| url.scheme() == "https")
+/// Returns `None` for a gateway whose people sign in only through issuers. No atproto server needs to reach it.
+fn https_url<'a>(config: &'a Config, issuers: &Issuers) -> Option<&'a Url> {
+    let gateway = config.gateway.as_ref()?;
+    let is_from_issuer = |account: &AtIdentifier| matches!(account, AtIdentifier::Did(did) if did.is_from_issuer());
+    if issuers.has_rules() && !gateway.has_sign_in_policy() && gateway.operators.iter().all(is_from_issuer) {
+        return None;
+    }
+    gateway.public_url.as_ref().filter(|url| url.scheme() == "https")
 }
 
 /// Finds the settings that prevent every user from signing in.
-pub(super) fn check_settings(config: &Config) -> Vec<Finding> {
-    let admits_nobody = config.gateway.as_ref().is_some_and(crate::config::GatewayConfig::admits_nobody);
-    let fix = "pass --allow-account, --allow-vouched-by or --allow-anyone";
+pub(super) fn check_settings(config: &Config, issuers: &Issuers) -> Vec<Finding> {
+    let admits_nobody =
+        config.gateway.as_ref().is_some_and(crate::config::GatewayConfig::admits_nobody) && !issuers.has_rules();
+    let fix = "pass --allow-account, --allow-vouched-by, --allow-anyone or --issuers-file";
     let policy = admits_nobody.then(|| Finding::warning(CHECK, "no account can sign in", fix));
-    check_port(config).into_iter().chain(policy).collect()
+    check_port(config, issuers).into_iter().chain(policy).collect()
 }
 
-pub(super) fn check_port(config: &Config) -> Option<Finding> {
-    let port = https_url(config)?.port()?;
+pub(super) fn check_port(config: &Config, issuers: &Issuers) -> Option<Finding> {
+    let port = https_url(config, issuers)?.port()?;
     let message = format!("--public-url has the port {port}, but atproto allows no port in an OAuth client ID");
     Some(Finding::error(
         CHECK,
@@ -31,8 +39,8 @@ pub(super) fn check_port(config: &Config) -> Option<Finding> {
     ))
 }
 
-pub(super) async fn check_metadata(config: &Config) -> Vec<Finding> {
-    let Some(public_url) = https_url(config) else { return Vec::new() };
+pub(super) async fn check_metadata(config: &Config, issuers: &Issuers) -> Vec<Finding> {
+    let Some(public_url) = https_url(config, issuers) else { return Vec::new() };
     let url = atproto::http::append_path(public_url, METADATA_PATH);
     let finding = match probe::get(&super::client_tls(config), &url).await {
         Ok(response) => judge(url.as_str(), response.status(), response.body()),

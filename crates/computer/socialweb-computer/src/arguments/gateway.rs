@@ -49,6 +49,9 @@ pub(crate) struct GatewayFlags {
     /// Let every atproto account sign in
     #[arg(long, conflicts_with_all = ["allowed_accounts", "vouchers"])]
     pub(crate) allow_anyone: bool,
+    /// A TOML file with the OpenID Connect issuers and GitHub sites through which people sign in, and their rules
+    #[arg(long, value_name = "FILE", value_parser = existing_file)]
+    pub(crate) issuers_file: Option<PathBuf>,
     /// Let this handle or DID sign in, and manage all accounts in the web console
     #[arg(long = "operator-account", value_name = "ACCOUNT", value_delimiter = ',', value_parser = AtIdentifier::from_input)]
     pub(crate) operator_accounts: Vec<AtIdentifier>,

@@ -18,7 +18,7 @@ use api::account::{
 use api::{Cluster, Workspace};
 use atproto::AtIdentifier;
 use controller_runtime::{ApiKind, Client, DeleteOptions, ListOptions, Patch};
-use gateway::account_state;
+use gateway::{account_names, account_state};
 use serde_json::{Map, Value, json};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -142,13 +142,18 @@ fn name_of(workspace: &Workspace) -> &str {
 }
 
 fn summary_json(workspace: &Workspace) -> Value {
-    json!({
+    let (handle, name) = account_names(workspace);
+    let mut summary = json!({
         "did": workspace.did(),
-        "handle": workspace.handle(),
+        "handle": handle,
         "state": account_state(workspace),
         "workspace": workspace_path(name_of(workspace)),
         "createdAt": workspace.metadata.creation_timestamp,
-    })
+    });
+    if let Some(name) = name {
+        summary["name"] = name.into();
+    }
+    summary
 }
 
 async fn print_accounts(client: &Client, output: Format) -> Result<()> {
@@ -158,7 +163,8 @@ async fn print_accounts(client: &Client, output: Format) -> Result<()> {
     workspaces.sort_by(|a, b| a.handle().cmp(&b.handle()));
     let accounts: Vec<Value> = workspaces.iter().map(summary_json).collect();
     let to_row = |account: &Value| {
-        ["handle", "did", "state", "createdAt"].map(|field| account[field].as_str().unwrap_or("-").to_owned()).to_vec()
+        let label = if account["name"].is_string() { "name" } else { "handle" };
+        [label, "did", "state", "createdAt"].map(|field| account[field].as_str().unwrap_or("-").to_owned()).to_vec()
     };
     output.print(&accounts, || match accounts.as_slice() {
         [] => "no accounts".to_owned(),
@@ -190,8 +196,9 @@ async fn print_account(client: &Client, output: Format, workspace: &Workspace) -
             mib if mib > 0 && mib % 1024 == 0 => format!("{}Gi", mib / 1024),
             mib => format!("{mib}Mi"),
         };
+        let label = if details["name"].is_string() { "name:" } else { "handle:" };
         let mut lines = vec![
-            format!("handle:        {}", workspace.handle().unwrap_or("-")),
+            format!("{label:15}{}", workspace.handle().unwrap_or("-")),
             format!("did:           {}", workspace.did().unwrap_or("-")),
             format!("state:         {}", account_state(workspace)),
             format!("workspace:     {}", workspace_path(name)),

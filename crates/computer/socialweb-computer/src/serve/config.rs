@@ -40,6 +40,7 @@ pub(crate) fn server_options(flags: &ServeOptions) -> Result<server::Options> {
     options.no_short_names = flags.ingress.no_short_names;
     options.cloud = flags.cloud_nodes.config()?;
     options.usage = flags.account_limits.usage_config()?;
+    options.issuers = super::issuers::load(flags.gateway.issuers_file.as_deref())?;
     Ok(options)
 }
 

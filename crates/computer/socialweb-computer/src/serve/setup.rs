@@ -66,7 +66,7 @@ impl Setup {
         tcp_ports.extend(ingress.load_balancer_ports.iter().map(|range| format!("{}-{}", range.start(), range.end())));
 
         let mut advice = Vec::new();
-        if gateway.admits_nobody() {
+        if gateway.admits_nobody() && !options.issuers.has_rules() {
             advice.push("No account can sign in yet. Add --allow-account with your handle.".to_owned());
         }
         if pages.is_none() && (gateway.policy.anyone || !gateway.policy.vouchers.is_empty()) {
