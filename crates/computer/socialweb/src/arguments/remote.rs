@@ -49,9 +49,9 @@ impl RemoteFlags {
 
 #[derive(Args, Debug)]
 pub struct LoginOptions {
-    /// Your atproto handle or DID
+    /// Your atproto handle or DID [default: the account with which you approve the code in the browser]
     #[arg(value_name = "HANDLE", value_parser = AtIdentifier::from_input)]
-    pub account: AtIdentifier,
+    pub account: Option<AtIdentifier>,
     #[command(flatten)]
     pub remote: RemoteFlags,
     /// Additional CA certificates (PEM) to trust for this gateway. They are saved with the login

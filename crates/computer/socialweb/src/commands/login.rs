@@ -2,7 +2,7 @@
 //!
 //! These commands manage the CLI's session on a gateway, the public API of a remote server. Login works like the OAuth
 //! device flow: the CLI shows a code and polls until the user approves it in a browser. A user has an AT Protocol user
-//! name (handle) and a permanent ID (DID). `gateway_nsid` builds the full name of an API method.
+//! name (handle), or a name at an issuer, and a permanent ID (DID). `gateway_nsid` builds the full name of an API method.
 
 mod renting;
 
@@ -15,7 +15,7 @@ use crate::output::Format;
 use crate::paths::Paths;
 use crate::program::PROGRAM;
 use crate::remote::{Connection, GatewayUrl, Login, LoginStore, Session, error_name, gateway_nsid, printable};
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use atproto::xrpc::Call;
 use atproto::{AtIdentifier, Did, Handle, Secret, Url};
 use gateway_protocol::version::Version;
@@ -64,24 +64,25 @@ pub(crate) async fn login(paths: &Paths, output: Format, options: LoginOptions) 
         eprintln!("Open this page in a browser, and approve the code {code}{link}Waiting for approval...");
         Ok(())
     };
-    let login = ensure_login(&store, gateway, ca_pem, &options.account, prompt).await?;
+    let login = ensure_login(&store, gateway, ca_pem, options.account.as_ref(), prompt).await?;
     let session = Session::new(login)?;
-    let renting = get_session(&session).await.ok().as_ref().and_then(Renting::of);
-    match renting.filter(Renting::needs_renewal) {
+    let account = get_session(&session).await.unwrap_or_default();
+    match Renting::of(&account).filter(Renting::needs_renewal) {
         // The page of the code has offered the sign-in. A program that approves codes cannot complete one.
         Some(renting) if is_new => eprintln!("warning: renting {}", renting.describe(&session)),
         Some(renting) => renting::renew(&session, &renting).await?,
         None => {}
     }
-    print_login(paths, output, &store, &session.login)
+    print_login(paths, output, &store, &session.login, account["name"].as_str())
 }
 
-/// Returns the saved login if it is still valid. Otherwise runs the device flow and saves the new login.
+/// Returns the saved login if it is still valid. Otherwise runs the device flow and saves the new login. Without an
+/// `account`, any account can approve it.
 pub async fn ensure_login(
     store: &LoginStore,
     gateway: GatewayUrl,
     ca_pem: Option<String>,
-    account: &AtIdentifier,
+    account: Option<&AtIdentifier>,
     request_approval: impl AsyncFnOnce(&PendingLogin) -> Result<()>,
 ) -> Result<Login> {
     if let Some(saved) = store.get(&gateway)? {
@@ -90,8 +91,9 @@ pub async fn ensure_login(
             // Replacing a live session would leave kubeconfigs that `logout` cannot revoke.
             Ok(_) => {
                 let login = session.login;
+                let names = [login.account(), login.did.as_str()];
                 ensure!(
-                    [login.account(), login.did.as_str()].contains(&account.to_string().as_str()),
+                    account.is_none_or(|account| names.contains(&account.to_string().as_str())),
                     "already logged in to {gateway} as {}; log out first, or use another --config directory",
                     login.account()
                 );
@@ -105,7 +107,12 @@ pub async fn ensure_login(
 
     let connection = Connection::new(&gateway, ca_pem.as_deref())?;
     let start = Call::procedure(&gateway_nsid("startDeviceLogin")).json(&json!({"handle": account}));
-    let pending: PendingLogin = connection.call(&start).await?;
+    let pending: PendingLogin = match connection.call(&start).await {
+        Err(error) if account.is_none() && error_name(&error) == Some("InvalidRequest") => {
+            bail!("this gateway's release needs your handle; run `{PROGRAM} login HANDLE --gateway {gateway}`")
+        }
+        started => started?,
+    };
     request_approval(&pending).await?;
     let poll = Call::procedure(&gateway_nsid("pollDeviceLogin")).json(&json!({"deviceCode": pending.device_code}));
     let deadline = Instant::now() + Duration::from_secs(pending.expires_in.min(MAX_APPROVAL_TIME_SECS));
@@ -125,13 +132,21 @@ pub async fn ensure_login(
     }
 }
 
-/// Prints the result of a login, and how to select its gateway if that is not the default.
-pub fn print_login(paths: &Paths, output: Format, store: &LoginStore, login: &Login) -> Result<ExitCode> {
+/// Prints the result of a login, and how to select its gateway if that is not the default. `name` is that of a person
+/// who signs in through an issuer.
+pub fn print_login(
+    paths: &Paths,
+    output: Format,
+    store: &LoginStore,
+    login: &Login,
+    name: Option<&str>,
+) -> Result<ExitCode> {
     let gateway = &login.gateway;
     let is_default = paths.explicit_state().is_none() && !has_local_server(paths) && store.list()?.len() == 1;
     output.print(&json!({"gateway": gateway, "did": login.did, "handle": login.handle}), || {
         let flag = if is_default { String::new() } else { format!(" --gateway {gateway}") };
-        format!("logged in to {gateway} as {}\nnext: {PROGRAM} cluster create NAME{flag}", login.account())
+        let account = printable(name.unwrap_or(login.account()));
+        format!("logged in to {gateway} as {account}\nnext: {PROGRAM} cluster create NAME{flag}")
     })?;
     Ok(ExitCode::SUCCESS)
 }
@@ -215,8 +230,9 @@ pub(crate) async fn whoami(output: Format, flags: RemoteFlags) -> Result<ExitCod
     }
     let text = |field: &str| printable(account[field].as_str().unwrap_or("-"));
     output.print(&account, || {
+        let label = if account["name"].is_string() { "name:" } else { "handle:" };
         let mut lines = vec![
-            format!("handle:       {}", text("handle")),
+            format!("{label:14}{}", text(label.trim_end_matches(':'))),
             format!("did:          {}", text("did")),
             format!("gateway:      {}", text("gateway")),
             format!("versions:     client {}, gateway {gateway_version}", Version::current()),
