@@ -6,6 +6,7 @@ import { type Cluster, type Session, gateway } from "./gateway";
 import { type Membership, members } from "./members";
 import { storeMemberships } from "./roles";
 import { selectOwner, selectedOwner } from "./selection";
+import { followReturnPath } from "./sign-in";
 
 export interface AccountState extends Session {
   /** The clusters of the selected account. The other fields describe the user's own. */
@@ -18,6 +19,7 @@ export type Account = Poller<AccountState>;
 export function pollAccount(lifetime: AbortSignal): Account {
   return new Poller(lifetime, async (signal) => {
     const session = await gateway.getSession(signal);
+    await followReturnPath();
     const { memberships } = await members.listOwn(signal);
     if (selectedOwner && !memberships.some(({ owner }) => owner === selectedOwner)) selectOwner();
     storeMemberships(memberships);
@@ -42,6 +44,7 @@ export function describePreview(account: Account, name: string): string | undefi
 }
 
 /** Returns the command that signs the CLI in to this gateway. */
-export function loginCommand({ handle, did }: Session): string {
+export function loginCommand({ handle, name, did }: Session): string {
+  if (name) return `socialweb login --gateway ${location.origin}`;
   return `socialweb login ${handle ?? did} --gateway ${location.origin}`;
 }

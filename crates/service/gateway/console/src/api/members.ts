@@ -8,6 +8,8 @@ export type Role = (typeof ROLES)[number];
 
 interface Grant {
   handle?: string;
+  /** Replaces the handle of a person who signs in through an issuer. */
+  name?: string;
   role: Role;
   /** Absent for the whole account. */
   cluster?: string;

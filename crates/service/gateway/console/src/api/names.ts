@@ -17,6 +17,11 @@ async function lookUp(accounts: string[]): Promise<AccountName[]> {
   return (await postJson<{ accounts: AccountName[] }>(url, { accounts })).accounts;
 }
 
+/** Returns an account's handle, its name at its issuer, or else its DID. */
+export function accountName({ handle, name }: { handle?: string; name?: string }, did: string): string {
+  return handle ?? name ?? did;
+}
+
 /** Converts handles to DIDs. A DID is kept without a lookup, so that an account that is gone can stay in a list. */
 export async function toDids(accounts: string[]): Promise<string[]> {
   const toDid = async (account: string) => {

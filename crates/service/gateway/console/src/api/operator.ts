@@ -8,6 +8,8 @@ export type Amounts = Resources & { memoryBytes: number };
 export interface ManagedAccount {
   did: string;
   handle?: string;
+  /** Replaces the handle of a person who signs in through an issuer. */
+  name?: string;
   state: "Active" | "Suspended" | "Revoked" | "Tombstoned" | "Deleting";
   createdAt: string;
   suspensionReason?: string;
@@ -19,6 +21,8 @@ export interface ManagedAccount {
 
 export interface AccountDetails extends ManagedAccount {
   clusters: { name: string; phase: string; nodes: number; hosts: string[] }[];
+  /** The last sign-in at an issuer, and the uses of the account that it still permits. */
+  signIn?: { time: string; access: "sessions" | "tokens" | "members" | "none" };
 }
 
 export interface AccountUpdate {

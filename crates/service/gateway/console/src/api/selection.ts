@@ -7,12 +7,13 @@ const KEY = "account";
 /** The owner's DID, or undefined for the user's own account. It changes only with a reload. */
 export const selectedOwner = drafts.get(KEY) || undefined;
 
-/** Reloads the console on its home page, so that nothing of the previous account stays. */
-export function selectOwner(did?: string): void {
+/** Reloads the console on its home page or on `path`, so that nothing of the previous account stays. */
+export function selectOwner(did?: string, path?: string): void {
   drafts.clear();
   if (did) drafts.set(KEY, did);
   history.replaceState(null, "", "/");
-  location.reload();
+  if (path) location.replace(`/?return=${encodeURIComponent(path)}`);
+  else location.reload();
 }
 
 /** Makes a request to the gateway act on the selected account. */

@@ -2,6 +2,7 @@
 
 import type { AccountState } from "../api/account";
 import { type Session, gateway } from "../api/gateway";
+import { accountName } from "../api/names";
 import { describeRoles } from "../api/roles";
 import { selectOwner, selectedOwner } from "../api/selection";
 import { Fragment, h } from "../core/dom";
@@ -12,7 +13,7 @@ import { ThemePicker } from "../ui/theme";
 import { toast } from "../ui/toast";
 
 export function AccountMenu({ session, onSignedOut }: { session: Session; onSignedOut: () => void }) {
-  const name = session.handle ?? session.did;
+  const name = accountName(session, session.did);
   const confirm: typeof openDialog = (options) => {
     // Hiding the menu moves focus to its button, where the dialog then returns it.
     document.getElementById("account-menu")?.hidePopover();
@@ -68,7 +69,7 @@ export function AccountMenu({ session, onSignedOut }: { session: Session; onSign
       <div id="account-menu" class="account-menu" popover>
         <div class="stack tight">
           <div>
-            <h2>{session.handle}</h2>
+            <h2>{session.handle ?? session.name}</h2>
             <code class="muted">{session.did}</code>
           </div>
           <ThemePicker />
@@ -89,7 +90,7 @@ export function AccountMenu({ session, onSignedOut }: { session: Session; onSign
 
 /** Renders nothing unless another account is shared with the user. */
 export function AccountSwitcher({ state }: { state: AccountState }) {
-  const owners = new Map(state.memberships.map(({ owner, handle }) => [owner, handle ?? owner]));
+  const owners = new Map(state.memberships.map((entry) => [entry.owner, accountName(entry, entry.owner)]));
   return (
     owners.size > 0 && (
       <div class="row">

@@ -10,7 +10,7 @@ import { Empty, ErrorNotice, Notice } from "../ui/display";
 
 export function createDevicePage(session: Session, switchAccount: () => void): View {
   const form = { code: new URLSearchParams(location.search).get("code") ?? "" };
-  const accountName = session.handle ?? session.did;
+  const accountName = session.handle ?? session.name ?? session.did;
   const action = new Action();
   let step: View = enterCode;
 

@@ -2,28 +2,30 @@
 
 import type { Account } from "../api/account";
 import { type AccessEntry, type Member, ROLES, type RemainingAccess, type Role, members } from "../api/members";
+import { accountName } from "../api/names";
 import { needsRole, needsRoleInAnyCluster } from "../api/roles";
 import { Fragment, type View, h } from "../core/dom";
+import { Outlet } from "../core/outlet";
 import { Poller } from "../core/poller";
 import { setTitle } from "../core/router";
 import { Button, Checkbox, Field, Select, bind } from "../ui/controls";
 import { openDialog } from "../ui/dialog";
 import { Age, Card, Notice, whenLoaded } from "../ui/display";
 import { Table } from "../ui/table";
+import { WHOLE_ACCOUNT, createInvitationsCard } from "./member-invitations";
 
 const POLL_INTERVAL_MS = 10_000;
-/** Not a valid name of a cluster. */
-const WHOLE_ACCOUNT = "The whole account";
 
-const nameOf = ({ handle, did }: Member) => handle ?? did;
+const nameOf = (member: Member) => accountName(member, member.did);
 
 export function createMembersPage(lifetime: AbortSignal, account: Account): View {
   const list = new Poller(lifetime, members.list, POLL_INTERVAL_MS);
+  const scopes = () => [WHOLE_ACCOUNT, ...(account.value?.clusters.map(({ metadata }) => metadata.name) ?? [])];
+  const invitations = new Outlet(lifetime);
   let remaining: RemainingAccess | undefined;
 
   function openAddDialog() {
     const form = { member: "", role: "view" as Role, scope: WHOLE_ACCOUNT };
-    const scopes = [WHOLE_ACCOUNT, ...(account.value?.clusters.map(({ metadata }) => metadata.name) ?? [])];
     openDialog({
       title: "Add a member",
       description:
@@ -33,7 +35,7 @@ export function createMembersPage(lifetime: AbortSignal, account: Account): View
         <>
           <Field id="member" label="Handle" placeholder="bob.example.com" required {...bind(form, "member")} />
           <Select label="Role" options={ROLES} value={form.role} onChange={(role) => (form.role = role)} />
-          <Select label="In" options={scopes} value={form.scope} onChange={(scope) => (form.scope = scope)} />
+          <Select label="In" options={scopes()} value={form.scope} onChange={(scope) => (form.scope = scope)} />
         </>
       ),
       submitLabel: "Add member",
@@ -64,6 +66,15 @@ export function createMembersPage(lifetime: AbortSignal, account: Account): View
         await list.refresh();
       },
     });
+  }
+
+  /** Only an administrator may list the invitations. */
+  function invitationsCard() {
+    if (needsRoleInAnyCluster("admin").disabled) {
+      invitations.clear();
+      return undefined;
+    }
+    return invitations.render("invitations", (signal) => createInvitationsCard(signal, scopes));
   }
 
   return () => {
@@ -102,6 +113,7 @@ export function createMembersPage(lifetime: AbortSignal, account: Account): View
             />
           ))}
         </Card>
+        {invitationsCard()}
       </div>
     );
   };

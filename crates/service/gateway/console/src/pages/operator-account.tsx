@@ -7,13 +7,19 @@ import { formatBytes, formatNumber } from "../core/format";
 import { Poller } from "../core/poller";
 import { Button, Field, Form, bind, inputValue } from "../ui/controls";
 import { openDialog } from "../ui/dialog";
-import { Badge, Card, ErrorNotice, Notice, whenLoaded } from "../ui/display";
+import { Age, Badge, Card, ErrorNotice, Notice, whenLoaded } from "../ui/display";
 import { Table } from "../ui/table";
 import { toast } from "../ui/toast";
 
 const MIB = 2 ** 20;
 /** The largest number of MiB whose bytes a browser represents exactly. */
 const MAX_LIMIT = Math.floor(Number.MAX_SAFE_INTEGER / MIB);
+const ACCESS = {
+  sessions: "It is still valid.",
+  tokens: "Sessions and kubeconfigs have ended. Tokens and members still work.",
+  members: "Sessions, kubeconfigs and tokens have ended. Members can still use the account.",
+  none: "The issuer's rules no longer admit this person, so members cannot use the account either.",
+};
 
 interface Limit {
   key: keyof Amounts;
@@ -104,7 +110,7 @@ export function createAccountPage(lifetime: AbortSignal, did: string): View {
   }
 
   function page(account: AccountDetails) {
-    const name = account.handle ?? did;
+    const name = account.handle ?? account.name ?? did;
     return (
       <>
         <header class="row spread">
@@ -127,6 +133,11 @@ export function createAccountPage(lifetime: AbortSignal, did: string): View {
           )}
         </header>
         {account.suspensionReason && <Notice tone="warning">Suspended: {account.suspensionReason}</Notice>}
+        {account.signIn && (
+          <p class="muted">
+            The last sign-in at the issuer was <Age time={account.signIn.time} />. {ACCESS[account.signIn.access]}
+          </p>
+        )}
         <Form onSubmit={() => action.run(saveLimits)}>
           <Card title="Limits" description="An empty field uses the server's default.">
             <div class="card-body fields">{LIMITS.map((limit) => limitField(account, limit))}</div>

@@ -89,7 +89,7 @@ function createAccountList(lifetime: AbortSignal): View {
           rows={accounts}
           rowKey={({ did }) => did}
           columns={{
-            Account: ({ did, handle }) => <a href={operatorLink("accounts", did)}>{handle ?? did}</a>,
+            Account: ({ did, handle, name }) => <a href={operatorLink("accounts", did)}>{handle ?? name ?? did}</a>,
             Status: (account) => <AccountBadge account={account} />,
             ...usageColumns,
             Created: ({ createdAt }) => <Age time={createdAt} />,

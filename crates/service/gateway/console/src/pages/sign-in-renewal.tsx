@@ -1,6 +1,7 @@
 // The card that asks for a new sign-in when the gateway can no longer rent for the account, or soon cannot.
 
-import { type Session, gateway } from "../api/gateway";
+import type { Session } from "../api/gateway";
+import { startSignIn } from "../api/sign-in";
 import { Action } from "../core/action";
 import { h } from "../core/dom";
 import { formatDate } from "../core/format";
@@ -13,10 +14,7 @@ const action = new Action();
 export function SignInRenewal({ session, subject }: { session?: Session; subject: string }) {
   const market = session?.market;
   if (!session || !market || !(market.signInRequired || market.signInExpiresSoon)) return undefined;
-  const signIn = async () => {
-    const { url } = await gateway.login(session.did, location.pathname + location.search + location.hash);
-    location.assign(url);
-  };
+  const signIn = () => startSignIn({ handle: session.did });
   const cause = market.signInExpiresAt
     ? `Your sign-in ends on ${formatDate(market.signInExpiresAt)}.`
     : "Your sign-in has expired or does not permit renting.";

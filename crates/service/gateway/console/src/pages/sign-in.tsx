@@ -1,9 +1,10 @@
-// The sign-in page, which starts the OAuth flow at the user's PDS.
+// The sign-in page, which starts the OAuth flow at an issuer or at the user's PDS.
 
 import { type GatewayDescription, gateway } from "../api/gateway";
+import { type SignInDescription, describeSignIn, returnUrl, startSignIn } from "../api/sign-in";
 import { Action } from "../core/action";
-import { type View, h, redraw } from "../core/dom";
-import { setTitle } from "../core/router";
+import { Fragment, type View, h, redraw } from "../core/dom";
+import { currentRoute, setTitle } from "../core/router";
 import { Button, Field, Form, bind, focusOnCreate } from "../ui/controls";
 import { Brand, ErrorNotice, Notice } from "../ui/display";
 
@@ -14,68 +15,105 @@ const CALLBACK_ERRORS = new Map([
   ["IdentityRevoked", "This account's access has been revoked. Contact the operator."],
 ]);
 
+class CallbackError extends Error {
+  constructor(readonly code: string) {
+    super(CALLBACK_ERRORS.get(code) ?? "The sign-in failed. Try again.");
+  }
+}
+
 /** Removes the error code of a failed OAuth callback from the URL. Text from the URL is never displayed. */
 export function takeCallbackError(): Error | undefined {
-  const code = new URLSearchParams(location.search).get("error");
+  const url = new URL(location.href);
+  const code = url.searchParams.get("error");
   if (code === null) return undefined;
-  history.replaceState(null, "", "/");
-  return new Error(CALLBACK_ERRORS.get(code) ?? "The sign-in failed. Try again.");
+  url.searchParams.delete("error");
+  history.replaceState(null, "", url);
+  return new CallbackError(code);
+}
+
+function describePurpose(): string {
+  if (location.pathname === "/device") return "confirm a command-line login";
+  if (currentRoute().segments[0] === "invitations") return "accept your invitation";
+  return returnUrl() ? "open the page that you asked for" : "manage your clusters";
 }
 
 export function createSignInPage(options: { notice?: string; error?: Error; handle?: string }): View {
   const form = { handle: options.handle ?? new URLSearchParams(location.search).get("handle") ?? "" };
   const action = new Action();
   action.error = options.error;
-  const purpose = location.pathname === "/device" ? "confirm a command-line login" : "manage your clusters";
+  /** The issuer whose sign-in is starting. */
+  let chosenIssuer: string | undefined;
   setTitle("Sign in");
   let description: GatewayDescription = {};
-  gateway.describe().then(
-    (loaded) => {
-      description = loaded;
-      redraw();
-    },
-    // Signing in reports an unreachable server.
-    () => undefined,
-  );
+  let methods: SignInDescription = { issuers: [], atproto: true };
 
-  async function signIn() {
-    const { url } = await gateway.login(form.handle, location.pathname + location.search + location.hash);
-    location.assign(url);
+  async function load() {
+    const code = options.error instanceof CallbackError ? options.error.code : undefined;
+    const issuerCode = code !== undefined && !CALLBACK_ERRORS.has(code) ? code : undefined;
+    [description, methods] = await Promise.all([gateway.describe(), describeSignIn(issuerCode)]);
+    if (methods.errorMessage && action.error === options.error) action.error = new Error(methods.errorMessage);
+    redraw();
+  }
+  // Signing in reports an unreachable server.
+  load().catch(() => undefined);
+
+  function signIn(issuer?: string) {
+    if (!action.busy) chosenIssuer = issuer;
+    action.run(() => startSignIn(issuer === undefined ? { handle: form.handle } : { issuer }));
   }
 
-  return () => (
-    <main class="sign-in" tabindex="-1">
-      <section>
-        <Brand />
-        <Form onSubmit={() => action.run(signIn)}>
-          <header>
-            <h1>Sign in</h1>
-            <p class="muted">Use your atproto account to {purpose}.</p>
-          </header>
-          {options.notice && <Notice tone="neutral">{options.notice}</Notice>}
-          <Field
-            id="handle"
-            label="Handle"
-            placeholder="name.bsky.social"
-            autocomplete="username"
-            inputmode="url"
-            required
-            afterRender={focusOnCreate}
-            {...bind(form, "handle")}
-          />
-          <ErrorNotice error={action.error} />
-          <Button type="submit" variant="primary" busy={action.busy}>
-            Continue
-          </Button>
-          <p class="hint">
-            Next, you approve the sign-in on your account's server. This site never sees your password.
-          </p>
-          <OperatorLinks description={description} />
-        </Form>
-      </section>
-      <Introduction />
-    </main>
-  );
+  return () => {
+    const { issuers } = methods;
+    const offersAtproto = methods.atproto || issuers.length === 0;
+    return (
+      <main class="sign-in" tabindex="-1">
+        <section>
+          <Brand />
+          <Form onSubmit={() => signIn()}>
+            <header>
+              <h1>Sign in</h1>
+              <p class="muted">
+                Use your {issuers.length === 0 ? "atproto account" : "account"} to {describePurpose()}.
+              </p>
+            </header>
+            {options.notice && <Notice tone="neutral">{options.notice}</Notice>}
+            {issuers.map(({ name, label }) => (
+              <Button key={name} busy={action.busy && chosenIssuer === name} onclick={() => signIn(name)}>
+                Continue with {label}
+              </Button>
+            ))}
+            {offersAtproto && (
+              <div key="handle">
+                <Field
+                  id="handle"
+                  label="Handle"
+                  placeholder="name.bsky.social"
+                  autocomplete="username"
+                  inputmode="url"
+                  required
+                  afterRender={focusOnCreate}
+                  {...bind(form, "handle")}
+                />
+              </div>
+            )}
+            <ErrorNotice error={action.error} />
+            {offersAtproto && (
+              <>
+                <Button type="submit" variant="primary" busy={action.busy && chosenIssuer === undefined}>
+                  Continue
+                </Button>
+                <p class="hint">
+                  Next, you approve the sign-in on your account's server. This site never sees your password.
+                </p>
+              </>
+            )}
+            <OperatorLinks description={description} />
+          </Form>
+        </section>
+        <Introduction />
+      </main>
+    );
+  };
 }
 
 function OperatorLinks({ description }: { description: GatewayDescription }) {
