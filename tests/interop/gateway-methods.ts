@@ -299,6 +299,13 @@ async function checkMembers(): Promise<void> {
   await assert.rejects(call("removeMember", { member: pds.did }), /is not a member/);
   assert.deepEqual(await call("listMembers"), { members: [] });
   assert.deepEqual(await call("listMemberships"), { memberships: [] });
+  assert.deepEqual(await call("describeSignIn"), { issuers: [], atproto: true });
+  const { id, url } = await call<{ id: string; url: string }>("createInvitation", { role: "view" });
+  const invitation = url.split("/").at(-1);
+  assert.equal((await call("getInvitation", { invitation })).owner, pds.did);
+  await assert.rejects(call("acceptInvitation", { invitation }), /to your own account/);
+  await call("revokeInvitation", { id });
+  assert.deepEqual(await call("listInvitations"), { invitations: [] });
 }
 
 async function checkOperatorMethods(): Promise<void> {

@@ -26,6 +26,7 @@ use transport::certificates::CertificateSource;
 pub(crate) struct Core {
     pub(crate) config: Arc<Config>,
     pub(crate) operator_info: ::gateway::OperatorInfo,
+    pub(crate) issuers: ::gateway::Issuers,
     pub(crate) no_short_names: bool,
     pub(crate) record_collections: Vec<atproto::Nsid>,
     pub(crate) application: Runtime,

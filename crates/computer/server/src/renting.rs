@@ -260,6 +260,10 @@ impl gateway::Renting for GatewayRenting {
     }
 
     async fn needs_sign_in(&self, account: &Did) -> bool {
+        // No sign-in lets such an account rent.
+        if account.is_from_issuer() {
+            return false;
+        }
         let (repository, scopes) =
             (Repository::oauth(self.oauth.clone(), account.clone()), market::scopes::required_of_requester());
         let access = tokio::time::timeout(SIGN_IN_CHECK_TIMEOUT, repository.check_access(&scopes)).await;

@@ -147,6 +147,7 @@ impl Core {
             atproto_relay: AtprotoRelay::new(&config, options, &checks),
             config,
             operator_info: options.operator_info.clone(),
+            issuers: options.issuers.clone(),
             no_short_names: options.no_short_names,
             record_collections: options.record_collections.clone(),
             application,

@@ -5,6 +5,7 @@ pub mod app;
 pub mod cluster;
 pub mod deploy;
 pub mod help;
+pub mod invitation;
 pub mod link;
 pub mod member;
 pub mod registry;

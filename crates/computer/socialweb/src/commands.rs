@@ -5,6 +5,7 @@ pub mod answers;
 mod app;
 pub mod cluster;
 mod deploy;
+mod invitation;
 pub mod login;
 mod member;
 mod registry;

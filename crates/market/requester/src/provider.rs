@@ -36,6 +36,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const MIN_PREFERRED_LIFETIME: SignedDuration = SignedDuration::from_hours(12);
 const ACCOUNT_INDEX: &str = "requester.account";
 
+const NO_ATPROTO_ACCOUNT: &str = "renting needs an atproto account, but the cluster's owner signs in through an \
+                                  issuer. Use `--node-provider local`, or cloud nodes";
 const NO_OWNER: &str = "this cluster has no owner, and nodes are rented under the owner's atproto account. Create the \
                         cluster through the gateway after `socialweb-computer login`, or use `--node-provider local`";
 
@@ -202,6 +204,12 @@ impl Requester {
         account.did()?.parse().ok()
     }
 
+    /// Whether the cluster's owner signs in through an issuer, and so cannot rent.
+    pub(crate) async fn has_owner_from_issuer(&self, logical_cluster: &str) -> bool {
+        let Some(account) = api::account::account_of(logical_cluster) else { return false };
+        self.find_owner(account).await.is_some_and(|owner| owner.is_from_issuer())
+    }
+
     async fn find_cluster(&self, logical_cluster: &str) -> Result<Cluster, ProvisionError> {
         let workspace = self.client.cluster(workspace_of(logical_cluster));
         let clusters: Vec<Cluster> = workspace.list("", &ListOptions::default()).await.map_err(failed)?;
@@ -339,6 +347,9 @@ impl NodeProvider for Requester {
         let agent = self.agents.iter().find(|agent| agent.architecture == architecture).expect("it is offered");
         let owner = self.find_owner(api::account::account_of(&request.cluster).unwrap_or(ROOT)).await;
         let owner = owner.ok_or_else(|| ProvisionError::Declined(NO_OWNER.to_owned()))?;
+        if owner.is_from_issuer() {
+            return Err(ProvisionError::Declined(NO_ATPROTO_ACCOUNT.to_owned()));
+        }
         let released =
             self.node_contracts().filter(|contract| contract.is_released() && contract.owner() == owner.as_str());
         if released.count() >= MAX_RELEASED_PER_ACCOUNT {

@@ -85,7 +85,13 @@ impl<Local: NodeProvider> ProviderRouter<Local> {
             None => None,
         };
         let replaced = self.market.as_ref().and_then(|market| market.default_source());
-        let default = if workspace == ROOT { NodeSource::Local } else { replaced.unwrap_or(self.default_source) };
+        let mut default = if workspace == ROOT { NodeSource::Local } else { replaced.unwrap_or(self.default_source) };
+        if default != NodeSource::Local
+            && let Some(market) = &self.market
+            && market.has_owner_from_issuer(&request.cluster).await
+        {
+            default = NodeSource::Local;
+        }
         match cluster.and_then(|cluster| cluster.spec.nodes.provider).unwrap_or(default) {
             NodeSource::Market if self.local.list().await?.contains(&request.id) => Ok(NodeSource::Local),
             source => Ok(source),

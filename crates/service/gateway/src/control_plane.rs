@@ -124,6 +124,18 @@ pub trait ControlPlane: Send + Sync + 'static {
     /// Lists a cluster's unexpired certificates, including revoked ones.
     async fn certificates(&self, cluster: &Cluster) -> Result<Vec<CertificateRecord>>;
 
+    /// Lists the certificates of a cluster, or else of the account's workspace, including expired ones.
+    async fn certificate_records(
+        &self,
+        _account: &Account,
+        cluster: Option<&Cluster>,
+    ) -> Result<Vec<CertificateRecord>> {
+        match cluster {
+            Some(cluster) => self.certificates(cluster).await,
+            None => Ok(Vec::new()),
+        }
+    }
+
     /// Revokes a certificate and ends its open requests. Returns whether the cluster has this serial number.
     async fn revoke_certificate(&self, cluster: &Cluster, serial: &str) -> Result<bool>;
 

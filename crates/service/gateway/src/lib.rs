@@ -19,6 +19,7 @@ mod error;
 mod exec;
 mod foreign_cookies;
 mod forwarding;
+mod issuers;
 mod kubernetes;
 mod limits;
 mod listener;
@@ -60,8 +61,9 @@ pub use error::{Error, ErrorKind, Result, StartError};
 pub use gateway_protocol::{
     BackupGap, ClusterBackup, RestoredCluster, registry_hosts, select_account, selected_account, token_account,
 };
+pub use issuers::{InvalidIssuer, IssuerKind, IssuerReport, IssuerSettings, Issuers};
 pub use members::MemberAccess;
-pub use methods::operator::account_state;
+pub use methods::operator::{account_names, account_state};
 pub use operator_info::OperatorInfo;
 pub use options::{Limits, Options};
 pub use policy::{AccessRules, SignInPolicy};

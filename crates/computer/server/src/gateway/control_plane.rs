@@ -187,6 +187,18 @@ impl ControlPlane for LocalControlPlane {
         Ok(self.accounts.certificates(logical_cluster(cluster)).await?)
     }
 
+    async fn certificate_records(
+        &self,
+        account: &Account,
+        cluster: Option<&Cluster>,
+    ) -> Result<Vec<CertificateRecord>> {
+        let id = match cluster {
+            Some(cluster) => logical_cluster(cluster).to_owned(),
+            None => self.account_id(account).await?,
+        };
+        Ok(self.accounts.certificate_records(&id).await?)
+    }
+
     async fn revoke_certificate(&self, cluster: &Cluster, serial: &str) -> Result<bool> {
         Ok(self.accounts.revoke_certificate(logical_cluster(cluster), serial).await?)
     }

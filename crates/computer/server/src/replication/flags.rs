@@ -48,6 +48,7 @@ pub(super) fn shared(config: &Config, options: &Options) -> BTreeMap<String, Str
     if let Some(gateway) = &config.gateway {
         add("--public-url", gateway.public_url.as_ref().map(ToString::to_string));
         add("--public-api-url", gateway.public_api_url.as_ref().map(ToString::to_string));
+        add("--issuers-file", Some(describe(&json!(options.issuers.fingerprints()))));
         let collections = options.record_collections.iter().map(ToString::to_string);
         add("--record-collection", Some(describe(&collections.collect())));
         add("--atproto-relay-allow-pds", Some(describe(&json!(options.atproto_relay_hosts))));

@@ -181,8 +181,8 @@ async fn login(
         ensure!(response.status.is_success(), "cannot approve the login: {}", String::from_utf8_lossy(&response.body));
         Ok(())
     };
-    let login = ensure_login(store, status.gateway.clone(), None, &handle.clone().into(), approve).await?;
-    print_login(paths, output, store, &login)
+    let login = ensure_login(store, status.gateway.clone(), None, Some(&handle.clone().into()), approve).await?;
+    print_login(paths, output, store, &login, None)
 }
 
 /// Signs in to the gateway with OAuth, and returns the session cookie.

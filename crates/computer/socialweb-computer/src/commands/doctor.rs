@@ -107,7 +107,10 @@ async fn check_configuration(target: &Target) -> Vec<Finding> {
     let Some(file) = &target.config_file else { return Vec::new() };
     let check = async {
         anyhow::Ok(match target.role {
-            Role::Gateway => doctor::check_offline(serve::read_config(&target.paths, file)?).await,
+            Role::Gateway => {
+                let (config, options) = serve::read_config(&target.paths, file)?;
+                doctor::check_offline_with(config, options).await
+            }
             Role::Bidder => {
                 let (config, options) = serve::bidder::read_config(&target.paths, file)?;
                 doctor::check_bidder_offline(&config, &options).await

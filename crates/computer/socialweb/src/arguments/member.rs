@@ -27,6 +27,9 @@ pub enum MemberCommand {
         #[arg(long, value_name = "NAME", help_heading = "Rights")]
         cluster: Option<String>,
     },
+    /// Manage the links with which people become members
+    #[command(subcommand)]
+    Invitation(super::invitation::InvitationCommand),
     /// List the members and their roles
     List,
     /// Remove a member, end their credentials, and list what they created that still grants access

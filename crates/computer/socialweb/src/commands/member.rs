@@ -18,6 +18,8 @@ use std::process::ExitCode;
 struct Grant {
     did: Did,
     handle: Option<Handle>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    name: Option<String>,
     role: String,
     cluster: Option<String>,
     created_at: Timestamp,
@@ -28,6 +30,8 @@ struct Grant {
 struct Membership {
     owner: Did,
     handle: Option<Handle>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    name: Option<String>,
     role: String,
     cluster: Option<String>,
 }
@@ -74,6 +78,7 @@ pub(crate) async fn run(output: Format, MemberOptions { remote, command }: Membe
                 render_addition(&added.grant, session.login.selected_account()) + &render_removal(&added.removal);
             output.print(&added, || printable(&text))?;
         }
+        MemberCommand::Invitation(command) => super::invitation::run(output, &session, command).await?,
         MemberCommand::List => {
             #[derive(Deserialize)]
             struct List {
@@ -168,7 +173,7 @@ fn render_addition(grant: &Grant, owner: String) -> String {
     let scope = grant.cluster.as_ref().map_or("the whole account".to_owned(), |name| format!("the cluster {name}"));
     format!(
         "{} has the role {} in {scope}\nafter logging in to this gateway, they run: {PROGRAM} member switch {owner}",
-        display_name(&grant.did, &grant.handle),
+        cell(&grant.name, &display_name(&grant.did, &grant.handle)),
         grant.role
     )
 }
@@ -178,7 +183,7 @@ fn render_members(grants: &[Grant]) -> String {
         return format!("no members; add one with `{PROGRAM} member add HANDLE --role ROLE`");
     }
     let row = |grant: &Grant| {
-        let name = display_name(&grant.did, &grant.handle);
+        let name = cell(&grant.name, &display_name(&grant.did, &grant.handle));
         vec![name, grant.role.clone(), cell(&grant.cluster, "(all)"), grant.did.to_string()]
     };
     table(&["MEMBER", "ROLE", "CLUSTER", "DID"], &grants.iter().map(row).collect::<Vec<_>>())
@@ -189,7 +194,7 @@ fn render_memberships(memberships: &[Membership]) -> String {
         return "no account is shared with you".to_owned();
     }
     let row = |entry: &Membership| {
-        let name = display_name(&entry.owner, &entry.handle);
+        let name = cell(&entry.name, &display_name(&entry.owner, &entry.handle));
         vec![name, entry.role.clone(), cell(&entry.cluster, "(all)"), entry.owner.to_string()]
     };
     table(&["OWNER", "ROLE", "CLUSTER", "DID"], &memberships.iter().map(row).collect::<Vec<_>>())

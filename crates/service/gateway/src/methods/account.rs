@@ -22,12 +22,15 @@ pub(crate) async fn get_session(Call { caller, .. }: Call) -> Result<Value> {
         && caller.gateway.is_operator(&caller.account.did, caller.account.handle.as_ref()).await;
     let market = caller.gateway.describe_renting(&caller.account.did).await;
     let has_backups = caller.gateway.options.transfers.as_ref().is_some_and(|transfers| transfers.has_backups());
+    let expires_at = caller.session_end().await?;
+    let ssh = if caller.account.did.is_from_issuer() { None } else { caller.gateway.options.ssh.as_ref() };
     Ok(omit_nulls(json!({
         "did": caller.account.did,
         "handle": caller.account.handle,
-        "expiresAt": caller.session.map(|session| datetime(session.expires_at)),
+        "name": caller.name,
+        "expiresAt": expires_at.map(datetime),
         "market": market,
-        "ssh": caller.gateway.options.ssh.as_ref().map(|ssh| ssh.describe()),
+        "ssh": ssh.map(|ssh| ssh.describe()),
         "backups": has_backups.then_some(true),
         "operator": is_operator.then_some(true),
         "limits": limits,

@@ -23,7 +23,8 @@ pub(super) fn author(caller: &Caller) -> String {
         return format!("token {}", token.name);
     }
     let user = caller.member.as_ref().map_or(&caller.account, |member| &member.account);
-    user.handle.as_ref().map_or_else(|| user.did.to_string(), ToString::to_string)
+    let name = caller.name.as_deref().or(user.handle.as_ref().map(atproto::Handle::as_str));
+    name.unwrap_or(user.did.as_str()).to_owned()
 }
 
 /// `listApps`.

@@ -65,6 +65,7 @@ pub(crate) async fn issue(Call { caller, input }: Call) -> Result<Value> {
     caller.revalidate().await?;
     let cluster = caller.cluster(name).await?;
     check_ready(&cluster)?;
+    let lifetime = caller.limit_lifetime(lifetime).await?;
     let issued_by = caller.session.as_ref().map_or("", Session::id);
     let (kubeconfig, CertificateRecord { serial, not_after, .. }) = match (&caller.member, caller.token()) {
         (_, Some(token)) => issue_for_token(&caller, token, &cluster, lifetime).await?,
@@ -155,6 +156,7 @@ pub(crate) async fn issue_for_workspace(Call { caller, input }: Call) -> Result<
     let _lock = caller.gateway.lock_account(&caller.account.did).await;
     // A sign-out may have finished while this call waited.
     caller.revalidate().await?;
+    let lifetime = caller.limit_lifetime(Some(lifetime)).await?.unwrap_or(lifetime);
     let issued_by = caller.session.as_ref().map_or("", Session::id);
     let (kubeconfig, CertificateRecord { serial, not_after, .. }) =
         caller.gateway.control_plane.issue_workspace_kubeconfig(&caller.account, lifetime, issued_by).await?;

@@ -52,6 +52,7 @@ mod ingress;
 mod ingress_classes;
 mod installed;
 mod isolation;
+mod issuers;
 mod kernel;
 mod kubelet;
 mod kvm;

@@ -5,6 +5,7 @@ mod cloud_suite;
 mod features;
 mod feed;
 pub(crate) mod fleet;
+mod issuers;
 mod kinds;
 mod links;
 mod load;

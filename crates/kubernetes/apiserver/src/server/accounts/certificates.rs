@@ -113,6 +113,12 @@ impl Accounts {
         Ok(records)
     }
 
+    /// Like [`Self::certificates`], and includes the expired ones that still have a record.
+    #[doc(hidden)]
+    pub async fn certificate_records(&self, cluster: &str) -> Result<Vec<CertificateRecord>, ApiError> {
+        self.filters.storage().certificates(cluster).await
+    }
+
     /// Revokes the certificates of a cluster that have the label `issued_by`, and returns how many were valid. This
     /// includes expired ones, because credentials that are derived from them may still be valid.
     pub async fn revoke_certificates_issued_by(&self, cluster: &str, issued_by: &str) -> Result<usize, ApiError> {

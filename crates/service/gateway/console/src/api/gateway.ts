@@ -16,6 +16,8 @@ export type Resources = Record<"clusters" | "nodes" | "volumeBytes" | "apiBytes"
 export interface Session {
   did: string;
   handle?: string;
+  /** Replaces the handle of a person who signs in through an issuer. */
+  name?: string;
   limits: Resources;
   usage: Resources;
   /** Present if the gateway rents nodes. */
@@ -115,7 +117,6 @@ export interface GatewayDescription {
 }
 
 export const gateway = {
-  login: (handle: string, returnTo: string) => postJson<{ url: string }>("/oauth/login", { handle, returnTo }),
   describe: () => getJson<GatewayDescription>(`${GATEWAY}.describeGateway`),
   getSession: (signal: AbortSignal) => getJson<Session>(`${GATEWAY}.getSession`, signal),
   deleteSession: () => postJson(`${GATEWAY}.deleteSession`, {}),

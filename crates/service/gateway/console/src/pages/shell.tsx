@@ -15,6 +15,7 @@ import { createHomePage } from "./cluster-list";
 import { createDeployPage } from "./deploy";
 import { createDevicePage } from "./device";
 import { createImagesPage } from "./images";
+import { createInvitationPage } from "./invitation";
 import { createMarketPage } from "./market";
 import { createMembersPage } from "./members";
 import { createOperatorSection } from "./operator";
@@ -49,6 +50,9 @@ export function createShell(lifetime: AbortSignal, account: Account, callbacks: 
     }
     if (section === "members") return outlet.render("members", (signal) => createMembersPage(signal, account));
     if (section === "tokens") return outlet.render("tokens", createTokensPage);
+    if (section === "invitations" && name) {
+      return outlet.render(location.hash, () => createInvitationPage(state, name, callbacks.switchAccount));
+    }
     if (section === "images") return outlet.render("images", (signal) => createImagesPage(signal, state));
     if (section === "market" && state.market)
       return outlet.render("market", (signal) => createMarketPage(signal, account));

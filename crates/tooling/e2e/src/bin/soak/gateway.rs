@@ -88,6 +88,12 @@ impl Session {
         self.send(request.header(header::COOKIE, &self.cookie).header(header::ORIGIN, origin(&self.url)))
     }
 
+    pub(crate) fn accept_invitation(&self, owner: &str, secret: &str) -> Result<Value> {
+        let url = self.url.join(&format!("/xrpc/computer.socialweb.gateway.acceptInvitation?account={owner}"))?;
+        let request = Request::post(url, "application/json", json!({"invitation": secret}).to_string());
+        output(&self.send(request.header(header::COOKIE, &self.cookie).header(header::ORIGIN, origin(&self.url)))?)
+    }
+
     /// Like [`Self::try_call`], with a bearer token instead of the session's cookie.
     pub(crate) fn try_call_with_token(&self, token: &str, method: &str, input: &Value) -> Result<Response> {
         let (_, request) = xrpc_request(&self.url, method, input)?;

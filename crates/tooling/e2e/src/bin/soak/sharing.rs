@@ -67,7 +67,10 @@ pub(crate) fn share_with_member(journal: &Journal, owner: &Session, member: &Ses
     let owner_did = journal.retry("get the account's DID", || string(&owner.call("getSession", &json!({}))?["did"]))?;
     let read = || member.try_call("getCluster", &json!({"name": cluster, "account": owner_did}));
     journal.retry(format_args!("read {cluster} as a member"), || {
-        owner.call("addMember", &json!({"member": PROBE_HANDLE, "role": "view", "cluster": cluster}))?;
+        let created = owner.call("createInvitation", &json!({"role": "view", "cluster": cluster}))?;
+        let link = string(&created["url"])?;
+        member.accept_invitation(&owner_did, link.rsplit('/').next().unwrap_or_default())?;
+        owner.call("addMember", &json!({"member": PROBE_HANDLE, "role": "edit", "cluster": cluster}))?;
         output(&read()?)
     })?;
     journal.retry(format_args!("remove the member of {cluster}"), || {

@@ -13,13 +13,15 @@ use e2e::Mode;
 use e2e::gateway::{lexicon, outcome, output, string};
 use serde_json::json;
 
-const PUBLIC_PATHS: [&str; 14] = [
+const PUBLIC_PATHS: [&str; 16] = [
     "/xrpc/computer.socialweb.gateway.describeGateway",
     "/xrpc/computer.socialweb.gateway.startDeviceLogin",
     "/xrpc/computer.socialweb.gateway.pollDeviceLogin",
     "/xrpc/computer.socialweb.gateway.exchangeOidcToken",
     "/oauth/login",
     "/oauth/callback",
+    "/oauth/callback/",
+    "/xrpc/computer.socialweb.gateway.describeSignIn",
     "/oauth-client-metadata.json",
     "/oauth/client-metadata.json",
     "/.well-known/did.json",
@@ -130,6 +132,9 @@ fn two_accounts_with_a_cluster_named_ci_are_isolated_on_every_route() -> Result<
                     // The input's `kind` is that of an object.
                     "createAccessCredential" => "400 InvalidRequest",
                     "revokeAccessCredential" => "404 NotFound",
+                    "revokeInvitation" => "404 NotFound",
+                    // The input has no link.
+                    "getInvitation" | "acceptInvitation" => "400 InvalidRequest",
                     "execPod" => "426 UpgradeRequired",
                     _ if route.is_for_operators() => "403 Forbidden",
                     // The backup has only the other account's clusters.

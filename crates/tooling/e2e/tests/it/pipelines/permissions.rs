@@ -54,6 +54,8 @@ const ROWS: &[(Needs, Option<&str>, &str)] = &[
     (Needs::Cluster("view"), Some("deploy"), "createVisitToken"),
     (Needs::Cluster("admin"), NO_TOKEN, "updateClusterAccess createAccessCredential revokeAccessCredential"),
     (Needs::Account("admin"), NO_TOKEN, "updateAccessPolicy"),
+    (Needs::Cluster("admin"), NO_TOKEN, "createInvitation"),
+    (Needs::AnyCluster("admin"), NO_TOKEN, "listInvitations revokeInvitation"),
     (Needs::Registry, Some("push"), "listImages"),
     (Needs::Account("view"), NO_TOKEN, "getUsage listBackups"),
     (Needs::Account("edit"), NO_TOKEN, "forkCluster"),
@@ -67,7 +69,7 @@ const ROWS: &[(Needs, Option<&str>, &str)] = &[
     (Needs::Personal, NO_TOKEN, "listMemberships listRegistryTokens revokeRegistryToken createRegistryToken"),
     (Needs::Personal, NO_TOKEN, "getTrust resolveAccounts updateTrust listBidders getDeviceLogin approveDeviceLogin"),
     (Needs::Personal, NO_TOKEN, "requestVm getVm listVms releaseVm renewVm getSshKey getStunServer connectTunnel"),
-    (Needs::Personal, NO_TOKEN, "startService"),
+    (Needs::Personal, NO_TOKEN, "startService getInvitation acceptInvitation"),
     (
         Needs::Personal,
         NO_TOKEN,
