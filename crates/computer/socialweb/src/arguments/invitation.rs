@@ -17,8 +17,8 @@ pub enum InvitationCommand {
         /// How long the link works, up to 30d
         #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = units::seconds, help_heading = "Link")]
         expires_after: u32,
-        /// The path on the gateway that opens after the acceptance, such as `/#/clusters/shop`
-        #[arg(long, value_name = "PATH", help_heading = "Link")]
+        /// The page that opens after the acceptance: a URL of a shared cluster, or a path on the gateway
+        #[arg(long, value_name = "URL", help_heading = "Link")]
         return_to: Option<String>,
     },
     /// List the invitations that can still be accepted

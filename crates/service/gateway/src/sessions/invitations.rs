@@ -31,7 +31,7 @@ pub(crate) struct Invitation {
     /// The ID of the membership of the member who created it, unless the owner did.
     pub(crate) creator_membership: Option<String>,
     pub(crate) expires_at: Timestamp,
-    /// The path that the console opens after the acceptance.
+    /// The path on the gateway, or the URL of a cluster, that the console opens after the acceptance.
     pub(crate) return_to: Option<String>,
 }
 

@@ -2,6 +2,8 @@
 //!
 //! An invitation gives a role, and admits no account to the gateway: only a user who has signed in can accept it.
 
+mod destination;
+
 use super::MAX_MEMBERS;
 use crate::auth::Caller;
 use crate::cluster::{ClusterName, check_not_draining};
@@ -9,7 +11,6 @@ use crate::members::{Grant, GrantedCluster, Membership};
 use crate::methods::{Call, datetime, omit_nulls};
 use crate::service::Gateway;
 use crate::sessions::invitations::Invitation;
-use crate::site::MAX_RETURN_PATH_BYTES;
 use crate::{Account, Error, ErrorKind, Result};
 use api::Cluster;
 use api::account::MemberRole;
@@ -70,11 +71,6 @@ pub(crate) async fn create(Call { caller, input }: Call) -> Result<Value> {
     if !(MIN_TTL_SECS..=MAX_TTL_SECS).contains(&ttl_seconds) {
         return Err(Error::invalid(format!("ttlSeconds must be from {MIN_TTL_SECS} to {MAX_TTL_SECS} (30 days)")));
     }
-    if return_to.as_ref().is_some_and(|path| !path.starts_with('/') || gateway.site.return_url(path).is_none()) {
-        return Err(Error::invalid(format!(
-            "returnTo must be a path on this gateway, such as /#/clusters/shop, of at most {MAX_RETURN_PATH_BYTES} bytes"
-        )));
-    }
     let cluster = match cluster {
         Some(name) => Some(caller.cluster(&name).await?),
         None => None,
@@ -104,11 +100,14 @@ pub(crate) async fn create(Call { caller, input }: Call) -> Result<Value> {
     let now = Timestamp::now();
     let creator = caller.member.as_ref();
     let created_by = creator.map(|member| member.account.did.clone());
+    let grant = Grant { role, cluster: cluster.as_ref().map(GrantedCluster::of), created_at: now, created_by };
+    let return_to =
+        return_to.map(|page| destination::check(&gateway.site, &page, &grant, &team.clusters)).transpose()?;
     let mut invitation = Invitation {
         path: String::new(),
         owner: caller.account.did.clone(),
         owner_epoch: caller.account.session_epoch.clone(),
-        grant: Grant { role, cluster: cluster.as_ref().map(GrantedCluster::of), created_at: now, created_by },
+        grant,
         creator_membership: creator.map(|member| member.membership.id.clone()),
         expires_at: now + SignedDuration::from_secs(ttl_seconds),
         return_to,
@@ -161,7 +160,7 @@ async fn visible_invitations(caller: &Caller) -> Result<Vec<Invitation>> {
 pub(crate) async fn get(Call { caller, input }: Call) -> Result<Value> {
     let Link { invitation: secret } = input.parse()?;
     let (invitation, team) = find_valid(&caller.gateway, &secret).await?;
-    describe_with_owner(&caller.gateway, &invitation, &team.owner).await
+    describe_with_owner(&caller.gateway, &invitation, &team).await
 }
 
 /// `acceptInvitation`. It never lowers a role that the caller already has.
@@ -194,7 +193,7 @@ pub(crate) async fn accept(Call { caller, input }: Call) -> Result<Value> {
     }
     gateway.sessions.save_membership(&membership).await?;
     tracing::info!(did = %owner, member = %membership.member, id = invitation.id(), "accepted an invitation");
-    describe_with_owner(gateway, &invitation, &team.owner).await
+    describe_with_owner(gateway, &invitation, &team).await
 }
 
 async fn find_valid(gateway: &Gateway, secret: &Secret) -> Result<(Invitation, Team)> {
@@ -223,7 +222,11 @@ fn describe(invitation: &Invitation) -> Value {
     }))
 }
 
-async fn describe_with_owner(gateway: &Gateway, invitation: &Invitation, owner: &Account) -> Result<Value> {
+async fn describe_with_owner(gateway: &Gateway, invitation: &Invitation, team: &Team) -> Result<Value> {
+    let owner = &team.owner;
+    // The host name may have left its cluster since the invitation was created.
+    let check = |page: &str| destination::check(&gateway.site, page, &invitation.grant, &team.clusters).ok();
+    let return_to = invitation.return_to.as_deref().and_then(check);
     let name = gateway.policy.people.name_of(&owner.did).await?;
     Ok(omit_nulls(json!({
         "owner": owner.did,
@@ -231,6 +234,6 @@ async fn describe_with_owner(gateway: &Gateway, invitation: &Invitation, owner: 
         "name": name,
         "role": invitation.grant.role,
         "cluster": invitation.grant.cluster_name(),
-        "returnTo": invitation.return_to,
+        "returnTo": return_to,
     })))
 }
