@@ -40,8 +40,8 @@ pub enum MemberCommand {
         /// Remove only the role in this cluster [default: every role]
         #[arg(long, value_name = "NAME", help_heading = "Rights")]
         cluster: Option<String>,
-        /// Also revoke their tokens, rules and webhook, the members that they added, and their bindings and token
-        /// Secrets. It also works after the removal
+        /// Also revoke their tokens, rules, webhook, share links and header secrets, the members that they added, and
+        /// their bindings and token Secrets. It also works after the removal
         #[arg(long, help_heading = "Rights")]
         revoke: bool,
     },

@@ -50,7 +50,7 @@ struct Addition {
 struct Removal {
     remaining_access: Vec<RemainingAccess>,
     unchecked: Vec<String>,
-    /// Set after `--revoke`, unless the gateway ignores that field.
+    /// Set after `--revoke`, unless the gateway ignores that field, and if invitations have ended with the role.
     #[serde(skip_serializing_if = "Option::is_none")]
     revoked: Option<Vec<RemainingAccess>>,
 }
@@ -62,6 +62,8 @@ struct RemainingAccess {
     kind: String,
     namespace: Option<String>,
     name: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    id: Option<String>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     author_unknown: bool,
 }
@@ -74,8 +76,8 @@ pub(crate) async fn run(output: Format, MemberOptions { remote, command }: Membe
         MemberCommand::Add { member, role, cluster } => {
             let input = json!({"member": member, "role": role, "cluster": cluster});
             let added: Addition = session.call(&Call::procedure(&gateway_nsid("addMember")).json(&input)).await?;
-            let text =
-                render_addition(&added.grant, session.login.selected_account()) + &render_removal(&added.removal);
+            let mut text = render_addition(&added.grant, session.login.selected_account());
+            text.push_str(&render_removal(&added.removal, false));
             output.print(&added, || printable(&text))?;
         }
         MemberCommand::Invitation(command) => super::invitation::run(output, &session, command).await?,
@@ -94,7 +96,8 @@ pub(crate) async fn run(output: Format, MemberOptions { remote, command }: Membe
             }
             let removal: Removal = session.call(&Call::procedure(&gateway_nsid("removeMember")).json(&input)).await?;
             let scope = cluster.map(|name| format!(" from the cluster {name}")).unwrap_or_default();
-            output.print(&removal, || printable(&format!("removed {member}{scope}{}", render_removal(&removal))))?;
+            let text = format!("removed {member}{scope}{}", render_removal(&removal, revoke));
+            output.print(&removal, || printable(&text))?;
             if revoke {
                 check_revoked(&removal)?;
             }
@@ -202,13 +205,17 @@ fn render_memberships(memberships: &[Membership]) -> String {
 
 fn render_access(entries: &[RemainingAccess]) -> String {
     let row = |entry: &RemainingAccess| {
-        let name = if entry.author_unknown { format!("{} (author unknown)", entry.name) } else { entry.name.clone() };
+        let name = match &entry.id {
+            Some(id) => format!("{} ({id})", entry.name),
+            None if entry.author_unknown => format!("{} (author unknown)", entry.name),
+            None => entry.name.clone(),
+        };
         vec![cell(&entry.cluster, "-"), entry.kind.clone(), cell(&entry.namespace, "-"), name]
     };
     table(&["CLUSTER", "KIND", "NAMESPACE", "NAME"], &entries.iter().map(row).collect::<Vec<_>>())
 }
 
-fn render_removal(removal: &Removal) -> String {
+fn render_removal(removal: &Removal, has_tried_revoke: bool) -> String {
     let mut text = String::new();
     let revoked = removal.revoked.as_deref().unwrap_or_default();
     if !revoked.is_empty() {
@@ -216,9 +223,10 @@ fn render_removal(removal: &Removal) -> String {
         text.push_str(&render_access(revoked));
     }
     if !removal.remaining_access.is_empty() {
-        let advice = match removal.revoked {
-            Some(_) => "delete those that you do not need",
-            None => "delete those that you do not need, or all with `member remove --revoke`",
+        let advice = if has_tried_revoke {
+            "delete those that you do not need"
+        } else {
+            "delete those that you do not need, or all with `member remove --revoke`"
         };
         text.push_str(&format!("\nthese still grant access; {advice}:\n"));
         text.push_str(&render_access(&removal.remaining_access));

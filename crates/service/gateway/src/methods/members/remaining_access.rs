@@ -12,6 +12,7 @@ use crate::methods::elements;
 use crate::sessions::Session;
 use crate::{ErrorKind, Result};
 use api::Cluster;
+use api::access::CredentialKind;
 use api::account::{GRANTED_BY_ANNOTATION, MemberRole};
 use atproto::Did;
 use controller_runtime::{ApiKind, encode};
@@ -61,6 +62,9 @@ struct Entry {
     cluster: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     namespace: Option<String>,
+    /// Set for a share link or header secret, whose name need not be unique.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    id: Option<String>,
     /// Set for a webhook from a release that recorded no author.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     author_unknown: bool,
@@ -72,12 +76,15 @@ enum Target {
     Token(Box<Session>),
     Webhook,
     Member(Did),
+    /// It is revoked as soon as it is found.
+    Invitation,
+    AccessCredential,
     Object(&'static Collection),
 }
 
 impl Entry {
     fn new(kind: &'static str, name: &str, target: Target) -> Self {
-        Self { kind, name: name.to_owned(), cluster: None, namespace: None, author_unknown: false, target }
+        Self { kind, name: name.to_owned(), cluster: None, namespace: None, id: None, author_unknown: false, target }
     }
 }
 
@@ -98,15 +105,21 @@ pub(super) fn is_empty(report: &Value) -> bool {
 }
 
 /// Returns the output of `removeMember`. `membership` has the grants that the member keeps, `scope` is the cluster that
-/// the call named, and `clusters` are those in which the member's role has fallen.
+/// the call named, and `clusters` are those in which the member's role has fallen. It revokes only the invitations,
+/// which have ended with the role.
 pub(super) async fn report(
     caller: &Caller,
     membership: &Membership,
     scope: Option<&str>,
     clusters: &[Cluster],
 ) -> Result<Value> {
+    let invitations = revocation::revoke_invitations(caller, membership, scope).await?;
     let Findings { entries, unchecked } = find(caller, membership, scope, clusters).await?;
-    Ok(json!({"remainingAccess": entries, "unchecked": unchecked}))
+    let mut output = json!({"remainingAccess": entries, "unchecked": unchecked});
+    if !invitations.is_empty() {
+        output["revoked"] = json!(invitations);
+    }
+    Ok(output)
 }
 
 async fn find(caller: &Caller, membership: &Membership, scope: Option<&str>, clusters: &[Cluster]) -> Result<Findings> {
@@ -127,8 +140,10 @@ async fn find(caller: &Caller, membership: &Membership, scope: Option<&str>, clu
         if membership.role(cluster.metadata.uid.as_deref()) == Some(MemberRole::Admin) {
             continue;
         }
+        let has_read_credentials = search_access_credentials(cluster, did.as_str(), &mut entries).is_ok();
         let search = search_cluster(caller, cluster, did.as_str(), &mut entries);
-        if !matches!(tokio::time::timeout_at(deadline, search).await, Ok(Ok(()))) {
+        let has_read_objects = matches!(tokio::time::timeout_at(deadline, search).await, Ok(Ok(())));
+        if !has_read_credentials || !has_read_objects {
             unchecked.push(name_of(cluster).to_owned());
         }
     }
@@ -154,6 +169,18 @@ async fn search_account(caller: &Caller, did: &Did) -> Result<Vec<Entry>> {
         entries.push(Entry { author_unknown: webhook.author.is_none(), ..entry });
     }
     Ok(entries)
+}
+
+/// Finds the share links and header secrets of a member. The cluster may be stopped, or public for now.
+fn search_access_credentials(cluster: &Cluster, did: &str, entries: &mut Vec<Entry>) -> Result<()> {
+    for credential in deploy::access::Summary::of(cluster)?.credentials {
+        if credential.created_by.as_deref() == Some(did) {
+            let kind = if credential.kind == CredentialKind::Link { "ShareLink" } else { "HeaderSecret" };
+            let entry = Entry::new(kind, &credential.name, Target::AccessCredential);
+            entries.push(Entry { cluster: Some(name_of(cluster).to_owned()), id: Some(credential.id), ..entry });
+        }
+    }
+    Ok(())
 }
 
 async fn search_cluster(caller: &Caller, cluster: &Cluster, did: &str, entries: &mut Vec<Entry>) -> Result<()> {

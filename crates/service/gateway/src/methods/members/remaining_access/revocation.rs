@@ -8,8 +8,11 @@ use crate::members::Membership;
 use crate::methods::members::{current_members, replace};
 use crate::methods::tokens;
 use api::Cluster;
+use api::access::Credential;
+use api::account::MemberRole;
 use atproto::Did;
 use controller_runtime::DeleteOptions;
+use jiff::Timestamp;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -18,6 +21,13 @@ struct Removed {
     membership: Membership,
     scope: Option<String>,
     clusters: Vec<Cluster>,
+}
+
+impl Removed {
+    fn cluster_of(&self, entry: &Entry) -> Result<&Cluster> {
+        let name = entry.cluster.as_deref().unwrap_or_default();
+        self.clusters.iter().find(|cluster| name_of(cluster) == name).ok_or_else(|| not_found(name))
+    }
 }
 
 /// Like [`super::report`], but revokes each entry. Those that it cannot revoke stay in `remainingAccess`.
@@ -33,6 +43,7 @@ pub(in crate::methods::members) async fn revoke(
     // Each further element has lost a grant, so the loop ends.
     let mut pending = vec![Removed { membership, scope: scope.map(str::to_owned), clusters }];
     while let Some(removed) = pending.pop() {
+        revoked.extend(revoke_invitations(caller, &removed.membership, removed.scope.as_deref()).await?);
         let findings = find(caller, &removed.membership, removed.scope.as_deref(), &removed.clusters).await?;
         unchecked.extend(findings.unchecked);
         for entry in findings.entries {
@@ -51,6 +62,31 @@ pub(in crate::methods::members) async fn revoke(
     Ok(json!({"revoked": revoked, "remainingAccess": remaining, "unchecked": unchecked}))
 }
 
+/// Deletes the invitations that the member can no longer create, and lists those that had not expired. They are
+/// already invalid, but would work again if the member got the role back.
+pub(super) async fn revoke_invitations(
+    caller: &Caller,
+    membership: &Membership,
+    scope: Option<&str>,
+) -> Result<Vec<Entry>> {
+    let sessions = &caller.gateway.sessions;
+    let mut entries = Vec::new();
+    for invitation in sessions.invitations(&caller.account.did).await? {
+        let cluster = invitation.grant.cluster_name();
+        let is_by_member = invitation.grant.created_by.as_ref() == Some(&membership.member);
+        let is_in_scope = scope.is_none() || cluster == scope;
+        if !is_by_member || !is_in_scope || membership.role(invitation.cluster_uid()) == Some(MemberRole::Admin) {
+            continue;
+        }
+        let was_deleted = sessions.delete_invitation(&invitation).await?;
+        if was_deleted && Timestamp::now() < invitation.expires_at {
+            let entry = Entry::new("Invitation", invitation.id(), Target::Invitation);
+            entries.push(Entry { cluster: cluster.map(str::to_owned), ..entry });
+        }
+    }
+    Ok(entries)
+}
+
 /// Returns `false` for an entry that must stay.
 async fn revoke_entry(caller: &Caller, removed: &Removed, entry: &Entry, pending: &mut Vec<Removed>) -> Result<bool> {
     let author = &removed.membership.member;
@@ -62,10 +98,14 @@ async fn revoke_entry(caller: &Caller, removed: &Removed, entry: &Entry, pending
         }
         Target::Member(member) if member == caller.user() => return Ok(false),
         Target::Member(member) => pending.extend(remove_grant(caller, member, entry.cluster.as_deref(), author).await?),
+        Target::Invitation => {}
+        Target::AccessCredential => {
+            let id = entry.id.as_deref();
+            let has_id = |credential: &Credential| Some(credential.id.as_str()) == id;
+            deploy::access::revoke_credentials(&caller.workspace(), removed.cluster_of(entry)?, &has_id).await?;
+        }
         Target::Object(collection) => {
-            let name = entry.cluster.as_deref().unwrap_or_default();
-            let cluster = removed.clusters.iter().find(|cluster| name_of(cluster) == name);
-            revoke_object(caller, cluster.ok_or_else(|| not_found(name))?, collection, entry, author.as_str()).await?;
+            revoke_object(caller, removed.cluster_of(entry)?, collection, entry, author.as_str()).await?;
         }
     }
     Ok(true)
