@@ -27,6 +27,10 @@ export function pollAccount(lifetime: AbortSignal): Account {
   });
 }
 
+export function findCluster(account: Account, name: string): Cluster | undefined {
+  return account.value?.clusters.find(({ metadata }) => metadata.name === name);
+}
+
 /** Ignores the Initializing phase, because a new cluster serves requests immediately. */
 export function clusterState(cluster: Cluster): "Ready" | "Stopped" | "Deleting" {
   if (cluster.metadata.deletionTimestamp) return "Deleting";
@@ -35,7 +39,7 @@ export function clusterState(cluster: Cluster): "Ready" | "Stopped" | "Deleting"
 
 /** Returns the source and the expiry of the cluster `name`, if it has either. */
 export function describePreview(account: Account, name: string): string | undefined {
-  const annotations = account.value?.clusters.find(({ metadata }) => metadata.name === name)?.metadata.annotations;
+  const annotations = findCluster(account, name)?.metadata.annotations;
   const source = annotations?.["socialweb.computer/fork-of"];
   const expiry = annotations?.["socialweb.computer/expires-at"];
   if (source && expiry) return `Preview of ${source}, expires ${formatDate(expiry)}`;

@@ -2,7 +2,7 @@
 
 import type { Requests } from "../apps/request-counts";
 import type { JsonObject } from "../editor/merge";
-import { GATEWAY } from "./gateway";
+import { type AccessMode, GATEWAY } from "./gateway";
 import { getJson, postJson, withQuery } from "./http";
 
 /** An update keeps the settings that it omits. */
@@ -12,6 +12,8 @@ export interface DeployInput {
   name?: string;
   port?: number;
   hasUrl?: boolean;
+  /** That of the whole cluster. */
+  access?: AccessMode;
   replicas?: number;
   memoryMiB?: number;
   cpuMillis?: number;

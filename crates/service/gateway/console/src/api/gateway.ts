@@ -65,7 +65,15 @@ export interface Backup {
   gaps?: { from: string; to: string }[];
 }
 
-export interface RestoreInput {
+export type AccessMode = "private" | "public";
+
+export interface CopyOptions {
+  /** By default, a copy has the access of its source. */
+  access?: AccessMode;
+  suspendCronJobs?: boolean;
+}
+
+export interface RestoreInput extends CopyOptions {
   source: string;
   backup: string;
   name: string;
@@ -128,17 +136,18 @@ export const gateway = {
 
   listClusterDetails: (signal: AbortSignal) =>
     getJson<{ clusters: Cluster[] }>(`${GATEWAY}.listClusterDetails`, signal),
-  createCluster: (name: string) => postJson(`${CLUSTER}.createCluster`, { name }),
+  createCluster: (name: string, access?: AccessMode) => postJson(`${CLUSTER}.createCluster`, { name, access }),
   controlPlaneUp: (name: string) => postJson(`${CLUSTER}.controlPlaneUp`, { name }),
   controlPlaneDown: (name: string) => postJson(`${CLUSTER}.controlPlaneDown`, { name }),
   wakeCluster: (name: string) => postJson(`${GATEWAY}.wakeCluster`, { name }),
   deleteCluster: (name: string) => postJson(`${CLUSTER}.deleteCluster`, { name }),
   updateCluster: (name: string, spec: Settings) => postJson(`${GATEWAY}.updateCluster`, { name, spec }),
-  forkCluster: (source: string, name: string) => postJson(`${GATEWAY}.forkCluster`, { source, name }, COPY_TIMEOUT_MS),
+  forkCluster: (source: string, name: string, options: CopyOptions) =>
+    postJson(`${GATEWAY}.forkCluster`, { source, name, ...options }, COPY_TIMEOUT_MS),
   exportClusterUrl: (name: string) => inSelectedAccount(withQuery(`${GATEWAY}.exportCluster`, { name })),
-  importCluster: (name: string, archive: Blob) => {
+  importCluster: (name: string, archive: Blob, options: CopyOptions) => {
     const request = { method: "POST", headers: { "content-type": "application/octet-stream" }, body: archive };
-    return send(withQuery(`${GATEWAY}.importCluster`, { name }), request, COPY_TIMEOUT_MS);
+    return send(withQuery(`${GATEWAY}.importCluster`, { name, ...options }), request, COPY_TIMEOUT_MS);
   },
   /** Without a cluster, lists the newest backup of each. */
   listBackups: (cluster: string | undefined, signal: AbortSignal) =>

@@ -13,7 +13,7 @@ export interface Invitation {
   expiresAt: string;
 }
 
-/** An invitation as the holder of its link sees it. */
+/** An invitation as the holder of its link sees it. The gateway has checked `returnTo`, a path or a cluster's URL. */
 export type Offer = Membership & { returnTo?: string };
 
 export const invitations = {

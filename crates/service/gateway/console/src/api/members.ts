@@ -23,6 +23,8 @@ export interface AccessEntry {
   kind: string;
   namespace?: string;
   name: string;
+  /** The ID of a share link or header secret. */
+  id?: string;
   authorUnknown?: boolean;
 }
 

@@ -1,12 +1,13 @@
 // The page of one app: its rollout, settings, releases, requests and log.
 
-import type { Account } from "../api/account";
+import { type Account, findCluster } from "../api/account";
 import { APP_NAMESPACE, type AppDetails, type AppId, apps, deployImage } from "../api/deploy";
 import { needsRole } from "../api/roles";
 import { Fragment, type View, h } from "../core/dom";
 import { sentence } from "../core/format";
 import { Poller } from "../core/poller";
 import { clusterLink, deployLink, objectLink, setTitle } from "../core/router";
+import { AccessBadge } from "../pages/access-choice";
 import { PreviewNote } from "../pages/cluster-actions";
 import { AppHeading, followRollout, reportRun } from "../pages/rollout";
 import { Button, ButtonLink, Checkbox, IconButton } from "../ui/controls";
@@ -66,6 +67,7 @@ export function createAppPage(lifetime: AbortSignal, account: Account, id: AppId
         ) : (
           <AppBadges app={editor.app} />
         )}
+        <AccessBadge cluster={findCluster(account, id.cluster)} />
         <AppAddress app={editor.app} />
         <PreviewNote account={account} cluster={id.cluster} />
       </div>

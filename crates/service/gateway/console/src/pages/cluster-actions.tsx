@@ -1,6 +1,6 @@
 // The controls and dialogs that create, start, stop and delete a cluster.
 
-import { type Account, clusterState, describePreview } from "../api/account";
+import { type Account, clusterState, describePreview, findCluster } from "../api/account";
 import { type Cluster, gateway } from "../api/gateway";
 import { type Health, problemsOf } from "../api/health";
 import { needsRole } from "../api/roles";
@@ -11,6 +11,7 @@ import { Button, Field, bind } from "../ui/controls";
 import { openDialog } from "../ui/dialog";
 import { Badge } from "../ui/display";
 import { toast, toastError } from "../ui/toast";
+import { AccessField } from "./access-choice";
 import { problemStatus } from "./problems";
 
 const DNS_LABEL = /^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$/;
@@ -47,7 +48,7 @@ export function NameField({ form }: { form: { name: string } }) {
 }
 
 export function hasCluster(account: Account, name: string): boolean {
-  return account.value?.clusters.some(({ metadata }) => metadata.name === name) ?? false;
+  return findCluster(account, name) !== undefined;
 }
 
 /** Returns the trimmed name of a new cluster. Throws if it is invalid or taken. */
@@ -63,16 +64,17 @@ export function checkNewName(account: Account, text: string): string {
 }
 
 export function openCreateDialog(account: Account): void {
-  const form = { name: "" };
+  const form = { name: "", access: "public" };
   openDialog({
     title: "New cluster",
     description: "The cluster starts with no nodes. You can change its node sizes and limits later.",
-    fields: () => <NameField form={form} />,
+    fields: () => [<NameField form={form} />, <AccessField id="access" form={form} />],
     submitLabel: "Create cluster",
     submit: async () => {
       // createCluster is idempotent, and would start an existing cluster.
       const name = checkNewName(account, form.name);
-      await gateway.createCluster(name);
+      // An explicit "public" would publish a private cluster that has just taken the name.
+      await gateway.createCluster(name, form.access === "private" ? "private" : undefined);
       await account.refresh();
       location.hash = clusterLink(name);
     },

@@ -1,15 +1,17 @@
 // The dialogs that fork, export, import and restore a cluster.
 
-import type { Account } from "../api/account";
-import { type Backup, gateway } from "../api/gateway";
+import { clusterAccess, isPrivate } from "../api/access";
+import { type Account, findCluster } from "../api/account";
+import { type Backup, type CopyOptions, gateway } from "../api/gateway";
 import { ResponseError } from "../api/http";
-import { h } from "../core/dom";
+import { h, redraw } from "../core/dom";
 import { formatDate } from "../core/format";
 import { clusterLink } from "../core/router";
 import { Checkbox, Field, bind } from "../ui/controls";
 import { openDialog } from "../ui/dialog";
 import { saveUrl } from "../ui/export";
 import { toastUntilDismissed } from "../ui/toast";
+import { COPY_DEFAULTS, CopyFields, type CopyForm, toCopyOptions } from "./access-choice";
 import { NameField, checkNewName, hasCluster } from "./cluster-actions";
 
 async function openCluster(account: Account, name: string): Promise<void> {
@@ -18,17 +20,27 @@ async function openCluster(account: Account, name: string): Promise<void> {
 }
 
 export function openForkDialog(account: Account, source: string): void {
-  const form = { name: "" };
+  const form: CopyForm & { name: string } = {
+    ...COPY_DEFAULTS,
+    name: "",
+    access: isPrivate(findCluster(account, source)) ? "private" : "public",
+  };
+  async function applyPolicy() {
+    if ((await clusterAccess.getPolicy()).privatePreviews) form.access = "private";
+    redraw();
+  }
+  // The gateway enforces the policy, and explains a refusal.
+  applyPolicy().catch(() => undefined);
   openDialog({
     title: `Fork ${source}`,
     description:
       "The new cluster gets a copy of the objects, Secrets, vault and volumes, and starts their workloads on its own " +
       `nodes. Kubeconfigs of ${source} do not work in it.`,
-    fields: () => <NameField form={form} />,
+    fields: () => [<NameField form={form} />, <CopyFields form={form} />],
     submitLabel: "Fork cluster",
     submit: async () => {
       const name = checkNewName(account, form.name);
-      await gateway.forkCluster(source, name);
+      await gateway.forkCluster(source, name, toCopyOptions(form));
       await openCluster(account, name);
     },
   });
@@ -46,7 +58,7 @@ export function openExportDialog(name: string): void {
 }
 
 export function openImportDialog(account: Account): void {
-  const form = { name: "" };
+  const form = { ...COPY_DEFAULTS, name: "" };
   let archive: File | undefined;
   const select = (event: Event) => (archive = (event.target as HTMLInputElement).files?.[0]);
   openDialog({
@@ -55,12 +67,13 @@ export function openImportDialog(account: Account): void {
     fields: () => [
       <NameField form={form} />,
       <Field id="archive" label="Archive" type="file" required onchange={select} />,
+      <CopyFields form={form} defaultLabel="As in the archive" />,
     ],
     submitLabel: "Import cluster",
     submit: async () => {
       const name = checkNewName(account, form.name);
       if (!archive) throw new Error("Choose the archive to import.");
-      await gateway.importCluster(name, archive);
+      await gateway.importCluster(name, archive, toCopyOptions(form));
       await openCluster(account, name);
     },
   });
@@ -105,6 +118,7 @@ export function openRestoreDialog(account: Account, backup: Backup): void {
     defaultSettings: false,
     allowMissingVolumes: false,
   };
+  const copy = { ...COPY_DEFAULTS };
   // The server can also find that a volume is missing while it restores the cluster.
   let mayLackVolumes = backup.incomplete;
   openDialog({
@@ -114,6 +128,7 @@ export function openRestoreDialog(account: Account, backup: Backup): void {
       "starts their workloads. No cluster is replaced, and earlier kubeconfigs do not work in the new one.",
     fields: () => [
       <NameField form={form} />,
+      <CopyFields form={copy} defaultLabel="As its source" />,
       <Checkbox state={form} name="stopped">
         Create it stopped
       </Checkbox>,
@@ -129,7 +144,8 @@ export function openRestoreDialog(account: Account, backup: Backup): void {
     submitLabel: "Restore cluster",
     submit: async () => {
       const name = checkNewName(account, form.name);
-      await gateway.restoreCluster({ ...form, source, backup: backup.id, name }).catch((error: unknown) => {
+      const input = { ...form, ...toCopyOptions(copy), source, backup: backup.id, name };
+      await gateway.restoreCluster(input).catch((error: unknown) => {
         mayLackVolumes ||= error instanceof ResponseError && error.reason === "MissingVolumes";
         throw error;
       });
@@ -145,6 +161,13 @@ export function openRestoreInPlaceDialog(account: Account, backup: Backup): void
   const time = formatDate(backup.createdAt);
   const confirmation = { name: "" };
   const form = { stopped: false, defaultSettings: false, allowMissingVolumes: false };
+  const copy = { ...COPY_DEFAULTS };
+  // The server refuses to put a private backup into a public cluster, unless the request accepts that.
+  const publication = { isOffered: false, isAccepted: false };
+  const accessOptions = (): CopyOptions => {
+    if (!exists) return toCopyOptions(copy);
+    return publication.isAccepted ? { access: "public" } : {};
+  };
   let mayLackVolumes = backup.incomplete;
   openDialog({
     title: `Restore ${name} in place?`,
@@ -152,9 +175,15 @@ export function openRestoreInPlaceDialog(account: Account, backup: Backup): void
       ? `The cluster is stopped and backed up. Its objects, Secrets, vault and volumes are then replaced with those ` +
         `of ${time}, so all later changes are removed. It keeps its URLs, kubeconfigs and settings.`
       : `The deleted cluster returns at its former URLs, with the objects, Secrets, vault and volumes of ${time}. ` +
-        "Its earlier kubeconfigs and tokens do not work.",
+        "Its earlier kubeconfigs, tokens and share links do not work.",
     fields: () => [
       exists && <Field id="name" label={`Type “${name}” to confirm`} {...bind(confirmation, "name")} />,
+      !exists && <CopyFields form={copy} defaultLabel="As before" />,
+      publication.isOffered && (
+        <Checkbox state={publication} name="isAccepted">
+          Make the data public, even if it was private
+        </Checkbox>
+      ),
       <Checkbox state={form} name="stopped">
         Leave it stopped
       </Checkbox>,
@@ -173,9 +202,11 @@ export function openRestoreInPlaceDialog(account: Account, backup: Backup): void
     destructive: exists,
     canSubmit: () => !exists || confirmation.name.trim() === name,
     submit: async () => {
-      const input = { ...form, source: name, backup: backup.id, name, inPlace: true };
+      const input = { ...form, ...accessOptions(), source: name, backup: backup.id, name, inPlace: true };
       const { undoBackup } = await gateway.restoreCluster(input).catch((error: unknown) => {
         mayLackVolumes ||= error instanceof ResponseError && error.reason === "MissingVolumes";
+        const isConflict = error instanceof ResponseError && error.code === "Conflict";
+        publication.isOffered ||= isConflict && exists && !isPrivate(findCluster(account, name));
         throw error;
       });
       await openCluster(account, name);

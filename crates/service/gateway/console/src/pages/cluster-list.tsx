@@ -1,5 +1,6 @@
 // The home page: the account's usage, apps and clusters, or the deploy form while it has none.
 
+import { isPrivate } from "../api/access";
 import { type Account, type AccountState, clusterState } from "../api/account";
 import type { Cluster, Resources } from "../api/gateway";
 import { type Health, pollHealth, problemsOf } from "../api/health";
@@ -118,6 +119,7 @@ function ClusterTable({ account, clusters, health }: { account: Account; cluster
               .map((problem) => <ProblemLine cluster={name} problem={problem} />),
           ],
           Status: (cluster) => <ClusterBadge cluster={cluster} health={health} />,
+          Access: (cluster) => (isPrivate(cluster) ? "Private" : "Public"),
           Nodes: ({ status }) => status?.nodes ?? 0,
           Created: ({ metadata }) => <Age time={metadata.creationTimestamp} />,
         }}

@@ -22,6 +22,7 @@ import type { Tab } from "../tabs/tab";
 import { workloadsTab } from "../tabs/workloads";
 import { Button } from "../ui/controls";
 import { Empty, Notice } from "../ui/display";
+import { AccessBadge } from "./access-choice";
 import { ClusterBadge, StartStopButton } from "./cluster-actions";
 
 const TABS: Tab[] = [
@@ -86,6 +87,7 @@ export function createClusterPage(pageLifetime: AbortSignal, account: Account, i
           <div class="row">
             <h1>{name}</h1>
             <ClusterBadge cluster={cluster()} health={health} />
+            <AccessBadge cluster={cluster()} />
           </div>
           <div class="row">
             {state !== "Deleting" && (

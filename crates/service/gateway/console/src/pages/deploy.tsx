@@ -1,6 +1,7 @@
 // The form that deploys an image. It has a page of its own, and is the home page of an account without clusters.
 
-import type { Account } from "../api/account";
+import { isPrivate } from "../api/access";
+import { type Account, findCluster } from "../api/account";
 import { deployImage } from "../api/deploy";
 import { canRun, registry } from "../api/registry";
 import { needsRoleInAnyCluster } from "../api/roles";
@@ -10,9 +11,10 @@ import { explainLoadFailure } from "../core/lazy";
 import { Poller } from "../core/poller";
 import { currentRoute, rolloutLink, setTitle } from "../core/router";
 import { type JsonObject, isJsonObject } from "../editor/merge";
-import { Button, Field, Form, TextArea, bind } from "../ui/controls";
-import { Card, ErrorNotice } from "../ui/display";
+import { Button, Field, Form, Suggestions, TextArea, bind } from "../ui/controls";
+import { Card, ErrorNotice, Notice } from "../ui/display";
 import { Snippet } from "../ui/export";
+import { AccessField } from "./access-choice";
 import { type DeployForm, EMPTY_FORM, toDeployInput } from "./deploy-input";
 import { reportRun } from "./rollout";
 
@@ -59,6 +61,16 @@ export function createDeployForm(lifetime: AbortSignal, account: Account, initia
     ]);
     preview = { input, manifests: objects.map(hideSecretValues).map(toYaml).join("---\n") };
   }
+
+  /** Without a name, the server derives the cluster from the image. */
+  const targetName = () => form.cluster.trim() || form.name.trim();
+  function defaultAccessLabel(): string {
+    if (!targetName()) return "Public, unless the cluster is already private";
+    const target = findCluster(account, targetName());
+    if (!target) return "Public, as any new cluster";
+    return `Keep the cluster ${isPrivate(target) ? "private" : "public"}`;
+  }
+  const mayPublish = () => form.access === "public" && (!targetName() || isPrivate(findCluster(account, targetName())));
 
   const control = (key: keyof DeployForm) => ({ id: `deploy-${key}`, ...bind(form, key) });
   const imageNames = () => {
@@ -119,14 +131,18 @@ export function createDeployForm(lifetime: AbortSignal, account: Account, initia
           <div class="field">
             <label for="deploy-hasUrl">URL</label>
             <select aria-describedby="deploy-hasUrl-hint" {...control("hasUrl")}>
-              <option value="">{isUpdate ? "Keep the present setting" : "Public URL, unless it is a database"}</option>
-              <option value="true">Public URL</option>
+              <option value="">{isUpdate ? "Keep the present setting" : "A URL, unless it is a database"}</option>
+              <option value="true">A URL</option>
               <option value="false">No URL</option>
             </select>
             <p class="hint" id="deploy-hasUrl-hint">
               Without a URL, only the cluster's other apps reach it, by its name.
             </p>
           </div>
+          <AccessField id="deploy-access" form={form} defaultLabel={defaultAccessLabel()} />
+          {mayPublish() && (
+            <Notice tone="warning">This makes a private cluster public, with all of its apps and their data.</Notice>
+          )}
         </div>
         <details class="card-body">
           <summary>More settings</summary>
@@ -211,16 +227,6 @@ export function createDeployForm(lifetime: AbortSignal, account: Account, initia
         </Card>
       )}
     </Form>
-  );
-}
-
-function Suggestions({ id, values }: { id: string; values: string[] }) {
-  return (
-    <datalist id={id}>
-      {values.map((value) => (
-        <option key={value}>{value}</option>
-      ))}
-    </datalist>
   );
 }
 

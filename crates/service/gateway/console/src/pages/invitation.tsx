@@ -36,6 +36,11 @@ export function createInvitationPage(session: Session, secret: string, switchAcc
             <strong>{offer.role}</strong>.
           </p>
         )}
+        {offer?.returnTo && (
+          <p>
+            You then continue to <code>{offer.returnTo}</code>.
+          </p>
+        )}
         <ErrorNotice error={action.error} />
         <footer class="row end">
           <Button onclick={switchAccount}>Use another account</Button>

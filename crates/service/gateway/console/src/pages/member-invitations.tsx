@@ -37,8 +37,7 @@ export function createInvitationsCard(lifetime: AbortSignal, scopes: () => strin
           <Field
             id="return-to"
             label="Page to open"
-            hint="An optional path on this server."
-            placeholder="/#/clusters/shop"
+            hint="Optional. A URL of a shared cluster, such as a private preview, or a path such as /#/clusters/shop."
             {...bind(form, "returnTo")}
           />
         </>

@@ -13,6 +13,7 @@ import { openDialog } from "../ui/dialog";
 import { Age, Card, Notice, whenLoaded } from "../ui/display";
 import { Table } from "../ui/table";
 import { WHOLE_ACCOUNT, createInvitationsCard } from "./member-invitations";
+import { createPreviewPolicyCard } from "./preview-policy";
 
 const POLL_INTERVAL_MS = 10_000;
 
@@ -22,6 +23,7 @@ export function createMembersPage(lifetime: AbortSignal, account: Account): View
   const list = new Poller(lifetime, members.list, POLL_INTERVAL_MS);
   const scopes = () => [WHOLE_ACCOUNT, ...(account.value?.clusters.map(({ metadata }) => metadata.name) ?? [])];
   const invitations = new Outlet(lifetime);
+  const previewPolicyCard = createPreviewPolicyCard(lifetime);
   let remaining: RemainingAccess | undefined;
 
   function openAddDialog() {
@@ -52,11 +54,11 @@ export function createMembersPage(lifetime: AbortSignal, account: Account): View
     const form = { revoke: false };
     openDialog({
       title: `Remove ${nameOf(member)}?`,
-      description: `They lose ${member.cluster ? `their role in ${member.cluster}` : "all their roles"}. Their kubeconfigs and shells there end at once.`,
+      description: `They lose ${member.cluster ? `their role in ${member.cluster}` : "all their roles"}. Their kubeconfigs, shells and invitations there end at once.`,
       fields: () =>
         member.did !== account.value?.did && (
           <Checkbox state={form} name="revoke">
-            Also revoke their tokens, webhook, members and bindings
+            Also revoke their tokens, share links, header secrets, webhook, members and bindings
           </Checkbox>
         ),
       submitLabel: "Remove",
@@ -114,6 +116,7 @@ export function createMembersPage(lifetime: AbortSignal, account: Account): View
           ))}
         </Card>
         {invitationsCard()}
+        {previewPolicyCard()}
       </div>
     );
   };
@@ -126,7 +129,7 @@ function AccessTable({ entries }: { entries: AccessEntry[] }) {
       columns={{
         Cluster: ({ cluster }) => cluster ?? "–",
         Kind: ({ kind, authorUnknown }) => (authorUnknown ? `${kind} (author unknown)` : kind),
-        Name: ({ namespace, name }) => (namespace ? `${namespace}/${name}` : name),
+        Name: ({ namespace, name, id }) => <span title={id}>{namespace ? `${namespace}/${name}` : name}</span>,
       }}
     />
   );

@@ -1,4 +1,4 @@
-// The Access tab: connection instructions and the cluster's kubeconfigs.
+// The Access tab: the cluster's visitors, connection instructions and its kubeconfigs.
 
 import { type Kubeconfig, gateway } from "../api/gateway";
 import { Fragment, type View, h } from "../core/dom";
@@ -13,6 +13,7 @@ import { Snippet, saveFile } from "../ui/export";
 import { Table } from "../ui/table";
 import { toast } from "../ui/toast";
 import type { Tab, TabContext } from "./tab";
+import { createVisitorCards } from "./visitors";
 
 const TTL_SECONDS = { "In 1 hour": 3600, "In 8 hours": 28_800, "In 24 hours": 86_400, Never: 0 };
 type Expiry = keyof typeof TTL_SECONDS;
@@ -59,7 +60,9 @@ function activeThenNewest(a: Kubeconfig, b: Kubeconfig): number {
   return Number(isActive(b)) - Number(isActive(a)) || (b.createdAt ?? "").localeCompare(a.createdAt ?? "");
 }
 
-function create({ lifetime, account, name, cluster }: TabContext): View {
+function create(context: TabContext): View {
+  const { lifetime, account, name, cluster } = context;
+  const visitorCards = createVisitorCards(context);
   const list = new Poller(lifetime, (signal) => gateway.listKubeconfigs(name, signal));
   downloads.addEventListener("download", () => void list.refresh(), { signal: lifetime });
   const identifier = account.value?.handle ?? account.value?.did ?? "HANDLE";
@@ -82,6 +85,7 @@ function create({ lifetime, account, name, cluster }: TabContext): View {
 
   return () => (
     <>
+      {visitorCards()}
       <Card title="Connect">
         <div class="card-body stack tight">
           <p class="hint">Use a downloaded kubeconfig with kubectl, Helm or any Kubernetes client</p>

@@ -1,5 +1,6 @@
-// The public addresses of a cluster, and the notice that explains why it is asleep or awake.
+// The addresses of a cluster, and the notice that explains why it is asleep or awake.
 
+import { isPrivate, listsHost } from "../api/access";
 import type { Account } from "../api/account";
 import { type Cluster, gateway } from "../api/gateway";
 import { needsRole } from "../api/roles";
@@ -90,7 +91,10 @@ export function Addresses({ cluster, ingresses, routes, gateways }: AddressesPro
     target: `Service ${namespace}/${service}, port ${servicePort}`,
   }));
   return (
-    <Card title="Public addresses">
+    <Card
+      title={isPrivate(cluster) ? "Addresses" : "Public addresses"}
+      description={isPrivate(cluster) ? "The URLs need a sign-in. A listed port admits all clients." : undefined}
+    >
       <Table
         rows={[...siteRows, ...portRows]}
         columns={{ Address: ({ address }) => address, Target: ({ target }) => target }}
@@ -101,12 +105,8 @@ export function Addresses({ cluster, ingresses, routes, gateways }: AddressesPro
 }
 
 /** Returns the name at which a cluster serves a host. A copy serves its source's hosts below its own subdomain. */
-function servedName({ metadata: { annotations = {} } }: Cluster, host: string, subdomain: string): string {
-  const owned = ["ingress-hosts", "short-hosts", "verified-hosts"].flatMap(
-    (name) => annotations[`socialweb.computer/${name}`]?.split(",") ?? [],
-  );
-  const isOwned = owned.some((pattern) => [host, host.replace(/^[^.]*/, "*")].includes(pattern.trim()));
-  if (annotations["socialweb.computer/copy"] !== "true" || isOwned) return host;
+function servedName(cluster: Cluster, host: string, subdomain: string): string {
+  if (cluster.metadata.annotations?.["socialweb.computer/copy"] !== "true" || listsHost(cluster, host)) return host;
   const labels = host.split(".");
   const clusterIndex = labels.findLastIndex((label) => CLUSTER_LABEL.test(label));
   return [...(clusterIndex < 0 ? labels : labels.slice(0, clusterIndex)), subdomain].join(".");

@@ -145,3 +145,14 @@ export function Checkbox<K extends string>(props: { state: Record<NoInfer<K>, bo
     </label>
   );
 }
+
+/** The values that a field with the attribute `list` offers. */
+export function Suggestions({ id, values }: { id: string; values: string[] }) {
+  return (
+    <datalist id={id}>
+      {values.map((value) => (
+        <option key={value}>{value}</option>
+      ))}
+    </datalist>
+  );
+}

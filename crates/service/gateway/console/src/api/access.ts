@@ -1,0 +1,80 @@
+// The gateway's methods for private clusters, and the host names on which their share links work.
+
+import { type AccessMode, type Cluster, GATEWAY } from "./gateway";
+import { getJson, postJson, withQuery } from "./http";
+
+const LINK_PATH = "/.well-known/socialweb-computer/share";
+export const SECRET_HEADER = "Socialweb-Access";
+
+export type CredentialKind = "link" | "secret";
+
+/** A share link or a header secret. */
+export interface Credential {
+  id: string;
+  kind: CredentialKind;
+  name: string;
+  createdAt: string;
+  /** Absent if the owner has created it. */
+  createdBy?: string;
+  expiresAt?: string;
+}
+
+interface AccessSettings {
+  access: AccessMode;
+  exemptPaths: string[];
+  openLoadBalancers: boolean;
+}
+
+export interface ClusterAccess extends AccessSettings {
+  credentials: Credential[];
+}
+
+export interface AccessPolicy {
+  privatePreviews: boolean;
+  /** The previews that are public. The policy changes no existing cluster. */
+  publicPreviews: string[];
+}
+
+export const clusterAccess = {
+  get: (cluster: string, signal: AbortSignal) =>
+    getJson<ClusterAccess>(withQuery(`${GATEWAY}.getClusterAccess`, { cluster }), signal),
+  update: (cluster: string, change: Partial<AccessSettings>) =>
+    postJson(`${GATEWAY}.updateClusterAccess`, { cluster, ...change }),
+  createCredential: (cluster: string, input: { kind: CredentialKind; name: string; ttlSeconds?: number }) =>
+    postJson<{ credential: Credential; token: string }>(`${GATEWAY}.createAccessCredential`, { cluster, ...input }),
+  revokeCredential: (cluster: string, id: string) => postJson(`${GATEWAY}.revokeAccessCredential`, { cluster, id }),
+  getPolicy: (signal?: AbortSignal) => getJson<AccessPolicy>(`${GATEWAY}.getAccessPolicy`, signal),
+  updatePolicy: (privatePreviews: boolean) => postJson(`${GATEWAY}.updateAccessPolicy`, { privatePreviews }),
+};
+
+/** As on the server, an unknown mode counts as private. */
+export function isPrivate(cluster?: Cluster): boolean {
+  const mode = cluster?.metadata.annotations?.["access.socialweb.computer/mode"];
+  return mode !== undefined && mode !== "public";
+}
+
+/** Whether `host` is one of the cluster's granted, short or verified names. Those below its subdomain are not listed. */
+export function listsHost({ metadata: { annotations = {} } }: Cluster, host: string): boolean {
+  const patterns = ["ingress-hosts", "short-hosts", "verified-hosts"].flatMap(
+    (name) => annotations[`socialweb.computer/${name}`]?.split(",") ?? [],
+  );
+  return patterns.some((pattern) => [host, host.replace(/^[^.]*/, "*")].includes(pattern.trim()));
+}
+
+/** Parses the URL of a page, and throws unless the cluster serves it. Another site would receive a link's token. */
+export function parsePageUrl(cluster: Cluster, text: string): URL {
+  if (!cluster.status?.ingressUrl) throw new Error("This server serves no URLs, so a share link cannot work.");
+  const base = new URL(cluster.status.ingressUrl);
+  if (URL.canParse(text)) {
+    const url = new URL(text);
+    const hasOwnHost = `.${url.hostname}`.endsWith(`.${base.hostname}`) || listsHost(cluster, url.hostname);
+    if (hasOwnHost && url.protocol === base.protocol && url.port === base.port) return url;
+  }
+  throw new Error(`Enter a URL of this cluster, such as ${base.origin}/.`);
+}
+
+/** Returns the share link that opens `page`. */
+export function shareLink(page: URL, token: string): string {
+  const path = page.pathname + page.search + page.hash;
+  return withQuery(page.origin + LINK_PATH, { token, path: path === "/" ? undefined : path });
+}
