@@ -103,6 +103,14 @@ export async function runScenario(scenario: (page: Page) => Promise<void>, expec
   }
 }
 
+/** Opens a page that shares no cookie with `page`. Its errors do not fail the scenario. */
+export async function openOtherBrowser(page: Page): Promise<Page> {
+  const browser = page.context().browser() ?? assert.fail("the browser has closed");
+  const context = await browser.newContext({ baseURL: input.origin });
+  context.setDefaultTimeout(TIMEOUT_MS);
+  return context.newPage();
+}
+
 export async function screenshot(page: Page, name: string): Promise<void> {
   // Hiding the caret would inject an inline style, which the CSP forbids.
   await page.screenshot({ path: `${input.screenshots}-${name}.png`, fullPage: true, caret: "initial" });

@@ -46,9 +46,9 @@ export async function submitDialog(page: Page, label: string): Promise<void> {
 }
 
 /** Connects to loopback, because the system may not resolve the subdomains of `localhost`. */
-export function fetchPage({ host, port, pathname }: URL): Promise<string> {
+export function fetchPage({ host, port, pathname }: URL, headers: Record<string, string> = {}): Promise<string> {
   return new Promise((resolve) => {
-    const options = { host: "127.0.0.1", port, path: pathname, headers: { host }, agent: false };
+    const options = { host: "127.0.0.1", port, path: pathname, headers: { ...headers, host }, agent: false };
     const request = get(options, (body) => resolve(text(body)));
     request.on("error", (error) => resolve(error.message));
   });

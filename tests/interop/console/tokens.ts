@@ -18,7 +18,7 @@ import {
   waitForText,
 } from "./steps.ts";
 
-/** An administrator, who has created the rule `github`. */
+/** An administrator, who has created the rule `github`, the share link `reviewer` and an invitation. */
 const { member } = input as typeof input & { member: string };
 
 async function statusWith(token: string): Promise<number> {
@@ -47,9 +47,9 @@ async function createAndRevoke(page: Page) {
 async function removeMember(page: Page) {
   await link(page, "Members").click();
   await button(page, `Remove ${member}`).click();
-  await field(page, "Also revoke their tokens, webhook, members and bindings").check();
+  await field(page, "Also revoke their tokens, share links, header secrets, webhook, members and bindings").check();
   await submitDialog(page, "Remove");
-  await waitForText(card(page, "Revoked"), "github");
+  for (const text of ["github", "reviewer", "Invitation"]) await waitForText(card(page, "Revoked"), text);
   await link(page, "Tokens").click();
   await waitForText(page, "No tokens.");
 }

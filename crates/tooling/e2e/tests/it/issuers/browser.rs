@@ -1,18 +1,39 @@
-//! An invitation in Chromium, with npm's `oidc-provider` as the issuer. The scenario is `console/invitation.ts`.
+//! An invitation to a private cluster in Chromium, with npm's `oidc-provider` as the issuer. The scenario is
+//! `console/invitation.ts`.
 
 use super::Fixture;
 use super::mock::{CLIENT_ID, CLIENT_SECRET};
 use anyhow::Result;
-use e2e::WAIT_TIMEOUT;
-use e2e::gateway::User;
+use atproto::Url;
+use atproto::http::origin;
+use e2e::gateway::{User, string};
+use e2e::ingress::LISTEN_FLAG;
 use e2e::interop::start_script;
+use e2e::{IMAGE, WAIT_TIMEOUT, until};
 use serde_json::json;
+
+const SERVER_SCRIPT: &str = r#"mkdir -p /www/cgi-bin
+    echo home > /www/index.html
+    echo received > /www/hook
+    echo 'printf "Content-Type: text/plain\r\n\r\n"; echo "orders $QUERY_STRING"' > /www/cgi-bin/orders
+    httpd -f -p 80 -h /www"#;
+
+/// Creates an account with one public app, and returns the app's URL.
+fn deploy(fixture: &Fixture, handle: &str, name: &str) -> Result<Url> {
+    let gateway = &fixture.gateway;
+    let owner = User::create(&fixture.network, handle)?.tokens();
+    let input = json!({"image": IMAGE, "name": name, "port": 80, "command": ["sh", "-c", SERVER_SCRIPT]});
+    gateway.call(&owner, "deployImage", &input)?;
+    let rollout = || gateway.call(&owner, "getRollout", &json!({"cluster": name, "name": name}));
+    until("a ready app", WAIT_TIMEOUT, || Ok(rollout()?["phase"] == "Ready"))?;
+    Ok(string(&rollout()?["url"])?.parse()?)
+}
 
 mod long {
     use super::*;
 
     #[test]
-    fn a_new_colleague_follows_an_invitation_signs_in_and_lands_on_its_path() -> Result<()> {
+    fn a_new_colleague_follows_an_invitation_signs_in_and_lands_on_a_private_preview() -> Result<()> {
         let mut issuer =
             start_script("oidc-issuer.ts", &json!({"clientId": CLIENT_ID, "clientSecret": CLIENT_SECRET}))?;
         let url = issuer.wait_for_rest_of_line("issuer at ", WAIT_TIMEOUT)?;
@@ -20,11 +41,25 @@ mod long {
             "[corp]\nurl = '{url}'\nlabel = 'Corp'\nclient-id = '{CLIENT_ID}'\nclient-secret-file = 'secret'\n\
              allow-groups = ['staff']\n"
         );
-        let fixture = Fixture::start(&table, &["--allow-account=first.test"])?;
+        // As below a real domain, the apps of all tenants are one site, so `SameSite` does not separate them.
+        let flags = ["--allow-account=first.test,second.test", LISTEN_FLAG, "--ingress-domain=apps.localhost"];
+        let fixture = Fixture::start(&table, &flags)?;
         issuer.write_stdin(&format!("{}\n", fixture.gateway.url.join("/oauth/callback/corp")?))?;
         issuer.wait_for_output("issuer ready", WAIT_TIMEOUT)?;
-        User::create(&fixture.network, "first.test")?;
-        crate::console::run_on("invitation", &fixture.gateway, json!({"handle": "first.test"}))?;
+        let shop = deploy(&fixture, "first.test", "shop")?;
+        let blog = deploy(&fixture, "second.test", "blog")?;
+        let input = json!({
+            "handle": "first.test",
+            "shop": origin(&shop),
+            "otherTenant": origin(&blog),
+            "hosts": [shop.host_str(), blog.host_str()],
+        });
+        crate::console::run_on("invitation", &fixture.gateway, input)?;
+        for (handle, name) in [("first.test", "shop"), ("first.test", "worker"), ("second.test", "blog")] {
+            let owner = User::create(&fixture.network, handle)?.tokens();
+            fixture.gateway.call(&owner, "deleteCluster", &json!({"name": name}))?;
+        }
+        fixture.gateway.env.wait_for_no_machines()?;
         fixture.gateway.env.teardown()
     }
 }

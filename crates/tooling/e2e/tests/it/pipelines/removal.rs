@@ -1,10 +1,12 @@
 //! The owner sees who has created each token, and revokes all that a removed member has left.
 
 mod long {
+    use crate::issuers::accept;
     use crate::remote_cli::Fixture;
     use anyhow::{Result, bail, ensure};
-    use e2e::Mode;
-    use e2e::gateway::{Credential, block_on, string};
+    use e2e::gateway::{Credential, block_on, outcome, string};
+    use e2e::ingress::{LISTEN_FLAG, Site};
+    use e2e::{Mode, WAIT_TIMEOUT, until};
     use http::StatusCode;
     use serde_json::{Value, json};
 
@@ -21,6 +23,12 @@ mod long {
         let rule = json!({"name": "github", "actions": ["deploy"], "clusters": ["pr-*"], "oidc": oidc});
         gateway.call(&member, "createToken", &rule)?;
         Ok(member)
+    }
+
+    /// Creates a share link or a header secret in the cluster `shop`, and returns its token.
+    fn create_credential(fixture: &Fixture, author: &Credential, kind: &str, name: &str) -> Result<String> {
+        let input = json!({"cluster": "shop", "kind": kind, "name": name});
+        string(&fixture.gateway.call(author, "createAccessCredential", &input)?["token"])
     }
 
     fn start_webhook() -> Result<String> {
@@ -85,9 +93,65 @@ mod long {
     }
 
     #[test]
+    fn a_removal_ends_invitations_and_lists_and_then_revokes_share_links_and_header_secrets() -> Result<()> {
+        let fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG, "--allow-account=third.test"])?;
+        let Fixture { cli, gateway, .. } = &fixture;
+        let member = add_administrator(&fixture)?;
+        let owner_user = fixture.user("first.test")?;
+        let owner = owner_user.tokens();
+        fixture.user("third.test")?;
+        let invitee = gateway.sign_in("third.test")?;
+        let try_accept = |invitation: &Value| -> Result<String> {
+            Ok(outcome(&accept(gateway, &invitee, owner_user.did.as_str(), &invitation["url"])?))
+        };
+        gateway.call(&owner, "createCluster", &json!({"name": "shop", "access": "private"}))?;
+        until("the cluster's URL", WAIT_TIMEOUT, || {
+            let cluster = cli.json("cluster get shop")?;
+            Ok(cluster["status"]["phase"] == "Ready" && cluster["status"]["ingressUrl"].is_string())
+        })?;
+        let site = Site::of_cluster(&cli.json("cluster get shop")?)?;
+        let link_path = |token: String| format!("/.well-known/socialweb-computer/share?token={token}");
+        let own_link = link_path(create_credential(&fixture, &owner, "link", "own")?);
+        let link = link_path(create_credential(&fixture, &member, "link", "reviewer")?);
+        create_credential(&fixture, &member, "secret", "monitor")?;
+        let own_invitation = gateway.call(&owner, "createInvitation", &json!({"role": "view"}))?;
+
+        // An invitation does not return with its creator's role.
+        let earlier = gateway.call(&member, "createInvitation", &json!({"role": "admin"}))?;
+        let lowered = cli.json("member add second.test --role edit")?;
+        assert_eq!(
+            lowered["revoked"],
+            json!([{"kind": "Invitation", "name": earlier["id"], "cluster": null, "namespace": null}])
+        );
+        cli.output("member add second.test --role admin")?;
+        assert_eq!(try_accept(&earlier)?, "404 NotFound");
+
+        let invitation = gateway.call(&member, "createInvitation", &json!({"role": "view", "cluster": "shop"}))?;
+        let printed = cli.output("member remove second.test")?;
+        let id = string(&invitation["id"])?;
+        for text in [id.as_str(), "ShareLink", "reviewer", "HeaderSecret", "monitor", "member remove --revoke"] {
+            ensure!(printed.contains(text), "no {text:?} in: {printed}");
+        }
+        assert_eq!(try_accept(&invitation)?, "404 NotFound");
+        site.wait_for(&link, 303, "")?;
+
+        let removal = cli.json("member remove second.test --revoke")?;
+        assert_eq!(names(&removal["revoked"]), ["github", "reviewer", "monitor"]);
+        let access = gateway.call(&owner, "getClusterAccess", &json!({"cluster": "shop"}))?;
+        assert_eq!(names(&access["credentials"]), ["own"]);
+        site.wait_for(&link, 403, "was revoked")?;
+        site.expect(&own_link, 303, "")?;
+        assert_eq!(try_accept(&own_invitation)?, "200");
+        fixture.gateway.env.teardown()
+    }
+
+    #[test]
     fn the_console_shows_the_authors_of_tokens_and_revokes_those_of_a_member() -> Result<()> {
         let fixture = Fixture::with_mode(Mode::InProcess, &[])?;
-        add_administrator(&fixture)?;
+        let member = add_administrator(&fixture)?;
+        fixture.gateway.call(&member, "createCluster", &json!({"name": "shop", "access": "private"}))?;
+        create_credential(&fixture, &member, "link", "reviewer")?;
+        fixture.gateway.call(&member, "createInvitation", &json!({"role": "view"}))?;
         crate::console::run_on("tokens", &fixture.gateway, json!({"handle": "first.test", "member": "second.test"}))?;
         fixture.gateway.env.teardown()
     }
