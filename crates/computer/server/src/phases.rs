@@ -27,9 +27,9 @@ impl Phase {
     pub(crate) fn of_check(name: &str) -> Option<Self> {
         match name {
             "atproto-relay" | "backup-bucket" | "backup-schedule" | "backups" | "certificate-files"
-            | "certificates" | "cloud" | "controllers" | "disk" | "dns" | "files" | "host" | "link-discovery"
-            | "market-relay" | "nfs" | "notifications" | "oauth" | "oauth-settings" | "ports" | "relay-urls"
-            | "replica" | "stun-server" => Some(Self::Process),
+            | "certificates" | "cloud" | "controllers" | "disk" | "dns" | "files" | "host" | "issuers"
+            | "link-discovery" | "market-relay" | "nfs" | "notifications" | "oauth" | "oauth-settings" | "ports"
+            | "relay-urls" | "replica" | "stun-server" => Some(Self::Process),
             "bidders" | "link port" | "replica links" | "suspended-nodes" | "tenant-domains" => Some(Self::Controllers),
             "relays" | "server links" => Some(Self::Leader),
             _ => None,
