@@ -1,5 +1,6 @@
 //! The arguments of the commands that both programs have.
 
+pub mod access;
 pub mod access_log;
 pub mod app;
 pub mod cluster;

@@ -2,6 +2,7 @@
 //!
 //! They act on the server on this host, or on a *gateway*, the public API of a remote server.
 
+use super::access::{AccessCommand, CopyFlags};
 use super::remote::RemoteFlags;
 use super::renting::ClusterMarketFlags;
 use super::units;
@@ -80,6 +81,9 @@ pub enum ClusterCommand {
         /// The cluster's name
         name: String,
     },
+    /// Manage the share links, header secrets and exceptions of a private cluster
+    #[command(subcommand)]
+    Access(AccessCommand),
     /// Show the request counts, errors, latencies and access log of a cluster's sites and LoadBalancers
     Requests {
         /// The cluster's name
@@ -155,6 +159,9 @@ pub struct RunOptions {
     /// Start with a copy of this cluster, with its data and secrets
     #[arg(long, value_name = "CLUSTER", help_heading = "Cluster")]
     pub(crate) fork_of: Option<String>,
+    /// Suspend the CronJobs of the copy
+    #[arg(long = "suspend-cronjobs", requires = "fork_of", help_heading = "Cluster")]
+    pub(crate) suspend_cron_jobs: bool,
     /// Delete the cluster after this time, at most 24h, even if the command still runs or this program was killed
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = parse_run_expiry, help_heading = "Cluster")]
     pub(crate) expires_after: u32,
@@ -179,6 +186,8 @@ pub struct ForkOptions {
     #[arg(long, value_name = "DURATION", value_parser = parse_expiry, conflicts_with = "stopped")]
     #[arg(help_heading = "Settings")]
     pub(crate) expires_after: Option<u32>,
+    #[command(flatten)]
+    pub(crate) copy: CopyFlags,
 }
 
 #[derive(Args, Debug)]
@@ -201,6 +210,8 @@ pub struct ImportOptions {
     /// Ignore the archive's cluster settings, such as the node size and the market policy
     #[arg(long, help_heading = "Settings")]
     pub(crate) default_settings: bool,
+    #[command(flatten)]
+    pub(crate) copy: CopyFlags,
 }
 
 #[derive(Args, Debug)]
@@ -242,6 +253,8 @@ pub struct ClusterRestoreOptions {
     /// Ignore the backup's cluster settings, such as the node size and the market policy
     #[arg(long, help_heading = "Settings")]
     pub(crate) default_settings: bool,
+    #[command(flatten)]
+    pub(crate) copy: CopyFlags,
     /// Restore a cluster of this account, given as a DID or handle, into that account
     #[arg(long, value_parser = AtIdentifier::from_input, help_heading = "Operator")]
     pub(crate) account: Option<AtIdentifier>,
@@ -288,6 +301,10 @@ pub struct CredentialOptions {
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Settings")]
 pub struct NodeFlags {
+    /// `private` admits only members, share links and header secrets to the URLs; or `public` [default: public, or as
+    /// the source of a copy]
+    #[arg(long, value_name = "MODE")]
+    pub(crate) access: Option<api::access::AccessMode>,
     /// Maximum number of nodes [default: 10]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
     pub(crate) max_nodes: Option<i32>,

@@ -6,7 +6,7 @@ mod restore;
 mod run;
 
 use super::cluster::{Backend, connect_to_target};
-use super::deploy::{Target, Wait, list_local_apps, local_user};
+use super::deploy::{Target, Wait, list_cluster_apps, local_user};
 use crate::arguments::app::{AppCommand, AppOptions, AppRestoreOptions};
 use crate::arguments::deploy::WaitFlags;
 use crate::output::{Format, StatusLine, table};
@@ -125,7 +125,7 @@ async fn list_locally(backend: &Backend, cluster: Option<&str>) -> Result<AppLis
     };
     let mut list = AppList::default();
     for cluster in clusters.iter().filter(|cluster| cluster.metadata.deletion_timestamp.is_none()) {
-        list.add(cluster, list_local_apps(backend, cluster).await);
+        list.add(cluster, list_cluster_apps(backend, cluster).await);
     }
     Ok(list)
 }

@@ -3,6 +3,7 @@
 //! A gateway is the public API of a remote server that the user has logged in to. `Backend` hides the difference. Most
 //! commands change a Cluster object and then poll its status until the change has taken effect.
 
+pub(super) mod access;
 mod backend;
 mod backups;
 mod copies;
@@ -24,6 +25,7 @@ pub(super) use backups::{continuous_backup_start, restore_from_backup};
 pub(super) use target::has_local_server;
 pub(super) use wake::wake_and_wait;
 
+use crate::arguments::access::CopyFlags;
 use crate::arguments::remote::RemoteFlags;
 use crate::arguments::renting::NodeProvider;
 use crate::arguments::{ClusterCommand, ClusterOptions, NodeFlags, Setting};
@@ -73,12 +75,14 @@ pub(crate) async fn run(paths: &Paths, output: Format, mut options: ClusterOptio
     {
         rentals::warn_about_missing_owner(nodes.market.node_provider.map(NodeProvider::source));
     }
+    let copy = copy_flags(&options.command);
+    access::require_support(backend, copy).await?;
     match options.command {
         ClusterCommand::Create { name, expires_after, nodes } => {
             create(backend, paths, output, &name, &nodes, expires_after, &target_flag).await?
         }
         ClusterCommand::Run { options, nodes } => {
-            return Box::pin(run::run(backend, paths, options, requested_cluster(&nodes))).await;
+            return Box::pin(run::run(backend, paths, options, requested_cluster(&nodes), copy)).await;
         }
         ClusterCommand::Load { name, images } => load::run(backend, paths, output, &name, &images).await?,
         ClusterCommand::Update { name, nodes, reset } => update(backend, output, &name, &nodes, &reset).await?,
@@ -104,6 +108,7 @@ pub(crate) async fn run(paths: &Paths, output: Format, mut options: ClusterOptio
             let handles = backend.directory().handles_for(output, &text).await;
             output.print(&cluster, || printable(&handles.annotate(&text)))?;
         }
+        ClusterCommand::Access(command) => Box::pin(access::run(backend, output, command)).await?,
         ClusterCommand::Requests { name, log } => super::requests::run(backend, output, &name, log.limit).await?,
         ClusterCommand::Stop { name, no_wait } => stop(backend, output, &name, no_wait).await?,
         ClusterCommand::Start { name } => start(backend, output, &name).await?,
@@ -122,11 +127,28 @@ pub(crate) async fn run(paths: &Paths, output: Format, mut options: ClusterOptio
     Ok(ExitCode::SUCCESS)
 }
 
+/// Returns the values of `--access` and `--suspend-cronjobs`.
+fn copy_flags(command: &ClusterCommand) -> CopyFlags {
+    match command {
+        ClusterCommand::Create { nodes, .. } | ClusterCommand::Update { nodes, .. } => {
+            CopyFlags::with_access(nodes.access)
+        }
+        ClusterCommand::Run { options, nodes } => {
+            CopyFlags { access: nodes.access, suspend_cron_jobs: options.suspend_cron_jobs }
+        }
+        ClusterCommand::Fork(options) => options.copy,
+        ClusterCommand::Import(options) => options.copy,
+        ClusterCommand::Restore(options) => options.copy,
+        _ => CopyFlags::default(),
+    }
+}
+
 async fn select_backend(paths: &Paths, options: &ClusterOptions) -> Result<Backend> {
     let changed_cluster = match &options.command {
         ClusterCommand::Delete { name, .. }
         | ClusterCommand::Sleep { name, .. }
         | ClusterCommand::Stop { name, .. } => Some(name.as_str()),
+        ClusterCommand::Update { name, nodes, .. } if nodes.access.is_some() => Some(name.as_str()),
         _ => None,
     };
     connect_to_target(paths, options.local, &options.remote, changed_cluster).await
@@ -165,10 +187,11 @@ async fn create(
     let settings = requested_cluster(nodes);
     let created = match expires_after {
         Some(lifetime_secs) => {
-            let request = TemporaryCluster { name: Some(name), lifetime_secs, settings, ..Default::default() };
+            let copy = CopyFlags::with_access(nodes.access);
+            let request = TemporaryCluster { name: Some(name), lifetime_secs, settings, copy, ..Default::default() };
             request.create(backend, paths).await?
         }
-        None => backend.create(name, settings).await?,
+        None => backend.create(name, settings, nodes.access).await?,
     };
     let cluster = wait_for_new_cluster(backend, name, created).await?;
     let elapsed = started.elapsed();
@@ -330,8 +353,9 @@ fn requested_cluster(flags: &NodeFlags) -> Cluster {
 
 async fn update(backend: &Backend, output: Format, name: &str, flags: &NodeFlags, reset: &[Setting]) -> Result<()> {
     let requested = requested_cluster(flags);
+    let changes_spec = requested != Cluster::default() || !reset.is_empty();
     ensure!(
-        requested != Cluster::default() || !reset.is_empty(),
+        changes_spec || flags.access.is_some(),
         "nothing to update; give a setting such as `--memory 2Gi`, or `--reset memory`"
     );
     let mut patch = requested.spec_json();
@@ -356,7 +380,10 @@ async fn update(backend: &Backend, output: Format, name: &str, flags: &NodeFlags
     if patch["market"].get("bidders").is_none() {
         directory.check_bidder_lists(&stored.bidders, &new.denied_bidders).await?;
     }
-    let cluster = backend.patch_spec(name, patch).await?;
+    let mut cluster = if changes_spec { backend.patch_spec(name, patch).await? } else { before.clone() };
+    if let Some(mode) = flags.access {
+        cluster = access::set_mode(backend, name, cluster, mode).await?;
+    }
     if flags.sleep_after.is_some() || before.sleep_options() != cluster.sleep_options() {
         sleep::warn_about_blockers(backend, name, &cluster).await;
     }
@@ -387,6 +414,9 @@ fn settings(cluster: &Cluster) -> String {
     ];
     let mut set: Vec<_> =
         all.into_iter().filter_map(|(flag, value, unit)| Some(format!("--{flag} {}{unit}", value?))).collect();
+    if cluster.is_private() {
+        set.push("--access private".to_owned());
+    }
     set.extend(sleep::flags(&cluster.sleep_options()));
     set.extend(rentals::flags(cluster));
     if set.is_empty() { "defaults".to_owned() } else { set.join(" ") }
@@ -395,6 +425,7 @@ fn settings(cluster: &Cluster) -> String {
 fn rows(clusters: &[Cluster]) -> String {
     let now = jiff::Timestamp::now();
     let has_expiry = clusters.iter().any(|cluster| cluster.expires_at().is_some());
+    let has_private = clusters.iter().any(Cluster::is_private);
     let row = |cluster: &Cluster| {
         let created = cluster.metadata.creation_timestamp.as_ref();
         let mut cells = vec![
@@ -405,6 +436,9 @@ fn rows(clusters: &[Cluster]) -> String {
                 apimachinery::table::human_duration(now.duration_since(time.0).unsigned_abs())
             }),
         ];
+        if has_private {
+            cells.push(cluster.access_mode().as_str().to_owned());
+        }
         if has_expiry {
             cells.push(time_to_expiry(cluster, now));
         }
@@ -412,6 +446,9 @@ fn rows(clusters: &[Cluster]) -> String {
         cells
     };
     let mut headings = vec!["NAME", "PHASE", "NODES", "AGE"];
+    if has_private {
+        headings.push("ACCESS");
+    }
     if has_expiry {
         headings.push("EXPIRES");
     }
@@ -443,6 +480,7 @@ fn describe(cluster: &Cluster) -> String {
         format!("logical cluster:  {}", status.logical_cluster.as_deref().unwrap_or("-")),
         format!("url:              {}", status.url.as_deref().unwrap_or("-")),
         format!("nodes:            {}", status.nodes.unwrap_or(0)),
+        format!("access:           {}", cluster.access_mode().as_str()),
         format!("settings:         {}", settings(cluster)),
     ];
     lines.extend(cluster.expires_at().map(|time| format!("expires:          {time}")));

@@ -12,10 +12,11 @@ mod target;
 mod wait;
 
 pub(super) use command_output::CommandOutput;
-pub(super) use target::{Target, list_local_apps};
+pub(super) use target::{Target, list_cluster_apps};
 pub(super) use wait::{OUTAGE_TIMEOUT, Wait, is_outage};
 
-use super::cluster::connect_to_target;
+use super::cluster::{Backend, access, connect_to_target};
+use crate::arguments::access::CopyFlags;
 use crate::arguments::deploy::DeployOptions;
 use crate::output::Format;
 use crate::paths::Paths;
@@ -45,7 +46,7 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DeployOptions) -
     }
     let mut settings = settings(&options, &source)?;
     let cluster = options.cluster.clone().unwrap_or_else(|| settings.name.clone());
-    let backend = connect_to_target(paths, options.local, &options.remote, None).await?;
+    let backend = connect(paths, &options).await?;
     settings.image = source.preview_reference(&backend, &settings.name);
     settings.validate()?;
     check_cluster_name(&cluster)?;
@@ -89,10 +90,21 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DeployOptions) -
     } else if url.is_none() && deployed.objects.iter().any(|object| object["kind"] == "Ingress") {
         eprintln!("warning: {}", deploy::NO_INGRESS);
     }
+    if url.is_some() {
+        access::print_visit_note(&target.backend, &target.cluster).await;
+    }
     let result = json!({"cluster": cluster, "namespace": namespace, "name": name, "image": image, "url": url});
     output
         .print(&result, || printable(&url.clone().unwrap_or_else(|| format!("deployment {name} is in {cluster}"))))?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Connects to the local server or to a gateway, and checks that it has private clusters if the run needs them.
+async fn connect(paths: &Paths, options: &DeployOptions) -> Result<Backend> {
+    let backend = connect_to_target(paths, options.local, &options.remote, None).await?;
+    let flags = CopyFlags { access: options.access, suspend_cron_jobs: options.suspend_cron_jobs };
+    access::require_support(&backend, flags).await?;
+    Ok(backend)
 }
 
 /// Checks that the release which the run has kept is ready, unless its cluster sleeps.
@@ -168,6 +180,8 @@ fn cluster_settings(options: &DeployOptions) -> ClusterSettings {
     settings.fork_of.clone_from(&options.fork_of);
     settings.expires_after_seconds = options.expires_after;
     settings.sleep_mode = options.sleep_mode;
+    settings.access = options.access;
+    settings.suspend_cron_jobs = options.suspend_cron_jobs;
     settings
 }
 

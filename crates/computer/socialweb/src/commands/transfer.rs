@@ -3,6 +3,7 @@
 //! These requests can take hours and carry archives of any size. The CLI's other clients buffer their requests and
 //! limit their duration, so this one is separate. Like them, it follows no redirects and uses no proxy.
 
+use crate::arguments::access::CopyFlags;
 use crate::kubeconfig::Access;
 use crate::output::StatusLine;
 use crate::paths::Paths;
@@ -64,26 +65,37 @@ impl TransferClient {
         Ok(Self { http, url: login.gateway.as_url().clone(), token: Some(login.token.clone()) })
     }
 
-    pub async fn fork(&self, source: &str, name: &str, stopped: bool) -> Result<Cluster> {
+    pub async fn fork(&self, source: &str, name: &str, stopped: bool, copy: CopyFlags) -> Result<Cluster> {
         let _status = StatusLine::start(format!("copying {source} to {name}"));
         let request = match self.token {
             None => {
-                self.request(Method::POST, "fork", &[("source", source), ("name", name), ("stopped", flag(stopped))])
+                let mut parameters = vec![("source", source), ("name", name), ("stopped", flag(stopped))];
+                parameters.extend_from_slice(&copy.parameters());
+                self.request(Method::POST, "fork", &parameters)
             }
-            Some(_) => self
-                .request(Method::POST, "fork", &[])
-                .header(header::CONTENT_TYPE, "application/json")
-                .body(json!({"source": source, "name": name, "stopped": stopped}).to_string()),
+            Some(_) => {
+                let mut input = json!({"source": source, "name": name, "stopped": stopped});
+                copy.add_to(&mut input);
+                let request = self.request(Method::POST, "fork", &[]);
+                request.header(header::CONTENT_TYPE, "application/json").body(input.to_string())
+            }
         };
         created_cluster(send(request).await?).await
     }
 
     /// Like [`Self::fork`] on the local server, for a cluster that may have an expiry.
-    pub async fn fork_locally(&self, source: &str, name: &str, expires_at: Option<jiff::Timestamp>) -> Result<Cluster> {
+    pub async fn fork_locally(
+        &self,
+        source: &str,
+        name: &str,
+        expires_at: Option<jiff::Timestamp>,
+        copy: CopyFlags,
+    ) -> Result<Cluster> {
         let _status = StatusLine::start(format!("copying {source} to {name}"));
         let expires_at = expires_at.map(|time| time.to_string());
         let mut parameters = vec![("source", source), ("name", name)];
         parameters.extend(expires_at.as_deref().map(|time| ("expiresAt", time)));
+        parameters.extend_from_slice(&copy.parameters());
         created_cluster(send(self.request(Method::POST, "fork", &parameters)).await?).await
     }
 
@@ -91,7 +103,14 @@ impl TransferClient {
         download(self.request(Method::GET, "export", &[("name", name)]), file).await
     }
 
-    pub async fn import(&self, file: &Path, name: &str, stopped: bool, default_settings: bool) -> Result<Cluster> {
+    pub async fn import(
+        &self,
+        file: &Path,
+        name: &str,
+        stopped: bool,
+        default_settings: bool,
+        copy: CopyFlags,
+    ) -> Result<Cluster> {
         let open = || File::open(file).with_context(|| format!("cannot read {}", file.display()));
         let mut source = open()?;
         let status = StatusLine::start(format!("importing {}", file.display()));
@@ -104,7 +123,9 @@ impl TransferClient {
         let body = stream::produce(move |mut output| Ok(io::copy(&mut source, &mut output).map(drop)?));
         let count_bytes = status.byte_counter();
         let body = body.inspect_ok(move |chunk| count_bytes(chunk.len()));
-        let parameters = [("name", name), ("stopped", flag(stopped)), ("defaultSettings", flag(default_settings))];
+        let mut parameters =
+            vec![("name", name), ("stopped", flag(stopped)), ("defaultSettings", flag(default_settings))];
+        parameters.extend_from_slice(&copy.parameters());
         let request = self.request(Method::POST, "import", &parameters).header(header::CONTENT_TYPE, MEDIA_TYPE);
         created_cluster(send(request.body(reqwest::Body::wrap_stream(body))).await?).await
     }

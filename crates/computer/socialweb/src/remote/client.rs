@@ -4,7 +4,7 @@
 //! each method has a reverse-DNS name (NSID).
 
 use super::{GatewayUrl, Login};
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use atproto::http::{Request, Response, append_path};
 use atproto::xrpc::{self, Call};
 use atproto::{HttpClient, HttpOptions, Secret};
@@ -160,6 +160,18 @@ impl Session {
         let (_, gateway) = self.describe().await?;
         ensure!(gateway.is_at_least(required), version::gateway_too_old(gateway, feature, required));
         Ok(())
+    }
+
+    /// Like [`Self::require_version`], for the fields `access` and `suspendCronJobs`.
+    pub(crate) async fn require_private_clusters(&self) -> Result<()> {
+        match self.call::<Value>(&Call::query(&gateway_nsid(version::PRIVATE_CLUSTERS_QUERY))).await {
+            Err(error) if error_name(&error) == Some("MethodNotImplemented") => {
+                let (_, gateway) = self.describe().await?;
+                let feature = "--access private and --suspend-cronjobs";
+                bail!(version::gateway_too_old(gateway, feature, version::PRIVATE_CLUSTERS))
+            }
+            result => result.map(drop),
+        }
     }
 
     /// Calls a JSON route that is not an XRPC method, but reports errors like one.

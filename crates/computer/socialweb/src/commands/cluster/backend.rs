@@ -5,12 +5,14 @@
 //! (POST), whose full names (NSIDs) the `*_nsid` functions build.
 
 use crate::account_names::Directory;
+use crate::arguments::access::CopyFlags;
 use crate::kubeconfig::{self, Access};
 use crate::output::Progress;
 use crate::paths::Paths;
 use crate::program::PROGRAM;
 use crate::remote::{Session, cluster_nsid, error_name, gateway_nsid};
 use anyhow::{Context, Result, bail, ensure};
+use api::access::AccessMode;
 use api::{API_VERSION, Cluster};
 use atproto::xrpc::Call;
 use controller_runtime::{ApiKind, Client, ClientError, DeleteOptions, HttpOptions, HttpTransport, ListOptions, Patch};
@@ -112,21 +114,26 @@ impl Backend {
     }
 
     /// Creates a cluster. Fails if it exists.
-    pub(super) async fn create(&self, name: &str, requested: Cluster) -> Result<Cluster> {
+    pub(super) async fn create(&self, name: &str, requested: Cluster, access: Option<AccessMode>) -> Result<Cluster> {
         match self {
             Self::Local(client) => {
-                let cluster = Cluster {
+                let mut cluster = Cluster {
                     api_version: API_VERSION.to_owned(),
                     kind: "Cluster".to_owned(),
                     metadata: ObjectMeta { name: Some(name.to_owned()), ..requested.metadata },
                     ..requested
                 };
+                if access == Some(AccessMode::Private) {
+                    cluster.set_access_mode(AccessMode::Private);
+                }
                 Ok(client.create(&cluster).await?)
             }
             Self::Gateway(session) => {
-                // `createCluster` accepts an existing cluster, and takes no settings.
+                // `createCluster` accepts an existing cluster, and takes no `spec`.
                 ensure!(self.find(name).await?.is_none(), "clusters.{} {name:?} already exists", api::GROUP);
-                procedure(session, "createCluster", json!({"name": name})).await?;
+                let mut input = json!({"name": name});
+                CopyFlags::with_access(access).add_to(&mut input);
+                procedure(session, "createCluster", input).await?;
                 if requested == Cluster::default() {
                     return self.get(name).await;
                 }

@@ -1,5 +1,6 @@
 //! The commands `cluster backups` and `cluster restore`.
 
+use super::access::warn_about_public_copy;
 use super::backend::Backend;
 use super::copies::client;
 use super::wait_for_new_cluster;
@@ -194,7 +195,7 @@ pub(crate) async fn restore_from_backup(
         options.in_place || target.find(name).await?.is_none(),
         "cluster {name:?} already exists; choose a new name with --as, or replace its content with --in-place"
     );
-    let parameters = json!({
+    let mut parameters = json!({
         "source": source,
         "backup": backup,
         "name": name,
@@ -205,7 +206,11 @@ pub(crate) async fn restore_from_backup(
         "workspace": workspace,
         "sourceWorkspace": options.from,
     });
+    options.copy.add_to(&mut parameters);
     let mut restored = client.restore_cluster(&parameters).await?;
+    if !options.in_place {
+        warn_about_public_copy(&restored.cluster, options.copy);
+    }
     let mut undo_hint = String::new();
     if let Some(id) = &restored.undo_backup {
         let flag = options.account.as_ref().map(|account| format!(" --account {account}")).unwrap_or_default();

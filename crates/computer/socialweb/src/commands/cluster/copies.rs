@@ -1,8 +1,10 @@
 //! The commands `cluster fork`, `cluster export` and `cluster import`.
 
+use super::access::warn_about_public_copy;
 use super::backend::Backend;
 use super::temporary::TemporaryCluster;
 use super::{expiry_note, wait_for_new_cluster};
+use crate::arguments::access::CopyFlags;
 use crate::arguments::{ExportOptions, ForkOptions, ImportOptions};
 use crate::commands::transfer::TransferClient;
 use crate::output::Format;
@@ -26,17 +28,18 @@ pub(super) async fn fork(backend: &Backend, paths: &Paths, output: Format, optio
             name: Some(&options.name),
             fork_of: Some(&options.source),
             lifetime_secs,
+            copy: options.copy,
             ..Default::default()
         };
         let cluster = request.create(backend, paths).await?;
-        return report(backend, output, &options.name, cluster, started).await;
+        return report(backend, output, &options.name, cluster, options.copy, started).await;
     }
     // This request has better errors for a missing cluster and an ended login.
     backend.get(&options.source).await?;
     let client = client(backend, paths)?;
     let started = Instant::now();
-    let cluster = client.fork(&options.source, &options.name, options.stopped).await?;
-    report(backend, output, &options.name, cluster, started).await
+    let cluster = client.fork(&options.source, &options.name, options.stopped, options.copy).await?;
+    report(backend, output, &options.name, cluster, options.copy, started).await
 }
 
 pub(super) async fn export(backend: &Backend, paths: &Paths, output: Format, options: ExportOptions) -> Result<()> {
@@ -54,16 +57,24 @@ pub(super) async fn export(backend: &Backend, paths: &Paths, output: Format, opt
 }
 
 pub(super) async fn import(backend: &Backend, paths: &Paths, output: Format, options: ImportOptions) -> Result<()> {
-    let ImportOptions { file, name, stopped, default_settings } = options;
+    let ImportOptions { file, name, stopped, default_settings, copy } = options;
     anyhow::ensure!(backend.find(&name).await?.is_none(), "clusters.{} {name:?} already exists", api::GROUP);
     let client = client(backend, paths)?;
     let started = Instant::now();
-    let cluster = client.import(&file, &name, stopped, default_settings).await;
+    let cluster = client.import(&file, &name, stopped, default_settings, copy).await;
     let cluster = cluster.with_context(|| format!("cannot import {}", file.display()))?;
-    report(backend, output, &name, cluster, started).await
+    report(backend, output, &name, cluster, copy, started).await
 }
 
-async fn report(backend: &Backend, output: Format, name: &str, mut cluster: Cluster, started: Instant) -> Result<()> {
+async fn report(
+    backend: &Backend,
+    output: Format,
+    name: &str,
+    mut cluster: Cluster,
+    copy: CopyFlags,
+    started: Instant,
+) -> Result<()> {
+    warn_about_public_copy(&cluster, copy);
     if cluster.is_running() {
         cluster = wait_for_new_cluster(backend, name, cluster).await?;
     }

@@ -2,11 +2,13 @@
 
 mod diagnostics;
 
+use super::access::warn_about_public_copy;
 use super::backend::{Backend, MIN_LOCAL_LIFETIME_SECS, client_inside};
 use super::delete::wait_until_deleted;
 use super::load::LocalImage;
 use super::temporary::TemporaryCluster;
 use super::wait_until_ready;
+use crate::arguments::access::CopyFlags;
 use crate::arguments::cluster::RunOptions;
 use crate::commands::signals::Signals;
 use crate::kubeconfig;
@@ -37,8 +39,14 @@ struct Prepared {
     kubeconfig: TempPath,
 }
 
-pub(super) async fn run(backend: &Backend, paths: &Paths, options: RunOptions, settings: Cluster) -> Result<ExitCode> {
-    let RunOptions { fork_of, expires_after, images, command } = options;
+pub(super) async fn run(
+    backend: &Backend,
+    paths: &Paths,
+    options: RunOptions,
+    settings: Cluster,
+    copy: CopyFlags,
+) -> Result<ExitCode> {
+    let RunOptions { fork_of, expires_after, images, command, .. } = options;
     let images = images.iter().map(|image| LocalImage::open(image)).collect::<Result<Vec<_>>>()?;
     let signals = Signals::new().context("cannot handle signals")?;
     let request = TemporaryCluster {
@@ -46,6 +54,7 @@ pub(super) async fn run(backend: &Backend, paths: &Paths, options: RunOptions, s
         fork_of: fork_of.as_deref(),
         lifetime_secs: expires_after,
         settings,
+        copy,
         stays_awake: true,
     };
     let mut creation = std::pin::pin!(request.create(backend, paths));
@@ -61,6 +70,9 @@ pub(super) async fn run(backend: &Backend, paths: &Paths, options: RunOptions, s
             return Ok(exit_code);
         }
     };
+    if fork_of.is_some() {
+        warn_about_public_copy(&cluster, copy);
+    }
     let result = match signals.unless_received(prepare(backend, paths, &cluster, expires_after, images)).await {
         Ok(Ok(prepared)) => run_command(&cluster, prepared, &command, &signals).await,
         Ok(Err(error)) => Err(error),

@@ -1,6 +1,7 @@
 //! Creates or forks a cluster that has an expiry from its first moment.
 
 use super::backend::Backend;
+use crate::arguments::access::CopyFlags;
 use crate::commands::transfer::TransferClient;
 use crate::output::StatusLine;
 use crate::paths::Paths;
@@ -32,6 +33,7 @@ pub(super) struct TemporaryCluster<'a> {
     pub(super) lifetime_secs: u32,
     /// A Cluster with the settings that differ from the defaults, or from those of the source.
     pub(super) settings: Cluster,
+    pub(super) copy: CopyFlags,
     /// Whether a fork drops the `--sleep-after` of its source.
     pub(super) stays_awake: bool,
 }
@@ -63,6 +65,7 @@ impl TemporaryCluster<'_> {
             cluster: Cluster,
         }
         let mut input = json!({"expiresAfterSeconds": self.lifetime_secs, "spec": self.spec_patch()});
+        self.copy.add_to(&mut input);
         if let Some(name) = self.name {
             input["name"] = name.into();
         }
@@ -88,11 +91,11 @@ impl TemporaryCluster<'_> {
         let Some(source) = self.fork_of else {
             let annotations = self.settings.metadata.annotations.get_or_insert_default();
             annotations.insert(EXPIRES_AT_ANNOTATION.to_owned(), format!("{expires_at:.0}"));
-            return backend.create(name, self.settings).await;
+            return backend.create(name, self.settings, self.copy.access).await;
         };
         // This request has a better error for a missing cluster.
         backend.get(source).await?;
-        TransferClient::local(paths)?.fork_locally(source, name, Some(expires_at)).await?;
+        TransferClient::local(paths)?.fork_locally(source, name, Some(expires_at), self.copy).await?;
         let configured = backend.patch_spec(name, self.spec_patch()).await;
         if configured.is_err()
             && let Err(error) = backend.delete(name).await

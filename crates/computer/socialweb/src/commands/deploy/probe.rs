@@ -1,7 +1,11 @@
 //! Requests the URL of an app, as a visitor does.
 
+use super::target::Target;
 use crate::commands::cluster::Backend;
-use anyhow::{Error, Result};
+use crate::commands::cluster::access::operations::{self, VisitToken};
+use anyhow::{Context, Error, Result};
+use api::Cluster;
+use api::access::SECRET_HEADER;
 use atproto::Url;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
@@ -9,6 +13,43 @@ use transport::{http_client, roots, tls};
 
 /// The first handshake may wait a minute for a certificate.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(70);
+/// The secret of a killed run remains this long.
+const LOCAL_SECRET_LIFETIME_SECS: u32 = 900;
+
+/// The access of the probes to a private cluster. They share one token, because the proxy learns of a new header secret
+/// only after a moment.
+pub(super) struct Visitor<'a> {
+    target: &'a Target,
+    access: Option<(Cluster, VisitToken)>,
+}
+
+impl<'a> Visitor<'a> {
+    pub(super) fn new(target: &'a Target) -> Self {
+        Self { target, access: None }
+    }
+
+    /// Returns `None` for a public cluster.
+    async fn token(&mut self) -> Result<Option<&str>> {
+        if self.access.is_none() {
+            let backend = &self.target.backend;
+            let cluster = backend.get(&self.target.cluster).await?;
+            if cluster.is_private() {
+                let token = operations::visit_token(backend, &cluster, LOCAL_SECRET_LIFETIME_SECS).await?;
+                self.access = Some((cluster, token));
+            }
+        }
+        Ok(self.access.as_ref().map(|(_, token)| token.token.as_str()))
+    }
+
+    /// Revokes the header secret, if the probes have created one.
+    pub(super) async fn leave(self) {
+        if let Some((cluster, VisitToken { id: Some(id), .. })) = &self.access
+            && let Err(error) = Box::pin(operations::revoke_credential(&self.target.backend, cluster, id)).await
+        {
+            eprintln!("warning: the header secret {id} of the URL's check remains until it expires: {error:#}");
+        }
+    }
+}
 
 pub(super) struct Probe {
     http: reqwest::Client,
@@ -35,7 +76,12 @@ impl Probe {
         Ok(Self { http: builder.build()?, url })
     }
 
-    pub(super) async fn check(&self) -> Result<()> {
-        deploy::probe(&self.url, self.http.get(self.url.clone())).await.map_err(Error::msg)
+    pub(super) async fn check(&self, visitor: &mut Visitor<'_>) -> Result<()> {
+        let mut request = self.http.get(self.url.clone());
+        let token = Box::pin(visitor.token()).await.with_context(|| format!("cannot get access to {}", self.url))?;
+        if let Some(token) = token {
+            request = request.header(SECRET_HEADER, token);
+        }
+        deploy::probe(&self.url, request).await.map_err(Error::msg)
     }
 }

@@ -48,10 +48,7 @@ impl Target {
 
     pub(crate) async fn list_apps(&self) -> Result<Vec<App>> {
         if let Backend::Gateway(session) = &self.backend {
-            let call = Call::query(&gateway_nsid("listApps")).param("cluster", &self.cluster);
-            let list: AppList = session.call(&call).await?;
-            ensure!(list.warnings.is_empty(), "{}", printable(&list.warnings.join("; ")));
-            return Ok(list.apps);
+            return list_gateway_apps(session, &self.cluster).await;
         }
         let (client, cluster) = self.open_local().await?;
         Ok(App::list(&client, &cluster).await?)
@@ -189,9 +186,17 @@ impl Target {
     }
 }
 
-/// Lists the apps in a cluster of the local server.
-pub(crate) async fn list_local_apps(backend: &Backend, cluster: &Cluster) -> Result<Vec<App>> {
+pub(crate) async fn list_cluster_apps(backend: &Backend, cluster: &Cluster) -> Result<Vec<App>> {
+    if let Backend::Gateway(session) = backend {
+        return list_gateway_apps(session, cluster.metadata.name.as_deref().unwrap_or_default()).await;
+    }
     Ok(App::list(&open_running(backend, cluster).await?, cluster).await?)
+}
+
+async fn list_gateway_apps(session: &Session, cluster: &str) -> Result<Vec<App>> {
+    let list: AppList = session.call(&Call::query(&gateway_nsid("listApps")).param("cluster", cluster)).await?;
+    ensure!(list.warnings.is_empty(), "{}", printable(&list.warnings.join("; ")));
+    Ok(list.apps)
 }
 
 async fn open_running(backend: &Backend, cluster: &Cluster) -> Result<Client> {

@@ -1,7 +1,7 @@
 //! Watches a release until the server has judged it, checks its URL from this host, and explains a failure.
 
 use super::command_output::CommandOutput;
-use super::probe::Probe;
+use super::probe::{Probe, Visitor};
 use super::target::Target;
 use crate::arguments::deploy::WaitFlags;
 use crate::commands::cluster::{Backend, continuous_backup_start};
@@ -106,7 +106,18 @@ impl Wait<'_> {
     }
 
     /// Shows the steps of the rollout until it ends, and returns its last state.
-    async fn observe(&self, mut command: Option<&mut CommandOutput>) -> Result<(Outcome, Rollout)> {
+    async fn observe(&self, command: Option<&mut CommandOutput>) -> Result<(Outcome, Rollout)> {
+        let mut visitor = Visitor::new(self.target);
+        let result = Box::pin(self.poll(command, &mut visitor)).await;
+        visitor.leave().await;
+        result
+    }
+
+    async fn poll(
+        &self,
+        mut command: Option<&mut CommandOutput>,
+        visitor: &mut Visitor<'_>,
+    ) -> Result<(Outcome, Rollout)> {
         let started = Instant::now();
         let mut progress = Progress::new();
         let mut first_request = None;
@@ -128,7 +139,8 @@ impl Wait<'_> {
                 Some(url) if has_ready_pods && !self.flags.skip_url_check => {
                     progress.update("waiting until the URL answers");
                     let first_request = *first_request.get_or_insert_with(Instant::now);
-                    match Probe::new(&self.target.backend, url, rollout.health_path.as_deref())?.check().await {
+                    let probe = Probe::new(&self.target.backend, url, rollout.health_path.as_deref())?;
+                    match probe.check(visitor).await {
                         Ok(()) => return Ok((Outcome::Serving, rollout)),
                         Err(_) if rollout.lacks_certificate => return Ok((Outcome::Failed, rollout)),
                         Err(error) if first_request.elapsed() > URL_TIMEOUT => {

@@ -3,7 +3,7 @@
 use crate::arguments::deploy::WaitFlags;
 use crate::commands::app::describe_pods;
 use crate::commands::deploy::command_output::CommandOutput;
-use crate::commands::deploy::probe::Probe;
+use crate::commands::deploy::probe::{Probe, Visitor};
 use crate::commands::deploy::target::Target;
 use crate::commands::deploy::wait::{
     POLL_INTERVAL, RETURN_TIMEOUT, URL_TIMEOUT, Wait, describe_failure, restore_advice,
@@ -61,9 +61,11 @@ impl Watch<'_> {
             if let Some(rollout) = release.and_then(Release::failure).filter(|rollout| !rollout.is_aborted) {
                 errors.extend(describe_failure(name, rollout));
             }
-            if !has_failed && let Err(error) = self.check(service, app, &mut progress).await {
+            let mut visitor = Visitor::new(self.target);
+            if !has_failed && let Err(error) = self.check(service, app, &mut visitor, &mut progress).await {
                 errors.push(format!("{name}: {error:#}"));
             }
+            visitor.leave().await;
             let url = app.url.clone().unwrap_or_else(|| "-".to_owned());
             rows.push(vec![name.clone(), describe_release(release), describe_pods(app), url]);
         }
@@ -144,7 +146,13 @@ impl Watch<'_> {
     }
 
     /// Checks the Pods and the URL of a service. It does not wake a cluster in which nothing has changed.
-    async fn check(&self, service: &DeployedService, app: &App, progress: &mut Progress) -> Result<()> {
+    async fn check(
+        &self,
+        service: &DeployedService,
+        app: &App,
+        visitor: &mut Visitor<'_>,
+        progress: &mut Progress,
+    ) -> Result<()> {
         ensure!(is_ready(app), "it is not ready: {}", app.failure.as_deref().unwrap_or("`app get` shows the cause"));
         let Some(url) = &service.url else { return Ok(()) };
         if app.asleep {
@@ -167,7 +175,7 @@ impl Watch<'_> {
         }
         let probe = Probe::new(&self.target.backend, url, rollout.health_path.as_deref())?;
         let started = Instant::now();
-        while let Err(error) = probe.check().await {
+        while let Err(error) = probe.check(visitor).await {
             ensure!(!rollout.lacks_certificate, "{}", rollout.message);
             ensure!(
                 started.elapsed() < URL_TIMEOUT,

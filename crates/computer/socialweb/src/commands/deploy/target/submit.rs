@@ -1,6 +1,7 @@
 //! Submits an app or a project, after the creation or the fork of its cluster.
 
 use super::{MAX_RESPONSE_BYTES, Run, Target, check_running, open_running};
+use crate::arguments::access::CopyFlags;
 use crate::commands::cluster::{Backend, ensure_online, wait_until_ready};
 use crate::commands::transfer::TransferClient;
 use crate::paths::Paths;
@@ -44,8 +45,9 @@ impl Target {
                 return Ok(preview);
             }
         }
-        let (client, cluster) = self.open_or_create(root, paths, cluster_settings, existing).await?;
+        let (client, mut cluster) = self.open_or_create(root, paths, cluster_settings, existing).await?;
         if !dry_run {
+            cluster = cluster_settings.restrict_access(root, cluster).await?;
             match deploy::claim_short_name(root, &client, &cluster, settings, true).await {
                 Err(error) if is_missing => anyhow::bail!("{error}. The new cluster {name} remains"),
                 claimed => claimed?,
@@ -53,7 +55,9 @@ impl Target {
         }
         let mut deployed = deploy::deploy(&client, &cluster, settings, dry_run).await?;
         deployed.cluster_created = is_missing;
-        if !is_missing && !dry_run {
+        if is_missing {
+            deployed.warnings.extend(copy_warning(&cluster, cluster_settings));
+        } else if !dry_run {
             deployed.expires_at = cluster_settings.apply(root, cluster, false).await?.expires_at();
         }
         Ok(deployed)
@@ -98,9 +102,12 @@ impl Target {
         if dry_run {
             return Ok(plan.preview(Some(&client), &cluster).await?);
         }
+        let cluster = cluster_settings.restrict_access(root, cluster).await?;
         let mut deployed = plan.deploy(root, &client, &cluster, true).await?;
         deployed.cluster_created = is_missing;
-        if !is_missing {
+        if is_missing {
+            deployed.warnings.extend(copy_warning(&cluster, cluster_settings));
+        } else {
             deployed.expires_at = cluster_settings.apply(root, cluster, false).await?.expires_at();
         }
         Ok(deployed)
@@ -131,7 +138,8 @@ impl Target {
             (Some(cluster), _) => cluster,
             (None, Some(source)) => {
                 let expires_at = settings.expiry(jiff::Timestamp::now());
-                TransferClient::local(paths)?.fork_locally(source, name, expires_at).await?
+                let copy = CopyFlags { access: settings.access, suspend_cron_jobs: settings.suspend_cron_jobs };
+                TransferClient::local(paths)?.fork_locally(source, name, expires_at, copy).await?
             }
             (None, None) => root.create(&settings.new_cluster(name)).await?,
         };
@@ -143,6 +151,11 @@ impl Target {
         let cluster = wait_until_ready(&self.backend, name, cluster).await?;
         Ok((self.local_client(&cluster).await?, cluster))
     }
+}
+
+/// Returns the warning for a new cluster, if it is a public fork.
+fn copy_warning(cluster: &Cluster, settings: &ClusterSettings) -> Option<String> {
+    if settings.fork_of.is_some() { deploy::access::copy_warning(cluster, settings.access) } else { None }
 }
 
 /// An account copies one cluster at a time, so the previews of two pull requests wait for each other.

@@ -1,0 +1,257 @@
+//! The `cluster access` commands, and the checks and notes that other commands need for private clusters.
+
+pub(crate) mod operations;
+
+use super::backend::Backend;
+use crate::arguments::access::{AccessCommand, CopyFlags, LoadBalancers};
+use crate::commands::deploy::list_cluster_apps;
+use crate::output::{Format, table};
+use crate::program::PROGRAM;
+use crate::remote::{gateway_nsid, printable};
+use anyhow::{Context, Result, bail, ensure};
+use api::Cluster;
+use api::access::{AccessMode, Credential, CredentialKind};
+use atproto::Url;
+use atproto::xrpc::Call;
+use deploy::access::{Change, CreatedCredential, NewCredential, Summary};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+/// Runs one of the commands.
+pub(super) async fn run(backend: &Backend, output: Format, command: AccessCommand) -> Result<()> {
+    match command {
+        AccessCommand::Get { name } => {
+            let summary = Summary::of(&backend.get(&name).await?)?;
+            output.print(&summary, || printable(&describe(&summary)))
+        }
+        AccessCommand::Update { name, exempt_paths, load_balancers } => {
+            let change = requested_change(exempt_paths, load_balancers)?;
+            let summary = operations::update(backend, &backend.get(&name).await?, &change).await?;
+            if summary.access == AccessMode::Public {
+                eprintln!(
+                    "note: cluster {name} is public, so this applies only after `cluster update --access private`"
+                );
+            }
+            output.print(&summary, || printable(&describe(&summary)))
+        }
+        AccessCommand::CreateLink { name, label, url, expires_after } => {
+            let cluster = backend.get(&name).await?;
+            let site_url = match url {
+                Some(url) => check_site_url(&cluster, url)?,
+                None => default_site_url(backend, &cluster).await?,
+            };
+            let new = new_credential(CredentialKind::Link, label, expires_after);
+            let mut created = operations::create_credential(backend, &cluster, &new).await?;
+            created.url = Some(deploy::access::link_url(&site_url, &created.token)?);
+            report_credential(output, &name, &created)
+        }
+        AccessCommand::CreateSecret { name, label, expires_after } => {
+            let new = new_credential(CredentialKind::Secret, label, expires_after);
+            let created = operations::create_credential(backend, &backend.get(&name).await?, &new).await?;
+            report_credential(output, &name, &created)
+        }
+        AccessCommand::Revoke { name, id } => {
+            operations::revoke_credential(backend, &backend.get(&name).await?, &id).await?;
+            output.print(&json!({"cluster": name, "revoked": id}), || format!("revoked {id}"))
+        }
+        AccessCommand::Token { name } => {
+            let cluster = backend.get(&name).await?;
+            let token = operations::visit_token(backend, &cluster, operations::VISIT_TOKEN_LIFETIME_SECS).await?;
+            output.print(&token, || printable(&token.token))
+        }
+        AccessCommand::Policy { private_previews } => policy(backend, output, private_previews).await,
+    }
+}
+
+/// Fails if the server is of an earlier release, and would ignore the flags. All clusters of such a server are public.
+pub(crate) async fn require_support(backend: &Backend, flags: CopyFlags) -> Result<()> {
+    if flags.access != Some(AccessMode::Private) && !flags.suspend_cron_jobs {
+        return Ok(());
+    }
+    match backend {
+        Backend::Local(root) => Ok(deploy::access::require_support(root).await?),
+        Backend::Gateway(session) => session.require_private_clusters().await,
+    }
+}
+
+/// Gives an existing cluster this mode, and returns the updated cluster.
+pub(super) async fn set_mode(backend: &Backend, name: &str, cluster: Cluster, mode: AccessMode) -> Result<Cluster> {
+    if cluster.access_mode() == mode {
+        return Ok(cluster);
+    }
+    operations::update(backend, &cluster, &Change { access: Some(mode), ..Change::default() }).await?;
+    let updated = backend.get(name).await?;
+    if !cluster.status.load_balancers.is_empty() && !updated.has_open_load_balancers() {
+        eprintln!(
+            "warning: the LoadBalancers of a private cluster are closed; `{PROGRAM} cluster access update {name} \
+             --load-balancers open` gives them new ports"
+        );
+    }
+    Ok(updated)
+}
+
+/// Warns if a new copy of data is public, and the command line has not asked for that.
+pub(super) fn warn_about_public_copy(copy: &Cluster, flags: CopyFlags) {
+    if let Some(warning) = deploy::access::copy_warning(copy, flags.access) {
+        eprintln!("warning: {}", printable(&warning));
+    }
+}
+
+/// Says how to visit a cluster, if it is private. The command has succeeded, so a failed request only omits the note.
+pub(crate) async fn print_visit_note(backend: &Backend, name: &str) {
+    let Ok(Some(cluster)) = backend.find(name).await else { return };
+    if !cluster.is_private() {
+        return;
+    }
+    eprintln!("the cluster {name} is private");
+    if matches!(backend, Backend::Gateway(_)) {
+        eprintln!("  members:   open the URL, and sign in");
+    }
+    eprintln!("  guests:    `{PROGRAM} cluster access create-link {name} LABEL` prints a share link");
+    eprintln!("  programs:  `{PROGRAM} cluster access token {name}` prints a value for the header Socialweb-Access");
+}
+
+fn requested_change(mut exempt_paths: Vec<String>, load_balancers: Option<LoadBalancers>) -> Result<Change> {
+    ensure!(
+        !exempt_paths.is_empty() || load_balancers.is_some(),
+        "nothing to update; pass --exempt-path or --load-balancers. `cluster update --access` changes the mode"
+    );
+    let mut change =
+        Change { open_load_balancers: load_balancers.map(|state| state == LoadBalancers::Open), ..Change::default() };
+    if !exempt_paths.is_empty() {
+        exempt_paths.retain(|path| !path.is_empty());
+        change.exempt_paths = Some(exempt_paths);
+    }
+    Ok(change)
+}
+
+fn new_credential(kind: CredentialKind, name: String, ttl_seconds: Option<u32>) -> NewCredential {
+    NewCredential { kind, name, ttl_seconds, created_by: None }
+}
+
+fn subdomain_url(cluster: &Cluster) -> Result<&str> {
+    cluster.status.ingress_url.as_deref().context(deploy::NO_INGRESS)
+}
+
+/// A link to another host would give that host the token.
+fn check_site_url(cluster: &Cluster, url: Url) -> Result<String> {
+    let subdomain_url: Url = subdomain_url(cluster)?.parse()?;
+    let subdomain = subdomain_url.host_str().unwrap_or_default();
+    let host = url.host_str().unwrap_or_default();
+    let wildcard = host.split_once('.').map(|(_, parent)| format!("*.{parent}"));
+    let is_in_subdomain = host == subdomain || host.ends_with(&format!(".{subdomain}"));
+    let is_owned = cluster.own_hosts().any(|owned| owned == host || Some(owned) == wildcard.as_deref());
+    ensure!(
+        matches!(url.scheme(), "http" | "https") && (is_in_subdomain || is_owned),
+        "{url} is not a URL of this cluster; `{PROGRAM} cluster get` shows its host names"
+    );
+    Ok(url.into())
+}
+
+async fn default_site_url(backend: &Backend, cluster: &Cluster) -> Result<String> {
+    let subdomain_url = subdomain_url(cluster)?;
+    // The apps of a stopped cluster cannot be listed.
+    let apps = list_cluster_apps(backend, cluster).await.unwrap_or_default();
+    let urls: Vec<String> = apps.into_iter().filter_map(|app| app.url).collect();
+    let has_subdomain = urls.iter().any(|url| url == subdomain_url.trim_end_matches('/'));
+    match urls.as_slice() {
+        [url] => Ok(url.clone()),
+        [_, _, ..] if !has_subdomain => {
+            bail!("the cluster has several URLs; pass --url with one of {}", printable(&urls.join(", ")))
+        }
+        _ => Ok(subdomain_url.to_owned()),
+    }
+}
+
+fn report_credential(output: Format, cluster: &str, created: &CreatedCredential) -> Result<()> {
+    output.print(created, || printable(created.url.as_deref().unwrap_or(&created.token)))?;
+    let validity = created.credential.expires_at.map(|time| format!(", and expires at {time:.0}")).unwrap_or_default();
+    let id = printable(&created.credential.id);
+    eprintln!("note: it is not shown again{validity}; `{PROGRAM} cluster access revoke {cluster} {id}` ends it");
+    Ok(())
+}
+
+fn describe(summary: &Summary) -> String {
+    let mut lines = vec![format!("access:          {}", summary.access.as_str())];
+    let is_open = summary.access == AccessMode::Public || summary.open_load_balancers;
+    lines.push(format!("load balancers:  {}", if is_open { "open" } else { "closed" }));
+    lines.extend(summary.exempt_paths.iter().map(|path| format!("exempt path:     {path}")));
+    if !summary.credentials.is_empty() {
+        let rows: Vec<Vec<String>> = summary.credentials.iter().map(credential_row).collect();
+        lines.push(String::new());
+        lines.push(table(&["ID", "KIND", "LABEL", "EXPIRES", "AUTHOR"], &rows));
+    }
+    lines.join("\n")
+}
+
+fn credential_row(credential: &Credential) -> Vec<String> {
+    let kind = if credential.kind == CredentialKind::Link { "link" } else { "secret" };
+    vec![
+        credential.id.clone(),
+        kind.to_owned(),
+        credential.name.clone(),
+        credential.expires_at.map_or_else(|| "never".to_owned(), |time| format!("{time:.0}")),
+        credential.created_by.clone().unwrap_or_else(|| "(owner)".to_owned()),
+    ]
+}
+
+async fn policy(backend: &Backend, output: Format, private_previews: Option<bool>) -> Result<()> {
+    #[derive(Serialize, Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Policy {
+        private_previews: bool,
+        public_previews: Vec<String>,
+    }
+    let Backend::Gateway(session) = backend else {
+        bail!("only an account on a gateway has a policy; pass --gateway, or use --access private for each preview");
+    };
+    let call = match private_previews {
+        Some(is_required) => {
+            Call::procedure(&gateway_nsid("updateAccessPolicy")).json(&json!({"privatePreviews": is_required}))
+        }
+        None => Call::query(&gateway_nsid("getAccessPolicy")),
+    };
+    let policy: Policy = session.call(&call).await?;
+    if policy.private_previews && !policy.public_previews.is_empty() {
+        eprintln!(
+            "warning: these earlier previews stay public until `{PROGRAM} cluster update NAME --access private`: {}",
+            printable(&policy.public_previews.join(", "))
+        );
+    }
+    let text = if policy.private_previews {
+        "new forks and new clusters with an expiry are private"
+    } else {
+        "previews may be public; --private-previews requires private ones"
+    };
+    output.print(&policy, || text.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_link_opens_only_a_host_name_of_its_cluster() {
+        let mut cluster = Cluster::default();
+        cluster.status.ingress_url = Some("https://lc-1.apps.test".to_owned());
+        let hosts = (api::ingress::HOSTS_ANNOTATION.to_owned(), "*.shop.test".to_owned());
+        cluster.metadata.annotations = Some([hosts].into());
+        for (url, is_own) in [
+            ("https://lc-1.apps.test/a?b", true),
+            ("https://web.lc-1.apps.test", true),
+            ("https://www.shop.test", true),
+            ("https://xlc-1.apps.test", false),
+            ("https://lc-1.apps.test.other.test", false),
+            ("ftp://lc-1.apps.test", false),
+        ] {
+            assert_eq!(check_site_url(&cluster, url.parse().unwrap()).is_ok(), is_own, "{url}");
+        }
+    }
+
+    #[test]
+    fn an_empty_path_clears_the_list_and_an_omitted_flag_keeps_it() {
+        assert_eq!(requested_change(vec![String::new()], None).unwrap().exempt_paths, Some(Vec::new()));
+        assert_eq!(requested_change(Vec::new(), Some(LoadBalancers::Open)).unwrap().exempt_paths, None);
+        assert!(requested_change(Vec::new(), None).unwrap_err().to_string().starts_with("nothing to update"));
+    }
+}
