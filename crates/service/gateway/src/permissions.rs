@@ -56,7 +56,7 @@ fn required(nsid: &str) -> Option<Requirement> {
         "getKubeconfig" | "listKubeconfigs" | "revokeKubeconfig" => Some(Requirement::Action(Action::Test)),
         "createCluster" | "forkCluster" => Some(Requirement::Expiry),
         "getAccessPolicy" => Some(Requirement::AnyToken),
-        "createVisitToken" => Some(Requirement::Action(Action::Deploy)),
+        "createVisitToken" => Some(Requirement::ActionOrTest(Action::Deploy)),
         "listImages" => Some(Requirement::Action(Action::Push)),
         _ => None,
     }

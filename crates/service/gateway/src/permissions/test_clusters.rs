@@ -66,6 +66,21 @@ impl Session {
         format!("token {} ", self.listed_id())
     }
 
+    /// Fails unless this pipeline token may visit a private cluster of its account: one to which it may deploy, or one
+    /// of its test clusters.
+    pub(crate) fn check_visit(&self, permissions: &Permissions, cluster: &Cluster) -> Result<()> {
+        permissions.check_cluster(name_of(cluster))?;
+        // The stored permissions of an exchanged token are those of its first hour.
+        let may_deploy = permissions.allows(Action::Deploy) && !self.is_only_for_cleanup();
+        if may_deploy || (permissions.allows(Action::Test) && self.has_test_cluster(cluster)) {
+            return Ok(());
+        }
+        Err(ErrorKind::Forbidden.with(format!(
+            "this token may not deploy to {:?}, and has not created it as a test cluster; use one with --allow deploy",
+            name_of(cluster)
+        )))
+    }
+
     fn has_test_cluster(&self, cluster: &Cluster) -> bool {
         let Some((listed_id, token_id)) = cluster.test_token().and_then(|ids| ids.split_once('/')) else {
             return false;
@@ -163,6 +178,30 @@ mod tests {
             ("a", "2", past, false),
         ] {
             assert_eq!(token(rule, id, cleanup_only_from).has_test_cluster(&cluster), expected, "{rule} {id}");
+        }
+    }
+
+    #[test]
+    fn a_token_visits_the_clusters_of_its_deployments_and_of_its_own_tests() {
+        let mut cluster = Cluster::default();
+        cluster.metadata.name = Some("ci-1".to_owned());
+        let annotations = [
+            (TEST_TOKEN_ANNOTATION.to_owned(), token("a", "1", None).test_cluster_annotation()),
+            (EXPIRES_AT_ANNOTATION.to_owned(), "2026-01-02T00:00:00Z".to_owned()),
+        ];
+        cluster.metadata.annotations = Some(annotations.into());
+        let past = Some("2026-01-01T00:00:00Z");
+        for (visitor, action, pattern, expected) in [
+            (token("a", "1", None), "test", "ci-*", true),
+            (token("a", "1", past), "test", "ci-*", true),
+            (token("b", "2", None), "test", "ci-*", false),
+            (token("b", "2", None), "deploy", "ci-*", true),
+            (token("b", "2", None), "deploy", "pr-*", false),
+            (token("b", "2", past), "deploy", "ci-*", false),
+            (token("b", "2", None), "delete", "ci-*", false),
+        ] {
+            let permissions = permissions(json!({"actions": [action], "clusters": [pattern]}));
+            assert_eq!(visitor.check_visit(&permissions, &cluster).is_ok(), expected, "{action} {pattern}");
         }
     }
 

@@ -66,6 +66,11 @@ pub(crate) async fn revoke_credential(Call { caller, input }: Call) -> Result<Va
 /// `createVisitToken`: returns a header secret that has the caller's access, and is stored nowhere.
 pub(crate) async fn create_visit_token(Call { caller, input }: Call) -> Result<Value> {
     let cluster = named_cluster(&caller, &input).await?;
+    if let Some(token) = caller.token()
+        && let Some(permissions) = caller.permissions()
+    {
+        token.check_visit(permissions, &cluster)?;
+    }
     let no_session = || ErrorKind::Forbidden.with("a service token cannot get a visit token; log in, or use a token");
     let subject = Subject::Session(caller.session.as_ref().ok_or_else(no_session)?.path.clone());
     let key = caller.gateway.control_plane.visitor_key().await?;

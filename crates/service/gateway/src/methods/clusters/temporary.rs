@@ -6,8 +6,9 @@ use crate::cluster::{ClusterName, check_not_draining, name_of};
 use crate::methods::Call;
 use crate::permissions::test_clusters::DEFAULT_NAME_PREFIX;
 use crate::registry::loaded_images;
-use crate::transfers::{output, transfers};
+use crate::transfers::{CopyOptions, output, transfers};
 use crate::{Error, ErrorKind, Result};
+use api::access::AccessMode;
 use api::account::MemberRole;
 use api::expiry::{EXPIRES_AT_ANNOTATION, TEST_TOKEN_ANNOTATION};
 use api::{API_VERSION, Cluster};
@@ -31,11 +32,17 @@ struct Request {
     expires_after_seconds: u32,
     #[serde(default)]
     spec: Map<String, Value>,
+    access: Option<AccessMode>,
+    #[serde(default)]
+    suspend_cron_jobs: bool,
 }
 
 /// `createTemporaryCluster`.
 pub(crate) async fn create(Call { caller, input }: Call) -> Result<Value> {
-    let Request { name, fork_of, expires_after_seconds, mut spec } = input.parse()?;
+    let Request { name, fork_of, expires_after_seconds, mut spec, access, suspend_cron_jobs } = input.parse()?;
+    if suspend_cron_jobs && fork_of.is_none() {
+        return Err(Error::invalid("only a fork can start with suspended CronJobs; name its source"));
+    }
     spec.retain(|_, section| section.as_object().is_none_or(|fields| !fields.is_empty()));
     check_lifetime(expires_after_seconds, caller.token().is_some())?;
     check_rights(&caller, &spec)?;
@@ -51,6 +58,7 @@ pub(crate) async fn create(Call { caller, input }: Call) -> Result<Value> {
         Some(source) => Some(caller.temporary_fork_source(source).await?),
         None => None,
     };
+    let access = caller.access_of_new(access, source.as_ref(), true).await?;
     if let Err(error) = loaded_images::remove_unused(&caller).await {
         tracing::warn!(did = %caller.account.did, %error, "cannot remove the loaded images of deleted clusters");
     }
@@ -67,12 +75,16 @@ pub(crate) async fn create(Call { caller, input }: Call) -> Result<Value> {
     let mut cluster = match &source {
         Some(source) => {
             check_not_draining(source)?;
-            transfers(&caller.gateway)?.fork_with_expiry(source, &name, expires_at).await?
+            let options = CopyOptions { stopped: false, expires_at: Some(expires_at), access, suspend_cron_jobs };
+            transfers(&caller.gateway)?.fork_with_options(source, &name, options).await?
         }
         None => {
             let mut cluster = Cluster { api_version: API_VERSION.into(), kind: "Cluster".into(), ..Cluster::default() };
             cluster.metadata.name = Some(name.clone());
             cluster.metadata.annotations = Some(annotations.clone());
+            if access == Some(AccessMode::Private) {
+                cluster.set_access_mode(AccessMode::Private);
+            }
             caller.workspace().create(&cluster).await?
         }
     };

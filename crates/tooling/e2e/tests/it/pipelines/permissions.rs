@@ -51,7 +51,7 @@ const ROWS: &[(Needs, Option<&str>, &str)] = &[
     (Needs::Cluster("admin"), NO_TOKEN, "destroySecret purgeSecret updateCluster exportCluster addMember removeMember"),
     (Needs::AnyCluster("view"), ANY_TOKEN, "getAccessPolicy"),
     (Needs::Cluster("view"), NO_TOKEN, "getClusterAccess"),
-    (Needs::Cluster("view"), Some("deploy"), "createVisitToken"),
+    (Needs::Cluster("view"), Some("deploy test"), "createVisitToken"),
     (Needs::Cluster("admin"), NO_TOKEN, "updateClusterAccess createAccessCredential revokeAccessCredential"),
     (Needs::Account("admin"), NO_TOKEN, "updateAccessPolicy"),
     (Needs::Cluster("admin"), NO_TOKEN, "createInvitation"),
