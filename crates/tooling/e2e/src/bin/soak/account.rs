@@ -7,6 +7,7 @@ use crate::deployment::{BIDDER_HANDLES, Deployment, Host};
 use crate::gateway::{REQUEST_TIMEOUT, Session, with_timeout};
 use crate::journal::Journal;
 use crate::moments::wait_for_continuous_backup;
+use crate::privacy::fork_and_visit;
 use crate::project::Project;
 use crate::records::publish_and_withdraw;
 use crate::sharing::{share_with_member, share_with_token};
@@ -56,6 +57,8 @@ enum Step {
     Preview,
     /// Deploys a project to a fork, and then an update that may fail. Deletes the fork.
     Project,
+    /// Visits a private fork as a stranger and with a header secret, and makes it public. Deletes the fork.
+    PrivateFork,
     /// Gives a token and a member access, and ends it.
     Share,
     /// Publishes, mirrors and withdraws a record.
@@ -72,7 +75,7 @@ enum Step {
     Delete,
 }
 
-const STEP_WEIGHTS: [(Step, u32); 20] = [
+const STEP_WEIGHTS: [(Step, u32); 21] = [
     (Step::Create, 2),
     (Step::Write, 2),
     (Step::Record, 2),
@@ -85,6 +88,7 @@ const STEP_WEIGHTS: [(Step, u32); 20] = [
     (Step::Fork, 2),
     (Step::Preview, 1),
     (Step::Project, 1),
+    (Step::PrivateFork, 1),
     (Step::Share, 2),
     (Step::RentVm, 3),
     (Step::Snapshot, 2),
@@ -154,7 +158,13 @@ impl<'a> Account<'a> {
         let index = self.random.random_range(..self.applications.len().max(1));
         let adds_cluster = matches!(
             wanted_step,
-            Step::Create | Step::Fork | Step::Preview | Step::Project | Step::BackUp | Step::RestoreMoment
+            Step::Create
+                | Step::Fork
+                | Step::Preview
+                | Step::Project
+                | Step::PrivateFork
+                | Step::BackUp
+                | Step::RestoreMoment
         );
         let is_account_full = self.applications.len() >= MAX_CLUSTERS;
         let mut step = wanted_step;
@@ -182,6 +192,7 @@ impl<'a> Account<'a> {
                 | Step::Record
                 | Step::Preview
                 | Step::Project
+                | Step::PrivateFork
                 | Step::RentVm
                 | Step::Share
         );
@@ -221,6 +232,13 @@ impl<'a> Account<'a> {
             Step::Fork | Step::BackUp | Step::RestoreMoment => self.copy(index, step),
             Step::Preview => self.preview(index),
             Step::Project => self.deploy_project(index),
+            Step::PrivateFork => {
+                let name = self.new_name("c");
+                let source = &self.applications[index];
+                fork_and_visit(self.journal, self.session, &source.cluster, &name)?;
+                let index = self.connect(&name, source.content.clone())?;
+                self.delete(index)
+            }
             Step::Share => {
                 let cluster = &self.applications[index].cluster;
                 share_with_token(self.deployment, self.journal, self.session, cluster)?;

@@ -18,6 +18,7 @@ mod invariants;
 mod journal;
 mod moments;
 mod namespace;
+mod privacy;
 mod process;
 mod project;
 mod records;
