@@ -2,6 +2,7 @@
 
 use crate::{Kubectl, TestEnv, WAIT_TIMEOUT, until};
 use anyhow::{Context, Result, ensure};
+use api::access::SECRET_HEADER;
 use serde_json::Value;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
@@ -65,6 +66,12 @@ impl Site {
     /// Sends a GET request, and requires a status code and a text in the body.
     pub fn expect(&self, path: &str, status: u16, text: &str) -> Result<()> {
         self.expect_response(self.send(path)?, path, status, text)
+    }
+
+    /// Requests `/` of a private cluster with a header secret or a visit token, and requires a text in the body.
+    pub fn expect_with_secret(&self, secret: &str, text: &str) -> Result<()> {
+        let request = format!("GET / HTTP/1.0\r\nHost: {}\r\n{SECRET_HEADER}: {secret}\r\n\r\n", self.host);
+        self.expect_response(self.send_text(&request)?, "/", 200, text)
     }
 
     /// Sends a PUT request, and requires the status 200.

@@ -13,7 +13,7 @@ const GROUP: &str = "gateway.networking.k8s.io";
 const WAKE_FAILURE: &str = "it requests cpu 2, but the largest node has";
 
 /// The CRDs store `v1beta1`, as those of early releases do, while the server watches `v1`.
-fn install_crds(kubectl: &Kubectl) -> Result<()> {
+pub(crate) fn install_crds(kubectl: &Kubectl) -> Result<()> {
     let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
     let versions = [("v1", false), ("v1beta1", true)].map(|(name, storage)| {
         json!({"name": name, "served": true, "storage": storage, "schema": schema, "subresources": {"status": {}}})
@@ -39,7 +39,7 @@ fn manifest(kind: &str, namespace: &str, spec: &Value) -> String {
     json!({"apiVersion": format!("{GROUP}/v1"), "kind": kind, "metadata": metadata, "spec": spec}).to_string()
 }
 
-fn apply(kubectl: &Kubectl, kind: &str, namespace: &str, spec: &Value) -> Result<()> {
+pub(crate) fn apply(kubectl: &Kubectl, kind: &str, namespace: &str, spec: &Value) -> Result<()> {
     kubectl.apply(&manifest(kind, namespace, spec))
 }
 

@@ -71,6 +71,7 @@ mod own_market;
 mod pipelines;
 mod pod_features;
 mod preemption;
+mod private_clusters;
 mod proxies;
 mod real_dumbpipe;
 mod remote_cli;

@@ -88,11 +88,13 @@ impl Runner {
         let variables = [("SOCIALWEB_TOKEN", token), ("PR", number)];
         let preview = site(&self.run_guide("--expires-after", &variables)?.ok()?)?;
         assert_eq!(preview.host, format!("shop-pr-{number}.localhost"));
-        preview.expect("/", 200, "staging\n")?;
+        preview.expect("/", 401, "this site is private")?;
         let cluster = format!("pr-{number}");
+        let visit_token = self.run(token, &format!("cluster access token {cluster}"))?.ok()?;
+        preview.expect_with_secret(visit_token.trim(), "staging\n")?;
         let update = format!("deploy shop:{cluster} --from registry --cluster {cluster} --fork-of staging");
         self.run(token, &format!("{update} --env ROW=updated"))?.ok()?;
-        preview.expect("/", 200, "staging\nupdated\n")?;
+        preview.expect_with_secret(visit_token.trim(), "staging\nupdated\n")?;
         assert_eq!(self.run(token, "cluster list")?.ok()?.lines().count(), 2);
 
         for line in [

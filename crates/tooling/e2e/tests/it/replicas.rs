@@ -13,6 +13,7 @@ pub(crate) mod logs;
 mod nfs;
 mod nodes;
 mod openbao;
+mod private_clusters;
 mod proxy;
 mod renting;
 mod restores;

@@ -99,6 +99,19 @@ fn a_client_relies_on_no_field_that_an_old_gateway_ignores() -> Result<()> {
         stub.cli.run(command)?.expect_error(too_old)?;
         assert_eq!(stub.take_calls(), ["getSession"], "{command}");
     }
+    for command in [
+        "deploy web:1 --from registry --access private",
+        "deploy web:1 --from registry --cluster a --fork-of b --suspend-cronjobs",
+        "cluster create a --access private",
+        "cluster update a --access private",
+        "cluster fork a b --access private",
+        "cluster import a.cluster b --suspend-cronjobs",
+        "cluster restore a --access private",
+        "cluster run --access private -- true",
+    ] {
+        stub.cli.run(command)?.expect_error("is too old for --access private")?;
+        assert_eq!(stub.take_calls(), ["getAccessPolicy", "getSession"], "{command}");
+    }
     stub.cli.output("registry remove web:1 --force")?;
     assert_eq!(stub.take_calls(), ["deleteImage"]);
     Ok(())
