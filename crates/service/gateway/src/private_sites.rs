@@ -6,8 +6,6 @@ mod rights;
 pub(crate) mod sign_in;
 
 use crate::auth::{Access, authorize};
-use crate::cluster::name_of;
-use crate::permissions::Action;
 use crate::service::Gateway;
 use crate::sessions::Session;
 use crate::{Admission, Error, ErrorKind, Result};
@@ -43,7 +41,7 @@ fn is_refusal(error: &Error) -> bool {
 }
 
 impl Gateway {
-    /// Admits the owner, the members with any role in the cluster, and the tokens that may deploy to it.
+    /// Admits the owner, the members with any role in the cluster, and the tokens that deploy to it or test in it.
     async fn admit_visitor(&self, session: &Session, cluster: &Cluster) -> Result<Visitor> {
         let user = &session.did;
         // The message does not name the owner.
@@ -58,8 +56,7 @@ impl Gateway {
             if *user != owner || !is_account_id(workspace_of(logical_cluster)) {
                 return Err(stranger());
             }
-            permissions.check_action(Action::Deploy)?;
-            permissions.check_cluster(name_of(cluster))?;
+            session.check_visit(permissions, cluster)?;
             return Ok(Visitor::default());
         }
         if *user != owner {
