@@ -95,6 +95,7 @@ impl Issuer {
                 is_down: false,
             }));
             let router: Router = Router::new().fallback(respond).with_state(state.clone());
+            #[expect(clippy::disallowed_methods, reason = "a peer of the code under test")]
             let server = runtime::spawn(axum::serve(listener, router).into_future()).abort_handle();
             Ok(Self { state, server })
         })

@@ -31,6 +31,7 @@ mod long {
         string(&fixture.gateway.call(author, "createAccessCredential", &input)?["token"])
     }
 
+    #[expect(clippy::disallowed_methods, reason = "a peer of the code under test")]
     fn start_webhook() -> Result<String> {
         let router = axum::Router::new().fallback(|_notification: String| async { StatusCode::NO_CONTENT });
         let listener = block_on(tokio::net::TcpListener::bind("127.0.0.1:0"))?;
