@@ -134,6 +134,9 @@ async fn admit(gateway: &Arc<Gateway>, address: IpAddr, parts: &Parts) -> Result
     }
     if let Some(permissions) = caller.permissions() {
         permissions.check_registry_request(&parts.method, parts.uri.path())?;
+        if let Some(cluster) = permissions.loading_cluster(&parts.method, parts.uri.path()) {
+            caller.check_image_load(cluster).await?;
+        }
     }
     if let Some(member) = &caller.member {
         rights::check_registry_request(&member.membership, &parts.method, parts.uri.path())?;

@@ -50,6 +50,15 @@ impl Permissions {
         }
     }
 
+    /// Returns the cluster of the tag that an allowed request writes, if only the action `test` allows it.
+    pub(crate) fn loading_cluster<'a>(&self, method: &Method, path: &'a str) -> Option<&'a str> {
+        let (repository, tag) = pushed_name(method, path)?;
+        if self.allows(Action::Push) && self.may_push(repository, tag) {
+            return None;
+        }
+        cluster_of_loaded_image(tag)
+    }
+
     fn reads_only_test_clusters(&self) -> bool {
         self.allows(Action::Test) && !self.allows(Action::Deploy) && !self.allows(Action::Delete)
     }
@@ -106,6 +115,15 @@ impl Caller {
             "this token has not created {:?} as a test cluster; create one with `cluster run`, or log in",
             name_of(cluster)
         )))
+    }
+
+    /// Fails unless `name` is a test cluster of the caller. A fork may still use the image of a deleted cluster.
+    pub(crate) async fn check_image_load(&self, name: &str) -> Result<()> {
+        match self.find_cluster(name).await? {
+            Some(cluster) => self.check_test_cluster(&cluster),
+            None => Err(ErrorKind::Forbidden
+                .with(format!("there is no test cluster {name:?}; create it before you load an image"))),
+        }
     }
 
     /// Fails if the caller is a token that may not read `cluster`, although it covers the name.

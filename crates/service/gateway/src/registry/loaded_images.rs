@@ -1,11 +1,11 @@
-//! Removes the images that `cluster load` has pushed for clusters that no longer exist.
+//! Removes the images that `cluster load` has pushed for clusters that no longer exist, unless a workload names them.
 
 use super::images::with_index;
 use crate::Result;
 use crate::auth::Caller;
 use crate::cluster::name_of;
 use gateway_protocol::tokens::{LOADED_IMAGE_PREFIX, cluster_of_loaded_image};
-use image_registry::{Image, Registry, Removal, Repository, Selector};
+use image_registry::{Image, Reference, Registry, Removal, Repository, Selector};
 
 /// Limits the delay of the call that removes them.
 const MAX_REMOVALS: usize = 32;
@@ -23,17 +23,40 @@ pub(crate) async fn remove_unused(caller: &Caller) -> Result<()> {
     let clusters = caller.gateway.clusters_of(&caller.account).await?;
     let names: Vec<&str> = clusters.iter().map(name_of).collect();
     let removals = select_removals(&images, &names);
-    let remove = move |registry: &Registry| {
-        for (repository, removal) in removals.iter().take(MAX_REMOVALS) {
-            match registry.remove(repository, removal) {
-                // A concurrent call has removed it.
-                Err(error) if error.kind() == image_registry::ErrorKind::ManifestUnknown => {}
-                result => result?,
-            }
+    if removals.is_empty() {
+        return Ok(());
+    }
+    let _search = caller.gateway.image_searches.acquire(caller.account.did.clone()).await;
+    let mut in_use = caller.registries()?.images_in_use(&caller.account).await?;
+    in_use.retain(|reference| reference.repository.as_str().starts_with(LOADED_IMAGE_PREFIX));
+    with_index(caller.registry().await?, move |registry| remove_unless_in_use(registry, &removals, &in_use)).await
+}
+
+/// Checks each removal after the earlier ones, because an image goes with the last of its tags.
+fn remove_unless_in_use(
+    registry: &Registry,
+    removals: &[(Repository, Removal)],
+    in_use: &[Reference],
+) -> image_registry::Result<()> {
+    use image_registry::ErrorKind::{ManifestUnknown, NameUnknown};
+    let mut removed = 0;
+    for (repository, removal) in removals {
+        let result = match registry.broken_by(repository, removal, in_use.to_vec()) {
+            Ok(broken) if !broken.is_empty() => continue,
+            Ok(_) => registry.remove(repository, removal),
+            Err(error) => Err(error),
+        };
+        match result {
+            Ok(()) => removed += 1,
+            // A concurrent call has removed it.
+            Err(error) if matches!(error.kind(), ManifestUnknown | NameUnknown) => {}
+            Err(error) => return Err(error),
         }
-        Ok(())
-    };
-    with_index(caller.registry().await?, remove).await
+        if removed == MAX_REMOVALS {
+            break;
+        }
+    }
+    Ok(())
 }
 
 /// `images` are ordered by repository, newest first. The newest stays, so that the next job uploads only changed layers.

@@ -253,6 +253,9 @@ spec: {defaultBackend: {service: {name: shop, port: {number: 80}}}}";
             (&token, "app list --cluster ci-lasting", not_created),
             (&token, "registry push shop.tar shop:1", "may not push"),
             (&token, "registry push shop.tar socialweb-test/shop:prod.1", "may not push"),
+            (&token, "registry push shop.tar socialweb-test/shop:ci-other.1", not_created),
+            (&token, "registry push shop.tar socialweb-test/shop:ci-2.1", "there is no test cluster"),
+            (&wide, "registry push shop.tar socialweb-test/shop:prod.1", not_created),
             (&token, deploy.as_str(), "may not deploy"),
             (&wide, deploy.as_str(), "expiry of a test cluster"),
             (&wide, "cluster kubeconfig prod", not_created),
@@ -296,6 +299,46 @@ spec: {defaultBackend: {service: {name: shop, port: {number: 80}}}}";
         probe(&kubectl)?.expect_error(REFUSED)?;
         probe(&derived)?.expect_error(REFUSED)?;
         probe(&other)?.ok()?;
+        fixture.gateway.env.teardown()
+    }
+
+    #[test]
+    fn the_cleanup_keeps_the_loaded_images_that_workloads_name() -> Result<()> {
+        let fixture = Fixture::with_mode(Mode::InProcess, &[])?;
+        let token = fixture.cli.output("token create tests --allow test --cluster ci-*")?;
+        let runner = Runner::new(&fixture)?;
+        let run = |line: &str| runner.run(&token, line)?.ok();
+        let count_after_cleanup = || -> Result<usize> {
+            run("cluster run -- true")?;
+            Ok(fixture.cli.json("registry list")?["images"].as_array().map_or(0, Vec::len))
+        };
+        let delete = |cluster: &str| -> Result<()> {
+            run(&format!("cluster delete {cluster}"))?;
+            until("the deletion", WAIT_TIMEOUT, || {
+                Ok(!fixture.cli.output("cluster list")?.contains(&format!("{cluster} ")))
+            })
+        };
+        run("cluster create ci-source --expires-after 1h")?;
+        run("cluster load ci-source shop.tar")?;
+        let kubectl = kubectl_of(&fixture, &runner, &token, "ci-source")?;
+        let image = format!("--image={IMAGE}");
+        let mut loaded = String::new();
+        until("the policy", WAIT_TIMEOUT, || {
+            let path = "jsonpath={.spec.containers[0].image}";
+            loaded = kubectl.output(&["run", "job", &image, "--dry-run=server", "-o", path])?;
+            Ok(loaded.contains("@sha256:"))
+        })?;
+        kubectl.run_ok(&["create", "deployment", "shop", "--replicas=0", &format!("--image={}", loaded.trim())])?;
+
+        // A reload takes the tag from the first image.
+        archive_with_script(runner.cli.home(), "echo newer")?;
+        run("cluster load ci-source web.tar")?;
+        assert_eq!(count_after_cleanup()?, 2);
+        run("cluster fork ci-source ci-copy --expires-after 1h")?;
+        delete("ci-source")?;
+        assert_eq!(count_after_cleanup()?, 2);
+        delete("ci-copy")?;
+        until("the removal", WAIT_TIMEOUT, || Ok(count_after_cleanup()? == 1))?;
         fixture.gateway.env.teardown()
     }
 
