@@ -61,6 +61,9 @@ pub(crate) struct Grant {
     pub(crate) created_at: Timestamp,
     /// The member who added the grant, unless the owner did.
     pub(crate) created_by: Option<Did>,
+    /// Set if `created_by` has only changed the role in a grant of another author.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_earlier_author: bool,
 }
 
 /// A later cluster with the same name has another UID, and is not shared.
@@ -93,6 +96,12 @@ fn creation_time(cluster: &Cluster) -> Option<Timestamp> {
 }
 
 impl Grant {
+    /// Replaces the grant with a later one for the same cluster.
+    pub(crate) fn replace_with(&mut self, later: Self) {
+        let has_other_author = self.has_earlier_author || self.created_by != later.created_by;
+        *self = Self { has_earlier_author: has_other_author && later.created_by.is_some(), ..later };
+    }
+
     /// Whether the grant applies to the cluster with this UID or, for `None`, to the whole account.
     pub(crate) fn covers(&self, uid: Option<&str>) -> bool {
         self.cluster.as_ref().is_none_or(|cluster| Some(cluster.uid.as_str()) == uid)
@@ -120,7 +129,7 @@ impl Membership {
     pub(crate) fn raise(&mut self, grant: Grant) {
         match self.grants.iter().position(|other| other.cluster_name() == grant.cluster_name()) {
             Some(index) if self.grants[index].role >= grant.role => {}
-            Some(index) => self.grants[index] = grant,
+            Some(index) => self.grants[index].replace_with(grant),
             None => self.grants.push(grant),
         }
     }

@@ -41,7 +41,7 @@ pub enum MemberCommand {
         #[arg(long, value_name = "NAME", help_heading = "Rights")]
         cluster: Option<String>,
         /// Also revoke their tokens, rules, webhook, share links and header secrets, the members that they added, and
-        /// their bindings and token Secrets. It also works after the removal
+        /// their name in bindings. It also works after the removal
         #[arg(long, help_heading = "Rights")]
         revoke: bool,
     },

@@ -53,6 +53,15 @@ struct Removal {
     /// Set after `--revoke`, unless the gateway ignores that field, and if invitations have ended with the role.
     #[serde(skip_serializing_if = "Option::is_none")]
     revoked: Option<Vec<RemainingAccess>>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    repeat: Vec<Repeat>,
+}
+
+/// A removed member whose access in an unchecked cluster is still to be revoked.
+#[derive(Serialize, Deserialize)]
+struct Repeat {
+    member: Did,
+    cluster: String,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -120,7 +129,7 @@ fn check_revoked(removal: &Removal) -> Result<()> {
     ensure!(removal.revoked.is_some(), "the gateway is too old for --revoke, and has only removed the member");
     ensure!(
         removal.remaining_access.is_empty() && removal.unchecked.is_empty(),
-        "the member is removed, but some access may remain; remove it by hand, or start the clusters and repeat this"
+        "the member is removed, but some access may remain; the output lists it, and the clusters to check"
     );
     Ok(())
 }
@@ -226,10 +235,17 @@ fn render_removal(removal: &Removal, has_tried_revoke: bool) -> String {
         let advice = if has_tried_revoke {
             "delete those that you do not need"
         } else {
-            "delete those that you do not need, or all with `member remove --revoke`"
+            "delete those that you do not need, or use `member remove --revoke`"
         };
         text.push_str(&format!("\nthese still grant access; {advice}:\n"));
         text.push_str(&render_access(&removal.remaining_access));
+        let commands: Vec<String> = removal.remaining_access.iter().filter_map(removal_command).collect();
+        if has_tried_revoke && !commands.is_empty() {
+            text.push_str(
+                "\nothers may have created these, or depend on them; check each before you run its command:\n",
+            );
+            text.push_str(&commands.join("\n"));
+        }
     }
     if !removal.unchecked.is_empty() {
         let clusters = removal.unchecked.join(", ");
@@ -237,5 +253,28 @@ fn render_removal(removal: &Removal, has_tried_revoke: bool) -> String {
             "\nthese clusters could not be read; check their bindings and token Secrets: {clusters}"
         ));
     }
+    if !removal.repeat.is_empty() {
+        text.push_str("\nstart those clusters, and run:");
+        for Repeat { member, cluster } in &removal.repeat {
+            text.push_str(&format!("\n  {PROGRAM} member remove {member} --cluster {cluster} --revoke"));
+        }
+    }
     text
+}
+
+/// Returns the command that removes an entry which `--revoke` has left.
+fn removal_command(entry: &RemainingAccess) -> Option<String> {
+    // The name of a binding may contain almost any character.
+    let name = format!("'{}'", entry.name.replace('\'', r"'\''"));
+    let flag =
+        |flag: &str, value: &Option<String>| value.as_ref().map(|value| format!(" {flag} {value}")).unwrap_or_default();
+    match entry.kind.as_str() {
+        "Member" => Some(format!("  {PROGRAM} member remove {name}{}", flag("--cluster", &entry.cluster))),
+        "ClusterRoleBinding" | "RoleBinding" | "Secret" => {
+            let kind = entry.kind.to_lowercase();
+            let cluster = cell(&entry.cluster, "-");
+            Some(format!("  kubectl delete {kind}/{name}{}  # in {cluster}", flag("-n", &entry.namespace)))
+        }
+        _ => None,
+    }
 }

@@ -44,7 +44,7 @@ pub(crate) async fn add(Call { caller, input }: Call) -> Result<Value> {
     }
     let created_by = caller.member.as_ref().map(|member| member.account.did.clone());
     let cluster = cluster.as_ref().map(GrantedCluster::of);
-    let grant = Grant { role, cluster, created_at: Timestamp::now(), created_by };
+    let grant = Grant { role, cluster, created_at: Timestamp::now(), created_by, has_earlier_author: false };
 
     let lock = gateway.lock_account(&caller.account.did).await;
     // The caller may have been removed while this call waited.
@@ -60,8 +60,13 @@ pub(crate) async fn add(Call { caller, input }: Call) -> Result<Value> {
     membership.handle = identity.handle.clone();
     let replaced = membership.grants.iter().position(|other| other.cluster_name() == grant.cluster_name());
     match replaced {
-        Some(index) if membership.grants[index].role == role => {}
-        Some(index) => membership.grants[index] = grant.clone(),
+        Some(index) => {
+            let existing = &mut membership.grants[index];
+            let is_confirmed_by_owner = existing.has_earlier_author && grant.created_by.is_none();
+            if existing.role != role || is_confirmed_by_owner {
+                existing.replace_with(grant.clone());
+            }
+        }
         None => membership.grants.push(grant.clone()),
     }
     let reduced = replace(&caller, previous, &membership, &clusters).await?;
@@ -137,6 +142,12 @@ pub(crate) async fn remove(Call { caller, input }: Call) -> Result<Value> {
         None => membership.grants.clear(),
     }
     if membership.grants.len() == previous.grants.len() {
+        let named = clusters.iter().find(|other| Some(name_of(other)) == cluster.as_deref());
+        if revoke && named.is_some_and(|named| previous.role(named.metadata.uid.as_deref()).is_none()) {
+            drop(lock);
+            let member = AtIdentifier::Did(previous.member);
+            return report_former_member(&caller, &member, cluster.as_deref(), revoke).await;
+        }
         let message = format!("{member} has no role of its own in this cluster; omit the cluster to remove every role");
         return Err(ErrorKind::NotFound.with(message));
     }
@@ -159,7 +170,8 @@ async fn report_former_member(
     scope: Option<&str>,
     revoke: bool,
 ) -> Result<Value> {
-    let not_a_member = || ErrorKind::NotFound.with(format!("{member} is not a member; see `member list`"));
+    let of_scope = scope.map(|name| format!(" of the cluster {name}")).unwrap_or_default();
+    let not_a_member = || ErrorKind::NotFound.with(format!("{member} is not a member{of_scope}; see `member list`"));
     let did = look_up(&caller.gateway, member).await.map_err(|_| not_a_member())?.did;
     if did == caller.account.did {
         return Err(not_a_member());
@@ -172,7 +184,18 @@ async fn report_former_member(
     } else {
         remaining_access::report(caller, &membership, scope, &clusters).await?
     };
-    if remaining_access::is_empty(&report) { Err(not_a_member()) } else { Ok(report) }
+    if !remaining_access::is_empty(&report) {
+        return Ok(report);
+    }
+    let unchecked: Vec<&str> = super::elements(&report["unchecked"]).iter().filter_map(Value::as_str).collect();
+    if unchecked.is_empty() {
+        return Err(not_a_member());
+    }
+    Err(ErrorKind::NotFound.with(format!(
+        "{member} is not a member{of_scope}, but may have left access in clusters that could not be read: {}; start \
+         them and repeat this",
+        unchecked.join(", ")
+    )))
 }
 
 /// Finds a member by DID or by the handle that `listMembers` shows. That needs no resolver, and a handle that has moved

@@ -124,8 +124,13 @@ mod tests {
             cluster.metadata.uid = Some(uid.to_owned());
             cluster
         };
-        let grant =
-            |role| Grant { role, cluster: Some(GrantedCluster::of(&cluster("1"))), created_at: now, created_by: None };
+        let grant = |role| Grant {
+            role,
+            cluster: Some(GrantedCluster::of(&cluster("1"))),
+            created_at: now,
+            created_by: None,
+            has_earlier_author: false,
+        };
         let creator = |id: &str, role| Membership {
             id: id.to_owned(),
             owner: owner.did.clone(),

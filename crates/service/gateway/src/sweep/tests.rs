@@ -154,8 +154,13 @@ impl Fixture {
     }
 
     async fn add_member(&self, owner: &Did) {
-        let grant =
-            Grant { role: MemberRole::Admin, cluster: None, created_at: jiff::Timestamp::now(), created_by: None };
+        let grant = Grant {
+            role: MemberRole::Admin,
+            cluster: None,
+            created_at: jiff::Timestamp::now(),
+            created_by: None,
+            has_earlier_author: false,
+        };
         let membership = Membership {
             id: String::new(),
             owner: owner.clone(),

@@ -100,7 +100,13 @@ pub(crate) async fn create(Call { caller, input }: Call) -> Result<Value> {
     let now = Timestamp::now();
     let creator = caller.member.as_ref();
     let created_by = creator.map(|member| member.account.did.clone());
-    let grant = Grant { role, cluster: cluster.as_ref().map(GrantedCluster::of), created_at: now, created_by };
+    let grant = Grant {
+        role,
+        cluster: cluster.as_ref().map(GrantedCluster::of),
+        created_at: now,
+        created_by,
+        has_earlier_author: false,
+    };
     let return_to =
         return_to.map(|page| destination::check(&gateway.site, &page, &grant, &team.clusters)).transpose()?;
     let mut invitation = Invitation {

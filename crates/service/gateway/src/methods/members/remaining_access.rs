@@ -41,6 +41,22 @@ static COLLECTIONS: [Collection; 5] = [
 ];
 
 impl Collection {
+    /// Whether the server records the creator in a field that no client can write.
+    fn records_creator(&self) -> bool {
+        self.kind == "CertificateSigningRequest"
+    }
+
+    /// Whether `object` names the member, or may grant access that the member has given.
+    fn concerns(&self, object: &Value, did: &str) -> bool {
+        if self.records_creator() {
+            return object["spec"]["username"] == did;
+        }
+        let subjects = elements(&object["subjects"]);
+        let is_empty_binding = self.group == RBAC_GROUP && subjects.is_empty();
+        let is_annotated = object["metadata"]["annotations"][GRANTED_BY_ANNOTATION] == did;
+        (is_annotated && !is_empty_binding) || subjects.iter().any(|subject| is_user(subject, did))
+    }
+
     fn api_kind(&self) -> ApiKind {
         ApiKind {
             group: self.group.into(),
@@ -76,6 +92,8 @@ enum Target {
     Token(Box<Session>),
     Webhook,
     Member(Did),
+    /// A grant of another author, in which the member has changed the role.
+    ChangedGrant,
     /// It is revoked as soon as it is found.
     Invitation,
     AccessCredential,
@@ -129,7 +147,9 @@ async fn find(caller: &Caller, membership: &Membership, scope: Option<&str>, clu
         for grant in other.grants.iter().filter(|grant| grant.created_by.as_ref() == Some(did)) {
             if scope.is_none() || grant.cluster_name() == scope {
                 let name = other.handle.as_ref().map_or(other.member.as_str(), |handle| handle.as_str());
-                let entry = Entry::new("Member", name, Target::Member(other.member.clone()));
+                let target =
+                    if grant.has_earlier_author { Target::ChangedGrant } else { Target::Member(other.member.clone()) };
+                let entry = Entry::new("Member", name, target);
                 entries.push(Entry { cluster: grant.cluster_name().map(str::to_owned), ..entry });
             }
         }
@@ -192,7 +212,7 @@ async fn search_cluster(caller: &Caller, cluster: &Cluster, did: &str, entries: 
         let mut path = first_page.clone();
         loop {
             let page: Value = caller.client_of(cluster).get_json(&path).await?;
-            for object in elements(&page["items"]).iter().filter(|object| concerns(object, did)) {
+            for object in elements(&page["items"]).iter().filter(|object| collection.concerns(object, did)) {
                 if entries.len() >= MAX_ENTRIES {
                     return Err(ErrorKind::ClusterUnavailable.with("the list is too long"));
                 }
@@ -209,14 +229,6 @@ async fn search_cluster(caller: &Caller, cluster: &Cluster, did: &str, entries: 
         }
     }
     Ok(())
-}
-
-fn concerns(object: &Value, did: &str) -> bool {
-    is_author(object, did) || elements(&object["subjects"]).iter().any(|subject| is_user(subject, did))
-}
-
-fn is_author(object: &Value, did: &str) -> bool {
-    object["metadata"]["annotations"][GRANTED_BY_ANNOTATION] == did || object["spec"]["username"] == did
 }
 
 fn is_user(subject: &Value, did: &str) -> bool {

@@ -63,6 +63,15 @@ mod long {
         gateway.call(&member, "addMember", &json!({"member": "third.test", "role": "edit"}))?;
         let (kubectl, _) = gateway.cluster(&member, "shop")?;
         kubectl.run_ok(&["create", "clusterrolebinding", "spare", "--clusterrole=admin", "--user=spare"])?;
+        owner_kubectl.run_ok(&[
+            "create",
+            "rolebinding",
+            "shop",
+            "--clusterrole=view",
+            "--serviceaccount=default:shop",
+        ])?;
+        let own_name = format!("--user={}", fixture.user("second.test")?.did);
+        kubectl.run_ok(&["set", "subject", "rolebinding", "shop", &own_name])?;
         let request = json!({"name": "tests", "actions": ["test"], "clusters": ["ci-*"]});
         let token = Credential::Bearer(string(&gateway.call(&member, "createToken", &request)?["token"])?);
         gateway.call(&token, "createTemporaryCluster", &json!({"name": "ci-1", "expiresAfterSeconds": 3600}))?;
@@ -70,26 +79,82 @@ mod long {
         let test_kubectl = gateway.kubectl(&string(&issued["kubeconfig"])?)?;
 
         let listed = cli.json("member remove second.test")?;
-        assert_eq!(names(&listed["remainingAccess"]), ["github", "tests", webhook.as_str(), "third.test", "spare"]);
+        assert_eq!(
+            names(&listed["remainingAccess"]),
+            ["github", "tests", webhook.as_str(), "third.test", "spare", "shop"]
+        );
         let tokens = cli.output("token list")?;
         ensure!(tokens.matches("second.test (removed)").count() == 2 && tokens.contains("first.test"), "{tokens}");
         ensure!(cli.output("webhook get")?.contains("which second.test (removed) has set"));
         test_kubectl.run_ok(&["get", "--raw", "/api"])?;
 
-        let removal = cli.json("member remove second.test --revoke")?;
-        assert_eq!(names(&removal["revoked"]), ["github", "tests", webhook.as_str(), "third.test", "spare", "team"]);
-        assert_eq!(removal["remainingAccess"], json!([]));
+        let owner = fixture.user("first.test")?.tokens();
+        let removal = gateway.call(&owner, "removeMember", &json!({"member": "second.test", "revoke": true}))?;
+        assert_eq!(names(&removal["revoked"]), ["github", "tests", webhook.as_str(), "third.test", "team"]);
+        assert_eq!(names(&removal["remainingAccess"]), ["spare", "shop"]);
         assert_eq!(names(&cli.json("token list")?), ["own"]);
         assert_eq!([cli.json("webhook get")?, cli.json("member list")?], [json!({}), json!([])]);
         assert_eq!(gateway.outcome(&token, "getSession", &json!({}))?, "401 Unauthorized");
         test_kubectl.run(&["get", "--raw", "/api"])?.expect_error("You must be logged in")?;
-        owner_kubectl.run(&["get", "clusterrolebinding", "spare"])?.expect_error("NotFound")?;
+        assert_eq!(names(&owner_kubectl.get("rolebinding/shop")?["subjects"]), ["shop"]);
         assert_eq!(names(&owner_kubectl.get("rolebinding/team")?["subjects"]), ["colleague"]);
+
+        let repeated = cli.run("member remove second.test --revoke")?;
+        ensure!(repeated.output.contains("kubectl delete rolebinding/'shop' -n default"), "{repeated:?}");
+        repeated.expect_error("some access may remain")?;
+        owner_kubectl.run_ok(&["delete", "clusterrolebinding/spare", "rolebinding/shop"])?;
 
         // The owner's webhook is not the member's.
         cli.output(&format!("webhook set {webhook}/own"))?;
         cli.run("member remove second.test --revoke")?.expect_error("is not a member")?;
         assert_eq!(cli.json("webhook get")?, json!({"origin": webhook}));
+        fixture.gateway.env.teardown()
+    }
+
+    #[test]
+    fn a_revocation_keeps_a_member_of_the_owner_whose_role_was_changed() -> Result<()> {
+        let fixture = Fixture::with_mode(Mode::InProcess, &[])?;
+        let Fixture { cli, gateway, .. } = &fixture;
+        let member = add_administrator(&fixture)?;
+        fixture.user("third.test")?;
+        cli.output("member add third.test --role view")?;
+        gateway.call(&member, "addMember", &json!({"member": "third.test", "role": "edit"}))?;
+
+        let removal = cli.run("member remove second.test --revoke")?;
+        ensure!(removal.output.contains("member remove 'third.test'"), "{removal:?}");
+        removal.expect_error("some access may remain")?;
+        ensure!(cli.output("member list")?.contains("third.test"));
+        cli.output("member add third.test --role edit")?;
+        cli.run("member remove second.test --revoke")?.expect_error("is not a member")?;
+        fixture.gateway.env.teardown()
+    }
+
+    #[test]
+    fn a_revocation_names_each_member_to_check_in_a_stopped_cluster() -> Result<()> {
+        let fixture = Fixture::with_mode(Mode::InProcess, &[])?;
+        let Fixture { cli, gateway, .. } = &fixture;
+        let member = add_administrator(&fixture)?;
+        let friend_did = fixture.user("third.test")?.did;
+        gateway.call(&member, "addMember", &json!({"member": "third.test", "role": "edit"}))?;
+        cli.output("cluster create shop")?;
+        let friend = format!("--user={friend_did}");
+        cli.kubectl("owner", "shop")?.run_ok(&["create", "rolebinding", "team", "--clusterrole=view", &friend])?;
+        cli.output("cluster stop shop")?;
+        until("the stop", WAIT_TIMEOUT, || Ok(cli.json("cluster get shop")?["status"]["phase"] != "Ready"))?;
+
+        let command = format!("member remove {friend_did} --cluster shop --revoke");
+        let removal = cli.run("member remove second.test --revoke")?;
+        ensure!(removal.output.contains(&command), "{removal:?}");
+        removal.expect_error("some access may remain")?;
+        cli.run("member remove second.test --revoke")?.expect_error("could not be read: shop")?;
+
+        // The command leaves a role in another cluster.
+        cli.output("cluster create blog")?;
+        cli.output("member add third.test --role view --cluster blog")?;
+        cli.output("cluster start shop")?;
+        until("the start", WAIT_TIMEOUT, || Ok(cli.json("cluster get shop")?["status"]["phase"] == "Ready"))?;
+        assert_eq!(names(&cli.json(&command)?["revoked"]), ["team"]);
+        assert_eq!(cli.json("member list")?[0]["cluster"], "blog");
         fixture.gateway.env.teardown()
     }
 

@@ -80,6 +80,7 @@ mod tests {
             role: MemberRole::View,
             cluster: Some(GrantedCluster::of(&clusters[0])),
             created_at: jiff::Timestamp::UNIX_EPOCH,
+            has_earlier_author: false,
             created_by: None,
         };
         for page in ["/#/clusters/shop", "https://web.shop.apps.test/a?b=c%20d#e", "https://shop.example.test/"] {

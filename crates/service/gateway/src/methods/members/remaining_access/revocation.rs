@@ -1,6 +1,6 @@
 //! Revokes the access that a removed member has left, and in turn that of the members whom they added.
 
-use super::{Collection, Entry, Target, elements, find, is_author, is_user};
+use super::{Collection, Entry, Target, elements, find, is_user};
 use crate::Result;
 use crate::auth::Caller;
 use crate::cluster::{name_of, not_found};
@@ -40,11 +40,19 @@ pub(in crate::methods::members) async fn revoke(
     let mut revoked = Vec::new();
     let mut remaining: Vec<Entry> = Vec::new();
     let mut unchecked = BTreeSet::new();
+    let mut repeats = BTreeSet::new();
     // Each further element has lost a grant, so the loop ends.
     let mut pending = vec![Removed { membership, scope: scope.map(str::to_owned), clusters }];
     while let Some(removed) = pending.pop() {
         revoked.extend(revoke_invitations(caller, &removed.membership, removed.scope.as_deref()).await?);
         let findings = find(caller, &removed.membership, removed.scope.as_deref(), &removed.clusters).await?;
+        for cluster in &removed.clusters {
+            let is_unchecked = findings.unchecked.iter().any(|name| name == name_of(cluster));
+            // The further call would remove a role that the member keeps in the cluster.
+            if is_unchecked && removed.membership.role(cluster.metadata.uid.as_deref()).is_none() {
+                repeats.insert((removed.membership.member.to_string(), name_of(cluster).to_owned()));
+            }
+        }
         unchecked.extend(findings.unchecked);
         for entry in findings.entries {
             match revoke_entry(caller, &removed, &entry, &mut pending).await {
@@ -59,7 +67,9 @@ pub(in crate::methods::members) async fn revoke(
         }
     }
     tracing::info!(did = %caller.account.did, revoked = revoked.len(), "revoked the access that a member has left");
-    Ok(json!({"revoked": revoked, "remainingAccess": remaining, "unchecked": unchecked}))
+    let repeats: Vec<Value> =
+        repeats.iter().map(|(member, cluster)| json!({"member": member, "cluster": cluster})).collect();
+    Ok(json!({"revoked": revoked, "remainingAccess": remaining, "unchecked": unchecked, "repeat": repeats}))
 }
 
 /// Deletes the invitations that the member can no longer create, and lists those that had not expired. They are
@@ -98,6 +108,7 @@ async fn revoke_entry(caller: &Caller, removed: &Removed, entry: &Entry, pending
         }
         Target::Member(member) if member == caller.user() => return Ok(false),
         Target::Member(member) => pending.extend(remove_grant(caller, member, entry.cluster.as_deref(), author).await?),
+        Target::ChangedGrant => return Ok(false),
         Target::Invitation => {}
         Target::AccessCredential => {
             let id = entry.id.as_deref();
@@ -105,7 +116,7 @@ async fn revoke_entry(caller: &Caller, removed: &Removed, entry: &Entry, pending
             deploy::access::revoke_credentials(&caller.workspace(), removed.cluster_of(entry)?, &has_id).await?;
         }
         Target::Object(collection) => {
-            revoke_object(caller, removed.cluster_of(entry)?, collection, entry, author.as_str()).await?;
+            return revoke_object(caller, removed.cluster_of(entry)?, collection, entry, author.as_str()).await;
         }
     }
     Ok(true)
@@ -119,7 +130,9 @@ async fn remove_grant(caller: &Caller, member: &Did, scope: Option<&str>, author
     let members = current_members(caller, &clusters).await?;
     let Some(previous) = members.into_iter().find(|membership| membership.member == *member) else { return Ok(None) };
     let mut membership = previous.clone();
-    membership.grants.retain(|grant| grant.cluster_name() != scope || grant.created_by.as_ref() != Some(author));
+    membership.grants.retain(|grant| {
+        grant.has_earlier_author || grant.cluster_name() != scope || grant.created_by.as_ref() != Some(author)
+    });
     let clusters = replace(caller, Some(&previous), &membership, &clusters).await?;
     if membership.includes(&previous) {
         return Ok(None);
@@ -127,26 +140,32 @@ async fn remove_grant(caller: &Caller, member: &Did, scope: Option<&str>, author
     Ok(Some(Removed { membership, scope: scope.map(str::to_owned), clusters }))
 }
 
-/// Deletes an object of the member. A binding of another author loses only the subjects that name the member.
+/// Deletes a certificate request of the member, or removes their name from a binding. Returns `false` if the object may
+/// still grant access that they have given.
+///
+/// It deletes no binding and no Secret. Their annotation does not prove who created them: a change of the subjects
+/// replaces it, a copy keeps it, and a client can add it.
 async fn revoke_object(
     caller: &Caller,
     cluster: &Cluster,
     collection: &Collection,
     entry: &Entry,
     did: &str,
-) -> Result<()> {
+) -> Result<bool> {
     let client = caller.client_of(cluster);
     let objects = client.dynamic(collection.api_kind());
     let namespace = entry.namespace.as_deref().unwrap_or_default();
-    let Some(mut object) = objects.get(namespace, &entry.name).await? else { return Ok(()) };
-    if is_author(&object, did) {
+    let Some(mut object) = objects.get(namespace, &entry.name).await? else { return Ok(true) };
+    if collection.records_creator() && collection.concerns(&object, did) {
         let options = DeleteOptions::of_uid(object["metadata"]["uid"].as_str().unwrap_or_default());
         objects.delete(namespace, &entry.name, &options).await?;
-        return Ok(());
+        return Ok(true);
     }
-    let others: Value =
-        elements(&object["subjects"]).iter().filter(|subject| !is_user(subject, did)).cloned().collect();
-    object["subjects"] = others;
-    objects.update(namespace, &entry.name, &object).await?;
-    Ok(())
+    let subjects = elements(&object["subjects"]);
+    if subjects.iter().any(|subject| is_user(subject, did)) {
+        let others: Value = subjects.iter().filter(|subject| !is_user(subject, did)).cloned().collect();
+        object["subjects"] = others;
+        objects.update(namespace, &entry.name, &object).await?;
+    }
+    Ok(!collection.concerns(&object, did))
 }
