@@ -1,7 +1,7 @@
 //! Keeps a restore from making data public.
 //!
-//! A restored cluster is private if its source was at the time of the backup, is now, or was when it was deleted. An
-//! existing cluster keeps its access in a restore in place.
+//! A restored cluster is private if its source was at the time of the backup, is now, or was when it was deleted. If
+//! that is unknown, it is private too. An existing cluster keeps its access in a restore in place.
 
 use super::Restore;
 use super::catalog::Source;
@@ -9,12 +9,12 @@ use crate::Transfers;
 use api::Cluster;
 use api::access::AccessMode;
 use apimachinery::status::ApiError;
-use backup::repository::Repository;
+use backup::repository::{Repository, server_of};
 use gateway::RestoreRequest;
 use tokio::runtime::Handle;
 
 impl Transfers {
-    /// Whether the last known state of a restore's source is private. This function blocks.
+    /// Whether the last state of a restore's source is private or unknown. This function blocks.
     pub(super) fn has_become_private(
         &self,
         repository: &Repository,
@@ -31,14 +31,11 @@ impl Transfers {
         {
             return Ok(cluster.is_private());
         }
-        if request.backup.is_none() {
-            return Ok(false);
-        }
-        // Damage to the newest backup is a common reason to choose an earlier one.
+        // Damage to the newest backup is a common reason to choose an earlier one, so the restore continues.
         Ok(self.is_private_in_newest_backup(repository, source, restore).unwrap_or_else(|error| {
             let cluster = &source.logical_cluster;
-            tracing::info!(cluster, %error, "cannot read the last access mode of a deleted cluster");
-            false
+            tracing::warn!(cluster, %error, "cannot read the last access mode of a deleted cluster; its restore is private");
+            true
         }))
     }
 
@@ -48,16 +45,50 @@ impl Transfers {
         source: &Source,
         restore: &Restore,
     ) -> Result<bool, ApiError> {
-        let mut request = restore.request.clone();
-        request.backup = None;
-        request.allow_missing_volumes = true;
-        let newest =
-            Handle::current().block_on(self.find_source(restore.requester, &restore.source_workspace, &request))?;
-        if newest.backup == source.backup || newest.logical_cluster != source.logical_cluster {
+        let backup = Handle::current().block_on(self.find_newest_backup(repository, source, restore))?;
+        if backup == source.backup {
             return Ok(false);
         }
+        let newest = Source { backup, logical_cluster: source.logical_cluster.clone() };
         let (object, ..) = self.download(repository, &newest, restore)?;
         Ok(object.is_private())
+    }
+
+    /// Returns the ID of the newest backup or moment that has the source's logical cluster, or may have it. IDs sort by
+    /// time.
+    async fn find_newest_backup(
+        &self,
+        repository: &Repository,
+        source: &Source,
+        restore: &Restore,
+    ) -> Result<String, ApiError> {
+        let mut newest = source.backup.clone();
+        for backup in self.list_backups(restore.requester).await?.iter() {
+            if backup.clusters.iter().any(|cluster| cluster.logical_cluster == source.logical_cluster) {
+                newest = newest.max(backup.id.clone());
+            }
+        }
+        if let Some(backups) = &self.backups
+            && backups.window().is_some()
+        {
+            // Only a round lists a cluster as deleted.
+            backups.report_after_next_round().await;
+            let workspace = Some(restore.source_workspace.as_str());
+            for deleted in backups.deleted_clusters(workspace).await.map_err(ApiError::internal)? {
+                if deleted.cluster.logical_cluster == source.logical_cluster {
+                    newest = newest.max(deleted.moment);
+                }
+            }
+        }
+        // The list of a backup's clusters is in its manifest. Unrelated servers can share the repository.
+        let servers = [self.server_id().await?, server_of(&newest).to_owned()];
+        let listing = repository.list().await.map_err(|error| restore.requester.repository_error(&error))?;
+        for backup in listing.unreadable {
+            if servers.iter().any(|server| server == server_of(&backup.id)) {
+                newest = newest.max(backup.id);
+            }
+        }
+        Ok(newest)
     }
 }
 

@@ -211,6 +211,12 @@ pub(crate) async fn restore_from_backup(
     if !options.in_place {
         warn_about_public_copy(&restored.cluster, options.copy);
     }
+    if restored.cluster.is_private() && options.copy.access.is_none() && !replaces_cluster {
+        eprintln!(
+            "note: the source was private, or its newest backup cannot be read; `{PROGRAM} cluster update {name} \
+             --access public` makes the restored cluster public"
+        );
+    }
     let mut undo_hint = String::new();
     if let Some(id) = &restored.undo_backup {
         let flag = options.account.as_ref().map(|account| format!(" --account {account}")).unwrap_or_default();
@@ -224,6 +230,9 @@ pub(crate) async fn restore_from_backup(
     }
     let phase = restored.cluster.display_phase();
     let mut summary = printable(&format!("cluster {name} is restored from backup {backup}{as_of}, and is {phase}"));
+    if restored.cluster.is_private() {
+        summary.push_str("; it is private");
+    }
     if let Some(time) = restored.cluster.expires_at() {
         summary = format!("{summary}; it expires at {time:.0}");
     }
