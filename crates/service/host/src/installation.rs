@@ -48,6 +48,8 @@ struct CheckReport {
     build: BuildInfo,
     /// Earlier releases do not report it.
     confinement: Option<String>,
+    #[serde(default, rename = "privateClusters")]
+    opens_private_clusters: bool,
 }
 
 impl Settings {
@@ -235,6 +237,12 @@ impl Installation {
     pub fn confinement(&self) -> Result<Option<String>> {
         let report = self.record.settings.run_check(&self.layout, self.current().sha256, &self.layout.config_file())?;
         Ok(report.ok().and_then(|report| report.confinement))
+    }
+
+    /// Asks a release whether it can open private clusters. Returns `None` if its check fails.
+    pub(crate) fn opens_private_clusters(&self, digest: Sha256) -> Result<Option<bool>> {
+        let report = self.record.settings.run_check(&self.layout, digest, &self.layout.config_file())?;
+        Ok(report.ok().map(|report| report.opens_private_clusters))
     }
 
     pub(crate) fn spec(&self) -> ServiceSpec {

@@ -9,7 +9,7 @@ use crate::error::{Error, Result};
 use crate::installation::Installation;
 use crate::layout::{PROGRAM, ServiceLayout};
 use crate::releases::{self, Release, Sha256};
-use crate::{apparmor, config, conflicts};
+use crate::{ServerKind, apparmor, config, conflicts};
 use serde::Serialize;
 use std::cmp::Ordering;
 use std::path::Path;
@@ -19,6 +19,11 @@ pub use crate::roles::{restart, rollback, upgrade};
 
 /// The minimum time that the old release gets to become ready again, however short the timeout of the new one was.
 const MIN_UNDO_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Gets the state directory of a gateway that is about to lose its support for private clusters. An error is the reason
+/// to refuse the switch, and the fix.
+#[doc(hidden)]
+pub type PrivateClusterCheck<'a> = &'a dyn Fn(&Path) -> std::result::Result<(), String>;
 
 /// The choices of `service upgrade` and `service rollback`.
 #[derive(Clone, Copy, Debug)]
@@ -46,11 +51,26 @@ impl ServiceLayout {
     /// # Errors
     /// If the executable is refused, in which case the server is not restarted, or if it does not become ready.
     pub fn upgrade(&self, binary: &Path, sha256: Sha256, options: Options) -> Result<Outcome> {
+        self.upgrade_with_check(binary, sha256, options, &|_| Ok(()))
+    }
+
+    /// Like [`Self::upgrade`], with a check for private clusters.
+    ///
+    /// # Errors
+    /// See [`Self::upgrade`].
+    #[doc(hidden)]
+    pub fn upgrade_with_check(
+        &self,
+        binary: &Path,
+        sha256: Sha256,
+        options: Options,
+        check: PrivateClusterCheck<'_>,
+    ) -> Result<Outcome> {
         let (mut installation, _lock) = Installation::open_locked(self)?;
         finish_interrupted(&mut installation, options.timeout)?;
         releases::add(self, binary, Some(sha256))?;
         let changed = sha256 != installation.current().sha256;
-        let result = if changed { check_and_switch(&mut installation, sha256, options) } else { Ok(()) };
+        let result = if changed { check_and_switch(&mut installation, sha256, options, check) } else { Ok(()) };
         result.and(installation.prune()).map(|()| outcome(installation, changed))
     }
 
@@ -59,6 +79,15 @@ impl ServiceLayout {
     /// # Errors
     /// See [`Self::upgrade`].
     pub fn rollback(&self, options: Options) -> Result<Outcome> {
+        self.rollback_with_check(options, &|_| Ok(()))
+    }
+
+    /// Like [`Self::rollback`], with a check for private clusters.
+    ///
+    /// # Errors
+    /// See [`Self::upgrade`].
+    #[doc(hidden)]
+    pub fn rollback_with_check(&self, options: Options, check: PrivateClusterCheck<'_>) -> Result<Outcome> {
         let (mut installation, _lock) = Installation::open_locked(self)?;
         finish_interrupted(&mut installation, options.timeout)?;
         let fix = format!("run `{PROGRAM} service upgrade` with the executable that you want");
@@ -70,7 +99,7 @@ impl ServiceLayout {
                 "the file of the previous release {previous} is missing or changed; {fix}"
             )));
         }
-        check_and_switch(&mut installation, previous.sha256, options)?;
+        check_and_switch(&mut installation, previous.sha256, options, check)?;
         Ok(outcome(installation, true))
     }
 
@@ -109,7 +138,12 @@ fn outcome(installation: Installation, changed: bool) -> Outcome {
     Outcome { changed, current: installation.record.current, previous: installation.record.previous }
 }
 
-fn check_and_switch(installation: &mut Installation, digest: Sha256, options: Options) -> Result<()> {
+fn check_and_switch(
+    installation: &mut Installation,
+    digest: Sha256,
+    options: Options,
+    check: PrivateClusterCheck<'_>,
+) -> Result<()> {
     let id = &installation.layout.id;
     let state_dir = installation.state_dir();
     let current = installation.current();
@@ -138,6 +172,12 @@ fn check_and_switch(installation: &mut Installation, digest: Sha256, options: Op
             let reason = format!("it converts the state from format {from} to {to}, so a rollback will need a backup");
             return Err(refuse(reason, "Take a backup, and repeat this command with --allow-format-change"));
         }
+    }
+    if id.kind() == ServerKind::Gateway
+        && installation.opens_private_clusters(digest)? != Some(true)
+        && installation.opens_private_clusters(current.sha256)? != Some(false)
+    {
+        check(state_dir).map_err(|reason| refuse("it cannot open private clusters".to_owned(), &reason))?;
     }
     installation.manager.update(&installation.spec())?;
     switch(installation, release, options.timeout)

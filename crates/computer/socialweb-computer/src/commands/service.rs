@@ -2,6 +2,7 @@
 
 mod bidder_guide;
 mod capacity;
+mod private_clusters;
 
 use crate::arguments::service::{
     InstallOptions, OptionalRole, RootFlag, ServiceCommand, SwitchFlags, UninstallOptions, UnitsCommand,
@@ -23,10 +24,10 @@ pub(crate) fn run(paths: &Paths, output: Format, command: ServiceCommand) -> Res
     match command {
         ServiceCommand::Install(options) => install(paths, output, options)?,
         ServiceCommand::Uninstall(options) => uninstall(output, &options)?,
-        ServiceCommand::Upgrade(options) => switch(output, &options.switch, |layout, switch_options| {
-            layout.upgrade(&options.binary, options.sha256, switch_options)
+        ServiceCommand::Upgrade(options) => switch(paths, output, &options.switch, |layout, switch_options, check| {
+            layout.upgrade_with_check(&options.binary, options.sha256, switch_options, check)
         })?,
-        ServiceCommand::Rollback(flags) => switch(output, &flags, ServiceLayout::rollback)?,
+        ServiceCommand::Rollback(flags) => switch(paths, output, &flags, ServiceLayout::rollback_with_check)?,
         ServiceCommand::Units(command) => return units(output, command),
         ServiceCommand::Run(options) => return crate::serve::service::run(paths, &options),
     }
@@ -181,15 +182,23 @@ fn uninstall(output: Format, options: &UninstallOptions) -> Result<()> {
 }
 
 fn switch(
+    paths: &Paths,
     output: Format,
     flags: &SwitchFlags,
-    operation: impl FnOnce(&ServiceLayout, upgrade::Options) -> Result<upgrade::Outcome, host::Error>,
+    operation: impl FnOnce(
+        &ServiceLayout,
+        upgrade::Options,
+        upgrade::PrivateClusterCheck<'_>,
+    ) -> Result<upgrade::Outcome, host::Error>,
 ) -> Result<()> {
     let layout = select(&flags.root, &flags.service)?;
     // A lost SSH connection must not prevent the undo. The handler stays installed after its runtime has ended.
     crate::block_on(async { Ok(signal(SignalKind::hangup()).map(drop)?) })?;
     let options = upgrade::Options { timeout: flags.timeout.get(), allow_format_change: flags.allow_format_change };
-    let outcome = operation(&layout, options)?;
+    let check = |state_dir: &Path| {
+        private_clusters::require_none(&paths.with_state(state_dir.to_owned()), flags.allow_format_change)
+    };
+    let outcome = operation(&layout, options, &check)?;
     if layout.id.kind() == ServerKind::Gateway
         && let Ok(Some(installation)) = layout.open()
         && installation.has_lost_client_downloads()

@@ -130,6 +130,7 @@ fn print_build() -> Result<ExitCode> {
     let build = BuildInfo { version: env!("CARGO_PKG_VERSION").to_owned(), state_format: STATE_FORMAT };
     let mut report = serde_json::to_value(build)?;
     report["confinement"] = microvm::Confinement::probe().ok().map(microvm::Confinement::name).into();
+    report["privateClusters"] = true.into();
     output::write_line(&report.to_string())?;
     Ok(ExitCode::SUCCESS)
 }

@@ -326,6 +326,30 @@ mod long {
     }
 
     #[test]
+    fn a_release_that_cannot_open_private_clusters_is_refused_while_there_is_one() -> Result<()> {
+        let host = ServiceHost::staged(Artifacts::from_environment()?)?;
+        install_gateway(&host)?;
+        // Release 0.1.4 prints this report.
+        let check = r#"case "$*" in *--check) echo '{"version": "0.1.4", "stateFormat": 2}'; exit;; esac"#;
+        let old = host.script("old", &format!("{check}\nexec \"$PROGRAM\" \"$@\""))?;
+        host.run(&old.upgrade())?.ok()?;
+        host.run("rollback")?.ok()?;
+        host.operate("cluster create shop --access private")?;
+        let server = host.process("gateway", "Server")?;
+        for command in ["rollback", "rollback --allow-format-change", old.upgrade().as_str()] {
+            let message = host.run(command)?.expect_error("These clusters are private: shop in root")?;
+            ensure!(message.contains("cluster update NAME --access public"), "no way out: {message}");
+        }
+        ensure!(host.process("gateway", "Server")?.id() == server.id(), "a refused rollback restarted the server");
+
+        host.operate("cluster update shop --access public")?;
+        host.run("units stop gateway")?.ok()?;
+        host.run("rollback")?.expect_error("private clusters cannot be listed")?;
+        host.run("rollback --allow-format-change")?.ok()?;
+        host.run("uninstall gateway --purge")?.ok().map(drop)
+    }
+
+    #[test]
     fn deleting_its_host_process_restarts_the_server_but_not_the_supervisor() -> Result<()> {
         let host = ServiceHost::staged(Artifacts::from_environment()?)?;
         install_gateway(&host)?;
