@@ -4,7 +4,7 @@ use crate::apply::SLEEP_AFTER_SECONDS;
 use crate::origin::{ORIGINS_ANNOTATION, Origin};
 use crate::{Error, name_of};
 use api::Cluster;
-use api::access::{AccessMode, MODE_ANNOTATION};
+use api::access::AccessMode;
 use api::expiry::EXPIRES_AT_ANNOTATION;
 use api::sleep::SleepMode;
 use controller_runtime::{Client, Patch};
@@ -34,7 +34,8 @@ pub struct ClusterSettings {
     #[doc(hidden)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub origin: Option<Origin>,
-    /// The visitors that the cluster admits. By default, a fork has the access of its source.
+    /// The visitors that the cluster admits. By default, a fork has the access of its source. No run makes an existing
+    /// cluster public.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub access: Option<AccessMode>,
     /// If the cluster is created as a fork, its CronJobs are suspended.
@@ -56,6 +57,13 @@ impl ClusterSettings {
             return Err(Error::Conflict(format!(
                 "cluster {name:?} exists, and is not a fork that `deploy` has created; name another cluster, or omit \
                  the source of the fork"
+            )));
+        }
+        // The present release would be public until the new one works, and would stay so if that fails.
+        if self.access == Some(AccessMode::Public) && existing.is_some_and(Cluster::is_private) {
+            return Err(Error::Conflict(format!(
+                "cluster {name:?} is private, and a deployment does not make it public; omit the access, and run \
+                 `cluster update {name} --access public` when the release works"
             )));
         }
         if self.suspend_cron_jobs && self.fork_of.is_none() {
@@ -91,10 +99,15 @@ impl ClusterSettings {
         cluster
     }
 
-    /// Makes an existing cluster private if the run asks for that, and returns it. Call this before the run deploys
-    /// anything. [`Self::apply`] makes a cluster public afterwards.
+    /// Whether the run makes this public cluster private.
+    pub fn restricts_access(&self, cluster: &Cluster) -> bool {
+        self.access == Some(AccessMode::Private) && !cluster.is_private()
+    }
+
+    /// Makes an existing cluster private if the run asks for that, and returns it. Call this after a dry run, and before
+    /// the run deploys anything.
     pub async fn restrict_access(&self, workspace: &Client, cluster: Cluster) -> Result<Cluster, Error> {
-        if self.access != Some(AccessMode::Private) {
+        if !self.restricts_access(&cluster) {
             return Ok(cluster);
         }
         crate::access::set_mode(workspace, cluster, AccessMode::Private).await
@@ -120,9 +133,6 @@ impl ClusterSettings {
         }
         if is_new && let Some(source) = &self.fork_of {
             patch["metadata"]["annotations"][FORK_OF_ANNOTATION] = source.as_str().into();
-        }
-        if let Some(mode) = self.access.filter(|mode| *mode != cluster.access_mode()) {
-            patch["metadata"]["annotations"][MODE_ANNOTATION] = mode.as_str().into();
         }
         if let Some(origins) = self.origin.as_ref().and_then(|origin| origin.annotation(cluster)) {
             patch["metadata"]["annotations"][ORIGINS_ANNOTATION] = origins.into();
@@ -172,12 +182,16 @@ mod tests {
     }
 
     #[test]
-    fn a_run_changes_the_access_only_if_it_names_another_one() {
+    fn no_run_makes_a_private_cluster_public() {
         let with_access = |access| ClusterSettings { access, ..ClusterSettings::default() };
         let cluster = with_access(Some(AccessMode::Private)).new_cluster("pr-1");
         assert!(cluster.is_private());
         let patch = |access| with_access(access).patch(&cluster, false, Timestamp::UNIX_EPOCH);
-        assert_eq!([patch(None), patch(Some(AccessMode::Private))], [None, None]);
-        assert_eq!(patch(Some(AccessMode::Public)).unwrap()["metadata"]["annotations"][MODE_ANNOTATION], "public");
+        assert_eq!([None, Some(AccessMode::Private), Some(AccessMode::Public)].map(patch), [None, None, None]);
+        let public = with_access(Some(AccessMode::Public));
+        let error = public.validate("pr-1", Some(&cluster)).unwrap_err();
+        assert!(error.to_string().contains("`cluster update pr-1 --access public`"), "{error}");
+        public.validate("pr-1", Some(&Cluster::default())).unwrap();
+        public.validate("pr-1", None).unwrap();
     }
 }

@@ -16,6 +16,8 @@ use axum::Json;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use controller_runtime::Patch;
+use deploy::access::FORK_SOURCE_ANNOTATION;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt, StreamExt, TryStreamExt};
 use http::header;
@@ -162,7 +164,17 @@ pub(crate) async fn fork(Call { caller, input }: Call) -> Result<Value> {
     let source = caller.cluster(&source).await?;
     check_not_draining(&source)?;
     options.access = caller.access_of_new(options.access, Some(&source), false).await?;
-    Ok(output(&caller, transfers(&caller.gateway)?.fork_with_options(&source, &name, options).await?))
+    let transfers = transfers(&caller.gateway)?;
+    let workspace = caller.workspace();
+    // A separate task marks the fork even if the client disconnects.
+    let task = runtime::spawn(async move {
+        let fork = transfers.fork_with_options(&source, &name, options).await?;
+        let annotations = json!({FORK_SOURCE_ANNOTATION: source.metadata.name});
+        let patch = Patch::Merge(json!({"metadata": {"uid": fork.metadata.uid, "annotations": annotations}}));
+        let marked = workspace.patch::<Cluster>("", &name, &patch).await.map_err(Error::from);
+        marked.map_err(|error| error.kind.with(format!("{}. The new cluster {} remains", error.message, &*name)))
+    });
+    Ok(output(&caller, task.await.map_err(Error::internal)??))
 }
 
 /// `exportCluster`.

@@ -161,12 +161,25 @@ impl<W: Work> Run<'_, W> {
             member.check_cluster(self.cluster_name, Some(&cluster), api::account::MemberRole::Admin)?;
         }
         caller.check_access_change(&cluster, cluster_settings.access).await?;
-        let cluster =
-            if self.dry_run { cluster } else { cluster_settings.restrict_access(&caller.workspace(), cluster).await? };
-        let output = self.work.write(caller, &cluster, self.dry_run).await?;
-        let cluster =
-            if self.dry_run { cluster } else { cluster_settings.apply(&caller.workspace(), cluster, false).await? };
-        Ok(Outcome { output, cluster_created: false, expires_at: cluster.expires_at(), warning: None })
+        if self.dry_run {
+            let output = self.work.write(caller, &cluster, true).await?;
+            return Ok(Outcome { output, cluster_created: false, expires_at: cluster.expires_at(), warning: None });
+        }
+        let restricts_access = cluster_settings.restricts_access(&cluster);
+        if restricts_access {
+            // Settings that the run cannot use must not close the cluster.
+            self.work.write(caller, &cluster, true).await?;
+        }
+        let restricted = cluster_settings.restrict_access(&caller.workspace(), cluster.clone()).await?;
+        let warning = deploy::access::closed_ports_warning(&cluster, &restricted);
+        let output = match self.work.write(caller, &restricted, false).await {
+            Err(error) if restricts_access => {
+                return Err(error.kind.with(format!("{}. The cluster is now private", error.message)));
+            }
+            written => written?,
+        };
+        let cluster = cluster_settings.apply(&caller.workspace(), restricted, false).await?;
+        Ok(Outcome { output, cluster_created: false, expires_at: cluster.expires_at(), warning })
     }
 
     async fn create(&self) -> Result<Outcome<W::Output>> {

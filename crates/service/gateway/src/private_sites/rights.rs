@@ -1,7 +1,7 @@
 //! Decides which access mode a caller may choose.
 //!
-//! A caller who can create a cluster or deploy to it may make it private. Only the owner and the cluster's admins may make
-//! its data public, whether in the cluster itself or in a fork.
+//! Any caller may make a new cluster or a preview private. Only the owner and the cluster's admins may make a permanent
+//! cluster private, or make private data public, whether in the cluster itself or in a fork.
 
 use crate::auth::Caller;
 use crate::cluster::name_of;
@@ -19,7 +19,7 @@ impl Caller {
         has_expiry: bool,
     ) -> Result<Option<AccessMode>> {
         let wants_public = requested == Some(AccessMode::Public);
-        let is_preview = source.is_some() || has_expiry;
+        let is_preview = deploy::access::policy_applies(source.is_some(), has_expiry);
         if is_preview && self.requires_private_previews().await? {
             return if wants_public { Err(preview_must_be_private()) } else { Ok(Some(AccessMode::Private)) };
         }
@@ -31,8 +31,9 @@ impl Caller {
 
     /// Checks that the caller may give an existing cluster the `requested` mode.
     pub(crate) async fn check_access_change(&self, cluster: &Cluster, requested: Option<AccessMode>) -> Result<()> {
-        if requested != Some(AccessMode::Public) {
-            return Ok(());
+        let Some(mode) = requested else { return Ok(()) };
+        if mode == AccessMode::Private {
+            return self.check_may_restrict(cluster);
         }
         self.check_may_publish(cluster)?;
         if deploy::access::counts_as_preview(cluster) && self.requires_private_previews().await? {
@@ -45,6 +46,21 @@ impl Caller {
         self.gateway.control_plane.requires_private_previews(&self.account).await
     }
 
+    /// A caller who cannot undo the change must not take a site offline.
+    fn check_may_restrict(&self, cluster: &Cluster) -> Result<()> {
+        if cluster.is_private() || !deploy::access::is_permanent(cluster) {
+            return Ok(());
+        }
+        let name = name_of(cluster);
+        if self.permissions().is_some() {
+            return Err(ErrorKind::Forbidden.with(format!(
+                "cluster {name:?} is public and permanent, and no token can make it private; omit the access, or run \
+                 `cluster update {name} --access private` with a login"
+            )));
+        }
+        self.check_cluster_admin(cluster)
+    }
+
     fn check_may_publish(&self, cluster: &Cluster) -> Result<()> {
         if !cluster.is_private() {
             return Ok(());
@@ -54,8 +70,12 @@ impl Caller {
             let message = format!("cluster {name:?} is private, and no token can make it or a fork of it public");
             return Err(ErrorKind::Forbidden.with(message));
         }
+        self.check_cluster_admin(cluster)
+    }
+
+    fn check_cluster_admin(&self, cluster: &Cluster) -> Result<()> {
         match &self.member {
-            Some(member) => member.check_cluster(name, Some(cluster), MemberRole::Admin),
+            Some(member) => member.check_cluster(name_of(cluster), Some(cluster), MemberRole::Admin),
             None => Ok(()),
         }
     }

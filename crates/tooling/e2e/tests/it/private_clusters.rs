@@ -116,6 +116,79 @@ mod long {
     }
 
     #[test]
+    fn a_deleted_cluster_returns_public_only_if_its_newest_backup_says_so() -> Result<()> {
+        let backups = BackupDirectory::new()?;
+        let fixture =
+            Fixture::with_mode(Mode::InProcess, &[&backups.flag(), "--backup-interval=0", "--backup-keep-last=9"])?;
+        let cli = &fixture.cli;
+        let env = &fixture.gateway.env;
+        cli.output("cluster create shop")?;
+        cli.output("cluster create blog")?;
+        let first = back_up(env)?;
+        cli.output("cluster update shop --access private")?;
+        let second = back_up(env)?;
+        cli.output("cluster delete shop")?;
+        cli.output("cluster delete blog")?;
+        cli.output("cluster create shop")?;
+        back_up(env)?;
+        let check = |source: &str, flags: &str, access: &str| -> Result<()> {
+            let summary = cli.output(&format!("cluster restore {source} --backup {first} --as copy {flags}"))?;
+            assert_eq!(summary.contains("it is private"), access == "private", "{source} {flags}: {summary}");
+            assert_eq!(cli.json("cluster access get copy")?["access"], access, "{source} {flags}");
+            cli.output("cluster delete copy").map(drop)
+        };
+        check("shop", "", "private")?;
+        check("blog", "", "public")?;
+
+        // Without its catalogs, the backup is still listed. Without its manifest, it is not.
+        for directory in ["catalogs", "backups"] {
+            for entry in std::fs::read_dir(backups.path().join(directory))? {
+                let entry = entry?;
+                if entry.file_name().to_string_lossy().starts_with(&second) {
+                    std::fs::remove_file(entry.path())?;
+                    std::fs::write(entry.path(), [0; 100])?;
+                }
+            }
+            check("shop", "", "private")?;
+            check("blog", "", "private")?;
+        }
+        check("blog", "--access public", "public")?;
+        cli.output("cluster delete shop")?;
+        fixture.gateway.env.teardown()
+    }
+
+    #[test]
+    fn a_token_closes_only_a_preview_and_the_policy_covers_each_fork() -> Result<()> {
+        let fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG])?;
+        let cli = &fixture.cli;
+        let gateway_url = atproto::http::origin(&fixture.gateway.url);
+        let runner = Cli::client(e2e::Artifacts::from_environment()?)?;
+        cli.output("cluster create shop")?;
+        cli.output("cluster fork shop copy")?;
+        let token = cli.output("token create all --allow deploy --cluster * --fork-of shop")?;
+        let deploy = |flags: &str| {
+            let variables = [("SOCIALWEB_GATEWAY", gateway_url.as_str()), ("SOCIALWEB_TOKEN", token.trim())];
+            runner.run_with_env(&format!("deploy {IMAGE} --name idle --no-url --no-wait {flags}"), &variables)
+        };
+        for cluster in ["shop", "copy"] {
+            deploy(&format!("--cluster {cluster} --access private"))?.expect_error("no token can make it private")?;
+            assert_eq!(cli.json(&format!("cluster access get {cluster}"))?["access"], "public");
+        }
+        deploy("--cluster copy --fork-of shop")?.expect_error("is not a fork that `deploy` has created")?;
+        deploy("--cluster pr-1 --fork-of shop")?.ok()?;
+        deploy("--cluster pr-1 --fork-of shop --access private")?.ok()?;
+        assert_eq!(cli.json("cluster access get pr-1")?["access"], "private");
+
+        assert_eq!(cli.json("cluster access policy --private-previews")?["publicPreviews"], json!(["copy"]));
+        cli.output("cluster update copy --access private")?;
+        cli.run("cluster update copy --access public")?.expect_error("this account requires")?;
+        for cluster in ["pr-1", "copy", "shop"] {
+            cli.output(&format!("cluster delete {cluster}"))?;
+        }
+        fixture.gateway.env.teardown()
+    }
+
+    #[test]
     fn anonymous_requests_wake_no_sleeping_cluster() -> Result<()> {
         crawl(false)
     }
@@ -192,8 +265,8 @@ mod long {
             runner.run_with_env(line, &[("SOCIALWEB_GATEWAY", gateway_url.as_str()), ("SOCIALWEB_TOKEN", token.trim())])
         };
         let pipeline = cli.output("token create all --allow deploy,delete,test --cluster * --fork-of shop")?;
+        run(&pipeline, &format!("deploy {app} --access public"))?.expect_error("does not make it public")?;
         for line in [
-            format!("deploy {app} --access public"),
             format!("deploy {app} --cluster pr-1 --fork-of shop --access public"),
             "cluster fork shop ci-1 --expires-after 1h --access public".to_owned(),
             "cluster run --fork-of shop --access public -- true".to_owned(),

@@ -81,11 +81,8 @@ pub(super) async fn set_mode(backend: &Backend, name: &str, cluster: Cluster, mo
     }
     operations::update(backend, &cluster, &Change { access: Some(mode), ..Change::default() }).await?;
     let updated = backend.get(name).await?;
-    if !cluster.status.load_balancers.is_empty() && !updated.has_open_load_balancers() {
-        eprintln!(
-            "warning: the LoadBalancers of a private cluster are closed; `{PROGRAM} cluster access update {name} \
-             --load-balancers open` gives them new ports"
-        );
+    if let Some(warning) = deploy::access::closed_ports_warning(&cluster, &updated) {
+        eprintln!("warning: {}", printable(&warning));
     }
     Ok(updated)
 }

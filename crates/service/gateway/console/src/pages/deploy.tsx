@@ -70,7 +70,7 @@ export function createDeployForm(lifetime: AbortSignal, account: Account, initia
     if (!target) return "Public, as any new cluster";
     return `Keep the cluster ${isPrivate(target) ? "private" : "public"}`;
   }
-  const mayPublish = () => form.access === "public" && (!targetName() || isPrivate(findCluster(account, targetName())));
+  const isPublicRefused = () => form.access === "public" && isPrivate(findCluster(account, targetName()));
 
   const control = (key: keyof DeployForm) => ({ id: `deploy-${key}`, ...bind(form, key) });
   const imageNames = () => {
@@ -140,8 +140,8 @@ export function createDeployForm(lifetime: AbortSignal, account: Account, initia
             </p>
           </div>
           <AccessField id="deploy-access" form={form} defaultLabel={defaultAccessLabel()} />
-          {mayPublish() && (
-            <Notice tone="warning">This makes a private cluster public, with all of its apps and their data.</Notice>
+          {isPublicRefused() && (
+            <Notice tone="warning">A deployment cannot make this cluster public. Use its Access tab when the release works.</Notice>
           )}
         </div>
         <details class="card-body">

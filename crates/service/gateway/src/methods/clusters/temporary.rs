@@ -65,6 +65,9 @@ pub(crate) async fn create(Call { caller, input }: Call) -> Result<Value> {
 
     let expires_at = Timestamp::now() + SignedDuration::from_secs(expires_after_seconds.into());
     let mut annotations = BTreeMap::from([(EXPIRES_AT_ANNOTATION.to_owned(), format!("{expires_at:.0}"))]);
+    if let Some(source) = &source {
+        annotations.insert(deploy::access::FORK_SOURCE_ANNOTATION.to_owned(), name_of(source).to_owned());
+    }
     if let Some(token) = caller.token() {
         let _lock = caller.gateway.lock_account(&caller.account.did).await;
         // A revocation may have finished while this call waited.

@@ -19,7 +19,7 @@ impl BackupDirectory {
         Ok(Self(tempfile::tempdir()?))
     }
 
-    fn path(&self) -> PathBuf {
+    pub(crate) fn path(&self) -> PathBuf {
         self.0.path().join("repository")
     }
 

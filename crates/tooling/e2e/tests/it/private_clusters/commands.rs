@@ -104,7 +104,13 @@ mod long {
             let shop = Way::to("the app", site(&deploy("--env V=1")?)?);
             shop.expect("", 200)?;
             client.run("cluster access create-link shop review")?.expect_error("make it private first")?;
+            let refused = format!("deploy {IMAGE} --name other --cluster shop --access private --no-url");
+            client.run(&format!("{refused} --depends-on missing"))?.expect_error("deploy it first")?;
+            assert_eq!(client.settings("shop")?["access"], "public");
             deploy("--env V=2 --access private")?;
+            client
+                .run(&format!("deploy {IMAGE} --name shop --access public"))?
+                .expect_error("`cluster update shop --access public`")?;
             shop.expect("", 401)?;
             deploy("--env V=3")?;
             client.output("app rollback shop")?;

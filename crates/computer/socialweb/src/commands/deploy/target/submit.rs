@@ -5,7 +5,7 @@ use crate::arguments::access::CopyFlags;
 use crate::commands::cluster::{Backend, ensure_online, wait_until_ready};
 use crate::commands::transfer::TransferClient;
 use crate::paths::Paths;
-use crate::remote::{Session, error_name};
+use crate::remote::{Session, error_name, printable};
 use anyhow::Result;
 use api::Cluster;
 use atproto::xrpc::Call;
@@ -47,7 +47,11 @@ impl Target {
         }
         let (client, mut cluster) = self.open_or_create(root, paths, cluster_settings, existing).await?;
         if !dry_run {
-            cluster = cluster_settings.restrict_access(root, cluster).await?;
+            if cluster_settings.restricts_access(&cluster) {
+                // Settings that the run cannot use must not close the cluster.
+                deploy::deploy(&client, &cluster, settings, true).await?;
+            }
+            cluster = restrict_access(root, cluster_settings, &cluster).await?;
             match deploy::claim_short_name(root, &client, &cluster, settings, true).await {
                 Err(error) if is_missing => anyhow::bail!("{error}. The new cluster {name} remains"),
                 claimed => claimed?,
@@ -102,7 +106,10 @@ impl Target {
         if dry_run {
             return Ok(plan.preview(Some(&client), &cluster).await?);
         }
-        let cluster = cluster_settings.restrict_access(root, cluster).await?;
+        if cluster_settings.restricts_access(&cluster) {
+            plan.preview(Some(&client), &cluster).await?;
+        }
+        let cluster = restrict_access(root, cluster_settings, &cluster).await?;
         let mut deployed = plan.deploy(root, &client, &cluster, true).await?;
         deployed.cluster_created = is_missing;
         if is_missing {
@@ -151,6 +158,15 @@ impl Target {
         let cluster = wait_until_ready(&self.backend, name, cluster).await?;
         Ok((self.local_client(&cluster).await?, cluster))
     }
+}
+
+/// Prints the warning at once, because the ports stay closed if the run fails.
+async fn restrict_access(root: &Client, settings: &ClusterSettings, cluster: &Cluster) -> Result<Cluster> {
+    let restricted = settings.restrict_access(root, cluster.clone()).await?;
+    if let Some(warning) = deploy::access::closed_ports_warning(cluster, &restricted) {
+        eprintln!("warning: {}", printable(&warning));
+    }
+    Ok(restricted)
 }
 
 /// Returns the warning for a new cluster, if it is a public fork.
