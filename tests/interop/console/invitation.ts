@@ -5,7 +5,7 @@
 import assert from "node:assert/strict";
 import type { Page } from "playwright-core";
 import { input, openOtherBrowser, runScenario } from "./harness.ts";
-import { expectOrders, managePrivateCluster, ordersUrl, otherTenant, shop } from "./private-cluster.ts";
+import { expectOrders, expectSecondHost, managePrivateCluster, ordersUrl, otherTenant, shop } from "./private-cluster.ts";
 import {
   button,
   card,
@@ -88,6 +88,7 @@ async function accept(page: Page, invitation: string): Promise<void> {
   await button(page, "Accept").click();
   await expectOrders(page, INVITED_QUERY);
   assert.deepEqual(await shopCookies(page), [MEMBER_COOKIE]);
+  await expectSecondHost(page);
 
   await page.goto("/#/members");
   await button(page, "Account: corp:bob").waitFor();

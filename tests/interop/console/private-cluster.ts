@@ -21,8 +21,9 @@ import {
   waitForText,
 } from "./steps.ts";
 
-/** The origins of the owner's app, and of the app of another tenant below the same domain. */
-export const { shop, otherTenant } = input as typeof input & { shop: string; otherTenant: string };
+/** The two origins of the owner's app, and that of the app of another tenant below the same domain. */
+export const { shop, secondHost, otherTenant } = input as typeof input &
+  Record<"shop" | "secondHost" | "otherTenant", string>;
 
 /** The app responds with "orders" and the query that it has received. */
 export const ordersUrl = (query: string) => `${shop}/cgi-bin/orders?${query}`;
@@ -33,6 +34,16 @@ const LINKS_CARD = "Share links and header secrets";
 export async function expectOrders(page: Page, query: string): Promise<void> {
   await page.waitForURL(({ href }) => href === ordersUrl(query));
   assert.equal((await page.locator("body").innerText()).trim(), `orders ${query}`);
+}
+
+/** Checks that a script of the open page reaches the cluster's second host, which the browser has never opened. */
+export async function expectSecondHost(page: Page): Promise<void> {
+  const url = `${secondHost}/cgi-bin/orders?from=script`;
+  const [response] = await Promise.all([
+    page.waitForResponse(url),
+    page.evaluate((target) => void fetch(target, { mode: "no-cors", credentials: "include" }), url),
+  ]);
+  assert.equal(response.status(), 200);
 }
 
 async function waitForResponse(path: string, expected: string, headers: Record<string, string> = {}): Promise<void> {
@@ -84,10 +95,15 @@ async function createAndRevokeShareLink(page: Page): Promise<void> {
   const guest = await openOtherBrowser(page);
   await until("the link to work", async () => (await guest.goto(shareLink))?.ok() === true);
   await expectOrders(guest, "from=link");
+  await expectSecondHost(guest);
+  assert.equal((await guest.goto(secondHost))?.url(), `${secondHost}/`);
+  await guest.goto(shop);
 
   await button(page, `Revoke ${MARKUP}`).click();
   await submitDialog(page, "Revoke");
-  await until("the end of the link", async () => (await guest.goto(shareLink))?.status() === 403);
+  // The page of a valid link navigates, which would interrupt the next `goto`.
+  await until("the end of the link", () => guest.evaluate(async (url) => (await fetch(url)).status === 403, shareLink));
+  assert.equal((await guest.goto(shareLink))?.status(), 403);
   await guest.goto(ordersUrl("from=cookie"), { waitUntil: "commit" });
   await heading(guest, "Sign in").waitFor();
   await guest.context().close();

@@ -27,7 +27,7 @@ use tokio::sync::OnceCell;
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_CACHED_RULES: NonZeroUsize = NonZeroUsize::new(512).expect("512 is not zero");
 const MAX_CACHED_SESSIONS: NonZeroUsize = NonZeroUsize::new(4096).expect("4096 is not zero");
-/// A code lasts a minute, and only members can obtain one.
+/// A code lasts a minute, and only admitted visitors can obtain one.
 const MAX_SPENT_CODES: NonZeroUsize = NonZeroUsize::new(4096).expect("4096 is not zero");
 
 /// The server's key for tickets, and its knowledge of members.
@@ -77,7 +77,7 @@ pub(crate) struct Site {
 
 impl Site {
     /// Returns a share link or header secret that has neither expired nor been revoked.
-    fn credential(&self, id: &str) -> Option<&Credential> {
+    pub(crate) fn credential(&self, id: &str) -> Option<&Credential> {
         let found = self.rules.credentials.iter().find(|credential| credential.id == id);
         found.filter(|credential| credential.is_valid_at(Timestamp::now()))
     }

@@ -12,6 +12,7 @@ use k8s_openapi::api::networking::v1::{
 };
 use serde_json::{Value, json};
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 pub(crate) const CLASS_NAME: &str = "socialweb";
@@ -199,6 +200,43 @@ impl Routes {
             let ingresses = self.ingresses.store().indexed(HOST_INDEX, cluster, pattern);
             ingresses.iter().any(|(_, ingress)| self.is_served(cluster, ingress))
         })
+    }
+
+    /// Returns the host names and wildcards of a cluster's routes, and their aliases if it is a copy. A route without a
+    /// host adds `default_hosts`. The cluster need not own the names.
+    pub(crate) async fn hosts(&self, cluster: &Arc<str>, default_hosts: Vec<String>) -> BTreeSet<String> {
+        let attachments = self.attachments(cluster).await;
+        let routes = self.clone();
+        let owned_cluster = cluster.clone();
+        let collect = move || routes.collect_hosts(&owned_cluster, attachments.as_deref(), default_hosts);
+        controller_runtime::compute(cluster, collect).await
+    }
+
+    fn collect_hosts(
+        &self,
+        cluster: &Arc<str>,
+        attachments: Option<&Attachments>,
+        default_hosts: Vec<String>,
+    ) -> BTreeSet<String> {
+        let mut hosts: BTreeSet<String> = BTreeSet::new();
+        let mut serves_any_host = false;
+        for ingress in self.ingresses.store().in_cluster(cluster) {
+            if self.is_served(cluster, &ingress) {
+                hosts.extend(rules(&ingress).map(host_of).map(str::to_owned));
+                serves_any_host |= default_backend(&ingress).is_some();
+            }
+        }
+        serves_any_host |= hosts.remove(ANY_HOST);
+        if let Some(attachments) = attachments {
+            hosts.extend(attachments.host_users().into_iter().flat_map(|user| user.hosts));
+            serves_any_host |= attachments.serves_any_host();
+        }
+        let aliases: Vec<String> = hosts.iter().filter_map(|host| self.copies.alias(cluster, host)).collect();
+        hosts.extend(aliases);
+        if serves_any_host {
+            hosts.extend(default_hosts);
+        }
+        hosts
     }
 
     /// The served Ingresses that mention a host pattern, oldest first.

@@ -300,6 +300,11 @@ impl Attachments {
         gateways.chain(routes).filter(|user| !user.hosts.is_empty()).collect()
     }
 
+    /// Whether a route matches every name of the cluster.
+    pub(crate) fn serves_any_host(&self) -> bool {
+        self.gateway_for_any_host().is_some()
+    }
+
     /// Returns a Gateway with a route that matches every name of the cluster, and so its subdomain.
     pub(super) fn gateway_for_any_host(&self) -> Option<&Gateway> {
         let routes = self.routes.iter().filter(|(route, _)| route.spec.hostnames().is_empty());

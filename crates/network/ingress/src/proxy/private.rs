@@ -1,6 +1,8 @@
 //! Admits or refuses a request to a private cluster. This precedes the loading of a hibernated cluster and the wake of a
 //! sleeping one.
 
+mod other_hosts;
+mod page;
 mod sign_in;
 
 use super::headers::Target;
@@ -26,6 +28,7 @@ const NO_CREDENTIAL: Error = Error::Unauthorized(
 );
 const INVALID_SECRET: Error =
     Error::Unauthorized("the secret in the header Socialweb-Access is unknown, has expired or was revoked");
+const INVALID_URL: Error = Error::BadRequest("the URL is invalid");
 
 type OwnResponse = Response<Full<Bytes>>;
 /// The proxy's own response, or the admitted request.
@@ -72,6 +75,9 @@ impl Request<'_> {
         match self.target.path.as_str() {
             LINK_PATH | CALLBACK_PATH if needs_https => return self.redirect_to_https().map(ControlFlow::Break),
             LINK_PATH => return self.open_link().await.map(ControlFlow::Break),
+            CALLBACK_PATH if self.head.method == Method::POST => {
+                return self.accept_posted_code().await.map(ControlFlow::Break);
+            }
             CALLBACK_PATH => return self.finish_sign_in().await.map(ControlFlow::Break),
             _ => {}
         }
@@ -157,21 +163,24 @@ impl Request<'_> {
         has_own_scheme && url.port_u16() == self.target.port() && owner.as_ref() == Some(&self.site.cluster)
     }
 
+    /// Returns the `Origin` header, if it names a host of the same cluster.
+    fn own_origin(&self) -> Option<&HeaderValue> {
+        let origin = self.head.headers.get(header::ORIGIN)?;
+        let url = Uri::try_from(origin.as_bytes()).ok()?;
+        self.is_own_url(&url).then_some(origin)
+    }
+
     /// Responds to a CORS preflight from another host name of the cluster. A preflight has no cookie, and any client can
     /// claim its origin, so it must not reach the Pod. The application's response to the next request still applies.
     fn own_preflight(&self) -> Option<OwnResponse> {
         let request_headers = &self.head.headers;
         let method = request_headers.get(header::ACCESS_CONTROL_REQUEST_METHOD)?;
-        let origin = request_headers.get(header::ORIGIN)?;
-        let url = Uri::try_from(origin.as_bytes()).ok()?;
-        if self.head.method != Method::OPTIONS || !self.is_own_url(&url) {
+        if self.head.method != Method::OPTIONS {
             return None;
         }
-        let mut response = text_response(StatusCode::NO_CONTENT, String::new());
+        let mut response = cors_response(self.own_origin()?);
         let response_headers = response.headers_mut();
-        response_headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
         response_headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, method.clone());
-        response_headers.insert(header::ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"));
         if let Some(names) = request_headers.get(header::ACCESS_CONTROL_REQUEST_HEADERS) {
             response_headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, names.clone());
         }
@@ -183,10 +192,21 @@ impl Request<'_> {
     }
 }
 
-/// Returns a redirect that no probe takes for the application's response.
+/// Returns an empty response to a request with cookies from a page of `origin`.
+fn cors_response(origin: &HeaderValue) -> OwnResponse {
+    let mut response = text_response(StatusCode::NO_CONTENT, String::new());
+    let response_headers = response.headers_mut();
+    response_headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
+    response_headers.insert(header::ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"));
+    response
+}
+
 fn redirect(location: &str, set_cookies: &[String]) -> Result<OwnResponse, Error> {
-    const INVALID_URL: Error = Error::BadRequest("the URL is invalid");
-    let mut response = https::redirect_to(StatusCode::SEE_OTHER, location).ok_or(INVALID_URL)?;
+    finish_response(https::redirect_to(StatusCode::SEE_OTHER, location).ok_or(INVALID_URL)?, set_cookies)
+}
+
+/// Adds cookies to a response, and marks it so that no probe takes it for the application's.
+fn finish_response(mut response: OwnResponse, set_cookies: &[String]) -> Result<OwnResponse, Error> {
     let response_headers = response.headers_mut();
     response_headers.insert("proxy-status", HeaderValue::from_static(api::ingress::PROXY_STATUS));
     response_headers.insert(header::REFERRER_POLICY, HeaderValue::from_static("no-referrer"));

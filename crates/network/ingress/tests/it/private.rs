@@ -1,5 +1,6 @@
 //! Tests the ways into the private cluster `first`. The cluster `second` belongs to another tenant.
 
+mod other_hosts;
 mod sign_in;
 
 use crate::fixture::{Proxy, read_until, wait_for_close};

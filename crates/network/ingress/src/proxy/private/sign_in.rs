@@ -11,7 +11,7 @@ use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_enco
 use serde::Deserialize;
 
 /// The cookie of a member also ends with the member's session.
-const MEMBER_COOKIE_LIFETIME: SignedDuration = SignedDuration::from_hours(7 * 24);
+pub(super) const MEMBER_COOKIE_LIFETIME: SignedDuration = SignedDuration::from_hours(7 * 24);
 const ATTEMPT_LIFETIME: SignedDuration = SignedDuration::from_mins(30);
 /// A browser keeps at most this many unfinished sign-ins for a host name, which limits the size of its requests.
 const MAX_ATTEMPTS: usize = 8;
@@ -23,7 +23,8 @@ const COOKIE_VALUE: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b',').add(b';'
 const NO_SIGN_IN: Error = Error::Unauthorized("this site is private; ask its owner for a share link");
 const INVALID_LINK: Error =
     Error::Forbidden("this share link is unknown, has expired or was revoked; ask the site's owner for a new one");
-const INVALID_CODE: Error = Error::Forbidden("this sign-in has expired or was already used; open the site again");
+pub(super) const INVALID_CODE: Error =
+    Error::Forbidden("this sign-in has expired or was already used; open the site again");
 const OTHER_BROWSER: Error =
     Error::Forbidden("this browser has not started this sign-in, or it refuses cookies; open the site again");
 
@@ -57,7 +58,7 @@ impl Request<'_> {
         let expires_at = link.expires_at.ok_or(INVALID_LINK)?;
         let subject = Subject::Credential(link.id.clone());
         let cookie = self.ticket_cookie(cookies::LINK, &subject, expires_at).await?;
-        redirect(&query.path, &[cookie])
+        self.continue_to(&query.path, &subject, &[cookie]).await
     }
 
     /// Sends the browser to the gateway. The path to return to stays in the browser, together with the nonce.
@@ -95,19 +96,33 @@ impl Request<'_> {
         let origin = access.origin_of(&self.target.host);
         let key = access.key().await?;
         let claim = key.verify(&self.site.object, Audience::Code(&origin, &state), &code, Timestamp::now());
-        let subject = claim.and_then(Subject::parse).ok_or(INVALID_CODE)?;
+        let Some(subject) = claim.and_then(Subject::parse) else {
+            return self.resume_stale_tab(&state, INVALID_CODE).await;
+        };
         // A code that has reached the wrong browser is spent too, so the one that started the sign-in cannot use it.
         if !access.spend_code(&state) {
-            return Err(INVALID_CODE);
+            return self.resume_stale_tab(&state, INVALID_CODE).await;
         }
-        let (attempt, encoded_path) = self.find_attempt(&state).ok_or(OTHER_BROWSER)?;
+        let Some((attempt, path)) = self.find_attempt(&state) else {
+            return self.resume_stale_tab(&state, OTHER_BROWSER).await;
+        };
         access.forget(&self.site, &subject);
         if access.check(&self.site, &subject).await?.is_none() {
             return Err(Error::Forbidden("you are not a member of this site's cluster; ask its owner"));
         }
         let cookie = self.ticket_cookie(cookies::MEMBER, &subject, Timestamp::now() + MEMBER_COOKIE_LIFETIME).await?;
-        let path = percent_decode_str(encoded_path).decode_utf8_lossy();
-        redirect(local_path(&path), &[cookie, self.deleted_cookie(attempt)])
+        self.continue_to(&path, &subject, &[cookie, self.deleted_cookie(attempt)]).await
+    }
+
+    /// Responds to a callback that cannot be used. The browser may have a valid cookie by now, from another tab.
+    async fn resume_stale_tab(&self, state: &str, refusal: Error) -> Result<OwnResponse, Error> {
+        if self.identify_by_cookie().await?.is_none() {
+            return Err(refusal);
+        }
+        match self.find_attempt(state) {
+            Some((attempt, path)) => redirect(&path, &[self.deleted_cookie(attempt)]),
+            None => redirect("/", &[]),
+        }
     }
 
     /// The names and values of the cookies of unfinished sign-ins. Browsers send the oldest first.
@@ -116,15 +131,21 @@ impl Request<'_> {
         own.filter(|(name, _)| name.starts_with(cookies::ATTEMPT_PREFIX))
     }
 
-    /// Returns the name of the cookie that has the nonce of `state`, and its path.
-    fn find_attempt(&self, state: &str) -> Option<(&str, &str)> {
+    /// Returns the name of the cookie that has the nonce of `state`, and the path to return to.
+    fn find_attempt(&self, state: &str) -> Option<(&str, String)> {
         let id = state.get(..ATTEMPT_ID_DIGITS)?;
         let (name, value) = self.attempts().find(|(name, _)| name.ends_with(id))?;
-        let (nonce, path) = value.split_once('.')?;
-        (tickets::digest(nonce) == state).then_some((name, path))
+        let (nonce, encoded_path) = value.split_once('.')?;
+        let path = percent_decode_str(encoded_path).decode_utf8_lossy();
+        (tickets::digest(nonce) == state).then(|| (name, local_path(&path).to_owned()))
     }
 
-    async fn ticket_cookie(&self, name: &str, subject: &Subject, expires_at: Timestamp) -> Result<String, Error> {
+    pub(super) async fn ticket_cookie(
+        &self,
+        name: &str,
+        subject: &Subject,
+        expires_at: Timestamp,
+    ) -> Result<String, Error> {
         let access = &self.context.access;
         let key = access.key().await?;
         let ticket = key.sign(&self.site.object, Audience::Cookie(&self.target.host), &subject.to_string(), expires_at);

@@ -4,14 +4,14 @@ use super::*;
 use api::access::tickets::{CALLBACK_PATH, SignInRequest};
 
 /// A sign-in that the proxy has sent to the gateway.
-struct Attempt {
+pub(super) struct Attempt {
     request: SignInRequest,
     /// The request header with the browser's nonce.
-    cookie: String,
+    pub(super) cookie: String,
 }
 
 impl Scene {
-    async fn start_sign_in(&self, host: &str, path: &str) -> Attempt {
+    pub(super) async fn start_sign_in(&self, host: &str, path: &str) -> Attempt {
         let response = self.request_to(host, &format!("GET {path}"), PAGE_LOAD).await;
         let (_, query) = header(&response, "location").split_once('?').expect("the redirect has a query");
         Attempt {
@@ -21,7 +21,7 @@ impl Scene {
     }
 
     /// Does the gateway's part, and returns the request line of the callback.
-    fn authorize(&self, attempt: &Attempt, session: &str) -> String {
+    pub(super) fn authorize(&self, attempt: &Attempt, session: &str) -> String {
         let SignInRequest { cluster, origin, state, ticket, .. } = &attempt.request;
         let object = self.proxy.cluster(cluster);
         assert!(key().verify(&object, Audience::SignIn(origin, state), ticket, Timestamp::now()).is_some());
@@ -67,6 +67,23 @@ async fn a_code_works_only_in_its_browser_on_its_host_and_for_a_member() {
     let request_as_code = format!("GET {CALLBACK_PATH}?state={state}&code={ticket}");
     scene.expect(&request_as_code, &victim.cookie, "this sign-in has expired").await;
     scene.expect(&scene.authorize(&victim, "gateway/sessions/a/stranger"), &victim.cookie, "not a member").await;
+}
+
+#[tokio::test]
+async fn a_stale_tab_continues_if_the_browser_has_a_valid_cookie() {
+    let scene = Scene::start("https://*.test", LONG_INTERVAL).await;
+    let member = format!("{PAGE_LOAD}{}", scene.member_cookie("first.test", SESSION));
+    let attempt = scene.start_sign_in("first.test", "/orders").await;
+    let callback = scene.authorize(&attempt, SESSION);
+    // The browser has dropped the attempt's cookie.
+    let response = scene.expect(&callback, &member, "location: /\r\n").await;
+    assert!(!response.contains("set-cookie"), "{response}");
+    let invalid_callback = format!("{callback}0");
+    let stranger = scene.member_cookie("first.test", "gateway/sessions/a/stranger");
+    for line in [callback, invalid_callback] {
+        scene.expect(&line, &format!("{member}{}", attempt.cookie), "location: /orders\r\n").await;
+        scene.expect(&line, &format!("{stranger}{}", attempt.cookie), FORBIDDEN).await;
+    }
 }
 
 #[tokio::test]

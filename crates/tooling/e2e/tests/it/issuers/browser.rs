@@ -3,11 +3,11 @@
 
 use super::Fixture;
 use super::mock::{CLIENT_ID, CLIENT_SECRET};
-use anyhow::Result;
+use anyhow::{Context, Result};
 use atproto::Url;
 use atproto::http::origin;
 use e2e::gateway::{User, string};
-use e2e::ingress::LISTEN_FLAG;
+use e2e::ingress::{LISTEN_FLAG, Site};
 use e2e::interop::start_script;
 use e2e::{IMAGE, WAIT_TIMEOUT, until};
 use serde_json::json;
@@ -29,6 +29,24 @@ fn deploy(fixture: &Fixture, handle: &str, name: &str) -> Result<Url> {
     Ok(string(&rollout()?["url"])?.parse()?)
 }
 
+/// Serves the only app of a cluster at a second host name, and returns its origin.
+fn add_second_host(fixture: &Fixture, handle: &str, name: &str) -> Result<String> {
+    let gateway = &fixture.gateway;
+    let owner = User::create(&fixture.network, handle)?.tokens();
+    let input = json!({"name": name});
+    let Site { host, port } = Site::of_cluster(&gateway.call(&owner, "getCluster", &input)?["cluster"])?;
+    let kubectl = gateway.kubectl(&string(&gateway.call(&owner, "getKubeconfig", &input)?["kubeconfig"])?)?;
+    let original = kubectl.list(&["ingresses", "--all-namespaces"])?.pop().context("the app has no Ingress")?;
+    let ingress = json!({
+        "apiVersion": "networking.k8s.io/v1",
+        "kind": "Ingress",
+        "metadata": {"name": "api", "namespace": original["metadata"]["namespace"]},
+        "spec": {"rules": [{"host": format!("api.{host}"), "http": original["spec"]["rules"][0]["http"]}]},
+    });
+    kubectl.apply(&ingress.to_string())?;
+    Ok(format!("http://api.{host}:{port}"))
+}
+
 mod long {
     use super::*;
 
@@ -47,12 +65,14 @@ mod long {
         issuer.write_stdin(&format!("{}\n", fixture.gateway.url.join("/oauth/callback/corp")?))?;
         issuer.wait_for_output("issuer ready", WAIT_TIMEOUT)?;
         let shop = deploy(&fixture, "first.test", "shop")?;
+        let second_host: Url = add_second_host(&fixture, "first.test", "shop")?.parse()?;
         let blog = deploy(&fixture, "second.test", "blog")?;
         let input = json!({
             "handle": "first.test",
             "shop": origin(&shop),
+            "secondHost": origin(&second_host),
             "otherTenant": origin(&blog),
-            "hosts": [shop.host_str(), blog.host_str()],
+            "hosts": [shop.host_str(), second_host.host_str(), blog.host_str()],
         });
         crate::console::run_on("invitation", &fixture.gateway, input)?;
         for (handle, name) in [("first.test", "shop"), ("first.test", "worker"), ("second.test", "blog")] {
