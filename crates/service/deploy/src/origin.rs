@@ -52,7 +52,7 @@ impl Origin {
         let name = name_of(cluster);
         Err(Error::Conflict(format!(
             "the cluster {name} was deployed from another directory or Git repository. If this is a different project, \
-             pass --cluster with a new name. To replace the cluster's apps with these, pass --cluster {name} once"
+             pass --cluster with a new name. To replace the cluster's apps with these, pass --cluster {name}"
         )))
     }
 

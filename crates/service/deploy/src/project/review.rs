@@ -107,9 +107,11 @@ fn check_new_claims(
             let is_replaced = |(claim, other): &(&str, &str)| {
                 other == path || (overlaps(other) && !after.contains_key(claim)) || !is_mounted(claim)
             };
-            let Some((claim, _)) = claims_of(app).into_iter().find(is_replaced) else { continue };
+            let Some((claim, old_path)) = claims_of(app).into_iter().find(is_replaced) else { continue };
             let owner = text(&app["metadata"]["name"]);
-            let other_way = if has_worked {
+            let other_way = if has_worked && !overlaps(old_path) {
+                format!("add the new volume in one run that also mounts {old_path}, and remove that mount in the next")
+            } else if has_worked {
                 format!("delete each service that uses the volume: {}", deletion_advice(owner, cluster))
             } else {
                 format!("add {name} in one run, and remove {owner} in the next")

@@ -256,7 +256,7 @@ mod long {
         deploy(&replaced, "first", "")?.expect_error("store would get an empty volume at /store")?;
         emptied["services"]["db"]["volumes"] = json!([]);
         emptied["services"]["db"]["x-socialweb"]["image_volumes"] = json!(["/store"]);
-        deploy(&emptied, "first", "")?.expect_error("db would get an empty volume at /store")?;
+        deploy(&emptied, "first", "")?.expect_error("in one run that also mounts /data")?;
 
         // A later run waits for a migration that hangs, and names the way out.
         let mut hanging = file.clone();
