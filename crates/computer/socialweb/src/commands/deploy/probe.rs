@@ -4,7 +4,6 @@ use super::target::Target;
 use crate::commands::cluster::Backend;
 use crate::commands::cluster::access::operations::{self, VisitToken};
 use anyhow::{Context, Error, Result};
-use api::Cluster;
 use api::access::SECRET_HEADER;
 use atproto::Url;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -20,7 +19,7 @@ const LOCAL_SECRET_LIFETIME_SECS: u32 = 900;
 /// only after a moment.
 pub(super) struct Visitor<'a> {
     target: &'a Target,
-    access: Option<(Cluster, VisitToken)>,
+    access: Option<VisitToken>,
 }
 
 impl<'a> Visitor<'a> {
@@ -35,17 +34,18 @@ impl<'a> Visitor<'a> {
             let cluster = backend.get(&self.target.cluster).await?;
             if cluster.is_private() {
                 let token = operations::visit_token(backend, &cluster, LOCAL_SECRET_LIFETIME_SECS).await?;
-                self.access = Some((cluster, token));
+                self.access = Some(token);
             }
         }
-        Ok(self.access.as_ref().map(|(_, token)| token.token.as_str()))
+        Ok(self.access.as_ref().map(|token| token.token.as_str()))
     }
 
     /// Revokes the header secret, if the probes have created one.
     pub(super) async fn leave(self) {
-        if let Some((cluster, VisitToken { id: Some(id), .. })) = &self.access
-            && let Err(error) = Box::pin(operations::revoke_credential(&self.target.backend, cluster, id)).await
-        {
+        let Some(VisitToken { id: Some(id), .. }) = &self.access else { return };
+        let Target { backend, cluster, .. } = self.target;
+        let revoke = async { operations::revoke_credential(backend, &backend.get(cluster).await?, id).await };
+        if let Err(error) = Box::pin(revoke).await {
             eprintln!("warning: the header secret {id} of the URL's check remains until it expires: {error:#}");
         }
     }
