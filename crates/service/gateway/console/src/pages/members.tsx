@@ -58,7 +58,7 @@ export function createMembersPage(lifetime: AbortSignal, account: Account): View
       fields: () =>
         member.did !== account.value?.did && (
           <Checkbox state={form} name="revoke">
-            Also revoke their tokens, share links, header secrets, webhook, members and bindings
+            Also revoke their tokens, share links, header secrets, webhook and members
           </Checkbox>
         ),
       submitLabel: "Remove",

@@ -275,12 +275,17 @@ spec: {defaultBackend: {service: {name: shop, port: {number: 80}}}}";
         let kubectl = kubectl_of(&fixture, &runner, &token, "ci-1")?;
         let workspace = gateway.call(&gateway.sign_in("first.test")?, "getWorkspaceKubeconfig", &json!({}))?;
         let did = fixture.user("first.test")?.did;
-        for (owner, name) in [
-            (staging.clone(), staging.logical_cluster()?),
-            (gateway.kubectl(&string(&workspace["kubeconfig"])?)?, workspace_path(&workspace_name(did.as_str()))),
-            (gateway.env.root_kubectl(), "root".to_owned()),
+        let clusters = format!("apis/{}/clusters", api::API_VERSION);
+        for (owner, name, path) in [
+            (staging.clone(), staging.logical_cluster()?, "api/v1/namespaces"),
+            (
+                gateway.kubectl(&string(&workspace["kubeconfig"])?)?,
+                workspace_path(&workspace_name(did.as_str())),
+                &*clusters,
+            ),
+            (gateway.env.root_kubectl(), "root".to_owned(), &*clusters),
         ] {
-            let request = ["get", "--raw", &format!("/clusters/{name}/api/v1/namespaces")];
+            let request = ["get", "--raw", &format!("/clusters/{name}/{path}")];
             owner.run_ok(&request)?;
             ensure!(!kubectl.run(&request)?.status.success(), "the kubeconfig reaches {name}");
         }
