@@ -14,6 +14,8 @@ mod clock;
 mod error_chain;
 mod io_context;
 mod keyed;
+#[doc(hidden)]
+pub mod load;
 pub mod logging;
 mod rate_limit;
 mod retry;
