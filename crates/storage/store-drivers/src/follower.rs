@@ -136,7 +136,7 @@ impl Follower {
         }
     }
 
-    async fn check_health(&self) {
+    pub(crate) async fn check_health(&self) {
         let mut is_healthy = true;
         while self.fatal_error.get().is_none() {
             sleep(self.options.health_interval).await;

@@ -47,6 +47,22 @@ pub async fn open(url: &str, options: Options) -> Result<Arc<dyn Store>, Error> 
     Ok(Arc::new(store))
 }
 
+/// Opens a further client of an existing store, for a few small requests that must not wait behind those of the first.
+/// It has its own connections and commit queue, whose tasks run on the caller's runtime. It has no change feed, so its
+/// watches fail.
+///
+/// # Errors
+/// If the URL is invalid, no endpoint responds, or the server refuses the connections.
+#[doc(hidden)]
+pub async fn open_without_feed(url: &str) -> Result<Arc<dyn Store>, Error> {
+    let options = Options { create: false, ..Options::default() };
+    let mut url = parse_url(url)?;
+    url.pool_size = Some(1);
+    url.has_feed = false;
+    let backend = connect_to(&url, &options).await?;
+    Ok(Arc::new(remote::Remote::start_without_feed(backend, options).await?))
+}
+
 /// Checks the syntax and the parameters of `url`, without connecting.
 ///
 /// # Errors
@@ -60,15 +76,18 @@ fn parse_url(url: &str) -> Result<StoreUrl, Error> {
 }
 
 async fn connect(url: &str, options: &Options) -> Result<Arc<dyn Backend>, Error> {
-    let url = parse_url(url)?;
+    connect_to(&parse_url(url)?, options).await
+}
+
+async fn connect_to(url: &StoreUrl, options: &Options) -> Result<Arc<dyn Backend>, Error> {
     Ok(match url.driver {
         #[cfg(feature = "etcd")]
-        Driver::Etcd => Arc::new(etcd::Etcd::connect(&url, options).await?),
+        Driver::Etcd => Arc::new(etcd::Etcd::connect(url, options).await?),
         #[cfg(not(feature = "etcd"))]
         Driver::Etcd => {
             let message = "this build has no etcd driver; install `protoc`, and build with the cargo feature `etcd`";
             return Err(Error::Failed(message.to_owned()));
         }
-        Driver::Postgres => Arc::new(postgres::Postgres::connect(&url, options).await?),
+        Driver::Postgres => Arc::new(postgres::Postgres::connect(url, options).await?),
     })
 }

@@ -22,13 +22,23 @@ const FEED_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) struct Remote {
     follower: Arc<Follower>,
     task: JoinHandle<()>,
+    has_feed: bool,
 }
 
 impl Remote {
     pub(crate) async fn start(backend: Arc<dyn Backend>, options: Options) -> Result<Self, Error> {
         let status = backend.status().await?;
         let follower = Arc::new(Follower::new(backend, status, options));
-        Ok(Self { task: runtime::spawn(follower.clone().run()), follower })
+        Ok(Self { task: runtime::spawn(follower.clone().run()), follower, has_feed: true })
+    }
+
+    /// Runs only the health checks, which replace an endpoint that has frozen.
+    pub(crate) async fn start_without_feed(backend: Arc<dyn Backend>, options: Options) -> Result<Self, Error> {
+        let status = backend.status().await?;
+        let follower = Arc::new(Follower::new(backend, status, options));
+        let checked = follower.clone();
+        let task = runtime::spawn(async move { checked.check_health().await });
+        Ok(Self { task, follower, has_feed: false })
     }
 
     async fn page(&self, range: &KeyRange, at: Option<Revision>, limit: usize) -> Result<RangeResult, Error> {
@@ -47,6 +57,9 @@ impl Remote {
         after: Revision,
         shards: Option<ShardMask>,
     ) -> Result<WatchStream, Error> {
+        if !self.has_feed {
+            return Err(Error::Failed("this client of the store has no change feed, so it cannot watch".to_owned()));
+        }
         // Another process may have committed or compacted since the last health check.
         let status = self.follower.refresh().await?;
         status.resolve(Some(after))?;
@@ -99,6 +112,7 @@ impl Store for Remote {
         let before = self.follower.begin()?;
         let commit = self.follower.backend.commit(txn, bytes).await?;
         match &commit {
+            Commit::Done { revision } if !self.has_feed => self.follower.observe(before, *revision)?,
             Commit::Done { revision } => {
                 self.follower.observe(before, *revision)?;
                 self.follower.resume_feed();

@@ -92,6 +92,8 @@ pub(crate) struct StoreUrl {
     pub(crate) verifies_only_ca: bool,
     /// The size of the PostgreSQL connection pool, in place of that in the options.
     pub(crate) pool_size: Option<usize>,
+    /// Whether the client has a change feed, and therefore needs PostgreSQL's notifications. No parameter sets it.
+    pub(crate) has_feed: bool,
 }
 
 /// Describes the store at `url` without its credentials, for logs and messages.
@@ -131,6 +133,7 @@ impl StoreUrl {
             channel_binding: ChannelBinding::Prefer,
             verifies_only_ca: false,
             pool_size: None,
+            has_feed: true,
         };
         let (files, ssl_mode) = url.apply_parameters(query)?;
         let path = decode(path.trim_matches('/'))?;

@@ -45,7 +45,8 @@ pub(super) struct PostgresConnector {
     /// Configures a new session. Poolers refuse or drop settings in the startup message.
     set_statements: Arc<str>,
     tls: MakeRustlsConnect,
-    schema: String,
+    /// Subscribes to the notifications of commits. It is empty without a change feed.
+    listen_statement: String,
     pub(super) pool_connections: usize,
     committed: Arc<Notify>,
 }
@@ -103,7 +104,8 @@ impl PostgresConnector {
         let pool_connections = url.pool_size.unwrap_or(options.pool_connections).max(1);
         let assignments = settings.map(|setting| format!("SET {setting};")).concat();
         let set_statements = format!("{assignments}{REUSE_PLANS}").into();
-        Ok(Self { config, set_statements, tls, schema: url.namespace.clone(), pool_connections, committed })
+        let listen_statement = if url.has_feed { format!("LISTEN \"{}\"", url.namespace) } else { String::new() };
+        Ok(Self { config, set_statements, tls, listen_statement, pool_connections, committed })
     }
 }
 
@@ -124,7 +126,7 @@ impl Connector for PostgresConnector {
             }
         }));
         listener
-            .batch_execute(&format!("{} LISTEN \"{}\"", self.set_statements, self.schema))
+            .batch_execute(&format!("{} {}", self.set_statements, self.listen_statement))
             .await
             .map_err(classify)?;
         // Notifications were lost while there was no connection.

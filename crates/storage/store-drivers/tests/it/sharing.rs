@@ -12,6 +12,7 @@ async fn check_sharing(url: &str) {
     let (a, b) = tokio::join!(open(url), open(url));
     let (a, b) = (&*a, &*b);
     commits_are_visible_at_once(a, b).await;
+    a_client_without_a_feed_reads_and_commits(url, a).await;
     watches_see_all_writers_in_order(a, b).await;
     concurrent_compactions_are_safe(a, b).await;
     large_responses_are_read(url).await;
@@ -79,6 +80,17 @@ async fn large_responses_are_read(url: &str) {
     for number in 0..5 {
         assert!(next_changes(&mut replay).await.1[0].entry().unwrap().value == vec![number; 1 << 20]);
     }
+}
+
+async fn a_client_without_a_feed_reads_and_commits(url: &str, other: &dyn Store) {
+    let store = store_drivers::open_without_feed(url).await.unwrap();
+    let range = KeyRange::prefix("without-feed/");
+    let mut watch = other.watch(&range, other.revision()).await.unwrap();
+    let revision = put(&*store, "without-feed/own", "v").await;
+    assert_eq!(next_changes(&mut watch).await.0, revision);
+    put(other, "without-feed/other", "v").await;
+    assert_eq!(store.count(&range, None).await.unwrap(), 2);
+    assert!(matches!(store.watch(&range, revision).await, Err(Error::Failed(_))));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
