@@ -48,6 +48,25 @@ pub async fn monitor() {
     }
 }
 
+/// Counts as lost time until it is dropped. It stands for a period in which the process runs but refuses its peers'
+/// requests, such as while a replica has no lease.
+#[derive(Debug)]
+pub struct Outage(());
+
+impl Outage {
+    /// Begins an outage.
+    pub fn begin() -> Self {
+        METER.lock().outages += 1;
+        Self(())
+    }
+}
+
+impl Drop for Outage {
+    fn drop(&mut self) {
+        METER.lock().outages -= 1;
+    }
+}
+
 struct Registration;
 
 impl Registration {
@@ -72,18 +91,28 @@ impl Drop for Registration {
 
 struct Meter {
     monitors: usize,
+    outages: usize,
     sampled_at: Option<Instant>,
     load: Load,
 }
 
 impl Meter {
     const fn new() -> Self {
-        Self { monitors: 0, sampled_at: None, load: Load { queue_delay: Duration::ZERO, lost_time: Duration::ZERO } }
+        Self {
+            monitors: 0,
+            outages: 0,
+            sampled_at: None,
+            load: Load { queue_delay: Duration::ZERO, lost_time: Duration::ZERO },
+        }
     }
 
     fn record(&mut self, now: Instant) {
         if let Some(sampled_at) = self.sampled_at {
-            self.load = with_sample(self.load, now.saturating_duration_since(sampled_at));
+            let elapsed = now.saturating_duration_since(sampled_at);
+            self.load = with_sample(self.load, elapsed);
+            if self.outages > 0 && !self.load.is_overloaded() {
+                self.load.lost_time += elapsed;
+            }
         }
         self.sampled_at = Some(now);
     }
@@ -123,6 +152,14 @@ mod tests {
         }
         assert!(!meter.load.is_overloaded());
         assert_eq!(meter.load.lost_time, Duration::ZERO);
+    }
+
+    #[test]
+    fn an_outage_is_lost_time_without_a_queue_delay() {
+        let start = Instant::now();
+        let mut meter = Meter { outages: 1, ..started_at(start) };
+        meter.record(start + SAMPLE_INTERVAL);
+        assert_eq!(meter.load, Load { queue_delay: Duration::ZERO, lost_time: SAMPLE_INTERVAL });
     }
 
     #[test]
