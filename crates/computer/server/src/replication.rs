@@ -10,6 +10,7 @@ mod identity;
 mod locks;
 mod membership;
 mod migration;
+mod pauses;
 mod private_clusters;
 
 pub(crate) use self::flags::ACCEPTS_LINKS;

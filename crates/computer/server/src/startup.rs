@@ -93,6 +93,9 @@ pub(crate) async fn start(
         Core::start(settings, &providers, application, storage, (ports, listener), replication.as_ref(), &mut tasks)
             .await?
             .with_usage(options.usage);
+    if let Some(replication) = &replication {
+        replication.check_pauses(&core.peers, &mut tasks);
+    }
     if let Some(membership) = &mut membership {
         membership.finish_start(&core.config, &core.peers, &tasks).await?;
     }

@@ -4,7 +4,7 @@
 //!    and VMs.
 //! 2. [`Core::start_controllers`] starts the components that are clients of the API server. With an external store,
 //!    several *replicas* divide the clusters into *shards*. These components follow the replica's shards, and start
-//!    again only after its lease has expired.
+//!    again only after it has given up its lease.
 //! 3. [`Core::start_leader_tasks`] starts the tasks that run once per store. A replica runs them while it is the leader.
 //!
 //! A component receives the results of earlier components as arguments, so the compiler checks the order.

@@ -5,9 +5,11 @@
 //! it was read. A round runs at each heartbeat, when the table changes, and when another replica's lease expires.
 
 use crate::arrivals::Arrivals;
+use crate::rebalancing::RebalanceDelay;
 use crate::state::{Fence, State};
 use crate::table::Pins;
-use crate::{Error, Member, Options, Phase, Shards, Table, keys};
+use crate::watchdog::Watchdog;
+use crate::{Error, Member, Options, Phase, Shards, Table, keys, pause};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,6 +31,8 @@ pub(crate) struct Coordinator {
     observations: BTreeMap<String, Observation>,
     arrivals: Arc<Arrivals>,
     last_read_at: Instant,
+    watchdog: Watchdog,
+    rebalance_delay: RebalanceDelay,
 }
 
 /// This replica's observation of another replica's heartbeats.
@@ -80,7 +84,14 @@ impl Snapshot {
 }
 
 impl Coordinator {
-    pub(crate) fn new(store: Arc<dyn Store>, options: Options, process: String, state: watch::Sender<State>) -> Self {
+    pub(crate) fn new(
+        store: Arc<dyn Store>,
+        options: Options,
+        process: String,
+        state: watch::Sender<State>,
+        arrivals: Arc<Arrivals>,
+        watchdog: Watchdog,
+    ) -> Self {
         Self {
             store,
             options,
@@ -89,18 +100,19 @@ impl Coordinator {
             term: 0,
             has_joined: false,
             observations: BTreeMap::new(),
-            arrivals: Arc::default(),
+            arrivals,
             last_read_at: Instant::now(),
+            watchdog,
+            rebalance_delay: RebalanceDelay::default(),
         }
     }
 
     /// Runs rounds until the replica leaves or fails. `wake` starts the next round early.
     pub(crate) async fn run(self, wake: Arc<Notify>) {
-        let store = self.store.clone();
-        let arrivals = self.arrivals.clone();
+        let state = self.state.clone();
         tokio::select! {
             () = self.run_rounds(&wake) => {}
-            () = arrivals.follow(&*store, &wake) => {}
+            () = pause::enforce_deadlines(&state) => {}
         }
     }
 
@@ -108,10 +120,15 @@ impl Coordinator {
         let interval = self.options.heartbeat_interval();
         loop {
             let started = Instant::now();
-            // A call to one unresponsive member of the store must leave time for a second attempt.
-            let deadline = self.before_lease_expires(started + self.options.lease_duration / 2);
-            let next_round = match tokio::time::timeout_at(deadline, self.round()).await.unwrap_or(Err(Error::Timeout))
-            {
+            let has_lease = self.state.borrow().has_lease();
+            if self.watchdog.check_for_hang(has_lease) {
+                tokio::time::sleep(interval).await;
+                continue;
+            }
+            // A call to one unresponsive member of the store must leave time for a second attempt. Once the lease has
+            // expired, a slow round is better than none.
+            let time_limit = if has_lease { self.options.lease_duration / 2 } else { self.options.lease_duration };
+            let next_round = match tokio::time::timeout(time_limit, self.round()).await.unwrap_or(Err(Error::Timeout)) {
                 Ok(Next::Soon) => Instant::now() + RETRY_DELAY,
                 Ok(Next::AfterInterval) => self.before_other_lease_expires(started + interval),
                 Ok(Next::Never) => return self.stop(None),
@@ -121,20 +138,8 @@ impl Coordinator {
                 }
                 Err(error) => return self.stop(Some(error)),
             };
-            let _ = tokio::time::timeout_at(self.before_lease_expires(next_round), wake.notified()).await;
-            self.state.send_if_modified(|state| {
-                let has_expired = state.lease_deadline.is_some() && !state.has_lease();
-                if has_expired {
-                    tracing::warn!("this replica's lease has expired; it refuses requests until it has a new one");
-                    state.drop_lease();
-                }
-                has_expired
-            });
+            let _ = tokio::time::timeout_at(next_round, wake.notified()).await;
         }
-    }
-
-    fn before_lease_expires(&self, time: Instant) -> Instant {
-        self.state.borrow().lease_deadline.map_or(time, |deadline| deadline.min(time))
     }
 
     fn before_other_lease_expires(&self, time: Instant) -> Instant {
@@ -169,12 +174,16 @@ impl Coordinator {
         if !is_member && let Some(next) = self.join(&mut table, phase)? {
             return Ok(next);
         }
+        if is_member {
+            self.end_pause_after_handover(&snapshot);
+        }
         table.members.entry(name.clone()).and_modify(|member| member.phase = phase);
 
         let owned = table.shards_of(&name);
         let mut pins = snapshot.pins()?;
         pins.insert(name.clone(), pinned);
-        table.rebalance(&name, &pins, self.options.placement);
+        let may_even_out = self.may_even_out(&table);
+        table.rebalance(&name, &pins, self.options.placement, may_even_out);
         if is_exiting && pinned.is_empty() {
             table.members.remove(&name);
         }
@@ -235,6 +244,30 @@ impl Coordinator {
         })
     }
 
+    /// Discards the work of a paused replica that has missed the response to its own handover. Those shards may have
+    /// returned since, with changes that this replica has not seen.
+    fn end_pause_after_handover(&self, snapshot: &Snapshot) {
+        let stored_revision = snapshot.revision_of(&keys::fence(&self.options.name));
+        self.state.send_if_modified(|state| {
+            let must_discard = !state.has_lease() && state.fence.map(|fence| fence.revision) != stored_revision;
+            if must_discard {
+                state.drop_lease();
+            }
+            must_discard
+        });
+    }
+
+    /// Whether enough time has passed since a replica has failed or this one has paused.
+    fn may_even_out(&mut self, table: &Table) -> bool {
+        let now = Instant::now();
+        let state = self.state.borrow();
+        let has_expired = self.has_joined && !state.has_lease();
+        if has_expired || !table.orphaned_since(&state.table).is_empty() {
+            self.rebalance_delay.record_failure(now);
+        }
+        self.rebalance_delay.update(now, runtime::load::current().is_overloaded())
+    }
+
     async fn read(&mut self) -> Result<Snapshot, Error> {
         let found = self.store.range(&KeyRange::prefix(keys::LEASES_PREFIX), RangeOptions::default()).await?;
         let entries: BTreeMap<_, _> = found.entries.into_iter().map(|entry| (entry.key.clone(), entry)).collect();
@@ -268,6 +301,10 @@ impl Coordinator {
             }
             if gap > max_gap {
                 seen.initial_age = Duration::ZERO;
+            }
+            // The others may have to reconnect after such an outage, so they get a whole lease.
+            if gap > self.options.lease_duration {
+                seen.silence = Duration::ZERO;
             }
         }
     }

@@ -17,7 +17,7 @@ pub(crate) struct FencedStore {
     pub(crate) inner: Arc<dyn Store>,
     pub(crate) key: Bytes,
     pub(crate) state: watch::Receiver<State>,
-    /// How long a rejected transaction waits to learn the new revision of the fence key.
+    /// How long a transaction waits for the end of a pause, and a rejected one for the new revision of the fence key.
     pub(crate) retry_timeout: Duration,
 }
 
@@ -29,6 +29,12 @@ fn lease_lost() -> Error {
 impl Store for FencedStore {
     async fn commit(&self, txn: Txn) -> Result<Commit, Error> {
         let mut fence = self.state.borrow().fence.ok_or_else(lease_lost)?;
+        if self.state.borrow().pause.is_some() {
+            // A slow store should serve the renewal of the lease first.
+            let mut state = self.state.clone();
+            let resumed = async { state.wait_for(|state| state.pause.is_none()).await.is_ok() };
+            let _ = tokio::time::timeout(self.retry_timeout, resumed).await;
+        }
         loop {
             let mut fenced = txn.clone();
             fenced.conditions.insert(0, (self.key.clone(), Condition::ModifiedAt(fence.revision)));

@@ -8,7 +8,8 @@
 //!   monotonic clock, so the hosts' clocks need not agree.
 //! - Each replica has a *fence key*. The store from [`Replica::store`] makes every transaction conditional on that key,
 //!   and a transaction that takes a shard from the replica changes the key. A former owner therefore commits nothing.
-//! - A [`Supervisor`] runs the controllers while the replica has a lease, and tells them when its shards change.
+//! - A [`Supervisor`] runs the controllers, and tells them when the replica's shards change. A late lease only pauses
+//!   the replica. The controllers stop if another replica takes the shards, or the pause lasts too long.
 //! - [`Admission`] tests a starting replica against those that are running.
 //! - [`Machines`] records the replica that runs each VM, so that no VM is started twice.
 
@@ -18,8 +19,11 @@ mod coordinator;
 mod error;
 mod fence;
 mod keys;
+mod lease_thread;
 mod machines;
 mod options;
+mod pause;
+mod rebalancing;
 mod replica;
 mod shard;
 mod state;
@@ -27,11 +31,14 @@ mod supervisor;
 mod table;
 #[cfg(test)]
 mod tests;
+mod watchdog;
 
 pub use admission::{Admission, Requirement};
 pub use error::Error;
 pub use machines::Machines;
 pub use options::Options;
+#[doc(hidden)]
+pub use pause::PeerTables;
 pub use replica::Replica;
 pub use shard::{Shard, Shards};
 pub use state::Route;

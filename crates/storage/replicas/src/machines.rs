@@ -255,6 +255,10 @@ impl<P: NodeProvider + ?Sized> NodeProvider for Machines<P> {
     /// For a VM on another host, this succeeds once the request is stored, because that host may never return.
     async fn release(&self, id: &MachineId) -> Result<(), String> {
         let Some(records) = &self.records else { return self.local.release(id).await };
+        // The controllers of a paused replica keep running, and their caches may be stale.
+        if !records.replica.has_lease() {
+            return Err(Error::Deposed.to_string());
+        }
         let result = if records.is_own(id) && !records.is_starting(id) {
             self.local.release(id).await?;
             records.delete(id).await

@@ -1,9 +1,13 @@
 //! The handle of this process's replica.
 
+use crate::arrivals::Arrivals;
 use crate::coordinator::Coordinator;
 use crate::fence::FencedStore;
+use crate::lease_thread::LeaseThread;
 use crate::state::State;
+use crate::watchdog::{Probe, Watchdog};
 use crate::{Error, Options, Phase, Route, Shard, Table, keys};
+use runtime::{Shutdown, error_chain};
 use std::sync::Arc;
 use store::Store;
 use tokio::sync::{Mutex, Notify, watch};
@@ -45,6 +49,38 @@ impl Replica {
     /// # Errors
     /// If the options conflict with those of a running replica, or the store fails for [`Options::join_timeout`].
     pub async fn join(store: Arc<dyn Store>, options: Options) -> Result<Self, Error> {
+        Self::join_on(store, options, None).await
+    }
+
+    /// Like [`Self::join`], but sends the heartbeats from a thread of their own. `connect` runs on that thread, and opens
+    /// a second client of the store, which need not support watches. If that fails, the heartbeats use `store`.
+    ///
+    /// # Errors
+    /// As for [`Self::join`].
+    #[doc(hidden)]
+    pub async fn join_isolated<F>(
+        store: Arc<dyn Store>,
+        options: Options,
+        connect: impl FnOnce() -> F + Send + 'static,
+    ) -> Result<Self, Error>
+    where
+        F: Future<Output = Result<Arc<dyn Store>, store::Error>> + 'static,
+    {
+        let thread = match LeaseThread::start(connect).await {
+            Ok(thread) => Some(thread),
+            Err(error) => {
+                tracing::warn!(
+                    error = error_chain(&*error),
+                    "cannot open the connections for this replica's lease, so load can delay it; check the store's \
+                     limit of connections, and restart the replica"
+                );
+                None
+            }
+        };
+        Self::join_on(store, options, thread).await
+    }
+
+    async fn join_on(store: Arc<dyn Store>, options: Options, thread: Option<LeaseThread>) -> Result<Self, Error> {
         let (state, wake) = (watch::Sender::new(State::new()), Arc::new(Notify::new()));
         let fenced = FencedStore {
             inner: store.clone(),
@@ -53,8 +89,24 @@ impl Replica {
             retry_timeout: options.lease_duration,
         };
         let process = uuid::Uuid::new_v4().to_string();
-        let coordinator = Coordinator::new(store, options.clone(), process.clone(), state.clone());
-        let coordinator = runtime::spawn(coordinator.run(wake.clone())).abort_handle();
+        let arrivals = Arc::new(Arrivals::default());
+        let probe = Arc::new(Probe::default());
+        let lease_store = thread.as_ref().map_or(&store, |thread| &thread.store).clone();
+        let watchdog = Watchdog::new(probe.clone());
+        let coordinator =
+            Coordinator::new(lease_store, options.clone(), process.clone(), state.clone(), arrivals.clone(), watchdog);
+        let stopped = Shutdown::new();
+        let stop_observers = stopped.trigger_on_drop();
+        let rounds = coordinator.run(wake.clone());
+        let coordinate = async move {
+            rounds.await;
+            drop(stop_observers);
+        };
+        let coordinator = match thread {
+            Some(thread) => thread.run(coordinate).abort_handle(),
+            None => runtime::spawn(coordinate).abort_handle(),
+        };
+        runtime::spawn(observe(store, arrivals, probe, wake.clone(), stopped));
         let replica = Self(Arc::new(Inner {
             options,
             process,
@@ -204,6 +256,10 @@ impl Replica {
         self.0.coordinator.abort();
     }
 
+    pub(crate) fn process(&self) -> &str {
+        &self.0.process
+    }
+
     pub(crate) fn state(&self) -> &watch::Sender<State> {
         &self.0.state
     }
@@ -218,5 +274,20 @@ impl Replica {
         let mut changes = self.0.state.subscribe();
         let state = changes.wait_for(|state| state.failure.is_some() || condition(state)).await;
         state.expect("`self` holds the sender").failure.clone().map_or(Ok(()), Err)
+    }
+}
+
+/// Runs the tasks that inform the coordinator from the main runtime, until it has stopped.
+async fn observe(
+    store: Arc<dyn Store>,
+    arrivals: Arc<Arrivals>,
+    probe: Arc<Probe>,
+    wake: Arc<Notify>,
+    stopped: Shutdown,
+) {
+    tokio::select! {
+        () = stopped.triggered() => {}
+        () = arrivals.follow(&*store, &wake) => {}
+        () = probe.run(&*store) => {}
     }
 }

@@ -1,5 +1,6 @@
 //! The state that the tasks of one replica share.
 
+use crate::pause::Pause;
 use crate::{Error, Phase, Shard, Shards, Table};
 use runtime::Shutdown;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ pub struct Route {
     pub id: u64,
     /// The owner's address, or `None` if this replica is the owner.
     pub remote: Option<Arc<str>>,
-    /// Triggered when the shard moves or this replica's lease expires.
+    /// Triggered when the shard moves, or this replica gives up its shards after its lease has expired.
     pub ended: Shutdown,
 }
 
@@ -48,17 +49,23 @@ pub(crate) struct State {
     /// The shards whose controllers may be running. The supervisor sets it before it starts them, and clears it after
     /// they have stopped.
     pub(crate) running: Shards,
+    /// The shards that this replica has received from a failed one, and that are not running yet.
+    pub(crate) orphaned: Shards,
     /// `None` while the replica is not in the table.
     pub(crate) fence: Option<Fence>,
     /// `None` if the lease has expired.
     pub(crate) lease_deadline: Option<Instant>,
+    /// Set while the replica keeps its work without a lease.
+    pub(crate) pause: Option<Pause>,
+    /// The number of pauses so far.
+    pub(crate) pause_count: u64,
     /// The table at the last heartbeat.
     pub(crate) table: Arc<Table>,
     /// Set if the replica cannot continue.
     pub(crate) failure: Option<Error>,
     /// By shard number.
     routes: Vec<Option<Route>>,
-    /// A local route that lasts as long as the lease.
+    /// A local route that lasts until [`Self::drop_lease`].
     own_route: Option<Route>,
     last_route_id: u64,
 }
@@ -71,8 +78,11 @@ impl State {
             pinned: Shards::NONE,
             assigned: Shards::NONE,
             running: Shards::NONE,
+            orphaned: Shards::NONE,
             fence: None,
             lease_deadline: None,
+            pause: None,
+            pause_count: 0,
             table: Arc::default(),
             failure: None,
             routes: vec![None; Shard::COUNT.into()],
@@ -92,9 +102,9 @@ impl State {
         route.clone().filter(|_| self.has_lease())
     }
 
-    /// The signal that the current lease has expired, or `None` if there is no lease.
+    /// The signal that the work under the current lease must stop, or `None` if there is no valid lease.
     pub(crate) fn lease_ended(&self) -> Option<Shutdown> {
-        self.own_route.as_ref().map(|route| route.ended.clone())
+        self.route(None).map(|route| route.ended)
     }
 
     /// Records a successful heartbeat of the replica `name`.
@@ -111,6 +121,11 @@ impl State {
                 end(std::mem::replace(&mut self.routes[shard.index()], route));
             }
         }
+        let waiting = table.shards_of(name) - self.running;
+        self.orphaned = (self.orphaned | table.orphaned_since(&self.table)) & waiting;
+        if self.pause.take().is_some() {
+            tracing::info!("this replica has renewed its lease, and continues with its shards");
+        }
         self.lease_deadline = Some(deadline);
         self.table = Arc::new(table);
     }
@@ -118,6 +133,7 @@ impl State {
     /// Ends all routes and tells the supervisor to stop the controllers.
     pub(crate) fn drop_lease(&mut self) {
         self.lease_deadline = None;
+        self.pause = None;
         self.assigned = Shards::NONE;
         self.routes.iter_mut().chain([&mut self.own_route]).for_each(|route| end(route.take()));
     }

@@ -1,7 +1,7 @@
 //! Runs the controllers for the shards that a replica owns.
 //!
-//! The controllers run for as long as the replica's lease lasts, and follow its shards. After the lease has expired,
-//! they start again with empty caches. As after a restart of the process, they adopt what is running.
+//! The controllers follow the replica's shards, and outlast a [pause](crate::pause). If the replica gives up its shards
+//! instead, they start again with empty caches. As after a restart of the process, they adopt what is running.
 
 use crate::state::State;
 use crate::{Phase, Replica, Shards};
@@ -12,6 +12,10 @@ use std::time::Duration;
 /// After this many consecutive failures to start, the supervisor fails, so that other replicas get the shards.
 const MAX_START_ATTEMPTS: u32 = 10;
 const START_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The orphaned shards that load in one step. Each step lists all objects, so smaller steps would cost more in total.
+pub(crate) const ORPHANS_PER_STEP: usize = 8;
+/// How long an overloaded process waits between two such steps.
+const OVERLOAD_STEP_DELAY: Duration = Duration::from_secs(2);
 
 /// The tasks that only the owner of a shard may run.
 #[async_trait]
@@ -38,7 +42,7 @@ pub trait Workload: Send + 'static {
         Err("the workload cannot give up shards while it runs".into())
     }
 
-    /// Extends the work to `shards`, a superset of the current ones. The future is dropped if the lease expires.
+    /// Extends the work to `shards`, a superset of the current ones. The future is dropped if the replica loses them.
     ///
     /// # Errors
     /// The supervisor restarts the workload.
@@ -58,7 +62,7 @@ pub struct Supervisor {
     shutdown: Shutdown,
     /// The tasks of the running workload.
     tasks: TaskSet,
-    /// Triggered when the lease under which the workload has started expires. `None` if it has not started.
+    /// Triggered when the replica gives up the lease under which the workload has started. `None` if it has not started.
     lease_ended: Option<Shutdown>,
 }
 
@@ -113,8 +117,10 @@ impl Supervisor {
     async fn start_workload(&mut self) -> Result<(), BoxError> {
         let (mut shards, mut lease_ended) = (Shards::NONE, None);
         self.replica.state().send_modify(|state| {
-            shards = state.assigned;
             lease_ended = state.lease_ended();
+            if lease_ended.is_some() {
+                shards = state.assigned;
+            }
             state.running = shards;
         });
         log_shards(&self.replica, shards);
@@ -124,7 +130,15 @@ impl Supervisor {
         let Some(lease_ended) = lease_ended else { return Ok(()) };
         self.lease_ended = Some(lease_ended.clone());
         // The start may be blocked on a store that this replica can no longer reach.
-        lease_ended.unless_triggered(self.workload.start(shards, &mut self.tasks)).await.unwrap_or(Ok(()))
+        let pause_count = self.replica.state().borrow().pause_count;
+        let result = lease_ended.unless_triggered(self.workload.start(shards, &mut self.tasks)).await.unwrap_or(Ok(()));
+        let has_paused = self.replica.state().borrow().pause_count != pause_count;
+        if has_paused && let Err(error) = &result {
+            tracing::warn!(error = error_chain(&**error), "cannot start the controllers without a lease; retrying");
+            self.tasks.shutdown().trigger();
+            return Ok(());
+        }
+        result
     }
 
     /// Returns after the workload has stopped.
@@ -142,6 +156,8 @@ impl Supervisor {
         self.replica.state().send_modify(|state| state.running = Shards::NONE);
         match stopped {
             Ok(()) | Err(TaskError::Stuck(..)) => Ok(followed?),
+            // The cause is probably the store, and the workload starts again with the next lease.
+            Err(_) if !self.replica.has_lease() => Ok(followed?),
             Err(error) => Err(error.into()),
         }
     }
@@ -160,7 +176,7 @@ async fn follow(
     };
     let follow_shards = async {
         loop {
-            replica.wait_until(|state| state.assigned != state.running).await?;
+            replica.wait_until(|state| state.has_lease() && state.assigned != state.running).await?;
             if !follows_shards {
                 return Ok(());
             }
@@ -180,16 +196,23 @@ async fn follow(
 
 /// Takes one step toward the assigned shards. Departing shards come first, because their new owner is waiting.
 async fn move_shards(replica: &Replica, workload: &mut dyn Workload) -> Result<(), BoxError> {
-    let (mut before, mut assigned) = (Shards::NONE, Shards::NONE);
+    let (mut before, mut assigned, mut grown) = (Shards::NONE, Shards::NONE, Shards::NONE);
     replica.state().send_modify(|state| {
         (before, assigned) = (state.running, state.assigned);
         if before.is_subset(assigned) {
-            state.running = assigned;
+            let orphans = (state.orphaned & assigned) - before;
+            // Ascending order loads the leader's shard first.
+            let deferred: Shards = orphans.iter().skip(ORPHANS_PER_STEP).collect();
+            grown = assigned - deferred;
+            state.running = grown;
         }
     });
     if before.is_subset(assigned) {
-        workload.grow(assigned).await?;
-        log_shards(replica, assigned);
+        workload.grow(grown).await?;
+        log_shards(replica, grown);
+        if grown != assigned && runtime::load::current().is_overloaded() {
+            tokio::time::sleep(OVERLOAD_STEP_DELAY).await;
+        }
     } else {
         let kept = before & assigned;
         workload.shrink(kept).await?;

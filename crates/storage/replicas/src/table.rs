@@ -97,12 +97,24 @@ impl Table {
         self.members.get(name).map_or(Shards::NONE, |member| member.shards)
     }
 
-    /// Assigns the shards that have no owner, and hands over those that the replica `name` should not keep.
-    pub(crate) fn rebalance(&mut self, name: &str, pins: &Pins, placement: Placement) {
+    /// The shards of the replicas in `earlier` that are gone, and had not announced that they would leave.
+    pub(crate) fn orphaned_since(&self, earlier: &Self) -> Shards {
+        let mut orphaned = Shards::NONE;
+        for (name, member) in &earlier.members {
+            if member.phase != Phase::Leaving && !self.members.contains_key(name) {
+                orphaned = orphaned | member.shards;
+            }
+        }
+        orphaned
+    }
+
+    /// Assigns the shards that have no owner, and hands over those that the replica `name` should not keep. Unless
+    /// `may_even_out` is set, no shard moves only because this replica has more than another.
+    pub(crate) fn rebalance(&mut self, name: &str, pins: &Pins, placement: Placement, may_even_out: bool) {
         match placement {
             Placement::Spread => {
                 self.spread_unowned(pins);
-                self.hand_over_some(name, pins);
+                self.hand_over_some(name, pins, may_even_out);
             }
             Placement::Together => {
                 self.assign_unowned_together(pins);
@@ -119,7 +131,7 @@ impl Table {
         }
     }
 
-    fn hand_over_some(&mut self, name: &str, pins: &Pins) {
+    fn hand_over_some(&mut self, name: &str, pins: &Pins, may_even_out: bool) {
         let Some(phase) = self.phase_of(name).filter(|phase| *phase != Phase::Starting) else { return };
         let movable = self.shards_of(name) - pinned_by(pins, name);
         for shard in movable.iter() {
@@ -130,7 +142,8 @@ impl Table {
         // Descending order keeps the shard of `root`, and therefore the leader, in place for as long as possible.
         for shard in (self.shards_of(name) - pinned_by(pins, name)).iter().rev() {
             let Some(target) = self.least_loaded() else { return };
-            if phase == Phase::Leaving || self.shards_of(name).len() > self.shards_of(&target).len() + 1 {
+            let has_too_many = self.shards_of(name).len() > self.shards_of(&target).len() + 1;
+            if phase == Phase::Leaving || (may_even_out && has_too_many) {
                 self.assign(shard.into(), &target);
             }
         }

@@ -2,12 +2,14 @@
 
 mod leases;
 mod machines;
+mod overload;
 
-use crate::{Options, Replica, Shard, Shards, Supervisor, Workload};
+use crate::{Options, PeerTables, Replica, Shard, Shards, Supervisor, Workload};
 use async_trait::async_trait;
 use futures_util::StreamExt as _;
 use parking_lot::Mutex;
 use runtime::{BoxError, Shutdown, TaskPolicy, TaskSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use store::{Commit, Entry, Error, KeyRange, Op, RangeOptions, RangeResult, Revision, Store, Txn, WatchStream};
@@ -86,6 +88,7 @@ struct Writer {
     /// Locked during each write.
     shards: Arc<tokio::sync::Mutex<Shards>>,
     starts: Arc<Mutex<usize>>,
+    growth: Arc<Mutex<Vec<Shards>>>,
 }
 
 #[async_trait]
@@ -121,13 +124,26 @@ impl Workload for Writer {
     }
 
     async fn grow(&mut self, shards: Shards) -> Result<(), BoxError> {
+        self.growth.lock().push(shards);
         *self.shards.lock().await = shards;
         Ok(())
     }
 }
 
+/// The replicas that respond to the others, by address.
+#[derive(Default)]
+struct Peers(Mutex<BTreeMap<String, Replica>>);
+
+#[async_trait]
+impl PeerTables for Peers {
+    async fn lists_process(&self, address: &str, process: &str) -> Option<bool> {
+        self.0.lock().get(address).map(|replica| replica.lists_process(process))
+    }
+}
+
 #[derive(Default)]
 struct Network {
+    peers: Arc<Peers>,
     /// Whether the workloads are restarted when their shards change.
     restarts_workloads: bool,
     store: Arc<store::Memory>,
@@ -140,6 +156,8 @@ struct Process {
     shutdown: Shutdown,
     /// How often the workload has been started.
     starts: Arc<Mutex<usize>>,
+    /// The argument of each call of [`Workload::grow`].
+    growth: Arc<Mutex<Vec<Shards>>>,
     supervisor: JoinHandle<Result<(), BoxError>>,
 }
 
@@ -151,16 +169,21 @@ impl Network {
     async fn start_with(&self, options: Options) -> Result<Process, crate::Error> {
         let link = Arc::new(Link { store: self.store.clone(), is_up: watch::Sender::new(true) });
         let (replica, shutdown) = (Replica::join(link.clone(), options).await?, Shutdown::new());
+        self.peers.0.lock().insert(replica.options().address.clone(), replica.clone());
+        let (checked, peers) = (replica.clone(), self.peers.clone());
+        runtime::spawn(async move { checked.check_pauses(&*peers).await });
         let starts = Arc::<Mutex<usize>>::default();
+        let growth = Arc::<Mutex<Vec<Shards>>>::default();
         let writer = Box::new(Writer {
             replica: replica.clone(),
             writes: self.writes.clone(),
             follows_shards: !self.restarts_workloads,
             shards: Arc::default(),
             starts: starts.clone(),
+            growth: growth.clone(),
         });
         let supervisor = Supervisor::start(replica.clone(), writer, shutdown.clone()).await.unwrap();
-        Ok(Process { replica, link, shutdown, starts, supervisor: runtime::spawn(supervisor.run()) })
+        Ok(Process { replica, link, shutdown, starts, growth, supervisor: runtime::spawn(supervisor.run()) })
     }
 }
 

@@ -65,8 +65,11 @@ impl Membership {
         // A replica that is refused here never enters the table, where it could make others fail their checks.
         compare(&mut admission, exclusive_locks.as_ref(), &same_flags).await?;
 
+        let url = config.storage.url.clone().context("replicas need an external store")?;
+        // The keys of leases are not encrypted, so this client needs no key.
+        let connect = move || async move { store_drivers::open_without_feed(&url).await };
         let mut membership = Self {
-            replica: Replica::join(store.clone(), own).await.context(CANNOT_JOIN)?,
+            replica: Replica::join_isolated(store.clone(), own, connect).await.context(CANNOT_JOIN)?,
             admission,
             needs_address_check: !is_restart && !is_skipped(ReplicaCheck::Address),
             is_first_after_migration: first_replica.is_some(),

@@ -15,7 +15,7 @@ const LOAD_TIMEOUT: Duration = Duration::from_secs(30);
 const LOAD_BACKOFF: BackoffOptions = BackoffOptions::constant(Duration::from_millis(500));
 const NOT_STARTED: &str = "the controllers have not started";
 
-/// The part of the server that runs while the replica has a lease.
+/// The part of the server that runs while the replica has a lease, or is paused.
 pub(crate) struct ShardWorkload {
     core: Core,
     /// The sockets that the process has bound at startup, until the first start uses them.

@@ -28,7 +28,7 @@ fn settle(table: &mut Table, pins: &Pins, placement: Placement) {
         let start = table.clone();
         for name in start.members.keys() {
             let before = table.clone();
-            table.rebalance(name, pins, placement);
+            table.rebalance(name, pins, placement, true);
             for (other, member) in &before.members {
                 let lost = member.shards - table.shards_of(other);
                 assert!(other == name || lost.is_empty(), "{name} took shards from {other}");
@@ -88,6 +88,18 @@ fn a_leaving_replica_keeps_only_pinned_shards_and_a_starting_one_gets_none() {
     table.members.get_mut("a").unwrap().phase = Phase::Leaving;
     settle(&mut table, &Pins::from([("a".to_owned(), Shard::ROOT.into())]), Placement::Spread);
     assert_eq!(counts(&table), [1, 63, 0]);
+}
+
+#[test]
+fn pins_and_drains_move_shards_while_evening_out_waits() {
+    let mut table = table_of(&["a"], Placement::Spread);
+    table.members.insert("b".to_owned(), member(Phase::Ready));
+    let pins = Pins::from([("b".to_owned(), Shard::ROOT.into())]);
+    table.rebalance("a", &pins, Placement::Spread, false);
+    assert_eq!(counts(&table), [63, 1]);
+    table.members.get_mut("a").unwrap().phase = Phase::Leaving;
+    table.rebalance("a", &pins, Placement::Spread, false);
+    assert_eq!(counts(&table), [0, 64]);
 }
 
 #[test]

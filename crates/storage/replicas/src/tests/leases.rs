@@ -18,10 +18,12 @@ async fn a_partitioned_replica_loses_its_shards_and_its_delayed_write_is_rejecte
     let delayed = runtime::spawn(async move { store.commit(put("delayed")).await });
     let failover = until_balanced(&[&b, &c]).await;
     assert!((4..6).contains(&failover.as_secs()), "{failover:?}");
-    assert!(local.ended.is_triggered() && remote.ended.is_triggered());
+    assert!(remote.ended.is_triggered());
     assert!(a.replica.route("root").is_none());
+    // It learns from the other replicas that they have removed it.
+    assert!(until("the end of the route", || local.ended.is_triggered()).await <= Duration::from_millis(300));
     // The writer ignores the shutdown signal, so only the fence excludes it until the supervisor aborts it.
-    assert!(until("the controllers to stop", || a.running().is_empty()).await <= a.replica.options().stop_timeout);
+    assert!(until("the controllers to stop", || a.running().is_empty()).await < 2 * a.replica.options().stop_timeout);
 
     a.set_connected(true);
     assert!(matches!(delayed.await.unwrap(), Err(Error::Unavailable(_))));
@@ -113,20 +115,31 @@ async fn a_handover_fails_no_other_write() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_outage_of_the_store_moves_no_shard() {
+async fn an_outage_of_the_store_moves_no_shard_and_discards_no_work() {
     let network = Network::default();
     let (a, b) = (network.start("a").await, network.start("b").await);
     until_balanced(&[&a, &b]).await;
     let before = network.store.get(&keys::TABLE, None).await.unwrap();
+    let cluster = a.own_cluster();
+    sleep(Duration::from_secs(2)).await;
+    let routes = [&a, &b].map(|process| process.replica.route(&cluster).unwrap());
     a.set_connected(false);
     b.set_connected(false);
-    sleep(Duration::from_secs(60)).await;
-    assert!(a.running().is_empty() && b.running().is_empty());
+    sleep(Duration::from_secs(90)).await;
+    for process in [&a, &b] {
+        assert!(process.replica.route(&cluster).is_none() && process.replica.route("root").is_none());
+        assert!(matches!(process.replica.confirm_lease().await, Err(crate::Error::Deposed)));
+    }
     a.set_connected(true);
     sleep(Duration::from_secs(1)).await;
     b.set_connected(true);
-    until_balanced(&[&a, &b]).await;
+    sleep(Duration::from_secs(10)).await;
     assert_eq!(network.store.get(&keys::TABLE, None).await.unwrap(), before);
+    for (process, route) in [&a, &b].into_iter().zip(routes) {
+        assert_eq!(process.replica.route(&cluster).unwrap().id, route.id);
+        assert!(!route.ended.is_triggered());
+        assert_eq!((*process.starts.lock(), process.running().len()), (1, 32));
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -179,7 +192,7 @@ async fn a_newer_table_is_refused_untouched() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_workload_restarts_only_when_its_own_lease_expires() {
+async fn a_workload_restarts_only_when_its_own_shards_are_taken() {
     let network = Network::default();
     let (a, b) = (network.start("a").await, network.start("b").await);
     until_balanced(&[&a, &b]).await;

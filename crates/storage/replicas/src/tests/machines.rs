@@ -3,7 +3,7 @@
 use super::*;
 use crate::{Machines, keys};
 use compute_api::{Accepted, MachineId, MachineState, NodeProvider, NodeRequest, ProvisionError, Secret};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// A host whose VMs are entries in a set.
 #[derive(Default)]
@@ -64,6 +64,7 @@ async fn a_vm_is_started_once_and_destroyed_by_its_own_host() {
         async move { on_a.provision(&second).await }
     });
     until_balanced(&[&b]).await;
+    assert_eq!(on_a.release(&first.id).await, Err(crate::Error::Deposed.to_string()));
     on_b.provision(&first).await.unwrap();
     on_b.provision(&second).await.unwrap();
     assert_eq!(on_b.list().await.unwrap(), std::slice::from_ref(&second.id));

@@ -1,0 +1,55 @@
+//! Gives the coordinator a thread, a runtime and a client of the store, so that it never waits behind a tenant's work.
+
+use runtime::BoxError;
+use std::sync::Arc;
+use store::Store;
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::oneshot;
+
+pub(crate) struct LeaseThread {
+    runtime: Handle,
+    /// Its tasks run on the thread.
+    pub(crate) store: Arc<dyn Store>,
+    /// The thread exits when this is dropped.
+    stop: oneshot::Sender<()>,
+}
+
+impl LeaseThread {
+    /// Starts the thread, and runs `connect` on it.
+    pub(crate) async fn start<F>(connect: impl FnOnce() -> F + Send + 'static) -> Result<Self, BoxError>
+    where
+        F: Future<Output = Result<Arc<dyn Store>, store::Error>> + 'static,
+    {
+        let (stop, stopped) = oneshot::channel::<()>();
+        let (report_start, started) = oneshot::channel::<Result<Self, BoxError>>();
+        // A server that runs inside another program can have its own log.
+        let log = tracing::dispatcher::get_default(tracing::Dispatch::clone);
+        let run = move || {
+            let _log = tracing::dispatcher::set_default(&log);
+            // The thread creates the runtime, because async code must not drop one.
+            let runtime = match Builder::new_current_thread().enable_all().build() {
+                Ok(runtime) => runtime,
+                Err(error) => {
+                    let _ = report_start.send(Err(error.into()));
+                    return;
+                }
+            };
+            runtime.block_on(async move {
+                let result = connect().await.map(|store| Self { runtime: Handle::current(), store, stop });
+                let _ = report_start.send(result.map_err(BoxError::from));
+                let _ = stopped.await;
+            });
+        };
+        std::thread::Builder::new().name("replica-lease".to_owned()).spawn(run)?;
+        started.await?
+    }
+
+    /// Runs `work` on the thread, which exits when the work has ended or is aborted.
+    pub(crate) fn run(self, work: impl Future<Output = ()> + Send + 'static) -> tokio::task::JoinHandle<()> {
+        let stop = self.stop;
+        self.runtime.spawn(async move {
+            work.await;
+            drop(stop);
+        })
+    }
+}
