@@ -1,6 +1,7 @@
 //! An application on rented nodes survives the failure of the replica that runs its contracts and serves its disks.
 
 mod deployment;
+mod outages;
 mod rows;
 
 use super::MAX_FAILOVER_TIME;

@@ -15,6 +15,7 @@ use e2e::replication::SharedFiles;
 use e2e::stores::Postgres;
 use e2e::{Artifacts, Kubectl, TestEnv, WAIT_TIMEOUT, until};
 use replicas::{Shard, Shards};
+use std::cell::RefCell;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 
@@ -39,7 +40,8 @@ pub(super) struct Deployment {
     pub(super) hosts: [Host; 2],
     balancers: [Proxy; 3],
     _bidder_hosts: Vec<Host>,
-    _store: (Proxy, Postgres),
+    _store_proxy: Proxy,
+    pub(super) postgres: RefCell<Postgres>,
     _shared_files: SharedFiles,
 }
 
@@ -105,7 +107,8 @@ impl Deployment {
             hosts,
             balancers,
             _bidder_hosts: bidder_hosts,
-            _store: (store_proxy, postgres),
+            _store_proxy: store_proxy,
+            postgres: RefCell::new(postgres),
             _shared_files: shared,
         };
         deployment.wait_until_balanced()?;
