@@ -20,6 +20,15 @@ where
     });
 }
 
+/// Measures the queue delay of this process, by which its components tell their own slowness from that of a peer.
+#[doc(hidden)]
+pub fn spawn_load_monitor(tasks: &mut TaskSet) {
+    spawn_until_shutdown(tasks, "load monitor", || async {
+        runtime::load::monitor().await;
+        Ok(())
+    });
+}
+
 /// Periodically returns free heap pages, such as those of deleted clusters, to the kernel.
 pub fn spawn_heap_trimming(tasks: &mut TaskSet) {
     spawn_until_shutdown(tasks, "memory", || async {

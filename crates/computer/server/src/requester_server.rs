@@ -111,6 +111,7 @@ pub async fn run(config: Config) -> Result<()> {
     let shutdown = Shutdown::new();
     shutdown.trigger_on_signals().context("cannot handle signals")?;
     let mut tasks = TaskSet::new(shutdown.clone());
+    server_base::tasks::spawn_load_monitor(&mut tasks);
     let started = shutdown.unless_triggered(Box::pin(start(config, &mut tasks))).await.transpose();
     if matches!(started, Ok(Some(()))) {
         socket_handover::notify_ready();

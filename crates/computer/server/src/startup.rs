@@ -68,6 +68,7 @@ pub(crate) async fn start(
         certificates.check_drill(&*store).await?;
     }
     let mut tasks = TaskSet::new(shutdown);
+    server_base::tasks::spawn_load_monitor(&mut tasks);
     let (ports, listener) = SharedPorts::bind(&config, lifecycle.drain.clone(), &mut tasks).await?;
     let address = listener.local_addr().context("the listener has no address")?;
     let mut kubeconfig_address = address;
