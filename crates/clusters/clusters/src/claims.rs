@@ -204,7 +204,9 @@ impl NodeClaimReconciler {
         }
         let join_timeout = self.options.join_timeout;
         let age_seconds = jiff::Timestamp::now().as_second().saturating_sub(started_at(claim));
-        if u64::try_from(age_seconds).is_ok_and(|age_seconds| age_seconds > join_timeout.as_secs()) {
+        let is_overdue = u64::try_from(age_seconds).is_ok_and(|age_seconds| age_seconds > join_timeout.as_secs());
+        // A node cannot join while this process is paused or overloaded, and needs some time afterwards.
+        if is_overdue && !runtime::load::was_overloaded_within(join_timeout / 4) {
             return self
                 .mark_failed(workspace, claim, false, &format!("the node did not join within {join_timeout:?}"))
                 .await;

@@ -37,6 +37,11 @@ pub fn current() -> Load {
     METER.lock().load_at(Instant::now())
 }
 
+/// Whether the process is overloaded, or has been paused or overloaded within the last `period`.
+pub fn was_overloaded_within(period: Duration) -> bool {
+    METER.lock().was_overloaded_within(period, Instant::now())
+}
+
 /// Measures the load until it is dropped. It must be a task of the runtime that serves requests.
 pub async fn monitor() {
     let _registration = Registration::new();
@@ -73,12 +78,18 @@ impl Drop for Registration {
 struct Meter {
     monitors: usize,
     sampled_at: Option<Instant>,
+    overloaded_at: Option<Instant>,
     load: Load,
 }
 
 impl Meter {
     const fn new() -> Self {
-        Self { monitors: 0, sampled_at: None, load: Load { queue_delay: Duration::ZERO, lost_time: Duration::ZERO } }
+        Self {
+            monitors: 0,
+            sampled_at: None,
+            overloaded_at: None,
+            load: Load { queue_delay: Duration::ZERO, lost_time: Duration::ZERO },
+        }
     }
 
     fn record(&mut self, now: Instant) {
@@ -86,6 +97,14 @@ impl Meter {
             self.load = with_sample(self.load, now.saturating_duration_since(sampled_at));
         }
         self.sampled_at = Some(now);
+        if self.load.is_overloaded() {
+            self.overloaded_at = Some(now);
+        }
+    }
+
+    fn was_overloaded_within(&self, period: Duration, now: Instant) -> bool {
+        let is_recent = self.overloaded_at.is_some_and(|time| now.saturating_duration_since(time) < period);
+        is_recent || self.load_at(now).is_overloaded()
     }
 
     fn load_at(&self, now: Instant) -> Load {
@@ -141,5 +160,7 @@ mod tests {
         }
         assert!(!meter.load.is_overloaded());
         assert!((pause..pause + Duration::from_secs(5)).contains(&meter.load.lost_time));
+        assert!(meter.was_overloaded_within(Duration::from_secs(5), now));
+        assert!(!meter.was_overloaded_within(Duration::from_secs(1), now));
     }
 }

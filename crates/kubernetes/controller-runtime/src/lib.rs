@@ -24,6 +24,8 @@ mod isolation;
 mod key;
 mod kind;
 mod logical_clusters;
+#[doc(hidden)]
+pub mod node_silence;
 mod partition;
 mod queue;
 #[cfg(all(unoptimized, not(test)))]

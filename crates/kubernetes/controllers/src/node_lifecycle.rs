@@ -5,6 +5,7 @@ mod absent;
 mod controller;
 mod evict;
 mod health;
+mod heartbeats;
 
 pub use controller::{Options, spawn};
 pub use evict::{Eviction, eviction};

@@ -2,13 +2,16 @@
 //!
 //! A node's heartbeat is the renewal of its Lease, or an update of its Ready condition. Silence is measured with the
 //! local monotonic clock and is not stored, so neither a node's clock nor the server's own downtime counts. Nor does
-//! the time during which the server has no link relay.
+//! the time during which the server has no link relay, is overloaded, or hears from
+//! [few of its nodes](controller_runtime::node_silence).
 
+use controller_runtime::node_silence::{Arrival, Survey};
 use controller_runtime::{Informers, ObjectKey, Store};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
 use parking_lot::Mutex;
+use runtime::load::{self, Load};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
@@ -19,6 +22,9 @@ const RECONNECT_ALLOWANCE: Duration = Duration::from_secs(25);
 const MAX_RELAY_BACKOFF: Duration = Duration::from_secs(35);
 /// Nodes are checked every second. A longer gap means that this process was paused, and could not receive heartbeats.
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// How long the request for a node waits for an overload to pass, and how often it checks.
+const MAX_OVERLOAD_WAIT: Duration = Duration::from_secs(20);
+const OVERLOAD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The times in a node's Lease and Ready condition.
 type Heartbeat = [Option<Timestamp>; 2];
@@ -41,30 +47,91 @@ pub enum Deadline {
     },
 }
 
+/// The reason for which no node is rented.
+#[doc(hidden)]
+#[derive(Debug, thiserror::Error)]
+#[error("the server is overloaded, and adds no node until it has recovered")]
+pub struct Overloaded;
+
+/// Waits until this process can serve a further node.
+///
+/// # Errors
+/// If it stays overloaded.
+#[doc(hidden)]
+pub async fn wait_for_capacity() -> Result<(), Overloaded> {
+    wait_while_overloaded(load::current).await
+}
+
+async fn wait_while_overloaded(current_load: impl Fn() -> Load) -> Result<(), Overloaded> {
+    let started_at = tokio::time::Instant::now();
+    while current_load().is_overloaded() {
+        if started_at.elapsed() >= MAX_OVERLOAD_WAIT {
+            return Err(Overloaded);
+        }
+        tokio::time::sleep(OVERLOAD_CHECK_INTERVAL).await;
+    }
+    Ok(())
+}
+
 /// Follows the heartbeats of remote nodes.
 pub struct Heartbeats {
     nodes: Store<Node>,
     leases: Store<Lease>,
-    silences: Mutex<BTreeMap<ObjectKey, Silence>>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    silences: BTreeMap<ObjectKey, Silence>,
+    /// The last heartbeat of each node that has joined.
+    arrivals: BTreeMap<ObjectKey, Arrival>,
+    survey: Survey,
+}
+
+/// The input of one check of a node.
+struct Observation<'a> {
+    heartbeat: Heartbeat,
+    lease: Option<&'a Lease>,
+    has_joined: bool,
+    is_reachable: bool,
+    now: Instant,
+    load: Load,
+}
+
+impl State {
+    /// Updates and returns the node's silence, or returns `None` while a fault on this side excuses it.
+    fn observe(&mut self, key: ObjectKey, observation: &Observation<'_>) -> Option<Silence> {
+        let Observation { heartbeat, lease, has_joined, is_reachable, now, load } = *observation;
+        let silence = self.silences.entry(key.clone()).or_insert(Silence::new(heartbeat, now));
+        let mut is_excusable = true;
+        if has_joined {
+            let latest = Arrival::new(lease, now, load);
+            let arrival = self.arrivals.entry(key).or_insert(latest);
+            if heartbeat != silence.heartbeat {
+                *arrival = latest;
+            }
+            silence.extra_grace = arrival.extra_grace();
+            is_excusable = arrival.is_recent(now, load);
+        }
+        let nodes = self.arrivals.iter().map(|(key, arrival)| (&*key.cluster, *arrival));
+        let is_in_mass_silence = is_excusable && self.survey.detect(nodes, now, load);
+        let is_counted = is_reachable && !load.is_overloaded() && !is_in_mass_silence;
+        silence.update(heartbeat, now, is_counted);
+        is_counted.then_some(*silence)
+    }
 }
 
 impl Heartbeats {
     /// The caller starts the informers afterwards.
     pub fn new(informers: &Informers) -> Self {
-        Self {
-            nodes: informers.of().store().clone(),
-            leases: informers.of().store().clone(),
-            silences: Mutex::default(),
-        }
+        Self { nodes: informers.of().store().clone(), leases: informers.of().store().clone(), state: Mutex::default() }
     }
 
     /// Returns what the node has failed to do, as in "did not join the cluster within 10m". Must be called periodically.
     /// `is_reachable` is false while an outage on this side keeps nodes from connecting.
     pub fn check(&self, cluster: &str, node: &str, deadline: Deadline, is_reachable: bool) -> Option<String> {
-        let silence = self.observe(cluster, node, is_reachable);
-        if !is_reachable {
-            return None;
-        }
+        let has_joined = matches!(deadline, Deadline::Heartbeat { .. });
+        let silence = self.observe(cluster, node, has_joined, is_reachable)?;
         let (problem, timeout) = match deadline {
             Deadline::Heartbeat { grace_period } if silence.exceeds(grace_period) => {
                 ("has been unreachable for more than", grace_period)
@@ -79,24 +146,22 @@ impl Heartbeats {
         Some(format!("{problem} {:#}", SignedDuration::try_from(timeout).ok()?))
     }
 
-    /// Updates and returns the node's silence.
-    fn observe(&self, cluster: &str, node: &str, is_reachable: bool) -> Silence {
+    fn observe(&self, cluster: &str, node: &str, has_joined: bool, is_reachable: bool) -> Option<Silence> {
         let key = ObjectKey::new(cluster, "", node);
-        let now = Instant::now();
-        let lease = self.leases.get(&ObjectKey::new(cluster, LEASE_NAMESPACE, node));
+        let cached_lease = self.leases.get(&ObjectKey::new(cluster, LEASE_NAMESPACE, node));
+        let lease = cached_lease.as_deref();
         let heartbeat = [
             lease.and_then(|lease| Some(lease.spec.as_ref()?.renew_time.as_ref()?.0)),
             self.nodes.get(&key).and_then(|node| status_heartbeat(&node)),
         ];
-        let mut silences = self.silences.lock();
-        let silence = silences.entry(key).or_insert(Silence::new(heartbeat, now));
-        silence.update(heartbeat, now, is_reachable);
-        *silence
+        let observation =
+            Observation { heartbeat, lease, has_joined, is_reachable, now: Instant::now(), load: load::current() };
+        self.state.lock().observe(key, &observation)
     }
 
     /// Gives the node more time, after an outage on this side that lasted for an unknown time.
     pub fn excuse(&self, cluster: &str, node: &str) {
-        if let Some(silence) = self.silences.lock().get_mut(&ObjectKey::new(cluster, "", node)) {
+        if let Some(silence) = self.state.lock().silences.get_mut(&ObjectKey::new(cluster, "", node)) {
             silence.duration = Duration::ZERO;
             silence.excused += RECONNECT_ALLOWANCE + MAX_RELAY_BACKOFF;
         }
@@ -116,12 +181,17 @@ impl Heartbeats {
 
     /// Forgets the nodes of all other logical clusters.
     pub fn retain_clusters(&self, clusters: &BTreeSet<String>) {
-        self.silences.lock().retain(|key, _| clusters.contains(&*key.cluster));
+        let mut state = self.state.lock();
+        state.silences.retain(|key, _| clusters.contains(&*key.cluster));
+        state.arrivals.retain(|key, _| clusters.contains(&*key.cluster));
     }
 
     /// Forgets a node that is released.
     pub fn remove(&self, cluster: &str, node: &str) {
-        self.silences.lock().remove(&ObjectKey::new(cluster, "", node));
+        let key = ObjectKey::new(cluster, "", node);
+        let mut state = self.state.lock();
+        state.silences.remove(&key);
+        state.arrivals.remove(&key);
     }
 }
 
@@ -138,28 +208,35 @@ struct Silence {
     duration: Duration,
     /// The total length of the outages on this side.
     excused: Duration,
+    /// See [`Arrival::extra_grace`].
+    extra_grace: Duration,
 }
 
 impl Silence {
     fn new(heartbeat: Heartbeat, now: Instant) -> Self {
-        Self { heartbeat, checked_at: now, duration: Duration::ZERO, excused: Duration::ZERO }
+        Self {
+            heartbeat,
+            checked_at: now,
+            duration: Duration::ZERO,
+            excused: Duration::ZERO,
+            extra_grace: Duration::ZERO,
+        }
     }
 
     /// Returns whether the node has been unreachable for longer than `grace_period`.
     fn exceeds(&self, grace_period: Duration) -> bool {
         let relay_backoff = (grace_period + self.excused).min(MAX_RELAY_BACKOFF);
-        self.duration > grace_period + RECONNECT_ALLOWANCE + relay_backoff
+        self.duration > grace_period + self.extra_grace + RECONNECT_ALLOWANCE + relay_backoff
     }
 
     fn update(&mut self, heartbeat: Heartbeat, now: Instant, is_reachable: bool) -> Duration {
-        let elapsed = now.duration_since(self.checked_at).min(MAX_CHECK_INTERVAL);
-        if !is_reachable {
-            self.excused += elapsed;
-        }
-        if heartbeat != self.heartbeat {
+        let elapsed = now.duration_since(self.checked_at);
+        let counted = if is_reachable { elapsed.min(MAX_CHECK_INTERVAL) } else { Duration::ZERO };
+        self.excused += elapsed - counted;
+        if heartbeat == self.heartbeat {
+            self.duration += counted;
+        } else {
             self.duration = Duration::ZERO;
-        } else if is_reachable {
-            self.duration += elapsed;
         }
         (self.heartbeat, self.checked_at) = (heartbeat, now);
         self.duration
@@ -190,5 +267,57 @@ mod tests {
         }
         assert_eq!((silence.duration.as_secs(), silence.excused.as_secs()), (20, 580));
         assert!(!silence.exceeds(Duration::from_secs(120)));
+    }
+
+    #[test]
+    fn a_pause_of_the_server_extends_the_join_timeout() {
+        let start = Instant::now();
+        let mut silence = Silence::new([None, None], start);
+        silence.update([None, None], start + Duration::from_secs(3600), true);
+        assert_eq!(silence.excused.as_secs(), 3590);
+    }
+
+    /// Returns the second at which the first node is given up, if none sends a heartbeat. Each has its own account.
+    fn first_loss(nodes: usize, overloaded_until: u64) -> Option<u64> {
+        let start = Instant::now();
+        let mut state = State::default();
+        for second in 0..2000 {
+            let queue_delay = Duration::from_secs(u64::from(second < overloaded_until));
+            let observation = Observation {
+                heartbeat: [None, None],
+                lease: None,
+                has_joined: true,
+                is_reachable: true,
+                now: start + Duration::from_secs(second),
+                load: Load { queue_delay, ..Load::default() },
+            };
+            for node in 0..nodes {
+                let silence = state.observe(ObjectKey::new(format!("web-{node:016x}"), "", "node"), &observation);
+                if silence.is_some_and(|silence| silence.exceeds(Duration::from_secs(120))) {
+                    return Some(second);
+                }
+            }
+        }
+        None
+    }
+
+    #[test]
+    fn an_overload_or_a_mass_silence_delays_the_loss_of_a_node() {
+        assert_eq!(first_loss(2, 0), Some(181));
+        assert_eq!(first_loss(2, 600), Some(780));
+        // The mass silence begins at second 20, and excuses the nodes until second 900.
+        assert_eq!(first_loss(3, 0), Some(1061));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_lasting_overload_refuses_a_node() {
+        for (overloaded_seconds, is_admitted) in [(0, true), (5, true), (60, false)] {
+            let started_at = tokio::time::Instant::now();
+            let current_load = || {
+                let is_overloaded = started_at.elapsed() < Duration::from_secs(overloaded_seconds);
+                Load { queue_delay: Duration::from_secs(u64::from(is_overloaded)), ..Load::default() }
+            };
+            assert_eq!(wait_while_overloaded(current_load).await.is_ok(), is_admitted, "{overloaded_seconds}");
+        }
     }
 }

@@ -4,6 +4,7 @@ use super::absent::{excess_finished, quarantine_left};
 use super::condition;
 use super::evict::{Eviction, eviction};
 use super::health::{Health, health};
+use super::heartbeats::Heartbeats;
 use super::taints_to_write;
 use async_trait::async_trait;
 use controller_runtime::{
@@ -15,14 +16,16 @@ use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use parking_lot::Mutex;
-use runtime::{BoxError, Shrink, TaskSet};
+use runtime::{BoxError, TaskSet};
 use scheduling::taints::is_suspended;
 use serde_json::{Value, json};
-use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const LEASE_NAMESPACE: &str = "kube-node-lease";
+
+/// How often a node is checked while its silence is excused.
+const EXCUSED_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The index of Pods by node name. Unbound Pods are under the empty name.
 const BY_NODE: &str = "node_lifecycle.node";
@@ -32,7 +35,7 @@ const BY_NODE: &str = "node_lifecycle.node";
 pub struct Options {
     /// Worker and queue limits.
     pub controller: ControllerOptions,
-    /// Time without a heartbeat after which a node's conditions become Unknown.
+    /// Time without a heartbeat after which a node's conditions become Unknown. A Lease with a longer duration extends it.
     pub grace: Duration,
     /// Replaces `grace` for a node that has never posted its status.
     pub startup_grace: Duration,
@@ -119,14 +122,6 @@ fn is_retained(pod: &Pod) -> bool {
         && !conditions.any(|condition| condition.reason.as_deref() == Some("DeletionByPodGC"))
 }
 
-/// A node's last heartbeat, and the local time at which it was observed. Timeouts use the local time, so that clock
-/// skew or a controller restart does not look like a missed heartbeat.
-struct ObservedHeartbeat {
-    lease_renew_time: Option<jiff::Timestamp>,
-    status_heartbeat_time: Option<jiff::Timestamp>,
-    observed_at: jiff::Timestamp,
-}
-
 struct NodeReconciler {
     client: Client,
     nodes: Store<Node>,
@@ -134,36 +129,26 @@ struct NodeReconciler {
     leases: Store<Lease>,
     recorder: EventRecorder,
     options: Options,
-    /// One entry per existing node.
-    heartbeats: Mutex<HashMap<ObjectKey, ObservedHeartbeat>>,
+    heartbeats: Mutex<Heartbeats>,
 }
 
 impl NodeReconciler {
-    /// The local time at which the node's latest heartbeat was first observed.
-    fn last_heartbeat(&self, key: &ObjectKey, node: &Node, now: jiff::Timestamp) -> jiff::Timestamp {
+    /// Judges the node by the silence that counts against it.
+    fn check_health(&self, key: &ObjectKey, node: &Node, now: jiff::Timestamp) -> Health {
         let lease = self.leases.get(&ObjectKey::new(key.cluster.clone(), LEASE_NAMESPACE, key.name.clone()));
-        let lease_renew_time = lease.and_then(|lease| Some(lease.spec.as_ref()?.renew_time.as_ref()?.0));
-        let conditions = node.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
-        let ready = conditions.iter().find(|condition| condition.type_ == "Ready");
-        let status_heartbeat_time = ready.and_then(|ready| ready.last_heartbeat_time.as_ref()).map(|time| time.0);
-        let mut heartbeats = self.heartbeats.lock();
-        let last = heartbeats.entry(key.clone()).or_insert(ObservedHeartbeat {
-            lease_renew_time,
-            status_heartbeat_time,
-            observed_at: now,
-        });
-        if last.lease_renew_time != lease_renew_time || last.status_heartbeat_time != status_heartbeat_time {
-            *last = ObservedHeartbeat { lease_renew_time, status_heartbeat_time, observed_at: now };
+        let checked_at = Instant::now();
+        let load = runtime::load::current();
+        let silence = self.heartbeats.lock().observe(key, node, lease.as_deref(), checked_at, load);
+        if silence.is_excused {
+            return Health { conditions: Vec::new(), look_again: Some(EXCUSED_CHECK_INTERVAL) };
         }
-        last.observed_at
+        let grace = self.options.grace + silence.extra_grace;
+        health(node, now - silence.duration, now, grace, self.options.startup_grace)
     }
 
     /// Removes a node's heartbeat entry. Returns whether there was one.
     fn remove_heartbeat(&self, key: &ObjectKey) -> bool {
-        let mut heartbeats = self.heartbeats.lock();
-        let existed = heartbeats.remove(key).is_some();
-        heartbeats.shrink_if_sparse();
-        existed
+        self.heartbeats.lock().remove(key)
     }
 
     fn pods_on_node(&self, key: &ObjectKey) -> Vec<(ObjectKey, Arc<Pod>)> {
@@ -287,7 +272,7 @@ impl NodeReconciler {
             self.remove_heartbeat(key);
             Health::default()
         } else {
-            health(&node, self.last_heartbeat(key, &node, now), now, self.options.grace, self.options.startup_grace)
+            self.check_health(key, &node, now)
         };
         let client = self.client.cluster(key.cluster.clone());
         let mut node = node;
