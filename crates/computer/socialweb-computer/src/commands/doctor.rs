@@ -1,5 +1,6 @@
 //! `doctor`: asks the running server for the findings of its checks. If it is down, checks its configuration instead.
 
+use super::state_holder::StateHolder;
 use crate::arguments::doctor::DoctorOptions;
 use crate::output::{self, Format};
 use crate::paths::Paths;
@@ -67,20 +68,26 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DoctorOptions) -
             (Finding::error(SERVER_CHECK, message, "check its log and its store"), check_configuration(&target).await)
         }
         Answer::Down(reason) => {
-            let hint = match target.role {
-                _ if target.config_file.is_some() => "",
-                Role::Gateway => ". Pass --state if it has another directory",
-                Role::Bidder => ". Pass --state-dir if it has another directory",
-            };
-            let fix =
-                format!("run `socialweb-computer {}`, which reports why it cannot start{hint}", target.start_command);
-            let message = format!("{subject} is not responding: {reason}");
-            (Finding::error(SERVER_CHECK, message, fix), check_configuration(&target).await)
+            (explain_silence(&target, &state_dir, &subject, &reason), check_configuration(&target).await)
         }
     };
     let report = Report::new([server].into_iter().chain(others).collect());
     output.print(&report, || render(&report))?;
     Ok(if report.passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn explain_silence(target: &Target, state_dir: &Path, subject: &str, reason: &str) -> Finding {
+    let message = format!("{subject} is not responding: {reason}");
+    if let Some(holder) = StateHolder::find(state_dir) {
+        return Finding::error(SERVER_CHECK, format!("{message}; {}", holder.describe()), holder.fix());
+    }
+    let hint = match target.role {
+        _ if target.config_file.is_some() => "",
+        Role::Gateway => ". Pass --state if it has another directory",
+        Role::Bidder => ". Pass --state-dir if it has another directory",
+    };
+    let fix = format!("run `socialweb-computer {}`, which reports why it cannot start{hint}", target.start_command);
+    Finding::error(SERVER_CHECK, message, fix)
 }
 
 enum Answer {

@@ -1,5 +1,6 @@
 //! `admin status`: reports whether the server is running, counts its clusters and VMs, and lists its replicas.
 
+use super::state_holder::StateHolder;
 use crate::kubeconfig;
 use crate::output::{self, Format};
 use crate::paths::Paths;
@@ -65,9 +66,17 @@ pub(crate) async fn run(paths: &Paths, output: Format) -> Result<ExitCode> {
     let client = kubeconfig::client(&paths.admin_kubeconfig()?)?;
     // A drained replica fails the check `shutdown`, and is still running.
     if let Err(error) = client.get_text("/readyz?exclude=shutdown").await {
-        output.print(&json!({"running": false, "state": state_dir, "address": address}), || {
+        let holder = StateHolder::find(&state_dir);
+        let mut status_json = json!({"running": false, "state": state_dir, "address": address});
+        if let Some(holder) = &holder {
+            status_json["process"] = json!({"pid": holder.pid, "paused": holder.is_paused});
+        }
+        output.print(&status_json, || {
             if error.api().is_some() {
                 return format!("not ready: {address} responds with an error ({error:#}). Check its log and its store");
+            }
+            if let Some(holder) = &holder {
+                return format!("not responding at {address} ({error:#}), but {}: {}", holder.describe(), holder.fix());
             }
             format!(
                 "not running: {address} is not responding ({error:#}). Check its log, or start it with \
