@@ -10,6 +10,7 @@ mod certificates;
 mod cluster_requests;
 mod lifecycle;
 mod links;
+mod load;
 mod requests;
 mod snapshot;
 mod store;
@@ -21,6 +22,7 @@ pub use certificates::Certificates;
 pub use cluster_requests::{ClusterRequestLabels, ClusterRequestTimer, ClusterRequests, OpenWatch};
 pub use lifecycle::{LabelledCounter, PhaseTracker, Phases, Stopwatches};
 pub use links::Links;
+pub use load::Load;
 pub use requests::{RequestTimer, Requests};
 pub use snapshot::Snapshot;
 pub use store::StoreOperations;
@@ -63,6 +65,8 @@ pub struct Metrics {
     pub certificates: Certificates,
     /// The links of remote nodes.
     pub links: Links,
+    /// The queue delay and the CPU use.
+    pub load: Load,
     registry: Registry,
 }
 
@@ -94,6 +98,7 @@ impl Default for Metrics {
             bids: Phases::register(&mut registry, "market_bid", "bids on requests for VMs"),
             certificates: Certificates::register(&mut registry),
             links: Links::register(&mut registry),
+            load: Load::register(&mut registry),
             registry,
         }
     }

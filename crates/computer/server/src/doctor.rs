@@ -4,6 +4,7 @@ mod bucket;
 mod certificate_files;
 mod checks;
 mod dns;
+mod headroom;
 mod host;
 mod issuers;
 mod nfs;

@@ -121,6 +121,7 @@ pub(crate) fn start(core: &Core, notifications: Option<NotificationConfig>, task
     if let Some(replica) = core.ownership.replica().cloned() {
         checks.register("replica", move || std::future::ready(check_drain(&replica)));
     }
+    super::headroom::start(core, tasks);
     if let Some(settings) = notifications {
         let notifier = Notifier::new(settings, config, checks, core.phases.clone());
         let checks = checks.clone();
