@@ -30,6 +30,7 @@ mod workspaces;
 
 use crate::auth::authentication::Authenticator;
 use crate::auth::authorization::{Attributes, Authorizer, escalation, forbidden, node, signers};
+use crate::backends::tunnel::is_heartbeat;
 use crate::concurrency::limiter::release_seat_during;
 use crate::concurrency::offload;
 use crate::connect::{ConnectHandler, NodeRequestHandler};
@@ -195,7 +196,11 @@ impl Endpoints {
         if reads_api_services {
             Box::pin(self.aggregator.probe_all(&cluster_record)).await?;
         }
-        let response = self.serve_resource(context, &cluster_record, &resource, attributes, request).await?;
+        let is_heartbeat = is_heartbeat(&context, &resource);
+        let mut response = self.serve_resource(context, &cluster_record, &resource, attributes, request).await?;
+        if is_heartbeat && let Some(tunnels) = &self.registry.options().nodes {
+            tunnels.reply_to_heartbeat(&cluster_record.name, &attributes.name, response.headers_mut());
+        }
         if reads_api_services && attributes.verb == "watch" {
             let prober = self.aggregator.probe_periodically(cluster_record);
             return Ok(response.map(|body| GuardedBody::wrap(body, prober, &self.stopping)));

@@ -14,6 +14,8 @@ pub mod disk;
 pub mod enrolment;
 pub mod exhaustion;
 pub mod frame;
+#[doc(hidden)]
+pub mod heartbeat;
 pub mod join_drive;
 pub mod kernel;
 pub mod mesh;

@@ -1,5 +1,6 @@
 //! Registers the Node, reports its status and renews its Lease.
 
+pub(crate) mod heartbeat;
 mod registration;
 
 pub(crate) use registration::{Registration, WatchedNode};
@@ -8,8 +9,8 @@ use crate::kernel_features::KernelFeatures;
 use crate::pod::disk::Disk;
 use api_values::quantity::Quantity;
 use conditions::Condition as _;
-use controller_runtime::{ApiKind, Client, ClientError, Patch};
-use k8s_openapi::api::coordination::v1::Lease;
+use controller_runtime::{Client, ClientError};
+use node_api::heartbeat::MIN_INTERVAL;
 use node_api::size::{MAX_PODS, NodeSize, SIZE_LABEL};
 use node_api::{Architecture, BootConfig};
 use serde_json::{Value, json};
@@ -67,27 +68,19 @@ fn parse_total_memory_kib(meminfo: &str) -> u64 {
         .unwrap_or(0)
 }
 
-/// Capacity limits and heartbeat intervals.
+/// Capacity limits and the interval of status writes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NodeOptions {
     pub(crate) max_pods: u32,
     /// Memory reserved for the agent. Applies only if the control plane has not set the node's size.
     pub(crate) reserved_memory_kib: u64,
-    pub(crate) lease_interval: Duration,
-    pub(crate) lease_duration: Duration,
     /// How often an unchanged status is written.
     pub(crate) status_interval: Duration,
 }
 
 impl Default for NodeOptions {
     fn default() -> Self {
-        Self {
-            max_pods: MAX_PODS,
-            reserved_memory_kib: 48 * 1024,
-            lease_interval: Duration::from_secs(10),
-            lease_duration: Duration::from_secs(40),
-            status_interval: Duration::from_secs(300),
-        }
+        Self { max_pods: MAX_PODS, reserved_memory_kib: 48 * 1024, status_interval: Duration::from_secs(300) }
     }
 }
 
@@ -193,39 +186,6 @@ pub(crate) fn is_rejected(error: &ClientError) -> bool {
         || error.api().is_some_and(|status| node_api::released_messages::is_from_webhook(&status.message))
 }
 
-/// Builds the node's Lease with `now` as its renew time.
-pub(crate) fn build_lease(config: &BootConfig, node_uid: &str, options: &NodeOptions, now: &str) -> Value {
-    json!({
-        "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
-        "metadata": {
-            "name": config.node_name, "namespace": "kube-node-lease",
-            "ownerReferences": [{"apiVersion": "v1", "kind": "Node", "name": config.node_name, "uid": node_uid}],
-        },
-        "spec": {
-            "holderIdentity": config.node_name, "leaseDurationSeconds": options.lease_duration.as_secs(),
-            "renewTime": now,
-        },
-    })
-}
-
-/// Renews the Lease, creating it if necessary.
-async fn renew_lease(
-    client: &Client,
-    config: &BootConfig,
-    node_uid: &str,
-    options: &NodeOptions,
-) -> Result<(), ClientError> {
-    const NAMESPACE: &str = "kube-node-lease";
-    let leases = client.dynamic(ApiKind::of::<Lease>());
-    let now = jiff::Timestamp::now();
-    let lease = build_lease(config, node_uid, options, &format!("{now:.6}"));
-    let patch = Patch::Merge(json!({"spec": lease["spec"]}));
-    match leases.patch(NAMESPACE, &config.node_name, &patch).await {
-        Err(error) if error.is_not_found() => leases.create(NAMESPACE, &lease).await.map(drop),
-        other => other.map(drop),
-    }
-}
-
 /// Number of status writes after missed heartbeats. The control plane may mark the node unreachable even shortly after
 /// it has returned, while the watch still waits on a dead connection, so one write is not enough.
 const RECOVERY_WRITES: u32 = 3;
@@ -240,7 +200,7 @@ pub(crate) async fn send_heartbeats(
     options: NodeOptions,
     mut memory_pressure: watch::Receiver<bool>,
 ) {
-    let mut ticker = tokio::time::interval(options.lease_interval);
+    let mut ticker = tokio::time::interval(MIN_INTERVAL);
     ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut lease_renewed_at = Instant::now();
     loop {
@@ -254,15 +214,19 @@ pub(crate) async fn send_heartbeats(
         // The monotonic clock does not show that the host has paused the VM.
         if crate::boot::clock::catch_up().unwrap_or_default() {
             registration.request_writes(RECOVERY_WRITES);
+            heartbeat::request_renewal();
         }
-        match renew_lease(&client, &config, &registration.uid, &options).await {
-            Ok(()) => {
-                if lease_renewed_at.elapsed() >= options.lease_duration / 2 {
-                    registration.request_writes(RECOVERY_WRITES);
+        let schedule = heartbeat::schedule();
+        if schedule.is_due(std::time::Instant::now()) {
+            match heartbeat::send(&client, &config.node_name, &registration.uid).await {
+                Ok(()) => {
+                    if lease_renewed_at.elapsed() >= schedule.max_gap() {
+                        registration.request_writes(RECOVERY_WRITES);
+                    }
+                    lease_renewed_at = Instant::now();
                 }
-                lease_renewed_at = Instant::now();
+                Err(error) => tracing::warn!(error = runtime::error_chain(&error), "cannot renew the lease"),
             }
-            Err(error) => tracing::warn!(error = runtime::error_chain(&error), "cannot renew the lease"),
         }
         let is_low = Disk::of(storage_dir.as_ref()).is_ok_and(Disk::is_low);
         let changed = std::mem::replace(&mut machine.has_disk_pressure, is_low) != is_low;

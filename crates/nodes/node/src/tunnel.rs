@@ -13,13 +13,15 @@ mod tests;
 pub(crate) use service::TunnelHandler;
 
 use crate::identity::NodeTransport;
+use crate::node_object::heartbeat;
 use http::header;
 use http_body_util::Empty;
 use hyper_util::rt::TokioIo;
+use node_api::heartbeat::{RARE_PING_INTERVAL, RARE_PINGS_HEADER};
 use node_api::{BootConfig, tunnel, tunnel_path};
 use runtime::{Backoff, BackoffOptions, BoxError, Shutdown};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use transport::http_server::Config;
@@ -36,7 +38,7 @@ pub(crate) struct TunnelOptions {
     /// Backoff between connection attempts.
     pub(crate) backoff: BackoffOptions,
     pub(crate) open_timeout: Duration,
-    /// The interval and timeout of HTTP/2 pings.
+    /// The timeout of HTTP/2 pings, and their interval unless the heartbeats replace them.
     pub(crate) ping_interval: Duration,
     /// Maximum number of concurrent requests. Each Ingress or LoadBalancer connection to a Pod is one.
     pub(crate) max_streams: u32,
@@ -84,20 +86,27 @@ async fn serve_and_reconnect(
     loop {
         while tunnels.try_join_next().is_some() {}
         match tokio::time::timeout(options.open_timeout, open(config, transport)).await {
-            Ok(Ok(upgraded)) => {
+            Ok(Ok(opened)) => {
                 backoff.reset();
+                heartbeat::request_renewal();
+                let has_rare_pings = opened.has_rare_pings;
                 crate::pod::persistent::request_size_check();
                 let (handed_over, (closed_sender, closed)) = (Shutdown::new(), tokio::sync::oneshot::channel::<()>());
-                let serving = serve(upgraded, handler.clone(), options, handed_over.clone());
+                let serving = serve(opened, handler.clone(), options, handed_over.clone());
                 tunnels.spawn(async move {
                     if let Err(error) = serving.await {
                         tracing::info!(error = runtime::error_chain(&*error), "the tunnel ended");
                     }
                     drop(closed_sender);
                 });
-                if handed_over.unless_triggered(closed).await.is_none() {
+                let is_replaced = tokio::select! {
+                    closed = handed_over.unless_triggered(closed) => closed.is_none(),
+                    () = heartbeat::tunnel_lost(Instant::now()), if has_rare_pings => true,
+                };
+                if is_replaced {
                     continue;
                 }
+                heartbeat::request_renewal();
             }
             Ok(Err(error)) => {
                 tracing::warn!(error = runtime::error_chain(&*error), "cannot open the tunnel");
@@ -108,7 +117,13 @@ async fn serve_and_reconnect(
     }
 }
 
-async fn open(config: &BootConfig, transport: &NodeTransport) -> Result<hyper::upgrade::Upgraded, BoxError> {
+struct Opened {
+    io: hyper::upgrade::Upgraded,
+    /// Whether the server has accepted [`RARE_PINGS_HEADER`].
+    has_rare_pings: bool,
+}
+
+async fn open(config: &BootConfig, transport: &NodeTransport) -> Result<Opened, BoxError> {
     let uri: http::Uri = config.server.parse()?;
     let host = uri.host().ok_or("the server's address has no host")?.trim_matches(['[', ']']).to_owned();
     let port = uri.port_u16().unwrap_or(443);
@@ -121,24 +136,27 @@ async fn open(config: &BootConfig, transport: &NodeTransport) -> Result<hyper::u
         .header(header::CONNECTION, "Upgrade")
         .header(header::UPGRADE, tunnel::PROTOCOL)
         .header(handover_header, "1")
+        .header(RARE_PINGS_HEADER, "1")
         .body(Empty::<bytes::Bytes>::new())?;
     let response = http1::send(stream, request).await?;
     if response.status() != http::StatusCode::SWITCHING_PROTOCOLS {
         return Err(format!("the API server answered {}", response.status()).into());
     }
-    Ok(hyper::upgrade::on(response).await?)
+    let has_rare_pings = response.headers().contains_key(RARE_PINGS_HEADER);
+    Ok(Opened { io: hyper::upgrade::on(response).await?, has_rare_pings })
 }
 
 /// Serves the API server's requests until the connection closes. Triggers `handed_over` when the server asks for
 /// another tunnel.
 async fn serve(
-    io: hyper::upgrade::Upgraded,
+    opened: Opened,
     handler: TunnelHandler,
     options: TunnelOptions,
     handed_over: Shutdown,
 ) -> Result<(), BoxError> {
+    let ping_interval = if opened.has_rare_pings { RARE_PING_INTERVAL } else { options.ping_interval };
     let config = Config::new()
-        .ping_interval(options.ping_interval)
+        .ping_interval(ping_interval)
         .ping_timeout(options.ping_interval)
         .max_streams(options.max_streams)
         .max_header_bytes(tunnel::MAX_HEADER_BYTES)
@@ -152,5 +170,5 @@ async fn serve(
         let handler = handler.clone();
         async move { Ok::<_, std::convert::Infallible>(handler.handle(request).await) }
     });
-    config.serve_http2(TokioIo::new(io), service).await
+    config.serve_http2(TokioIo::new(opened.io), service).await
 }

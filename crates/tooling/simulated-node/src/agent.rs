@@ -177,6 +177,7 @@ async fn run_remote(
     credentials: BoxFuture<'_, Result<(BootConfig, JoinSecret), BoxError>>,
     guest: Arc<Guest>,
 ) -> Result<Infallible, BoxError> {
+    let contract_ended = link.contract_ended(guest.clone());
     let run = async {
         let (config, secret) = credentials.await?;
         guest.membership.get_or_init(|| (config.cluster.clone(), config.node_name.clone()));
@@ -184,7 +185,7 @@ async fn run_remote(
     };
     tokio::select! {
         result = run => result,
-        () = link.contract_ended() => Err("the cluster no longer rents this machine".into()),
+        () = contract_ended => Err("the cluster no longer rents this machine".into()),
     }
 }
 

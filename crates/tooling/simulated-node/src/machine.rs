@@ -9,13 +9,14 @@ use crate::pod::PodStart;
 use crate::power::{Power, State};
 use crate::volume::{OpenVolume, OpenVolumes};
 use compute_api::MachineId;
+use node_api::heartbeat::Schedule;
 use parking_lot::Mutex;
 use runtime::{Shutdown, error_chain};
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, OnceLock};
 use std::thread::{self, JoinHandle};
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{Semaphore, mpsc, watch};
 
 /// Unoptimized futures of iroh need more than the default.
 const STACK_BYTES: usize = 8 << 20;
@@ -85,6 +86,7 @@ pub(crate) struct Guest {
     pub(crate) disks: Disks,
     pub(crate) power: Power,
     pub(crate) open_volumes: OpenVolumes,
+    pub(crate) heartbeats: watch::Sender<Schedule>,
     /// The logical cluster and the name of the Node.
     pub(crate) membership: OnceLock<(String, String)>,
     end_reason: OnceLock<String>,
@@ -97,6 +99,7 @@ impl Guest {
             disks: Disks::default(),
             power: Power::default(),
             open_volumes: OpenVolumes::default(),
+            heartbeats: watch::Sender::default(),
             membership: OnceLock::new(),
             end_reason: OnceLock::new(),
         })

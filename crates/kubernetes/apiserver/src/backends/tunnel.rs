@@ -4,11 +4,13 @@
 //! requests.
 
 mod handover;
+mod heartbeats;
 mod options;
 mod suspension;
 mod traffic;
 
 pub(crate) use handover::TunnelSocket;
+pub(crate) use heartbeats::is_heartbeat;
 pub use options::StreamOptions;
 pub use suspension::SuspendedClusters;
 
@@ -24,6 +26,7 @@ use http_body_util::{BodyExt, Empty, Limited, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use node_api::heartbeat::{RARE_PING_INTERVAL, RARE_PINGS_HEADER};
 use node_api::tunnel::{MAX_URI_BYTES, PROTOCOL, QUERY_HEADER};
 use parking_lot::{Mutex, RwLock};
 use runtime::Shrink;
@@ -251,11 +254,13 @@ impl TunnelHub {
         key: ClusterAndNode,
         upgrade: hyper::upgrade::OnUpgrade,
         handover: handover::Method,
+        has_rare_pings: bool,
     ) -> Result<(), BoxError> {
+        let ping_interval = if has_rare_pings { RARE_PING_INTERVAL } else { self.options.keep_alive_interval };
         let connection = TokioIo::new(self.traffic.count(&key.0, TokioIo::new(upgrade.await?)));
         let (sender, connection) = http2::Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
-            .keep_alive_interval(self.options.keep_alive_interval)
+            .keep_alive_interval(ping_interval)
             .keep_alive_timeout(self.options.keep_alive_timeout)
             .keep_alive_while_idle(true)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
@@ -307,15 +312,20 @@ impl ConnectHandler for Arc<TunnelHub> {
                 return Err(ApiError::unavailable("too many nodes are connected"));
             }
         }
+        let has_rare_pings = self.accepts_rare_pings(request.headers());
         let upgrade = hyper::upgrade::on(&mut request);
         let (hub, handover) = (self.clone(), handover::Method::of(&request));
         runtime::spawn(async move {
             let (cluster, node) = key.clone();
-            if let Err(error) = hub.serve(key, upgrade, handover).await {
+            if let Err(error) = hub.serve(key, upgrade, handover, has_rare_pings).await {
                 tracing::info!(cluster, node, error = runtime::error_chain(&*error), "the tunnel of a node ended");
             }
         });
-        Ok(switching_protocols(PROTOCOL, &[]))
+        let mut response = switching_protocols(PROTOCOL, &[]);
+        if has_rare_pings {
+            response.headers_mut().insert(RARE_PINGS_HEADER, header::HeaderValue::from_static("1"));
+        }
+        Ok(response)
     }
 }
 

@@ -2,9 +2,11 @@
 //!
 //! A node joins a cluster by exchanging a single-use token and a CSR for a client certificate.
 
-use crate::support::{TestResponse, TestServer, builder, get, post, send, start, start_with};
-use apiserver::Options;
+use crate::support::{TestResponse, TestServer, builder, builder_with, get, post, send, start, start_with};
+use apiserver::streams::{StreamOptions, TunnelHub};
+use apiserver::{Options, registry};
 use controller_runtime::{ClientCredential, LogicalClusters as _, Transport};
+use node_api::heartbeat::{REPLY_HEADER, Reply};
 use serde_json::{Value, json};
 use std::time::Duration;
 use test_support::WAIT_TIMEOUT;
@@ -52,6 +54,26 @@ async fn join_token_is_single_use_and_bound_to_one_node() {
         401,
         "an administrator should not be able to join"
     );
+}
+
+#[tokio::test]
+async fn only_the_heartbeat_of_a_node_gets_a_reply() {
+    let hub = TunnelHub::new(StreamOptions::default());
+    let registry = registry::Options { nodes: Some(hub), ..registry::Options::default() };
+    let env = start_with(builder_with(Options::default(), registry).await).await;
+    let node = join_node(&env, "root", "n1").await;
+    let leases = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
+    assert_eq!(post(&node, leases, json!({"metadata": {"name": "n1"}})).await.status, 201);
+
+    let path = format!("{leases}/n1");
+    let patch = json!({"spec": {"leaseDurationSeconds": 40}});
+    let response = send(&node, "PATCH", &path, patch.clone()).await;
+    assert_eq!(response.status, 200, "{}", response.text());
+    let reply = Reply::parse(response.headers[REPLY_HEADER].as_bytes());
+    assert_eq!(reply, Some(Reply { interval_seconds: 10, has_tunnel: false }));
+
+    let response = send(&env.admin("root").await, "PATCH", &path, patch).await;
+    assert_eq!((response.status, response.headers.contains_key(REPLY_HEADER)), (200, false));
 }
 
 #[tokio::test]

@@ -1,12 +1,12 @@
 //! API operations on one resource, for typed objects and JSON values.
 
 use super::summary::Summarized;
-use super::{ApiRequest, Client, ClientError, DeleteOptions, ListOptions, ObjectSummary, Patch, pages};
+use super::{ApiRequest, Client, ClientError, DeleteOptions, ListOptions, ObjectSummary, Patch, api_error, pages};
 use crate::ApiKind;
 use crate::kind::encode;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use http::Method;
+use http::{HeaderMap, Method};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -158,6 +158,21 @@ impl<'a, T: Serialize + DeserializeOwned + Send> ResourceClient<'a, T> {
     /// Patches an object.
     pub async fn patch(&self, namespace: &str, name: &str, patch: &Patch) -> Result<T, ClientError> {
         self.patch_subresource(namespace, name, "", patch).await
+    }
+
+    /// Like [`patch`](Self::patch), but returns the headers of the response instead of the object.
+    #[doc(hidden)]
+    pub async fn patch_for_headers(
+        &self,
+        namespace: &str,
+        name: &str,
+        patch: &Patch,
+    ) -> Result<HeaderMap, ClientError> {
+        let mut request = ApiRequest::new(Method::PATCH, self.path(namespace, name, ""), to_bytes(patch.body())?);
+        request.content_type = patch.content_type();
+        let (parts, body) = self.client.send(&request).await?.into_parts();
+        let bytes = self.client.read_response(&request.method, &request.path, body).await?;
+        if parts.status.is_success() { Ok(parts.headers) } else { Err(api_error(parts.status, &bytes).into()) }
     }
 
     /// Patches an object's subresource, such as `status`.

@@ -3,6 +3,7 @@
 //! The gateway normally ends a rental (a *contract*) by publishing a record from the cluster owner's AT Protocol
 //! account, which it cannot do if the owner's sign-in has expired. A VM that powers off also ends its contract.
 
+use crate::node_object::heartbeat;
 use bytes::Bytes;
 use http::StatusCode;
 use std::time::{Duration, Instant};
@@ -11,9 +12,11 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(15);
 const MAX_RESPONSE_BYTES: usize = 4096;
 
 /// Polls the gateway until it answers 410 Gone. Any other result may be an outage, during which Pods keep running.
+/// No poll is needed while the gateway replies to the heartbeats, because it refuses those of a released node.
 pub(super) async fn wait_until_ended(gateway: links::Client, contract: String, interval: Duration) {
     loop {
         tokio::time::sleep(interval).await;
+        heartbeat::until_unconfirmed().await;
         if poll(&gateway, &contract).await.is_ok_and(|status| status == StatusCode::GONE) {
             return;
         }

@@ -1,18 +1,18 @@
 //! Registers the Node, renews its Lease, and restores its status after an outage.
 
 use super::{Node, now};
+use crate::machine::Guest;
 use controller_runtime::{ApiKind, ClientError, Patch};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node as NodeObject;
 use node_api::Architecture;
+use node_api::heartbeat::{MIN_INTERVAL, REPLY_HEADER, Reply, Schedule};
 use runtime::{BoxError, error_chain};
 use serde_json::{Value, json};
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 const LEASE_NAMESPACE: &str = "kube-node-lease";
-const LEASE_INTERVAL: Duration = Duration::from_secs(10);
-const LEASE_DURATION: Duration = Duration::from_secs(40);
 /// How long the agent retries its registration, and how long if admission control rejects the Node.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(120);
 const REJECTED_TIMEOUT: Duration = Duration::from_secs(5);
@@ -53,42 +53,70 @@ pub(super) async fn run(node: &Node, uid: &str) -> Infallible {
     let mut renewed_at = Instant::now();
     let mut pending_writes = 0;
     loop {
-        match renew_lease(node, uid, has_lease).await {
-            Ok(()) => {
-                if renewed_at.elapsed() >= LEASE_DURATION / 2 {
-                    pending_writes = RECOVERY_WRITES;
+        let schedule = *node.guest.heartbeats.borrow();
+        let sent_at = Instant::now();
+        if schedule.is_due(sent_at) {
+            match renew_lease(node, uid, has_lease, schedule.lease_duration()).await {
+                Ok(reply) => {
+                    node.guest.heartbeats.send_modify(|schedule| schedule.record_renewal(sent_at, reply));
+                    if renewed_at.elapsed() >= schedule.max_gap() {
+                        pending_writes = RECOVERY_WRITES;
+                    }
+                    has_lease = true;
+                    renewed_at = Instant::now();
                 }
-                has_lease = true;
-                renewed_at = Instant::now();
+                Err(error) => {
+                    node.guest.heartbeats.send_modify(Schedule::record_failure);
+                    tracing::debug!(error = error_chain(&error), "cannot renew a simulated node's Lease");
+                }
             }
-            Err(error) => tracing::debug!(error = error_chain(&error), "cannot renew a simulated node's Lease"),
         }
         if pending_writes > 0 && write_status(node).await.is_ok() {
             pending_writes -= 1;
         }
-        tokio::time::sleep(LEASE_INTERVAL).await;
+        tokio::time::sleep(MIN_INTERVAL).await;
     }
 }
 
-async fn renew_lease(node: &Node, uid: &str, has_lease: bool) -> Result<(), ClientError> {
+/// See [`Schedule::request_renewal`].
+pub(super) fn request_renewal(guest: &Guest) {
+    guest.heartbeats.send_modify(|schedule| schedule.request_renewal(Instant::now()));
+}
+
+/// Waits until the record of the heartbeats meets a condition. `guest` holds the sender, so the channel stays open.
+pub(super) async fn wait_for(guest: &Guest, condition: impl FnMut(&Schedule) -> bool) {
+    let _ = guest.heartbeats.subscribe().wait_for(condition).await;
+}
+
+async fn renew_lease(
+    node: &Node,
+    uid: &str,
+    has_lease: bool,
+    duration: Duration,
+) -> Result<Option<Reply>, ClientError> {
     let name = &node.options.name;
     let leases = node.client.dynamic(ApiKind::of::<Lease>());
     let renew_time = format!("{:.6}", jiff::Timestamp::now());
-    let spec =
-        json!({"holderIdentity": name, "leaseDurationSeconds": LEASE_DURATION.as_secs(), "renewTime": renew_time});
+    let spec = json!({"holderIdentity": name, "leaseDurationSeconds": duration.as_secs(), "renewTime": renew_time});
     let patch = Patch::Merge(json!({"spec": spec}));
     if has_lease {
-        match leases.patch(LEASE_NAMESPACE, name, &patch).await {
+        match leases.patch_for_headers(LEASE_NAMESPACE, name, &patch).await {
             Err(error) if error.is_not_found() => {}
-            result => return result.map(drop),
+            result => return result.map(reply_in),
         }
     }
     let owner = json!({"apiVersion": "v1", "kind": "Node", "name": name, "uid": uid});
     let lease = json!({"metadata": {"name": name, "ownerReferences": [owner]}, "spec": spec});
     match leases.create(LEASE_NAMESPACE, &lease).await {
-        Err(error) if error.is_already_exists() => leases.patch(LEASE_NAMESPACE, name, &patch).await.map(drop),
-        result => result.map(drop),
+        Err(error) if error.is_already_exists() => {
+            leases.patch_for_headers(LEASE_NAMESPACE, name, &patch).await.map(reply_in)
+        }
+        result => result.map(|_| None),
     }
+}
+
+fn reply_in(headers: http::HeaderMap) -> Option<Reply> {
+    Reply::parse(headers.get(REPLY_HEADER)?.as_bytes())
 }
 
 async fn write_status(node: &Node) -> Result<(), ClientError> {

@@ -1,7 +1,8 @@
 //! Connects a rented node to its gateway over an iroh link. [`node_api::rented`] describes the protocol.
 
 use super::bidder::{BidderClient, parse_response};
-use super::loopback;
+use super::{heartbeat, loopback};
+use crate::machine::Guest;
 use bytes::Bytes;
 use http::{Request, Response, StatusCode, header};
 use links::owner::Follower;
@@ -96,10 +97,12 @@ impl Link {
         Ok(serde_json::from_value(parse_response(&response)?)?)
     }
 
-    /// Polls the gateway until it responds with 410 Gone. Any other result may be an outage.
-    pub(super) async fn contract_ended(&self) {
+    /// Polls the gateway until it responds with 410 Gone. Any other result may be an outage. Replies to the
+    /// heartbeats replace the polls.
+    pub(super) async fn contract_ended(&self, guest: Arc<Guest>) {
         loop {
             tokio::time::sleep(CONTRACT_POLL_INTERVAL).await;
+            heartbeat::wait_for(&guest, |schedule| !schedule.is_confirmed()).await;
             let response = self.poll_contract().await;
             if response.is_ok_and(|response| response.status() == StatusCode::GONE) {
                 return;

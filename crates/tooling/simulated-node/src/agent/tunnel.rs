@@ -1,7 +1,7 @@
 //! Keeps the node's [tunnel](node_api::tunnel) open.
 
 use super::identity::NodeTransport;
-use super::{Node, requests};
+use super::{Node, heartbeat, requests};
 use crate::power::State;
 use bytes::Bytes;
 use http::{Request, StatusCode, header};
@@ -9,18 +9,19 @@ use http_body_util::Empty;
 use hyper::body::Incoming;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
+use node_api::heartbeat::{RARE_PING_INTERVAL, RARE_PINGS_HEADER};
 use node_api::{tunnel, tunnel_path};
 use runtime::{Backoff, BoxError, Shutdown, error_chain};
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use transport::http_server::Config;
 use transport::{http1, roots, tls};
 
 const OPEN_TIMEOUT: Duration = Duration::from_secs(15);
-/// The interval and the timeout of HTTP/2 pings.
+/// The timeout of HTTP/2 pings, and their interval unless the heartbeats replace them.
 const PING_INTERVAL: Duration = Duration::from_secs(15);
 const MAX_STREAMS: u32 = 4096;
 const HTTPS_PORT: u16 = 443;
@@ -46,15 +47,24 @@ async fn serve_and_reconnect(node: &Arc<Node>, transport: &NodeTransport, is_ren
         let opened = tokio::time::timeout(OPEN_TIMEOUT, open(transport, is_rented)).await;
         drop(permit);
         match opened.unwrap_or_else(|timeout| Err(timeout.into())) {
-            Ok(connection) => {
+            Ok(opened) => {
                 backoff.reset();
+                heartbeat::request_renewal(&node.guest);
+                let has_rare_pings = opened.has_rare_pings;
+                let opened_at = Instant::now();
                 node.volumes.request_size_check();
                 let handed_over = Shutdown::new();
                 let closed = Shutdown::new();
-                tunnels.spawn(serve(connection, node.clone(), handed_over.clone(), closed.clone()));
-                if handed_over.unless_triggered(closed.triggered()).await.is_none() {
+                tunnels.spawn(serve(opened, node.clone(), handed_over.clone(), closed.clone()));
+                let lost = heartbeat::wait_for(&node.guest, move |schedule| schedule.has_lost_tunnel(opened_at));
+                let is_replaced = tokio::select! {
+                    closed = handed_over.unless_triggered(closed.triggered()) => closed.is_none(),
+                    () = lost, if has_rare_pings => true,
+                };
+                if is_replaced {
                     continue;
                 }
+                heartbeat::request_renewal(&node.guest);
             }
             Err(error) => tracing::debug!(error = error_chain(&*error), "a simulated node cannot open its tunnel"),
         }
@@ -62,7 +72,13 @@ async fn serve_and_reconnect(node: &Arc<Node>, transport: &NodeTransport, is_ren
     }
 }
 
-async fn open(transport: &NodeTransport, is_rented: bool) -> Result<Upgraded, BoxError> {
+struct Opened {
+    connection: Upgraded,
+    /// Whether the server has accepted [`RARE_PINGS_HEADER`].
+    has_rare_pings: bool,
+}
+
+async fn open(transport: &NodeTransport, is_rented: bool) -> Result<Opened, BoxError> {
     let config = &transport.config;
     let uri: http::Uri = config.server.parse()?;
     let authority = uri.authority().ok_or("the server's URL has no host")?;
@@ -79,15 +95,17 @@ async fn open(transport: &NodeTransport, is_rented: bool) -> Result<Upgraded, Bo
         .header(header::CONNECTION, "Upgrade")
         .header(header::UPGRADE, tunnel::PROTOCOL)
         .header(handover_header, "1")
+        .header(RARE_PINGS_HEADER, "1")
         .body(Empty::<Bytes>::new())?;
     let response = http1::send(stream, request).await?;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         return Err(format!("the server responded with {}", response.status()).into());
     }
-    Ok(hyper::upgrade::on(response).await?)
+    let has_rare_pings = response.headers().contains_key(RARE_PINGS_HEADER);
+    Ok(Opened { connection: hyper::upgrade::on(response).await?, has_rare_pings })
 }
 
-async fn serve(connection: Upgraded, node: Arc<Node>, handed_over: Shutdown, closed: Shutdown) {
+async fn serve(opened: Opened, node: Arc<Node>, handed_over: Shutdown, closed: Shutdown) {
     let service = hyper::service::service_fn(move |request: Request<Incoming>| {
         if request.uri().path() == tunnel::HANDOVER_PATH {
             handed_over.trigger();
@@ -95,15 +113,16 @@ async fn serve(connection: Upgraded, node: Arc<Node>, handed_over: Shutdown, clo
         let node = node.clone();
         async move { Ok::<_, Infallible>(requests::handle(&node, request).await) }
     });
+    let ping_interval = if opened.has_rare_pings { RARE_PING_INTERVAL } else { PING_INTERVAL };
     let config = Config::new()
-        .ping_interval(PING_INTERVAL)
+        .ping_interval(ping_interval)
         .ping_timeout(PING_INTERVAL)
         .max_streams(MAX_STREAMS)
         .max_header_bytes(tunnel::MAX_HEADER_BYTES)
         .windows(STREAM_WINDOW_BYTES, CONNECTION_WINDOW_BYTES)
         // Cancelled requests reset their streams, which must never close the tunnel.
         .without_reset_limits();
-    if let Err(error) = config.serve_http2(TokioIo::new(connection), service).await {
+    if let Err(error) = config.serve_http2(TokioIo::new(opened.connection), service).await {
         tracing::debug!(error = error_chain(&*error), "the tunnel of a simulated node has ended");
     }
     closed.trigger();
