@@ -53,6 +53,8 @@ const MIN_PACED_PODS: usize = 1000;
 /// The pause is this multiple of the time that the last decision took.
 const PAUSE_FACTOR: u32 = 4;
 const MAX_PAUSE: Duration = Duration::from_secs(5);
+/// The time that a node gets to report its status after a pause or an overload of the server.
+const RECOVERY_TIME: Duration = Duration::from_secs(30);
 
 /// Returns the pause after a decision. A decision can list all Pods or simulate many pending ones, and each change of a
 /// Pod causes one, so a large and busy cluster would otherwise occupy a CPU.
@@ -200,6 +202,7 @@ impl Reconciler for Scaler {
             let mut settings = Settings::new(&options, &cluster.spec);
             settings.architectures = self.provider.architectures();
             settings.uses_cloud = cluster.uses_cloud();
+            settings.is_server_recovering = runtime::load::was_overloaded_within(RECOVERY_TIME);
             if let Some(budget) = self.accounts.node_budget(key) {
                 settings.limit_to_account(&options, budget);
             }

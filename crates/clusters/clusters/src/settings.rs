@@ -26,6 +26,8 @@ pub(crate) struct Settings {
     pub(crate) hold_seconds: i64,
     /// How long a node may be not Ready before its machine is released.
     pub(crate) loss_grace_seconds: i64,
+    /// Whether the server has just been paused or overloaded, so that a node may have had no chance to become Ready.
+    pub(crate) is_server_recovering: bool,
     pub(crate) backoff_base: i64,
     pub(crate) backoff_cap: i64,
     /// The sizes that a new node can have, in ascending order. Never empty.
@@ -49,6 +51,7 @@ impl Settings {
             pods_per_node: positive(spec.nodes.pods_per_node).unwrap_or(defaults.pods_per_node).max(1),
             hold_seconds: spec.nodes.hold_seconds.map_or(defaults.hold, i64::from).max(MIN_HOLD_SECONDS),
             loss_grace_seconds: defaults.loss_grace,
+            is_server_recovering: false,
             backoff_base: defaults.backoff_base,
             backoff_cap: defaults.backoff_cap,
             sizes: sizes(options, spec),

@@ -149,6 +149,13 @@ fn not_ready_since(node: &Node) -> Option<i64> {
     Some(not_ready.last_transition_time.as_ref()?.0.as_second())
 }
 
+/// Returns when to give up a node that has not been Ready since `since`, or when to check it again.
+fn loss_time(since: i64, settings: &Settings, now: i64) -> i64 {
+    const RECOVERY_CHECK_SECONDS: i64 = 10;
+    let time = since + settings.loss_grace_seconds;
+    if settings.is_server_recovering { time.max(now + RECOVERY_CHECK_SECONDS) } else { time }
+}
+
 struct Planner<'a> {
     view: &'a View,
     settings: &'a Settings,
@@ -201,7 +208,7 @@ impl Planner<'_> {
                 }
                 (ClaimState::Joined, Some(node))
                     if not_ready_since(node)
-                        .is_some_and(|since| self.is_due_or_schedule(since + settings.loss_grace_seconds)) =>
+                        .is_some_and(|since| self.is_due_or_schedule(loss_time(since, settings, now))) =>
                 {
                     ("MachineLost", "it has not been Ready for too long")
                 }

@@ -260,6 +260,19 @@ fn a_node_that_stays_not_ready_is_removed() {
 }
 
 #[test]
+fn a_node_that_is_not_ready_is_kept_while_the_server_recovers() {
+    for is_server_recovering in [true, false] {
+        let mut cluster = settled_cluster(json!({}), 1, &spec_requesting(0, 0));
+        cluster.settings.is_server_recovering = is_server_recovering;
+        let since = time(cluster.now - 600);
+        let ready = &mut cluster.node_mut("n00").status.as_mut().unwrap().conditions.as_mut().unwrap()[0];
+        ready.status = "Unknown".to_owned();
+        ready.last_transition_time = since;
+        assert_eq!(cluster.step().status.reason != "MachineLost", is_server_recovering);
+    }
+}
+
+#[test]
 fn a_rented_node_is_removed_if_it_is_unhealthy_but_not_if_it_is_unreachable() {
     for (status, is_removed) in [("False", true), ("Unknown", false)] {
         let mut cluster = settled_cluster(json!({}), 1, &spec_requesting(0, 0));
