@@ -27,6 +27,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The 99th percentile of get requests exceeds one second.
+      - alert: SocialwebOverloaded
+        expr: socialweb_queue_delay_seconds > 0.25
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: The server is overloaded, and neither rents nor replaces nodes. Give it more CPUs, or add a replica.
       - alert: SocialwebFileDescriptorsLow
         expr: process_open_fds{job="socialweb"} / process_max_fds{job="socialweb"} > 0.8
         for: 5m
