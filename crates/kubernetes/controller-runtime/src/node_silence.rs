@@ -73,8 +73,8 @@ pub struct Survey {
 }
 
 impl Survey {
-    /// Returns whether there is a mass silence. `nodes` has the logical cluster and the last heartbeat of every node, and
-    /// is read at most once a second.
+    /// Returns whether there is a mass silence. `nodes` has the logical cluster and the last heartbeat of every node,
+    /// and is read at most once a second.
     pub fn detect<'a>(&mut self, nodes: impl Iterator<Item = (&'a str, Arrival)>, now: Instant, load: Load) -> bool {
         if self.surveyed_at.is_some_and(|time| now.saturating_duration_since(time) < SURVEY_INTERVAL) {
             return self.is_mass_silence;

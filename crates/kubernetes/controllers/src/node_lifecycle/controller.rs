@@ -35,7 +35,7 @@ const BY_NODE: &str = "node_lifecycle.node";
 pub struct Options {
     /// Worker and queue limits.
     pub controller: ControllerOptions,
-    /// Time without a heartbeat after which a node's conditions become Unknown. A Lease with a longer duration extends it.
+    /// Time without a heartbeat after which a node's conditions become Unknown. A longer Lease extends it.
     pub grace: Duration,
     /// Replaces `grace` for a node that has never posted its status.
     pub startup_grace: Duration,

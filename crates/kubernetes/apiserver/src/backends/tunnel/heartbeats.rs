@@ -29,8 +29,8 @@ impl TunnelHub {
         headers.insert(REPLY_HEADER, HeaderValue::from_bytes(&json).expect("the JSON is printable ASCII"));
     }
 
-    /// Whether the heartbeats replace the pings of the tunnel that a request with these headers opens. With few nodes, the
-    /// pings cost little, and detect a broken tunnel sooner.
+    /// Whether the heartbeats replace the pings of the tunnel that a request with these headers opens. With few nodes,
+    /// the pings cost little, and detect a broken tunnel sooner.
     pub(super) fn accepts_rare_pings(&self, headers: &HeaderMap) -> bool {
         headers.contains_key(RARE_PINGS_HEADER) && self.heartbeat_interval() > MIN_INTERVAL
     }
