@@ -1,10 +1,13 @@
 //! Dials peers and pools the connections.
 //!
-//! Each pooled connection has a task that dials it, and closes it when it is idle or the peer has restarted.
+//! Each pooled connection has a task that dials it, and closes it when it is idle or the peer has restarted. An endpoint
+//! has one dial to each peer in flight.
 //!
 //! Connections use iroh (a peer-to-peer QUIC library). A ticket holds a peer's public key and addresses. For a ticket
 //! without addresses, a discovery (pkarr) server supplies them. The optional guard then removes private addresses, to
 //! prevent server-side request forgery.
+
+mod retry_budget;
 
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -12,22 +15,24 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::Shared;
-use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use iroh::EndpointAddr;
 use iroh::address_lookup::{AddressLookup, PkarrResolver};
-use iroh::endpoint::{ConnectOptions, Connection, QuicTransportConfig};
-use runtime::{Backoff, BackoffOptions};
+use iroh::endpoint::{
+    ConnectOptions, ConnectingError, Connection, ConnectionError, QuicTransportConfig, TransportErrorCode,
+};
+use runtime::{Backoff, BackoffOptions, KeyedMutex};
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
-use tokio::time::{Instant, MissedTickBehavior, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use self::retry_budget::{Outcome, RetryBudget};
 use crate::error::describe;
 use crate::guard::Guard;
 use crate::liveness::{self, FrameCounts, PingRate};
 use crate::socket::Socket;
 use crate::stream::{FULL_RECEIVE_WINDOW, Notice, SharedConnection};
-use crate::{Endpoint, Error, Stream, Ticket, dumbpipe};
+use crate::{Endpoint, Error, Stream, Ticket, dumbpipe, probe};
 
 /// The time limit for opening a stream, including the dial.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(20);
@@ -35,13 +40,17 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(20);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection without streams is closed after this time.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Delays the dials that follow a failed one. Handshakes are expensive, and the peer may have refused because of overload.
+/// Delays a client's dials after an error, such as that of a peer that is starting and does not serve the protocol yet.
 const DIAL_BACKOFF: BackoffOptions =
     BackoffOptions { initial: Duration::from_millis(100), max: Duration::from_secs(2), factor: 2.0, jitter: 0.5 };
-/// The time that an unresponsive connection gets to recover once its peer is known to be reachable.
+/// The time that an unresponsive connection gets to recover once a peer that cannot answer a probe is reachable.
 const RECOVERY_PERIOD: Duration = Duration::from_secs(1);
 /// That time passes in steps, so that a stall of this process does not use it up before the queued packets are read.
 const RECOVERY_STEPS: u32 = 10;
+/// How often an unresponsive connection is checked for a response.
+const RECOVERY_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// The time until the next probe, after the peer has confirmed that it has an unresponsive connection.
+const CONFIRMATION_LIFETIME: Duration = Duration::from_secs(10);
 
 /// Opens streams to one peer. It connects on first use and again after a failure, and works from any tokio runtime.
 #[derive(Clone, Debug)]
@@ -57,8 +66,6 @@ pub struct Client {
 
 #[derive(Debug)]
 struct DialState {
-    /// The number of failed dials since the last successful one.
-    failures: usize,
     backoff: Backoff,
     next_dial_at: Instant,
     ping_rate: PingRate,
@@ -66,12 +73,7 @@ struct DialState {
 
 impl DialState {
     fn new() -> Self {
-        Self {
-            failures: 0,
-            backoff: Backoff::new(DIAL_BACKOFF),
-            next_dial_at: Instant::now(),
-            ping_rate: PingRate::High,
-        }
+        Self { backoff: Backoff::new(DIAL_BACKOFF), next_dial_at: Instant::now(), ping_rate: PingRate::High }
     }
 
     fn reset(&mut self) {
@@ -83,7 +85,6 @@ impl DialState {
 struct DialOptions {
     start_at: Instant,
     ping_rate: PingRate,
-    probe_interval: Duration,
     detects_restarts: bool,
 }
 
@@ -98,12 +99,7 @@ impl Client {
         }
     }
 
-    /// Returns the number of consecutive dials that have failed since the last call.
-    pub(crate) fn take_failed_dials(&self) -> usize {
-        std::mem::take(&mut self.dial_state.lock().failures)
-    }
-
-    /// Applies to later connections. Those for HTTP keep the high rate of pings, because a follower observes the peer on them.
+    /// Applies to later connections.
     pub(crate) fn set_ping_rate(&self, rate: PingRate) {
         self.dial_state.lock().ping_rate = rate;
     }
@@ -112,30 +108,32 @@ impl Client {
         let mut state = self.dial_state.lock();
         match result {
             Ok(_) => state.reset(),
-            Err(Error::Timeout) => state.failures += 1,
-            Err(_) => {
-                state.failures += 1;
-                state.next_dial_at = Instant::now() + state.backoff.next_delay();
-            }
+            Err(Error::Timeout) => {}
+            Err(_) => state.next_dial_at = Instant::now() + state.backoff.next_delay(),
         }
     }
 
-    fn dial_options(&self, alpn: &[u8]) -> DialOptions {
+    fn dial_options(&self) -> DialOptions {
         let state = self.dial_state.lock();
-        let ping_rate = if alpn == crate::http::ALPN { PingRate::High } else { state.ping_rate };
-        let probe_interval = state.ping_rate.probe_interval();
-        DialOptions { start_at: state.next_dial_at, ping_rate, probe_interval, detects_restarts: self.detects_restarts }
+        DialOptions {
+            start_at: state.next_dial_at,
+            ping_rate: state.ping_rate,
+            detects_restarts: self.detects_restarts,
+        }
     }
 
-    /// Sends new streams to `target`, and closes the connections to the former target after `grace_period`.
-    pub(crate) fn redirect(&self, target: Ticket, grace_period: Duration) {
-        if *self.target.borrow() == target {
-            return;
+    /// Sends new streams to `target`, and keeps the open ones. Returns the former target, if it differs.
+    pub(crate) fn set_target(&self, target: Ticket) -> Option<Ticket> {
+        if self.has_target(&target) {
+            return None;
         }
         tracing::info!(peer = %target.id().fmt_short(), "connecting to another endpoint of the server");
         self.dial_state.lock().reset();
-        let former = self.target.send_replace(target);
-        self.endpoint.pool().retire(&former, grace_period);
+        Some(self.target.send_replace(target))
+    }
+
+    pub(crate) fn has_target(&self, target: &Ticket) -> bool {
+        *self.target.borrow() == *target
     }
 
     /// The peer's ticket.
@@ -145,8 +143,8 @@ impl Client {
 
     /// Keeps an unresponsive connection until QUIC's idle timeout, even if the peer accepts a new one.
     ///
-    /// An overloaded peer can be mistaken for a restarted one. Use this for streams that cannot be resumed. It applies
-    /// to the connections that this client dials.
+    /// An overloaded peer of an earlier release, or of another program, can be mistaken for a restarted one. Use this for
+    /// streams that cannot be resumed. It applies to the connections that this client dials.
     #[must_use]
     pub fn without_restart_detection(self) -> Self {
         Self { detects_restarts: false, ..self }
@@ -173,7 +171,7 @@ impl Client {
             let (dial, is_new) = {
                 // The borrow excludes a redirect, which would miss this dial.
                 let ticket = target.borrow_and_update();
-                self.endpoint.pool().get_or_dial((ticket.clone(), alpn), self.dial_options(alpn))
+                self.endpoint.pool().get_or_dial((ticket.clone(), alpn), self.dial_options())
             };
             let dialed = tokio::select! {
                 biased;
@@ -212,6 +210,21 @@ fn is_pending_or_reusable(dial: &Dial) -> bool {
     }
 }
 
+fn is_refusal(error: &ConnectingError) -> bool {
+    matches!(
+        error,
+        ConnectingError::ConnectionError { source: ConnectionError::ConnectionClosed(close), .. }
+            if close.error_code == TransportErrorCode::CONNECTION_REFUSED
+    )
+}
+
+#[derive(Clone, Copy)]
+enum Purpose {
+    Traffic(PingRate),
+    /// Has the ping rate of the connection in question.
+    Probe(PingRate),
+}
+
 /// The outgoing connections of an endpoint.
 pub(crate) struct Pool {
     socket: Socket,
@@ -222,6 +235,10 @@ pub(crate) struct Pool {
     /// The runtime that bound the endpoint. It drives all connections.
     runtime: Handle,
     dials: Mutex<HashMap<PoolKey, Dial>>,
+    /// Held during a dial, and during the delay before it.
+    dial_locks: KeyedMutex<Ticket>,
+    /// For the peers to which a dial has recently failed.
+    retry_budgets: Mutex<HashMap<Ticket, RetryBudget>>,
 }
 
 impl Pool {
@@ -231,7 +248,49 @@ impl Pool {
         discovery: Option<PkarrResolver>,
         high_ping_rate: QuicTransportConfig,
     ) -> Arc<Self> {
-        Arc::new(Self { socket, guard, discovery, high_ping_rate, runtime: Handle::current(), dials: Mutex::default() })
+        Arc::new(Self {
+            socket,
+            guard,
+            discovery,
+            high_ping_rate,
+            runtime: Handle::current(),
+            dials: Mutex::default(),
+            dial_locks: KeyedMutex::default(),
+            retry_budgets: Mutex::default(),
+        })
+    }
+
+    /// Whether `peer` is known to be running, and wants this endpoint to wait.
+    pub(crate) fn is_refused_by(&self, peer: &Ticket) -> bool {
+        self.retry_budgets.lock().get(peer).is_some_and(|budget| budget.is_refused(Instant::now()))
+    }
+
+    /// Returns the number of consecutive dials to `peer` that have timed out.
+    pub(crate) fn timeouts(&self, peer: &Ticket) -> usize {
+        self.retry_budgets.lock().get(peer).map_or(0, |budget| budget.timeouts)
+    }
+
+    pub(crate) fn forget_timeouts(&self, peer: &Ticket) {
+        if let Some(budget) = self.retry_budgets.lock().get_mut(peer) {
+            budget.timeouts = 0;
+        }
+    }
+
+    fn record_outcome(&self, peer: &Ticket, outcome: Outcome) {
+        let now = Instant::now();
+        let mut budgets = self.retry_budgets.lock();
+        budgets.retain(|_, budget| !budget.is_expired(now));
+        if outcome != Outcome::Connected || budgets.contains_key(peer) {
+            budgets.entry(peer.clone()).or_insert_with(|| RetryBudget::new(now)).record(outcome, now);
+        }
+    }
+
+    /// Returns the counters of each connection to `peer`.
+    pub(crate) fn frame_counts(&self, peer: &Ticket) -> Vec<FrameCounts> {
+        let dials = self.dials.lock();
+        let of_peer = dials.iter().filter(|((ticket, _), _)| ticket == peer);
+        let connections = of_peer.filter_map(|(_, dial)| dial.clone().now_or_never()?.ok()?.ok()?.upgrade());
+        connections.map(|connection| FrameCounts::of(&connection.quic)).collect()
     }
 
     /// Returns the dial for `key`, and whether this call started it.
@@ -248,7 +307,7 @@ impl Pool {
     }
 
     /// Removes the connections to a peer from the pool, and closes them after `grace_period`.
-    fn retire(&self, peer: &Ticket, grace_period: Duration) {
+    pub(crate) fn retire(&self, peer: &Ticket, grace_period: Duration) {
         let mut dials = self.dials.lock();
         for (_, dial) in dials.extract_if(|(ticket, _), _| ticket == peer) {
             self.runtime.spawn(async move {
@@ -264,7 +323,7 @@ impl Pool {
     /// Dials, reports the result, and owns the connection until it closes.
     async fn run_connection(self: Arc<Self>, key: PoolKey, options: DialOptions, result: oneshot::Sender<DialResult>) {
         sleep_until(options.start_at).await;
-        let connection = self.dial(&key, options.ping_rate).await.map(SharedConnection::new);
+        let connection = self.dial(&key, Purpose::Traffic(options.ping_rate)).await.map(SharedConnection::new);
         let _ = result.send(connection.as_ref().map(Arc::downgrade).map_err(Error::clone));
         if let Ok(connection) = connection {
             connection.quic.set_receive_window(FULL_RECEIVE_WINDOW);
@@ -273,7 +332,13 @@ impl Pool {
                 connection.quic.closed().await
             };
             tokio::select! {
-                error = closed => connection.log_end(&describe(error)),
+                error = closed => {
+                    // The peer is shutting down, and its successor has refused nothing.
+                    if matches!(&error, ConnectionError::ApplicationClosed(close) if close.reason.is_empty()) {
+                        self.retry_budgets.lock().remove(&key.0);
+                    }
+                    connection.log_end(&describe(error));
+                }
                 () = self.monitor(&key, &connection, options) => {}
             }
         }
@@ -285,9 +350,6 @@ impl Pool {
     }
 
     /// Returns when the connection is idle, or after closing it because the peer has restarted.
-    ///
-    /// A restarted peer ignores the packets of its old connections, which looks the same as a network outage. If a
-    /// second connection succeeds while the first stays unresponsive, the peer has restarted.
     async fn monitor(&self, key: &PoolKey, connection: &Arc<SharedConnection>, options: DialOptions) {
         let mut last = FrameCounts::of(&connection.quic);
         while !connection.is_idle_for(IDLE_TIMEOUT) {
@@ -295,59 +357,92 @@ impl Pool {
             last = FrameCounts::of(&connection.quic);
             sleep(options.ping_rate.check_interval()).await;
             let is_unresponsive = || liveness::is_unresponsive(before_last, last, FrameCounts::of(&connection.quic));
-            if !options.detects_restarts {
+            if !options.detects_restarts || !is_unresponsive() {
                 continue;
             }
-            let is_reachable = self.accepts_connection_while(key, options.probe_interval, is_unresponsive).await;
-            if is_reachable {
-                for _ in 0..RECOVERY_STEPS {
-                    sleep(RECOVERY_PERIOD / RECOVERY_STEPS).await;
+            let recovered = async {
+                while is_unresponsive() {
+                    sleep(RECOVERY_CHECK_INTERVAL).await;
                 }
-                if is_unresponsive() {
-                    connection.log_end("the peer accepts a new connection but not this one, so it has restarted");
-                    return connection.quic.close(0_u32.into(), b"unresponsive");
-                }
+            };
+            tokio::select! {
+                () = recovered => continue,
+                () = self.until_restarted(key, &connection.quic, options.ping_rate) => {}
+            }
+            if is_unresponsive() {
+                connection.log_end("the peer has restarted");
+                return connection.quic.close(0_u32.into(), b"unresponsive");
             }
         }
         connection.log_end("it is idle");
     }
 
-    /// Dials until a connection succeeds or `is_wanted` is false, and for at most [`DIAL_TIMEOUT`].
-    ///
-    /// The dials can overlap. QUIC doubles the pause between the packets of each, so a single one finds a peer that
-    /// takes over after seven seconds up to four seconds late.
-    async fn accepts_connection_while(&self, key: &PoolKey, interval: Duration, is_wanted: impl Fn() -> bool) -> bool {
-        let mut dials = FuturesUnordered::new();
-        let mut ticks = tokio::time::interval(interval);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let probe = async {
-            while is_wanted() {
-                tokio::select! {
-                    _ = ticks.tick() => dials.push(self.dial(key, PingRate::Low)),
-                    Some(Ok(_)) = dials.next() => return true,
+    /// Probes the peer until it turns out not to have `connection`. A peer that cannot tell has restarted if it accepts
+    /// the probe while `connection` stays unresponsive, which the caller checks.
+    async fn until_restarted(&self, key: &PoolKey, connection: &Connection, ping_rate: PingRate) {
+        loop {
+            let mut next_probe_at = Instant::now() + ping_rate.probe_interval();
+            if let Ok(second) = self.dial(key, Purpose::Probe(ping_rate)).await {
+                if second.alpn() != probe::ALPN {
+                    break;
+                }
+                match timeout(DIAL_TIMEOUT, probe::ask(&second, connection)).await {
+                    Ok(Some(false)) => return,
+                    Ok(Some(true)) => next_probe_at = Instant::now() + CONFIRMATION_LIFETIME,
+                    Ok(None) | Err(_) => {}
                 }
             }
-            false
-        };
-        timeout(DIAL_TIMEOUT, probe).await.unwrap_or(false)
+            sleep_until(next_probe_at).await;
+        }
+        for _ in 0..RECOVERY_STEPS {
+            sleep(RECOVERY_PERIOD / RECOVERY_STEPS).await;
+        }
     }
 
-    async fn dial(&self, (ticket, alpn): &PoolKey, ping_rate: PingRate) -> Result<Connection, Error> {
-        let mut options = ConnectOptions::new();
-        if ping_rate == PingRate::High {
-            options = options.with_transport_config(self.high_ping_rate.clone());
+    /// Waits for the other dials to the peer, and for its retry budget.
+    async fn dial(&self, (ticket, alpn): &PoolKey, purpose: Purpose) -> Result<Connection, Error> {
+        let _lock = self.dial_locks.lock(ticket.clone()).await;
+        let next_dial_at = self.retry_budgets.lock().get(ticket).map(|budget| budget.next_dial_at);
+        if let Some(next_dial_at) = next_dial_at {
+            sleep_until(next_dial_at).await;
         }
-        if *alpn == dumbpipe::ALPN {
-            options = options.with_additional_alpns(vec![dumbpipe::MULTIPLEXED_ALPN.to_vec()]);
-        }
+        let options = self.connect_options(alpn, purpose);
         let dial = async {
             let peer = self.resolve(ticket).await?;
             let iroh = self.socket.get().ok_or_else(|| Error::Connect("the endpoint is closed".to_owned()))?;
             let connecting = iroh.connect_with_opts(peer, alpn, options).await;
             let handshake = connecting.map_err(|error| Error::Connect(describe(error)))?;
-            handshake.await.map_err(|error| Error::Connect(describe(error)))
+            let result = handshake.await;
+            match &result {
+                Ok(_) => self.record_outcome(ticket, Outcome::Connected),
+                Err(error) if is_refusal(error) => self.record_outcome(ticket, Outcome::Refused),
+                Err(_) => {}
+            }
+            result.map_err(|error| Error::Connect(describe(error)))
         };
-        timeout(DIAL_TIMEOUT, dial.boxed()).await.map_err(|_| Error::Timeout)?
+        let time_limit = match purpose {
+            Purpose::Traffic(_) => DIAL_TIMEOUT,
+            Purpose::Probe(ping_rate) => ping_rate.probe_timeout(),
+        };
+        let Ok(result) = timeout(time_limit, dial.boxed()).await else {
+            self.record_outcome(ticket, Outcome::TimedOut);
+            return Err(Error::Timeout);
+        };
+        result
+    }
+
+    fn connect_options(&self, alpn: &[u8], purpose: Purpose) -> ConnectOptions {
+        let mut options = ConnectOptions::new();
+        let mut additional_alpns = Vec::new();
+        if alpn == dumbpipe::ALPN {
+            additional_alpns.push(dumbpipe::MULTIPLEXED_ALPN.to_vec());
+        }
+        match purpose {
+            Purpose::Traffic(PingRate::High) => options = options.with_transport_config(self.high_ping_rate.clone()),
+            Purpose::Traffic(PingRate::Low) => {}
+            Purpose::Probe(_) => additional_alpns.push(probe::ALPN.to_vec()),
+        }
+        options.with_additional_alpns(additional_alpns)
     }
 
     /// Returns the addresses to dial. Discovery runs here rather than inside iroh, so that the guard sees its results.

@@ -17,6 +17,7 @@ use iroh::{EndpointId, NetReportConfig, RelayConfig, RelayMode, SecretKey, Trans
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
+use crate::admission::Admission;
 use crate::client::Pool;
 use crate::error::describe;
 use crate::guard::Guard;
@@ -138,6 +139,12 @@ impl Endpoint {
     /// Passes the streams of new connections for the protocol `alpn` to `handler`.
     pub fn serve(&self, alpn: &'static [u8], handler: impl Handler) {
         self.register(alpn, Protocol::Streams(Arc::new(handler)));
+    }
+
+    /// Subjects further incoming connections to `admission`. Only the first call has an effect.
+    #[doc(hidden)]
+    pub fn set_admission(&self, admission: Admission) {
+        self.0.server.admission.get_or_init(|| admission);
     }
 
     /// Returns a client without connecting. Clients with equal tickets share connections.

@@ -65,6 +65,17 @@ pub async fn send(
     request: Request<Bytes>,
     max_response_bytes: usize,
 ) -> Result<Response<Bytes>, Error> {
+    send_within(REQUEST_TIMEOUT, client, alpn, request, max_response_bytes).await
+}
+
+/// Like [`send`], with another time limit.
+pub(crate) async fn send_within(
+    time_limit: Duration,
+    client: &Client,
+    alpn: &'static [u8],
+    request: Request<Bytes>,
+    max_response_bytes: usize,
+) -> Result<Response<Bytes>, Error> {
     let exchange = async {
         let response =
             http1::fetch(client.open(alpn).await?, to_origin_form(request).map(Full::new), max_response_bytes);
@@ -76,7 +87,7 @@ pub async fn send(
             }
         })
     };
-    timeout(REQUEST_TIMEOUT, exchange).await.map_err(|_| Error::Timeout)?
+    timeout(time_limit, exchange).await.map_err(|_| Error::Timeout)?
 }
 
 /// Moves the URI's authority to the `Host` header.

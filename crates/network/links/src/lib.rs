@@ -6,6 +6,8 @@
 //!
 //! Any host that knows a ticket can connect, so each protocol authenticates its callers.
 
+#[doc(hidden)]
+pub mod admission;
 mod client;
 pub mod dumbpipe;
 mod endpoint;
@@ -16,6 +18,7 @@ mod liveness;
 pub mod mesh;
 mod options;
 pub mod owner;
+mod probe;
 #[cfg(feature = "relay")]
 pub mod relay;
 mod server;

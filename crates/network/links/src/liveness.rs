@@ -5,12 +5,16 @@ use std::time::Duration;
 use iroh::endpoint::{Connection, PathId};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+/// A peer gets at least two seconds to acknowledge a frame.
+const MAX_UNANSWERED_SAMPLES: u32 = 3;
+/// The same, after the longest interval between pings.
+const MAX_SILENT_SAMPLES: u32 = 8;
 
 /// How often the dialing side pings a quiet connection. Pings are most of the cost of an idle link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PingRate {
     High,
-    /// For a connection whose peer another connection observes at the high rate.
+    /// For a connection whose peer a follower observes.
     Low,
 }
 
@@ -29,6 +33,15 @@ impl PingRate {
             Self::High => Duration::from_secs(2),
             // A failed peer's clients are about to be redirected, and an overloaded peer needs no further handshakes.
             Self::Low => Duration::from_secs(15),
+        }
+    }
+
+    /// The time limit for one of these dials.
+    pub(crate) fn probe_timeout(self) -> Duration {
+        match self {
+            // QUIC doubles the pause between the packets of a dial, so a long one finds a restarted peer late.
+            Self::High => Duration::from_secs(3),
+            Self::Low => Duration::from_secs(10),
         }
     }
 
@@ -82,6 +95,59 @@ pub(crate) async fn until_silent(connection: &Connection, period: Duration) {
     }
 }
 
+/// The sums of the counters of all connections to a peer.
+#[derive(Clone, Copy, Default)]
+struct Totals {
+    sent: u64,
+    received: u64,
+}
+
+impl Totals {
+    fn of(connections: &[FrameCounts]) -> Self {
+        Self {
+            sent: connections.iter().map(|counts| counts.sent).sum(),
+            received: connections.iter().map(|counts| counts.acks + counts.received).sum(),
+        }
+    }
+}
+
+/// Counts the samples since a peer's last frame.
+#[derive(Default)]
+struct Silence {
+    last: Totals,
+    samples: u32,
+    /// Those of them since this side first sent a frame that needs an acknowledgement.
+    unanswered_samples: u32,
+}
+
+impl Silence {
+    fn record(&mut self, now: Totals) {
+        if now.received == self.last.received {
+            self.samples += 1;
+            if self.unanswered_samples > 0 || now.sent != self.last.sent {
+                self.unanswered_samples += 1;
+            }
+        } else {
+            *self = Self::default();
+        }
+        self.last = now;
+    }
+
+    fn is_too_long(&self) -> bool {
+        self.unanswered_samples >= MAX_UNANSWERED_SAMPLES || self.samples >= MAX_SILENT_SAMPLES
+    }
+}
+
+/// Completes when a peer responds on none of the connections that `sample` returns. Any data serves as a ping, so this is
+/// sooner while the connections are in use. A stall of this process counts as one sample.
+pub(crate) async fn until_unanswered(sample: impl Fn() -> Vec<FrameCounts>) {
+    let mut silence = Silence { last: Totals::of(&sample()), ..Silence::default() };
+    while !silence.is_too_long() {
+        tokio::time::sleep(SAMPLE_INTERVAL).await;
+        silence.record(Totals::of(&sample()));
+    }
+}
+
 /// Whether the peer has been silent since `last`, or has acknowledged nothing of what was sent between `before_last`
 /// and `last`. At least one check interval has passed since `last`.
 ///
@@ -111,6 +177,23 @@ mod tests {
             let [before_last, last, now] =
                 samples.map(|(sent, acks, received)| FrameCounts { path: Some(PathId::ZERO), sent, acks, received });
             assert_eq!(is_unresponsive(before_last, last, now), expected, "{case}");
+        }
+    }
+
+    #[test]
+    fn the_failure_of_a_peer_is_noticed_sooner_while_data_is_sent() {
+        for (case, sent, received, expected) in [
+            ("busy", [1, 2, 3, 4, 5, 6, 7, 8], [0; 8], Some(3)),
+            ("idle until a ping", [0, 0, 0, 0, 1, 1, 1, 1], [0; 8], Some(7)),
+            ("without a path", [0; 8], [0; 8], Some(8)),
+            ("answers late", [0, 0, 0, 0, 1, 1, 1, 1], [0, 0, 0, 0, 0, 0, 1, 1], None),
+        ] {
+            let mut silence = Silence::default();
+            let failed_sample = sent.into_iter().zip(received).position(|(sent, received)| {
+                silence.record(Totals { sent, received });
+                silence.is_too_long()
+            });
+            assert_eq!(failed_sample.map(|index| index + 1), expected, "{case}");
         }
     }
 

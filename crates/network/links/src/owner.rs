@@ -2,7 +2,8 @@
 //!
 //! A server with replicas has one ticket, and each replica also has an endpoint of its own on that ticket's relays. All of
 //! these endpoints respond to [`PATH`] on [`http::ALPN`](crate::http::ALPN) with an [`Assignment`]. A server without
-//! replicas, or of an earlier release, responds with 404.
+//! replicas, or of an earlier release, responds with 404. So does any server to a client that it does not recognize, which
+//! then uses the ticket.
 //!
 //! An assignment only shortens the path: every endpoint must serve or forward the streams of every client.
 
@@ -21,10 +22,19 @@ pub const PATH: &str = "/owner";
 /// The request header that names the client's work, such as its cluster.
 pub const KEY_HEADER: &str = "socialweb-owner-key";
 /// The request header with the owner that the client knows. The server delays its response until the owner differs, or
-/// for [`MAX_WAIT`]. If many clients have a new owner, it spreads their responses over some further seconds.
+/// for [`MAX_WAIT`].
 pub const KNOWN_OWNER_HEADER: &str = "socialweb-known-owner";
 /// It is well below the time limit of [`http::send`](crate::http::send).
 pub const MAX_WAIT: Duration = Duration::from_secs(15);
+/// With this request header, a server that can observe the owner waits for [`MAX_LONG_WAIT`] instead.
+#[doc(hidden)]
+pub const LONG_WAIT_HEADER: &str = "socialweb-owner-long-wait";
+/// It is below the time that [`http::server`](crate::http::server) gives its service.
+#[doc(hidden)]
+pub const MAX_LONG_WAIT: Duration = Duration::from_secs(90);
+/// The request header with the server's proof that the client's endpoint belongs to the key.
+#[doc(hidden)]
+pub const CREDENTIAL_HEADER: &str = "socialweb-owner-credential";
 
 /// The owner of a key. Its text has one endpoint ID per line, beginning with the owner's.
 #[derive(Clone, Debug, PartialEq, Eq)]

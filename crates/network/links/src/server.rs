@@ -5,7 +5,7 @@
 use parking_lot::Mutex;
 use runtime::{KeyedRefs, RefCounts, Shutdown};
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -15,13 +15,16 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use crate::admission::{Admission, Occupancy, Source};
 use crate::error::describe;
+use crate::probe::{self, ConnectionName};
 use crate::socket::Socket;
 use crate::stream::SharedConnection;
 use crate::{Limits, Stream, dumbpipe};
 
-/// The time limit for the handshake of a connection, and for that of a stream.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(20);
+/// The time limit for the handshake of a connection, and for a probe. Clients give up after the same time.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+const STREAM_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(20);
 /// A connection without streams is closed after this time. Clients close theirs earlier.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// A peer can have this many streams even if more than half of the endpoint's are in use.
@@ -78,9 +81,11 @@ pub(crate) struct Server {
     socket: Socket,
     /// Closes all incoming connections.
     pub(crate) disconnect: Shutdown,
+    pub(crate) admission: OnceLock<Admission>,
     limits: Limits,
     protocols: Mutex<BTreeMap<&'static [u8], Protocol>>,
     connections_by_peer: KeyedRefs<EndpointId>,
+    connection_names: KeyedRefs<ConnectionName>,
     streams_by_peer: KeyedRefs<EndpointId>,
     connections: Counter,
     streams: Counter,
@@ -91,9 +96,11 @@ impl Server {
         Arc::new(Self {
             socket,
             disconnect: Shutdown::new(),
+            admission: OnceLock::new(),
             limits,
             protocols: Mutex::default(),
             connections_by_peer: KeyedRefs::default(),
+            connection_names: KeyedRefs::default(),
             streams_by_peer: KeyedRefs::default(),
             connections: Counter::default(),
             streams: Counter::default(),
@@ -111,9 +118,10 @@ impl Server {
             protocols.insert(dumbpipe::MULTIPLEXED_ALPN, protocol.clone());
         }
         protocols.insert(alpn, protocol);
-        // TLS selects the first entry that the client offers, so plain dumbpipe goes last.
+        // TLS selects the first entry that the client offers, so the probe goes first and plain dumbpipe last.
         let mut alpns: Vec<_> = protocols.keys().map(|alpn| alpn.to_vec()).collect();
         alpns.sort_by_key(|alpn| alpn == dumbpipe::ALPN);
+        alpns.insert(0, probe::ALPN.to_vec());
         if let Some(iroh) = self.socket.get() {
             iroh.set_alpns(alpns);
         }
@@ -136,8 +144,19 @@ impl Server {
                 continue;
             }
             while connections.try_join_next().is_some() {}
+            let admission = self.admission.get();
+            let occupancy = Occupancy { connections: connections.len(), limit: self.limits.connections };
+            let is_full = occupancy.connections >= occupancy.limit;
+            if is_full && admission.is_some() {
+                // A refused node waits. One that gets no response looks for another endpoint of the server.
+                incoming.ignore();
+                continue;
+            }
             let permit = Arc::clone(&handshake_permits).try_acquire_owned().ok();
-            if permit.is_none() || connections.len() >= self.limits.connections {
+            let is_admitted = !is_full
+                && permit.is_some()
+                && admission.is_none_or(|admission| admission.admits(Source::of(incoming.remote_addr()), occupancy));
+            if !is_admitted {
                 incoming.refuse();
                 continue;
             }
@@ -148,7 +167,7 @@ impl Server {
                 drop(permit);
                 if let Ok(Ok(connection)) = handshake {
                     tokio::select! {
-                        () = server.serve_connection(connection.clone()) => {}
+                        () = server.serve_connection(connection.clone(), occupancy) => {}
                         () = server.disconnect.triggered() => connection.close(0_u32.into(), b""),
                     }
                 }
@@ -156,13 +175,23 @@ impl Server {
         }
     }
 
-    async fn serve_connection(&self, connection: Connection) {
+    async fn serve_connection(&self, connection: Connection, occupancy: Occupancy) {
         let limit = self.limits.connections_per_peer;
         let Some(_permit) =
             self.connections_by_peer.try_acquire(connection.remote_id(), |counts| counts.of_key < limit)
         else {
             return connection.close(REFUSED, b"too many connections from this endpoint");
         };
+        let _registration = match self.admission.get().map(|admission| admission.register(&connection, occupancy)) {
+            Some(None) => return connection.close(REFUSED, b"too many connections of this account"),
+            registration => registration,
+        };
+        if connection.alpn() == probe::ALPN {
+            let is_open = |name| self.connection_names.try_acquire(name, |counts| counts.of_key > 0).is_some();
+            let _ = timeout(HANDSHAKE_TIMEOUT, probe::answer(&connection, is_open)).await;
+            return;
+        }
+        let _name = probe::name_of(&connection).map(|name| self.connection_names.acquire(name));
         let protocol = self.protocols.lock().get(connection.alpn()).cloned();
         match protocol {
             Some(Protocol::Streams(handler)) => self.serve_streams(SharedConnection::new(connection), handler).await,
@@ -188,7 +217,7 @@ impl Server {
             let counted = self.streams.clone();
             // A handler is never cancelled. It sees an I/O error when the connection closes.
             runtime::spawn(async move {
-                if let Ok(Some(stream)) = timeout(HANDSHAKE_TIMEOUT, accept).await {
+                if let Ok(Some(stream)) = timeout(STREAM_HANDSHAKE_TIMEOUT, accept).await {
                     handler.handle(stream).await;
                 }
                 drop(permit);

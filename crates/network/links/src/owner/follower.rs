@@ -1,13 +1,14 @@
 //! Keeps a client directed at the owner of its key.
 //!
-//! The follower always has a request open at the owner. While that request fails, it also asks the other replicas.
+//! The follower always has a request open at the owner. While that request fails, it also asks the other replicas. An owner
+//! that refuses connections is running but busy, so the client waits for it. Only a new owner ends open streams.
 //!
 //! | Response | New streams go to | The former connections close |
 //! | --- | --- | --- |
 //! | From the owner | The owner that it names | After [`HANDOVER_GRACE_PERIOD`] |
-//! | From an owner that refuses further connections | The server's ticket | Immediately |
+//! | From an owner that ignores further connections | The server's ticket | When they fail or are idle |
 //! | From another replica, with a new owner | That owner | Immediately, because a failed owner does not close them |
-//! | From another replica, with the same owner | The server's ticket, whose endpoint forwards them | Immediately |
+//! | From another replica, with the same owner | The server's ticket, whose endpoint forwards them | When they fail or are idle |
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -17,7 +18,7 @@ use futures_util::FutureExt;
 use http::{Request, StatusCode};
 use tokio::time::{sleep, timeout};
 
-use super::{Assignment, KEY_HEADER, KNOWN_OWNER_HEADER, PATH};
+use super::{Assignment, CREDENTIAL_HEADER, KEY_HEADER, KNOWN_OWNER_HEADER, LONG_WAIT_HEADER, MAX_LONG_WAIT, PATH};
 use crate::liveness::PingRate;
 use crate::{Client, EndpointId, Error, Ticket, liveness};
 
@@ -25,15 +26,17 @@ use crate::{Client, EndpointId, Error, Ticket, liveness};
 const HANDOVER_GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// A request fails if its dial takes this long. The dial continues, so the next request can use it.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(4);
-/// This spans two keep-alive intervals.
-const MAX_SILENCE: Duration = Duration::from_secs(4);
+/// The time limit for a response, in addition to a long wait. A server of an earlier release can take 28 seconds.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// While the owner refuses connections, the other replicas are asked after this time. They may be just as busy.
+const MAX_DELAY_WITH_BUSY_OWNER: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Limits the rate of requests while two replicas name each other.
 const MIN_INTERVAL: Duration = Duration::from_millis(200);
 /// The interval between requests to a server without replicas. It can get some while the client runs.
 const INTERVAL_WITHOUT_REPLICAS: Duration = Duration::from_secs(60);
-/// If more dials fail during a request that succeeds, the owner is at its limit of connections.
-const MAX_FAILED_DIALS: usize = 1;
+/// If more dials time out while the requests succeed, the owner is at its limit of connections.
+const MAX_DIAL_TIMEOUTS: usize = 1;
 /// Each return to an owner that is still at its limit interrupts the client.
 const INTERVAL_WITH_FULL_OWNER: Duration = Duration::from_secs(600);
 /// Enough for a thousand replicas.
@@ -44,6 +47,7 @@ const MAX_RESPONSE_BYTES: usize = 64 << 10;
 pub struct Follower {
     client: Client,
     key: String,
+    credential: Option<String>,
     assignment: Assignment,
     /// The time until the next request.
     pause: Duration,
@@ -53,8 +57,15 @@ impl Follower {
     /// Asks the server once for the owner of `key`. If that fails, `client` keeps the server's ticket until
     /// [`run`](Self::run) finds the owner.
     pub async fn start(client: Client, key: String) -> Self {
+        Self::start_with_credential(client, key, None).await
+    }
+
+    /// Like [`start`](Self::start). The credential is valid only for the client's endpoint, so it is no secret.
+    #[doc(hidden)]
+    pub async fn start_with_credential(client: Client, key: String, credential: Option<String>) -> Self {
         let server = client.ticket().id();
-        let mut follower = Self { client, key, assignment: Assignment::new(server, Vec::new()), pause: MIN_INTERVAL };
+        let assignment = Assignment::new(server, Vec::new());
+        let mut follower = Self { client, key, credential, assignment, pause: MIN_INTERVAL };
         if let Some(assignment) = follower.ask(server, None).await {
             follower.accept(assignment, HANDOVER_GRACE_PERIOD);
         }
@@ -65,18 +76,18 @@ impl Follower {
     pub async fn run(mut self) -> Infallible {
         loop {
             sleep(self.pause).await;
-            self.client.take_failed_dials();
             let owner = self.assignment.owner;
             match self.ask(owner, Some(owner)).await {
-                Some(assignment) => {
-                    let failed_dials = self.client.take_failed_dials();
-                    if assignment.owner == owner && failed_dials > MAX_FAILED_DIALS {
-                        self.use_servers_ticket(assignment, INTERVAL_WITH_FULL_OWNER);
-                    } else {
-                        self.accept(assignment, HANDOVER_GRACE_PERIOD);
-                    }
+                Some(assignment) if assignment.owner == owner && self.is_owner_full() => {
+                    self.use_servers_ticket(assignment, INTERVAL_WITH_FULL_OWNER);
+                    self.forget_timeouts();
                 }
-                None => self.recover().await,
+                Some(assignment) => self.accept(assignment, HANDOVER_GRACE_PERIOD),
+                None => {
+                    self.recover().await;
+                    // Those of an owner that was down do not show that it is full.
+                    self.forget_timeouts();
+                }
             }
         }
     }
@@ -87,18 +98,31 @@ impl Follower {
             biased;
             assignment = self.ask_owner() => self.accept(assignment, HANDOVER_GRACE_PERIOD),
             assignment = self.ask_others() => {
-                if assignment.owner == self.assignment.owner {
-                    self.use_servers_ticket(assignment, MIN_INTERVAL);
-                } else {
+                if assignment.owner != self.assignment.owner {
                     self.accept(assignment, Duration::ZERO);
+                } else if !self.is_owner_busy() {
+                    self.use_servers_ticket(assignment, MIN_INTERVAL);
                 }
             }
         }
     }
 
+    fn is_owner_busy(&self) -> bool {
+        self.client.endpoint.pool().is_refused_by(&self.owner_ticket())
+    }
+
+    fn is_owner_full(&self) -> bool {
+        let is_replica = self.assignment.owner != self.client.ticket().id();
+        is_replica && self.client.endpoint.pool().timeouts(&self.owner_ticket()) > MAX_DIAL_TIMEOUTS
+    }
+
+    fn forget_timeouts(&self) {
+        self.client.endpoint.pool().forget_timeouts(&self.owner_ticket());
+    }
+
     fn use_servers_ticket(&mut self, assignment: Assignment, pause: Duration) {
         self.client.set_ping_rate(PingRate::High);
-        self.client.redirect(self.client.ticket().clone(), Duration::ZERO);
+        self.client.set_target(self.client.ticket().clone());
         self.pause = pause;
         self.assignment = assignment;
     }
@@ -106,7 +130,13 @@ impl Follower {
     fn accept(&mut self, assignment: Assignment, grace_period: Duration) {
         let observes_owner = assignment.replicas.contains(&assignment.owner);
         self.client.set_ping_rate(if observes_owner { PingRate::Low } else { PingRate::High });
-        self.client.redirect(self.ticket_of(assignment.owner), grace_period);
+        let pool = self.client.endpoint.pool();
+        if let Some(former_target) = self.client.set_target(self.ticket_of(assignment.owner)) {
+            pool.retire(&former_target, grace_period);
+        }
+        if assignment.owner != self.assignment.owner {
+            pool.retire(&self.owner_ticket(), grace_period);
+        }
         self.pause = if assignment.replicas.is_empty() { INTERVAL_WITHOUT_REPLICAS } else { MIN_INTERVAL };
         self.assignment = assignment;
     }
@@ -122,6 +152,12 @@ impl Follower {
     }
 
     async fn ask_others(&self) -> Assignment {
+        let owner_stopped_refusing = async {
+            while self.is_owner_busy() {
+                sleep(MIN_INTERVAL).await;
+            }
+        };
+        let _ = timeout(MAX_DELAY_WITH_BUSY_OWNER, owner_stopped_refusing).await;
         let others = other_endpoints(&self.assignment, self.client.ticket().id(), self.client.endpoint.id());
         loop {
             for id in &others {
@@ -144,22 +180,38 @@ impl Follower {
         if let Some(owner) = known_owner {
             request = request.header(KNOWN_OWNER_HEADER, owner.to_string());
         }
+        if let Some(credential) = &self.credential {
+            request = request.header(CREDENTIAL_HEADER, credential);
+        }
+        let ticket = self.ticket_of(id);
+        let mut time_limit = RESPONSE_TIMEOUT;
+        // In any other case, the client has something to do even if the owner stays the same.
+        if known_owner == Some(id) && self.client.has_target(&ticket) {
+            request = request.header(LONG_WAIT_HEADER, "true");
+            time_limit += MAX_LONG_WAIT;
+        }
         let request = request.body(Bytes::new()).map_err(|error| Error::Http(error.to_string()))?;
-        let client = self.client.endpoint.client(self.ticket_of(id));
+        let client = self.client.endpoint.client(ticket.clone());
         if self.assignment.replicas.contains(&id) {
             client.set_ping_rate(PingRate::Low);
         }
         let dial = timeout(DIAL_TIMEOUT, client.connection(crate::http::ALPN));
-        let connection = dial.await.map_err(|_| Error::Timeout)??;
+        let _connection = dial.await.map_err(|_| Error::Timeout)??;
+        let response = crate::http::send_within(time_limit, &client, crate::http::ALPN, request, MAX_RESPONSE_BYTES);
+        let pool = self.client.endpoint.pool();
         let response = tokio::select! {
-            response = crate::http::send(&client, crate::http::ALPN, request, MAX_RESPONSE_BYTES) => response?,
-            () = liveness::until_silent(&connection.quic, MAX_SILENCE) => return Err(Error::Timeout),
+            response = response => response?,
+            () = liveness::until_unanswered(|| pool.frame_counts(&ticket)) => return Err(Error::Timeout),
         };
         match response.status() {
             StatusCode::OK => String::from_utf8_lossy(response.body()).parse(),
             StatusCode::NOT_FOUND => Ok(Assignment::new(self.client.ticket().id(), Vec::new())),
             status => Err(Error::Http(format!("the server responded with {status}"))),
         }
+    }
+
+    fn owner_ticket(&self) -> Ticket {
+        self.ticket_of(self.assignment.owner)
     }
 
     fn ticket_of(&self, id: EndpointId) -> Ticket {

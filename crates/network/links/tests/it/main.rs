@@ -2,6 +2,7 @@
 
 #![cfg(test)]
 
+mod admission;
 mod connections;
 mod dumbpipe;
 mod guard;

@@ -1,10 +1,14 @@
 //! A client follows the owner of its key among the endpoints of a server.
 
+use std::num::NonZeroUsize;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use axum::Router;
 use axum::routing::get;
-use http::HeaderMap;
+use http::{HeaderMap, StatusCode};
+use links::admission::Admission;
 use links::owner::{Assignment, Follower, KNOWN_OWNER_HEADER, PATH};
 use links::relay::Relay;
 use links::{Client, Endpoint, Limits, Options, SecretKey, Stream};
@@ -22,6 +26,8 @@ struct Fixture {
     server: Endpoint,
     replicas: [Endpoint; 2],
     first_key: SecretKey,
+    /// Makes it answer requests for the owner with an error.
+    is_first_replica_failing: Arc<AtomicBool>,
     assignment: watch::Sender<Assignment>,
     client: Client,
 }
@@ -37,14 +43,17 @@ impl Fixture {
         let first_key = SecretKey::generate();
         let server = bind(options()).await;
         let replicas = [bind_with_key(first_key.clone(), Options { limits, ..options() }).await, bind(options()).await];
+        replicas[0].set_admission(Admission::new(NonZeroUsize::MIN, || Duration::ZERO));
         let assignment = Assignment::new(replicas[0].id(), replicas.iter().map(Endpoint::id).collect());
         let assignment = watch::Sender::new(assignment);
-        for endpoint in replicas.iter().chain([&server]) {
+        let is_first_replica_failing = Arc::new(AtomicBool::new(false));
+        serve_assignments_unless(&replicas[0], assignment.subscribe(), Arc::clone(&is_first_replica_failing));
+        for endpoint in [&replicas[1], &server] {
             serve_assignments(endpoint, assignment.subscribe());
         }
         let client = bind(options()).await.client(server.ticket());
         tokio::spawn(Follower::start(client.clone(), "cluster".to_owned()).await.run());
-        Self { relay, server, replicas, first_key, assignment, client }
+        Self { relay, server, replicas, first_key, is_first_replica_failing, assignment, client }
     }
 
     fn move_to_second_replica(&self) {
@@ -69,13 +78,24 @@ impl Fixture {
     }
 }
 
-fn serve_assignments(endpoint: &Endpoint, mut assignment: watch::Receiver<Assignment>) {
+fn serve_assignments(endpoint: &Endpoint, assignment: watch::Receiver<Assignment>) {
+    serve_assignments_unless(endpoint, assignment, Arc::default());
+}
+
+fn serve_assignments_unless(
+    endpoint: &Endpoint,
+    mut assignment: watch::Receiver<Assignment>,
+    is_failing: Arc<AtomicBool>,
+) {
     let respond = move |headers: HeaderMap| async move {
+        if is_failing.load(Ordering::Relaxed) {
+            return Err(StatusCode::SERVICE_UNAVAILABLE);
+        }
         if let Some(known) = headers.get(KNOWN_OWNER_HEADER) {
             let changed = assignment.wait_for(|assignment| *known != assignment.owner.to_string());
             let _ = tokio::time::timeout(SHORT_WAIT, changed).await;
         }
-        assignment.borrow().to_string()
+        Ok(assignment.borrow().to_string())
     };
     endpoint.serve(links::http::ALPN, links::http::server(Router::new().route(PATH, get(respond))));
 }
@@ -118,15 +138,16 @@ async fn the_servers_ticket_stands_in_for_an_unreachable_owner() {
 }
 
 #[tokio::test]
-async fn the_servers_ticket_stands_in_for_an_owner_that_admits_only_the_follower() {
-    let fixture = Fixture::with_owner_limits(Limits { connections: 1, ..Limits::default() }).await;
-    with_timeout(async {
-        while fixture.replicas[0].usage().streams == 0 {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    })
-    .await;
+async fn open_streams_outlast_the_doubt_about_their_owner() {
+    let fixture = Fixture::start().await;
+    let mut stream = fixture.wait_for_stream_to(&fixture.replicas[0]).await;
+    fixture.is_first_replica_failing.store(true, Ordering::Relaxed);
     fixture.wait_for_stream_to(&fixture.server).await;
+    ping(&mut stream).await.unwrap();
+
+    fixture.is_first_replica_failing.store(false, Ordering::Relaxed);
+    fixture.wait_for_stream_to(&fixture.replicas[0]).await;
+    ping(&mut stream).await.unwrap();
 }
 
 #[tokio::test]
@@ -136,4 +157,20 @@ async fn a_client_stays_with_a_server_that_has_no_replicas() {
     let client = links::testing::endpoint().await.client(server.ticket());
     Follower::start(client.clone(), "cluster".to_owned()).await;
     assert_eq!(open_echo(&client).await.unwrap().peer(), server.id());
+}
+
+mod long {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_servers_ticket_stands_in_for_an_owner_that_admits_only_the_follower() {
+        let fixture = Fixture::with_owner_limits(Limits { connections: 1, ..Limits::default() }).await;
+        with_timeout(async {
+            while fixture.replicas[0].usage().streams == 0 {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        })
+        .await;
+        fixture.wait_for_stream_to(&fixture.server).await;
+    }
 }

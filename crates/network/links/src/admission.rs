@@ -1,0 +1,146 @@
+//! Decides which peers may connect to a server, and how much data their connections may buffer.
+//!
+//! The decision precedes the handshake, so a refusal costs no key exchange and no signature.
+
+mod accounts;
+mod gate;
+
+use std::net::SocketAddr;
+use std::num::NonZeroUsize;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use iroh::EndpointId;
+use iroh::endpoint::{Connection, IncomingAddr};
+use parking_lot::Mutex;
+
+use self::accounts::Accounts;
+use self::gate::{Gate, Priority};
+use crate::Stream;
+
+/// The state that the endpoints of one server process share. Clones share it too.
+#[derive(Clone)]
+pub struct Admission(Arc<Inner>);
+
+struct Inner {
+    gate: Mutex<Gate>,
+    accounts: Mutex<Accounts>,
+    queue_delay: Box<dyn Fn() -> Duration + Send + Sync>,
+}
+
+/// The state of the gate.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Status {
+    /// The number of peers that may be connecting at once.
+    pub limit: usize,
+    /// The peers that were recently refused, and have not been admitted since.
+    pub waiting_peers: usize,
+    /// The number of connections that have been refused.
+    pub refusals: u64,
+}
+
+/// The sender of a connection's first packet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Source {
+    /// A relay has authenticated the key.
+    Key(EndpointId),
+    Address(SocketAddr),
+    Unknown,
+}
+
+impl Source {
+    pub(crate) fn of(address: IncomingAddr) -> Self {
+        match address {
+            IncomingAddr::Relay { endpoint_id, .. } => Self::Key(endpoint_id),
+            IncomingAddr::Ip(address) => Self::Address(address),
+            _ => Self::Unknown,
+        }
+    }
+}
+
+/// The connections of an endpoint, without the one that is being decided.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Occupancy {
+    pub(crate) connections: usize,
+    pub(crate) limit: usize,
+}
+
+/// Counts a connection until it is dropped.
+pub(crate) struct Registration {
+    admission: Admission,
+    connection: Connection,
+}
+
+impl Admission {
+    /// `queue_delay` returns the time for which the tasks of this process wait for one of its `cpus`.
+    pub fn new(cpus: NonZeroUsize, queue_delay: impl Fn() -> Duration + Send + Sync + 'static) -> Self {
+        Self(Arc::new(Inner {
+            gate: Mutex::new(Gate::new(cpus, Instant::now())),
+            accounts: Mutex::default(),
+            queue_delay: Box::new(queue_delay),
+        }))
+    }
+
+    /// Returns the state of the gate. The limit follows the load only at this call and at a new connection.
+    pub fn status(&self) -> Status {
+        let queue_delay = (self.0.queue_delay)();
+        self.0.gate.lock().status(queue_delay, Instant::now())
+    }
+
+    /// Charges the connections of `peer` to `account`, until its last one closes. The peers without an account share
+    /// the limits of one.
+    pub fn charge(&self, peer: EndpointId, account: &str) {
+        self.0.accounts.lock().charge(peer, account);
+    }
+
+    /// Returns the account that `peer` is charged to.
+    pub fn account_of(&self, peer: EndpointId) -> Option<Arc<str>> {
+        self.0.accounts.lock().account_of(peer)
+    }
+
+    /// Like [`Stream::raise_receive_window`], within the budget of the peer's account.
+    pub fn raise_receive_window(&self, stream: &Stream) {
+        self.0.accounts.lock().raise_receive_window(&stream.connection().quic);
+    }
+
+    /// Whether the handshake of a connection from `source` may begin.
+    pub(crate) fn admits(&self, source: Source, occupancy: Occupancy) -> bool {
+        let peer = if let Source::Key(peer) = source { Some(peer) } else { None };
+        let (has_room, is_served) = {
+            let accounts = self.0.accounts.lock();
+            (accounts.has_room(peer, occupancy), peer.is_some_and(|peer| accounts.is_served(peer)))
+        };
+        let queue_delay = (self.0.queue_delay)();
+        let now = Instant::now();
+        let mut gate = self.0.gate.lock();
+        if !has_room {
+            gate.record_refusal(source, now);
+            return false;
+        }
+        let priority = if is_served { Priority::Served } else { Priority::New };
+        gate.admit(source, priority, queue_delay, now)
+    }
+
+    /// Returns `None` if the account has no room. Without a relay, only the handshake tells whose connection it is.
+    pub(crate) fn register(&self, connection: &Connection, occupancy: Occupancy) -> Option<Registration> {
+        let mut accounts = self.0.accounts.lock();
+        if !accounts.has_room(Some(connection.remote_id()), occupancy) {
+            return None;
+        }
+        accounts.insert(connection);
+        Some(Registration { admission: self.clone(), connection: connection.clone() })
+    }
+}
+
+impl std::fmt::Debug for Admission {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_struct("Admission").finish_non_exhaustive()
+    }
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        self.admission.0.accounts.lock().remove(&self.connection);
+    }
+}

@@ -1,0 +1,60 @@
+//! A server's gate for new peers, and the accounts of its connections.
+
+use std::num::NonZeroUsize;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use links::admission::Admission;
+use links::{Error, testing};
+
+use crate::support::*;
+
+#[tokio::test]
+async fn an_overloaded_server_refuses_new_peers_and_serves_the_others() {
+    let is_overloaded = Arc::new(AtomicBool::new(true));
+    let admission = Admission::new(NonZeroUsize::MIN, {
+        let is_overloaded = Arc::clone(&is_overloaded);
+        move || if is_overloaded.load(Ordering::Relaxed) { Duration::from_secs(1) } else { Duration::ZERO }
+    });
+    let server = bind(testing::options()).await;
+    server.set_admission(admission.clone());
+    let mut admitted = Vec::new();
+    let (refused, error) = with_timeout(async {
+        loop {
+            let client = testing::endpoint().await.client(server.ticket());
+            match client.open(ECHO).await {
+                Ok(stream) => admitted.push((client, stream)),
+                Err(error) => return (client, error),
+            }
+        }
+    })
+    .await;
+    assert!(matches!(&error, Error::Connect(cause) if cause.contains("refused")), "{error}");
+    assert_eq!(admission.status().waiting_peers, 1);
+    ping(&mut admitted[0].1).await.unwrap();
+
+    is_overloaded.store(false, Ordering::Relaxed);
+    wait_for_echo(&refused).await;
+    assert_eq!(admission.status().waiting_peers, 0);
+}
+
+#[tokio::test]
+async fn a_peer_is_charged_until_its_last_connection_closes() {
+    let admission = Admission::new(NonZeroUsize::MIN, || Duration::ZERO);
+    let server = bind(testing::options()).await;
+    server.set_admission(admission.clone());
+    let peer = testing::endpoint().await;
+    let _stream = open_echo(&peer.client(server.ticket())).await.unwrap();
+    assert_eq!(admission.account_of(peer.id()), None);
+    admission.charge(peer.id(), "account");
+    assert_eq!(admission.account_of(peer.id()).as_deref(), Some("account"));
+
+    peer.close().await;
+    with_timeout(async {
+        while admission.account_of(peer.id()).is_some() {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    })
+    .await;
+}
