@@ -11,12 +11,21 @@ use crate::protocol::{Command, ExportInfo, Request, STATUS_READ_ONLY, STATUS_REA
 use bytes::{Buf, Bytes, BytesMut};
 use image::ImageReader;
 use queue::{CacheMode, Queue};
+use runtime::{Backoff, BackoffOptions};
 use std::collections::VecDeque;
 use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::time::Instant;
 
+/// The pause after a stream has failed. A new one costs no dial while the link works, and the link has its own backoff.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(500);
+/// Applies while the server accepts streams but does not serve the disk. Each of them costs it a read of the store. With
+/// this factor, the average delay is a tenth of the time that has passed, so an ordinary failover stays short.
+const UNAVAILABLE_BACKOFF: BackoffOptions =
+    BackoffOptions { initial: RECONNECT_INTERVAL, max: Duration::from_secs(60), factor: 1.1, jitter: 1.0 };
+/// The backoff starts over after a session of this length.
+const HEALTHY_PERIOD: Duration = Duration::from_secs(60);
 /// The longest time for which a cached write or a change to a start profile waits for a flush.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(5);
 const READ_BUFFER_BYTES: usize = 64 << 10;
@@ -122,6 +131,8 @@ struct Output {
 
 enum Failure {
     Retryable(io::Error),
+    /// The server has not begun a session.
+    Unavailable(io::Error),
     Fatal(io::Error),
 }
 
@@ -143,23 +154,33 @@ impl<K: AsyncRead + AsyncWrite + Unpin, P: Pipeline> Forwarder<K, P> {
         S: AsyncRead + AsyncWrite + Unpin,
         F: Future<Output = io::Result<S>>,
     {
+        let mut backoff = Backoff::new(UNAVAILABLE_BACKOFF);
         loop {
             let session = async {
                 let mut stream = connect().await.map_err(Failure::Retryable)?;
-                match handshake(&mut stream, token).await.map_err(Failure::Retryable)? {
-                    Some(_) => self.run_session(stream).await,
+                match handshake(&mut stream, token).await.map_err(Failure::Unavailable)? {
+                    Some(_) => {
+                        let started_at = Instant::now();
+                        let result = self.run_session(stream).await;
+                        if started_at.elapsed() >= HEALTHY_PERIOD {
+                            backoff.reset();
+                        }
+                        result
+                    }
                     None => Err(Failure::Fatal(io::Error::other("the control plane has detached the disk"))),
                 }
             };
-            match session.await {
+            let (error, delay) = match session.await {
                 Ok(()) if self.pipeline.has_cached_writes() => {
                     return Err(io::Error::other("the disk was disconnected with unflushed writes"));
                 }
                 Ok(()) => return Ok(()),
                 Err(Failure::Fatal(error)) => return Err(error),
-                Err(Failure::Retryable(error)) => tracing::debug!(%error, "reconnecting to the disk server"),
-            }
-            tokio::time::sleep(RECONNECT_INTERVAL).await;
+                Err(Failure::Retryable(error)) => (error, RECONNECT_INTERVAL),
+                Err(Failure::Unavailable(error)) => (error, backoff.next_delay()),
+            };
+            tracing::debug!(%error, "reconnecting to the disk server");
+            tokio::time::sleep(delay).await;
         }
     }
 
@@ -202,9 +223,28 @@ impl<K: AsyncRead + AsyncWrite + Unpin, P: Pipeline> Forwarder<K, P> {
                 () = &mut flush_timer, if needed_flush => pipeline.flush(),
             }
             if pipeline.needs_flush() && !needed_flush {
-                flush_timer.as_mut().reset(tokio::time::Instant::now() + FLUSH_INTERVAL);
+                flush_timer.as_mut().reset(Instant::now() + FLUSH_INTERVAL);
             }
             self.kernel.write_all(&pipeline.output().to_kernel.split()).await.map_err(Failure::Fatal)?;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_server_that_does_not_serve_the_disk_is_asked_less_and_less_often() {
+        let (_kernel, client_end) = tokio::io::duplex(1);
+        let started_at = Instant::now();
+        let mut attempts = Vec::new();
+        let connect = || {
+            attempts.push(started_at.elapsed().as_secs());
+            std::future::ready(Ok(tokio::io::empty()))
+        };
+        tokio::time::timeout(Duration::from_secs(600), forward(client_end, "token", connect)).await.unwrap_err();
+        assert!(attempts.iter().filter(|seconds| **seconds < 5).count() >= 8, "{attempts:?}");
+        assert!(attempts.len() < 120, "{attempts:?}");
     }
 }

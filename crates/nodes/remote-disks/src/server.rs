@@ -18,6 +18,7 @@ use compute_api::changes::{ChangeRequest, Changes};
 use compute_api::{BandwidthLimits, DiskAccess, DiskAttacher, DiskError, MachineId};
 use export::Export;
 use futures_util::FutureExt;
+use links::admission::Admission;
 use node_api::disk::DiskAddress;
 use parking_lot::Mutex;
 use profiles::Profiles;
@@ -164,12 +165,26 @@ impl RemoteDisks {
 
     /// Returns the handler for the streams of the protocol [`crate::ALPN`].
     pub fn handler(&self) -> impl links::Handler + use<> {
+        self.handler_with(None)
+    }
+
+    /// Like [`Self::handler`], for an endpoint that charges its receive windows to accounts.
+    #[doc(hidden)]
+    pub fn handler_within(&self, admission: Admission) -> impl links::Handler + use<> {
+        self.handler_with(Some(admission))
+    }
+
+    fn handler_with(&self, admission: Option<Admission>) -> impl links::Handler + use<> {
         let disks = self.clone();
         move |stream: links::Stream| {
-            let disks = disks.clone();
+            let (disks, admission) = (disks.clone(), admission.clone());
             async move {
                 // Only an authenticated client gets a larger QUIC receive window.
-                if let Err(error) = disks.serve_with(stream, |stream| stream.raise_receive_window()).await {
+                let raise_window = move |stream: &links::Stream| match admission {
+                    Some(admission) => admission.raise_receive_window(stream),
+                    None => stream.raise_receive_window(),
+                };
+                if let Err(error) = disks.serve_with(stream, raise_window).await {
                     tracing::debug!(%error, "a remote disk's stream failed");
                 }
             }
@@ -197,7 +212,7 @@ impl RemoteDisks {
     async fn serve_with<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         mut stream: S,
-        on_authenticated: fn(&S),
+        on_authenticated: impl FnOnce(&S),
     ) -> io::Result<()> {
         let token = read_token(&mut stream).await?;
         if let Some(export) = self.find(token).await? {
