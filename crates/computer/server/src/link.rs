@@ -6,10 +6,12 @@
 //! to the endpoint of its cluster's owner. Every endpoint forwards the streams of the other replicas' clusters, so a node
 //! of an earlier release can stay at the ticket.
 
+mod credentials;
 mod owners;
 mod reachability;
 mod usage;
 
+use self::credentials::Credentials;
 use self::reachability::Reachability;
 use self::usage::Role;
 use crate::components::Core;
@@ -17,6 +19,7 @@ use crate::link_endpoint::{bind, local_address};
 use anyhow::Result;
 use api::cluster_link::{ClusterLink, ClusterLinkPhase, ClusterLinkStatus};
 use controller_runtime::{ApiKind, Client, ClientError, DeleteOptions, Patch};
+use links::admission::Admission;
 use links::relay::OwnEndpoints;
 use links::{Endpoint, SecretKey, Ticket, Udp};
 use ring::hmac;
@@ -26,6 +29,7 @@ use server_base::findings::Finding;
 use server_base::tasks::spawn_until_shutdown;
 use std::io::ErrorKind;
 use std::net::{SocketAddr, UdpSocket};
+use std::num::NonZeroUsize;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -47,6 +51,8 @@ pub(crate) struct Link {
     /// Set on a replica.
     pub(crate) reachability: Option<Reachability>,
     server_key: SecretKey,
+    /// The endpoints of this process share its CPUs, and therefore one gate.
+    admission: Admission,
 }
 
 impl Link {
@@ -86,14 +92,17 @@ pub(super) async fn open(core: &Core, tasks: &mut TaskSet) -> Result<Option<Link
     // Each forwarded stream uses two file descriptors.
     options.limits.streams = options.limits.streams.min(server_base::file_limit::soft_limit() / 8);
     let server_key = server_base::link_key::load(&*core.storage.vault).await?;
+    let cpus = std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN);
+    let admission = Admission::new(cpus, || runtime::load::current().queue_delay);
+    usage::observe_admission(core, admission.clone(), tasks);
     let Some(replica) = core.ownership.replica() else {
         let endpoint = bind_own(core, server_key.clone(), options, tasks).await?;
-        return Ok(Some(Link { ticket: endpoint.ticket(), endpoint, reachability: None, server_key }));
+        return Ok(Some(Link { ticket: endpoint.ticket(), endpoint, reachability: None, server_key, admission }));
     };
     let ticket = Ticket::new(server_key.public(), options.relays.iter().cloned());
     let endpoint = bind_replica(core, replica_key(&server_key, &replica.options().name), options, tasks).await?;
     let reachability = Some(Reachability::receive_reports(&core.peers, tasks));
-    Ok(Some(Link { endpoint, ticket, reachability, server_key }))
+    Ok(Some(Link { endpoint, ticket, reachability, server_key, admission }))
 }
 
 /// Binds a replica's own endpoint. A port in use is no error: replicas on one host may have the same `--link-udp`.
@@ -143,14 +152,16 @@ pub(super) fn serve_replica(core: &Core, link: &Link, guest_routes: Option<axum:
 
 fn serve_protocols(core: &Core, link: &Link, endpoint: &Endpoint, guest_routes: Option<axum::Router>, tasks: &TaskSet) {
     let api_address = core.ports.api_only_address.unwrap_or(local_address(core.api.address));
+    endpoint.set_admission(link.admission.clone());
     core.link_handover.serve(endpoint.clone(), api_address, tasks);
-    let Some(mut routes) = guest_routes else { return };
+    let Some(routes) = guest_routes else { return };
     core.api.tunnels.expect_reconnects(RECONNECT_PERIOD);
-    if let Some(replica) = core.ownership.replica() {
-        routes = owners::add_route(routes, replica.clone(), link.server_key.clone(), tasks.shutdown().clone());
-    }
+    let credentials = Credentials::new(core, &link.server_key, link.admission.clone());
+    let routes = credentials.issue_with_secrets(routes);
+    let replica = core.ownership.replica().cloned();
+    let routes = owners::add_route(routes, credentials, replica, link.server_key.clone(), tasks.shutdown().clone());
     endpoint.serve(links::http::ALPN, links::http::server(routes));
-    endpoint.serve(remote_disks::ALPN, core.nodes.rented_disks.handler());
+    endpoint.serve(remote_disks::ALPN, core.nodes.rented_disks.handler_within(link.admission.clone()));
 }
 
 /// Accepts connections at the server's ticket until `tasks` shuts down. With `guest_routes`, it also serves the calls

@@ -1,53 +1,76 @@
 //! Tells each remote node the endpoint of the replica that owns its cluster. [`links::owner`] describes the protocol.
 
-mod pacer;
-
-use self::pacer::Pacer;
+use super::credentials::Credentials;
 use super::replica_key;
 use crate::replication::ACCEPTS_LINKS;
-use axum::Router;
 use axum::extract::State;
 use axum::routing::get;
+use axum::{Extension, Router};
 use http::{HeaderMap, StatusCode};
-use links::owner::{Assignment, KEY_HEADER, KNOWN_OWNER_HEADER, MAX_WAIT, PATH};
+use links::http::Peer;
+use links::owner::{
+    Assignment, CREDENTIAL_HEADER, KEY_HEADER, KNOWN_OWNER_HEADER, LONG_WAIT_HEADER, MAX_LONG_WAIT, MAX_WAIT, PATH,
+};
 use links::{EndpointId, SecretKey};
 use parking_lot::Mutex;
 use replicas::{Member, Replica, Shard, Table};
-use runtime::Shutdown;
+use runtime::{Shutdown, error_chain};
 use std::collections::HashMap;
-use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout};
 
 /// How long this replica may take to see that it has received a shard. It reads the table every second.
 const HANDOVER_DELAY: Duration = Duration::from_secs(3);
-/// It is below the time limit of a node's request.
-const MAX_RESPONSE_DELAY: Duration = Duration::from_secs(28);
 
 struct Owners {
     replica: Replica,
     endpoint_ids: Mutex<EndpointIds>,
     own_id: EndpointId,
-    pacer: Pacer,
     shutdown: Shutdown,
 }
 
-/// Adds the route of [`PATH`] to `others`. Its requests end at `shutdown`, so that they do not keep the endpoint's port.
-pub(super) fn add_route(others: Router, replica: Replica, server_key: SecretKey, shutdown: Shutdown) -> Router {
-    let own_id = replica_key(&server_key, &replica.options().name).public();
-    let endpoint_ids = Mutex::new(EndpointIds::new(server_key));
-    let pacer = Pacer::new(std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN));
-    let owners = Arc::new(Owners { replica, endpoint_ids, own_id, pacer, shutdown });
-    others.route(PATH, get(respond).with_state(owners))
+#[derive(Clone)]
+struct Route {
+    credentials: Arc<Credentials>,
+    /// `None` on a server without replicas, where the request only tells whose link it is.
+    owners: Option<Arc<Owners>>,
 }
 
-async fn respond(State(owners): State<Arc<Owners>>, headers: HeaderMap) -> Result<String, StatusCode> {
+/// Adds the route of [`PATH`] to `others`. Its requests end at `shutdown`, so that they do not keep the endpoint's port.
+pub(super) fn add_route(
+    others: Router,
+    credentials: Arc<Credentials>,
+    replica: Option<Replica>,
+    server_key: SecretKey,
+    shutdown: Shutdown,
+) -> Router {
+    let owners = replica.map(|replica| {
+        let own_id = replica_key(&server_key, &replica.options().name).public();
+        let endpoint_ids = Mutex::new(EndpointIds::new(server_key));
+        Arc::new(Owners { replica, endpoint_ids, own_id, shutdown })
+    });
+    others.route(PATH, get(respond).with_state(Route { credentials, owners }))
+}
+
+async fn respond(
+    State(route): State<Route>,
+    Extension(Peer(peer)): Extension<Peer>,
+    headers: HeaderMap,
+) -> Result<String, StatusCode> {
     let text_of = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
-    let shard = Shard::of(text_of(KEY_HEADER).ok_or(StatusCode::BAD_REQUEST)?);
+    let cluster = text_of(KEY_HEADER).ok_or(StatusCode::BAD_REQUEST)?;
+    let is_node = route.credentials.authenticate(peer, cluster, text_of(CREDENTIAL_HEADER)).await.map_err(|error| {
+        tracing::debug!(error = error_chain(&*error), "cannot look up the key of a node");
+        StatusCode::SERVICE_UNAVAILABLE
+    })?;
+    // After a 404, an agent uses the ticket and asks again in a minute. One of an earlier release has joined by then.
+    let owners = route.owners.filter(|_| is_node).ok_or(StatusCode::NOT_FOUND)?;
+    let shard = Shard::of(cluster);
     if let Some(known_owner) = text_of(KNOWN_OWNER_HEADER) {
         let known_owner = known_owner.parse().map_err(|_| StatusCode::BAD_REQUEST)?;
-        let waited = owners.shutdown.unless_triggered(owners.wait_for_move(shard, known_owner)).await;
+        let max_wait = if headers.contains_key(LONG_WAIT_HEADER) { MAX_LONG_WAIT } else { MAX_WAIT };
+        let waited = owners.shutdown.unless_triggered(owners.wait_for_move(shard, known_owner, max_wait)).await;
         if waited.is_none() {
             return Err(StatusCode::SERVICE_UNAVAILABLE);
         }
@@ -66,16 +89,16 @@ impl Owners {
         self.endpoint_ids.lock().assignment(&table, shard)
     }
 
-    async fn wait_for_move(&self, shard: Shard, known_owner: EndpointId) {
-        let started_at = Instant::now();
-        let changed = timeout(MAX_WAIT, self.wait_for_other_owner(shard, known_owner)).await;
-        // A replica that is about to exit would disconnect the nodes that still wait.
-        if changed.is_err() || self.replica.is_leaving() {
-            return;
+    /// Also ends a long wait if this replica does not know the owner, so that the node asks another one.
+    async fn wait_for_move(&self, shard: Shard, known_owner: EndpointId, max_wait: Duration) {
+        let deadline = Instant::now() + max_wait;
+        let mut moved = std::pin::pin!(self.wait_for_other_owner(shard, known_owner));
+        loop {
+            let has_moved = timeout(MAX_WAIT, &mut moved).await.is_ok();
+            if has_moved || Instant::now() >= deadline || self.current(shard).is_none() {
+                return;
+            }
         }
-        // With one limit, the end of a long queue would move at once.
-        let limit = MAX_RESPONSE_DELAY.mul_f64(rand::random_range(0.6..1.0));
-        let _ = timeout_at(started_at + limit, self.pacer.wait()).await;
     }
 
     async fn wait_for_other_owner(&self, shard: Shard, known_owner: EndpointId) {

@@ -1,7 +1,9 @@
-//! Reports an endpoint's incoming connections and streams as metrics, and to `doctor` when they near their limits.
+//! Reports an endpoint's incoming connections and streams as metrics, and to `doctor` when they near their limits. Also
+//! reports the gate that admits them.
 
 use super::CHECK;
 use crate::components::Core;
+use links::admission::Admission;
 use links::{Endpoint, Limits, Usage};
 use runtime::TaskSet;
 use server_base::findings::Finding;
@@ -53,6 +55,22 @@ pub(super) fn observe(core: &Core, endpoint: Endpoint, role: Role, tasks: &TaskS
             shutdown.unless_triggered(tokio::time::sleep(SAMPLE_INTERVAL)).await;
         }
         record(Usage::default());
+    });
+}
+
+/// Samples the gate until `tasks` shuts down. That also lets its limit follow the load while no node connects.
+pub(super) fn observe_admission(core: &Core, admission: Admission, tasks: &TaskSet) {
+    let metrics = core.api.server.metrics();
+    let shutdown = tasks.shutdown().clone();
+    runtime::spawn(async move {
+        let mut recorded_refusals = 0;
+        while !shutdown.is_triggered() {
+            let status = admission.status();
+            metrics.links.record_admission(status.limit, status.waiting_peers, status.refusals - recorded_refusals);
+            recorded_refusals = status.refusals;
+            shutdown.unless_triggered(tokio::time::sleep(SAMPLE_INTERVAL)).await;
+        }
+        metrics.links.record_admission(0, 0, 0);
     });
 }
 

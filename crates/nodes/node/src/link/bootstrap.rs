@@ -12,7 +12,7 @@ use futures_util::FutureExt;
 use links::Ticket;
 use links::owner::Follower;
 use node_api::enrolment::ROUND_TRIP_HEADER;
-use node_api::rented::{SecretFile, parse_secret_files};
+use node_api::rented::{SecretFile, link_credential, parse_secret_files};
 use node_api::{BootConfig, JoinSecret, LinkBoot};
 use runtime::{BackoffOptions, BoxError};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -67,7 +67,8 @@ async fn use_api_proxy(
     gateway: links::Client,
 ) -> Result<(BootConfig, JoinSecret), BoxError> {
     let (mut config, secret) = parse_secret_files(files)?;
-    let follower = Follower::start(gateway.clone(), config.cluster.clone()).await;
+    let follower =
+        Follower::start_with_credential(gateway.clone(), config.cluster.clone(), link_credential(files)).await;
     link.runtime.spawn(follower.run());
     // TLS runs through the proxy, and the API server's certificate is valid for 127.0.0.1.
     config.server = format!("https://{}", link.runtime.spawn(start_api_proxy(gateway)).await??);

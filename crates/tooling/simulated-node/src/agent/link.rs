@@ -7,7 +7,7 @@ use http::{Request, Response, StatusCode, header};
 use links::owner::Follower;
 use links::{Endpoint, SecretKey, Ticket, Udp};
 use node_api::enrolment::ROUND_TRIP_HEADER;
-use node_api::rented::{SecretFile, parse_secret_files};
+use node_api::rented::{SecretFile, link_credential, parse_secret_files};
 use node_api::{BootConfig, GuestBoot, JoinSecret, LinkBoot};
 use runtime::{BoxError, error_chain};
 use std::net::Ipv4Addr;
@@ -78,7 +78,8 @@ impl Link {
 
     async fn use_api_proxy(&self, files: &[SecretFile]) -> Result<(BootConfig, JoinSecret), BoxError> {
         let (mut config, secret) = parse_secret_files(files)?;
-        let follower = Follower::start(self.gateway.clone(), config.cluster.clone()).await;
+        let follower =
+            Follower::start_with_credential(self.gateway.clone(), config.cluster.clone(), link_credential(files)).await;
         runtime::spawn(follower.run());
         let listener = tokio::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         config.server = format!("https://{}", listener.local_addr()?);
