@@ -21,6 +21,7 @@ pub mod seccomp;
 mod session;
 mod shim;
 mod spec;
+mod task_limits;
 mod user;
 
 #[cfg(test)]

@@ -181,7 +181,7 @@ fn remove_tree(cgroup: &Path) -> io::Result<()> {
 }
 
 /// Writes to an existing file without creating it.
-fn write_existing(path: &Path, text: &str) -> io::Result<()> {
+pub(super) fn write_existing(path: &Path, text: &str) -> io::Result<()> {
     std::fs::OpenOptions::new().write(true).open(path)?.write_all(text.as_bytes())
 }
 

@@ -1,14 +1,16 @@
 //! The state of one container, its output and supervisor tasks, and its exec and attach sessions.
 
+mod log_thread;
 mod output;
 
+pub(super) use log_thread::log_runtime;
 pub(super) use output::OutputChannel;
 
 use parking_lot::Mutex;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
 use jiff::Timestamp;
@@ -18,6 +20,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::task::JoinHandle;
 
+use self::log_thread::{CpuBudget, thread_cpu_time};
 use self::output::Subscription;
 use super::cgroup;
 use super::launch::{LaunchedProcess, ShimConnection};
@@ -76,6 +79,8 @@ pub(super) struct ExitSenders {
 }
 
 /// Copies output to the log and to attached clients until EOF or `stop`. Output written before `stop` is still copied.
+///
+/// It blocks on the log, so it must run on [`log_runtime`].
 pub(super) async fn pump_output(
     stdout: Option<Reader>,
     stderr: Option<Reader>,
@@ -83,12 +88,13 @@ pub(super) async fn pump_output(
     output: OutputChannel,
     stop: oneshot::Receiver<()>,
 ) {
-    let mut pump = OutputPump { stdout, stderr, log, output };
+    let mut pump = OutputPump { stdout, stderr, log, output, budget: Some(CpuBudget::new(Instant::now())) };
     let stopped = tokio::select! {
         () = pump.run() => false,
         _ = stop => true,
     };
     if stopped {
+        pump.budget = None;
         // Poll once more with a fresh cooperative budget, which is enough to drain a full pipe.
         tokio::task::yield_now().await;
         let _ = pump.run().now_or_never();
@@ -103,12 +109,15 @@ struct OutputPump {
     stderr: Option<Reader>,
     log: LogWriter,
     output: OutputChannel,
+    /// `None` while the rest of the output is copied without pauses.
+    budget: Option<CpuBudget>,
 }
 
 impl OutputPump {
     /// Copies until both streams reach EOF. Cancel safe.
     async fn run(&mut self) {
         let (mut stdout_chunk, mut stderr_chunk) = (vec![0; CHUNK_BYTES], vec![0; CHUNK_BYTES]);
+        let mut has_failed = false;
         while self.stdout.is_some() || self.stderr.is_some() {
             self.output.wait_for_room().await;
             let (stream, chunk) = tokio::select! {
@@ -118,11 +127,19 @@ impl OutputPump {
             if chunk.is_empty() {
                 continue;
             }
-            // This blocking write only reaches the page cache, so it is cheaper than a thread handoff.
-            if let Err(error) = self.log.write(stream, chunk) {
+            let cpu_time_before = thread_cpu_time();
+            // On a full disk, a warning for each chunk would flood the node's console.
+            if let Err(error) = self.log.write(stream, chunk)
+                && !has_failed
+            {
                 tracing::warn!(%error, "cannot write a container's log");
+                has_failed = true;
             }
             self.output.send(stream, chunk);
+            if let Some(budget) = &mut self.budget {
+                let delay = budget.spend(thread_cpu_time().saturating_sub(cpu_time_before), Instant::now());
+                self.output.pause(delay).await;
+            }
         }
     }
 }

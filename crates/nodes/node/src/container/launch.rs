@@ -17,6 +17,7 @@ use rustix::process::{Pid, PidfdFlags};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::unix::pipe;
 use tokio::net::{UnixListener, UnixStream};
+use tokio::runtime::Handle;
 
 use super::pty;
 use super::session::{Reader, Writer};
@@ -54,15 +55,18 @@ impl ShimConnection {
 }
 
 /// Runs a shim with the request in `<directory>/<job>.json`. Removes the request and the sockets before returning.
+///
+/// Each write of the process to its output wakes `output_runtime`.
 pub(super) async fn launch(
     options: &RuntimeOptions,
     directory: &Path,
     job: &str,
     streams: StdioOptions,
+    output_runtime: &Handle,
 ) -> Result<LaunchedProcess, Error> {
     let files = JobFiles::new(directory, job);
     let _cleanup = RemoveOnDrop(vec![files.request.clone(), files.control.clone(), files.console.clone()]);
-    let (child_streams, agent_streams) = create_pipes(streams)?;
+    let (child_streams, agent_streams) = create_pipes(streams, output_runtime)?;
     let control_listener = UnixListener::bind(&files.control).path_context("listen at", &files.control)?;
     let console_listener = match streams.tty {
         true => Some(UnixListener::bind(&files.console).path_context("listen at", &files.console)?),
@@ -98,6 +102,7 @@ pub(super) async fn launch(
     let terminal = terminal.map(Arc::new);
     let (stdin, stdout, stderr) = match &terminal {
         Some(terminal) => {
+            let _entered = output_runtime.enter();
             let (reader, writer) = pty::async_streams(terminal).path_context("use", "terminal")?;
             (streams.stdin.then(|| Box::new(writer) as Writer), Some(Box::new(reader) as Reader), None)
         }
@@ -175,13 +180,14 @@ struct ChildStreams {
 
 type AgentStreams = (Option<Writer>, Option<Reader>, Option<Reader>);
 
-fn create_pipes(streams: StdioOptions) -> Result<(ChildStreams, AgentStreams), Error> {
+fn create_pipes(streams: StdioOptions, output_runtime: &Handle) -> Result<(ChildStreams, AgentStreams), Error> {
     if streams.tty {
         // The shim hands over a terminal instead.
         let null = ChildStreams { stdin: Stdio::null(), stdout: Stdio::null(), stderr: Stdio::null() };
         return Ok((null, (None, None, None)));
     }
     let output_pipe = || -> io::Result<(Stdio, Option<Reader>)> {
+        let _entered = output_runtime.enter();
         let (read_end, write_end) = pipe_with(PipeFlags::CLOEXEC)?;
         Ok((Stdio::from(write_end), Some(Box::new(pipe::Receiver::from_owned_fd(read_end)?) as Reader)))
     };

@@ -17,6 +17,7 @@ use os_linux::process::{REAL_TIME_SIGNALS, real_time_signal};
 use rustix::io::Errno;
 use rustix::mount::UnmountFlags;
 use rustix::process::Signal;
+use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot, watch};
 
 use super::cgroup::{self, Usage};
@@ -28,6 +29,7 @@ use super::shim::{self, ExecRequest, JobFiles, RunRequest};
 use super::user::UserRequest;
 use super::{
     ContainerSpec, Error, ExecSpec, ExitStatus, PodSettings, Resources, RuntimeOptions, Session, Started, plan,
+    task_limits,
 };
 
 /// The container runtime. Clones are cheap and share state.
@@ -64,6 +66,7 @@ impl Runtime {
         let container_permit = self.inner.container_permits.clone().try_acquire_owned();
         let container_permit =
             container_permit.map_err(|_| Error::Limit { what: "containers", limit: options.max_containers })?;
+        let log_runtime = container::log_runtime().await.path_context("start", "the log thread")?;
         let id = new_id()?;
         let plan = plan::build_plan(spec, pod, options, &id)?;
         let cgroup = plan.cgroup.clone();
@@ -91,8 +94,9 @@ impl Runtime {
                 Err(Error::Invalid(_)) => {}
                 result => result?,
             }
+            task_limits::apply(&cgroup);
             create_container_directory(&directory, &request)?;
-            launch(options, &directory, "run", StdioOptions { tty: spec.tty, stdin: spec.stdin }).await
+            launch(options, &directory, "run", StdioOptions { tty: spec.tty, stdin: spec.stdin }, log_runtime).await
         };
         let launched = match launching.await {
             Ok(launched) => launched,
@@ -129,7 +133,7 @@ impl Runtime {
         self.containers().insert(id, container.clone());
         let (stop_pump, stop_requested) = oneshot::channel();
         let output_task =
-            runtime::spawn(container::pump_output(launched.stdout, launched.stderr, log, output, stop_requested));
+            log_runtime.spawn(container::pump_output(launched.stdout, launched.stderr, log, output, stop_requested));
         let exit_senders = ExitSenders { exit: exit_sender, log_complete: log_complete_sender };
         runtime::spawn(container::supervise(
             container,
@@ -207,7 +211,7 @@ impl Runtime {
         let files = JobFiles::new(&container.directory, &job);
         write_request(&files.request, &request)?;
         let streams = StdioOptions { tty: spec.tty, stdin: spec.stdin };
-        let launched = launch(&self.inner.options, &container.directory, &job, streams).await?;
+        let launched = launch(&self.inner.options, &container.directory, &job, streams, &Handle::current()).await?;
         Ok(container::exec_session(launched, permit))
     }
 

@@ -1,6 +1,7 @@
 //! Sends a container's output to its attached clients, at the rate of the slowest one.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use runtime::Shutdown;
@@ -50,7 +51,16 @@ impl OutputChannel {
         }
     }
 
-    /// Keeps slow clients from delaying the log and the status of an exited container.
+    /// Lets the output of other containers pass, and waits for `delay` or the container's exit. The container's writes
+    /// block when its pipe is full.
+    pub(super) async fn pause(&self, delay: Duration) {
+        tokio::task::yield_now().await;
+        if !delay.is_zero() {
+            let _ = self.exited.unless_triggered(tokio::time::sleep(delay)).await;
+        }
+    }
+
+    /// Keeps slow clients and pauses from delaying the log and the status of an exited container.
     pub(super) fn stop_waiting(&self) {
         self.exited.trigger();
     }
@@ -127,6 +137,17 @@ mod tests {
         assert!(room.as_mut().now_or_never().is_none());
         drop(stalled);
         assert!(room.now_or_never().is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_pause_ends_with_the_container() {
+        let channel = OutputChannel::new(1);
+        let delay = Duration::from_secs(10);
+        let start = tokio::time::Instant::now();
+        channel.pause(delay).await;
+        channel.stop_waiting();
+        channel.pause(delay).await;
+        assert_eq!(start.elapsed().as_secs(), 10);
     }
 
     #[tokio::test]

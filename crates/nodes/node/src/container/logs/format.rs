@@ -20,9 +20,15 @@ impl Stream {
     }
 }
 
+/// Returns the start of a log line. It costs more than the rest, so the lines of one chunk share it.
+pub(super) fn line_prefix(time: Timestamp, stream: Stream) -> String {
+    format!("{time:.9} {} ", stream.name())
+}
+
 /// Appends a log line. `ends_line` is true if the text ended with a newline.
-pub(super) fn write_line(out: &mut Vec<u8>, time: Timestamp, stream: Stream, ends_line: bool, text: &[u8]) {
-    out.extend_from_slice(format!("{time:.9} {} {} ", stream.name(), if ends_line { 'F' } else { 'P' }).as_bytes());
+pub(super) fn write_line(out: &mut Vec<u8>, prefix: &str, ends_line: bool, text: &[u8]) {
+    out.extend_from_slice(prefix.as_bytes());
+    out.extend_from_slice(if ends_line { b"F " } else { b"P " });
     out.extend_from_slice(text);
     out.push(b'\n');
 }

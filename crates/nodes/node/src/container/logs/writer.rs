@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 
-use super::format::{Stream, write_line};
+use super::format::{Stream, line_prefix, write_line};
 
 /// Longer lines are split into partial records, as in other runtimes.
 const MAX_TEXT_BYTES: usize = 16 << 10;
@@ -46,7 +46,7 @@ impl LogWriter {
 
     /// Logs the complete lines in `bytes`, and buffers an unterminated last line.
     pub(in crate::container) fn write(&mut self, stream: Stream, bytes: &[u8]) -> io::Result<()> {
-        let time = Timestamp::now();
+        let prefix = line_prefix(Timestamp::now(), stream);
         let mut out = Vec::with_capacity(bytes.len() + 64);
         let partial_line = match stream {
             Stream::Stdout => &mut self.partial_stdout,
@@ -60,11 +60,11 @@ impl LogWriter {
             partial_line.extend_from_slice(text);
             while partial_line.len() > MAX_TEXT_BYTES {
                 let rest = partial_line.split_off(MAX_TEXT_BYTES);
-                write_line(&mut out, time, stream, false, partial_line);
+                write_line(&mut out, &prefix, false, partial_line);
                 *partial_line = rest;
             }
             if ends_line {
-                write_line(&mut out, time, stream, true, partial_line);
+                write_line(&mut out, &prefix, true, partial_line);
                 partial_line.clear();
             }
         }
@@ -78,7 +78,7 @@ impl LogWriter {
             [(Stream::Stdout, &mut self.partial_stdout), (Stream::Stderr, &mut self.partial_stderr)]
         {
             if !partial_line.is_empty() {
-                write_line(&mut out, Timestamp::now(), stream, false, &std::mem::take(partial_line));
+                write_line(&mut out, &line_prefix(Timestamp::now(), stream), false, &std::mem::take(partial_line));
             }
         }
         self.append_and_rotate(&out)
