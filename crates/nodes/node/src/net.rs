@@ -2,6 +2,7 @@
 
 pub(crate) mod address;
 pub(crate) mod cluster;
+mod connection_limits;
 pub(crate) mod conntrack;
 pub(crate) mod controller;
 mod dns;

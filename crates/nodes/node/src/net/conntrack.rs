@@ -9,7 +9,7 @@ use super::ruleset::Forward;
 use super::state::Ruleset;
 use crate::boot::modules::Modules;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddrV4;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 use std::{fs, io};
 
@@ -49,6 +49,19 @@ pub(crate) fn tcp_flows() -> io::Result<Vec<Flow>> {
     let mut request = Message::new(IPCTNL_MSG_CT_GET, flag::DUMP);
     request.raw(&IPV4_HEADER);
     Connection::open(NETLINK_NETFILTER)?.dump(request, |entry| parse_flow(entry, Protocol::Tcp))
+}
+
+/// Returns the client's address of each entry, for all protocols. Blocks.
+pub(super) fn sources() -> io::Result<Vec<Ipv4Addr>> {
+    Modules::system().load("conntrack")?;
+    let mut request = Message::new(IPCTNL_MSG_CT_GET, flag::DUMP);
+    request.raw(&IPV4_HEADER);
+    Connection::open(NETLINK_NETFILTER)?.dump(request, |entry| {
+        let original = find_attribute(entry.get(IPV4_HEADER.len()..)?, CTA_TUPLE_ORIG)?;
+        let address: [u8; 4] =
+            find_attribute(find_attribute(original, CTA_TUPLE_IP)?, CTA_IP_V4_SRC)?.try_into().ok()?;
+        Some(Ipv4Addr::from(address))
+    })
 }
 
 /// Whether the kernel has conntrack's netlink interface. Blocks.

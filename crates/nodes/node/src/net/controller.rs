@@ -2,9 +2,9 @@
 
 mod readiness;
 
-use super::NetworkConfig;
 use super::dns_server::SharedZone;
 use super::state::{Cache, Firewall, LocalPod, NetworkState, ReadinessByService, highest_version};
+use super::{NetworkConfig, connection_limits};
 use crate::kernel_features::KernelFeatures;
 use crate::watch::{WatchOptions, list_and_watch};
 use controller_runtime::{ApiResource, Client, ListOptions};
@@ -53,6 +53,7 @@ impl NetworkController {
             self.watch(|state| &mut state.policies),
             self.watch_policy_peers(&config.node_name),
             self.apply_changes(&config, &zone),
+            connection_limits::run(config.cluster_cidr),
         );
     }
 
@@ -169,7 +170,7 @@ impl NetworkController {
                 zone.set(state.zone(config));
                 (state.generation, state.ruleset(config), state.readiness())
             };
-            let is_changed = ruleset != firewall.applied;
+            let is_changed = !firewall.is_known_to_have(&ruleset);
             if is_changed {
                 let written = runtime::spawn_blocking(move || (firewall.apply(ruleset), firewall)).await;
                 let result;

@@ -2,6 +2,7 @@
 //! private network namespace. The tests are skipped if the process may not create namespaces.
 
 mod blocked_ranges;
+mod firewall;
 mod policies;
 mod services;
 

@@ -14,7 +14,6 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-const TABLE: &str = "socialweb";
 /// Keeps a list of set elements below the 64 KiB limit of a netlink attribute.
 const ELEMENTS_PER_MESSAGE: usize = 1024;
 
@@ -82,6 +81,10 @@ pub(super) enum Statement {
     Established,
     /// Matches connections whose destination was not translated.
     NotDnat,
+    /// Matches a packet whose connection is not yet in the conntrack table.
+    FirstPacket,
+    /// Matches the packets that exceed this number per second. The burst has the same size.
+    AboveRate(u32),
     /// Matches with a probability of one in this number.
     OneIn(u32),
     /// Adds the source address to a dynamic set, or restarts its timeout.
@@ -101,22 +104,34 @@ pub(super) enum Statement {
 /// The kernel's name for each set.
 type SetNames = BTreeMap<Set, String>;
 
-/// The node's table in the calling thread's network namespace.
-#[derive(Debug, Default)]
+/// A table in the calling thread's network namespace.
+#[derive(Debug)]
 pub(super) struct Table {
+    name: &'static str,
     /// The sets that exist in the kernel, or `None` if the table's content is unknown.
     sets: Option<SetNames>,
     last_set_id: u32,
 }
 
 impl Table {
+    /// The first write replaces any table of this name.
+    pub(super) fn named(name: &'static str) -> Self {
+        Self { name, sets: None, last_set_id: 0 }
+    }
+
+    /// Whether the kernel has acknowledged the last write.
+    pub(super) fn is_known(&self) -> bool {
+        self.sets.is_some()
+    }
+
     /// Replaces all rules atomically. Every call must pass the same chain names. Blocks.
     pub(super) fn write(&mut self, chains: &[Chain]) -> io::Result<()> {
-        let mut messages = vec![table_message(NFT_MSG_NEWTABLE)];
+        let table = self.name;
+        let mut messages = vec![table_message(table, NFT_MSG_NEWTABLE)];
         match self.sets {
             // Without a chain name, this deletes the rules of all chains. The sets remain.
-            Some(_) => messages.push(table_message(NFT_MSG_DELRULE)),
-            None => messages.extend([NFT_MSG_DELTABLE, NFT_MSG_NEWTABLE].map(table_message)),
+            Some(_) => messages.push(table_message(table, NFT_MSG_DELRULE)),
+            None => messages.extend([NFT_MSG_DELTABLE, NFT_MSG_NEWTABLE].map(|kind| table_message(table, kind))),
         }
         // After a failure, the next write recreates the table, in case another program has changed it.
         let mut unused_sets = self.sets.take().unwrap_or_default();
@@ -131,13 +146,13 @@ impl Table {
             }
         }
         for name in unused_sets.values() {
-            let mut message = table_message(NFT_MSG_DELSET);
+            let mut message = table_message(table, NFT_MSG_DELSET);
             message.string(NFTA_SET_NAME, name);
             messages.push(message);
         }
-        messages.extend(chains.iter().map(chain_message));
+        messages.extend(chains.iter().map(|chain| chain_message(table, chain)));
         for chain in chains {
-            messages.extend(chain.rules.iter().map(|rule| rule_message(chain.name, rule, &sets)));
+            messages.extend(chain.rules.iter().map(|rule| rule_message(table, chain.name, rule, &sets)));
         }
         let (begin, end) = (batch_marker(NFNL_MSG_BATCH_BEGIN), batch_marker(NFNL_MSG_BATCH_END));
         Connection::open(NETLINK_NETFILTER)?.transaction(begin, messages, end)?;
@@ -153,12 +168,12 @@ impl Table {
             Set::Fixed(addresses) => (0, addresses.iter().collect()),
             Set::Dynamic(_) => (NFT_SET_TIMEOUT | NFT_SET_EVAL, Vec::new()),
         };
-        let mut message = table_message(NFT_MSG_NEWSET);
+        let mut message = table_message(self.name, NFT_MSG_NEWSET);
         message.string(NFTA_SET_NAME, &name).be32(NFTA_SET_ID, self.last_set_id).be32(NFTA_SET_FLAGS, flags);
         message.be32(NFTA_SET_KEY_TYPE, TYPE_IPADDR).be32(NFTA_SET_KEY_LEN, 4);
         messages.push(message);
         for chunk in addresses.chunks(ELEMENTS_PER_MESSAGE) {
-            let mut message = table_message(NFT_MSG_NEWSETELEM);
+            let mut message = table_message(self.name, NFT_MSG_NEWSETELEM);
             message.string(NFTA_SET_ELEM_LIST_SET, &name).nested(NFTA_SET_ELEM_LIST_ELEMENTS, |list| {
                 for address in chunk {
                     list.nested(NFTA_LIST_ELEM, |element| {
@@ -180,19 +195,19 @@ fn batch_marker(kind: u16) -> Message {
 }
 
 /// Starts a message about the table or an object in it. All message types use the same attribute for the table's name.
-fn table_message(kind: u8) -> Message {
+fn table_message(table: &str, kind: u8) -> Message {
     let flags = match kind {
         NFT_MSG_DELTABLE | NFT_MSG_DELRULE | NFT_MSG_DELSET => 0,
         NFT_MSG_NEWRULE => flag::CREATE | flag::APPEND,
         _ => flag::CREATE,
     };
     let mut message = Message::new(u16::from_be_bytes([NFNL_SUBSYS_NFTABLES, kind]), flags);
-    message.raw(&[NFPROTO_INET, 0, 0, 0]).string(NFTA_TABLE_NAME, TABLE);
+    message.raw(&[NFPROTO_INET, 0, 0, 0]).string(NFTA_TABLE_NAME, table);
     message
 }
 
-fn chain_message(chain: &Chain) -> Message {
-    let mut message = table_message(NFT_MSG_NEWCHAIN);
+fn chain_message(table: &str, chain: &Chain) -> Message {
+    let mut message = table_message(table, NFT_MSG_NEWCHAIN);
     message.string(NFTA_CHAIN_NAME, chain.name);
     let (chain_type, hook, priority) = match chain.kind {
         ChainKind::Filter(hook, priority) => ("filter", hook, priority),
@@ -205,8 +220,8 @@ fn chain_message(chain: &Chain) -> Message {
     message
 }
 
-fn rule_message(chain: &str, rule: &Rule, sets: &SetNames) -> Message {
-    let mut message = table_message(NFT_MSG_NEWRULE);
+fn rule_message(table: &str, chain: &str, rule: &Rule, sets: &SetNames) -> Message {
+    let mut message = table_message(table, NFT_MSG_NEWRULE);
     message.string(NFTA_RULE_CHAIN, chain).nested(NFTA_RULE_EXPRESSIONS, |list| expressions::encode(list, rule, sets));
     message
 }

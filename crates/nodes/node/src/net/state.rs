@@ -159,6 +159,8 @@ pub(super) struct Ruleset {
     chains: Vec<Chain>,
 }
 
+const TABLE: &str = "socialweb";
+
 /// The kernel's default lifetime of an idle conntrack entry for a UDP flow with replies.
 const DEFAULT_UDP_STREAM_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -167,16 +169,21 @@ const DEFAULT_UDP_STREAM_TIMEOUT: Duration = Duration::from_secs(120);
 pub(super) struct Firewall {
     table: Table,
     can_delete_flows: bool,
-    pub(super) applied: Ruleset,
+    applied: Ruleset,
 }
 
 impl Firewall {
     /// `can_delete_flows` is whether the kernel has conntrack's netlink interface.
     pub(super) fn new(can_delete_flows: bool) -> Self {
-        Self { table: Table::default(), can_delete_flows, applied: Ruleset::default() }
+        Self { table: Table::named(TABLE), can_delete_flows, applied: Ruleset::default() }
     }
 
-    /// Replaces the rules. On failure, the previous rules stay in force. Blocks.
+    /// Whether `ruleset` needs no write. The kernel may have applied a write whose acknowledgement was lost.
+    pub(super) fn is_known_to_have(&self, ruleset: &Ruleset) -> bool {
+        self.table.is_known() && self.applied == *ruleset
+    }
+
+    /// Replaces the rules. After a failure, the kernel has either the previous or the new rules. Blocks.
     pub(super) fn apply(&mut self, ruleset: Ruleset) -> io::Result<()> {
         Modules::system().load("nft")?;
         Modules::system().load("nft-filter")?;

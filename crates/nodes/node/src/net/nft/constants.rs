@@ -40,6 +40,10 @@ pub(super) const NFTA_HOOK_HOOKNUM: u16 = 1;
 pub(super) const NFTA_HOOK_PRIORITY: u16 = 2;
 pub(super) const NFTA_IMMEDIATE_DATA: u16 = 2;
 pub(super) const NFTA_IMMEDIATE_DREG: u16 = 1;
+pub(super) const NFTA_LIMIT_BURST: u16 = 3;
+pub(super) const NFTA_LIMIT_FLAGS: u16 = 5;
+pub(super) const NFTA_LIMIT_RATE: u16 = 1;
+pub(super) const NFTA_LIMIT_UNIT: u16 = 2;
 pub(super) const NFTA_LIST_ELEM: u16 = 1;
 pub(super) const NFTA_LOOKUP_FLAGS: u16 = 5;
 pub(super) const NFTA_LOOKUP_SET: u16 = 1;
@@ -72,6 +76,7 @@ pub(super) const NFTA_VERDICT_CODE: u16 = 1;
 
 // Attribute values.
 pub(super) const IP_CT_DIR_ORIGINAL: u8 = 0;
+pub(super) const IPS_CONFIRMED: u32 = 8;
 pub(super) const IPS_DST_NAT: u32 = 32;
 pub(super) const NFPROTO_INET: u8 = 1;
 pub(super) const NFPROTO_IPV4: u8 = 2;
@@ -86,6 +91,7 @@ pub(super) const NFT_CT_STATE: u32 = 0;
 pub(super) const NFT_CT_STATUS: u32 = 2;
 pub(super) const NFT_DYNSET_OP_UPDATE: u32 = 1;
 pub(super) const NFT_JUMP: i32 = -3;
+pub(super) const NFT_LIMIT_F_INV: u32 = 1;
 pub(super) const NFT_LOOKUP_F_INV: u32 = 1;
 pub(super) const NFT_META_IIF: u32 = 4;
 pub(super) const NFT_META_L4PROTO: u32 = 16;

@@ -52,6 +52,12 @@ fn encode_statement(list: &mut Message, statement: &Statement, sets: &SetNames) 
         Statement::NotToLoopback => match_meta(list, NFT_META_OIF, NFT_CMP_NEQ, &LOOPBACK_INDEX.to_ne_bytes()),
         Statement::Established => match_conntrack(list, NFT_CT_STATE, ESTABLISHED_OR_RELATED, NFT_CMP_NEQ),
         Statement::NotDnat => match_conntrack(list, NFT_CT_STATUS, IPS_DST_NAT, NFT_CMP_EQ),
+        Statement::FirstPacket => match_conntrack(list, NFT_CT_STATUS, IPS_CONFIRMED, NFT_CMP_EQ),
+        Statement::AboveRate(per_second) => add_expression(list, "limit", |data| {
+            data.attribute(NFTA_LIMIT_RATE, &u64::from(*per_second).to_be_bytes());
+            data.attribute(NFTA_LIMIT_UNIT, &1_u64.to_be_bytes());
+            data.be32(NFTA_LIMIT_BURST, *per_second).be32(NFTA_LIMIT_FLAGS, NFT_LIMIT_F_INV);
+        }),
         Statement::OneIn(modulus) => {
             // Unlike `numgen`, `meta random` is in every kernel with nftables. A comparison reads it as big-endian.
             match_meta(list, NFT_META_PRANDOM, NFT_CMP_LTE, &(u32::MAX / modulus).to_be_bytes());
