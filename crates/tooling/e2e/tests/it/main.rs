@@ -40,6 +40,7 @@ mod embedding;
 mod encryption;
 mod external_secrets;
 mod finished_pods;
+mod floods;
 mod gateway;
 mod hibernation;
 mod http_listeners;
