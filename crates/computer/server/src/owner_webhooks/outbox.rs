@@ -73,9 +73,10 @@ impl Notification {
         Self::new(Kind::Limit, event, &status.message, details).about(subject)
     }
 
-    pub(super) fn sign_in_required() -> Self {
+    /// Notifications for the same version of the webhook's record are duplicates.
+    pub(super) fn sign_in_required(record_version: u64) -> Self {
         let text = "the gateway cannot rent for your account until you sign in again; run `socialweb login`";
-        Self::new(Kind::SignIn, "signInRequired", text, json!({}))
+        Self::new(Kind::SignIn, "signInRequired", text, json!({})).about(record_version)
     }
 
     pub(super) fn test() -> Self {
@@ -169,6 +170,14 @@ mod tests {
     }
 
     #[test]
+    fn a_lost_sign_in_is_reported_once_while_its_flag_cannot_be_written() {
+        let mut outbox = Outbox::default();
+        let now = Instant::now();
+        let admitted = [1, 1, 1, 3].map(|version| outbox.admit(&Notification::sign_in_required(version), now));
+        assert_eq!(admitted, [true, false, false, true]);
+    }
+
+    #[test]
     fn crashes_are_limited_and_do_not_suppress_or_delay_other_kinds() {
         let mut outbox = Outbox::default();
         let start = Instant::now();
@@ -177,9 +186,9 @@ mod tests {
         for number in 100..1000 {
             outbox.push(crash(&number.to_string()), start + number / 100 * HOUR);
         }
-        outbox.push(Notification::sign_in_required(), start + 9 * HOUR);
+        outbox.push(Notification::sign_in_required(1), start + 9 * HOUR);
         let kinds: Vec<Kind> = std::iter::from_fn(|| outbox.pop()).map(|notification| notification.kind).collect();
         assert_eq!((kinds[0], kinds.len()), (Kind::SignIn, MAX_PENDING));
-        assert!(outbox.push(Notification::sign_in_required(), start + 9 * HOUR), "the task has ended");
+        assert!(outbox.push(Notification::sign_in_required(3), start + 9 * HOUR), "the task has ended");
     }
 }

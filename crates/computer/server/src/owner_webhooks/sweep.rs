@@ -104,11 +104,12 @@ impl Sweep {
         }
         let is_lost = self.may_rent(renting, account, &record.did).await? && renting.needs_sign_in(&record.did).await;
         if is_lost != record.is_sign_in_reported {
+            // The notification comes first, because a write that fails may have set the flag.
+            if is_lost {
+                webhooks.notify(account, Notification::sign_in_required(version));
+            }
             record.is_sign_in_reported = is_lost;
             webhooks.write(account, &record, Expected::Version(version)).await?;
-            if is_lost {
-                webhooks.notify(account, Notification::sign_in_required());
-            }
         }
         Ok(())
     }
