@@ -14,6 +14,8 @@ const INITIAL_RETRY_DELAY: Duration = Duration::from_secs(1);
 const RELAY_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const RELAY_RECONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(3);
+/// How often the stored offering is compared with the last one that this process has written.
+const CHECK_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Keeps the records current until the shutdown, and then withdraws the offering.
 pub(crate) async fn run(bidder: Arc<Bidder>, shutdown: Shutdown) -> Result<(), BoxError> {
@@ -26,7 +28,7 @@ pub(crate) async fn run(bidder: Arc<Bidder>, shutdown: Shutdown) -> Result<(), B
 async fn publish_periodically(bidder: &Bidder) -> Result<()> {
     let max_retry_delay = Heartbeat::INTERVAL.unsigned_abs();
     let registrations = bidder.options.relays.iter().cloned().map(RelayRegistration::new).collect();
-    let mut published = Published { settings: None, registrations };
+    let mut published = Published { settings: None, last_write: None, registrations };
     let mut retry_delay = INITIAL_RETRY_DELAY;
     loop {
         let result = published.refresh(bidder).await;
@@ -59,7 +61,31 @@ async fn until_link_relay_is_lost(bidder: &Bidder) {
 struct Published {
     /// The suspension, the capacity and the WebRTC endpoint in the published offering. `None` if it must be written.
     settings: Option<(bool, Resources, Option<Endpoint>)>,
+    last_write: Option<LastWrite>,
     registrations: Vec<RelayRegistration>,
+}
+
+/// The offering that was written last. An earlier write without a response can still replace it, such as the withdrawal
+/// by the previous process.
+struct LastWrite {
+    record: Record,
+    check_at: Instant,
+}
+
+impl LastWrite {
+    fn new(record: Record) -> Self {
+        Self { record, check_at: Instant::now() + CHECK_INTERVAL }
+    }
+
+    /// Whether the repository has another offering. Runs `read` at most once per [`CHECK_INTERVAL`].
+    async fn is_replaced(&mut self, now: Instant, read: impl Future<Output = Result<Option<Record>>>) -> bool {
+        if now < self.check_at {
+            return false;
+        }
+        self.check_at = now + CHECK_INTERVAL;
+        // After a failed read, the next check decides.
+        read.await.is_ok_and(|stored| stored.is_none_or(|stored| stored.value != self.record.value))
+    }
 }
 
 impl Published {
@@ -82,7 +108,7 @@ impl Published {
         let previous = self.settings.take();
         // This write comes first, so that an unresponsive relay cannot delay it.
         if previous != settings {
-            publish_offering(bidder, availability, webrtc.clone()).await?;
+            self.last_write = Some(LastWrite::new(publish_offering(bidder, availability, webrtc.clone()).await?));
         }
         let mut is_unlisted = false;
         for registration in &mut self.registrations {
@@ -90,8 +116,13 @@ impl Published {
                 is_unlisted |= registration.check(bidder.bids.network(), did).await;
             }
         }
-        if is_unlisted {
-            publish_offering(bidder, availability, webrtc).await?;
+        let uri = RecordUri::new::<Offering>(did, rkey::singleton());
+        let is_replaced = match &mut self.last_write {
+            Some(write) => write.is_replaced(Instant::now(), bidder.bids.network().record(&uri)).await,
+            None => false,
+        };
+        if is_unlisted || is_replaced {
+            self.last_write = Some(LastWrite::new(publish_offering(bidder, availability, webrtc).await?));
         }
         self.settings = settings;
         Ok(())
@@ -104,7 +135,7 @@ enum Availability {
     Withdrawn,
 }
 
-async fn publish_offering(bidder: &Bidder, availability: Availability, webrtc: Option<Endpoint>) -> Result<()> {
+async fn publish_offering(bidder: &Bidder, availability: Availability, webrtc: Option<Endpoint>) -> Result<Record> {
     let mut options = Arc::unwrap_or_clone(bidder.bids.role().options());
     options.suspended = availability == Availability::Withdrawn;
     let mut endpoints = vec![Endpoint { kind: "iroh".into(), address: bidder.endpoint.ticket().to_string() }];
@@ -112,9 +143,11 @@ async fn publish_offering(bidder: &Bidder, availability: Availability, webrtc: O
     put(bidder, &options.offering(endpoints, Timestamp::now())).await
 }
 
-/// Replaces the repository's only record of type `T`.
-async fn put<T: RecordType + Sync>(bidder: &Bidder, fields: &T) -> Result<()> {
-    bidder.repository.put(&Record::new(bidder.repository.did(), rkey::singleton(), fields, Timestamp::now())?).await
+/// Replaces the repository's only record of type `T`, and returns the new one.
+async fn put<T: RecordType + Sync>(bidder: &Bidder, fields: &T) -> Result<Record> {
+    let record = Record::new(bidder.repository.did(), rkey::singleton(), fields, Timestamp::now())?;
+    bidder.repository.put(&record).await?;
+    Ok(record)
 }
 
 /// Stores the result of a refresh in the bidder's status, and logs changes. Also updates `operators`, the accounts that
@@ -148,4 +181,28 @@ async fn report(bidder: &Bidder, result: &Result<()>) -> Result<()> {
         tracing::warn!(%did, "{message}");
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::future::ready;
+
+    #[tokio::test]
+    async fn an_offering_that_a_delayed_write_has_replaced_is_noticed() {
+        let uri = RecordUri::new::<Offering>(&"did:web:bidder.test".parse().unwrap(), rkey::singleton());
+        let record = |value: &str| Record { uri: uri.clone(), cid: String::new(), value: value.into() };
+        let mut write = LastWrite::new(record("open"));
+        let start = Instant::now();
+        for (intervals, stored, expected) in [
+            (0, Ok(Some(record("withdrawn"))), false),
+            (1, Ok(Some(record("open"))), false),
+            (2, Err(ErrorKind::Unavailable.error("no response")), false),
+            (3, Ok(Some(record("withdrawn"))), true),
+            (4, Ok(None), true),
+        ] {
+            let now = start + CHECK_INTERVAL * intervals;
+            assert_eq!(write.is_replaced(now, ready(stored)).await, expected, "{intervals}");
+        }
+    }
 }

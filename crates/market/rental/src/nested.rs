@@ -25,7 +25,7 @@ use runtime::{Backoff, BackoffOptions};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 /// The annotation with the guest's DID, from before the association is written until it is deleted.
 pub(crate) const AGENT: &str = "rental.socialweb.computer/agent";
@@ -183,20 +183,33 @@ pub(crate) async fn supervise(rentals: Rentals, id: String) {
     }
 }
 
-/// The expiry time in the published association, if it is known.
+/// A write that has failed may be applied after its retry, so the association is written again after this time.
+const REWRITE_DELAY: Duration = Duration::from_secs(300);
+
 #[derive(Default)]
-struct PublishedExpiry(Option<Timestamp>);
+struct PublishedExpiry {
+    /// The expiry time in the published association, if it is known.
+    known: Option<Timestamp>,
+    rewrite_at: Option<Instant>,
+}
 
 impl PublishedExpiry {
-    /// Runs `write` unless the association is known to have the time `expires_at`.
-    async fn publish(&mut self, expires_at: Timestamp, write: impl Future<Output = Result<()>>) -> Result<()> {
-        if self.0 != Some(expires_at) {
-            // A write that fails may have been applied.
-            self.0 = None;
-            write.await?;
-            self.0 = Some(expires_at);
+    /// Runs `write` unless the association is known to have the time `expires_at`. Returns the time until the next call
+    /// is due.
+    async fn publish(&mut self, expires_at: Timestamp, write: impl Future<Output = Result<()>>) -> Result<Duration> {
+        if self.rewrite_at.take_if(|time| *time <= Instant::now()).is_some() {
+            self.known = None;
         }
-        Ok(())
+        if self.known != Some(expires_at) {
+            // A write that fails may have been applied.
+            self.known = None;
+            if let Err(error) = write.await {
+                self.rewrite_at = Some(Instant::now() + REWRITE_DELAY);
+                return Err(error);
+            }
+            self.known = Some(expires_at);
+        }
+        Ok(self.rewrite_at.map_or(Duration::MAX, |time| time.saturating_duration_since(Instant::now())))
     }
 }
 
@@ -212,7 +225,7 @@ impl Task {
         match (stored.agent(), stored.draining_since()) {
             (Some(agent), _) if stored.contract().outcome.is_some() => self.dissociate(stored, &agent).await?,
             (_, Some(since)) => return self.drain(stored, since).await,
-            (Some(agent), None) => self.associate(stored, &agent).await?,
+            (Some(agent), None) => return self.associate(stored, &agent).await,
             (None, None) => match stored.subject() {
                 Some(subject) => self.adopt_subject(stored, &subject).await?,
                 None => self.verify_agent(stored).await?,
@@ -245,8 +258,8 @@ impl Task {
     }
 
     /// Publishes the association, and again whenever the rental's expiry time changes.
-    async fn associate(&mut self, stored: &StoredRental, agent: &Did) -> Result<()> {
-        let Some((accept, expires_at)) = stored.accept().zip(stored.expires_at()) else { return Ok(()) };
+    async fn associate(&mut self, stored: &StoredRental, agent: &Did) -> Result<Duration> {
+        let Some((accept, expires_at)) = stored.accept().zip(stored.expires_at()) else { return Ok(Duration::MAX) };
         let contracts = self.rentals.contracts();
         let write = async {
             let repository = contracts.repository(stored.owner()).await?;
@@ -324,5 +337,16 @@ mod tests {
             assert_eq!(result.is_ok(), has_response);
         }
         assert_eq!(writes, [100, 200, 100]);
+
+        // The write without a response may be applied late.
+        let expiry = Timestamp::constant(100, 0);
+        assert!(published.publish(expiry, async { Ok(()) }).await.unwrap() <= REWRITE_DELAY);
+        published.rewrite_at = Some(Instant::now());
+        let write = async {
+            writes.push(100);
+            Ok(())
+        };
+        assert_eq!(published.publish(expiry, write).await.unwrap(), Duration::MAX);
+        assert_eq!(writes, [100, 200, 100, 100]);
     }
 }

@@ -11,10 +11,12 @@ use tokio::time::sleep;
 
 /// Writes are unconditional, so the repair leaves time for a delayed one to end.
 const INITIAL_DELAY: Duration = Duration::from_secs(1);
+/// A write that is delayed for longer can replace the repair or a later write, so the state is written again after this.
+const SECOND_REPAIR_DELAY: Duration = Duration::from_secs(120);
 
 impl<R: Role> Driver<R> {
-    /// Writes the state in memory in the background, until a write of it succeeds. `affected` is a version of the
-    /// state, and identifies its shard. The caller holds the state's transition lock.
+    /// Writes the state in memory in the background, until a write of it succeeds, and once more later. `affected` is a
+    /// version of the state, and identifies its shard. The caller holds the state's transition lock.
     pub(super) fn start_repair(&self, name: String, affected: Stored<R>) {
         let is_new = self.0.unconfirmed.lock().insert(name.clone());
         if !is_new {
@@ -22,13 +24,23 @@ impl<R: Role> Driver<R> {
         }
         let driver = self.clone();
         self.spawn(async move {
-            let mut backoff = Backoff::new(BackoffOptions { initial: INITIAL_DELAY, ..BackoffOptions::default() });
-            loop {
-                sleep(backoff.next_delay()).await;
-                let Err(error) = driver.repair(&name, &affected).await else { return };
-                tracing::debug!(name, %error, "cannot repair a market state after a failed write; retrying");
+            driver.repair_with_retries(&name, &affected).await;
+            sleep(SECOND_REPAIR_DELAY).await;
+            // Otherwise another write has failed, and has started its own repair.
+            let is_new = driver.0.unconfirmed.lock().insert(name.clone());
+            if is_new {
+                driver.repair_with_retries(&name, &affected).await;
             }
         });
+    }
+
+    async fn repair_with_retries(&self, name: &str, affected: &Stored<R>) {
+        let mut backoff = Backoff::new(BackoffOptions { initial: INITIAL_DELAY, ..BackoffOptions::default() });
+        loop {
+            sleep(backoff.next_delay()).await;
+            let Err(error) = self.repair(name, affected).await else { return };
+            tracing::debug!(name, %error, "cannot repair a market state after a failed write; retrying");
+        }
     }
 
     async fn repair(&self, name: &str, affected: &Stored<R>) -> Result<()> {

@@ -169,6 +169,24 @@ async fn a_write_without_a_response_is_undone() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_write_that_is_applied_after_the_repair_is_undone() {
+    let api = Arc::new(LossyApi::default());
+    let mut tasks = TaskSet::new(Shutdown::new());
+    let driver = start(api.clone(), &mut tasks).await;
+    set(&driver, Some(1)).await.unwrap();
+    api.loses_responses.store(true, Ordering::SeqCst);
+    assert!(set(&driver, Some(2)).await.unwrap_err().is_retryable());
+    api.loses_responses.store(false, Ordering::SeqCst);
+    sleep(REPAIR_TIME).await;
+
+    let delayed = Object { state: 2, ..Arc::unwrap_or_clone(driver.get(NAME).unwrap()) };
+    driver.table::<u32>(Numbers::KIND).put(&delayed).await.unwrap();
+    assert_eq!(stored(&driver).await, Some(2));
+    sleep(super::SECOND_REPAIR_DELAY).await;
+    assert_eq!(stored(&driver).await, Some(1));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_state_whose_shard_has_moved_is_not_repaired() {
     let api = Arc::new(LossyApi::default());
     let mut tasks = TaskSet::new(Shutdown::new());
