@@ -120,7 +120,7 @@ impl Clusters {
         crate::expiry::spawn(self.client.clone(), &clusters, controller_options, tasks);
         let owning_cluster = |change: &Change<NodeClaim>| vec![change.key.sibling(&change.object().spec.cluster_name)];
         let lifecycle = Controller::new("clusters", controller_options);
-        let scaler = Controller::new("scaler", controller_options);
+        let scaler = Controller::new("scaler", controller_options).ignoring_own_writes();
         let requeuer = Requeuer {
             defaults: defaults.clone(),
             clusters: clusters.store().clone(),

@@ -5,6 +5,7 @@
 //! the controller resyncs: it walks the informers' caches and enqueues the affected account's keys again.
 
 mod parking;
+mod recheck;
 mod resync;
 
 use crate::informer::{InformerStatus, Object, Objects};
@@ -18,6 +19,7 @@ use async_trait::async_trait;
 use futures_util::FutureExt;
 use parking::Parking;
 use parking_lot::Mutex;
+use recheck::Rechecking;
 use resync::Resyncs;
 use runtime::{BackoffOptions, Shutdown, TaskPolicy, TaskSet, error_chain};
 use std::fmt;
@@ -105,6 +107,7 @@ pub struct Controller<K = ObjectKey> {
     parking: Parking<K>,
     gate: Gate,
     handles_divided_clusters: bool,
+    ignores_own_writes: bool,
 }
 
 impl<K> fmt::Debug for Controller<K> {
@@ -127,6 +130,7 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Controller<K> {
             parking: Parking::default(),
             gate: Gate::default(),
             handles_divided_clusters: false,
+            ignores_own_writes: false,
         }
     }
 
@@ -191,8 +195,20 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Controller<K> {
         self
     }
 
+    /// Declares that the watches ignore some of the reconciler's own writes, such as those of a status. A write without a
+    /// response may then be applied unnoticed, so a key is reconciled once more, a minute after its successful retry.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn ignoring_own_writes(mut self) -> Self {
+        self.ignores_own_writes = true;
+        self
+    }
+
     /// Starts the workers.
-    pub fn spawn(self, tasks: &mut TaskSet, reconciler: Arc<dyn Reconciler<K>>) {
+    pub fn spawn(self, tasks: &mut TaskSet, mut reconciler: Arc<dyn Reconciler<K>>) {
+        if self.ignores_own_writes {
+            reconciler = Arc::new(Rechecking::new(reconciler));
+        }
         let workers = self.options.workers.max(1);
         let queue = self.queue.clone();
         let runner = Arc::new(Runner {

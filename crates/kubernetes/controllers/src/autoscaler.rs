@@ -78,6 +78,7 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
     let store = autoscalers.store();
     let informers = &context.informers;
     Controller::new("autoscalers", controller_options)
+        .ignoring_own_writes()
         .expand_wildcards(store)
         .watch(&autoscalers, |change| {
             let spec =

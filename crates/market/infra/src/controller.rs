@@ -90,7 +90,7 @@ pub fn start_with_vaults(
         BackoffOptions { initial: Duration::from_millis(250), max: Duration::from_secs(60), ..Default::default() };
     let queue = QueueOptions { per_cluster: 1, backoff, ..QueueOptions::default() };
     let controller = Controller::new("infra", ControllerOptions { workers: 2, queue, ..ControllerOptions::default() });
-    let controller = caches.watch(controller, &workspaces);
+    let controller = caches.watch(controller.ignoring_own_writes(), &workspaces);
     let controller = caches.watch_nodes(controller, informers);
     let controller = caches.watch_secrets(controller, &informers.of());
     let queue = controller.queue().clone();

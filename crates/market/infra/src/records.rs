@@ -97,7 +97,7 @@ impl Records {
             BackoffOptions { initial: RECONCILE_INTERVAL, max: Duration::from_secs(60), ..Default::default() };
         let queue = QueueOptions { per_cluster: 2, backoff, ..QueueOptions::default() };
         let options = ControllerOptions { workers: 2, queue, ..ControllerOptions::default() };
-        let controller = caches.watch(Controller::new("records", options), &informers.of());
+        let controller = caches.watch(Controller::new("records", options).ignoring_own_writes(), &informers.of());
         let ticket = rentals.options().ticket.as_ref().and_then(|ticket| ticket.parse::<links::Ticket>().ok());
         // A requester without a link relay gives its VMs no ticket.
         let ticket = ticket.or_else(|| rentals.contracts().network().link_ticket());

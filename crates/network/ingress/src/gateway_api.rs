@@ -164,6 +164,7 @@ impl Gateways {
     /// Makes a controller reconcile a cluster whenever its [`Attachments`] may have changed.
     pub(crate) fn watch(&self, controller: Controller<Arc<str>>) -> Controller<Arc<str>> {
         controller
+            .ignoring_own_writes()
             .watch(&self.classes, cluster_with_changed_spec)
             .watch(&self.gateways, cluster_with_changed_spec)
             .watch(&self.routes, cluster_with_changed_spec)

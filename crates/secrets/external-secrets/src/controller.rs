@@ -62,6 +62,7 @@ pub fn start(client: &Client, informers: &Informers, vaults: ClusterVaults, opti
 
     let controller_options = ControllerOptions { workers: WORKERS, ..ControllerOptions::default() };
     let store_controller = Controller::new("secretstores", controller_options)
+        .ignoring_own_writes()
         .watch(&stores, changed_object)
         .watch(&cluster_stores, changed_object)
         .watch(&secrets, referring_objects(stores.store()))
@@ -70,6 +71,7 @@ pub fn start(client: &Client, informers: &Informers, vaults: ClusterVaults, opti
         .watch(&crds, objects_after_crd_deletion(cluster_stores.store()));
     let (by_target, by_namespace) = (externals.clone(), externals.clone());
     let sync_controller = Controller::new("externalsecrets", controller_options)
+        .ignoring_own_writes()
         .expand_wildcards(externals)
         .watch(&external_secrets, changed_object)
         .watch(&stores, referring_objects(externals))
