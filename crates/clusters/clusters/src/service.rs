@@ -19,6 +19,7 @@ use crate::workspaces::{Terminating, WorkspaceReconciler};
 use api::market::retry_request;
 use api::{Cluster, NodeClaim, Workspace};
 use compute_api::NodeProvider;
+use compute_api::image_keeper::ImageKeeper;
 use controller_runtime::{
     ApiResource, Change, Client, Controller, ControllerOptions, EventOptions, EventRecorder, Informers,
     LogicalClusters, ObjectKey, QueueOptions,
@@ -76,16 +77,18 @@ impl Clusters {
         defaults: watch::Receiver<Defaults>,
         tasks: &mut TaskSet,
     ) {
-        self.spawn_with_saver(suspender, work_log, None, defaults, tasks);
+        self.spawn_with_saver(suspender, work_log, None, None, defaults, tasks);
     }
 
-    /// Like [`Self::spawn_with_work_log`]. With a `saver`, a deletion first lets a backup save the cluster.
+    /// Like [`Self::spawn_with_work_log`]. With a `saver`, a deletion first lets a backup save the cluster. With an
+    /// `image_keeper`, a wake starts the images that ran before the sleep.
     #[doc(hidden)]
     pub fn spawn_with_saver(
         self,
         suspender: Option<Arc<dyn NodeSuspender>>,
         work_log: Option<Arc<dyn WorkLog>>,
         saver: Option<Arc<dyn ClusterSaver>>,
+        image_keeper: Option<Arc<dyn ImageKeeper>>,
         defaults: watch::Receiver<Defaults>,
         tasks: &mut TaskSet,
     ) {
@@ -193,6 +196,7 @@ impl Clusters {
             suspender,
             work_log,
         )
+        .with_image_keeper(image_keeper)
         .spawn(controller_options, tasks);
         Hibernator::new(self.client.clone(), &self.informers, cluster_index.clone(), options.hibernate_after).spawn(
             &self.informers,

@@ -13,6 +13,7 @@ mod batching;
 mod blockers;
 mod decide;
 mod empty_nodes;
+mod images;
 mod last_wake;
 mod operations;
 mod preflight;
@@ -41,6 +42,7 @@ use api::sleep::{CONDITION, OperatorWork, SleepMode, SleepPhase, WakeSchedule};
 use api::suspension::Step as SuspensionStep;
 use api::{Cluster, NodeClaim};
 use async_trait::async_trait;
+use compute_api::image_keeper::ImageKeeper;
 use controller_runtime::{
     Action, ApiResource, BoxError, Client, ClientError, Controller, ControllerOptions, DeleteOptions, EventRecorder,
     Informers, ListOptions, ObjectKey, Queue, Reconciler, Store,
@@ -66,6 +68,8 @@ use suspension::{Suspension, Target};
 
 /// How long traffic is remembered in a cluster that has no idle time, so that a short request still wakes it.
 const TRAFFIC_RETENTION: Duration = Duration::from_secs(60);
+/// How often the kept images of a cluster are checked when its Pods are not watched.
+const IMAGE_RELEASE_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(crate) struct SleepReconciler {
     client: Client,
@@ -77,6 +81,7 @@ pub(crate) struct SleepReconciler {
     suspension: Suspension,
     stuck: stuck::Tracker,
     work_log: Option<Arc<dyn WorkLog>>,
+    image_keeper: Option<Arc<dyn ImageKeeper>>,
     /// Has no entry for a cluster that is asleep or has no workloads.
     timers: Mutex<BTreeMap<ObjectKey, Timers>>,
     /// The clusters whose wake has begun or ended, until their next reconcile.
@@ -105,9 +110,14 @@ impl SleepReconciler {
             suspension,
             stuck: stuck::Tracker::default(),
             work_log,
+            image_keeper: None,
             timers: Mutex::default(),
             woken: Arc::default(),
         }
+    }
+
+    pub(crate) fn with_image_keeper(self, image_keeper: Option<Arc<dyn ImageKeeper>>) -> Self {
+        Self { image_keeper, ..self }
     }
 
     pub(crate) fn spawn(self, controller_options: ControllerOptions, tasks: &mut TaskSet) {
@@ -269,7 +279,11 @@ impl SleepReconciler {
         }
         let was_asleep = cluster.is_asleep();
         let would_stop_pods = mode == SleepMode::Stop && !was_asleep;
-        let preflight = Preflight { informers: &self.informers, tenant: self.client.cluster(logical_cluster) };
+        let preflight = Preflight {
+            informers: &self.informers,
+            tenant: self.client.cluster(logical_cluster),
+            image_keeper: self.image_keeper.as_deref(),
+        };
         let diagnosis = preflight.diagnose_wake(cluster, &mut snapshot.workloads, &mut timers.wake_check).await;
         if has_request {
             if would_stop_pods && snapshot.blocker.is_none() {
@@ -309,6 +323,14 @@ impl SleepReconciler {
             if timers.obstacle.is_some() {
                 decision = decide(&input, &mut timers);
             }
+        }
+        // The saved nodes have their images, so only a cold start needs the kept ones.
+        if falls_asleep
+            && !was_asleep
+            && mode == SleepMode::Suspend
+            && let Err(error) = preflight.keep_images().await
+        {
+            tracing::info!(cluster = %key, %error, "cannot keep the images of a suspended cluster");
         }
         cluster.status.sleep = decision.status;
         preflight::update_condition(cluster, diagnosis.details.as_deref());
@@ -379,6 +401,20 @@ impl SleepReconciler {
             now: Timestamp::now(),
         };
         Ok(wake.update_condition(cluster))
+    }
+
+    /// Releases the kept images of an awake cluster whose Pods have started. Returns when to try again.
+    async fn release_images(&self, cluster: &Cluster, logical_cluster: &str) -> Option<Duration> {
+        let image_keeper = self.image_keeper.as_ref()?;
+        if cluster.status.sleep.is_some() || is_stopped(cluster) {
+            return None;
+        }
+        let needed = images::starting_revisions(&self.informers.of::<Pod>().store().in_cluster(logical_cluster));
+        let has_more = image_keeper.release(logical_cluster, needed).await.unwrap_or_else(|error| {
+            tracing::warn!(cluster = logical_cluster, %error, "cannot release the images that a sleep has kept");
+            false
+        });
+        (has_more && !uses_sleep(cluster)).then_some(IMAGE_RELEASE_INTERVAL)
     }
 
     /// Takes the next step toward zero nodes. Returns whether the cluster still has any.
@@ -533,7 +569,8 @@ impl Reconciler for SleepReconciler {
             _ if desired.suspension_step() == Some(SuspensionStep::Discarding) => Some(self.options.observe_interval),
             _ => None,
         };
-        let delays = [next_decision, refusal_expiry, webhook_progress.recheck_after, next_attempt];
+        let next_release = self.release_images(&desired, logical_cluster).await;
+        let delays = [next_decision, refusal_expiry, webhook_progress.recheck_after, next_attempt, next_release];
         Ok(delays.into_iter().flatten().min().map_or(Action::Done, Action::After))
     }
 }

@@ -7,7 +7,7 @@ use crate::accounts::ImageQuota;
 use crate::config::Config;
 use anyhow::{Context, Result};
 use apiserver::registry::Registry;
-use compute_api::{DiskAttacher, NodeService};
+use compute_api::DiskAttacher;
 use controller_runtime::Client;
 use images::{CacheLimits, ImageService, Listed, Overflow, Store};
 use runtime::TaskSet;
@@ -93,7 +93,7 @@ pub(super) fn create_service(
     disk_attacher: Arc<dyn DiskAttacher>,
     client: &Client,
     registry_hosts: Vec<String>,
-) -> Arc<dyn NodeService> {
+) -> Arc<ImageService> {
     let mut options = config.images.options.clone();
     options.registries.proxy = config.images.proxy();
     let service = ImageService::new(store, config.state_dir.join(ClustersDirectory::NAME), disk_attacher, options);

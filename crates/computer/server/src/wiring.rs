@@ -40,6 +40,7 @@ use api::account::ROOT;
 use applications::{Runtime, names};
 use cloud::CloudNodes;
 use clusters::{Clusters, MachineIndex};
+use compute_api::image_keeper::ImageKeeper;
 use compute_api::{DiskAttacher, NodeProvider};
 use controller_runtime::{InformerOptions, Informers};
 use remote_disks::RemoteDisks;
@@ -209,14 +210,14 @@ impl Core {
         self.start_kubernetes_controllers(informers, tasks);
         let registry_hosts = gateway.as_ref().map(BoundGateway::registry_hosts).unwrap_or_default();
         self.transfers.set_registry_hosts(registry_hosts.clone());
-        self.start_node_services(informers, provider.clone(), registry_hosts, tasks);
+        let image_keeper = self.start_node_services(informers, provider.clone(), registry_hosts, tasks);
         let ingress = crate::ingress::start(self, informers, tasks)?;
         if let Some(gateway) = &mut gateway {
             gateway.set_ingress_listener(ingress.listener);
         }
         let traffic = ingress.traffic.clone();
         let visitors = ingress.visitors.clone();
-        self.start_cluster_controllers(informers, provider, ingress, tasks);
+        self.start_cluster_controllers(informers, provider, image_keeper, ingress, tasks);
         crate::releases::start(self, informers, &traffic, tasks);
         let renting = market.as_ref().map(|market| market.gateway_service.clone());
         let webhooks = crate::owner_webhooks::start(self, informers, renting, tasks);
@@ -337,7 +338,7 @@ impl Core {
         attacher: Arc<dyn DiskAttacher>,
         registry_hosts: Vec<String>,
         tasks: &mut TaskSet,
-    ) {
+    ) -> Arc<dyn ImageKeeper> {
         let Self { config, api, nodes, .. } = self;
         crate::volume_sizes::start(informers, api.tunnels.clone(), tasks);
         let copier = self.transfers.volume_copier();
@@ -363,11 +364,12 @@ impl Core {
                 api.settings.account_limits(),
                 tasks,
             ),
-            images: hosts.route_images(images, tasks),
+            images: hosts.route_images(images.clone(), tasks),
             mesh: hosts.mesh_service(config.link.clone()),
             machine_index: MachineIndex::new(&informers.of()),
             ownership: self.ownership.clone(),
         });
+        images
     }
 
     /// Starts the controllers of Workspaces, Clusters and NodeClaims, and the scaler.
@@ -375,6 +377,7 @@ impl Core {
         &self,
         informers: &Arc<Informers>,
         provider: Arc<dyn NodeProvider>,
+        image_keeper: Arc<dyn ImageKeeper>,
         ingress: Ingress,
         tasks: &mut TaskSet,
     ) {
@@ -418,6 +421,7 @@ impl Core {
             Some(Arc::new(suspender)),
             Some(Arc::new(RecordedWork(api.server.registry()))),
             self.transfers.cluster_saver(),
+            Some(image_keeper),
             api.settings.cluster_defaults(),
             tasks,
         );

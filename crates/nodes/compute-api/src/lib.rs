@@ -9,6 +9,8 @@ pub mod changes;
 pub mod conformance;
 mod disk;
 pub mod disk_conformance;
+#[doc(hidden)]
+pub mod image_keeper;
 mod node_service;
 pub mod pricing;
 pub mod vm;

@@ -4,8 +4,10 @@
 //! the nodes that need it. [`Store`] holds the files, and [`ImageService`] answers the nodes.
 
 mod allowance;
+mod attachments;
 mod grants;
 mod http;
+mod kept;
 mod options;
 mod overflow;
 mod pod_images;

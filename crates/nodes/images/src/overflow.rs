@@ -54,6 +54,11 @@ impl Overflow {
         result
     }
 
+    /// Returns how many more bytes of images an account may store.
+    pub(crate) async fn available_bytes(&self, account: &str) -> io::Result<u64> {
+        self.quota.available_bytes(account).await
+    }
+
     /// Opens an account's directory for lookups.
     pub(crate) fn open(&self, account: &str) -> Cache {
         self.cache(self.directory.join(account), 0)

@@ -6,7 +6,7 @@ use api_values::status::ApiError;
 use async_trait::async_trait;
 use compute_api::{Architecture, CallingNode};
 
-use crate::grants::Grants;
+use crate::kept::KeptImages;
 use crate::store::full_name;
 
 /// Lists the images that a node needs. See [`ImageService::restricted_to`](crate::ImageService::restricted_to).
@@ -27,9 +27,14 @@ pub trait PodImages: Send + Sync + 'static {
     }
 }
 
-/// Whether the full name `name` is one of `pod_images`, or the `name@digest` that one of them resolved to when the
-/// cluster last pulled it. Blocks.
-pub(crate) fn is_used(name: &str, pod_images: &[String], grants: &Grants) -> bool {
-    let used: BTreeSet<_> = pod_images.iter().filter_map(|reference| full_name(reference).ok()).collect();
-    used.contains(name) || used.iter().any(|used| grants.get(used).as_deref() == Some(name))
+/// Returns the full names of the `pod_images` that the full name `name` can stand for: itself, those that resolved to it
+/// when the cluster last pulled them, and those for which a sleep has kept it. Blocks.
+pub(crate) fn names_for(name: &str, pod_images: &[String], kept: &KeptImages) -> BTreeSet<String> {
+    let grants = kept.grants();
+    let entries = kept.entries().unwrap_or_default();
+    let kept_names: BTreeSet<_> =
+        entries.into_iter().filter(|entry| entry.id == name).map(|entry| entry.name).collect();
+    let mut used: BTreeSet<_> = pod_images.iter().filter_map(|reference| full_name(reference).ok()).collect();
+    used.retain(|used| used == name || kept_names.contains(used) || grants.get(used).as_deref() == Some(name));
+    used
 }

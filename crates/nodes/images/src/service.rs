@@ -6,29 +6,32 @@
 //! registry or the image does not fit in the cache, the host tells the node to pull *directly*, that is, by itself.
 //! A node can pull and attach only the images of its own Pods.
 
+mod keeper;
+
 use parking_lot::Mutex;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::path::PathBuf;
 use std::sync::Arc;
-use stored_files::Kind;
 
 use api_values::status::ApiError;
 use async_trait::async_trait;
 use bytes::Bytes;
 use compute_api::{Architecture, CallingNode, DiskAccess, DiskAttacher, NodeService};
 use image_registry::Registry;
-use oci::protocol::{Attached, DirectPull, MAX_CREDENTIALS, Pull, PullStatus, Request, TEMPORARY_FAILURE_PREFIX};
+use oci::protocol::{
+    Attached, DirectPull, KeptRequest, MAX_CREDENTIALS, Pull, PullStatus, Request, TEMPORARY_FAILURE_PREFIX,
+};
 use oci::{DEFAULT_REGISTRY, Digest, Error, IoContext, Reference, blocking};
-use runtime::{KeyedGuard, KeyedSemaphore, error_chain};
+use runtime::{KeyedGuard, KeyedMutex, KeyedSemaphore, error_chain};
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
 use crate::allowance::SharedPulls;
-use crate::grants::Grants;
+use crate::kept::KeptImages;
 use crate::pod_images::{self, PodImages};
 use crate::pull::{AccountImages, Puller};
 use crate::store::cache::Cache;
-use crate::store::full_name;
+use crate::store::{PinnedImage, full_name};
 use crate::{Options, Overflow, Store};
 
 const MAX_REQUEST_BYTES: usize = 128 << 10;
@@ -57,6 +60,8 @@ pub struct ImageService {
     /// The names, as `HOST[:PORT]`, under which each cluster finds the registry of its own account.
     account_registry_hosts: Vec<String>,
     overflow: Option<Overflow>,
+    /// Allows one copy of kept images per cluster.
+    staging_locks: KeyedMutex<String>,
 }
 
 /// Running and recently finished pulls by cluster.
@@ -86,6 +91,10 @@ impl NodeService for ImageService {
         if body.len() > MAX_REQUEST_BYTES {
             return Err(ApiError::too_large(MAX_REQUEST_BYTES));
         }
+        if let Ok(request) = serde_json::from_slice::<KeptRequest>(&body) {
+            let reference = self.find_kept(node, request).await?;
+            return serde_json::to_vec(&reference).map(Bytes::from).map_err(ApiError::internal);
+        }
         let response = match serde_json::from_slice(&body).map_err(|error| ApiError::bad_request(error.to_string()))? {
             Request::Attach(name) => serde_json::to_vec(&self.attach(node, &name).await?),
             Request::Detach(rootfs) => serde_json::to_vec(&self.detach(node, &rootfs).await?),
@@ -110,6 +119,7 @@ impl ImageService {
             lookups: KeyedSemaphore::new(MAX_LOOKUPS_PER_ACCOUNT),
             account_registry_hosts: Vec::new(),
             overflow: None,
+            staging_locks: KeyedMutex::default(),
         }
     }
 
@@ -163,19 +173,28 @@ impl ImageService {
         caches
     }
 
-    /// Checks that a Pod on the node uses the image with the full name `name`.
-    async fn authorize(&self, node: &CallingNode, name: &str) -> Result<(), ApiError> {
-        let Some(pod_images) = &self.pod_images else { return Ok(()) };
-        let permit = self.lookup_permit(node).await;
-        let (used, grants, requested) = (pod_images.on_node(node).await?, self.grants(node), name.to_owned());
-        let is_used = runtime::spawn_blocking(move || {
-            let _permit = permit;
-            pod_images::is_used(&requested, &used, &grants)
-        });
-        if is_used.await.map_err(ApiError::internal)? {
-            return Ok(());
+    fn kept(&self, cluster: &str) -> KeptImages {
+        KeptImages {
+            cluster_dir: self.clusters_dir.join(cluster),
+            store: self.store.clone(),
+            caches: self.caches(cluster),
         }
-        Err(ApiError::forbidden("", "images", name, "no Pod on this node uses the image"))
+    }
+
+    /// Checks that a Pod on the node uses the image with the full name `name`. Returns its names in the Pods' specs.
+    async fn authorize(&self, node: &CallingNode, name: &str) -> Result<BTreeSet<String>, ApiError> {
+        let Some(pod_images) = &self.pod_images else { return Ok(BTreeSet::from([name.to_owned()])) };
+        let permit = self.lookup_permit(node).await;
+        let (used, kept, requested) = (pod_images.on_node(node).await?, self.kept(&node.cluster), name.to_owned());
+        let names = runtime::spawn_blocking(move || {
+            let _permit = permit;
+            pod_images::names_for(&requested, &used, &kept)
+        });
+        let names = names.await.map_err(ApiError::internal)?;
+        if names.is_empty() {
+            return Err(ApiError::forbidden("", "images", name, "no Pod on this node uses the image"));
+        }
+        Ok(names)
     }
 
     async fn architecture(&self, node: &CallingNode) -> Result<Architecture, ApiError> {
@@ -189,20 +208,22 @@ impl ImageService {
         self.lookups.acquire(account.to_owned()).await
     }
 
-    /// Attaches an image to the node's VM. Returns `None` unless the operator has imported the image, or it is cached
-    /// and the cluster has a grant for it.
+    /// Attaches an image to the node's VM. Returns `None` unless the operator has imported the image, a sleep of the
+    /// cluster has kept it, or it is cached and the cluster has a grant for it.
     async fn attach(&self, node: &CallingNode, reference: &str) -> Result<Option<Attached>, ApiError> {
         let Ok(name) = full_name(reference) else { return Ok(None) };
-        self.authorize(node, &name).await?;
+        let spec_names = self.authorize(node, &name).await?;
         let architecture = self.architecture(node).await?;
-        let (store, grants) = (self.store.clone(), self.grants(node));
-        let caches = self.caches(&node.cluster);
-        let found = blocking(move || match (store.imported.find(&name, architecture)?, grants.get(&name)) {
-            (None, Some(repo_digest)) => {
-                let found = caches.iter().find_map(|cache| cache.find(&repo_digest, architecture).transpose());
-                found.transpose().context("read the host's image cache")
+        let kept = self.kept(&node.cluster);
+        let found = blocking(move || {
+            let Some(pinned) = find_image(&kept, &name, architecture)? else { return Ok(None) };
+            for spec_name in &spec_names {
+                // Images must start on a full disk too.
+                if let Err(error) = kept.attachments().insert(spec_name, &pinned.image, architecture) {
+                    tracing::warn!(image = name.as_str(), %error, "cannot record an attached image");
+                }
             }
-            (imported, _) => Ok(imported),
+            Ok(Some(pinned))
         });
         let Some(pinned) = found.await.map_err(|error| ApiError::internal(error_message(&error)))? else {
             return Ok(None);
@@ -213,9 +234,7 @@ impl ImageService {
     }
 
     async fn detach(&self, node: &CallingNode, rootfs: &Digest) -> Result<(), ApiError> {
-        let mut paths = vec![self.store.imported.rootfs_path(rootfs)];
-        paths.extend(self.caches(&node.cluster).iter().map(|cache| cache.rootfs_path(rootfs)));
-        for path in paths {
+        for path in self.kept(&node.cluster).attachable_paths(rootfs) {
             self.disks.detach(&node.machine, &path).await.map_err(ApiError::internal)?;
         }
         let store = self.store.clone();
@@ -251,7 +270,7 @@ impl ImageService {
         let status = updates.borrow().clone();
         // Record the grant here instead of in the background task, which can outlive the cluster and its directory.
         if let PullStatus::Pulled(repo_digest) = status.clone() {
-            let grants = self.grants(node);
+            let grants = self.kept(&node.cluster).grants();
             let granted = blocking(move || grants.insert(&name.to_string(), &repo_digest).context("record the pull"));
             if let Err(error) = granted.await {
                 return Ok(PullStatus::Failed(error_message(&error)));
@@ -324,9 +343,19 @@ impl ImageService {
         });
         Ok(updates)
     }
+}
 
-    fn grants(&self, node: &CallingNode) -> Grants {
-        Grants { directory: self.clusters_dir.join(&node.cluster).join(Kind::ImageGrants.declaration().name) }
+/// Finds an image that the cluster of `kept` may use. Blocks.
+fn find_image(kept: &KeptImages, name: &str, architecture: Architecture) -> Result<Option<PinnedImage>, Error> {
+    if let Some(image) = kept.open(name, architecture).context("read the cluster's kept images")? {
+        return Ok(Some(image));
+    }
+    match (kept.store.imported.find(name, architecture)?, kept.grants().get(name)) {
+        (None, Some(repo_digest)) => {
+            let found = kept.caches.iter().find_map(|cache| cache.find(&repo_digest, architecture).transpose());
+            found.transpose().context("read the host's image cache")
+        }
+        (imported, _) => Ok(imported),
     }
 }
 

@@ -71,7 +71,7 @@ pub(crate) struct PinnedImage {
 }
 
 impl PinnedImage {
-    fn open(image: Image, path: PathBuf) -> io::Result<Option<Self>> {
+    pub(crate) fn open(image: Image, path: PathBuf) -> io::Result<Option<Self>> {
         Ok(files::pin_existing(&path)?.map(|file| Self { image, path, _file: file }))
     }
 }

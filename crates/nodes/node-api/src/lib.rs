@@ -21,6 +21,8 @@ pub mod peers;
 #[doc(hidden)]
 pub mod released_messages;
 pub mod rented;
+#[doc(hidden)]
+pub mod revision;
 pub mod size;
 pub mod stats;
 pub mod suspension;

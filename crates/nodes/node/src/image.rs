@@ -14,7 +14,7 @@ mod volumes;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use manager::ImageManager;
+pub(crate) use manager::{ImageManager, KeptImage};
 pub use model::{ImageSummary, PreparedImage, PullPolicy};
 pub use oci::{DEFAULT_REGISTRY, Digest, Error, ImageConfig, ImageOptions, InvalidDigest, Reference, RegistryAuth};
 pub(crate) use pull_error::PullError;

@@ -37,6 +37,18 @@ pub enum Request {
     Detach(Digest),
 }
 
+/// Asks which image a Pod's predecessor ran before its cluster slept. The response is an optional `name@digest` or image
+/// ID, which the node can attach, or else pull. A host of an earlier release responds with status 400.
+#[doc(hidden)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct KeptRequest {
+    /// The reference in the Pod's spec.
+    pub kept_image: String,
+    /// The Pod's [`node_api::revision::key`].
+    pub revision: String,
+}
+
 /// The parameters of a pull.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

@@ -178,6 +178,11 @@ kinds! {
         name: "imported", owner: Owner::ImageStore, charge: Charge::None, proof: Proof::Index,
         backup: Backup::LockedFiles, deletion: Deletion::ByOperator, fork: Fork::Omitted, failover: Failover::Linked,
     };
+    /// The container images that ran when the cluster fell asleep.
+    KeptImages => Declaration {
+        name: "kept-images", owner: Owner::Cluster, charge: Charge::FileLengths, proof: Proof::None,
+        backup: Backup::None, deletion: Deletion::WithOwner, fork: Fork::Omitted, failover: Failover::Shared,
+    };
 }
 
 impl Owner {

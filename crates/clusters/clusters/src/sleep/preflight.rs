@@ -6,22 +6,26 @@
 mod owners;
 mod quotas;
 mod refusal;
+mod replacement;
 
 use super::decide::MIN_WAKE_ATTEMPT;
+use super::images;
 use super::snapshot::{Delay, Workload, is_ready};
 use crate::conditions;
 use crate::references::Resolver;
 use api::Cluster;
 use api::sleep::SleepPhase;
-use controller_runtime::{BoxError, Client, Informers};
+use compute_api::image_keeper::{ImageKeeper, KeepError};
+use controller_runtime::{BoxError, Client, Informers, ObjectKey};
 use futures_util::future::join_all;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::{Node, Pod};
 use owners::{Owner, Review};
 use quotas::Quotas;
 use refusal::{Cause, Refusal, Refusals};
-use scheduling::meta::{name, uid};
-use scheduling::pods::node_of;
+use scheduling::meta::{controller_of, name, uid};
+use scheduling::pods::{is_daemon, node_of};
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -84,25 +88,58 @@ pub(super) fn update_condition(cluster: &mut Cluster, details: Option<&str>) {
 pub(super) struct Preflight<'a> {
     pub(super) informers: &'a Informers,
     pub(super) tenant: Client,
+    pub(super) image_keeper: Option<&'a dyn ImageKeeper>,
 }
 
 impl Preflight<'_> {
     /// Explains why the ready Pods would not start again after a sleep. A check that fails is an obstacle too.
+    /// If there is none, their images are kept.
     pub(super) async fn find_obstacle(&self) -> Option<Cached<String>> {
         let started_at = Instant::now();
         let result = timeout(SLEEP_CHECK_TIMEOUT, self.check_ready_pods()).await;
         let cluster: &str = self.tenant.cluster_name();
         let message = match result {
-            Ok(Ok(refusals)) if refusals.is_empty() => {
-                tracing::info!(cluster, duration = ?started_at.elapsed(), "checked that the cluster can wake");
-                return None;
-            }
+            Ok(Ok(refusals)) if refusals.is_empty() => match self.keep_images().await {
+                Ok(()) => {
+                    tracing::info!(cluster, duration = ?started_at.elapsed(), "checked that the cluster can wake");
+                    return None;
+                }
+                Err(error) => error.to_string(),
+            },
             Ok(Ok(refusals)) => refusal::describe(&refusals, "could not start again"),
             Ok(Err(error)) => format!("Cannot check that the Pods would start again: {:.512}", error.to_string()),
             Err(_) => "The check that the Pods would start again timed out. Look for a slow admission webhook".into(),
         };
         tracing::debug!(cluster, duration = ?started_at.elapsed(), "the check before a sleep did not pass");
         Some(Cached::new(message, started_at))
+    }
+
+    /// Makes the replacements of the running Pods start the same images.
+    pub(super) async fn keep_images(&self) -> Result<(), KeepError> {
+        let Some(image_keeper) = self.image_keeper else { return Ok(()) };
+        let cluster: &str = self.tenant.cluster_name();
+        let running = images::read_running(self.informers, cluster);
+        image_keeper.keep(cluster, running).await
+    }
+
+    /// Explains why the `next` Pod cannot take the place of a `running` one.
+    fn compare(&self, owner: &Owner, running: &Pod, next: &Pod) -> Option<Refusal> {
+        // A DaemonSet has Pods only for the nodes that exist, and never prevents sleep.
+        if is_daemon(running) {
+            return None;
+        }
+        let cluster: &str = self.tenant.cluster_name();
+        let spec = next.spec.as_ref()?;
+        let change = if owner.is_stateful {
+            let key =
+                ObjectKey::new(cluster, owner.namespace.as_str(), controller_of(&running.metadata)?.name.as_str());
+            let set = self.informers.of::<StatefulSet>().store().get(&key)?;
+            replacement::changed_revision(running, &set)
+        } else {
+            replacement::changed_image(running, spec)
+        };
+        let node = self.informers.of::<Node>().store().get(&ObjectKey::new(cluster, "", node_of(running)));
+        change.or(node.and_then(|node| replacement::node_dependence(spec, &node)))
     }
 
     async fn check_ready_pods(&self) -> Result<Refusals, BoxError> {
@@ -143,7 +180,8 @@ impl Preflight<'_> {
                         // `from_value` would instantiate the large Pod deserializer again.
                         let decoded: Box<Pod> = serde_json::from_slice(&serde_json::to_vec(&pod)?)?;
                         let missing = check_references(&mut resolver, owner, &decoded).await?;
-                        missing.or(quotas.charge(&owner.namespace, &pod, group.len()).await)
+                        let difference = group.iter().find_map(|running| self.compare(owner, running, &decoded));
+                        missing.or(difference).or(quotas.charge(&owner.namespace, &pod, group.len()).await)
                     }
                 };
                 if let Some(refusal) = refusal {

@@ -9,7 +9,7 @@ use std::time::SystemTime;
 
 use durable_files::{AtomicFile, StagedFile, ignore_not_found, parent_directory};
 
-const TEMPORARY_PREFIX: &str = "tmp-";
+pub(crate) const TEMPORARY_PREFIX: &str = "tmp-";
 const BLOCK_BYTES: u64 = 4096;
 
 /// A file in a directory. The order is by time of last use.

@@ -20,7 +20,7 @@ use crate::block;
 use crate::control_plane::{ControlPlane, retry_lost_requests};
 
 /// How long the host has to confirm that the name of a mounted image still refers to that image.
-const REVALIDATE_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const REVALIDATE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The images of the host that this node has mounted.
 pub(super) struct AttachedImages {
@@ -65,6 +65,11 @@ impl AttachedImages {
         self.disks.entry(rootfs.clone()).and_modify(|disk| disk.last_used = Instant::now());
         self.images_by_name.insert(name, (rootfs, image.clone()));
         Ok(Some(image))
+    }
+
+    /// Whether an image is mounted under this name.
+    pub(super) fn contains(&self, name: &str) -> bool {
+        self.images_by_name.contains_key(name)
     }
 
     async fn mount(&mut self, Attached { image, disk: address }: Attached) -> Result<PreparedImage, oci::Error> {

@@ -9,14 +9,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use node_api::BootConfig;
-use oci::protocol::{DirectPull, Pull, PullStatus, Request, SERVICE};
+use oci::protocol::{DirectPull, KeptRequest, Pull, PullStatus, Request, SERVICE};
 use oci::registry::Warn;
 use runtime::{BoxError, error_chain};
 use tokio::sync::Mutex;
 
-use super::attached::AttachedImages;
+use super::attached::{AttachedImages, REVALIDATE_TIMEOUT};
 use super::volumes::ImageVolumes;
-use super::{DEFAULT_REGISTRY, Images, PreparedImage, PullError, Reference, RegistryAuth, direct};
+use super::{DEFAULT_REGISTRY, Images, PreparedImage, PullError, PullPolicy, Reference, RegistryAuth, direct};
 use crate::container::Runtime;
 use crate::control_plane::{ControlPlane, retry_lost_requests};
 
@@ -25,6 +25,13 @@ const GC_INTERVAL: Duration = Duration::from_secs(10);
 const GC_MIN_AGE: Duration = Duration::from_secs(120);
 /// Unused unpacked images are removed while disk usage exceeds this percentage.
 const GC_THRESHOLD_PERCENT: u64 = 80;
+
+/// The image that a Pod's predecessor ran before the cluster slept.
+pub(crate) enum KeptImage {
+    Present(Box<PreparedImage>),
+    /// The node has to pull this `name@digest`.
+    InRegistry(String),
+}
 
 /// All images of a node.
 pub(crate) struct ImageManager {
@@ -58,6 +65,41 @@ impl ImageManager {
             None if can_mount_images().await => self.attach(name.to_owned(), name).await,
             None => Ok(None),
         }
+    }
+
+    /// Returns the image that the host has kept under `name` for the Pods of a revision, if the cluster is waking.
+    pub(crate) async fn find_kept(
+        &self,
+        revision: String,
+        name: &str,
+        policy: PullPolicy,
+    ) -> Result<Option<KeptImage>, BoxError> {
+        let request = KeptRequest { kept_image: name.to_owned(), revision };
+        let call = || self.control_plane.call::<Option<String>>(SERVICE, &request);
+        let is_present = self.unpacked.find(name).is_some() || self.attached.lock().await.contains(name);
+        let reference = if is_present && policy != PullPolicy::Always {
+            // Such a container starts while the control plane is down.
+            tokio::time::timeout(REVALIDATE_TIMEOUT, call()).await.ok().and_then(Result::ok).flatten()
+        } else {
+            match retry_lost_requests(call).await {
+                Ok(reference) => reference,
+                // The host has no image service, or one of an earlier release.
+                Err(error) if error.api().is_some_and(|status| matches!(status.code, 400 | 404)) => None,
+                Err(error) => return Err(error.into()),
+            }
+        };
+        let Some(reference) = reference else { return Ok(None) };
+        let image = match self.unpacked.find(&reference) {
+            Some(image) => Some(image),
+            None if can_mount_images().await => self.attach(reference.clone(), name).await?,
+            None => None,
+        };
+        let can_pull = policy != PullPolicy::Never && reference.contains('@');
+        Ok(match image {
+            Some(image) => Some(KeptImage::Present(Box::new(image))),
+            None if can_pull => Some(KeptImage::InRegistry(reference)),
+            None => None,
+        })
     }
 
     /// Resolves the name at its registry and returns the image.

@@ -2,7 +2,7 @@
 
 use crate::container::memory::NodeOomKills;
 use crate::container::{ContainerSpec, ExitStatus, PodSettings, Resources, Started};
-use crate::image::{PreparedImage, PullError, RegistryAuth};
+use crate::image::{KeptImage, PreparedImage, PullError, PullPolicy, RegistryAuth};
 use async_trait::async_trait;
 use oci::registry::Warn;
 use std::path::{Path, PathBuf};
@@ -13,6 +13,13 @@ use std::time::Duration;
 pub(crate) trait Engine: Send + Sync + 'static {
     /// Returns an image that is available without contacting a registry.
     async fn find_image(&self, name: &str) -> Result<Option<PreparedImage>, PullError>;
+    /// Returns the image that the Pods of a revision ran under `name` before the cluster slept.
+    async fn find_kept_image(
+        &self,
+        revision: String,
+        name: &str,
+        policy: PullPolicy,
+    ) -> Result<Option<KeptImage>, PullError>;
     /// Pulls an image, trying the credentials in order.
     async fn pull_image(
         &self,

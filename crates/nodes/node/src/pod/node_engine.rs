@@ -5,7 +5,7 @@ use crate::container::memory::NodeOomKills;
 use crate::container::{
     ContainerSpec, ExecSpec, ExitStatus, PodSettings, Resources, Runtime, Started, pause_container,
 };
-use crate::image::{ImageManager, PreparedImage, PullError, RegistryAuth};
+use crate::image::{ImageManager, KeptImage, PreparedImage, PullError, PullPolicy, RegistryAuth};
 use async_trait::async_trait;
 use oci::registry::Warn;
 use rustix::process::Signal;
@@ -33,6 +33,16 @@ impl Engine for NodeEngine {
         // The image may be in an archive that is still being imported.
         let _ = self.images_imported.clone().wait_for(|imported| *imported).await;
         self.images.find(name).await.map_err(PullError::from_manager)
+    }
+
+    async fn find_kept_image(
+        &self,
+        revision: String,
+        name: &str,
+        policy: PullPolicy,
+    ) -> Result<Option<KeptImage>, PullError> {
+        let _ = self.images_imported.clone().wait_for(|imported| *imported).await;
+        self.images.find_kept(revision, name, policy).await.map_err(PullError::from_manager)
     }
 
     async fn pull_image(

@@ -18,7 +18,7 @@ use crate::container::{
     BindMount, ContainerSpec, Invocation, PodSettings, Propagation, Resources, Seccomp, Security, UserSpec, logs,
 };
 use crate::control_plane::retry_lost_requests;
-use crate::image::{PreparedImage, PullError, PullPolicy, RegistryAuth, pull_secrets};
+use crate::image::{KeptImage, PreparedImage, PullError, PullPolicy, RegistryAuth, pull_secrets};
 use crate::net::pods::PodNetwork;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, Secret, VolumeMount};
@@ -183,9 +183,19 @@ async fn ensure_image(
         context.recorder.warning(pod, container_name, "Failed", format!("Error: {reason}"));
         StartFailure(reason, format!("failed to pull image {image_name:?}: {error}"))
     };
-    let cached = match policy {
-        PullPolicy::Always => None,
-        _ => context.engine.find_image(image_name).await.map_err(pull_failure)?,
+    let kept = match revision_of(pod) {
+        Some(revision) => context.engine.find_kept_image(revision, image_name, policy).await.map_err(pull_failure)?,
+        None => None,
+    };
+    let (cached, reference) = match kept {
+        Some(KeptImage::Present(image)) => {
+            let message = format!("Container image {image_name:?} is {}, as before the sleep", image_id(&image));
+            context.recorder.normal(pod, container_name, "Pulled", message);
+            return Ok(*image);
+        }
+        Some(KeptImage::InRegistry(repo_digest)) => (None, repo_digest),
+        None if policy == PullPolicy::Always => (None, image_name.to_owned()),
+        None => (context.engine.find_image(image_name).await.map_err(pull_failure)?, image_name.to_owned()),
     };
     if let Some(image) = cached {
         let message = format!("Container image {image_name:?} already present on machine");
@@ -197,16 +207,25 @@ async fn ensure_image(
         context.recorder.warning(pod, container_name, "ErrImageNeverPull", message.clone());
         return Err(StartFailure("ErrImageNeverPull", message));
     }
-    context.recorder.normal(pod, container_name, "Pulling", format!("Pulling image {image_name:?}"));
+    context.recorder.normal(pod, container_name, "Pulling", format!("Pulling image {reference:?}"));
     let pull_started = std::time::Instant::now();
     let credentials = read_credentials(context, pod, image_name).await;
     let warn = |cause| {
         context.recorder.warning(pod, container_name, "PullRetry", format!("Pulling image {image_name:?}: {cause}"))
     };
-    let image = context.engine.pull_image(image_name, credentials, &warn).await.map_err(pull_failure)?;
+    let image = context.engine.pull_image(&reference, credentials, &warn).await.map_err(pull_failure)?;
     let message = format!("Successfully pulled image {image_name:?} in {:?}", pull_started.elapsed());
     context.recorder.normal(pod, container_name, "Pulled", message);
     Ok(image)
+}
+
+/// `None` for a Pod that replaces no other after a sleep.
+fn revision_of(pod: &Pod) -> Option<String> {
+    let metadata = &pod.metadata;
+    let mut owners = metadata.owner_references.iter().flatten();
+    let owner = owners.find(|owner| owner.controller == Some(true) && owner.kind != "Job")?;
+    let pod_name = metadata.name.as_deref().unwrap_or_default();
+    Some(node_api::revision::key(&owner.kind, &owner.uid, pod_name, metadata.labels.as_ref()))
 }
 
 /// Returns the credentials for an image from the Pod's pull secrets, and records an Event for each unusable secret.

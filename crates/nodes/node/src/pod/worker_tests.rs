@@ -14,7 +14,7 @@ use super::worker::{DesiredPod, ProbeKind, Report, run};
 use crate::container::memory::NodeOomKills;
 use crate::container::{ContainerSpec, ExitStatus, PodSettings, Resources, Started};
 use crate::events::{EventOptions, recorder};
-use crate::image::{ImageConfig, PreparedImage, PullError, RegistryAuth};
+use crate::image::{ImageConfig, KeptImage, PreparedImage, PullError, PullPolicy, RegistryAuth};
 use async_trait::async_trait;
 use bytes::Bytes;
 use controller_runtime::{Body, BoxError, Client, Transport};
@@ -143,6 +143,10 @@ impl FakeEngine {
 #[async_trait]
 impl Engine for FakeEngine {
     async fn find_image(&self, _: &str) -> Result<Option<PreparedImage>, PullError> {
+        Ok(None)
+    }
+
+    async fn find_kept_image(&self, _: String, _: &str, _: PullPolicy) -> Result<Option<KeptImage>, PullError> {
         Ok(None)
     }
 

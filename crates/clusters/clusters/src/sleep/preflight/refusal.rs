@@ -14,6 +14,8 @@ pub(super) enum Cause {
     Admission,
     Quota,
     Reference,
+    Outdated,
+    Placement,
 }
 
 impl Cause {
@@ -23,6 +25,8 @@ impl Cause {
             Self::Admission => "admission rejects its Pods",
             Self::Quota => "a quota rejects its Pods",
             Self::Reference => "its Pods refer to a missing object",
+            Self::Outdated => "its Pods differ from their template",
+            Self::Placement => "its Pods need a particular node",
         }
     }
 
@@ -33,6 +37,8 @@ impl Cause {
             }
             Self::Quota => "Change the ResourceQuota, or the workload's resources or replicas",
             Self::Reference => "Restore what is missing, or remove the reference from the Pod template",
+            Self::Outdated => "Delete the Pod to update it now, or restore its template",
+            Self::Placement => "Remove the nodeName, nodeSelector or node affinity, or use `--sleep-mode suspend`",
         }
     }
 }
