@@ -38,6 +38,16 @@ pub enum KeepError {
         /// The Secret's name.
         secret: String,
     },
+    /// An imported image has been removed while no node had it attached, as happens after an init container has ended.
+    #[error(
+        "Pod {pod} could not start again: the server no longer has its image {image}. Import it, and restart the Pod"
+    )]
+    Removed {
+        /// The Pod's `namespace/name`.
+        pod: String,
+        /// The image's name.
+        image: String,
+    },
     /// The images do not fit.
     #[error(
         "The images of the Pods exceed the account's storage limit by {excess_mib} MiB. Delete a volume or an image, \

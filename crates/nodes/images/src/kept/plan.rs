@@ -56,10 +56,7 @@ impl KeptImages {
             let image_key = (name.clone(), id.clone(), architecture);
             let target = match targets.get(&image_key).cloned() {
                 Some(target) => target,
-                None => {
-                    let target = self.add_image(&mut plan, &name, id.as_deref(), architecture);
-                    target.map_err(|error| KeepError::Host(error_chain(&error)))?
-                }
+                None => self.add_image(&mut plan, &pod, &name, id.as_deref(), architecture)?,
             };
             targets.insert(image_key, target.clone());
             let Some(Target { id, rootfs }) = target else { continue };
@@ -73,18 +70,21 @@ impl KeptImages {
         Ok(plan)
     }
 
-    /// Adds the files of an image to the plan. Returns `None` if neither the host nor a registry has the image.
+    /// Adds the files of an image to the plan. Returns `None` if `id` identifies no image of the host or a registry.
     fn add_image(
         &self,
         plan: &mut Plan,
+        pod: &str,
         name: &str,
         id: Option<&str>,
         architecture: Architecture,
-    ) -> Result<Option<Target>, Error> {
+    ) -> Result<Option<Target>, KeepError> {
         let image = match self.attachments().get(name, id, architecture) {
             Some(image) => Some(image),
-            None => self.find_unrecorded(name, id, architecture)?,
+            None => self.find_unrecorded(name, id, architecture).map_err(host_error)?,
         };
+        // Only a pulled image has a grant.
+        let is_imported = image.as_ref().is_some_and(|image| self.grants().get(status_id(image)).is_none());
         if let Some(image) = image
             && let Some(source) = self.find_source(&image.rootfs)
         {
@@ -96,8 +96,11 @@ impl KeptImages {
             plan.images.push((image, architecture));
             return Ok(Some(target));
         }
+        if is_imported {
+            return Err(KeepError::Removed { pod: pod.to_owned(), image: name.to_owned() });
+        }
         // No registry needs to know the digest of an imported image.
-        if self.store.imported.find(name, architecture)?.is_some() {
+        if self.store.imported.find(name, architecture).map_err(host_error)?.is_some() {
             return Ok(None);
         }
         Ok(id.and_then(|id| digest_in_repository(id, name)).map(|id| Target { id, rootfs: None }))
@@ -127,6 +130,10 @@ impl KeptImages {
         paths.push(copies.join(rootfs.hex()).with_extension(ROOTFS));
         paths.into_iter().find(|path| path.exists())
     }
+}
+
+fn host_error(error: Error) -> KeepError {
+    KeepError::Host(error_chain(&error))
 }
 
 /// Returns `id` as `repository@digest`, if it is a digest in the repository of `name`.

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use api_values::status::ApiError;
 use async_trait::async_trait;
+use compute_api::image_keeper::ImageKeeper;
 use compute_api::{Architecture, CallingNode, DiskAccess, DiskAttacher, DiskError, MachineId, NodeService};
 use images::{CacheLimits, ImageService, Listed, Options, PodImages, Store};
 use node_api::disk::DiskAddress;
@@ -109,6 +110,10 @@ impl TestHost {
         Self { store, warnings: Mutex::default(), service, options, directory }
     }
 
+    pub(crate) fn keeper(&self) -> &dyn ImageKeeper {
+        &self.service
+    }
+
     pub(crate) fn path(&self, relative: &str) -> PathBuf {
         self.directory.path().join(relative)
     }
@@ -132,7 +137,7 @@ impl TestHost {
     pub(crate) async fn call<T: serde::de::DeserializeOwned>(
         &self,
         cluster: &str,
-        request: &Request,
+        request: &impl serde::Serialize,
     ) -> Result<T, String> {
         let node = CallingNode { cluster: cluster.into(), name: "node".into(), machine: MachineId(cluster.into()) };
         let response = self.service.call(&node, serde_json::to_vec(request).unwrap().into()).await;

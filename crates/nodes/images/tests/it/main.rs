@@ -10,6 +10,7 @@ mod documents;
 mod fixtures;
 mod host;
 mod imports;
+mod kept;
 mod refusals;
 mod registry;
 mod rootfs;

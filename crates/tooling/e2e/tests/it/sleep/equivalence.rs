@@ -1,23 +1,37 @@
 //! Ordinary workloads have the same results in a cluster that sleeps between their steps as in one that stays awake.
+//! Meanwhile a tag moves, images and a pull secret are removed, the registry fails, and the server restarts.
 
-use super::{CLUSTER, delete_cluster, start_cluster};
+mod sites;
+
+use super::{CLUSTER, delete_cluster, start_cluster_with_flags};
 use crate::volumes::shell;
 use anyhow::{Context, Result, ensure};
 use e2e::gateway::string;
-use e2e::ingress::{Site, single_port_flag};
-use e2e::{Kubectl, Mode, TestEnv, WAIT_TIMEOUT, until};
+use e2e::ingress::{LISTEN_FLAG, Site, single_port_flag};
+use e2e::{Kubectl, Mode, Registry, TestEnv, WAIT_TIMEOUT, until};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::io::Read as _;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 const MANIFEST: &str = include_str!("../manifests/equivalence.yaml");
-const EXPECTED_TRANSCRIPT: [&str; 9] = [
+/// The deadline that the finished rollout of one site gets. A sleep lasts longer.
+const PROGRESS_DEADLINE: Duration = Duration::from_secs(1);
+const EXPECTED_TRANSCRIPT: [&str; 17] = [
     "front end: 200 rows: first;",
     "peers: first; first;",
     "web: 200 welcome",
+    "after the tag has moved: tagged=1 restarted=1 imported=1",
+    "new requests to the registry: 0",
+    "after a rollout: tagged=1 restarted=2 imported=1",
     "front end: 200 rows: first;second;",
+    "without the secret and the import: tagged=1 restarted=2 imported=1",
     "report: Complete first;second;",
+    "without the registry and the cache: tagged=1 restarted=2 imported=1",
+    "conditions during the pause: Progressing=True (NewReplicaSetAvailable)",
+    "after a restart of the server: tagged=1 restarted=2 imported=1",
+    "conditions: Available=True (MinimumReplicasAvailable), Progressing=True (NewReplicaSetAvailable)",
     "peers: first;second; first;second;",
     "volume of deployment/db: first;second;",
     "volume of peer-0: first;second;",
@@ -40,28 +54,57 @@ fn record_transcript(pause: Pause) -> Result<Vec<String>> {
         eprintln!("{pause:?}, after {} s: {subject}: {result}", started_at.elapsed().as_secs());
         transcript.push(format!("{subject}: {result}"));
     };
-    let (env, kubectl, web) = start_cluster(Mode::Vms, &single_port_flag()?)?;
+    let registry = Registry::start_insecure()?;
+    let (port_flag, registry_flag) = (single_port_flag()?, registry.serve_flag());
+    let (mut env, kubectl, web) = start_cluster_with_flags(Mode::Vms, &[&port_flag, &registry_flag])?;
     if pause == Pause::Suspend {
         env.run(&["cluster", "update", CLUSTER, "--sleep-mode=suspend"])?;
     }
+    let pulled_image = sites::deploy(&env, &kubectl, &registry)?;
     let front_end = deploy(&kubectl, &web)?;
+    let deadline = json!({"spec": {"progressDeadlineSeconds": PROGRESS_DEADLINE.as_secs()}});
+    kubectl.run_ok(&["patch", "deployment/tagged", "-p", &deadline.to_string()])?;
     let get_peer_uid = || string(&kubectl.get("pod/peer-0")?["metadata"]["uid"]);
     let first_peer_uid = get_peer_uid()?;
     record("front end", get(&front_end, "/cgi-bin/front?first")?);
     record("peers", append_to_peers(&kubectl, "first")?);
 
     // The causes of the wakes are an Ingress request, a LoadBalancer connection, a CronJob and the command.
+    sites::push(&env, &registry, 2)?;
+    let earlier_requests = sites::count_requests(&registry)?;
     pause_cluster(&env, pause)?;
     record("web", get(&web, "/")?);
+    record("after the tag has moved", sites::get_versions(&kubectl)?);
+    record("new requests to the registry", (sites::count_requests(&registry)? - earlier_requests).to_string());
+    sites::restart(&kubectl)?;
+    record("after a rollout", sites::get_versions(&kubectl)?);
 
+    kubectl.run_ok(&["delete", "secret", sites::PULL_SECRET])?;
+    env.run(&["admin", "image", "remove", sites::IMPORTED_IMAGE])?;
     pause_cluster(&env, pause)?;
     record("front end", get(&front_end, "/cgi-bin/front?second")?);
+    record("without the secret and the import", sites::get_versions(&kubectl)?);
 
     pause_cluster(&env, pause)?;
+    drop(registry);
+    env.run(&["admin", "image", "remove", &pulled_image])?;
     record("report", run_report(&kubectl)?);
+    record("without the registry and the cache", sites::get_versions(&kubectl)?);
 
     pause_cluster(&env, pause)?;
+    std::thread::sleep(3 * PROGRESS_DEADLINE);
+    record("conditions during the pause", list_conditions(&kubectl, &["Progressing"])?);
+    env.crash();
+    env.set_flags(&[LISTEN_FLAG, "--wake-timeout=5m", &port_flag, &registry_flag, "--hibernate-after=1s"]);
+    env.start()?;
+    until("the node's tunnel, or hibernation", WAIT_TIMEOUT, || match pause {
+        Pause::StayAwake => Ok(shell(&kubectl, "peer-0", "true").is_ok()),
+        Pause::Stop | Pause::Suspend => Ok(env.run(&["cluster", "get", CLUSTER])?.contains("Hibernated=True")),
+    })?;
     env.run(&["cluster", "wake", CLUSTER])?;
+    record("after a restart of the server", sites::get_versions(&kubectl)?);
+    kubectl.wait(&["deployments", "--all"], "--for=condition=Available")?;
+    record("conditions", list_conditions(&kubectl, &["Available", "Progressing"])?);
     record("peers", append_to_peers(&kubectl, "second")?);
 
     for pod in ["deployment/db", "peer-0", "peer-1"] {
@@ -84,6 +127,7 @@ fn deploy(kubectl: &Kubectl, web: &Site) -> Result<Site> {
         Ok(get(&front_end, "/cgi-bin/front").is_ok_and(|response| response == "200 rows: "))
     })?;
     until("the peers to reach each other", WAIT_TIMEOUT, || append_to_peers(kubectl, "").map(|_| true))?;
+    until("the sites", WAIT_TIMEOUT, || Ok(sites::get_versions(kubectl).is_ok()))?;
     Ok(front_end)
 }
 
@@ -102,6 +146,21 @@ fn pause_cluster(env: &TestEnv, pause: Pause) -> Result<()> {
     let status = &cluster["status"];
     ensure!(status["sleep"]["phase"] == "Asleep" && status["nodes"] == 0, "the cluster is not asleep: {status}");
     Ok(())
+}
+
+/// Lists the distinct states of these conditions in all Deployments.
+fn list_conditions(kubectl: &Kubectl, types: &[&str]) -> Result<String> {
+    let mut states = BTreeSet::new();
+    for deployment in kubectl.list(&["deployments"])? {
+        for condition in deployment["status"]["conditions"].as_array().into_iter().flatten() {
+            let [type_, status, reason] =
+                ["type", "status", "reason"].map(|field| condition[field].as_str().unwrap_or_default());
+            if types.contains(&type_) {
+                states.insert(format!("{type_}={status} ({reason})"));
+            }
+        }
+    }
+    Ok(Vec::from_iter(states).join(", "))
 }
 
 /// Sends one request, and returns the status code and the body.
