@@ -32,6 +32,11 @@ pub(super) fn revision(set: &ReplicaSet) -> i64 {
     revision_of(&set.metadata)
 }
 
+/// Whether a rollback has given the ReplicaSet a new revision.
+pub(super) fn is_reused(set: &ReplicaSet) -> bool {
+    annotation(&set.metadata, REVISION_HISTORY).is_some()
+}
+
 /// The Deployment's `spec.replicas` when it last scaled the ReplicaSet.
 pub(super) fn recorded_replicas(set: &ReplicaSet) -> Option<i32> {
     annotation(&set.metadata, DESIRED_REPLICAS)?.parse().ok()

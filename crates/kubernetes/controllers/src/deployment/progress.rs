@@ -1,8 +1,10 @@
 //! Computes the replica counts and conditions of a Deployment's status.
 
+use super::history::is_reused;
 use super::rollout::{
     available_replicas, current_set, desired_replicas, is_complete, replicas, rollout_limits, status_replicas,
 };
+use crate::released_messages::is_progress_of;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentCondition, DeploymentSpec, DeploymentStatus, ReplicaSet};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -12,6 +14,7 @@ use std::time::Duration;
 const REASON_AVAILABLE: &str = "NewReplicaSetAvailable";
 const REASON_TIMED_OUT: &str = "ProgressDeadlineExceeded";
 const REASON_PAUSED: &str = "DeploymentPaused";
+const REASON_RESUMED: &str = "DeploymentResumed";
 
 /// Computes the status, and the time left until the progress deadline.
 pub(super) fn status(
@@ -111,7 +114,7 @@ fn sync_progressing(
         return None;
     }
     if conditions.reason(PROGRESSING) == REASON_PAUSED {
-        conditions.set(PROGRESSING, "Unknown", "DeploymentResumed", "Deployment is resumed");
+        conditions.set(PROGRESSING, "Unknown", REASON_RESUMED, "Deployment is resumed");
     }
     let name = deployment.metadata.name.as_deref().unwrap_or_default();
     let current = current_set(spec, sets);
@@ -134,24 +137,19 @@ fn sync_progressing(
         || outdated_replicas(status) < outdated_replicas(old_status)
         || status.ready_replicas.unwrap_or(0) > old_status.ready_replicas.unwrap_or(0)
         || status.available_replicas.unwrap_or(0) > old_status.available_replicas.unwrap_or(0);
-    let message = format!("{subject} is progressing.");
-    match conditions.get(PROGRESSING) {
-        None if current.is_some() => {
-            let message =
-                format!("Created new replica set {:?}", current.map_or("", |set| crate::meta::name(&set.metadata)));
-            conditions.set_and_refresh(PROGRESSING, "True", "NewReplicaSetCreated", &message);
-        }
-        None => conditions.set_and_refresh(PROGRESSING, "True", "ReplicaSetUpdated", &message),
-        Some(_) if progressed => conditions.set_and_refresh(PROGRESSING, "True", "ReplicaSetUpdated", &message),
-        // A new rollout restarts the deadline.
-        Some(existing)
-            if existing.reason.as_deref() == Some(REASON_AVAILABLE) && is_new_rollout(old_status, status, current) =>
-        {
-            conditions.set_and_refresh(PROGRESSING, "True", "ReplicaSetUpdated", &message);
-        }
-        Some(_) => {}
+    let subject_name = current.map_or(name, |set| crate::meta::name(&set.metadata));
+    let is_new_rollout = is_new_rollout(conditions.get(PROGRESSING), subject_name);
+    // A finished rollout has no deadline, even if its Pods are replaced or more are added.
+    if !is_new_rollout && conditions.reason(PROGRESSING) == REASON_AVAILABLE {
+        return None;
     }
-    if matches!(conditions.reason(PROGRESSING), REASON_AVAILABLE | REASON_TIMED_OUT) {
+    if is_new_rollout && current.is_some_and(|set| !is_reused(set)) {
+        let message = format!("Created new replica set {subject_name:?}");
+        conditions.set_and_refresh(PROGRESSING, "True", "NewReplicaSetCreated", &message);
+    } else if is_new_rollout || progressed {
+        conditions.set_and_refresh(PROGRESSING, "True", "ReplicaSetUpdated", &format!("{subject} is progressing."));
+    }
+    if conditions.reason(PROGRESSING) == REASON_TIMED_OUT {
         return None;
     }
     let since = conditions
@@ -166,11 +164,12 @@ fn sync_progressing(
     None
 }
 
-/// Distinguishes a new rollout from replicas that failed after a completed one.
-fn is_new_rollout(old_status: &DeploymentStatus, status: &DeploymentStatus, current: Option<&Arc<ReplicaSet>>) -> bool {
-    old_status.observed_generation != status.observed_generation
-        || current.is_none()
-        || status.updated_replicas.unwrap_or(0) < old_status.updated_replicas.unwrap_or(0)
+/// Whether the condition `Progressing` does not yet describe the rollout of `subject_name`. A resume has restarted the
+/// deadline already.
+fn is_new_rollout(progressing: Option<&DeploymentCondition>, subject_name: &str) -> bool {
+    let Some(progressing) = progressing else { return true };
+    let is_resumed = progressing.reason.as_deref() == Some(REASON_RESUMED);
+    !is_resumed && !is_progress_of(progressing.message.as_deref().unwrap_or_default(), subject_name)
 }
 
 /// Copies the `ReplicaFailure` condition from the ReplicaSets.

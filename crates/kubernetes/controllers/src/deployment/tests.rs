@@ -194,6 +194,58 @@ fn a_rollout_progresses_completes_and_times_out() {
     assert_eq!(again, status, "the status is unchanged");
 }
 
+/// Stores the next status of `web`, and returns the reason of `Progressing`.
+fn sync_progress(web: &mut Deployment, sets: &[Arc<ReplicaSet>], second: i64) -> String {
+    let (status, _) = progress::status(web, spec(web), sets, jiff::Timestamp::from_second(second).unwrap());
+    let (_, reason) = condition(&status, "Progressing");
+    web.status = Some(status);
+    reason
+}
+
+fn change_spec(web: &mut Deployment, replicas: i32, image: &str) {
+    web.spec = deployment(replicas, Value::Null, image).spec;
+    web.metadata.generation = web.metadata.generation.map(|generation| generation + 1);
+}
+
+#[test]
+fn a_finished_rollout_has_no_deadline() {
+    let mut web = deployment(2, Value::Null, "one");
+    // A sleep deletes the Pods, their replacements stay pending, one becomes ready, and the user adds a third.
+    for (second, counts) in [(0, (2, 2, 2)), (1, (2, 0, 0)), (2, (2, 2, 0)), (1000, (2, 2, 1)), (2000, (2, 2, 1))] {
+        let reason = sync_progress(&mut web, &[replica_set("one", counts, 1, 2)], second);
+        assert_eq!(reason, "NewReplicaSetAvailable", "after {second} s");
+    }
+    change_spec(&mut web, 3, "one");
+    for second in [3000, 4000] {
+        assert_eq!(sync_progress(&mut web, &[replica_set("one", (3, 3, 1), 1, 3)], second), "NewReplicaSetAvailable");
+    }
+}
+
+#[test]
+fn a_new_template_restarts_the_deadline_in_its_first_status() {
+    let mut web = deployment(1, Value::Null, "one");
+    assert_eq!(sync_progress(&mut web, &[replica_set("one", (1, 1, 1), 1, 1)], 0), "NewReplicaSetAvailable");
+    // No ReplicaSet has a Pod, so the counts do not show that a rollout begins.
+    let mut sets = vec![replica_set("one", (1, 0, 0), 1, 1)];
+    for (image, revision, second) in [("two", 2, 1000), ("three", 3, 2000)] {
+        change_spec(&mut web, 1, image);
+        sets.push(replica_set(image, (1, 0, 0), revision, 1));
+        assert_eq!(sync_progress(&mut web, &sets, second), "NewReplicaSetCreated");
+        assert_eq!(sync_progress(&mut web, &sets, second + 599), "NewReplicaSetCreated");
+        assert_eq!(sync_progress(&mut web, &sets, second + 600), "ProgressDeadlineExceeded");
+    }
+
+    // The strategy Recreate creates the ReplicaSet only after the old Pods have stopped.
+    change_spec(&mut web, 1, "four");
+    assert_eq!(sync_progress(&mut web, &sets, 3000), "ReplicaSetUpdated");
+    assert_eq!(sync_progress(&mut web, &sets, 3600), "ProgressDeadlineExceeded");
+
+    change_spec(&mut web, 1, "one");
+    let annotations = history::updated_annotations(&web, &sets[0], 4, spec(&web));
+    Arc::make_mut(&mut sets[0]).metadata.annotations = annotations;
+    assert_eq!(sync_progress(&mut web, &sets, 4000), "ReplicaSetUpdated", "a rollback creates no ReplicaSet");
+}
+
 #[test]
 fn rollout_with_zero_replicas_completes_immediately() {
     let mut web = deployment(0, Value::Null, "old");
