@@ -9,7 +9,7 @@ use crate::meta::{keys_in_cluster, labels, may_select};
 use crate::pod_control::write_status;
 use apimachinery::selector::LabelSelector;
 use async_trait::async_trait;
-use controller_runtime::{Action, BoxError, Client, Controller, ObjectKey, Reconciler, Store};
+use controller_runtime::{Action, BoxError, Client, Controller, EventRecorder, ObjectKey, Reconciler, Store};
 use decide::{Observation, needs_scale, status};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -26,6 +26,7 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
         budgets: budgets.store().clone(),
         pods: PodsByLabel::new(pods.store()),
         scale_finder: ScaleFinder::new(context),
+        recorder: context.recorder("disruption-controller", tasks),
     };
     let (store_for_pods, store_for_crds) = (budgets.store().clone(), budgets.store().clone());
     Controller::new("disruption", context.options.controller)
@@ -57,6 +58,7 @@ struct BudgetReconciler {
     budgets: Store<PodDisruptionBudget>,
     pods: PodsByLabel,
     scale_finder: ScaleFinder,
+    recorder: EventRecorder,
 }
 
 #[async_trait]
@@ -83,6 +85,10 @@ impl Reconciler for BudgetReconciler {
             let client = self.client.cluster(key.cluster.clone());
             if !write_status(&client, &self.budgets, &updated).await? {
                 return Ok(Action::Done);
+            }
+            // Only with a new status, so that loading an unchanged cluster writes nothing.
+            if pods.is_empty() {
+                self.recorder.normal(&key.cluster, &*budget, "NoPods", "No matching pods found");
             }
         }
         if let Err(error @ (LookupError::Client(_) | LookupError::Timeout)) = total_scale {

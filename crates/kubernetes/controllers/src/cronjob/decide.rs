@@ -97,6 +97,10 @@ pub(super) fn plan(cron_job: &CronJob, spec: &CronJobSpec, owned_jobs: &[Arc<Job
     let previous_run = due.as_ref().map(|runs| runs.last).or_else(|| last_run_or_creation(cron_job));
     let next_runs = previous_run.into_iter().chain([now]).filter_map(|after| schedule.next(after, &time_zone));
     plan.requeue_after = next_runs.filter(|next| *next > now).min().map(|next| delay_until(next, now));
+    if plan.requeue_after.is_none() {
+        let message = format!("the schedule {:?} has no next run; check its day and month", spec.schedule);
+        plan.events.push(PlannedEvent::warning("InvalidSchedule", message));
+    }
     let Some(PastRuns { last: scheduled_time, count }) = due else { return plan };
     if count > MAX_MISSED_RUNS {
         let message = "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew";

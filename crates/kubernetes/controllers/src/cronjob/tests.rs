@@ -100,6 +100,8 @@ fn plan_respects_concurrency_policy_deadline_suspend_and_time_zone() {
         (json!({"startingDeadlineSeconds": 20}), (None, vec![], vec![])),
         (json!({"timeZone": "Nowhere/None"}), (None, vec![], vec!["UnknownTimeZone"])),
         (json!({"schedule": "soon"}), (None, vec![], vec!["UnparseableSchedule"])),
+        (json!({"schedule": "0 0 30 2 *"}), (None, vec![], vec!["InvalidSchedule"])),
+        (json!({"schedule": "0 0 29 2 *"}), (None, vec![], vec![])),
     ] {
         let cron = cron_job(spec.clone(), already_ran.clone());
         assert_eq!(summary(&plan_at(&cron, &running, now)), expected, "{spec}");

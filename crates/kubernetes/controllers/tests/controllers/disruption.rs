@@ -1,6 +1,7 @@
-//! Budgets of Pods whose controller is a custom resource.
+//! Budgets without Pods, and of Pods whose controller is a custom resource.
 
 use super::*;
+use k8s_openapi::api::core::v1::Event;
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetStatus};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 
@@ -47,6 +48,21 @@ async fn budget_uses_scale_subresource_of_custom_controller() {
         conditions.iter().any(|condition| {
             condition.reason == "SyncFailed"
                 && condition.message == "hermits.example.com does not implement the scale subresource"
+        })
+    });
+    env.stop().await;
+}
+
+#[tokio::test]
+async fn a_budget_that_selects_no_pod_gets_an_event() {
+    let env = TestEnv::start();
+    env.create::<PodDisruptionBudget>(json!({"metadata": {"name": "typo", "namespace": "default"},
+            "spec": {"minAvailable": 1, "selector": {"matchLabels": {"app": "none"}}}}))
+        .await;
+    eventually!("the Event", {
+        let events = env.client.list::<Event>("default", &ListOptions::default()).await.unwrap();
+        events.iter().any(|event| {
+            event.reason.as_deref() == Some("NoPods") && event.involved_object.name.as_deref() == Some("typo")
         })
     });
     env.stop().await;
