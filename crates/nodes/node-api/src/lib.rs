@@ -120,7 +120,7 @@ pub struct JoinResponse {
     pub certificate: String,
 }
 
-/// The header of a join response that holds the server's time, in milliseconds since the Unix epoch.
+/// The header of a join or health response that holds the server's time, in milliseconds since the Unix epoch.
 pub const SERVER_TIME_HEADER: &str = "x-server-time";
 
 /// Returns the URL path for joining and for certificate renewal.

@@ -5,6 +5,7 @@
 //! 3. To resume the node, the host restores the VM with a [`ResumeMessage`] on that drive. The drive works without a
 //!    network, which matters because the VM's connections ended with its NAT.
 //! 4. The agent corrects the clock, reseeds the random number generator, renews its credentials and thaws the containers.
+//! 5. The message has aged on its way, so the agent corrects the clock again with the API server's time.
 //!
 //! `POST /thaw` waits for step 4, or cancels a suspension after step 1. Both requests are idempotent.
 

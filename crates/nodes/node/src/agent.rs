@@ -9,7 +9,7 @@ mod pods;
 
 pub(crate) use bootstrap::Platform;
 
-use crate::boot::{console, init};
+use crate::boot::{clock, console, init};
 use crate::container::Runtime;
 use crate::container::memory::PodMemory;
 use crate::events::{EventOptions, recorder};
@@ -131,6 +131,7 @@ async fn run_tasks(platform: Platform) -> Result<Infallible, BoxError> {
         memory_pressure,
     );
     tasks.spawn("keep-alive", heartbeats);
+    tasks.spawn("clock", clock::round_trip::correct_after_resumes(transport.clone(), node.config.cluster.clone()));
     tasks.spawn("certificate", async move { transport.renew_periodically().await });
     let (recorder, write_events) =
         recorder(node.client.clone(), node.config.node_name.clone(), EventOptions::default());

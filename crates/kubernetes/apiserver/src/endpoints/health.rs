@@ -55,7 +55,10 @@ impl Health {
         } else {
             (StatusCode::OK, "ok".to_owned())
         };
-        Some(respond::with_content_type(status, TEXT, text))
+        let mut response = respond::with_content_type(status, TEXT, text);
+        // A resumed node corrects its clock with this.
+        response.headers_mut().insert(node_api::SERVER_TIME_HEADER, jiff::Timestamp::now().as_millisecond().into());
+        Some(response)
     }
 
     fn checks(&self, endpoint: &str) -> Vec<(&'static str, bool)> {

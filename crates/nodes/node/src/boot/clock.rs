@@ -1,5 +1,7 @@
 //! Sets the system clock from the hardware clock, which keeps running while the VM is paused or saved.
 
+pub(crate) mod round_trip;
+
 use rustix::time::{ClockId, Timespec, clock_gettime, clock_settime};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -47,7 +49,7 @@ fn needs_correction(system_before: i64, hardware: i64, system_after: i64, may_be
 }
 
 /// Sets the system clock to the time at which the host resumed the VM. If the VM stayed paused after that, the hardware
-/// clock corrects it.
+/// clock corrects it. [`round_trip`] removes the remaining error once the containers run.
 pub(crate) fn set_after_resume(since_epoch: Duration) -> io::Result<()> {
     clock_settime(ClockId::Realtime, Timespec::try_from(since_epoch).map_err(io::Error::other)?)?;
     if let Err(error) = catch_up() {
