@@ -24,9 +24,9 @@ use crate::auth::authorization::Authorizer;
 use crate::concurrency::limiter::ConcurrencyLimiter;
 use crate::concurrency::offload::Task;
 use crate::endpoints::Endpoints;
-use crate::http_util::{bodies, delivery, respond};
+use crate::http_util::{bodies, delivery, pretty, respond};
 use crate::options::Options;
-use crate::request::{ClusterScope, ParsedRequest, ROOT_CLUSTER, RequestContext, RequestInfo, parse};
+use crate::request::{ClusterScope, ParsedRequest, ROOT_CLUSTER, RequestContext, RequestInfo, parse, query};
 use crate::storage::{Reader, Storage};
 use apimachinery::auth::{USER_ANONYMOUS, UserInfo};
 use apimachinery::status::ApiError;
@@ -92,6 +92,7 @@ impl FilterChain {
         let accept_encoding = request.headers().get(header::ACCEPT_ENCODING).cloned();
         let is_network = matches!(caller, Caller::Network(_));
         let is_head = request.method() == http::Method::HEAD;
+        let is_pretty = is_network && wants_indentation(request.method(), request.uri());
         let encoding = respond::accepted_encoding(request.headers());
         let needs_id = is_network || self.auditor_of(caller).is_some();
         let id = if needs_id { audit::id(request.headers()) } else { String::new() };
@@ -114,7 +115,12 @@ impl FilterChain {
         if let Some(accept_encoding) = accept_encoding {
             headers.insert(header::ACCEPT_ENCODING, accept_encoding);
         }
-        let response = respond::compress(&headers, response, self.options.gzip_threshold).await;
+        // Compressing the indented text would let a client cause much work without receiving much data.
+        let response = if is_pretty {
+            pretty::indent(response)
+        } else {
+            respond::compress(&headers, response, self.options.gzip_threshold).await
+        };
         let socket = caller.peer().and_then(Peer::sessions).and_then(|connection| connection.socket.get());
         let mut response = delivery::track(response, socket, stall_timeout);
         if let Ok(id) = HeaderValue::try_from(id) {
@@ -284,4 +290,15 @@ impl FilterChain {
         let work = pin!(self.serve_offloadable(Task::Shared, context, request, audit_details));
         if long_running { work.await } else { deadline::with_timeout(self.options.request_timeout, work).await }
     }
+}
+
+/// Whether a request has the parameter `pretty`. It does not apply to watches, streams and proxied requests.
+fn wants_indentation(method: &http::Method, uri: &http::Uri) -> bool {
+    // Most requests need not be parsed twice.
+    if !uri.query().is_some_and(|text| text.contains("pretty")) {
+        return false;
+    }
+    let Ok(parsed) = parse(method, uri) else { return false };
+    let info = parsed.resolve(ROOT_CLUSTER);
+    query::flag(&info, "pretty") && !is_long_running(&info)
 }

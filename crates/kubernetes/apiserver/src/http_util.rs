@@ -4,5 +4,6 @@ pub(crate) mod bodies;
 pub(crate) mod delivery;
 pub(crate) mod headers;
 pub(crate) mod long_running;
+pub(crate) mod pretty;
 pub(crate) mod respond;
 pub(crate) mod streaming;

@@ -22,6 +22,7 @@ use apimachinery::openapi::OpenApi;
 use apimachinery::status::ApiError;
 use documents::Documents;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -61,9 +62,14 @@ impl Compiled for ApiDocuments {
 }
 
 impl ApiDocuments {
-    fn from_parts(definitions: Vec<Arc<ResourceDefinition>>, openapi: impl Into<Arc<OpenApi>>) -> Self {
+    /// `custom` is the range of `definitions` that come from the cluster's own CRDs and bindings.
+    fn from_parts(
+        definitions: Vec<Arc<ResourceDefinition>>,
+        custom: Range<usize>,
+        openapi: impl Into<Arc<OpenApi>>,
+    ) -> Self {
         Self {
-            documents: Documents::new(&definitions),
+            documents: Documents::new(&definitions, &custom),
             openapi: openapi.into(),
             footprint: Footprint::new(definitions.len() * DISCOVERY_BYTES_PER_KIND),
             openapi_footprint: Footprint::default(),
@@ -86,18 +92,19 @@ impl ApiDocuments {
     }
 
     fn new(definitions: Vec<Arc<ResourceDefinition>>) -> Self {
-        Self::with_default_kinds(definitions, BTreeSet::new())
+        Self::with_default_kinds(definitions, 0..0, BTreeSet::new())
     }
 
     fn with_default_kinds(
         definitions: Vec<Arc<ResourceDefinition>>,
+        custom: Range<usize>,
         default_kinds: BTreeSet<GroupVersionKind>,
     ) -> Self {
         let components = apimachinery::builtin::components();
         let components: BTreeMap<_, _> =
             components.iter().map(|(name, schema)| (name.clone(), Arc::clone(schema))).collect();
         let openapi = OpenApi::with_components(definitions.clone(), components).with_default_kinds(default_kinds);
-        Self::from_parts(definitions, openapi)
+        Self::from_parts(definitions, custom, openapi)
     }
 
     /// Lists the operator's groups last. If two groups have a resource of the same name, kubectl uses the first.
@@ -105,10 +112,10 @@ impl ApiDocuments {
         let operator_suffix = format!(".{}", api::GROUP);
         let mut definitions = self.definitions.clone();
         definitions.sort_by_key(|definition| definition.gvk.group.ends_with(operator_suffix.as_str()));
-        Self::from_parts(definitions, Arc::clone(&self.openapi))
+        Self::from_parts(definitions, 0..0, Arc::clone(&self.openapi))
     }
 
-    /// Builds the documents for these kinds plus `custom`, of which `default_kinds` have no stored CRD.
+    /// Builds the documents for these kinds plus `custom`, whose last ones are `default_kinds`, without a stored CRD.
     fn with_custom_kinds(&self, custom: &[Arc<ResourceDefinition>], default_kinds: BTreeSet<GroupVersionKind>) -> Self {
         // A cluster's own CRD replaces a kcp kind of the same name.
         let is_kept = |built_in: &&Arc<ResourceDefinition>| {
@@ -117,10 +124,13 @@ impl ApiDocuments {
                 .any(|kind| kind.gvk.group == built_in.gvk.group && kind.names.plural == built_in.names.plural)
         };
         let definitions: Vec<_> = self.definitions.iter().filter(is_kept).chain(custom).cloned().collect();
+        // The default kinds stay last, so that they hide no resource that the cluster has installed.
+        let installed = (definitions.len() - custom.len())..(definitions.len() - default_kinds.len());
         if definitions.len() < self.definitions.len() + custom.len() {
-            return Self::with_default_kinds(definitions, default_kinds);
+            return Self::with_default_kinds(definitions, installed, default_kinds);
         }
-        Self::from_parts(definitions, OpenApi::over(&self.openapi, custom.to_vec()).with_default_kinds(default_kinds))
+        let openapi = OpenApi::over(&self.openapi, custom.to_vec()).with_default_kinds(default_kinds);
+        Self::from_parts(definitions, installed, openapi)
     }
 
     /// Whether this set contains the group version of an API path or an OpenAPI v3 path.

@@ -51,6 +51,59 @@ async fn discovery_lists_the_served_resources() {
 }
 
 #[tokio::test]
+async fn the_order_of_custom_groups_does_not_depend_on_their_kinds() {
+    let env = start().await;
+    let admin = env.admin("root").await;
+    for (group, version, plural, kind) in [
+        ("a.example", "v1alpha1", "backups", "Backup"),
+        ("b.example", "v1", "backups", "Backup"),
+        ("c.example", "v1", "archives", "Archive"),
+    ] {
+        let schema = json!({"openAPIV3Schema": {"type": "object"}});
+        let versions = json!([{"name": version, "served": true, "storage": true, "schema": schema}]);
+        let crd = json!({"metadata": {"name": format!("{plural}.{group}")}, "spec": {"group": group,
+            "scope": "Namespaced", "names": {"plural": plural, "kind": kind}, "versions": versions}});
+        let path = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+        let created = send_with(&admin, "POST", path, &[], crd.to_string().into()).await;
+        assert_eq!(created.status, 201, "{}", created.text());
+    }
+    let last_names = |groups: &Value, pointer: &str| -> Vec<Value> {
+        let groups = groups.as_array().unwrap();
+        groups[groups.len() - 3..].iter().map(|group| group.pointer(pointer).unwrap().clone()).collect()
+    };
+    let legacy = get(&admin, "/apis").await.json();
+    assert_eq!(last_names(&legacy["groups"], "/name"), ["b.example", "c.example", "a.example"]);
+    let aggregated = send_with(&admin, "GET", "/apis", &[("accept", AGGREGATED)], Bytes::new()).await.json();
+    assert_eq!(last_names(&aggregated["items"], "/metadata/name"), ["a.example", "b.example", "c.example"]);
+}
+
+#[tokio::test]
+async fn pretty_indents_objects_lists_errors_and_discovery_but_no_watch() {
+    let env = start().await;
+    let admin = env.admin("root").await;
+    for path in ["/api/v1/namespaces/default", "/api/v1/namespaces", "/api/v1/namespaces/none", "/apis"] {
+        let plain = get(&admin, &format!("{path}?pretty=false")).await;
+        let pretty = get(&admin, &format!("{path}?pretty=true")).await;
+        assert!(!plain.text().contains("\n  "), "{}", plain.text());
+        assert!(pretty.text().starts_with("{\n  \""), "{}", pretty.text());
+        assert_eq!((pretty.status, &pretty.json()["kind"]), (plain.status, &plain.json()["kind"]));
+    }
+    let watch = get(&admin, "/api/v1/namespaces?watch=true&timeoutSeconds=1&pretty=true").await.text();
+    let first_event: Value = serde_json::from_str(watch.lines().next().unwrap()).unwrap();
+    assert_eq!(first_event["type"], "ADDED");
+}
+
+#[tokio::test]
+async fn a_health_response_has_the_time_of_the_server() {
+    let env = start().await;
+    let client = env.anonymous();
+    let before = jiff::Timestamp::now().as_millisecond();
+    let response = get(&client, "/clusters/root/livez/ping").await;
+    let time: i64 = response.headers[node_api::SERVER_TIME_HEADER].to_str().unwrap().parse().unwrap();
+    assert!((before..=jiff::Timestamp::now().as_millisecond()).contains(&time), "{time}");
+}
+
+#[tokio::test]
 async fn openapi_v2_and_v3_are_served() {
     let env = start().await;
     let admin = env.admin("root").await;

@@ -5,6 +5,7 @@ use apimachinery::definition::{ResourceDefinition, Scope};
 use bytes::Bytes;
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, HashMap};
+use std::ops::Range;
 use std::sync::Arc;
 use uuid::Uuid;
 
@@ -33,12 +34,17 @@ pub(crate) struct Documents {
 /// An API group with the definitions of each version.
 struct Group<'a> {
     name: &'a str,
+    /// Whether only the cluster's own CRDs or bindings give the group its place in the list.
+    is_custom: bool,
     versions: Vec<(&'a str, Vec<&'a ResourceDefinition>)>,
 }
 
 impl Documents {
-    pub(super) fn new(definitions: &[Arc<ResourceDefinition>]) -> Self {
-        let groups = group_definitions(definitions);
+    /// `custom` is the range of `definitions` that come from the cluster's own CRDs and bindings. Their groups are
+    /// sorted as in Kubernetes, because kubectl resolves an ambiguous resource name to the first group that has it.
+    pub(super) fn new(definitions: &[Arc<ResourceDefinition>], custom: &Range<usize>) -> Self {
+        let mut groups = group_definitions(definitions, custom);
+        custom_groups(&mut groups).sort_by_cached_key(first_api_service_name);
         let mut by_path = BTreeMap::new();
         let core: Vec<&str> =
             groups.iter().filter(|g| g.name.is_empty()).flat_map(|g| g.versions.iter().map(|(v, _)| *v)).collect();
@@ -64,6 +70,8 @@ impl Documents {
                 by_path.insert(path, Document::new(&resource_list(group.name, version, definitions)));
             }
         }
+        // Unlike the legacy list, aggregated discovery ignores the versions.
+        custom_groups(&mut groups).sort_by_key(|group| group.name);
         let aggregate = |is_core: bool| {
             let items: Vec<Value> =
                 groups.iter().filter(|g| g.name.is_empty() == is_core).map(aggregated_group).collect();
@@ -92,13 +100,25 @@ impl Documents {
     }
 }
 
-fn group_definitions(definitions: &[Arc<ResourceDefinition>]) -> Vec<Group<'_>> {
+/// The custom groups, which are adjacent.
+fn custom_groups<'a, 'b>(groups: &'b mut [Group<'a>]) -> &'b mut [Group<'a>] {
+    let start = groups.iter().take_while(|group| !group.is_custom).count();
+    let count = groups.iter().filter(|group| group.is_custom).count();
+    &mut groups[start..start + count]
+}
+
+/// The lowest name among the APIServices of a group, each of which is `<version>.<group>`.
+fn first_api_service_name(group: &Group<'_>) -> Option<String> {
+    group.versions.iter().map(|(version, _)| format!("{version}.{}", group.name)).min()
+}
+
+fn group_definitions<'a>(definitions: &'a [Arc<ResourceDefinition>], custom: &Range<usize>) -> Vec<Group<'a>> {
     let mut groups: Vec<Group<'_>> = Vec::new();
     let (mut group_indices, mut version_indices) = (HashMap::new(), HashMap::new());
-    for definition in definitions {
+    for (position, definition) in definitions.iter().enumerate() {
         let gvk = &definition.gvk;
         let index = *group_indices.entry(&gvk.group).or_insert_with(|| {
-            groups.push(Group { name: &gvk.group, versions: Vec::new() });
+            groups.push(Group { name: &gvk.group, is_custom: custom.contains(&position), versions: Vec::new() });
             groups.len() - 1
         });
         let versions = &mut groups[index].versions;
