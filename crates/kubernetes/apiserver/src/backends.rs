@@ -60,6 +60,10 @@ impl Dialer {
         self.tunnels.as_ref()?.wake_if_suspended(cluster).await
     }
 
+    pub(crate) fn is_suspended(&self, cluster: &str) -> bool {
+        self.tunnels.as_ref().is_some_and(|tunnels| tunnels.is_suspended(cluster))
+    }
+
     pub(crate) fn is_asleep(&self, cluster: &str) -> bool {
         self.tunnels.as_ref().is_some_and(|tunnels| tunnels.is_asleep(cluster))
     }

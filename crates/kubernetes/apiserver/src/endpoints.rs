@@ -300,8 +300,8 @@ impl Endpoints {
             request = request.map(|body| respond::limit_body(body, max_bytes));
             return handler.connect(&context, object, request).await;
         }
-        if sleep::is_kubectl_reading_pods(resource, attributes, request.headers()) {
-            return Box::pin(self.serve_with_sleep_warning(context, cluster, attributes, request)).await;
+        if let Some(read) = sleep::ToolRead::of(resource, &attributes.verb, request.headers()) {
+            return Box::pin(self.serve_tool_read(read, context, cluster, attributes, request)).await;
         }
         self.serve_stored(context, cluster, attributes, request).await
     }

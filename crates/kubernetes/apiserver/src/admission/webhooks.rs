@@ -8,6 +8,7 @@ mod sleep;
 mod tests;
 
 use super::{AdmissionController, Configuration, Permissions, Reinvocation, Review};
+use crate::backends::webhook::wake::retry_after_wake;
 use crate::concurrency::offload;
 use crate::expressions::{Activation, Expression, Inputs, PolicyVariables};
 use crate::storage::Kind;
@@ -222,7 +223,7 @@ impl WebhookCall<'_> {
             )
         };
         let body = match Box::pin(self.wake_backend()).await {
-            Some(_awake) => Box::pin(sleep::retry_after_wake(|| post(review_request.clone()))).await,
+            Some(_awake) => Box::pin(retry_after_wake(|| post(review_request.clone()))).await,
             None => post(review_request).await,
         };
         let body = body.map_err(|error| format!("failed to call webhook: {error}"))?;

@@ -10,6 +10,7 @@ mod response;
 #[cfg(test)]
 mod tests;
 mod trust;
+pub(crate) mod wake;
 
 pub use address_guard::{Network, ParseNetworkError};
 pub(crate) use pool::Pool;

@@ -19,6 +19,8 @@ mod write;
 pub(super) use consumers::serve_consumers;
 
 use crate::admission::RequestScope;
+use crate::auth::author::Author;
+use crate::backends::webhook::wake;
 use crate::http_util::respond::with_warnings;
 use crate::registry::strategies::workspaces::check_tenant_write;
 use crate::registry::{Registry, custom_objects};
@@ -75,7 +77,14 @@ impl Registry {
         };
         let is_served = |kind: &Arc<Kind>| kind.is_stored() || subresource::is_binding(kind);
         let kind = kind.filter(is_served).ok_or_else(ApiError::no_such_path)?;
-        let response = dispatch(self, context, headers, &body, cluster_record, &kind).await?;
+        let is_from_outside =
+            cluster_record.as_ref().is_some_and(|record| Author::of(&context.user, &record.name) == Author::Outside);
+        let response = if is_from_outside && kind.has_conversion_webhook() {
+            wake::allow_for_conversions(Box::pin(dispatch(self, context, headers, &body, cluster_record, &kind)))
+                .await?
+        } else {
+            dispatch(self, context, headers, &body, cluster_record, &kind).await?
+        };
         Ok(with_warnings(response, kind.deprecation.as_slice()))
     }
 }

@@ -1,11 +1,12 @@
-//! Tells users that Pods are missing or pending because their cluster is asleep, and selects the streams that keep
-//! it awake.
+//! Tells users that Pods are missing or pending because their cluster is asleep, and selects the watches and streams that
+//! keep it awake.
 
 use super::Endpoints;
 use crate::auth::authentication::POD_NAME_KEY;
 use crate::auth::authorization::Attributes;
 use crate::backends::tunnel::StreamGuard;
-use crate::http_util::respond;
+use crate::concurrency::limiter::release_seat_during;
+use crate::http_util::respond::{self, GuardedBody};
 use crate::request::{RequestContext, ResourceRequest};
 use crate::storage::kinds::core;
 use crate::storage::meta;
@@ -16,18 +17,44 @@ use controller_runtime::{Body, ClientError};
 use http::{HeaderMap, Request, Response, header};
 use serde_json::Value;
 
-/// Whether kubectl gets or lists Pods, as it does before `logs` and `exec`. It stops there if the sleep has deleted the
-/// Pod. Other clients get no warning, which saves them a read of the store.
-pub(super) fn is_kubectl_reading_pods(
-    resource: &ResourceRequest,
-    attributes: &Attributes,
-    headers: &HeaderMap,
-) -> bool {
-    resource.resource == "pods"
-        && resource.group.is_empty()
-        && resource.subresource.is_none()
-        && matches!(attributes.verb.as_str(), "get" | "list")
-        && headers.get(header::USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"kubectl"))
+/// The header in which kubectl names its subcommand.
+const KUBECTL_COMMAND_HEADER: &str = "kubectl-command";
+
+/// A read by kubectl or Helm whose result the sleep changes. Other clients are served as usual, which saves them a read
+/// of the store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ToolRead {
+    /// kubectl gets or lists Pods, as it does before `logs` and `exec`. It stops there if the sleep has deleted the Pod.
+    Pods,
+    /// The tool shows the status of workloads, or may be waiting for it.
+    Workloads,
+    /// The watch of a command that ends only when a workload has its Pods.
+    WaitForWorkload,
+}
+
+impl ToolRead {
+    pub(super) fn of(resource: &ResourceRequest, verb: &str, headers: &HeaderMap) -> Option<Self> {
+        if resource.subresource.is_some() || !matches!(verb, "get" | "list" | "watch") {
+            return None;
+        }
+        let agent = headers.get(header::USER_AGENT)?.as_bytes();
+        let is_kubectl = agent.starts_with(b"kubectl");
+        let is_helm = agent.starts_with(b"Helm/");
+        match (resource.group.as_str(), resource.resource.as_str()) {
+            ("", "pods") if is_kubectl && verb != "watch" => Some(Self::Pods),
+            ("apps", "deployments" | "statefulsets" | "daemonsets") if is_kubectl || is_helm => {
+                match headers.get(KUBECTL_COMMAND_HEADER).and_then(|command| command.to_str().ok()) {
+                    Some("kubectl rollout status" | "kubectl wait") => {
+                        (verb == "watch").then_some(Self::WaitForWorkload)
+                    }
+                    // Helm's requests do not show whether it waits, and a repeated upgrade must not wake the cluster.
+                    None | Some("kubectl get" | "kubectl describe") => Some(Self::Workloads),
+                    Some(_) => None,
+                }
+            }
+            _ => None,
+        }
+    }
 }
 
 /// Whether a proxied request or a followed log of `user` counts as activity. Those of the cluster's own Pods do not,
@@ -37,18 +64,30 @@ pub(super) fn counts_as_activity(user: &UserInfo) -> bool {
 }
 
 impl Endpoints {
-    /// Serves a read, and adds a warning to its result or its 404 if the cluster is asleep.
-    pub(super) async fn serve_with_sleep_warning(
+    /// Serves a read. In a sleeping cluster, a wait wakes it if writes may do so, and any other read gets a warning.
+    pub(super) async fn serve_tool_read(
         &self,
+        read: ToolRead,
         context: RequestContext,
         cluster: &str,
         attributes: &Attributes,
         request: Request<Body>,
     ) -> Result<Response<Body>, ApiError> {
-        let (is_asleep, encoding) = (self.is_asleep(cluster).await?, respond::accepted_encoding(request.headers()));
+        let dialer = self.registry.dialer();
+        // The workloads of a suspended cluster keep their status.
+        let is_unaffected = read != ToolRead::Pods && dialer.is_suspended(cluster);
+        if is_unaffected || !self.is_asleep(cluster).await? {
+            return self.serve_stored(context, cluster, attributes, request).await;
+        }
+        if read == ToolRead::WaitForWorkload
+            && let Some(awake) = release_seat_during(dialer.wake_for_write(cluster)).await
+        {
+            let response = self.serve_stored(context, cluster, attributes, request).await?;
+            return Ok(response.map(|body| GuardedBody::wrap(body, awake, &self.stopping)));
+        }
+        let encoding = respond::accepted_encoding(request.headers());
         let response = match self.serve_stored(context, cluster, attributes, request).await {
-            result if !is_asleep => return result,
-            Err(error) if error.code == 404 => respond::status_error_in(encoding, &error),
+            Err(error) if error.code == 404 && read == ToolRead::Pods => respond::status_error_in(encoding, &error),
             result => result?,
         };
         Ok(respond::with_warnings(response, &[ASLEEP_MESSAGE.to_owned()]))
@@ -82,5 +121,43 @@ impl Endpoints {
 
     async fn is_asleep(&self, cluster: &str) -> Result<bool, ApiError> {
         Ok(self.registry.reader().sleep(cluster).await? == Some(Sleep::Asleep))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use http::HeaderValue;
+
+    #[test]
+    fn only_a_command_that_waits_for_a_workload_wakes_the_cluster() {
+        use ToolRead::{Pods, WaitForWorkload, Workloads};
+        for (agent, command, verb, (group, plural), expected) in [
+            ("kubectl/v1", Some("kubectl rollout status"), "watch", ("apps", "deployments"), Some(WaitForWorkload)),
+            ("kubectl/v1", Some("kubectl wait"), "watch", ("apps", "statefulsets"), Some(WaitForWorkload)),
+            ("kubectl/v1", Some("kubectl rollout status"), "get", ("apps", "deployments"), None),
+            ("kubectl/v1", Some("kubectl apply"), "get", ("apps", "deployments"), None),
+            ("kubectl/v1", Some("kubectl get"), "watch", ("apps", "deployments"), Some(Workloads)),
+            ("kubectl/v1", None, "watch", ("apps", "daemonsets"), Some(Workloads)),
+            ("kubectl/v1", Some("kubectl logs"), "get", ("", "pods"), Some(Pods)),
+            ("Helm/3.16.0", None, "get", ("apps", "deployments"), Some(Workloads)),
+            ("Helm/3.16.0", None, "patch", ("apps", "deployments"), None),
+            ("kustomize-controller/v1", None, "watch", ("apps", "deployments"), None),
+        ] {
+            let mut headers = HeaderMap::new();
+            headers.insert(header::USER_AGENT, HeaderValue::from_static(agent));
+            if let Some(command) = command {
+                headers.insert(KUBECTL_COMMAND_HEADER, HeaderValue::from_static(command));
+            }
+            let resource = ResourceRequest {
+                group: group.to_owned(),
+                version: "v1".to_owned(),
+                resource: plural.to_owned(),
+                namespace: None,
+                name: None,
+                subresource: None,
+            };
+            assert_eq!(ToolRead::of(&resource, verb, &headers), expected, "{agent} {command:?} {verb} {plural}");
+        }
     }
 }

@@ -9,6 +9,7 @@ mod order;
 mod preflight;
 mod stuck;
 mod suspend;
+mod tools;
 mod webhooks;
 
 use crate::ingress::{SITE_MANIFEST, expose_load_balancer};

@@ -16,12 +16,6 @@ use apimachinery::status::ApiError;
 use controller_runtime::ClientError;
 use serde_json::Value;
 use std::collections::BTreeSet;
-use std::time::Duration;
-use tokio::time::Instant;
-
-/// The time that a ready Pod gets to appear in its Service's endpoints and to listen.
-const SETTLE_TIME: Duration = Duration::from_secs(5);
-const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 impl WebhookCall<'_> {
     /// Whether a client outside the cluster needs a webhook inside it, for another object than a Pod.
@@ -95,20 +89,6 @@ fn without_managed_fields(object: &Value) -> Value {
         metadata.remove("managedFields");
     }
     object
-}
-
-/// Repeats a failed call for the [`SETTLE_TIME`].
-pub(super) async fn retry_after_wake<F: Future<Output = Result<Value, String>>>(
-    call: impl Fn() -> F,
-) -> Result<Value, String> {
-    let deadline = Instant::now() + SETTLE_TIME;
-    loop {
-        let result = call().await;
-        if result.is_ok() || Instant::now() >= deadline {
-            return result;
-        }
-        release_seat_during(tokio::time::sleep(RETRY_DELAY)).await;
-    }
 }
 
 pub(super) fn asleep_error(webhook: &str) -> ApiError {

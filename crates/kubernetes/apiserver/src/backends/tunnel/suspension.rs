@@ -42,6 +42,10 @@ impl TunnelHub {
         if clusters.is_suspended(cluster) { Some(clusters.wake(cluster).await) } else { None }
     }
 
+    pub(crate) fn is_suspended(&self, cluster: &str) -> bool {
+        self.suspended_clusters.read().as_ref().is_some_and(|clusters| clusters.is_suspended(cluster))
+    }
+
     pub(crate) fn is_asleep(&self, cluster: &str) -> bool {
         self.suspended_clusters.read().as_ref().is_some_and(|clusters| clusters.is_asleep(cluster))
     }
@@ -52,7 +56,7 @@ impl TunnelHub {
     }
 
     pub(crate) fn refuse_if_suspended(&self, cluster: &str) -> Result<(), ApiError> {
-        if self.suspended_clusters.read().as_ref().is_some_and(|clusters| clusters.is_suspended(cluster)) {
+        if self.is_suspended(cluster) {
             let message = "the cluster's nodes are suspended; `cluster wake` resumes them, or says why not";
             return Err(ApiError::unavailable(message));
         }

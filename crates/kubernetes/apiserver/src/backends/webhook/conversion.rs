@@ -1,8 +1,9 @@
 //! CRD conversion webhooks (`ConversionReview`).
 
-use super::Client;
+use super::{Client, wake};
 use crate::backends::Dialer;
 use crate::storage::conversion::{ConversionWebhook, ConversionWebhookFactory};
+use crate::storage::tenancy::ASLEEP_MESSAGE;
 use crate::storage::{LogicalClusterRecord, Reader};
 use apimachinery::status::ApiError;
 use async_trait::async_trait;
@@ -24,6 +25,30 @@ pub(crate) fn factory(dialer: Arc<Dialer>) -> ConversionWebhookFactory {
     Box::new(move |config| Box::new(ConversionClient { client: Client::new(config), dialer: Arc::clone(&dialer) }))
 }
 
+impl ConversionClient {
+    /// Posts a review, after waking the cluster if the webhook runs in it.
+    async fn call(
+        &self,
+        reader: &Reader,
+        cluster_record: &LogicalClusterRecord,
+        review: Value,
+    ) -> Result<Value, String> {
+        let post = |review: Value| self.client.call(&self.dialer, reader, cluster_record, review, TIMEOUT);
+        if !self.client.is_service() {
+            return post(review).await;
+        }
+        let cluster = &cluster_record.name;
+        let result = match wake::for_conversion(&self.dialer, cluster).await {
+            Some(_awake) => wake::retry_after_wake(|| post(review.clone())).await,
+            None => post(review).await,
+        };
+        match result {
+            Err(_) if self.dialer.is_asleep(cluster) => Err(ASLEEP_MESSAGE.to_owned()),
+            result => result,
+        }
+    }
+}
+
 #[async_trait]
 impl ConversionWebhook for ConversionClient {
     async fn convert(
@@ -42,7 +67,7 @@ impl ConversionWebhook for ConversionClient {
         let uid = uuid::Uuid::new_v4().to_string();
         let request = json!({"uid": uid, "desiredAPIVersion": target_version, "objects": objects});
         let review = json!({"kind": "ConversionReview", "apiVersion": "apiextensions.k8s.io/v1", "request": request});
-        let response = self.client.call(&self.dialer, reader, cluster_record, review, TIMEOUT).await;
+        let response = self.call(reader, cluster_record, review).await;
         let result = response
             .and_then(|review| parse_response(&uid, review))
             .map_err(|error| format!("failed: {error}"))
