@@ -1,6 +1,6 @@
 //! The steps that every HTTP proxy takes. Each proxy adds its own routing, limits and further header rules.
 
-use crate::tcp::copy_until_idle;
+use crate::tcp::{copy_until_idle, copy_with_resets};
 use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
@@ -71,4 +71,15 @@ pub async fn upgraded(client: OnUpgrade, backend: OnUpgrade) -> hyper::Result<(T
 pub async fn copy_upgraded(client: OnUpgrade, backend: OnUpgrade, idle_timeout: Duration) -> Result<(), BoxError> {
     let (client, backend) = upgraded(client, backend).await?;
     Ok(copy_until_idle(client, backend, idle_timeout).await?)
+}
+
+/// Like [`copy_upgraded`], but passes on a reset. The servers must have enabled their sockets' `ResetSwitch`.
+#[doc(hidden)]
+pub async fn copy_upgraded_with_resets(
+    client: OnUpgrade,
+    backend: OnUpgrade,
+    idle_timeout: Duration,
+) -> Result<(), BoxError> {
+    let (client, backend) = upgraded(client, backend).await?;
+    Ok(copy_with_resets(client, backend, idle_timeout).await?)
 }

@@ -1,8 +1,18 @@
 //! Accepts TCP connections, and copies data between connections.
 
 mod copying;
+mod framed;
+mod resetting;
+#[cfg(test)]
+mod tests;
 
+#[doc(hidden)]
+pub use copying::copy_with_resets;
 pub use copying::{copy_until_closed, copy_until_idle};
+#[doc(hidden)]
+pub use framed::FramedStream;
+#[doc(hidden)]
+pub use resetting::{ResetSwitch, ResettingSocket};
 
 use crate::drain::Drain;
 use std::convert::Infallible;
@@ -184,12 +194,13 @@ impl<'a> Acceptor<'a> {
     }
 }
 
-/// Forwards each connection of `listener` to `target`. After an error, the client sees its connection close.
+/// Forwards each connection of `listener` to `target`. A reset of either side resets the other.
 pub async fn forward(listener: TcpListener, target: SocketAddr) -> Infallible {
     let forward_connection = move |client: TcpStream, _| async move {
         let server = TcpStream::connect(target).await?;
         server.set_nodelay(true)?;
-        copying::copy_both_ways(client, server, Duration::MAX, FORWARD_BUFFER_BYTES).await
+        let (client, server) = (ResettingSocket::new(client), ResettingSocket::new(server));
+        copying::copy_both_ways(client, server, Duration::MAX, FORWARD_BUFFER_BYTES, copying::OnReadError::Abort).await
     };
     Acceptor::new(&listener, "a port forwarder").serve(forward_connection).await
 }

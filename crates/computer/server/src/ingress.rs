@@ -239,6 +239,7 @@ impl ingress::Clusters for HostedClusters {
         address: SocketAddr,
     ) -> Result<Box<dyn ingress::Stream>, BoxError> {
         self.link.check()?;
-        Ok(self.exhausted.end_at_limit(cluster, TunnelHub::connect(&self.tunnels, cluster, node, address).await?))
+        let stream = self.tunnels.connect_with_resets(cluster, node, address).await?;
+        Ok(self.exhausted.end_at_limit(cluster, stream))
     }
 }

@@ -37,7 +37,7 @@ pub(crate) enum Destination<'a> {
 /// A resolved destination.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Location {
-    node: String,
+    pub(crate) node: String,
     /// The address to which the node connects.
     pub(crate) address: SocketAddr,
 }

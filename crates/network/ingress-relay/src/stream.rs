@@ -4,7 +4,7 @@
 //! local connection. A slow reader therefore slows down only the writer of its own stream.
 
 use crate::frame::Close;
-use crate::session::{Channel, Incoming, cost};
+use crate::session::{Channel, Incoming, Side, cost};
 use parking_lot::Mutex;
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -51,7 +51,8 @@ impl Progress {
     }
 }
 
-/// Copies data between a channel and a local connection until either ends.
+/// Copies data between a channel and a local connection until either ends. After a failure, a subscriber drops its
+/// connection without a shutdown, which resets it. The relay reads the failure from `progress`.
 pub(crate) async fn pump(channel: Channel, connection: Box<dyn Stream>, progress: &Progress) {
     let (mut reader, mut writer) = tokio::io::split(connection);
     let send = async {
@@ -94,6 +95,10 @@ pub(crate) async fn pump(channel: Channel, connection: Box<dyn Stream>, progress
         () = progress.idle_for(IDLE_TIMEOUT) => Close::new(Close::GOING_AWAY, "the connection was idle"),
     };
     progress.close.get_or_init(|| close.clone());
+    if !close.is_normal() && channel.side() == Side::Subscriber {
+        drop((reader, writer));
+        return channel.close(close).await;
+    }
     let _ = writer.shutdown().await;
     channel.close(close).await;
     // Closing a connection that has unread data resets it, and its peer could lose the data that was just written.

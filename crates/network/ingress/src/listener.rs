@@ -22,7 +22,7 @@ use tokio::sync::{Notify, watch};
 use transport::drain::{self, HeldBody};
 use transport::http_server::Config;
 use transport::owners::{Forwarded, Handler, Upstreams};
-use transport::tcp::Listener;
+use transport::tcp::{Listener, ResetSwitch};
 
 /// The name under which the proxies of the replicas reach each other.
 const SERVICE: &str = "ingress";
@@ -41,18 +41,21 @@ pub(crate) struct Connection {
     pub(crate) upstreams: Option<Upstreams<Incoming>>,
     /// Whether another replica has accepted the client's connection, and forwards its requests.
     is_forwarded: bool,
+    /// It has no effect on a forwarded connection, whose TLS reports a failure.
+    reset_switch: ResetSwitch,
     permit: Mutex<Option<Permit>>,
     evicted: Notify,
 }
 
 impl Connection {
-    fn new(context: &Context, peer: IpAddr) -> Self {
+    fn new(context: &Context, peer: IpAddr, reset_switch: ResetSwitch) -> Self {
         Self {
             peer,
             tls_cluster: OnceLock::new(),
             open_requests: watch::Sender::new(0),
             upstreams: context.replicas.as_ref().map(|replicas| Upstreams::new(replicas.owners.clone(), SERVICE, peer)),
             is_forwarded: false,
+            reset_switch,
             permit: Mutex::default(),
             evicted: Notify::new(),
         }
@@ -100,7 +103,7 @@ pub(crate) async fn serve(context: Arc<Context>, listener: Listener) -> Result<(
     let acceptor = listener.acceptor("the ingress").with_drain(&context.drain);
     let mut unassigned = VecDeque::new();
     while let Some(socket) = shutdown.unless_triggered(ClientSocket::accept(acceptor, options.idle_timeout)).await {
-        let connection = Arc::new(Connection::new(&context, socket.peer));
+        let connection = Arc::new(Connection::new(&context, socket.peer, socket.reset_switch.clone()));
         evict_oldest_if_full(&mut unassigned, options.max_unassigned_connections);
         unassigned.push_back(Arc::downgrade(&connection));
         let (context, tracked) = (context.clone(), context.drain.connection());
@@ -124,7 +127,8 @@ pub(crate) fn serve_replicas(context: &Arc<Context>, tasks: &TaskSet) {
     let context = context.clone();
     let handler: Handler = Box::new(move |stream, peer| {
         let (context, tracked) = (context.clone(), context.drain.connection());
-        let connection = Arc::new(Connection { is_forwarded: true, ..Connection::new(&context, peer) });
+        let connection =
+            Arc::new(Connection { is_forwarded: true, ..Connection::new(&context, peer, ResetSwitch::default()) });
         Box::pin(async move {
             let serving = serve_http(context.clone(), connection, &tracked, stream);
             if let Some(Err(error)) = context.drain.unless_stopped(&context.shutdown, tracked.run(serving)).await {
@@ -180,7 +184,9 @@ async fn serve_http(
                 Forwarded::receive(&mut request);
                 context.synced().await;
             }
-            let mut response = proxy::handle(&context, connection, request).await;
+            let version = request.version();
+            let mut response = proxy::handle(&context, connection.clone(), request).await;
+            connection.reset_switch.enable_for(version, &response);
             tracked.finish_response(&mut response);
             Ok::<_, Infallible>(response.map(|body| HeldBody::new(body, Some(hold))))
         })

@@ -239,7 +239,7 @@ fn spawn_relay(context: &Context, cluster: &Arc<str>, client: OnUpgrade, backend
     let relaying = async move {
         let _guards = (guard, hold);
         tokio::select! {
-            result = transport::proxy::copy_upgraded(client, backend, idle_timeout) => result,
+            result = transport::proxy::copy_upgraded_with_resets(client, backend, idle_timeout) => result,
             Some(()) = access_end => Err(BoxError::from(Error::AccessEnded)),
         }
     };

@@ -6,9 +6,8 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep};
-use transport::tcp::Acceptor;
+use transport::tcp::{Acceptor, ResetSwitch, ResettingSocket};
 
 /// The first byte of a TLS connection. No HTTP request starts with it.
 const TLS_HANDSHAKE_RECORD: u8 = 0x16;
@@ -16,7 +15,8 @@ const TLS_HANDSHAKE_RECORD: u8 = 0x16;
 /// A client's connection. Reads and writes fail once no data has moved in either direction for the idle timeout.
 pub(crate) struct ClientSocket {
     pub(crate) peer: IpAddr,
-    stream: TcpStream,
+    pub(crate) reset_switch: ResetSwitch,
+    stream: ResettingSocket,
     idle_timeout: Duration,
     idle_deadline: Pin<Box<Sleep>>,
 }
@@ -25,14 +25,15 @@ impl ClientSocket {
     /// Waits for the next connection.
     pub(crate) async fn accept(acceptor: Acceptor<'_>, idle_timeout: Duration) -> Self {
         let (stream, peer) = acceptor.accept().await;
+        let (stream, reset_switch) = ResettingSocket::with_switch(stream);
         let idle_deadline = Box::pin(tokio::time::sleep(idle_timeout));
-        Self { peer: peer.ip().to_canonical(), stream, idle_timeout, idle_deadline }
+        Self { peer: peer.ip().to_canonical(), reset_switch, stream, idle_timeout, idle_deadline }
     }
 
     /// Waits for the first byte without consuming it, and returns whether it begins a TLS handshake.
     pub(crate) async fn starts_with_tls(&self) -> io::Result<bool> {
         let mut first_byte = [0];
-        self.stream.peek(&mut first_byte).await?;
+        self.stream.get_ref().peek(&mut first_byte).await?;
         Ok(first_byte == [TLS_HANDSHAKE_RECORD])
     }
 

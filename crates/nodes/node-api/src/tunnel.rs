@@ -8,7 +8,7 @@
 //! | `POST /exec/<ns>/<pod>/<uid>/<container>?` [`ExecOptions`] | [`frame`](crate::frame)s both ways |
 //! | `POST /attach/<ns>/<pod>/<uid>/<container>?` [`ExecOptions`] | frames both ways |
 //! | `POST /portforward/<ns>/<pod>/<uid>?port=N` | raw bytes both ways |
-//! | `CONNECT <address>:<port>` | a TCP connection from the node, to a Pod or to the node itself |
+//! | `CONNECT <address>:<port>` | a TCP connection from the node, to a Pod or to the node itself. See [`FRAMES_HEADER`] |
 //! | `POST /flush` | `ok`, after the cached data of all persistent volumes is on their disks |
 //! | `POST /check-sizes` | `ok`. The agent soon asks for the sizes of its volumes, which it otherwise does once a minute |
 //! | `POST /freeze` | [`Frozen`](crate::suspension::Frozen), once the node is ready to be [suspended](crate::suspension) |
@@ -32,6 +32,11 @@ pub const HANDOVER_HEADER: &str = "socialweb-tunnel-handover";
 pub const LINK_HANDOVER_HEADER: &str = "socialweb-link-handover";
 /// The request with which a server process that is being replaced sends the agent to its successor.
 pub const HANDOVER_PATH: &str = "/handover";
+/// The header with which the server offers, and the agent accepts, frames in the data of a `CONNECT` stream. A frame is a
+/// big-endian `u16` and that many bytes. A direction that ends without an empty frame has been reset. Earlier releases
+/// ignore the header, and send plain bytes.
+#[doc(hidden)]
+pub const FRAMES_HEADER: &str = "socialweb-frames";
 /// The header that replaces the query if the URI would be longer than [`MAX_URI_BYTES`].
 pub const QUERY_HEADER: &str = "socialweb-query";
 /// The longest URI of a request. Agents of earlier releases, which ignore [`QUERY_HEADER`], reject headers of this size.

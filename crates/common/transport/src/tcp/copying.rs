@@ -1,6 +1,7 @@
 //! Copies data between two connections. If one of them fails, the data that it has sent is still delivered.
 
 use super::Stream;
+use super::framed::MAX_PAYLOAD_BYTES;
 use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -15,13 +16,35 @@ const MAX_DISCARDED_BYTES: u64 = 1 << 20;
 /// Copies data in both directions until both ends have closed. Fails with [`io::ErrorKind::TimedOut`] if neither has
 /// sent anything for `idle_timeout`, even on a half-closed connection. After an error in one direction, the other one
 /// continues until it ends or is idle for a minute.
+///
+/// A failed connection appears closed to the other one, so use it only for a protocol that marks its own end, such as SSH.
 pub async fn copy_until_idle(client: impl Stream, backend: impl Stream, idle_timeout: Duration) -> io::Result<()> {
-    copy_both_ways(client, backend, idle_timeout, BUFFER_BYTES).await
+    copy_both_ways(client, backend, idle_timeout, BUFFER_BYTES, OnReadError::Close).await
 }
 
 /// Like [`copy_until_idle`], for borrowed connections that may be idle for any time.
 pub async fn copy_until_closed(client: &mut impl Stream, backend: &mut impl Stream) -> io::Result<()> {
-    copy_both_ways(client, backend, Duration::MAX, BUFFER_BYTES).await
+    copy_both_ways(client, backend, Duration::MAX, BUFFER_BYTES, OnReadError::Close).await
+}
+
+/// Like [`copy_until_idle`], but shuts a direction down only if its source has ended normally. If a read fails, it returns
+/// at once. Dropping the other connection then reports the failure to its peer, if it is a
+/// [`ResettingSocket`](super::ResettingSocket), a [`FramedStream`](super::FramedStream) or TLS.
+pub async fn copy_with_resets(
+    client: impl AsyncRead + AsyncWrite,
+    backend: impl AsyncRead + AsyncWrite,
+    idle_timeout: Duration,
+) -> io::Result<()> {
+    copy_both_ways(client, backend, idle_timeout, MAX_PAYLOAD_BYTES, OnReadError::Abort).await
+}
+
+/// What a copy does when it cannot read from a connection.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum OnReadError {
+    /// Ends that direction as if its source had closed.
+    Close,
+    /// Stops both directions without a shutdown.
+    Abort,
 }
 
 pub(super) async fn copy_both_ways(
@@ -29,12 +52,13 @@ pub(super) async fn copy_both_ways(
     backend: impl AsyncRead + AsyncWrite,
     idle_timeout: Duration,
     buffer_bytes: usize,
+    on_read_error: OnReadError,
 ) -> io::Result<()> {
     let (mut from_client, to_client) = tokio::io::split(client);
     let (from_backend, to_backend) = tokio::io::split(backend);
     let activity = Activity::default();
     let upload = async {
-        let result = copy(&mut from_client, to_backend, buffer_bytes, &activity).await;
+        let result = copy(&mut from_client, to_backend, buffer_bytes, on_read_error, &activity).await;
         if result.is_err() {
             activity.failure.notify_one();
             // Input on a closed socket, such as a ping, resets the connection and discards the unsent output.
@@ -43,7 +67,7 @@ pub(super) async fn copy_both_ways(
         result
     };
     let download = async {
-        let result = copy(from_backend, to_client, buffer_bytes, &activity).await;
+        let result = copy(from_backend, to_client, buffer_bytes, on_read_error, &activity).await;
         if result.is_err() {
             activity.failure.notify_one();
         }
@@ -52,6 +76,7 @@ pub(super) async fn copy_both_ways(
     tokio::select! {
         (uploaded, downloaded) = async { tokio::join!(upload, download) } => uploaded.and(downloaded),
         () = activity.until_idle(idle_timeout) => Err(io::ErrorKind::TimedOut.into()),
+        () = activity.abort.notified() => Err(io::ErrorKind::ConnectionReset.into()),
     }
 }
 
@@ -59,6 +84,7 @@ pub(super) async fn copy_both_ways(
 struct Activity {
     progress: Notify,
     failure: Notify,
+    abort: Notify,
 }
 
 impl Activity {
@@ -78,6 +104,7 @@ async fn copy(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
     buffer_bytes: usize,
+    on_read_error: OnReadError,
     activity: &Activity,
 ) -> io::Result<()> {
     let mut buffer = vec![0; buffer_bytes];
@@ -85,6 +112,10 @@ async fn copy(
         let length = match from.read(&mut buffer).await {
             Ok(0) => return to.shutdown().await,
             Ok(length) => length,
+            Err(error) if on_read_error == OnReadError::Abort => {
+                activity.abort.notify_one();
+                return Err(error);
+            }
             Err(error) => {
                 let _ = tokio::time::timeout(LINGER_TIMEOUT, to.shutdown()).await;
                 return Err(error);

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use transport::owners::{self, Owners};
-use transport::tcp::{Acceptor, Stream, copy_until_idle};
+use transport::tcp::{Acceptor, ResettingSocket, Stream, copy_with_resets};
 
 /// This is only a fallback. The relay applies its own limits.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -63,7 +63,8 @@ impl SharedRelay {
 
     async fn forward(&self, client: TcpStream, address: IpAddr) -> Result<(), BoxError> {
         let leader = owners::open(&*self.owners, self.name(), ROOT, "", address).await?;
-        Ok(copy_until_idle(client, leader.ok_or("this replica has become the leader")?, IDLE_TIMEOUT).await?)
+        let leader = leader.ok_or("this replica has become the leader")?;
+        Ok(copy_with_resets(ResettingSocket::new(client), leader, IDLE_TIMEOUT).await?)
     }
 
     /// Passes the connections of the other replicas to the relay. Only the leader calls this.
@@ -84,7 +85,7 @@ impl SharedRelay {
         owners::accept(&*self.owners, &mut stream).await?;
         let (near, far) = socket_pair().await?;
         self.ports.deliver(self.service, self.address, (far, SocketAddr::new(client, 0))).await?;
-        copy_until_idle(stream, near, IDLE_TIMEOUT).await
+        copy_with_resets(stream, ResettingSocket::new(near), IDLE_TIMEOUT).await
     }
 }
 

@@ -1,6 +1,5 @@
 //! The TLS client for backends: server verification and client certificates.
 
-use super::tunnel::Connection;
 use rustls::client::danger::ServerCertVerifier as _;
 use rustls::client::{VerifierBuilderError, WantsClientCert, WebPkiServerVerifier};
 use rustls::pki_types::pem::PemObject as _;
@@ -9,6 +8,7 @@ use rustls::{ClientConfig, ConfigBuilder, Error, RootCertStore};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_rustls::client::TlsStream;
+use transport::tcp::Stream;
 use transport::{roots, tls};
 
 /// How a server certificate is verified.
@@ -37,13 +37,13 @@ pub(crate) enum TlsError {
 }
 
 /// Performs the TLS handshake. `name` is the expected server name.
-pub(crate) async fn handshake(
-    connection: Connection,
+pub(crate) async fn handshake<S: Stream>(
+    connection: S,
     name: ServerName<'static>,
     verification: ServerVerification<'_>,
     client_certificate: Option<ClientCertificate>,
     timeout: Duration,
-) -> Result<TlsStream<Connection>, TlsError> {
+) -> Result<TlsStream<S>, TlsError> {
     let config = client_config(verification, client_certificate)?;
     let handshake = tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, connection);
     Ok(tokio::time::timeout(timeout, handshake).await.map_err(|_| TlsError::Timeout)??)

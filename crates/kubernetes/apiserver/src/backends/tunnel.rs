@@ -24,7 +24,7 @@ use http_body_util::{BodyExt, Empty, Limited, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use node_api::tunnel::{MAX_URI_BYTES, PROTOCOL, QUERY_HEADER};
+use node_api::tunnel::{FRAMES_HEADER, MAX_URI_BYTES, PROTOCOL, QUERY_HEADER};
 use parking_lot::{Mutex, RwLock};
 use runtime::Shrink;
 use serde_json::Value;
@@ -34,6 +34,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::Notify;
 use tokio::time::Instant;
+use transport::tcp::{FramedStream, Stream};
 
 const NODE_USER_PREFIX: &str = "system:node:";
 const MAX_STATUS_BYTES: usize = 64 * 1024;
@@ -244,6 +245,29 @@ impl TunnelHub {
         let request = Request::connect(address.to_string()).body(empty()).map_err(ApiError::internal)?;
         let response = self.send(cluster, node, request).await?;
         Ok(TokioIo::new(hyper::upgrade::on(response).await.map_err(ApiError::internal)?))
+    }
+
+    /// Like [`Self::connect`], for a proxy. Reading fails if the peer resets the connection, and dropping the stream
+    /// without a shutdown resets it. An agent of an earlier release turns both into a normal end.
+    ///
+    /// # Errors
+    /// As for [`Self::connect`].
+    #[doc(hidden)]
+    pub async fn connect_with_resets(
+        &self,
+        cluster: &str,
+        node: &str,
+        address: SocketAddr,
+    ) -> Result<Box<dyn Stream>, ApiError> {
+        let request = Request::connect(address.to_string()).header(FRAMES_HEADER, "1");
+        let request = request.body(empty()).map_err(ApiError::internal)?;
+        let response = self.send(cluster, node, request).await?;
+        let is_framed = response.headers().contains_key(FRAMES_HEADER);
+        let connection = TokioIo::new(hyper::upgrade::on(response).await.map_err(ApiError::internal)?);
+        if is_framed {
+            return Ok(Box::new(FramedStream::new(connection)));
+        }
+        Ok(Box::new(connection))
     }
 
     async fn serve(

@@ -111,8 +111,8 @@ pub(crate) async fn serve(
         return redirect(&uri);
     }
     set_path_and_query(&mut request, path, uri.query())?;
-    let connection =
-        registry.dialer().dial(cluster_record, &backend).await.map_err(|error| unreachable(error.message))?;
+    let connection = tunnels.connect_with_resets(&cluster_record.name, &backend.node, backend.address).await;
+    let connection = connection.map_err(|error| unreachable(error.message))?;
     let stream_options = tunnels.options;
     let stream_guard = counts_as_activity(user).then(|| tunnels.begin_stream(&cluster_record.name)).flatten();
     let mut response = if target.use_tls {

@@ -19,6 +19,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
+use transport::tcp::ResettingSocket;
 use transport::{http1, proxy};
 
 /// The limit on concurrent calls to the local server. It applies if the relay's own limit is higher.
@@ -79,7 +80,7 @@ async fn connect_target(target: SocketAddr) -> Result<TcpStream, String> {
 
 async fn forward_stream(channel: Channel, target: SocketAddr) {
     match connect_target(target).await {
-        Ok(connection) => stream::pump(channel, Box::new(connection), &Progress::new()).await,
+        Ok(connection) => stream::pump(channel, Box::new(ResettingSocket::new(connection)), &Progress::new()).await,
         Err(reason) => channel.close(Close::new(Close::INTERNAL_ERROR, &reason)).await,
     }
 }

@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use transport::certificates::server_config;
 use transport::http_server::Config;
-use transport::tcp::{CountedStream, Listener, Stream};
+use transport::tcp::{CountedStream, Listener, ResetSwitch, ResettingSocket, Stream};
 use transport::tls::{self, ReloadingConfig};
 use transport::{drain, key_pair};
 
@@ -50,8 +50,9 @@ pub(super) async fn serve(relay: Arc<Relay>, listener: Listener, tls: Option<Rel
             let (relay, tls) = (relay.clone(), tls.as_ref().map(ReloadingConfig::current));
             let tracked = listener.drain().connection();
             runtime::spawn(async move {
+                let (stream, reset_switch) = ResettingSocket::with_switch(stream);
                 let connection = CountedStream::new(stream, (slot, address_slot));
-                let serving = Box::pin(serve_connection(&relay, connection, peer.ip(), tls, &tracked));
+                let serving = Box::pin(serve_connection(&relay, connection, peer.ip(), tls, &tracked, reset_switch));
                 relay.shutdown.unless_triggered(tracked.run(serving)).await
             });
         }
@@ -78,11 +79,19 @@ async fn serve_connection(
     peer: IpAddr,
     tls: Option<Arc<ServerConfig>>,
     tracked: &drain::Connection,
+    reset_switch: ResetSwitch,
 ) {
     let Ok(connection) = accept_tls(relay, connection, tls).await else { return };
     let service = service_fn(|request: Request| {
-        let relay = relay.clone();
-        tracked.exchange(request.version(), async move { Ok::<_, Infallible>(relay.handle(request, peer).await) })
+        let (relay, reset_switch, version) = (relay.clone(), reset_switch.clone(), request.version());
+        tracked.exchange(version, async move {
+            let response = relay.handle(request, peer).await;
+            // A WebSocket marks its own end, and those of the relay close without a shutdown.
+            if response.status() != http::StatusCode::SWITCHING_PROTOCOLS {
+                reset_switch.enable_for(version, &response);
+            }
+            Ok::<_, Infallible>(response)
+        })
     });
     // An error here concerns only the peer, which has sent a malformed request or disconnected.
     let _ = Config::new().serve_http1(connection, service).with_graceful_shutdown(tracked.closing()).await;

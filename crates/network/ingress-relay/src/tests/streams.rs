@@ -139,9 +139,14 @@ async fn failures_of_the_published_server_reach_the_visitor() {
     let (response, connection) = answer("HTTP/1.0 200 OK\r\n\r\nwhole").await;
     drop(connection);
     assert_eq!(response.text().await.unwrap(), "whole");
-    let (response, _connection) = answer("HTTP/1.0 200 OK\r\n\r\npart").await;
+    let (response, connection) = answer("HTTP/1.0 200 OK\r\n\r\npart").await;
+    connection.set_zero_linger().unwrap();
+    drop(connection);
+    assert!(!response.text().await.unwrap_err().is_timeout());
+    let (response, mut connection) = answer("HTTP/1.0 200 OK\r\n\r\npart").await;
     drop(client);
     assert!(!response.text().await.unwrap_err().is_timeout());
+    assert_eq!(bounded(connection.read_u8()).await.unwrap_err().kind(), std::io::ErrorKind::ConnectionReset);
 }
 
 #[tokio::test]

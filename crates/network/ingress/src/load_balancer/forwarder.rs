@@ -15,7 +15,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::net::TcpListener;
 use transport::owners;
-use transport::tcp::{Acceptor, Stream, copy_until_idle};
+use transport::tcp::{Acceptor, ResetSwitch, Stream, copy_with_resets};
 
 /// The name under which the load balancers of the replicas reach each other.
 const SERVICE: &str = "load-balancer";
@@ -78,9 +78,11 @@ async fn forward(context: &Context, public_port: u16, target: &Target, socket: C
     if let Some(replicas) = &context.replicas
         && let Some(owner) = owners::open(&*replicas.owners, SERVICE, cluster, &note, peer).await?
     {
-        return Ok(copy_until_idle(socket, owner, context.options.idle_timeout).await?);
+        socket.reset_switch.enable();
+        return Ok(copy_with_resets(socket, owner, context.options.idle_timeout).await?);
     }
-    forward_to_pod(context, target, socket, peer).await
+    let reset_switch = socket.reset_switch.clone();
+    forward_to_pod(context, target, socket, peer, Some(reset_switch)).await
 }
 
 /// Serves the connections that the other replicas have accepted for this one's clusters.
@@ -100,7 +102,7 @@ pub(super) fn serve_replicas(context: &Arc<Context>, listeners: Arc<Listeners>, 
                 let target = listeners.index.lock().target(public_port.parse()?).cloned();
                 let target = target.filter(|target| *target.service.cluster == *cluster).ok_or("the port is closed")?;
                 let _permit = context.connection_limiter.try_acquire(&cluster, peer)?;
-                forward_to_pod(&context, &target, stream, peer).await
+                forward_to_pod(&context, &target, stream, peer, None).await
             };
             if let Some(Err(error)) = context.drain.unless_stopped(&context.shutdown, serving).await {
                 tracing::debug!(%peer, %error, "a forwarded load balancer connection failed");
@@ -110,7 +112,14 @@ pub(super) fn serve_replicas(context: &Arc<Context>, listeners: Arc<Listeners>, 
     replicas.owners.serve(SERVICE, tasks, handler);
 }
 
-async fn forward_to_pod(context: &Context, target: &Target, socket: impl Stream, peer: IpAddr) -> Result<(), BoxError> {
+/// A stream from another replica has no `reset_switch`. Its TLS reports a failure.
+async fn forward_to_pod(
+    context: &Context,
+    target: &Target,
+    socket: impl Stream,
+    peer: IpAddr,
+    reset_switch: Option<ResetSwitch>,
+) -> Result<(), BoxError> {
     crate::request_log::record_connection(context, &target.service, target.port, peer);
     context.takedowns.check_cluster(&target.service.cluster)?;
     // The port closes only after the cluster's next reconcile.
@@ -131,8 +140,11 @@ async fn forward_to_pod(context: &Context, target: &Target, socket: impl Stream,
     loop {
         let endpoint = balancer.next_endpoint().await?;
         if let Some(stream) = balancer.connect(&endpoint).await {
+            if let Some(reset_switch) = &reset_switch {
+                reset_switch.enable();
+            }
             // The socket's own timeout is not enough, because a half-closed socket is no longer polled.
-            return Ok(copy_until_idle(socket, stream, context.options.idle_timeout).await?);
+            return Ok(copy_with_resets(socket, stream, context.options.idle_timeout).await?);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! A running proxy for the domain `test`, with the clusters `first` and `second`.
 //!
 //! The name of an endpoint's node selects its behaviour: `refusing` refuses connections, `crashing` closes them after
-//! it has read a request, `silent` never responds, `starting` refuses connections until
+//! it has read a request, `silent` never responds, `resetting` aborts its response, `starting` refuses connections until
 //! [`Proxy::start_listening`], and any other node runs [`application`].
 
 use api::Cluster;
@@ -25,6 +25,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use test_support::{WAIT_TIMEOUT, eventually};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+use transport::tcp::FramedStream;
 
 pub(crate) struct Proxy {
     pub(crate) address: SocketAddr,
@@ -214,6 +215,15 @@ impl ingress::Clusters for FakeClusters {
             "refusing" => return Err("connection refused".into()),
             "starting" if !self.is_listening.load(Ordering::Relaxed) => return Err("connection refused".into()),
             "crashing" => runtime::spawn(async move { drop(pod_end.read_u8().await) }),
+            "resetting" => {
+                let mut pod_end = FramedStream::new(pod_end);
+                runtime::spawn(async move {
+                    pod_end.read_u8().await?;
+                    pod_end.write_all(b"HTTP/1.0 200 OK\r\n\r\nthe first half").await?;
+                    pod_end.flush().await
+                });
+                return Ok(Box::new(FramedStream::new(proxy_end)));
+            }
             "silent" => runtime::spawn(async move { drop(pod_end.read_to_end(&mut Vec::new()).await) }),
             _ => runtime::spawn(async move {
                 let server = auto::Builder::new(TokioExecutor::new());

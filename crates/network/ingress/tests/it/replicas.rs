@@ -194,6 +194,26 @@ async fn every_replica_opens_and_closes_the_port_of_a_load_balancer() {
         .await;
 }
 
+#[tokio::test]
+async fn the_reset_of_a_pod_reaches_the_client() {
+    let Pair { front: _front, owner, port, .. } = Pair::start(FrontCaches::Nothing).await;
+    owner.expose("second", &["resetting"]).await;
+    let patch = Patch::Merge(json!({"spec": {"type": "LoadBalancer", "ports": [{"name": "a", "port": 80}]}}));
+    owner.client("second").patch::<Service>("", "web", &patch).await.unwrap();
+    for address in [owner.address, (Ipv4Addr::LOCALHOST, port).into()] {
+        let mut socket = eventually("the port", || TcpStream::connect(address)).await;
+        // In HTTP/1.0, only the end of the connection delimits the body.
+        socket.write_all(b"GET / HTTP/1.0\r\nHost: second.test\r\n\r\n").await.unwrap();
+        let mut response = String::new();
+        let end = tokio::time::timeout(test_support::WAIT_TIMEOUT, socket.read_to_string(&mut response)).await.unwrap();
+        assert_eq!(
+            end.map_err(|error| error.kind()),
+            Err(std::io::ErrorKind::ConnectionReset),
+            "{address}: {response}"
+        );
+    }
+}
+
 async fn make_private(proxy: &Proxy, rules: Value) {
     let annotations = json!({MODE_ANNOTATION: "private", RULES_ANNOTATION: rules.to_string()});
     let patch = Patch::Merge(json!({"metadata": {"annotations": annotations}}));

@@ -5,16 +5,56 @@ use http_body_util::BodyExt;
 use runtime::{BoxError, Shutdown};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::TcpStream;
 use tokio::sync::mpsc;
+use transport::tcp::{FramedStream, ResettingSocket, Stream, copy_with_resets};
 
 /// Size of a read buffer.
 const CHUNK_BYTES: usize = 16 * 1024;
 /// How long a Pod may accept no input after the response has ended.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
+/// For how long, and for how many bytes, a `CONNECT` stream stays open after its connection has failed.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(60);
+const MAX_DISCARDED_BYTES: u64 = 1 << 20;
 
 type Sender = mpsc::Sender<Result<Bytes, BoxError>>;
 
-/// Copies until both directions have ended. The Pod gets the rest of the input even if the output ends first.
+/// Copies between a `CONNECT` stream and its connection until both have ended.
+pub(super) async fn relay_upgraded(connection: TcpStream, mut tunnel: impl Stream, is_framed: bool) {
+    let mut connection = ResettingSocket::new(connection);
+    let mut resumes = crate::suspension::subscribe_to_resumes();
+    let copy = async {
+        if is_framed {
+            copy_with_resets(FramedStream::new(&mut tunnel), &mut connection, Duration::MAX).await
+        } else {
+            copy_with_resets(&mut tunnel, &mut connection, Duration::MAX).await
+        }
+    };
+    let result = tokio::select! {
+        biased;
+        // The client is gone, and a FIN would make a truncated request look complete.
+        _thaw_guard = resumes.recv() => return connection.reset_now(),
+        result = copy => result,
+    };
+    // A thaw waits for every subscriber.
+    drop(resumes);
+    drop(connection);
+    if result.is_err() {
+        linger(tunnel).await;
+    }
+}
+
+/// Ends the output without the last frame, and discards the input. A Pod may respond before it has read the request, and
+/// the server would lose that response if its writes failed.
+async fn linger(tunnel: impl Stream) {
+    let (reader, mut writer) = tokio::io::split(tunnel);
+    let (mut reader, mut sink) = (reader.take(MAX_DISCARDED_BYTES), tokio::io::sink());
+    let close = async { tokio::join!(writer.shutdown(), tokio::io::copy(&mut reader, &mut sink)) };
+    let _ = tokio::time::timeout(LINGER_TIMEOUT, close).await;
+}
+
+/// Copies until both directions have ended. The Pod gets the rest of the input even if the output ends first. The
+/// connection is shut down only after a complete input.
 pub(super) async fn relay<B>(connection: impl AsyncRead + AsyncWrite, mut input: B, output: Sender)
 where
     B: hyper::body::Body<Data = Bytes> + Unpin,
@@ -22,7 +62,8 @@ where
     let (reader, mut writer) = tokio::io::split(connection);
     let output_ended = Shutdown::new();
     let to_pod = async {
-        while let Some(Ok(frame)) = input.frame().await {
+        while let Some(frame) = input.frame().await {
+            let Ok(frame) = frame else { return };
             let Ok(data) = frame.into_data() else { continue };
             let stalled = async {
                 output_ended.triggered().await;
@@ -33,7 +74,7 @@ where
                 () = stalled => false,
             };
             if !is_written {
-                break;
+                return;
             }
         }
         let _ = writer.shutdown().await;
@@ -82,5 +123,17 @@ mod tests {
         let mut received = Vec::new();
         pod.read_to_end(&mut received).await.unwrap();
         assert_eq!(received, input);
+    }
+
+    #[tokio::test]
+    async fn a_failed_input_resets_the_connection() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let connection = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (mut pod, _) = transport::tcp::Acceptor::new(&listener, "the test server").accept().await;
+        let failure: Result<hyper::body::Frame<Bytes>, BoxError> = Err("the stream was cancelled".into());
+        let input = http_body_util::StreamBody::new(futures_util::stream::iter([failure]));
+        let (output, _) = mpsc::channel(1);
+        relay(ResettingSocket::new(connection), input, output).await;
+        assert_eq!(pod.read_u8().await.unwrap_err().kind(), std::io::ErrorKind::ConnectionReset);
     }
 }

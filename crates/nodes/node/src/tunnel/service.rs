@@ -15,15 +15,15 @@ use crate::kubelet::Kubelet;
 use crate::pod::views::{ContainerView, PodView, PodViews};
 use bytes::Bytes;
 use futures_util::StreamExt;
-use http::{Method, Request, Response, StatusCode};
+use http::{HeaderValue, Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use jiff::{SignedDuration, Timestamp};
-use node_api::tunnel::{ExecOptions, LogOptions, QUERY_HEADER};
+use node_api::tunnel::{ExecOptions, FRAMES_HEADER, LogOptions, QUERY_HEADER};
 use runtime::BoxError;
 use serde::Serialize;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use transport::tcp::ResettingSocket;
 
 /// Number of output chunks buffered for a slow client.
 const MAX_BUFFERED_CHUNKS: usize = 8;
@@ -213,7 +213,7 @@ impl TunnelHandler {
             )
         })?;
         let (sender, response) = streaming_response("application/octet-stream", MAX_BUFFERED_CHUNKS);
-        runtime::spawn(port_forward::relay(connection, body, sender));
+        runtime::spawn(port_forward::relay(ResettingSocket::new(connection), body, sender));
         Ok(response)
     }
 }
@@ -236,27 +236,21 @@ pub(super) async fn handle_connect<B>(mut request: Request<B>) -> HandlerResult 
     let address = request.uri().authority().and_then(|authority| authority.as_str().parse().ok());
     let address =
         address.ok_or_else(|| error_response(400, "BadRequest", "the target is not an address with a port"))?;
-    let mut connection = dial::connect_address(address).await.map_err(|error| {
+    let connection = dial::connect_address(address).await.map_err(|error| {
         let reason = dial::describe_error(&error);
         error_response(503, "ServiceUnavailable", format!("dial tcp {address}: {reason}"))
     })?;
+    let is_framed = request.headers().contains_key(FRAMES_HEADER);
     let upgrade = hyper::upgrade::on(&mut request);
     runtime::spawn(async move {
         let Ok(tunnel) = upgrade.await else { return };
-        let mut tunnel = TokioIo::new(tunnel);
-        let mut resumes = crate::suspension::subscribe_to_resumes();
-        tokio::select! {
-            biased;
-            // The client is gone, and a FIN would make a truncated request look complete.
-            _thaw_guard = resumes.recv() => {
-                let _ = rustix::net::sockopt::set_socket_linger(&connection, Some(Duration::ZERO));
-                drop(connection);
-            }
-            // Either peer may disconnect at any time.
-            _ = transport::tcp::copy_until_closed(&mut tunnel, &mut connection) => {}
-        }
+        port_forward::relay_upgraded(connection, TokioIo::new(tunnel), is_framed).await;
     });
-    Ok(full_response(StatusCode::OK, "application/octet-stream", Bytes::new()))
+    let mut response = full_response(StatusCode::OK, "application/octet-stream", Bytes::new());
+    if is_framed {
+        response.headers_mut().insert(FRAMES_HEADER, HeaderValue::from_static("1"));
+    }
+    Ok(response)
 }
 
 /// Drains the output streams that the client did not request. Closing them would cause SIGPIPE in the process.

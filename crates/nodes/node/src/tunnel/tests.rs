@@ -12,9 +12,10 @@ use http_body_util::{BodyExt as _, Empty};
 use hyper::client::conn::http2 as client;
 use hyper::server::conn::http2 as server;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use node_api::tunnel::{ExecOptions, LogOptions};
+use node_api::tunnel::{ExecOptions, FRAMES_HEADER, LogOptions};
+use std::io::ErrorKind;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use transport::tcp::Acceptor;
+use transport::tcp::{Acceptor, FramedStream};
 
 #[test]
 fn paths_are_parsed_into_routes() {
@@ -69,19 +70,54 @@ fn resize_messages_are_parsed() {
     assert_eq!(parse_terminal_size(br#"{"Width":800000,"Height":24}"#), None);
 }
 
-#[tokio::test]
+/// Returns the server's end of a tunnel that handles `CONNECT`.
 #[expect(clippy::disallowed_methods, reason = "a peer of the code under test")]
-async fn connect_proxies_both_directions_until_eof() {
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
+async fn open_tunnel() -> client::SendRequest<Empty<Bytes>> {
     let (client_io, server_io) = tokio::io::duplex(1 << 16);
     let service = hyper::service::service_fn(|request| async {
         Ok::<_, std::convert::Infallible>(handle_connect(request).await.unwrap_or_else(|error| error))
     });
     tokio::spawn(server::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(server_io), service));
-    let (mut sender, connection) = client::handshake(TokioExecutor::new(), TokioIo::new(client_io)).await.unwrap();
+    let (sender, connection) = client::handshake(TokioExecutor::new(), TokioIo::new(client_io)).await.unwrap();
     tokio::spawn(connection);
+    sender
+}
 
+#[tokio::test]
+async fn connect_with_frames_tells_a_reset_from_a_normal_end() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut sender = open_tunnel().await;
+    let mut connect = async || {
+        let request = Request::connect(listener.local_addr().unwrap().to_string()).header(FRAMES_HEADER, "1");
+        let response = sender.send_request(request.body(Empty::new()).unwrap()).await.unwrap();
+        assert!(response.headers().contains_key(FRAMES_HEADER));
+        let tunnel = FramedStream::new(TokioIo::new(hyper::upgrade::on(response).await.unwrap()));
+        (tunnel, Acceptor::new(&listener, "the test server").accept().await.0)
+    };
+
+    let (mut tunnel, mut backend) = connect().await;
+    backend.write_u8(1).await.unwrap();
+    drop(backend);
+    assert_eq!(tunnel.read_to_end(&mut Vec::new()).await.unwrap(), 1);
+
+    let (mut tunnel, mut backend) = connect().await;
+    tunnel.write_u8(1).await.unwrap();
+    tunnel.shutdown().await.unwrap();
+    assert_eq!(backend.read_to_end(&mut Vec::new()).await.unwrap(), 1);
+    backend.set_zero_linger().unwrap();
+    drop(backend);
+    assert_eq!(tunnel.read_u8().await.unwrap_err().kind(), ErrorKind::ConnectionReset);
+
+    let (tunnel, mut backend) = connect().await;
+    drop(tunnel);
+    assert_eq!(backend.read_u8().await.unwrap_err().kind(), ErrorKind::ConnectionReset);
+}
+
+#[tokio::test]
+async fn connect_proxies_both_directions_until_eof() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let mut sender = open_tunnel().await;
     let connect_request = |address: &str| Request::connect(address).body(Empty::<Bytes>::new()).unwrap();
     let response = sender.send_request(connect_request(&address.to_string())).await.unwrap();
     assert_eq!(response.status(), 200);

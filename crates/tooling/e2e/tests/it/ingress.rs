@@ -208,4 +208,51 @@ mod long {
         env.run(&["cluster", "delete", "shop"])?;
         env.teardown()
     }
+
+    /// Closing a socket with unread input resets it, so the download fails. Any other request is an upload.
+    const ABORTING_SERVER: &str = r#"
+read -r method rest
+if [ "$method" = GET ]; then
+    printf 'HTTP/1.0 200 OK\r\n\r\nthe first half'
+    sleep 2
+else
+    echo ready
+    cat >/dev/null 2>&1 && echo complete >/upload || echo failed >/upload
+fi
+"#;
+
+    #[test]
+    fn a_reset_passes_between_a_pod_and_its_client() -> Result<()> {
+        let env = TestEnv::new(Artifacts::from_environment()?, &[LISTEN_FLAG, &single_port_flag()?])?;
+        let kubectl = env.cluster("shop", &[])?;
+        let server = ["nc", "-ll", "-p", "80", "-e", "sh", "-c", ABORTING_SERVER];
+        kubectl.run_ok(&[&["create", "deployment", "site", "--image", e2e::IMAGE, "--"][..], &server[..]].concat())?;
+        expose_load_balancer(&kubectl, "site")?;
+        kubectl.run_ok(&["create", "ingress", "site", "--rule=/*=site:80"])?;
+        kubectl.wait(&["deployment/site"], "--for=condition=Available")?;
+        let ingress = Site::of_cluster(&env.root_kubectl().get("cluster/shop")?)?;
+        let load_balancer = Site::of_service(&kubectl, "site")?;
+
+        for site in [&ingress, &load_balancer] {
+            until("a download", WAIT_TIMEOUT, || {
+                let mut response = Vec::new();
+                let end = site.send("/")?.read_to_end(&mut response).map_err(|error| error.kind());
+                let has_started = response.ends_with(b"the first half");
+                ensure!(!has_started || end == Err(ErrorKind::ConnectionReset), "{site:?} ended with {end:?}");
+                Ok(has_started)
+            })?;
+        }
+
+        let mut upload = TcpStream::connect(("127.0.0.1", load_balancer.port))?;
+        upload.set_read_timeout(Some(WAIT_TIMEOUT))?;
+        std::io::Write::write_all(&mut upload, b"PUT /\n")?;
+        // The response stays unread, so closing the socket resets it.
+        ensure!(upload.peek(&mut [0])? == 1, "the server has closed the upload");
+        drop(upload);
+        let read_result = "until [ -s /upload ]; do sleep 1; done; cat /upload";
+        let result = kubectl.output(&["exec", "deployment/site", "--", "sh", "-c", read_result])?;
+        ensure!(result.trim() == "failed", "the Pod saw the upload as {result}");
+        env.run(&["cluster", "delete", "shop"])?;
+        env.teardown()
+    }
 }

@@ -12,6 +12,7 @@ use std::pin::pin;
 use std::time::Duration;
 use tokio::net::TcpStream;
 use transport::http_server::Config;
+use transport::tcp::ResettingSocket;
 
 const FORWARDED_FOR: &str = "x-forwarded-for";
 const FORWARDED_PROTO: &str = "x-forwarded-proto";
@@ -53,17 +54,22 @@ pub(super) async fn is_http1(client: &TcpStream, backend: &TcpStream) -> bool {
 /// Returns when either side has closed its connection.
 #[expect(clippy::disallowed_methods, reason = "the connection must end with this future, so it gets no task")]
 pub(super) async fn forward(client: TcpStream, client_ip: IpAddr, backend: TcpStream) -> Result<(), BoxError> {
+    let (client, client_reset) = ResettingSocket::with_switch(client);
+    let (backend, backend_reset) = ResettingSocket::with_switch(backend);
+    let (client_reset, backend_reset) = (&client_reset, &backend_reset);
     let (sender, backend) =
         client::conn::http1::Builder::new().preserve_header_case(true).handshake(TokioIo::new(backend)).await?;
     // The sender is locked while a request waits for its response.
     let (sender, upgrades) = (&tokio::sync::Mutex::new(sender), &parking_lot::Mutex::new(None));
     let service = hyper::service::service_fn(move |mut request: Request<Incoming>| async move {
         add_client(request.headers_mut(), client_ip);
-        let client_upgrade = upgrade::on(&mut request);
+        let (version, client_upgrade) = (request.version(), upgrade::on(&mut request));
         let mut sender = sender.lock().await;
         sender.ready().await?;
         let mut response = sender.send_request(request).await?;
+        client_reset.enable_for(version, &response);
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            backend_reset.enable();
             *upgrades.lock() = Some((client_upgrade, upgrade::on(&mut response)));
         }
         Ok::<_, hyper::Error>(response)
@@ -97,10 +103,7 @@ pub(super) async fn forward(client: TcpStream, client_ip: IpAddr, backend: TcpSt
         }
     }
     let Some((client, backend)) = upgrades.lock().take() else { return Ok(()) };
-    let (mut client, mut backend) = transport::proxy::upgraded(client, backend).await?;
-    // An error affects only this connection, and both sides see it close.
-    let _ = tokio::io::copy_bidirectional(&mut client, &mut backend).await;
-    Ok(())
+    transport::proxy::copy_upgraded_with_resets(client, backend, Duration::MAX).await
 }
 
 /// Appends the client to `X-Forwarded-For`. Only a client on this host, such as a TLS proxy, may name the scheme.

@@ -3,9 +3,9 @@
 use super::{Limits, http};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
-use tokio::io::copy_bidirectional;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
+use transport::tcp::{ResettingSocket, copy_with_resets};
 
 const CONNECT_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -37,24 +37,24 @@ impl Backend {
 
 /// Serves one client. Closes the connection if no backend accepts it within `limits.wait`.
 pub(super) async fn forward(
-    mut client: TcpStream,
+    client: TcpStream,
     client_ip: IpAddr,
     mut backend_rx: watch::Receiver<Backend>,
     limits: Limits,
 ) {
-    let Ok(Some((mut upstream, backend))) = tokio::time::timeout(limits.wait, connect(&mut backend_rx)).await else {
+    let Ok(Some((upstream, backend))) = tokio::time::timeout(limits.wait, connect(&mut backend_rx)).await else {
         return;
     };
     // A failure to disable Nagle's algorithm only adds latency.
     let _ = (client.set_nodelay(true), upstream.set_nodelay(true));
-    // An error affects only this connection, and the client sees it close.
+    // An error affects only this connection, and the other side sees a reset.
     let transfer = async {
         let detect = async { backend.is_http && http::is_http1(&client, &upstream).await };
         let Ok(is_http1) = tokio::time::timeout(http::IDLE_TIMEOUT, detect).await else { return };
         if is_http1 {
             let _ = Box::pin(http::forward(client, client_ip, upstream)).await;
         } else {
-            let _ = copy_bidirectional(&mut client, &mut upstream).await;
+            let _ = copy_with_resets(ResettingSocket::new(client), ResettingSocket::new(upstream), Duration::MAX).await;
         }
     };
     tokio::select! {
@@ -117,5 +117,44 @@ mod tests {
         let (client, peer) = transport::tcp::Acceptor::new(&listener, "the test").accept().await;
         forward(client, peer.ip(), backend_rx, Limits::default()).await;
         assert_eq!(curl.wait_with_output().unwrap().stdout, b"/plums");
+    }
+
+    #[tokio::test]
+    async fn a_download_that_ends_with_its_connection_keeps_a_reset() {
+        use std::io::ErrorKind::ConnectionReset;
+        use tokio::io::{AsyncReadExt, AsyncWriteExt};
+        const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nHost: site\r\n\r\n";
+        async fn read_until(socket: &mut TcpStream, end: &[u8]) {
+            let mut received = Vec::new();
+            while !received.ends_with(end) {
+                received.push(socket.read_u8().await.unwrap());
+            }
+        }
+
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (address, acceptor) =
+            (listener.local_addr().unwrap(), transport::tcp::Acceptor::new(&listener, "the test"));
+        for (is_http, is_reset) in [(false, false), (false, true), (true, false), (true, true)] {
+            let (_backend_tx, backend_rx) = watch::channel(Backend::to(address).with_http(is_http));
+            let mut client = TcpStream::connect(address).await.unwrap();
+            let (accepted, peer) = acceptor.accept().await;
+            let download = async {
+                client.write_all(REQUEST).await.unwrap();
+                let (mut backend, _) = acceptor.accept().await;
+                read_until(&mut backend, b"\r\n\r\n").await;
+                backend.write_all(b"HTTP/1.0 200 OK\r\n\r\nhalf").await.unwrap();
+                read_until(&mut client, b"half").await;
+                if is_reset {
+                    backend.set_zero_linger().unwrap();
+                }
+                drop(backend);
+                let end = client.read(&mut [0]).await.map_err(|error| error.kind());
+                drop(client);
+                end
+            };
+            let both = async { tokio::join!(forward(accepted, peer.ip(), backend_rx, Limits::default()), download) };
+            let ((), end) = tokio::time::timeout(test_support::WAIT_TIMEOUT, both).await.unwrap();
+            assert_eq!(end, if is_reset { Err(ConnectionReset) } else { Ok(0) }, "HTTP: {is_http}");
+        }
     }
 }

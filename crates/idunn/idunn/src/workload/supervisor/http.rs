@@ -8,8 +8,7 @@ use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{CONNECTION, CONTENT_TYPE, HeaderValue, UPGRADE};
-use hyper::upgrade::{self, OnUpgrade};
-use hyper::{Method, Request, StatusCode, Version, client};
+use hyper::{Method, Request, StatusCode, Version, client, upgrade};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,6 +16,8 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use transport::http_server::Config;
+use transport::proxy::copy_upgraded_with_resets;
+use transport::tcp::{ResetSwitch, ResettingSocket};
 
 /// Closes a connection that sends no request header for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -26,7 +27,8 @@ const SHUTDOWN_LINGER: Duration = Duration::from_millis(250);
 type Response = hyper::Response<BoxBody<Bytes, hyper::Error>>;
 
 pub(super) async fn serve(proxy: Arc<Proxy>, client: TcpStream, mut stopping: watch::Receiver<bool>) {
-    let service = hyper::service::service_fn(|request| respond(proxy.clone(), request));
+    let (client, client_reset) = ResettingSocket::with_switch(client);
+    let service = hyper::service::service_fn(|request| respond(proxy.clone(), request, client_reset.clone()));
     let config = Config::new().header_timeout(IDLE_TIMEOUT).large_buffers().preserve_header_case().half_close();
     let stop = async {
         let _ = stopping.wait_for(|stopping| *stopping).await;
@@ -35,14 +37,20 @@ pub(super) async fn serve(proxy: Arc<Proxy>, client: TcpStream, mut stopping: wa
     let _ = config.serve_http1(client, service).with_graceful_shutdown(stop).await;
 }
 
-async fn respond(proxy: Arc<Proxy>, request: Request<Incoming>) -> Result<Response, Infallible> {
+async fn respond(
+    proxy: Arc<Proxy>,
+    request: Request<Incoming>,
+    client_reset: ResetSwitch,
+) -> Result<Response, Infallible> {
     if request.method() == Method::POST && request.uri().path() == idunn_runtime::PROBE_PATH {
         return Ok(respond_to_probe(&proxy, request.into_body()).await);
     }
+    let version = request.version();
     let mut response = forward(&proxy, request).await.unwrap_or_else(|error| {
         eprintln!("idunn: cannot proxy a request: {}", runtime::error_chain(&error));
         build_response(StatusCode::BAD_GATEWAY, "text/plain", "the service sent no valid response\n")
     });
+    client_reset.enable_for(version, &response);
     if !proxy.keeps_alive() && response.status() != StatusCode::SWITCHING_PROTOCOLS {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
@@ -62,6 +70,7 @@ async fn forward(proxy: &Proxy, mut request: Request<Incoming>) -> hyper::Result
     let Some((stream, backend)) = proxy.connect().await else {
         return Ok(build_response(StatusCode::SERVICE_UNAVAILABLE, "text/plain", "the service is not ready\n"));
     };
+    let (stream, backend_reset) = ResettingSocket::with_switch(stream);
     let mut sender =
         transport::http1::handshake_with(client::conn::http1::Builder::new().preserve_header_case(true), stream)
             .await?;
@@ -81,7 +90,8 @@ async fn forward(proxy: &Proxy, mut request: Request<Incoming>) -> hyper::Result
     proxy.recorder.record_response(&method, is_server_error);
     *response.version_mut() = Version::HTTP_11;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-        runtime::spawn(tunnel(client, upgrade::on(&mut response)));
+        backend_reset.enable();
+        runtime::spawn(copy_upgraded_with_resets(client, upgrade::on(&mut response), Duration::MAX));
     } else {
         response.headers_mut().remove(CONNECTION);
         response.headers_mut().remove("keep-alive");
@@ -96,12 +106,6 @@ async fn forward(proxy: &Proxy, mut request: Request<Incoming>) -> hyper::Result
         error
     };
     Ok(response.map(|body| body.map_err(keep_in_flight).boxed()))
-}
-
-async fn tunnel(client: OnUpgrade, server: OnUpgrade) {
-    if let Ok((mut client, mut server)) = transport::proxy::upgraded(client, server).await {
-        let _ = tokio::io::copy_bidirectional(&mut client, &mut server).await;
-    }
 }
 
 fn build_response(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Response {

@@ -13,12 +13,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
-use transport::tcp::Acceptor;
+use transport::tcp::{Acceptor, ResettingSocket, copy_with_resets};
 
 const BACKLOG: i32 = 4096;
 /// How long to wait for Idunn's health probe at the start of a TCP connection. This delays protocols in which the
@@ -154,7 +154,7 @@ impl Proxy {
             runtime::spawn(async move {
                 match transport {
                     Transport::Http => http::serve(proxy, client, stopping).await,
-                    // An error affects only this connection, and the client sees it close.
+                    // An error affects only this connection, and the other side sees a reset.
                     _ => drop(proxy.serve_tcp(client).await),
                 }
             });
@@ -176,6 +176,6 @@ impl Proxy {
         let (mut server, _in_flight) = self.connect().await.ok_or(io::ErrorKind::TimedOut)?;
         server.write_all(&initial_bytes).await?;
         drop(initial_bytes);
-        copy_bidirectional(&mut client, &mut server).await.map(drop)
+        copy_with_resets(ResettingSocket::new(client), ResettingSocket::new(server), Duration::MAX).await
     }
 }
