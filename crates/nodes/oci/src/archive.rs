@@ -103,7 +103,7 @@ impl Archive {
     /// multi-platform image.
     pub fn images_for(&self, architecture: Architecture, options: &ImageOptions) -> Result<Vec<ArchivedImage>, Error> {
         let images = if self.entries.contains_key(Path::new("manifest.json")) {
-            self.docker_save_images(options)?
+            self.with_architecture(self.docker_save_images(options)?, architecture, options)?
         } else if self.entries.contains_key(Path::new("index.json")) {
             self.oci_layout_images(architecture, options)?
         } else {
@@ -203,6 +203,39 @@ impl Archive {
         saved.into_iter().map(image).collect()
     }
 
+    /// `docker save` lists only its own host's platform in manifest.json, and all platforms in index.json. Replaces each
+    /// saved image with its variant for `architecture`, if the archive has all of that variant's files.
+    fn with_architecture(
+        &self,
+        saved: Vec<ArchivedImage>,
+        architecture: Architecture,
+        options: &ImageOptions,
+    ) -> Result<Vec<ArchivedImage>, Error> {
+        let Ok(index) = self.read_json::<ManifestOrIndex>(Path::new("index.json")) else { return Ok(saved) };
+        let descriptors = index.manifests.unwrap_or_default();
+        // The descriptors with such a variant, by the IDs of their images for other architectures.
+        let mut variants: HashMap<Digest, &Descriptor> = HashMap::new();
+        for descriptor in descriptors.iter().take(options.max_images) {
+            let Ok(wanted) = self.layout_image(descriptor, Vec::new(), architecture) else { continue };
+            let is_complete = wanted.layers.iter().all(|(layer, _)| self.locate(layer).is_ok());
+            if !is_complete || self.architecture(&wanted).ok().flatten() != Some(architecture) {
+                continue;
+            }
+            for other in Architecture::ALL.iter().filter(|other| **other != architecture) {
+                if let Ok(image) = self.layout_image(descriptor, Vec::new(), *other)
+                    && image.id != wanted.id
+                {
+                    variants.insert(image.id, descriptor);
+                }
+            }
+        }
+        let select = |image: ArchivedImage| match variants.get(&image.id) {
+            Some(descriptor) => self.layout_image(descriptor, image.names, architecture),
+            None => Ok(image),
+        };
+        saved.into_iter().map(select).collect()
+    }
+
     fn oci_layout_images(
         &self,
         architecture: Architecture,
@@ -299,5 +332,60 @@ impl Read for OffsetReader {
         let count = crate::positioned::read_at(&self.file, buffer, self.offset)?;
         self.offset += count as u64;
         Ok(count)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, json};
+
+    /// Returns what `docker save` writes on an Arm host for an image with two platforms.
+    fn saved_on_arm(has_amd64_layer: bool) -> Archive {
+        let mut files: Vec<(String, String)> = Vec::new();
+        let path_of =
+            |descriptor: &Value| format!("blobs/{}", descriptor["digest"].as_str().unwrap().replace(':', "/"));
+        let mut add_blob = |content: Value, is_present: bool| {
+            let descriptor = json!({"digest": Digest::of(content.to_string().as_bytes())});
+            if is_present {
+                files.push((path_of(&descriptor), content.to_string()));
+            }
+            descriptor
+        };
+        let (mut manifests, mut saved) = (Vec::new(), Value::Null);
+        for architecture in ["amd64", "arm64"] {
+            let layer = add_blob(json!(architecture), architecture == "arm64" || has_amd64_layer);
+            let rootfs = json!({"diff_ids": [layer["digest"]]});
+            let config = add_blob(json!({"architecture": architecture, "rootfs": rootfs}), true);
+            let mut manifest = add_blob(json!({"config": config, "layers": [layer]}), true);
+            manifest["platform"] = json!({"os": "linux", "architecture": architecture});
+            manifests.push(manifest);
+            if architecture == "arm64" {
+                saved = json!([{"Config": path_of(&config), "RepoTags": ["shop:1"], "Layers": [path_of(&layer)]}]);
+            }
+        }
+        let index = add_blob(json!({"manifests": manifests}), true);
+        files.push(("index.json".to_owned(), json!({"manifests": [index]}).to_string()));
+        files.push(("manifest.json".to_owned(), saved.to_string()));
+
+        let mut builder = tar::Builder::new(tempfile::tempfile().unwrap());
+        for (path, content) in files {
+            let mut header = tar::Header::new_gnu();
+            header.set_size(content.len() as u64);
+            builder.append_data(&mut header, path, content.as_bytes()).unwrap();
+        }
+        Archive::open(builder.into_inner().unwrap(), &ImageOptions::default()).unwrap()
+    }
+
+    #[test]
+    fn a_saved_image_has_the_wanted_architecture_if_its_layers_are_present() {
+        use Architecture::{Amd64, Arm64};
+        for (has_amd64_layer, wanted, expected) in [(true, Amd64, Amd64), (true, Arm64, Arm64), (false, Amd64, Arm64)] {
+            let archive = saved_on_arm(has_amd64_layer);
+            let images = archive.images_for(wanted, &ImageOptions::default()).unwrap();
+            assert_eq!(images.len(), 1);
+            assert_eq!(archive.architecture(&images[0]).unwrap(), Some(expected));
+            assert!(images[0].names[0].ends_with("/shop:1"), "{:?}", images[0].names);
+        }
     }
 }
