@@ -3,10 +3,12 @@
 use anyhow::{Result, ensure};
 use atproto::http::Request;
 use atproto::{HttpClient, HttpOptions, Url};
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::time::Duration;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
+/// Discord rejects a longer message.
+const MAX_CONTENT_CHARS: usize = 2000;
 
 /// A client that follows no redirect and reads no response body.
 pub(crate) struct WebhookClient(HttpClient);
@@ -19,11 +21,22 @@ impl WebhookClient {
 
     /// Succeeds if the webhook responds with 2xx. No error contains the URL's path or query.
     pub(crate) async fn post(&self, url: &Url, notification: &Value) -> Result<()> {
-        let request = Request::post(url.clone(), "application/json", format!("{notification}\n"));
+        let body = with_discord_fields(notification.clone());
+        let request = Request::post(url.clone(), "application/json", format!("{body}\n"));
         let status = self.0.open(request).await?.status();
         ensure!(status.is_success(), "the webhook responded with {status}");
         Ok(())
     }
+}
+
+/// Discord shows `content` instead of `text`. The text can quote a tenant, so `@everyone` in it must notify nobody.
+fn with_discord_fields(mut notification: Value) -> Value {
+    if let Some(text) = notification["text"].as_str() {
+        let content: String = text.chars().take(MAX_CONTENT_CHARS).collect();
+        notification["content"] = json!(content);
+        notification["allowed_mentions"] = json!({"parse": []});
+    }
+    notification
 }
 
 #[cfg(test)]
@@ -43,5 +56,12 @@ mod tests {
             assert!(error.contains("private addresses") && !error.contains("TOKEN"), "{error}");
         }
         assert!(listener.incoming().next().unwrap().is_err(), "the client has connected");
+    }
+
+    #[test]
+    fn discord_gets_the_start_of_the_text_without_mentions() {
+        let (text, content) = ("é".repeat(MAX_CONTENT_CHARS + 1), "é".repeat(MAX_CONTENT_CHARS));
+        let expected = json!({"text": text, "content": content, "allowed_mentions": {"parse": []}});
+        assert_eq!(with_discord_fields(json!({"text": text})), expected);
     }
 }

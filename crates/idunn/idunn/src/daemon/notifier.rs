@@ -9,7 +9,7 @@ use crate::config::bindings::{BindingError, check_trusted};
 use crate::store::IncidentEntry;
 use crate::system::command::{CancelToken, Deadline};
 use idunn_runtime::unix_millis;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::fs;
 use std::io::Write;
 use std::path::Path;
@@ -17,6 +17,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
+/// Discord rejects a longer message.
+const MAX_CONTENT_CHARS: usize = 2000;
 
 const NOTIFY_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -59,17 +61,25 @@ fn send_pending(daemon: &Daemon) -> Result<bool, BoxError> {
     Ok(needs_retry)
 }
 
-/// Notifies every configured channel. One success is enough, so that a broken channel does not cause repeated
-/// notifications on the other.
-fn notify(channels: &binding::Incidents, record: &IncidentEntry) -> Result<(), BoxError> {
-    let message = json!({
+/// Chat services show `text`, except Discord, which shows `content`.
+fn message(record: &IncidentEntry) -> Value {
+    let text = record.text();
+    let content: String = text.chars().take(MAX_CONTENT_CHARS).collect();
+    json!({
         "target": record.target(),
         "state": if record.closed_at().is_some() { "closed" } else { "open" },
-        "text": record.text(),
+        "text": text,
+        "content": content,
+        "allowed_mentions": {"parse": []},
         "opened_at_unix_millis": record.opened_at(),
         "closed_at_unix_millis": record.closed_at(),
     })
-    .to_string();
+}
+
+/// Notifies every configured channel. One success is enough, so that a broken channel does not cause repeated
+/// notifications on the other.
+fn notify(channels: &binding::Incidents, record: &IncidentEntry) -> Result<(), BoxError> {
+    let message = message(record).to_string();
     let program_result = channels.command.split_first().map(|(program, arguments)| {
         check_trusted(Path::new(program.as_str()))?;
         let mut command = Command::new(program.as_str());
@@ -145,5 +155,15 @@ mod tests {
             let channels: binding::Incidents = toml::from_str(&text).unwrap();
             assert_eq!(notify(&channels, &record).is_ok(), delivered, "{program}");
         }
+    }
+
+    #[test]
+    fn discord_gets_the_text_without_mentions() {
+        let incident = Incident { condition: Condition::Unresponsive, opened: crate::daemon::now().unwrap() };
+        let record = IncidentEntry::State(crate::store::IncidentRecord::new("lantern".parse().unwrap(), incident));
+        let message = message(&record);
+        assert!(message["content"].is_string());
+        assert_eq!(message["content"], message["text"]);
+        assert_eq!(message["allowed_mentions"], json!({"parse": []}));
     }
 }
