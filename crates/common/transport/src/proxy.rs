@@ -5,6 +5,7 @@ use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
 use runtime::BoxError;
+use std::borrow::Cow;
 use std::time::Duration;
 
 const HOP_BY_HOP: [&str; 7] =
@@ -35,17 +36,20 @@ pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
     if headers.contains_key(header::TRANSFER_ENCODING) {
         headers.remove(header::CONTENT_LENGTH);
     }
-    let listed: Vec<_> = header_values(headers, &header::CONNECTION).map(str::to_ascii_lowercase).collect();
-    for name in listed.iter().map(String::as_str).chain(HOP_BY_HOP) {
-        headers.remove(name);
+    // Most messages list only `keep-alive`, which is removed below.
+    let listed = header_values(headers, &header::CONNECTION).filter(|name| !name.eq_ignore_ascii_case("keep-alive"));
+    let listed: Vec<_> = listed.map(str::to_ascii_lowercase).collect();
+    for name in &listed {
+        headers.remove(name.as_str());
     }
+    remove_if(headers, |name| HOP_BY_HOP.contains(&name));
 }
 
 /// Removes the headers in which a proxy describes its client, because an untrusted client could forge them.
 pub fn remove_forwarding_headers(headers: &mut HeaderMap) {
     remove_if(headers, |name| {
         // CGI and WSGI servers do not distinguish underscores from hyphens.
-        let name = name.replace('_', "-");
+        let name = if name.contains('_') { Cow::Owned(name.replace('_', "-")) } else { Cow::Borrowed(name) };
         name.starts_with("x-forwarded-") || name == "forwarded" || name == "x-real-ip"
     });
 }

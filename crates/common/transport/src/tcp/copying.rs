@@ -3,9 +3,11 @@
 use super::Stream;
 use super::framed::MAX_PAYLOAD_BYTES;
 use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 const BUFFER_BYTES: usize = 16 << 10;
 /// The idle timeout after one direction has failed.
@@ -56,7 +58,7 @@ pub(super) async fn copy_both_ways(
 ) -> io::Result<()> {
     let (mut from_client, to_client) = tokio::io::split(client);
     let (from_backend, to_backend) = tokio::io::split(backend);
-    let activity = Activity::default();
+    let activity = Activity::start();
     let upload = async {
         let result = copy(&mut from_client, to_backend, buffer_bytes, on_read_error, &activity).await;
         if result.is_err() {
@@ -80,23 +82,48 @@ pub(super) async fn copy_both_ways(
     }
 }
 
-#[derive(Default)]
 struct Activity {
-    progress: Notify,
+    started_at: Instant,
+    /// The time of the last progress, since `started_at`. Storing it neither wakes the task nor sets a timer.
+    progress_nanos: AtomicU64,
     failure: Notify,
     abort: Notify,
 }
 
 impl Activity {
+    fn start() -> Self {
+        Self {
+            started_at: Instant::now(),
+            progress_nanos: AtomicU64::new(0),
+            failure: Notify::new(),
+            abort: Notify::new(),
+        }
+    }
+
+    fn record_progress(&self) {
+        let nanos = u64::try_from(self.started_at.elapsed().as_nanos()).unwrap_or(u64::MAX);
+        self.progress_nanos.store(nanos, Ordering::Relaxed);
+    }
+
     async fn until_idle(&self, idle_timeout: Duration) {
         tokio::select! {
             () = self.until_no_progress_for(idle_timeout) => {}
-            () = self.failure.notified() => self.until_no_progress_for(idle_timeout.min(LINGER_TIMEOUT)).await,
+            () = self.failure.notified() => {
+                self.record_progress();
+                self.until_no_progress_for(idle_timeout.min(LINGER_TIMEOUT)).await;
+            }
         }
     }
 
     async fn until_no_progress_for(&self, duration: Duration) {
-        while tokio::time::timeout(duration, self.progress.notified()).await.is_ok() {}
+        loop {
+            let last_progress = Duration::from_nanos(self.progress_nanos.load(Ordering::Relaxed));
+            let idle_time = self.started_at.elapsed().saturating_sub(last_progress);
+            if idle_time >= duration {
+                return;
+            }
+            tokio::time::sleep(duration - idle_time).await;
+        }
     }
 }
 
@@ -123,7 +150,7 @@ async fn copy(
         };
         to.write_all(&buffer[..length]).await?;
         to.flush().await?;
-        activity.progress.notify_one();
+        activity.record_progress();
     }
 }
 

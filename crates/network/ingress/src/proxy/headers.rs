@@ -9,6 +9,9 @@ use http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use transport::proxy::{self, has_token};
 
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 const INVALID_HOST: Error = Error::BadRequest("the request needs exactly one valid Host header");
 
 /// The host and path that a request addresses.
@@ -93,9 +96,9 @@ pub(super) fn set_forwarding_headers(
     let host = header_value(target.authority.as_str().as_bytes())?;
     let peer = header_value(connection.peer.to_string().as_bytes())?;
     let scheme = if connection.tls_cluster.get().is_some() { "https" } else { "http" };
-    headers.entry("x-forwarded-proto").or_insert(HeaderValue::from_static(scheme));
-    headers.entry("x-forwarded-host").or_insert(host.clone());
-    headers.entry("x-real-ip").or_insert(peer.clone());
+    headers.entry(FORWARDED_PROTO).or_insert(HeaderValue::from_static(scheme));
+    headers.entry(FORWARDED_HOST).or_insert(host.clone());
+    headers.entry(REAL_IP).or_insert(peer.clone());
     headers.insert(HOST, host);
     headers.append(FORWARDED_FOR, peer);
     join_values(headers, FORWARDED_FOR, b", ")?;
@@ -104,8 +107,8 @@ pub(super) fn set_forwarding_headers(
 }
 
 fn join_values(headers: &mut HeaderMap, name: HeaderName, separator: &[u8]) -> Result<(), Error> {
-    let values: Vec<&[u8]> = headers.get_all(&name).iter().map(HeaderValue::as_bytes).collect();
-    if values.len() > 1 {
+    if headers.get_all(&name).iter().count() > 1 {
+        let values: Vec<&[u8]> = headers.get_all(&name).iter().map(HeaderValue::as_bytes).collect();
         let joined = header_value(&values.join(separator))?;
         headers.insert(name, joined);
     }
