@@ -15,8 +15,8 @@ use std::process::Command;
 
 #[derive(Args)]
 pub(crate) struct Options {
-    /// The benchmark (`api`, `data`, `density`, `fairness`, `gateway`, `idunn`, `ingress`, `links`, `market`, `relay`,
-    /// `scale`, `wake` or `workspaces`) and its options. `headline` measures all figures of the README
+    /// The benchmark (`api`, `data`, `density`, `fairness`, `gateway`, `idunn`, `ingress`, `links`, `market`, `proxies`,
+    /// `relay`, `scale`, `wake` or `workspaces`) and its options. `headline` measures all figures of the README
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, default_values_t = ["density".to_owned()])]
     arguments: Vec<String>,
 }
@@ -48,7 +48,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 }
 
 fn runs_vms(benchmark: &str) -> bool {
-    matches!(benchmark, "data" | "ingress" | "links" | "market" | "wake")
+    matches!(benchmark, "data" | "ingress" | "links" | "market" | "proxies" | "wake")
 }
 
 /// Returns a command for [`BENCHMARK_PROGRAM`] that measures `server`.

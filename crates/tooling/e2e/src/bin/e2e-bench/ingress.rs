@@ -130,7 +130,7 @@ pub(super) fn request_rate(site: &Site, requests: u32, connections: u32) -> Resu
     Ok(field("Requests per second:").context("ab printed no rate")?.parse()?)
 }
 
-fn deployment(image: &str) -> Value {
+pub(super) fn deployment(image: &str) -> Value {
     let config = nginx_config("server { listen 80; return 200 hello; }");
     let container = json!({
         "name": "nginx", "image": image,
@@ -176,6 +176,10 @@ impl HostNginx {
         let nginx = Self { process, site };
         nginx.site.wait_for("/", 200, "hello")?;
         Ok(nginx)
+    }
+
+    pub(super) fn pid(&self) -> u32 {
+        self.process.id()
     }
 }
 

@@ -5,6 +5,7 @@ mod deploy;
 mod ingress;
 mod links;
 mod market;
+mod proxies;
 mod suspension;
 mod wake;
 
@@ -32,6 +33,8 @@ enum Benchmark {
     #[command(after_help = BUILD_FLAGS)]
     Market(market::Options),
     #[command(after_help = BUILD_FLAGS)]
+    Proxies(proxies::Options),
+    #[command(after_help = BUILD_FLAGS)]
     Wake(wake::Options),
     /// Build the Debian images of `cargo xtask bench headline`, unless they are cached
     #[command(hide = true)]
@@ -45,6 +48,7 @@ fn main() -> Result<()> {
         Benchmark::Links(options) => links::run(&options),
         Benchmark::Simulator(options) => links::simulator::run(&options),
         Benchmark::Market(options) => market::run(&options),
+        Benchmark::Proxies(options) => proxies::run(&options),
         Benchmark::Wake(options) => wake::run(&options),
         Benchmark::BuildImages => build_images(),
     }

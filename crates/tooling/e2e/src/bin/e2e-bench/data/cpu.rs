@@ -9,7 +9,7 @@ const MILLISECONDS_PER_TICK: f64 = 10.0;
 
 /// CPU time, in milliseconds.
 #[derive(Clone, Copy, Default)]
-pub(super) struct CpuTime {
+pub(crate) struct CpuTime {
     pub total: f64,
     /// The time of all processes but the VMMs. It does not depend on whether the guests are emulated.
     pub outside_vms: f64,
@@ -22,7 +22,7 @@ struct ProcessTime {
 
 /// Runs `work`, and returns the CPU time that it caused. Processes that start or end meanwhile, such as kubectl and the
 /// load generators on the host, do not count.
-pub(super) fn measure<T>(work: impl FnOnce() -> Result<T>) -> Result<(T, CpuTime)> {
+pub(crate) fn measure<T>(work: impl FnOnce() -> Result<T>) -> Result<(T, CpuTime)> {
     let before = read_processes()?;
     let output = work()?;
     let (after, mut time) = (read_processes()?, CpuTime::default());
