@@ -1,10 +1,11 @@
 //! The steps that every HTTP proxy takes. Each proxy adds its own routing, limits and further header rules.
 
-use crate::tcp::copy_until_idle;
+use crate::tcp::{copy_until_idle, copy_with_resets};
 use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
 use runtime::BoxError;
+use std::borrow::Cow;
 use std::time::Duration;
 
 const HOP_BY_HOP: [&str; 7] =
@@ -35,17 +36,20 @@ pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
     if headers.contains_key(header::TRANSFER_ENCODING) {
         headers.remove(header::CONTENT_LENGTH);
     }
-    let listed: Vec<_> = header_values(headers, &header::CONNECTION).map(str::to_ascii_lowercase).collect();
-    for name in listed.iter().map(String::as_str).chain(HOP_BY_HOP) {
-        headers.remove(name);
+    // Most messages list only `keep-alive`, which is removed below.
+    let listed = header_values(headers, &header::CONNECTION).filter(|name| !name.eq_ignore_ascii_case("keep-alive"));
+    let listed: Vec<_> = listed.map(str::to_ascii_lowercase).collect();
+    for name in &listed {
+        headers.remove(name.as_str());
     }
+    remove_if(headers, |name| HOP_BY_HOP.contains(&name));
 }
 
 /// Removes the headers in which a proxy describes its client, because an untrusted client could forge them.
 pub fn remove_forwarding_headers(headers: &mut HeaderMap) {
     remove_if(headers, |name| {
         // CGI and WSGI servers do not distinguish underscores from hyphens.
-        let name = name.replace('_', "-");
+        let name = if name.contains('_') { Cow::Owned(name.replace('_', "-")) } else { Cow::Borrowed(name) };
         name.starts_with("x-forwarded-") || name == "forwarded" || name == "x-real-ip"
     });
 }
@@ -71,4 +75,15 @@ pub async fn upgraded(client: OnUpgrade, backend: OnUpgrade) -> hyper::Result<(T
 pub async fn copy_upgraded(client: OnUpgrade, backend: OnUpgrade, idle_timeout: Duration) -> Result<(), BoxError> {
     let (client, backend) = upgraded(client, backend).await?;
     Ok(copy_until_idle(client, backend, idle_timeout).await?)
+}
+
+/// Like [`copy_upgraded`], but passes on a reset. The servers must have enabled their sockets' `ResetSwitch`.
+#[doc(hidden)]
+pub async fn copy_upgraded_with_resets(
+    client: OnUpgrade,
+    backend: OnUpgrade,
+    idle_timeout: Duration,
+) -> Result<(), BoxError> {
+    let (client, backend) = upgraded(client, backend).await?;
+    Ok(copy_with_resets(client, backend, idle_timeout).await?)
 }
