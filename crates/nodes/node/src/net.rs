@@ -6,6 +6,7 @@ pub(crate) mod conntrack;
 pub(crate) mod controller;
 mod dns;
 pub(crate) mod dns_server;
+pub(crate) mod dns_upstream;
 pub(crate) mod host_ports;
 pub(crate) mod link;
 mod nft;

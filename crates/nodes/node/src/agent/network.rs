@@ -5,6 +5,7 @@ use crate::boot::resolver;
 use crate::net::address::Cidr;
 use crate::net::controller::NetworkController;
 use crate::net::dns_server::{self, DnsOptions, SharedZone};
+use crate::net::dns_upstream::Resolvers;
 use crate::net::pods::PodNetworks;
 use crate::net::{NetworkConfig, cluster, link};
 use node_api::BootConfig;
@@ -49,7 +50,7 @@ pub(super) async fn start(node: &JoinedNode, tasks: &mut Tasks) -> Result<(Netwo
     link::Links::open()?.add_address(link::index("lo")?, cluster_dns, 32)?;
     let udp = tokio::net::UdpSocket::bind((cluster_dns, 53)).await?;
     let tcp = tokio::net::TcpListener::bind((cluster_dns, 53)).await?;
-    let dns_options = DnsOptions { resolver: resolver::upstream(), ..DnsOptions::default() };
+    let dns_options = DnsOptions { resolvers: Resolvers::new(resolver::upstreams()), ..DnsOptions::default() };
     tasks.spawn("dns", async move {
         if let Err(error) = dns_server::serve(udp, tcp, zone, dns_options).await {
             tracing::error!(%error, "the DNS server failed");

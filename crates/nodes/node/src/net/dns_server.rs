@@ -1,41 +1,32 @@
 //! Serves cluster DNS over UDP and TCP, and forwards other queries upstream.
 
 use super::dns::Zone;
+use super::dns_upstream::{MAX_UDP_BYTES, Resolvers, Transport, read_message, write_message};
 use hickory_proto::op::{Edns, Header, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::serialize::binary::{BinDecodable, BinEncodable, BinEncoder};
 use parking_lot::RwLock;
+use runtime::{KeyedRef, KeyedRefs};
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
-use tokio::sync::Semaphore;
 use transport::tcp::Acceptor;
 
-/// Maximum size of a UDP message, for clients that support EDNS.
-const MAX_UDP_BYTES: u16 = 4096;
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Transport {
-    Udp,
-    Tcp,
-}
-
 /// Limits of the server.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct DnsOptions {
-    /// The upstream resolver. Without one, external names get NXDOMAIN.
-    pub(crate) resolver: Option<SocketAddr>,
+    /// The upstream resolvers. Without one, external names get NXDOMAIN.
+    pub(crate) resolvers: Resolvers,
     /// Timeout for upstream queries and idle TCP clients.
     pub(crate) timeout: Duration,
-    /// Maximum number of concurrent upstream queries and TCP clients.
+    /// Maximum number of concurrent upstream queries and TCP clients. One Pod gets at most half of them.
     pub(crate) max_concurrent: usize,
 }
 
 impl Default for DnsOptions {
     fn default() -> Self {
-        Self { resolver: None, timeout: Duration::from_secs(4), max_concurrent: 128 }
+        Self { resolvers: Resolvers::default(), timeout: Duration::from_secs(4), max_concurrent: 256 }
     }
 }
 
@@ -53,19 +44,26 @@ impl SharedZone {
     }
 }
 
+/// The upstream queries and TCP connections of each client.
+type Permits = KeyedRefs<IpAddr>;
+
+/// A client gets a permit only while it has fewer than are free, so Pods that flood the server leave some to the others.
+fn try_acquire(permits: &Permits, client: SocketAddr, options: &DnsOptions) -> Option<KeyedRef<IpAddr>> {
+    permits.try_acquire(client.ip(), |counts| counts.of_key < options.max_concurrent.saturating_sub(counts.total))
+}
+
 /// Serves until the UDP socket fails.
 pub(crate) async fn serve(udp: UdpSocket, tcp: TcpListener, zone: SharedZone, options: DnsOptions) -> io::Result<()> {
-    let permits = Arc::new(Semaphore::new(options.max_concurrent));
-    tokio::try_join!(serve_udp(udp, zone.clone(), options, permits.clone()), serve_tcp(tcp, zone, options, permits))?;
+    let options = Arc::new(options);
+    let permits = Permits::default();
+    tokio::try_join!(
+        serve_udp(udp, zone.clone(), options.clone(), permits.clone()),
+        serve_tcp(tcp, zone, options, permits)
+    )?;
     Ok(())
 }
 
-async fn serve_udp(
-    socket: UdpSocket,
-    zone: SharedZone,
-    options: DnsOptions,
-    permits: Arc<Semaphore>,
-) -> io::Result<()> {
+async fn serve_udp(socket: UdpSocket, zone: SharedZone, options: Arc<DnsOptions>, permits: Permits) -> io::Result<()> {
     let socket = Arc::new(socket);
     let mut buffer = vec![0; MAX_UDP_BYTES.into()];
     loop {
@@ -77,14 +75,15 @@ async fn serve_udp(
         };
         let Some(exchange) = Exchange::start(&buffer[..length], &zone.get(), Transport::Udp) else { continue };
         let (socket, is_local) = (socket.clone(), exchange.upstream_query.is_none());
+        let query_options = options.clone();
         let respond = async move {
-            if let Ok(response) = exchange.finish(&options).await {
+            if let Ok(response) = exchange.finish(&query_options).await {
                 let _ = socket.send_to(&response, client).await;
             }
         };
         if is_local {
             respond.await;
-        } else if let Ok(permit) = permits.clone().try_acquire_owned() {
+        } else if let Some(permit) = try_acquire(&permits, client, &options) {
             runtime::spawn(async move {
                 respond.await;
                 drop(permit);
@@ -96,12 +95,13 @@ async fn serve_udp(
 async fn serve_tcp(
     listener: TcpListener,
     zone: SharedZone,
-    options: DnsOptions,
-    permits: Arc<Semaphore>,
+    options: Arc<DnsOptions>,
+    permits: Permits,
 ) -> io::Result<()> {
     loop {
-        let (stream, _) = Acceptor::new(&listener, "the DNS server").accept().await;
-        let Ok(permit) = permits.clone().try_acquire_owned() else { continue };
+        let (stream, client) = Acceptor::new(&listener, "the DNS server").accept().await;
+        let Some(permit) = try_acquire(&permits, client, &options) else { continue };
+        let options = options.clone();
         let zone = zone.clone();
         runtime::spawn(async move {
             let _ = serve_tcp_client(stream, &zone, &options).await;
@@ -117,19 +117,6 @@ async fn serve_tcp_client(mut stream: TcpStream, zone: &SharedZone, options: &Dn
         let response = exchange.finish(options).await?;
         tokio::time::timeout(options.timeout, write_message(&mut stream, &response)).await??;
     }
-}
-
-/// Reads a length-prefixed message.
-pub(super) async fn read_message(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
-    let mut message = vec![0; stream.read_u16().await?.into()];
-    stream.read_exact(&mut message).await?;
-    Ok(message)
-}
-
-/// Writes a length-prefixed message.
-pub(super) async fn write_message(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
-    let length = u16::try_from(message.len()).map_err(io::Error::other)?;
-    stream.write_all(&[&length.to_be_bytes(), message].concat()).await
 }
 
 /// A client's query that is being answered.
@@ -179,7 +166,7 @@ impl Exchange {
     async fn finish(mut self, options: &DnsOptions) -> io::Result<Vec<u8>> {
         if let Some(query) = &self.upstream_query {
             let has_alias = !self.response.answers().is_empty();
-            match forward(query, self.transport, options).await {
+            match options.resolvers.forward(query, self.transport, options.timeout).await {
                 Ok(upstream) if !has_alias => return Ok(upstream),
                 Err(code) if !has_alias => _ = self.response.set_response_code(code),
                 // The alias is a valid answer even if its target does not resolve.
@@ -197,41 +184,5 @@ impl Exchange {
         self.response.emit(&mut encoder).map_err(io::Error::other)?;
         encoder.trim();
         Ok(bytes)
-    }
-}
-
-/// Queries the upstream resolver over the client's transport, so that a client's retry over TCP gets the full answer.
-async fn forward(query: &[u8], transport: Transport, options: &DnsOptions) -> Result<Vec<u8>, ResponseCode> {
-    let resolver = options.resolver.ok_or(ResponseCode::NXDomain)?;
-    let exchange = async {
-        // Some resolvers serve only UDP.
-        if transport == Transport::Tcp
-            && let Ok(Ok(response)) = tokio::time::timeout(options.timeout / 2, query_over_tcp(resolver, query)).await
-        {
-            return Ok(response);
-        }
-        query_over_udp(resolver, query).await
-    };
-    tokio::time::timeout(options.timeout, exchange).await.ok().and_then(Result::ok).ok_or(ResponseCode::ServFail)
-}
-
-pub(super) async fn query_over_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
-    let mut stream = TcpStream::connect(server).await?;
-    write_message(&mut stream, query).await?;
-    read_message(&mut stream).await
-}
-
-pub(super) async fn query_over_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
-    let socket = UdpSocket::bind((std::net::Ipv4Addr::UNSPECIFIED, 0)).await?;
-    socket.connect(server).await?;
-    socket.send(query).await?;
-    let mut buffer = vec![0; MAX_UDP_BYTES.into()];
-    loop {
-        let length = socket.recv(&mut buffer).await?;
-        // Accept only a response that has a complete header and the query's ID.
-        if length >= Header::len() && buffer[..2] == query[..2] {
-            buffer.truncate(length);
-            return Ok(buffer);
-        }
     }
 }

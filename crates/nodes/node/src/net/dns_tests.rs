@@ -1,6 +1,7 @@
 //! Tests the cluster DNS server over loopback sockets, with a fake upstream resolver.
 
-use super::dns_server::{DnsOptions, SharedZone, query_over_tcp, query_over_udp, read_message, serve, write_message};
+use super::dns_server::{DnsOptions, SharedZone, serve};
+use super::dns_upstream::{Resolvers, query_over_tcp, query_over_udp, read_message, write_message};
 use super::state::NetworkState;
 use super::tests::{annotate_service, node_config, set_service};
 use hickory_proto::op::{Message, MessageType, Query, ResponseCode};
@@ -49,7 +50,28 @@ async fn start_upstream() -> SocketAddr {
     address
 }
 
+/// Starts a resolver that responds to each UDP query with `code`, and ignores names that start with `silent`.
+async fn start_udp_upstream(address: &str, code: ResponseCode) -> std::io::Result<SocketAddr> {
+    let socket = UdpSocket::bind(address).await?;
+    let address = socket.local_addr()?;
+    tokio::spawn(async move {
+        let mut buffer = [0; 512];
+        while let Ok((length, client)) = socket.recv_from(&mut buffer).await {
+            let mut message = Message::from_vec(&buffer[..length]).unwrap();
+            if !message.queries()[0].name().to_ascii().starts_with("silent") {
+                message.set_message_type(MessageType::Response).set_response_code(code);
+                socket.send_to(&message.to_vec().unwrap(), client).await.unwrap();
+            }
+        }
+    });
+    Ok(address)
+}
+
 async fn start_server(resolver: Option<SocketAddr>) -> SocketAddr {
+    start_server_with(DnsOptions { resolvers: Resolvers::new(resolver), ..DnsOptions::default() }).await
+}
+
+async fn start_server_with(options: DnsOptions) -> SocketAddr {
     let mut state = NetworkState::default();
     set_service(&mut state, "web", json!({"clusterIP": "10.96.0.7"}), json!([]));
     let members = json!([
@@ -71,7 +93,7 @@ async fn start_server(resolver: Option<SocketAddr>) -> SocketAddr {
     let zone = SharedZone::default();
     zone.set(state.zone(&node_config(0)));
     let (address, udp, tcp) = bind_both_transports().await;
-    tokio::spawn(serve(udp, tcp, zone, DnsOptions { resolver, timeout: WAIT_TIMEOUT, ..DnsOptions::default() }));
+    tokio::spawn(serve(udp, tcp, zone, DnsOptions { timeout: WAIT_TIMEOUT, ..options }));
     address
 }
 
@@ -190,4 +212,38 @@ async fn malformed_queries_are_rejected_and_other_messages_ignored() {
     for message in [&response[..], &query[..5]] {
         assert_eq!(query_over_tcp(server, message).await.unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
     }
+}
+
+#[tokio::test]
+async fn an_ipv6_resolver_gets_the_queries() {
+    let Ok(upstream) = start_udp_upstream("[::1]:0", ResponseCode::NXDomain).await else {
+        test_support::skip!("needs IPv6 on the loopback interface");
+    };
+    check_answers(start_server(Some(upstream)).await, &[("outside.test", A, "NXDomain")]).await;
+}
+
+#[tokio::test]
+async fn silent_and_failing_resolvers_are_passed_over_and_the_working_one_is_remembered() {
+    let silent = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let refusing = start_udp_upstream("127.0.0.1:0", ResponseCode::Refused).await.unwrap();
+    let resolvers = Resolvers::new([silent.local_addr().unwrap(), refusing, start_upstream().await]);
+    let server = start_server_with(DnsOptions { resolvers, ..DnsOptions::default() }).await;
+    check_answers(server, &[("first.test", A, UPSTREAM_UDP), ("second.test", A, UPSTREAM_UDP)]).await;
+    let mut buffer = [0; 512];
+    silent.recv_from(&mut buffer).await.unwrap();
+    assert!(silent.try_recv_from(&mut buffer).is_err(), "the silent resolver got the second query too");
+
+    check_answers(start_server(Some(refusing)).await, &[("outside.test", A, "Refused")]).await;
+}
+
+#[tokio::test]
+async fn a_flood_from_one_pod_leaves_the_queries_of_another_answered() {
+    let upstream = start_udp_upstream("127.0.0.1:0", ResponseCode::NXDomain).await.unwrap();
+    let resolvers = Resolvers::new([upstream]);
+    let server = start_server_with(DnsOptions { resolvers, max_concurrent: 8, ..DnsOptions::default() }).await;
+    let flooding_pod = UdpSocket::bind("127.0.0.2:0").await.unwrap();
+    for _ in 0..32 {
+        flooding_pod.send_to(&query("silent.test", A), server).await.unwrap();
+    }
+    check_answers(server, &[("outside.test", A, "NXDomain")]).await;
 }
