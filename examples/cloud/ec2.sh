@@ -76,7 +76,7 @@ find_image() {
 }
 
 create() {
-  local group image tags
+  local group image tags credits=()
   find_security_group
   find_image
   tags=$(jq --compact-output '[{ResourceType: "instance", Tags: [
@@ -84,10 +84,14 @@ create() {
     {Key: "socialweb.computer/server", Value: .server},
     {Key: "socialweb.computer/machine", Value: .machine}
   ]}]' "$work/input")
+  # By default, a busy instance of a T type buys CPU credits, which the server's cap does not count.
+  case $(field type) in
+    t[0-9]*) credits=(--credit-specification CpuCredits=standard) ;;
+  esac
   # The user data has a secret, so it must not be an argument.
   field userData > "$work/user-data"
   # With the client token, the retries of the AWS CLI create no second instance.
-  ec2 run-instances --image-id "$image" --instance-type "$(field type)" --count 1 \
+  ec2 run-instances --image-id "$image" --instance-type "$(field type)" --count 1 "${credits[@]}" \
     --client-token "$(field machine)-$(field type)" \
     --user-data "fileb://$work/user-data" \
     --security-group-ids "$group" \
