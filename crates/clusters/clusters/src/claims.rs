@@ -132,7 +132,7 @@ impl NodeClaimReconciler {
         options.architecture = Some(architecture);
         options.cluster_name = Some(spec.cluster_name.clone());
         options.is_for_cloud = claim.is_for_cloud();
-        if account_of(&spec.logical_cluster).is_some() {
+        if account_of(&spec.logical_cluster).is_some() || claim.is_for_cloud() {
             let limit = NodeSize { cpus: limits.max_node_cpus, memory_mib: limits.max_node_memory_mib, ..size };
             options.size_limit = Some(limit);
         }

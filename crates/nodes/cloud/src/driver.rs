@@ -27,6 +27,11 @@ pub trait Cloud: Send + Sync + 'static {
     async fn quota(&self) -> Result<Option<Quota>, Error> {
         Ok(None)
     }
+
+    /// Returns why the last request for a VM had no SSH key, if the cloud wants one.
+    fn ssh_key_error(&self) -> Option<Error> {
+        None
+    }
 }
 
 /// A request for a VM.

@@ -4,6 +4,8 @@ mod command;
 mod digitalocean;
 mod hetzner;
 mod http;
+mod regions;
+mod ssh_key;
 
 use crate::Cloud;
 use compute_api::Secret;
@@ -12,6 +14,7 @@ use std::sync::Arc;
 use url::{Host, Url};
 
 const MAX_TOKEN_BYTES: usize = 4096;
+const MAX_REGIONS: usize = 4;
 /// The name of the firewall that all nodes share.
 const FIREWALL_NAME: &str = "socialweb-computer-nodes";
 
@@ -54,7 +57,8 @@ impl std::str::FromStr for Driver {
 pub struct DriverOptions {
     /// The driver.
     pub driver: Driver,
-    /// The location of new VMs. Listing and deleting need none.
+    /// The location of new VMs. Listing and deleting need none. Except for [`Driver::Command`], it can be a list with
+    /// commas, in the order of preference.
     pub region: Option<String>,
     /// The cloud's name for a Debian image, in place of the driver's default.
     pub image: Option<String>,
@@ -79,6 +83,10 @@ impl DriverOptions {
         let is_command = self.driver == Driver::Command;
         if is_command != self.program.is_some() {
             return Err("--cloud command and --cloud-command need each other".to_owned());
+        }
+        let regions = self.regions();
+        if !is_command && regions.len() > 1 && (regions.len() > MAX_REGIONS || regions.contains(&"")) {
+            return Err(format!("--cloud-region must be 1 to {MAX_REGIONS} names with commas, such as fsn1,nbg1"));
         }
         let Some(endpoint) = &self.endpoint else { return Ok(()) };
         if is_command {
@@ -106,6 +114,23 @@ impl DriverOptions {
         }
         let name = self.driver.as_str();
         let token = token.ok_or_else(|| format!("--cloud {name} needs an API token; pass --cloud-token-file"))?;
+        let regions = self.regions();
+        if regions.len() <= 1 {
+            return self.open_vendor(token);
+        }
+        let mut drivers = Vec::new();
+        for region in regions {
+            let options = Self { region: Some(region.to_owned()), ..self.clone() };
+            drivers.push((region.to_owned(), options.open_vendor(token.clone())?));
+        }
+        Ok(Arc::new(regions::Regions::new(drivers)))
+    }
+
+    fn regions(&self) -> Vec<&str> {
+        self.region.iter().flat_map(|list| list.split(',')).map(str::trim).collect()
+    }
+
+    fn open_vendor(&self, token: Secret) -> Result<Arc<dyn Cloud>, String> {
         if self.driver == Driver::Hetzner {
             Ok(Arc::new(hetzner::Hetzner::new(self, token)?))
         } else {

@@ -27,6 +27,8 @@ pub struct Health {
     pub refusal: Option<Error>,
     /// The error of the last request for a VM, if that was not recent.
     pub old_refusal: Option<Error>,
+    /// The reason for which the last request for a VM had no SSH key.
+    pub ssh_key_error: Option<Error>,
     /// The VMs whose deletion fails, by the cloud's ID.
     pub failed_deletions: Vec<(String, Error)>,
     /// The VMs whose deletion the cloud has accepted, but not confirmed in time.
@@ -77,6 +79,7 @@ impl CloudNodes {
             quota,
             refusal: refusal.map(|refusal| refusal.error),
             old_refusal: ledger.refusal.map(|refusal| refusal.error),
+            ssh_key_error: self.cloud.ssh_key_error(),
             failed_deletions,
             unconfirmed_deletions,
             leftover_vms,

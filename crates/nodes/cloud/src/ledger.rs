@@ -72,6 +72,9 @@ pub(crate) struct Machine {
     pub(crate) secret_digest: Option<String>,
     /// The link key that has first presented the secret.
     pub(crate) link_key: Option<String>,
+    /// The SHA-256 digest of the token with which the VM reports a failure.
+    #[serde(default)]
+    pub(crate) report_digest: Option<String>,
     pub(crate) is_check: bool,
     pub(crate) has_joined: bool,
     /// The reason for which the provider has reported the machine as lost.

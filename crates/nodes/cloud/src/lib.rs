@@ -15,6 +15,7 @@ mod deletions;
 mod driver;
 mod drivers;
 mod enrolment;
+mod failure_reports;
 mod health;
 mod ledger;
 mod options;

@@ -11,7 +11,7 @@ use compute_api::pricing::{Offering, format_micros};
 use node_api::size::NodeSize;
 use std::time::{Duration, Instant};
 
-/// A type replaces a sold-out one only if it costs at most this multiple.
+/// A type replaces one that the cloud refuses only if it costs at most this multiple of the cheapest that is on sale.
 const MAX_PRICE_FACTOR: u64 = 3;
 /// This multiple of the cap on nodes limits the VMs that are being paid for. Otherwise a loop that deletes and creates one
 /// node could buy an hour every minute.
@@ -23,18 +23,23 @@ const CLUSTER_FAILURE_SECONDS: i64 = 24 * 3600;
 /// The pause after VMs that were not created doubles at most this often.
 const MAX_PAUSE_DOUBLINGS: u32 = 7;
 
-/// Lists the types to try for a node, given all `offerings` in ascending order of price.
-pub(crate) fn candidates(offerings: &[Offering], size: NodeSize, architecture: Architecture) -> Vec<&Offering> {
+/// Lists the types that have room for a node, in the order of `offerings`.
+pub(crate) fn fitting(offerings: &[Offering], size: NodeSize, architecture: Architecture) -> Vec<&Offering> {
     let fits = |offering: &&Offering| {
         let offered = offering.node_size();
         let is_large_enough =
             offered.cpus >= size.cpus && offered.memory_mib >= size.memory_mib && offered.disk_mib >= size.disk_mib;
         is_large_enough && offering.architecture == architecture
     };
-    let mut fitting: Vec<_> = offerings.iter().filter(fits).collect();
-    let max_micros = fitting.first().map_or(0, |cheapest| cheapest.price.micros_per_hour * MAX_PRICE_FACTOR);
-    fitting.retain(|offering| offering.price.micros_per_hour <= max_micros);
-    fitting
+    offerings.iter().filter(fits).collect()
+}
+
+/// Splits the `fitting` types that the cloud lists as on sale into those to try and those that cost too much. They are in
+/// ascending order of price.
+pub(crate) fn split_by_price<'a>(fitting: &[&'a Offering]) -> (Vec<&'a Offering>, Vec<&'a Offering>) {
+    let on_sale = Vec::from_iter(fitting.iter().copied().filter(|offering| offering.is_available));
+    let max_micros = on_sale.first().map_or(0, |cheapest| cheapest.price.micros_per_hour * MAX_PRICE_FACTOR);
+    on_sale.into_iter().partition(|offering| offering.price.micros_per_hour <= max_micros)
 }
 
 /// Whether a type has at most the CPUs and the memory of `limit`.

@@ -329,7 +329,10 @@ impl NodeProvider for CloudNodes {
     }
 
     async fn cloud_offerings(&self) -> Option<Vec<Offering>> {
-        self.offerings(MAX_PLANNING_AGE).await.ok()
+        let mut offerings = self.offerings(MAX_PLANNING_AGE).await.ok()?;
+        // The scaler takes the first type that fits, and the size of a sold-out one would exclude smaller types on sale.
+        offerings.sort_by_key(|offering| !offering.is_available);
+        Some(offerings)
     }
 
     fn bill(&self, id: &MachineId) -> Option<Bill> {

@@ -9,10 +9,14 @@
 #[doc(hidden)]
 pub mod apps;
 pub mod architecture;
+#[doc(hidden)]
+pub mod cloud_check;
 pub mod cloud_config;
 pub mod disk;
 pub mod enrolment;
 pub mod exhaustion;
+#[doc(hidden)]
+pub mod failure_report;
 pub mod frame;
 pub mod join_drive;
 pub mod kernel;

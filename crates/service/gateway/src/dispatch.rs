@@ -66,17 +66,17 @@ async fn serve(gateway: Arc<Gateway>, address: IpAddr, mut request: Request) -> 
 
 async fn route(gateway: Arc<Gateway>, address: IpAddr, request: Request) -> Result<Response> {
     let (parts, body) = request.into_parts();
-    // Other hosts call these routes when nodes are rented from them. They use no cookies.
-    if let Some(handler) = gateway.options.renting.as_deref().filter(|_| renting::is_route(parts.uri.path())) {
-        gateway.address_rates.check(address_key(address), 1, Instant::now())?;
-        return renting::serve(&gateway, handler, parts, body).await;
-    }
     if let Some(downloads) = &gateway.options.agent_downloads
         && parts.uri.path().starts_with(renting::AGENT_PATH)
     {
         gateway.address_rates.check(address_key(address), 1, Instant::now())?;
         let Ok(response) = downloads.clone().call(Request::from_parts(parts, Body::empty())).await;
         return Ok(response);
+    }
+    // Other hosts call these routes when nodes are rented from them. They use no cookies.
+    if let Some(handler) = gateway.options.renting.as_deref().filter(|_| renting::is_route(parts.uri.path())) {
+        gateway.address_rates.check(address_key(address), 1, Instant::now())?;
+        return renting::serve(&gateway, handler, parts, body).await;
     }
     if atproto_relay::is_route(&gateway, parts.uri.path()) {
         gateway.address_rates.check(address_key(address), 1, Instant::now())?;

@@ -52,7 +52,7 @@ pub struct Options {
     pub limits: Limits,
     /// Enables renting nodes from the compute market.
     pub renting: Option<Arc<dyn Renting>>,
-    /// Serves the downloads below [`AGENT_PATH`](crate::AGENT_PATH) to cloud VMs, if `renting` is not set.
+    /// Serves the paths below [`AGENT_PATH`](crate::AGENT_PATH) to cloud VMs, in place of `renting`. It gets no body.
     pub agent_downloads: Option<axum::Router>,
     /// The directories with the client's archives for `/download`, in the order of precedence. They need not exist.
     pub download_dirs: Vec<PathBuf>,

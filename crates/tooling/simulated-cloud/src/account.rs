@@ -1,6 +1,7 @@
 //! The state of the account, which all APIs share.
 
 use crate::{REGION, Request};
+use serde_json::{Value, json};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -16,14 +17,36 @@ pub struct MachineType {
     pub memory_gib: u32,
     /// The price of an hour, without an address.
     pub hourly_price: f64,
+    /// Whether the list of types shows it as available.
+    pub is_on_sale: bool,
+}
+
+impl MachineType {
+    const fn new(name: &'static str, cpus: u32, memory_gib: u32, hourly_price: f64) -> Self {
+        Self { name, cpus, memory_gib, hourly_price, is_on_sale: true }
+    }
+
+    const fn sold_out(self) -> Self {
+        Self { is_on_sale: false, ..self }
+    }
 }
 
 /// The types that the region sells. The cheapest is not the first.
 pub const TYPES: [MachineType; 4] = [
-    MachineType { name: "large", cpus: 4, memory_gib: 8, hourly_price: 4.0 },
-    MachineType { name: "small", cpus: 1, memory_gib: 1, hourly_price: 1.0 },
-    MachineType { name: "medium", cpus: 2, memory_gib: 4, hourly_price: 2.0 },
-    MachineType { name: "huge", cpus: 16, memory_gib: 64, hourly_price: 32.0 },
+    MachineType::new("large", 4, 8, 4.0),
+    MachineType::new("small", 1, 1, 1.0),
+    MachineType::new("medium", 2, 4, 2.0),
+    MachineType::new("huge", 16, 64, 32.0),
+];
+/// Hetzner's stock in September 2026, with the prices of a month. The cheap types cannot be ordered, and their
+/// equivalents cost over three times as much.
+pub const SCARCE_TYPES: [MachineType; 6] = [
+    MachineType::new("cx23", 2, 4, 5.99).sold_out(),
+    MachineType::new("cx33", 4, 8, 8.99).sold_out(),
+    MachineType::new("cx43", 8, 16, 16.49).sold_out(),
+    MachineType::new("cpx12", 1, 2, 11.99),
+    MachineType::new("cpx22", 2, 4, 19.99),
+    MachineType::new("cpx32", 4, 8, 35.99),
 ];
 pub(crate) const DISK_GB: u32 = 40;
 
@@ -83,6 +106,10 @@ pub struct Vm {
     pub user_data: String,
     /// Whether a firewall without inbound rules has applied to it from the start.
     pub is_firewalled: bool,
+    /// Its region.
+    pub region: String,
+    /// Whether it has a registered SSH key. Otherwise a vendor mails its root password.
+    pub has_ssh_key: bool,
     /// Whether it is powered off.
     pub is_off: bool,
     pub(crate) labels: BTreeMap<String, String>,
@@ -121,6 +148,7 @@ pub(crate) struct Firewall {
 pub(crate) enum Refusal {
     Invalid(&'static str),
     SoldOut,
+    RegionClosed,
     Quota,
 }
 
@@ -130,6 +158,12 @@ pub(crate) struct Account {
     next_id: u64,
     pub(crate) firewalls: Vec<Firewall>,
     pub(crate) tags: Vec<String>,
+    /// The names of the keys. A key's ID is its index plus one.
+    pub(crate) ssh_keys: Vec<String>,
+    pub(crate) has_ssh_key_scope: bool,
+    pub(crate) types: Vec<MachineType>,
+    pub(crate) regions: Vec<&'static str>,
+    pub(crate) closed_regions: Vec<&'static str>,
     pub(crate) history: Vec<Vm>,
     pub(crate) peak_count: usize,
     pub(crate) requests: VecDeque<Request>,
@@ -147,6 +181,11 @@ impl Account {
             next_id: 1001,
             firewalls: Vec::new(),
             tags: Vec::new(),
+            ssh_keys: Vec::new(),
+            has_ssh_key_scope: true,
+            types: TYPES.to_vec(),
+            regions: vec![REGION],
+            closed_regions: Vec::new(),
             history: Vec::new(),
             peak_count: 0,
             requests: VecDeque::new(),
@@ -155,6 +194,25 @@ impl Account {
             quota: 1000,
             stale_list: None,
         }
+    }
+
+    /// Returns the ID of the new key, or `None` unless it is an Ed25519 key in OpenSSH's format.
+    pub(crate) fn register_ssh_key(&mut self, name: &str, public_key: &str) -> Option<usize> {
+        let is_valid = public_key.starts_with("ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAI") && public_key.len() == 80;
+        if !is_valid {
+            return None;
+        }
+        self.ssh_keys.push(name.to_owned());
+        Some(self.ssh_keys.len())
+    }
+
+    /// The keys as both vendors list them.
+    pub(crate) fn listed_ssh_keys(&self) -> Vec<Value> {
+        self.ssh_keys.iter().enumerate().map(|(index, name)| json!({"id": index + 1, "name": name})).collect()
+    }
+
+    pub(crate) fn has_ssh_key(&self, id: &Value) -> bool {
+        self.listed_ssh_keys().iter().any(|key| key["id"] == *id)
     }
 
     pub(crate) fn take_fault(&mut self, operation: Operation) -> Option<Fault> {
@@ -178,18 +236,22 @@ impl Account {
     }
 
     pub(crate) fn create(&mut self, mut vm: Vm, region: &str, fault: Option<Fault>) -> Result<Vm, Refusal> {
-        if region != REGION {
+        if !self.regions.contains(&region) {
             return Err(Refusal::Invalid("the region does not exist"));
         }
-        if TYPES.iter().all(|known| known.name != vm.machine_type) {
+        let Some(machine_type) = self.types.iter().find(|known| known.name == vm.machine_type) else {
             return Err(Refusal::Invalid("the type does not exist"));
-        }
+        };
         if self.vms.len() >= self.quota {
             return Err(Refusal::Quota);
         }
-        if self.sold_out.contains(&vm.machine_type.as_str()) {
+        if self.closed_regions.contains(&region) {
+            return Err(Refusal::RegionClosed);
+        }
+        if !machine_type.is_on_sale || self.sold_out.contains(&vm.machine_type.as_str()) {
             return Err(Refusal::SoldOut);
         }
+        region.clone_into(&mut vm.region);
         if fault == Some(Fault::LateFailure) {
             vm.id = self.take_id();
             return Ok(vm);

@@ -1,8 +1,6 @@
 //! The protocol of the `command` driver, for a cloud that bills by the second.
 
-use crate::account::{
-    Account, DISK_GB, Fault, MACHINE_LABEL, MachineType, Operation, Refusal, SERVER_LABEL, TYPES, Vm,
-};
+use crate::account::{Account, DISK_GB, Fault, MACHINE_LABEL, MachineType, Operation, Refusal, SERVER_LABEL, Vm};
 use crate::server::{Api, Call, Reply};
 use serde_json::{Value, json};
 
@@ -28,7 +26,10 @@ impl Api for Command {
 
     fn serve(&self, call: &Call<'_>, account: &mut Account, fault: Option<Fault>) -> Reply {
         match call.path {
-            ["offerings"] => (200, json!({"offerings": TYPES.map(offering)})),
+            ["offerings"] => {
+                let on_sale = account.types.iter().copied().filter(|known| known.is_on_sale);
+                (200, json!({"offerings": Vec::from_iter(on_sale.map(offering))}))
+            }
             ["list"] => (200, json!({"vms": Vec::from_iter(account.listed().iter().map(describe))})),
             ["create"] => {
                 let mut vm = Vm::labelled(call.text("server"), call.text("machine"));
@@ -38,6 +39,7 @@ impl Api for Command {
                     Ok(vm) => (200, json!({"id": vm.id.to_string()})),
                     Err(Refusal::Invalid(message)) => error("rejected", message),
                     Err(Refusal::SoldOut) => error("soldOut", "the type is unavailable here"),
+                    Err(Refusal::RegionClosed) => error("soldOut", "the region is closed"),
                     Err(Refusal::Quota) => error("quota", "the account has reached its limit"),
                 }
             }

@@ -1,11 +1,12 @@
 //! The calls of DigitalOcean's API that the driver uses.
 
-use crate::REGION;
-use crate::account::{Account, DISK_GB, Fault, Firewall, MachineType, Operation, Refusal, TYPES, Vm};
+use crate::account::{Account, DISK_GB, Fault, Firewall, MachineType, Operation, Refusal, Vm};
 use crate::server::{Api, Call, Page, Reply};
 use serde_json::{Value, json};
 
 const MAX_USER_DATA_BYTES: usize = 64 << 10;
+/// Some images are refused without an SSH key. Here, their names have this suffix.
+const KEYS_ONLY_SUFFIX: &str = "-keys-only";
 
 pub(crate) struct DigitalOcean;
 
@@ -30,7 +31,18 @@ impl Api for DigitalOcean {
     fn serve(&self, call: &Call<'_>, account: &mut Account, fault: Option<Fault>) -> Reply {
         match (call.method, call.path) {
             ("GET", ["account"]) => (200, json!({"account": {"droplet_limit": account.quota, "status": "active"}})),
-            ("GET", ["sizes"]) => list("sizes", &call.page(TYPES.iter().map(size))),
+            ("GET", ["sizes"]) => {
+                list("sizes", &call.page(account.types.iter().map(|known| size(known, &account.regions))))
+            }
+            (_, ["account", "keys"]) if !account.has_ssh_key_scope => {
+                error(403, "forbidden", "The token lacks a scope.")
+            }
+            ("GET", ["account", "keys"]) => list("ssh_keys", &call.page(account.listed_ssh_keys().into_iter())),
+            ("POST", ["account", "keys"]) => match account.register_ssh_key(call.text("name"), call.text("public_key"))
+            {
+                Some(id) => (201, json!({"ssh_key": {"id": id, "name": call.text("name")}})),
+                None => unprocessable("The public key is invalid."),
+            },
             ("POST", ["tags"]) => {
                 account.tags.push(call.text("name").to_owned());
                 (201, json!({"tag": {"name": call.text("name")}}))
@@ -75,13 +87,17 @@ fn create_droplet(call: &Call<'_>, account: &mut Account, fault: Option<Fault>) 
     {
         return unprocessable("A tag, the image or the user data is invalid.");
     }
+    vm.has_ssh_key = account.has_ssh_key(&call.body["ssh_keys"][0]);
+    if !vm.has_ssh_key && call.text("image").ends_with(KEYS_ONLY_SUFFIX) {
+        return unprocessable("The image has no root password, and needs an SSH key.");
+    }
     let applies = |firewall: &&Firewall| firewall.tags.iter().any(|tag| vm.tags.contains(tag));
     let applied = Vec::from_iter(account.firewalls.iter().filter(applies));
     vm.is_firewalled = !applied.is_empty() && applied.iter().all(|firewall| !firewall.has_inbound_rule);
     match account.create(vm, call.text("region"), fault) {
         Ok(vm) => (202, json!({"droplet": droplet(&vm), "links": {"actions": []}})),
         Err(Refusal::Invalid(message)) => unprocessable(message),
-        Err(Refusal::SoldOut) => unprocessable("Size is not available in this region."),
+        Err(Refusal::SoldOut | Refusal::RegionClosed) => unprocessable("Size is not available in this region."),
         Err(Refusal::Quota) => unprocessable("This would exceed your droplet limit."),
     }
 }
@@ -102,11 +118,11 @@ fn list(field: &str, page: &Page) -> Reply {
     (200, json!({field: page.items, "links": links, "meta": {"total": page.total}}))
 }
 
-fn size(machine_type: &MachineType) -> Value {
+fn size(machine_type: &MachineType, regions: &[&str]) -> Value {
     json!({
         "slug": machine_type.name, "vcpus": machine_type.cpus, "memory": machine_type.memory_gib << 10, "disk": DISK_GB,
         "price_hourly": machine_type.hourly_price, "price_monthly": machine_type.hourly_price * 672.0, "transfer": 1.0,
-        "regions": [REGION], "available": true, "description": "Basic",
+        "regions": regions, "available": machine_type.is_on_sale, "description": "Basic",
     })
 }
 

@@ -8,7 +8,7 @@ mod digitalocean;
 mod hetzner;
 mod server;
 
-pub use account::{Fault, Hypervisor, MachineType, Operation, TYPES, Vm};
+pub use account::{Fault, Hypervisor, MachineType, Operation, SCARCE_TYPES, TYPES, Vm};
 
 use account::Account;
 use parking_lot::Mutex;
@@ -23,7 +23,7 @@ use std::thread::JoinHandle;
 
 /// The only token that the APIs accept.
 pub const TOKEN: &str = "token-of-the-simulated-cloud";
-/// The only region that sells VMs.
+/// The region that sells VMs by default.
 pub const REGION: &str = "sim1";
 
 /// A request that an API has received.
@@ -131,6 +131,32 @@ impl SimulatedCloud {
     /// Refuses new VMs of these types. The list of types still shows them as available.
     pub fn set_sold_out(&self, types: &[&'static str]) {
         self.account.lock().sold_out = types.to_vec();
+    }
+
+    /// Replaces [`TYPES`].
+    pub fn set_types(&self, types: &[MachineType]) {
+        self.account.lock().types = types.to_vec();
+    }
+
+    /// Adds a region with the same types and prices.
+    pub fn add_region(&self, name: &'static str) {
+        self.account.lock().regions.push(name);
+    }
+
+    /// Refuses all new VMs in a region. The list of types does not show it.
+    pub fn close_region(&self, name: &'static str) {
+        self.account.lock().closed_regions.push(name);
+    }
+
+    /// Sets whether the token may read and register SSH keys.
+    pub fn set_ssh_key_scope(&self, has_scope: bool) {
+        self.account.lock().has_ssh_key_scope = has_scope;
+    }
+
+    /// The names of the registered SSH keys.
+    #[must_use]
+    pub fn ssh_keys(&self) -> Vec<String> {
+        self.account.lock().ssh_keys.clone()
     }
 
     /// Limits the number of VMs.

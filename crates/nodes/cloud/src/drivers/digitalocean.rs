@@ -3,6 +3,7 @@
 //! A tag is an object that outlives its droplets, so only the server's ID is one. The machine's ID is in the name.
 
 use super::http::{Api, Page, Refusal};
+use super::ssh_key::{self, SshKey};
 use super::{DriverOptions, FIREWALL_NAME};
 use crate::{Cloud, Error, ErrorKind, Quota, Vm, VmSpec, VmState};
 use async_trait::async_trait;
@@ -27,6 +28,7 @@ pub(super) struct DigitalOcean {
     image: String,
     /// Firewalls may have the same name, so concurrent calls would each create one.
     firewall_lock: tokio::sync::Mutex<()>,
+    ssh_key: SshKey,
 }
 
 impl DigitalOcean {
@@ -36,6 +38,7 @@ impl DigitalOcean {
             region: options.region.clone().unwrap_or_default(),
             image: options.image.clone().unwrap_or_else(|| DEFAULT_IMAGE.to_owned()),
             firewall_lock: tokio::sync::Mutex::default(),
+            ssh_key: SshKey::default(),
         })
     }
 
@@ -57,6 +60,15 @@ impl DigitalOcean {
             .map(|protocol| json!({"protocol": protocol, "ports": "0", "destinations": everywhere}));
         let firewall = json!({"name": FIREWALL_NAME, "tags": [NODE_TAG], "outbound_rules": outbound_rules});
         self.api.post::<Value>("/v2/firewalls", &firewall).await.map(drop)
+    }
+
+    async fn find_or_register_ssh_key(&self) -> Result<u64, Error> {
+        let keys = self.api.list::<SshKeys>("/v2/account/keys?per_page=200").await?;
+        if let Some(key) = keys.iter().find(|key| key.name == ssh_key::NAME) {
+            return Ok(key.id);
+        }
+        let body = json!({"name": ssh_key::NAME, "public_key": ssh_key::generate_public_key()?});
+        Ok(self.api.post::<ssh_key::Created>("/v2/account/keys", &body).await?.ssh_key.id)
     }
 
     /// Returns `None` if the region does not sell the size, or if it has a GPU.
@@ -83,7 +95,7 @@ impl Cloud for DigitalOcean {
 
     async fn create(&self, spec: &VmSpec) -> Result<String, Error> {
         self.ensure_firewall().await.map_err(Error::before_create)?;
-        let body = json!({
+        let mut body = json!({
             "name": spec.name(),
             "size": spec.machine_type,
             "image": self.image,
@@ -92,6 +104,9 @@ impl Cloud for DigitalOcean {
             "tags": [NODE_TAG, format!("{SERVER_TAG_PREFIX}{}", spec.server)],
             "with_droplet_agent": false,
         });
+        if let Some(key) = self.ssh_key.id(self.find_or_register_ssh_key()).await {
+            body["ssh_keys"] = json!([key]);
+        }
         Ok(self.api.post::<Created>("/v2/droplets", &body).await?.droplet.id.to_string())
     }
 
@@ -108,6 +123,10 @@ impl Cloud for DigitalOcean {
         let limit = self.api.get::<AccountResponse>("/v2/account").await?.account.droplet_limit;
         let used = self.api.get::<Counted>("/v2/droplets?per_page=1").await?.meta.total;
         Ok(Some(Quota { used, limit }))
+    }
+
+    fn ssh_key_error(&self) -> Option<Error> {
+        self.ssh_key.last_error()
     }
 }
 
@@ -229,6 +248,21 @@ struct Firewall {
     name: String,
     tags: Option<Vec<String>>,
     inbound_rules: Option<Vec<Value>>,
+}
+
+#[derive(Deserialize)]
+struct SshKeys {
+    ssh_keys: Vec<ssh_key::Registered>,
+    #[serde(default)]
+    links: Value,
+}
+
+impl Page for SshKeys {
+    type Item = ssh_key::Registered;
+
+    fn into_parts(self) -> (Vec<ssh_key::Registered>, bool) {
+        (self.ssh_keys, has_next_page(&self.links))
+    }
 }
 
 #[derive(Deserialize)]

@@ -1,6 +1,7 @@
 //! The driver for Hetzner Cloud. It parses only the fields that it uses, because the API retires others.
 
 use super::http::{Api, Page, Refusal};
+use super::ssh_key::{self, SshKey};
 use super::{DriverOptions, FIREWALL_NAME};
 use crate::{Cloud, Error, ErrorKind, Vm, VmSpec, VmState};
 use async_trait::async_trait;
@@ -24,6 +25,7 @@ pub(super) struct Hetzner {
     api: Api,
     location: String,
     image: String,
+    ssh_key: SshKey,
 }
 
 impl Hetzner {
@@ -32,6 +34,7 @@ impl Hetzner {
             api: Api::new(options.endpoint.as_ref(), ORIGIN, token, parse_refusal)?,
             location: options.region.clone().unwrap_or_default(),
             image: options.image.clone().unwrap_or_else(|| DEFAULT_IMAGE.to_owned()),
+            ssh_key: SshKey::default(),
         })
     }
 
@@ -54,6 +57,15 @@ impl Hetzner {
             return Err(Error::new(ErrorKind::Rejected, message));
         }
         Ok(firewall.id)
+    }
+
+    async fn find_or_register_ssh_key(&self) -> Result<u64, Error> {
+        let keys = self.api.get::<SshKeys>(&format!("/v1/ssh_keys?name={}", ssh_key::NAME)).await?.ssh_keys;
+        if let Some(key) = keys.iter().find(|key| key.name == ssh_key::NAME) {
+            return Ok(key.id);
+        }
+        let body = json!({"name": ssh_key::NAME, "public_key": ssh_key::generate_public_key()?});
+        Ok(self.api.post::<ssh_key::Created>("/v1/ssh_keys", &body).await?.ssh_key.id)
     }
 
     fn hourly_micros(&self, prices: &[LocationPrice]) -> Option<u64> {
@@ -104,7 +116,7 @@ impl Cloud for Hetzner {
 
     async fn create(&self, spec: &VmSpec) -> Result<String, Error> {
         let firewall = self.firewall().await.map_err(Error::before_create)?;
-        let body = json!({
+        let mut body = json!({
             "name": spec.name(),
             "server_type": spec.machine_type,
             "image": self.image,
@@ -113,6 +125,9 @@ impl Cloud for Hetzner {
             "labels": {SERVER_LABEL: spec.server, MACHINE_LABEL: spec.machine},
             "firewalls": [{"firewall": firewall}],
         });
+        if let Some(key) = self.ssh_key.id(self.find_or_register_ssh_key()).await {
+            body["ssh_keys"] = json!([key]);
+        }
         Ok(self.api.post::<Created>("/v1/servers", &body).await?.server.id.to_string())
     }
 
@@ -124,6 +139,10 @@ impl Cloud for Hetzner {
 
     async fn delete(&self, id: &str) -> Result<(), Error> {
         self.api.delete("/v1/servers", id).await
+    }
+
+    fn ssh_key_error(&self) -> Option<Error> {
+        self.ssh_key.last_error()
     }
 }
 
@@ -279,4 +298,9 @@ struct Firewall {
 #[derive(Deserialize)]
 struct Rule {
     direction: String,
+}
+
+#[derive(Deserialize)]
+struct SshKeys {
+    ssh_keys: Vec<ssh_key::Registered>,
 }

@@ -19,6 +19,7 @@ pub(crate) fn machine(micros_per_hour: u64, since: i64) -> Machine {
         seen_at: since,
         secret_digest: None,
         link_key: None,
+        report_digest: None,
         is_check: false,
         has_joined: false,
         loss: None,
@@ -31,14 +32,18 @@ fn created(micros_per_hour: u64, since: i64) -> Machine {
 }
 
 #[test]
-fn a_fallback_fits_and_costs_at_most_three_times_as_much() {
-    let offerings =
+fn a_fallback_fits_and_costs_at_most_three_times_the_cheapest_on_sale() {
+    let mut offerings =
         [offering("tiny", 1024, 1), offering("fits", 4096, 10), offering("next", 8192, 30), offering("dear", 8192, 31)];
     let size = offerings[1].node_size();
-    let names =
-        |architecture| Vec::from_iter(candidates(&offerings, size, architecture).iter().map(|found| &*found.name));
-    assert_eq!(names(Architecture::Amd64), ["fits", "next"]);
-    assert!(names(Architecture::Arm64).is_empty());
+    let names = |offerings: &[Offering], architecture| {
+        let (candidates, _) = split_by_price(&fitting(offerings, size, architecture));
+        Vec::from_iter(candidates.iter().map(|found| found.name.clone()))
+    };
+    assert_eq!(names(&offerings, Architecture::Amd64), ["fits", "next"]);
+    assert!(names(&offerings, Architecture::Arm64).is_empty());
+    offerings[1].is_available = false;
+    assert_eq!(names(&offerings, Architecture::Amd64), ["next", "dear"]);
 }
 
 #[test]

@@ -3,14 +3,14 @@
 use super::{CloudNodes, secrets_path};
 use crate::driver::redact;
 use crate::ledger::{self, Ledger, Machine, Refusal};
-use crate::{Error, ErrorKind, Permission, VmSpec, enrolment, plan};
+use crate::{Error, ErrorKind, Permission, VmSpec, enrolment, failure_reports, plan};
 use api::account::account_of;
 use compute_api::ProvisionError::{self, Declined};
-use compute_api::pricing::{Bill, Offering};
+use compute_api::pricing::{Bill, Offering, format_micros};
 use compute_api::{NodeProvider as _, NodeRequest, ProvisionOptions, Secret};
 use node_api::enrolment::{CONTRACT_PREFIX, Enrolment};
 use node_api::size::{NodeSize, SIZE_LABEL};
-use node_api::{BootConfig, LinkBoot, cloud_config};
+use node_api::{BootConfig, LinkBoot, cloud_config, failure_report};
 use runtime::BoxError;
 use std::time::Duration;
 use vault::Expected;
@@ -51,16 +51,21 @@ impl CloudNodes {
         }
         let architecture = options.select_architecture(&self.architectures())?;
         let offerings = self.offerings(self.options.settle_time()).await;
-        let mut offerings = offerings.map_err(|error| declined(&error, request))?;
-        let mut advice = "lower the cluster's --cpus, --memory or --disk".to_owned();
-        if let Some(limit) = options.size_limit {
-            offerings.retain(|offering| plan::is_within(offering, limit));
-            advice = format!("a node of an account has at most {} CPU(s) and {} MiB", limit.cpus, limit.memory_mib);
-        }
+        let offerings = offerings.map_err(|error| declined(&error, request))?;
         let disk_mib = options.disk_mib.unwrap_or(0);
         let size = NodeSize { cpus: request.cpus, memory_mib: request.memory_mib, disk_mib };
-        let candidates = plan::candidates(&offerings, size, architecture);
-        if candidates.is_empty() {
+        let mut fitting = plan::fitting(&offerings, size, architecture);
+        let mut advice = "lower the cluster's --cpus, --memory or --disk".to_owned();
+        let is_operators = account_of(&request.cluster).is_none();
+        if let Some(limit) = options.size_limit {
+            // The operator's clusters may exceed the limit, but not as a fallback.
+            let must_exceed = !fitting.iter().any(|offering| plan::is_within(offering, limit));
+            if !(is_operators && must_exceed) {
+                fitting.retain(|offering| plan::is_within(offering, limit));
+                advice = format!("a node of an account has at most {} CPU(s) and {} MiB", limit.cpus, limit.memory_mib);
+            }
+        }
+        if fitting.is_empty() {
             return Err(Declined(format!(
                 "the cloud has no {architecture} type with room for {} CPU(s), {} MiB of memory and {disk_mib} MiB of \
                  disk; {advice}",
@@ -72,9 +77,9 @@ impl CloudNodes {
         if permission == Permission::Check {
             sold_out.clear();
         }
-        let is_on_sale = |offering: &&&Offering| {
-            offering.is_available && sold_out.get(&offering.name).is_none_or(|until| *until <= ledger::now())
-        };
+        let (candidates, too_expensive) = plan::split_by_price(&fitting);
+        let is_on_sale =
+            |offering: &&&Offering| sold_out.get(&offering.name).is_none_or(|until| *until <= ledger::now());
         for offering in candidates.iter().filter(is_on_sale).take(MAX_ATTEMPTS) {
             let secret = enrolment::generate_secret();
             let machine = Machine {
@@ -86,6 +91,7 @@ impl CloudNodes {
                 seen_at: ledger::now(),
                 secret_digest: Some(enrolment::digest(&secret)),
                 link_key: None,
+                report_digest: Some(enrolment::digest(&failure_reports::token(&secret))),
                 is_check: permission == Permission::Check,
                 has_joined: false,
                 loss: None,
@@ -97,8 +103,28 @@ impl CloudNodes {
                 Err(error) => return Err(declined(&error, request)),
             }
         }
-        let names = Vec::from_iter(candidates.iter().take(MAX_ATTEMPTS).map(|offering| offering.name.as_str()));
-        Err(Declined(format!("the cloud's cheapest types that fit are sold out: {}", names.join(", "))))
+        let named = if candidates.is_empty() { &fitting } else { &candidates };
+        let names = Vec::from_iter(named.iter().take(MAX_ATTEMPTS).map(|offering| offering.name.as_str()));
+        let mut message = format!("the cloud's cheapest types that fit are sold out: {}", names.join(", "));
+        if is_operators {
+            message.push_str(&self.explain_shortage(too_expensive.first().copied()));
+        }
+        Err(Declined(message))
+    }
+
+    /// Returns the cloud's own words, and what the operator can do.
+    fn explain_shortage(&self, next_type: Option<&Offering>) -> String {
+        let mut text = String::new();
+        let ledger = self.ledger.cached();
+        if let Some(refusal) = ledger.refusal.as_ref().filter(|refusal| refusal.error.kind == ErrorKind::SoldOut) {
+            text.push_str(&format!(" ({})", refusal.error.message));
+        }
+        text.push_str(". Pass another --cloud-region");
+        if let Some(Offering { name, price, .. }) = next_type {
+            let amount = format_micros(price.micros_per_hour);
+            text.push_str(&format!(", or --cloud-type {name} for {amount} {} per hour", price.currency));
+        }
+        text
     }
 
     /// Stores the record, and requests its VM. After the inner error, the cloud has refused, and neither exists.
@@ -168,12 +194,13 @@ impl CloudNodes {
             agent_sha256: agent.sha256.clone(),
         };
         let enrolment = Enrolment::new(secret.to_owned(), self.options.blocked_ranges.clone());
+        let user_data = cloud_config::render_for_cloud(&boot, architecture, &enrolment)?;
         Ok(VmSpec {
             server: self.ledger.cached().server_id.clone(),
             machine: id.to_owned(),
             machine_type: offering.name.clone(),
             architecture,
-            user_data: Secret::new(cloud_config::render_for_cloud(&boot, architecture, &enrolment)?),
+            user_data: Secret::new(failure_report::add_to_user_data(&user_data, &failure_reports::token(secret))),
         })
     }
 
@@ -193,12 +220,11 @@ impl CloudNodes {
         let now = ledger::now();
         let remove = |ledger: &mut Ledger| {
             ledger.remove(id, now);
-            match refusal {
-                Some((machine_type, error)) if error.kind == ErrorKind::SoldOut => {
+            if let Some((machine_type, error)) = refusal {
+                if error.kind == ErrorKind::SoldOut {
                     ledger.sold_out.insert(machine_type.to_owned(), now + self.settle_seconds());
                 }
-                Some((_, error)) => ledger.refusal = Some(Refusal { error: error.clone(), time: now }),
-                None => {}
+                ledger.refusal = Some(Refusal { error: error.clone(), time: now });
             }
         };
         if let Err(error) = self.vault.delete(&secrets_path(id), Expected::Any).await {

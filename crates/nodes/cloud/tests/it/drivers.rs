@@ -3,8 +3,10 @@
 use crate::support::{DRIVERS, Setup, request};
 use cloud::{Driver, DriverOptions, ErrorKind, conformance};
 use compute_api::{NodeProvider as _, Secret};
+use serde_json::json;
 use simulated_cloud::{Fault, Operation, TOKEN};
 use std::os::unix::fs::PermissionsExt as _;
+use std::process::Command;
 
 #[tokio::test]
 async fn each_driver_conforms_and_its_vms_have_a_firewall() {
@@ -90,4 +92,58 @@ fn a_token_goes_only_to_an_encrypted_or_local_endpoint() {
     }
     assert_eq!(cloud::parse_token("\u{feff} token\r\n".as_bytes()), Ok(Secret::new("token")));
     assert!([&b""[..], b"two words", b"first\nsecond", b"\xff"].iter().all(|text| cloud::parse_token(text).is_err()));
+}
+
+#[tokio::test]
+async fn vms_share_one_ssh_key_and_a_token_without_its_scope_still_creates_them() {
+    for driver in [Driver::Hetzner, Driver::DigitalOcean] {
+        let setup = Setup::new(driver).await;
+        let running = setup.start().await;
+        for (name, has_scope) in [("a", false), ("b", true), ("c", true)] {
+            setup.simulator.set_ssh_key_scope(has_scope);
+            running.nodes.provision(&request(name)).await.unwrap();
+            assert_eq!(setup.simulator.history().pop().unwrap().has_ssh_key, has_scope, "{driver:?} {name}");
+            let error = running.nodes.health().await.unwrap().ssh_key_error;
+            assert_eq!(error.map(|error| error.kind), (!has_scope).then_some(ErrorKind::Unauthorized), "{driver:?}");
+        }
+        assert_eq!(setup.simulator.ssh_keys(), ["socialweb-computer-nodes"], "{driver:?}");
+    }
+}
+
+#[tokio::test]
+async fn an_image_without_a_root_password_needs_the_ssh_key() {
+    let mut setup = Setup::new(Driver::DigitalOcean).await;
+    setup.driver_options.image = Some("debian-13-keys-only".to_owned());
+    setup.cloud = setup.driver_options.open(Some(Secret::new(TOKEN))).unwrap();
+    let running = setup.start().await;
+    setup.simulator.set_ssh_key_scope(false);
+    let error = running.nodes.provision(&request("first")).await.unwrap_err();
+    assert!(error.to_string().contains("needs an SSH key"), "{error}");
+    setup.simulator.set_ssh_key_scope(true);
+    running.nodes.provision(&request("second")).await.unwrap();
+}
+
+#[test]
+fn the_example_for_ec2_buys_no_cpu_credits() {
+    if Command::new("jq").arg("--version").output().is_err() {
+        test_support::skip!("needs jq");
+    }
+    // This `aws` records its arguments, and has one response for all calls.
+    let directory = test_support::tempdir();
+    let calls = directory.path().join("calls");
+    let response = r#"{"SecurityGroups": [{"GroupId": "sg-1"}], "Instances": [{"InstanceId": "i-1"}]}"#;
+    let aws = directory.path().join("aws");
+    std::fs::write(&aws, format!("#!/bin/sh\necho \"$*\" > '{}'\necho '{response}'\n", calls.display())).unwrap();
+    std::fs::set_permissions(&aws, std::fs::Permissions::from_mode(0o755)).unwrap();
+    for (machine_type, has_credits) in [("t3.small", true), ("t4g.small", true), ("m7i.large", false)] {
+        let input = directory.path().join("input");
+        let request = json!({"version": 1, "region": "test-1", "image": "ami-1", "type": machine_type});
+        std::fs::write(&input, request.to_string()).unwrap();
+        let mut program = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../../examples/cloud/ec2.sh"));
+        program.env("PATH", format!("{}:{}", directory.path().display(), std::env::var("PATH").unwrap()));
+        let output = program.arg("create").stdin(std::fs::File::open(&input).unwrap()).output().unwrap();
+        assert!(String::from_utf8_lossy(&output.stdout).contains("i-1"), "{output:?}");
+        let last_call = std::fs::read_to_string(&calls).unwrap();
+        assert_eq!(last_call.contains("--credit-specification CpuCredits=standard"), has_credits, "{last_call}");
+    }
 }

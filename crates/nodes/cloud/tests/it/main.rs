@@ -3,4 +3,5 @@
 mod crashes;
 mod drivers;
 mod provider;
+mod stock;
 mod support;

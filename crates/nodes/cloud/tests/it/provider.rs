@@ -185,7 +185,9 @@ async fn a_sold_out_type_is_replaced_by_the_next_cheapest() {
         // `large` costs more than three times as much as `small`.
         setup.simulator.set_sold_out(&["medium"]);
         let error = running.provision(&request("second")).await.unwrap_err();
-        assert!(error.to_string().ends_with("are sold out: small, medium"), "{driver:?}: {error}");
+        let message = error.to_string();
+        assert!(message.contains("are sold out: small, medium ("), "{driver:?}: {error}");
+        assert!(message.contains("or --cloud-type large for 4"), "{driver:?}: {error}");
         assert_eq!(running.list().await.unwrap(), [request("first").id]);
     }
 }
@@ -262,7 +264,7 @@ async fn a_fallback_stays_within_the_size_limit_of_an_account() {
     options.size_limit = offerings.iter().find(|offering| offering.name == "small").map(|offering| offering.size);
     setup.simulator.set_sold_out(&["small"]);
     let error = running.nodes.provision_with(&request("node"), &options).await.unwrap_err();
-    assert!(error.to_string().ends_with("are sold out: small"), "{error}");
+    assert!(error.to_string().contains("are sold out: small ("), "{error}");
 }
 
 #[tokio::test]
@@ -391,4 +393,24 @@ async fn the_operator_sees_the_error_of_a_request_without_a_result() {
     assert!(running.nodes.health().await.unwrap().refusal.is_some());
     let reason = running.wait_for_loss(&request.id).await;
     assert!(reason.contains("the last request for a VM failed") && reason.contains("504"), "{reason}");
+}
+
+#[tokio::test]
+async fn a_failed_vm_is_lost_with_the_end_of_its_log() {
+    let setup = Setup::new(Driver::Hetzner).await;
+    let running = setup.start().await;
+    let requests = ["failed", "working"].map(request);
+    for request in &requests {
+        running.provision(request).await.unwrap();
+    }
+    let user_data = setup.simulator.vms().remove(0).user_data;
+    let token = node_api::failure_report::token_in(&user_data).unwrap();
+    assert!(!running.nodes.report_failure("another-token", b"forged").await.unwrap());
+    assert!(running.nodes.report_failure(token, b"starting\nfatal: no kernel module\n").await.unwrap());
+    assert!(!running.nodes.report_failure(token, b"again").await.unwrap());
+    assert_eq!(
+        running.wait_for_loss(&requests[0].id).await,
+        "the cloud VM of type small has failed, and its log ends: starting | fatal: no kernel module"
+    );
+    assert_eq!(running.settled_state(&requests[1].id).await, MachineState::Running);
 }

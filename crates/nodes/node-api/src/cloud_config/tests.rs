@@ -142,3 +142,43 @@ fn a_cloud_config_is_recognised_only_for_its_architecture() {
     assert_eq!(recognise_for(&arm64, Architecture::Arm64), Some(boot));
     assert_eq!(recognise(&arm64), None);
 }
+
+#[test]
+fn a_failed_unit_of_a_cloud_node_reports_the_end_of_its_log() {
+    use crate::failure_report::{self, LOG_HEADER, PATH, TOKEN_HEADER};
+
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let boot = link_boot(&format!("http://{}/agent/{AGENT_DIGEST}/socialweb-node", listener.local_addr().unwrap()));
+    let server = std::thread::spawn(move || {
+        let (mut stream, _) = listener.accept().unwrap();
+        let lines = BufReader::new(&stream).lines().map(Result::unwrap);
+        let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+        stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").unwrap();
+        head
+    });
+    let enrolment = Enrolment::new("secret".to_owned(), Vec::new());
+    let user_data = render_for_cloud(&boot, Architecture::Amd64, &enrolment).unwrap();
+    let user_data = failure_report::add_to_user_data(&user_data, "0123");
+    assert_eq!(parse_for_cloud(&user_data), Some((boot, enrolment)));
+    assert_eq!(failure_report::token_in(&user_data), Some("0123"));
+
+    let dir = tempfile::tempdir().unwrap();
+    let document: serde_json::Value = serde_yaml_ng::from_str(&user_data).unwrap();
+    for file in document["write_files"].as_array().unwrap() {
+        let name = file["path"].as_str().unwrap().rsplit('/').next().unwrap();
+        let content = file["content"].as_str().unwrap().replace("/etc/socialweb/node/", "./");
+        fs::write(dir.path().join(name), content).unwrap();
+    }
+    for result in ["success", "exit-code"] {
+        let mut shell = Command::new("sh");
+        shell.args(["-c", "journalctl() { echo \"$SERVICE_RESULT\"; }\n. ./report-failure.sh"]).current_dir(dir.path());
+        let output = shell.env("no_proxy", "*").env("SERVICE_RESULT", result).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+    let head = server.join().unwrap();
+    assert_eq!(head[0], format!("POST {PATH} HTTP/1.1"));
+    // The log is `exit-code` and a line break.
+    for header in [format!("{TOKEN_HEADER}: 0123"), format!("{LOG_HEADER}: ZXhpdC1jb2RlCg==")] {
+        assert!(head.contains(&header), "{head:?}");
+    }
+}
