@@ -31,6 +31,7 @@ pub(crate) struct CloudAccount {
 /// Returns `None` without `config`. An outage of the cloud does not keep the server from starting.
 pub(crate) async fn open(
     config: Option<&CloudConfig>,
+    has_volumes: bool,
     storage: &Storage,
     server: &apiserver::Server,
     checks: &Checks,
@@ -46,7 +47,7 @@ pub(crate) async fn open(
         }
     };
     let driver = account.as_ref().map(|account| account.driver.clone());
-    server.serve_cloud_report(Arc::new(Report { driver, store: storage.store.clone() }));
+    server.serve_cloud_report(Arc::new(Report { driver, store: storage.store.clone(), has_volumes }));
     Ok(account)
 }
 
@@ -105,11 +106,12 @@ async fn find_stranded_vms(store: Arc<dyn Store>) -> Vec<Finding> {
     }
 }
 
-/// Serves `GET /clusters/root/cloud`, which lists the VMs, or with `?costs=MONTH` the costs of that month. The API
-/// server has authorized the request.
+/// Serves `GET /clusters/root/cloud`, which lists the VMs, or with `?costs=MONTH` the costs of that month.
+/// `?settings` describes the server without calling the cloud. The API server has authorized the request.
 struct Report {
     driver: Option<Arc<dyn Cloud>>,
     store: Arc<dyn Store>,
+    has_volumes: bool,
 }
 
 impl Report {
@@ -119,6 +121,9 @@ impl Report {
             return Ok(json!(cloud::costs::of_month(&*self.store, month).await.map_err(ApiError::internal)?));
         }
         let driver = self.driver.as_ref().ok_or_else(|| ApiError::bad_request("the server runs without --cloud"))?;
+        if query == "settings" {
+            return Ok(json!({"hasVolumes": self.has_volumes}));
+        }
         let inventory = cloud::inventory(&**driver, Some(&*self.store)).await;
         Ok(json!(inventory.map_err(|error| ApiError::new(424, "FailedDependency", error.to_string()))?))
     }

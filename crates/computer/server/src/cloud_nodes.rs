@@ -1,5 +1,6 @@
 //! Starts the provider of cloud nodes, and connects it to the server.
 
+mod check_image;
 mod findings;
 mod router;
 
@@ -38,6 +39,12 @@ pub(crate) async fn start(
     tasks: &mut TaskSet,
 ) -> Result<Option<Arc<CloudNodes>>> {
     let Some(account) = &core.cloud else { return Ok(None) };
+    let image_store = core.nodes.images.clone();
+    let state_dir = core.config.state_dir.clone();
+    // A full disk must not keep the server from starting.
+    if let Err(error) = runtime::spawn_blocking(move || check_image::ensure_imported(&image_store, &state_dir)).await? {
+        tracing::warn!(error = runtime::error_chain(&*error), "cannot import the image of `cloud check`");
+    }
     let mut options = account.config.nodes.clone();
     options.ticket = link.ticket.to_string();
     options.relay_ca_pem.clone_from(&link.endpoint.options().relay_ca_pem);

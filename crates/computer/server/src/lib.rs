@@ -23,6 +23,7 @@ mod certificates;
 mod claim_warnings;
 mod cloud_account;
 mod cloud_nodes;
+mod cloud_warnings;
 mod cluster_files;
 mod cluster_secrets;
 mod components;

@@ -138,7 +138,9 @@ impl Core {
             Some(replication) => replication.share_machines(provider.clone(), &api.client, tasks).await?,
             None => Machines::unshared(provider.clone()),
         };
-        let cloud = crate::cloud_account::open(options.cloud.as_ref(), &storage, &api.server, &checks).await?;
+        let has_volumes = config.volumes.max_cluster_bytes > 0;
+        let cloud =
+            crate::cloud_account::open(options.cloud.as_ref(), has_volumes, &storage, &api.server, &checks).await?;
         let nodes = NodeResources { host: provider, machines, images, rented_disks, agent };
         let acme = AutomaticCertificates::new((&config, options), storage.vault.clone(), &api.server, &checks)?;
         let config = Arc::new(config);
@@ -193,8 +195,8 @@ impl Core {
             let downloads = Downloads::open(self, gateway.options()).await?;
             market = renting::start(self, &informers, gateway.options(), &downloads, link, tasks).await?;
             cloud = cloud_nodes::start(self, &informers, &downloads, link, tasks).await?;
-            if let Some(account) = &self.cloud {
-                gateway.enable_cloud(&account.config, downloads.router());
+            if let (Some(account), Some(nodes)) = (&self.cloud, &cloud) {
+                gateway.enable_cloud(&account.config, downloads.router().merge(nodes.failure_route()));
             }
         }
         let others = self.node_provider(market.as_ref());

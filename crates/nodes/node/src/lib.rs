@@ -4,6 +4,7 @@ mod agent;
 mod annotations;
 mod block;
 mod boot;
+mod cloud_check;
 pub mod container;
 mod control_plane;
 mod deprecated;
@@ -32,7 +33,7 @@ use std::process::ExitCode;
 /// The agent's exit code after it has reported a fatal error on the console.
 pub(crate) const EXIT_FATAL: i32 = 3;
 
-/// Runs as PID 1, the agent, a container shim or modprobe, depending on the arguments.
+/// Runs as PID 1, the agent, a container shim, modprobe or the Pod of `cloud check`, depending on the arguments.
 #[must_use]
 pub fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -44,6 +45,7 @@ pub fn main() -> ExitCode {
         }
         Some((command, _)) if command == "agent" => run_agent(Platform::NodeImage),
         Some((command, _)) if command == "service" => run_agent(Platform::Systemd),
+        Some((command, rest)) if command == node_api::cloud_check::COMMAND => cloud_check::main(rest),
         _ if std::process::id() == 1 => {
             let error = boot::init::run();
             boot::console::report_fatal(&format!("cannot power off: {error}"));

@@ -7,6 +7,7 @@ use crate::accounts::UsageReader;
 use crate::admitted_bidders;
 use crate::audit;
 use crate::claim_warnings::ClaimWarnings;
+use crate::cloud_warnings::CloudWarnings;
 use crate::cluster_files::ClusterFileCleanup;
 use crate::cluster_secrets::{AccountQuota, Announcements, ClusterSecrets};
 use crate::config::api::ApiConfig;
@@ -88,6 +89,9 @@ impl Api {
         profile.base_objects = base_objects(config, advertised);
         profile.options = server_options(&config.api, address, advertised, listener.public_host);
         profile.registry = registry_options(config, tunnels.clone());
+        if options.cloud.is_none() {
+            profile.registry.strategies.push(Arc::new(CloudWarnings));
+        }
         if let Some(replication) = replication {
             profile.registry.strategies.push(Arc::new(PrivateClusterGuard(replication.replica.clone())));
         }

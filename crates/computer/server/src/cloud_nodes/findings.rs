@@ -10,8 +10,7 @@ use std::time::Duration;
 
 /// Each fsync of a volume takes one or two round trips.
 const MAX_ROUND_TRIP: Duration = Duration::from_millis(20);
-const RESUME_FIX: &str =
-    "read the console of a new VM at the cloud, remove the cause, and run `socialweb-computer cloud check`";
+const RESUME_FIX: &str = "remove the cause, and run `socialweb-computer cloud check`";
 
 pub(super) fn register(checks: &Checks, nodes: &Arc<CloudNodes>, config: Arc<CloudConfig>) {
     // The checks outlive the controllers, which a replica stops when it loses its lease.
@@ -41,6 +40,12 @@ fn judge(health: &Health, config: &CloudConfig) -> Vec<Finding> {
     if let Some(error) = &health.old_refusal {
         let message = format!("the last request for a VM failed over an hour ago: {error}");
         findings.push(Finding::unknown(CHECK, message, "run `socialweb-computer cloud check`, which requests a VM"));
+    }
+    if let Some(error) = &health.ssh_key_error {
+        let message =
+            format!("the last VM was requested without an SSH key, so the cloud may mail its password: {error}");
+        let fix = "create a token that may read and create SSH keys, and restart the server with --cloud-token-file";
+        findings.push(Finding::warning(CHECK, message, fix));
     }
     for (vm, error) in &health.failed_deletions {
         let message = format!("VM {vm} is still billed, because it cannot be deleted: {error}");
@@ -99,15 +104,23 @@ fn judge_types(health: &Health, config: &CloudConfig) -> Vec<Finding> {
         Err(error) => return vec![Finding::error(CHECK, error.to_string(), fix_for(error.kind))],
     };
     let mut findings = Vec::new();
-    if let Some(cheapest) = offerings.first() {
+    let cheapest_on_sale = offerings.iter().find(|offering| offering.is_available);
+    if cheapest_on_sale.is_none() {
+        findings.push(Finding::error(CHECK, "every type is sold out", fix_for(ErrorKind::SoldOut)));
+    }
+    if let Some(cheapest) = cheapest_on_sale {
         let price = format!("{} {} per hour", format_micros(cheapest.price.micros_per_hour), cheapest.price.currency);
         let message = format!(
-            "the cloud lists its VMs; server {} has {}. The cheapest type is {} for {price}",
+            "the cloud lists its VMs; server {} has {}. Of those on sale, the cheapest type is {} for {price}",
             health.server_id, health.node_count, cheapest.name
         );
         findings.push(Finding::ok(CHECK, message));
         if config.nodes.limits.micros_per_hour.is_some_and(|limit| limit < cheapest.price.micros_per_hour) {
-            findings.push(Finding::error(CHECK, "every type exceeds the cost limit", "raise --cloud-max-hourly-cost"));
+            findings.push(Finding::error(
+                CHECK,
+                "every type on sale exceeds the cost limit",
+                "raise --cloud-max-hourly-cost",
+            ));
         }
     }
     for name in config.nodes.types.iter().filter(|name| offerings.iter().all(|offering| offering.name != **name)) {
@@ -133,6 +146,7 @@ fn fix_for(kind: ErrorKind) -> &'static str {
     match kind {
         ErrorKind::Unauthorized => "create a token with write access, and restart the server with --cloud-token-file",
         ErrorKind::Quota => "ask the cloud for a higher quota, or lower --cloud-max-nodes",
+        ErrorKind::SoldOut => "add a region to --cloud-region, or choose other types with --cloud-type",
         ErrorKind::RateLimited => "give the server a project and a token of its own",
         ErrorKind::Rejected => {
             "check --cloud-region, --cloud-image and --cloud-type, and run `socialweb-computer cloud check`"

@@ -18,8 +18,12 @@ const MAX_BLOCKED_RANGES: usize = 100;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum CloudCommand {
-    /// Create one node, wait until it joins, and delete it. This costs the price of one VM
-    Check,
+    /// Create one node, run a Pod that uses DNS and a volume, and delete both. This costs the price of one VM
+    Check {
+        /// The name that the Pod resolves [default: the gateway's host name]
+        #[arg(long, value_name = "NAME", value_parser = parse_host_name)]
+        resolve: Option<String>,
+    },
     /// List the nodes' VMs. With --cloud, this needs no server
     List(AccessFlags),
     /// Delete all VMs of a server that no longer runs. A running server deletes its unused VMs itself
@@ -48,7 +52,7 @@ pub(crate) struct AccessFlags {
     /// A file with the cloud's API token. `serve` copies it to the vault, and then no longer needs this flag
     #[arg(long, value_name = "FILE", requires = "cloud", value_parser = existing_file)]
     cloud_token_file: Option<PathBuf>,
-    /// The location of the VMs, such as fsn1 or fra1. Choose that of this server
+    /// The location of the VMs, such as fsn1 or fra1. Choose that of this server. With fsn1,nbg1, the second is a fallback
     #[arg(long, value_name = "REGION", requires = "cloud")]
     cloud_region: Option<String>,
     /// The program of `--cloud command`
@@ -147,6 +151,17 @@ impl CloudFlags {
 
 fn parse_amount(text: &str) -> Result<u64, &'static str> {
     text.parse().ok().and_then(to_micros).ok_or("must be a number from 0 to 1000000 without a currency, such as 0.05")
+}
+
+fn parse_host_name(text: &str) -> Result<String, &'static str> {
+    let is_label = |label: &str| {
+        (1..=63).contains(&label.len()) && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+    };
+    let name = text.strip_suffix('.').unwrap_or(text);
+    if name.len() > 253 || !name.split('.').all(is_label) || name.parse::<Ipv4Addr>().is_ok() {
+        return Err("must be a DNS name, such as example.com");
+    }
+    Ok(name.to_owned())
 }
 
 fn parse_did(text: &str) -> Result<Did, &'static str> {

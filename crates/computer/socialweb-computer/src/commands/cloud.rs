@@ -25,7 +25,7 @@ const LIST_INTERVAL: Duration = Duration::from_secs(3);
 /// Runs one of the commands.
 pub(crate) async fn run(paths: &Paths, output: Format, command: CloudCommand) -> Result<ExitCode> {
     match command {
-        CloudCommand::Check => check::run(paths, output).await?,
+        CloudCommand::Check { resolve } => Box::pin(check::run(paths, output, resolve)).await?,
         CloudCommand::List(access) => list(paths, output, &access).await?,
         CloudCommand::Sweep(options) => sweep(paths, output, &options).await?,
     }

@@ -21,6 +21,8 @@ pub mod workspace;
 
 pub(super) use backend::Backend;
 pub use backend::connect;
+#[doc(hidden)]
+pub use backend::connect_inside;
 pub(super) use backups::{continuous_backup_start, restore_from_backup};
 pub(super) use target::has_local_server;
 pub(super) use wake::wake_and_wait;
@@ -71,9 +73,12 @@ pub(crate) async fn run(paths: &Paths, output: Format, mut options: ClusterOptio
     if let ClusterCommand::Create { nodes, .. }
     | ClusterCommand::Update { nodes, .. }
     | ClusterCommand::Run { nodes, .. } = &options.command
-        && matches!(backend, Backend::Local(_))
+        && let Backend::Local(client) = backend
     {
         rentals::warn_about_missing_owner(nodes.market.node_provider.map(NodeProvider::source));
+        if nodes.market.node_provider == Some(NodeProvider::Cloud) {
+            rentals::warn_about_missing_cloud(client).await;
+        }
     }
     let copy = copy_flags(&options.command);
     access::require_support(backend, copy).await?;

@@ -19,6 +19,8 @@ pub(super) async fn open(node: &Node, pod: &PodState, volume: &Value) -> Result<
     let sources = match volume.get("projected") {
         Some(projected) => items(&projected["sources"]),
         None if volume.get("emptyDir").is_some() => &[],
+        // The agent is one of the simulated programs.
+        None if volume["hostPath"]["path"] == node_api::cloud_check::AGENT_ON_NODE => &[],
         None => std::slice::from_ref(volume),
     };
     let mut tree = Tree::new();

@@ -3,6 +3,7 @@
 use super::Failure;
 use crate::container::Process;
 use crate::container::files::Entry;
+use node_api::cloud_check;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +17,10 @@ pub(super) async fn run(process: &Process, program: &str, arguments: &[&str]) ->
         (":" | "true", _) | ("sync", []) => {}
         ("dd", ["if=/dev/null", output, "conv=notrunc,fsync"]) => {
             read(output.strip_prefix("of=").ok_or(Failure::Unsupported)?)?;
+        }
+        // DNS is not simulated, so the command takes no name here.
+        (cloud_check::AGENT_IN_POD, [cloud_check::COMMAND, directory]) => {
+            files.write(&process.resolve(&format!("{directory}/check")), Entry::file("written\n")).await?;
         }
         ("false", _) => return Ok(1),
         ("sleep", ["infinity"]) => std::future::pending().await,

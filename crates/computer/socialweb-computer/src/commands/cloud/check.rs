@@ -1,7 +1,9 @@
-//! `cloud check`: gives a temporary cluster one cloud node, and deletes both.
+//! `cloud check`: gives a temporary cluster one cloud node, runs a Pod on it, and deletes both.
 
-use super::list_through_server;
-use crate::commands::cluster::connect;
+mod pod;
+
+use super::{REPORT_PATH, list_through_server};
+use crate::commands::cluster::{connect, connect_inside};
 use crate::commands::signals::Signals;
 use crate::output::{Format, Progress};
 use crate::paths::Paths;
@@ -9,6 +11,7 @@ use crate::remote::printable;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use api::cloud::{BILL_ANNOTATION, CHECK_ANNOTATION};
 use api::{API_VERSION, Cluster, ClusterPhase, NodeClaim, NodeClaimPhase};
+use atproto::Url;
 use compute_api::Architecture;
 use compute_api::pricing::{Bill, format_micros};
 use controller_runtime::{Client, DeleteOptions};
@@ -25,14 +28,27 @@ const EVENT_TIMEOUT: Duration = Duration::from_secs(10);
 /// It covers the wait for a VM whose request had no reply.
 const DELETION_TIMEOUT: Duration = Duration::from_secs(300);
 
-pub(super) async fn run(paths: &Paths, output: Format) -> Result<()> {
+pub(super) async fn run(paths: &Paths, output: Format, host_name: Option<String>) -> Result<()> {
     let client = connect(paths).await?;
     list_through_server(&client).await?;
+    let settings: serde_json::Value = client.get_json(&format!("{REPORT_PATH}?settings")).await?;
+    let host_name = host_name.or_else(|| gateway_host_name(paths));
+    // An earlier server has neither this field nor the Pod's image.
+    let steps = settings["hasVolumes"].as_bool().map(|writes_volume| pod::Steps { writes_volume, host_name });
     let name = format!("cloud-check-{:x}", Timestamp::now().as_millisecond());
     let mut progress = Progress::new();
     progress.update("requesting a VM, and waiting until its node is Ready");
     let signals = Signals::new()?;
-    let joined = match signals.unless_received(join_node(&client, &name)).await {
+    let check = async {
+        let joined = join_node(&client, &name).await?;
+        if let Some(steps) = &steps {
+            progress.update("running a Pod on the node");
+            let cluster = connect_inside(&client, &name).await?;
+            pod::run(&client, &cluster, &name, steps).await?;
+        }
+        anyhow::Ok(joined)
+    };
+    let joined = match signals.unless_received(check).await {
         Ok(joined) => joined,
         Err(_) => Err(anyhow!("the check was interrupted")),
     };
@@ -57,13 +73,28 @@ pub(super) async fn run(paths: &Paths, output: Format) -> Result<()> {
     let seconds = join_time.as_secs_f64();
     let result = json!({
         "type": machine_type, "joinSeconds": seconds, "hourlyPrice": hourly_price, "cost": cost, "currency": currency,
+        "wroteVolume": steps.as_ref().is_some_and(|steps| steps.writes_volume),
+        "resolved": steps.as_ref().and_then(|steps| steps.host_name.as_deref()),
     });
+    let pod_line = match &steps {
+        Some(steps) => steps.describe(),
+        None => "it ran no Pod, because the running server is of an earlier release".to_owned(),
+    };
     output.print(&result, || {
         format!(
             "a node of type {machine_type} was Ready after {seconds:.1} s, and its VM is deleted\n\
+             {pod_line}\n\
              the type costs {hourly_price} {currency} per hour, and this check has cost {cost} {currency}"
         )
     })
+}
+
+/// Returns `None` if the gateway has only an address, or a name that no name server knows.
+fn gateway_host_name(paths: &Paths) -> Option<String> {
+    let url: Url = std::fs::read_to_string(paths.gateway_url().ok()?).ok()?.trim().parse().ok()?;
+    let name = url.domain()?;
+    let is_local = name == "localhost" || name.ends_with(".localhost");
+    (!is_local).then(|| name.to_owned())
 }
 
 /// Returns the VM's bill, and the time from its claim until its node was Ready.
@@ -89,17 +120,25 @@ async fn join_node(client: &Client, name: &str) -> Result<(Bill, Duration)> {
     }))?;
     let started = Instant::now();
     client.create(&claim).await?;
-    while let Some(claim) = client.get::<NodeClaim>("", name).await? {
-        if let Some(message) = claim.status.message {
-            bail!("the check has failed: {}", printable(&message));
-        }
+    loop {
+        let claim = working_claim(client, name).await?;
         if claim.status.phase == NodeClaimPhase::Joined {
             let bill = claim.metadata.annotations.unwrap_or_default().remove(BILL_ANNOTATION).unwrap_or_default();
             return Ok((serde_json::from_str(&bill).context("the node's claim has no price")?, started.elapsed()));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    bail!("the check has failed: {}", printable(&find_failure(client, name).await?))
+}
+
+/// Returns the node's claim, or the reason for which it has failed.
+async fn working_claim(client: &Client, name: &str) -> Result<NodeClaim> {
+    let Some(claim) = client.get::<NodeClaim>("", name).await? else {
+        bail!("the check has failed: {}", printable(&find_failure(client, name).await?));
+    };
+    if let Some(message) = &claim.status.message {
+        bail!("the check has failed: {}", printable(message));
+    }
+    Ok(claim)
 }
 
 /// Returns the name of the logical cluster.

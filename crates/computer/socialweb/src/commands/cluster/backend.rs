@@ -279,6 +279,13 @@ pub async fn connect(paths: &Paths) -> Result<Client> {
     }
 }
 
+/// Returns a client for the objects inside a cluster of the local server, given the client of [`connect`].
+pub async fn connect_inside(root: &Client, name: &str) -> Result<Client> {
+    let backend = Backend::Local(root.clone());
+    let cluster = backend.get(name).await?;
+    backend.open_local(name, &cluster).await
+}
+
 async fn procedure(session: &Session, method: &str, input: Value) -> Result<Value> {
     session.call(&Call::procedure(&cluster_nsid(method)).json(&input)).await
 }

@@ -5,6 +5,7 @@
 use crate::program::PROGRAM;
 use api::Cluster;
 use api::market::{NodeSource, Rental};
+use controller_runtime::Client;
 
 /// Warns if a cluster of the server's operator is set to rent nodes. Renting needs a user account, and such a cluster
 /// has none.
@@ -13,6 +14,17 @@ pub(super) fn warn_about_missing_owner(provider: Option<NodeSource>) {
         eprintln!(
             "warning: this cluster has no owner's account to rent nodes with; run `{PROGRAM} login`, and \
              create it with --gateway"
+        );
+    }
+}
+
+/// Warns if the local server has no cloud account, in which case it refuses this request.
+pub(super) async fn warn_about_missing_cloud(client: &Client) {
+    let settings = client.get_json::<serde_json::Value>("/cloud?settings").await;
+    if settings.is_err_and(|error| error.api().is_some_and(|error| error.code == 400)) {
+        eprintln!(
+            "warning: this server has no cloud account, so the cluster gets no node; choose another \
+             --node-provider, or run `serve` with --cloud"
         );
     }
 }
