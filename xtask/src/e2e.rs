@@ -33,7 +33,7 @@ pub(crate) struct Options {
     /// `cloud-init` rents a node that boots a Debian cloud image. It also takes several minutes.
     ///
     /// `cloud` kills a server with cloud nodes at each step, boots a Debian cloud image in the simulated cloud, and runs
-    /// the vendors' clients and the example for EC2.
+    /// the vendors' clients and the example for EC2. A path that starts with `cloud_suite::` selects some.
     ///
     /// `nfs` runs two replicas on an NFSv4 server in a VM, and on two mounts of SeaweedFS. It needs root.
     ///
@@ -77,6 +77,10 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         Some(suite) => suite.run()?.finish(&|result| suite.rerun_command(result)),
         None if suites::is_extended_filter(filter) => {
             suites::run_extended(filter)?.finish(&|result| Suite::Extended.rerun_command(result))
+        }
+        None if filter.starts_with(suites::CLOUD_TESTS) => {
+            host::install_test_packages()?;
+            suites::run_cloud_tests(filter)?.finish(&|result: &TestResult| format!("cargo xtask e2e {}", result.name))
         }
         None if filter.starts_with(kvm::TESTS) => {
             host::install_test_packages()?;

@@ -19,7 +19,7 @@ use test_artifacts::{DUMBPIPE_VARIABLE, FIRECRACKER_VARIABLE, GUEST_IMAGE_VARIAB
 
 /// The part of a test's path that puts it into the `extended` suite.
 const EXTENDED_TESTS: &str = "::extended::";
-const CLOUD_TESTS: &str = "cloud_suite::";
+pub(crate) const CLOUD_TESTS: &str = "cloud_suite::";
 const CLOUD_INIT_TESTS: &str = "cloud_init::";
 const NFS_TESTS: &str = "replicas::nfs::";
 const REAL_DUMBPIPE_TESTS: &str = "real_dumbpipe::";
@@ -184,7 +184,7 @@ impl Suite {
             Self::RealDumbpipe => run_real_dumbpipe_test(),
             Self::RealOpentunnel => run_real_opentunnel_tests(),
             Self::CloudInit => with_artifacts(CLOUD_INIT_TESTS)?.run("a rented node on Debian"),
-            Self::Cloud => run_cloud_tests(),
+            Self::Cloud => run_cloud_tests(CLOUD_TESTS),
             Self::Nfs => run_nfs_tests(),
             Self::Systemd => debian::run(None, None),
             Self::Fuzz => fuzz::run_suite(FUZZ_SECONDS),
@@ -229,7 +229,7 @@ pub(crate) fn with_artifacts(filter: &str) -> Result<TestRun> {
     Ok(tests)
 }
 
-fn run_cloud_tests() -> Result<Report> {
+pub(crate) fn run_cloud_tests(filter: &str) -> Result<Report> {
     let packages = target_directory().join("cloud-clients");
     clients::create_if_missing(&packages, |directory| {
         let (last, others) = CLOUD_PACKAGES.split_last().expect("there are packages");
@@ -238,7 +238,7 @@ fn run_cloud_tests() -> Result<Report> {
     let mut ruff = Command::new(packages.join("bin/ruff"));
     ruff.args(["check", "--no-cache", "tests/interop/cloud_clients.py"]).current_dir(workspace_root());
     run_step("linting the script for the vendors' clients", &mut ruff, "Fix Ruff's findings.")?;
-    with_artifacts(CLOUD_TESTS)?.env("E2E_CLOUD_CLIENTS", packages).run("tests of cloud nodes")
+    with_artifacts(filter)?.env("E2E_CLOUD_CLIENTS", packages).run("tests of cloud nodes")
 }
 
 /// SeaweedFS is one of the clients.

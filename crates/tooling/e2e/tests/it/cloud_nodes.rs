@@ -8,11 +8,13 @@ use e2e::gateway::{GatewayEnv, User, block_on, local_network};
 use e2e::ingress::{LISTEN_FLAG, Site};
 use e2e::market::{Launch, LinkRelay};
 use e2e::{Artifacts, Kubectl, Mode, TestEnv, WAIT_TIMEOUT, until};
+use node_api::failure_report;
 use serde_json::{Value, json};
-use simulated_cloud::{Fault, Operation, TOKEN};
+use simulated_cloud::{Fault, Operation, REGION, TOKEN};
 use std::fs;
 use std::net::Ipv4Addr;
 use std::os::unix::fs::PermissionsExt as _;
+use std::process::{Command, Stdio};
 
 pub(crate) const ON_CLOUD: &str = "--node-provider=cloud";
 
@@ -200,6 +202,63 @@ fn a_volume_outlives_its_cloud_nodes_and_only_allowed_accounts_get_one() -> Resu
     assert_eq!(cloud.api.history().len(), 3);
     gateway.env.teardown()?;
     services.relay.teardown()
+}
+
+#[test]
+fn the_check_runs_a_pod_and_a_failure_has_the_words_of_the_guest_or_the_cloud() -> Result<()> {
+    let services = Services::start()?;
+    let cloud = TestCloud::simulated()?;
+    let flags = services.flags(&cloud.serve_flags("hetzner", 2), &[]);
+    let gateway = GatewayEnv::connect(TestEnv::simulated(&as_strs(&flags))?)?;
+    let env = &gateway.env;
+    let check = env.run(&["cloud", "check"])?;
+    assert!(check.contains("its Pod wrote to a volume; to test DNS too, pass --resolve"), "{check}");
+    assert_eq!((cloud.api.history().len(), cloud.api.vms().len()), (1, 0));
+
+    cloud.api.inject(Operation::Create, Fault::FailedBoot);
+    let mut check = Command::new(env.program());
+    check.args(["cloud", "check", "--state"]).arg(env.directory().join("state"));
+    let check = check.stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
+    wait_for_vm_count(&cloud, 1)?;
+    let user_data = cloud.api.vms().remove(0).user_data;
+    let report = |token: &str| -> Result<bool> {
+        let log = data_encoding::BASE64.encode(b"socialweb-node: fatal: the disk is full\n");
+        let mut curl = Command::new("curl");
+        curl.args(["--disable", "--noproxy", "*", "--fail", "--silent", "--max-time", "60", "--request", "POST"]);
+        curl.arg("--header").arg(format!("{}: {token}", failure_report::TOKEN_HEADER));
+        curl.arg("--header").arg(format!("{}: {log}", failure_report::LOG_HEADER));
+        Ok(curl.arg(gateway.url.join(failure_report::PATH)?.as_str()).status()?.success())
+    };
+    assert!(!report("0123")?);
+    assert!(report(failure_report::token_in(&user_data).context("the user data has no token")?)?);
+    let error = String::from_utf8(check.wait_with_output()?.stderr)?;
+    assert!(error.contains("its log ends: socialweb-node: fatal: the disk is full"), "{error}");
+    assert!(cloud.api.vms().is_empty());
+
+    cloud.api.close_region(REGION);
+    let error = format!("{:#}", env.run(&["cloud", "check"]).unwrap_err());
+    assert!(error.contains("the location is disabled"), "{error}");
+    let findings = cloud_findings(env)?;
+    assert!(findings.contains("the location is disabled"), "{findings}");
+    gateway.env.teardown()?;
+    services.relay.teardown()
+}
+
+#[test]
+fn a_server_without_a_cloud_warns_about_a_cluster_that_asks_for_one() -> Result<()> {
+    const WARNING: &str = "this server has no cloud account, so the cluster gets no node";
+    let env = TestEnv::simulated(&[])?;
+    for (name, provider, expects_warning) in [("shop", ON_CLOUD, true), ("blog", "--node-provider=local", false)] {
+        let mut create = Command::new(env.program());
+        create.args(["cluster", "create", name, provider, "--state"]).arg(env.directory().join("state"));
+        let output = create.output()?;
+        assert!(output.status.success(), "{output:?}");
+        assert_eq!(String::from_utf8_lossy(&output.stderr).contains(WARNING), expects_warning, "{output:?}");
+    }
+    let patch = r#"--patch={"spec":{"nodes":{"provider":null,"cloud":true}}}"#;
+    let patched = env.root_kubectl().run(&["patch", "cluster/blog", "--type=merge", patch])?;
+    assert!(patched.errors.contains(WARNING), "{}", patched.errors);
+    env.teardown()
 }
 
 /// A drill copy of the server has neither the token nor the ledger, and refuses the cloud's flags.

@@ -59,32 +59,39 @@ pub(crate) struct Vm {
 impl CloudImage {
     /// Returns the image for the host's Debian release. It is rebuilt when the mmdebstrap arguments change.
     pub(crate) fn build(cache_dir: &Path) -> Result<Self> {
+        Self::build_release(&cache_dir.join("debian-cloud-image"), &host_codename()?, PACKAGES)
+    }
+
+    /// Like [`Self::build`], for Debian 13, which the clouds' drivers request. It also has `dnsmasq`.
+    pub(crate) fn build_debian_13(cache_dir: &Path) -> Result<Self> {
+        Self::build_release(&cache_dir.join("debian-13-cloud-image"), "trixie", &format!("{PACKAGES},dnsmasq-base"))
+    }
+
+    fn build_release(dir: &Path, codename: &str, packages: &str) -> Result<Self> {
         static BUILD: Mutex<()> = Mutex::new(());
         let _one_build = BUILD.lock();
-        let os_release = fs::read_to_string("/etc/os-release")?;
-        let codename = os_release.lines().find_map(|line| line.strip_prefix("VERSION_CODENAME="));
         let arguments = [
             "--variant=apt",
             "--format=null",
             "--quiet",
-            &format!("--include={PACKAGES}"),
+            &format!("--include={packages}"),
             &format!("--customize-hook={PACK_SCRIPT}"),
             "--customize-hook=sync-out /boot-files .",
-            codename.context("/etc/os-release has no VERSION_CODENAME")?,
+            codename,
             "/dev/null",
         ];
-        let dir = cache_dir.join("debian-cloud-image");
         let (cache_key_file, cache_key) = (dir.join("arguments"), arguments.join("\n"));
         if !fs::read_to_string(&cache_key_file).is_ok_and(|stored_key| stored_key == cache_key) {
             println!("building a Debian cloud image in {}", dir.display());
-            fs::create_dir_all(&dir)?;
+            fs::create_dir_all(dir)?;
             fs::write(&cache_key_file, "")?;
             let mut mmdebstrap = Command::new("mmdebstrap");
-            mmdebstrap.args(arguments).args(e2e::debian_sources()?.lines()).current_dir(&dir);
+            let sources = e2e::debian_sources()?.replace(&host_codename()?, codename);
+            mmdebstrap.args(arguments).args(sources.lines()).current_dir(dir);
             ensure!(mmdebstrap.status().context("cannot run mmdebstrap")?.success(), "mmdebstrap failed");
             fs::write(cache_key_file, cache_key)?;
         }
-        Ok(Self { dir, kernel_command_line: KERNEL_COMMAND_LINE.to_owned() })
+        Ok(Self { dir: dir.to_owned(), kernel_command_line: KERNEL_COMMAND_LINE.to_owned() })
     }
 
     /// Makes the kernel refuse to load these modules.
@@ -116,6 +123,12 @@ impl CloudImage {
         qemu.args(["-serial", "chardev:console"]).current_dir(dir.path()).stdin(Stdio::null());
         Ok(Vm { process: qemu.spawn().context("cannot run QEMU")?, _dir: dir })
     }
+}
+
+fn host_codename() -> Result<String> {
+    let os_release = fs::read_to_string("/etc/os-release")?;
+    let codename = os_release.lines().find_map(|line| line.strip_prefix("VERSION_CODENAME="));
+    Ok(codename.context("/etc/os-release has no VERSION_CODENAME")?.to_owned())
 }
 
 /// Writes the files that cloud-init's NoCloud datasource reads.
