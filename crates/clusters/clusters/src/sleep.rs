@@ -409,7 +409,7 @@ impl SleepReconciler {
         if cluster.status.sleep.is_some() || is_stopped(cluster) {
             return None;
         }
-        let needed = images::starting_revisions(&self.informers.of::<Pod>().store().in_cluster(logical_cluster));
+        let needed = images::read_needed_revisions(&self.informers, logical_cluster);
         let has_more = image_keeper.release(logical_cluster, needed).await.unwrap_or_else(|error| {
             tracing::warn!(cluster = logical_cluster, %error, "cannot release the images that a sleep has kept");
             false

@@ -5,11 +5,20 @@ use super::snapshot::is_ready;
 use compute_api::Architecture;
 use compute_api::image_keeper::RunningImage;
 use controller_runtime::{Informers, ObjectKey};
-use k8s_openapi::api::core::v1::{Node, Pod, Secret};
-use scheduling::meta::{controller_of, name, namespace};
+use k8s_openapi::api::apps::v1::{ReplicaSet, StatefulSet};
+use k8s_openapi::api::core::v1::{Node, Pod, ReplicationController, Secret};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use node_api::revision::{self, REVISION_LABEL};
+use scheduling::meta::{controller_of, name, namespace, uid};
 use scheduling::pods::{is_daemon, is_finished, is_terminating, node_of};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
+
+/// Limits the work for StatefulSets with very many replicas. A sleep records no more images than this.
+const MAX_ABSENT_MEMBERS: usize = 4096;
+
+/// The names of the unfinished Pods, by the uid of their controller.
+type PodNames<'a> = HashMap<&'a str, HashSet<&'a str>>;
 
 /// Reads the images of the Pods that have started, those of the ready Pods first.
 pub(super) fn read_running(informers: &Informers, logical_cluster: &str) -> Vec<RunningImage> {
@@ -42,8 +51,75 @@ pub(super) fn read_running(informers: &Informers, logical_cluster: &str) -> Vec<
     images
 }
 
+/// Reads the revisions that still need their images. A wake does not wait for a workload that was broken when the
+/// cluster fell asleep, as after a failed wake, so it can end before all Pods exist.
+pub(super) fn read_needed_revisions(informers: &Informers, logical_cluster: &str) -> BTreeSet<String> {
+    let pods = informers.of::<Pod>().store().in_cluster(logical_cluster);
+    let pod_names = names_by_owner(&pods);
+    let mut needed = starting_revisions(&pods);
+    for set in informers.of::<ReplicaSet>().store().in_cluster(logical_cluster) {
+        let replicas = set.spec.as_ref().and_then(|spec| spec.replicas);
+        needed.extend(revision_if_incomplete("ReplicaSet", &set.metadata, replicas, &pod_names));
+    }
+    for controller in informers.of::<ReplicationController>().store().in_cluster(logical_cluster) {
+        let replicas = controller.spec.as_ref().and_then(|spec| spec.replicas);
+        needed.extend(revision_if_incomplete("ReplicationController", &controller.metadata, replicas, &pod_names));
+    }
+    let stateful_sets = informers.of::<StatefulSet>().store().in_cluster(logical_cluster);
+    needed.extend(revisions_of_absent_members(&stateful_sets, &pod_names));
+    needed
+}
+
+fn names_by_owner(pods: &[Arc<Pod>]) -> PodNames<'_> {
+    let mut names = PodNames::new();
+    for pod in pods.iter().filter(|pod| !is_finished(pod)) {
+        if let Some(owner) = controller_of(&pod.metadata) {
+            names.entry(owner.uid.as_str()).or_default().insert(name(&pod.metadata));
+        }
+    }
+    names
+}
+
+/// The revision of an owner that has fewer Pods than `replicas`, as when a quota rejects them.
+fn revision_if_incomplete(
+    kind: &str,
+    owner: &ObjectMeta,
+    replicas: Option<i32>,
+    pod_names: &PodNames<'_>,
+) -> Option<String> {
+    let desired_pods = usize::try_from(replicas.unwrap_or(1)).unwrap_or(0);
+    let existing_pods = pod_names.get(uid(owner)).map_or(0, HashSet::len);
+    (existing_pods < desired_pods).then(|| revision::key(kind, uid(owner), "", None))
+}
+
+/// The revisions of the members that have no Pod, such as those that wait for their predecessor.
+fn revisions_of_absent_members(sets: &[Arc<StatefulSet>], pod_names: &PodNames<'_>) -> BTreeSet<String> {
+    let mut revisions = BTreeSet::new();
+    let mut absent_members = 0;
+    for set in sets {
+        let (Some(spec), Some(status)) = (&set.spec, &set.status) else { continue };
+        let existing = pod_names.get(uid(&set.metadata));
+        let first_ordinal = spec.ordinals.as_ref().and_then(|ordinals| ordinals.start).unwrap_or(0);
+        for ordinal in first_ordinal..first_ordinal.saturating_add(spec.replicas.unwrap_or(1)) {
+            let member = format!("{}-{ordinal}", name(&set.metadata));
+            if existing.is_some_and(|names| names.contains(member.as_str())) {
+                continue;
+            }
+            if absent_members == MAX_ABSENT_MEMBERS {
+                return revisions;
+            }
+            absent_members += 1;
+            for hash in status.current_revision.iter().chain(&status.update_revision) {
+                let labels = BTreeMap::from([(REVISION_LABEL.to_owned(), hash.clone())]);
+                revisions.insert(revision::key("StatefulSet", uid(&set.metadata), &member, Some(&labels)));
+            }
+        }
+    }
+    revisions
+}
+
 /// The revisions that have a Pod which has yet to start or to be replaced.
-pub(super) fn starting_revisions(pods: &[Arc<Pod>]) -> BTreeSet<String> {
+fn starting_revisions(pods: &[Arc<Pod>]) -> BTreeSet<String> {
     let unfinished = || pods.iter().filter(|pod| !is_finished(pod));
     // A DaemonSet gets its Pod for a new node only when that node exists.
     let expects_node = unfinished().any(|pod| node_of(pod).is_empty());
@@ -56,7 +132,7 @@ pub(super) fn starting_revisions(pods: &[Arc<Pod>]) -> BTreeSet<String> {
 /// `None` for a Pod that nothing replaces after a sleep.
 fn revision_of(pod: &Pod) -> Option<String> {
     let owner = controller_of(&pod.metadata).filter(|owner| owner.kind != "Job")?;
-    Some(node_api::revision::key(&owner.kind, &owner.uid, name(&pod.metadata), pod.metadata.labels.as_ref()))
+    Some(revision::key(&owner.kind, &owner.uid, name(&pod.metadata), pod.metadata.labels.as_ref()))
 }
 
 /// A Pod that keeps crashing does not count, because its next start resolves its tags anyway.
@@ -125,5 +201,36 @@ mod tests {
         assert_eq!(Vec::from_iter(starting_revisions(&pods)), ["web//"]);
         pods.push(pod("ReplicaSet", "web", "", "waiting"));
         assert_eq!(Vec::from_iter(starting_revisions(&pods)), ["agent//", "web//"]);
+    }
+
+    #[test]
+    fn a_revision_needs_its_images_until_all_of_its_pods_exist() {
+        let pods = [pod("ReplicaSet", "web", "node", "running")];
+        let pod_names = names_by_owner(&pods);
+        let check = |uid: &str, replicas: i32| {
+            let owner = ObjectMeta { uid: Some(uid.to_owned()), ..ObjectMeta::default() };
+            revision_if_incomplete("ReplicaSet", &owner, Some(replicas), &pod_names)
+        };
+        assert_eq!(check("web", 1), None);
+        assert_eq!(check("web", 2), revision_of(&pods[0]));
+        assert_eq!(check("rejected", 1).as_deref(), Some("rejected//"));
+        assert_eq!(check("old", 0), None);
+    }
+
+    #[test]
+    fn a_member_that_waits_for_its_predecessor_needs_its_images() {
+        let pod_names = PodNames::from([("s", HashSet::from(["db-5"]))]);
+        let check = |replicas: i32| {
+            let set = json!({
+                "metadata": {"name": "db", "uid": "s"},
+                "spec": {"replicas": replicas, "ordinals": {"start": 5}},
+                "status": {"currentRevision": "a", "updateRevision": "b"},
+            });
+            let set: StatefulSet = test_support::from_value(set).unwrap();
+            revisions_of_absent_members(&[Arc::new(set)], &pod_names)
+        };
+        assert!(check(1).is_empty());
+        assert_eq!(Vec::from_iter(check(2)), ["s/a/db-6", "s/b/db-6"]);
+        assert_eq!(check(i32::MAX).len(), 2 * MAX_ABSENT_MEMBERS);
     }
 }
