@@ -15,6 +15,7 @@ pub(super) enum Cause {
     Quota,
     Reference,
     Outdated,
+    Rollout,
     Placement,
 }
 
@@ -26,6 +27,7 @@ impl Cause {
             Self::Quota => "a quota rejects its Pods",
             Self::Reference => "its Pods refer to a missing object",
             Self::Outdated => "its Pods differ from their template",
+            Self::Rollout => "its rollout has not finished",
             Self::Placement => "its Pods need a particular node",
         }
     }
@@ -38,6 +40,9 @@ impl Cause {
             Self::Quota => "Change the ResourceQuota, or the workload's resources or replicas",
             Self::Reference => "Restore what is missing, or remove the reference from the Pod template",
             Self::Outdated => "Delete the Pod to update it now, or restore its template",
+            Self::Rollout => {
+                "Wait for the rollout. If its new Pod is broken, run `kubectl rollout undo`, and delete only that Pod"
+            }
             Self::Placement => "Remove the nodeName, nodeSelector or node affinity, or use `--sleep-mode suspend`",
         }
     }

@@ -12,8 +12,10 @@ const SERVER_LABEL_PREFIXES: [&str; 3] = ["kubernetes.io/", "beta.kubernetes.io/
 
 /// Finds a container whose replacement has another image, as after an edit of a template that starts no rollout.
 pub(super) fn changed_image(running: &Pod, replacement: &PodSpec) -> Option<Refusal> {
-    for container in &running.spec.as_ref()?.containers {
-        let next = replacement.containers.iter().find(|next| next.name == container.name);
+    let spec = running.spec.as_ref()?;
+    for container in spec.containers.iter().chain(spec.init_containers.iter().flatten()) {
+        let mut candidates = replacement.containers.iter().chain(replacement.init_containers.iter().flatten());
+        let next = candidates.find(|next| next.name == container.name);
         if let Some((old, new)) = container.image.as_deref().zip(next.and_then(|next| next.image.as_deref()))
             && old != new
         {
@@ -35,7 +37,10 @@ pub(super) fn changed_revision(member: &Pod, set: &StatefulSet) -> Option<Refusa
     let is_below_partition = ordinal < first_ordinal.saturating_add(partition);
     let next_revision = if is_below_partition { &status.current_revision } else { &status.update_revision };
     let is_changed = labels(&member.metadata).get(REVISION_LABEL)? != next_revision.as_ref()?;
-    is_changed.then(|| Refusal::new(Cause::Outdated, &format!("Pod {pod} would get another revision of the template")))
+    // A rolling update stops at a broken Pod. Deleting the working members would break them too.
+    let is_on_delete = strategy.and_then(|strategy| strategy.type_.as_deref()) == Some("OnDelete");
+    let cause = if is_on_delete || is_below_partition { Cause::Outdated } else { Cause::Rollout };
+    is_changed.then(|| Refusal::new(cause, &format!("Pod {pod} would get another revision of the template")))
 }
 
 /// Finds a dependence on the name of the Pod's `node`, or on a label that a user has added to it.
@@ -65,11 +70,13 @@ mod tests {
 
     #[test]
     fn a_replacement_must_have_the_same_images() {
-        let spec = |image: &str| json!({"containers": [{"name": "main", "image": image}]});
-        let running: Pod = from_value(json!({"spec": spec("web:1")})).unwrap();
-        let check = |image: &str| changed_image(&running, &from_value(spec(image)).unwrap());
-        assert!(check("web:1").is_none());
-        assert_eq!(check("web:2").unwrap().cause, Cause::Outdated);
+        for list in ["containers", "initContainers"] {
+            let spec = |image: &str| json!({list: [{"name": "main", "image": image}]});
+            let running: Pod = from_value(json!({"spec": spec("web:1")})).unwrap();
+            let check = |image: &str| changed_image(&running, &from_value(spec(image)).unwrap());
+            assert!(check("web:1").is_none(), "{list}");
+            assert_eq!(check("web:2").unwrap().cause, Cause::Outdated, "{list}");
+        }
     }
 
     #[test]
@@ -77,14 +84,15 @@ mod tests {
         let member = json!({"metadata": {"name": "db-1", "labels": {REVISION_LABEL: "old"}}});
         let member: Pod = from_value(member).unwrap();
         for (strategy, update, expected) in [
-            (json!({"type": "OnDelete"}), "old", false),
-            (json!({"type": "OnDelete"}), "new", true),
-            (json!({"rollingUpdate": {"partition": 1}}), "new", true),
-            (json!({"rollingUpdate": {"partition": 2}}), "new", false),
+            (json!({"type": "OnDelete"}), "old", None),
+            (json!({"type": "OnDelete"}), "new", Some(Cause::Outdated)),
+            (json!({"rollingUpdate": {"partition": 1}}), "new", Some(Cause::Rollout)),
+            (json!({"rollingUpdate": {"partition": 2}}), "new", None),
         ] {
             let status = json!({"currentRevision": "old", "updateRevision": update});
             let set: StatefulSet = from_value(json!({"spec": {"updateStrategy": strategy}, "status": status})).unwrap();
-            assert_eq!(changed_revision(&member, &set).is_some(), expected, "{strategy} to {update}");
+            let cause = changed_revision(&member, &set).map(|refusal| refusal.cause);
+            assert_eq!(cause, expected, "{strategy} to {update}");
         }
     }
 
