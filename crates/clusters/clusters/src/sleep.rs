@@ -324,14 +324,6 @@ impl SleepReconciler {
                 decision = decide(&input, &mut timers);
             }
         }
-        // The saved nodes have their images, so only a cold start needs the kept ones.
-        if falls_asleep
-            && !was_asleep
-            && mode == SleepMode::Suspend
-            && let Err(error) = preflight.keep_images().await
-        {
-            tracing::info!(cluster = %key, %error, "cannot keep the images of a suspended cluster");
-        }
         cluster.status.sleep = decision.status;
         preflight::update_condition(cluster, diagnosis.details.as_deref());
         if decision.reason.is_empty() {
@@ -401,6 +393,16 @@ impl SleepReconciler {
             now: Timestamp::now(),
         };
         Ok(wake.update_condition(cluster))
+    }
+
+    /// Keeps the images for a cold start. This follows the save, whose check of the account's storage limit would
+    /// otherwise count them twice. The saved nodes have their images, so a failure does not end the sleep.
+    async fn keep_images_of_saved_nodes(&self, logical_cluster: &str) {
+        let Some(image_keeper) = &self.image_keeper else { return };
+        let running = images::read_running(&self.informers, logical_cluster);
+        if let Err(error) = image_keeper.keep(logical_cluster, running).await {
+            tracing::info!(cluster = logical_cluster, %error, "cannot keep the images of a suspended cluster");
+        }
     }
 
     /// Releases the kept images of an awake cluster whose Pods have started. Returns when to try again.
@@ -524,6 +526,11 @@ impl Reconciler for SleepReconciler {
         let (next_decision, wake) =
             self.apply_decision(key, &mut desired, logical_cluster, mode, &resumption, work.as_ref()).await;
         self.suspension.follow_decision(&target, &mut desired, mode).await?;
+        if cached.suspension_step() == Some(SuspensionStep::Saving)
+            && desired.suspension_step() == Some(SuspensionStep::Saved)
+        {
+            self.keep_images_of_saved_nodes(logical_cluster).await;
+        }
         self.suspension.wakes.observe(key, &cached, &mut desired, wake);
         let refusal_expiry = request::expire_refusal(&mut desired, Timestamp::now());
         let has_stopped_pods = cached.is_asleep() && cached.suspension_step().is_none();

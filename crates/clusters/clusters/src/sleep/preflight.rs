@@ -115,7 +115,7 @@ impl Preflight<'_> {
     }
 
     /// Makes the replacements of the running Pods start the same images.
-    pub(super) async fn keep_images(&self) -> Result<(), KeepError> {
+    async fn keep_images(&self) -> Result<(), KeepError> {
         let Some(image_keeper) = self.image_keeper else { return Ok(()) };
         let cluster: &str = self.tenant.cluster_name();
         let running = images::read_running(self.informers, cluster);
