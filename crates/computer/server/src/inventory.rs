@@ -40,7 +40,6 @@ fn read_index(kind: Kind, directory: &Path) -> io::Result<Vec<String>> {
         | Kind::AccessLog
         | Kind::SavedMemory
         | Kind::RentedImages
-        | Kind::KeptImages
         | Kind::ImageGrants => Ok(Vec::new()),
     }
 }

@@ -23,7 +23,7 @@ use durable_files::{AtomicFile, ignore_not_found, remove_if_exists};
 use oci::protocol::Image;
 use oci::{Architecture, Digest};
 use serde::{Deserialize, Serialize};
-use stored_files::{INDEX_FILE, Kind, content};
+use stored_files::{INDEX_FILE, KEPT_IMAGES_DIRECTORY, Kind, content};
 
 use crate::Store;
 use crate::attachments::{Attachments, status_id};
@@ -217,7 +217,7 @@ impl KeptImages {
     }
 
     fn directory(&self) -> PathBuf {
-        self.cluster_dir.join(Kind::KeptImages.declaration().name)
+        self.cluster_dir.join(KEPT_IMAGES_DIRECTORY)
     }
 }
 

@@ -13,7 +13,7 @@ use controller_runtime::{Informers, ObjectKey, Store};
 use image_registry::Registry;
 use std::io;
 use std::path::{Path, PathBuf};
-use stored_files::{Charge, ClustersDirectory, Kind, Owner};
+use stored_files::{Charge, ClustersDirectory, KEPT_IMAGES_DIRECTORY, Kind, Owner};
 use tokio::sync::watch;
 
 const ACCOUNT_INDEX: &str = "account";
@@ -86,7 +86,7 @@ pub async fn used_bytes(state_dir: &Path, clusters: &[String]) -> io::Result<u64
 }
 
 /// Returns the storage that these clusters count toward their account's limit: [`used_bytes`], the files of their
-/// suspended nodes, and the copies of their rented nodes' images.
+/// suspended nodes, the copies of their rented nodes' images, and the images that their sleep has kept.
 ///
 /// # Errors
 /// If a directory cannot be read.
@@ -111,6 +111,10 @@ fn owner_bytes(state_dir: &Path, owner: Owner, name: &str) -> io::Result<u64> {
             Charge::StatedSizes => suspended_nodes::total_bytes(state_dir, name)?,
             Charge::Blobs => Registry::of_account(ClustersDirectory::new(state_dir).path(), name).used_bytes()?,
         };
+    }
+    if owner == Owner::Cluster {
+        let cluster_dir = ClustersDirectory::new(state_dir).path().join(name);
+        total_bytes += directory_bytes(&cluster_dir.join(KEPT_IMAGES_DIRECTORY))?;
     }
     Ok(total_bytes)
 }
@@ -150,4 +154,19 @@ fn bytes_outside_clusters(state_dir: &Path, account: &str) -> io::Result<u64> {
 /// Whether anything but volumes counts toward an account's limit. No watch reports when that space becomes free.
 pub(crate) async fn has_other_charges(state_dir: &Path, account: &str, clusters: &[String]) -> io::Result<bool> {
     Ok(account_bytes(state_dir, account, clusters).await? > used_bytes(state_dir, clusters).await?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_images_of_a_sleeping_cluster_are_charged() -> io::Result<()> {
+        let state = tempfile::tempdir()?;
+        let directory = state.path().join("clusters/shop/kept-images");
+        std::fs::create_dir_all(&directory)?;
+        std::fs::write(directory.join("web.erofs"), [0; 100])?;
+        assert_eq!(owner_bytes(state.path(), Owner::Cluster, "shop")?, 100);
+        Ok(())
+    }
 }

@@ -178,12 +178,12 @@ kinds! {
         name: "imported", owner: Owner::ImageStore, charge: Charge::None, proof: Proof::Index,
         backup: Backup::LockedFiles, deletion: Deletion::ByOperator, fork: Fork::Omitted, failover: Failover::Linked,
     };
-    /// The container images that ran when the cluster fell asleep.
-    KeptImages => Declaration {
-        name: "kept-images", owner: Owner::Cluster, charge: Charge::FileLengths, proof: Proof::None,
-        backup: Backup::None, deletion: Deletion::WithOwner, fork: Fork::Omitted, failover: Failover::Shared,
-    };
 }
+
+/// The directory of a cluster with the container images that ran when it fell asleep. It has the properties of
+/// [`Kind::RentedImages`], and is no variant because programs match [`Kind`] exhaustively.
+#[doc(hidden)]
+pub const KEPT_IMAGES_DIRECTORY: &str = "kept-images";
 
 impl Owner {
     /// The directory in the state directory that has a subdirectory for each owner of this type.
