@@ -31,6 +31,15 @@ impl MachineIndex {
         self.0.read().get(&(cluster.to_owned(), node.to_owned())).cloned()
     }
 
+    /// The machines of a cluster's nodes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn in_cluster(&self, cluster: &str) -> Vec<MachineId> {
+        let machines = self.0.read();
+        let following = machines.range((cluster.to_owned(), String::new())..);
+        following.take_while(|(key, _)| key.0 == cluster).map(|(_, id)| id.clone()).collect()
+    }
+
     fn apply(&self, change: &Change<NodeClaim>) {
         let claim = change.object();
         let Some(id) = claim.metadata.uid.clone().map(MachineId) else { return };

@@ -93,7 +93,7 @@ pub(super) fn create_service(
     disk_attacher: Arc<dyn DiskAttacher>,
     client: &Client,
     registry_hosts: Vec<String>,
-) -> Arc<ImageService> {
+) -> ImageService {
     let mut options = config.images.options.clone();
     options.registries.proxy = config.images.proxy();
     let service = ImageService::new(store, config.state_dir.join(ClustersDirectory::NAME), disk_attacher, options);
@@ -104,5 +104,5 @@ pub(super) fn create_service(
         });
     let service =
         service.with_shared_pulls(shared_pulls).with_account_registries(registry_hosts).with_overflow(overflow);
-    Arc::new(service.restricted_to(Arc::new(PodImageLister(client.clone()))))
+    service.restricted_to(Arc::new(PodImageLister(client.clone())))
 }

@@ -2,15 +2,19 @@
 //!
 //! Only the replica on a VM's host can attach a file to it. The owner authorizes a request for a volume, and asks that
 //! replica to attach the file from the shared file system. It passes a request for an image on as a whole, because each
-//! host has its own cache.
+//! host has its own cache. Before a sleep, it asks that replica to copy the running images to the shared file system.
 
 use apimachinery::status::ApiError;
 use async_trait::async_trait;
 use bytes::Bytes;
+use clusters::MachineIndex;
+use compute_api::image_keeper::KeepError;
 use compute_api::{CallingNode, DiskAccess, DiskAttacher, DiskError, MachineId, NodeService};
 use data_encoding::HEXLOWER;
+use images::{ImageService, OtherHosts};
 use node_api::disk::DiskAddress;
 use node_api::mesh::MeshHost;
+use oci::Digest;
 use replicas::Machines;
 use runtime::{BoxError, TaskSet, error_chain};
 use serde::de::DeserializeOwned;
@@ -18,11 +22,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use server_base::peers::Peers;
 use server_base::providers::NodeHost;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 const DISK_SERVICE: &str = "VM disks";
 const IMAGE_SERVICE: &str = "VM images";
+const STAGING_SERVICE: &str = "kept images";
 const HOST_ID_BYTES: usize = 8;
 
 #[derive(Serialize, Deserialize)]
@@ -58,6 +64,16 @@ struct ImageCall {
 /// The JSON of the response, or the Status of the error.
 type ImageOutcome = Result<String, Value>;
 
+#[derive(Serialize, Deserialize)]
+struct StagingCall {
+    cluster: String,
+    file_systems: BTreeSet<Digest>,
+    max_bytes: u64,
+}
+
+/// The number of bytes that the host has added.
+type StagingOutcome = Result<u64, KeepError>;
+
 /// The hosts of all replicas. Clones share the same state.
 #[derive(Clone)]
 pub(crate) struct NodeHosts {
@@ -76,10 +92,17 @@ impl NodeHosts {
     }
 
     /// Like [`Self::route_disks`], for the image service.
-    pub(crate) fn route_images(&self, inner: Arc<dyn NodeService>, tasks: &TaskSet) -> Arc<dyn NodeService> {
+    pub(crate) fn route_images(&self, images: Arc<ImageService>, tasks: &TaskSet) -> Arc<dyn NodeService> {
+        let inner: Arc<dyn NodeService> = images.clone();
+        self.peers.serve_calls(STAGING_SERVICE, tasks, move |call| serve_staging_call(images.clone(), call));
         let images = inner.clone();
         self.peers.serve_calls(IMAGE_SERVICE, tasks, move |call| serve_image_call(images.clone(), call));
         Arc::new(Routed { hosts: self.clone(), inner })
+    }
+
+    /// Returns the hosts from which a sleep gets the images that this host lacks.
+    pub(crate) fn image_hosts(&self, machine_index: MachineIndex) -> Arc<dyn OtherHosts> {
+        Arc::new(ImageHosts { hosts: self.clone(), machine_index })
     }
 
     /// Returns the service that tells each node its host. `link` has the relays that this server's nodes may reach.
@@ -149,6 +172,44 @@ async fn serve_image_call(images: Arc<dyn NodeService>, call: Vec<u8>) -> Result
         Err(error) => Err(error.to_status()),
     };
     Ok(serde_json::to_vec(&outcome)?)
+}
+
+async fn serve_staging_call(images: Arc<ImageService>, call: Vec<u8>) -> Result<Vec<u8>, BoxError> {
+    let StagingCall { cluster, file_systems, max_bytes } = serde_json::from_slice(&call)?;
+    let outcome: StagingOutcome = images.stage_for_owner(&cluster, file_systems, max_bytes).await;
+    Ok(serde_json::to_vec(&outcome)?)
+}
+
+struct ImageHosts {
+    hosts: NodeHosts,
+    machine_index: MachineIndex,
+}
+
+#[async_trait]
+impl OtherHosts for ImageHosts {
+    async fn stage(&self, cluster: &str, file_systems: BTreeSet<Digest>, max_bytes: u64) -> Result<(), KeepError> {
+        let mut machine_by_host = BTreeMap::new();
+        for machine in self.machine_index.in_cluster(cluster) {
+            let host = self.hosts.other_host(&machine).await.map_err(|error| KeepError::Host(error_chain(&*error)))?;
+            if let Some(host) = host {
+                machine_by_host.insert(host, machine);
+            }
+        }
+        let mut call = StagingCall { cluster: cluster.to_owned(), file_systems, max_bytes };
+        for (host, machine) in machine_by_host {
+            let response = self.hosts.call_host::<StagingOutcome>(&machine, STAGING_SERVICE, &call).await;
+            match response {
+                Ok(Some(outcome)) => call.max_bytes = call.max_bytes.saturating_sub(outcome?),
+                Ok(None) => {}
+                // A replica of an earlier release lacks the service.
+                Err(error) => {
+                    let error = error_chain(&*error);
+                    tracing::warn!(cluster, host, error, "cannot keep the images of another host; the wake pulls them");
+                }
+            }
+        }
+        Ok(())
+    }
 }
 
 struct Routed<T: ?Sized> {

@@ -356,6 +356,8 @@ impl Core {
             &api.client,
             registry_hosts,
         );
+        let machine_index = MachineIndex::new(&informers.of());
+        let images = Arc::new(images.with_other_hosts(hosts.image_hosts(machine_index.clone())));
         api.node_services.publish(NodeServices {
             volumes: volumes::start_with_limits(
                 &api.client,
@@ -368,7 +370,7 @@ impl Core {
             ),
             images: hosts.route_images(images.clone(), tasks),
             mesh: hosts.mesh_service(config.link.clone()),
-            machine_index: MachineIndex::new(&informers.of()),
+            machine_index,
             ownership: self.ownership.clone(),
         });
         images

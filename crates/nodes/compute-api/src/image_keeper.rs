@@ -2,6 +2,7 @@
 
 use crate::Architecture;
 use async_trait::async_trait;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::io;
 
@@ -23,7 +24,7 @@ pub struct RunningImage {
 }
 
 /// Why a wake could not start the images that run now. The cluster's owner sees the message.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, Serialize, Deserialize)]
 pub enum KeepError {
     /// The host lacks an image, and a new node could not pull it.
     #[error(

@@ -30,7 +30,7 @@ use crate::attachments::{Attachments, status_id};
 use crate::grants::Grants;
 use crate::store::cache::Cache;
 use crate::store::{PinnedImage, cache_key, files};
-use plan::Plan;
+pub(crate) use plan::Plan;
 
 const DESCRIPTION: &str = "image";
 const ROOTFS: &str = "erofs";

@@ -25,4 +25,6 @@ pub use pod_images::PodImages;
 #[doc(hidden)]
 pub use rootfs::flatten_layers;
 pub use service::ImageService;
+#[doc(hidden)]
+pub use service::keeper::OtherHosts;
 pub use store::{Listed, Source, Store};

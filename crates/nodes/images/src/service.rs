@@ -6,7 +6,7 @@
 //! registry or the image does not fit in the cache, the host tells the node to pull *directly*, that is, by itself.
 //! A node can pull and attach only the images of its own Pods.
 
-mod keeper;
+pub(crate) mod keeper;
 
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap};
@@ -32,7 +32,7 @@ use crate::pod_images::{self, PodImages};
 use crate::pull::{AccountImages, Puller};
 use crate::store::cache::Cache;
 use crate::store::{PinnedImage, full_name};
-use crate::{Options, Overflow, Store};
+use crate::{Options, OtherHosts, Overflow, Store};
 
 const MAX_REQUEST_BYTES: usize = 128 << 10;
 /// The number of calls of one account that may read its Pods or Nodes at a time. The others wait.
@@ -62,6 +62,7 @@ pub struct ImageService {
     overflow: Option<Overflow>,
     /// Allows one copy of kept images per cluster.
     staging_locks: KeyedMutex<String>,
+    other_hosts: Option<Arc<dyn OtherHosts>>,
 }
 
 /// Running and recently finished pulls by cluster.
@@ -120,6 +121,7 @@ impl ImageService {
             account_registry_hosts: Vec::new(),
             overflow: None,
             staging_locks: KeyedMutex::default(),
+            other_hosts: None,
         }
     }
 

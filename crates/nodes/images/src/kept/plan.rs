@@ -4,15 +4,17 @@
 //! the same name. Any other digest has to be pulled, so its registry decides about the access.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::path::PathBuf;
 
 use compute_api::image_keeper::{KeepError, RunningImage};
+use durable_files::ignore_not_found;
 use oci::protocol::Image;
 use oci::{Architecture, DEFAULT_REGISTRY, Digest, Error, IoContext, Reference};
 use runtime::error_chain;
 use stored_files::Kind;
 
-use super::{Entry, KeptImages, ROOTFS};
+use super::{Entry, KeptImages, ROOTFS, STAGED};
 use crate::attachments::status_id;
 use crate::store::full_name;
 
@@ -39,6 +41,38 @@ struct Target {
 }
 
 impl KeptImages {
+    /// Returns the file systems that the cluster's nodes have attached, and that this host lacks.
+    pub(crate) fn find_lacking(&self, images: &[RunningImage]) -> BTreeSet<Digest> {
+        let distinct: BTreeSet<_> =
+            images.iter().map(|image| (image.name.as_str(), image.id.as_deref(), image.architecture)).collect();
+        let attachments = self.attachments();
+        let mut lacking = BTreeSet::new();
+        for (name, id, architecture) in distinct.into_iter().take(MAX_ENTRIES) {
+            if let Ok(name) = full_name(name)
+                && let Some(image) = attachments.get(&name, id, architecture)
+                && self.find_source(&image.rootfs).is_none()
+            {
+                lacking.insert(image.rootfs);
+            }
+        }
+        lacking
+    }
+
+    /// Plans to stage those of the file systems that this host has. The plan has no entries.
+    pub(crate) fn plan_staging(&self, file_systems: BTreeSet<Digest>) -> io::Result<Plan> {
+        let mut plan = Plan::default();
+        for rootfs in file_systems {
+            if !self.has_rootfs(&rootfs)
+                && let Some(source) = self.find_source(&rootfs)
+                && let Some(metadata) = ignore_not_found(source.metadata())?
+            {
+                plan.added_bytes += metadata.len();
+                plan.sources.insert(rootfs, source);
+            }
+        }
+        Ok(plan)
+    }
+
     /// Reads the store, and changes nothing.
     pub(crate) fn plan(&self, images: Vec<RunningImage>) -> Result<Plan, KeepError> {
         let mut plan = Plan::default();
@@ -128,6 +162,8 @@ impl KeptImages {
         // A replica serves its rented nodes from copies, which do not protect the store's files.
         let copies = self.cluster_dir.join(Kind::RentedImages.declaration().name);
         paths.push(copies.join(rootfs.hex()).with_extension(ROOTFS));
+        // Another host can have staged it.
+        paths.push(self.path(rootfs, STAGED));
         paths.into_iter().find(|path| path.exists())
     }
 }

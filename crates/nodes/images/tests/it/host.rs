@@ -98,6 +98,14 @@ impl TestHost {
         Self { service: self.service.with_overflow(overflow), ..self }
     }
 
+    pub(crate) fn with_other_hosts(self, other_hosts: Arc<dyn images::OtherHosts>) -> Self {
+        Self { service: self.service.with_other_hosts(other_hosts), ..self }
+    }
+
+    pub(crate) fn service(&self) -> &ImageService {
+        &self.service
+    }
+
     fn open(directory: tempfile::TempDir, options: Options, limits: CacheLimits) -> Self {
         let store = Store::open(&directory.path().join("images"), limits).unwrap();
         store.clean().unwrap();

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use compute_api::Architecture;
 use compute_api::image_keeper::{KeepError, RunningImage};
-use images::{Overflow, SharedPulls, StorageQuota};
+use images::{OtherHosts, Overflow, SharedPulls, StorageQuota};
+use oci::Digest;
 use oci::protocol::{KeptRequest, Request};
 
 use crate::fixtures::{docker_archive, layer};
@@ -113,7 +114,7 @@ async fn a_digest_in_a_status_does_not_break_the_isolation_of_images() {
 #[tokio::test]
 async fn a_node_that_pulls_by_itself_gets_the_digest_and_needs_its_secret() {
     let name = "registry.invalid/web:1";
-    let digest = format!("registry.invalid/web@{}", oci::Digest::of(b"manifest"));
+    let digest = format!("registry.invalid/web@{}", Digest::of(b"manifest"));
     let host = TestHost::new(&[]).restart(|options, _| options.direct = true).with_pods(&[name]);
     let without_secret = RunningImage { missing_secret: Some("login".to_owned()), ..running(name, &digest) };
     let refusal = host.keeper().keep("a", vec![without_secret]).await.unwrap_err().to_string();
@@ -122,6 +123,36 @@ async fn a_node_that_pulls_by_itself_gets_the_digest_and_needs_its_secret() {
     host.keeper().keep("a", vec![running(name, &digest)]).await.unwrap();
     assert_eq!(find_kept(&host, "a", REVISION, name).await.as_ref(), Some(&digest));
     assert_fails(host.pull("a", &digest, &[]).await, "direct: ");
+}
+
+struct OtherHost(TestHost);
+
+#[async_trait]
+impl OtherHosts for OtherHost {
+    async fn stage(&self, cluster: &str, file_systems: BTreeSet<Digest>, max_bytes: u64) -> Result<(), KeepError> {
+        self.0.service().stage_for_owner(cluster, file_systems, max_bytes).await.map(drop)
+    }
+}
+
+#[tokio::test]
+async fn the_owner_keeps_an_image_that_only_another_host_has() {
+    let registry = Registry::start().await;
+    let name = registry.push("private", &[&layer("first", 1)]);
+    let other = TestHost::new(&[&registry]).with_pods(&[&name]);
+    let digest = other.pull("a", &name, &[TOKEN]).await.unwrap();
+    let image = other.attach("a", &digest).await.unwrap();
+    let refusal = other.service().stage_for_owner("a", BTreeSet::from([image.rootfs.clone()]), 0).await;
+    assert!(matches!(refusal, Err(KeepError::StorageLimit { .. })), "{refusal:?}");
+    assert_eq!(count_kept_files(&other, "a"), 0);
+
+    let owner = TestHost::new(&[]).with_pods(&[&name]);
+    std::os::unix::fs::symlink(other.path("clusters"), owner.path("clusters")).unwrap();
+    let owner = owner.with_other_hosts(Arc::new(OtherHost(other)));
+    assert_eq!(owner.attach("a", &digest).await, None);
+    let without_secret = RunningImage { missing_secret: Some("login".to_owned()), ..running(&name, &digest) };
+    owner.keeper().keep("a", vec![without_secret]).await.unwrap();
+    assert_eq!(find_kept(&owner, "a", REVISION, &name).await.as_ref(), Some(&digest));
+    assert_eq!(owner.attach("a", &digest).await, Some(image));
 }
 
 struct OneMebibyte;
