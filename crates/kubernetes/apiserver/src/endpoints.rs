@@ -257,6 +257,9 @@ impl Endpoints {
         let definition = documents.definition(&resource.group, &resource.version, &resource.resource);
         let Some(definition) = definition.filter(|_| resource.group != api::kcp::apis::GROUP) else {
             // A custom resource or an unknown path.
+            if self.registry.dialer().is_asleep(cluster) {
+                return Box::pin(self.serve_custom_in_sleep(context, cluster, attributes, request)).await;
+            }
             return self.serve_stored(context, cluster, attributes, request).await;
         };
         if reviews::is_review(definition) {

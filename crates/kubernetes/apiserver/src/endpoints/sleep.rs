@@ -3,8 +3,10 @@
 
 use super::Endpoints;
 use crate::auth::authentication::POD_NAME_KEY;
+use crate::auth::author::Author;
 use crate::auth::authorization::Attributes;
 use crate::backends::tunnel::StreamGuard;
+use crate::backends::webhook::wake;
 use crate::concurrency::limiter::release_seat_during;
 use crate::http_util::respond::{self, GuardedBody};
 use crate::request::{RequestContext, ResourceRequest};
@@ -64,7 +66,7 @@ pub(super) fn counts_as_activity(user: &UserInfo) -> bool {
 }
 
 impl Endpoints {
-    /// Serves a read. In a sleeping cluster, a wait wakes it if writes may do so, and any other read gets a warning.
+    /// Serves a read. In a sleeping cluster, a wait wakes it if a write of its user would, and any other read gets a warning.
     pub(super) async fn serve_tool_read(
         &self,
         read: ToolRead,
@@ -80,6 +82,7 @@ impl Endpoints {
             return self.serve_stored(context, cluster, attributes, request).await;
         }
         if read == ToolRead::WaitForWorkload
+            && self.may_wake(&context.user, cluster, attributes).await
             && let Some(awake) = release_seat_during(dialer.wake_for_write(cluster)).await
         {
             let response = self.serve_stored(context, cluster, attributes, request).await?;
@@ -91,6 +94,26 @@ impl Endpoints {
             result => result?,
         };
         Ok(respond::with_warnings(response, &[ASLEEP_MESSAGE.to_owned()]))
+    }
+
+    /// Serves a request for a custom resource of a sleeping cluster. A conversion wakes it only if a write of the user would.
+    pub(super) async fn serve_custom_in_sleep(
+        &self,
+        context: RequestContext,
+        cluster: &str,
+        attributes: &Attributes,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, ApiError> {
+        let is_read = matches!(attributes.verb.as_str(), "get" | "list" | "watch");
+        let may_wake = !is_read || self.may_wake(&context.user, cluster, attributes).await;
+        let response = Box::pin(self.serve_stored(context, cluster, attributes, request));
+        if may_wake { response.await } else { wake::forbid_for_conversions(response).await }
+    }
+
+    /// Whether a read may start stopped Pods. Its user must be outside the cluster, and able to change the same objects.
+    async fn may_wake(&self, user: &UserInfo, cluster: &str, attributes: &Attributes) -> bool {
+        let write = Attributes { verb: "patch".into(), ..attributes.clone() };
+        Author::of(user, cluster) == Author::Outside && self.authorizer.check(cluster, user, &write, None).await.is_ok()
     }
 
     /// Wakes the suspended node of a Pod for a log or another stream. Fails if the Pod has no node because of the sleep.

@@ -14,6 +14,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 tokio::task_local! {
     /// Set while the current request may wake a cluster for a conversion.
     static MAY_WAKE: ();
+    /// Set while the current request's user lacks the right to wake its cluster.
+    static LACKS_RIGHT: ();
 }
 
 /// Lets the conversions of `request` start the stopped Pods of their cluster. Only a request from outside may do so: one of
@@ -22,9 +24,14 @@ pub(crate) fn allow_for_conversions<F: Future>(request: F) -> impl Future<Output
     MAY_WAKE.scope((), request)
 }
 
+/// Overrides [`allow_for_conversions`] within `request`.
+pub(crate) fn forbid_for_conversions<F: Future>(request: F) -> impl Future<Output = F::Output> {
+    LACKS_RIGHT.scope((), request)
+}
+
 /// Wakes a cluster whose Pods are stopped, if the current request may. It stays awake until the result is dropped.
 pub(super) async fn for_conversion(dialer: &Dialer, cluster: &str) -> Option<StreamGuard> {
-    if MAY_WAKE.try_with(|_| ()).is_err() {
+    if MAY_WAKE.try_with(|_| ()).is_err() || LACKS_RIGHT.try_with(|_| ()).is_ok() {
         return None;
     }
     release_seat_during(dialer.wake_for_write(cluster)).await

@@ -55,6 +55,19 @@ fn waiting_for_a_rollout_wakes_the_cluster_and_an_unchanged_apply_does_not() -> 
     delete_cluster(env)
 }
 
+#[test]
+fn a_user_who_can_only_read_does_not_wake_the_cluster() -> Result<()> {
+    let (env, kubectl) = start_with_conversion_webhook()?;
+    let resources = "--resource=deployments.apps,memos.example.test";
+    kubectl.run_ok(&["create", "role", "reader", "--verb=get,list,watch", resources])?;
+    kubectl.run_ok(&["create", "rolebinding", "reader", "--role=reader", "--user=reader"])?;
+    sleep_until_pods_are_stopped(&env, &kubectl)?;
+    kubectl.run(&["--as=reader", "rollout", "status", "deployment/web", "--timeout=2s"])?.expect_error(WAKE_COMMAND)?;
+    kubectl.run(&["--as=reader", "get", "memos.v2.example.test", "a"])?.expect_error(WAKE_COMMAND)?;
+    ensure_stays_asleep(&env)?;
+    delete_cluster(env)
+}
+
 /// Starts a cluster with a Memo whose version `v2` needs the Service `web`. Its simulated Pod does not listen, so the call
 /// that follows a wake is refused.
 fn start_with_conversion_webhook() -> Result<(TestEnv, Kubectl)> {
