@@ -37,7 +37,7 @@ pub fn current() -> Load {
     METER.lock().load_at(Instant::now())
 }
 
-/// Whether the process is overloaded, or has been paused or overloaded within the last `period`.
+/// Whether the process has been paused, overloaded or in an [`Outage`] at any time within the last `period`.
 pub fn was_overloaded_within(period: Duration) -> bool {
     METER.lock().was_overloaded_within(period, Instant::now())
 }
@@ -98,7 +98,8 @@ struct Meter {
     monitors: usize,
     outages: usize,
     sampled_at: Option<Instant>,
-    overloaded_at: Option<Instant>,
+    /// The last sample that has found an overload or an outage.
+    lost_at: Option<Instant>,
     load: Load,
 }
 
@@ -108,7 +109,7 @@ impl Meter {
             monitors: 0,
             outages: 0,
             sampled_at: None,
-            overloaded_at: None,
+            lost_at: None,
             load: Load { queue_delay: Duration::ZERO, lost_time: Duration::ZERO },
         }
     }
@@ -122,14 +123,14 @@ impl Meter {
             }
         }
         self.sampled_at = Some(now);
-        if self.load.is_overloaded() {
-            self.overloaded_at = Some(now);
+        if self.load.is_overloaded() || self.outages > 0 {
+            self.lost_at = Some(now);
         }
     }
 
     fn was_overloaded_within(&self, period: Duration, now: Instant) -> bool {
-        let is_recent = self.overloaded_at.is_some_and(|time| now.saturating_duration_since(time) < period);
-        is_recent || self.load_at(now).is_overloaded()
+        let is_recent = self.lost_at.is_some_and(|time| now.saturating_duration_since(time) < period);
+        is_recent || self.outages > 0 || self.load_at(now).is_overloaded()
     }
 
     fn load_at(&self, now: Instant) -> Load {
@@ -175,6 +176,14 @@ mod tests {
         let mut meter = Meter { outages: 1, ..started_at(start) };
         meter.record(start + SAMPLE_INTERVAL);
         assert_eq!(meter.load, Load { queue_delay: Duration::ZERO, lost_time: SAMPLE_INTERVAL });
+
+        meter.outages = 0;
+        let later = start + Duration::from_secs(10);
+        for now in (2..=20).map(|sample| start + SAMPLE_INTERVAL * sample) {
+            meter.record(now);
+        }
+        assert!(meter.was_overloaded_within(Duration::from_secs(10), later));
+        assert!(!meter.was_overloaded_within(Duration::from_secs(9), later));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //!
 //! A node's heartbeat is the renewal of its Lease, or an update of its Ready condition. Silence is measured with the
 //! local monotonic clock and is not stored, so neither a node's clock nor the server's own downtime counts. Nor does
-//! the time during which the server has no link relay, is overloaded, or hears from
+//! the time during which the server has no link relay or no lease, is overloaded, or hears from
 //! [few of its nodes](controller_runtime::node_silence).
 
 use controller_runtime::node_silence::{Arrival, Survey};
@@ -102,7 +102,9 @@ impl State {
     /// Updates and returns the node's silence, or returns `None` while a fault on this side excuses it.
     fn observe(&mut self, key: ObjectKey, observation: &Observation<'_>) -> Option<Silence> {
         let Observation { heartbeat, lease, has_joined, is_reachable, now, load } = *observation;
-        let silence = self.silences.entry(key.clone()).or_insert(Silence::new(heartbeat, now));
+        let first = Silence { lost_time: load.lost_time, ..Silence::new(heartbeat, now) };
+        let silence = self.silences.entry(key.clone()).or_insert(first);
+        silence.excuse_lost_time(load.lost_time, now);
         let mut is_excusable = true;
         if has_joined {
             let latest = Arrival::new(lease, now, load);
@@ -210,6 +212,8 @@ struct Silence {
     excused: Duration,
     /// See [`Arrival::extra_grace`].
     extra_grace: Duration,
+    /// The part of [`Load::lost_time`] that precedes the first check, or has been excused.
+    lost_time: Duration,
 }
 
 impl Silence {
@@ -220,7 +224,18 @@ impl Silence {
             duration: Duration::ZERO,
             excused: Duration::ZERO,
             extra_grace: Duration::ZERO,
+            lost_time: Duration::ZERO,
         }
+    }
+
+    /// Excuses the time that this process has lost since the last check. It includes the pause of a replica, which
+    /// refuses heartbeats without being overloaded. What exceeds the time since that check is left for the next one.
+    fn excuse_lost_time(&mut self, lost_time: Duration, now: Instant) {
+        let elapsed = now.saturating_duration_since(self.checked_at);
+        let lost = lost_time.saturating_sub(self.lost_time).min(elapsed);
+        self.lost_time += lost;
+        self.checked_at += lost;
+        self.excused += lost;
     }
 
     /// Returns whether the node has been unreachable for longer than `grace_period`.
@@ -278,18 +293,17 @@ mod tests {
     }
 
     /// Returns the second at which the first node is given up, if none sends a heartbeat. Each has its own account.
-    fn first_loss(nodes: usize, overloaded_until: u64) -> Option<u64> {
+    fn first_loss(nodes: usize, load_at: impl Fn(u64) -> Load) -> Option<u64> {
         let start = Instant::now();
         let mut state = State::default();
         for second in 0..2000 {
-            let queue_delay = Duration::from_secs(u64::from(second < overloaded_until));
             let observation = Observation {
                 heartbeat: [None, None],
                 lease: None,
                 has_joined: true,
                 is_reachable: true,
                 now: start + Duration::from_secs(second),
-                load: Load { queue_delay, ..Load::default() },
+                load: load_at(second),
             };
             for node in 0..nodes {
                 let silence = state.observe(ObjectKey::new(format!("web-{node:016x}"), "", "node"), &observation);
@@ -303,10 +317,20 @@ mod tests {
 
     #[test]
     fn an_overload_or_a_mass_silence_delays_the_loss_of_a_node() {
-        assert_eq!(first_loss(2, 0), Some(181));
-        assert_eq!(first_loss(2, 600), Some(780));
+        let idle = |_: u64| Load::default();
+        let overloaded =
+            |second: u64| Load { queue_delay: Duration::from_secs(u64::from(second < 600)), ..Load::default() };
+        assert_eq!(first_loss(2, idle), Some(181));
+        assert_eq!(first_loss(2, overloaded), Some(780));
         // The mass silence begins at second 20, and excuses the nodes until second 900.
-        assert_eq!(first_loss(3, 0), Some(1061));
+        assert_eq!(first_loss(3, idle), Some(1061));
+    }
+
+    #[test]
+    fn the_pause_of_a_replica_delays_the_loss_of_a_node() {
+        // The process had lost 10 s before the first check, and pauses from second 10 to second 130.
+        let paused = |second: u64| Load { lost_time: Duration::from_secs(second.clamp(10, 130)), ..Load::default() };
+        assert_eq!(first_loss(2, paused), Some(301));
     }
 
     #[tokio::test(start_paused = true)]
