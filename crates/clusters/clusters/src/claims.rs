@@ -27,15 +27,19 @@ use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use node_api::size::{NodeSize, SIZE_LABEL};
 use node_api::{BootConfig, JoinSecret};
+use runtime::load::Load;
 use scheduling::POD_LIMIT_LABEL;
 use scheduling::sizing::CEILING_LABELS;
 use scheduling::taints::{SUSPENDED_CONDITION, is_suspended};
 use serde_json::json;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::watch;
 
 /// How long a responsive rented node may take to flush its volumes, which it writes over the network.
 const MAX_RENTED_FLUSH_TIME: jiff::SignedDuration = jiff::SignedDuration::from_mins(10);
+/// The delay before a request that was declined during an overload of the server is repeated.
+const OVERLOAD_RETRY_DELAY: Duration = Duration::from_secs(3);
 const WEBHOOK_HINT: &str = ". A webhook that runs in the cluster cannot admit its first node: remove nodes from the \
                             webhook's rules, or set failurePolicy: Ignore";
 
@@ -70,7 +74,7 @@ impl Reconciler for NodeClaimReconciler {
             return self.release(&workspace, &claim, &id).await;
         }
         match claim.status.phase {
-            NodeClaimPhase::Pending => self.provision(&workspace, &claim, &id).await,
+            NodeClaimPhase::Pending => self.provision(&workspace, &claim, &id, runtime::load::current()).await,
             NodeClaimPhase::Provisioning => self.await_join(&workspace, &claim, &id).await,
             NodeClaimPhase::Joined if claim.is_suspended() => Ok(Action::Done),
             NodeClaimPhase::Joined => self.monitor(&workspace, &claim, &id).await,
@@ -87,7 +91,13 @@ fn accepts_claim(cluster: &Cluster, claim: &NodeClaim) -> bool {
 
 impl NodeClaimReconciler {
     /// Requests the machine. The request is idempotent, so it is safe to repeat after a crash.
-    async fn provision(&self, workspace: &Client, claim: &NodeClaim, id: &MachineId) -> Result<Action, BoxError> {
+    async fn provision(
+        &self,
+        workspace: &Client,
+        claim: &NodeClaim,
+        id: &MachineId,
+        load: Load,
+    ) -> Result<Action, BoxError> {
         let spec = &claim.spec;
         // The scaler may have created the claim after the deletion of its cluster listed the claims.
         let cluster = workspace.get::<Cluster>("", &spec.cluster_name).await?;
@@ -132,6 +142,7 @@ impl NodeClaimReconciler {
         options.architecture = Some(architecture);
         options.cluster_name = Some(spec.cluster_name.clone());
         options.is_for_cloud = claim.is_for_cloud();
+        options.is_server_overloaded = load.is_overloaded();
         if account_of(&spec.logical_cluster).is_some() || claim.is_for_cloud() {
             let limit = NodeSize { cpus: limits.max_node_cpus, memory_mib: limits.max_node_memory_mib, ..size };
             options.size_limit = Some(limit);
@@ -171,6 +182,15 @@ impl NodeClaimReconciler {
                 })
                 .await?;
                 Ok(Action::After(self.options.observe_interval))
+            }
+            // The claim stays pending, so the scaler neither backs off nor tries another machine type. If the provider
+            // had another reason, it declines again after the overload.
+            Err(ProvisionError::Declined(reason)) if options.is_server_overloaded => {
+                self.update(workspace, claim, |claim| {
+                    conditions::set(&mut claim.status.conditions, "Accepted", false, "ServerOverloaded", &reason);
+                })
+                .await?;
+                Ok(Action::After(OVERLOAD_RETRY_DELAY))
             }
             Err(ProvisionError::Declined(reason)) => self.mark_failed(workspace, claim, true, &reason).await,
             Err(error @ ProvisionError::Failed(_)) => {

@@ -358,7 +358,7 @@ impl NodeProvider for Requester {
                  records on the account's server (PDS); check that it is reachable, and sign in again"
             )));
         }
-        remote_nodes::wait_for_capacity().await.map_err(|error| ProvisionError::Declined(error.to_string()))?;
+        options.check_server_load()?;
         let cluster = self.find_cluster(&request.cluster).await?;
         let mut settings = cluster.spec.market.clone();
         settings.denied_bidders.extend(self.bidders_without_needed_volumes(&cluster, &request.cluster).await?);

@@ -292,7 +292,7 @@ impl NodeProvider for CloudNodes {
         let _lock = self.machine_locks.lock(request.id.0.clone()).await;
         let ledger = self.ledger.load().await.map_err(create::failed)?;
         if !ledger.machines.contains_key(&request.id.0) {
-            remote_nodes::wait_for_capacity().await.map_err(|error| ProvisionError::Declined(error.to_string()))?;
+            options.check_server_load()?;
             Box::pin(self.create(request, options)).await?;
         }
         Ok(Accepted { expiry: Some(NodeExpiry::Unlimited) })

@@ -94,9 +94,24 @@ pub struct ProvisionOptions {
     pub is_for_cloud: bool,
     /// Limits the CPUs and the memory of a provider that may choose a larger machine than requested.
     pub size_limit: Option<node_api::size::NodeSize>,
+    /// Whether the server is too busy for the link of a further remote node. The caller repeats a declined request.
+    pub is_server_overloaded: bool,
 }
 
 impl ProvisionOptions {
+    /// Checks that a provider may add a remote machine now.
+    ///
+    /// # Errors
+    /// [`ProvisionError::Declined`] if the server is overloaded.
+    #[doc(hidden)]
+    pub fn check_server_load(&self) -> Result<(), ProvisionError> {
+        if self.is_server_overloaded {
+            let reason = "the server is overloaded, and adds no node until it has recovered";
+            return Err(ProvisionError::Declined(reason.to_owned()));
+        }
+        Ok(())
+    }
+
     /// Returns the requested architecture, or the first of a provider's `offered` architectures.
     ///
     /// # Errors

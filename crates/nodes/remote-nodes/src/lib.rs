@@ -22,9 +22,6 @@ const RECONNECT_ALLOWANCE: Duration = Duration::from_secs(25);
 const MAX_RELAY_BACKOFF: Duration = Duration::from_secs(35);
 /// Nodes are checked every second. A longer gap means that this process was paused, and could not receive heartbeats.
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// How long the request for a node waits for an overload to pass, and how often it checks.
-const MAX_OVERLOAD_WAIT: Duration = Duration::from_secs(20);
-const OVERLOAD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The times in a node's Lease and Ready condition.
 type Heartbeat = [Option<Timestamp>; 2];
@@ -45,32 +42,6 @@ pub enum Deadline {
         /// The time for which the node may be unreachable.
         grace_period: Duration,
     },
-}
-
-/// The reason for which no node is rented.
-#[doc(hidden)]
-#[derive(Debug, thiserror::Error)]
-#[error("the server is overloaded, and adds no node until it has recovered")]
-pub struct Overloaded;
-
-/// Waits until this process can serve a further node.
-///
-/// # Errors
-/// If it stays overloaded.
-#[doc(hidden)]
-pub async fn wait_for_capacity() -> Result<(), Overloaded> {
-    wait_while_overloaded(load::current).await
-}
-
-async fn wait_while_overloaded(current_load: impl Fn() -> Load) -> Result<(), Overloaded> {
-    let started_at = tokio::time::Instant::now();
-    while current_load().is_overloaded() {
-        if started_at.elapsed() >= MAX_OVERLOAD_WAIT {
-            return Err(Overloaded);
-        }
-        tokio::time::sleep(OVERLOAD_CHECK_INTERVAL).await;
-    }
-    Ok(())
 }
 
 /// Follows the heartbeats of remote nodes.
@@ -331,17 +302,5 @@ mod tests {
         // The process had lost 10 s before the first check, and pauses from second 10 to second 130.
         let paused = |second: u64| Load { lost_time: Duration::from_secs(second.clamp(10, 130)), ..Load::default() };
         assert_eq!(first_loss(2, paused), Some(301));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn only_a_lasting_overload_refuses_a_node() {
-        for (overloaded_seconds, is_admitted) in [(0, true), (5, true), (60, false)] {
-            let started_at = tokio::time::Instant::now();
-            let current_load = || {
-                let is_overloaded = started_at.elapsed() < Duration::from_secs(overloaded_seconds);
-                Load { queue_delay: Duration::from_secs(u64::from(is_overloaded)), ..Load::default() }
-            };
-            assert_eq!(wait_while_overloaded(current_load).await.is_ok(), is_admitted, "{overloaded_seconds}");
-        }
     }
 }

@@ -1,4 +1,4 @@
-//! Tests of the release of a claim, and of the labels of a rented Node.
+//! Tests of the request and the release of a claim, and of the labels of a rented Node.
 
 use super::*;
 use api::market::{Rental, RentalStep, rented_node_labels};
@@ -6,15 +6,18 @@ use compute_api::Accepted;
 use controller_runtime::{ClientCredential, FakeApi, InformerOptions, Informers, LogicalClusterError};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use runtime::{Shutdown, TaskSet};
-use std::time::Duration;
 
-/// A provider whose machines keep running, in a server that issues no credentials.
+/// A provider that declines new machines and cannot destroy any, in a server that issues only join tokens.
 pub(crate) struct UnreachableHost;
 
 #[async_trait]
 impl NodeProvider for UnreachableHost {
     async fn provision(&self, _: &NodeRequest) -> Result<Accepted, ProvisionError> {
         unreachable!()
+    }
+    async fn provision_with(&self, _: &NodeRequest, options: &ProvisionOptions) -> Result<Accepted, ProvisionError> {
+        options.check_server_load()?;
+        Err(ProvisionError::Declined("there is no bid".to_owned()))
     }
     async fn observe(&self, _: &MachineId) -> MachineState {
         MachineState::Running
@@ -46,10 +49,10 @@ impl LogicalClusters for UnreachableHost {
         unreachable!()
     }
     async fn issue_join_token(&self, _: &str, _: &str, _: Duration) -> Result<String, LogicalClusterError> {
-        unreachable!()
+        Ok("token".to_owned())
     }
     fn certificate_authority(&self) -> String {
-        unreachable!()
+        String::new()
     }
 }
 
@@ -71,9 +74,8 @@ pub(crate) async fn joined_node() -> Client {
     workspace
 }
 
-async fn reconcile(client: &Client) -> Result<Action, BoxError> {
-    let (informers, mut tasks) = (Informers::new(client, InformerOptions::default()), TaskSet::new(Shutdown::new()));
-    let reconciler = NodeClaimReconciler {
+fn new_reconciler(client: &Client, informers: &Informers) -> NodeClaimReconciler {
+    NodeClaimReconciler {
         client: client.clone(),
         claims: informers.of(),
         nodes: informers.of(),
@@ -84,7 +86,12 @@ async fn reconcile(client: &Client) -> Result<Action, BoxError> {
         events: EventRecorder::channel(1).0,
         options: Arc::default(),
         defaults: Defaults::fixed(&Options::default()),
-    };
+    }
+}
+
+async fn reconcile(client: &Client) -> Result<Action, BoxError> {
+    let (informers, mut tasks) = (Informers::new(client, InformerOptions::default()), TaskSet::new(Shutdown::new()));
+    let reconciler = new_reconciler(client, &informers);
     informers.start(&mut tasks);
     reconciler.claims.synced().await;
     reconciler.nodes.synced().await;
@@ -112,6 +119,33 @@ async fn a_pending_claim_of_a_deleted_cluster_gets_no_machine() {
 
     let claim = workspace.get::<NodeClaim>("", "n").await.unwrap().unwrap();
     assert!(claim.metadata.deletion_timestamp.is_some());
+}
+
+#[tokio::test]
+async fn a_claim_stays_pending_while_the_server_is_overloaded() {
+    let workspace = joined_node().await;
+    let mut cluster = Cluster { api_version: api::API_VERSION.into(), kind: "Cluster".into(), ..Cluster::default() };
+    cluster.metadata.name = Some("dev".into());
+    let mut cluster = workspace.create(&cluster).await.unwrap();
+    cluster.status.logical_cluster = Some("dev".into());
+    workspace.update_status(&cluster).await.unwrap();
+    let mut claim = workspace.get::<NodeClaim>("", "n").await.unwrap().unwrap();
+    claim.status.phase = NodeClaimPhase::Pending;
+    workspace.update_status(&claim).await.unwrap();
+    claim.spec.cluster_name = "dev".into();
+    let reconciler = new_reconciler(&workspace, &Informers::new(&workspace, InformerOptions::default()));
+    let id = MachineId("machine".to_owned());
+
+    let overloaded = Load { queue_delay: Duration::from_secs(1), ..Load::default() };
+    let action = reconciler.provision(&workspace, &claim, &id, overloaded).await.unwrap();
+    assert!(matches!(action, Action::After(delay) if delay == OVERLOAD_RETRY_DELAY));
+    let status = workspace.get::<NodeClaim>("", "n").await.unwrap().unwrap().status;
+    assert_eq!((status.phase, status.declined), (NodeClaimPhase::Pending, false));
+    assert_eq!(status.conditions[0].reason, "ServerOverloaded");
+
+    reconciler.provision(&workspace, &claim, &id, Load::default()).await.unwrap();
+    let status = workspace.get::<NodeClaim>("", "n").await.unwrap().unwrap().status;
+    assert_eq!((status.phase, status.message.as_deref()), (NodeClaimPhase::Failed, Some("there is no bid")));
 }
 
 #[tokio::test]
