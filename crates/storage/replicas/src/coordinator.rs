@@ -257,7 +257,7 @@ impl Coordinator {
         });
     }
 
-    /// Whether enough time has passed since a replica has failed or this one has paused.
+    /// Records a failure of another replica or a pause of this one, and returns whether shards may move for balance.
     fn may_even_out(&mut self, table: &Table) -> bool {
         let now = Instant::now();
         let state = self.state.borrow();
@@ -265,7 +265,7 @@ impl Coordinator {
         if has_expired || !table.orphaned_since(&state.table).is_empty() {
             self.rebalance_delay.record_failure(now);
         }
-        self.rebalance_delay.update(now, runtime::load::current().is_overloaded())
+        self.rebalance_delay.update(now, runtime::load::current().is_overloaded(), state.node_count)
     }
 
     async fn read(&mut self) -> Result<Snapshot, Error> {

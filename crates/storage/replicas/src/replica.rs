@@ -200,6 +200,16 @@ impl Replica {
         self.0.state.borrow().table.clone()
     }
 
+    /// Records how many nodes this replica's clusters have, which tells what a move of its shards would cost.
+    #[doc(hidden)]
+    pub fn set_node_count(&self, count: usize) {
+        // No task waits for this value.
+        self.0.state.send_if_modified(|state| {
+            state.node_count = count;
+            false
+        });
+    }
+
     /// Whether this replica is draining, drained or about to exit.
     #[must_use]
     pub fn is_leaving(&self) -> bool {

@@ -51,6 +51,8 @@ pub(crate) struct State {
     pub(crate) running: Shards,
     /// The shards that this replica has received from a failed one, and that are not running yet.
     pub(crate) orphaned: Shards,
+    /// The number of nodes in the running shards.
+    pub(crate) node_count: usize,
     /// `None` while the replica is not in the table.
     pub(crate) fence: Option<Fence>,
     /// `None` if the lease has expired.
@@ -79,6 +81,7 @@ impl State {
             assigned: Shards::NONE,
             running: Shards::NONE,
             orphaned: Shards::NONE,
+            node_count: 0,
             fence: None,
             lease_deadline: None,
             pause: None,

@@ -3,16 +3,20 @@
 use super::Controllers;
 use crate::components::Core;
 use crate::gateway::BoundGateway;
+use api::NodeClaim;
 use async_trait::async_trait;
-use replicas::{Shard, Shards, Workload};
+use controller_runtime::Store;
+use replicas::{Replica, Shard, Shards, Workload};
 use runtime::{Attempts, BackoffOptions, BoxError, Shutdown, TaskError, TaskSet, error_chain};
 use server_base::ownership::partition;
+use server_base::tasks::spawn_until_shutdown;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
 /// How long the load of new shards is retried, before all controllers restart.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(30);
 const LOAD_BACKOFF: BackoffOptions = BackoffOptions::constant(Duration::from_millis(500));
+const NODE_COUNT_INTERVAL: Duration = Duration::from_secs(1);
 const NOT_STARTED: &str = "the controllers have not started";
 
 /// The part of the server that runs while the replica has a lease, or is paused.
@@ -84,6 +88,13 @@ impl ShardWorkload {
     }
 }
 
+async fn report_node_count(replica: Replica, claims: Store<NodeClaim>) -> Result<(), BoxError> {
+    loop {
+        replica.set_node_count(claims.len());
+        tokio::time::sleep(NODE_COUNT_INTERVAL).await;
+    }
+}
+
 #[async_trait]
 impl Workload for ShardWorkload {
     async fn start(&mut self, shards: Shards, tasks: &mut TaskSet) -> Result<(), BoxError> {
@@ -93,6 +104,10 @@ impl Workload for ShardWorkload {
             None => BoundGateway::bind(&core.config, &core.ports, core.api.advertised)?,
         };
         let controllers = core.start_controllers(shards, gateway, tasks).await?;
+        if let Some(replica) = core.ownership.replica().cloned() {
+            let claims = controllers.informers.of::<NodeClaim>().store().clone();
+            spawn_until_shutdown(tasks, "node count", move || report_node_count(replica.clone(), claims.clone()));
+        }
         self.running = Some((controllers, tasks.shutdown().clone()));
         self.start_leader(shards).await
     }

@@ -3,7 +3,7 @@
 use super::*;
 use crate::keys;
 use crate::pause::{MAX_PAUSE, MAX_UNCONFIRMED_PAUSE};
-use crate::rebalancing::CALM_PERIOD;
+use crate::rebalancing::{CALM_PERIOD, MANY_NODES};
 use crate::supervisor::ORPHANS_PER_STEP;
 use crate::watchdog::HANG_TIMEOUT;
 
@@ -62,6 +62,7 @@ async fn orphaned_shards_load_in_steps_and_return_after_a_calm_period() {
     sleep(MARGIN).await;
     assert_eq!(std::mem::take(&mut *b.growth.lock()).len(), 1, "a handover is one step");
 
+    b.replica.set_node_count(MANY_NODES);
     a.set_connected(false);
     until_balanced(&[&b]).await;
     a.set_connected(true);
@@ -71,6 +72,18 @@ async fn orphaned_shards_load_in_steps_and_return_after_a_calm_period() {
     let expected: Vec<usize> = (32..=64).step_by(ORPHANS_PER_STEP).skip(1).collect();
     assert_eq!(growth.iter().map(|shards| shards.len()).collect::<Vec<_>>(), expected);
     assert!(growth[0].contains(Shard::ROOT));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_with_few_nodes_returns_orphaned_shards_at_once() {
+    let network = Network::default();
+    let (a, b) = (network.start("a").await, network.start("b").await);
+    until_balanced(&[&a, &b]).await;
+    a.set_connected(false);
+    until_balanced(&[&b]).await;
+    a.set_connected(true);
+    let delay = until_balanced(&[&a, &b]).await;
+    assert!(delay < a.replica.options().lease_duration, "{delay:?}");
 }
 
 #[tokio::test(start_paused = true)]
