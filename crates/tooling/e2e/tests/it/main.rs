@@ -41,6 +41,7 @@ mod encryption;
 mod external_secrets;
 mod finished_pods;
 mod floods;
+mod frozen_server;
 mod gateway;
 mod hibernation;
 mod http_listeners;
