@@ -264,6 +264,8 @@ impl Replica {
     /// expires.
     pub fn abandon(&self) {
         self.0.coordinator.abort();
+        // Nothing else would end a pause now, and it counts as lost time of the whole process.
+        self.0.state.send_if_modified(|state| state.pause.take().is_some());
     }
 
     pub(crate) fn process(&self) -> &str {
