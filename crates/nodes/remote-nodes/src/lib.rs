@@ -2,7 +2,7 @@
 //!
 //! A node's heartbeat is the renewal of its Lease, or an update of its Ready condition. Silence is measured with the
 //! local monotonic clock and is not stored, so neither a node's clock nor the server's own downtime counts. Nor does
-//! the time during which the server has no link relay, is overloaded, or hears from
+//! the time during which the server has no link relay or no lease, is overloaded, or hears from
 //! [few of its nodes](controller_runtime::node_silence).
 
 use controller_runtime::node_silence::{Arrival, Survey};
@@ -22,9 +22,6 @@ const RECONNECT_ALLOWANCE: Duration = Duration::from_secs(25);
 const MAX_RELAY_BACKOFF: Duration = Duration::from_secs(35);
 /// Nodes are checked every second. A longer gap means that this process was paused, and could not receive heartbeats.
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// How long the request for a node waits for an overload to pass, and how often it checks.
-const MAX_OVERLOAD_WAIT: Duration = Duration::from_secs(20);
-const OVERLOAD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The times in a node's Lease and Ready condition.
 type Heartbeat = [Option<Timestamp>; 2];
@@ -45,32 +42,6 @@ pub enum Deadline {
         /// The time for which the node may be unreachable.
         grace_period: Duration,
     },
-}
-
-/// The reason for which no node is rented.
-#[doc(hidden)]
-#[derive(Debug, thiserror::Error)]
-#[error("the server is overloaded, and adds no node until it has recovered")]
-pub struct Overloaded;
-
-/// Waits until this process can serve a further node.
-///
-/// # Errors
-/// If it stays overloaded.
-#[doc(hidden)]
-pub async fn wait_for_capacity() -> Result<(), Overloaded> {
-    wait_while_overloaded(load::current).await
-}
-
-async fn wait_while_overloaded(current_load: impl Fn() -> Load) -> Result<(), Overloaded> {
-    let started_at = tokio::time::Instant::now();
-    while current_load().is_overloaded() {
-        if started_at.elapsed() >= MAX_OVERLOAD_WAIT {
-            return Err(Overloaded);
-        }
-        tokio::time::sleep(OVERLOAD_CHECK_INTERVAL).await;
-    }
-    Ok(())
 }
 
 /// Follows the heartbeats of remote nodes.
@@ -102,7 +73,9 @@ impl State {
     /// Updates and returns the node's silence, or returns `None` while a fault on this side excuses it.
     fn observe(&mut self, key: ObjectKey, observation: &Observation<'_>) -> Option<Silence> {
         let Observation { heartbeat, lease, has_joined, is_reachable, now, load } = *observation;
-        let silence = self.silences.entry(key.clone()).or_insert(Silence::new(heartbeat, now));
+        let first = Silence { lost_time: load.lost_time, ..Silence::new(heartbeat, now) };
+        let silence = self.silences.entry(key.clone()).or_insert(first);
+        silence.excuse_lost_time(load.lost_time, now);
         let mut is_excusable = true;
         if has_joined {
             let latest = Arrival::new(lease, now, load);
@@ -210,6 +183,8 @@ struct Silence {
     excused: Duration,
     /// See [`Arrival::extra_grace`].
     extra_grace: Duration,
+    /// The part of [`Load::lost_time`] that precedes the first check, or has been excused.
+    lost_time: Duration,
 }
 
 impl Silence {
@@ -220,7 +195,18 @@ impl Silence {
             duration: Duration::ZERO,
             excused: Duration::ZERO,
             extra_grace: Duration::ZERO,
+            lost_time: Duration::ZERO,
         }
+    }
+
+    /// Excuses the time that this process has lost since the last check. It includes the pause of a replica, which
+    /// refuses heartbeats without being overloaded. What exceeds the time since that check is left for the next one.
+    fn excuse_lost_time(&mut self, lost_time: Duration, now: Instant) {
+        let elapsed = now.saturating_duration_since(self.checked_at);
+        let lost = lost_time.saturating_sub(self.lost_time).min(elapsed);
+        self.lost_time += lost;
+        self.checked_at += lost;
+        self.excused += lost;
     }
 
     /// Returns whether the node has been unreachable for longer than `grace_period`.
@@ -278,18 +264,17 @@ mod tests {
     }
 
     /// Returns the second at which the first node is given up, if none sends a heartbeat. Each has its own account.
-    fn first_loss(nodes: usize, overloaded_until: u64) -> Option<u64> {
+    fn first_loss(nodes: usize, load_at: impl Fn(u64) -> Load) -> Option<u64> {
         let start = Instant::now();
         let mut state = State::default();
         for second in 0..2000 {
-            let queue_delay = Duration::from_secs(u64::from(second < overloaded_until));
             let observation = Observation {
                 heartbeat: [None, None],
                 lease: None,
                 has_joined: true,
                 is_reachable: true,
                 now: start + Duration::from_secs(second),
-                load: Load { queue_delay, ..Load::default() },
+                load: load_at(second),
             };
             for node in 0..nodes {
                 let silence = state.observe(ObjectKey::new(format!("web-{node:016x}"), "", "node"), &observation);
@@ -303,21 +288,19 @@ mod tests {
 
     #[test]
     fn an_overload_or_a_mass_silence_delays_the_loss_of_a_node() {
-        assert_eq!(first_loss(2, 0), Some(181));
-        assert_eq!(first_loss(2, 600), Some(780));
+        let idle = |_: u64| Load::default();
+        let overloaded =
+            |second: u64| Load { queue_delay: Duration::from_secs(u64::from(second < 600)), ..Load::default() };
+        assert_eq!(first_loss(2, idle), Some(181));
+        assert_eq!(first_loss(2, overloaded), Some(780));
         // The mass silence begins at second 20, and excuses the nodes until second 900.
-        assert_eq!(first_loss(3, 0), Some(1061));
+        assert_eq!(first_loss(3, idle), Some(1061));
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn only_a_lasting_overload_refuses_a_node() {
-        for (overloaded_seconds, is_admitted) in [(0, true), (5, true), (60, false)] {
-            let started_at = tokio::time::Instant::now();
-            let current_load = || {
-                let is_overloaded = started_at.elapsed() < Duration::from_secs(overloaded_seconds);
-                Load { queue_delay: Duration::from_secs(u64::from(is_overloaded)), ..Load::default() }
-            };
-            assert_eq!(wait_while_overloaded(current_load).await.is_ok(), is_admitted, "{overloaded_seconds}");
-        }
+    #[test]
+    fn the_pause_of_a_replica_delays_the_loss_of_a_node() {
+        // The process had lost 10 s before the first check, and pauses from second 10 to second 130.
+        let paused = |second: u64| Load { lost_time: Duration::from_secs(second.clamp(10, 130)), ..Load::default() };
+        assert_eq!(first_loss(2, paused), Some(301));
     }
 }

@@ -200,6 +200,16 @@ impl Replica {
         self.0.state.borrow().table.clone()
     }
 
+    /// Records how many nodes this replica's clusters have, which tells what a move of its shards would cost.
+    #[doc(hidden)]
+    pub fn set_node_count(&self, count: usize) {
+        // No task waits for this value.
+        self.0.state.send_if_modified(|state| {
+            state.node_count = count;
+            false
+        });
+    }
+
     /// Whether this replica is draining, drained or about to exit.
     #[must_use]
     pub fn is_leaving(&self) -> bool {
@@ -254,6 +264,8 @@ impl Replica {
     /// expires.
     pub fn abandon(&self) {
         self.0.coordinator.abort();
+        // Nothing else would end a pause now, and it counts as lost time of the whole process.
+        self.0.state.send_if_modified(|state| state.pause.take().is_some());
     }
 
     pub(crate) fn process(&self) -> &str {
