@@ -15,7 +15,7 @@ use iroh::endpoint::{Connection, IncomingAddr};
 use parking_lot::Mutex;
 
 use self::accounts::Accounts;
-use self::gate::{Gate, Priority};
+use self::gate::Gate;
 use crate::Stream;
 
 /// The state that the endpoints of one server process share. Clones share it too.
@@ -104,12 +104,12 @@ impl Admission {
         self.0.accounts.lock().raise_receive_window(&stream.connection().quic);
     }
 
-    /// Whether the handshake of a connection from `source` may begin.
-    pub(crate) fn admits(&self, source: Source, occupancy: Occupancy) -> bool {
+    /// Whether the handshake of a connection from `source` may begin. `handshakes` are those that have not ended.
+    pub(crate) fn admits(&self, source: Source, occupancy: Occupancy, handshakes: Occupancy) -> bool {
         let peer = if let Source::Key(peer) = source { Some(peer) } else { None };
-        let (has_room, is_served) = {
+        let (has_room, priority) = {
             let accounts = self.0.accounts.lock();
-            (accounts.has_room(peer, occupancy), peer.is_some_and(|peer| accounts.is_served(peer)))
+            (accounts.has_room(peer, occupancy), peer.map(|peer| accounts.priority_of(peer)).unwrap_or_default())
         };
         let queue_delay = (self.0.queue_delay)();
         let now = Instant::now();
@@ -118,8 +118,7 @@ impl Admission {
             gate.record_refusal(source, now);
             return false;
         }
-        let priority = if is_served { Priority::Served } else { Priority::New };
-        gate.admit(source, priority, queue_delay, now)
+        gate.admit(source, priority, handshakes, queue_delay, now)
     }
 
     /// Returns `None` if the account has no room. Without a relay, only the handshake tells whose connection it is.

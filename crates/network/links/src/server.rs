@@ -11,7 +11,6 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use iroh::EndpointId;
 use iroh::endpoint::{Connection, VarInt};
-use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -24,6 +23,8 @@ use crate::{Limits, Stream, dumbpipe};
 
 /// The time limit for the handshake of a connection, and for a probe. Clients give up after the same time.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A peer that does not finish its handshakes can hold only this many.
+const MAX_HANDSHAKES_PER_SOURCE: usize = 32;
 const STREAM_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(20);
 /// A connection without streams is closed after this time. Clients close theirs earlier.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -84,6 +85,7 @@ pub(crate) struct Server {
     pub(crate) admission: OnceLock<Admission>,
     limits: Limits,
     protocols: Mutex<BTreeMap<&'static [u8], Protocol>>,
+    handshakes_by_source: KeyedRefs<Source>,
     connections_by_peer: KeyedRefs<EndpointId>,
     connection_names: KeyedRefs<ConnectionName>,
     streams_by_peer: KeyedRefs<EndpointId>,
@@ -99,6 +101,7 @@ impl Server {
             admission: OnceLock::new(),
             limits,
             protocols: Mutex::default(),
+            handshakes_by_source: KeyedRefs::default(),
             connections_by_peer: KeyedRefs::default(),
             connection_names: KeyedRefs::default(),
             streams_by_peer: KeyedRefs::default(),
@@ -134,7 +137,6 @@ impl Server {
 
     /// Accepts connections until the endpoint closes.
     pub(crate) async fn run(self: Arc<Self>) {
-        let handshake_permits = Arc::new(Semaphore::new(self.limits.handshakes));
         let mut connections = JoinSet::new();
         let Some(iroh) = self.socket.get() else { return };
         while let Some(incoming) = iroh.accept().await {
@@ -152,10 +154,15 @@ impl Server {
                 incoming.ignore();
                 continue;
             }
-            let permit = Arc::clone(&handshake_permits).try_acquire_owned().ok();
+            let source = Source::of(incoming.remote_addr());
+            let mut handshakes = Occupancy { connections: 0, limit: self.limits.handshakes };
+            let permit = self.handshakes_by_source.try_acquire(source, |counts| {
+                handshakes.connections = counts.total;
+                counts.total < handshakes.limit && counts.of_key < MAX_HANDSHAKES_PER_SOURCE
+            });
             let is_admitted = !is_full
                 && permit.is_some()
-                && admission.is_none_or(|admission| admission.admits(Source::of(incoming.remote_addr()), occupancy));
+                && admission.is_none_or(|admission| admission.admits(source, occupancy, handshakes));
             if !is_admitted {
                 incoming.refuse();
                 continue;

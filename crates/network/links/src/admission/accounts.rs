@@ -7,12 +7,15 @@ use iroh::EndpointId;
 use iroh::endpoint::{Connection, VarInt};
 
 use super::Occupancy;
+use super::gate::Priority;
 use crate::stream::{FULL_RECEIVE_WINDOW, INITIAL_RECEIVE_WINDOW};
 
 /// An account with fewer connections may use the last quarter of an endpoint's.
 const GUARANTEED_CONNECTIONS: usize = 64;
 /// The sum of an account's raised receive windows.
 const WINDOW_BUDGET_BYTES: u32 = 128 << 20;
+/// At least this many keys of nodes are remembered, and at most twice as many.
+const REMEMBERED_NODES: usize = 8192;
 
 /// `None` stands for all peers that have presented no credential.
 type Account = Option<Arc<str>>;
@@ -22,6 +25,27 @@ pub(super) struct Accounts {
     /// Each has a connection.
     peers: HashMap<EndpointId, Peer>,
     peers_by_account: HashMap<Account, HashSet<EndpointId>>,
+    /// Outlasts the connections, which all end during an outage of the relay.
+    node_keys: RecentKeys,
+}
+
+#[derive(Default)]
+struct RecentKeys {
+    newer: HashSet<EndpointId>,
+    older: HashSet<EndpointId>,
+}
+
+impl RecentKeys {
+    fn insert(&mut self, id: EndpointId) {
+        if self.newer.len() >= REMEMBERED_NODES {
+            self.older = std::mem::take(&mut self.newer);
+        }
+        self.newer.insert(id);
+    }
+
+    fn contains(&self, id: EndpointId) -> bool {
+        self.newer.contains(&id) || self.older.contains(&id)
+    }
 }
 
 #[derive(Default)]
@@ -41,8 +65,13 @@ impl Accounts {
         self.peers.get(&id)?.account.clone()
     }
 
+    pub(super) fn priority_of(&self, id: EndpointId) -> Priority {
+        let is_node = self.account_of(id).is_some() || self.node_keys.contains(id);
+        Priority { is_served: self.is_served(id), is_node }
+    }
+
     /// Whether the peer does more than ask for its owner.
-    pub(super) fn is_served(&self, id: EndpointId) -> bool {
+    fn is_served(&self, id: EndpointId) -> bool {
         let carries_work = |link: &Link| ![crate::http::ALPN, crate::probe::ALPN].contains(&link.quic.alpn());
         self.peers.get(&id).is_some_and(|peer| peer.links.iter().any(carries_work))
     }
@@ -69,6 +98,9 @@ impl Accounts {
         let account = peer.account.clone();
         if peer.links.is_empty() {
             self.peers.remove(&id);
+            if account.is_some() {
+                self.node_keys.insert(id);
+            }
             self.remove_from_account(id, &account);
         }
         if link.raised_window.is_some() {
