@@ -8,10 +8,12 @@
 
 mod credentials;
 mod owners;
+mod published_keys;
 mod reachability;
 mod usage;
 
 use self::credentials::Credentials;
+use self::published_keys::PublishedKeys;
 use self::reachability::Reachability;
 use self::usage::Role;
 use crate::components::Core;
@@ -156,7 +158,7 @@ fn serve_protocols(core: &Core, link: &Link, endpoint: &Endpoint, guest_routes: 
     core.link_handover.serve(endpoint.clone(), api_address, tasks);
     let Some(routes) = guest_routes else { return };
     core.api.tunnels.expect_reconnects(RECONNECT_PERIOD);
-    let credentials = Credentials::new(core, &link.server_key, link.admission.clone());
+    let credentials = Credentials::new(&link.server_key, link.admission.clone(), PublishedKeys::of_server(core));
     let routes = credentials.issue_with_secrets(routes);
     let replica = core.ownership.replica().cloned();
     let routes = owners::add_route(routes, credentials, replica, link.server_key.clone(), tasks.shutdown().clone());

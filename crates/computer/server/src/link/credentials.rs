@@ -3,55 +3,40 @@
 //! A node gets a *credential* with its secrets: a MAC of its key and its cluster, which every replica can verify without
 //! the store. The agent of an earlier release ignores it, but publishes its key on its Node after it has joined.
 
-use crate::components::Core;
-use apiserver::Accounts;
+use super::published_keys::PublishedKeys;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json, Router, middleware};
-use controller_runtime::{Client, ListOptions, owning_account};
+use controller_runtime::owning_account;
 use data_encoding::HEXLOWER;
 use http::{StatusCode, header};
-use k8s_openapi::api::core::v1::Node;
 use links::admission::Admission;
 use links::http::Peer;
-use links::{EndpointId, SecretKey, Ticket};
+use links::{EndpointId, SecretKey};
 use node_api::rented::{LINK_CREDENTIAL_PATH, SecretFile, parse_secret_files};
 use ring::hmac;
 use runtime::BoxError;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 /// The path of `getSecrets`, up to the contract's name.
 const SECRETS_PATH_PREFIX: &str = "/xrpc/com.publicdomainrelay.temp.compute.secrets.getSecrets/";
 /// An agent accepts no more.
 const MAX_SECRETS_BYTES: usize = 1 << 20;
-/// The Node annotation in which an agent publishes its ticket for the Pod mesh.
-const TICKET_ANNOTATION: &str = "socialweb.computer/mesh-ticket";
-/// Anyone who knows the server's ticket can cause lookups, which must leave room in the store for the heartbeats.
-const MAX_CONCURRENT_LOOKUPS: usize = 2;
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_CLUSTER_NAME_BYTES: usize = 253;
 
 pub(super) struct Credentials {
     signer: Signer,
     admission: Admission,
-    client: Client,
-    accounts: Accounts,
-    lookup_permits: Semaphore,
+    published_keys: PublishedKeys,
 }
 
 impl Credentials {
-    pub(super) fn new(core: &Core, server_key: &SecretKey, admission: Admission) -> Arc<Self> {
-        Arc::new(Self {
-            signer: Signer::new(server_key),
-            admission,
-            client: core.api.client.clone(),
-            accounts: core.api.server.accounts(),
-            lookup_permits: Semaphore::new(MAX_CONCURRENT_LOOKUPS),
-        })
+    pub(super) fn new(server_key: &SecretKey, admission: Admission, published_keys: PublishedKeys) -> Arc<Self> {
+        Arc::new(Self { signer: Signer::new(server_key), admission, published_keys })
     }
 
     /// Adds a credential to the secrets that `guest_routes` return to a node.
@@ -72,24 +57,15 @@ impl Credentials {
         }
         let is_node = match credential {
             Some(credential) => self.signer.verify(peer, cluster, credential),
-            None if is_cluster_name(cluster) => timeout(LOOKUP_TIMEOUT, self.has_node(cluster, peer)).await??,
+            None if is_cluster_name(cluster) => {
+                timeout(LOOKUP_TIMEOUT, self.published_keys.contains(cluster, peer)).await??
+            }
             None => false,
         };
         if is_node {
             self.admission.charge(peer, account);
         }
         Ok(is_node)
-    }
-
-    async fn has_node(&self, cluster: &str, peer: EndpointId) -> Result<bool, BoxError> {
-        let _permit = self.lookup_permits.acquire().await?;
-        let budget = self.accounts.call_budget_in(cluster).await?;
-        let client = self.client.cluster(cluster).charged_to(&budget);
-        match client.list_without_managed_fields::<Node>("", &ListOptions::default()).await {
-            Ok(nodes) => Ok(nodes.iter().any(|node| published_key(node) == Some(peer))),
-            Err(error) if error.is_not_found() => Ok(false),
-            Err(error) => Err(error.into()),
-        }
     }
 }
 
@@ -131,11 +107,6 @@ fn is_cluster_name(name: &str) -> bool {
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte))
 }
 
-fn published_key(node: &Node) -> Option<EndpointId> {
-    let ticket = node.metadata.annotations.as_ref()?.get(TICKET_ANNOTATION)?;
-    Some(ticket.parse::<Ticket>().ok()?.id())
-}
-
 struct Signer(hmac::Key);
 
 impl Signer {
@@ -166,16 +137,70 @@ impl Signer {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::link::owners;
+    use bytes::Bytes;
+    use futures_util::FutureExt;
+    use links::owner::{CREDENTIAL_HEADER, KEY_HEADER, PATH};
     use node_api::rented::{link_credential, secret_files};
+    use runtime::Shutdown;
     use serde_json::json;
+    use std::num::NonZeroUsize;
 
-    #[test]
-    fn a_credential_is_valid_for_one_key_in_one_cluster_of_one_server() {
+    fn secrets_of_node_in_shop() -> Vec<SecretFile> {
         let config = json!({
             "server": "", "cluster": "shop", "nodeName": "", "certificateAuthority": "", "podCidr": "",
             "clusterCidr": "", "serviceCidr": "", "clusterDns": "", "clusterDomain": "",
         });
-        let body = serde_json::to_vec(&secret_files(&config.to_string(), r#"{"token":"t"}"#)).unwrap();
+        secret_files(&config.to_string(), r#"{"token":"t"}"#)
+    }
+
+    /// Starts a server without replicas, whose store fails.
+    async fn start_server(key: &SecretKey) -> (links::Endpoint, Admission) {
+        let admission = Admission::new(NonZeroUsize::MIN, || Duration::ZERO);
+        let keys = PublishedKeys::new(|_| std::future::ready(Err(BoxError::from("the store has failed"))).boxed());
+        let credentials = Credentials::new(key, admission.clone(), keys);
+        let guest_routes = Router::new().fallback(|| async { Json(secrets_of_node_in_shop()) });
+        let routes = credentials.issue_with_secrets(guest_routes);
+        let routes = owners::add_route(routes, credentials, None, key.clone(), Shutdown::new());
+        let endpoint = links::testing::endpoint().await;
+        endpoint.set_admission(admission.clone());
+        endpoint.serve(links::http::ALPN, links::http::server(routes));
+        (endpoint, admission)
+    }
+
+    async fn send(
+        from: &links::Endpoint,
+        to: &links::Endpoint,
+        request: http::request::Builder,
+    ) -> http::Response<Bytes> {
+        let request = request.body(Bytes::new()).unwrap();
+        links::http::send(&from.client(to.ticket()), links::http::ALPN, request, MAX_SECRETS_BYTES).await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_restarted_server_charges_only_the_node_that_got_the_credential() {
+        let key = SecretKey::generate();
+        let (node, stranger) = (links::testing::endpoint().await, links::testing::endpoint().await);
+        let (server, admission) = start_server(&key).await;
+        let response = send(&node, &server, http::Request::get(format!("{SECRETS_PATH_PREFIX}node-1"))).await;
+        let files: Vec<SecretFile> = serde_json::from_slice(response.body()).unwrap();
+        let credential = link_credential(&files).unwrap();
+        assert_eq!(admission.account_of(node.id()).as_deref(), Some("shop"));
+
+        let (server, admission) = start_server(&key).await;
+        let ask_for_owner = || http::Request::get(PATH).header(KEY_HEADER, "shop");
+        assert_eq!(send(&node, &server, ask_for_owner()).await.status(), StatusCode::NOT_FOUND);
+        assert_eq!(admission.account_of(node.id()), None);
+        for (peer, account) in [(&stranger, None), (&node, Some("shop"))] {
+            let response = send(peer, &server, ask_for_owner().header(CREDENTIAL_HEADER, credential.as_str())).await;
+            assert_eq!(response.status(), StatusCode::NOT_FOUND);
+            assert_eq!(admission.account_of(peer.id()).as_deref(), account);
+        }
+    }
+
+    #[test]
+    fn a_credential_is_valid_for_one_key_in_one_cluster_of_one_server() {
+        let body = serde_json::to_vec(&secrets_of_node_in_shop()).unwrap();
         let (server_key, peer) = (SecretKey::generate(), SecretKey::generate().public());
         let (files, cluster) = Signer::new(&server_key).add_to_secrets(peer, &body).unwrap();
         assert_eq!(cluster, "shop");
@@ -198,12 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn an_earlier_agent_is_recognized_by_the_ticket_on_its_node() {
-        let key = SecretKey::generate().public();
-        let mut node = Node::default();
-        assert_eq!(published_key(&node), None);
-        node.metadata.annotations = Some([(TICKET_ANNOTATION.to_owned(), Ticket::new(key, []).to_string())].into());
-        assert_eq!(published_key(&node), Some(key));
+    fn only_one_cluster_can_be_looked_up() {
         assert_eq!(["shop-0123abcd", "*", "a/b", ""].map(is_cluster_name), [true, false, false, false]);
     }
 }

@@ -60,10 +60,14 @@ async fn respond(
 ) -> Result<String, StatusCode> {
     let text_of = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
     let cluster = text_of(KEY_HEADER).ok_or(StatusCode::BAD_REQUEST)?;
-    let is_node = route.credentials.authenticate(peer, cluster, text_of(CREDENTIAL_HEADER)).await.map_err(|error| {
-        tracing::debug!(error = error_chain(&*error), "cannot look up the key of a node");
-        StatusCode::SERVICE_UNAVAILABLE
-    })?;
+    let is_node = match route.credentials.authenticate(peer, cluster, text_of(CREDENTIAL_HEADER)).await {
+        Ok(is_node) => is_node,
+        Err(error) => {
+            tracing::debug!(error = error_chain(&*error), "cannot look up the key of a node");
+            // An agent repeats a failed request every second, which is of no use without replicas.
+            return Err(if route.owners.is_some() { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::NOT_FOUND });
+        }
+    };
     // After a 404, an agent uses the ticket and asks again in a minute. One of an earlier release has joined by then.
     let owners = route.owners.filter(|_| is_node).ok_or(StatusCode::NOT_FOUND)?;
     let shard = Shard::of(cluster);

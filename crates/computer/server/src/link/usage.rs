@@ -11,7 +11,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-const WARNING_PERCENT: usize = 90;
+/// From this share of the connections on, an endpoint refuses the nodes of large accounts.
+const WARNING_PERCENT: usize = 75;
 
 /// The key with which an endpoint is bound.
 #[derive(Clone, Copy)]
@@ -100,7 +101,7 @@ mod tests {
     fn an_endpoint_is_reported_before_it_is_full() {
         let limits = Limits { connections: 100, streams: 400, ..Limits::default() };
         for (connections, streams, expected) in
-            [(89, 359, vec![]), (90, 0, vec![Severity::Warning]), (100, 360, vec![Severity::Error, Severity::Warning])]
+            [(74, 299, vec![]), (75, 0, vec![Severity::Warning]), (100, 360, vec![Severity::Error, Severity::Warning])]
         {
             let mut usage = Usage::default();
             usage.connections = connections;
