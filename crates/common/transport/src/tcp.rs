@@ -1,5 +1,6 @@
 //! Accepts TCP connections, and copies data between connections.
 
+mod close_notify;
 mod copying;
 mod framed;
 mod resetting;
@@ -7,7 +8,9 @@ mod resetting;
 mod tests;
 
 #[doc(hidden)]
-pub use copying::copy_with_resets;
+pub use close_notify::OptionalCloseNotify;
+#[doc(hidden)]
+pub use copying::{copy_until_backend_ends, copy_with_resets};
 pub use copying::{copy_until_closed, copy_until_idle};
 #[doc(hidden)]
 pub use framed::FramedStream;
@@ -200,7 +203,8 @@ pub async fn forward(listener: TcpListener, target: SocketAddr) -> Infallible {
         let server = TcpStream::connect(target).await?;
         server.set_nodelay(true)?;
         let (client, server) = (ResettingSocket::new(client), ResettingSocket::new(server));
-        copying::copy_both_ways(client, server, Duration::MAX, FORWARD_BUFFER_BYTES, copying::OnReadError::Abort).await
+        copying::copy_both_ways(client, server, Duration::MAX, None, FORWARD_BUFFER_BYTES, copying::OnReadError::Abort)
+            .await
     };
     Acceptor::new(&listener, "a port forwarder").serve(forward_connection).await
 }

@@ -22,7 +22,7 @@ use tokio::sync::{Notify, watch};
 use transport::drain::{self, HeldBody};
 use transport::http_server::Config;
 use transport::owners::{Forwarded, Handler, Upstreams};
-use transport::tcp::{Listener, ResetSwitch};
+use transport::tcp::{Listener, OptionalCloseNotify, ResetSwitch};
 
 /// The name under which the proxies of the replicas reach each other.
 const SERVICE: &str = "ingress";
@@ -159,7 +159,7 @@ async fn serve_connection(
     let stream: Box<dyn Stream> = if socket.starts_with_tls().await? {
         let (stream, cluster) = tls::accept(&context, &connection, socket).await?;
         connection.tls_cluster.get_or_init(|| cluster);
-        stream
+        Box::new(OptionalCloseNotify(stream))
     } else {
         Box::new(socket)
     };

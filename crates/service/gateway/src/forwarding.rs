@@ -163,6 +163,7 @@ async fn forward(gateway: &Gateway, upstreams: &Upstreams<Body>, cluster: &str, 
         let (owner, shutdown) = (hyper::upgrade::on(&mut response), gateway.shutdown.clone());
         runtime::spawn(async move {
             let _permit = permit;
+            // A WebSocket marks its own end, so its client detects a cut without a reset.
             let copy = transport::proxy::copy_upgraded(client, owner, UPGRADE_IDLE_TIMEOUT);
             if let Some(Err(error)) = shutdown.unless_triggered(copy).await {
                 tracing::debug!(%error, "a forwarded WebSocket failed");

@@ -1,7 +1,7 @@
 //! Replicas within one process, for tests.
 
 use super::{Handler, Location, Owners, Pending};
-use crate::tcp::Stream;
+use crate::tcp::{FramedStream, Stream};
 use parking_lot::Mutex;
 use runtime::{Shutdown, TaskSet};
 use std::collections::BTreeMap;
@@ -21,6 +21,7 @@ struct State {
     owners: BTreeMap<String, (Arc<str>, Shutdown)>,
     /// By replica and service.
     handlers: BTreeMap<(Arc<str>, &'static str), Service>,
+    reports_resets: bool,
 }
 
 /// A handler, and the signal that stops it.
@@ -33,6 +34,13 @@ impl std::fmt::Debug for Replicas {
 }
 
 impl Replicas {
+    /// Returns replicas whose streams fail if the peer drops its end without a shutdown, as TLS does.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_resets() -> Self {
+        Self(Arc::new(Mutex::new(State { reports_resets: true, ..State::default() })))
+    }
+
     /// Returns the handle of the replica whose address is `name`.
     #[must_use]
     pub fn replica(&self, name: &str) -> Arc<dyn Owners> {
@@ -69,12 +77,18 @@ impl Owners for Replica {
         client: IpAddr,
     ) -> Pending<'a, io::Result<Box<dyn Stream>>> {
         let registered = self.replicas.0.lock().handlers.get(&(Arc::from(address), service)).cloned();
+        let reports_resets = self.replicas.0.lock().reports_resets;
         Box::pin(async move {
             let running = registered.filter(|(_, shutdown)| !shutdown.is_triggered());
             let (handler, _) = running.ok_or(io::ErrorKind::ConnectionRefused)?;
             let (near, far) = tokio::io::duplex(STREAM_BUFFER_BYTES);
-            runtime::spawn(handler(Box::new(far), client));
-            Ok(Box::new(near) as Box<dyn Stream>)
+            let (near, far): (Box<dyn Stream>, Box<dyn Stream>) = if reports_resets {
+                (Box::new(FramedStream::new(near)), Box::new(FramedStream::new(far)))
+            } else {
+                (Box::new(near), Box::new(far))
+            };
+            runtime::spawn(handler(far, client));
+            Ok(near)
         })
     }
 

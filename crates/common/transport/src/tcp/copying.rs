@@ -21,12 +21,12 @@ const MAX_DISCARDED_BYTES: u64 = 1 << 20;
 ///
 /// A failed connection appears closed to the other one, so use it only for a protocol that marks its own end, such as SSH.
 pub async fn copy_until_idle(client: impl Stream, backend: impl Stream, idle_timeout: Duration) -> io::Result<()> {
-    copy_both_ways(client, backend, idle_timeout, BUFFER_BYTES, OnReadError::Close).await
+    copy_both_ways(client, backend, idle_timeout, None, BUFFER_BYTES, OnReadError::Close).await
 }
 
 /// Like [`copy_until_idle`], for borrowed connections that may be idle for any time.
 pub async fn copy_until_closed(client: &mut impl Stream, backend: &mut impl Stream) -> io::Result<()> {
-    copy_both_ways(client, backend, Duration::MAX, BUFFER_BYTES, OnReadError::Close).await
+    copy_both_ways(client, backend, Duration::MAX, None, BUFFER_BYTES, OnReadError::Close).await
 }
 
 /// Like [`copy_until_idle`], but shuts a direction down only if its source has ended normally. If a read fails, it returns
@@ -37,7 +37,17 @@ pub async fn copy_with_resets(
     backend: impl AsyncRead + AsyncWrite,
     idle_timeout: Duration,
 ) -> io::Result<()> {
-    copy_both_ways(client, backend, idle_timeout, MAX_PAYLOAD_BYTES, OnReadError::Abort).await
+    copy_both_ways(client, backend, idle_timeout, None, MAX_PAYLOAD_BYTES, OnReadError::Abort).await
+}
+
+/// Like [`copy_with_resets`], for connections that may be idle for any time. After the backend's direction has ended,
+/// the client has `half_close_timeout` to end its own.
+pub async fn copy_until_backend_ends(
+    client: impl AsyncRead + AsyncWrite,
+    backend: impl AsyncRead + AsyncWrite,
+    half_close_timeout: Duration,
+) -> io::Result<()> {
+    copy_both_ways(client, backend, Duration::MAX, Some(half_close_timeout), BUFFER_BYTES, OnReadError::Abort).await
 }
 
 /// What a copy does when it cannot read from a connection.
@@ -53,6 +63,7 @@ pub(super) async fn copy_both_ways(
     client: impl AsyncRead + AsyncWrite,
     backend: impl AsyncRead + AsyncWrite,
     idle_timeout: Duration,
+    half_close_timeout: Option<Duration>,
     buffer_bytes: usize,
     on_read_error: OnReadError,
 ) -> io::Result<()> {
@@ -73,11 +84,18 @@ pub(super) async fn copy_both_ways(
         if result.is_err() {
             activity.failure.notify_one();
         }
+        activity.download_end.notify_one();
         result
+    };
+    let half_closed_too_long = async {
+        let Some(timeout) = half_close_timeout else { return std::future::pending().await };
+        activity.download_end.notified().await;
+        tokio::time::sleep(timeout).await;
     };
     tokio::select! {
         (uploaded, downloaded) = async { tokio::join!(upload, download) } => uploaded.and(downloaded),
         () = activity.until_idle(idle_timeout) => Err(io::ErrorKind::TimedOut.into()),
+        () = half_closed_too_long => Err(io::ErrorKind::TimedOut.into()),
         () = activity.abort.notified() => Err(io::ErrorKind::ConnectionReset.into()),
     }
 }
@@ -88,6 +106,7 @@ struct Activity {
     progress_nanos: AtomicU64,
     failure: Notify,
     abort: Notify,
+    download_end: Notify,
 }
 
 impl Activity {
@@ -97,6 +116,7 @@ impl Activity {
             progress_nanos: AtomicU64::new(0),
             failure: Notify::new(),
             abort: Notify::new(),
+            download_end: Notify::new(),
         }
     }
 
@@ -156,7 +176,7 @@ async fn copy(
 
 #[cfg(test)]
 mod tests {
-    use super::{LINGER_TIMEOUT, copy_until_idle};
+    use super::{LINGER_TIMEOUT, copy_until_backend_ends, copy_until_idle};
     use std::io::ErrorKind;
     use std::time::Duration;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
@@ -180,6 +200,18 @@ mod tests {
         // The client never closes its connection.
         let result = timeout(LINGER_TIMEOUT * 2, copying).await.unwrap().unwrap();
         assert_eq!(result.unwrap_err().kind(), ErrorKind::TimedOut);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_end_of_the_backend_limits_a_half_closed_connection() {
+        for backend_ends in [true, false] {
+            let (mut client, client_side) = duplex(1024);
+            let (mut backend, backend_side) = duplex(1024);
+            let closing = if backend_ends { &mut backend } else { &mut client };
+            closing.shutdown().await.unwrap();
+            let copying = copy_until_backend_ends(client_side, backend_side, Duration::from_secs(1));
+            assert_eq!(timeout(LINGER_TIMEOUT * 2, copying).await.is_ok(), backend_ends);
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,8 +1,8 @@
 //! A running proxy for the domain `test`, with the clusters `first` and `second`.
 //!
 //! The name of an endpoint's node selects its behaviour: `refusing` refuses connections, `crashing` closes them after
-//! it has read a request, `silent` never responds, `resetting` aborts its response, `starting` refuses connections until
-//! [`Proxy::start_listening`], and any other node runs [`application`].
+//! it has read a request, `silent` never responds, `resetting` aborts its response, `upgrading` runs [`upgrade`],
+//! `starting` refuses connections until [`Proxy::start_listening`], and any other node runs [`application`].
 
 use api::Cluster;
 use async_trait::async_trait;
@@ -224,6 +224,10 @@ impl ingress::Clusters for FakeClusters {
                 });
                 return Ok(Box::new(FramedStream::new(proxy_end)));
             }
+            "upgrading" => {
+                runtime::spawn(upgrade(FramedStream::new(pod_end)));
+                return Ok(Box::new(FramedStream::new(proxy_end)));
+            }
             "silent" => runtime::spawn(async move { drop(pod_end.read_to_end(&mut Vec::new()).await) }),
             _ => runtime::spawn(async move {
                 let server = auto::Builder::new(TokioExecutor::new());
@@ -232,6 +236,21 @@ impl ingress::Clusters for FakeClusters {
         };
         Ok(Box::new(proxy_end))
     }
+}
+
+/// Switches protocols. It then resets the connection if it gets a byte, and sends `complete` after a normal end.
+async fn upgrade(mut stream: impl Stream) -> std::io::Result<()> {
+    let mut head = Vec::new();
+    while !head.ends_with(b"\r\n\r\n") {
+        head.push(stream.read_u8().await?);
+    }
+    stream.write_all(b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n").await?;
+    stream.flush().await?;
+    if stream.read(&mut [0]).await? == 0 {
+        stream.write_all(b"complete").await?;
+        stream.shutdown().await?;
+    }
+    Ok(())
 }
 
 /// Echoes the body at `/echo` and the messages at `/websocket`. Other paths describe the request.

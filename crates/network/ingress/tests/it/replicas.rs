@@ -51,7 +51,7 @@ struct Pair {
 
 impl Pair {
     async fn start(caches: FrontCaches) -> Self {
-        let (client, replicas) = (Client::wildcard(Arc::new(FakeApi::default())), Replicas::default());
+        let (client, replicas) = (Client::wildcard(Arc::new(FakeApi::default())), Replicas::with_resets());
         for name in ["first", "second"] {
             create_cluster(&client, name).await;
             replicas.assign(name, "owner");
@@ -200,7 +200,7 @@ async fn the_reset_of_a_pod_reaches_the_client() {
     owner.expose("second", &["resetting"]).await;
     let patch = Patch::Merge(json!({"spec": {"type": "LoadBalancer", "ports": [{"name": "a", "port": 80}]}}));
     owner.client("second").patch::<Service>("", "web", &patch).await.unwrap();
-    for address in [owner.address, (Ipv4Addr::LOCALHOST, port).into()] {
+    for address in [owner.address, (Ipv4Addr::LOCALHOST, port).into(), (FRONT_IP, port).into()] {
         let mut socket = eventually("the port", || TcpStream::connect(address)).await;
         // In HTTP/1.0, only the end of the connection delimits the body.
         socket.write_all(b"GET / HTTP/1.0\r\nHost: second.test\r\n\r\n").await.unwrap();
@@ -211,6 +211,41 @@ async fn the_reset_of_a_pod_reaches_the_client() {
             Err(std::io::ErrorKind::ConnectionReset),
             "{address}: {response}"
         );
+    }
+}
+
+#[tokio::test]
+async fn an_upgraded_connection_tells_a_reset_from_a_close_without_close_notify() {
+    const REQUEST: &str = "GET / HTTP/1.1\r\nHost: second.test\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n";
+    let Pair { front, owner, .. } = Pair::start(FrontCaches::Nothing).await;
+    let issued = rcgen::generate_simple_self_signed(["second.test".into()]).unwrap();
+    let bytes = |pem: String| json!(k8s_openapi::ByteString(pem.into_bytes()));
+    let data = json!({"tls.crt": bytes(issued.cert.pem()), "tls.key": bytes(issued.signing_key.serialize_pem())});
+    owner.expose("second", &["upgrading"]).await;
+    owner.create::<Secret>("second", "site", json!({"data": data})).await;
+    let spec = json!({"tls": [{"hosts": ["second.test"], "secretName": "site"}], "defaultBackend": backend("web", 80)});
+    owner.create::<Ingress>("second", "site", json!({"spec": spec})).await;
+
+    for (proxy, pod_resets) in [(&owner, true), (&owner, false), (&front, true), (&front, false)] {
+        let exchange = async {
+            let config = tls::client(roots::from_pem_lossy(issued.cert.pem().as_bytes()));
+            let mut stream = tls::connect(config, "second.test", proxy.send("").await).await.unwrap();
+            stream.write_all(REQUEST.as_bytes()).await.unwrap();
+            let mut head = Vec::new();
+            while !head.ends_with(b"\r\n\r\n") {
+                head.push(stream.read_u8().await.unwrap());
+            }
+            assert!(head.starts_with(b"HTTP/1.1 101"), "{}", String::from_utf8_lossy(&head));
+            if pod_resets {
+                stream.write_u8(0).await.unwrap();
+            } else {
+                stream.get_mut().0.shutdown().await.unwrap();
+            }
+            let mut rest = String::new();
+            stream.read_to_string(&mut rest).await.map(|_| rest).map_err(|error| error.kind())
+        };
+        let end = tokio::time::timeout(test_support::WAIT_TIMEOUT, exchange).await.unwrap();
+        assert_eq!(end, if pod_resets { Err(std::io::ErrorKind::ConnectionReset) } else { Ok("complete".to_owned()) });
     }
 }
 
