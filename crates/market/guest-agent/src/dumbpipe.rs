@@ -158,14 +158,8 @@ async fn proxy_unix(path: &Path, client: Client) -> io::Result<()> {
     }
     let listener = UnixListener::bind(path)?;
     loop {
-        let (mut socket, _) = listener.accept().await?;
-        let client = client.clone();
-        runtime::spawn(async move {
-            match client.open(links::dumbpipe::ALPN).await {
-                Ok(mut stream) => drop(tokio::io::copy_bidirectional(&mut socket, &mut stream).await),
-                Err(error) => tracing::warn!(%error, "cannot forward a connection over the link"),
-            }
-        });
+        let (socket, _) = listener.accept().await?;
+        runtime::spawn(links::dumbpipe::proxy_connection(socket, client.clone()));
     }
 }
 

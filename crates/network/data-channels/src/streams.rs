@@ -12,7 +12,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use str0m::channel::{ChannelConfig, ChannelId};
 use str0m::{Event, IceConnectionState, Rtc};
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, DuplexStream, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::sync::{Mutex, mpsc, watch};
 
@@ -24,6 +24,8 @@ pub(crate) const MAX_STREAMS: usize = 64;
 const CONGESTION_BYTES: usize = 4 << 20;
 /// Small messages arrive even during congestion. A stream that reaches this total with them is closed.
 const MAX_UNREAD_BYTES: usize = 2 * CONGESTION_BYTES;
+/// The time that a bridged socket may stay open after its stream has ended.
+const HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The bytes of one data channel. Shutting it down or dropping it closes the channel in both directions.
 pub type Stream = DuplexStream;
@@ -103,20 +105,11 @@ impl Connection {
     }
 }
 
-/// Copies bytes in both directions until `stream` ends. The end of `socket` closes `stream`.
-pub async fn bridge(stream: Stream, mut socket: TcpStream) {
+/// Copies bytes in both directions until `stream` ends. The end of `socket` closes `stream`. A data channel cannot report
+/// a reset, so use it only for a protocol that marks its own end, such as SSH.
+pub async fn bridge(stream: Stream, socket: TcpStream) {
     let _ = socket.set_nodelay(true);
-    let (mut from_socket, mut to_socket) = socket.split();
-    let (mut from_stream, mut to_stream) = tokio::io::split(stream);
-    let upload = async {
-        let _ = tokio::io::copy(&mut from_socket, &mut to_stream).await;
-        let _ = to_stream.shutdown().await;
-        std::future::pending::<()>().await;
-    };
-    tokio::select! {
-        _ = tokio::io::copy(&mut from_stream, &mut to_socket) => {}
-        () = upload => {}
-    }
+    let _ = transport::tcp::copy_until_backend_ends(socket, stream, HALF_CLOSE_TIMEOUT).await;
 }
 
 async fn wait_until_closed(mut state: watch::Receiver<State>) -> String {

@@ -1,4 +1,5 @@
-//! TCP forwarding that interoperates with the `dumbpipe` program. Each stream carries one TCP connection.
+//! TCP forwarding that interoperates with the `dumbpipe` program. Each stream carries one TCP connection, and
+//! a reset of either resets the other.
 //!
 //! `dumbpipe` is a netcat-like tool built on iroh (a peer-to-peer QUIC library). A link is a QUIC connection between
 //! two iroh endpoints.
@@ -8,15 +9,16 @@ mod migration;
 
 pub use migration::Forwarder;
 
-use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader};
+use futures_util::FutureExt;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use transport::tcp::Acceptor;
+use transport::tcp::{Acceptor, ResettingSocket, copy_until_backend_ends};
 
 use crate::{Client, Handler, Stream};
+use migrating_stream::{MigratingStream, Side};
 
 /// The ALPN of dumbpipe.
 pub const ALPN: &[u8] = b"DUMBPIPEV0";
@@ -25,20 +27,24 @@ pub const ALPN: &[u8] = b"DUMBPIPEV0";
 /// with [`ALPN`] and prefer it.
 pub(crate) const MULTIPLEXED_ALPN: &[u8] = b"socialweb/pipe/1";
 
-const COPY_BUFFER_BYTES: usize = 16 << 10;
 /// The time that the client may keep its direction open after the server has closed the other one.
 const HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns a handler that connects each stream to `target`, like `dumbpipe listen-tcp`.
 pub fn forward_to(target: SocketAddr) -> impl Handler {
-    move |stream: Stream| connect_and_forward(stream, target)
+    move |stream: Stream| {
+        let no_replacement = std::future::ready(None).boxed();
+        connect_and_forward(MigratingStream::new(stream, Side::Server, no_replacement), target)
+    }
 }
 
-async fn connect_and_forward(stream: impl AsyncRead + AsyncWrite, target: SocketAddr) {
+async fn connect_and_forward(mut stream: MigratingStream, target: SocketAddr) {
     match TcpStream::connect(target).await {
         Ok(socket) => {
             let _ = socket.set_nodelay(true);
-            forward(stream, socket).await;
+            stream.enable_reset();
+            let _ = copy_until_backend_ends(&mut stream, ResettingSocket::new(socket), HALF_CLOSE_TIMEOUT).await;
+            stream.close().await;
         }
         Err(error) => tracing::debug!(%target, %error, "cannot forward a link stream"),
     }
@@ -48,35 +54,20 @@ async fn connect_and_forward(stream: impl AsyncRead + AsyncWrite, target: Socket
 pub async fn proxy(listener: TcpListener, client: Client) {
     loop {
         let (socket, _) = Acceptor::new(&listener, "a link proxy").accept().await;
-        let client = client.clone();
-        runtime::spawn(async move {
-            match client.open(ALPN).await {
-                Ok(stream) => forward(socket, migration::follow(stream, client)).await,
-                Err(error) => tracing::warn!(%error, "cannot forward a connection over the link"),
-            }
-        });
+        runtime::spawn(proxy_connection(ResettingSocket::new(socket), client.clone()));
     }
 }
 
-/// Copies in both directions until the server has finished. A server may close without reading the whole request, so a
-/// failed upload does not cut off its response.
-async fn forward(client: impl AsyncRead + AsyncWrite, server: impl AsyncRead + AsyncWrite) {
-    let (from_client, to_client) = tokio::io::split(client);
-    let (from_server, to_server) = tokio::io::split(server);
-    let mut upload = std::pin::pin!(copy_and_shut_down(from_client, to_server));
-    let mut download = std::pin::pin!(copy_and_shut_down(from_server, to_client));
-    tokio::select! {
-        uploaded = &mut upload => match uploaded {
-            Ok(()) => drop(download.await),
-            Err(_) => drop(tokio::time::timeout(HALF_CLOSE_TIMEOUT, download).await),
-        },
-        downloaded = &mut download => if downloaded.is_ok() {
-            let _ = tokio::time::timeout(HALF_CLOSE_TIMEOUT, upload).await;
-        },
+/// Forwards one connection to the client's peer.
+#[doc(hidden)]
+pub async fn proxy_connection(socket: impl AsyncRead + AsyncWrite, client: Client) {
+    match client.open(ALPN).await {
+        Ok(stream) => {
+            let mut stream = migration::follow(stream, client);
+            stream.enable_reset();
+            let _ = copy_until_backend_ends(socket, &mut stream, HALF_CLOSE_TIMEOUT).await;
+            stream.close().await;
+        }
+        Err(error) => tracing::warn!(%error, "cannot forward a connection over the link"),
     }
-}
-
-async fn copy_and_shut_down(from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
-    let copied = tokio::io::copy_buf(&mut BufReader::with_capacity(COPY_BUFFER_BYTES, from), &mut to).await;
-    copied.and(to.shutdown().await)
 }

@@ -131,6 +131,12 @@ impl Stream {
         let _ = self.send.finish();
     }
 
+    /// Aborts the outgoing direction, with the same code as `dumbpipe`. The peer's read fails.
+    pub(crate) fn reset(&mut self) {
+        // This fails only if the stream is already closed.
+        let _ = self.send.reset(VarInt::from_u32(0));
+    }
+
     /// Lets the peer keep more data in flight. A handler that receives bulk data calls this after it has authenticated
     /// the peer.
     pub fn raise_receive_window(&self) {

@@ -5,11 +5,13 @@ use rustls::ServerConfig;
 use serde_json::{Value, json};
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio_tungstenite::tungstenite::Message;
+use transport::tcp::{OptionalCloseNotify, ResettingSocket, copy_with_resets};
 
 const MAX_PAYLOAD_BYTES: usize = 32 << 10;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -37,7 +39,20 @@ impl Output {
 pub(super) async fn run(id: u32, target: String, tls: Arc<ServerConfig>, input: mpsc::Receiver<Bytes>, output: Output) {
     let (bridge_end, tls_end) = tokio::io::duplex(MAX_PAYLOAD_BYTES);
     let (reader, writer) = tokio::io::split(bridge_end);
-    let exchange = futures_util::future::join(forward(tls_end, tls, &target), send_output(id, reader, &output));
+    let has_failed = AtomicBool::new(false);
+    let forwarding = async {
+        let result = forward(tls_end, tls, &target).await;
+        has_failed.store(result.is_err(), Ordering::Relaxed);
+        result
+    };
+    let sending = async {
+        send_output(id, reader, &output).await;
+        // An `end` before the `reset` would make the output look complete.
+        if !has_failed.load(Ordering::Relaxed) {
+            output.control(json!({"type": "end", "conn": id})).await;
+        }
+    };
+    let exchange = futures_util::future::join(forwarding, sending);
     let result = tokio::select! {
         (result, ()) = exchange => result,
         never = deliver_input(input, writer) => match never {},
@@ -49,13 +64,14 @@ pub(super) async fn run(id: u32, target: String, tls: Arc<ServerConfig>, input: 
 
 /// Fails with the code for a `reset` message.
 async fn forward(stream: DuplexStream, tls: Arc<ServerConfig>, target: &str) -> Result<(), &'static str> {
-    let mut visitor = transport::tls::accept(Some(tls), stream, HANDSHAKE_TIMEOUT).await.map_err(|_| IO_ERROR)?;
-    let mut upstream = TcpStream::connect(target).await.map_err(|error| {
+    let visitor = transport::tls::accept(Some(tls), stream, HANDSHAKE_TIMEOUT).await.map_err(|_| IO_ERROR)?;
+    let upstream = TcpStream::connect(target).await.map_err(|error| {
         tracing::warn!(%error, "cannot connect to {target}");
         "upstream_connect_failed"
     })?;
     upstream.set_nodelay(true).map_err(|_| IO_ERROR)?;
-    tokio::io::copy_bidirectional(&mut visitor, &mut upstream).await.map(drop).map_err(|_| IO_ERROR)
+    let (visitor, upstream) = (OptionalCloseNotify(visitor), ResettingSocket::new(upstream));
+    copy_with_resets(visitor, upstream, Duration::MAX).await.map_err(|_| IO_ERROR)
 }
 
 async fn deliver_input(mut input: mpsc::Receiver<Bytes>, mut writer: WriteHalf<DuplexStream>) -> Infallible {
@@ -72,5 +88,4 @@ async fn send_output(id: u32, mut reader: ReadHalf<DuplexStream>, output: &Outpu
     while let Ok(length @ 1..) = reader.read(&mut buffer).await {
         output.data(id, &buffer[..length]).await;
     }
-    output.control(json!({"type": "end", "conn": id})).await;
 }

@@ -3,13 +3,19 @@
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Fuse};
 use runtime::Shutdown;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::Instant;
 
 use crate::Stream;
+
+/// The least time between a write and a reset, with which QUIC discards all that the peer has not read. A server that
+/// responds without reading the whole request ends with a reset, and its client must still get that response.
+const RESET_DELAY: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Side {
@@ -26,6 +32,8 @@ pub(super) struct MigratingStream {
     future_replacement: Fuse<BoxFuture<'static, Option<Stream>>>,
     replacement: Option<Stream>,
     is_shut_down: bool,
+    is_reset_enabled: bool,
+    last_write: Option<Instant>,
     released: Shutdown,
 }
 
@@ -37,6 +45,8 @@ impl MigratingStream {
             future_replacement: replacement.fuse(),
             replacement: None,
             is_shut_down: false,
+            is_reset_enabled: false,
+            last_write: None,
             released: Shutdown::new(),
         }
     }
@@ -44,6 +54,24 @@ impl MigratingStream {
     /// Returns a signal that is triggered once the original stream is no longer in use.
     pub(super) fn released(&self) -> Shutdown {
         self.released.clone()
+    }
+
+    /// From now on, dropping the stream without a shutdown resets it.
+    pub(super) fn enable_reset(&mut self) {
+        self.is_reset_enabled = true;
+    }
+
+    /// Drops the stream. If that resets it, the peer first gets time to read the data.
+    pub(super) async fn close(self) {
+        if self.resets_on_drop()
+            && let Some(last_write) = self.last_write
+        {
+            tokio::time::sleep_until(last_write + RESET_DELAY).await;
+        }
+    }
+
+    fn resets_on_drop(&self) -> bool {
+        self.is_reset_enabled && !self.is_shut_down
     }
 
     fn writer(&mut self) -> &mut Stream {
@@ -64,6 +92,9 @@ impl MigratingStream {
 
 impl Drop for MigratingStream {
     fn drop(&mut self) {
+        if self.resets_on_drop() {
+            self.writer().reset();
+        }
         self.released.trigger();
     }
 }
@@ -99,6 +130,7 @@ impl AsyncRead for MigratingStream {
 
 impl AsyncWrite for MigratingStream {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
+        self.last_write = Some(Instant::now());
         Pin::new(self.writer()).poll_write(context, data)
     }
 

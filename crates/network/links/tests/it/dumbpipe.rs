@@ -76,3 +76,26 @@ async fn proxy_opens_one_connection_per_stream_to_a_dumbpipe_server() {
         assert_eq!(reply, "reply");
     }
 }
+
+#[tokio::test]
+async fn a_reset_passes_in_both_directions_after_its_data() {
+    let (server, target) = (testing::endpoint().await, TcpListener::bind(ANY_LOOPBACK_PORT).await.unwrap());
+    server.serve(dumbpipe::ALPN, dumbpipe::forward_to(target.local_addr().unwrap()));
+    let listener = TcpListener::bind(ANY_LOOPBACK_PORT).await.unwrap();
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(dumbpipe::proxy(listener, testing::endpoint().await.client(ticket_of(&server))));
+
+    for client_resets in [true, false] {
+        let mut client = TcpStream::connect(address).await.unwrap();
+        let (mut backend, _) = with_timeout(Acceptor::new(&target, "the test server").accept()).await;
+        client.write_u8(0).await.unwrap();
+        with_timeout(backend.read_u8()).await.unwrap();
+        let (mut sender, mut receiver) = if client_resets { (client, backend) } else { (backend, client) };
+        sender.write_all(b"half").await.unwrap();
+        sender.set_zero_linger().unwrap();
+        drop(sender);
+        let mut received = Vec::new();
+        let error = with_timeout(receiver.read_to_end(&mut received)).await.unwrap_err();
+        assert_eq!((&received[..], error.kind()), (&b"half"[..], std::io::ErrorKind::ConnectionReset));
+    }
+}
