@@ -7,7 +7,6 @@
 use crate::GuestConnection;
 use crate::input::Input;
 use crate::lease::NAME_PREFIX;
-use crate::relay::forward_input;
 use crate::replicas::{self, OwnerConnection};
 use crate::server::{ConnectionState, Gateway};
 use crate::session::{wait_for_end, wait_for_revocation};
@@ -115,7 +114,7 @@ impl Forwarder {
                 reply.accept().await;
                 let (mut reader, guest) = channel.split();
                 let to_guest = async {
-                    let _ = forward_input(&input, &guest).await;
+                    let _ = upload(&input, &guest).await;
                     // A client can close the channel while the end of its input is still queued.
                     closed.triggered().await;
                 };
@@ -241,6 +240,14 @@ impl Forwarder {
         let guest = vms.connect(&rental).await.map_err(|error| failed(error.message))?;
         Ok(current.insert(guest.into()).clone())
     }
+}
+
+/// Sends an EOF only if the client has.
+async fn upload(input: &Input, guest: &ChannelWriteHalf<client::Msg>) -> Result<(), russh::Error> {
+    while let Some(chunk) = input.next().await {
+        guest.data_bytes(chunk).await?;
+    }
+    if input.is_aborted() { Ok(()) } else { guest.eof().await }
 }
 
 pub(crate) fn prohibited(reason: impl AsRef<str>) -> ChannelOpenFailure {

@@ -276,7 +276,7 @@ impl russh::server::Handler for Handler {
 
     async fn channel_close(&mut self, id: ChannelId, _: &mut Session) -> Result<()> {
         if let Some(channel) = self.channels.remove(&id) {
-            channel.input.push_eof();
+            channel.input.close();
             channel.closed.trigger();
         }
         Ok(())

@@ -27,6 +27,7 @@ pub(crate) struct Input {
 struct State {
     buffer: BytesMut,
     is_at_eof: bool,
+    is_aborted: bool,
     /// One for each step. They are refunded when the queue is empty.
     reservations: Vec<Reservation>,
 }
@@ -56,6 +57,21 @@ impl Input {
     pub(crate) fn push_eof(&self) {
         self.state.lock().is_at_eof = true;
         self.changed.notify_one();
+    }
+
+    /// Ends the input of a closed channel.
+    pub(crate) fn close(&self) {
+        let mut state = self.state.lock();
+        if !state.is_at_eof {
+            state.is_aborted = true;
+        }
+        drop(state);
+        self.push_eof();
+    }
+
+    /// Whether the client has closed the channel without an EOF, which is how SSH reports a failed connection.
+    pub(crate) fn is_aborted(&self) -> bool {
+        self.state.lock().is_aborted
     }
 
     pub(crate) fn queued_bytes(&self) -> usize {
@@ -92,6 +108,20 @@ impl Input {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_close_without_an_eof_aborts_the_input_after_its_data() {
+        for has_eof in [true, false] {
+            let input = Input::default();
+            input.push(b"data");
+            if has_eof {
+                input.push_eof();
+            }
+            input.close();
+            assert_eq!((input.next().await, input.next().await), (Some(Bytes::from_static(b"data")), None));
+            assert_eq!(input.is_aborted(), !has_eof);
+        }
+    }
 
     #[tokio::test]
     async fn a_long_queue_is_charged_until_it_has_been_read() {

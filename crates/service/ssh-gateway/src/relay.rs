@@ -167,7 +167,7 @@ pub(crate) async fn run_channel(
     }
 }
 
-pub(crate) async fn forward_input(input: &Input, guest: &GuestWriter) -> Result<(), russh::Error> {
+async fn forward_input(input: &Input, guest: &GuestWriter) -> Result<(), russh::Error> {
     while let Some(chunk) = input.next().await {
         guest.data_bytes(chunk).await?;
     }
