@@ -272,6 +272,7 @@ impl Connection {
     async fn serve(self, stream: TcpStream) {
         let Self { filters, acceptor, address, slot, tracked, shutdown } = self;
         let (stream, close_handle) = ClosableStream::new(stream);
+        let reset_switch = stream.reset_switch();
         slot.sessions.socket.get_or_init(|| close_handle);
         // Tie the slot to the stream, so that it stays held after a protocol upgrade.
         let upgrade = Arc::new(OnceLock::new());
@@ -307,7 +308,13 @@ impl Connection {
                 }
             }
         };
-        let requests = requests::Requests { filters: Arc::clone(&filters), peer, connection: tracked.clone(), upgrade };
+        let requests = requests::Requests {
+            filters: Arc::clone(&filters),
+            peer,
+            connection: tracked.clone(),
+            upgrade,
+            reset_switch,
+        };
         let requests = Arc::new(requests);
         let handler = hyper::service::service_fn(|request| Arc::clone(&requests).serve(request));
         let closing = async {

@@ -81,7 +81,12 @@ pub(crate) async fn send_once(connection: Connection, mut request: Request<Body>
     request.headers_mut().insert(header::HOST, host);
     *request.uri_mut() = path(&request).parse()?;
     *request.version_mut() = Version::HTTP_11;
-    forward(connection, request, UPGRADE_IDLE_TIMEOUT, None).await.map_err(|error| error.message.into())
+    let reset_switch = connection.get_ref().0.reset_switch();
+    let response = forward(connection, request, UPGRADE_IDLE_TIMEOUT, None).await.map_err(|error| error.message)?;
+    if response.status() == http::StatusCode::SWITCHING_PROTOCOLS {
+        reset_switch.enable();
+    }
+    Ok(response)
 }
 
 fn path(request: &Request<Body>) -> &str {

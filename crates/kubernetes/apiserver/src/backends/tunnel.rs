@@ -20,7 +20,7 @@ use apimachinery::status::ApiError;
 use async_trait::async_trait;
 use bytes::Bytes;
 use controller_runtime::{Body, BoxError};
-use futures_util::{StreamExt as _, stream};
+use futures_util::stream;
 use http::{Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Empty, Limited, StreamBody};
 use hyper::body::{Frame, Incoming};
@@ -205,9 +205,27 @@ impl TunnelHub {
         cluster: &str,
         node: &str,
         path: &str,
-        mut input: tokio::sync::mpsc::Receiver<Bytes>,
+        input: tokio::sync::mpsc::Receiver<Bytes>,
     ) -> Result<Incoming, ApiError> {
-        let frames = stream::poll_fn(move |context| input.poll_recv(context)).map(|data| Ok(Frame::data(data)));
+        self.open_stream_with_reset(cluster, node, path, input, || false).await
+    }
+
+    /// Like [`Self::open_stream`], but resets the stream if `is_reset` returns `true` at the end of `input`.
+    pub(crate) async fn open_stream_with_reset(
+        &self,
+        cluster: &str,
+        node: &str,
+        path: &str,
+        mut input: tokio::sync::mpsc::Receiver<Bytes>,
+        is_reset: impl Fn() -> bool + Send + 'static,
+    ) -> Result<Incoming, ApiError> {
+        let frames = stream::poll_fn(move |context| {
+            input.poll_recv(context).map(|data| match data {
+                Some(data) => Some(Ok(Frame::data(data))),
+                None if is_reset() => Some(Err(BoxError::from("the client has reset the stream"))),
+                None => None,
+            })
+        });
         let request = match path.split_once('?') {
             Some((route, query)) if path.len() > MAX_URI_BYTES => Request::post(route).header(QUERY_HEADER, query),
             _ => Request::post(path),

@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
+use transport::tcp::{ResetSwitch, ResettingSocket};
 
 pub(crate) struct ClosableStream(Arc<Mutex<State>>);
 
@@ -15,18 +16,24 @@ pub(crate) struct ClosableStream(Arc<Mutex<State>>);
 pub(crate) struct CloseHandle(Weak<Mutex<State>>);
 
 struct State {
-    stream: TcpStream,
+    stream: ResettingSocket,
+    reset_switch: ResetSwitch,
     closed: bool,
 }
 
 impl ClosableStream {
     pub(crate) fn new(stream: TcpStream) -> (Self, CloseHandle) {
-        let state = Arc::new(Mutex::new(State { stream, closed: false }));
+        let (stream, reset_switch) = ResettingSocket::with_switch(stream);
+        let state = Arc::new(Mutex::new(State { stream, reset_switch, closed: false }));
         let handle = CloseHandle(Arc::downgrade(&state));
         (Self(state), handle)
     }
 
-    fn poll<T>(&self, poll: impl FnOnce(Pin<&mut TcpStream>) -> Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+    pub(crate) fn reset_switch(&self) -> ResetSwitch {
+        self.0.lock().reset_switch.clone()
+    }
+
+    fn poll<T>(&self, poll: impl FnOnce(Pin<&mut ResettingSocket>) -> Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         let mut state = self.0.lock();
         if state.closed {
             Poll::Ready(Err(ErrorKind::ConnectionAborted.into()))
@@ -48,7 +55,7 @@ impl CloseHandle {
         let mut state = state.lock();
         state.closed = true;
         // This notifies the peer and wakes the waiting tasks. It fails only if the connection has already ended.
-        let _ = rustix::net::shutdown(&state.stream, rustix::net::Shutdown::Both);
+        let _ = rustix::net::shutdown(state.stream.get_ref(), rustix::net::Shutdown::Both);
     }
 }
 

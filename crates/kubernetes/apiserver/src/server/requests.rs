@@ -12,6 +12,7 @@ use hyper::body::Incoming;
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use transport::drain::{self, HeldBody, Hold};
+use transport::tcp::ResetSwitch;
 
 /// The state that the requests of one connection share.
 pub(super) struct Requests {
@@ -20,16 +21,21 @@ pub(super) struct Requests {
     pub(super) connection: drain::Connection,
     /// Set by a protocol upgrade. The socket keeps it alive.
     pub(super) upgrade: Arc<OnceLock<Hold>>,
+    /// A handler that forwards an upgraded connection finds it in the request's extensions.
+    pub(super) reset_switch: ResetSwitch,
 }
 
 impl Requests {
     /// Returns a boxed future, because hyper moves it several times before polling it.
     pub(super) fn serve(
         self: Arc<Self>,
-        request: Request<Incoming>,
+        mut request: Request<Incoming>,
     ) -> impl Future<Output = Result<Response<HeldBody<Body>>, std::convert::Infallible>> + Send {
         let (hold, version) = (self.filters.drain.request(), request.version());
         self.connection.begin_request(version);
+        if request.headers().contains_key(header::UPGRADE) {
+            request.extensions_mut().insert(self.reset_switch.clone());
+        }
         Box::pin(async move {
             let options = &self.filters.options;
             let limits =
@@ -37,6 +43,10 @@ impl Requests {
             let serving = pin!(self.filters.serve(Caller::Network(&self.peer), linger::drain_on_drop(request, limits)));
             let response = self.filters.drain.unless_handed_over(serving).await.unwrap_or_else(restarting);
             let mut response = self.register(response, version, hold);
+            // Exec sessions and tunnels end without a shutdown.
+            if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+                self.reset_switch.enable_for(version, &response);
+            }
             self.connection.finish_response(&mut response);
             Ok(response)
         })

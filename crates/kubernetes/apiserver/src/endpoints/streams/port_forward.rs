@@ -22,6 +22,7 @@ use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::{Semaphore, mpsc};
 use tokio_tungstenite::tungstenite::Message;
@@ -184,14 +185,33 @@ impl Destination {
         let port = data.header("port").and_then(|port| port.parse::<u16>().ok()).filter(|port| *port > 0);
         let port = port.ok_or_else(|| ApiError::bad_request("the port header is not a port"))?;
         let output = data.output();
-        let mut node_response = self.connect(port, data.input).await?;
-        while let Some(frame) = node_response.frame().await {
-            if let Ok(bytes) = frame.map_err(ApiError::internal)?.into_data()
-                && !output.send(bytes).await
-            {
-                break;
+        let SpdyStream { input, is_finished, .. } = data;
+        let was_reset = Arc::new(AtomicBool::new(false));
+        let is_reset = {
+            let (is_finished, was_reset) = (is_finished.clone(), was_reset.clone());
+            move || {
+                let is_reset = !is_finished.load(Ordering::Acquire);
+                was_reset.store(is_reset, Ordering::Release);
+                is_reset
             }
-        }
-        Ok(())
+        };
+        let path = format!("{}?port={port}", self.path);
+        let download = async {
+            let mut from_pod =
+                self.hub.open_stream_with_reset(&self.cluster, &self.node, &path, input, is_reset).await?;
+            while let Some(frame) = from_pod.frame().await {
+                if let Ok(bytes) = frame.map_err(ApiError::internal)?.into_data()
+                    && !output.send(bytes).await
+                {
+                    return Ok(());
+                }
+            }
+            // After the Pod has closed the connection, kubectl ends its stream with a reset.
+            is_finished.store(true, Ordering::Release);
+            Ok::<(), ApiError>(())
+        };
+        let result = download.await;
+        // kubectl ends the whole session after a message on an error stream.
+        if was_reset.load(Ordering::Acquire) { Ok(()) } else { result }
     }
 }

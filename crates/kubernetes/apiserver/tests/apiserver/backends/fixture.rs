@@ -14,13 +14,15 @@ use http_body_util::{BodyExt as _, Empty, Full};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use node_api::tunnel::FRAMES_HEADER;
 use serde_json::{Value, json};
 use std::convert::Infallible;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use transport::tcp::Acceptor;
+use transport::tcp::{Acceptor, FramedStream, ResettingSocket, copy_with_resets};
 use transport::{http1, roots, tls};
 
 /// The Pod's IP in the API objects. The fake node forwards every address to localhost.
@@ -67,7 +69,7 @@ pub(super) async fn start_node(env: &TestServer, cluster: &str) {
             return Ok::<_, Infallible>(Response::new(Full::new(Bytes::from(request.uri().to_string()))));
         }
         let port = request.uri().port_u16().unwrap();
-        let Ok(mut backend) = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await else {
+        let Ok(backend) = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await else {
             let error_text = format!("dial tcp {}: connect: connection refused", request.uri());
             let status = apimachinery::status::ApiError::unavailable(error_text).to_status().to_string();
             let mut response = Response::new(Full::new(Bytes::from(status)));
@@ -75,11 +77,20 @@ pub(super) async fn start_node(env: &TestServer, cluster: &str) {
             return Ok(response);
         };
         let upgrade = hyper::upgrade::on(&mut request);
+        let is_framed = request.headers().contains_key(FRAMES_HEADER);
         tokio::spawn(async move {
-            let mut tunnel = TokioIo::new(upgrade.await.unwrap());
-            let _ = tokio::io::copy_bidirectional(&mut tunnel, &mut backend).await;
+            let (tunnel, backend) = (TokioIo::new(upgrade.await.unwrap()), ResettingSocket::new(backend));
+            if is_framed {
+                copy_with_resets(FramedStream::new(tunnel), backend, Duration::MAX).await
+            } else {
+                copy_with_resets(tunnel, backend, Duration::MAX).await
+            }
         });
-        Ok(Response::new(Full::default()))
+        let mut response = Response::new(Full::default());
+        if is_framed {
+            response.headers_mut().insert(FRAMES_HEADER, header::HeaderValue::from_static("1"));
+        }
+        Ok(response)
     });
     tokio::spawn(hyper::server::conn::http2::Builder::new(TokioExecutor::new()).serve_connection(tunnel, service));
 }

@@ -4,10 +4,13 @@ use super::fixture::{self, connect, header_values, start_echo_backend, upgrade_r
 use crate::support::{create_policy, get, send, send_with};
 use apimachinery::auth::GROUP_MASTERS;
 use bytes::Bytes;
+use http_body_util::BodyExt as _;
 use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
+use std::io::ErrorKind;
 use test_support::WAIT_TIMEOUT;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use transport::tcp::Acceptor;
 
 const NAMESPACE_PATH: &str = "/api/v1/namespaces/default";
 
@@ -134,6 +137,48 @@ async fn upgrades_pass_through_the_proxy() {
         assert_eq!(socket.read(&mut [0; 1]).await.unwrap(), 0, "EOF propagates in both directions");
     };
     tokio::time::timeout(WAIT_TIMEOUT, exchange).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_reset_passes_through_the_proxy() {
+    let env = fixture::start().await;
+    fixture::start_node(&env, "root").await;
+    let (listener, port) = fixture::listen().await;
+    fixture::create_objects(&env.admin("root").await, port).await;
+    let credential = env.credential("root", "admin", &[GROUP_MASTERS]).await;
+    let exchange = async |pod_response: &str| {
+        let mut sender = connect(&env, &credential).await;
+        let request = upgrade_request(&format!("{NAMESPACE_PATH}/pods/web/proxy/data"), "bytes");
+        let respond = async {
+            let (mut pod, _) = Acceptor::new(&listener, "the Pod").accept().await;
+            let mut head = Vec::new();
+            while !head.ends_with(b"\r\n\r\n") {
+                head.push(pod.read_u8().await.unwrap());
+            }
+            pod.write_all(pod_response.as_bytes()).await.unwrap();
+            pod.set_zero_linger().unwrap();
+            pod
+        };
+        let (response, pod) = tokio::join!(sender.send_request(request), respond);
+        (response.unwrap(), pod)
+    };
+    let switching = "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: bytes\r\n\r\n";
+    let cases = async {
+        let (response, pod) = exchange("HTTP/1.0 200 OK\r\n\r\nthe first half").await;
+        drop(pod);
+        assert!(response.into_body().collect().await.is_err(), "the download looks complete");
+
+        let (response, pod) = exchange(switching).await;
+        let mut client = TokioIo::new(hyper::upgrade::on(response).await.unwrap());
+        drop(pod);
+        assert_eq!(client.read_u8().await.unwrap_err().kind(), ErrorKind::ConnectionReset);
+
+        // This client closes without `close_notify`, which is a normal end.
+        let (response, mut pod) = exchange(switching).await;
+        drop(hyper::upgrade::on(response).await.unwrap());
+        assert_eq!(pod.read(&mut [0]).await.unwrap(), 0);
+    };
+    tokio::time::timeout(WAIT_TIMEOUT, cases).await.unwrap();
 }
 
 /// Proxy requests are `CONNECT` operations, which admission policies can deny.

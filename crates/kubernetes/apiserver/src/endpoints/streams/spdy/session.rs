@@ -5,6 +5,8 @@ use super::headers::{Reader, Writer};
 use bytes::{Buf, Bytes, BytesMut};
 use controller_runtime::BoxError;
 use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
@@ -24,8 +26,10 @@ enum Outgoing {
 pub(in super::super) struct SpdyStream {
     id: u32,
     headers: Vec<(String, String)>,
-    /// Data from the client. The channel closes when the client finishes the stream.
+    /// Data from the client. The channel closes when the client finishes or resets the stream, or disconnects.
     pub(in super::super) input: mpsc::Receiver<Bytes>,
+    /// Set before `input` closes, if the client has finished the stream.
+    pub(in super::super) is_finished: Arc<AtomicBool>,
     writer: mpsc::Sender<Outgoing>,
 }
 
@@ -100,18 +104,19 @@ impl Session {
     ) -> Result<(), BoxError> {
         let mut buffer = BytesMut::new();
         let mut headers = Reader::new();
-        let mut streams: HashMap<u32, mpsc::Sender<Bytes>> = HashMap::new();
+        let mut streams: HashMap<u32, (mpsc::Sender<Bytes>, Arc<AtomicBool>)> = HashMap::new();
         let closed_error = || BoxError::from("the connection ended");
         loop {
             while let Some(frame) = Frame::decode(&mut buffer, MAX_RECEIVE_BYTES)? {
                 match frame {
                     Frame::Data { stream, fin, payload } => {
-                        if let Some(input) = streams.get(&stream).filter(|_| !payload.is_empty()) {
+                        if let Some((input, _)) = streams.get(&stream).filter(|_| !payload.is_empty()) {
                             // Discard the data if the stream's receiver has been dropped.
                             let _ = input.send(payload).await;
                         }
-                        if fin {
-                            streams.remove(&stream);
+                        if fin && let Some((input, is_finished)) = streams.remove(&stream) {
+                            is_finished.store(true, Ordering::Release);
+                            drop(input);
                         }
                     }
                     Frame::Control { type_: SYN_STREAM, flags, mut payload } => {
@@ -131,11 +136,13 @@ impl Session {
                             continue;
                         }
                         let (input, receiver) = mpsc::channel(self.queue_capacity);
+                        let is_finished = Arc::new(AtomicBool::new(flags & FLAG_FIN != 0));
                         if flags & FLAG_FIN == 0 {
-                            streams.insert(id, input);
+                            streams.insert(id, (input, is_finished.clone()));
                         }
                         writer.send(Outgoing::Reply(id)).await.map_err(|_| closed_error())?;
-                        let stream = SpdyStream { id, headers: pairs, input: receiver, writer: writer.clone() };
+                        let stream =
+                            SpdyStream { id, headers: pairs, input: receiver, is_finished, writer: writer.clone() };
                         new_streams.send(stream).await.map_err(|_| closed_error())?;
                     }
                     Frame::Control { type_: RST_STREAM, mut payload, .. } => {

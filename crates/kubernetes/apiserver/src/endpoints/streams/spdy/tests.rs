@@ -1,9 +1,10 @@
 //! Tests SPDY header blocks, frames and sessions.
 
-use super::frame::{Error, FLAG_FIN, Frame, PING, SYN_REPLY, SYN_STREAM};
+use super::frame::{Error, FLAG_FIN, Frame, PING, RST_STREAM, SYN_REPLY, SYN_STREAM};
 use super::headers::{Malformed, Reader, Writer, dictionary};
 use super::session::{Session, SpdyStream};
 use bytes::{Bytes, BytesMut};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::mpsc;
@@ -104,12 +105,21 @@ async fn streams_carry_data_in_both_directions() {
     client.write_all(&hello.encode()).await.unwrap();
     assert_eq!(data.input.recv().await.as_deref(), Some(&b"hello"[..]));
     assert_eq!(data.input.recv().await, None);
+    assert!(data.is_finished.load(Ordering::Acquire));
     let output = data.output();
     assert!(output.send(Bytes::from_static(b"world")).await);
     output.finish().await;
     let world = Frame::Data { stream: 3, fin: false, payload: Bytes::from_static(b"world") };
     assert_eq!(read_frame(&mut client).await, world);
     assert_eq!(read_frame(&mut client).await, Frame::Data { stream: 3, fin: true, payload: Bytes::new() });
+
+    client.write_all(&syn_stream(&mut headers, 5, 0, &[("streamtype", "data")])).await.unwrap();
+    assert!(matches!(read_frame(&mut client).await, Frame::Control { type_: SYN_REPLY, .. }));
+    let cancel = Frame::Control { type_: RST_STREAM, flags: 0, payload: Bytes::from_static(&[0, 0, 0, 5, 0, 0, 0, 5]) };
+    client.write_all(&cancel.encode()).await.unwrap();
+    let mut reset = accepted.recv().await.unwrap();
+    assert_eq!(reset.input.recv().await, None);
+    assert!(!reset.is_finished.load(Ordering::Acquire));
 
     let ping = Frame::Control { type_: PING, flags: 0, payload: Bytes::from_static(&[0, 0, 0, 7]) };
     client.write_all(&ping.encode()).await.unwrap();
