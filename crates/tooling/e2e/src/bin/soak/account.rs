@@ -20,11 +20,14 @@ use rand::seq::IndexedRandom as _;
 use serde_json::{Value, json};
 use simulated_cloud::{Fault, Operation};
 use std::collections::VecDeque;
+use std::time::Duration;
 
 const MAX_CLUSTERS: usize = 3;
 /// A cluster with more keys is deleted, because each check reads all of them.
 const MAX_KEYS: usize = 12;
 const CLOUD_FAULT_PROBABILITY: f64 = 0.3;
+/// How long the controllers get to blame a node after a pause, once all clusters serve again.
+const BLAME_TIME: Duration = Duration::from_secs(5);
 
 /// Where the nodes of a cluster run.
 #[derive(Clone, Copy, Debug)]
@@ -52,6 +55,8 @@ enum Step {
     SleepAfterQuota,
     /// Sleeps while a Job waits for a Secret, and then wakes through that Secret.
     SleepWithWaitingJob,
+    /// Sleeps for longer than the progress deadline of the application's Deployment.
+    SleepPastDeadline,
     Fork,
     /// Deploys an app with a short name to a fork that expires, and then a release that fails. Deletes the fork.
     Preview,
@@ -75,7 +80,7 @@ enum Step {
     Delete,
 }
 
-const STEP_WEIGHTS: [(Step, u32); 21] = [
+const STEP_WEIGHTS: [(Step, u32); 22] = [
     (Step::Create, 2),
     (Step::Write, 2),
     (Step::Record, 2),
@@ -85,6 +90,7 @@ const STEP_WEIGHTS: [(Step, u32); 21] = [
     (Step::SleepAndWake, 2),
     (Step::SleepAfterQuota, 1),
     (Step::SleepWithWaitingJob, 1),
+    (Step::SleepPastDeadline, 1),
     (Step::Fork, 2),
     (Step::Preview, 1),
     (Step::Project, 1),
@@ -189,6 +195,7 @@ impl<'a> Account<'a> {
                 | Step::SleepAndWork
                 | Step::SleepAfterQuota
                 | Step::SleepWithWaitingJob
+                | Step::SleepPastDeadline
                 | Step::Record
                 | Step::Preview
                 | Step::Project
@@ -229,6 +236,7 @@ impl<'a> Account<'a> {
                 self.applications[index].run_job_with_late_secret(&name, || self.sleep(index))?;
                 self.applications[index].verify()
             }
+            Step::SleepPastDeadline => self.applications[index].sleep_past_deadline(|| self.sleep(index)),
             Step::Fork | Step::BackUp | Step::RestoreMoment => self.copy(index, step),
             Step::Preview => self.preview(index),
             Step::Project => self.deploy_project(index),
@@ -269,9 +277,30 @@ impl<'a> Account<'a> {
 
     /// Runs the application in a new cluster on each of `providers`, and deletes the clusters.
     pub(crate) fn probe(&mut self, providers: &[Provider]) -> Result<()> {
-        let indexes = providers.iter().map(|provider| self.create(*provider)).collect::<Result<Vec<_>>>()?;
-        indexes.into_iter().try_for_each(|index| self.write(index))?;
+        self.start_applications(providers)?;
         self.delete_all()
+    }
+
+    /// Like [`Self::probe`], but calls `pause` while the applications run, and checks that they keep their nodes.
+    pub(crate) fn probe_with_pause(
+        &mut self,
+        providers: &[Provider],
+        pause: impl FnOnce() -> Result<()>,
+    ) -> Result<()> {
+        self.start_applications(providers)?;
+        let placements = self.applications.iter().map(Application::list_placements).collect::<Result<Vec<_>>>()?;
+        pause()?;
+        (0..self.applications.len()).try_for_each(|index| self.write(index))?;
+        std::thread::sleep(BLAME_TIME);
+        for (application, placements) in self.applications.iter().zip(&placements) {
+            application.check_nodes_not_blamed(placements)?;
+        }
+        self.delete_all()
+    }
+
+    fn start_applications(&mut self, providers: &[Provider]) -> Result<()> {
+        let indexes = providers.iter().map(|provider| self.create(*provider)).collect::<Result<Vec<_>>>()?;
+        indexes.into_iter().try_for_each(|index| self.write(index))
     }
 
     /// Creates a cluster and deploys the application. Returns its index.

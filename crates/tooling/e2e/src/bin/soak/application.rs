@@ -4,6 +4,7 @@
 //! Only the *counter* of the keys is overwritten, and it gets another name after each request without a response.
 
 mod operator;
+mod pause;
 mod second_node;
 mod sleep;
 

@@ -14,6 +14,8 @@ use std::time::{Duration, Instant};
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// A power failure follows the next write, or this time.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
+/// It exceeds the 40 s after which a silent node is not ready, and the grace periods of rented and cloud nodes.
+const PAUSE_TIME: Duration = Duration::from_secs(45);
 const LOST_LEASE_MESSAGE: &str = "this replica's lease has expired";
 
 /// Returns when all faults of the round have ended.
@@ -32,6 +34,19 @@ pub(crate) fn inject(round: &Round, deployment: &Deployment, journal: &Journal) 
             injector.has_second_fault.store(true, Ordering::Relaxed);
             injector.inject(second)
         })
+    })
+}
+
+/// Freezes all replicas for longer than a node may be silent.
+pub(crate) fn pause_replicas(deployment: &Deployment, journal: &Journal) -> Result<()> {
+    let signal_replicas =
+        |signal: Signal| deployment.replicas.iter().try_for_each(|host| host.process.signal_all(signal));
+    journal.during_fault(|| {
+        journal.record("faults", "begin the pause of all replicas");
+        signal_replicas(Signal::STOP)?;
+        sleep(PAUSE_TIME);
+        journal.record("faults", "end the pause of all replicas");
+        signal_replicas(Signal::CONT)
     })
 }
 

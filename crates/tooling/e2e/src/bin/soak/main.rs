@@ -78,6 +78,12 @@ impl Options {
         self.faults == Some(faults::Focus::Each)
     }
 
+    /// Whether the run begins with a long pause of all replicas, which an earlier release blames on the nodes.
+    fn pauses_replicas(&self) -> bool {
+        let has_all_faults = self.is_scripted() || (self.faults.is_none() && self.minutes > 1);
+        has_all_faults && self.gateway_program.is_none()
+    }
+
     /// The handles of the accounts that take steps.
     fn tenant_handles(&self) -> Vec<String> {
         (1..=self.accounts).map(|number| format!("tenant{number}.test")).collect()

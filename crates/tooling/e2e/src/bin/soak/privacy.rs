@@ -1,4 +1,4 @@
-//! Forks a cluster as a private one, and checks that it admits a header secret and never a stranger.
+//! Forks a cluster as a private one, and checks that it admits a header secret and never a stranger, who also cannot wake it.
 
 use crate::gateway::Session;
 use crate::journal::{Journal, Violation};
@@ -9,6 +9,10 @@ use atproto::http::Request;
 use e2e::gateway::{output, string};
 use http::{HeaderName, StatusCode};
 use serde_json::json;
+use std::time::Duration;
+
+/// The time in which a wake would show in the status.
+const WAKE_DELAY: Duration = Duration::from_secs(1);
 
 /// The fork is public afterwards.
 pub(crate) fn fork_and_visit(journal: &Journal, owner: &Session, source: &str, cluster: &str) -> Result<()> {
@@ -28,6 +32,16 @@ pub(crate) fn fork_and_visit(journal: &Journal, owner: &Session, source: &str, c
         ensure!(status == StatusCode::UNAUTHORIZED, "a stranger gets {status}");
         Ok(())
     };
+    journal.retry(format_args!("see that a stranger does not wake {cluster}"), || {
+        let input = json!({"name": cluster});
+        let status = owner.call("sleepCluster", &input)?["cluster"]["status"].take();
+        ensure!(status["sleep"]["phase"] == "Asleep", "its status is {status}");
+        request_as_stranger()?;
+        std::thread::sleep(WAKE_DELAY);
+        let status = owner.call("getCluster", &input)?["cluster"]["status"].take();
+        ensure!(status["sleep"]["phase"] == "Asleep", "after the request, its status is {status}");
+        Ok(())
+    })?;
     let created = journal.retry(format_args!("create a header secret of {cluster}"), || {
         request_as_stranger()?;
         owner.call("createAccessCredential", &json!({"cluster": cluster, "kind": "secret", "name": "soak"}))

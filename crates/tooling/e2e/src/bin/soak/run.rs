@@ -200,6 +200,9 @@ impl Run<'_> {
         }
         let has_postgres = self.store == StoreKind::Postgres;
         let mut planner = Planner { random, focus: self.options.faults, has_postgres, may_restart: true };
+        if self.options.pauses_replicas() {
+            probe.probe_with_pause(&probed_providers, || injector::pause_replicas(self.deployment, self.journal))?;
+        }
         let mut recover = || self.recover(probe, &probed_providers);
 
         recover()?;

@@ -1,12 +1,17 @@
-//! The steps with a quota that must prevent a sleep, and with a Job that must not.
+//! The steps with a quota that must prevent a sleep, with a Job that must not, and with a short progress deadline.
 
-use super::{Application, SECRETS};
+use super::{Application, DEPLOYMENTS, SECRETS};
 use anyhow::{Result, ensure};
 use api::sleep::SLEEP_REFUSED;
+use http::{Method, StatusCode};
 use serde_json::{Value, json};
+use std::time::Duration;
 
 const QUOTAS: &str = "/api/v1/namespaces/default/resourcequotas";
 const JOBS: &str = "/apis/batch/v1/namespaces/default/jobs";
+const ROLLOUT_FINISHED: &str = "NewReplicaSetAvailable";
+const SHORT_DEADLINE_SECONDS: u64 = 1;
+const DEFAULT_DEADLINE_SECONDS: u64 = 600;
 
 impl Application<'_> {
     /// Adds a quota that would refuse the application's next Pod, and removes it after it has prevented a sleep.
@@ -70,4 +75,40 @@ impl Application<'_> {
         self.delete(SECRETS, name)?;
         self.wait_for_deletion(JOBS, name)
     }
+
+    /// Calls `sleep`, and checks that the Deployment's rollout stays finished after its progress deadline, and after the wake.
+    pub(crate) fn sleep_past_deadline(&self, sleep: impl FnOnce() -> Result<()>) -> Result<()> {
+        let path = format!("{DEPLOYMENTS}/kv");
+        let set_deadline = |seconds: u64| {
+            self.request(&Method::PATCH, &path, &json!({"spec": {"progressDeadlineSeconds": seconds}}), StatusCode::OK)
+        };
+        let check_finished = |time: &str| -> Result<()> {
+            let deployment = self.journal.retry(format_args!("get {path} in {}", self.cluster), || self.get(&path))?;
+            let status = &deployment["status"];
+            ensure!(is_rollout_finished(status), "the Deployment of {} has this status {time}: {status}", self.cluster);
+            Ok(())
+        };
+        set_deadline(SHORT_DEADLINE_SECONDS)?;
+        self.journal.retry(format_args!("see the end of the rollout in {}", self.cluster), || {
+            // The requests wake the cluster.
+            self.verify()?;
+            let deployment = self.get(&path)?;
+            let status = &deployment["status"];
+            let is_current = status["observedGeneration"] == deployment["metadata"]["generation"];
+            ensure!(is_current && is_rollout_finished(status), "its status is {status}");
+            Ok(())
+        })?;
+        sleep()?;
+        std::thread::sleep(Duration::from_secs(3 * SHORT_DEADLINE_SECONDS));
+        check_finished("in its sleep")?;
+        self.verify()?;
+        check_finished("after its wake")?;
+        set_deadline(DEFAULT_DEADLINE_SECONDS)
+    }
+}
+
+/// Whether a Deployment with this status is neither progressing nor has exceeded its deadline.
+fn is_rollout_finished(status: &Value) -> bool {
+    let mut conditions = status["conditions"].as_array().into_iter().flatten();
+    conditions.any(|condition| condition["type"] == "Progressing" && condition["reason"] == ROLLOUT_FINISHED)
 }
