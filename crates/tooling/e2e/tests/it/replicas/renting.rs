@@ -2,6 +2,7 @@
 
 mod deployment;
 mod outages;
+mod releases;
 mod rows;
 
 use super::MAX_FAILOVER_TIME;

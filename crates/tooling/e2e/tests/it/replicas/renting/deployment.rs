@@ -55,6 +55,17 @@ impl Deployment {
     /// `flags` are passed to both replicas. Each bidder has capacity for one node.
     pub(super) fn start(hub: &Hub, bidder_count: u8, flags: &[&str]) -> Result<Self> {
         let artifacts = Artifacts::from_environment()?;
+        Self::start_with_programs(hub, [&artifacts; 2], bidder_count, flags)
+    }
+
+    /// Like [`Self::start`], with the programs of each replica. The bidders and the link relay run this release.
+    pub(super) fn start_with_programs(
+        hub: &Hub,
+        programs: [&Artifacts; 2],
+        bidder_count: u8,
+        flags: &[&str],
+    ) -> Result<Self> {
+        let artifacts = Artifacts::from_environment()?;
         let hosts = [hub.add_public_host(1, &[API_PORT])?, hub.add_public_host(2, &[API_PORT])?];
         let bidder_hosts = (0..bidder_count).map(|index| hub.add_host(11 + index)).collect::<Result<Vec<_>>>()?;
         let postgres = Postgres::start()?;
@@ -78,11 +89,12 @@ impl Deployment {
             "--default-node-provider=market",
             "--max-local-nodes=0",
         ];
-        let start_replica = |host: &Host, launch: &Launch| {
+        let start_replica = |index: usize, launch: &Launch| {
+            let host = &hosts[index];
             let listen = format!("--listen={}", api_address(host));
             let mut flags: Vec<&str> = launch.flags.iter().map(String::as_str).chain([&*listen]).collect();
             flags.retain(|flag| *flag != "--gateway-listen=127.0.0.1:0");
-            let mut env = TestEnv::without_server(artifacts.clone(), &flags)?;
+            let mut env = TestEnv::without_server(programs[index].clone(), &flags)?;
             env.set_launcher(&host.launcher().iter().map(String::as_str).collect::<Vec<_>>());
             shared.start_replica(&env, None)?;
             anyhow::Ok(env)
@@ -96,9 +108,9 @@ impl Deployment {
         let network = Network::local_on(HUB_IP)?;
         let relay = LinkRelay::start(&artifacts, HUB_IP.into(), &Launch::default())?;
         let mut second_replica = None;
-        let market = Market::start_with_gateway(artifacts.clone(), network, relay, options, |launch| {
-            let first_replica = start_replica(&hosts[0], launch)?;
-            second_replica = Some(start_replica(&hosts[1], launch)?);
+        let market = Market::start_with_gateway(artifacts, network, relay, options, |launch| {
+            let first_replica = start_replica(0, launch)?;
+            second_replica = Some(start_replica(1, launch)?);
             GatewayEnv::connect(first_replica)
         })?;
         let deployment = Self {

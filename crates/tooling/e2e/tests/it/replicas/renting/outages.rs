@@ -4,14 +4,18 @@ mod long {
     use crate::replicas::MAX_FAILOVER_TIME;
     use crate::replicas::fleet::signal;
     use crate::replicas::renting::deployment::{Deployment, Owner};
+    use crate::replicas::renting::releases::earlier_artifacts;
     use crate::replicas::renting::{Fault, Scenario};
     use anyhow::{Context, Result, ensure};
-    use e2e::IMAGE;
     use e2e::hosts::with_hub;
+    use e2e::{Artifacts, IMAGE};
     use rustix::process::{Pid, Signal, kill_process};
     use std::fs;
+    use std::path::Path;
     use std::time::{Duration, Instant};
 
+    /// The directory with the programs of another release, which then runs the replicas.
+    const OTHER_RELEASE: &str = "E2E_OUTAGE_RELEASE";
     /// It exceeds the lease of a replica, and the grace period of the node.
     const FREEZE_TIME: Duration = Duration::from_secs(45);
     const GRACE_PERIOD_FLAG: &str = "--market-grace-period=40s";
@@ -81,8 +85,12 @@ mod long {
 
     #[test]
     fn frozen_servers_and_a_killed_leader_release_no_vm_and_lose_no_write() -> Result<()> {
+        let programs = match std::env::var_os(OTHER_RELEASE) {
+            Some(directory) => earlier_artifacts(Path::new(&directory))?,
+            None => Artifacts::from_environment()?,
+        };
         with_hub(|hub| {
-            let deployment = Deployment::start(hub, 1, &[GRACE_PERIOD_FLAG])?;
+            let deployment = Deployment::start_with_programs(hub, [&programs; 2], 1, &[GRACE_PERIOD_FLAG])?;
             let manifest = include_str!("../../manifests/rows-in-file.yaml").replace("IMAGE", IMAGE);
             let scenario = Scenario::start(&deployment, Owner::Leader, |kubectl| kubectl.apply(&manifest))?;
             for target in [Target::Store, Target::Replicas, Target::Relay] {
