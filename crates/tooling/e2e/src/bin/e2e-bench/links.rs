@@ -4,16 +4,19 @@ mod accounts;
 mod cluster;
 mod deployment;
 mod failover;
+mod overload;
 pub(crate) mod simulator;
+mod throttle;
 mod usage;
+mod writers;
 
 use accounts::Accounts;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
 use cluster::Cluster;
 use deployment::{Deployment, REPLICAS};
 use e2e::{WAIT_TIMEOUT, until};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use usage::{CpuMeter, ReplicaUsage};
 
@@ -42,16 +45,54 @@ pub(crate) struct Options {
     /// Copy the logs of the replicas, the bidders and the nodes to this directory
     #[arg(long, value_name = "DIR")]
     logs: Option<PathBuf>,
+    /// Instead, throttle the replicas to each of these loads, kill the leader, and freeze the store, the link relay and
+    /// the replicas. Each load gets a new deployment
+    #[arg(
+        long,
+        value_name = "PERCENT",
+        num_args = 0..,
+        value_delimiter = ',',
+        default_missing_values = ["50", "80", "120"],
+        value_parser = clap::value_parser!(u16).range(10..=200)
+    )]
+    overload: Vec<u16>,
 }
 
 pub(crate) fn run(options: &Options) -> Result<()> {
+    if options.overload.is_empty() {
+        return with_deployment(options, options.logs.as_deref(), |deployment| measure(deployment, options));
+    }
+    let mut failed_loads = Vec::new();
+    for &load_percent in &options.overload {
+        let logs = options.logs.as_ref().map(|directory| directory.join(load_percent.to_string()));
+        let result = with_deployment(options, logs.as_deref(), |deployment| {
+            let clusters = join(deployment, options)?;
+            usage::wait_for_idle_ticket(deployment)?;
+            overload::run(deployment, &clusters, load_percent, Duration::from_secs(options.seconds))
+        });
+        if let Err(error) = result {
+            println!("\nThe run at a load of {load_percent}% has failed: {error:#}");
+            failed_loads.push(load_percent);
+        }
+    }
+    ensure!(failed_loads.is_empty(), "the runs at the loads {failed_loads:?} have failed");
+    println!("\nAll checks passed at the loads {:?}.", options.overload);
+    Ok(())
+}
+
+/// Runs `work` on a new deployment, and then copies its logs to `logs`.
+fn with_deployment(
+    options: &Options,
+    logs: Option<&Path>,
+    work: impl FnOnce(&mut Deployment) -> Result<()>,
+) -> Result<()> {
     eprintln!("==> starting PostgreSQL, the link relay, the bidders and {REPLICAS} replicas");
-    let deployment = Deployment::start(options.nodes, &options.serve_flag)?;
-    let result = measure(&deployment, options);
+    let mut deployment = Deployment::start(options.nodes, &options.serve_flag)?;
+    let result = work(&mut deployment);
     if result.is_err() {
         usage::print_diagnostics(&deployment);
     }
-    let saved = options.logs.as_deref().map_or(Ok(()), |directory| deployment.save_logs(directory));
+    let saved = logs.map_or(Ok(()), |directory| deployment.save_logs(directory));
     result.and(saved)?;
     deployment.teardown()
 }

@@ -68,15 +68,28 @@ fn is_vmm(pid: u32) -> bool {
     arguments.split(|byte| *byte == 0).any(|argument| argument == b"-smp")
 }
 
+/// The CPU time of these processes since their start. Fails if one has been reaped.
+pub(crate) fn milliseconds_of(pids: &[u32]) -> Result<f64> {
+    let mut ticks = 0;
+    for pid in pids {
+        ticks += read_process(*pid).with_context(|| format!("process {pid} has exited"))?.ticks;
+    }
+    Ok(ticks as f64 * MILLISECONDS_PER_TICK)
+}
+
+fn read_process(pid: u32) -> Option<ProcessTime> {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    // These are the fields from the third on. See proc_pid_stat(5).
+    let fields: Vec<_> = stat.rsplit_once(')')?.1.split_whitespace().collect();
+    let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
+    let (parent, user_ticks, system_ticks) = (field(4)?, field(14)?, field(15)?);
+    Some(ProcessTime { parent: parent.try_into().ok()?, ticks: user_ticks + system_ticks })
+}
+
 fn read_processes() -> Result<BTreeMap<u32, ProcessTime>> {
     let read = |entry: fs::DirEntry| {
-        let pid = entry.file_name().to_str()?.parse().ok()?;
-        let stat = fs::read_to_string(entry.path().join("stat")).ok()?;
-        // These are the fields from the third on. See proc_pid_stat(5).
-        let fields: Vec<_> = stat.rsplit_once(')')?.1.split_whitespace().collect();
-        let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
-        let (parent, user_ticks, system_ticks) = (field(4)?, field(14)?, field(15)?);
-        Some((pid, ProcessTime { parent: parent.try_into().ok()?, ticks: user_ticks + system_ticks }))
+        let pid: u32 = entry.file_name().to_str()?.parse().ok()?;
+        Some((pid, read_process(pid)?))
     };
     Ok(fs::read_dir("/proc")?.flatten().filter_map(read).collect())
 }

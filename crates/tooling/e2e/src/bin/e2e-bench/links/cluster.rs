@@ -11,10 +11,11 @@ use e2e::replication::clients_of;
 use jiff::Timestamp;
 use replicas::Shard;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const CLUSTER_NAME: &str = "shop";
+const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const SERVICES: &str = "/api/v1/namespaces/default/services";
 const STATEFUL_SETS: &str = "/apis/apps/v1/namespaces/default/statefulsets";
@@ -22,6 +23,7 @@ const INGRESSES: &str = "/apis/networking.k8s.io/v1/namespaces/default/ingresses
 const NODE_LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
+#[derive(Clone)]
 pub(super) struct Cluster {
     /// The handle of its account.
     pub(super) handle: String,
@@ -95,11 +97,26 @@ impl Cluster {
 
     /// Writes durably to the volume of one Pod, which needs its node's tunnel and disk.
     pub(super) async fn write(&self, ordinal: usize) -> Result<()> {
-        let path = format!("{PODS}/kv-{ordinal}:80/proxy/probe");
+        self.write_key(ordinal, "probe").await
+    }
+
+    /// Like [`Self::write`], to the file `key`.
+    pub(super) async fn write_key(&self, ordinal: usize, key: &str) -> Result<()> {
+        let path = format!("{PODS}/kv-{ordinal}:80/proxy/{key}");
         let request = self.client.raw(http::Method::PUT, &path, "text/plain", Timestamp::now().to_string().into());
         let status = tokio::time::timeout(WRITE_TIMEOUT, request).await??.status();
         ensure!(status.is_success(), "the response has the status {status}");
         Ok(())
+    }
+
+    pub(super) async fn create_config_map(&self, name: &str) -> Result<()> {
+        let object = json!({"metadata": {"name": name}});
+        tokio::time::timeout(WRITE_TIMEOUT, self.client.post_json::<Value>(CONFIG_MAPS, &object)).await??;
+        Ok(())
+    }
+
+    pub(super) fn config_map_names(&self) -> Result<BTreeSet<String>> {
+        self.list(CONFIG_MAPS)?.iter().map(|object| string(&object["metadata"]["name"])).collect()
     }
 }
 

@@ -4,6 +4,8 @@ use anyhow::Result;
 use clap::Args;
 use e2e::{Streaming, WAIT_TIMEOUT};
 use simulated_node::Simulator;
+use std::ffi::OsString;
+use std::fs;
 use std::io;
 use std::path::PathBuf;
 use std::process::Command;
@@ -44,6 +46,15 @@ impl SimulatorProcess {
 
     pub(super) fn bidder_flag(&self) -> String {
         format!("--test-simulated-nodes={}", self.directory.path().display())
+    }
+
+    /// Lists the machines that the bidder has started and not released. Each has a file.
+    pub(super) fn machine_ids(&self) -> Result<Vec<OsString>> {
+        let mut ids = Vec::new();
+        for entry in fs::read_dir(self.directory.path().join("machines"))? {
+            ids.push(entry?.file_name());
+        }
+        Ok(ids)
     }
 
     pub(super) fn log_file(&self) -> PathBuf {

@@ -153,7 +153,7 @@ pub(super) fn report_steady_state(
 }
 
 /// A node dials the gateway's ticket first, and closes that connection some time after it has moved to its owner.
-fn wait_for_idle_ticket(deployment: &Deployment) -> Result<()> {
+pub(super) fn wait_for_idle_ticket(deployment: &Deployment) -> Result<()> {
     eprintln!("==> waiting until no node is connected to the gateway's ticket");
     let leader = deployment.replicas[deployment.initial_owner(Shard::ROOT)?].env().root_kubectl();
     until("the end of the connections at the gateway's ticket", WAIT_TIMEOUT, || {
