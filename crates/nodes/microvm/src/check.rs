@@ -149,7 +149,7 @@ fn check_egress_filter(options: &HostOptions) -> Finding {
 }
 
 fn check_agent(options: &HostOptions) -> Finding {
-    match initramfs::read_agent(options) {
+    match initramfs::read_agent(&options.cache_options()) {
         Ok(bytes) => passed("node agent", format!("{}, {} KiB", options.agent_binary.display(), bytes.len() >> 10)),
         Err(error) => problem(
             "node agent",
@@ -162,7 +162,8 @@ fn check_agent(options: &HostOptions) -> Finding {
 
 fn check_kernel_package(options: &HostOptions) -> Finding {
     const NAME: &str = "kernel package";
-    match kernel::cached(options) {
+    let cache = options.cache_options();
+    match kernel::cached(&cache) {
         Ok(Some(kernel)) if kernel.module_drive().is_none() => {
             let detail =
                 "the cached kernel lacks the modules that Pods load; the server will try to fetch them".to_owned();
@@ -176,14 +177,14 @@ fn check_kernel_package(options: &HostOptions) -> Finding {
             return problem(NAME, Severity::Error, runtime::error_chain(&error), "check --cache and --kernel");
         }
     }
-    match kernel::check_source(options, &std::env::temp_dir()) {
+    match kernel::check_source(&cache, &std::env::temp_dir()) {
         Ok(Some(source)) => return passed(NAME, source),
         Ok(None) => {}
         Err(error) => {
             return problem(NAME, Severity::Error, runtime::error_chain(&error), kernel::install_hint());
         }
     }
-    match kernel::find_package_name(options, &std::env::temp_dir()) {
+    match kernel::find_package_name(&cache, &std::env::temp_dir()) {
         Ok(package) => passed(NAME, format!("{package} can be fetched")),
         Err(error) => problem(
             NAME,

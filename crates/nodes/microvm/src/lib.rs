@@ -2,7 +2,7 @@
 //!
 //! A machine consists of a directory in the state directory and a detached QEMU process. Machines outlive the provider:
 //! a new [`HostProvider`] reads their records and adopts their processes. The kernel and initramfs are prepared once
-//! ([`HostProvider::prepare`]) and cached.
+//! ([`HostProvider::prepare`]) by `microvm_images`, and cached.
 //!
 //! A node's machine can be [suspended](HostProvider::suspend) to disk, and then has no process.
 //!
@@ -15,17 +15,11 @@ mod changed_blocks;
 mod check;
 mod console;
 mod disk_throttle;
-mod error;
-mod file_system;
-mod files;
 mod firecracker;
 mod guest;
-mod guest_image;
 mod hotplug;
-mod initramfs;
 mod inventory;
 mod iso9660;
-mod kernel;
 mod launch;
 mod machine;
 mod monitor;
@@ -33,7 +27,6 @@ mod network;
 mod options;
 mod platform;
 mod prepared;
-mod program;
 mod provider;
 mod qemu;
 mod record;
@@ -42,24 +35,23 @@ mod seed;
 mod standalone;
 mod suspension;
 mod template;
-mod tools_drive;
 mod vm;
 mod vmm;
 
+use microvm_images::{files, initramfs, kernel, program, tools_drive};
+
 pub use acceleration::Acceleration;
 pub use check::{Finding, Severity, available_memory_mib, check_host};
-pub use error::Error;
 pub use firecracker::Firecracker;
 pub use guest::Size;
-pub use guest_image::{DebianImageOptions, GuestImage};
 pub use inventory::{Inventory, selected_acceleration};
 pub use ipnet::Ipv4Net;
-pub use kernel::{KernelMirror, KernelSource, RefreshedKernel, refresh_kernel};
+pub use microvm_images::{DebianImageOptions, Error, GuestImage, KernelMirror, KernelSource, RefreshedKernel};
 pub use network::egress::EgressOptions;
 pub use network::switch::run_switch_if_invoked;
 pub use node_api::Architecture;
 pub use options::{AccelerationChoice, CpuFeatures, HostOptions};
-pub use prepared::{prepare_host as prepare, prepare_with};
+pub use prepared::{prepare_host as prepare, prepare_with, refresh_kernel};
 pub use provider::HostProvider;
 pub use record::Timings;
 pub use sandbox::{Confinement, Delegation};

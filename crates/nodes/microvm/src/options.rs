@@ -1,6 +1,7 @@
 //! Paths, limits and timeouts of the provider that runs each node as a QEMU VM (a *machine*) on this host.
 
-use crate::{Acceleration, Architecture, EgressOptions, KernelSource, platform, qemu};
+use crate::{Acceleration, Architecture, EgressOptions, KernelSource, kernel, platform, qemu};
+use microvm_images::CacheOptions;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -95,30 +96,31 @@ impl HostOptions {
     /// Creates options with the default limits, for guests of the host's architecture.
     #[must_use]
     pub fn new(state_dir: impl Into<PathBuf>, cache_dir: impl Into<PathBuf>, agent_binary: impl Into<PathBuf>) -> Self {
+        let cache = CacheOptions::new(cache_dir, agent_binary);
         Self {
             state_dir: state_dir.into(),
-            cache_dir: cache_dir.into(),
-            agent_binary: agent_binary.into(),
+            cache_dir: cache.cache_dir,
+            agent_binary: cache.agent_binary,
             image_archives: Vec::new(),
             insecure_registries: Vec::new(),
             egress: EgressOptions::default(),
             default_disk_mib: 20 << 10,
             acceleration: AccelerationChoice::Probe,
             qemu: default_qemu(Architecture::NATIVE),
-            kernel_package: platform::kernel_package(Architecture::NATIVE),
-            kernel_source: KernelSource::Auto,
+            kernel_package: cache.kernel_package,
+            kernel_source: cache.kernel_source,
             max_machines: 64,
             max_cpus: 64,
             min_memory_mib: 96,
             memory_overhead_mib: 128,
             memory_reserve_mib: 256,
             min_free_state_mib: 64,
-            min_free_cache_mib: 384,
+            min_free_cache_mib: cache.min_free_cache_mib,
             max_log_bytes: 1 << 20,
-            max_initramfs: 4,
+            max_initramfs: cache.max_initramfs,
             max_templates: 8,
             open_timeout: Duration::from_secs(20),
-            fetch_timeout: Duration::from_secs(300),
+            fetch_timeout: cache.fetch_timeout,
             kvm_probe_timeout: Duration::from_secs(8),
             tcg_probe_timeout: Duration::from_secs(90),
             monitor_timeout: Duration::from_secs(20),
@@ -132,13 +134,26 @@ impl HostOptions {
     /// than the host's are emulated.
     #[must_use]
     pub fn with_architecture(self, architecture: Architecture) -> Self {
-        Self { qemu: default_qemu(architecture), kernel_package: platform::kernel_package(architecture), ..self }
+        Self { qemu: default_qemu(architecture), kernel_package: kernel::default_package(architecture), ..self }
     }
 
     /// The guests' architecture: the one in the name of [`Self::kernel_package`], or else the host's.
     #[must_use]
     pub fn architecture(&self) -> Architecture {
-        self.kernel_package.split('-').find_map(|word| word.parse().ok()).unwrap_or(Architecture::NATIVE)
+        kernel::package_architecture(&self.kernel_package)
+    }
+
+    pub(crate) fn cache_options(&self) -> CacheOptions {
+        CacheOptions {
+            cache_dir: self.cache_dir.clone(),
+            agent_binary: self.agent_binary.clone(),
+            kernel_package: self.kernel_package.clone(),
+            kernel_source: self.kernel_source.clone(),
+            min_free_cache_mib: self.min_free_cache_mib,
+            max_initramfs: self.max_initramfs,
+            fetch_timeout: self.fetch_timeout,
+            probe_timeout: self.kvm_probe_timeout.saturating_add(self.tcg_probe_timeout),
+        }
     }
 
     pub(crate) fn networks_dir(&self) -> PathBuf {
@@ -156,4 +171,14 @@ fn default_qemu(architecture: Architecture) -> PathBuf {
         && Path::new(RHEL_QEMU).exists()
         && !qemu::resolve_program(&program).is_absolute();
     if has_only_rhel_qemu { RHEL_QEMU.into() } else { program }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_provider_and_an_image_build_use_the_cache_with_the_same_defaults() {
+        assert_eq!(HostOptions::new("state", "cache", "agent").cache_options(), CacheOptions::new("cache", "agent"));
+    }
 }

@@ -1,4 +1,4 @@
-//! The QEMU machine and the Debian packages for the guests of each architecture.
+//! The QEMU machine and its Debian package for the guests of each architecture.
 
 use crate::{Acceleration, CpuFeatures};
 use node_api::Architecture;
@@ -61,9 +61,4 @@ impl Platform {
 /// The name of the QEMU program.
 pub(crate) fn qemu_program(architecture: Architecture) -> String {
     format!("qemu-system-{}", architecture.machine_name())
-}
-
-/// The meta package of Debian's cloud kernel.
-pub(crate) fn kernel_package(architecture: Architecture) -> String {
-    format!("linux-image-cloud-{architecture}")
 }

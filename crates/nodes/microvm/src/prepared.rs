@@ -4,10 +4,10 @@
 
 use crate::guest::Hardware;
 use crate::{
-    Acceleration, Confinement, CpuFeatures, Error, HostOptions, Severity, Size, acceleration, check, files, initramfs,
-    kernel, template,
+    Acceleration, Confinement, CpuFeatures, Error, HostOptions, RefreshedKernel, Severity, Size, acceleration, check,
+    initramfs, kernel, template,
 };
-use std::fs::{self, File};
+use std::fs;
 use std::path::PathBuf;
 
 /// The kernel, initramfs and accelerator for new machines.
@@ -24,14 +24,15 @@ pub(crate) struct BootFiles {
 
 /// Fills the cache while holding its lock. Stops early if `should_continue` returns false.
 pub(crate) fn prepare(options: &HostOptions, should_continue: &dyn Fn() -> bool) -> Result<BootFiles, Error> {
+    let cache = options.cache_options();
     // Run the cheap checks first.
-    initramfs::read_agent(options)?;
+    initramfs::read_agent(&cache)?;
     for archive in &options.image_archives {
         fs::File::open(archive).map_err(Error::file("read the image archive", archive))?;
     }
-    let _lock = lock_cache(options, should_continue)?;
-    let kernel = kernel::ensure_with_module_drive(options)?;
-    let initramfs = initramfs::ensure(options, &kernel)?;
+    let _lock = cache.lock(should_continue)?;
+    let kernel = kernel::ensure_with_module_drive(&cache)?;
+    let initramfs = initramfs::ensure(&cache, &kernel)?;
     let acceleration = acceleration::choose(options, &kernel, should_continue)?;
     let confinement = Confinement::probe().map_err(Error::file("confine", &options.qemu))?;
     let has_balloon = !matches!(confinement, Confinement::Unconfined { .. });
@@ -65,26 +66,17 @@ pub fn prepare_with(options: &HostOptions, size: Size, cpu_features: CpuFeatures
 /// Prepares the kernel and accelerator for a VM with its own initramfs.
 pub(crate) fn prepare_kernel(options: &HostOptions) -> Result<(PathBuf, Acceleration), Error> {
     let should_continue = || true;
-    let _lock = lock_cache(options, &should_continue)?;
-    let kernel = kernel::ensure(options)?;
+    let cache = options.cache_options();
+    let _lock = cache.lock(&should_continue)?;
+    let kernel = kernel::ensure(&cache)?;
     let acceleration = acceleration::choose(options, &kernel, &should_continue)?;
     Ok((kernel.image, acceleration))
 }
 
-/// Returns the cached kernel, and fetches it if necessary.
-pub(crate) fn ensure_kernel(options: &HostOptions) -> Result<kernel::Kernel, Error> {
-    let _lock = lock_cache(options, &|| true)?;
-    kernel::ensure(options)
-}
-
-/// Locks the cache until the returned file is dropped, and removes stale temporary files.
-fn lock_cache(options: &HostOptions, should_continue: &dyn Fn() -> bool) -> Result<File, Error> {
-    files::create_dir(&options.cache_dir)?;
-    let path = options.cache_dir.join("lock");
-    let timeout = options.fetch_timeout + options.kvm_probe_timeout + options.tcg_probe_timeout;
-    let lock = files::lock(&path, timeout, should_continue)?.ok_or(Error::Locked { path, limit: timeout })?;
-    for dir in ["", "kernels", "initramfs"] {
-        files::remove_temp_files(&options.cache_dir.join(dir))?;
-    }
-    Ok(lock)
+/// Replaces the cached kernel with the newest one of its source. Providers that are opened later use it. Blocks.
+///
+/// # Errors
+/// When the kernel cannot be fetched or verified, or lacks a module. The cached kernel then stays in use.
+pub fn refresh_kernel(options: &HostOptions) -> Result<RefreshedKernel, Error> {
+    kernel::refresh(&options.cache_options())
 }

@@ -6,7 +6,6 @@ pub(crate) mod end;
 mod overlay;
 
 use crate::guest::{CONSOLE_FILE, QEMU_LOG_FILE, RECORD_FILE, SEED_FILE, process_name};
-use crate::guest_image::FileVersion;
 use crate::iso9660::{self, File};
 use crate::machine::now_ms;
 use crate::platform::Platform;
@@ -18,6 +17,7 @@ use crate::vmm::{self, LogWriters};
 use crate::{Acceleration, Architecture, Error, GuestImage, HostOptions, files, launch, network};
 use compute_api::VmRequest;
 use compute_api::vm::MAX_USER_DATA_BYTES;
+use microvm_images::FileVersion;
 use os_linux::process::Process;
 use std::path::Path;
 

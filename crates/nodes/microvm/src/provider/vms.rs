@@ -26,7 +26,7 @@ impl HostProvider {
     /// When `program` is not an executable of the host's architecture, or the drive cannot be written.
     pub async fn set_guest_image(&self, image: GuestImage, program: &Path) -> Result<(), Error> {
         let (options, program) = (self.inner.options.clone(), program.to_owned());
-        let tools = run_blocking(move || ToolsDrive::ensure(&options, &program)).await??;
+        let tools = run_blocking(move || ToolsDrive::ensure(&options.cache_options(), &program)).await??;
         *self.inner.vm_drives.lock() = Some(Arc::new(SharedDrives { image, tools }));
         Ok(())
     }

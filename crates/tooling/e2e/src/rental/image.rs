@@ -64,7 +64,8 @@ pub fn guest_image() -> Result<PathBuf> {
     }
     let mut hasher = DefaultHasher::new();
     // The cache key covers the code that builds the image, and the programs.
-    (include_str!("image.rs"), include_str!("../../../../nodes/microvm/src/guest_image/init.sh")).hash(&mut hasher);
+    (include_str!("image.rs"), include_str!("../../../../nodes/microvm-images/src/guest_image/init.sh"))
+        .hash(&mut hasher);
     FILES.hash(&mut hasher);
     for path in PROGRAMS {
         let metadata = fs::metadata(path).with_context(|| format!("{path} is missing; run `cargo xtask e2e`"))?;

@@ -32,7 +32,7 @@ fn entries_are_aligned_and_named() {
 #[test]
 fn an_agent_that_cannot_be_pid_1_is_refused_with_a_reason() {
     let dir = tempfile::tempdir().unwrap();
-    let agent_error = |path: &Path| read_agent(&HostOptions::new("", "", path)).unwrap_err().to_string();
+    let agent_error = |path: &Path| read_agent(&CacheOptions::new("", path)).unwrap_err().to_string();
     assert!(agent_error(&dir.path().join("absent")).contains("No such file"));
     assert!(agent_error(dir.path()).contains("not a file"));
     let script = dir.path().join("script");
@@ -41,6 +41,6 @@ fn an_agent_that_cannot_be_pid_1_is_refused_with_a_reason() {
     // The test executable is dynamically linked.
     assert!(agent_error(&std::env::current_exe().unwrap()).contains("dynamically"));
     let foreign = *Architecture::ALL.iter().find(|architecture| **architecture != Architecture::NATIVE).unwrap();
-    let options = HostOptions::new("", "", std::env::current_exe().unwrap()).with_architecture(foreign);
+    let options = CacheOptions::new("", std::env::current_exe().unwrap()).with_architecture(foreign);
     assert!(read_agent(&options).unwrap_err().to_string().ends_with(&format!("but the guests are {foreign}")));
 }

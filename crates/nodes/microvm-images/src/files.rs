@@ -17,13 +17,13 @@ pub(crate) const TEMP_PREFIX: &str = ".unfinished-";
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns a unique temporary path in `dir`.
-pub(crate) fn temp_path(dir: &Path) -> PathBuf {
+pub fn temp_path(dir: &Path) -> PathBuf {
     static NEXT_ID: AtomicU64 = AtomicU64::new(0);
     dir.join(format!("{TEMP_PREFIX}{}-{}", std::process::id(), NEXT_ID.fetch_add(1, Ordering::Relaxed)))
 }
 
 /// Creates a temporary directory in `parent` that [`remove_temp_files`] keeps until the returned file is closed.
-pub(crate) fn create_locked_temp_dir(parent: &Path) -> Result<(PathBuf, File), Error> {
+pub fn create_locked_temp_dir(parent: &Path) -> Result<(PathBuf, File), Error> {
     loop {
         let path = temp_path(parent);
         create_dir(&path)?;
@@ -38,7 +38,7 @@ pub(crate) fn create_locked_temp_dir(parent: &Path) -> Result<(PathBuf, File), E
 
 /// Removes temporary files left by interrupted processes. The caller must ensure that none is in use, except for the
 /// directories of [`create_locked_temp_dir`].
-pub(crate) fn remove_temp_files(dir: &Path) -> Result<(), Error> {
+pub fn remove_temp_files(dir: &Path) -> Result<(), Error> {
     let Ok(entries) = fs::read_dir(dir) else { return Ok(()) };
     for entry in entries {
         let entry = entry.map_err(Error::file("read", dir))?;
@@ -56,18 +56,18 @@ pub(crate) fn remove_temp_files(dir: &Path) -> Result<(), Error> {
 }
 
 /// Creates a directory and its parents with mode 0700.
-pub(crate) fn create_dir(path: &Path) -> Result<(), Error> {
+pub fn create_dir(path: &Path) -> Result<(), Error> {
     use std::os::unix::fs::DirBuilderExt;
     fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(Error::file("create the directory", path))
 }
 
 /// Replaces a file atomically and durably.
-pub(crate) fn write_atomically(path: &Path, chunks: &[&[u8]]) -> Result<(), Error> {
+pub fn write_atomically(path: &Path, chunks: &[&[u8]]) -> Result<(), Error> {
     write_with_durability(path, chunks, Durability::Full)
 }
 
 /// Replaces a file atomically, with the fsyncs that `durability` selects.
-pub(crate) fn write_with_durability(path: &Path, chunks: &[&[u8]], durability: Durability) -> Result<(), Error> {
+pub fn write_with_durability(path: &Path, chunks: &[&[u8]], durability: Durability) -> Result<(), Error> {
     let write = || {
         let staged = AtomicFile::new(path).durability(durability).temporary_affixes(TEMP_PREFIX, "").stage()?;
         chunks.iter().try_for_each(|chunk| staged.append(chunk))?;
@@ -77,17 +77,17 @@ pub(crate) fn write_with_durability(path: &Path, chunks: &[&[u8]], durability: D
 }
 
 /// Creates a file with this mode. Fails if it exists.
-pub(crate) fn create(path: &Path, mode: u32) -> Result<File, Error> {
+pub fn create(path: &Path, mode: u32) -> Result<File, Error> {
     OpenOptions::new().write(true).create_new(true).mode(mode).open(path).map_err(Error::file("create", path))
 }
 
 /// Makes renames and removals in a directory durable.
-pub(crate) fn sync_dir(dir: &Path) -> Result<(), Error> {
+pub fn sync_dir(dir: &Path) -> Result<(), Error> {
     durable_files::sync(dir).map_err(Error::file("sync the directory", dir))
 }
 
 /// Removes a file or directory tree. Succeeds if it does not exist.
-pub(crate) fn remove(path: &Path) -> Result<(), Error> {
+pub fn remove(path: &Path) -> Result<(), Error> {
     let removed = match fs::symlink_metadata(path) {
         Ok(metadata) if metadata.is_dir() => fs::remove_dir_all(path),
         Ok(_) => fs::remove_file(path),
@@ -100,7 +100,7 @@ pub(crate) fn remove(path: &Path) -> Result<(), Error> {
 }
 
 /// Removes the oldest entries of `dir`, except `retained`, until at most `max_entries` remain.
-pub(crate) fn evict_oldest(dir: &Path, retained: &Path, max_entries: usize) -> Result<(), Error> {
+pub fn evict_oldest(dir: &Path, retained: &Path, max_entries: usize) -> Result<(), Error> {
     let mut others = Vec::new();
     for entry in fs::read_dir(dir).map_err(Error::file("read", dir))? {
         let path = entry.map_err(Error::file("read", dir))?.path();
@@ -122,7 +122,7 @@ pub(crate) fn evict_oldest(dir: &Path, retained: &Path, max_entries: usize) -> R
 
 /// Acquires an exclusive lock, which lasts until the file is closed. Returns `None` after `timeout`, and fails if
 /// `should_continue` returns false while waiting.
-pub(crate) fn lock(path: &Path, timeout: Duration, should_continue: &dyn Fn() -> bool) -> Result<Option<File>, Error> {
+pub fn lock(path: &Path, timeout: Duration, should_continue: &dyn Fn() -> bool) -> Result<Option<File>, Error> {
     let file = OpenOptions::new()
         .create(true)
         .append(true)
@@ -144,7 +144,7 @@ pub(crate) fn lock(path: &Path, timeout: Duration, should_continue: &dyn Fn() ->
 }
 
 /// Fails if the disk of `dir` has less than `needed_mib` free.
-pub(crate) fn require_free_space(dir: &Path, needed_mib: u64) -> Result<(), Error> {
+pub fn require_free_space(dir: &Path, needed_mib: u64) -> Result<(), Error> {
     let free_mib = free_mib(dir)?;
     if free_mib < needed_mib {
         return Err(Error::LowDisk { path: dir.to_owned(), free_mib, needed_mib });
@@ -153,7 +153,7 @@ pub(crate) fn require_free_space(dir: &Path, needed_mib: u64) -> Result<(), Erro
 }
 
 /// Free space for this user, in MiB.
-pub(crate) fn free_mib(dir: &Path) -> Result<u64, Error> {
+pub fn free_mib(dir: &Path) -> Result<u64, Error> {
     let stats = rustix::fs::statvfs(dir).map_err(|error| Error::file("measure", dir)(error.into()))?;
     Ok(stats.f_bavail.saturating_mul(stats.f_frsize) >> 20)
 }
@@ -172,7 +172,7 @@ pub(crate) fn sha256_file(path: &Path) -> Result<String, Error> {
 }
 
 /// SHA-256 of bytes, in hexadecimal.
-pub(crate) fn sha256(data: &[u8]) -> String {
+pub fn sha256(data: &[u8]) -> String {
     to_hex(digest::digest(&digest::SHA256, data).as_ref())
 }
 
@@ -185,7 +185,7 @@ fn to_hex(bytes: &[u8]) -> String {
 }
 
 /// Reads the last `max_bytes` bytes of a file as lossy UTF-8.
-pub(crate) fn read_tail(path: &Path, max_bytes: u64) -> std::io::Result<String> {
+pub fn read_tail(path: &Path, max_bytes: u64) -> std::io::Result<String> {
     use std::io::{Seek, SeekFrom};
     let mut file = File::open(path)?;
     let length = file.metadata()?.len();

@@ -1,6 +1,6 @@
 //! Finds the kernel modules in a package and orders them by dependency.
 
-use crate::{Error, HostOptions, files, program};
+use crate::{CacheOptions, Error, files, program};
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -106,7 +106,7 @@ impl ModuleTree {
         &self,
         names: &[&str],
         work_dir: &Path,
-        options: &HostOptions,
+        options: &CacheOptions,
     ) -> Result<Vec<Module>, Error> {
         let mut order = Vec::new();
         for name in names {
@@ -120,7 +120,7 @@ impl ModuleTree {
         &self,
         requested: &str,
         work_dir: &Path,
-        options: &HostOptions,
+        options: &CacheOptions,
     ) -> Result<Option<(&String, &PathBuf)>, Error> {
         if let Some(module) = self.files.get_key_value(requested) {
             return Ok(Some(module));
@@ -138,7 +138,7 @@ impl ModuleTree {
 
     /// Maps aliases to module names by reading every module. A package has no `modules.alias` file, because depmod
     /// generates it on installation.
-    fn aliases(&self, work_dir: &Path, options: &HostOptions) -> Result<&BTreeMap<String, String>, Error> {
+    fn aliases(&self, work_dir: &Path, options: &CacheOptions) -> Result<&BTreeMap<String, String>, Error> {
         if let Some(aliases) = self.aliases.get() {
             return Ok(aliases);
         }
@@ -161,7 +161,7 @@ impl ModuleTree {
         depth: usize,
         order: &mut Vec<Module>,
         work_dir: &Path,
-        options: &HostOptions,
+        options: &CacheOptions,
     ) -> Result<(), Error> {
         let Some((name, path)) = self.resolve(name, work_dir, options)? else { return Ok(()) };
         if order.iter().any(|module| module.name == *name) {
@@ -188,7 +188,7 @@ pub(super) fn module_name(path: &str) -> Option<String> {
 }
 
 /// Reads a module, and decompresses it if necessary.
-pub(super) fn read_module(path: &Path, work_dir: &Path, options: &HostOptions) -> Result<Vec<u8>, Error> {
+pub(super) fn read_module(path: &Path, work_dir: &Path, options: &CacheOptions) -> Result<Vec<u8>, Error> {
     let tool = match path.extension().and_then(|extension| extension.to_str()) {
         Some("xz") => "xz",
         Some("zst") => "zstd",
@@ -296,7 +296,7 @@ mod tests {
     }
 
     fn load_order(tree: &ModuleTree, requested: &[&str]) -> Result<Vec<String>, Error> {
-        let options = HostOptions::new("s", "c", "a");
+        let options = CacheOptions::new("c", "a");
         Ok(tree.with_dependencies(requested, Path::new("."), &options)?.into_iter().map(|module| module.name).collect())
     }
 

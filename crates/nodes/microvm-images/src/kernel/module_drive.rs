@@ -6,7 +6,7 @@
 
 use super::kmod_index;
 use super::modules::{self, ModuleTree};
-use crate::{Error, HostOptions, file_system};
+use crate::{CacheOptions, Error, file_system};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -45,7 +45,7 @@ pub(super) fn build(
     tree: &ModuleTree,
     destination: &Path,
     work_dir: &Path,
-    options: &HostOptions,
+    options: &CacheOptions,
 ) -> Result<(), Error> {
     let (root, image) = (work_dir.join("drive-tree"), work_dir.join("drive-image"));
     let mut infos = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! Errors of the microVM provider.
+//! Errors of this crate and of the microVM provider.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -94,7 +94,8 @@ fn installation_hint(error: &io::Error) -> &'static str {
 
 impl Error {
     /// Returns a `map_err` adapter for a file operation. It reports a full disk as [`Error::DiskFull`].
-    pub(crate) fn file(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
+    #[doc(hidden)]
+    pub fn file(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
         move |source| match source.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::DiskFull(path.to_owned()),
             _ => Self::File { action, path: path.to_owned(), source },

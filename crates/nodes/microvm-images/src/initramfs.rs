@@ -5,7 +5,7 @@
 mod tests;
 
 use crate::kernel::Kernel;
-use crate::{Architecture, Error, HostOptions, files};
+use crate::{Architecture, CacheOptions, Error, files};
 use std::fs;
 use std::path::PathBuf;
 
@@ -18,7 +18,7 @@ const MAX_AGENT_BYTES: u64 = 256 << 20;
 
 /// Returns the path of the initramfs for this agent and kernel, building it if necessary. The caller holds the cache
 /// lock.
-pub(crate) fn ensure(options: &HostOptions, kernel: &Kernel) -> Result<PathBuf, Error> {
+pub fn ensure(options: &CacheOptions, kernel: &Kernel) -> Result<PathBuf, Error> {
     let agent = read_agent(options)?;
     let mut archive = CpioArchive::default();
     for directory in ["dev", "proc", "sys", "run", "tmp", "modules"] {
@@ -50,7 +50,7 @@ pub(crate) fn ensure(options: &HostOptions, kernel: &Kernel) -> Result<PathBuf, 
 }
 
 /// Reads the agent and checks that it is a static executable for the guests. Any other file would cause a kernel panic.
-pub(crate) fn read_agent(options: &HostOptions) -> Result<Vec<u8>, Error> {
+pub fn read_agent(options: &CacheOptions) -> Result<Vec<u8>, Error> {
     let path = &options.agent_binary;
     let invalid = |reason: String| Error::Agent { path: path.to_owned(), why: reason };
     let metadata = fs::metadata(path).map_err(|error| invalid(error.to_string()))?;
@@ -92,13 +92,13 @@ fn check_static_executable(elf: &[u8]) -> Result<(), &'static str> {
 
 /// A builder for `newc` cpio archives.
 #[derive(Default)]
-pub(crate) struct CpioArchive {
+pub struct CpioArchive {
     bytes: Vec<u8>,
     entry_count: u32,
 }
 
 impl CpioArchive {
-    pub(crate) fn add(&mut self, name: &str, mode: u32, content: &[u8]) {
+    pub fn add(&mut self, name: &str, mode: u32, content: &[u8]) {
         self.entry_count += 1;
         self.write_entry(name, self.entry_count, mode, content);
     }
@@ -122,7 +122,7 @@ impl CpioArchive {
         self.bytes.resize(self.bytes.len().next_multiple_of(4), 0);
     }
 
-    pub(crate) fn finish(mut self) -> Vec<u8> {
+    pub fn finish(mut self) -> Vec<u8> {
         self.write_entry("TRAILER!!!", 0, 0, b"");
         self.bytes.resize(self.bytes.len().next_multiple_of(512), 0);
         self.bytes

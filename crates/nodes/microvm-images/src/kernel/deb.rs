@@ -1,13 +1,13 @@
 //! Unpacks a `.deb` without dpkg. It is an `ar` archive whose member `data.tar*` holds the files.
 
-use crate::{Error, HostOptions, files, program};
+use crate::{CacheOptions, Error, files, program};
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _};
 use std::path::Path;
 use std::process::Command;
 
 /// Unpacks the files of `package` below `target_dir`.
-pub(super) fn unpack(package: &Path, target_dir: &Path, work_dir: &Path, options: &HostOptions) -> Result<(), Error> {
+pub(super) fn unpack(package: &Path, target_dir: &Path, work_dir: &Path, options: &CacheOptions) -> Result<(), Error> {
     let mut file = File::open(package).map_err(Error::file("read", package))?;
     let size = seek_to_data(&mut file).ok_or_else(|| {
         let path = package.display();

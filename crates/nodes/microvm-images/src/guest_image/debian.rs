@@ -2,7 +2,7 @@
 
 use super::GuestImage;
 use super::build::{self, Parts, ROOTFS_FREE_MIB};
-use crate::{Architecture, Error, file_system, files, kernel, platform};
+use crate::{Architecture, Error, file_system, files, kernel};
 use compute_api::vm_image::ROOTFS_FILE;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -69,7 +69,7 @@ fn run_mmdebstrap(work_dir: &Path, options: &DebianImageOptions) -> Result<(), E
         .args(["--customize-hook", include_str!("debian.sh"), "--customize-hook=sync-out /parts ."])
         .args(["--", DebianImageOptions::SUITE, "/dev/null"])
         .args(&options.mirrors)
-        .env("KERNEL_PACKAGE", platform::kernel_package(Architecture::NATIVE))
+        .env("KERNEL_PACKAGE", kernel::default_package(Architecture::NATIVE))
         .env("MKE2FS_OPTIONS", file_system::MKE2FS_OPTIONS)
         .env("ROOTFS_FREE_MIB", ROOTFS_FREE_MIB.to_string())
         .env("SUITE", DebianImageOptions::SUITE)

@@ -3,13 +3,13 @@
 use super::*;
 
 /// Options for a local kernel in `root` that has every module built in.
-fn local_kernel_options(root: &Path) -> HostOptions {
+fn local_kernel_options(root: &Path) -> CacheOptions {
     fs::create_dir_all(root.join("boot")).unwrap();
     fs::create_dir_all(root.join("lib/modules/1")).unwrap();
     fs::write(root.join("boot/vmlinuz-1"), "image").unwrap();
     let builtin: String = requested_modules().into_values().flatten().map(|name| name + ".ko\n").collect();
     fs::write(root.join("lib/modules/1/modules.builtin"), builtin).unwrap();
-    HostOptions { kernel_source: KernelSource::Local(root.to_owned()), ..HostOptions::new("", root.join("cache"), "") }
+    CacheOptions { kernel_source: KernelSource::Local(root.to_owned()), ..CacheOptions::new(root.join("cache"), "") }
 }
 
 #[test]

@@ -6,7 +6,7 @@
 mod elf;
 
 use crate::guest_image::FileVersion;
-use crate::{Error, HostOptions, file_system, files, program};
+use crate::{CacheOptions, Error, file_system, files, program};
 use compute_api::vm::{TOOLS_DIR, TOOLS_PROGRAM};
 use std::fs::{self, File, Permissions};
 use std::io::ErrorKind;
@@ -26,11 +26,11 @@ const RESOLVER_LIBRARIES: [&str; 3] = ["libnss_files.so.2", "libnss_dns.so.2", "
 
 /// An open drive. It remains usable if another process evicts it from the cache.
 #[derive(Debug)]
-pub(crate) struct ToolsDrive(File);
+pub struct ToolsDrive(File);
 
 impl ToolsDrive {
     /// Opens the drive for `program`, and builds it if it is not cached.
-    pub(crate) fn ensure(options: &HostOptions, program: &Path) -> Result<Self, Error> {
+    pub fn ensure(options: &CacheOptions, program: &Path) -> Result<Self, Error> {
         let (dir, lock_path) = (options.cache_dir.join("tools"), options.cache_dir.join("tools.lock"));
         files::create_dir(&dir)?;
         let limit = options.fetch_timeout;
@@ -60,7 +60,7 @@ impl ToolsDrive {
     }
 
     /// Returns a path at which this process can open the drive.
-    pub(crate) fn path(&self) -> PathBuf {
+    pub fn path(&self) -> PathBuf {
         format!("/proc/self/fd/{}", self.0.as_raw_fd()).into()
     }
 }
@@ -70,7 +70,7 @@ fn find_libraries(
     loader: &Path,
     program: &Path,
     temp_dir: &Path,
-    options: &HostOptions,
+    options: &CacheOptions,
 ) -> Result<Vec<(String, PathBuf)>, Error> {
     let mut command = Command::new(loader);
     let listing = program::run(command.arg("--list").arg(program), temp_dir, options.fetch_timeout)?;

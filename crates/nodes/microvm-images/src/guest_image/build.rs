@@ -5,7 +5,7 @@
 
 use super::{GuestImage, invalid};
 use crate::initramfs::{CpioArchive, DIRECTORY_MODE, EXECUTABLE_MODE, FILE_MODE};
-use crate::{Error, HostOptions, file_system, files, prepared};
+use crate::{CacheOptions, Error, file_system, files, kernel};
 use compute_api::vm_image::{INITRAMFS_FILE, KERNEL_FILE, MANIFEST_FILE, Manifest, PinnedFile, ROOTFS_FILE};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use std::fs::{self, Permissions};
@@ -40,7 +40,7 @@ impl GuestImage {
     /// # Errors
     /// When `dir` is not empty, a file is missing, or no kernel is available.
     pub fn build_from_tree(dir: &Path, root: &Path, cache_dir: &Path) -> Result<Self, Error> {
-        let kernel = prepared::ensure_kernel(&HostOptions::new(PathBuf::new(), cache_dir, PathBuf::new()))?;
+        let kernel = ensure_kernel(&CacheOptions::new(cache_dir, PathBuf::new()))?;
         let modules = ["base", "iso"].iter().filter_map(|set| kernel.manifest.sets.get(*set)).flatten();
         build(dir, false, |work_dir| {
             let rootfs = work_dir.join(ROOTFS_FILE);
@@ -54,6 +54,12 @@ impl GuestImage {
             })
         })
     }
+}
+
+/// Returns the cached kernel, and fetches it if necessary.
+fn ensure_kernel(options: &CacheOptions) -> Result<kernel::Kernel, Error> {
+    let _lock = options.lock(&|| true)?;
+    kernel::ensure(options)
 }
 
 /// Builds an image from the parts that `create_parts` leaves in a temporary directory. `dir` changes atomically. With

@@ -6,7 +6,7 @@
 use super::KernelMirror;
 use super::archive::{self, KernelPackages, Package, field};
 use super::signature::Keyring;
-use crate::{Error, HostOptions, files, program};
+use crate::{CacheOptions, Error, files, program};
 use jiff::Timestamp;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ const MAX_INDEX_BYTES: u64 = 64 << 20;
 const MAX_PACKAGE_BYTES: u64 = 256 << 20;
 
 /// Downloads the kernel package into `work_dir`.
-pub(super) fn fetch(mirror: &KernelMirror, options: &HostOptions, work_dir: &Path) -> Result<Package, Error> {
+pub(super) fn fetch(mirror: &KernelMirror, options: &CacheOptions, work_dir: &Path) -> Result<Package, Error> {
     let client = MirrorClient { mirror, options, work_dir };
     let index = client.fetch_index(&client.fetch_release()?)?;
     KernelPackages::resolve(&options.kernel_package, |name| find_newest(&index, name))?.download(|entry| {
@@ -30,7 +30,7 @@ pub(super) fn fetch(mirror: &KernelMirror, options: &HostOptions, work_dir: &Pat
 
 struct MirrorClient<'a> {
     mirror: &'a KernelMirror,
-    options: &'a HostOptions,
+    options: &'a CacheOptions,
     work_dir: &'a Path,
 }
 

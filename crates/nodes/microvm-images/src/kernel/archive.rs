@@ -1,8 +1,10 @@
 //! Downloads the kernel package with the host's apt, and verifies it against the signed package index.
 
-use crate::{Architecture, Error, HostOptions, files, program};
+use crate::{Architecture, CacheOptions, Error, files, program};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+
+const LOG_TARGET: &str = "microvm::kernel::archive";
 
 /// The prefixes of the packages into which Debian splits a kernel since Linux 7.
 const PART_PREFIXES: [&str; 3] = ["linux-base-", "linux-binary-", "linux-modules-"];
@@ -24,7 +26,7 @@ impl PackageLists {
         Self(Vec::new())
     }
 
-    fn fresh(options: &HostOptions, work_dir: &Path) -> Result<Self, Error> {
+    fn fresh(options: &CacheOptions, work_dir: &Path) -> Result<Self, Error> {
         let root = work_dir.join("apt");
         for dir in ["lists/partial", "cache/archives/partial"] {
             files::create_dir(&root.join(dir))?;
@@ -41,7 +43,7 @@ impl PackageLists {
                 ["APT::Architecture", "APT::Architectures"].map(|key| format!("--option={key}={architecture}")),
             );
         }
-        tracing::info!("fetching package lists");
+        tracing::info!(target: LOG_TARGET, "fetching package lists");
         program::run(lists.command("apt-get").arg("update"), work_dir, options.fetch_timeout)?;
         Ok(lists)
     }
@@ -54,35 +56,35 @@ impl PackageLists {
 }
 
 /// Downloads the newest kernel package into `work_dir`.
-pub(crate) fn fetch(options: &HostOptions, work_dir: &Path) -> Result<Package, Error> {
+pub(crate) fn fetch(options: &CacheOptions, work_dir: &Path) -> Result<Package, Error> {
     match fetch_with(&PackageLists::host(), options, work_dir) {
         Ok(package) => Ok(package),
         Err(error @ Error::Program { .. }) => Err(error),
         Err(first_error) => {
-            tracing::debug!(error = %first_error, "retrying with fresh package lists");
+            tracing::debug!(target: LOG_TARGET, error = %first_error, "retrying with fresh package lists");
             fetch_latest(options, work_dir)
         }
     }
 }
 
 /// Like [`fetch`], but ignores the host's package lists, which may be stale.
-pub(super) fn fetch_latest(options: &HostOptions, work_dir: &Path) -> Result<Package, Error> {
+pub(super) fn fetch_latest(options: &CacheOptions, work_dir: &Path) -> Result<Package, Error> {
     fetch_with(&PackageLists::fresh(options, work_dir)?, options, work_dir)
 }
 
 /// Returns the kernel package's name if the host's package lists have it. Downloads nothing.
-pub(crate) fn find_package_name(options: &HostOptions, work_dir: &Path) -> Result<String, Error> {
+pub fn find_package_name(options: &CacheOptions, work_dir: &Path) -> Result<String, Error> {
     Ok(resolve_with(&PackageLists::host(), options, work_dir)?.image.name)
 }
 
-fn fetch_with(lists: &PackageLists, options: &HostOptions, work_dir: &Path) -> Result<Package, Error> {
+fn fetch_with(lists: &PackageLists, options: &CacheOptions, work_dir: &Path) -> Result<Package, Error> {
     resolve_with(lists, options, work_dir)?.download(|entry| download(lists, entry, options, work_dir))
 }
 
 fn download(
     lists: &PackageLists,
     index_entry: &IndexEntry,
-    options: &HostOptions,
+    options: &CacheOptions,
     work_dir: &Path,
 ) -> Result<PathBuf, Error> {
     let dir = files::temp_path(work_dir);
@@ -108,7 +110,7 @@ fn download(
 }
 
 /// Unpacks a package's files below `target_dir`.
-pub(crate) fn unpack(package: &Path, target_dir: &Path, work_dir: &Path, options: &HostOptions) -> Result<(), Error> {
+pub(crate) fn unpack(package: &Path, target_dir: &Path, work_dir: &Path, options: &CacheOptions) -> Result<(), Error> {
     let mut command = Command::new("dpkg-deb");
     command.arg("--extract").arg(package).arg(target_dir);
     program::run(&mut command, work_dir, options.fetch_timeout).map(drop)
@@ -151,14 +153,14 @@ impl KernelPackages {
     }
 }
 
-fn resolve_with(lists: &PackageLists, options: &HostOptions, work_dir: &Path) -> Result<KernelPackages, Error> {
+fn resolve_with(lists: &PackageLists, options: &CacheOptions, work_dir: &Path) -> Result<KernelPackages, Error> {
     KernelPackages::resolve(&options.kernel_package, |name| query_package(lists, name, options, work_dir))
 }
 
 fn query_package(
     lists: &PackageLists,
     name: &str,
-    options: &HostOptions,
+    options: &CacheOptions,
     work_dir: &Path,
 ) -> Result<IndexEntry, Error> {
     let mut command = lists.command("apt-cache");

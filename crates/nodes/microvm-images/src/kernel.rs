@@ -14,17 +14,18 @@ mod source;
 #[cfg(test)]
 mod tests;
 
-use crate::{Architecture, Error, HostOptions, files};
+use crate::{Architecture, CacheOptions, Error, files};
 use image_file::{ImageFile, find_kernel_image, image_architecture};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-pub(crate) use archive::find_package_name;
+pub use archive::find_package_name;
 pub(crate) use bzimage::unpack_image;
-pub use source::{KernelMirror, KernelSource};
-pub(crate) use source::{check_source, install_hint};
+pub use source::{KernelMirror, KernelSource, check_source, install_hint};
+
+const LOG_TARGET: &str = "microvm::kernel";
 
 /// The format version of the cache directory.
 const CACHE_FORMAT_VERSION: u32 = 3;
@@ -38,7 +39,7 @@ const MODULE_DRIVE_FILE: &str = "modules.ext4";
 
 /// A kernel in the cache.
 #[derive(Clone, Debug)]
-pub(crate) struct Kernel {
+pub struct Kernel {
     /// The kernel image.
     pub image: PathBuf,
     pub modules_dir: PathBuf,
@@ -47,14 +48,14 @@ pub(crate) struct Kernel {
 
 impl Kernel {
     /// Returns the drive with all modules. A kernel that an earlier release has cached has none.
-    pub(crate) fn module_drive(&self) -> Option<PathBuf> {
+    pub fn module_drive(&self) -> Option<PathBuf> {
         Some(self.image.with_file_name(MODULE_DRIVE_FILE)).filter(|path| path.exists())
     }
 }
 
 /// The metadata of a cached kernel.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Manifest {
+pub struct Manifest {
     /// The [`CACHE_FORMAT_VERSION`] with which the kernel was stored.
     layout: u32,
     /// The value of [`modules::MODULE_SETS`] when the kernel was stored. A difference invalidates it.
@@ -72,7 +73,7 @@ pub(crate) struct Manifest {
     pub sets: BTreeMap<String, Vec<String>>,
 }
 
-/// The result of [`refresh_kernel`].
+/// The result of `microvm::refresh_kernel`.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct RefreshedKernel {
@@ -85,13 +86,20 @@ pub struct RefreshedKernel {
 }
 
 /// Downloads the kernel package through apt.
-type AptFetch = fn(&HostOptions, &Path) -> Result<archive::Package, Error>;
+type AptFetch = fn(&CacheOptions, &Path) -> Result<archive::Package, Error>;
 
-/// Replaces the cached kernel with the newest one of its source. Providers that are opened later use it. Blocks.
-///
-/// # Errors
-/// When the kernel cannot be fetched or verified, or lacks a module. The cached kernel then stays in use.
-pub fn refresh_kernel(options: &HostOptions) -> Result<RefreshedKernel, Error> {
+/// The meta package of Debian's cloud kernel.
+pub fn default_package(architecture: Architecture) -> String {
+    format!("linux-image-cloud-{architecture}")
+}
+
+/// The architecture in the name of a kernel package, or else the host's.
+pub fn package_architecture(package: &str) -> Architecture {
+    package.split('-').find_map(|word| word.parse().ok()).unwrap_or(Architecture::NATIVE)
+}
+
+/// Replaces the cached kernel with the newest one of its source. Takes the cache's lock.
+pub fn refresh(options: &CacheOptions) -> Result<RefreshedKernel, Error> {
     files::create_dir(&options.cache_dir)?;
     let (path, timeout) = (options.cache_dir.join("lock"), options.fetch_timeout);
     let _lock = files::lock(&path, timeout, &|| true)?.ok_or(Error::Locked { path, limit: timeout })?;
@@ -103,13 +111,13 @@ pub fn refresh_kernel(options: &HostOptions) -> Result<RefreshedKernel, Error> {
 }
 
 /// The cached kernel, or a newly fetched one. The caller holds the cache's lock.
-pub(crate) fn ensure(options: &HostOptions) -> Result<Kernel, Error> {
+pub fn ensure(options: &CacheOptions) -> Result<Kernel, Error> {
     cached(options)?.map_or_else(|| install(options, archive::fetch), Ok)
 }
 
 /// Like [`ensure`], but fetches a cached kernel again if it has no module drive. If that fails, returns the cached
 /// kernel, so that an upgraded host without access to the kernel's source still starts nodes.
-pub(crate) fn ensure_with_module_drive(options: &HostOptions) -> Result<Kernel, Error> {
+pub fn ensure_with_module_drive(options: &CacheOptions) -> Result<Kernel, Error> {
     match cached(options)? {
         None => install(options, archive::fetch),
         Some(kernel) if kernel.module_drive().is_some() => Ok(kernel),
@@ -117,6 +125,7 @@ pub(crate) fn ensure_with_module_drive(options: &HostOptions) -> Result<Kernel, 
         Some(kernel) => install(options, archive::fetch_latest).or_else(|error| {
             let error = runtime::error_chain(&error);
             tracing::warn!(
+                target: LOG_TARGET,
                 error,
                 "cannot fetch the kernel's modules, so Pods cannot load any; run `host refresh-kernel`"
             );
@@ -125,7 +134,7 @@ pub(crate) fn ensure_with_module_drive(options: &HostOptions) -> Result<Kernel, 
     }
 }
 
-fn install(options: &HostOptions, apt_fetch: AptFetch) -> Result<Kernel, Error> {
+fn install(options: &CacheOptions, apt_fetch: AptFetch) -> Result<Kernel, Error> {
     let (kernels_path, pointer_file) = (kernels_dir(options), pointer_file_path(options)?);
     files::create_dir(&kernels_path)?;
     files::require_free_space(&kernels_path, options.min_free_cache_mib)?;
@@ -153,7 +162,7 @@ fn evict(kernels_path: &Path, keep: &str) -> Result<(), Error> {
 }
 
 /// The verified kernel in the cache; `None` if it is missing, damaged or outdated.
-pub(crate) fn cached(options: &HostOptions) -> Result<Option<Kernel>, Error> {
+pub fn cached(options: &CacheOptions) -> Result<Option<Kernel>, Error> {
     let pointer_file = pointer_file_path(options)?;
     match fs::read_to_string(&pointer_file) {
         Ok(name) => Ok(load_verified(&kernels_dir(options).join(name.trim()))),
@@ -164,7 +173,7 @@ pub(crate) fn cached(options: &HostOptions) -> Result<Option<Kernel>, Error> {
 
 /// Returns the path of the file that holds the name of the current kernel's directory. Each local kernel has a separate
 /// pointer file, keyed by its content, so that it neither replaces the downloaded kernel nor goes stale.
-fn pointer_file_path(options: &HostOptions) -> Result<PathBuf, Error> {
+fn pointer_file_path(options: &CacheOptions) -> Result<PathBuf, Error> {
     let KernelSource::Local(path) = &options.kernel_source else {
         return Ok(kernels_dir(options).join(pointer_file_name(options.architecture())));
     };
@@ -192,13 +201,13 @@ fn requested_modules() -> BTreeMap<String, Vec<String>> {
     modules::MODULE_SETS.iter().map(|(set, names)| ((*set).to_owned(), to_strings(names))).collect()
 }
 
-fn kernels_dir(options: &HostOptions) -> PathBuf {
+fn kernels_dir(options: &CacheOptions) -> PathBuf {
     options.cache_dir.join("kernels")
 }
 
 /// Returns the directory with the kernel's files, and the package if one was downloaded.
 fn fetch_and_unpack(
-    options: &HostOptions,
+    options: &CacheOptions,
     apt_fetch: AptFetch,
     work_dir: &Path,
 ) -> Result<(PathBuf, Option<archive::Package>), Error> {
@@ -219,13 +228,18 @@ fn fetch_and_unpack(
             package
         }
     };
-    tracing::info!(package = package.name, version = package.version, "downloaded the guest kernel");
+    tracing::info!(
+        target: LOG_TARGET,
+        package = package.name,
+        version = package.version,
+        "downloaded the guest kernel"
+    );
     package.files.iter().try_for_each(|file| files::remove(file))?;
     Ok((unpacked_dir, Some(package)))
 }
 
 /// Fetches a kernel into `work_dir`, stores its image and modules in the cache, and returns the entry's name.
-fn build_cache_entry(options: &HostOptions, apt_fetch: AptFetch, work_dir: &Path) -> Result<String, Error> {
+fn build_cache_entry(options: &CacheOptions, apt_fetch: AptFetch, work_dir: &Path) -> Result<String, Error> {
     files::create_dir(work_dir)?;
     let (unpacked_dir, package) = fetch_and_unpack(options, apt_fetch, work_dir)?;
     let ImageFile { path: vmlinuz_path, release } = find_kernel_image(&unpacked_dir)?;

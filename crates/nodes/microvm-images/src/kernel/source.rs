@@ -2,7 +2,7 @@
 
 use super::archive;
 use super::signature::Keyring;
-use crate::{Error, HostOptions, program};
+use crate::{CacheOptions, Error, program};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -42,7 +42,7 @@ impl Default for KernelMirror {
 }
 
 /// Replaces [`KernelSource::Auto`] with the default mirror on a host whose apt cannot provide the kernel.
-pub(super) fn select(options: &HostOptions, work_dir: &Path) -> KernelSource {
+pub(super) fn select(options: &CacheOptions, work_dir: &Path) -> KernelSource {
     // Debian's package lists may be missing or stale; `archive::fetch` then downloads new ones.
     let is_debian =
         || std::fs::read_to_string("/etc/os-release").is_ok_and(|text| text.lines().any(|line| line == "ID=debian"));
@@ -56,7 +56,7 @@ pub(super) fn select(options: &HostOptions, work_dir: &Path) -> KernelSource {
 }
 
 /// Checks the prerequisites of the source without downloading, and describes it. `None` means that apt is the source.
-pub(crate) fn check_source(options: &HostOptions, work_dir: &Path) -> Result<Option<String>, Error> {
+pub fn check_source(options: &CacheOptions, work_dir: &Path) -> Result<Option<String>, Error> {
     let check_tool = |tool| program::run(Command::new(tool).arg("--version"), work_dir, options.fetch_timeout);
     match select(options, work_dir) {
         KernelSource::Auto => {
@@ -78,6 +78,6 @@ pub(crate) fn check_source(options: &HostOptions, work_dir: &Path) -> Result<Opt
 }
 
 /// The fix for an error of [`check_source`].
-pub(crate) fn install_hint() -> &'static str {
+pub fn install_hint() -> &'static str {
     "install curl, gpgv, tar and xz-utils (on Fedora: curl, gnupg2, tar and xz), or pass --kernel"
 }

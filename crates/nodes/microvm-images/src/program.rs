@@ -18,7 +18,7 @@ pub(crate) struct Output {
 }
 
 /// Runs `command` and returns its standard output. Temporary files are created in `dir`.
-pub(crate) fn run(command: &mut Command, dir: &Path, timeout: Duration) -> Result<String, Error> {
+pub fn run(command: &mut Command, dir: &Path, timeout: Duration) -> Result<String, Error> {
     let Output { stdout, failure } = run_to_end(command, dir, timeout)?;
     match failure {
         Some(detail) => {

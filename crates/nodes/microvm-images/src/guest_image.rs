@@ -22,34 +22,40 @@ pub struct GuestImage {
     dir: PathBuf,
     sha256: String,
     marker: String,
-    pub(crate) kernel: VerifiedFile,
-    pub(crate) initramfs: VerifiedFile,
-    pub(crate) rootfs: VerifiedFile,
+    #[doc(hidden)]
+    pub kernel: VerifiedFile,
+    #[doc(hidden)]
+    pub initramfs: VerifiedFile,
+    #[doc(hidden)]
+    pub rootfs: VerifiedFile,
 }
 
+#[doc(hidden)]
 #[derive(Clone, Debug)]
-pub(crate) struct VerifiedFile {
+pub struct VerifiedFile {
     pub path: PathBuf,
     version: FileVersion,
 }
 
 /// Metadata that changes when a file is written or replaced.
+#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct FileVersion {
+pub struct FileVersion {
     inode: u64,
     pub bytes: u64,
     modified: SystemTime,
 }
 
 impl FileVersion {
-    pub(crate) fn read(path: &Path) -> Result<Self, Error> {
+    /// Reads the metadata of the file at `path`.
+    pub fn read(path: &Path) -> Result<Self, Error> {
         let metadata = fs::metadata(path).map_err(Error::file("read", path))?;
         let modified = metadata.modified().map_err(Error::file("read", path))?;
         Ok(Self { inode: metadata.ino(), bytes: metadata.len(), modified })
     }
 
     /// Returns the file's size in MiB, rounded up.
-    pub(crate) fn mib(&self) -> u32 {
+    pub fn mib(&self) -> u32 {
         u32::try_from(self.bytes.div_ceil(1 << 20)).unwrap_or(u32::MAX)
     }
 }
