@@ -57,7 +57,6 @@ mod releases;
 mod rentals;
 mod renting;
 mod replication;
-mod request_log;
 pub mod requester_server;
 mod retained_logs;
 #[cfg(test)]

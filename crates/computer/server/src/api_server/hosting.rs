@@ -17,7 +17,6 @@ use crate::ingress_warnings::{GatewayWarnings, IngressWarnings};
 use crate::node_services::{self, NodeServicePublisher};
 use crate::record_rules::RecordRules;
 use crate::replication::{PrivateClusterGuard, Replication};
-use crate::request_log::RequestLogs;
 use crate::retained_logs::ArchiveReader;
 use crate::settings::LiveSettings;
 use crate::sleep_warnings::SleepWarnings;
@@ -28,6 +27,7 @@ use apiserver::streams::{self, StreamOptions, TunnelHub};
 use apiserver::{Server, registry};
 use clusters::LogArchive;
 use controller_runtime::{Client, LogicalClusters};
+use request_log::RequestLogs;
 use runtime::TaskSet;
 use server_base::addresses::{HOST_IP_FROM_GUEST, address_from_guest, local_url};
 use server_base::api_profile::{BaseObjects, OperatorRules, Profile, controller_user};
@@ -108,7 +108,7 @@ impl Api {
 
         let url = local_url(advertised);
         let logs = LogArchive::new(state_dir);
-        let request_logs = RequestLogs::start(state_dir, registry.clone(), options, tasks);
+        let request_logs = RequestLogs::start(state_dir, registry.clone(), options.no_access_log, tasks);
         let usage = Arc::new(UsageReader { registry: registry.clone(), state_dir: state_dir.clone() });
         let kubeconfigs =
             Arc::new(KubeconfigHandler { logical_clusters: Arc::new(builder.administration()), url: url.clone() });

@@ -2,13 +2,14 @@
 //!
 //! The proxy adds to a buffer in memory, which is merged into the cluster's file once a minute. An idle cluster
 //! therefore takes no memory, and the log outlasts a restart and a move to another replica.
+//!
+//! This crate is internal.
 
 mod buffer;
 mod files;
 
 use self::buffer::Buffer;
 use self::files::ReportFiles;
-use crate::config::Options;
 use api::requests::{DEFAULT_LOG_LIMIT, LogEntry, MAX_LOG_ENTRIES, RequestReport};
 use apimachinery::status::ApiError;
 use apiserver::connect::ConnectHandler;
@@ -33,7 +34,8 @@ const MAX_BUFFERED_ENTRIES: usize = 50_000;
 const MAX_TOTAL_BYTES: u64 = 1 << 30;
 
 /// The access logs of all clusters.
-pub(crate) struct RequestLogs {
+#[doc(hidden)]
+pub struct RequestLogs {
     buffer: Buffer,
     files: ReportFiles,
     registry: Registry,
@@ -50,9 +52,10 @@ impl std::fmt::Debug for RequestLogs {
 }
 
 impl RequestLogs {
-    /// Starts the task that writes the files. It writes them a last time when `tasks` shuts down.
-    pub(crate) fn start(state_dir: &Path, registry: Registry, options: &Options, tasks: &mut TaskSet) -> Arc<Self> {
-        let max_entries = if options.no_access_log { 0 } else { MAX_LOG_ENTRIES };
+    /// Starts the task that writes the files. It writes them a last time when `tasks` shuts down. With `no_access_log`,
+    /// requests are only counted.
+    pub fn start(state_dir: &Path, registry: Registry, no_access_log: bool, tasks: &mut TaskSet) -> Arc<Self> {
+        let max_entries = if no_access_log { 0 } else { MAX_LOG_ENTRIES };
         let logs = Arc::new(Self {
             buffer: Buffer::new(max_entries, MAX_BUFFERED_ENTRIES),
             files: ReportFiles::new(state_dir),
@@ -79,7 +82,7 @@ impl RequestLogs {
     }
 
     /// Starts the task that deletes old files. Replicas share the files, so only the leader runs it.
-    pub(crate) fn spawn_sweep(&self, tasks: &mut TaskSet) {
+    pub fn spawn_sweep(&self, tasks: &mut TaskSet) {
         let files = self.files.clone();
         let shutdown = tasks.shutdown().clone();
         tasks.spawn("access log sweep", TaskPolicy::Restart(BackoffOptions::default()), move || {
