@@ -3,6 +3,8 @@
 //!
 //! This crate is internal. The crate `server` re-exports the items that other programs may rely on.
 
+#[doc(hidden)]
+pub mod accounts;
 pub mod addresses;
 pub mod agent;
 pub mod api_profile;
@@ -25,6 +27,8 @@ pub mod stores;
 pub mod tasks;
 pub mod vault_errors;
 pub mod vaults;
+#[doc(hidden)]
+pub mod webhook;
 
 pub use gateway_protocol::kubeconfig;
 pub use providers::Providers;

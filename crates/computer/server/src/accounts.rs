@@ -4,39 +4,22 @@
 //! clusters.
 
 use api::Workspace;
-use api::account::{AccountUsage, MemoryUsage, ROOT};
+use api::account::{AccountUsage, MemoryUsage};
 use apimachinery::status::ApiError;
 use apiserver::connect::ConnectHandler;
 use apiserver::registry::Registry;
 use apiserver::request::RequestContext;
 use async_trait::async_trait;
 use bytes::Bytes;
-use controller_runtime::{Body, Informer, Informers};
+use controller_runtime::Body;
 use http::{Request, Response, header};
 use http_body_util::{BodyExt, Full};
 use serde_json::{Value, json};
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
 
 /// By how much images may exceed an account's limit on volumes, so that an account at that limit can still start Pods.
 const IMAGE_ALLOWANCE_BYTES: u64 = 8 << 30;
-
-/// The accounts in this replica's shards. It shares the controllers' informer, so a list does not read the store.
-#[derive(Clone)]
-pub(crate) struct OwnedAccounts(Informer<Workspace>);
-
-impl OwnedAccounts {
-    pub(crate) fn new(informers: &Informers) -> Self {
-        Self(informers.of())
-    }
-
-    /// Waits for the informer's initial list, and returns the accounts' Workspaces.
-    pub(crate) async fn list(&self) -> Vec<Arc<Workspace>> {
-        self.0.synced().await;
-        self.0.store().in_cluster(ROOT)
-    }
-}
 
 /// Reads an account's usage. The size of volumes and images comes from the state directory, and all other
 /// figures from the API server.

@@ -8,12 +8,11 @@
 
 mod control_plane;
 
-use crate::accounts::{OwnedAccounts, UsageReader};
+use crate::accounts::UsageReader;
 use crate::components::Core;
 use crate::config::gateway::{GatewayConfig, host_of, resolve_api_url, resolve_public_url};
 use crate::config::{CloudConfig, Config};
 use crate::listen::{Service, SharedPorts};
-use crate::owner_webhooks::OwnerWebhooks;
 use crate::renting::Market;
 use crate::ssh_gateway::BoundSshGateway;
 use anyhow::{Context, Result};
@@ -23,7 +22,9 @@ use atproto::http::origin;
 use control_plane::LocalControlPlane;
 use controller_runtime::Informers;
 use durable_files::AtomicFile;
+use owner_webhooks::OwnerWebhooks;
 use runtime::TaskSet;
+use server_base::accounts::OwnedAccounts;
 use server_base::files::{self, tolerate_full_disk};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

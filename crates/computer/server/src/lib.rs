@@ -46,7 +46,6 @@ mod monitoring;
 mod node_hosts;
 mod node_services;
 mod node_suspension;
-mod owner_webhooks;
 mod phases;
 mod pod_images;
 mod record_rules;
@@ -71,7 +70,6 @@ mod usage;
 mod validation;
 mod volume_flush;
 mod volume_sizes;
-mod webhook;
 mod wiring;
 
 pub use self::config::{Config, Options};

@@ -222,7 +222,7 @@ impl Core {
         self.start_cluster_controllers(informers, provider, image_keeper, ingress, tasks);
         crate::releases::start(self, informers, &traffic, tasks);
         let renting = market.as_ref().map(|market| market.gateway_service.clone());
-        let webhooks = crate::owner_webhooks::start(self, informers, renting, tasks);
+        let webhooks = self.start_owner_webhooks(informers, renting, tasks);
         crate::usage::start(self, informers, webhooks.clone(), tasks);
         informers.start(tasks);
         self.ownership.set_loaded(shards);
@@ -240,6 +240,25 @@ impl Core {
         self.application.finish_startup();
         self.phases.set_started(Phase::Controllers, &self.checks, tasks);
         Ok(controllers)
+    }
+
+    /// Returns `None` if the server has no gateway.
+    fn start_owner_webhooks(
+        &self,
+        informers: &Informers,
+        renting: Option<Arc<dyn ::gateway::Renting>>,
+        tasks: &mut TaskSet,
+    ) -> Option<Arc<owner_webhooks::OwnerWebhooks>> {
+        let config = self.config.gateway.as_ref()?;
+        let dependencies = owner_webhooks::Dependencies {
+            server: &self.api.server,
+            vault: self.application.component(names::GATEWAY)?.vault(self.storage.vault.clone()),
+            ownership: self.ownership.clone(),
+            renting,
+            http: config.http.clone(),
+            sweep_interval: config.sweep_interval,
+        };
+        Some(owner_webhooks::start(dependencies, informers, tasks))
     }
 
     /// Loads the disks and the contracts of the shards that `shards` adds. It must precede their reconciles, which would

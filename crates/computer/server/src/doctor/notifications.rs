@@ -7,7 +7,6 @@
 use super::transitions::{Change, States};
 use super::{Checks, Finding, Phases};
 use crate::config::{Config, NotificationConfig, NotificationTarget};
-use crate::webhook::WebhookClient;
 use anyhow::{Context, Result, ensure};
 use atproto::HttpOptions;
 use durable_files::{AtomicFile, ignore_not_found};
@@ -18,6 +17,7 @@ use rustls::pki_types::pem::PemObject as _;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use server_base::webhook::WebhookClient;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::Arc;

@@ -3,7 +3,7 @@
 //! The gateway is the public API for users. Each account is stored as a Workspace object and identified by its owner's
 //! DID (AT Protocol user ID). To *deny* an account is to block it.
 
-use crate::accounts::{OwnedAccounts, UsageReader};
+use crate::accounts::UsageReader;
 use api::access::PRIVATE_PREVIEWS_ANNOTATION;
 use api::access::tickets::Key;
 use api::account::{
@@ -16,6 +16,7 @@ use atproto::{Did, Handle, Secret};
 use controller_runtime::{CallBudget, Client, Patch, Transport};
 use gateway::{Account, ControlPlane, ErrorKind, MemberAccess, Result};
 use serde_json::json;
+use server_base::accounts::OwnedAccounts;
 use server_base::kubeconfig;
 use std::sync::Arc;
 use std::time::Duration;

@@ -3,11 +3,11 @@
 //! That needs the account's OAuth tokens. Those of a backup are often outdated, so an account is tried again until its
 //! owner has signed in.
 
-use crate::accounts::OwnedAccounts;
 use atproto::Did;
 use futures_util::{StreamExt, stream};
 use market::{Contracts, catch_panic};
 use runtime::{BackoffOptions, BoxError, TaskPolicy, TaskSet};
+use server_base::accounts::OwnedAccounts;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};

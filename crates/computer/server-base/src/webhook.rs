@@ -11,16 +11,16 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
 const MAX_CONTENT_CHARS: usize = 2000;
 
 /// A client that follows no redirect and reads no response body.
-pub(crate) struct WebhookClient(HttpClient);
+pub struct WebhookClient(HttpClient);
 
 impl WebhookClient {
     /// The address guard admits HTTPS to public addresses, and the networks that `options` allows.
-    pub(crate) fn new(options: HttpOptions) -> Self {
+    pub fn new(options: HttpOptions) -> Self {
         Self(HttpClient::new(HttpOptions { timeout: RESPONSE_TIMEOUT, ..options }))
     }
 
     /// Succeeds if the webhook responds with 2xx. No error contains the URL's path or query.
-    pub(crate) async fn post(&self, url: &Url, notification: &Value) -> Result<()> {
+    pub async fn post(&self, url: &Url, notification: &Value) -> Result<()> {
         let body = with_discord_fields(notification.clone());
         let request = Request::post(url.clone(), "application/json", format!("{body}\n"));
         let status = self.0.open(request).await?.status();

@@ -24,7 +24,7 @@ pub(super) enum Kind {
 }
 
 /// A notification for the owner of an account.
-pub(crate) struct Notification {
+pub struct Notification {
     kind: Kind,
     /// The hash of the fields that make another notification a duplicate, if any can be one.
     subject: Option<u64>,
@@ -65,7 +65,7 @@ impl Notification {
     }
 
     /// Reports that a monthly limit has entered the state `Warning` or `Exhausted`.
-    pub(crate) fn limit(status: &LimitStatus) -> Self {
+    pub fn limit(status: &LimitStatus) -> Self {
         let event = if status.state == LimitState::Exhausted { "limitReached" } else { "limitWarning" };
         let details = json!({"resource": status.resource, "used": status.used, "limit": status.limit});
         let subject =

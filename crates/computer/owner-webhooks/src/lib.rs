@@ -2,27 +2,29 @@
 //!
 //! The replica that owns an account sends its notifications. An account has a task of its own while it has any to send,
 //! so a slow webhook delays no other account.
+//!
+//! This crate is internal.
 
 mod crashes;
 mod outbox;
 mod sweep;
 
-pub(crate) use self::outbox::Notification;
+#[doc(hidden)]
+pub use self::outbox::Notification;
 
 use self::outbox::{Kind, Outbox};
-use crate::accounts::OwnedAccounts;
-use crate::components::Core;
-use crate::webhook::WebhookClient;
 use anyhow::{Context, Result, bail};
-use applications::names;
 use async_trait::async_trait;
-use atproto::{Did, Secret, Url};
+use atproto::{Did, HttpOptions, Secret, Url};
 use controller_runtime::Informers;
 use gateway::{Account, Error, ErrorKind, Renting, WebhookStatus};
 use parking_lot::Mutex;
 use runtime::{Shutdown, TaskSet};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use server_base::accounts::OwnedAccounts;
+use server_base::ownership::Ownership;
+use server_base::webhook::WebhookClient;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -50,7 +52,8 @@ struct Record {
 }
 
 /// The webhooks of all accounts.
-pub(crate) struct OwnerWebhooks {
+#[doc(hidden)]
+pub struct OwnerWebhooks {
     vault: Arc<dyn Vault>,
     accounts: apiserver::Accounts,
     owned_accounts: OwnedAccounts,
@@ -60,19 +63,32 @@ pub(crate) struct OwnerWebhooks {
     shutdown: Shutdown,
 }
 
-/// Starts to watch for crashes and lost sign-ins. Returns `None` if the server has no gateway.
-pub(crate) fn start(
-    core: &Core,
-    informers: &Informers,
-    renting: Option<Arc<dyn Renting>>,
-    tasks: &mut TaskSet,
-) -> Option<Arc<OwnerWebhooks>> {
-    let config = core.config.gateway.as_ref()?;
+/// What the webhooks need from the server.
+#[doc(hidden)]
+pub struct Dependencies<'a> {
+    /// The API server, which has the accounts.
+    pub server: &'a apiserver::Server,
+    /// The gateway's vault.
+    pub vault: Arc<dyn Vault>,
+    /// The shards of this replica.
+    pub ownership: Ownership,
+    /// The gateway's renting service, if renting is enabled.
+    pub renting: Option<Arc<dyn Renting>>,
+    /// The options of the client that calls the webhooks.
+    pub http: HttpOptions,
+    /// The pause between checks for lost sign-ins and deleted accounts.
+    pub sweep_interval: Duration,
+}
+
+/// Starts to watch for crashes and lost sign-ins.
+#[doc(hidden)]
+pub fn start(dependencies: Dependencies<'_>, informers: &Informers, tasks: &mut TaskSet) -> Arc<OwnerWebhooks> {
+    let Dependencies { server, vault, ownership, renting, http, sweep_interval } = dependencies;
     let webhooks = Arc::new(OwnerWebhooks {
-        vault: core.application.component(names::GATEWAY)?.vault(core.storage.vault.clone()),
-        accounts: core.api.server.accounts(),
+        vault,
+        accounts: server.accounts(),
         owned_accounts: OwnedAccounts::new(informers),
-        client: WebhookClient::new(config.http.clone()),
+        client: WebhookClient::new(http),
         outboxes: Mutex::default(),
         shutdown: tasks.shutdown().clone(),
     });
@@ -80,12 +96,12 @@ pub(crate) fn start(
     let sweep = sweep::Sweep {
         webhooks: webhooks.clone(),
         renting,
-        registry: core.api.server.registry(),
-        ownership: core.ownership.clone(),
+        registry: server.registry(),
+        ownership,
         clusters: informers.of(),
     };
-    sweep.spawn(config.sweep_interval, tasks);
-    Some(webhooks)
+    sweep.spawn(sweep_interval, tasks);
+    webhooks
 }
 
 fn vault_path(account: &str) -> String {
@@ -94,7 +110,7 @@ fn vault_path(account: &str) -> String {
 
 impl OwnerWebhooks {
     /// Queues a notification for an account ID, unless it is a duplicate or exceeds the rate limit. It does not block.
-    pub(crate) fn notify(self: &Arc<Self>, account: &str, notification: Notification) {
+    pub fn notify(self: &Arc<Self>, account: &str, notification: Notification) {
         let needs_task = self.outboxes.lock().entry(account.to_owned()).or_default().push(notification, Instant::now());
         if needs_task {
             let webhooks = self.clone();
