@@ -14,6 +14,10 @@ pub mod file_limit;
 pub mod files;
 pub mod findings;
 pub mod forwarding;
+#[doc(hidden)]
+pub mod infra;
+#[doc(hidden)]
+pub mod kinds;
 pub mod link_key;
 pub mod log;
 pub mod machines;
@@ -21,6 +25,8 @@ pub mod ownership;
 pub mod peers;
 pub mod ports;
 pub mod providers;
+#[doc(hidden)]
+pub mod record_rules;
 pub mod relay_exposure;
 pub mod simulated_nodes;
 pub mod stores;

@@ -3,7 +3,6 @@
 //! One store entry holds their names and public keys, so replicas share it and backups include it.
 
 use crate::config::Config;
-use apimachinery::definition::{ConnectSubresource, GroupResource, ResourceDefinition};
 use apimachinery::status::ApiError;
 use apiserver::connect::ConnectHandler;
 use apiserver::request::RequestContext;
@@ -17,14 +16,13 @@ use ingress_relay::RelayUrl;
 use runtime::BoxError;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use server_base::kinds::BIDDERS_SUBRESOURCE;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use store::keys::KeyKind;
 use store::{Commit, Condition, KeyRange, Op, Store, Txn};
 use tokio::sync::watch;
 
-/// The subresource of the Gateway object.
-pub(crate) const SUBRESOURCE: &str = "bidders";
 const STORE_KEY: &str = KeyKind::AdmittedBidders.prefix();
 const MAX_BIDDERS: usize = 256;
 const MAX_NAME_BYTES: usize = 63;
@@ -46,7 +44,7 @@ impl Action {
     /// Sends the request with a client of the root workspace.
     pub async fn invoke(&self, client: &Client) -> Result<Value, ClientError> {
         let api_version = applications::Kind::Gateway.api_kind().api_version();
-        client.post_json(&format!("/apis/{api_version}/gateways/gateway/{SUBRESOURCE}"), self).await
+        client.post_json(&format!("/apis/{api_version}/gateways/gateway/{BIDDERS_SUBRESOURCE}"), self).await
     }
 }
 
@@ -57,20 +55,6 @@ struct Admission {
 
 /// The admissions by name.
 type Admissions = BTreeMap<String, Admission>;
-
-pub(crate) fn resource() -> GroupResource {
-    GroupResource { group: applications::GROUP.into(), resource: "gateways".into() }
-}
-
-/// Adds the subresource if `definition` is that of the Gateway.
-pub(crate) fn with_subresource(mut definition: ResourceDefinition) -> ResourceDefinition {
-    if definition.names.plural == resource().resource {
-        let kind = definition.gvk.clone();
-        let subresource = ConnectSubresource { name: SUBRESOURCE.into(), kind, verbs: vec!["create".into()] };
-        definition.subresources.connect.push(subresource);
-    }
-    definition
-}
 
 /// Returns the admissions, and the condition that they are unchanged.
 async fn load(store: &dyn Store) -> Result<(Admissions, Condition), BoxError> {

@@ -29,12 +29,10 @@ mod cluster_secrets;
 mod components;
 pub mod config;
 pub mod doctor;
-pub mod embedded_requester;
 mod exhausted_accounts;
 mod gateway;
 mod handle;
 pub mod images;
-mod infra;
 mod ingress;
 mod ingress_warnings;
 mod inventory;
@@ -48,7 +46,6 @@ mod node_services;
 mod node_suspension;
 mod phases;
 mod pod_images;
-mod record_rules;
 mod reexports;
 pub mod registries;
 mod relays;
@@ -56,7 +53,6 @@ mod releases;
 mod rentals;
 mod renting;
 mod replication;
-pub mod requester_server;
 mod retained_logs;
 #[cfg(test)]
 mod schemas;
@@ -74,7 +70,10 @@ mod wiring;
 
 pub use self::config::{Config, Options};
 pub use self::handle::Handle;
-pub use self::reexports::{backups, bidder, encryption, file_limit, files, kubeconfig, relay_exposure, stores};
+pub use self::reexports::{
+    backups, bidder, embedded_requester, encryption, file_limit, files, kubeconfig, relay_exposure, requester_server,
+    stores,
+};
 pub use self::replication::ReplicaStatus;
 pub use self::ssh_gateway::Endpoint as SshEndpoint;
 pub use server_base::addresses::public_addresses;

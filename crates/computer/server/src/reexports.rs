@@ -1,4 +1,4 @@
-//! The public modules whose code is in the crates `server-base`, `bidder-server` and `transfers`.
+//! The public modules whose code is in the crates `server-base`, `bidder-server`, `requester-server` and `transfers`.
 
 /// Backups to a repository.
 pub mod backups {
@@ -14,6 +14,11 @@ pub mod bidder {
         LocalRepositoryConfig, OperatorAction, Options, PublicConfig, change_trust, manifest_version, run, run_with,
         start,
     };
+}
+
+/// Rents VMs for one account without a gateway.
+pub mod embedded_requester {
+    pub use requester_server::embedded_requester::{EmbeddedRequester, Options};
 }
 
 /// The encryption of the store.
@@ -43,6 +48,11 @@ pub mod kubeconfig {
 /// Exposes a local port through an ingress relay.
 pub mod relay_exposure {
     pub use server_base::relay_exposure::first_registration;
+}
+
+/// The server that keeps the Infra objects and the rented VMs of one account, without a gateway.
+pub mod requester_server {
+    pub use requester_server::{Call, Config, Connection, NotRunning, Servers, Status, is_state_dir, run};
 }
 
 /// The store of a state directory.

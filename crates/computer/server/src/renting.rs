@@ -92,7 +92,7 @@ pub(super) async fn start(
     let session_vault = gateway_component.vault(core.storage.vault.clone());
     let agents = downloads.agents();
     let resolver = Resolver::new(HttpClient::new(gateway.http.clone()), gateway.resolver.clone());
-    let scopes = format!("{} {}", market::scopes::requester(), crate::infra::scopes(&core.record_collections)?);
+    let scopes = format!("{} {}", market::scopes::requester(), server_base::infra::scopes(&core.record_collections)?);
     let oauth = gateway::oauth_client(gateway, resolver.clone(), session_vault, &scopes).await?;
     let role = market::Requester {
         accounts: Arc::new(LinkedAccounts {
@@ -162,7 +162,7 @@ pub(super) async fn start(
     crate::settings::renting::follow_defaults(&core.application, requester.clone(), rentals.clone(), tasks);
     component.report_address(names::REQUESTER, &link.ticket);
     let public_url = atproto::http::origin(&gateway.public_url);
-    let infra = super::infra::start(
+    let infra = server_base::infra::start(
         client,
         informers,
         rentals.clone(),

@@ -4,7 +4,6 @@
 mod render;
 mod revisions;
 
-use crate::api_server;
 use apimachinery::builtin::{self, apiextensions};
 use apimachinery::definition::ResourceDefinition;
 use apiserver::ServerBuilder;
@@ -43,7 +42,7 @@ fn own_definitions() -> Vec<ResourceDefinition> {
     let mut by_name = BTreeMap::new();
     // A program serves a vault's kind only while it uses that vault.
     let vault_kinds = vec![vault_openbao::kinds::server_definition(), vault_openbao::kinds::remote_definition()];
-    for definition in [api_server::definitions(), bidder_server::definitions(), vault_kinds].concat() {
+    for definition in [server_base::kinds::definitions(), bidder_server::definitions(), vault_kinds].concat() {
         let group = format!(".{}", definition.gvk.group);
         let is_foreign = FOREIGN_DOMAINS.iter().any(|domain| group.ends_with(&format!(".{domain}")));
         // Built-in groups such as `apps` are not domain names.

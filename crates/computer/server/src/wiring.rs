@@ -13,7 +13,7 @@ mod workload;
 
 pub(crate) use self::workload::ShardWorkload;
 
-use crate::api_server::{self, Api, Listener};
+use crate::api_server::{Api, Listener};
 use crate::application::SuspendableNodes;
 use crate::atproto_relay::AtprotoRelay;
 use crate::certificates::AutomaticCertificates;
@@ -50,6 +50,7 @@ use runtime::TaskSet;
 use server_base::Providers;
 use server_base::addresses::{address_from_guest, local_url};
 use server_base::findings::Checks;
+use server_base::kinds;
 use server_base::ownership::{self, Ownership};
 use server_base::peers::Peers;
 use server_base::providers::NodeHost;
@@ -327,7 +328,7 @@ impl Core {
     fn start_kubernetes_controllers(&self, informers: &Arc<Informers>, tasks: &mut TaskSet) {
         let Self { config, api, .. } = self;
         let definitions =
-            [api_server::definitions(), external_secrets::definitions(), volumes::snapshots::definitions()].concat();
+            [kinds::definitions(), external_secrets::definitions(), volumes::snapshots::definitions()].concat();
         let mut options = controllers::Options::new(definitions, api.logical_clusters.certificate_authority());
         options.root_ca_updates = Some(api.server.key_updates().ca_bundle());
         let gate = Arc::new(deploy::controller::readiness_gate(informers));

@@ -2,7 +2,6 @@
 //!
 //! Each node keeps a *tunnel* open to this server, for logs, exec and port forwarding.
 
-use super::definitions;
 use crate::accounts::UsageReader;
 use crate::admitted_bidders;
 use crate::audit;
@@ -12,16 +11,14 @@ use crate::cluster_files::ClusterFileCleanup;
 use crate::cluster_secrets::{AccountQuota, Announcements, ClusterSecrets};
 use crate::config::api::ApiConfig;
 use crate::config::{Config, Options};
-use crate::infra::InfraRules;
 use crate::ingress_warnings::{GatewayWarnings, IngressWarnings};
 use crate::node_services::{self, NodeServicePublisher};
-use crate::record_rules::RecordRules;
 use crate::replication::{PrivateClusterGuard, Replication};
 use crate::retained_logs::ArchiveReader;
 use crate::settings::LiveSettings;
 use crate::sleep_warnings::SleepWarnings;
 use anyhow::Result;
-use apimachinery::builtin::base::{self, BaseParams};
+use apimachinery::builtin::base;
 use apimachinery::definition::GroupResource;
 use apiserver::streams::{self, StreamOptions, TunnelHub};
 use apiserver::{Server, registry};
@@ -29,17 +26,17 @@ use clusters::LogArchive;
 use controller_runtime::{Client, LogicalClusters};
 use request_log::RequestLogs;
 use runtime::TaskSet;
-use server_base::addresses::{HOST_IP_FROM_GUEST, address_from_guest, local_url};
+use server_base::addresses::{HOST_IP_FROM_GUEST, local_url};
 use server_base::api_profile::{BaseObjects, OperatorRules, Profile, controller_user};
 use server_base::credential::KubeconfigHandler;
+use server_base::infra::InfraRules;
+use server_base::kinds::{self, KUBERNETES_SERVICE_IP, base_params, cluster_objects, definitions, workspaces};
+use server_base::record_rules::RecordRules;
 use server_base::stores::Storage;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use stored_files::Inventory;
 use vault::clusters::ClusterVaults;
-
-const KUBERNETES_SERVICE_IP: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 1);
-const DNS_SERVICE_IP: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 10);
 
 /// The bound socket of the API server.
 pub(crate) struct Listener {
@@ -124,7 +121,7 @@ impl Api {
             .connect(cluster_objects(), api::KUBECONFIG, kubeconfigs)
             .connect(cluster_objects(), api::VAULT, Arc::new(secrets.clone()))
             .connect(cluster_objects(), api::requests::SUBRESOURCE, request_logs.clone())
-            .connect(admitted_bidders::resource(), admitted_bidders::SUBRESOURCE, bidders)
+            .connect(kinds::gateways(), kinds::BIDDERS_SUBRESOURCE, bidders)
             .connect(pods(), "log", streams::log_with_retained(&tunnels, Arc::new(ArchiveReader(logs.clone()))))
             .connect(pods(), "exec", streams::exec(&tunnels))
             .connect(pods(), "attach", streams::attach(&tunnels))
@@ -222,24 +219,6 @@ fn base_objects(config: &Config, advertised: SocketAddr) -> BaseObjects {
         external_secrets::add_roles(&mut objects);
         objects
     })
-}
-
-pub(crate) fn base_params(ca_pem: &str, advertised: SocketAddr) -> BaseParams {
-    BaseParams {
-        root_ca_pem: ca_pem.to_owned(),
-        kubernetes_ip: KUBERNETES_SERVICE_IP,
-        dns_ip: DNS_SERVICE_IP,
-        api_server: address_from_guest(advertised),
-        service_network: registry::Options::default().service_network,
-    }
-}
-
-pub(crate) fn cluster_objects() -> GroupResource {
-    GroupResource { group: api::GROUP.to_owned(), resource: "clusters".to_owned() }
-}
-
-pub(crate) fn workspaces() -> GroupResource {
-    GroupResource { group: api::TENANCY_GROUP.to_owned(), resource: "workspaces".to_owned() }
 }
 
 fn pods() -> GroupResource {

@@ -1,10 +1,14 @@
 //! The server that keeps the Infra objects and the rented VMs of one account, without a gateway.
 //!
-//! It adds an API server on loopback and the `infra` controllers to the [embedded requester](crate::embedded_requester).
+//! It adds an API server on loopback and the `infra` controllers to the [embedded requester](embedded_requester).
 //! The account has a workspace, as on a gateway, but no clusters.
+//!
+//! This crate is internal. The modules `server::requester_server` and `server::embedded_requester` re-export the items
+//! that other programs may rely on.
 
 mod account;
 mod calls;
+pub mod embedded_requester;
 mod handler;
 mod profile;
 mod state_file;
@@ -13,9 +17,9 @@ pub use self::calls::{Call, Connection, NotRunning, Servers, Status};
 pub use self::state_file::is_state_dir;
 
 use self::account::Account;
+use self::embedded_requester::EmbeddedRequester;
 use self::handler::{CallHandler, Running};
 use self::state_file::StateFile;
-use crate::embedded_requester::{self, EmbeddedRequester};
 use anyhow::{Context, Result, ensure};
 use atproto::{AtIdentifier, Secret, Url};
 use controller_runtime::{Client, InformerOptions, Informers, LogicalClusters};
@@ -25,7 +29,7 @@ use server_base::api_profile::{controller_user, root_client};
 use server_base::credential::{self, AdminKubeconfigIssuer};
 use server_base::log::LogConfig;
 use server_base::tasks::SHUTDOWN_TIMEOUT;
-use server_base::{addresses, encryption, files, ports, stores};
+use server_base::{addresses, encryption, files, infra, kinds, ports, stores};
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -95,7 +99,7 @@ impl Config {
     /// Makes the checks that need no network. It writes no file.
     pub fn validate(&self) -> Result<()> {
         self.log.validate()?;
-        crate::infra::scopes(&self.record_collections)?;
+        infra::scopes(&self.record_collections)?;
         ensure!(
             !self.relays.is_empty() || !self.bidders.is_empty(),
             "a requester needs --market-preset, --market-relay or --market-bidder to find bidders"
@@ -189,10 +193,10 @@ async fn start(config: Config, tasks: &mut TaskSet) -> Result<()> {
 fn start_controllers(server: &apiserver::Server, rentals: rental::Rentals, tasks: &mut TaskSet) {
     let client = Client::wildcard(Arc::new(server.local(controller_user())));
     let informers = Arc::new(Informers::new(&client, InformerOptions::default()));
-    crate::infra::start(&client, &informers, rentals, None, WRITER_URL.to_owned(), tasks);
+    infra::start(&client, &informers, rentals, None, WRITER_URL.to_owned(), tasks);
     // A workspace needs the standard controllers for namespaces, CRDs and owner references.
     let ca_pem = server.administration().certificate_authority();
-    controllers::run(&client, &informers, controllers::Options::new(crate::api_server::definitions(), ca_pem), tasks);
+    controllers::run(&client, &informers, controllers::Options::new(kinds::definitions(), ca_pem), tasks);
     server.observe_controllers(&informers, tasks);
     informers.start(tasks);
     server.spawn_event_expiry(tasks);

@@ -8,7 +8,7 @@ use atproto::{Curve, Did, Resolver};
 use jiff::Timestamp;
 use market::{Repository, SignInPage, VaultSessions};
 use runtime::TaskSet;
-use server_base::relay_exposure;
+use server_base::{infra, relay_exposure};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -70,7 +70,7 @@ impl Account {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.context("cannot serve the sign-in page")?;
         let address = listener.local_addr()?;
         let sessions = Arc::new(VaultSessions(vault.clone()));
-        let scopes = format!("{} {}", market::scopes::requester(), crate::infra::scopes(&config.record_collections)?);
+        let scopes = format!("{} {}", market::scopes::requester(), infra::scopes(&config.record_collections)?);
         let page = match &config.sign_in_relay {
             Some(relay) => {
                 let key = relay_exposure::load_or_create_key(&**vault, CLIENT_KEY_PATH, Curve::P256).await?;

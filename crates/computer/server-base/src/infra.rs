@@ -10,7 +10,7 @@ use runtime::TaskSet;
 use serde_json::Value;
 
 /// Starts the controller. It follows the same event streams as the renting of nodes.
-pub(super) fn start(
+pub fn start(
     client: &Client,
     informers: &Informers,
     rentals: rental::Rentals,
@@ -23,7 +23,7 @@ pub(super) fn start(
 }
 
 /// Returns the OAuth scopes for Infra records, and for the AtprotoRecords of the operator's `collections`.
-pub(super) fn scopes(collections: &[atproto::Nsid]) -> anyhow::Result<String> {
+pub fn scopes(collections: &[atproto::Nsid]) -> anyhow::Result<String> {
     let mut scopes = vec![infra::scopes()];
     for collection in collections {
         if let Some(advice) = infra::reserved_collection_advice(collection.as_str()) {
@@ -43,8 +43,9 @@ pub(super) fn scopes(collections: &[atproto::Nsid]) -> anyhow::Result<String> {
 
 /// Rejects the objects that the controller could not serve.
 #[derive(Debug)]
-pub(super) struct InfraRules {
-    pub(super) is_renting_enabled: bool,
+pub struct InfraRules {
+    /// Whether the server rents VMs.
+    pub is_renting_enabled: bool,
 }
 
 #[async_trait]

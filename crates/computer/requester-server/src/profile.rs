@@ -2,9 +2,6 @@
 
 use super::calls::SUBRESOURCE;
 use super::handler::CallHandler;
-use crate::api_server::{self, workspaces};
-use crate::infra::InfraRules;
-use crate::record_rules::RecordRules;
 use anyhow::Result;
 use apimachinery::builtin::base;
 use apimachinery::definition::{ConnectSubresource, GroupResource};
@@ -14,6 +11,9 @@ use async_trait::async_trait;
 use serde_json::Value;
 use server_base::addresses::local_url;
 use server_base::api_profile::{OperatorRules, Profile};
+use server_base::infra::InfraRules;
+use server_base::kinds::{self, workspaces};
+use server_base::record_rules::RecordRules;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +28,7 @@ pub(super) async fn open(
     address: SocketAddr,
     handler: Arc<CallHandler>,
 ) -> Result<apiserver::Server> {
-    let mut definitions = api_server::definitions();
+    let mut definitions = kinds::definitions();
     let workspace = definitions.iter_mut().find(|definition| definition.names.plural == "workspaces");
     let workspace = workspace.expect("the control plane serves Workspaces");
     let kind = workspace.gvk.clone();
@@ -36,7 +36,7 @@ pub(super) async fn open(
         vec![ConnectSubresource { name: SUBRESOURCE.into(), kind, verbs: vec!["create".into()] }];
 
     let mut profile = Profile::new(definitions);
-    profile.base_objects = Box::new(move |ca_pem| base::objects(&api_server::base_params(ca_pem, address)));
+    profile.base_objects = Box::new(move |ca_pem| base::objects(&kinds::base_params(ca_pem, address)));
     profile.options.shutdown_grace = SHUTDOWN_GRACE;
     profile.registry.strategies = vec![
         Arc::new(OperatorRules),
@@ -54,7 +54,7 @@ struct SingleWorkspace;
 #[async_trait]
 impl Strategy for SingleWorkspace {
     fn applies_to(&self, resource: &GroupResource) -> bool {
-        [workspaces(), api_server::cluster_objects()].contains(resource)
+        [workspaces(), kinds::cluster_objects()].contains(resource)
     }
 
     fn validate_create(&self, context: &WriteContext<'_>, object: &Value) -> Result<(), ApiError> {

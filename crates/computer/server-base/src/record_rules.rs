@@ -8,8 +8,9 @@ use async_trait::async_trait;
 use runtime::KeyedMutex;
 use serde_json::Value;
 
+/// The admission rules of the kinds that publish or mirror records.
 #[derive(Debug, Default)]
-pub(super) struct RecordRules {
+pub struct RecordRules {
     /// Serializes the creates of each account, from the count until the commit.
     creates: KeyedMutex<String>,
 }
