@@ -1,25 +1,13 @@
-//! The checks of `doctor`.
+//! Selects and registers the checks of `doctor`, most of which are in the crate of that name.
 
-mod bucket;
-mod certificate_files;
 mod checks;
-mod dns;
-mod headroom;
-mod host;
-mod issuers;
-mod nfs;
-mod notifications;
-mod oauth;
-mod ports;
 mod relays;
-mod suspended_nodes;
-mod transitions;
+mod sign_in;
+mod subjects;
 
-use crate::phases::{self, Phases};
 pub use bidder_server::check_offline as check_bidder_offline;
 pub(crate) use checks::start;
 pub use checks::{check_offline, check_offline_with};
-pub(crate) use suspended_nodes::register as check_suspended_nodes;
 
 pub(crate) use server_base::findings::Checks;
 pub use server_base::findings::{Finding, Report, Severity};

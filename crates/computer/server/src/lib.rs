@@ -44,7 +44,6 @@ mod monitoring;
 mod node_hosts;
 mod node_services;
 mod node_suspension;
-mod phases;
 mod pod_images;
 mod reexports;
 pub mod registries;

@@ -28,7 +28,6 @@ use crate::local_host::{self, LocalHost};
 use crate::node_hosts::NodeHosts;
 use crate::node_services::NodeServices;
 use crate::node_suspension::{LocalSuspender, RecordedWork, TrafficWaker};
-use crate::phases::{Phase, Phases};
 use crate::renting::agent_download::Downloads;
 use crate::renting::disks::{self, RentedDisks};
 use crate::renting::{self, Market};
@@ -43,6 +42,7 @@ use clusters::{Clusters, MachineIndex};
 use compute_api::image_keeper::ImageKeeper;
 use compute_api::{DiskAttacher, NodeProvider};
 use controller_runtime::{InformerOptions, Informers};
+use doctor::phases::{Phase, Phases};
 use remote_disks::RemoteDisks;
 use replicas::{Machines, Shards};
 use requester::ProviderRouter;
@@ -406,7 +406,7 @@ impl Core {
         let Self { config, api, .. } = self;
         let waker = TrafficWaker { traffic: ingress.traffic.clone(), timeout: config.clusters.wake_timeout };
         api.tunnels.set_suspended_clusters(Arc::new(waker));
-        crate::doctor::check_suspended_nodes(&self.checks, informers, self.nodes.host.clone());
+        doctor::suspended_nodes::register(&self.checks, informers, self.nodes.host.clone());
         let suspender = LocalSuspender {
             host: self.nodes.host.clone(),
             hosts: self.node_hosts(),

@@ -1,19 +1,18 @@
 //! The checks that belong to no single component.
 
-use super::notifications::Notifier;
 use super::relays::Scope;
-use super::{
-    Checks, Finding, Severity, bucket, certificate_files, dns, host, issuers, nfs, oauth, phases, ports, relays,
-};
+use super::{Checks, Finding, Severity, relays, sign_in, subjects};
 use crate::components::Core;
 use crate::config::{Config, NotificationConfig, Options};
+use doctor::notifications::Notifier;
+use doctor::{bucket, certificate_files, dns, headroom, host, issuers, nfs, phases, ports};
 use gateway::Issuers;
 use replicas::Replica;
 use runtime::TaskSet;
 use server_base::tasks::spawn_until_shutdown;
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The servers reload their certificate files as often.
 const METRIC_INTERVAL: Duration = Duration::from_secs(60);
@@ -40,19 +39,54 @@ fn add_blocking(checks: &Checks, name: &'static str, config: &Arc<Config>, check
 
 /// Adds the checks that also work while the server is down.
 fn add_offline(checks: &Checks, config: &Arc<Config>, issuers: &Issuers) {
-    add(checks, "dns", config, |config| async move { dns::check(&config).await });
-    add_blocking(checks, "certificate-files", config, certificate_files::check);
+    add(checks, "dns", config, |config| async move { dns::check(subjects::dns_names(&config)).await });
+    add_blocking(checks, "certificate-files", config, check_certificate_files);
     checks.register_with("oauth-settings", (config.clone(), issuers.clone()), |(config, issuers)| {
-        std::future::ready(oauth::check_settings(&config, &issuers))
+        std::future::ready(sign_in::check_settings(&config, &issuers))
     });
     checks.register_with(issuers::CHECK, issuers.clone(), issuers::check);
     add(checks, "market-relay", config, |config| async move { relays::check_market(&config).await });
     add(checks, "link-discovery", config, |config| async move { relays::check_link_discovery(&config).await });
     add(checks, "stun-server", config, |config| async move { relays::check_stun(&config).await });
-    add_blocking(checks, "disk", config, host::check_disk);
+    add_blocking(checks, "disk", config, check_disk);
     add_blocking(checks, "backup-schedule", config, check_backup_schedule);
-    add(checks, "backup-bucket", config, |config| async move { bucket::check(&config).await });
-    add_blocking(checks, "nfs", config, nfs::check);
+    add(checks, "backup-bucket", config, |config| async move { check_bucket(&config).await });
+    add_blocking(checks, "nfs", config, check_nfs);
+}
+
+fn check_certificate_files(config: &Config) -> Vec<Finding> {
+    certificate_files::check(&subjects::certificate_files(config))
+}
+
+fn has_certificate_files(config: &Config) -> bool {
+    !subjects::certificate_files(config).is_empty()
+}
+
+fn earliest_expiry(config: &Config) -> Option<SystemTime> {
+    certificate_files::earliest_expiry(&subjects::certificate_files(config))
+}
+
+fn check_machines(config: &Config) -> Vec<Finding> {
+    if config.max_local_nodes == 0 {
+        return Vec::new();
+    }
+    host::check_machines(&config.machines, &config.state_dir, &config.cache_dir)
+}
+
+fn check_disk(config: &Config) -> Vec<Finding> {
+    host::check_file_systems(&config.state_dir, config.volumes.min_free_bytes)
+}
+
+fn check_nfs(config: &Config) -> Vec<Finding> {
+    if config.storage.url.is_none() {
+        return Vec::new();
+    }
+    nfs::check(&config.state_dir)
+}
+
+async fn check_bucket(config: &Config) -> Vec<Finding> {
+    let Some(backups) = &config.backups else { return Vec::new() };
+    bucket::check(&backups.location).await
 }
 
 fn check_backup_schedule(config: &Config) -> Vec<Finding> {
@@ -84,7 +118,7 @@ pub async fn check_offline_with(config: Config, options: Options) -> Vec<Finding
     add(&checks, "relay-urls", &config, |config| async move { relays::check(&config, Scope::External).await });
     // Under another account, the results would be wrong, and the server could not use the files that the check creates.
     if config.state_dir.metadata().is_ok_and(|state| state.uid() == rustix::process::geteuid().as_raw()) {
-        add_blocking(&checks, "host", &config, host::check_machines);
+        add_blocking(&checks, "host", &config, check_machines);
     } else if config.max_local_nodes > 0 {
         let message = "this host is not checked, because the state directory is missing or belongs to another account";
         let fix = "run `socialweb-computer host check` as the server's account";
@@ -95,7 +129,7 @@ pub async fn check_offline_with(config: Config, options: Options) -> Vec<Finding
 
 /// Logs the mistakes in the configuration that break sign-in or HTTPS, although the server can start.
 fn warn_about_settings(config: &Config, issuers: &Issuers) {
-    for finding in certificate_files::check(config).into_iter().chain(oauth::check_port(config, issuers)) {
+    for finding in check_certificate_files(config).into_iter().chain(sign_in::check_port(config, issuers)) {
         if finding.severity != Severity::Ok {
             tracing::warn!("{}; {}", finding.message, finding.fix.unwrap_or_default());
         }
@@ -110,20 +144,21 @@ pub(crate) fn start(core: &Core, notifications: Option<NotificationConfig>, task
     let (ports_config, api_port, api_ca) = (config.clone(), api.address.port(), api.server.key_updates().ca_bundle());
     checks.register("ports", move || {
         let (config, ca_pem) = (ports_config.clone(), api_ca.borrow().clone());
-        async move { ports::check(&config, api_port, &ca_pem).await }
+        async move { ports::check(subjects::ports(&config, api_port), &ca_pem).await }
     });
     checks.register_with("oauth", (config.clone(), core.issuers.clone()), |(config, issuers)| async move {
-        oauth::check_metadata(&config, &issuers).await
+        sign_in::check_metadata(&config, &issuers).await
     });
     add(checks, "relay-urls", config, |config| async move { relays::check(&config, Scope::All).await });
-    add_blocking(checks, "host", config, host::check_machines);
+    add_blocking(checks, "host", config, check_machines);
     checks.register_with(phases::CHECK, core.phases.clone(), |phases| std::future::ready(phases.check()));
     if let Some(replica) = core.ownership.replica().cloned() {
         checks.register("replica", move || std::future::ready(check_drain(&replica)));
     }
-    super::headroom::start(core, tasks);
+    headroom::start(checks, &api.server, core.ownership.replica(), &core.peers, tasks);
     if let Some(settings) = notifications {
-        let notifier = Notifier::new(settings, config, checks, core.phases.clone());
+        let private_ca = config.link.as_ref().and_then(|link| link.relay_ca_pem.as_deref()).unwrap_or_default();
+        let notifier = Notifier::new(settings, config.state_dir.clone(), private_ca, checks, core.phases.clone());
         let checks = checks.clone();
         spawn_until_shutdown(tasks, "notifications", move || {
             let notifier = notifier.clone();
@@ -142,11 +177,9 @@ pub(crate) fn start(core: &Core, notifications: Option<NotificationConfig>, task
         let config = config.clone();
         let metrics = metrics.clone();
         async move {
-            while certificate_files::has_files(&config) {
+            while has_certificate_files(&config) {
                 let config = config.clone();
-                if let Some(expiry) =
-                    runtime::spawn_blocking(move || certificate_files::earliest_expiry(&config)).await?
-                {
+                if let Some(expiry) = runtime::spawn_blocking(move || earliest_expiry(&config)).await? {
                     metrics.certificates.set(
                         "file",
                         expiry.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs(),

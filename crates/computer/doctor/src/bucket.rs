@@ -1,8 +1,7 @@
 //! Reports the cost of a backup bucket that keeps the objects which pruning deletes.
 
 use super::Finding;
-use crate::config::Config;
-use backup::repository::BucketSettings;
+use backup::repository::{BucketSettings, Location};
 use std::time::Duration;
 
 const CHECK: &str = "backup-bucket";
@@ -12,9 +11,9 @@ const PERMISSIONS_FIX: &str = "if the storage is reachable, allow s3:GetBucketVe
                                s3:GetBucketObjectLockConfiguration and s3:GetLifecycleConfiguration, or \
                                storage.buckets.get at Google";
 
-pub(super) async fn check(config: &Config) -> Vec<Finding> {
-    let Some(backups) = &config.backups else { return Vec::new() };
-    let cause = match tokio::time::timeout(READ_TIMEOUT, backups.location.bucket_settings()).await {
+/// Reads the settings of the bucket, if `location` is in one.
+pub async fn check(location: &Location) -> Vec<Finding> {
+    let cause = match tokio::time::timeout(READ_TIMEOUT, location.bucket_settings()).await {
         Ok(Ok(settings)) => return settings.iter().map(describe).collect(),
         Ok(Err(error)) => error.to_string(),
         Err(_) => "the storage did not respond".to_owned(),

@@ -2,7 +2,6 @@
 
 use super::Finding;
 use super::dns::wildcard_sample;
-use crate::config::Config;
 use anyhow::{Context, Result};
 use gateway::TlsFiles;
 use jiff::Timestamp;
@@ -13,23 +12,14 @@ const CHECK: &str = "certificate-files";
 /// The remaining validity below which a renewal is overdue. For a short-lived certificate, a quarter of its life applies.
 const EXPIRY_WARNING: Duration = Duration::from_secs(14 * 24 * 3600);
 
-struct File<'a> {
-    flag: &'static str,
-    files: &'a TlsFiles,
+/// A certificate that the operator supplies.
+pub struct File<'a> {
+    /// The flag that names the certificate.
+    pub flag: &'static str,
+    /// The paths of the certificate and its key.
+    pub files: &'a TlsFiles,
     /// The name that the certificate must cover. `*.` marks a wildcard.
-    name: Option<String>,
-}
-
-fn files(config: &Config) -> Vec<File<'_>> {
-    let gateway = config.gateway.as_ref().and_then(|gateway| {
-        let name = gateway.public_url.as_ref().and_then(|url| url.domain()).map(str::to_owned);
-        Some(File { flag: "--gateway-tls-cert", files: gateway.tls.as_ref()?, name })
-    });
-    let ingress = config.ingress.as_ref().and_then(|ingress| {
-        let name = ingress.domain.as_ref().map(|domain| format!("*.{domain}"));
-        Some(File { flag: "--ingress-tls-cert", files: ingress.default_certificate.as_ref()?, name })
-    });
-    gateway.into_iter().chain(ingress).collect()
+    pub name: Option<String>,
 }
 
 impl File<'_> {
@@ -62,17 +52,14 @@ impl File<'_> {
     }
 }
 
-pub(super) fn has_files(config: &Config) -> bool {
-    !files(config).is_empty()
-}
-
-pub(super) fn check(config: &Config) -> Vec<Finding> {
-    files(config).iter().map(|file| file.check(SystemTime::now())).collect()
+/// Returns a finding for each certificate. This function blocks.
+pub fn check(files: &[File<'_>]) -> Vec<Finding> {
+    files.iter().map(|file| file.check(SystemTime::now())).collect()
 }
 
 /// Returns the earliest expiry of the readable files.
-pub(super) fn earliest_expiry(config: &Config) -> Option<SystemTime> {
-    files(config).iter().filter_map(|file| Some(file.read().ok()?.0.end)).min()
+pub fn earliest_expiry(files: &[File<'_>]) -> Option<SystemTime> {
+    files.iter().filter_map(|file| Some(file.read().ok()?.0.end)).min()
 }
 
 fn judge_validity(subject: &str, validity: &Range<SystemTime>, now: SystemTime) -> Finding {
@@ -97,7 +84,7 @@ fn judge_validity(subject: &str, validity: &Range<SystemTime>, now: SystemTime) 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::doctor::Severity;
+    use crate::Severity;
 
     #[test]
     fn a_certificate_is_reported_before_it_expires() {

@@ -6,7 +6,7 @@
 
 use super::transitions::{Change, States};
 use super::{Checks, Finding, Phases};
-use crate::config::{Config, NotificationConfig, NotificationTarget};
+use crate::{NotificationConfig, NotificationTarget};
 use anyhow::{Context, Result, ensure};
 use atproto::HttpOptions;
 use durable_files::{AtomicFile, ignore_not_found};
@@ -35,7 +35,8 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 /// The command inherits only these variables, because others can hold the server's secrets.
 const COMMAND_VARIABLES: [&str; 4] = ["PATH", "HOME", "LANG", "TZ"];
 
-pub(super) struct Notifier {
+/// Runs the checks, and delivers the notifications.
+pub struct Notifier {
     settings: NotificationConfig,
     client: WebhookClient,
     state_dir: PathBuf,
@@ -45,11 +46,21 @@ pub(super) struct Notifier {
 }
 
 impl Notifier {
-    /// Also adds the check that reports a failed delivery.
-    pub(super) fn new(settings: NotificationConfig, config: &Config, checks: &Checks, phases: Phases) -> Arc<Self> {
-        let state_dir = config.state_dir.clone();
-        let notifier =
-            Arc::new(Self { settings, client: webhook_client(config), state_dir, phases, failure: Mutex::default() });
+    /// Also adds the check that reports a failed delivery. `private_ca` is PEM, and may be empty.
+    pub fn new(
+        settings: NotificationConfig,
+        state_dir: PathBuf,
+        private_ca: &str,
+        checks: &Checks,
+        phases: Phases,
+    ) -> Arc<Self> {
+        let notifier = Arc::new(Self {
+            settings,
+            client: webhook_client(private_ca),
+            state_dir,
+            phases,
+            failure: Mutex::default(),
+        });
         let checked = notifier.clone();
         checks.register(CHECK, move || {
             let fix = "check the receiver of --notify-url or --notify-command";
@@ -61,7 +72,7 @@ impl Notifier {
     }
 
     /// Runs until it is cancelled.
-    pub(super) async fn run(&self, checks: &Checks) {
+    pub async fn run(&self, checks: &Checks) {
         let mut states = States::new(
             self.load(COUNTS_FILE).await,
             self.load(UNKNOWN_FILE).await,
@@ -149,8 +160,7 @@ fn notification(change: &Change) -> Value {
 }
 
 /// The operator's webhook may be in any network, and may have a certificate from the CA of `--link-relay-ca`.
-fn webhook_client(config: &Config) -> WebhookClient {
-    let private_ca = config.link.as_ref().and_then(|link| link.relay_ca_pem.as_deref()).unwrap_or_default();
+fn webhook_client(private_ca: &str) -> WebhookClient {
     WebhookClient::new(HttpOptions {
         allowed_networks: ["0.0.0.0/0", "::/0"].map(|network| network.parse().expect("it is a network")).into(),
         extra_roots: CertificateDer::pem_slice_iter(private_ca.as_bytes()).flatten().collect(),

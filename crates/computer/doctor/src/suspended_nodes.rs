@@ -10,7 +10,8 @@ use std::sync::Arc;
 
 const CHECK: &str = "suspended-nodes";
 
-pub(crate) fn register(checks: &Checks, informers: &Informers, host: Arc<dyn NodeHost>) {
+/// Adds the check to `checks`.
+pub fn register(checks: &Checks, informers: &Informers, host: Arc<dyn NodeHost>) {
     let claims = informers.of::<NodeClaim>();
     checks.register(CHECK, move || check(claims.clone(), host.clone()));
 }

@@ -1,47 +1,33 @@
 //! Checks that the server's host names resolve to this host.
 
 use super::{Finding, probe};
-use crate::config::Config;
-use atproto::Url;
 use futures_util::future::join_all;
 use std::net::IpAddr;
 
 const CHECK: &str = "dns";
 
 /// Returns a name below `domain` that only a wildcard record or certificate covers.
-pub(super) fn wildcard_sample(domain: &str) -> String {
+pub fn wildcard_sample(domain: &str) -> String {
     format!("doctor-check.{domain}")
 }
 
-/// Returns the names that users need. `*.` marks a wildcard.
-fn public_names(config: &Config) -> Vec<String> {
-    let gateway_urls =
-        config.gateway.iter().flat_map(|gateway| [&gateway.public_url, &gateway.public_api_url]).flatten();
-    let own_link_relay = config.relays.link.as_deref();
-    let mut names: Vec<String> =
-        gateway_urls.chain(own_link_relay).filter_map(Url::domain).map(str::to_owned).collect();
-    names.extend(config.ingress.iter().filter_map(|ingress| Some(format!("*.{}", ingress.domain.as_ref()?))));
-    names.extend(config.relays.ingress.iter().flat_map(|url| [url.domain().to_owned(), format!("*.{}", url.domain())]));
-    names.retain(|name| !probe::is_localhost(name));
-    names.dedup();
-    names
+/// A host name that users need.
+pub struct Name {
+    /// The name. `*.` marks a wildcard.
+    pub name: String,
+    /// The name of the DNS record that should cover it.
+    pub record: String,
 }
 
-pub(super) async fn check(config: &Config) -> Vec<Finding> {
+/// Returns a finding for each name.
+pub async fn check(names: Vec<Name>) -> Vec<Finding> {
     let own_addresses = &server_base::addresses::public_addresses();
-    let check_name = |name: String| async move {
+    let check_name = |Name { name, record }: Name| async move {
         let host = name.strip_prefix("*.").map_or_else(|| name.clone(), wildcard_sample);
         let resolved = probe::resolve(&host).await.map_err(|error| format!("{error:#}"));
-        judge(&name, &record_for(config, &name), resolved.as_deref().map_err(String::as_str), own_addresses)
+        judge(&name, &record, resolved.as_deref().map_err(String::as_str), own_addresses)
     };
-    join_all(public_names(config).into_iter().map(check_name)).await
-}
-
-/// Returns the name of the record that should cover `name`.
-fn record_for(config: &Config, name: &str) -> String {
-    let mut parents = config.domain.iter().flat_map(|domain| [domain.pages(), domain.name.as_str()]);
-    let parent = parents.find(|parent| name.ends_with(&format!(".{parent}")));
-    parent.map_or_else(|| name.to_owned(), |parent| format!("*.{parent}"))
+    join_all(names.into_iter().map(check_name)).await
 }
 
 /// `own_addresses` are this host's public addresses.
@@ -74,7 +60,7 @@ fn judge(name: &str, record: &str, resolved: Result<&[IpAddr], &str>, own_addres
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::doctor::Severity;
+    use crate::Severity;
 
     #[test]
     fn a_name_must_resolve_and_should_point_at_this_host() {

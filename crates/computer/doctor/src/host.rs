@@ -1,8 +1,8 @@
 //! Checks this host: its free disk space, and its ability to run VMs under the server's account.
 
 use super::Finding;
-use crate::config::Config;
 use durable_files::ignore_not_found;
+use server_base::machines::MachineConfig;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use stored_files::ClustersDirectory;
@@ -12,11 +12,8 @@ const DISK_CHECK: &str = "disk";
 const MIN_FREE_PERCENT: u64 = 10;
 
 /// Makes the checks of `host check`. It blocks, and may write the node agent to the cache.
-pub(super) fn check_machines(config: &Config) -> Vec<Finding> {
-    if config.max_local_nodes == 0 {
-        return Vec::new();
-    }
-    let options = match config.machines.host_options(&config.state_dir, &config.cache_dir) {
+pub fn check_machines(machines: &MachineConfig, state_dir: &Path, cache_dir: &Path) -> Vec<Finding> {
+    let options = match machines.host_options(state_dir, cache_dir) {
         Ok(options) => options,
         Err(error) => return vec![Finding::error("node-agent", format!("{error:#}"), "check --agent and --cache")],
     };
@@ -31,16 +28,12 @@ pub(super) fn check_machines(config: &Config) -> Vec<Finding> {
         }
     };
     let findings = microvm::check_host(&options).into_iter().map(convert);
-    // `check_disk` covers a disk that has enough space for a VM.
+    // `check_file_systems` covers a disk that has enough space for a VM.
     findings.filter(|finding| finding.check != DISK_CHECK || finding.fix.is_some()).collect()
 }
 
 /// Checks the file system of the state directory, and that of `clusters` if it is another one.
-pub(super) fn check_disk(config: &Config) -> Vec<Finding> {
-    check_file_systems(&config.state_dir, config.volumes.min_free_bytes)
-}
-
-fn check_file_systems(state_dir: &Path, reserved_bytes: u64) -> Vec<Finding> {
+pub fn check_file_systems(state_dir: &Path, reserved_bytes: u64) -> Vec<Finding> {
     let device = |path: &Path| match ignore_not_found(path.metadata()) {
         Ok(metadata) => Ok(metadata.map(|metadata| metadata.dev())),
         Err(error) => Err(format!("cannot find the file system of {}: {error}", path.display())),
@@ -93,7 +86,7 @@ fn judge_disk(directory: &Path, free_bytes: u64, total_bytes: u64, reserved_byte
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::doctor::Severity;
+    use crate::Severity;
 
     #[test]
     fn a_filling_disk_is_a_warning_before_it_is_an_error() {

@@ -1,48 +1,19 @@
 //! Checks that users' servers can fetch the gateway's OAuth client metadata, as they do at each sign-in.
 
 use super::{Finding, probe};
-use crate::config::Config;
-use atproto::{AtIdentifier, Url};
-use gateway::Issuers;
+use atproto::Url;
 use http::StatusCode;
 use serde_json::Value;
+use std::sync::Arc;
 
-const CHECK: &str = "oauth";
+/// The name of the check.
+pub const CHECK: &str = "oauth";
 const METADATA_PATH: &str = "/oauth-client-metadata.json";
 
-/// Returns `None` for a gateway whose people sign in only through issuers. No atproto server needs to reach it.
-fn https_url<'a>(config: &'a Config, issuers: &Issuers) -> Option<&'a Url> {
-    let gateway = config.gateway.as_ref()?;
-    let is_from_issuer = |account: &AtIdentifier| matches!(account, AtIdentifier::Did(did) if did.is_from_issuer());
-    if issuers.has_rules() && !gateway.has_sign_in_policy() && gateway.operators.iter().all(is_from_issuer) {
-        return None;
-    }
-    gateway.public_url.as_ref().filter(|url| url.scheme() == "https")
-}
-
-/// Finds the settings that prevent every user from signing in.
-pub(super) fn check_settings(config: &Config, issuers: &Issuers) -> Vec<Finding> {
-    let admits_nobody =
-        config.gateway.as_ref().is_some_and(crate::config::GatewayConfig::admits_nobody) && !issuers.has_rules();
-    let fix = "pass --allow-account, --allow-vouched-by, --allow-anyone or --issuers-file";
-    let policy = admits_nobody.then(|| Finding::warning(CHECK, "no account can sign in", fix));
-    check_port(config, issuers).into_iter().chain(policy).collect()
-}
-
-pub(super) fn check_port(config: &Config, issuers: &Issuers) -> Option<Finding> {
-    let port = https_url(config, issuers)?.port()?;
-    let message = format!("--public-url has the port {port}, but atproto allows no port in an OAuth client ID");
-    Some(Finding::error(
-        CHECK,
-        message,
-        "serve the gateway on port 443, or forward that port and leave it out of --public-url",
-    ))
-}
-
-pub(super) async fn check_metadata(config: &Config, issuers: &Issuers) -> Vec<Finding> {
-    let Some(public_url) = https_url(config, issuers) else { return Vec::new() };
+/// Fetches the metadata from the gateway at `public_url`.
+pub async fn check_metadata(tls: &Arc<rustls::ClientConfig>, public_url: &Url) -> Vec<Finding> {
     let url = atproto::http::append_path(public_url, METADATA_PATH);
-    let finding = match probe::get(&super::client_tls(config), &url).await {
+    let finding = match probe::get(tls, &url).await {
         Ok(response) => judge(url.as_str(), response.status(), response.body()),
         Err(error) => Finding::error(
             CHECK,

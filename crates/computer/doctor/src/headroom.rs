@@ -2,8 +2,7 @@
 //!
 //! No finding is an error, because an overload passes by itself.
 
-use super::Finding;
-use crate::components::Core;
+use super::{Checks, Finding};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use replicas::{Phase, Replica};
@@ -92,19 +91,25 @@ fn used_cores(first: Sample, last: Sample) -> f64 {
 }
 
 /// Adds the checks, records the metrics, and tells the other replicas this one's load.
-pub(super) fn start(core: &Core, tasks: &mut TaskSet) {
+pub fn start(
+    checks: &Checks,
+    server: &apiserver::Server,
+    replica: Option<&Replica>,
+    peers: &Peers,
+    tasks: &mut TaskSet,
+) {
     let meter = Meter::new();
-    core.checks.register_with(LOAD_CHECK, meter.clone(), |meter| std::future::ready(vec![judge_load(meter.usage())]));
-    if let Some(replica) = core.ownership.replica() {
-        core.checks.register_with(FAILOVER_CHECK, (meter.clone(), replica.clone(), core.peers.clone()), check_failover);
+    checks.register_with(LOAD_CHECK, meter.clone(), |meter| std::future::ready(vec![judge_load(meter.usage())]));
+    if let Some(replica) = replica {
+        checks.register_with(FAILOVER_CHECK, (meter.clone(), replica.clone(), peers.clone()), check_failover);
     }
 
     let served_meter = meter.clone();
-    core.peers.serve_calls(SERVICE, tasks, move |_| {
+    peers.serve_calls(SERVICE, tasks, move |_| {
         std::future::ready(serde_json::to_vec(&served_meter.usage()).map_err(BoxError::from))
     });
 
-    let metrics = core.api.server.metrics();
+    let metrics = server.metrics();
     spawn_until_shutdown(tasks, "load metrics", move || {
         let meter = meter.clone();
         let metrics = metrics.clone();

@@ -1,7 +1,6 @@
 //! Checks the mount options of a `clusters` directory that replicas share over NFS.
 
 use super::Finding;
-use crate::config::Config;
 use durable_files::ignore_not_found;
 use rustix::fs::{major, minor};
 use std::fs;
@@ -14,11 +13,8 @@ const CHECK: &str = "nfs";
 const NO_LOOKUP_CACHE: &str = "lookupcache=none";
 
 /// This function blocks.
-pub(super) fn check(config: &Config) -> Vec<Finding> {
-    if config.storage.url.is_none() {
-        return Vec::new();
-    }
-    check_mount(ClustersDirectory::new(&config.state_dir).path()).unwrap_or_else(|error| {
+pub fn check(state_dir: &Path) -> Vec<Finding> {
+    check_mount(ClustersDirectory::new(state_dir).path()).unwrap_or_else(|error| {
         let message = format!("cannot read the mount options of `clusters`: {error}");
         vec![Finding::unknown(CHECK, message, "check that `clusters` and /proc are mounted and accessible")]
     })
@@ -56,7 +52,7 @@ fn describe(options: &str) -> Finding {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::doctor::Severity;
+    use crate::Severity;
 
     #[test]
     fn only_an_nfs_mount_with_a_lookup_cache_causes_a_warning() {

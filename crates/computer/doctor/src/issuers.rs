@@ -3,9 +3,11 @@
 use super::Finding;
 use gateway::{IssuerReport, Issuers};
 
-pub(super) const CHECK: &str = "issuers";
+/// The name of the check.
+pub const CHECK: &str = "issuers";
 
-pub(super) async fn check(issuers: Issuers) -> Vec<Finding> {
+/// Returns a finding for each issuer.
+pub async fn check(issuers: Issuers) -> Vec<Finding> {
     issuers.check().await.into_iter().map(judge).collect()
 }
 

@@ -1,4 +1,4 @@
-//! Records which phases of the module `wiring` are running, and which phase each check needs.
+//! Records which phases of the server's module `wiring` are running, and which phase each check needs.
 //!
 //! A check has no findings if it has found no problem, if its feature is not configured, or if its component is not
 //! running. The phase distinguishes the last case, which is no observation.
@@ -9,13 +9,17 @@ use server_base::findings::{Checks, Finding};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-pub(crate) const CHECK: &str = "controllers";
+/// The name of the check that reports stopped controllers.
+pub const CHECK: &str = "controllers";
 
 /// A phase runs only while the earlier ones do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Phase {
+pub enum Phase {
+    /// The components that run once per process.
     Process,
+    /// The controllers of this replica's shards.
     Controllers,
+    /// The components that only the leader runs.
     Leader,
 }
 
@@ -40,14 +44,14 @@ impl Phase {
 
 /// The signal that stops each phase that has started. Clones share the same state.
 #[derive(Clone, Default)]
-pub(crate) struct Phases(Arc<Mutex<BTreeMap<Phase, Shutdown>>>);
+pub struct Phases(Arc<Mutex<BTreeMap<Phase, Shutdown>>>);
 
 impl Phases {
     /// Records that `phase` has registered its checks, and runs until `tasks` shuts down.
     ///
     /// # Panics
     /// If a check has no phase. The names are constants, so every test that starts the check's component then fails.
-    pub(crate) fn set_started(&self, phase: Phase, checks: &Checks, tasks: &TaskSet) {
+    pub fn set_started(&self, phase: Phase, checks: &Checks, tasks: &TaskSet) {
         for name in checks.names() {
             assert!(Phase::of_check(name).is_some(), "add the check {name:?} to `Phase::of_check`");
         }
@@ -68,7 +72,7 @@ impl Phases {
     }
 
     /// Reports the checks that need the controllers as one unknown finding.
-    pub(crate) fn check(&self) -> Vec<Finding> {
+    pub fn check(&self) -> Vec<Finding> {
         if self.current() >= Phase::Controllers {
             return Vec::new();
         }
