@@ -3,6 +3,8 @@
 //!
 //! This crate is internal. The crate `server` re-exports the items that other programs may rely on.
 
+#[doc(hidden)]
+pub mod accounts;
 pub mod addresses;
 pub mod agent;
 pub mod api_profile;
@@ -12,6 +14,10 @@ pub mod file_limit;
 pub mod files;
 pub mod findings;
 pub mod forwarding;
+#[doc(hidden)]
+pub mod infra;
+#[doc(hidden)]
+pub mod kinds;
 pub mod link_key;
 pub mod log;
 pub mod machines;
@@ -19,12 +25,16 @@ pub mod ownership;
 pub mod peers;
 pub mod ports;
 pub mod providers;
+#[doc(hidden)]
+pub mod record_rules;
 pub mod relay_exposure;
 pub mod simulated_nodes;
 pub mod stores;
 pub mod tasks;
 pub mod vault_errors;
 pub mod vaults;
+#[doc(hidden)]
+pub mod webhook;
 
 pub use gateway_protocol::kubeconfig;
 pub use providers::Providers;

@@ -13,7 +13,7 @@ mod workload;
 
 pub(crate) use self::workload::ShardWorkload;
 
-use crate::api_server::{self, Api, Listener};
+use crate::api_server::{Api, Listener};
 use crate::application::SuspendableNodes;
 use crate::atproto_relay::AtprotoRelay;
 use crate::certificates::AutomaticCertificates;
@@ -28,7 +28,6 @@ use crate::local_host::{self, LocalHost};
 use crate::node_hosts::NodeHosts;
 use crate::node_services::NodeServices;
 use crate::node_suspension::{LocalSuspender, RecordedWork, TrafficWaker};
-use crate::phases::{Phase, Phases};
 use crate::renting::agent_download::Downloads;
 use crate::renting::disks::{self, RentedDisks};
 use crate::renting::{self, Market};
@@ -43,6 +42,7 @@ use clusters::{Clusters, MachineIndex};
 use compute_api::image_keeper::ImageKeeper;
 use compute_api::{DiskAttacher, NodeProvider};
 use controller_runtime::{InformerOptions, Informers};
+use doctor::phases::{Phase, Phases};
 use remote_disks::RemoteDisks;
 use replicas::{Machines, Shards};
 use requester::ProviderRouter;
@@ -50,6 +50,7 @@ use runtime::TaskSet;
 use server_base::Providers;
 use server_base::addresses::{address_from_guest, local_url};
 use server_base::findings::Checks;
+use server_base::kinds;
 use server_base::ownership::{self, Ownership};
 use server_base::peers::Peers;
 use server_base::providers::NodeHost;
@@ -222,7 +223,7 @@ impl Core {
         self.start_cluster_controllers(informers, provider, image_keeper, ingress, tasks);
         crate::releases::start(self, informers, &traffic, tasks);
         let renting = market.as_ref().map(|market| market.gateway_service.clone());
-        let webhooks = crate::owner_webhooks::start(self, informers, renting, tasks);
+        let webhooks = self.start_owner_webhooks(informers, renting, tasks);
         crate::usage::start(self, informers, webhooks.clone(), tasks);
         informers.start(tasks);
         self.ownership.set_loaded(shards);
@@ -240,6 +241,25 @@ impl Core {
         self.application.finish_startup();
         self.phases.set_started(Phase::Controllers, &self.checks, tasks);
         Ok(controllers)
+    }
+
+    /// Returns `None` if the server has no gateway.
+    fn start_owner_webhooks(
+        &self,
+        informers: &Informers,
+        renting: Option<Arc<dyn ::gateway::Renting>>,
+        tasks: &mut TaskSet,
+    ) -> Option<Arc<owner_webhooks::OwnerWebhooks>> {
+        let config = self.config.gateway.as_ref()?;
+        let dependencies = owner_webhooks::Dependencies {
+            server: &self.api.server,
+            vault: self.application.component(names::GATEWAY)?.vault(self.storage.vault.clone()),
+            ownership: self.ownership.clone(),
+            renting,
+            http: config.http.clone(),
+            sweep_interval: config.sweep_interval,
+        };
+        Some(owner_webhooks::start(dependencies, informers, tasks))
     }
 
     /// Loads the disks and the contracts of the shards that `shards` adds. It must precede their reconciles, which would
@@ -308,7 +328,7 @@ impl Core {
     fn start_kubernetes_controllers(&self, informers: &Arc<Informers>, tasks: &mut TaskSet) {
         let Self { config, api, .. } = self;
         let definitions =
-            [api_server::definitions(), external_secrets::definitions(), volumes::snapshots::definitions()].concat();
+            [kinds::definitions(), external_secrets::definitions(), volumes::snapshots::definitions()].concat();
         let mut options = controllers::Options::new(definitions, api.logical_clusters.certificate_authority());
         options.root_ca_updates = Some(api.server.key_updates().ca_bundle());
         let gate = Arc::new(deploy::controller::readiness_gate(informers));
@@ -388,7 +408,7 @@ impl Core {
         let Self { config, api, .. } = self;
         let waker = TrafficWaker { traffic: ingress.traffic.clone(), timeout: config.clusters.wake_timeout };
         api.tunnels.set_suspended_clusters(Arc::new(waker));
-        crate::doctor::check_suspended_nodes(&self.checks, informers, self.nodes.host.clone());
+        doctor::suspended_nodes::register(&self.checks, informers, self.nodes.host.clone());
         let suspender = LocalSuspender {
             host: self.nodes.host.clone(),
             hosts: self.node_hosts(),
