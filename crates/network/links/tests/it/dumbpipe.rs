@@ -83,7 +83,7 @@ async fn a_reset_passes_in_both_directions_after_its_data() {
     server.serve(dumbpipe::ALPN, dumbpipe::forward_to(target.local_addr().unwrap()));
     let listener = TcpListener::bind(ANY_LOOPBACK_PORT).await.unwrap();
     let address = listener.local_addr().unwrap();
-    tokio::spawn(dumbpipe::proxy(listener, testing::endpoint().await.client(ticket_of(&server))));
+    tokio::spawn(dumbpipe::proxy(listener, testing::endpoint().await.client(server.ticket())));
 
     for client_resets in [true, false] {
         let mut client = TcpStream::connect(address).await.unwrap();
