@@ -21,7 +21,7 @@ pub(crate) enum CloudCommand {
     /// Create one node, run a Pod that uses DNS and a volume, and delete both. This costs the price of one VM
     Check {
         /// The name that the Pod resolves [default: the gateway's host name]
-        #[arg(long, value_name = "NAME", value_parser = parse_host_name)]
+        #[arg(long, value_name = "NAME", value_parser = parse_host_name, help_heading = HEADING)]
         resolve: Option<String>,
     },
     /// List the nodes' VMs. With --cloud, this needs no server

@@ -42,7 +42,7 @@ fn read_kubeconfig(kubectl: &Kubectl) -> Result<Value> {
 }
 
 /// The URL of the server, without a path.
-fn origin(kubectl: &Kubectl) -> Result<String> {
+pub(crate) fn origin(kubectl: &Kubectl) -> Result<String> {
     let config = read_kubeconfig(kubectl)?;
     let url = config["clusters"][0]["cluster"]["server"].as_str().context("the kubeconfig has no server")?;
     Ok(url.split('/').take(3).collect::<Vec<_>>().join("/"))

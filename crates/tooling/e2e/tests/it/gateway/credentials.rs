@@ -69,7 +69,8 @@ fn an_oauth_state_works_once_and_only_in_its_browser() -> Result<()> {
 
 #[test]
 fn every_route_checks_the_origin_and_host_and_sends_the_csp() -> Result<()> {
-    let (_network, gateway, _) = open_gateway(Mode::InProcess, &[])?;
+    // A fast host sends these requests faster than the default limit allows.
+    let (_network, gateway, _) = open_gateway(Mode::InProcess, &["--gateway-rate-limit=10000"])?;
     let session = gateway.sign_in(HANDLE)?;
     let Credential::Cookie(cookie) = &session else { bail!("a sign-in returns a cookie") };
     for route in ::gateway::ROUTES {

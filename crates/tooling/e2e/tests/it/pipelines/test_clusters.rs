@@ -285,7 +285,9 @@ spec: {defaultBackend: {service: {name: shop, port: {number: 80}}}}";
             ),
             (gateway.env.root_kubectl(), "root".to_owned(), &*clusters),
         ] {
-            let request = ["get", "--raw", &format!("/clusters/{name}/{path}")];
+            // kubectl puts the path of the kubeconfig's server before a raw path.
+            let server = crate::workspaces::origin(&owner)?;
+            let request = ["--server", &server, "get", "--raw", &format!("/clusters/{name}/{path}")];
             owner.run_ok(&request)?;
             ensure!(!kubectl.run(&request)?.status.success(), "the kubeconfig reaches {name}");
         }
