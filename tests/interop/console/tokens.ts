@@ -47,7 +47,7 @@ async function createAndRevoke(page: Page) {
 async function removeMember(page: Page) {
   await link(page, "Members").click();
   await button(page, `Remove ${member}`).click();
-  await field(page, "Also revoke their tokens, share links, header secrets, webhook, members and bindings").check();
+  await field(page, "Also revoke their tokens, share links, header secrets, webhook and members").check();
   await submitDialog(page, "Remove");
   for (const text of ["github", "reviewer", "Invitation"]) await waitForText(card(page, "Revoked"), text);
   await link(page, "Tokens").click();

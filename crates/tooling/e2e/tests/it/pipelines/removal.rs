@@ -138,9 +138,12 @@ mod long {
         gateway.call(&member, "addMember", &json!({"member": "third.test", "role": "edit"}))?;
         cli.output("cluster create shop")?;
         let friend = format!("--user={friend_did}");
-        cli.kubectl("owner", "shop")?.run_ok(&["create", "rolebinding", "team", "--clusterrole=view", &friend])?;
+        let kubectl = cli.kubectl("owner", "shop")?;
+        let is_serving =
+            || -> Result<bool> { Ok(kubectl.run(&["get", "--raw", "/api/v1/namespaces"])?.status.success()) };
+        kubectl.run_ok(&["create", "rolebinding", "team", "--clusterrole=view", &friend])?;
         cli.output("cluster stop shop")?;
-        until("the stop", WAIT_TIMEOUT, || Ok(cli.json("cluster get shop")?["status"]["phase"] != "Ready"))?;
+        until("the stop", WAIT_TIMEOUT, || Ok(!is_serving()?))?;
 
         let command = format!("member remove {friend_did} --cluster shop --revoke");
         let removal = cli.run("member remove second.test --revoke")?;
@@ -152,7 +155,7 @@ mod long {
         cli.output("cluster create blog")?;
         cli.output("member add third.test --role view --cluster blog")?;
         cli.output("cluster start shop")?;
-        until("the start", WAIT_TIMEOUT, || Ok(cli.json("cluster get shop")?["status"]["phase"] == "Ready"))?;
+        until("the start", WAIT_TIMEOUT, is_serving)?;
         assert_eq!(names(&cli.json(&command)?["revoked"]), ["team"]);
         assert_eq!(cli.json("member list")?[0]["cluster"], "blog");
         fixture.gateway.env.teardown()
