@@ -38,6 +38,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use report::{Report, ReportedObstacles};
 use runtime::Shrink;
+pub(crate) use simulation::is_label_of_new_nodes;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;

@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::io;
 
+/// With the value `true`, this annotation of a Pod allows a sleep after which a new node has to pull the Pod's images.
+pub const PULL_ON_WAKE_ANNOTATION: &str = "socialweb.computer/pull-on-wake";
+
 /// An image of a running Pod. Tenants and nodes write all of these values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RunningImage {
@@ -21,11 +24,25 @@ pub struct RunningImage {
     pub architecture: Architecture,
     /// One of the Pod's pull secrets that does not exist.
     pub missing_secret: Option<String>,
+    /// Whether the Pod has the [`PULL_ON_WAKE_ANNOTATION`].
+    pub may_pull_on_wake: bool,
 }
 
 /// Why a wake could not start the images that run now. The cluster's owner sees the message.
 #[derive(Debug, thiserror::Error, Serialize, Deserialize)]
 pub enum KeepError {
+    /// The host lacks an image, so a wake would depend on its registry.
+    #[error(
+        "Pod {pod} would need a registry to start again: only its node has the image {image}. Push the image to the \
+         account's registry, use `--sleep-mode suspend`, or accept the pull with the annotation \
+         {PULL_ON_WAKE_ANNOTATION}: \"true\" in the Pod template"
+    )]
+    OnlyOnNode {
+        /// The Pod's `namespace/name`.
+        pod: String,
+        /// The image's name.
+        image: String,
+    },
     /// The host lacks an image, and a new node could not pull it.
     #[error(
         "Pod {pod} could not start again: its node has to pull {image}, but the pull secret {secret:.253} is missing. \

@@ -11,10 +11,12 @@ use crate::settings::Settings;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeStatus, Pod};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use node_api::size::SIZE_LABEL;
+use scheduling::POD_LIMIT_LABEL;
 use scheduling::Snapshot;
 use scheduling::daemons::Daemons;
 use scheduling::meta::name;
 use scheduling::pods::{custom_scheduler, equivalence_key, is_daemon, queue_key};
+use scheduling::sizing::CEILING_LABELS;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
@@ -153,6 +155,12 @@ pub(super) fn has_scheduler(pod: &Pod) -> bool {
 /// The Unix time at which the grace period of a terminating Pod ends.
 pub(super) fn termination_deadline(pod: &Pod) -> Option<i64> {
     pod.metadata.deletion_timestamp.as_ref().map(|time| time.0.as_second())
+}
+
+/// Whether [`new_node`] has a label with this key. The scaler starts no node for a Pod that needs another label.
+pub(crate) fn is_label_of_new_nodes(key: &str) -> bool {
+    let is_ceiling = CEILING_LABELS.iter().any(|(_, label)| *label == key);
+    is_ceiling || key == SIZE_LABEL || key == POD_LIMIT_LABEL || node_api::node_labels("").contains_key(key)
 }
 
 /// The Node that the agent of a new machine registers.

@@ -3,13 +3,13 @@
 use super::blockers::qualified_name;
 use super::snapshot::is_ready;
 use compute_api::Architecture;
-use compute_api::image_keeper::RunningImage;
+use compute_api::image_keeper::{PULL_ON_WAKE_ANNOTATION, RunningImage};
 use controller_runtime::{Informers, ObjectKey};
 use k8s_openapi::api::apps::v1::{ReplicaSet, StatefulSet};
 use k8s_openapi::api::core::v1::{Node, Pod, ReplicationController, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use node_api::revision::{self, REVISION_LABEL};
-use scheduling::meta::{controller_of, name, namespace, uid};
+use scheduling::meta::{annotation, controller_of, name, namespace, uid};
 use scheduling::pods::{is_daemon, is_finished, is_terminating, node_of};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -45,6 +45,7 @@ pub(super) fn read_running(informers: &Informers, logical_cluster: &str) -> Vec<
                 id: id.map(str::to_owned),
                 architecture,
                 missing_secret: missing_secret.map(str::to_owned),
+                may_pull_on_wake: annotation(&pod.metadata, PULL_ON_WAKE_ANNOTATION) == Some("true"),
             });
         }
     }

@@ -32,7 +32,7 @@ pub(crate) struct Plan {
     pub(super) sources: BTreeMap<Digest, PathBuf>,
 }
 
-/// What a wake starts for an image.
+/// The image that a wake starts for a name.
 #[derive(Clone)]
 struct Target {
     id: String,
@@ -78,7 +78,7 @@ impl KeptImages {
         let mut plan = Plan::default();
         let mut keys = BTreeSet::new();
         let mut targets: BTreeMap<_, Option<Target>> = BTreeMap::new();
-        for RunningImage { pod, revision, name, id, architecture, missing_secret } in images {
+        for RunningImage { pod, revision, name, id, architecture, missing_secret, may_pull_on_wake } in images {
             let Ok(name) = full_name(&name) else { continue };
             let revision = Digest::of(revision.as_bytes());
             if !keys.insert((revision.clone(), name.clone(), architecture)) {
@@ -94,10 +94,13 @@ impl KeptImages {
             };
             targets.insert(image_key, target.clone());
             let Some(Target { id, rootfs }) = target else { continue };
-            if rootfs.is_none()
-                && let Some(secret) = missing_secret
-            {
-                return Err(KeepError::MissingSecret { pod, image: name, secret });
+            if rootfs.is_none() {
+                if !may_pull_on_wake {
+                    return Err(KeepError::OnlyOnNode { pod, image: name });
+                }
+                if let Some(secret) = missing_secret {
+                    return Err(KeepError::MissingSecret { pod, image: name, secret });
+                }
             }
             plan.entries.push(Entry { revision, name, architecture, id, rootfs });
         }

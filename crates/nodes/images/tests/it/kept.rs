@@ -25,7 +25,12 @@ fn running(name: &str, id: &str) -> RunningImage {
         id: Some(id.to_owned()),
         architecture: Architecture::NATIVE,
         missing_secret: None,
+        may_pull_on_wake: false,
     }
+}
+
+fn accepting_a_pull(name: &str, id: &str) -> RunningImage {
+    RunningImage { may_pull_on_wake: true, ..running(name, id) }
 }
 
 async fn find_kept(host: &TestHost, cluster: &str, revision: &str, name: &str) -> Option<String> {
@@ -101,7 +106,7 @@ async fn a_digest_in_a_status_does_not_break_the_isolation_of_images() {
     host.attach("owner", &digest).await.unwrap();
 
     // Another cluster still has to pass the registry's check.
-    host.keeper().keep("other", vec![running(&private, &digest)]).await.unwrap();
+    host.keeper().keep("other", vec![accepting_a_pull(&private, &digest)]).await.unwrap();
     assert_eq!(find_kept(&host, "other", REVISION, &private).await.as_ref(), Some(&digest));
     assert_eq!(host.attach("other", &digest).await, None);
     assert_fails(host.pull("other", &digest, &[]).await, "access denied");
@@ -112,15 +117,19 @@ async fn a_digest_in_a_status_does_not_break_the_isolation_of_images() {
 }
 
 #[tokio::test]
-async fn a_node_that_pulls_by_itself_gets_the_digest_and_needs_its_secret() {
+async fn an_image_that_only_a_node_has_prevents_the_sleep_unless_its_pod_accepts_a_pull() {
     let name = "registry.invalid/web:1";
     let digest = format!("registry.invalid/web@{}", Digest::of(b"manifest"));
     let host = TestHost::new(&[]).restart(|options, _| options.direct = true).with_pods(&[name]);
-    let without_secret = RunningImage { missing_secret: Some("login".to_owned()), ..running(name, &digest) };
+    let refusal = host.keeper().keep("a", vec![running(name, &digest)]).await.unwrap_err().to_string();
+    assert!(refusal.contains(name) && refusal.contains("socialweb.computer/pull-on-wake"), "{refusal}");
+    assert_eq!(find_kept(&host, "a", REVISION, name).await, None);
+
+    let without_secret = RunningImage { missing_secret: Some("login".to_owned()), ..accepting_a_pull(name, &digest) };
     let refusal = host.keeper().keep("a", vec![without_secret]).await.unwrap_err().to_string();
     assert!(refusal.contains(name) && refusal.contains("pull secret login is missing"), "{refusal}");
 
-    host.keeper().keep("a", vec![running(name, &digest)]).await.unwrap();
+    host.keeper().keep("a", vec![accepting_a_pull(name, &digest)]).await.unwrap();
     assert_eq!(find_kept(&host, "a", REVISION, name).await.as_ref(), Some(&digest));
     assert_fails(host.pull("a", &digest, &[]).await, "direct: ");
 }

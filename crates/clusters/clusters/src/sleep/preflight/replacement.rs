@@ -1,14 +1,13 @@
 //! Compares a running Pod with the one that would replace it on a new node.
 
 use super::refusal::{Cause, Refusal};
+use crate::scaler::is_label_of_new_nodes;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{Node, Pod, PodSpec};
 use node_api::revision::REVISION_LABEL;
 use scheduling::meta::{labels, name};
 
 const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
-/// The prefixes of the labels that the server gives to new nodes.
-const SERVER_LABEL_PREFIXES: [&str; 3] = ["kubernetes.io/", "beta.kubernetes.io/", "socialweb.computer/"];
 
 /// Finds a container whose replacement has another image, as after an edit of a template that starts no rollout.
 pub(super) fn changed_image(running: &Pod, replacement: &PodSpec) -> Option<Refusal> {
@@ -28,7 +27,8 @@ pub(super) fn changed_image(running: &Pod, replacement: &PodSpec) -> Option<Refu
 
 /// Finds a member that would be recreated from another revision, as with the strategy `OnDelete`.
 pub(super) fn changed_revision(member: &Pod, set: &StatefulSet) -> Option<Refusal> {
-    let (spec, status) = (set.spec.as_ref()?, set.status.as_ref()?);
+    let spec = set.spec.as_ref()?;
+    let status = set.status.as_ref()?;
     let strategy = spec.update_strategy.as_ref();
     let partition = strategy.and_then(|strategy| strategy.rolling_update.as_ref()?.partition).unwrap_or(0);
     let first_ordinal = spec.ordinals.as_ref().and_then(|ordinals| ordinals.start).unwrap_or(0);
@@ -43,12 +43,12 @@ pub(super) fn changed_revision(member: &Pod, set: &StatefulSet) -> Option<Refusa
     is_changed.then(|| Refusal::new(cause, &format!("Pod {pod} would get another revision of the template")))
 }
 
-/// Finds a dependence on the name of the Pod's `node`, or on a label that a user has added to it.
+/// Finds a dependence on the name of the Pod's `node`, or on one of its labels that the scaler does not expect of a new one.
 pub(super) fn node_dependence(replacement: &PodSpec, node: &Node) -> Option<Refusal> {
     let node_name = name(&node.metadata);
     let mut new_node = Node::default();
     let mut new_labels = labels(&node.metadata).clone();
-    new_labels.retain(|key, _| SERVER_LABEL_PREFIXES.iter().any(|prefix| key.starts_with(prefix)));
+    new_labels.retain(|key, _| is_label_of_new_nodes(key));
     new_labels.insert(HOSTNAME_LABEL.to_owned(), String::new());
     new_node.metadata.labels = Some(new_labels);
     let is_bound = replacement.node_name.as_deref().is_some_and(|name| !name.is_empty());
@@ -98,11 +98,21 @@ mod tests {
 
     #[test]
     fn a_new_node_has_neither_the_name_nor_the_added_labels() {
-        let node_labels = json!({HOSTNAME_LABEL: "n", "kubernetes.io/arch": "arm64", "disk": "ssd"});
+        let node_labels = json!({
+            HOSTNAME_LABEL: "n",
+            "kubernetes.io/arch": "arm64",
+            "socialweb.computer/size": "1cpu-1024mi",
+            "disk": "ssd",
+            "kubernetes.io/role": "db",
+            "socialweb.computer/tier": "db",
+        });
         let node: Node = from_value(json!({"metadata": {"name": "n", "labels": node_labels}})).unwrap();
         let depends = |spec: Value| node_dependence(&from_value(spec).unwrap(), &node).is_some();
         assert!(!depends(json!({})));
         assert!(!depends(json!({"nodeSelector": {"kubernetes.io/arch": "arm64"}})));
+        assert!(!depends(json!({"nodeSelector": {"socialweb.computer/size": "1cpu-1024mi"}})));
+        assert!(depends(json!({"nodeSelector": {"kubernetes.io/role": "db"}})));
+        assert!(depends(json!({"nodeSelector": {"socialweb.computer/tier": "db"}})));
         assert!(depends(json!({"nodeSelector": {"disk": "ssd"}})));
         assert!(depends(json!({"nodeSelector": {HOSTNAME_LABEL: "n"}})));
         assert!(depends(json!({"nodeName": "n"})));
