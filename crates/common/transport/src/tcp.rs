@@ -202,7 +202,8 @@ pub async fn forward(listener: TcpListener, target: SocketAddr) -> Infallible {
     let forward_connection = move |client: TcpStream, _| async move {
         let server = TcpStream::connect(target).await?;
         server.set_nodelay(true)?;
-        let (client, server) = (ResettingSocket::new(client), ResettingSocket::new(server));
+        let client = ResettingSocket::new(client);
+        let server = ResettingSocket::new(server);
         copying::copy_both_ways(client, server, Duration::MAX, None, FORWARD_BUFFER_BYTES, copying::OnReadError::Abort)
             .await
     };

@@ -214,7 +214,8 @@ mod tests {
 
     #[test]
     fn the_other_replicas_need_room_for_the_load_of_this_one() {
-        let (half_used, overloaded) = (Some(usage(1, 1.0)), Some(usage(500, 0.1)));
+        let half_used = Some(usage(1, 1.0));
+        let overloaded = Some(usage(500, 0.1));
         for (others, severity, is_unknown) in [
             (vec![], Severity::Warning, false),
             (vec![Some(usage(1, 0.5))], Severity::Ok, false),

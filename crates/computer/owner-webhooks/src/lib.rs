@@ -63,7 +63,7 @@ pub struct OwnerWebhooks {
     shutdown: Shutdown,
 }
 
-/// What the webhooks need from the server.
+/// The parts of the server that the webhooks need.
 #[doc(hidden)]
 pub struct Dependencies<'a> {
     /// The API server, which has the accounts.

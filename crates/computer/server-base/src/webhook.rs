@@ -29,7 +29,7 @@ impl WebhookClient {
     }
 }
 
-/// Discord shows `content` instead of `text`. The text can quote a tenant, so `@everyone` in it must notify nobody.
+/// Discord shows `content` instead of `text`. The text can quote a tenant, so `@everyone` in it must notify no user.
 fn with_discord_fields(mut notification: Value) -> Value {
     if let Some(text) = notification["text"].as_str() {
         let content: String = text.chars().take(MAX_CONTENT_CHARS).collect();
@@ -60,7 +60,8 @@ mod tests {
 
     #[test]
     fn discord_gets_the_start_of_the_text_without_mentions() {
-        let (text, content) = ("é".repeat(MAX_CONTENT_CHARS + 1), "é".repeat(MAX_CONTENT_CHARS));
+        let text = "é".repeat(MAX_CONTENT_CHARS + 1);
+        let content = "é".repeat(MAX_CONTENT_CHARS);
         let expected = json!({"text": text, "content": content, "allowed_mentions": {"parse": []}});
         assert_eq!(with_discord_fields(json!({"text": text})), expected);
     }

@@ -50,7 +50,7 @@ pub async fn copy_until_backend_ends(
     copy_both_ways(client, backend, Duration::MAX, Some(half_close_timeout), BUFFER_BYTES, OnReadError::Abort).await
 }
 
-/// What a copy does when it cannot read from a connection.
+/// The action of a copy when it cannot read from a connection.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum OnReadError {
     /// Ends that direction as if its source had closed.

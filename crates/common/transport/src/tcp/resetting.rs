@@ -101,7 +101,8 @@ fn keep_open_until_sent(stream: &TcpStream) -> Result<(), runtime::BoxError> {
     /// These sockets no longer count against the limits of their servers.
     static DELAYED_RESETS: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(64);
 
-    let (executor, permit) = (tokio::runtime::Handle::try_current()?, DELAYED_RESETS.try_acquire()?);
+    let executor = tokio::runtime::Handle::try_current()?;
+    let permit = DELAYED_RESETS.try_acquire()?;
     let duplicate = socket2::SockRef::from(stream).try_clone()?;
     // The socket is now writable only when all of its output has been sent.
     duplicate.set_tcp_notsent_lowat(1)?;

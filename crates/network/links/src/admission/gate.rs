@@ -37,7 +37,7 @@ const COUNTING_PERIOD: Duration = Duration::from_secs(60);
 /// A node that finds its server restarted needs about half as many.
 const MAX_HANDSHAKES_PER_PERIOD: usize = 16;
 
-/// What the server knows about a peer before its handshake. Each property adds half of the limit.
+/// The properties of a peer that the server knows before its handshake. Each adds half of the limit.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Priority {
     /// The peer is already being served, and needs a further connection.

@@ -47,7 +47,7 @@ impl SshKey {
     }
 }
 
-/// Generates a key, and returns its public half in OpenSSH's format. The private half is discarded, so nobody can log in.
+/// Generates a key, and returns its public half in OpenSSH's format. The private half is discarded, so it admits no login.
 pub(super) fn generate_public_key() -> Result<String, Error> {
     let pair = Ed25519KeyPair::from_seed_unchecked(&rand::random::<[u8; 32]>())
         .map_err(|error| Error::new(ErrorKind::Rejected, format!("cannot generate an SSH key: {error}")))?;
