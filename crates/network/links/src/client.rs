@@ -31,7 +31,7 @@ use crate::error::describe;
 use crate::guard::Guard;
 use crate::liveness::{self, FrameCounts, PingRate};
 use crate::socket::Socket;
-use crate::stream::{FULL_RECEIVE_WINDOW, Notice, SharedConnection};
+use crate::stream::{FULL_RECEIVE_WINDOW, Kind, Notice, SharedConnection};
 use crate::{Endpoint, Error, Stream, Ticket, dumbpipe, probe};
 
 /// The time limit for opening a stream, including the dial.
@@ -158,8 +158,7 @@ impl Client {
     /// # Errors
     /// Fails if the ticket has no usable address, or the peer is unreachable or does not serve the protocol.
     pub async fn open(&self, alpn: &'static [u8]) -> Result<Stream, Error> {
-        let open =
-            async { Stream::open(self.connection(alpn).await?).await.map_err(|error| Error::Connect(describe(error))) };
+        let open = async { open_stream(self.connection(alpn).await?, Kind::Native).await };
         timeout(OPEN_TIMEOUT, open).await.map_err(|_| Error::Timeout)?
     }
 
@@ -188,6 +187,10 @@ impl Client {
             }
         }
     }
+}
+
+pub(crate) async fn open_stream(connection: Arc<SharedConnection>, kind: Kind) -> Result<Stream, Error> {
+    Stream::open(connection, kind).await.map_err(|error| Error::Connect(describe(error)))
 }
 
 /// Whether another stream can be opened on a connection. The peer may be `dumbpipe`, iroh's TCP forwarding tool, which
@@ -291,6 +294,13 @@ impl Pool {
         let of_peer = dials.iter().filter(|((ticket, _), _)| ticket == peer);
         let connections = of_peer.filter_map(|(_, dial)| dial.clone().now_or_never()?.ok()?.ok()?.upgrade());
         connections.map(|connection| FrameCounts::of(&connection.quic)).collect()
+    }
+
+    /// Returns the open connection of the pipe protocol to `peer`, if it also carries HTTP.
+    pub(crate) fn shared_pipe(&self, peer: &Ticket) -> Option<Arc<SharedConnection>> {
+        let dial = self.dials.lock().get(&(peer.clone(), dumbpipe::ALPN))?.clone();
+        let connection = dial.now_or_never()?.ok()?.ok()?.upgrade()?;
+        (connection.carries_http() && is_reusable(&connection.quic)).then_some(connection)
     }
 
     /// Returns the dial for `key`, and whether this call started it.
@@ -435,6 +445,7 @@ impl Pool {
         let mut options = ConnectOptions::new();
         let mut additional_alpns = Vec::new();
         if alpn == dumbpipe::ALPN {
+            additional_alpns.push(dumbpipe::SHARED_ALPN.to_vec());
             additional_alpns.push(dumbpipe::MULTIPLEXED_ALPN.to_vec());
         }
         match purpose {

@@ -27,6 +27,10 @@ pub const ALPN: &[u8] = b"DUMBPIPEV0";
 /// with [`ALPN`] and prefer it.
 pub(crate) const MULTIPLEXED_ALPN: &[u8] = b"socialweb/pipe/1";
 
+/// Like [`MULTIPLEXED_ALPN`], and also carries the streams of [`http::ALPN`](crate::http::ALPN). QUIC pings each connection
+/// every few seconds, so this saves an idle node a third of its packets.
+pub(crate) const SHARED_ALPN: &[u8] = b"socialweb/pipe/2";
+
 /// The time that the client may keep its direction open after the server has closed the other one.
 const HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 

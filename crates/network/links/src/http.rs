@@ -65,20 +65,18 @@ pub async fn send(
     request: Request<Bytes>,
     max_response_bytes: usize,
 ) -> Result<Response<Bytes>, Error> {
-    send_within(REQUEST_TIMEOUT, client, alpn, request, max_response_bytes).await
+    send_within(REQUEST_TIMEOUT, client.open(alpn), request, max_response_bytes).await
 }
 
-/// Like [`send`], with another time limit.
+/// Like [`send`], with another time limit, on the stream that `open` returns.
 pub(crate) async fn send_within(
     time_limit: Duration,
-    client: &Client,
-    alpn: &'static [u8],
+    open: impl Future<Output = Result<Stream, Error>>,
     request: Request<Bytes>,
     max_response_bytes: usize,
 ) -> Result<Response<Bytes>, Error> {
     let exchange = async {
-        let response =
-            http1::fetch(client.open(alpn).await?, to_origin_form(request).map(Full::new), max_response_bytes);
+        let response = http1::fetch(open.await?, to_origin_form(request).map(Full::new), max_response_bytes);
         response.await.map_err(|error| {
             if error.is::<LengthLimitError>() {
                 Error::ResponseTooLarge(max_response_bytes)

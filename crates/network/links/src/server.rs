@@ -18,7 +18,7 @@ use crate::admission::{Admission, Occupancy, Source};
 use crate::error::describe;
 use crate::probe::{self, ConnectionName};
 use crate::socket::Socket;
-use crate::stream::SharedConnection;
+use crate::stream::{Kind, SharedConnection};
 use crate::{Limits, Stream, dumbpipe};
 
 /// The time limit for the handshake of a connection, and for a probe. Clients give up after the same time.
@@ -116,14 +116,15 @@ impl Server {
 
     pub(crate) fn register(&self, alpn: &'static [u8], protocol: Protocol) {
         let mut protocols = self.protocols.lock();
-        // dumbpipe is a TCP forwarding protocol with one stream per connection. Also serve our multi-stream variant.
+        // dumbpipe is a TCP forwarding protocol with one stream per connection. Also serve our multi-stream variants.
         if alpn == dumbpipe::ALPN {
             protocols.insert(dumbpipe::MULTIPLEXED_ALPN, protocol.clone());
+            protocols.insert(dumbpipe::SHARED_ALPN, protocol.clone());
         }
         protocols.insert(alpn, protocol);
-        // TLS selects the first entry that the client offers, so the probe goes first and plain dumbpipe last.
+        // TLS selects the first entry that the client offers, so the probe goes first, and older pipes last.
         let mut alpns: Vec<_> = protocols.keys().map(|alpn| alpn.to_vec()).collect();
-        alpns.sort_by_key(|alpn| alpn == dumbpipe::ALPN);
+        alpns.sort_by_key(|alpn| (alpn == dumbpipe::ALPN, alpn == dumbpipe::MULTIPLEXED_ALPN));
         alpns.insert(0, probe::ALPN.to_vec());
         if let Some(iroh) = self.socket.get() {
             iroh.set_alpns(alpns);
@@ -220,12 +221,18 @@ impl Server {
                 let _ = send.reset(REFUSED);
                 continue;
             };
-            let (accept, handler) = (Stream::accept(Arc::clone(&connection), send, receive), Arc::clone(&handler));
+            let accept = Stream::accept(Arc::clone(&connection), send, receive);
+            let handler = Arc::clone(&handler);
+            let http_protocol = self.protocols.lock().get(crate::http::ALPN).cloned();
             let counted = self.streams.clone();
             // A handler is never cancelled. It sees an I/O error when the connection closes.
             runtime::spawn(async move {
-                if let Ok(Some(stream)) = timeout(STREAM_HANDSHAKE_TIMEOUT, accept).await {
-                    handler.handle(stream).await;
+                if let Ok(Some((mut stream, kind))) = timeout(STREAM_HANDSHAKE_TIMEOUT, accept).await {
+                    match (kind, http_protocol) {
+                        (Kind::Native, _) => handler.handle(stream).await,
+                        (Kind::Http, Some(Protocol::Streams(http_handler))) => http_handler.handle(stream).await,
+                        (Kind::Http, _) => stream.reset(),
+                    }
                 }
                 drop(permit);
                 drop(counted);

@@ -16,11 +16,22 @@ use tokio::time::Instant;
 /// The first bytes of every stream. QUIC announces a stream only with its first data, so this lets the server speak
 /// first. The value is the one that the `dumbpipe` TCP forwarding tool sends, so that the two interoperate.
 const HANDSHAKE: [u8; 5] = *b"hello";
+/// Replaces [`HANDSHAKE`] in a stream of [`Kind::Http`].
+const HTTP_HANDSHAKE: [u8; HANDSHAKE.len()] = *b"http1";
 
 /// The unread bytes that an incoming connection may buffer before its peer is authenticated.
 pub(crate) const INITIAL_RECEIVE_WINDOW: VarInt = VarInt::from_u32(512 << 10);
 /// The unread bytes that an outgoing or authenticated connection may buffer.
 pub(crate) const FULL_RECEIVE_WINDOW: VarInt = VarInt::from_u32(16 << 20);
+
+/// The protocol of a stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// That of its connection.
+    Native,
+    /// HTTP, on a connection of [`SHARED_ALPN`](crate::dumbpipe::SHARED_ALPN).
+    Http,
+}
 
 /// A server's request to migrate the streams of a connection.
 #[derive(Clone, Copy, Debug)]
@@ -61,6 +72,11 @@ impl SharedConnection {
         Arc::new(Self { quic, notice: watch::Sender::default(), last_used: Mutex::new(Instant::now()) })
     }
 
+    /// Whether the connection accepts streams of [`Kind::Http`].
+    pub(crate) fn carries_http(&self) -> bool {
+        self.quic.alpn() == crate::dumbpipe::SHARED_ALPN
+    }
+
     /// Whether the caller holds the only reference, and no stream has been open for `duration`.
     pub(crate) fn is_idle_for(self: &Arc<Self>, duration: Duration) -> bool {
         Arc::strong_count(self) == 1 && self.last_used.lock().elapsed() >= duration
@@ -94,21 +110,30 @@ pub struct Stream {
 }
 
 impl Stream {
-    pub(crate) async fn open(connection: Arc<SharedConnection>) -> io::Result<Self> {
+    pub(crate) async fn open(connection: Arc<SharedConnection>, kind: Kind) -> io::Result<Self> {
+        let handshake = match kind {
+            Kind::Native => HANDSHAKE,
+            Kind::Http => HTTP_HANDSHAKE,
+        };
         let (mut send, receive) = connection.quic.open_bi().await?;
-        send.write_all(&HANDSHAKE).await?;
+        send.write_all(&handshake).await?;
         Ok(Self { send, receive, connection })
     }
 
-    /// Returns `None` if the peer does not begin with the handshake.
+    /// Returns `None` if the peer does not begin with a handshake.
     pub(crate) async fn accept(
         connection: Arc<SharedConnection>,
         send: SendStream,
         mut receive: RecvStream,
-    ) -> Option<Self> {
+    ) -> Option<(Self, Kind)> {
         let mut handshake = [0; HANDSHAKE.len()];
         receive.read_exact(&mut handshake).await.ok()?;
-        (handshake == HANDSHAKE).then(|| Self { send, receive, connection })
+        let kind = match handshake {
+            HANDSHAKE => Kind::Native,
+            HTTP_HANDSHAKE if connection.carries_http() => Kind::Http,
+            _ => return None,
+        };
+        Some((Self { send, receive, connection }, kind))
     }
 
     /// The peer's public key, verified by the TLS handshake.

@@ -1,7 +1,8 @@
 //! Keeps a client directed at the owner of its key.
 //!
 //! The follower always has a request open at the owner. While that request fails, it also asks the other replicas. An owner
-//! that refuses connections is running but busy, so the client waits for it. Only a new owner ends open streams.
+//! that refuses connections is running but busy, so the client waits for it. Only a new owner ends open streams. A request
+//! uses the client's connection of the pipe protocol if there is one.
 //!
 //! | Response | New streams go to | The former connections close |
 //! | --- | --- | --- |
@@ -11,6 +12,7 @@
 //! | From another replica, with the same owner | The server's ticket, whose endpoint forwards them | When they fail or are idle |
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,7 +21,9 @@ use http::{Request, StatusCode};
 use tokio::time::{sleep, timeout};
 
 use super::{Assignment, CREDENTIAL_HEADER, KEY_HEADER, KNOWN_OWNER_HEADER, LONG_WAIT_HEADER, MAX_LONG_WAIT, PATH};
+use crate::client::open_stream;
 use crate::liveness::PingRate;
+use crate::stream::{Kind, SharedConnection};
 use crate::{Client, EndpointId, Error, Ticket, liveness};
 
 /// The time that a former owner gets to finish its requests.
@@ -184,20 +188,15 @@ impl Follower {
             request = request.header(CREDENTIAL_HEADER, credential);
         }
         let ticket = self.ticket_of(id);
+        let (connection, kind) = self.connect(&ticket).await?;
         let mut time_limit = RESPONSE_TIMEOUT;
-        // In any other case, the client has something to do even if the owner stays the same.
-        if known_owner == Some(id) && self.client.has_target(&ticket) {
+        // In any other case, the client has something to do even if the owner stays the same, or a connection to give up.
+        if known_owner == Some(id) && self.client.has_target(&ticket) && kind == Kind::Http {
             request = request.header(LONG_WAIT_HEADER, "true");
             time_limit += MAX_LONG_WAIT;
         }
         let request = request.body(Bytes::new()).map_err(|error| Error::Http(error.to_string()))?;
-        let client = self.client.endpoint.client(ticket.clone());
-        if self.assignment.replicas.contains(&id) {
-            client.set_ping_rate(PingRate::Low);
-        }
-        let dial = timeout(DIAL_TIMEOUT, client.connection(crate::http::ALPN));
-        let _connection = dial.await.map_err(|_| Error::Timeout)??;
-        let response = crate::http::send_within(time_limit, &client, crate::http::ALPN, request, MAX_RESPONSE_BYTES);
+        let response = crate::http::send_within(time_limit, open_stream(connection, kind), request, MAX_RESPONSE_BYTES);
         let pool = self.client.endpoint.pool();
         let response = tokio::select! {
             response = response => response?,
@@ -208,6 +207,19 @@ impl Follower {
             StatusCode::NOT_FOUND => Ok(Assignment::new(self.client.ticket().id(), Vec::new())),
             status => Err(Error::Http(format!("the server responded with {status}"))),
         }
+    }
+
+    /// Returns a connection for a request, and the kind of its stream.
+    async fn connect(&self, peer: &Ticket) -> Result<(Arc<SharedConnection>, Kind), Error> {
+        if let Some(connection) = self.client.endpoint.pool().shared_pipe(peer) {
+            return Ok((connection, Kind::Http));
+        }
+        let client = self.client.endpoint.client(peer.clone());
+        if self.assignment.replicas.contains(&peer.id()) {
+            client.set_ping_rate(PingRate::Low);
+        }
+        let dial = timeout(DIAL_TIMEOUT, client.connection(crate::http::ALPN));
+        Ok((dial.await.map_err(|_| Error::Timeout)??, Kind::Native))
     }
 
     fn owner_ticket(&self) -> Ticket {

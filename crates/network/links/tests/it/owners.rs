@@ -15,7 +15,7 @@ use links::{Client, Endpoint, Limits, Options, SecretKey, Stream};
 use tokio::io::AsyncReadExt;
 use tokio::sync::watch;
 
-use crate::support::{bind, bind_with_key, open_echo, ping, relay_only, start_relay, with_timeout};
+use crate::support::{bind, bind_with_key, echo, open_echo, ping, relay_only, start_relay, with_timeout};
 
 /// Replaces `links::owner::MAX_WAIT`.
 const SHORT_WAIT: Duration = Duration::from_secs(2);
@@ -173,4 +173,19 @@ mod long {
         .await;
         fixture.wait_for_stream_to(&fixture.server).await;
     }
+}
+
+#[tokio::test]
+async fn a_request_for_the_owner_uses_the_connection_of_the_pipes() {
+    let Fixture { relay, replicas, assignment, .. } = &Fixture::start().await;
+    let server = bind(relay_only(relay.url())).await;
+    serve_assignments(&server, assignment.subscribe());
+    server.serve(links::dumbpipe::ALPN, echo);
+    let client = bind(relay_only(relay.url())).await.client(server.ticket());
+    let mut pipe = client.open(links::dumbpipe::ALPN).await.unwrap();
+
+    Follower::start(client.clone(), "cluster".to_owned()).await;
+    assert_eq!(server.usage().connections, 1);
+    assert_eq!(open_echo(&client).await.unwrap().peer(), replicas[0].id());
+    ping(&mut pipe).await.unwrap();
 }

@@ -53,9 +53,9 @@ impl Scenario {
         Ok(Self { fleet, leader, follower, tenant, site, cloud, services, _postgres: postgres })
     }
 
-    /// A node has one connection each for the API, its disks and its HTTP calls.
+    /// A node has one connection for the API, and one for its disks.
     fn wait_for_node_on(&self, replica: usize) -> Result<()> {
-        metrics::wait_for(&self.fleet.replicas[replica].env.root_kubectl(), OWN_CONNECTIONS, |count| count >= 3.0)
+        metrics::wait_for(&self.fleet.replicas[replica].env.root_kubectl(), OWN_CONNECTIONS, |count| count >= 2.0)
     }
 
     fn wait_for_no_connections(&self, replica: usize, series: &str) -> Result<()> {

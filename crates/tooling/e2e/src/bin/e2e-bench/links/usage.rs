@@ -11,8 +11,8 @@ use serde_json::Value;
 use std::fmt;
 use std::time::{Duration, Instant};
 
-/// A node has one connection each for the API, its disks and its HTTP calls.
-const CONNECTIONS_PER_NODE: f64 = 3.0;
+/// A node has one connection for the API, and one for its disks.
+const CONNECTIONS_PER_NODE: f64 = 2.0;
 const CONNECTION_TOLERANCE: f64 = 0.1;
 /// Each scrape starts kubectl.
 const SCRAPE_INTERVAL: Duration = Duration::from_secs(2);
@@ -124,6 +124,16 @@ pub(super) fn report_steady_state(
     duration: Duration,
 ) -> Result<()> {
     wait_for_idle_ticket(deployment)?;
+    let mut nodes = [0.0; REPLICAS];
+    for cluster in clusters {
+        nodes[cluster.owner] += cluster.nodes as f64;
+    }
+    // A new node has a third connection for less than a minute.
+    until("the end of the nodes' first connections", WAIT_TIMEOUT, || {
+        std::thread::sleep(SCRAPE_INTERVAL);
+        let connections: f64 = ReplicaUsage::read_all(deployment)?.iter().map(|usage| usage.connections).sum();
+        Ok(connections <= nodes.iter().sum::<f64>() * CONNECTIONS_PER_NODE * (1.0 + CONNECTION_TOLERANCE / 2.0))
+    })?;
     eprintln!("==> measuring for {duration:?}");
     let before = Commits::read(deployment)?;
     let meter = CpuMeter::start()?;
@@ -132,10 +142,6 @@ pub(super) fn report_steady_state(
     let after = Commits::read(deployment)?;
     let usages = ReplicaUsage::read_all(deployment)?;
 
-    let mut nodes = [0.0; REPLICAS];
-    for cluster in clusters {
-        nodes[cluster.owner] += cluster.nodes as f64;
-    }
     print_usages(&usages, without_nodes, &nodes);
     print_cores(&cores, &nodes);
     let seconds = (after.read_at - before.read_at).as_secs_f64();
