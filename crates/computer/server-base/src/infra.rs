@@ -70,7 +70,7 @@ impl Strategy for InfraRules {
         } else if !api::account::is_account_id(&context.record.name) {
             "this kind exists only in an account's top workspace; `socialweb workspace kubeconfig` opens it"
         } else {
-            return check_access_to_secrets(context, object);
+            return check_writer(context, object);
         };
         Err(context.forbidden(object, reason))
     }
@@ -79,18 +79,54 @@ impl Strategy for InfraRules {
         if old["spec"] == new["spec"] {
             return Ok(());
         }
-        // An edit could remove the secrets and add an SSH key, which the owner's next `kubectl apply` would keep.
-        check_access_to_secrets(context, old)?;
-        check_access_to_secrets(context, new)
+        // An edit could remove such a field and add an SSH key, which the owner's next `kubectl apply` would keep.
+        check_writer(context, old)?;
+        check_writer(context, new)
     }
 }
 
-/// The writer of a spec can log in to its VM, and so read any secret that the spec names.
-fn check_access_to_secrets(context: &WriteContext<'_>, object: &Value) -> Result<(), ApiError> {
-    let has_secrets = !object["spec"]["secrets"][0].is_null() || !object["spec"]["secretsRef"].is_null();
-    if has_secrets && !context.user.in_group(GROUP_MASTERS) {
-        let reason = "only the account's owner can write a spec with secrets; use `socialweb workspace kubeconfig`";
-        return Err(context.forbidden(object, reason));
+fn check_writer(context: &WriteContext<'_>, object: &Value) -> Result<(), ApiError> {
+    if let Some(feature) = reserved_feature(&object["spec"])
+        && !context.user.in_group(GROUP_MASTERS)
+    {
+        let reason =
+            format!("only the account's owner can write a spec with {feature}; use `socialweb workspace kubeconfig`");
+        return Err(context.forbidden(object, &reason));
     }
     Ok(())
+}
+
+/// Names a feature of `spec` that only the account's owner may use.
+///
+/// The writer of a spec can log in to its VM, and so read any secret that the spec names. An associated account shares
+/// the owner's vouches, whether the spec names it or the VM reports it.
+fn reserved_feature(spec: &Value) -> Option<&'static str> {
+    let contracts = spec["contracts"].as_array().into_iter().flatten();
+    let has_association = contracts.chain([spec]).any(|vm| !vm["association"].is_null());
+    if !spec["secrets"][0].is_null() || !spec["secretsRef"].is_null() {
+        Some("secrets")
+    } else if has_association {
+        Some("an association")
+    } else {
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn secrets_and_associations_are_reserved_in_every_kind() {
+        for (spec, expected) in [
+            (json!({"secrets": [], "contracts": [{"name": "a", "association": null}]}), None),
+            (json!({"secrets": [{"contract": "a"}]}), Some("secrets")),
+            (json!({"secretsRef": {"name": "a"}}), Some("secrets")),
+            (json!({"association": {"fromGuest": true}}), Some("an association")),
+            (json!({"contracts": [{}, {"association": {"subject": "did:web:a.test"}}]}), Some("an association")),
+        ] {
+            assert_eq!(reserved_feature(&spec), expected, "{spec}");
+        }
+    }
 }

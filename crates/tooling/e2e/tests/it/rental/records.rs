@@ -62,6 +62,25 @@ fn a_crash_leaves_no_record_behind() -> Result<()> {
     market.teardown()
 }
 
+#[test]
+fn only_the_owner_declares_an_association() -> Result<()> {
+    let market = Market::simulated(0, &[])?;
+    let kubectl = workspace_kubectl(&market)?;
+    kubectl.run_ok(&["create", "clusterrolebinding", "ci", "--clusterrole=cluster-admin", "--user=ci"])?;
+    let apply_as_other = |manifest: String| kubectl.run_with(&["apply", "--as=ci", "-f", "-"], manifest);
+    let infra = |contract: &Value| manifest("EphemeralInfra", "job", json!({"contracts": [contract]}));
+    let plain = json!({"name": "a", "state": "staged"});
+    let associated = json!({"name": "a", "state": "staged", "association": {"subject": EXAMPLE_SUBJECT}});
+    let refusal = "only the account's owner can write a spec with an association";
+
+    apply_as_other(infra(&associated))?.expect_error(refusal)?;
+    apply_as_other(infra(&plain))?.ok()?;
+    apply_as_other(infra(&associated))?.expect_error(refusal)?;
+    kubectl.apply(&infra(&associated))?;
+    apply_as_other(infra(&plain))?.expect_error(refusal)?;
+    market.teardown()
+}
+
 mod long {
     use super::*;
 
