@@ -11,7 +11,8 @@ use atproto::{Did, data};
 use controller_runtime::{Action, BoxError};
 use jiff::{SignedDuration, Timestamp};
 use market::{ErrorKind, Repository};
-use market_protocol::RecordUri;
+use market_protocol::records::Vouch;
+use market_protocol::{RecordType, RecordUri};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
@@ -22,6 +23,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(15);
 /// How long a write whose response was lost may still take effect.
 const LATE_WRITE_PERIOD: SignedDuration = SignedDuration::from_secs(30);
 const REJECTED: &str = "Rejected";
+const WITHDRAWN: &str = "Withdrawn";
 
 pub(super) async fn reconcile(records: &Records, key: &Key) -> Result<Action, BoxError> {
     let Some(mut object) = Object::<RecordSpec>::get(&records.client, key).await? else { return Ok(Action::Done) };
@@ -39,7 +41,7 @@ pub(super) async fn reconcile(records: &Records, key: &Key) -> Result<Action, Bo
     object.report(problem.as_ref()).await?;
     match problem {
         Some(Problem { reason: UNAVAILABLE, message }) => Err(message.into()),
-        None | Some(Problem { reason: REJECTED, .. }) => Ok(Action::After(VERIFY_INTERVAL)),
+        None | Some(Problem { reason: REJECTED | WITHDRAWN, .. }) => Ok(Action::After(VERIFY_INTERVAL)),
         Some(_) => Ok(Action::After(RETRY_DELAY)),
     }
 }
@@ -52,10 +54,18 @@ async fn publish(records: &Records, object: &mut Object<RecordSpec>) -> Result<(
     let current = records.contracts.network().record(&uri).await.map_err(unavailable)?;
     if !current.as_ref().is_some_and(|record| record.value[MANAGER_FIELD] == manager) {
         object.status.observed.uri = None;
-        object.status.observed.cid = None;
+        // The CID of a vouch stays, because it shows that the object has published it.
+        let is_vouch = object.spec.collection == Vouch::NSID && value["kind"] != "denounce";
+        if !is_vouch {
+            object.status.observed.cid = None;
+        }
         if current.is_some() {
             let message = format!("another object or application has written {uri}; delete that record or this object");
             return Err(Problem::new("Conflict", message));
+        }
+        if object.status.observed.cid.is_some() {
+            let message = "the vouch has been removed; to publish it again, delete this object and create it again";
+            return Err(Problem::new(WITHDRAWN, message));
         }
     }
     let cid = match current {

@@ -4,8 +4,10 @@
 //! the OAuth session from the user's sign-in.
 
 use super::Call;
+use crate::auth::Caller;
 use crate::{Error, ErrorKind, Result};
-use atproto::AtIdentifier;
+use atproto::{AtIdentifier, Did};
+use controller_runtime::{ApiKind, DeleteOptions, ListOptions, Patch};
 use market::trust::{Change, Summary};
 use market::{Network, Repository, names};
 use serde::Deserialize;
@@ -13,6 +15,7 @@ use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+const VOUCH_COLLECTION: &str = "sh.tangled.graph.vouch";
 
 /// `getTrust`.
 pub(crate) async fn get(Call { caller, .. }: Call) -> Result<Value> {
@@ -38,7 +41,44 @@ pub(crate) async fn update(Call { caller, input }: Call) -> Result<Value> {
     let repository = Repository::oauth(gateway.oauth.clone(), caller.account.did.clone());
     repository.check_access(&market::scopes::trust()).await.map_err(market_error)?;
     let network = Network::new(gateway.resolver.clone(), None);
-    Ok(json!({"did": change.apply(&network, &repository, &subject).await.map_err(market_error)?}))
+    let did = change.apply(&network, &repository, &subject).await.map_err(market_error)?;
+    if change == Change::RemoveVouch {
+        delete_vouch_objects(&caller, &did).await?;
+    }
+    Ok(json!({"did": did}))
+}
+
+/// Deletes the AtprotoRecords that declare a vouch for `subject`.
+async fn delete_vouch_objects(caller: &Caller, subject: &Did) -> Result<()> {
+    let workspace = caller.workspace();
+    let objects = workspace.dynamic(ApiKind {
+        group: api::GROUP.into(),
+        version: api::VERSION.into(),
+        kind: "AtprotoRecord".into(),
+        plural: "atprotorecords".into(),
+        namespaced: false,
+    });
+    for object in objects.list("", &ListOptions::default()).await? {
+        let spec = &object["spec"];
+        let is_vouch = spec["collection"] == VOUCH_COLLECTION && spec["record"]["kind"] != "denounce";
+        if !is_vouch || spec["rkey"] != subject.as_str() {
+            continue;
+        }
+        let name = object["metadata"]["name"].as_str().unwrap_or_default();
+        let options = DeleteOptions::of_uid(object["metadata"]["uid"].as_str().unwrap_or_default());
+        // The finalizer then also deletes a record that the controller is writing at this moment.
+        let policy = Patch::Merge(json!({"spec": {"deletionPolicy": "Delete"}}));
+        let result = match objects.patch("", name, &policy).await {
+            Ok(_) => objects.delete("", name, &options).await,
+            Err(error) => Err(error),
+        };
+        if let Err(error) = result
+            && !error.is_not_found()
+        {
+            return Err(error.into());
+        }
+    }
+    Ok(())
 }
 
 /// `listBidders`.

@@ -2,6 +2,7 @@
 
 use super::infra_sync::workspace_kubectl;
 use anyhow::{Result, ensure};
+use atproto::xrpc::Call;
 use atproto_server::AccountState;
 use e2e::gateway::{GatewayEnv, block_on};
 use e2e::market::Market;
@@ -78,6 +79,35 @@ fn only_the_owner_declares_an_association() -> Result<()> {
     apply_as_other(infra(&associated))?.expect_error(refusal)?;
     kubectl.apply(&infra(&associated))?;
     apply_as_other(infra(&plain))?.expect_error(refusal)?;
+    market.teardown()
+}
+
+#[test]
+fn a_removed_vouch_does_not_return() -> Result<()> {
+    const OTHER_SUBJECT: &str = "did:web:other.test";
+    let market = Market::simulated(0, &[])?;
+    let kubectl = workspace_kubectl(&market)?;
+    kubectl.apply(&record("first", VOUCH, EXAMPLE_SUBJECT))?;
+    kubectl.apply(&record("second", VOUCH, OTHER_SUBJECT))?;
+    patch(&kubectl, "atprotorecord/first", json!({"deletionPolicy": "Retain"}))?;
+    wait_for_reason(&kubectl, "atprotorecord/first", "Ready")?;
+    wait_for_reason(&kubectl, "atprotorecord/second", "Ready")?;
+
+    market.cli.output(&format!("market vouch remove {EXAMPLE_SUBJECT}"))?;
+    until("the deletion of the object", WAIT_TIMEOUT, || Ok(kubectl.names(&["atprotorecords"])?.len() == 1))?;
+    assert_eq!(market.tenant.records(VOUCH)?.len(), 1);
+
+    // Another application removes the vouch. The edit makes the server read the record now.
+    let input = json!({"repo": market.tenant.did, "collection": VOUCH, "rkey": OTHER_SUBJECT});
+    block_on(market.tenant.pds.call_bytes(&Call::procedure("com.atproto.repo.deleteRecord").json(&input)))?;
+    patch(&kubectl, "atprotorecord/second", json!({"record": {"reason": "reliable"}}))?;
+    wait_for_reason(&kubectl, "atprotorecord/second", "Withdrawn")?;
+    assert_eq!(market.tenant.records(VOUCH)?.len(), 0);
+
+    kubectl.run_ok(&["delete", "atprotorecord/second"])?;
+    kubectl.apply(&record("second", VOUCH, OTHER_SUBJECT))?;
+    wait_for_reason(&kubectl, "atprotorecord/second", "Ready")?;
+    assert_eq!(market.tenant.records(VOUCH)?.len(), 1);
     market.teardown()
 }
 
