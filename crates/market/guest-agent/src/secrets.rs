@@ -13,7 +13,7 @@ use links::{Endpoint, SecretKey, Ticket};
 use market_protocol::guest_secrets::{
     CONFIG_FILE_NAME, Config, FALLBACK_SEALED, GET_SECRETS_PATH, READY_PATH, REQUEST_PATH,
 };
-use market_protocol::records::guest::{PublicKey, Secrets, SecretsApplied, SecretsRequested, SecretsSource};
+use market_protocol::records::guest::{PublicKey, Secrets, SecretsReport, SecretsRequested, SecretsSource};
 use market_protocol::sealing::Identity;
 use runtime::{Backoff, BackoffOptions, BoxError};
 use serde::Deserialize;
@@ -39,6 +39,9 @@ struct SecretFile {
     value: String,
     /// The permissions in octal.
     mode: Option<String>,
+    /// The version of all files. Only the first file has it, and only if they can change.
+    #[serde(default)]
+    revision: Value,
 }
 
 /// Writes the secrets once per boot and after each change. A restart of the agent keeps the edits that users have made.
@@ -57,7 +60,7 @@ pub(crate) async fn run(agent: Agent, config: Config) -> Result<(), BoxError> {
                 return Ok(());
             };
             write_with_retries(&agent, &secrets).await;
-            mark_ready(&agent, via, secrets.len())?
+            mark_ready(&agent, via, &secrets)?
         }
     };
     if !agent.path(REPORTED_PATH).try_exists()? {
@@ -68,11 +71,14 @@ pub(crate) async fn run(agent: Agent, config: Config) -> Result<(), BoxError> {
 }
 
 /// Writes [`READY_PATH`], and returns the report for the requester.
-fn mark_ready(agent: &Agent, via: SecretsSource, count: usize) -> io::Result<SecretsApplied> {
+fn mark_ready(agent: &Agent, via: SecretsSource, secrets: &[SecretFile]) -> io::Result<SecretsReport> {
+    let count = secrets.len();
     let source = if via == SecretsSource::Sealed { FALLBACK_SEALED } else { "getSecrets" };
     files::write_with_parents(&agent.path(READY_PATH), format!("{source} {count}\n").as_bytes())?;
     tracing::info!(count, source, "wrote the VM's secrets");
-    Ok(SecretsApplied { via, count: count.try_into().ok() })
+    let revision = secrets.first().and_then(|secret| secret.revision.as_str());
+    let revision = revision.filter(|revision| revision.len() <= SecretsReport::MAX_REVISION_BYTES);
+    Ok(SecretsReport { via, count: count.try_into().ok(), revision: revision.map(str::to_owned) })
 }
 
 /// Waits until the agent or the requester's script has written the secrets.
@@ -81,10 +87,10 @@ pub(crate) async fn wait_until_written(agent: &Agent) -> io::Result<()> {
 }
 
 /// Reads the content of [`READY_PATH`]. A requester's script may leave out the number, or both fields.
-fn parse_ready_file(text: &str) -> SecretsApplied {
+fn parse_ready_file(text: &str) -> SecretsReport {
     let mut fields = text.split_whitespace();
     let via = if fields.next() == Some(FALLBACK_SEALED) { SecretsSource::Sealed } else { SecretsSource::GetSecrets };
-    SecretsApplied { via, count: fields.next().and_then(|count| count.parse().ok()) }
+    SecretsReport { via, count: fields.next().and_then(|count| count.parse().ok()), revision: None }
 }
 
 async fn obtain(agent: &Agent, config: &Config) -> Result<Option<(SecretsSource, Vec<SecretFile>)>, BoxError> {
@@ -184,7 +190,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     fn secret(path: &str, mode: Option<&str>) -> SecretFile {
-        SecretFile { path: path.into(), value: "value".into(), mode: mode.map(String::from) }
+        SecretFile { path: path.into(), value: "value".into(), mode: mode.map(String::from), revision: Value::Null }
     }
 
     #[test]

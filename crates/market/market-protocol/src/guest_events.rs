@@ -4,7 +4,7 @@ use crate::attestation::read_payload;
 use crate::error::{ensure, invalid};
 use crate::records::guest::{
     AgentStart, Image, MemoryPressure, OomKill, PublicKey, R2Release, R2Released, R2Start, RequesterDid, Secrets,
-    SecretsApplied, SecretsRequested, SecretsUpdated, SignalWebRtc,
+    SecretsReport, SecretsRequested, SecretsUpdated, SignalWebRtc,
 };
 use crate::rkey::{self, EventKeys};
 use crate::{Facts, Record, RecordType, RecordUri, Result, Signer, StrongRef};
@@ -99,7 +99,7 @@ static KINDS: [Kind; 14] = [
     Kind::of::<R2Start>(&[Sender::Requester]),
     Kind::of::<R2Release>(&[Sender::Requester]),
     Kind::of::<SecretsRequested>(&[Sender::Guest]),
-    Kind::of::<SecretsApplied>(&[Sender::Guest]),
+    Kind::of::<SecretsReport>(&[Sender::Guest]),
     Kind::of::<RequesterDid>(&[Sender::Guest]),
     Kind::of::<R2Released>(&[Sender::Guest]),
     Kind::of::<Image>(&[Sender::Guest]),

@@ -3,6 +3,7 @@
 //! The files are kept in the vault, and the public user data only says where to fetch them. The guest agent calls
 //! [`guest_api`], or else asks for a [`sealed`] copy.
 
+mod confirmation;
 pub(crate) mod guest_api;
 pub(crate) mod sealed;
 pub(crate) mod updates;

@@ -6,7 +6,7 @@ use durable_files::remove_if_exists;
 use futures_util::FutureExt;
 use market_protocol::bidder::guest::CONFIG_DIRECTORY;
 use market_protocol::guest_secrets::{CONFIG_FILE_NAME, Config, READY_PATH, REQUEST_PATH};
-use market_protocol::records::guest::{SecretsApplied, SecretsSource, SecretsUpdated};
+use market_protocol::records::guest::{SecretsReport, SecretsSource, SecretsUpdated};
 use runtime::BoxError;
 use std::fs;
 use std::time::Duration;
@@ -53,7 +53,7 @@ pub(super) async fn follow(agent: &Agent, config: &Config) -> Result<(), BoxErro
     }
 }
 
-async fn update(agent: &Agent, config: &Config) -> Result<SecretsApplied, BoxError> {
+async fn update(agent: &Agent, config: &Config) -> Result<SecretsReport, BoxError> {
     if config.relies_on_script() {
         return run_script(agent, config).await;
     }
@@ -61,7 +61,7 @@ async fn update(agent: &Agent, config: &Config) -> Result<SecretsApplied, BoxErr
     apply(agent, via, &secrets)
 }
 
-async fn run_script(agent: &Agent, config: &Config) -> Result<SecretsApplied, BoxError> {
+async fn run_script(agent: &Agent, config: &Config) -> Result<SecretsReport, BoxError> {
     remove_if_exists(&agent.path(REQUEST_PATH))?;
     let status = Command::new(agent.path(SCRIPT_PATH)).env("SECRETS_REFETCH", "1").kill_on_drop(true).status().await?;
     let has_given_up = agent.path(REQUEST_PATH).try_exists()?;
@@ -73,13 +73,13 @@ async fn run_script(agent: &Agent, config: &Config) -> Result<SecretsApplied, Bo
         return Err(format!("{SCRIPT_PATH} has not fetched them ({status})").into());
     }
     let count = fs::read_to_string(agent.path(READY_PATH)).ok().and_then(|text| parse_ready_file(&text).count);
-    Ok(SecretsApplied { via: SecretsSource::GetSecrets, count })
+    Ok(SecretsReport { via: SecretsSource::GetSecrets, count, revision: None })
 }
 
 /// Does not retry a failed write, which would block the change that corrects its path.
-fn apply(agent: &Agent, via: SecretsSource, secrets: &[SecretFile]) -> Result<SecretsApplied, BoxError> {
+fn apply(agent: &Agent, via: SecretsSource, secrets: &[SecretFile]) -> Result<SecretsReport, BoxError> {
     for secret in secrets {
         write(&agent.path("/"), secret).map_err(|error| format!("cannot write {}: {error}", secret.path))?;
     }
-    Ok(mark_ready(agent, via, secrets.len())?)
+    Ok(mark_ready(agent, via, secrets)?)
 }

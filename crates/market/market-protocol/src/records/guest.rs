@@ -175,6 +175,34 @@ impl RecordType for SecretsApplied {
     const NSID: &'static str = "com.publicdomainrelay.temp.compute.events.guest.secretsApplied";
 }
 
+/// A [`SecretsApplied`] with its optional field `revision`, which other guests omit and other bidders may drop.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SecretsReport {
+    /// The source of the files.
+    pub via: SecretsSource,
+    /// The number of files.
+    pub count: Option<u32>,
+    /// The field `revision` of the first file that the guest has received.
+    pub revision: Option<String>,
+}
+
+impl SecretsReport {
+    /// The maximum length of `revision`.
+    pub const MAX_REVISION_BYTES: usize = 64;
+}
+
+impl RecordType for SecretsReport {
+    const NSID: &'static str = SecretsApplied::NSID;
+
+    fn validate(&self) -> Result<()> {
+        let limit = Self::MAX_REVISION_BYTES;
+        let size = self.revision.as_ref().map_or(0, String::len);
+        ensure!(size <= limit, InvalidRequest, "the revision exceeds {limit} bytes");
+        Ok(())
+    }
+}
+
 /// Tells the guest to start the agent service that its user data configures.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgentStart {}

@@ -80,13 +80,22 @@ done
 echo "getSecrets $count" > "$ready.new"
 mv "$ready.new" "$ready"
 
-report=$(jq -c --argjson count "$count" '{
+report=$(jq -c --argjson count "$count" --arg revision "$revision" '{
     acceptUri: .accept.uri,
     acceptCid: .accept.cid,
-    record: {"$type": "com.publicdomainrelay.temp.compute.events.guest.secretsApplied", via: "getSecrets", count: $count}
-}' "$root$(jq -r .acceptPath "$config/bidder.json")")
-until call "$(jq -r .audience "$config/bidder.json")" --header 'Content-Type: application/json' --data "$report" \
-    --output /dev/null "$(jq -r .base "$config/bidder.json")/v1/events"; do
+    record: {
+        "$type": "com.publicdomainrelay.temp.compute.events.guest.secretsApplied",
+        via: "getSecrets",
+        count: $count,
+        revision: $revision
+    }
+} | del(.record.revision | select(. == "null"))' "$root$(jq -r .acceptPath "$config/bidder.json")")
+until code=$(call "$(jq -r .audience "$config/bidder.json")" --header 'Content-Type: application/json' \
+    --data "$report" --output /dev/null --write-out '%{http_code}' "$(jq -r .base "$config/bidder.json")/v1/events"); do
+    # A host may refuse a field that it does not know.
+    case $code in
+        400 | 422) report=$(printf %s "$report" | jq -c 'del(.record.revision)') ;;
+    esac
     sleep 2
 done
 echo "$revision" > "$ready.revision"

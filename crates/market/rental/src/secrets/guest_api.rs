@@ -11,7 +11,7 @@ use axum::routing::get;
 use axum::{Json, Router};
 use market_protocol::guest_events::Topic;
 use market_protocol::guest_secrets::GET_SECRETS_PATH;
-use market_protocol::records::guest::SecretsApplied;
+use market_protocol::records::guest::{SecretsApplied, SecretsSource};
 use serde_json::json;
 
 pub(crate) fn router(rentals: Rentals) -> Router {
@@ -40,7 +40,7 @@ async fn get_secrets(
     }
     let files = super::read(&rentals, &id).await.map_err(|_| Rejection::NotReady("cannot read the vault".into()))?;
     let files = files.ok_or(Rejection::NotFound)?;
-    let marked = super::updates::mark_served(&rentals, &id, &files).await;
+    let marked = super::updates::mark_served(&rentals, &id, &files, SecretsSource::GetSecrets).await;
     marked.map_err(|_| Rejection::NotReady("cannot write to the store".into()))?;
     // The VM reports next that it has written the files. After a failure, a slower poll finds that report.
     if stored.contract().guest_events().latest::<SecretsApplied>().is_none() {

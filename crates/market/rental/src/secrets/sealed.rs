@@ -7,7 +7,7 @@ use super::updates::{self, Marker};
 use crate::stored::StoredRental;
 use crate::{Rentals, Result};
 use market::restart_on_panic;
-use market_protocol::records::guest::{Secrets, SecretsRequested};
+use market_protocol::records::guest::{Secrets, SecretsRequested, SecretsSource};
 use market_protocol::sealing;
 use runtime::{BackoffOptions, BoxError, TaskPolicy, TaskSet};
 use std::collections::BTreeSet;
@@ -114,6 +114,6 @@ async fn answer(rentals: Rentals, stored: StoredRental, key: String) -> String {
 async fn publish(rentals: &Rentals, id: &str, key: &str) -> Result<()> {
     let Some(files) = super::read(rentals, id).await? else { return Ok(()) };
     let ciphertext = sealing::seal(key, &files, Secrets::MAX_CIPHERTEXT_BYTES)?;
-    updates::mark_served(rentals, id, &files).await?;
+    updates::mark_served(rentals, id, &files, SecretsSource::Sealed).await?;
     rentals.contracts().send_guest_event(id, &Secrets { ciphertext }).await
 }

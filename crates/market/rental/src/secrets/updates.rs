@@ -1,23 +1,24 @@
 //! Changes the secrets of a running VM.
 //!
-//! Each version of the files has a *revision*, the time at which it was stored. A guest's `secretsApplied` names no
-//! revision, so it confirms the last one that was served before the report arrived.
+//! Each version of the files has a *revision*, the time at which it was stored. The requester announces it until the
+//! guest has [confirmed](super::confirmation) it.
 
 use super::VAULT_ENTRY;
+use super::confirmation::Served;
 use crate::stored::StoredRental;
 use crate::{Rentals, Result, SecretFile, invalid};
 use jiff::{SignedDuration, Timestamp};
 use market_protocol::RecordType;
 use market_protocol::guest_events::EventLog;
-use market_protocol::records::guest::{SecretsApplied, SecretsUpdated};
+use market_protocol::records::guest::{SecretsSource, SecretsUpdated};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-/// The annotation with the [`Marker`] of the last revision that the guest was given.
+/// The annotation with the last revision that the guest was given, as [`Served`].
 const SERVED: &str = "rental.socialweb.computer/secrets-served";
 /// The annotation with the [`Marker`] of the last `secretsUpdated`.
 const ANNOUNCED: &str = "rental.socialweb.computer/secrets-announced";
-/// How long a change waits for the report on the previous revision, which could be mistaken for its own.
+/// How long a change waits for the report on the previous revision, so that the guest handles one at a time.
 const REPORT_TIMEOUT: SignedDuration = SignedDuration::from_secs(30);
 const MIN_REPEAT_INTERVAL: SignedDuration = SignedDuration::from_secs(15);
 /// A guest tries `getSecrets` for 90 seconds before it asks for a sealed copy.
@@ -34,11 +35,11 @@ pub enum SecretsProgress {
     Pending(Option<Timestamp>),
 }
 
-/// A step in the delivery of a revision.
+/// The announcement of a revision.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Marker {
     pub(super) revision: Timestamp,
-    /// The sequence number of the guest's last event before the step was first taken.
+    /// The sequence number of the guest's last event before the first announcement.
     pub(super) seq: u64,
     time: Timestamp,
 }
@@ -48,13 +49,13 @@ impl Marker {
         Self { revision, seq: stored.contract().guest_events().last_seq(), time: Timestamp::now() }
     }
 
-    fn read(stored: &StoredRental, annotation: &str) -> Option<Self> {
-        serde_json::from_str(stored.annotation(annotation)?).ok()
-    }
-
     pub(super) fn announced(stored: &StoredRental) -> Option<Self> {
-        Self::read(stored, ANNOUNCED)
+        serde_json::from_str(stored.annotation(ANNOUNCED)?).ok()
     }
+}
+
+fn last_served(stored: &StoredRental) -> Option<Served> {
+    serde_json::from_str(stored.annotation(SERVED)?).ok()
 }
 
 /// Returns the vault entry of secrets that can change. The revision is a field of the first file, which guests ignore,
@@ -75,13 +76,15 @@ fn decode(entry: &[u8]) -> Option<(Timestamp, Value)> {
 }
 
 /// Records that the guest is about to receive this vault entry.
-pub(super) async fn mark_served(rentals: &Rentals, id: &str, entry: &[u8]) -> Result<()> {
+pub(super) async fn mark_served(rentals: &Rentals, id: &str, entry: &[u8], via: SecretsSource) -> Result<()> {
     let Some((revision, _)) = decode(entry) else { return Ok(()) };
     let Some(stored) = rentals.stored(id) else { return Ok(()) };
-    if Marker::read(&stored, SERVED).is_some_and(|served| served.revision == revision) {
+    let previous = last_served(&stored);
+    let served = Served::next(previous, revision, via, stored.contract().guest_events().after(0), Timestamp::now());
+    if previous == Some(served) {
         return Ok(());
     }
-    rentals.contracts().annotate(id, SERVED, json!(Marker::new(&stored, revision)).to_string()).await
+    rentals.contracts().annotate(id, SERVED, json!(served).to_string()).await
 }
 
 pub(super) fn has_event_after<T: RecordType>(events: &EventLog, seq: u64) -> bool {
@@ -110,14 +113,19 @@ impl Rentals {
         };
         let now = Timestamp::now();
         let has_changed = current != json!(files);
-        if let Some(served) = Marker::read(&stored, SERVED).filter(|served| served.revision == revision) {
-            let is_confirmed = has_event_after::<SecretsApplied>(stored.contract().guest_events(), served.seq);
-            if is_confirmed && !has_changed {
+        let mut min_interval =
+            if stored.request().sealed_secrets { MIN_SEALED_REPEAT_INTERVAL } else { MIN_REPEAT_INTERVAL };
+        if let Some(served) = last_served(&stored).filter(|served| served.revision == revision) {
+            let events = stored.contract().guest_events().after(0);
+            if served.is_confirmed(events) && !has_changed {
                 return Ok(SecretsProgress::Applied);
             }
             let report_deadline = served.time + REPORT_TIMEOUT;
-            if !is_confirmed && now < report_deadline {
+            if !served.has_report(events) && now < report_deadline {
                 return Ok(SecretsProgress::Pending(Some(report_deadline)));
+            }
+            if served.awaits_fetch(events) && !has_changed {
+                min_interval = MIN_REPEAT_INTERVAL;
             }
         }
         if has_changed {
@@ -128,7 +136,7 @@ impl Rentals {
         if stored.contract().is_waiting_for_secrets() {
             return Ok(SecretsProgress::Pending(None));
         }
-        Ok(SecretsProgress::Pending(Some(self.announce_if_due(&stored, revision).await?)))
+        Ok(SecretsProgress::Pending(Some(self.announce_if_due(&stored, revision, min_interval).await?)))
     }
 
     /// Returns whether the rental's request allows its secrets to be published in sealed records.
@@ -137,9 +145,12 @@ impl Rentals {
     }
 
     /// Returns the time of the next announcement.
-    async fn announce_if_due(&self, stored: &StoredRental, revision: Timestamp) -> Result<Timestamp> {
-        let min_interval =
-            if stored.request().sealed_secrets { MIN_SEALED_REPEAT_INTERVAL } else { MIN_REPEAT_INTERVAL };
+    async fn announce_if_due(
+        &self,
+        stored: &StoredRental,
+        revision: Timestamp,
+        min_interval: SignedDuration,
+    ) -> Result<Timestamp> {
         let mut marker = Marker::new(stored, revision);
         if let Some(previous) = Marker::announced(stored).filter(|previous| previous.revision == revision) {
             let due_at = repeat_time(previous, min_interval);

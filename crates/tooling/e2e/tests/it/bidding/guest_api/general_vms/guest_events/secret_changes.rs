@@ -5,6 +5,7 @@ use crate::market_peer::driver::{Guests, Peer};
 use anyhow::{Context, Result};
 use e2e::gateway::block_on;
 use e2e::{WAIT_TIMEOUT, until};
+use market_protocol::records::guest::SecretsReport;
 use rental::{Rentals, Request, SecretFile, SecretsProgress};
 use runtime::{Shutdown, TaskSet};
 use std::path::Path;
@@ -40,6 +41,9 @@ fn sealed_changes_reach_our_agent() -> Result<()> {
     let guest = fixture.guest_of(&rentals, rent(&fixture, &rentals, "sealed", true)?)?;
     block_on(async { guest_agent::start_service(&guest.agent, &mut tasks) });
     deliver(&rentals, &guest.id, &guest.root.path(SECRET_PATH), &["first", "second", "first"])?;
+    let contract = rentals.contracts().get(&guest.id).context("no contract")?;
+    let report: SecretsReport = contract.state.guest_events().latest().context("no report")?;
+    assert!(report.revision.is_some(), "{report:?}");
     fixture.relay.teardown()
 }
 
