@@ -64,6 +64,27 @@ async fn load(store: &dyn Store) -> Result<(Admissions, Condition), BoxError> {
     })
 }
 
+/// Lists the names of the admitted bidders.
+#[doc(hidden)]
+pub async fn names(store: &dyn Store) -> Result<Vec<String>, BoxError> {
+    Ok(load(store).await?.0.into_keys().collect())
+}
+
+/// Repeats in a restored store the removals that a later backup shows, and returns the names of those bidders.
+///
+/// `later` is that backup's entry. A name that has been admitted again has another key there.
+#[doc(hidden)]
+pub async fn repeat_removals(store: &dyn Store, later: &[u8]) -> Result<Vec<String>, BoxError> {
+    let later: Admissions = serde_json::from_slice(later)?;
+    let (admissions, _) = load(store).await?;
+    let (kept, removed): (Admissions, Admissions) = admissions
+        .into_iter()
+        .partition(|(name, admission)| later.get(name).is_some_and(|other| other.key == admission.key));
+    let put = Op::Put { key: STORE_KEY.into(), value: json!(kept).to_string().into() };
+    store.commit(Txn { conditions: Vec::new(), ops: vec![put] }).await?;
+    Ok(removed.into_keys().collect())
+}
+
 /// Keeps `hosts` equal to the host names that the admitted bidders have at `relay`.
 pub(crate) async fn follow_hosts(
     store: Arc<dyn Store>,

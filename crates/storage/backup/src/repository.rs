@@ -229,6 +229,17 @@ impl Repository {
         self.run(plan::newest_listed).await
     }
 
+    /// Returns the IDs of the last backups and moments that descend from the state `id` of `server`.
+    ///
+    /// # Errors
+    /// If the storage fails.
+    #[doc(hidden)]
+    pub async fn last_successors(&self, server: &str, id: &str) -> Result<Vec<String>> {
+        let server = server.to_owned();
+        let id = id.to_owned();
+        self.run(move |session| plan::last_successors(session, &server, &id)).await
+    }
+
     /// Lists the backups from which `server` restores its clusters, oldest first.
     ///
     /// # Errors

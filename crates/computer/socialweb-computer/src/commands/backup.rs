@@ -3,6 +3,7 @@
 //! `admin backup FILE` downloads an archive from the running server. `admin restore` needs no server: it builds a state
 //! directory in a temporary subdirectory, and moves the content into place after the whole backup has been verified.
 
+mod bidders;
 mod repository;
 mod usage;
 
@@ -15,6 +16,7 @@ use backup::Disk;
 use backup::archive::{Kind, Reader, RecordSource};
 use backup::repository::{BackupInfo, Delay, LATEST, MomentInfo, Repository, RestorePlan};
 use backup::server::{Omission, Report, Summary};
+use bidders::Origin;
 use serde_json::json;
 use server::encryption;
 use std::fs::{self, File};
@@ -190,10 +192,11 @@ fn with_damage_hint(error: anyhow::Error) -> anyhow::Error {
 /// Runs `admin restore`.
 pub(crate) async fn restore(paths: &Paths, output: Format, options: RestoreOptions) -> Result<ExitCode> {
     let key_file = options.repository.encryption_key_file.as_deref();
-    let (backup, error_context) = match (repository::open(&options.repository)?, &options.file) {
+    let repository = repository::open(&options.repository)?;
+    let (backup, error_context) = match (&repository, &options.file) {
         (Some(repository), _) => {
             let error_context = format!("cannot restore from {repository}");
-            let opened = open_in_repository(&repository, &options).await.map_err(with_damage_hint);
+            let opened = open_in_repository(repository, &options).await.map_err(with_damage_hint);
             (opened.context(error_context.clone())?, error_context)
         }
         (None, Some(file)) => (open_file(file, key_file)?, format!("cannot restore {}", file.display())),
@@ -202,14 +205,25 @@ pub(crate) async fn restore(paths: &Paths, output: Format, options: RestoreOptio
     let OpenBackup { mut records, created_at, id, server, generation, moment, skipped_files } = backup;
     let key_file = key_file.context("pass the key file with --encryption-key-file")?;
     let state_dir = if options.verify_only { None } else { Some(paths.state()?) };
-    let purpose = if options.drill { Purpose::Drill } else { Purpose::Replacement { server, generation, created_at } };
+    let origin = match (&repository, &server, &id) {
+        (Some(repository), Some(server), Some(id)) => Some(Origin { repository, server, id }),
+        _ => None,
+    };
+    let purpose = if options.drill {
+        Purpose::Drill
+    } else {
+        Purpose::Replacement { server: server.clone(), generation, created_at }
+    };
     let status = StatusLine::start(if options.verify_only { "verifying the backup" } else { "restoring the backup" });
     let report = match &state_dir {
-        None => runtime::spawn_blocking(move || Ok(backup::server::inspect_from(&mut *records)?)).await?,
-        Some(state_dir) => restore_into(state_dir, key_file, records, purpose).await,
+        None => runtime::spawn_blocking(move || Ok((backup::server::inspect_from(&mut *records)?, Vec::new()))).await?,
+        Some(state_dir) => restore_into(state_dir, key_file, records, purpose, origin).await,
     };
     drop(status);
-    let Report { summary, omissions, .. } = report.map_err(with_damage_hint).context(error_context)?;
+    let (Report { summary, omissions, .. }, warnings) = report.map_err(with_damage_hint).context(error_context)?;
+    for warning in warnings {
+        eprintln!("warning: {}", crate::remote::printable(&warning));
+    }
     warn_of(&omissions);
     for Delay { path, since, reason, .. } in moment.iter().flat_map(|moment| &moment.delays) {
         let reason = reason.as_deref().unwrap_or("its later changes were still being uploaded");
@@ -254,13 +268,14 @@ pub(crate) async fn restore(paths: &Paths, output: Format, options: RestoreOptio
     Ok(ExitCode::SUCCESS)
 }
 
-/// Restores into an empty or missing directory. After a failure, the directory is as it was.
+/// Restores into an empty or missing directory. After a failure, the directory is as it was. Also returns warnings.
 async fn restore_into(
     state_dir: &Path,
     key_file: &Path,
     records: Box<dyn RecordSource + Send>,
     purpose: Purpose,
-) -> Result<Report> {
+    origin: Option<Origin<'_>>,
+) -> Result<(Report, Vec<String>)> {
     let existed = match fs::read_dir(state_dir) {
         Err(error) if error.kind() == ErrorKind::NotFound => false,
         entries => {
@@ -283,7 +298,7 @@ async fn restore_into(
     // This directory excludes a server, and a second `admin restore`.
     let partial = state_dir.join(server::stores::PARTIAL_RESTORE_DIRECTORY);
     fs::create_dir(&partial).with_context(|| format!("cannot create {}", partial.display()))?;
-    let result = match extract(&partial, key_file, records, purpose).await {
+    let result = match extract(&partial, key_file, records, purpose, origin).await {
         Ok(report) => move_into_place(&partial, state_dir).map(|()| report),
         Err(error) => Err(error),
     };
@@ -300,7 +315,8 @@ async fn extract(
     key_file: &Path,
     mut records: Box<dyn RecordSource + Send>,
     purpose: Purpose,
-) -> Result<Report> {
+    origin: Option<Origin<'_>>,
+) -> Result<(Report, Vec<String>)> {
     let shutdown = runtime::Shutdown::new();
     shutdown.trigger_on_signals().context("cannot handle signals")?;
     let store = encryption::open_store(directory, Some(key_file)).await?;
@@ -319,7 +335,8 @@ async fn extract(
     if let Purpose::Replacement { server, generation, created_at } = purpose {
         server::backups::record_predecessor(&*store, server, generation, created_at).await?;
     }
-    Ok(report)
+    let warnings = bidders::repeat_removals(&*store, origin).await?;
+    Ok((report, warnings))
 }
 
 /// Moves the store last, so that an interrupted move does not leave a server without its volumes.

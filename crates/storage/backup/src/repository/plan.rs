@@ -254,6 +254,24 @@ pub(super) fn newest_listed(session: &Session) -> Result<RestorePlan> {
     survey.plan().cloned()
 }
 
+/// Returns the last backup and the last moment after the state `id` of `server`, of that server and of each one that
+/// has inherited that state. It inspects nothing.
+pub(super) fn last_successors(session: &Session, server: &str, id: &str) -> Result<Vec<String>> {
+    let Some(time) = exact_time_of(id) else { return Ok(Vec::new()) };
+    let mut states = states(session, &session.history()?)?;
+    states.retain(|state| state.problem().is_none() && state.id.as_str() > id);
+    states.sort_by(|first, second| first.id.cmp(&second.id));
+    let mut last = BTreeMap::new();
+    for state in &states {
+        if let Some(writer) = &state.server {
+            last.insert((writer, state.is_moment()), &state.id);
+        }
+    }
+    let lineages = session.lineages()?;
+    last.retain(|(writer, _), _| lineages.ancestry(writer).contains(server, time));
+    Ok(last.into_values().cloned().collect())
+}
+
 /// Returns the ID of the last moment that has no write after `time`.
 pub(super) fn moment_at(session: &Session, time: Timestamp) -> Result<String> {
     let history = session.history()?;
