@@ -4,7 +4,7 @@ use clap::Subcommand;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum AdmissionCommand {
-    /// Print a token for `--join`, which gives one bidder this server's relays and a public URL
+    /// Print a secret token that gives one bidder this server's relays and a public URL
     Admit {
         /// A name of your choice for the bidder
         name: String,

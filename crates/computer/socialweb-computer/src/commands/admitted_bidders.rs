@@ -16,7 +16,10 @@ pub(crate) async fn run(paths: &Paths, output: Format, command: AdmissionCommand
         AdmissionCommand::Admit { name } => {
             let bidder = Action::Admit(name).invoke(&client).await?;
             output.print(&bidder, || {
-                eprintln!("Pass this token to one bidder as --join. It is secret, and is not shown again.");
+                eprintln!(
+                    "Give this token to one bidder, at the prompt of `service install bidder --guided` or in \
+                     SOCIALWEB_JOIN.\nIt is secret, and is not shown again."
+                );
                 text(&bidder["token"])
             })?;
         }

@@ -91,11 +91,16 @@ fn to_json(installation: &Installation) -> Value {
 }
 
 fn install(paths: &Paths, output: Format, options: InstallOptions) -> Result<()> {
-    let (id, settings) = options.settings.for_service(&options.role)?;
+    let (id, mut settings) = options.settings.for_service(&options.role)?;
     let kind = id.kind();
     let layout = layout(&options.root, id)?;
     ensure!(kind == ServerKind::Bidder || !options.guided, "--guided applies only to a bidder");
     let is_guided = bidder_guide::is_wanted(&options, &layout, &settings);
+    if kind == ServerKind::Bidder
+        && let Some(value) = std::env::var_os(bidder_guide::JOIN_VARIABLE)
+    {
+        bidder_guide::add_join_variable(&mut settings, &value)?;
+    }
     let options = host::install::Options {
         config_file: options.config_file,
         manager: options.manager,

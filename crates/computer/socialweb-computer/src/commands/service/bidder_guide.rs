@@ -5,19 +5,40 @@ use crate::commands::answers::Answers;
 use crate::commands::{bidder, guest_image};
 use crate::paths::Paths;
 use crate::serve::service::flags;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, anyhow};
 use atproto::AtIdentifier;
 use host::config::Setting;
 use host::install::Options;
 use host::{Installation, ServerKind, ServiceLayout};
 use market::trust::Change;
 use microvm::GuestImage;
+use server::bidder::AdmissionToken;
+use std::ffi::OsStr;
 use std::io::IsTerminal;
 use std::path::Path;
 
 const GUEST_IMAGE_DIRECTORY: &str = "var/lib/socialweb-computer/guest-image";
 const INGRESS_RELAY_QUESTION: &str = "An ingress relay gives the bidder a public URL. You can then sign in by QR code, for 2 \
     years instead of 14 days, and other implementations can rent VMs with secrets.\nURL of an ingress relay (optional)";
+const LINK_RELAY_QUESTION: &str = "URL of the link relay at which tenants reach this host";
+const JOIN_QUESTION: &str =
+    "Token from a gateway's `admin bidder admit`, or the URL of the link relay at which tenants reach this host";
+/// The variable of `--join`, which keeps the token out of the process list.
+pub(super) const JOIN_VARIABLE: &str = "SOCIALWEB_JOIN";
+
+/// Adds the token in [`JOIN_VARIABLE`] to `settings`, unless they have one.
+pub(super) fn add_join_variable(settings: &mut Vec<Setting>, value: &OsStr) -> Result<()> {
+    if !value.is_empty() && settings.iter().all(|setting| setting.key() != "join") {
+        settings.push(join_setting(&value.to_string_lossy()).with_context(|| format!("invalid {JOIN_VARIABLE}"))?);
+    }
+    Ok(())
+}
+
+/// The error does not quote the text, which is secret.
+fn join_setting(text: &str) -> Result<Setting> {
+    let token: AdmissionToken = text.parse().map_err(|reason| anyhow!("{reason}"))?;
+    Ok(Setting::new("join", vec![token.encode()]))
+}
 
 /// Returns whether to ask questions. Without `--guided`, that is only where the command would otherwise fail.
 pub(super) fn is_wanted(options: &InstallOptions, layout: &ServiceLayout, settings: &[Setting]) -> bool {
@@ -87,12 +108,13 @@ pub(super) fn read_config(file: &Path) -> toml::Table {
 
 async fn ask_for_settings(config: &toml::Table, answers: &mut Answers) -> Result<Vec<Setting>> {
     let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get).to_string();
+    let may_join = !config.contains_key("ingress-relay") && !config.contains_key("public-listen");
     // An empty default makes an answer optional, and `None` requires one.
     let mut questions = vec![
         ("cpus", "CPUs to rent out", Some(cpus.as_str())),
         ("memory", "Memory to rent out, such as 16Gi", None),
         ("disk", "Disk space to rent out, such as 200Gi", None),
-        ("link-relay", "URL of the link relay at which tenants reach this host", None),
+        ("link-relay", if may_join { JOIN_QUESTION } else { LINK_RELAY_QUESTION }, None),
     ];
     if !config.contains_key("account") && !config.contains_key("local-repository") {
         questions.extend([
@@ -106,9 +128,24 @@ async fn ask_for_settings(config: &toml::Table, answers: &mut Answers) -> Result
         questions.retain(|(key, ..)| !key.ends_with("-relay"));
     }
     let mut settings = Vec::new();
+    let mut has_joined = false;
     for (key, question, default) in questions.into_iter().filter(|(key, ..)| !config.contains_key(*key)) {
+        if has_joined && key.ends_with("-relay") {
+            continue;
+        }
         loop {
             let answer = answers.ask(question, default.unwrap_or_default()).await?;
+            if key == "link-relay" && may_join && !answer.is_empty() && !answer.contains("://") {
+                match join_setting(&answer) {
+                    Ok(setting) => settings.push(setting),
+                    Err(error) => {
+                        eprintln!("error: this is not a URL, and not a valid token: {error}");
+                        continue;
+                    }
+                }
+                has_joined = true;
+                break;
+            }
             match check_value(key, &answer) {
                 _ if answer.is_empty() && default.is_none() => continue,
                 _ if answer.is_empty() => {}
@@ -177,5 +214,24 @@ async fn vouch(paths: &Paths, answers: &mut Answers) -> Result<()> {
             Ok((_, message)) => eprintln!("{message}"),
             Err(error) => eprintln!("error: {error:#}"),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_variable_supplies_a_token_and_is_never_quoted() {
+        let token = AdmissionToken::generate("https://vms.test".parse().unwrap(), Vec::new(), Vec::new()).encode();
+        let mut settings = Vec::new();
+        add_join_variable(&mut settings, OsStr::new("")).unwrap();
+        let error = format!("{:#}", add_join_variable(&mut settings, OsStr::new(&token[..80])).unwrap_err());
+        assert_eq!(error, "invalid SOCIALWEB_JOIN: the token is damaged; copy all of it");
+        assert!(settings.is_empty());
+
+        add_join_variable(&mut settings, OsStr::new(&format!("{token}\n"))).unwrap();
+        add_join_variable(&mut settings, OsStr::new("the flag takes precedence")).unwrap();
+        assert_eq!(settings, [Setting::new("join", vec![token])]);
     }
 }
