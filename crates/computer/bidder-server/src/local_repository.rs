@@ -117,6 +117,13 @@ impl LocalRepository {
         Ok(())
     }
 
+    /// Deletes the account, and tombstones its DID in the directory at `plc_url`. It can be repeated after a failure.
+    #[doc(hidden)]
+    pub async fn tombstone(&self, http: &HttpClient, plc_url: &Url) -> Result<()> {
+        self.server.tombstone(self.repository.did()).await?;
+        self.register(http, plc_url).await
+    }
+
     async fn read_log(&self, http: &HttpClient, plc_url: &Url) -> Result<Vec<Value>> {
         let response = http.send(Request::get(plc_url.join(&format!("/{}/log", self.repository.did()))?)).await?;
         if response.status == http::StatusCode::NOT_FOUND {
@@ -133,4 +140,31 @@ async fn load_or_generate_password(vault: &dyn Vault) -> Result<Secret> {
     let password = atproto::random_token();
     vault.put(PASSWORD_PATH, password.as_bytes(), Expected::Absent).await?;
     Ok(Secret::new(password))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use atproto::ResolveError;
+    use std::net::Ipv4Addr;
+
+    #[tokio::test]
+    async fn a_tombstone_reaches_the_public_directory() -> Result<()> {
+        let public = LocalNetwork::in_memory(atproto_server::Options::for_tests()).await?;
+        let resolver = public.resolver();
+        let store: Arc<dyn Store> = Arc::new(store::Memory::new(Default::default()));
+        let vault = vault::Embedded::new(store.clone());
+        let config = LocalRepositoryConfig { listen: (Ipv4Addr::LOCALHOST, 0).into(), url: None, relay: None };
+        let networks: [Network; 1] = ["127.0.0.1/32".parse()?];
+        let local = LocalRepository::start(&config, &networks, "guest.test", store, &vault, &mut 0).await?;
+        let did = local.repository.did();
+        local.register(resolver.http(), public.plc_url()).await?;
+        resolver.refresh_did(did).await?;
+
+        for _ in 0..2 {
+            local.tombstone(resolver.http(), public.plc_url()).await?;
+            assert_eq!(resolver.refresh_did(did).await, Err(ResolveError::Tombstoned(did.clone())));
+        }
+        Ok(())
+    }
 }

@@ -2,12 +2,13 @@
 //!
 //! The account's server runs in the guest, and is public through an ingress relay. The account declares that it is an
 //! *agent* of the guest's owner, and the owner's gateway confirms that with an *association* record. `vm run` in
-//! the guest then rents as this account.
+//! the guest then rents as this account. When the owner releases the guest, the account's DID is tombstoned.
 
 use crate::commands::vm::guest::{self, Account};
 use crate::paths::private_directory;
 use anyhow::{Context, Result, bail};
-use atproto::{Did, HandleResolution, HttpClient, HttpOptions, Resolver, ResolverOptions};
+use atproto::{Did, HandleResolution, HttpClient, HttpOptions, Resolver, ResolverOptions, Url};
+use durable_files::AtomicFile;
 use guest_agent::Agent;
 use jiff::Timestamp;
 use market::{Network, trust};
@@ -29,15 +30,32 @@ use std::time::Duration;
 const HANDLE: &str = "guest.test";
 const ASSOCIATION_POLL: BackoffOptions =
     BackoffOptions { initial: Duration::from_millis(250), max: Duration::from_secs(5), factor: 1.5, jitter: 0.0 };
+/// Exists once the account has tried to release its VMs, and so is no longer needed.
+const RELEASED_PATH: &str = "/var/lib/socialweb-computer/account-released";
+/// Exists once the attempts to tombstone the DID have ended.
+const RETIRED_PATH: &str = "/var/lib/socialweb-computer/account-retired";
+/// An unavailable PLC directory must not delay the guest's release for long.
+const TOMBSTONE_TIMEOUT: Duration = Duration::from_secs(15);
+const FILE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Serves the account until the process is killed. With `release`, it only releases the account's VMs.
+/// Serves the account until the process is killed. With `release`, it only releases the account's VMs, and waits
+/// for the serving process to tombstone the DID.
 pub(crate) async fn run(release: bool) -> Result<ExitCode> {
     logging::init(logging::Format::Human, &logging::filter_from_env(None))?;
     let Some(config) = guest::read_config()? else {
         bail!("this command runs only in a VM that was rented with `vm run --allow-renting`");
     };
     if release {
-        return guest::release_all().await.map(|()| ExitCode::SUCCESS);
+        let result = guest::release_all().await;
+        AtomicFile::new(RELEASED_PATH).write("")?;
+        if tokio::time::timeout(TOMBSTONE_TIMEOUT, wait_for_file(RETIRED_PATH)).await.is_err() {
+            tracing::warn!("the account's service has not tombstoned its DID");
+        }
+        return result.map(|()| ExitCode::SUCCESS);
+    }
+    if Path::new(RETIRED_PATH).try_exists()? {
+        // A restart must not register another DID.
+        return std::future::pending().await;
     }
     let agent = Agent::open(Path::new("/")).map_err(anyhow::Error::from_boxed)?;
     let (servers, ingress_relay) = (&config.servers, config.ingress_relay.to_string().parse()?);
@@ -55,7 +73,8 @@ pub(crate) async fn run(release: bool) -> Result<ExitCode> {
     let vault = vault::Embedded::new(store.clone());
     let local = LocalRepository::start(&addresses, &allowed_networks, HANDLE, store, &vault, &mut 0).await?;
     let http = HttpClient::new(HttpOptions { allowed_networks, ..HttpOptions::default() });
-    let resolver = Resolver::new(http, ResolverOptions::new(servers.plc_url.clone(), HandleResolution::DnsAndHttps));
+    let resolver =
+        Resolver::new(http.clone(), ResolverOptions::new(servers.plc_url.clone(), HandleResolution::DnsAndHttps));
 
     let did = local.repository.did();
     request_association(&agent, &config, &local, &resolver).await?;
@@ -64,15 +83,42 @@ pub(crate) async fn run(release: bool) -> Result<ExitCode> {
     Account { did: did.clone(), link_relays }.write(&local.password, agent.config().link_relay_ca_pem.as_deref())?;
     tracing::info!(%did, principal = %config.principal, "this VM can rent further VMs");
 
-    if Path::new(CONFIG_DIRECTORY).join(ASSOCIATION_FILE_NAME).try_exists()? {
-        // The guest agent handles the release, because it must first stop the nested requester.
-        return std::future::pending().await;
-    }
     // The owner sends this event before it releases the guest.
     agent.events().next_of::<R2Release>().await;
-    let message = guest::release_all().await.err().map(|error| format!("{:.256}", format!("{error:#}")));
-    agent.control_plane().publish(&R2Released { ok: message.is_none(), message }).await?;
+    if Path::new(CONFIG_DIRECTORY).join(ASSOCIATION_FILE_NAME).try_exists()? {
+        // The guest agent handles the release, because it must first stop the nested requester.
+        wait_for_file(RELEASED_PATH).await;
+        retire(&local, &http, &servers.plc_url).await?;
+    } else {
+        let message = guest::release_all().await.err().map(|error| format!("{:.256}", format!("{error:#}")));
+        retire(&local, &http, &servers.plc_url).await?;
+        agent.control_plane().publish(&R2Released { ok: message.is_none(), message }).await?;
+    }
     std::future::pending().await
+}
+
+/// Tombstones the account's DID. Bidders then also end the VMs that the account has failed to release.
+async fn retire(local: &LocalRepository, http: &HttpClient, plc_url: &Url) -> Result<()> {
+    let did = local.repository.did();
+    let attempts = runtime::retry(
+        BackoffOptions::default(),
+        || local.tombstone(http, plc_url),
+        |error, _| {
+            tracing::warn!(%did, "cannot tombstone the DID: {error:#}");
+            true
+        },
+    );
+    match tokio::time::timeout(TOMBSTONE_TIMEOUT, attempts).await {
+        Ok(Ok(())) => tracing::info!(%did, "tombstoned the account's DID"),
+        _ => tracing::warn!(%did, "the account's DID stays registered"),
+    }
+    Ok(AtomicFile::new(RETIRED_PATH).write("")?)
+}
+
+async fn wait_for_file(path: &str) {
+    while !Path::new(path).exists() {
+        tokio::time::sleep(FILE_POLL_INTERVAL).await;
+    }
 }
 
 /// Publishes the account and its side of the association, and reports its DID to the owner.
