@@ -46,6 +46,8 @@ fn only_an_admitted_bidder_has_a_public_url_and_it_stays_signed_in() -> Result<(
          --ingress-listen=127.0.0.1:{port} --gateway-tls-cert={certificate} --gateway-tls-key={key}",
         link_relay.url
     );
+    let backups = directory.path().join("backups").display().to_string();
+    let own_flags = format!("{own_flags} --backup-to={backups} --backup-interval=0");
     let flags: Vec<_> = own_flags.split(' ').chain(common_flags.iter().map(String::as_str)).collect();
     let launcher = ["env", &format!("SSL_CERT_FILE={certificate}")];
     let env = TestEnv::launched_by(artifacts.clone(), &launcher, &flags)?;
@@ -86,8 +88,24 @@ fn only_an_admitted_bidder_has_a_public_url_and_it_stays_signed_in() -> Result<(
     bidder.start()?;
     until("the same public URL", WAIT_TIMEOUT, || Ok(is_served()))?;
 
+    admit("kept")?;
+    admit("renewed")?;
+    env.run(&["admin", "backup", "create"])?;
+    let listing: Value = serde_json::from_str(&env.run(&["admin", "backup", "list", "--output=json"])?)?;
+    let earlier = string(&listing["backups"][0]["id"])?;
     env.run(&["admin", "bidder", "remove", "home"])?;
     until("the end of the public URL", WAIT_TIMEOUT, || Ok(!is_served()))?;
+
+    // A restore of the earlier backup admits neither a removed bidder nor a replaced token.
+    env.run(&["admin", "bidder", "remove", "renewed"])?;
+    admit("renewed")?;
+    env.run(&["admin", "backup", "create"])?;
+    let key_file = env.directory().join("state/encryption.key").display().to_string();
+    let restore = format!("admin restore --from={backups} --backup={earlier} --encryption-key-file={key_file}");
+    let warnings = Cli::new(artifacts.clone())?.run(&restore)?.errors;
+    for expected in ["home stays removed", "renewed stays removed", "these bidders are admitted: kept;"] {
+        assert!(warnings.contains(expected), "{warnings}");
+    }
     bidder.teardown()?;
     link_relay.teardown()?;
     env.teardown()

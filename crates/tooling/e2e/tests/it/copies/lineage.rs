@@ -1,7 +1,7 @@
 //! The move of a server to another host, and the return of the host that it has replaced.
 
 use super::continuous::{restore_server, wait_for_backup};
-use super::schedule::{admin_backup, backup_ids};
+use super::schedule::admin_backup;
 use super::{expect_error, file};
 use anyhow::{Result, ensure};
 use e2e::gateway::string;
@@ -78,36 +78,6 @@ fn a_restore_from_a_file_replaces_the_original_which_remembers_that() -> Result<
     old.start()?;
     expect_error(old.run(&["doctor"]), REPLACED)?;
     old.teardown()
-}
-
-#[test]
-fn a_restore_of_an_earlier_backup_readmits_no_removed_bidder() -> Result<()> {
-    let repository = tempfile::tempdir()?;
-    let to = format!("--backup-to={}", repository.path().display());
-    let from = format!("--from={}", repository.path().display());
-    let port = test_support::reserve_ports(1);
-    let listen = format!("--ingress-listen=127.0.0.1:{port}");
-    let relay = format!("--ingress-relay=http://relay.localhost:{port}");
-    let old = TestEnv::simulated(&[&to, "--backup-interval=0", &listen, &relay])?;
-    for name in ["kept", "removed", "renewed"] {
-        old.run(&["admin", "bidder", "admit", name])?;
-    }
-    admin_backup(&old, &["create"])?;
-    let earlier = format!("--backup={}", backup_ids(&old)?[0]);
-    for [verb, name] in [["remove", "removed"], ["remove", "renewed"], ["admit", "renewed"]] {
-        old.run(&["admin", "bidder", verb, name])?;
-    }
-    admin_backup(&old, &["create"])?;
-    old.stop()?;
-
-    let (mut new, _) = restore_server(&old, &[&from, &earlier])?;
-    new.set_flags(&[&listen, &relay]);
-    new.set_mode(Mode::InProcess)?;
-    new.start()?;
-    let list: serde_json::Value = serde_json::from_str(&new.run(&["admin", "bidder", "list", "-o=json"])?)?;
-    ensure!(list["bidders"][0]["name"] == "kept" && list["bidders"][1].is_null(), "{list}");
-    new.teardown()?;
-    old.discard()
 }
 
 #[test]
