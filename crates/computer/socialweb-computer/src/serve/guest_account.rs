@@ -47,6 +47,7 @@ pub(crate) async fn run(release: bool) -> Result<ExitCode> {
     };
     if release {
         let result = guest::release_all().await;
+        private_directory(Path::new(guest::STATE_DIRECTORY))?;
         AtomicFile::new(RELEASED_PATH).write("")?;
         if tokio::time::timeout(TOMBSTONE_TIMEOUT, wait_for_file(RETIRED_PATH)).await.is_err() {
             tracing::warn!("the account's service has not tombstoned its DID");

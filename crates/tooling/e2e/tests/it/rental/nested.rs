@@ -1,8 +1,9 @@
 //! Tests that a rented VM can rent further VMs as its owner's agent, and that they end with it.
 
 use anyhow::{Context, Result, ensure};
-use atproto::{Did, ResolveError};
-use e2e::gateway::{block_on, string};
+use atproto::Url;
+use atproto::http::Request;
+use e2e::gateway::{send, string};
 use e2e::rental::{RentalEnv, is_debian, timeout};
 use e2e::{Machine, until};
 use market_protocol::RecordType;
@@ -39,10 +40,11 @@ mod long {
     fn releasing_a_vm_releases_the_vms_that_it_rented() -> Result<()> {
         let env = RentalEnv::start(&[])?;
         rent_nested(&env)?;
-        let agent: Did = string(&env.tenant.records(Association::NSID)?[0]["value"]["agent"])?.parse()?;
+        let agent = string(&env.tenant.records(Association::NSID)?[0]["value"]["agent"])?;
+        let plc_url: Url = string(&env.cli().json("dev status")?["network"]["plc"])?.parse()?;
         env.release("outer")?;
-        let document = block_on(env.network.local.resolver().refresh_did(&agent));
-        ensure!(matches!(document, Err(ResolveError::Tombstoned(_))), "{document:?}");
+        let status = send(Request::get(plc_url.join(&format!("/{agent}"))?))?.status;
+        ensure!(status == 410, "the VM's DID is not tombstoned: {status}");
         let replies = env.bidders.iter().map(|bidder| bidder.records(R2Released::NSID)).collect::<Result<Vec<_>>>()?;
         let replies = Value::from(replies.concat()).to_string();
         ensure!(replies.contains(r#""ok":true"#), "the VM did not report that it released its VMs: {replies}");
