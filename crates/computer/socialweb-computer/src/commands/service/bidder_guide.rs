@@ -36,7 +36,7 @@ pub(super) fn add_join_variable(settings: &mut Vec<Setting>, value: &OsStr) -> R
 
 /// The error does not quote the text, which is secret.
 fn join_setting(text: &str) -> Result<Setting> {
-    let token: AdmissionToken = text.parse().map_err(|reason| anyhow!("{reason}"))?;
+    let token = text.parse::<AdmissionToken>().map_err(|reason| anyhow!("{reason}"))?;
     Ok(Setting::new("join", vec![token.encode()]))
 }
 
