@@ -1,5 +1,6 @@
 //! A subscriber that publishes a local HTTP server through a relay.
 
+mod budget;
 pub(crate) mod connect;
 mod forward;
 

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
+use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 use std::fmt;
 use tokio_tungstenite::tungstenite::protocol::CloseFrame;
@@ -9,8 +10,13 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 
 /// The path of the request with which the relay checks that a subscriber is alive.
 pub(crate) const KEEPALIVE_PATH: &str = "/xrpc/com.publicdomainrelay.temp.keepalive.ping";
-/// The size limit of an encoded frame. Other implementations close the connection on a larger one.
+/// The size limit of a frame that this crate sends. Some implementations close the connection on a larger one.
 pub(crate) const MAX_FRAME_BYTES: usize = 8_000_000;
+/// The size of the largest frame that another implementation's relay sends.
+pub(crate) const MAX_RELAY_FRAME_BYTES: usize = 64 << 20;
+/// The size limit of a request frame that a subscriber serves. It holds a JSON body twice.
+pub(crate) const MAX_REQUEST_FRAME_BYTES: usize = 16 << 20;
+const REQUEST_TYPE: &str = "com.fedproxy.temp.xrpc.subscribe#request";
 /// The WebSocket protocol's limit on the reason in a close message.
 const MAX_REASON_BYTES: usize = 123;
 
@@ -66,14 +72,35 @@ pub(crate) enum Frame {
 }
 
 impl Frame {
-    /// Returns `None` for a malformed or unknown frame, which the receiver ignores.
+    /// Returns `None` for a malformed or unknown frame, which the receiver ignores. A frame that is too large ends only
+    /// its own request or subscription.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        let envelope: Envelope<'_> = serde_json::from_slice(bytes).ok()?;
+        if envelope.frame_type == REQUEST_TYPE {
+            return Request::decode(bytes, envelope).map(Self::Request);
+        }
+        if bytes.len() > MAX_FRAME_BYTES {
+            let close = Close::new(Close::TOO_LARGE, "the message is too large");
+            return Some(Self::SubscriptionCancel { subscription_id: envelope.subscription_id?, close });
+        }
         serde_json::from_slice(bytes).ok()
     }
 
     pub(crate) fn encode(&self) -> String {
         serde_json::to_string(self).expect("a frame has only string keys")
     }
+}
+
+/// The fields of a frame that can be read without copying its payload.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Envelope<'a> {
+    #[serde(rename = "$type")]
+    frame_type: String,
+    request_id: Option<String>,
+    subscription_id: Option<String>,
+    #[serde(borrow)]
+    body: Option<&'a RawValue>,
 }
 
 /// A complete HTTP request.
@@ -86,12 +113,30 @@ pub(crate) struct Request {
     /// The last value of each query parameter.
     #[serde(deserialize_with = "null_as_default")]
     pub(crate) params: BTreeMap<String, String>,
-    /// The parsed body, if it is JSON.
+    /// The parsed body, if it is JSON. A receiver uses `raw_body`, because a tree can be many times larger than its text.
+    #[serde(skip_deserializing)]
     pub(crate) body: Value,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) raw_body: Option<String>,
     #[serde(deserialize_with = "null_as_default")]
     pub(crate) headers: Headers,
+    /// The size of the received frame. Above [`MAX_REQUEST_FRAME_BYTES`], only `request_id` is decoded.
+    #[serde(skip)]
+    pub(crate) frame_bytes: usize,
+}
+
+impl Request {
+    fn decode(bytes: &[u8], envelope: Envelope<'_>) -> Option<Self> {
+        if bytes.len() > MAX_REQUEST_FRAME_BYTES {
+            return Some(Self { request_id: envelope.request_id?, frame_bytes: bytes.len(), ..Self::default() });
+        }
+        let mut request: Self = serde_json::from_slice(bytes).ok()?;
+        request.frame_bytes = bytes.len();
+        if request.raw_body.is_none() {
+            request.raw_body = envelope.body.map(|json| json.get().to_owned());
+        }
+        Some(request)
+    }
 }
 
 /// A complete HTTP response.
@@ -142,6 +187,7 @@ impl Close {
     pub(crate) const NORMAL: u16 = 1000;
     pub(crate) const GOING_AWAY: u16 = 1001;
     pub(crate) const POLICY_VIOLATION: u16 = 1008;
+    pub(crate) const TOO_LARGE: u16 = 1009;
     pub(crate) const INTERNAL_ERROR: u16 = 1011;
     pub(crate) const TRY_AGAIN_LATER: u16 = 1013;
     pub(crate) const PEER_GONE: u16 = 4004;

@@ -17,13 +17,13 @@ const WEBSOCKET_HEADER_BYTES: usize = 14;
 pub async fn receive(messages: &[&[u8]]) {
     let stream_bytes: usize = messages.iter().map(|message| WEBSOCKET_HEADER_BYTES + message.len()).sum();
     let (local, remote) = tokio::io::duplex(stream_bytes + 1);
-    let mut peer = WebSocketStream::from_raw_socket(remote, Role::Client, Some(socket_config())).await;
+    let mut peer = WebSocketStream::from_raw_socket(remote, Role::Client, Some(socket_config(Side::Subscriber))).await;
     for message in messages {
         peer.send(Message::binary(message.to_vec())).await.expect("the messages fit into the buffer");
     }
     drop(peer);
 
-    let socket = WebSocketStream::from_raw_socket(local, Role::Server, Some(socket_config())).await;
+    let socket = WebSocketStream::from_raw_socket(local, Role::Server, Some(socket_config(Side::Relay))).await;
     let (session, outbox) = Session::new(Side::Relay);
     let channels = ["a", "b"].map(|id| session.open(id.into(), QUEUE_BYTES).expect("the ID is unused"));
     let handle = |frame: Frame| {

@@ -3,7 +3,7 @@
 //! The reader never waits for a channel, so a slow consumer cannot delay other channels or the keepalive. Each channel
 //! has a queue with a size limit instead, and is closed if the peer exceeds it. Senders take turns in FIFO order.
 
-use crate::frame::{self, Close, Frame, MAX_FRAME_BYTES};
+use crate::frame::{self, Close, Frame, MAX_FRAME_BYTES, MAX_RELAY_FRAME_BYTES};
 use data_encoding::BASE64;
 use futures_util::{SinkExt, StreamExt};
 use parking_lot::{Mutex, MutexGuard};
@@ -25,8 +25,12 @@ const CONTROL_QUEUE_FRAMES: usize = 256;
 const MESSAGE_OVERHEAD_BYTES: usize = 64;
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(crate) fn socket_config() -> WebSocketConfig {
-    let limit = Some(MAX_FRAME_BYTES);
+/// Returns the settings of the `side` end of a connection. A message above the limit ends the connection.
+pub(crate) fn socket_config(side: Side) -> WebSocketConfig {
+    let limit = match side {
+        Side::Relay => Some(MAX_FRAME_BYTES),
+        Side::Subscriber => Some(MAX_RELAY_FRAME_BYTES),
+    };
     WebSocketConfig::default().read_buffer_size(32 << 10).max_message_size(limit).max_frame_size(limit)
 }
 

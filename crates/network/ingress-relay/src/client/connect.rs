@@ -3,7 +3,7 @@
 use super::ClientOptions;
 use crate::frame::{Close, Frame, printable};
 use crate::registration::{self, GET_NONCE, NonceRequest, NonceResponse, Registration, SUBSCRIBE};
-use crate::session;
+use crate::session::{self, Side};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use http::{Request, header};
@@ -46,8 +46,8 @@ impl<'a> Connector<'a> {
         // The scheme is not sent, and `connect` has already added TLS.
         let url = format!("ws://{}/xrpc/{SUBSCRIBE}?{query}", relay.authority());
         let connection = self.connect().await?;
-        let (mut socket, _) =
-            tokio_tungstenite::client_async_with_config(url, connection, Some(session::socket_config())).await?;
+        let config = session::socket_config(Side::Subscriber);
+        let (mut socket, _) = tokio_tungstenite::client_async_with_config(url, connection, Some(config)).await?;
         while let Some(message) = socket.next().await {
             match message? {
                 Message::Text(text) if matches!(Frame::decode(text.as_bytes()), Some(Frame::Registered { .. })) => {

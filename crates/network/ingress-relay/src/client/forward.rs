@@ -1,13 +1,15 @@
 //! Forwards the streams, requests and subscriptions of one registration to the local server.
 
+use super::budget::{Budget, Exhausted, Reservation};
 use super::connect::Socket;
-use crate::frame::{self, Close, Frame, KEEPALIVE_PATH, MAX_FRAME_BYTES};
+use crate::frame::{self, Close, Frame, KEEPALIVE_PATH, MAX_FRAME_BYTES, MAX_REQUEST_FRAME_BYTES};
 use crate::session::{Channel, Session, Side};
 use crate::stream::{self, Progress};
 use crate::{headers, websocket};
 use bytes::Bytes;
 use http::{HeaderValue, StatusCode, Uri, header};
-use http_body_util::Full;
+use http_body_util::{BodyExt, Full};
+use hyper::body::Incoming;
 use runtime::BoxError;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -28,17 +30,24 @@ const MAX_CALLS: usize = 1024;
 const TARGET_TIMEOUT: Duration = Duration::from_secs(30);
 /// The relay sends a keepalive request every 5 seconds, so a longer silence means that the connection is lost.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
+const RESPONSE_TOO_LARGE: &str = "the response is too large for this relay";
 
 /// Serves until the connection to the relay ends, and returns the reason. Calls in flight end with it.
 pub(super) async fn serve(socket: Socket, target: SocketAddr) -> Close {
     let (session, outbox) = Session::new(Side::Subscriber);
     let mut calls = JoinSet::new();
+    let budget = Budget::new();
     let handle = |frame| {
         while calls.try_join_next().is_some() {}
         let is_full = calls.len() >= MAX_CALLS;
         match frame {
             Frame::Request(request) if request.path == KEEPALIVE_PATH => {
                 session.send_control(&json_response(request.request_id, StatusCode::OK, json!({"ok": true})));
+            }
+            Frame::Request(request) if request.frame_bytes > MAX_REQUEST_FRAME_BYTES => {
+                let message = format!("the request is larger than {MAX_REQUEST_FRAME_BYTES} bytes as JSON");
+                let body = json!({"error": "PayloadTooLarge", "message": message});
+                session.send_control(&json_response(request.request_id, StatusCode::PAYLOAD_TOO_LARGE, body));
             }
             Frame::Request(request) if is_full => {
                 session.send_control(&error_response(request.request_id, "too many requests are in flight"));
@@ -49,9 +58,12 @@ pub(super) async fn serve(socket: Socket, target: SocketAddr) -> Close {
                 let close = Close::new(Close::TRY_AGAIN_LATER, "too many requests are in flight");
                 session.send_control(&Frame::SubscriptionClose { subscription_id, close });
             }
-            Frame::Request(request) => {
-                calls.spawn(answer_request(session.clone(), request, target));
-            }
+            Frame::Request(request) => match budget.reserve(request.frame_bytes) {
+                Ok(reservation) => {
+                    calls.spawn(answer_request(session.clone(), request, target, reservation));
+                }
+                Err(Exhausted) => session.send_control(&overloaded_response(request.request_id)),
+            },
             Frame::StreamOpen { subscription_id } => {
                 if let Some(channel) = session.open(subscription_id, stream::WINDOW_BYTES) {
                     calls.spawn(forward_stream(channel, target));
@@ -110,23 +122,29 @@ async fn open_websocket(
     Ok(tokio_tungstenite::client_async_with_config(request, connection, Some(websocket::socket_config())).await?.0)
 }
 
-async fn answer_request(session: Arc<Session>, request: frame::Request, target: SocketAddr) {
+async fn answer_request(
+    session: Arc<Session>,
+    request: frame::Request,
+    target: SocketAddr,
+    mut reservation: Reservation,
+) {
     let id = request.request_id.clone();
-    let result = timeout(TARGET_TIMEOUT, call_target(request, target)).await;
-    let text = match result.unwrap_or_else(|elapsed| Err(elapsed.into())).map(|frame| frame.encode()) {
-        Ok(text) if text.len() <= MAX_FRAME_BYTES => text,
-        Ok(_) => error_response(id, "the response is too large for this relay").encode(),
+    let result = timeout(TARGET_TIMEOUT, call_target(request, target, &mut reservation)).await;
+    let response = result.unwrap_or_else(|elapsed| Err(elapsed.into()));
+    let text = match response.and_then(|response| encode_response(response, &mut reservation)) {
+        Ok(text) => text,
+        Err(error) if error.is::<Exhausted>() => overloaded_response(id).encode(),
         Err(error) => error_response(id, &error.to_string()).encode(),
     };
     session.send_encoded(text).await;
 }
 
-async fn call_target(request: frame::Request, target: SocketAddr) -> Result<Frame, BoxError> {
-    let body = match (request.raw_body, request.body) {
-        (Some(text), _) => Bytes::from(text),
-        (None, Value::Null) => Bytes::new(),
-        (None, json) => json.to_string().into(),
-    };
+async fn call_target(
+    request: frame::Request,
+    target: SocketAddr,
+    reservation: &mut Reservation,
+) -> Result<frame::Response, BoxError> {
+    let body = Bytes::from(request.raw_body.unwrap_or_default());
     let uri = request_target(&request.path, &request.params)?;
     let mut call = http::Request::builder().method(request.method.as_str()).uri(uri).body(Full::new(body))?;
     *call.headers_mut() = headers::from_frame(&request.headers);
@@ -135,18 +153,47 @@ async fn call_target(request: frame::Request, target: SocketAddr) -> Result<Fram
     call.headers_mut().insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
 
     let connection = connect_target(target).await?;
-    let (mut head, body) = http1::fetch(connection, call, MAX_FRAME_BYTES).await?.into_parts();
-    let body = String::from_utf8(body.into()).map_err(|_| "this relay cannot carry a binary response")?;
+    let response = http1::exchange(connection, call, move |response| read_response(response, reservation)).await?;
+    let (mut head, body) = response?.into_parts();
+    let body = String::from_utf8(body).map_err(|_| "this relay cannot carry a binary response")?;
     headers::remove_hop_by_hop(&mut head.headers);
     let content_type = head.headers.remove(header::CONTENT_TYPE);
-    Ok(Frame::Response(frame::Response {
+    Ok(frame::Response {
         request_id: request.request_id,
         status: head.status.as_u16(),
         body: body.into(),
         raw_body: None,
         content_type: content_type.and_then(|value| Some(value.to_str().ok()?.to_owned())).unwrap_or_default(),
         headers: headers::to_frame(&head.headers),
-    }))
+    })
+}
+
+async fn read_response(
+    response: http::Response<Incoming>,
+    reservation: &mut Reservation,
+) -> Result<http::Response<Vec<u8>>, BoxError> {
+    let (head, mut incoming) = response.into_parts();
+    let mut body = Vec::new();
+    while let Some(part) = incoming.frame().await {
+        let Ok(data) = part?.into_data() else { continue };
+        if body.len() + data.len() > MAX_FRAME_BYTES {
+            return Err(RESPONSE_TOO_LARGE.into());
+        }
+        reservation.grow(data.len())?;
+        body.extend_from_slice(&data);
+    }
+    Ok(http::Response::from_parts(head, body))
+}
+
+/// Encodes a response whose body is already reserved, and reserves the bytes that the encoding adds.
+fn encode_response(response: frame::Response, reservation: &mut Reservation) -> Result<String, BoxError> {
+    let body_bytes = response.body.as_str().map_or(0, str::len);
+    let text = Frame::Response(response).encode();
+    if text.len() > MAX_FRAME_BYTES {
+        return Err(RESPONSE_TOO_LARGE.into());
+    }
+    reservation.grow(text.len() - body_bytes)?;
+    Ok(text)
 }
 
 /// Returns the path and query of a request to the local server.
@@ -165,4 +212,9 @@ fn json_response(request_id: String, status: StatusCode, body: Value) -> Frame {
 
 fn error_response(request_id: String, message: &str) -> Frame {
     json_response(request_id, StatusCode::BAD_GATEWAY, json!({"error": "RelayError", "message": message}))
+}
+
+fn overloaded_response(request_id: String) -> Frame {
+    let body = json!({"error": "Overloaded", "message": Exhausted.to_string()});
+    json_response(request_id, StatusCode::SERVICE_UNAVAILABLE, body)
 }

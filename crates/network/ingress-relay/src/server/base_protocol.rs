@@ -29,6 +29,7 @@ pub(super) async fn call(call: Call, request: Request, timeout: Duration) -> Res
         body: serde_json::from_str(&text).unwrap_or_default(),
         raw_body: (!matches!(head.method, Method::GET | Method::HEAD)).then_some(text),
         headers: headers::to_frame(&head.headers),
+        frame_bytes: 0,
     })
     .encode();
     if frame.len() > MAX_FRAME_BYTES {

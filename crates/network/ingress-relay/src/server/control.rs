@@ -4,7 +4,8 @@ use super::respond::{self, Failure, Request, Response};
 use super::{Relay, subscribers};
 use crate::frame::Close;
 use crate::registration::{GET_NONCE, NonceRequest, NonceResponse, Registration, SUBSCRIBE, verify_token};
-use crate::{session, websocket};
+use crate::session::{self, Side};
+use crate::websocket;
 use atproto::PublicKey;
 use data_encoding::BASE64;
 use http::{HeaderValue, Method, StatusCode, header};
@@ -65,12 +66,17 @@ fn subscribe(relay: Arc<Relay>, request: Request) -> Result<Response, Failure> {
     let parameters = respond::query_parameters(&request);
     let verified = verify_registration(&relay, &parameters, bearer_token(&request));
     let supports_streams = parameters.get("streams").is_some_and(|version| version == "1");
-    Ok(respond::accept_websocket(request, &websocket_key, session::socket_config(), move |socket| async move {
-        match verified {
-            Ok(key) => subscribers::serve(&relay, socket, &key, supports_streams).await,
-            Err(reason) => websocket::close(socket, &Close::new(Close::POLICY_VIOLATION, &reason)).await,
-        }
-    }))
+    Ok(respond::accept_websocket(
+        request,
+        &websocket_key,
+        session::socket_config(Side::Relay),
+        move |socket| async move {
+            match verified {
+                Ok(key) => subscribers::serve(&relay, socket, &key, supports_streams).await,
+                Err(reason) => websocket::close(socket, &Close::new(Close::POLICY_VIOLATION, &reason)).await,
+            }
+        },
+    ))
 }
 
 fn verify_registration(

@@ -79,3 +79,57 @@ async fn the_client_serves_subscriptions() {
     let close = next_frame(&mut socket, "subscriptionClose").await;
     assert!(close["code"] == 1011 && close["reason"].as_str().unwrap().contains("404"), "{close}");
 }
+
+/// Sends a request, and returns the next response, which must be its own.
+async fn exchange(socket: &mut Socket, mut request: Value) -> Value {
+    request["requestId"] = "id".into();
+    bounded(socket.send(frame("request", request))).await.unwrap();
+    let response = next_frame(socket, "response").await;
+    assert_eq!(response["requestId"], "id");
+    response
+}
+
+#[tokio::test]
+async fn a_large_frame_affects_only_its_own_request_or_subscription() {
+    let (_client, mut socket) = register_client().await;
+    let post = |text_bytes: usize| {
+        let body = json!(["a".repeat(text_bytes)]);
+        json!({"method": "POST", "path": "/inspect/a", "rawBody": body.to_string(), "body": body})
+    };
+    let served = exchange(&mut socket, post(4_100_000)).await;
+    let seen: Value = serde_json::from_str(served["body"].as_str().unwrap()).unwrap();
+    assert_eq!(seen["body"].as_str().unwrap().len(), 4_100_004);
+
+    let refused = exchange(&mut socket, post(9 << 20)).await;
+    assert!(refused["status"] == 413 && refused["body"]["error"] == "PayloadTooLarge", "{refused}");
+
+    socket.send(frame("subscribe", json!({"subscriptionId": "a", "nsid": "com.example.echo"}))).await.unwrap();
+    next_frame(&mut socket, "subscriptionOpen").await;
+    let data = json!({"subscriptionId": "a", "data": "A".repeat(9 << 20)});
+    bounded(socket.send(frame("subscriptionData", data))).await.unwrap();
+    assert_eq!(next_frame(&mut socket, "subscriptionClose").await["code"], 1009);
+
+    let without_raw_body = json!({"method": "POST", "path": "/echo", "body": {"n": [1]}});
+    assert_eq!(exchange(&mut socket, without_raw_body).await["body"], r#"{"n":[1]}"#);
+}
+
+#[tokio::test]
+async fn large_requests_and_responses_share_a_budget() {
+    let (_client, mut socket) = register_client().await;
+    let endless = json!({"method": "GET", "path": "/endless"});
+    let too_large = exchange(&mut socket, endless.clone()).await;
+    assert!(too_large["body"]["message"].as_str().unwrap().contains("too large"), "{too_large}");
+
+    // The site does not answer these requests, so they keep 30 of the 32 MiB.
+    for id in ["first", "second"] {
+        let request =
+            json!({"requestId": id, "method": "GET", "path": "/hang", "body": "a".repeat(15 << 20), "rawBody": ""});
+        bounded(socket.send(frame("request", request))).await.unwrap();
+    }
+    let upload = json!({"method": "POST", "path": "/echo", "rawBody": "a".repeat(3 << 20)});
+    for request in [upload, endless] {
+        let refused = exchange(&mut socket, request).await;
+        assert!(refused["status"] == 503 && refused["body"]["error"] == "Overloaded", "{refused}");
+    }
+    assert_eq!(exchange(&mut socket, json!({"method": "GET", "path": "/"})).await["body"], "site");
+}
