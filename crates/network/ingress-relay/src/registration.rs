@@ -3,7 +3,7 @@
 use crate::RelayUrl;
 use atproto::jwt::{self, Unverified};
 use atproto::service_auth::Claims;
-use atproto::{PublicKey, Secret, SigningKey};
+use atproto::{Did, PublicKey, Secret, SigningKey};
 use data_encoding::BASE64;
 use ring::hmac;
 use serde::{Deserialize, Serialize};
@@ -41,7 +41,7 @@ pub(crate) struct NonceResponse {
 pub(crate) struct Registration {
     #[serde(rename = "$type", default)]
     record_type: String,
-    key: PublicKey,
+    pub(crate) key: PublicKey,
     nonce: String,
     signatures: Vec<Signature>,
 }
@@ -82,21 +82,36 @@ pub(crate) fn token(key: &SigningKey, relay: &RelayUrl, method: &str) -> Secret 
     Claims::new(issuer, &relay.did(), method, TOKEN_LIFETIME).sign(key)
 }
 
-/// Verifies a service token and returns its issuer. The nonce proves freshness, so any lifetime is accepted.
-pub(crate) fn verify_token(token: &str, relay: &RelayUrl, method: &str) -> Result<PublicKey, String> {
-    let token = Unverified::<Claims>::parse(token).ok_or("the service token is missing or malformed")?;
-    let claims = &token.claims;
-    let key: PublicKey = claims.iss.as_str().parse().map_err(|_| "the token's iss must be a k256 or p256 did:key")?;
-    if claims.aud.split('#').next() != Some(&relay.did()) {
-        Err(format!("the token's aud must be {}", relay.did()))
-    } else if claims.lxm.as_deref() != Some(method) {
-        Err(format!("the token's lxm must be {method}"))
-    } else if claims.exp.saturating_add(EXPIRY_LEEWAY_SECONDS) < jwt::now() {
-        Err("the token has expired; check the subscriber's clock".into())
-    } else if !token.is_signed_by(&key) {
-        Err("the token's signature does not match its issuer".into())
-    } else {
-        Ok(key)
+/// A service token with valid claims, whose signature is not checked yet.
+pub(crate) struct Token<'a>(Unverified<'a, Claims>);
+
+impl<'a> Token<'a> {
+    /// Checks the claims. The nonce proves freshness, so any lifetime is accepted.
+    pub(crate) fn parse(text: &'a str, relay: &RelayUrl, method: &str) -> Result<Self, String> {
+        let token = Unverified::<Claims>::parse(text).ok_or("the service token is missing or malformed")?;
+        let claims = &token.claims;
+        if claims.aud.split('#').next() != Some(&relay.did()) {
+            Err(format!("the token's aud must be {}", relay.did()))
+        } else if claims.lxm.as_deref() != Some(method) {
+            Err(format!("the token's lxm must be {method}"))
+        } else if claims.exp.saturating_add(EXPIRY_LEEWAY_SECONDS) < jwt::now() {
+            Err("the token has expired; check the subscriber's clock".into())
+        } else {
+            Ok(Self(token))
+        }
+    }
+
+    pub(crate) fn issuer(&self) -> &Did {
+        &self.0.claims.iss
+    }
+
+    /// Returns the issuer if it is a key, which can register only itself. An account can register any key that it holds.
+    pub(crate) fn issuer_key(&self) -> Option<PublicKey> {
+        self.issuer().as_str().parse().ok()
+    }
+
+    pub(crate) fn is_signed_by(&self, key: &PublicKey) -> bool {
+        self.0.is_signed_by(key)
     }
 }
 

@@ -3,6 +3,7 @@
 mod base_protocol;
 mod control;
 mod hosted;
+mod issuers;
 mod listener;
 mod proxy;
 mod respond;
@@ -12,10 +13,11 @@ pub use hosted::Owners;
 
 use crate::registration::Nonces;
 use crate::{RelayUrl, headers};
-use atproto::PublicKey;
+use atproto::{PublicKey, Resolver};
 use hosted::Host;
 use http::uri::Authority;
 use http::{StatusCode, header};
+use issuers::Issuers;
 use parking_lot::Mutex;
 use respond::{Failure, Request, Response};
 use runtime::Shutdown;
@@ -43,6 +45,8 @@ pub struct ServerOptions {
     pub tls: Option<TlsFiles>,
     /// If not empty, only these keys may register.
     pub allowed_keys: Vec<PublicKey>,
+    /// Resolves the accounts that issue service tokens for their keys. Without it, only a key can issue its token.
+    pub resolver: Option<Resolver>,
     /// The limits.
     pub limits: Limits,
 }
@@ -50,7 +54,7 @@ pub struct ServerOptions {
 impl ServerOptions {
     /// Returns the options of a plain HTTP relay for `localhost` that accepts any key.
     pub fn new(listen: SocketAddr) -> Self {
-        Self { listen, url: None, tls: None, allowed_keys: Vec::new(), limits: Limits::default() }
+        Self { listen, url: None, tls: None, allowed_keys: Vec::new(), resolver: None, limits: Limits::default() }
     }
 }
 
@@ -135,7 +139,7 @@ pub struct Server {
 impl Server {
     /// Binds the address and serves in the background. Port 0 in the URL stands for the bound port.
     pub async fn start(options: ServerOptions) -> Result<Self, ServerError> {
-        let ServerOptions { listen, url, tls, allowed_keys, limits } = options;
+        let ServerOptions { listen, url, tls, allowed_keys, resolver, limits } = options;
         let url = url.unwrap_or_else(|| RelayUrl::localhost(0));
         if tls.is_some() && !url.is_https() {
             return Err(ServerError::PlainUrl);
@@ -147,7 +151,7 @@ impl Server {
         let url = if url.port() == 0 { url.with_port(address.port()) } else { url };
         let listener = Listener::from(socket);
         let drain = listener.drain().clone();
-        let mut server = Self::spawn(Relay::new(url, allowed_keys, limits, None), listener, address, tls);
+        let mut server = Self::spawn(Relay::new(url, allowed_keys, resolver, limits, None), listener, address, tls);
         server.drain = Some(drain);
         Ok(server)
     }
@@ -162,7 +166,7 @@ impl Server {
         owners: Arc<dyn Owners>,
     ) -> std::io::Result<Self> {
         let (address, host) = (listener.local_addr()?, Host { certificates, owners });
-        Ok(Self::spawn(Relay::new(url, Vec::new(), limits, Some(host)), listener, address, None))
+        Ok(Self::spawn(Relay::new(url, Vec::new(), None, limits, Some(host)), listener, address, None))
     }
 
     fn spawn(relay: Relay, listener: Listener, address: SocketAddr, tls: Option<ReloadingConfig>) -> Self {
@@ -202,6 +206,7 @@ impl Drop for Server {
 struct Relay {
     url: RelayUrl,
     allowed_keys: Vec<PublicKey>,
+    issuers: Issuers,
     limits: Limits,
     host: Option<Host>,
     started: Instant,
@@ -211,10 +216,17 @@ struct Relay {
 }
 
 impl Relay {
-    fn new(url: RelayUrl, allowed_keys: Vec<PublicKey>, limits: Limits, host: Option<Host>) -> Self {
+    fn new(
+        url: RelayUrl,
+        allowed_keys: Vec<PublicKey>,
+        resolver: Option<Resolver>,
+        limits: Limits,
+        host: Option<Host>,
+    ) -> Self {
         Self {
             url,
             allowed_keys,
+            issuers: Issuers::new(resolver),
             limits,
             host,
             started: Instant::now(),

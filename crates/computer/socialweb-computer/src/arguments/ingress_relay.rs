@@ -1,7 +1,8 @@
 //! Flags of `relay ingress`, which gives public URLs to servers without inbound ports, and of its client, `expose`.
 
 use super::existing_file;
-use atproto::PublicKey;
+use super::gateway::parse_origin;
+use atproto::{HandleResolution, HttpClient, HttpOptions, Network, PublicKey, Resolver, ResolverOptions, Url};
 use clap::Args;
 use clap::builder::RangedU64ValueParser;
 use ingress_relay::{Limits, RelayUrl, ServerOptions, TlsFiles};
@@ -27,6 +28,12 @@ pub(crate) struct IngressRelayOptions {
     /// A did:key that may register [default: any key]
     #[arg(long = "allow-key", value_name = "DID", value_delimiter = ',')]
     allowed_keys: Vec<PublicKey>,
+    /// The PLC directory that resolves the accounts that register keys
+    #[arg(long, value_name = "URL", default_value = "https://plc.directory", value_parser = parse_origin, help_heading = "Identity")]
+    plc_url: Url,
+    /// A private network that the PLC directory and the hosts of did:web accounts may be in
+    #[arg(long = "atproto-allow-network", value_name = "CIDR", help_heading = "Identity")]
+    allowed_networks: Vec<Network>,
     /// Maximum number of open connections, of visitors and subscribers together
     #[arg(long, value_name = "N", default_value_t = Limits::default().connections, value_parser = count(), help_heading = "Limits")]
     max_connections: usize,
@@ -47,6 +54,10 @@ impl IngressRelayOptions {
         options.tls =
             self.tls_cert.clone().zip(self.tls_key.clone()).map(|(certificate, key)| TlsFiles { certificate, key });
         options.allowed_keys.clone_from(&self.allowed_keys);
+        let http =
+            HttpClient::new(HttpOptions { allowed_networks: self.allowed_networks.clone(), ..HttpOptions::default() });
+        let resolver_options = ResolverOptions::new(self.plc_url.clone(), HandleResolution::DnsAndHttps);
+        options.resolver = Some(Resolver::new(http, resolver_options));
         options.limits.connections = self.max_connections;
         options.limits.subscribers = self.max_subscribers;
         options.limits.requests_per_subscriber = self.max_subscriber_requests;

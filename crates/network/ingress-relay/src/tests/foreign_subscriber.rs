@@ -2,6 +2,7 @@
 
 use super::*;
 use atproto::service_auth::Claims;
+use atproto::{HandleResolution, HttpClient, HttpOptions, Resolver, ResolverOptions};
 use data_encoding::BASE64;
 use futures_util::SinkExt;
 
@@ -23,15 +24,24 @@ async fn request_nonce(relay: &Server, key: &SigningKey, token: &str) -> reqwest
 
 /// Returns the parameters of a registration of `key`, in which `signer` has signed the nonce.
 async fn parameters(relay: &Server, key: &SigningKey, signer: &SigningKey) -> [(&'static str, String); 3] {
-    let response = json_body(request_nonce(relay, key, claims(key, GET_NONCE).sign(key).expose()).await).await;
+    parameters_with_tokens(relay, key, signer, |method| claims(key, method).sign(key).expose().to_owned()).await
+}
+
+/// Like [`parameters`], with the service token that `token` returns for each method.
+async fn parameters_with_tokens(
+    relay: &Server,
+    key: &SigningKey,
+    signer: &SigningKey,
+    token: impl Fn(&str) -> String,
+) -> [(&'static str, String); 3] {
+    let response = json_body(request_nonce(relay, key, &token(GET_NONCE)).await).await;
     let (did, nonce) = (key.public_key().to_string(), response["nonce"].as_str().unwrap());
     let signature = BASE64.encode(&signer.sign(&BASE64.decode(nonce.as_bytes()).unwrap()));
     let registration = json!({
         "$type": "com.fedproxy.temp.xrpc.registration", "key": did, "nonce": nonce,
         "signatures": [{"key": did, "signature": signature}],
     });
-    let token = claims(key, SUBSCRIBE).sign(key).expose().to_owned();
-    [("registration", registration.to_string()), ("did", did), ("service_auth", token)]
+    [("registration", registration.to_string()), ("did", did), ("service_auth", token(SUBSCRIBE))]
 }
 
 async fn subscribe(relay: &Server, parameters: &[(&str, String)]) -> Socket {
@@ -92,6 +102,66 @@ async fn bad_registrations_are_refused() {
     next_frame(&mut second, "request").await;
     drop(second);
     assert_error(visit.await.unwrap().unwrap(), 502, "RelayError", "disconnected").await;
+}
+
+const ACCOUNT: &str = "did:plc:aaaaaaaaaaaaaaaaaaaaaaaa";
+
+fn account_token(account: &str, signer: &SigningKey, method: &str) -> String {
+    Claims::new(account.parse().unwrap(), "did:web:localhost", method, WAIT_TIMEOUT).sign(signer).expose().to_owned()
+}
+
+/// Starts a relay, and a PLC directory on loopback that knows only [`ACCOUNT`].
+async fn start_resolving_relay(account_key: &SigningKey, http: HttpOptions) -> Server {
+    let key = json!({
+        "id": format!("{ACCOUNT}#atproto"), "type": "Multikey", "controller": ACCOUNT,
+        "publicKeyMultibase": account_key.public_key().to_multikey(),
+    });
+    let document = json!({"id": ACCOUNT, "verificationMethod": [key]});
+    let path = format!("/{ACCOUNT}");
+    let answer = move |uri: http::Uri| async move {
+        if uri.path() == path { Ok(axum::Json(document)) } else { Err(http::StatusCode::NOT_FOUND) }
+    };
+    let directory = serve(Router::new().fallback(answer)).await;
+    let resolver_options =
+        ResolverOptions::new(format!("http://{directory}").parse().unwrap(), HandleResolution::DnsAndHttps);
+    start_relay(|options| {
+        options.limits.silence_timeout = WAIT_TIMEOUT;
+        options.resolver = Some(Resolver::new(HttpClient::new(http), resolver_options));
+    })
+    .await
+}
+
+#[tokio::test]
+async fn an_account_registers_a_key_that_it_holds() {
+    let account_key = new_key();
+    let key = new_key();
+    let relay = start_resolving_relay(&account_key, HttpOptions::loopback()).await;
+    let token = |method: &str| account_token(ACCOUNT, &account_key, method);
+    let mut socket = subscribe(&relay, &parameters_with_tokens(&relay, &key, &key, token).await).await;
+    let subdomain = key.public_key().to_string().to_lowercase().replace(':', "-");
+    assert_eq!(next_frame(&mut socket, "registered").await["subdomain"], subdomain);
+
+    let without_key = parameters_with_tokens(&relay, &key, &account_key, token).await;
+    let mut forged = parameters_with_tokens(&relay, &key, &key, token).await;
+    forged[2].1 = account_token(ACCOUNT, &key, SUBSCRIBE);
+    for (parameters, expected) in [(without_key, "has not signed"), (forged, "signature")] {
+        let (code, reason) = close_of(&mut subscribe(&relay, &parameters).await).await;
+        assert!(code == 1008 && reason.contains(expected), "{code} {reason}");
+    }
+    for (account, expected) in [(ACCOUNT, "signature"), ("did:plc:bbbbbbbbbbbbbbbbbbbbbbbb", "not found")] {
+        let response = request_nonce(&relay, &key, &account_token(account, &key, GET_NONCE)).await;
+        assert_error(response, 401, "AuthenticationRequired", expected).await;
+    }
+}
+
+#[tokio::test]
+async fn an_account_needs_a_resolver_whose_guard_allows_its_directory() {
+    let key = new_key();
+    let token = account_token(ACCOUNT, &key, GET_NONCE);
+    let guarded = start_resolving_relay(&key, HttpOptions::default()).await;
+    for (relay, expected) in [(guarded, "cannot resolve"), (start_patient_relay().await, "did:key")] {
+        assert_error(request_nonce(&relay, &key, &token).await, 401, "AuthenticationRequired", expected).await;
+    }
 }
 
 #[tokio::test]

@@ -59,7 +59,7 @@ pub(super) async fn run(
     environment.write_record(&record)?;
     let network = start_network(environment, &mut record).await.context("cannot start the atproto network")?;
     let link_relay = market::start_link_relay(&mut record.link_relay).await?;
-    let ingress_relay = ingress_relay::start(&mut record.ingress_relay).await?;
+    let ingress_relay = ingress_relay::start(&mut record.ingress_relay, record.network.plc.parse()?).await?;
     environment.write_record(&record)?;
 
     let flags = parse_serve_flags(&[record.network_flags(), record.serve_flags.clone()].concat())?;
