@@ -28,6 +28,7 @@ pub(crate) struct Core {
     pub(crate) operator_info: ::gateway::OperatorInfo,
     pub(crate) issuers: ::gateway::Issuers,
     pub(crate) no_short_names: bool,
+    pub(crate) default_to_opentunnel: bool,
     pub(crate) record_collections: Vec<atproto::Nsid>,
     pub(crate) application: Runtime,
     pub(crate) storage: Storage,

@@ -114,6 +114,8 @@ pub struct Options {
     pub atproto_relay_hosts: Vec<String>,
     /// Whether accounts can take no new short names.
     pub no_short_names: bool,
+    /// Whether the tunnels of VMs that name no server use opentunnel instead of [`RentingConfig::ingress_relay`].
+    pub default_to_opentunnel: bool,
     /// The cloud account in which clusters can run their nodes.
     pub cloud: Option<CloudConfig>,
     /// The OpenID Connect issuers and GitHub sites through which people sign in to the gateway.

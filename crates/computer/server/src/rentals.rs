@@ -1,7 +1,7 @@
 //! Sets up the renting of plain VMs. It shares the market contracts and the users' sign-ins with the renting
 //! of nodes.
 
-use crate::config::RentingConfig;
+use crate::components::Core;
 use crate::link::Link;
 use anyhow::{Context, Result};
 use api::account::Denial;
@@ -20,9 +20,10 @@ pub(super) async fn start(
     accounts: apiserver::Accounts,
     link: &Link,
     gateway: &gateway::Options,
-    config: &RentingConfig,
+    core: &Core,
     tasks: &mut TaskSet,
 ) -> Result<Rentals> {
+    let config = &core.config.renting;
     let mut options = rental::Options::default();
     options.ticket = Some(link.ticket.to_string());
     options.relay_ca_pem.clone_from(&link.endpoint.options().relay_ca_pem);
@@ -39,6 +40,7 @@ pub(super) async fn start(
         bidders: Vec::new(),
     });
     options.ingress_relay.clone_from(&config.ingress_relay);
+    options.default_to_opentunnel = core.default_to_opentunnel;
     options.stun_server.clone_from(&config.stun_server);
     options.admission = Some(Arc::new(AccountAdmission(accounts)));
     Rentals::start(contracts, vault, options, tasks).await.context("cannot start renting VMs")

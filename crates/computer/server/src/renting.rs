@@ -140,8 +140,7 @@ pub(super) async fn start(
         agent_sha256: agents[0].sha256.clone(),
         timeouts: timeouts(&component.spec(), join_timeout),
     };
-    let rentals =
-        super::rentals::start(contracts.clone(), vault.clone(), accounts, link, gateway, config, tasks).await?;
+    let rentals = super::rentals::start(contracts.clone(), vault.clone(), accounts, link, gateway, core, tasks).await?;
     let requester = Requester::start(contracts.clone(), client.clone(), informers, vault, options, tasks).await;
     let mut requester = requester.map_err(|error| anyhow!(error)).context("cannot start renting nodes")?;
     if let Some(reachability) = link.reachability.clone() {

@@ -153,6 +153,7 @@ impl Core {
             operator_info: options.operator_info.clone(),
             issuers: options.issuers.clone(),
             no_short_names: options.no_short_names,
+            default_to_opentunnel: options.default_to_opentunnel,
             record_collections: options.record_collections.clone(),
             application,
             storage,

@@ -28,7 +28,7 @@ mod logging;
 mod node_limits;
 mod notifications;
 pub(crate) mod pki;
-mod preset;
+pub(crate) mod preset;
 #[cfg(test)]
 mod reference;
 pub(crate) mod relay;

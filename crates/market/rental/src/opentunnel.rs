@@ -3,7 +3,7 @@
 //! The user data has one systemd unit for each tunnel, and the bidder supplies the client. A bidder without one declines
 //! such user data, so the contract needs no guest feature.
 
-use crate::{Rentals, Request, Result, Tunnel, user_data};
+use crate::{Options, Rentals, Request, Result, Tunnel, user_data};
 use futures_util::future::join_all;
 use ingress_relay::RelayUrl;
 use market_protocol::cloud_config::CloudConfig;
@@ -42,9 +42,16 @@ RestartSec=15
     Ok(())
 }
 
+/// Moves the tunnels that name no server to opentunnel, if that is the requester's default.
+pub(crate) fn apply_default(request: &mut Request, options: &Options) {
+    if options.default_to_opentunnel {
+        request.opentunnels.extend(request.tunnels.extract_if(.., |tunnel| tunnel.server.is_none()));
+    }
+}
+
 impl Rentals {
     /// Moves to [`Request::tunnels`] each opentunnel that names an ingress relay, or that names no server while this
-    /// requester has a relay. Existing Infra objects get their URLs in these two ways.
+    /// requester defaults to its relay. Existing Infra objects get their URLs in these two ways.
     pub async fn reassign_relay_tunnels(&self, request: &mut Request) {
         let tunnels = std::mem::take(&mut request.opentunnels);
         let results = join_all(tunnels.iter().map(|tunnel| self.leads_to_relay(tunnel))).await;
@@ -60,7 +67,7 @@ impl Rentals {
     async fn leads_to_relay(&self, tunnel: &Tunnel) -> bool {
         let own_relay = self.options().ingress_relay.as_ref();
         match tunnel.relay() {
-            Ok(None) => own_relay.is_some(),
+            Ok(None) => own_relay.is_some() && !self.options().default_to_opentunnel,
             Ok(Some(url)) if Some(&url) == own_relay => true,
             Ok(Some(url)) => url.to_string() != DEFAULT_SERVER && self.has_relay_document(&url).await,
             Err(_) => false,
@@ -82,6 +89,17 @@ impl Rentals {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn the_default_applies_only_to_tunnels_without_a_server() {
+        let tunnels = json!([{"tag": "web", "port": 80}, {"tag": "api", "port": 81, "server": "https://relay.test"}]);
+        let mut request: Request = serde_json::from_value(json!({"name": "vm", "tunnels": tunnels})).unwrap();
+        apply_default(&mut request, &Options::default());
+        assert!(request.opentunnels.is_empty());
+        apply_default(&mut request, &Options { default_to_opentunnel: true, ..Options::default() });
+        assert_eq!(json!(request.opentunnels), json!([tunnels[0]]));
+        assert_eq!(json!(request.tunnels), json!([tunnels[1]]));
+    }
 
     #[test]
     fn a_tunnel_is_a_unit_that_any_bidder_may_serve() {

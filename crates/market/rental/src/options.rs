@@ -18,6 +18,8 @@ pub struct Options {
     pub public_url: Option<Url>,
     /// The ingress relay of the tunnels that name none.
     pub ingress_relay: Option<ingress_relay::RelayUrl>,
+    /// Whether the tunnels that name no server use opentunnel instead of `ingress_relay`, which may carry only text.
+    pub default_to_opentunnel: bool,
     /// The `HOST:PORT` of the STUN server at which browsers and VMs learn their public addresses for a terminal.
     pub stun_server: Option<String>,
     /// The servers with which a VM rents further VMs. That also needs `ingress_relay`.
@@ -35,6 +37,7 @@ impl Default for Options {
             relay_ca_pem: None,
             public_url: None,
             ingress_relay: None,
+            default_to_opentunnel: false,
             stun_server: None,
             market_servers: None,
             max_per_account: 10,

@@ -105,10 +105,11 @@ impl Rentals {
     async fn submit(
         &self,
         owner: &Did,
-        request: Request,
+        mut request: Request,
         secrets: Vec<SecretFile>,
         mutability: Mutability,
     ) -> Result<Rental> {
+        crate::opentunnel::apply_default(&mut request, self.options());
         request.validate()?;
         SecretFile::validate_all(&secrets)?;
         if self.0.is_suspended.load(Ordering::SeqCst) {

@@ -9,6 +9,8 @@ use atproto::SigningKey;
 use runtime::{Backoff, BackoffOptions};
 use rustls::pki_types::CertificateDer;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -60,6 +62,7 @@ pub enum Status {
 pub struct Client {
     url: Url,
     status: watch::Receiver<Status>,
+    has_streams: Arc<AtomicBool>,
     task: JoinHandle<()>,
 }
 
@@ -68,7 +71,9 @@ impl Client {
     pub fn start(options: ClientOptions) -> Self {
         let url = options.relay.public_url(&options.key.public_key());
         let (sender, status) = watch::channel(Status::Connecting);
-        Self { url, status, task: runtime::spawn(stay_registered(options, sender)) }
+        let has_streams = Arc::<AtomicBool>::default();
+        let task = runtime::spawn(stay_registered(options, sender, has_streams.clone()));
+        Self { url, status, has_streams, task }
     }
 
     /// Returns the public URL, which depends only on the relay and the key. Its path is `/`.
@@ -79,6 +84,12 @@ impl Client {
     /// Returns a receiver of the connection's state.
     pub fn status(&self) -> watch::Receiver<Status> {
         self.status.clone()
+    }
+
+    /// Returns whether the relay confirmed streams at the last registration. Without them, it carries only text.
+    #[doc(hidden)]
+    pub fn has_streams(&self) -> bool {
+        self.has_streams.load(Ordering::SeqCst)
     }
 
     /// Waits, without a time limit, until the relay serves the public URL, and returns that URL.
@@ -97,16 +108,17 @@ impl Drop for Client {
     }
 }
 
-async fn stay_registered(options: ClientOptions, status: watch::Sender<Status>) {
+async fn stay_registered(options: ClientOptions, status: watch::Sender<Status>, has_streams: Arc<AtomicBool>) {
     let mut backoff = Backoff::new(options.backoff);
     let connector = connect::Connector::new(&options);
     loop {
         let reason = match timeout(REGISTRATION_TIMEOUT, connector.register()).await {
-            Ok(Ok(socket)) => {
+            Ok(Ok(registered)) => {
                 tracing::debug!(relay = %options.relay, "registered with the ingress relay");
+                has_streams.store(registered.has_streams, Ordering::SeqCst);
                 status.send_replace(Status::Registered);
                 let start = Instant::now();
-                let close = forward::serve(socket, options.target).await;
+                let close = forward::serve(registered.socket, options.target).await;
                 // Two clients with the same key replace each other. They must not do so at the initial rate forever.
                 if start.elapsed() >= options.backoff.max {
                     backoff.reset();

@@ -33,6 +33,9 @@ pub(crate) enum Frame {
         /// The `did:web` of the subdomain.
         #[serde(default)]
         ingress_ref: String,
+        /// Whether the relay will use streams. Other implementations and releases up to 0.1.4 omit it.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        streams: bool,
     },
     #[serde(rename = "com.fedproxy.temp.xrpc.subscribe#request")]
     Request(Request),

@@ -54,6 +54,7 @@ fn client_options(relay: &RelayUrl, target: SocketAddr) -> ClientOptions {
 async fn publish(relay: &Server, target: SocketAddr) -> Client {
     let client = Client::start(client_options(relay.url(), target));
     bounded(client.registered()).await;
+    assert!(client.has_streams());
     client
 }
 

@@ -6,6 +6,7 @@ use super::link::LinkArguments;
 use super::requester::RequesterOptions;
 use super::vm::{BackendFlags, VmFlags};
 use clap::ValueEnum;
+use ingress_relay::RelayUrl;
 use std::fmt::Debug;
 use std::str::FromStr;
 
@@ -19,6 +20,7 @@ struct Servers {
     jetstreams: &'static [&'static str],
     link_relays: &'static [&'static str],
     link_discovery: &'static str,
+    /// It carries only text, so the tunnels of VMs use opentunnel instead.
     ingress_relay: &'static str,
     stun_server: &'static str,
 }
@@ -39,6 +41,11 @@ const PUBLIC: Servers = Servers {
     stun_server: "stun.cloudflare.com:3478",
 };
 
+/// Returns whether this is the public market's ingress relay, which carries only text.
+pub(crate) fn is_public_ingress_relay(relay: &RelayUrl) -> bool {
+    *relay == parse::<RelayUrl>(PUBLIC.ingress_relay)
+}
+
 impl MarketPreset {
     fn servers(self) -> &'static Servers {
         match self {
@@ -55,6 +62,11 @@ impl Servers {
 }
 
 impl ServeOptions {
+    /// Returns whether the preset will supply the ingress relay, which is unfit for tunnels. Call it before `apply_preset`.
+    pub(crate) fn defaults_to_opentunnel(&self) -> bool {
+        self.renting.market_preset.is_some() && self.renting.ingress_relay.is_none() && self.domain.domain.is_none()
+    }
+
     pub(crate) fn apply_preset(&mut self) {
         let Some(servers) = self.renting.market_preset.map(MarketPreset::servers) else { return };
         fill_list(&mut self.renting.market_relays, servers.market_relays);
@@ -89,6 +101,11 @@ impl BidderOptions {
 }
 
 impl RequesterOptions {
+    /// Returns whether the preset will supply the ingress relay, which is unfit for tunnels. Call it before `apply_preset`.
+    pub(crate) fn defaults_to_opentunnel(&self) -> bool {
+        self.market_preset.is_some() && self.ingress_relay.is_none()
+    }
+
     pub(crate) fn apply_preset(&mut self) {
         let Some(servers) = self.market_preset.map(MarketPreset::servers) else { return };
         servers.fill_link(&mut self.link);
@@ -110,7 +127,7 @@ impl BackendFlags {
         fill_list(&mut self.jetstreams, servers.jetstreams);
         fill(&mut self.dial.ssh.stun_server, servers.stun_server);
         if let Some(vm) = vm {
-            fill(&mut vm.ingress_relay, servers.ingress_relay);
+            vm.default_to_opentunnel();
         }
         Ok(())
     }
@@ -136,6 +153,7 @@ mod tests {
     use super::*;
     use crate::arguments::vm::VmCommand;
     use crate::arguments::{self, Command};
+    use clap::FromArgMatches;
 
     fn vm_flags(line: &str) -> anyhow::Result<(BackendFlags, VmFlags)> {
         let words = ["socialweb-computer", "vm", "run"].into_iter().chain(line.split_whitespace());
@@ -158,16 +176,37 @@ mod tests {
         assert_eq!(config.relays.len(), PUBLIC.market_relays.len());
         assert_eq!(config.links.relays.len(), PUBLIC.link_relays.len());
         assert_eq!(config.sign_in_relay, Some(parse(PUBLIC.ingress_relay)));
+        assert!(config.rentals.default_to_opentunnel);
+        // VMs that rent further VMs still need the relay.
+        assert!(is_public_ingress_relay(&config.rentals.ingress_relay.unwrap()));
+    }
+
+    #[test]
+    fn tunnels_use_opentunnel_unless_a_flag_selects_a_relay() {
+        let rent = "--account a.test --market-preset public --tunnel web:80";
+        let (_, vm) = vm_flags(rent).unwrap();
+        assert!(vm.ingress_relay.is_none() && !vm.needs_default_relay());
+
+        for (flags, expected) in [
+            ("--market-preset public", true),
+            ("--market-preset public --ingress-relay https://own.test", false),
+            ("--market-preset public --domain example.test", false),
+            ("", false),
+        ] {
+            let line = format!("serve --gateway-listen 127.0.0.1:0 {flags}");
+            let command = crate::serve::service::flags(host::ServerKind::Gateway);
+            let matches = command.try_get_matches_from(line.split_whitespace()).unwrap();
+            let options = ServeOptions::from_arg_matches(&matches).unwrap();
+            assert_eq!(crate::serve::server_options(&options).unwrap().default_to_opentunnel, expected, "{flags}");
+        }
     }
 
     #[test]
     fn a_vm_command_uses_the_preset_only_on_request_and_with_an_account() {
-        let (flags, vm) =
-            vm_flags("--account a.test --market-preset public --link-discovery https://own.test").unwrap();
+        let (flags, _) = vm_flags("--account a.test --market-preset public --link-discovery https://own.test").unwrap();
         assert_eq!((flags.relays.len(), flags.jetstreams.len(), flags.dial.link.link_relay.len()), (1, 2, 4));
         assert_eq!(flags.dial.link.link_discovery, Some(parse("https://own.test")));
         assert_eq!(flags.dial.ssh.stun_server.as_deref(), Some(PUBLIC.stun_server));
-        assert_eq!(vm.ingress_relay, Some(parse(PUBLIC.ingress_relay)));
 
         let (flags, vm) = vm_flags("--account a.test").unwrap();
         assert!(flags.relays.is_empty() && flags.jetstreams.is_empty() && !flags.dial.link.is_configured());

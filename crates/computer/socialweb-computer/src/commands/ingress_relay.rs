@@ -51,6 +51,13 @@ pub(crate) async fn expose(output: Format, options: ExposeOptions) -> Result<Exi
         bail!("cannot register with {ingress_relay}: {reason}");
     }
     runtime::logging::init("human".parse()?, &runtime::logging::filter_from_env(None))?;
+    if !client.has_streams() {
+        eprintln!(
+            "warning: {ingress_relay} has not confirmed that it carries streams. Without them, images and other binary \
+             bodies fail, a response keeps only its last cookie, and WebSockets work only under /xrpc/. For a web \
+             site, use a relay that runs this release's `relay ingress`"
+        );
+    }
     let url = atproto::http::origin(client.url());
     output.print(&json!({"url": url, "key": did}), || format!("Anyone can now reach {target} at {url}"))?;
     shutdown.triggered().await;

@@ -38,6 +38,7 @@ pub(crate) fn server_options(flags: &ServeOptions) -> Result<server::Options> {
     options.acme_dns_listen.clone_from(&flags.certificates.acme_dns_listen);
     options.atproto_relay_hosts.clone_from(&flags.domain.atproto_relay_allow_pds);
     options.no_short_names = flags.ingress.no_short_names;
+    options.default_to_opentunnel = flags.defaults_to_opentunnel();
     options.cloud = flags.cloud_nodes.config()?;
     options.usage = flags.account_limits.usage_config()?;
     options.issuers = super::issuers::load(flags.gateway.issuers_file.as_deref())?;

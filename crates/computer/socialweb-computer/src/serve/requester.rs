@@ -24,6 +24,7 @@ pub(crate) fn state_dir(paths: &Paths) -> Result<PathBuf> {
 
 /// Returns the configuration. It is not validated yet.
 pub(crate) fn config(state_dir: PathBuf, mut flags: RequesterOptions) -> Result<Config> {
+    let default_to_opentunnel = flags.defaults_to_opentunnel();
     flags.apply_preset();
     let links = flags.link.options(&flags.allowed_networks)?;
     let mut servers = Servers::new(flags.plc_url, flags.handle_resolver, &links);
@@ -44,6 +45,7 @@ pub(crate) fn config(state_dir: PathBuf, mut flags: RequesterOptions) -> Result<
     config.relays = flags.relays;
     config.jetstreams = flags.jetstreams;
     config.bidders = flags.bidders;
+    config.rentals.default_to_opentunnel = default_to_opentunnel;
     config.rentals.ingress_relay = flags.ingress_relay;
     config.rentals.stun_server = flags.stun_server;
     config.rentals.max_per_account = flags.account_max_vms;

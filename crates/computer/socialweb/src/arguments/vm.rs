@@ -141,6 +141,19 @@ impl VmFlags {
         self.tunnels.iter().any(|tunnel| tunnel.transport == transport)
     }
 
+    /// Makes the HTTP tunnels use opentunnel, unless the flags name an ingress relay.
+    #[doc(hidden)]
+    pub fn default_to_opentunnel(&mut self) {
+        if self.ingress_relay.is_some() {
+            return;
+        }
+        for tunnel in &mut self.tunnels {
+            if tunnel.transport == TunnelTransport::IngressRelay {
+                tunnel.transport = TunnelTransport::Opentunnel;
+            }
+        }
+    }
+
     /// Returns whether a tunnel relies on the requester's own ingress relay.
     pub fn needs_default_relay(&self) -> bool {
         self.has_tunnel(TunnelTransport::IngressRelay) && self.ingress_relay.is_none()

@@ -23,6 +23,12 @@ const MAX_NONCE_RESPONSE_BYTES: usize = 64 << 10;
 
 pub(super) type Socket = WebSocketStream<Box<dyn Stream>>;
 
+/// A connection whose registration the relay has confirmed.
+pub(super) struct Registered {
+    pub(super) socket: Socket,
+    pub(super) has_streams: bool,
+}
+
 pub(super) struct Connector<'a> {
     options: &'a ClientOptions,
     tls: Option<Arc<ClientConfig>>,
@@ -34,7 +40,7 @@ impl<'a> Connector<'a> {
     }
 
     /// Registers with a new nonce, and returns the WebSocket once the relay has confirmed the registration.
-    pub(super) async fn register(&self) -> Result<Socket, BoxError> {
+    pub(super) async fn register(&self) -> Result<Registered, BoxError> {
         let ClientOptions { relay, key, .. } = self.options;
         let registration = Registration::sign(key, self.fetch_nonce().await?)?;
         let query = url::form_urlencoded::Serializer::new(String::new())
@@ -50,8 +56,10 @@ impl<'a> Connector<'a> {
         let (mut socket, _) = tokio_tungstenite::client_async_with_config(url, connection, Some(config)).await?;
         while let Some(message) = socket.next().await {
             match message? {
-                Message::Text(text) if matches!(Frame::decode(text.as_bytes()), Some(Frame::Registered { .. })) => {
-                    return Ok(socket);
+                Message::Text(text) => {
+                    if let Some(Frame::Registered { streams, .. }) = Frame::decode(text.as_bytes()) {
+                        return Ok(Registered { socket, has_streams: streams });
+                    }
                 }
                 Message::Close(close) => {
                     return Err(format!("the relay refused the registration: {}", Close::from(close)).into());

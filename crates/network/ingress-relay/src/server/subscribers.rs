@@ -81,7 +81,7 @@ pub(super) async fn serve(relay: &Relay, socket: Socket, key: &PublicKey, suppor
     let (subdomain, limits) = (subdomain(key), &relay.limits);
     let (session, outbox) = Session::new(Side::Relay);
     let ingress_ref = format!("did:web:{subdomain}.{}", relay.url.domain());
-    session.send_control(&Frame::Registered { subdomain: subdomain.clone(), ingress_ref });
+    session.send_control(&Frame::Registered { subdomain: subdomain.clone(), ingress_ref, streams: supports_streams });
     let calls = Arc::new(Semaphore::new(limits.requests_per_subscriber.min(Semaphore::MAX_PERMITS)));
     let subscriber =
         Arc::new(Subscriber { supports_streams, session: session.clone(), calls, replaced: Shutdown::new() });

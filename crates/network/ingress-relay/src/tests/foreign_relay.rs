@@ -24,6 +24,7 @@ async fn register_client() -> (Client, Socket) {
     let mut socket = bounded(accept).await;
     socket.send(frame("registered", json!({"subdomain": "name", "proxyRef": "did:web:name"}))).await.unwrap();
     bounded(client.registered()).await;
+    assert!(!client.has_streams());
     (client, socket)
 }
 

@@ -3,6 +3,7 @@
 //! A service in that VM (`run guest-account`) creates an account for it, and writes the files that this module reads.
 
 use super::standalone::Standalone;
+use crate::arguments::preset::is_public_ingress_relay;
 use crate::arguments::vm::{BackendFlags, VmFlags};
 use crate::paths::Paths;
 use anyhow::{Context, Result, ensure};
@@ -106,7 +107,9 @@ pub(super) async fn apply(flags: &mut BackendFlags, vm: Option<&mut VmFlags>) ->
     let Arguments { paths, backend } = Account::wait().await?.arguments(&config)?;
     *flags = backend;
     if let Some(vm) = vm {
-        if vm.ingress_relay.is_none() {
+        if is_public_ingress_relay(&config.ingress_relay) {
+            vm.default_to_opentunnel();
+        } else if vm.ingress_relay.is_none() {
             vm.ingress_relay = Some(config.ingress_relay.to_string().parse()?);
         }
         if vm.bidders.is_empty() && config.servers.relays.is_empty() {
