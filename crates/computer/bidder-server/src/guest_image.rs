@@ -152,7 +152,10 @@ impl CurrentImage {
     fn set(&self, loaded: Result<GuestImage>) {
         match &loaded {
             Ok(image) => {
-                tracing::info!(path = %image.dir().display(), sha256 = image.sha256(), "loaded the guest image")
+                tracing::info!(path = %image.dir().display(), sha256 = image.sha256(), "loaded the guest image");
+                if let Some(warning) = image.outdated_warning() {
+                    tracing::warn!("{warning}");
+                }
             }
             Err(error) => tracing::error!(error = format!("{error:#}"), "declining all VMs that are not nodes"),
         }

@@ -55,10 +55,17 @@ pub(crate) fn run(paths: &Paths, output: Format, command: GuestImageCommand) -> 
         GuestImageCommand::Verify { dir, sha256 } => GuestImage::load(&or_default(dir)?, sha256.as_deref())?,
     };
     let (dir, sha256, marker, mib) = (image.dir().display(), image.sha256(), image.marker(), image.min_disk_mib());
-    output.print(&json!({"path": dir.to_string(), "sha256": sha256, "marker": marker, "minDiskMib": mib}), || {
-        format!("image:   {dir}\nsha256:  {sha256}\nmarker:  {marker}\nsize:    {mib} MiB")
-    })?;
+    let is_outdated = image.outdated_warning().is_some();
+    let report = json!({"path": dir.to_string(), "sha256": sha256, "marker": marker, "minDiskMib": mib, "outdated": is_outdated});
+    output.print(&report, || format!("image:   {dir}\nsha256:  {sha256}\nmarker:  {marker}\nsize:    {mib} MiB"))?;
+    warn_if_outdated(&image);
     Ok(ExitCode::SUCCESS)
+}
+
+pub(super) fn warn_if_outdated(image: &GuestImage) {
+    if let Some(warning) = image.outdated_warning() {
+        eprintln!("warning: {warning}");
+    }
 }
 
 /// Builds the image that `bidder image build` does without flags, in place of an earlier one.

@@ -8,8 +8,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-const PACKAGES: &str = "busybox-static,ca-certificates,cloud-init,curl,dbus,e2fsprogs,iproute2,iptables,jq,kmod,less,\
-                        netbase,openssh-client,openssh-server,sudo,systemd-sysv,tzdata,xz-utils";
+const PACKAGES: &str = "busybox-static,ca-certificates,cloud-init,curl,dbus,dbus-user-session,e2fsprogs,iproute2,\
+                        iptables,jq,kmod,less,libpam-systemd,netbase,openssh-client,openssh-server,sudo,systemd-sysv,\
+                        tzdata,xz-utils";
+
+/// The last word of the marker. Increase it when guests need something that earlier images lack. Revision 2 has added
+/// user sessions, and the marker of revision 1 does not name it.
+const REVISION: u32 = 2;
+const MARKER_PREFIX: &str = "socialweb-computer debian-";
 
 /// The space for the root file system and the other parts, which mmdebstrap copies out of its temporary directory.
 const MIN_FREE_MIB: u64 = 1024;
@@ -32,6 +38,16 @@ impl DebianImageOptions {
 }
 
 impl GuestImage {
+    /// Returns a warning if an earlier release has built this Debian image, so that it lacks features. It still boots.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn outdated_warning(&self) -> Option<&'static str> {
+        is_outdated(self.marker()).then_some(
+            "the guest image is outdated, so its VMs cannot start systemd user sessions; build it again \
+             with `socialweb-computer bidder image build --replace`",
+        )
+    }
+
     /// Builds the Debian image in `dir`. Blocks for a few minutes, and writes mmdebstrap's progress to stderr.
     ///
     /// # Errors
@@ -71,6 +87,7 @@ fn run_mmdebstrap(work_dir: &Path, options: &DebianImageOptions) -> Result<(), E
         .args(&options.mirrors)
         .env("KERNEL_PACKAGE", kernel::default_package(Architecture::NATIVE))
         .env("MKE2FS_OPTIONS", file_system::MKE2FS_OPTIONS)
+        .env("REVISION", REVISION.to_string())
         .env("ROOTFS_FREE_MIB", ROOTFS_FREE_MIB.to_string())
         .env("SUITE", DebianImageOptions::SUITE)
         .current_dir(work_dir)
@@ -82,6 +99,11 @@ fn run_mmdebstrap(work_dir: &Path, options: &DebianImageOptions) -> Result<(), E
         return Ok(());
     }
     Err(Error::ProgramFailed { program, detail: format!("{status}; see its output above") })
+}
+
+pub(super) fn is_outdated(marker: &str) -> bool {
+    let revision = marker.rsplit_once(" r").and_then(|(_, number)| number.parse::<u32>().ok());
+    marker.starts_with(MARKER_PREFIX) && revision.unwrap_or(1) < REVISION
 }
 
 fn is_package_name(name: &str) -> bool {

@@ -1,5 +1,5 @@
 # An mmdebstrap hook. It configures the Debian system in $1, and leaves the parts of the guest image in $1/parts.
-# The caller sets SUITE, KERNEL_PACKAGE, MKE2FS_OPTIONS and ROOTFS_FREE_MIB.
+# The caller sets SUITE, REVISION, KERNEL_PACKAGE, MKE2FS_OPTIONS and ROOTFS_FREE_MIB.
 set -eu
 umask 022
 root=$1
@@ -31,9 +31,9 @@ for module in $(chroot "$root" modprobe -S "$release" --show-depends -a $drivers
 done
 cp "$root/bin/busybox" "$parts"
 
-# The marker identifies the set of package versions.
+# The marker identifies the set of package versions, and the revision of this recipe.
 digest=$({ echo "$release" && chroot "$root" dpkg-query --show; } | sha256sum | cut -c -12)
-echo "socialweb-computer debian-$SUITE $digest" | tee "$parts/swc-image" | write /etc/swc-image
+echo "socialweb-computer debian-$SUITE $digest r$REVISION" | tee "$parts/swc-image" | write /etc/swc-image
 
 write /etc/ssh/sshd_config.d/90-guest.conf <<'END'
 HostKey /etc/ssh/ssh_host_ed25519_key

@@ -84,3 +84,15 @@ fn package_names_cannot_be_options_or_lists() {
         assert_error(GuestImage::build_debian(dir.path(), &options), "not the name of a Debian package");
     }
 }
+
+#[test]
+fn only_a_debian_image_of_an_earlier_revision_is_outdated() {
+    for (marker, expected) in [
+        ("socialweb-computer debian-bookworm 3f0c1a9be2d4", true),
+        ("socialweb-computer debian-bookworm 3f0c1a9be2d4 r2", false),
+        ("socialweb-computer debian-trixie 3f0c1a9be2d4 r10", false),
+        ("socialweb-computer minimal test image", false),
+    ] {
+        assert_eq!(debian::is_outdated(marker), expected, "{marker}");
+    }
+}

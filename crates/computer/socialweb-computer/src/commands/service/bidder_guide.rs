@@ -158,7 +158,10 @@ fn choose_image(layout: &ServiceLayout, answers: &mut Answers) -> Result<Option<
             directory => GuestImage::load(&std::path::absolute(directory)?, None).map_err(Into::into),
         };
         match image {
-            Ok(image) => return Ok(Some(image)),
+            Ok(image) => {
+                guest_image::warn_if_outdated(&image);
+                return Ok(Some(image));
+            }
             Err(error) => eprintln!("error: {error:#}"),
         }
     }

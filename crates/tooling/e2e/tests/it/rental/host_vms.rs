@@ -271,6 +271,15 @@ write_files: [{path: /etc/note, permissions: "0640", content: "it's \"quoted\" \
         let first_identity = first.run(&format!("echo changed > /etc/swc-image; sync; {identity}"))?;
         assert_eq!(first_identity.lines().count(), 1 + usize::from(is_debian()), "{first_identity}");
 
+        // The other implementation's nested requester runs in a user session. The minimal image has no systemd.
+        if is_debian() {
+            assert_eq!(host.image.outdated_warning(), None);
+            first.run(
+                "useradd -m -u 1500 tenant; loginctl enable-linger tenant; systemctl start user@1500.service\n\
+                 test -S /run/user/1500/bus",
+            )?;
+        }
+
         // A panic ends the VM, and must not look like a reboot.
         first.end_with("echo c > /proc/sysrq-trigger")?;
         let (reason, message) = wait_for_end(&provider, &request.id)?;
