@@ -3,8 +3,7 @@
 use crate::{Account, Config, LocalRepositoryConfig, Options, PublicConfig};
 use atproto::{HttpClient, Resolver};
 use bidder::{Bidder, Phase, Status};
-use futures_util::future::join_all;
-use server_base::findings::{Checks, Finding, probe, servers};
+use server_base::findings::{Checks, Finding};
 
 /// Makes the checks that need no running bidder.
 pub async fn check_offline(config: &Config, options: &Options) -> Vec<Finding> {
@@ -23,33 +22,18 @@ pub(crate) fn checks(config: &Config, options: &Options, bidder: &Bidder) -> Che
 
 fn server_checks(config: &Config, options: &Options) -> Checks {
     let checks = Checks::default();
-    checks.register_with("link-relay", config.link.clone(), |link| async move {
-        let tls = probe::client_tls(Some(&link));
-        let relays: Vec<_> = link.relays.iter().map(|url| servers::check_link_relay(&tls, url)).collect();
-        join_all(relays).await
-    });
-    checks.register_with("link-discovery", config.link.clone(), |link| async move {
-        servers::check_link_discovery(&link).await.into_iter().collect()
-    });
-    let add_ingress_relay = |flag: &'static str, relay: &ingress_relay::RelayUrl| {
-        checks.register_with(flag, relay.clone(), move |relay| async move {
-            vec![servers::check_ingress_relay(flag, &probe::client_tls(None), &relay).await]
-        });
-    };
+    checks.register_links(&config.link);
     if let Some(PublicConfig::Relay(relay)) = &options.public {
-        add_ingress_relay("ingress-relay", relay);
+        checks.register_ingress_relay("ingress-relay", relay);
     }
     if let Account::Local(LocalRepositoryConfig { relay: Some(relay), .. }) = &config.identity.account {
-        add_ingress_relay("local-repository-relay", relay);
+        checks.register_ingress_relay("local-repository-relay", relay);
     }
-    if let Some(server) = options.stun_server.clone() {
-        checks.register_with("stun-server", server, |server| async move { vec![servers::check_stun(&server).await] });
+    if let Some(server) = &options.stun_server {
+        checks.register_stun(server);
     }
     let resolver = Resolver::new(HttpClient::new(config.identity.http.clone()), config.identity.resolver.clone());
-    let sources = (resolver, config.relays.clone(), config.jetstreams.clone());
-    checks.register_with("market-relay", sources, |(resolver, relays, jetstreams)| async move {
-        servers::check_sources(resolver, &relays, &jetstreams).await
-    });
+    checks.register_sources(resolver, &config.relays, &config.jetstreams);
     checks
 }
 

@@ -104,13 +104,21 @@ impl Account {
 
     /// Checks that the account may rent. The error names the fix.
     pub(super) async fn check_access(&self) -> market::Result<()> {
-        let fix = if self.page.is_some() { "run `requester sign-in`" } else { "check --password-file" };
+        let fix = self.sign_in_fix();
         match self.repository.check_access(&market::scopes::required_of_requester()).await {
             Err(error) if !error.is_retryable() => {
                 Err(error.kind.error(format!("the requester is not signed in; {fix} ({error})")))
             }
             result => result,
         }
+    }
+
+    pub(super) fn sign_in_fix(&self) -> &'static str {
+        if self.page.is_some() { "run `requester sign-in`" } else { "check --password-file" }
+    }
+
+    pub(super) async fn session_ends_soon(&self) -> bool {
+        self.session().await.is_some_and(|session| session.schedule().ends_soon(atproto::jwt::now()))
     }
 
     /// Returns the expected end of the OAuth session, if it is known.
@@ -127,8 +135,7 @@ impl Account {
             if let Err(error) = self.check_access().await {
                 tracing::warn!("{error}");
             }
-            let session = self.session().await;
-            if session.is_some_and(|session| session.schedule().ends_soon(atproto::jwt::now())) {
+            if self.session_ends_soon().await {
                 tracing::warn!("the sign-in ends soon; renew it with `requester sign-in`");
             }
             tokio::time::sleep(SESSION_CHECK_INTERVAL).await;

@@ -8,12 +8,15 @@
 
 mod account;
 mod calls;
+mod doctor;
 pub mod embedded_requester;
 mod handler;
 mod profile;
+mod root;
 mod state_file;
 
 pub use self::calls::{Call, Connection, NotRunning, Servers, Status};
+pub use self::doctor::check_offline;
 pub use self::state_file::is_state_dir;
 
 use self::account::Account;
@@ -21,6 +24,7 @@ use self::embedded_requester::EmbeddedRequester;
 use self::handler::{CallHandler, Running};
 use self::state_file::StateFile;
 use anyhow::{Context, Result, ensure};
+use applications::{Runtime, names};
 use atproto::{AtIdentifier, Secret, Url};
 use controller_runtime::{Client, InformerOptions, Informers, LogicalClusters};
 use ingress_relay::RelayUrl;
@@ -29,7 +33,7 @@ use server_base::api_profile::{controller_user, root_client};
 use server_base::credential::{self, AdminKubeconfigIssuer};
 use server_base::log::LogConfig;
 use server_base::tasks::SHUTDOWN_TIMEOUT;
-use server_base::{addresses, encryption, files, infra, kinds, ports, stores};
+use server_base::{addresses, encryption, files, infra, kinds, ports, requester_root, stores};
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -150,6 +154,10 @@ async fn start(config: Config, tasks: &mut TaskSet) -> Result<()> {
     let handler = Arc::new(CallHandler::default());
     let server = profile::open(store, address, handler.clone()).await?;
     let workspace = server.accounts().ensure(account.did().as_str(), None).await?;
+    let application = Runtime::from_specs(vec![root::declare(&config, &bidders)?], None);
+    application.attach(root_client(&server), tasks).await;
+    let component = root::component(&application)?;
+    let checks = doctor::checks(&config, resolver.clone(), account.clone(), component.clone());
     let options = embedded_requester::Options {
         resolver,
         relays: config.relays,
@@ -157,22 +165,26 @@ async fn start(config: Config, tasks: &mut TaskSet) -> Result<()> {
         bidders,
         links: config.links,
     };
-    let sources = market::Sources::new(options.relays.clone(), options.jetstreams.clone(), options.bidders.clone());
     let mut rental_options = config.rentals;
     rental_options.market_servers = Some(rental::MarketServers {
         plc_url: config.servers.plc_url.clone(),
         handle_resolver: config.servers.handle_resolver.clone(),
-        relays: sources.relays.clone(),
-        jetstreams: sources.jetstreams.clone(),
-        bidders: sources.bidders.clone(),
+        // The contracts' network has the current values.
+        relays: Vec::new(),
+        jetstreams: Vec::new(),
+        bidders: Vec::new(),
     });
-    let repository = account.repository.clone();
+    let link = component.link_to(names::REPOSITORY);
+    let repository = account.repository.clone().with_guard(move || link.check().map_err(|denied| denied.to_string()));
+    let vault = component.vault(vault);
     let EmbeddedRequester { rentals, endpoint } =
         EmbeddedRequester::start_on(root_client(&server), vault, repository, options, rental_options, tasks).await?;
+    application.report_address(names::REQUESTER, endpoint.ticket());
     tasks.on_shutdown("link endpoint", async move { endpoint.close().await });
-    rentals.contracts().network().set_sources(sources);
+    requester_root::follow_sources(&application, rentals.contracts().network(), tasks).await;
     rentals.contracts().network().set_stun_server(config.servers.stun_server.clone());
-    start_controllers(&server, rentals.clone(), tasks);
+    root::follow(&application, rentals.clone(), tasks)?;
+    start_controllers(&server, &application, rentals.clone(), tasks).await;
 
     let kubeconfig = state_dir.join(files::ADMIN_KUBECONFIG);
     let issuer = AdminKubeconfigIssuer::new(&server, address);
@@ -186,14 +198,22 @@ async fn start(config: Config, tasks: &mut TaskSet) -> Result<()> {
         server: server.clone(),
         api_url: addresses::local_url(address),
     });
+    application.finish_startup();
+    checks.serve(&server, tasks);
     server.spawn_on(Listener::from(listener), tasks);
     Ok(())
 }
 
-fn start_controllers(server: &apiserver::Server, rentals: rental::Rentals, tasks: &mut TaskSet) {
+async fn start_controllers(
+    server: &apiserver::Server,
+    application: &Runtime,
+    rentals: rental::Rentals,
+    tasks: &mut TaskSet,
+) {
     let client = Client::wildcard(Arc::new(server.local(controller_user())));
     let informers = Arc::new(Informers::new(&client, InformerOptions::default()));
-    infra::start(&client, &informers, rentals, None, WRITER_URL.to_owned(), tasks);
+    let controller = infra::start(&client, &informers, rentals, None, WRITER_URL.to_owned(), tasks);
+    requester_root::follow_infra(application, controller, tasks).await;
     // A workspace needs the standard controllers for namespaces, CRDs and owner references.
     let ca_pem = server.administration().certificate_authority();
     controllers::run(&client, &informers, controllers::Options::new(kinds::definitions(), ca_pem), tasks);

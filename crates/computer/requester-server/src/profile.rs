@@ -2,6 +2,7 @@
 
 use super::calls::SUBRESOURCE;
 use super::handler::CallHandler;
+use super::root::RootRules;
 use anyhow::Result;
 use apimachinery::builtin::base;
 use apimachinery::definition::{ConnectSubresource, GroupResource};
@@ -39,6 +40,7 @@ pub(super) async fn open(
     profile.base_objects = Box::new(move |ca_pem| base::objects(&kinds::base_params(ca_pem, address)));
     profile.options.shutdown_grace = SHUTDOWN_GRACE;
     profile.registry.strategies = vec![
+        Arc::new(RootRules),
         Arc::new(OperatorRules),
         Arc::new(InfraRules { is_renting_enabled: true }),
         Arc::new(RecordRules::default()),

@@ -28,6 +28,8 @@ pub mod providers;
 #[doc(hidden)]
 pub mod record_rules;
 pub mod relay_exposure;
+#[doc(hidden)]
+pub mod requester_root;
 pub mod simulated_nodes;
 pub mod stores;
 pub mod tasks;

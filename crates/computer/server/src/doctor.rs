@@ -8,6 +8,7 @@ mod subjects;
 pub use bidder_server::check_offline as check_bidder_offline;
 pub(crate) use checks::start;
 pub use checks::{check_offline, check_offline_with};
+pub use requester_server::check_offline as check_requester_offline;
 
 pub(crate) use server_base::findings::Checks;
 pub use server_base::findings::{Finding, Report, Severity};

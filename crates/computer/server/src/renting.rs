@@ -113,7 +113,7 @@ pub(super) async fn start(
         network = relay.add_to(network);
     }
     network.set_stun_server(config.stun_server.clone());
-    let omission = crate::settings::renting::follow_sources(&core.application, &network, tasks).await;
+    let omission = server_base::requester_root::follow_sources(&core.application, &network, tasks).await;
     warn_about_relays(&network, &network.sources().unwrap_or_default().relays, tasks);
     bidder_check::register(&core.checks, &network, omission, tasks);
     let root = client.cluster(api::account::ROOT);
@@ -169,7 +169,7 @@ pub(super) async fn start(
         public_url,
         tasks,
     );
-    crate::settings::renting::follow_infra(&core.application, infra.clone(), tasks).await;
+    server_base::requester_root::follow_infra(&core.application, infra.clone(), tasks).await;
     let guest_calls =
         GuestCalls::start(contracts.clone(), requester.guest_api(), rentals.guest_api(), core.peers.clone(), tasks);
     let gateway_service = Arc::new(GatewayRenting {

@@ -128,7 +128,7 @@ impl Kind {
     pub(crate) fn command(self) -> &'static str {
         match self {
             Self::MarketNetwork => "`dev up`",
-            Self::MarketRequester => "`serve` with --market-relay or --market-bidder",
+            Self::MarketRequester => "`requester run` or `serve` with --market-relay or --market-bidder",
             Self::MarketBidder => "`bidder run`",
             Self::SshGateway => "`serve` with --ssh-listen",
             _ => "`serve`",

@@ -1,6 +1,6 @@
-//! Checks the servers through which a gateway or a bidder takes part in the market.
+//! Checks the servers through which a gateway, a bidder or a requester takes part in the market.
 
-use super::{Finding, probe};
+use super::{Checks, Finding, probe};
 use anyhow::{Result, ensure};
 use atproto::http::{Request, append_path, origin};
 use atproto::{Resolver, Url};
@@ -17,6 +17,40 @@ const XRPC_HEALTH_PATH: &str = "/xrpc/_health";
 /// Without a filter, a Jetstream would send all records of the network.
 const JETSTREAM_COLLECTION: &str = "com.publicdomainrelay.temp.market.rfp";
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl Checks {
+    /// Adds the checks of each `--link-relay` and of `--link-discovery`.
+    pub fn register_links(&self, link: &links::Options) {
+        self.register_with("link-relay", link.clone(), |link| async move {
+            let tls = probe::client_tls(Some(&link));
+            let relays: Vec<_> = link.relays.iter().map(|url| check_link_relay(&tls, url)).collect();
+            join_all(relays).await
+        });
+        self.register_with("link-discovery", link.clone(), |link| async move {
+            check_link_discovery(&link).await.into_iter().collect()
+        });
+    }
+
+    /// Adds the check of the ingress relay that `flag` names.
+    pub fn register_ingress_relay(&self, flag: &'static str, relay: &ingress_relay::RelayUrl) {
+        self.register_with(flag, relay.clone(), move |relay| async move {
+            vec![check_ingress_relay(flag, &probe::client_tls(None), &relay).await]
+        });
+    }
+
+    /// Adds the check of `--stun-server`.
+    pub fn register_stun(&self, server: &str) {
+        self.register_with("stun-server", server.to_owned(), |server| async move { vec![check_stun(&server).await] });
+    }
+
+    /// Adds the checks of each `--market-relay` and `--market-jetstream`.
+    pub fn register_sources(&self, resolver: Resolver, relays: &[Url], jetstreams: &[Url]) {
+        let sources = (resolver, relays.to_vec(), jetstreams.to_vec());
+        self.register_with("market-relay", sources, |(resolver, relays, jetstreams)| async move {
+            check_sources(resolver, &relays, &jetstreams).await
+        });
+    }
+}
 
 /// Checks a `--link-relay`.
 pub async fn check_link_relay(tls: &Arc<ClientConfig>, url: &Url) -> Finding {

@@ -1,16 +1,12 @@
-//! Passes the sources and defaults of the MarketRequester to the components that rent.
+//! Passes the defaults of the MarketRequester to the components that rent.
 
 use crate::config::RentingConfig;
-use applications::{MarketSources, RequesterRoot, RootSpec, Runtime, Setting, names};
-use atproto::{AtIdentifier, Did};
-use market::{Network, Sources};
+use applications::{MarketSources, RequesterRoot, Runtime, names};
 use rental::Rentals;
 use requester::Requester;
-use runtime::{BoxError, TaskSet, error_chain};
-use std::collections::HashMap;
+use runtime::TaskSet;
+use server_base::requester_root::current_root;
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::sync::{Mutex, watch};
 
 /// Sets the live fields of a MarketRequester to the values of the flags.
 pub(crate) fn declare(config: &RentingConfig, root: &mut RequesterRoot) {
@@ -20,77 +16,6 @@ pub(crate) fn declare(config: &RentingConfig, root: &mut RequesterRoot) {
     sources.bidders.clone_from(&config.bidders);
     root.default_node_provider = Some(config.default_node_source);
     root.max_vms_per_account = Some(config.max_vms_per_account.try_into().unwrap_or(u32::MAX));
-}
-
-fn current_root(application: &Runtime) -> RequesterRoot {
-    let mut roots = application.roots().into_iter();
-    roots.find_map(|root| if let RootSpec::Requester(root) = root { Some(root) } else { None }).unwrap_or_default()
-}
-
-/// Passes `spec.sources` to `network` now, and after each change until `tasks` shuts down. The result has the cause while
-/// a bidder is left out.
-pub(crate) async fn follow_sources(
-    application: &Runtime,
-    network: &Network,
-    tasks: &mut TaskSet,
-) -> watch::Receiver<Option<String>> {
-    let (omission, last_omission) = watch::channel(None);
-    let Some(component) = application.component(names::REQUESTER) else { return last_omission };
-    let updater = Arc::new(SourceUpdater {
-        application: application.clone(),
-        network: network.clone(),
-        dids: Mutex::default(),
-        omission,
-    });
-    // Another account's handle must not keep the server from starting. The task repeats a failure, and reports it.
-    let _ = updater.update().await;
-    component.follow(tasks, move |_| {
-        let updater = updater.clone();
-        async move { updater.update().await }
-    });
-    last_omission
-}
-
-struct SourceUpdater {
-    application: Runtime,
-    network: Network,
-    /// The DID of each listed bidder. A handle is resolved once while it stays in the list.
-    dids: Mutex<HashMap<AtIdentifier, Did>>,
-    omission: watch::Sender<Option<String>>,
-}
-
-impl SourceUpdater {
-    /// Applies the sources. Fails afterwards if a bidder was left out, because its handle could not be resolved.
-    async fn update(&self) -> Result<(), BoxError> {
-        let mut dids = self.dids.lock().await;
-        let sources = current_root(&self.application).sources.unwrap_or_default();
-        dids.retain(|account, _| sources.bidders.contains(account));
-        let mut result: Result<(), BoxError> = Ok(());
-        for account in &sources.bidders {
-            if dids.contains_key(account) {
-                continue;
-            }
-            match self.resolve(account).await {
-                Ok(did) => drop(dids.insert(account.clone(), did)),
-                Err(error) => result = Err(error),
-            }
-        }
-        let bidders = sources.bidders.iter().filter_map(|account| dids.get(account).cloned()).collect();
-        self.network.set_sources(Sources::new(sources.relays, sources.jetstreams, bidders));
-        self.omission.send_replace(result.as_ref().err().map(ToString::to_string));
-        result
-    }
-
-    async fn resolve(&self, account: &AtIdentifier) -> Result<Did, BoxError> {
-        if let AtIdentifier::Did(did) = account {
-            return Ok(did.clone());
-        }
-        let identity = self.network.resolver().resolve(account).await.map_err(|error| {
-            let cause = error_chain(&error);
-            format!("cannot resolve the bidder {account}, so it is not invited; correct it or use its DID: {cause}")
-        })?;
-        Ok(identity.did)
-    }
 }
 
 /// Applies the default provider and the limit on plain VMs now, and after each change until `tasks` shuts down.
@@ -110,20 +35,5 @@ pub(crate) fn follow_defaults(application: &Runtime, requester: Arc<Requester>, 
     component.follow(tasks, move |_| {
         apply();
         std::future::ready(Ok(()))
-    });
-}
-
-/// Applies the Component `infra` now, and after each change until `tasks` shuts down. The controller's informers must
-/// not have started yet, or it could rent a VM although it is suspended.
-pub(crate) async fn follow_infra(application: &Runtime, controller: infra::Handle, tasks: &mut TaskSet) {
-    let Some(component) = application.component(names::INFRA) else { return };
-    controller.set_suspended(component.spec().suspend).await;
-    component.follow(tasks, move |spec| {
-        let controller = controller.clone();
-        async move {
-            controller.set_poll_interval(Setting::POLL_INTERVAL.get(&spec).map(Duration::from_secs));
-            controller.set_suspended(spec.suspend).await;
-            Ok(())
-        }
     });
 }

@@ -1,8 +1,28 @@
 //! The arguments of `doctor`.
 
-use clap::Args;
-use host::Role;
+use clap::{Args, ValueEnum};
+use host::ServerKind;
 use std::path::PathBuf;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Role {
+    /// The control plane, `serve`
+    Gateway,
+    /// The server that rents out this host, `bidder run`
+    Bidder,
+    /// The server that keeps the rentals of one account, `requester run`
+    Requester,
+}
+
+impl Role {
+    pub(crate) fn kind(self) -> ServerKind {
+        match self {
+            Self::Gateway => ServerKind::Gateway,
+            Self::Bidder => ServerKind::Bidder,
+            Self::Requester => ServerKind::Requester,
+        }
+    }
+}
 
 #[derive(Args, Debug)]
 #[command(next_help_heading = "Server")]

@@ -1,12 +1,12 @@
 //! `doctor`: asks the running server for the findings of its checks. If it is down, checks its configuration instead.
 
 use super::state_holder::StateHolder;
-use crate::arguments::doctor::DoctorOptions;
+use crate::arguments::doctor::{DoctorOptions, Role};
 use crate::output::{self, Format};
 use crate::paths::Paths;
 use crate::{kubeconfig, serve};
 use anyhow::{Context, Result, anyhow, ensure};
-use host::{Installation, Role, ServiceId, ServiceLayout};
+use host::{Installation, ServiceId, ServiceLayout};
 use server::doctor::{self, Finding, Report, Severity};
 use std::path::{Path, PathBuf, absolute};
 use std::process::ExitCode;
@@ -27,7 +27,7 @@ fn find_target(paths: &Paths, options: DoctorOptions) -> Result<Target> {
     let role = options.role;
     let bidder_state = options.bidder_state.state_dir.as_deref();
     ensure!(role == Role::Bidder || bidder_state.is_none(), "--state-dir needs `doctor bidder`; a gateway has --state");
-    let mut id = ServiceId::from(role);
+    let mut id = ServiceId::from(role.kind());
     if let Some(name) = &options.name {
         id = id.with_name(name)?;
     }
@@ -46,6 +46,7 @@ fn find_target(paths: &Paths, options: DoctorOptions) -> Result<Target> {
     let (paths, start_command) = match role {
         Role::Gateway => (paths.clone(), "serve"),
         Role::Bidder => (options.bidder_state.apply(paths)?, "bidder run"),
+        Role::Requester => (paths.with_state(serve::requester::state_dir(paths)?), "requester run"),
     };
     Ok(Target { role, paths, config_file: options.config_file, start_command: start_command.to_owned() })
 }
@@ -83,7 +84,7 @@ fn explain_silence(target: &Target, state_dir: &Path, subject: &str, reason: &st
     }
     let hint = match target.role {
         _ if target.config_file.is_some() => "",
-        Role::Gateway => ". Pass --state if it has another directory",
+        Role::Gateway | Role::Requester => ". Pass --state if it has another directory",
         Role::Bidder => ". Pass --state-dir if it has another directory",
     };
     let fix = format!("run `socialweb-computer {}`, which reports why it cannot start{hint}", target.start_command);
@@ -121,6 +122,10 @@ async fn check_configuration(target: &Target) -> Vec<Finding> {
             Role::Bidder => {
                 let (config, options) = serve::bidder::read_config(&target.paths, file)?;
                 doctor::check_bidder_offline(&config, &options).await
+            }
+            Role::Requester => {
+                let config = serve::requester::read_config(&target.paths, file)?;
+                doctor::check_requester_offline(&config).await
             }
         })
     };

@@ -1,12 +1,14 @@
 //! Runs the requester, and converts its flags to its configuration.
 
 use super::config::log;
+use super::config_file;
 use crate::arguments::requester::RequesterOptions;
 use crate::paths::Paths;
 use anyhow::Result;
+use clap::FromArgMatches;
 use server::requester_server::{self, Config, Servers};
 use socialweb::commands::vm::files;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 /// Runs the requester until SIGINT or SIGTERM.
@@ -20,6 +22,14 @@ pub(crate) async fn run(config: Config) -> Result<ExitCode> {
 pub(crate) fn state_dir(paths: &Paths) -> Result<PathBuf> {
     let state = paths.state()?;
     Ok(if requester_server::is_state_dir(&state) { state } else { state.join("requester-server") })
+}
+
+/// Returns the configuration in the file of a service. It is not validated yet.
+pub(crate) fn read_config(paths: &Paths, file: &Path) -> Result<Config> {
+    let file = std::path::absolute(file)?;
+    let keys = config_file::read(&file, host::ServerKind::Requester)?;
+    let flags = RequesterOptions::from_arg_matches(&config_file::load(&file, &keys, &[])?)?;
+    config(paths.to_absolute()?.state()?, flags)
 }
 
 /// Returns the configuration. It is not validated yet.

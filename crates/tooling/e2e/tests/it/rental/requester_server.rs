@@ -134,6 +134,50 @@ fn a_requester_keeps_its_objects_and_vms_across_a_crash() -> Result<()> {
     fixture.relay.teardown()
 }
 
+/// Returns the severity that `doctor requester` reports for a check.
+fn severity(cli: &Cli, check: &str) -> Result<String> {
+    let run = cli.run("doctor requester -o json")?;
+    let report: Value = serde_json::from_str(&run.output).with_context(|| run.errors.clone())?;
+    let finding = report["findings"].as_array().into_iter().flatten().find(|finding| finding["check"] == check);
+    string(&finding.with_context(|| format!("{check} is not in {report}"))?["severity"])
+}
+
+#[test]
+fn a_requester_follows_its_root_object_and_answers_doctor() -> Result<()> {
+    const ROOT: &str = "marketrequester/requester";
+    let fixture = Fixture::start()?;
+    let cli = &fixture.cli;
+    assert_eq!(severity(cli, "server")?, "error");
+    let requester = fixture.requester("")?;
+    assert_eq!(severity(cli, "sign-in")?, "error");
+    fixture.sign_in()?;
+    for check in ["server", "sign-in", "renting", "link-relay", "market-relay"] {
+        assert_eq!(severity(cli, check)?, "ok", "{check}");
+    }
+
+    let kubeconfig = cli.state().join("requester-server/admin.kubeconfig");
+    let operator = Kubectl::new(&fixture.artifacts.kubectl, cli.home(), kubeconfig);
+    let patch = |spec: Value| operator.run(&["patch", ROOT, "--type=merge", "-p", &json!({"spec": spec}).to_string()]);
+    let wait_for_phase = |phase: &str| {
+        operator.until(ROOT, |root| {
+            root["status"]["phase"] == phase && root["status"]["observedGeneration"] == root["metadata"]["generation"]
+        })
+    };
+    wait_for_phase("Running")?;
+    patch(json!({"gracePeriodSeconds": 60}))?.expect_error("rents no nodes")?;
+    patch(json!({"suspend": true, "maxVmsPerAccount": 0}))?.ok()?;
+    wait_for_phase("Suspended")?;
+
+    drop(requester);
+    let _requester = fixture.requester("")?;
+    cli.run("vm run --requester --hold")?.expect_error("has suspended renting")?;
+    assert_eq!(severity(cli, "renting")?, "warning");
+    patch(json!({"suspend": false}))?.ok()?;
+    wait_for_phase("Running")?;
+    cli.run("vm run --requester --hold")?.expect_error("limit of 0 VMs")?;
+    fixture.relay.teardown()
+}
+
 mod long {
     use super::*;
 
