@@ -2,8 +2,11 @@
 //! those targets. The key gets no shell.
 
 use super::{CommandError, Context, EXIT_FAILURE, Result};
+use crate::config::binding::{Repository, Selection};
 use clap::Args;
+use idunn_promotion::{Outcome, TargetState};
 use idunn_runtime::Name;
+use serde::Deserialize;
 use std::io;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -35,13 +38,8 @@ pub(super) fn receive(ctx: &Context, root: &Path, options: &Receive) -> Result<u
             targets.join(", ")
         )));
     };
-    let idunn = |subcommand: &str| -> io::Result<Command> {
-        let mut command = Command::new(std::env::current_exe()?);
-        command.arg("--root").arg(root).args([subcommand, target.as_str()]).stdin(Stdio::null());
-        Ok(command)
-    };
     if let Service::Idunn(subcommand) = service {
-        return run(&mut idunn(subcommand)?);
+        return run(&mut idunn(root, subcommand, target)?);
     }
     let binding = ctx.bindings.of(target)?;
     let repository = &binding.repository;
@@ -51,32 +49,118 @@ pub(super) fn receive(ctx: &Context, root: &Path, options: &Receive) -> Result<u
             repository.origin
         )));
     }
-    let origin = repository.origin.as_str();
     if service == Service::Fetch {
-        return run(Command::new("git").args(["upload-pack", origin]));
+        return run(Command::new("git").args(["upload-pack", repository.origin.as_str()]));
     }
+    push(root, target, repository)
+}
+
+/// Receives a push, and deploys the branch's head unless it serves.
+fn push(root: &Path, target: &Name, repository: &Repository) -> Result<u8> {
+    let origin = repository.origin.as_str();
     let branch = repository.admitted_ref.as_str();
-    let head = || {
-        Command::new("git")
-            .args(["-C", origin, "rev-parse", "--verify", "--quiet", branch])
-            .output()
-            .map(|output| output.stdout)
-    };
-    let before = head()?;
+    let refs_before = list_refs(origin)?;
     let exit_code = run(Command::new("git").args(["receive-pack", origin]))?;
     if exit_code != 0 {
         return Ok(exit_code);
     }
-    if head()? == before {
-        eprintln!("idunn: {branch} is unchanged, so {target} is not deployed");
+    let refs = list_refs(origin)?;
+    let Some(head) = find_ref(&refs, branch) else {
+        return Err(CommandError::Other(format!("{target} deploys {branch}, which does not exist: push that branch")));
+    };
+    // A push of another branch must not undo a rollback or a shutdown. A repeated push changes no ref.
+    let changes_only_other_refs = refs != refs_before && find_ref(&refs_before, branch) == Some(head);
+    if changes_only_other_refs && repository.selection != Selection::SignedRelease {
+        eprintln!("idunn: this push changes only other refs than {branch}, so {target} is not deployed");
+        return Ok(0);
+    }
+    // A target that was never deployed has no status.
+    if read_status(root, target).is_ok_and(|status| status.is_idle() && status.serving_commit() == Some(head)) {
+        eprintln!("idunn: {target} already serves commit {head:.10}");
         return Ok(0);
     }
     // Standard output belongs to Git's protocol.
-    let exit_code = run(idunn("up")?.stdout(io::stderr()))?;
+    let exit_code = run(idunn(root, "up", target)?.stdout(io::stderr()))?;
+    let failure = format!("the commits are pushed, but {target} does not serve them");
     if exit_code != 0 {
-        eprintln!("idunn: the commits are pushed, but {target} does not serve them");
+        eprintln!("idunn: {failure}; another push tries again");
+        return Ok(exit_code);
     }
-    Ok(exit_code)
+    let status = read_status(root, target)?;
+    let cause = match status.serving_commit() {
+        // A concurrent push may have added commits.
+        Some(commit) if commit == head || is_ancestor(origin, head, commit)? => return Ok(0),
+        Some(commit) if repository.selection == Selection::RefHead => format!("it serves commit {commit:.10}"),
+        Some(commit) => format!("`repository.selection` in its binding selects commit {commit:.10}"),
+        None => format!("its release is not running; see `idunn status {target}`"),
+    };
+    Err(CommandError::Other(format!("{failure}: {cause}")))
+}
+
+/// The part of the JSON output of `idunn status` that a push needs.
+#[derive(Deserialize)]
+struct HostStatus {
+    targets: [TargetStatus; 1],
+}
+
+#[derive(Deserialize)]
+struct TargetStatus {
+    commit: Option<String>,
+    #[serde(rename = "absent")]
+    unavailable_reason: Option<String>,
+    state: TargetState,
+}
+
+impl TargetStatus {
+    fn is_idle(&self) -> bool {
+        self.state.deployment.is_none() && self.state.queue.is_empty()
+    }
+
+    fn serving_commit(&self) -> Option<&str> {
+        let is_restarting = self.state.restart.as_ref().is_some_and(|tx| tx.outcome != Some(Outcome::Succeeded));
+        if is_restarting || self.state.is_down() || self.unavailable_reason.is_some() {
+            return None;
+        }
+        self.commit.as_deref()
+    }
+}
+
+/// Runs `idunn status`, which asks the daemon if this user cannot read the records.
+fn read_status(root: &Path, target: &Name) -> Result<TargetStatus> {
+    let output = idunn(root, "status", target)?.arg("--output=json").output()?;
+    // The exit code also reflects the records of other targets.
+    let HostStatus { targets: [status] } = serde_json::from_slice(&output.stdout).map_err(|error| {
+        let errors = String::from_utf8_lossy(&output.stderr);
+        let cause = if errors.is_empty() { error.to_string() } else { errors.trim().to_owned() };
+        CommandError::Other(format!("cannot determine the commit that {target} serves: {cause}"))
+    })?;
+    Ok(status)
+}
+
+/// Returns a line for each ref, with its object ID and its name.
+fn list_refs(origin: &str) -> Result<String> {
+    let output = Command::new("git").args(["-C", origin, "for-each-ref", "--format=%(objectname) %(refname)"]).output();
+    let output = output.map_err(|error| CommandError::Other(format!("cannot run git: {error}")))?;
+    if !output.status.success() {
+        let errors = String::from_utf8_lossy(&output.stderr);
+        return Err(CommandError::Other(format!("cannot read {origin}: {}", errors.trim())));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+fn find_ref<'a>(refs: &'a str, name: &str) -> Option<&'a str> {
+    refs.lines().find_map(|line| line.strip_suffix(name)?.strip_suffix(' '))
+}
+
+fn is_ancestor(origin: &str, ancestor: &str, commit: &str) -> io::Result<bool> {
+    let arguments = ["-C", origin, "merge-base", "--is-ancestor", ancestor, commit];
+    Ok(Command::new("git").args(arguments).output()?.status.success())
+}
+
+fn idunn(root: &Path, subcommand: &str, target: &Name) -> io::Result<Command> {
+    let mut command = Command::new(std::env::current_exe()?);
+    command.arg("--root").arg(root).args([subcommand, target.as_str()]).stdin(Stdio::null());
+    Ok(command)
 }
 
 fn run(command: &mut Command) -> Result<u8> {

@@ -38,8 +38,12 @@ pub(crate) fn env_with_remote() -> TestEnv {
 
 /// Runs `git push`, and returns whether it succeeded and its output.
 pub(crate) fn push(env: &TestEnv, remote: &str) -> (bool, String) {
+    push_refspec(env, remote, "main")
+}
+
+fn push_refspec(env: &TestEnv, remote: &str, refspec: &str) -> (bool, String) {
     let mut command = Command::new("git");
-    command.args(["push", remote, "main"]).current_dir(env.path("origin")).env("GIT_CONFIG_GLOBAL", "/dev/null");
+    command.args(["push", remote, refspec]).current_dir(env.path("origin")).env("GIT_CONFIG_GLOBAL", "/dev/null");
     command.env("GIT_SSH_COMMAND", format!("sh {}", env.path("sshd").display())).env("GIT_SSH_VARIANT", "simple");
     let output = command.output().unwrap();
     (output.status.success(), combined_output(&output))
@@ -72,9 +76,48 @@ fn an_ordinary_users_push_deploys_and_a_broken_commit_prints_its_cause() {
     let (succeeded, output) = push(&env, "host.test:app");
     assert!(!succeeded && output.contains("| no such table") && output.contains("does not serve them"), "{output}");
     assert_eq!(env.write(), "2");
+    let (succeeded, output) = push(&env, "host.test:app");
+    assert!(!succeeded && output.contains("| no such table"), "{output}");
     assert!(matches!(as_user(&["status", "app"]), (true, output) if output.contains("state       serving")));
     assert!(matches!(as_user(&["logs", "app"]), (true, output) if output.contains("no such table")));
     assert!(matches!(as_user(&["down", "app"]), (false, output) if output.contains("Permission denied")));
+}
+
+#[test]
+fn a_push_succeeds_only_if_its_head_serves() {
+    let env = TestEnv::with_pages();
+    let root = env.path("");
+    let binding = "etc/idunn/bindings/pages.toml";
+    git(&root, &["clone", "--quiet", "--bare", "origin", "pages.git"]);
+    env.edit(binding, env.path("origin").to_str().unwrap(), env.path("pages.git").to_str().unwrap());
+    fs::write(env.path("sshd"), format!("SSH_ORIGINAL_COMMAND=$2 {IDUNN} --root {} receive pages", root.display()))
+        .unwrap();
+    env.start_daemon();
+    let check = |refspec: &str, should_succeed: bool, text: &str, page: &str| {
+        let (succeeded, output) = push_refspec(&env, "host.test:pages", refspec);
+        assert!(succeeded == should_succeed && output.contains(text), "{output}");
+        assert_eq!(env.read("current/pages/index.html"), page);
+        env.wait_idle("pages");
+    };
+    // The bare copy already has the commit.
+    check("main", true, "is admitted", "one");
+    check("main", true, "already serves", "one");
+
+    let second = env.commit_pages("two");
+    fs::rename(env.path("carried"), env.path("moved")).unwrap();
+    check("main", false, "does not serve them", "one");
+    check("main", false, "does not serve them", "one");
+    fs::rename(env.path("moved"), env.path("carried")).unwrap();
+    check("main:refs/heads/feature", true, "only other refs", "one");
+    check("main", true, "is admitted", "two");
+
+    env.edit(
+        binding,
+        "recipe_path",
+        &format!("selection = 'pinned-object'\npinned_revision = '{second}'\nrecipe_path"),
+    );
+    env.commit_pages("three");
+    check("main", false, "`repository.selection`", "two");
 }
 
 #[test]
@@ -119,4 +162,34 @@ fn only_a_signed_webhook_deploys() {
     eventually_blocking("the deployment", || {
         if env.read("current/pages/index.html") == "two" { Ok(()) } else { Err(env.daemon_log()) }
     });
+}
+
+#[test]
+fn gitlabs_secret_token_and_signing_token_deploy() {
+    const SECRET: &str = "whsec_YS1zaWduaW5nLWtleS1vZi10aGlydHktdHdvLWJ5dGU=";
+    // The signature of `7.1700000000.{}`, from Python's `hmac`.
+    const SIGNATURE: &str = "v1,ETWlHjmvilEtIikorSup5ncDNVwg06C6SsxK3MvVelI=";
+    let env = TestEnv::with_pages();
+    let address = format!("127.0.0.1:{}", reserve_ports(1));
+    fs::write(env.path("secret"), format!("{SECRET}\n")).unwrap();
+    env.append("etc/idunn/bindings/pages.toml", &format!("[deploy]\nwebhook_secret_file = {:?}", env.path("secret")));
+    env.start_daemon_with(&[("IDUNN_LISTEN", address.clone())]);
+    env.run_ok(&["up", "pages"]);
+    let post = |headers: &str| {
+        let options = format!("-o /dev/null -w %{{http_code}} --data-binary {{}} -H {headers}");
+        run_in(&env.path(""), &format!("curl -sS --noproxy * {options} http://{address}/hooks/pages"))
+    };
+    let token = |value: &str| format!("X-Gitlab-Token:{value}");
+    let signed = |id: u32| format!("webhook-id:{id} -H webhook-timestamp:1700000000 -H webhook-signature:{SIGNATURE}");
+    for headers in [token(&SECRET[..20]), token(&format!("{SECRET}x")), "X-Gitlab-Token;".to_owned(), signed(8)] {
+        assert_eq!(post(&headers), "403", "{headers}");
+    }
+    assert!(!env.path("var/lib/idunn/poll-requests").exists());
+    for (headers, page) in [(token(SECRET), "two"), (signed(7), "three")] {
+        env.commit_pages(page);
+        assert_eq!(post(&headers), "200", "{headers}");
+        eventually_blocking("the deployment", || {
+            if env.read("current/pages/index.html") == page { Ok(()) } else { Err(env.daemon_log()) }
+        });
+    }
 }
