@@ -6,7 +6,7 @@
 case "$CARGO_CRATE_NAME" in
     # Optimising the other crates costs more build time than a run of a few minutes saves.
     api_values | cel | checked_json | node_api | oci) opt_level=1 ;;
-    apimachinery | atproto | backup | fuzz | images | ingress_relay | market_protocol | remote_disks) opt_level=0 ;;
+    apimachinery | atproto | backup | cultmesh | fuzz | images | ingress_relay | market_protocol | remote_disks) opt_level=0 ;;
     *) exec "$@" ;;
 esac
 

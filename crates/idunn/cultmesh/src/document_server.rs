@@ -76,6 +76,13 @@ impl DocumentServer {
         }
     }
 
+    /// Whether a client has a subscription, and therefore needs [`publish`](Self::publish).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_subscriptions(&self) -> bool {
+        self.subscriptions.values().any(|subscriptions| !subscriptions.is_empty())
+    }
+
     fn handle(&mut self, catalog: &mut impl Catalog, peer: Peer, bytes: &[u8]) -> Result<(), String> {
         match Message::decode(bytes).map_err(|error| error.to_string())? {
             Message::Request(_) | Message::Subscribe { .. } if bytes.len() > MAX_REQUEST_BYTES => {

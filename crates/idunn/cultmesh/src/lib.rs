@@ -10,6 +10,9 @@
 
 mod client;
 mod document_server;
+#[doc(hidden)]
+pub mod fuzzing;
+mod inbox;
 mod listener;
 mod message;
 mod packet;

@@ -4,6 +4,7 @@
 //! no session, and each of its packets gets at most one reply, which is no longer than that packet.
 
 use crate::Error;
+use crate::inbox::Inbox;
 use crate::packet::{Kind, Packet};
 use crate::session::{Session, TIMEOUT, random_sequence};
 use std::cmp::Reverse;
@@ -13,6 +14,7 @@ use std::time::Instant;
 
 pub(crate) const MAX_SESSIONS: usize = 128;
 pub(crate) const MAX_HANDSHAKES: usize = 1024;
+pub(crate) const MAX_HANDSHAKES_PER_HOST: usize = 256;
 
 /// Identifies one session of a server. A client that connects again is another peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -53,13 +55,21 @@ pub(crate) struct Listener {
     /// Unverified peers and the time of their `Connect`, oldest first.
     handshakes: VecDeque<(Peer, Instant)>,
     sessions: HashMap<Key, (Peer, Session)>,
-    events: VecDeque<Event>,
+    inbox: Inbox,
     outgoing: Vec<(SocketAddr, Packet)>,
 }
 
 impl Listener {
     pub(crate) fn next_event(&mut self) -> Option<Event> {
-        self.events.pop_front()
+        self.inbox.next_closed().or_else(|| self.inbox.next_message())
+    }
+
+    pub(crate) fn next_closed(&mut self) -> Option<Event> {
+        self.inbox.next_closed()
+    }
+
+    pub(crate) fn has_messages(&self) -> bool {
+        self.inbox.has_messages()
     }
 
     pub(crate) fn peers(&self) -> impl Iterator<Item = Peer> {
@@ -83,8 +93,12 @@ impl Listener {
             return;
         };
         let peer = *peer;
+        if packet.kind == Kind::Data && self.inbox.is_full(peer) {
+            // The peer resends the packet.
+            return;
+        }
         match session.receive(packet, now) {
-            Ok(messages) => self.events.extend(messages.into_iter().map(|message| Event::Message(peer, message))),
+            Ok(messages) => messages.into_iter().for_each(|message| self.inbox.push(peer, message)),
             Err(Error::Closed) => self.remove(peer),
             Err(_) => self.close(peer, None),
         }
@@ -102,14 +116,25 @@ impl Listener {
         if let Some((peer, _)) = self.handshakes.iter().find(|(peer, _)| is_repeated(peer)) {
             accept.sequence = peer.accept_sequence;
         } else {
-            if self.handshakes.len() == MAX_HANDSHAKES {
-                self.handshakes.pop_front();
-            }
+            self.limit_handshakes(address.ip());
             let peer =
                 Peer { address, connection_id, connect_sequence: connect.sequence, accept_sequence: accept.sequence };
             self.handshakes.push_back((peer, now));
         }
         self.outgoing.push((address, accept));
+    }
+
+    /// Makes room for a handshake. A host at its limit displaces only its own.
+    fn limit_handshakes(&mut self, host: IpAddr) {
+        let is_from_host = |(peer, _): &(Peer, Instant)| peer.address.ip() == host;
+        let host_count = self.handshakes.iter().filter(|handshake| is_from_host(handshake)).count();
+        if host_count >= MAX_HANDSHAKES_PER_HOST
+            && let Some(oldest) = self.handshakes.iter().position(is_from_host)
+        {
+            self.handshakes.remove(oldest);
+        } else if self.handshakes.len() == MAX_HANDSHAKES {
+            self.handshakes.pop_front();
+        }
     }
 
     fn establish(&mut self, peer: Peer, now: Instant) {
@@ -148,6 +173,7 @@ impl Listener {
 
     /// Ends a session without acknowledging anything more. `last_message` is sent once, in one packet.
     pub(crate) fn close(&mut self, peer: Peer, last_message: Option<Vec<u8>>) {
+        self.inbox.discard(peer);
         if !self.peers().any(|current| current == peer) {
             return;
         }
@@ -155,13 +181,12 @@ impl Listener {
             self.outgoing.push((peer.address, Packet { payload, ..Packet::new(Kind::Data, peer.connection_id) }));
         }
         self.outgoing.push((peer.address, Packet::new(Kind::Disconnect, peer.connection_id)));
-        self.events.retain(|event| !matches!(event, Event::Message(sender, _) if *sender == peer));
         self.remove(peer);
     }
 
     fn remove(&mut self, peer: Peer) {
         self.sessions.remove(&peer.key());
-        self.events.push_back(Event::Closed(peer));
+        self.inbox.close(peer);
     }
 
     /// Expires handshakes and sessions, and returns the packets that are due.
@@ -171,7 +196,13 @@ impl Listener {
         }
         let mut expired = Vec::new();
         for (peer, session) in self.sessions.values_mut() {
-            match session.transmit(now) {
+            // An acknowledgement tells the peer that its message was handled and not rejected.
+            let result = if self.inbox.has_messages_from(*peer) {
+                session.transmit_without_acks(now)
+            } else {
+                session.transmit(now)
+            };
+            match result {
                 Ok(packets) => self.outgoing.extend(packets.into_iter().map(|packet| (peer.address, packet))),
                 Err(_) => expired.push(*peer),
             }

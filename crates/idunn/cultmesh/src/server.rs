@@ -26,24 +26,36 @@ impl Server {
 
     /// Sends and receives packets until an event occurs. Returns `None` after `timeout`.
     ///
-    /// A later call acknowledges the returned message, unless you [`reject`](Self::reject) it first.
+    /// Clients take turns, first by IP address and then by session. A later call acknowledges the returned message, unless
+    /// you [`reject`](Self::reject) it first.
     ///
     /// # Errors
     /// If the socket cannot be read. A client cannot cause an error.
     pub fn poll(&mut self, timeout: Duration) -> io::Result<Option<Event>> {
         let deadline = Instant::now() + timeout;
-        let mut event = self.listener.next_event();
-        while event.is_none() {
+        if let Some(event) = self.listener.next_closed() {
+            return Ok(Some(event));
+        }
+        loop {
             self.transmit();
-            if let Some((address, packet)) = socket::receive(&self.socket, deadline)? {
+            if !self.listener.has_messages()
+                && let Some((address, packet)) = socket::receive(&self.socket, deadline)?
+            {
                 self.listener.receive(address, packet, Instant::now());
             }
-            event = self.listener.next_event();
-            if Instant::now() >= deadline {
-                break;
+            // The caller may take long over a message, so other clients must not wait behind a burst in the socket.
+            if self.listener.has_messages() {
+                let listener = &mut self.listener;
+                socket::receive_waiting(&self.socket, |address, packet| {
+                    listener.receive(address, packet, Instant::now());
+                })?;
+                self.transmit();
+            }
+            let event = self.listener.next_event();
+            if event.is_some() || Instant::now() >= deadline {
+                return Ok(event);
             }
         }
-        Ok(event)
     }
 
     /// Queues an encoded message, which [`poll`](Self::poll) then delivers.

@@ -74,6 +74,16 @@ impl Session {
 
     /// Returns the packets that are due.
     pub(crate) fn transmit(&mut self, now: Instant) -> Result<Vec<Packet>, Error> {
+        let mut packets = self.transmit_without_acks(now)?;
+        for packet in &mut packets {
+            self.receiver.add_ack(packet);
+        }
+        packets.extend(self.receiver.take_acks(self.connection_id));
+        Ok(packets)
+    }
+
+    /// Like [`Self::transmit`], but leaves the acknowledgements for a later call.
+    pub(crate) fn transmit_without_acks(&mut self, now: Instant) -> Result<Vec<Packet>, Error> {
         let waits = [Some(self.last_received), self.sender.waiting_since(), self.receiver.waiting_since()];
         if waits.into_iter().flatten().any(|since| now - since >= TIMEOUT) {
             return Err(Error::TimedOut);
@@ -86,10 +96,6 @@ impl Session {
             self.last_ping = now;
             packets.push(Packet::new(Kind::Ping, self.connection_id));
         }
-        for packet in &mut packets {
-            self.receiver.add_ack(packet);
-        }
-        packets.extend(self.receiver.take_acks(self.connection_id));
         Ok(packets)
     }
 }

@@ -1,11 +1,12 @@
 //! Tests of the packets, messages and state machines, with a simulated clock and network.
 
-use crate::listener::{Listener, MAX_HANDSHAKES, MAX_SESSIONS};
+use crate::inbox::MAX_QUEUED_MESSAGES;
+use crate::listener::{Listener, MAX_HANDSHAKES, MAX_HANDSHAKES_PER_HOST, MAX_SESSIONS};
 use crate::message::Message;
 use crate::packet::{Fragment, Kind, Packet};
 use crate::session::{RESEND_INTERVAL, Session, TIMEOUT};
-use crate::{Error, Event, MAX_MESSAGE_BYTES};
-use std::net::SocketAddr;
+use crate::{Error, Event, MAX_MESSAGE_BYTES, Server};
+use std::net::{SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
 const ID: u32 = 7;
@@ -213,7 +214,8 @@ fn sessions_and_handshakes_are_bounded_and_one_host_cannot_exclude_another() {
     let now = start + RESEND_INTERVAL;
     let evicted = start_handshake(&mut listener, address(3, 1), 1, now);
     for port in 0..MAX_HANDSHAKES {
-        start_handshake(&mut listener, address(4, port), 1, now);
+        let host = 4 + (port / MAX_HANDSHAKES_PER_HOST) as u8;
+        start_handshake(&mut listener, address(host, port), 1, now);
     }
     listener.receive(address(3, 1), evicted, now);
     assert_eq!(listener.peers().count(), 1);
@@ -224,4 +226,85 @@ fn sessions_and_handshakes_are_bounded_and_one_host_cannot_exclude_another() {
     assert!(listener.peers().any(|peer| peer.address() == address(1, 1)));
     listener.transmit(now + TIMEOUT);
     assert_eq!(listener.peers().count(), 0);
+}
+
+#[test]
+fn one_host_cannot_displace_the_handshake_of_another() {
+    let now = Instant::now();
+    let mut listener = Listener::default();
+    let ack = start_handshake(&mut listener, address(1, 1), 1, now);
+    for port in 0..=MAX_HANDSHAKES {
+        start_handshake(&mut listener, address(2, port), 1, now);
+    }
+    listener.receive(address(1, 1), ack, now);
+    assert_eq!(listener.peers().count(), 1);
+}
+
+#[test]
+fn hosts_and_their_sessions_take_turns() {
+    let now = Instant::now();
+    let mut listener = Listener::default();
+    let clients = [address(1, 1), address(1, 2), address(2, 1)];
+    for client in clients {
+        connect(&mut listener, client, now);
+        for sequence in (3..600).chain([2]) {
+            listener.receive(client, data(sequence, b"request"), now);
+        }
+    }
+    for index in [0, 2, 1, 2, 0, 2] {
+        assert!(matches!(listener.next_event(), Some(Event::Message(peer, _)) if peer.address() == clients[index]));
+    }
+}
+
+#[test]
+fn a_sessions_queue_is_bounded_and_acknowledged_only_once_it_is_handled() {
+    let now = Instant::now();
+    let client = address(1, 1);
+    let mut listener = Listener::default();
+    connect(&mut listener, client, now);
+    for sequence in 2..600 {
+        listener.receive(client, data(sequence, b"request"), now);
+    }
+    for _ in 0..MAX_QUEUED_MESSAGES {
+        assert!(listener.transmit(now).iter().all(|(_, packet)| packet.ack == 0));
+        let Some(Event::Message(peer, _)) = listener.next_event() else { panic!("a message is missing") };
+        listener.send(peer, b"response").unwrap();
+    }
+    assert_eq!(listener.next_event(), None);
+    let last = 1 + MAX_QUEUED_MESSAGES as u32;
+    assert_eq!(listener.transmit(now).iter().map(|(_, packet)| packet.ack).max(), Some(last));
+
+    // A message that is followed by a disconnect still arrives.
+    listener.receive(client, data(last + 1, b"resent"), now);
+    listener.receive(client, Packet::new(Kind::Disconnect, ID), now);
+    assert!(matches!(listener.next_event(), Some(Event::Message(_, message)) if message == b"resent"));
+    assert!(matches!(listener.next_event(), Some(Event::Closed(_))));
+}
+
+#[test]
+fn a_server_answers_other_clients_during_a_burst() {
+    let bind = || UdpSocket::bind("127.0.0.1:0").unwrap();
+    let socket = bind();
+    let server_address = socket.local_addr().unwrap();
+    let mut server = Server::new(socket);
+    let mut open = || {
+        let client = bind();
+        client.connect(server_address).unwrap();
+        client.set_read_timeout(Some(TIMEOUT)).unwrap();
+        client.send(&Packet::reliable(Kind::Connect, ID, 1).encode()).unwrap();
+        for _ in 0..2 {
+            assert_eq!(server.poll(RESEND_INTERVAL).unwrap(), None);
+        }
+        let mut buffer = [0; 100];
+        let length = client.recv(&mut buffer).unwrap();
+        (client, Packet::decode(&buffer[..length]).unwrap().sequence)
+    };
+    let (busy, busy_ack) = open();
+    let (other, other_ack) = open();
+    for sequence in (3..50).chain([2]) {
+        busy.send(&Packet { ack: busy_ack, ..data(sequence, b"burst") }.encode()).unwrap();
+    }
+    other.send(&Packet { ack: other_ack, ..data(2, b"other") }.encode()).unwrap();
+    let is_other = |event: Option<Event>| matches!(event, Some(Event::Message(_, message)) if message == b"other");
+    assert!((0..10).any(|_| is_other(server.poll(TIMEOUT).unwrap())));
 }

@@ -11,6 +11,7 @@ mod market;
 mod nbd;
 mod relay;
 mod requests;
+mod rudp;
 mod tunnel;
 
 use tempfile::TempDir;
@@ -58,6 +59,7 @@ targets! {
     paths: || text_seeds(include_str!("../seeds/paths.txt")), requests::paths;
     protobuf: requests::protobuf_seeds, requests::protobuf;
     relay: || text_seeds(include_str!("../seeds/relay.txt")), relay::run;
+    rudp: rudp::seeds, rudp::run;
     selectors: || text_seeds(include_str!("../seeds/selectors.txt")), requests::selectors;
     tunnel: tunnel::seeds, tunnel::run;
     yaml: || text_seeds(include_str!("../seeds/yaml.txt")), requests::yaml;

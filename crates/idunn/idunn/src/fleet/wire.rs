@@ -22,10 +22,13 @@ pub(crate) fn respond(fleet: Fleet, request: &[u8], key: &SigningKey) -> Result<
 /// Returns the documents of the response to `request`.
 pub(super) fn select(mut fleet: Fleet, request: &Request, key: &SigningKey) -> Result<Vec<snapshot::Document>> {
     fleet.documents.retain(|document| request.selects(&document.schema, &document.key));
-    // A seal on a partial response would let an intermediary hide documents by adding a filter.
-    let is_partial = request.schema_ids.is_some() || request.record_keys.is_some();
-    let documents = if is_partial { fleet.documents } else { fleet.seal(&request.message_id, key)? };
+    let documents = if is_partial(request) { fleet.documents } else { fleet.seal(&request.message_id, key)? };
     Ok(documents.into_iter().map(encode).collect())
+}
+
+/// Returns whether a request has a filter. A seal on its response would let an intermediary hide documents by adding one.
+pub(super) fn is_partial(request: &Request) -> bool {
+    request.schema_ids.is_some() || request.record_keys.is_some()
 }
 
 pub(super) fn encode(Document { schema, key, payload }: Document) -> snapshot::Document {
