@@ -12,6 +12,7 @@ mod backups;
 mod claims;
 mod cultlib;
 mod delegation;
+mod disk_space;
 mod drivers;
 mod effects;
 mod failpoints;
@@ -172,6 +173,8 @@ pub fn serve(options: Options) -> Result<Infallible, ServeError> {
         }
         Err(error) => tracing::warn!("the users in `deploy.users` cannot reach the daemon: {error}"),
     }
+    let disk_daemon = daemon.clone();
+    std::thread::spawn(move || disk_space::run(&disk_daemon));
     let monitor_daemon = daemon.clone();
     std::thread::spawn(move || monitor::run(&monitor_daemon));
     tracing::info!(state = %state_dir.display(), "serving");

@@ -14,7 +14,7 @@ use crate::fleet::claims::check_unclaimed;
 use crate::release::instance::new_request_id;
 use crate::state::database;
 use crate::state::restore_point::{Records, Request, RestorePoint};
-use crate::state::snapshots::{Kind, Snapshots, Source};
+use crate::state::snapshots::{Demand, Kind, Snapshots, Source};
 use crate::workload::Observed;
 use idunn_promotion::{Operation, Phase, TargetState};
 use idunn_runtime::{Digest, Name};
@@ -138,7 +138,13 @@ fn perform_while_down(ctx: &Context, built: &BuiltRelease, request: &Request) ->
         let kind = if matches!(request, Request::Backup) { Kind::Backup } else { Kind::Replaced };
         snapshots.finish(mirror, &id, kind, Some(built))
     };
-    take_snapshot().inspect_err(|_| drop(snapshots.abandon(&id)))?;
+    let restored = request.restored_files();
+    let mut in_use = vec![snapshots.directory(&id)];
+    in_use.extend(restored.clone());
+    let mut demand =
+        Demand { copies: 1, in_progress: vec![snapshots.partial_files(&id)], restored, in_use, may_reclaim: true };
+    let report = |deleted: &Name| eprintln!("warning: the disk was too full, so the snapshot {deleted} was deleted");
+    snapshots.with_room(&demand, report, take_snapshot).inspect_err(|_| drop(snapshots.abandon(&id)))?;
     if let Request::Restore(files) = request {
         let source = Source::open(files)?;
         let dump = if dumps_database { source.dump } else { None };
@@ -152,7 +158,9 @@ fn perform_while_down(ctx: &Context, built: &BuiltRelease, request: &Request) ->
             database_release: dump.as_ref().map(|_| built.release),
         })?;
         let load_database = || dump.map_or(Ok(()), |dump| database::load(&ctx.drivers, built, &dump));
-        if let Err(error) = snapshots.replace_state(files).and_then(|()| load_database()) {
+        demand.copies = 0;
+        let replaced = snapshots.with_room(&demand, report, || snapshots.replace_state(files));
+        if let Err(error) = replaced.and_then(|()| load_database()) {
             records.restore(&ctx.drivers, &ctx.release_store)?;
             return Err(error.into());
         }

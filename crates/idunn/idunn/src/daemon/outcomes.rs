@@ -54,6 +54,7 @@ impl Daemon {
             self.close_incidents(target, |cause| match cause {
                 Cause::Backup => settings.schedule.is_none(),
                 Cause::BackupCommand => settings.command.is_empty(),
+                Cause::Disk => false,
                 Cause::Database | Cause::Task(_) | Cause::Reads | Cause::Writes => true,
             })?;
         } else if state.serving().is_some()

@@ -8,7 +8,7 @@ use super::signal::Signal;
 use crate::build::BuiltRelease;
 use crate::config::binding::SnapshotPolicy;
 use crate::state::restore_point::{Records, Request, RestorePoint};
-use crate::state::snapshots::{Kind, Snapshots, Source, check_restorable, must_be_down};
+use crate::state::snapshots::{Demand, Kind, Snapshots, Source, check_restorable, must_be_down};
 use crate::state::{Mirror, access, database};
 use crate::system::command::CancelToken;
 use crate::workload::Observed;
@@ -16,7 +16,7 @@ use crate::workload::supervisor::StateCopy;
 use idunn_promotion::handover::{Action, Handover, Snapshot};
 use idunn_promotion::restore::Purpose;
 use idunn_promotion::{Operation, Phase, TargetState, Transaction};
-use idunn_runtime::Digest;
+use idunn_runtime::{Digest, Name};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -270,7 +270,7 @@ impl Daemon {
             }
         }
         let snapshots = Snapshots::of(built.plan.binding());
-        let copy = || -> Result<_, BoxError> {
+        let copy = || -> io::Result<_> {
             let (mut mirror, mut result) = (snapshots.begin(&tx.id)?.cancelled_by(cancel.clone()), StateCopy::Changing);
             for _ in 0..MAX_COPY_PASSES {
                 if !mirror.update()? {
@@ -282,38 +282,40 @@ impl Daemon {
             self.fill_trial(&built, &snapshots, tx, cancel)?;
             Ok((mirror, result))
         };
-        // The copies may have filled the disk. If they cannot be deleted now, `tidy` tries again.
-        let is_full = |error: &BoxError| {
-            error.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == io::ErrorKind::StorageFull)
-        };
-        let has_trial_copy = snapshots.trial(&tx.instance).is_dir();
-        let in_progress = [snapshots.partial_files(&tx.id), snapshots.trial(&tx.instance)];
-        let measure = || snapshots.space(1 + u64::from(has_trial_copy), &in_progress);
-        let mut result = copy();
-        // A restart or a rollback continues without a snapshot, and must not delete the one from before a migration.
-        if result.as_ref().is_err_and(is_full)
-            && self.requires_snapshot(state, tx)?
-            // Deleting a snapshot that shares its blocks frees little space.
-            && !matches!(snapshots.uses_reflinks(), Ok(true))
-            && let Ok(space) = measure()
-            && space.is_enough()
-        {
-            let deleted = snapshots.reclaim(&space)?;
-            if !deleted.is_empty() {
-                tracing::warn!(target = %state.target, "deleted the snapshots {deleted:?} for their space");
-                Records::of(&self.options.paths, &state.target).set_reclaimed_snapshots(&tx.id, &deleted)?;
-            }
-            result = copy();
+        let mut demand = self.demand(state, tx, &snapshots)?;
+        if snapshots.trial(&tx.instance).is_dir() {
+            demand.copies += 1;
         }
-        if result.as_ref().is_err_and(is_full)
-            && let Ok(space) = measure()
-        {
-            result = Err(format!("the disk is too full: {space}").into());
-        }
-        result.inspect_err(|_| {
+        let result = snapshots.with_room(&demand, |deleted| self.report_reclaimed(state, tx, deleted), copy);
+        if result.is_err() {
+            // The copies may have filled the disk. If they cannot be deleted now, `tidy` tries again.
             let _ = snapshots.abandon(&tx.id);
             let _ = crate::release::remove(&snapshots.trial(&tx.instance));
+        }
+        Ok(result?)
+    }
+
+    /// Describes the space for a deployment's snapshot, and for its restore if it is one.
+    fn demand(&self, state: &TargetState, tx: &Transaction, snapshots: &Snapshots) -> Result<Demand, BoxError> {
+        let records = Records::of(&self.options.paths, &state.target);
+        let request = records.request(&tx.id)?;
+        let mut in_use = records.snapshots_in_use(state)?;
+        in_use.push(snapshots.directory(&tx.id));
+        Ok(Demand {
+            copies: 1,
+            in_progress: vec![snapshots.partial_files(&tx.id), snapshots.trial(&tx.instance)],
+            restored: request.as_ref().and_then(Request::restored_files),
+            in_use,
+            // A restart or a rollback continues without a snapshot, and must not delete the one from before a migration.
+            may_reclaim: request.is_some() || self.requires_snapshot(state, tx)?,
         })
+    }
+
+    fn report_reclaimed(&self, state: &TargetState, tx: &Transaction, snapshot: &Name) {
+        tracing::warn!(target = %state.target, "deleted the snapshot {snapshot} for its space");
+        if let Err(error) = Records::of(&self.options.paths, &state.target).add_reclaimed_snapshot(&tx.id, snapshot) {
+            tracing::warn!(target = %state.target, "cannot record the deleted snapshot: {error}");
+        }
     }
 
     fn fill_trial(
@@ -322,11 +324,12 @@ impl Daemon {
         snapshots: &Snapshots,
         tx: &Transaction,
         cancel: &CancelToken,
-    ) -> Result<(), BoxError> {
+    ) -> io::Result<()> {
         let trial = snapshots.trial(&tx.instance);
         if trial.try_exists()? {
             Mirror::new(&snapshots.partial_files(&tx.id), &trial).cancelled_by(cancel.clone()).update()?;
-            if let Observed::Running(process) = self.drivers.workload(built.plan.binding())?.observe(&tx.instance)? {
+            let driver = self.drivers.workload(built.plan.binding()).map_err(io::Error::other)?;
+            if let Observed::Running(process) = driver.observe(&tx.instance).map_err(io::Error::other)? {
                 access::transfer(&trial, process.uid)?;
             }
         }
@@ -334,7 +337,7 @@ impl Daemon {
     }
 
     /// Completes the snapshot, sets the restore point and performs a requested restore. Resumes an interrupted call.
-    fn take_snapshot(&self, state: &TargetState, tx: &Transaction, mirror: Option<Mirror>) -> Result<(), BoxError> {
+    fn take_snapshot(&self, state: &TargetState, tx: &Transaction, mut mirror: Option<Mirror>) -> Result<(), BoxError> {
         let (built, records) = (self.release_of(state, &tx.instance)?, Records::of(&self.options.paths, &state.target));
         let (snapshots, request) = (Snapshots::of(built.plan.binding()), records.request(&tx.id)?);
         let current = state
@@ -345,22 +348,29 @@ impl Daemon {
         let restoring_from = if request.is_some() { current.as_ref() } else { None };
         let database_release =
             [&built].into_iter().chain(restoring_from).find(|built| built.plan.recipe().database_commands().is_some());
+        // The trial run's copy is complete, and its space is not available.
+        let mut demand = self.demand(state, tx, &snapshots)?;
+        demand.in_progress = vec![snapshots.partial_files(&tx.id)];
+        demand.in_use.push(snapshots.trial(&tx.instance));
+        let report = |deleted: &Name| self.report_reclaimed(state, tx, deleted);
         if !snapshots.files(&tx.id).try_exists()? {
             let kind = match request {
                 None => Kind::Deployment,
                 Some(Request::Backup) => Kind::Backup,
                 Some(Request::Restore(_)) => Kind::Replaced,
             };
-            let mirror = mirror.map_or_else(|| snapshots.begin(&tx.id), Ok)?;
             let changes_commit =
                 current.as_ref().is_some_and(|current| current.commit().revision != built.commit().revision);
-            if changes_commit && tx.kind != Operation::Rollback {
-                snapshots.mark_upgrade(&tx.id)?;
-            }
-            if let Some(built) = database_release {
-                database::dump(&self.drivers, built, &snapshots.partial_dump(&tx.id))?;
-            }
-            snapshots.finish(mirror, &tx.id, kind, current.as_deref())?;
+            snapshots.with_room(&demand, report, || {
+                let mirror = mirror.take().map_or_else(|| snapshots.begin(&tx.id), Ok)?;
+                if changes_commit && tx.kind != Operation::Rollback {
+                    snapshots.mark_upgrade(&tx.id)?;
+                }
+                if let Some(built) = database_release {
+                    database::dump(&self.drivers, built, &snapshots.partial_dump(&tx.id))?;
+                }
+                snapshots.finish(mirror, &tx.id, kind, current.as_deref())
+            })?;
             super::failpoints::crash_point("snapshot");
         }
         let purpose = request.as_ref().map_or(Purpose::Deployment, Request::purpose);
@@ -376,7 +386,8 @@ impl Daemon {
         if let Some(Request::Restore(files)) = &request {
             dump = Source::open(files)?.dump;
             records.set_restore_point(&point(false))?;
-            snapshots.replace_state(files)?;
+            demand.copies = 0;
+            snapshots.with_room(&demand, report, || snapshots.replace_state(files))?;
             super::failpoints::crash_point("replaced");
         }
         if let Some((dump, built)) = dump.zip(database_release) {

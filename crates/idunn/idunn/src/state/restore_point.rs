@@ -9,6 +9,7 @@ use crate::daemon::Drivers;
 use crate::store::ReleaseStore;
 use crate::system::paths::Paths;
 use crate::util::atomic_file::replace_file;
+use idunn_promotion::TargetState;
 use idunn_promotion::restore::Purpose;
 use idunn_runtime::{Digest, Name};
 use serde::de::DeserializeOwned;
@@ -67,6 +68,14 @@ pub(crate) enum Request {
 }
 
 impl Request {
+    /// Returns the files of a restore.
+    pub(crate) fn restored_files(&self) -> Option<PathBuf> {
+        match self {
+            Self::Backup => None,
+            Self::Restore(files) => Some(files.clone()),
+        }
+    }
+
     pub(crate) fn purpose(&self) -> Purpose {
         match self {
             Self::Backup => Purpose::Backup,
@@ -197,8 +206,21 @@ impl Records {
         (deployment == *id).then_some(snapshots)
     }
 
-    pub(crate) fn set_reclaimed_snapshots(&self, id: &Name, snapshots: &[Name]) -> io::Result<()> {
+    pub(crate) fn add_reclaimed_snapshot(&self, id: &Name, snapshot: &Name) -> io::Result<()> {
+        let mut snapshots = self.reclaimed_snapshots(id).unwrap_or_default();
+        snapshots.push(snapshot.clone());
         self.write(RECLAIMED_FILE, &(id, snapshots))
+    }
+
+    /// Returns the files that an undo or an unfinished restore will read.
+    pub(crate) fn snapshots_in_use(&self, state: &TargetState) -> io::Result<Vec<PathBuf>> {
+        let mut paths = Vec::from_iter(self.restore_point()?.map(|point| point.snapshot));
+        for id in state.deployment.iter().map(|tx| &tx.id).chain(state.queue.iter().map(|request| &request.id)) {
+            if let Some(Request::Restore(files)) = self.request(id)? {
+                paths.push(files);
+            }
+        }
+        Ok(paths)
     }
 
     pub(crate) fn copied_backup(&self) -> io::Result<Option<Name>> {

@@ -6,6 +6,8 @@
 
 mod space;
 
+pub(crate) use space::{Demand, Sizes};
+
 use super::Mirror;
 use super::migration::GenerationMarker;
 use super::mirror::open_directory;
@@ -98,6 +100,7 @@ impl Source {
 /// The snapshots of one state directory.
 #[derive(Clone, Debug)]
 pub(crate) struct Snapshots {
+    target: Name,
     root: PathBuf,
     state_root: PathBuf,
     /// Whether the operator chose `root`.
@@ -107,6 +110,7 @@ pub(crate) struct Snapshots {
 impl Snapshots {
     pub(crate) fn of(binding: &Document<Binding>) -> Self {
         Self {
+            target: binding.target.clone(),
             root: binding.snapshot_root(),
             state_root: binding.state_root().as_path().to_owned(),
             is_configured: binding.backup().directory.is_some(),

@@ -23,6 +23,8 @@ pub(crate) enum Cause {
     Reads,
     /// The responses to requests that write.
     Writes,
+    /// The disk of the state, which is nearly full.
+    Disk,
 }
 
 /// A stored incident. In JSON it has the fields of an [`super::IncidentRecord`], and its text.

@@ -5,6 +5,7 @@
 use crate::app::{BINDING, PYTHON_APP, RECIPE, SNAPSHOT_SETTING};
 use crate::programs::assert_consecutive;
 use crate::test_env::TestEnv;
+use crate::undo::Volume;
 use serde_json::Value;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -104,8 +105,77 @@ fn a_native_service_is_backed_up_and_restored() {
     env.assert_fails_with(&["run", "ledger", "--", "true"], "only a `[program]`");
 }
 
+/// Deploys two commits on a volume of 10 MiB. Three copies of the state fit on it, and four do not.
+fn deploy_on_small_volume(env: &TestEnv) -> Option<Volume> {
+    let volume = Volume::mount(env.path("volume"))?;
+    env.init(&[]);
+    env.edit(BINDING, "srv/app/state", "volume/state");
+    env.append(BINDING, "backup.retain_deployments = 1");
+    env.first_deployment();
+    env.run_ok(&["run", "app", "--", "sh", "-c", "head -c 3000000 /dev/urandom >archive"]);
+    env.commit_notes("two");
+    env.deploy_app();
+    eventually_blocking("all but one snapshot to be deleted", || {
+        let count = fs::read_dir(env.path("volume/state.snapshots")).unwrap().count();
+        if count == 1 { Ok(()) } else { Err(count) }
+    });
+    Some(volume)
+}
+
+#[test]
+fn a_growing_state_displaces_snapshots_and_then_opens_an_incident() {
+    let env = TestEnv::with_files(&[("app.py", PYTHON_APP)]);
+    let Some(_volume) = deploy_on_small_volume(&env) else { return };
+    env.start_daemon_with_fast_monitor();
+    env.run_ok(&["backup", "app"]);
+    fs::write(env.path("volume/state/first"), vec![1; 600_000]).unwrap();
+    eventually_blocking("the snapshot to be deleted", || {
+        let count = fs::read_dir(env.path("volume/state.snapshots")).unwrap().count();
+        if count == 1 { Ok(()) } else { Err(env.daemon_log()) }
+    });
+    assert_eq!(env.snapshots("backup").len(), 1);
+    env.assert_succeeds_with(&["incidents"], "No open incidents");
+
+    fs::write(env.path("volume/state/second"), vec![1; 3_500_000]).unwrap();
+    env.wait_for_output(&["incidents"], "the disk with the state of app");
+    fs::remove_file(env.path("volume/state/second")).unwrap();
+    env.wait_for_output(&["incidents"], "No open incidents");
+    assert_eq!(env.snapshots("backup").len(), 1);
+}
+
+#[test]
+fn a_restore_deletes_a_deployments_snapshot_for_room_but_not_its_source() {
+    let env = TestEnv::with_files(&[("app.py", PYTHON_APP)]);
+    let Some(_volume) = deploy_on_small_volume(&env) else { return };
+    env.run_ok(&["backup", "app"]);
+    let snapshot = env.snapshots("deployment").remove(0);
+    let backup = env.snapshots("backup").remove(0);
+    env.assert_fails_with(&["restore", "app", &snapshot], &format!("idunn backup app --delete {backup}"));
+    assert_eq!(env.write(), "1");
+    env.assert_succeeds_with(&["restore", "app", &backup], &format!("were deleted: {snapshot}"));
+    assert_eq!(env.write(), "1");
+}
+
 mod long {
     use super::*;
+
+    #[test]
+    fn a_backup_deletes_a_deployments_snapshot_for_room() {
+        for is_down in [false, true] {
+            let env = TestEnv::with_files(&[("app.py", PYTHON_APP)]);
+            let Some(_volume) = deploy_on_small_volume(&env) else { return };
+            let snapshot = env.snapshots("deployment").remove(0);
+            if is_down {
+                env.run_ok(&["down", "app"]);
+                env.wait_idle("app");
+            }
+            env.run_ok(&["backup", "app"]);
+            env.assert_succeeds_with(&["backup", "app"], &snapshot);
+            let backups = env.snapshots("backup");
+            env.assert_fails_with(&["restore", "app", &backups[0]], &format!("--delete {}", backups[1]));
+            assert_eq!((backups.len(), env.snapshots("deployment").len()), (2, 0));
+        }
+    }
 
     #[test]
     fn a_restore_keeps_the_state_that_it_replaces() {

@@ -9,11 +9,11 @@ use std::process::Command;
 use test_support::eventually_blocking;
 
 /// A file system of 10 MiB, which is unmounted on drop.
-struct Volume(PathBuf);
+pub(crate) struct Volume(PathBuf);
 
 impl Volume {
     /// Returns `None` without root.
-    fn mount(path: PathBuf) -> Option<Self> {
+    pub(crate) fn mount(path: PathBuf) -> Option<Self> {
         if !rustix::process::geteuid().is_root() {
             test_support::skip!("mounting needs root");
         }

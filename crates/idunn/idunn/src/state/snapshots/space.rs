@@ -1,17 +1,37 @@
-//! Estimates the disk space that a deployment's copies need, and frees it by deleting the snapshots of earlier
+//! Estimates the disk space that copies of the state need, and frees it by deleting the snapshots of earlier
 //! deployments. Backups and replaced states are never deleted for space.
 
-use super::{Kind, Snapshots};
+use super::{DUMP_FILE, Kind, Snapshots};
 use crate::system::disk::usable_bytes;
 use idunn_runtime::Name;
+use std::collections::HashMap;
 use std::fmt;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// The file systems on which copies share their blocks: Btrfs and XFS.
 const REFLINK_MAGICS: [u64; 2] = [0x9123_683E, 0x5846_5342];
 
-/// The space for one deployment, in bytes.
+/// The sizes of snapshots by their directory. A snapshot never changes, so it is measured once.
+pub(crate) type Sizes = HashMap<PathBuf, u64>;
+
+/// Describes an operation that needs disk space.
+#[derive(Debug, Default)]
+pub(crate) struct Demand {
+    /// The number of copies of the state that it makes.
+    pub(crate) copies: u64,
+    /// The directories that already hold a part of those copies.
+    pub(crate) in_progress: Vec<PathBuf>,
+    /// The files with which it replaces the state.
+    pub(crate) restored: Option<PathBuf>,
+    /// Paths in the snapshots that must stay.
+    pub(crate) in_use: Vec<PathBuf>,
+    /// Whether it may delete snapshots.
+    pub(crate) may_reclaim: bool,
+}
+
+/// The space for one operation, in bytes.
 #[derive(Debug)]
 pub(crate) struct Space {
     needed: u64,
@@ -20,14 +40,31 @@ pub(crate) struct Space {
     reclaimable: Vec<Reclaimable>,
     /// The space of backups and replaced states.
     retained: u64,
+    /// The command that deletes the snapshot that the operator can best do without.
+    delete_command: Option<String>,
 }
 
+/// The snapshot of a deployment, or a temporary directory.
 #[derive(Debug)]
-struct Reclaimable {
+pub(crate) struct Reclaimable {
     directory: PathBuf,
     /// `None` for a temporary directory.
-    snapshot: Option<Name>,
-    bytes: u64,
+    pub(crate) snapshot: Option<Name>,
+    pub(crate) bytes: u64,
+    /// The lowest is deleted first. It tells whether the snapshot precedes a new commit, and its time.
+    pub(crate) rank: (bool, u64),
+}
+
+impl Reclaimable {
+    pub(crate) fn is_among(&self, paths: &[PathBuf]) -> bool {
+        contains_any(&self.directory, paths)
+    }
+}
+
+/// Returns whether one of `paths`, which may be canonical, is in `directory`.
+fn contains_any(directory: &Path, paths: &[PathBuf]) -> bool {
+    let canonical = directory.canonicalize().unwrap_or_else(|_| directory.to_owned());
+    paths.iter().any(|path| path.starts_with(directory) || path.starts_with(&canonical))
 }
 
 impl Space {
@@ -55,57 +92,125 @@ impl fmt::Display for Space {
         write!(
             f,
             "the copies of the state need {} MiB, and {} MiB are free; snapshots of deployments use {} MiB, and backups \
-             and replaced states {} MiB, which `idunn backup TARGET --delete SNAPSHOT` or a lower \
-             `backup.retain_backups` frees",
+             and replaced states {} MiB; ",
             mebibytes(self.needed),
             self.free >> 20,
             mebibytes(self.reclaimable.iter().map(|entry| entry.bytes).sum()),
             mebibytes(self.retained)
-        )
+        )?;
+        match &self.delete_command {
+            Some(command) => write!(f, "run `{command}`, or enlarge the disk"),
+            None => write!(f, "enlarge the disk"),
+        }
     }
 }
 
 impl Snapshots {
-    /// Measures the space for `copies` of the state. The directories `in_progress` already hold a part of them.
-    pub(crate) fn space(&self, copies: u64, in_progress: &[PathBuf]) -> io::Result<Space> {
-        let mut free = usable_bytes(&self.root)?;
-        let mut reclaimable = Vec::new();
-        for directory in self.temporary_directories()? {
-            let bytes = disk_usage(&directory)?;
-            if in_progress.iter().any(|path| path.starts_with(&directory)) {
-                free += bytes;
-            } else {
-                reclaimable.push(Reclaimable { directory, snapshot: None, bytes });
+    /// Runs an idempotent operation. If the disk is full, deletes as little as makes it fit, and runs it again. Deletes
+    /// nothing if that is impossible. Passes each deleted snapshot to `report`.
+    pub(crate) fn with_room<T>(
+        &self,
+        demand: &Demand,
+        report: impl Fn(&Name),
+        mut operation: impl FnMut() -> io::Result<T>,
+    ) -> io::Result<T> {
+        let is_full = |error: &io::Error| error.kind() == io::ErrorKind::StorageFull;
+        let mut result = operation();
+        if result.as_ref().is_err_and(is_full)
+            && demand.may_reclaim
+            // Deleting a snapshot that shares its blocks frees little space.
+            && !matches!(self.uses_reflinks(), Ok(true))
+            && let Ok(space) = self.measure(demand)
+            && let Some(deletions) = space.select_deletions()
+        {
+            for entry in deletions {
+                self.delete(entry)?;
+                if let Some(id) = &entry.snapshot {
+                    report(id);
+                }
             }
+            result = operation();
         }
-        let mut snapshots = self.list()?;
-        // The state from before a new commit is deleted last.
-        snapshots.sort_by_cached_key(|snapshot| self.is_upgrade(&snapshot.id));
-        let mut retained = 0;
-        for snapshot in snapshots {
-            let directory = self.directory(&snapshot.id);
-            let bytes = disk_usage(&directory)?;
-            if snapshot.kind == Kind::Deployment {
-                reclaimable.push(Reclaimable { directory, snapshot: Some(snapshot.id), bytes });
-            } else {
-                retained += bytes;
-            }
+        if result.as_ref().is_err_and(is_full)
+            && let Ok(space) = self.measure(demand)
+            && space.needed > 0
+        {
+            return Err(io::Error::new(io::ErrorKind::StorageFull, format!("the disk is too full: {space}")));
         }
-        Ok(Space { needed: copies * disk_usage(&self.state_root)?, free, reclaimable, retained })
+        result
     }
 
-    /// Deletes as little as makes `space` enough, and nothing if that is impossible. Returns the deleted snapshots.
-    pub(crate) fn reclaim(&self, space: &Space) -> io::Result<Vec<Name>> {
-        let mut deleted = Vec::new();
-        for entry in space.select_deletions().unwrap_or_default() {
-            let directory = match &entry.snapshot {
-                Some(id) => self.unlist(id)?,
-                None => entry.directory.clone(),
-            };
-            crate::release::remove(&directory)?;
-            deleted.extend(entry.snapshot.clone());
+    /// Measures the space for `copies` of the state. The directories `in_progress` already hold a part of them.
+    pub(crate) fn space(&self, copies: u64, in_progress: &[PathBuf]) -> io::Result<Space> {
+        self.measure(&Demand { copies, in_progress: in_progress.to_vec(), ..Demand::default() })
+    }
+
+    fn measure(&self, demand: &Demand) -> io::Result<Space> {
+        let mut free = usable_bytes(&self.root)?;
+        let mut reclaimable = Vec::new();
+        for entry in self.reclaimable(&mut Sizes::new())? {
+            if entry.is_among(&demand.in_progress) {
+                free += entry.bytes;
+            } else if !entry.is_among(&demand.in_use) {
+                reclaimable.push(entry);
+            }
         }
-        Ok(deleted)
+
+        let mut snapshots = self.list()?;
+        let state_bytes = disk_usage(&self.state_root)?;
+        let mut needed = demand.copies * state_bytes;
+        // The next dump of an external database is assumed to be as large as the last.
+        if demand.copies > 0
+            && let Some(newest) = snapshots.last()
+        {
+            needed += self.directory(&newest.id).join(DUMP_FILE).metadata().map_or(0, |dump| dump.len());
+        }
+        if let Some(files) = &demand.restored
+            && self.is_on_device(self.state_root.metadata()?.dev())
+        {
+            needed += disk_usage(files)?.saturating_sub(state_bytes);
+        }
+
+        snapshots.retain(|snapshot| snapshot.kind != Kind::Deployment);
+        let mut retained = 0;
+        for snapshot in &snapshots {
+            retained += disk_usage(&self.directory(&snapshot.id))?;
+        }
+        snapshots.retain(|snapshot| !contains_any(&self.directory(&snapshot.id), &demand.in_use));
+        // A backup is suggested last.
+        snapshots.sort_by_key(|snapshot| snapshot.kind == Kind::Backup);
+        let oldest_reclaimable = reclaimable.iter().find_map(|entry| entry.snapshot.as_ref());
+        let suggestion = snapshots.first().map(|snapshot| &snapshot.id).or(oldest_reclaimable);
+        let delete_command = suggestion.map(|id| format!("idunn backup {} --delete {id}", self.target));
+        Ok(Space { needed, free, reclaimable, retained, delete_command })
+    }
+
+    /// Lists the temporary directories and the snapshots of deployments, in the order of deletion.
+    pub(crate) fn reclaimable(&self, sizes: &mut Sizes) -> io::Result<Vec<Reclaimable>> {
+        let mut entries = Vec::new();
+        for directory in self.temporary_directories()? {
+            entries.push(Reclaimable { bytes: disk_usage(&directory)?, directory, snapshot: None, rank: (false, 0) });
+        }
+        for snapshot in self.list()?.into_iter().filter(|snapshot| snapshot.kind == Kind::Deployment) {
+            let directory = self.directory(&snapshot.id);
+            let bytes = sizes.get(&directory).copied().map_or_else(|| disk_usage(&directory), Ok)?;
+            sizes.insert(directory.clone(), bytes);
+            let rank = (self.is_upgrade(&snapshot.id), snapshot.unix_millis);
+            entries.push(Reclaimable { directory, snapshot: Some(snapshot.id), bytes, rank });
+        }
+        entries.sort_by_key(|entry| entry.rank);
+        Ok(entries)
+    }
+
+    pub(crate) fn delete(&self, entry: &Reclaimable) -> io::Result<()> {
+        match &entry.snapshot {
+            Some(id) => crate::release::remove(&self.unlist(id)?),
+            None => crate::release::remove(&entry.directory),
+        }
+    }
+
+    pub(crate) fn is_on_device(&self, device: u64) -> bool {
+        self.root.metadata().is_ok_and(|metadata| metadata.dev() == device)
     }
 
     /// Returns whether copies share their blocks with the state, so that [`Self::space`] overestimates their need.
@@ -133,8 +238,9 @@ mod tests {
     #[test]
     fn deletes_as_little_as_possible_and_nothing_in_vain() {
         for (needed, expected) in [(10, Some(0)), (11, Some(1)), (15, Some(1)), (22, Some(2)), (23, None)] {
-            let entries = [5, 7].map(|bytes| Reclaimable { directory: PathBuf::new(), snapshot: None, bytes });
-            let space = Space { needed, free: 10, reclaimable: entries.into(), retained: 100 };
+            let entries =
+                [5, 7].map(|bytes| Reclaimable { directory: PathBuf::new(), snapshot: None, bytes, rank: (false, 0) });
+            let space = Space { needed, free: 10, reclaimable: entries.into(), retained: 100, delete_command: None };
             assert_eq!(space.select_deletions().map(<[_]>::len), expected, "{needed}");
         }
     }
