@@ -17,6 +17,6 @@ mod volume;
 
 pub use agent::{NodeOptions, run_node};
 pub use machine::MachineInfo;
-pub use pod::PodStart;
+pub use pod::{ImageResolver, PodStart};
 pub use simulator::{Options, Simulator};
 pub use volume::{OpenVolume, files_in_image};

@@ -5,7 +5,7 @@
 
 use crate::agent::{self, Boot};
 use crate::disks::Disks;
-use crate::pod::PodStart;
+use crate::pod::{ImageResolver, PodStart};
 use crate::power::{Power, State};
 use crate::volume::{OpenVolume, OpenVolumes};
 use compute_api::MachineId;
@@ -50,6 +50,7 @@ pub struct MachineInfo {
 pub(crate) struct Host {
     pub(crate) handshakes: Semaphore,
     pub(crate) pod_starts: Option<mpsc::UnboundedSender<PodStart>>,
+    pub(crate) image_resolver: OnceLock<ImageResolver>,
     pub(crate) unsupported: Mutex<BTreeSet<String>>,
     log: tracing::Dispatch,
 }
@@ -58,7 +59,7 @@ impl Host {
     pub(crate) fn new(pod_starts: Option<mpsc::UnboundedSender<PodStart>>) -> Arc<Self> {
         let handshakes = Semaphore::new(MAX_CONCURRENT_HANDSHAKES);
         let log = tracing::dispatcher::get_default(Clone::clone);
-        Arc::new(Self { handshakes, pod_starts, unsupported: Mutex::default(), log })
+        Arc::new(Self { handshakes, pod_starts, image_resolver: OnceLock::new(), unsupported: Mutex::default(), log })
     }
 
     /// Starts a thread that logs to the subscriber of the simulator's creator.

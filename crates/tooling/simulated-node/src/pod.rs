@@ -14,7 +14,10 @@ pub(crate) use status::keep_transition_times;
 
 use crate::agent::Node;
 use crate::agent::watch::{self, Change};
+use controller_runtime::Client;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use runtime::BoxError;
 use serde_json::Value;
 use std::collections::{BTreeMap, HashMap};
 use std::convert::Infallible;
@@ -23,6 +26,9 @@ use std::sync::Arc;
 use std::time::Instant;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
+
+/// Gets a node's client, its name and a Pod. Returns the `imageID` of the Pod's containers, or `None` for their `image`.
+pub type ImageResolver = fn(Client, String, Arc<Value>) -> BoxFuture<'static, Result<Option<String>, BoxError>>;
 
 /// The addresses of a node's Pods have the numbers from this one to 254.
 const FIRST_POD_ADDRESS: u8 = 2;

@@ -2,7 +2,7 @@
 
 use crate::control;
 use crate::machine::{Host, Machine, MachineInfo};
-use crate::pod::PodStart;
+use crate::pod::{ImageResolver, PodStart};
 use compute_api::MachineId;
 use durable_files::{ignore_not_found, remove_if_exists};
 use parking_lot::Mutex;
@@ -70,6 +70,11 @@ impl Simulator {
             }
         })?;
         Ok(Self { machines, shutdown, thread: Some(thread) })
+    }
+
+    /// Makes the machines call `resolver` before they start a Pod. Only the first call has an effect.
+    pub fn set_image_resolver(&self, resolver: ImageResolver) {
+        self.machines.host.image_resolver.get_or_init(|| resolver);
     }
 
     /// Lists the machines that have not been released, including those that have ended.

@@ -31,6 +31,8 @@ pub(crate) struct PodState {
     pub(super) changed: Notify,
     /// Held until the first status has been written.
     pub(super) start_permit: Mutex<Option<OwnedSemaphorePermit>>,
+    /// The result of the [`ImageResolver`](super::ImageResolver).
+    pub(super) image_id: Mutex<Option<String>>,
     object: Mutex<Arc<Value>>,
     /// Empty until the Pod has a status to report.
     containers: Mutex<BTreeMap<String, ContainerState>>,
@@ -99,6 +101,7 @@ impl PodState {
             stopped: Shutdown::new(),
             changed: Notify::new(),
             start_permit: Mutex::default(),
+            image_id: Mutex::default(),
             object: Mutex::default(),
             containers: Mutex::default(),
             events: Mutex::default(),

@@ -89,8 +89,9 @@ fn container_status(pod: &PodState, spec: &Value, state: &ContainerState) -> Val
         Phase::BackOff => json!({"waiting": {"reason": "CrashLoopBackOff"}}),
         Phase::Terminated(termination) => terminated(termination),
     };
+    let image_id = pod.image_id.lock().clone().map_or_else(|| spec["image"].clone(), Value::from);
     let mut status = json!({
-        "name": spec["name"], "image": spec["image"], "imageID": spec["image"], "state": current,
+        "name": spec["name"], "image": spec["image"], "imageID": image_id, "state": current,
         "ready": state.is_ready, "started": state.process().is_some(), "restartCount": state.restart_count,
     });
     if state.log.is_some() {

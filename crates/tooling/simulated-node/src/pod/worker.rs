@@ -61,6 +61,10 @@ async fn set_up(node: &Node, pod: &PodState) -> containers::Setup {
 
 async fn try_set_up(node: &Node, pod: &PodState) -> Result<containers::Setup, BoxError> {
     let object = pod.object();
+    if let Some(resolve) = node.guest.host.image_resolver.get() {
+        let image_id = resolve(node.client.clone(), node.options.name.clone(), object.clone()).await?;
+        *pod.image_id.lock() = image_id;
+    }
     let mut setup = containers::Setup::default();
     for spec in items(&object["spec"]["initContainers"]).iter().chain(items(&object["spec"]["containers"])) {
         if let Some(feature) = containers::unsupported_feature(spec) {
