@@ -2,15 +2,18 @@
 
 use crate::application::{Application, Content};
 use crate::atproto_network;
+use crate::backups::check_and_restore;
 use crate::contracts::Contracts;
 use crate::deployment::{BIDDER_HANDLES, Deployment, Host};
-use crate::gateway::{REQUEST_TIMEOUT, Session, with_timeout};
+use crate::gateway::Session;
+use crate::infra::Infras;
 use crate::journal::Journal;
 use crate::moments::wait_for_continuous_backup;
 use crate::privacy::fork_and_visit;
 use crate::project::Project;
 use crate::records::publish_and_withdraw;
 use crate::sharing::{share_with_member, share_with_token};
+use crate::steps::{STEP_WEIGHTS, Step};
 use anyhow::{Context, Result, bail, ensure};
 use atproto::http::Request;
 use e2e::gateway::{outcome, output, string};
@@ -39,72 +42,6 @@ pub(crate) enum Provider {
     Bidder(usize),
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Step {
-    Create,
-    Write,
-    /// Writes while a Pod on another node asks for the same volume.
-    SecondNode,
-    /// Sleeps, and then wakes through a request.
-    Sleep,
-    /// Sleeps, and then wakes through the gateway's method.
-    SleepAndWake,
-    /// Sleeps, and then wakes through a deletion that needs an operator.
-    SleepAndWork,
-    /// Sleeps only after the removal of a quota that would refuse the application's Pod.
-    SleepAfterQuota,
-    /// Sleeps while a Job waits for a Secret, and then wakes through that Secret.
-    SleepWithWaitingJob,
-    /// Sleeps for longer than the progress deadline of the application's Deployment.
-    SleepPastDeadline,
-    Fork,
-    /// Deploys an app with a short name to a fork that expires, and then a release that fails. Deletes the fork.
-    Preview,
-    /// Deploys a project to a fork, and then an update that may fail. Deletes the fork.
-    Project,
-    /// Visits a private fork as a stranger and with a header secret, and makes it public. Deletes the fork.
-    PrivateFork,
-    /// Gives a token and a member access, and ends it.
-    Share,
-    /// Publishes, mirrors and withdraws a record.
-    Record,
-    /// Rents a plain VM with a ComputeContract, changes its secret, and suspends a component.
-    RentVm,
-    Snapshot,
-    BackUp,
-    /// Restores the last moment of the continuous backup, as a copy.
-    RestoreMoment,
-    TakeOffline,
-    /// Reaches the monthly limit on node-hours, which the operator then lifts.
-    ReachLimit,
-    Delete,
-}
-
-const STEP_WEIGHTS: [(Step, u32); 22] = [
-    (Step::Create, 2),
-    (Step::Write, 2),
-    (Step::Record, 2),
-    (Step::SecondNode, 2),
-    (Step::Sleep, 4),
-    (Step::SleepAndWork, 2),
-    (Step::SleepAndWake, 2),
-    (Step::SleepAfterQuota, 1),
-    (Step::SleepWithWaitingJob, 1),
-    (Step::SleepPastDeadline, 1),
-    (Step::Fork, 2),
-    (Step::Preview, 1),
-    (Step::Project, 1),
-    (Step::PrivateFork, 1),
-    (Step::Share, 2),
-    (Step::RentVm, 3),
-    (Step::Snapshot, 2),
-    (Step::BackUp, 1),
-    (Step::RestoreMoment, 1),
-    (Step::TakeOffline, 1),
-    (Step::ReachLimit, 1),
-    (Step::Delete, 1),
-];
-
 /// Divides all kinds of steps among the tenants, which take them before any random one.
 pub(crate) fn share_script(tenants: &mut [Account<'_>]) {
     for (index, (step, _)) in STEP_WEIGHTS.into_iter().enumerate() {
@@ -126,6 +63,7 @@ pub(crate) struct Account<'a> {
     applications: Vec<Application<'a>>,
     /// Makes the names of clusters and keys unique.
     names_used: u32,
+    has_used_infra: bool,
 }
 
 impl<'a> Account<'a> {
@@ -150,6 +88,7 @@ impl<'a> Account<'a> {
             script: VecDeque::new(),
             applications: Vec::new(),
             names_used: 0,
+            has_used_infra: false,
         }
     }
 
@@ -158,53 +97,36 @@ impl<'a> Account<'a> {
     }
 
     /// Takes the next step of the script, or else a random one. It may have to create or delete a cluster instead.
-    pub(crate) fn step(&mut self) -> Result<()> {
+    /// Returns the step that it has taken.
+    pub(crate) fn step(&mut self) -> Result<Step> {
         let random_step = STEP_WEIGHTS.choose_weighted(&mut self.random, |(_, weight)| *weight)?.0;
         let wanted_step = self.script.front().copied().unwrap_or(random_step);
         let index = self.random.random_range(..self.applications.len().max(1));
-        let adds_cluster = matches!(
-            wanted_step,
-            Step::Create
-                | Step::Fork
-                | Step::Preview
-                | Step::Project
-                | Step::PrivateFork
-                | Step::BackUp
-                | Step::RestoreMoment
-        );
         let is_account_full = self.applications.len() >= MAX_CLUSTERS;
         let mut step = wanted_step;
         if self.applications.is_empty() {
             step = Step::Create;
-        } else if (adds_cluster && is_account_full) || self.applications[index].content.keys.len() >= MAX_KEYS {
+        } else if (wanted_step.adds_cluster() && is_account_full)
+            || self.applications[index].content.keys.len() >= MAX_KEYS
+        {
             step = Step::Delete;
         }
         if step == wanted_step {
             self.script.pop_front();
         }
+        if !step.works_in_earlier_releases() && self.deployment.has_other_gateway {
+            step = Step::Write;
+        }
+        self.take(step, index)?;
+        Ok(step)
+    }
+
+    /// `index` selects the application, unless the step creates one.
+    fn take(&mut self, step: Step, index: usize) -> Result<()> {
         if step == Step::Create {
             let provider = self.providers[self.random.random_range(..self.providers.len())];
             let index = self.create(provider)?;
             return self.write(index);
-        }
-        let needs_this_release = matches!(
-            step,
-            Step::TakeOffline
-                | Step::ReachLimit
-                | Step::RestoreMoment
-                | Step::SleepAndWork
-                | Step::SleepAfterQuota
-                | Step::SleepWithWaitingJob
-                | Step::SleepPastDeadline
-                | Step::Record
-                | Step::Preview
-                | Step::Project
-                | Step::PrivateFork
-                | Step::RentVm
-                | Step::Share
-        );
-        if needs_this_release && self.deployment.has_other_gateway {
-            step = Step::Write;
         }
         self.journal.record(self.name, format!("{step:?} {}", self.applications[index].cluster));
         self.applications[index].close_stream()?;
@@ -237,7 +159,28 @@ impl<'a> Account<'a> {
                 self.applications[index].verify()
             }
             Step::SleepPastDeadline => self.applications[index].sleep_past_deadline(|| self.sleep(index)),
+            Step::SleepWhileTagMoves => {
+                let name = self.new_name("tagged");
+                let move_tag = |version| self.deployment.images.push(self.name, version);
+                self.applications[index].sleep_while_tag_moves(&name, move_tag, || self.sleep(index))
+            }
+            Step::CutDownload => {
+                let name = self.new_name("download");
+                self.applications[index].cut_downloads(&name)
+            }
+            Step::NoisyPod => {
+                let key = self.new_name("key");
+                self.applications[index].write_beside_noisy_pod(key)
+            }
             Step::Fork | Step::BackUp | Step::RestoreMoment => self.copy(index, step),
+            Step::RestoreInPlace => {
+                // A restore that arrives late would undo the later writes of a cluster that stays.
+                self.copy(index, Step::Fork)?;
+                let fork_index = self.applications.len() - 1;
+                self.applications[fork_index].restore_in_place(&self.deployment.replicas[0])?;
+                self.delete(fork_index)
+            }
+            Step::CheckBackups => check_and_restore(self.deployment, self.journal, &self.applications),
             Step::Preview => self.preview(index),
             Step::Project => self.deploy_project(index),
             Step::PrivateFork => {
@@ -259,6 +202,16 @@ impl<'a> Account<'a> {
             Step::RentVm => {
                 let prefix = self.new_name("secret");
                 self.contracts()?.rent_and_release(&prefix)
+            }
+            Step::Infra => {
+                self.has_used_infra = true;
+                let name = self.new_name("infra");
+                self.infras()?.rent_and_delete(&name)
+            }
+            Step::EphemeralInfra => {
+                self.has_used_infra = true;
+                let name = self.new_name("ephemeral");
+                self.infras()?.rent_until_deadline(&name)
             }
             Step::Snapshot => self.applications[index].move_to_snapshot(),
             Step::TakeOffline => {
@@ -342,6 +295,10 @@ impl<'a> Account<'a> {
         }
         if !self.deployment.has_other_gateway {
             self.contracts()?.delete_all()?;
+        }
+        // A request that arrives late can create an object again.
+        if self.has_used_infra {
+            self.infras()?.delete_all()?;
         }
         // A copy can complete after its request has timed out, even after a later attempt was deleted.
         self.journal.retry("see that all clusters are gone", || {
@@ -441,13 +398,11 @@ impl<'a> Account<'a> {
 
     /// An account may start only a few restores in an hour. After those, it asks the operator.
     fn restore(&self, replica: &Host, step: Step, source: &str, name: &str) -> Result<()> {
-        let operator = replica.operator()?;
-        let post = |path: &str| with_timeout(4 * REQUEST_TIMEOUT, operator.post_json::<Value>(path, &json!({})));
         let mut input = json!({"source": source, "name": name});
         let mut query = format!("source={source}&name={name}");
         // The default is the last moment. A backup that has just been taken may be newer, and has the same keys.
         if step == Step::BackUp {
-            let id = string(&post("/transfers/backups")?["backup"]["id"])?;
+            let id = replica.back_up()?;
             query = format!("{query}&backup={id}");
             input["backup"] = json!(id);
         }
@@ -460,7 +415,7 @@ impl<'a> Account<'a> {
         let cluster = self.session.call("getCluster", &json!({"name": source}))?;
         let logical_cluster = string(&cluster["cluster"]["status"]["logicalCluster"])?;
         let (_, workspace) = logical_cluster.rsplit_once('-').context("the logical cluster names no account")?;
-        post(&format!("/transfers/restore?workspace={workspace}&{query}")).map(drop)
+        replica.transfer(&format!("/transfers/restore?workspace={workspace}&{query}")).map(drop)
     }
 
     fn delete(&mut self, index: usize) -> Result<()> {
@@ -504,6 +459,10 @@ impl<'a> Account<'a> {
 
     fn contracts(&self) -> Result<Contracts<'a>> {
         Contracts::connect(self.deployment, self.journal, self.session, self.name)
+    }
+
+    fn infras(&self) -> Result<Infras<'a>> {
+        Infras::connect(self.deployment, self.journal, self.session, self.name)
     }
 
     fn call(&self, method: &str, input: &Value) -> Result<Value> {

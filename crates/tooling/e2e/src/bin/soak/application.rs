@@ -3,10 +3,13 @@
 //! Every key is written with only one value. A request that a frozen process delivers late therefore changes nothing.
 //! Only the *counter* of the keys is overwritten, and it gets another name after each request without a response.
 
+mod in_place;
+mod moved_tag;
 mod operator;
 mod pause;
 mod second_node;
 mod sleep;
+mod streams;
 
 use crate::deployment::Deployment;
 use crate::gateway::{REQUEST_TIMEOUT, Session, with_timeout};
@@ -23,6 +26,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
+const PODS: &str = "/api/v1/namespaces/default/pods";
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const CLAIMS: &str = "/api/v1/namespaces/default/persistentvolumeclaims";
 const SERVICES: &str = "/api/v1/namespaces/default/services";
@@ -30,6 +34,8 @@ const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 const INGRESSES: &str = "/apis/networking.k8s.io/v1/namespaces/default/ingresses";
 const SNAPSHOTS: &str = "/apis/snapshot.storage.k8s.io/v1/namespaces/default/volumesnapshots";
 const PORT: u16 = 8080;
+/// The body with which the application reports a missing value. The proxy also responds with 404, but with another message.
+const MISSING_VALUE: &str = "No such file or directory";
 
 /// The acknowledged state of a cluster, which its copies must have too.
 #[derive(Clone, Default)]
@@ -214,8 +220,7 @@ impl<'a> Application<'a> {
         match response.status {
             StatusCode::OK if body == value => Ok(()),
             StatusCode::OK => Err(Violation(format!("the acknowledged value has changed to {body:?}")).into()),
-            // The proxy also responds with 404, but with another message.
-            StatusCode::NOT_FOUND if body == "No such file or directory" => {
+            StatusCode::NOT_FOUND if body == MISSING_VALUE => {
                 Err(Violation("an acknowledged write is lost".into()).into())
             }
             status => bail!("{status}: {body}"),

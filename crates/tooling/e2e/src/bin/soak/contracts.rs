@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 const CONTRACTS: &str = "/apis/socialweb.computer/v1alpha1/computecontracts";
 const MARKET_CONTRACTS: &str = "/apis/market.socialweb.computer/v1alpha1/computecontracts";
+const RENTAL_NAME: &str = "rental.socialweb.computer/name";
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const REQUESTER: &str = "/apis/apps.socialweb.computer/v1alpha1/marketrequesters/requester";
 const COMPONENT: &str = "/apis/apps.socialweb.computer/v1alpha1/components/infra";
@@ -54,23 +55,14 @@ impl<'a> Contracts<'a> {
         self.delete_all()
     }
 
-    /// Also deletes the ended rentals, which the gateway would keep for a day. Their finalizer waits for their records.
+    /// Also deletes the ended rentals.
     pub(crate) fn delete_all(&self) -> Result<()> {
         self.journal.retry(format_args!("release the VM {}", self.name), || {
             send(&self.workspace, Method::DELETE, CONTRACTS, &json!({}))?;
             let remaining = get(&self.workspace, CONTRACTS)?["items"].take();
             ensure!(remaining == json!([]), "these remain: {remaining}");
             send(&self.workspace, Method::DELETE, SECRETS, &json!({}))?;
-            let operator = self.deployment.replicas[0].operator()?;
-            let mut rentals: Vec<Value> = serde_json::from_value(get(&operator, MARKET_CONTRACTS)?["items"].take())?;
-            rentals.retain(|rental| rental["metadata"]["annotations"]["rental.socialweb.computer/name"] == self.name);
-            for rental in &rentals {
-                let id = string(&rental["metadata"]["name"])?;
-                ensure!(!rental["status"]["outcome"].is_null(), "the rental {id} has outlived its object");
-                send(&operator, Method::DELETE, &format!("{MARKET_CONTRACTS}/{id}"), &json!({}))?;
-            }
-            ensure!(rentals.is_empty(), "{} rental(s) are not cleaned up", rentals.len());
-            Ok(())
+            delete_ended_rentals(self.deployment, |name| name == self.name)
         })
     }
 
@@ -131,11 +123,31 @@ impl<'a> Contracts<'a> {
     }
 }
 
-fn get(client: &Client, path: &str) -> Result<Value> {
+/// Lists the rentals of all accounts whose names match.
+pub(crate) fn list_rentals(deployment: &Deployment, matches: impl Fn(&str) -> bool) -> Result<Vec<Value>> {
+    let operator = deployment.replicas[0].operator()?;
+    let mut rentals: Vec<Value> = serde_json::from_value(get(&operator, MARKET_CONTRACTS)?["items"].take())?;
+    rentals.retain(|rental| rental["metadata"]["annotations"][RENTAL_NAME].as_str().is_some_and(&matches));
+    Ok(rentals)
+}
+
+/// Deletes rentals that the gateway would keep for a day. Fails while one remains, because a finalizer waits for its records.
+pub(crate) fn delete_ended_rentals(deployment: &Deployment, matches: impl Fn(&str) -> bool) -> Result<()> {
+    let rentals = list_rentals(deployment, matches)?;
+    for rental in &rentals {
+        let id = string(&rental["metadata"]["name"])?;
+        ensure!(!rental["status"]["outcome"].is_null(), "the rental {id} has outlived its object");
+        send(&deployment.replicas[0].operator()?, Method::DELETE, &format!("{MARKET_CONTRACTS}/{id}"), &json!({}))?;
+    }
+    ensure!(rentals.is_empty(), "{} rental(s) are not cleaned up", rentals.len());
+    Ok(())
+}
+
+pub(crate) fn get(client: &Client, path: &str) -> Result<Value> {
     with_timeout(REQUEST_TIMEOUT, client.get_json(path))
 }
 
-fn send(client: &Client, method: Method, path: &str, body: &Value) -> Result<()> {
+pub(crate) fn send(client: &Client, method: Method, path: &str, body: &Value) -> Result<()> {
     let response =
         with_timeout(REQUEST_TIMEOUT, client.raw(method, path, "application/json", body.to_string().into()))?;
     ensure!(response.status().is_success(), "the status of {path} is {}", response.status());

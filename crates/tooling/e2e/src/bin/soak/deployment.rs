@@ -5,19 +5,21 @@
 
 use crate::balancer::Balancer;
 use crate::disk::Disk;
-use crate::gateway::with_timeout;
+use crate::gateway::{REQUEST_TIMEOUT, with_timeout};
+use crate::images::{self, Images};
 use crate::moments::Ledger;
 use crate::process::Process;
 use crate::{Options, StoreKind, atproto_network, namespace};
 use anyhow::{Context, Result, ensure};
 use controller_runtime::Client;
 use e2e::cloud::TestCloud;
-use e2e::gateway::{PASSWORD, block_on};
+use e2e::gateway::{PASSWORD, block_on, string};
 use e2e::stores::Postgres;
 use e2e::{Artifacts, SimulatedGuests};
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
+use serde_json::{Value, json};
 use server::{ReplicaStatus, files};
 use simulated_node::Simulator;
 use std::fs;
@@ -77,10 +79,23 @@ impl Host {
     pub(crate) fn operator(&self) -> Result<Client> {
         server::kubeconfig::client(&self.disk.path.join(files::ADMIN_KUBECONFIG))
     }
+
+    /// Sends the operator's request to back up or to restore, which takes longer than others.
+    pub(crate) fn transfer(&self, path: &str) -> Result<Value> {
+        let operator = self.operator()?;
+        with_timeout(4 * REQUEST_TIMEOUT, operator.post_json::<Value>(path, &json!({})))
+    }
+
+    /// Takes a backup, and returns its ID.
+    pub(crate) fn back_up(&self) -> Result<String> {
+        string(&self.transfer("/transfers/backups")?["backup"]["id"])
+    }
 }
 
 pub(crate) struct Deployment {
     pub(crate) directory: PathBuf,
+    /// The program of `--program`.
+    program: PathBuf,
     tenant_handles: Vec<String>,
     pub(crate) replicas: Vec<Host>,
     /// Whether the replicas run the program of `--gateway-program`, which may lack the newer features.
@@ -89,6 +104,7 @@ pub(crate) struct Deployment {
     /// The plain VMs of each bidder.
     pub(crate) guests: Vec<SimulatedGuests>,
     pub(crate) cloud: TestCloud,
+    pub(crate) images: Images,
     /// The directory `clusters` of all replicas.
     pub(crate) volumes: Disk,
     /// The directory of the backups.
@@ -102,7 +118,7 @@ pub(crate) struct Deployment {
 }
 
 impl Deployment {
-    /// Prepares the files and the processes in `directory`, and starts only PostgreSQL and the load balancer.
+    /// Prepares the files and the processes in `directory`, and starts only PostgreSQL, the registry and the load balancer.
     pub(crate) fn new(directory: &Path, store: StoreKind, options: &Options) -> Result<Self> {
         let artifacts = Artifacts::from_environment()?;
         let program = options.program.as_ref().unwrap_or(&artifacts.program);
@@ -123,7 +139,9 @@ impl Deployment {
         ];
         replica_flags.extend(REPLICA_FLAGS.map(String::from));
         let cloud = TestCloud::simulated()?;
+        let images = Images::start(directory)?;
         if gateway_program.is_none() {
+            replica_flags.push(images.serve_flag());
             replica_flags.extend(cloud.serve_flags("digitalocean", MAX_CLOUD_NODES));
             replica_flags.extend(["--cloud-all-accounts", "--cloud-grace-period=30s"].map(String::from));
             // The window is short, so that moments expire even in a run of one minute.
@@ -182,14 +200,16 @@ impl Deployment {
         let atproto = Process::new("atproto", command, directory, atproto_network::READY_MESSAGE)?;
         let balancer =
             block_on(Balancer::start(&[HTTPS_PORT, API_PORT], (0..replica_count).map(replica_ip).collect()))?;
-        Ok(Self {
+        let deployment = Self {
             directory: directory.to_owned(),
+            program: program.clone(),
             tenant_handles: options.tenant_handles(),
             replicas,
             has_other_gateway: gateway_program.is_some(),
             bidders,
             guests,
             cloud,
+            images,
             volumes,
             repository,
             ledger: Ledger::default(),
@@ -197,7 +217,18 @@ impl Deployment {
             atproto,
             link_relay,
             balancer,
-        })
+        };
+        for simulator in deployment.simulators() {
+            simulator.set_image_resolver(images::resolve);
+        }
+        Ok(deployment)
+    }
+
+    /// Returns a command that runs the program on a host, as its operator would.
+    pub(crate) fn command_on(&self, host: &Host) -> Command {
+        let mut command = Command::new(&self.program);
+        set_host_variables(&mut command, &self.directory, &host.disk);
+        command
     }
 
     /// The handles of the accounts that use the gateway. The last one is that of the probe.
@@ -267,9 +298,13 @@ fn new_host(
     if has_machines {
         command.arg("--test-simulated-nodes").arg(&machines);
     }
+    set_host_variables(&mut command, directory, &disk);
+    Ok(Host { process: Process::new(name, command, directory, ready_message)?, disk, simulator })
+}
+
+fn set_host_variables(command: &mut Command, directory: &Path, disk: &Disk) {
     command.env("SOCIALWEB_STATE", &disk.path).env("SOCIALWEB_CACHE", directory.join("cache"));
     command.env("SSL_CERT_FILE", directory.join(ROOTS_FILE));
-    Ok(Host { process: Process::new(name, command, directory, ready_message)?, disk, simulator })
 }
 
 /// Writes a self-signed certificate for the gateway, and one for its other host names.

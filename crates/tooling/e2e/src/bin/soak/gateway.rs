@@ -3,7 +3,7 @@
 use crate::deployment::{DOMAIN, read_roots};
 use crate::journal::Journal;
 use anyhow::{Context, Result};
-use atproto::http::{Request, Response, origin};
+use atproto::http::{Download, Request, Response, origin};
 use atproto::{HttpClient, HttpOptions, Url};
 use atproto_server::submit_sign_in_form;
 use controller_runtime::Client;
@@ -80,6 +80,11 @@ impl Session {
     /// Sends a request without the session's cookie.
     pub(crate) fn send(&self, request: Request) -> Result<Response> {
         Ok(block_on(HttpClient::new(self.http.clone()).send(request))?)
+    }
+
+    /// Like [`Self::send`], but returns before the body is read.
+    pub(crate) fn open(&self, request: Request) -> Result<Download> {
+        Ok(block_on(HttpClient::new(self.http.clone()).open(request))?)
     }
 
     /// Calls a method by its short name, such as `createCluster`.

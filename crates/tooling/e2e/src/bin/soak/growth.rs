@@ -55,6 +55,8 @@ impl Gauge {
             Kind::StoreKeys if self.group == "replicas/disk-order" => 256,
             // Each account keeps one key for each month in which it has used anything.
             Kind::StoreKeys if self.group == "tenancy/usage" || self.group == "cloud" => 64,
+            // The image cache keeps a layer, its file system, and a record of each of two versions.
+            Kind::Files if self.owner.starts_with("replica") => 12,
             Kind::Files | Kind::StoreKeys | Kind::Records => 8,
         }
     }
@@ -81,6 +83,8 @@ impl Gauge {
             // The account's EventSource stays connected.
             (Kind::Tasks | Kind::Descriptors, _) => 1,
             (Kind::StoreKeys, "backups" | "vault" | "r/market.socialweb.computer/marketidentities") => 1,
+            // The index of the account's Infra records.
+            (Kind::Records, "computer.socialweb.infra") => 1,
             (Kind::Records, "com.publicdomainrelay.temp.badgeBlueKeys") if self.owner != BIDDERS => 1,
             _ => 0,
         }

@@ -50,6 +50,12 @@ pub(crate) fn pause_replicas(deployment: &Deployment, journal: &Journal) -> Resu
     })
 }
 
+/// Freezes PostgreSQL for longer than a node may be silent.
+pub(crate) fn pause_store(deployment: &Deployment, journal: &Journal) -> Result<()> {
+    let round = Round { first: Fault::Freeze(Target::Postgres, PAUSE_TIME), second: None };
+    inject(&round, deployment, journal)
+}
+
 struct Injector<'a> {
     deployment: &'a Deployment,
     journal: &'a Journal,

@@ -82,6 +82,12 @@ impl Journal {
         state.active_faults == 0 && state.last_fault_ended_at + RECOVERY_TIMEOUT < start
     }
 
+    /// Whether a fault has been active at any time since `start`.
+    pub(crate) fn has_had_fault_since(&self, start: Instant) -> bool {
+        let state = self.state.lock();
+        state.active_faults > 0 || state.last_fault_ended_at >= start
+    }
+
     /// Repeats `attempt` until it succeeds. Fails after a [`Violation`], or after [`RECOVERY_TIMEOUT`] without a fault.
     pub(crate) fn retry<T>(&self, goal: impl Display, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
         let started_at = Instant::now();

@@ -6,6 +6,7 @@
 mod account;
 mod application;
 mod atproto_network;
+mod backups;
 mod balancer;
 mod contracts;
 mod deployment;
@@ -13,6 +14,8 @@ mod disk;
 mod faults;
 mod gateway;
 mod growth;
+mod images;
+mod infra;
 mod injector;
 mod invariants;
 mod journal;
@@ -25,6 +28,7 @@ mod records;
 mod run;
 mod samples;
 mod sharing;
+mod steps;
 mod stream;
 mod totals;
 
@@ -33,8 +37,14 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 
+/// A run of this length must take each kind of step.
+const LONG_RUN_MINUTES: u32 = 10;
+
 #[derive(Parser)]
 #[command(bin_name = "cargo xtask soak", about = "Run a gateway under random use and faults. Needs root")]
+#[command(
+    after_help = "As the first flag, `--release` runs a release build, and `--prebuilt DIR` the programs in DIR."
+)]
 struct Arguments {
     #[command(flatten)]
     options: Options,
@@ -82,6 +92,16 @@ impl Options {
     fn pauses_replicas(&self) -> bool {
         let has_all_faults = self.is_scripted() || (self.faults.is_none() && self.minutes > 1);
         has_all_faults && self.gateway_program.is_none()
+    }
+
+    /// Whether a long pause of PostgreSQL follows that of the replicas. It would make the script too long.
+    fn pauses_store(&self) -> bool {
+        self.pauses_replicas() && !self.is_scripted()
+    }
+
+    /// Whether the accounts take each kind of step before any random one.
+    fn takes_each_step(&self) -> bool {
+        self.is_scripted() || self.minutes >= LONG_RUN_MINUTES
     }
 
     /// The handles of the accounts that take steps.

@@ -51,19 +51,26 @@ pub(crate) fn publish_and_withdraw(
     workspace.wait_for_status(&watch, |status| is_mirrored(status) == Some(false))
 }
 
-struct Workspace<'a> {
-    client: Client,
-    journal: &'a Journal,
+/// An account's top workspace.
+pub(crate) struct Workspace<'a> {
+    pub(crate) client: Client,
+    pub(crate) journal: &'a Journal,
 }
 
 impl Workspace<'_> {
-    fn send(&self, method: Method, path: &str, content_type: &'static str, body: &Value) -> Result<StatusCode> {
+    pub(crate) fn send(
+        &self,
+        method: Method,
+        path: &str,
+        content_type: &'static str,
+        body: &Value,
+    ) -> Result<StatusCode> {
         Ok(with_timeout(REQUEST_TIMEOUT, self.client.raw(method, path, content_type, body.to_string().into()))?
             .status())
     }
 
     /// Returns the object's path.
-    fn apply(&self, kind: &str, plural: &str, name: &str, spec: &Value) -> Result<String> {
+    pub(crate) fn apply(&self, kind: &str, plural: &str, name: &str, spec: &Value) -> Result<String> {
         let version = "socialweb.computer/v1alpha1";
         let object = json!({"apiVersion": version, "kind": kind, "metadata": {"name": name}, "spec": spec});
         let path = format!("/apis/{version}/{plural}/{name}");

@@ -11,6 +11,7 @@ use crate::growth::{self, Sample};
 use crate::invariants::{self, Observer};
 use crate::journal::{Journal, Violation};
 use crate::moments::{Auditor, wait_for_continuous_backup};
+use crate::steps::Step;
 use crate::totals::Totals;
 use crate::{Options, StoreKind, atproto_network, injector, samples};
 use anyhow::{Result, ensure};
@@ -57,6 +58,7 @@ pub(crate) fn run(options: &Options, store: StoreKind, seed: u64) -> Result<Exit
         observer: Mutex::default(),
         auditor: Auditor::new(&deployment)?,
         steps: (0..options.accounts).map(|_| AtomicU64::new(0)).collect(),
+        steps_by_kind: Mutex::default(),
         faults_by_kind: Mutex::default(),
     };
     let is_done = AtomicBool::new(false);
@@ -83,6 +85,7 @@ pub(crate) fn run(options: &Options, store: StoreKind, seed: u64) -> Result<Exit
         is_done.store(true, Ordering::Relaxed);
     });
     let totals = run.totals();
+    println!("{}: the steps were {}", store.name(), totals.describe_steps());
     println!("{}: the faults were {}", store.name(), totals.describe_faults());
     let Some(failure) = journal.failure() else {
         deployment.stop(false)?;
@@ -117,6 +120,7 @@ struct Run<'a> {
     auditor: Auditor<'a>,
     /// The completed steps of each tenant.
     steps: Vec<AtomicU64>,
+    steps_by_kind: Mutex<BTreeMap<Step, u64>>,
     faults_by_kind: Mutex<BTreeMap<&'static str, u64>>,
 }
 
@@ -126,10 +130,10 @@ impl Run<'_> {
     }
 
     fn totals(&self) -> Totals {
-        let steps = self.step_counts().into_iter().sum();
+        let steps_by_kind = self.steps_by_kind.lock().clone();
         let contracts = self.observer.lock().contracts();
         let (moments, values) = self.auditor.totals();
-        Totals { steps, contracts, faults_by_kind: self.faults_by_kind.lock().clone(), moments, values }
+        Totals { steps_by_kind, contracts, faults_by_kind: self.faults_by_kind.lock().clone(), moments, values }
     }
 
     /// Supervises the processes and checks the machines, until `is_done`.
@@ -195,13 +199,18 @@ impl Run<'_> {
             ));
         }
         let (probe, tenants) = accounts.split_last_mut().expect("there is a probe");
-        if self.options.is_scripted() {
+        if self.options.takes_each_step() {
             crate::account::share_script(tenants);
         }
         let has_postgres = self.store == StoreKind::Postgres;
         let mut planner = Planner { random, focus: self.options.faults, has_postgres, may_restart: true };
         if self.options.pauses_replicas() {
             probe.probe_with_pause(&probed_providers, || injector::pause_replicas(self.deployment, self.journal))?;
+            self.count_fault("pause of the replicas");
+        }
+        if has_postgres && self.options.pauses_store() {
+            probe.probe_with_pause(&probed_providers, || injector::pause_store(self.deployment, self.journal))?;
+            self.count_fault("pause of the store");
         }
         let mut recover = || self.recover(probe, &probed_providers);
 
@@ -239,13 +248,26 @@ impl Run<'_> {
             for (tenant, steps) in tenants.iter_mut().zip(&self.steps) {
                 let is_ending = &is_ending;
                 scope.spawn(move || {
-                    let result = take_steps(tenant, steps, is_ending);
+                    let result = self.take_steps(tenant, steps, is_ending);
                     self.journal.report(tenant.name, result);
                 });
             }
             self.journal.report("recovery", self.inject_faults(planner, deadline, recover));
             is_ending.store(true, Ordering::Relaxed);
         });
+    }
+
+    fn take_steps(&self, tenant: &mut Account<'_>, steps: &AtomicU64, is_ending: &AtomicBool) -> Result<()> {
+        while !is_ending.load(Ordering::Relaxed) || tenant.has_scripted_steps() {
+            let step = tenant.step()?;
+            *self.steps_by_kind.lock().entry(step).or_default() += 1;
+            steps.fetch_add(1, Ordering::Relaxed);
+        }
+        tenant.delete_all()
+    }
+
+    fn count_fault(&self, kind: &'static str) {
+        *self.faults_by_kind.lock().entry(kind).or_default() += 1;
     }
 
     /// No round begins before everything has recovered from the last one, because it could repair what that one broke.
@@ -260,7 +282,7 @@ impl Run<'_> {
             if let Some(round) = round {
                 injector::inject(&round, self.deployment, self.journal)?;
                 for fault in round.faults() {
-                    *self.faults_by_kind.lock().entry(fault.kind()).or_default() += 1;
+                    self.count_fault(fault.kind());
                 }
             }
             let steps_after_fault = self.step_counts();
@@ -324,12 +346,4 @@ impl Run<'_> {
         earlier.push(sample);
         Ok(())
     }
-}
-
-fn take_steps(tenant: &mut Account<'_>, steps: &AtomicU64, is_ending: &AtomicBool) -> Result<()> {
-    while !is_ending.load(Ordering::Relaxed) || tenant.has_scripted_steps() {
-        tenant.step()?;
-        steps.fetch_add(1, Ordering::Relaxed);
-    }
-    tenant.delete_all()
 }

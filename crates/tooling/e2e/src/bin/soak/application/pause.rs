@@ -1,10 +1,9 @@
 //! The checks that a pause of the servers is not blamed on a cluster's nodes.
 
-use super::Application;
+use super::{Application, PODS};
 use anyhow::{Result, ensure};
 use serde_json::Value;
 
-const PODS: &str = "/api/v1/namespaces/default/pods";
 const EVENTS: &str = "/api/v1/events";
 
 impl Application<'_> {

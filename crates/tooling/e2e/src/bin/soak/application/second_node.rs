@@ -1,11 +1,10 @@
 //! Asks for the application's volume on a second node. Without this step, the scheduler alone prevents two writers.
 
-use super::{Application, SECRETS};
+use super::{Application, PODS, SECRETS};
 use crate::gateway::{REQUEST_TIMEOUT, with_timeout};
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 
-const PODS: &str = "/api/v1/namespaces/default/pods";
 const EVENTS: &str = "/api/v1/namespaces/default/events";
 
 impl Application<'_> {
