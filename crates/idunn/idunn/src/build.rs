@@ -14,6 +14,7 @@ use crate::build::input::Inputs;
 use crate::build::runner::log::Log;
 use crate::config::binding::Binding;
 use crate::config::document::Document;
+use crate::config::document::text::Revision;
 use crate::config::plan::Plan;
 use crate::release::{self, Manifest};
 use crate::source::{SourceCommit, Sources};
@@ -114,6 +115,16 @@ struct BuildRequest {
     binding: Document<Binding>,
     current: Option<Arc<BuiltRelease>>,
     reuse: Reuse,
+    commit: CommitChoice,
+}
+
+/// The commit that a deployment builds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CommitChoice {
+    /// The one that the binding selects in the repository.
+    Selected,
+    /// That of the current release.
+    Current,
 }
 
 /// How much of the current release a deployment may reuse if its inputs are unchanged.
@@ -159,7 +170,8 @@ impl Builds {
         current: Option<Arc<BuiltRelease>>,
         force: bool,
     ) -> Result<(), StartError> {
-        self.enqueue(deployment_id, binding, current, if force { Reuse::Nothing } else { Reuse::Release })
+        let reuse = if force { Reuse::Nothing } else { Reuse::Release };
+        self.enqueue(deployment_id, binding, current, reuse, CommitChoice::Selected)
     }
 
     /// Like [`Self::start`], with a finer choice of what to reuse.
@@ -169,6 +181,7 @@ impl Builds {
         binding: &Document<Binding>,
         current: Option<Arc<BuiltRelease>>,
         reuse: Reuse,
+        commit: CommitChoice,
     ) -> Result<(), StartError> {
         if matches!(self.observe(deployment_id), Progress::Waiting | Progress::Running(_) | Progress::Sealed(_)) {
             return Ok(());
@@ -193,6 +206,7 @@ impl Builds {
             binding: binding.clone(),
             current,
             reuse,
+            commit,
         });
         Ok(())
     }
@@ -234,6 +248,11 @@ impl Builds {
             .builds
             .insert(deployment_id.clone(), BuildEntry { progress: progress.clone(), cancel: CancelToken::default() });
         progress
+    }
+
+    /// Returns the commit of a build that has selected one.
+    pub(crate) fn selected_commit(&self, deployment_id: &Name) -> Option<Revision> {
+        work::read_commit(&self.0.options, deployment_id).map(|commit| commit.revision)
     }
 
     /// Cancels a build asynchronously. Has no effect on a finished build.

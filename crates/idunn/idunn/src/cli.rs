@@ -7,6 +7,7 @@
 mod added_flags;
 pub mod arguments;
 mod backup;
+mod changes;
 mod delegate;
 mod diagnostics;
 mod doctor;
@@ -99,7 +100,11 @@ enum AddedCommand {
     Restore(restore::Restore),
     /// List the signed reports that allowed a target's deployments; `--output json` includes their bytes
     Reports(reports::Reports),
-    /// Change the variables and secrets of a program; `idunn up` then applies them
+    /// Apply a changed binding, variables and secrets to the commit in service
+    ///
+    /// Unlike `idunn up`, it selects no new commit, so it does not undo a rollback. It starts a service that is down.
+    Apply(arguments::Change),
+    /// Change the variables and secrets of a program; `idunn apply` then applies them
     #[command(subcommand)]
     Env(env::Env),
     /// Accept a `git push` over SSH and deploy it; this is the forced command of a key in `authorized_keys`
@@ -139,6 +144,7 @@ fn dispatch_matches(matches: &ArgMatches) -> Result<u8> {
         AddedCommand::Backup(options) => backup::backup(&ctx, &options, as_json),
         AddedCommand::Restore(options) => restore::restore(&ctx, &options),
         AddedCommand::Reports(options) => reports::print_reports(&ctx, &options, as_json),
+        AddedCommand::Apply(options) => changes::apply(&ctx, &options),
         AddedCommand::Env(command) => env::env(&ctx, command),
         AddedCommand::Receive(options) => receive::receive(&ctx, root, &options),
     }

@@ -10,6 +10,7 @@
 mod backup_command;
 mod backups;
 mod claims;
+mod configuration;
 mod cultlib;
 mod delegation;
 mod drivers;

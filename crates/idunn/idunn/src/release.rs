@@ -8,6 +8,7 @@ mod content;
 pub mod instance;
 pub mod link;
 pub(crate) mod reuse;
+pub(crate) mod secret_copies;
 pub(crate) mod secrets;
 #[cfg(test)]
 mod tests;

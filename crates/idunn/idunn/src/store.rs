@@ -6,6 +6,7 @@
 //! separately, in one file per release.
 
 pub mod brakes;
+pub(crate) mod changes;
 pub(crate) mod exit_log;
 pub(crate) mod failures;
 #[cfg(test)]

@@ -9,7 +9,7 @@
 //!
 //! The selected commit and the result are saved to disk, so that they survive a crash of the daemon.
 
-use super::{BuildRequest, BuiltRelease, Options, Reuse, prune_logs};
+use super::{BuildRequest, BuiltRelease, CommitChoice, Options, Reuse, prune_logs};
 use crate::build::runner::{self, StepPaths, log::Log, set_owner};
 use crate::config::admission::admit_commit;
 use crate::config::binding::Binding;
@@ -74,6 +74,11 @@ pub(super) fn read_result(options: &Options, deployment_id: &Name) -> Option<Bui
     Workspace::of(options, deployment_id).read(BUILT_RECORD)
 }
 
+/// Returns the commit that a build has selected.
+pub(super) fn read_commit(options: &Options, deployment_id: &Name) -> Option<SourceCommit> {
+    Workspace::of(options, deployment_id).read::<Selection>(SELECTION_RECORD).map(|selection| selection.commit)
+}
+
 /// Builds a release and passes progress messages to `report`.
 pub(super) fn build(
     options: &Options,
@@ -81,7 +86,7 @@ pub(super) fn build(
     cancel: &CancelToken,
     report: &dyn Fn(&str),
 ) -> Result<BuiltRelease, String> {
-    let BuildRequest { deployment_id, binding, current, reuse } = request;
+    let BuildRequest { deployment_id, binding, current, reuse, commit } = request;
     let open_log = || {
         prune_logs(&options.logs, options.retain_logs.saturating_sub(1))?;
         Log::create(&options.log_path(deployment_id))
@@ -95,6 +100,7 @@ pub(super) fn build(
         binding,
         current,
         reuse: *reuse,
+        commit: *commit,
         cancel,
         report,
         workspace,
@@ -125,6 +131,7 @@ struct Build<'a> {
     binding: &'a Document<Binding>,
     current: Option<&'a BuiltRelease>,
     reuse: Reuse,
+    commit: CommitChoice,
     cancel: &'a CancelToken,
     report: &'a dyn Fn(&str),
     workspace: Workspace,
@@ -260,8 +267,15 @@ impl Build<'_> {
         }
         DirBuilder::new().recursive(true).mode(0o711).create(&self.workspace.0)?;
         let repository = &self.binding.repository;
-        self.report_progress(log, &format!("fetching {}", repository.origin));
-        let (commit, recipe) = self.options.sources.select(&self.binding.target, repository, &self.fetch_deadline())?;
+        let (commit, recipe) = match self.current {
+            Some(current) if self.commit == CommitChoice::Current => {
+                (current.commit().clone(), current.plan.recipe().text().as_bytes().to_vec())
+            }
+            _ => {
+                self.report_progress(log, &format!("fetching {}", repository.origin));
+                self.options.sources.select(&self.binding.target, repository, &self.fetch_deadline())?
+            }
+        };
         log.write_status(&format!("selected commit {}", commit.revision));
         let selection = Selection { binding, commit, recipe };
         self.workspace.write(SELECTION_RECORD, &selection)?;

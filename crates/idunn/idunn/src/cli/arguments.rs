@@ -92,7 +92,7 @@ pub enum Command {
     Logs(Logs),
     /// Diagnose problems on this host and suggest fixes
     Doctor(DriverOptions),
-    /// Replace the process of a service with a new one of the same release
+    /// Replace the process of a service with a new one of the same release, with the current variables and secrets
     Restart(Change),
     /// Write a recipe and a binding for a Python, Node, Rust, Go, PHP or static repository
     Init(Box<Init>),
@@ -119,7 +119,7 @@ pub struct Up {
     pub requested_by: Option<String>,
 }
 
-/// `idunn rollback`, `idunn restart` and `idunn down`
+/// `idunn apply`, `idunn rollback`, `idunn restart` and `idunn down`
 #[derive(Debug, Args)]
 pub struct Change {
     /// The target

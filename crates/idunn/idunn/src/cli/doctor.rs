@@ -4,7 +4,7 @@
 //! configuration file for a target). It also reports engaged brakes, the switches that pause deployments or restarts.
 
 use super::arguments::DriverOptions;
-use super::{CommandError, Context, EXIT_FAILURE, Result, diagnostics, print, status};
+use super::{CommandError, Context, EXIT_FAILURE, Result, changes, diagnostics, print, status};
 use crate::config::binding::Binding;
 use crate::config::document::Document;
 use crate::daemon::{Drivers, LiveStatus, Waiting, now};
@@ -245,6 +245,9 @@ fn check_target(ctx: &Context, state: &TargetState, statuses: &[InstanceStatus],
     }
     for warning in diagnostics::service_warnings(ctx, state) {
         findings.add_warning(target.as_str(), warning);
+    }
+    for change in changes::unapplied_changes(ctx, state) {
+        findings.add_warning(target.as_str(), change.text);
     }
     let restart_times = state.restarts.recent_times();
     let recent_restarts =

@@ -1,6 +1,7 @@
 //! `idunn env`: edits the private file of variables that a binding names in `workload.environment_file`. The first change
 //! creates the file and adds that field. No command prints a value.
 
+use super::changes::variables_advice;
 use super::{CommandError, Context, Result, parse_name, print};
 use crate::config::binding::Binding;
 use crate::config::document::Document;
@@ -184,7 +185,7 @@ fn change(ctx: &Context, target: &str, changes: &Changes) -> Result<u8> {
         let note = if is_in_binding && value.is_some() { ", which overrides the binding" } else { "" };
         report += &format!("{} {name}{note}\n", if value.is_some() { "set" } else { "removed" });
     }
-    print(&format!("{report}`idunn up {target}` applies the change\n")).map(|()| 0)
+    print(&format!("{report}{}\n", variables_advice(ctx, target, path.as_path()))).map(|()| 0)
 }
 
 /// Returns the default path of a target's variables, and its binding with that path.

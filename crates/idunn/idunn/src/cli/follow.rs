@@ -4,7 +4,7 @@
 //! new process (the candidate), revokes the old one's write access (fencing), and gives the candidate the write lease,
 //! the exclusive right to write the service's data. The output calls a successful deployment "admitted".
 
-use super::{Context, EXIT_FAILURE, EXIT_IN_PROGRESS, Result, diagnostics, print};
+use super::{Context, EXIT_FAILURE, EXIT_IN_PROGRESS, Result, changes, diagnostics, print};
 use crate::daemon::{LiveStatus, Waiting};
 use crate::release::instance::target_of;
 use crate::state::restore_point::{Records, Request};
@@ -135,6 +135,7 @@ struct DeploymentProgress {
     waiting: Vec<Waiting>,
     waiting_since: Instant,
     wait_reported: bool,
+    commit_reported: bool,
     /// How often this deployment, or the one that it waits for, has crashed with the write lease.
     crash_count: u32,
     /// The warning that the release can write data without holding the lease. Saved early, because the daemon drops the
@@ -151,6 +152,7 @@ impl DeploymentProgress {
             waiting: Vec::new(),
             waiting_since: Instant::now(),
             wait_reported: true,
+            commit_reported: false,
             crash_count: 0,
             lease_warning: None,
             result: DeploymentResult::InProgress,
@@ -218,12 +220,19 @@ impl DeploymentProgress {
         {
             self.lease_warning = diagnostics::unenforced_lease_warning(ctx, &target, &release.id());
         }
+        let mut output = String::new();
+        if !self.commit_reported
+            && let Some(deployment) = active.or(finished.as_ref())
+            && let Some(text) = changes::describe_commit(ctx, &target, deployment)
+        {
+            self.commit_reported = true;
+            output = format!("{elapsed_secs:7.1}s  {} {text}", self.id);
+        }
         if let Some(deployment) = finished {
             let report = self.finish(ctx, &target, &deployment);
-            return Ok(format!("{elapsed_secs:7.1}s  {} {report}", self.id));
+            return Ok(format!("{output}{elapsed_secs:7.1}s  {} {report}", self.id));
         }
         let phase = active.map_or("is queued", |deployment| describe_phase(deployment.phase));
-        let mut output = String::new();
         let crashed = state
             .as_ref()
             .and_then(|state| state.deployment.as_ref())
@@ -231,7 +240,7 @@ impl DeploymentProgress {
         if let Some(advice) =
             state.as_ref().and_then(diagnostics::crash_with_lease_advice).filter(|_| self.crash_count == 0)
         {
-            output = format!("{elapsed_secs:7.1}s  {advice}\n");
+            output += &format!("{elapsed_secs:7.1}s  {advice}\n");
             let warning =
                 crashed.and_then(|deployment| diagnostics::missing_snapshot_warning(ctx, &target, deployment));
             output.extend(warning.map(|warning| format!("          warning: {warning}\n")));

@@ -7,9 +7,11 @@
 use super::arguments::{Change, DeploymentSelector, Expire, Up};
 use super::follow::{self, InterruptHandler};
 use super::{CommandError, Context, Result, parse_name, print, profile};
+use crate::config::plan::Plan;
 use crate::daemon::now;
 use crate::delegation::DELEGATED_VARIABLE;
 use crate::release::instance::{new_request_id, target_of};
+use crate::release::secrets::{self, Secrets};
 use crate::system::accounts;
 use idunn_promotion::{CommandRejected, Operation, Phase, Request, TargetState, Writes};
 use idunn_runtime::Name;
@@ -76,6 +78,9 @@ pub(super) fn request_change(kind: Operation, ctx: &Context, options: &Change) -
         if kind == Operation::Rollback {
             warn_before_rollback(ctx, options);
         }
+        if kind == Operation::Restart {
+            check_secrets(ctx, &options.target, |_, plan| secrets::read(plan))?;
+        }
         Ok(())
     })
 }
@@ -106,7 +111,6 @@ pub(super) fn request_change_with(
     match ctx.state_store.target(&target)? {
         // Look up the binding only to get an error if the target's name is misspelt.
         None => drop(ctx.bindings.of(&target)?),
-        Some(state) if kind == Operation::Restart && state.queue.is_empty() => check_secrets(ctx, &state)?,
         Some(state) if kind == Operation::Rollback && state.current().is_some() => check_idle(&state)?,
         Some(_) => {}
     }
@@ -138,11 +142,17 @@ fn check_idle(state: &TargetState) -> Result<()> {
 }
 
 /// Refuses a restart whose process could not start. It would block the target's queue until its deadline.
-fn check_secrets(ctx: &Context, state: &TargetState) -> Result<()> {
+pub(super) fn check_secrets(
+    ctx: &Context,
+    target: &str,
+    read: impl FnOnce(&TargetState, &Plan) -> std::io::Result<Secrets>,
+) -> Result<()> {
+    let state = ctx.state_store.target(&parse_name(target)?)?;
+    let Some(state) = state.filter(|state| state.queue.is_empty()) else { return Ok(()) };
     let Some(current) = state.serving() else { return Ok(()) };
     let built = ctx.release_store.get(&state.target, &current.release().id())?;
-    crate::release::secrets::read(&built.plan).map(drop).map_err(|error| {
-        CommandError::Other(format!("{error}; fix that, or edit the binding and run `idunn up {}`", state.target))
+    read(&state, &built.plan).map(drop).map_err(|error| {
+        CommandError::Other(format!("{error}; fix that, or edit the binding and run `idunn apply {target}`"))
     })
 }
 

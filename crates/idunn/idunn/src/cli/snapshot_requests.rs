@@ -4,7 +4,7 @@
 //! process holds the write lease. For a service that is down, the command does the work and holds the lease's lock.
 
 use super::arguments::Change;
-use super::requests::request_change_with;
+use super::requests::{check_secrets, request_change_with};
 use super::{CommandError, Context, Result, other, parse_name};
 use crate::build::BuiltRelease;
 use crate::config::binding::Binding;
@@ -12,6 +12,7 @@ use crate::config::document::Document;
 use crate::daemon::lease_file;
 use crate::fleet::claims::check_unclaimed;
 use crate::release::instance::new_request_id;
+use crate::release::secret_copies::admitted_or_files;
 use crate::state::database;
 use crate::state::restore_point::{Records, Request, RestorePoint};
 use crate::state::snapshots::{Kind, Snapshots, Source};
@@ -80,6 +81,9 @@ pub(super) fn perform(
     let (state, built) = ctx.deployed_service(&change.target)?;
     if state.is_down() && release.is_none() {
         return perform_while_down(ctx, &built, request).map(Progress::Done);
+    }
+    if release.is_none() {
+        check_secrets(ctx, &change.target, |state, plan| admitted_or_files(&ctx.paths, state, plan))?;
     }
     let id = new_request_id(&state.target)?;
     let kind = if release.is_some() { Operation::Rollback } else { Operation::Restart };

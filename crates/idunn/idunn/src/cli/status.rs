@@ -4,6 +4,7 @@
 //! the results of readiness probes. A transaction is a deployment or restart, and a binding is the operator's
 //! configuration file. The output calls the current release "admitted".
 
+use super::changes::{UnappliedChange, unapplied_changes};
 use super::{CommandError, Context, EXIT_FAILURE, Result, diagnostics, follow, format_age, parse_name, print};
 use crate::daemon::{LiveStatus, now};
 use crate::fleet::hosts::Hosts;
@@ -40,6 +41,8 @@ struct TargetStatus<'a> {
     missing_binding: Option<String>,
     /// The open incidents that `state` does not list.
     failures: Vec<&'a str>,
+    /// The configuration that differs from the admitted one.
+    changes: Vec<UnappliedChange>,
     state: &'a TargetState,
 }
 
@@ -168,7 +171,17 @@ fn target_status<'a>(
     let (commit, missing_binding) = (deployed_commit(ctx, state), diagnostics::missing_binding_advice(ctx, state));
     let failures =
         failures.iter().filter(|record| record.target == state.target).map(|record| record.text.as_str()).collect();
-    TargetStatus { target: state.target.as_str(), commit, live, unavailable_reason, missing_binding, failures, state }
+    let changes = unapplied_changes(ctx, state);
+    TargetStatus {
+        target: state.target.as_str(),
+        commit,
+        live,
+        unavailable_reason,
+        missing_binding,
+        failures,
+        changes,
+        state,
+    }
 }
 
 /// Returns the current release of a service or site, and the time at which it was deployed or taken down.
@@ -216,7 +229,8 @@ fn write_table(targets: Vec<TargetStatus<'_>>, text: &mut String) -> Result<()> 
     Ok(())
 }
 
-/// Returns the value of the `NOW` column: the target's problems, its work in progress, and the first cause of delay.
+/// Returns the value of the `NOW` column: the target's problems, its work in progress, the first cause of delay, and
+/// its unapplied changes.
 fn describe_activity(status: &TargetStatus<'_>) -> String {
     let mut notes = Vec::new();
     notes.extend(status.unavailable_reason.clone());
@@ -236,6 +250,7 @@ fn describe_activity(status: &TargetStatus<'_>) -> String {
     if !activity.is_empty() {
         notes.push(activity);
     }
+    notes.extend(status.changes.iter().map(|change| change.text.clone()));
     notes.join("; ")
 }
 
@@ -276,6 +291,9 @@ fn write_details(ctx: &Context, status: TargetStatus<'_>, text: &mut String) -> 
     if let Some((release, unix_ms)) = deployed_release(state) {
         write_field("commit", status.commit.unwrap_or_else(|| "unknown".to_owned()));
         write_field("release", format!("{}, for {}", release.id(), age_of(unix_ms)));
+    }
+    for change in status.changes {
+        write_field("change", change.text);
     }
     if let Some(current) = state.current() {
         write_field("process", current.backend().instance.to_string());

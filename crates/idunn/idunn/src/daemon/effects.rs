@@ -5,10 +5,11 @@
 //! reports. The *write lease* lets one instance at a time write the service's data. Settings come from the release's
 //! *recipe* (the repository's build and run instructions) and *binding* (the operator's configuration).
 
+use super::configuration::check_commit_can_stay;
 use super::handover::allow_reading;
 use super::observe::symlink_switch;
 use super::shared::{BoxError, Daemon, create_traversable_directory, lease_file};
-use crate::build::{BuiltRelease, Reuse};
+use crate::build::{BuiltRelease, CommitChoice, Reuse};
 use crate::config::binding::Binding;
 use crate::config::bindings::check_against_running;
 use crate::odin::presence;
@@ -16,6 +17,7 @@ use crate::provision::{self, read_trust_anchor};
 use crate::release::instance::{self, InstanceConfig};
 use crate::route;
 use crate::state::migration::{GenerationMarker, StagingDir};
+use crate::state::restore_point::Records;
 use crate::util::atomic_file::replace_file;
 use crate::workload::supervisor;
 use crate::workload::{Observed, StartOptions, Workload};
@@ -151,6 +153,20 @@ impl Daemon {
             }?);
         }
         let binding = self.bindings.of(&state.target)?;
+        // If the current release's record is unreadable, build a new release.
+        let current = self.current_build(state);
+        let mut commit = CommitChoice::Selected;
+        if Records::of(&self.options.paths, &state.target).keeps_commit(id)? {
+            let checked = match &current {
+                Some(current) => check_commit_can_stay(current, &binding),
+                None => Err(format!("no release is in service: run `idunn up {}`", state.target)),
+            };
+            if let Err(reason) = checked {
+                return Ok(self.builds.mark_failed(id, reason)?);
+            }
+            commit = CommitChoice::Current;
+        }
+        self.record_binding(state, id, &binding);
         if let Err(conflict) = check_against_running(&binding, &self.state_store, &self.release_store) {
             return Ok(self.builds.mark_failed(id, conflict)?);
         }
@@ -167,10 +183,7 @@ impl Daemon {
         } else {
             Reuse::Release
         };
-        let current = state.current_release();
-        // If the current release's record is unreadable, build a new release.
-        let current = current.and_then(|release| self.release_store.get(&state.target, &release.id()).ok());
-        Ok(self.builds.enqueue(id, &binding, current, reuse)?)
+        Ok(self.builds.enqueue(id, &binding, current, reuse, commit)?)
     }
 
     fn install(&self, state: &TargetState, release: &Digest) -> Result<(), BoxError> {
@@ -205,7 +218,7 @@ impl Daemon {
         let certificate = InstanceCertificate::issue(&spec, backend.instance, key, unix_millis(), &self.signing_key);
         let bundle = self.options.paths.instance(&state.target, &backend.instance);
         self.write_bundle(&bundle, &IdentityBundle::new(spec, certificate))?;
-        let secrets = self.load_secrets(&built.plan, &backend.instance)?;
+        let secrets = self.load_secrets(state, &built, &backend.instance)?;
         if built.plan.recipe().state.is_some() && built.plan.recipe().program.is_none() {
             allow_reading(&binding.state_root());
         }

@@ -252,7 +252,10 @@ impl Daemon {
         Some(match self.builds.observe(id) {
             build::Progress::Unknown => return None,
             build::Progress::Waiting | build::Progress::Running(_) => BuildProgress::Running,
-            build::Progress::Failed(reason) => BuildProgress::Failed(reason),
+            build::Progress::Failed(reason) => match self.builds.selected_commit(id) {
+                Some(commit) => BuildProgress::Failed(format!("commit {commit}: {reason}")),
+                None => BuildProgress::Failed(reason),
+            },
             // `Sealed` means that the build succeeded.
             build::Progress::Sealed(built) => {
                 match (instance::release_spec(&built), self.check_initial_restore(state, &built)) {

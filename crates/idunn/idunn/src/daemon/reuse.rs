@@ -1,4 +1,4 @@
-//! Decides whether an existing release or process can be reused: for a rollback, or because its secrets are unchanged.
+//! Selects the release that a rollback reuses.
 //!
 //! A release's plan is the configuration that it was built with: the repository's build instructions (recipe) and the
 //! operator's settings (binding). A state generation is a version of the service's data format.
@@ -8,17 +8,11 @@ use crate::build::BuiltRelease;
 use crate::config::bindings::check_against_running;
 use crate::config::plan::Plan;
 use crate::release::InstalledReleases;
-use crate::release::secrets::{self, Secrets};
+use crate::release::secrets;
 use crate::state::restore_point::Records;
-use crate::util::atomic_file::replace_file;
 use idunn_promotion::{Operation, Outcome, TargetState};
 use idunn_runtime::{Digest, Name};
-use std::fs;
 use std::sync::Arc;
-
-/// A file in the directory of a process (instance), with the fingerprint of the secrets that the process was started
-/// with.
-const FINGERPRINT_FILE: &str = "secrets";
 
 impl Daemon {
     /// Returns the release that a rollback from `current` should restore: the last other one that was deployed.
@@ -94,29 +88,4 @@ impl Daemon {
         check_against_running(previous.plan.binding(), &self.state_store, &self.release_store)?;
         Ok(previous)
     }
-
-    /// Reads the secrets for a new instance and records their fingerprint.
-    pub(super) fn load_secrets(&self, plan: &Plan, instance: &Digest) -> Result<Secrets, BoxError> {
-        let secrets = secrets::read(plan)?;
-        let file = self.options.paths.instance(plan.target(), instance).join(FINGERPRINT_FILE);
-        replace_file(&file, 0o600, fingerprint(&secrets).as_bytes())?;
-        Ok(secrets)
-    }
-
-    /// Whether a secret file is known to differ from the copy that the current process has.
-    pub(super) fn secrets_changed(&self, state: &TargetState) -> bool {
-        let compare = || {
-            let current = state.serving()?;
-            let built = self.release_store.get(&state.target, &current.release().id()).ok()?;
-            let file = self.options.paths.instance(&state.target, &current.backend().instance).join(FINGERPRINT_FILE);
-            Some(fs::read(file).ok()? != fingerprint(&secrets::read(&built.plan).ok()?).as_bytes())
-        };
-        compare().unwrap_or(false)
-    }
-}
-
-/// Hashes all secrets together. The service's random signing key is among them, so the fingerprint cannot be used to
-/// guess a weak secret.
-fn fingerprint(secrets: &Secrets) -> Digest {
-    Digest::of(secrets.values().flat_map(|secret| *Digest::of(secret).as_bytes()).collect::<Vec<u8>>())
 }

@@ -5,6 +5,7 @@
 
 use super::shared::{BoxError, Daemon, now};
 use crate::release::instance::new_request_id;
+use crate::store::changes::Changes;
 use crate::system::command::{CancelToken, Deadline};
 use crate::util::atomic_file::replace_file;
 use idunn_promotion::{Operation, Request, TargetState};
@@ -90,7 +91,8 @@ fn poll(daemon: &Daemon, state: &TargetState, is_requested: bool) -> Result<(), 
         daemon.release_store.list(target)?.iter().any(|release| {
             daemon.release_store.summary(target, release).is_ok_and(|summary| summary.revision == commit)
         });
-    if !already_built {
+    let was_rolled_back = Changes::of(paths, target).rolled_back_by(&commit, None).is_some();
+    if !already_built && !was_rolled_back {
         let requester = if is_requested { "webhook" } else { "schedule" };
         let request =
             Request { id: new_request_id(target)?, kind: Operation::Deploy, by: requester.to_owned(), at: now()? };

@@ -116,6 +116,9 @@ impl Reconciler {
         let mut observation = self.daemon.observe(&state);
         let handover = observation.record(state.revision, "snapshots", handover);
         observation.record(state.revision, "the admitted process", self.daemon.mark_admitted(&state));
+        if let Err(error) = self.daemon.adopt_secrets(&state) {
+            tracing::debug!(target = %self.name, "cannot copy the admitted secrets: {}", runtime::error_chain(&*error));
+        }
         self.snapshotter.tidy(&self.daemon, &state);
         self.daemon.counters.observations.fetch_add(1, Ordering::Relaxed);
         let now = now()?;
@@ -201,6 +204,9 @@ impl Reconciler {
         }
         let was_complete = |id: &Name| old_state.transactions().any(|tx| tx.id == *id && tx.phase == Phase::Complete);
         for tx in new_state.transactions().filter(|tx| tx.phase == Phase::Complete && !was_complete(&tx.id)) {
+            if let Err(error) = self.daemon.record_changes(old_state, tx) {
+                tracing::warn!(target = %self.name, "cannot record the changes: {}", runtime::error_chain(&*error));
+            }
             if let Err(error) = self.daemon.record_outcome(old_state, tx) {
                 tracing::warn!(target = %self.name, "cannot update the incidents: {}", runtime::error_chain(&*error));
             }

@@ -1,7 +1,7 @@
-//! Reads the secrets that a release's processes get.
+//! Reads the variables and secrets of a release from the operator's files.
 
 use crate::config::binding::{RESERVED_PREFIX, SERVICE_KEY_ENV};
-use crate::config::document::text::EnvironmentName;
+use crate::config::document::text::{AbsolutePath, EnvironmentName};
 use crate::config::environment_file::EnvironmentFile;
 use crate::config::plan::Plan;
 use crate::workload::supervisor::{TRIAL_VARIABLE, VARIABLES};
@@ -17,9 +17,7 @@ pub(crate) type Secrets = BTreeMap<EnvironmentName, Vec<u8>>;
 pub(crate) fn read(plan: &Plan) -> io::Result<Secrets> {
     let mut secrets = Secrets::new();
     for (name, path) in plan.secret_files() {
-        let secret = fs::read(path.as_path()).map_err(|error| {
-            io::Error::new(error.kind(), format!("cannot read the secret {name} in {path}: {error}"))
-        })?;
+        let secret = read_file(&name, &path)?;
         secrets.insert(name, secret);
     }
     if let Some(variables) = read_variables(plan)? {
@@ -29,6 +27,16 @@ pub(crate) fn read(plan: &Plan) -> io::Result<Secrets> {
         );
     }
     Ok(secrets)
+}
+
+/// Returns the file from which [`read`] takes a secret.
+pub(crate) fn source(plan: &Plan, name: &EnvironmentName) -> Option<AbsolutePath> {
+    if name.as_str() == VARIABLES_SECRET { plan.binding().environment_file() } else { plan.secret_files().remove(name) }
+}
+
+pub(super) fn read_file(name: &EnvironmentName, path: &AbsolutePath) -> io::Result<Vec<u8>> {
+    fs::read(path.as_path())
+        .map_err(|error| io::Error::new(error.kind(), format!("cannot read the secret {name} in {path}: {error}")))
 }
 
 /// Reads the binding's `environment_file`, if it has one, and checks that the program gets its required variables.

@@ -169,7 +169,18 @@ impl Records {
         self.write(&release_file(id), release)
     }
 
+    /// Returns whether a deployment must build the current release's commit instead of the selected one.
+    pub(crate) fn keeps_commit(&self, id: &Name) -> io::Result<bool> {
+        Ok(self.read(&keep_commit_file(id))?.unwrap_or(false))
+    }
+
+    /// Makes a deployment keep the current release's commit. Must be called before it is queued.
+    pub(crate) fn keep_commit(&self, id: &Name) -> io::Result<()> {
+        self.write(&keep_commit_file(id), &true)
+    }
+
     pub(crate) fn remove_request(&self, id: &Name) -> io::Result<()> {
+        durable_files::remove_if_exists(&self.directory.join(keep_commit_file(id)))?;
         durable_files::remove_if_exists(&self.directory.join(release_file(id)))?;
         durable_files::remove_if_exists(&self.directory.join(request_file(id)))
     }
@@ -249,6 +260,10 @@ impl Records {
 
 fn request_file(id: &Name) -> String {
     format!("request-{id}.json")
+}
+
+fn keep_commit_file(id: &Name) -> String {
+    format!("keep-commit-{id}.json")
 }
 
 fn release_file(id: &Name) -> String {

@@ -9,8 +9,11 @@ use super::{Launch, Observed, StartOptions, Workload, providers};
 use crate::build::BuiltRelease;
 use crate::config::binding::SERVICE_KEY_ENV;
 use crate::release::instance::{self, InstanceConfig};
-use crate::release::secrets;
+use crate::release::secret_copies::{self, SecretCopy};
+use crate::release::secrets::{self, Secrets};
 use crate::state::access::{self, Access};
+use crate::state::restore_point::Records;
+use crate::store::StateStore;
 use crate::system::command::{CancelToken, Deadline, lock};
 use crate::system::paths::Paths;
 use idunn_promotion::Backend;
@@ -120,7 +123,7 @@ fn launch(
         bundle: &release,
         release: release.clone(),
         activation_key: [0; 32],
-        secrets: secrets::read(&built.plan)?,
+        secrets: command_secrets(paths, built)?,
     };
     let mut launch = instance::launch(built, config).map_err(io::Error::other)?;
     for (name, endpoint) in providers::latest_variables(paths, built)? {
@@ -139,6 +142,28 @@ fn launch(
     })?;
     launch.arguments.insert(1, STANDALONE_ARGUMENT.to_owned());
     Ok(launch)
+}
+
+/// Returns the admitted secrets. While a deployment takes over or is undone, returns that deployment's instead, so that a
+/// dump is loaded into the database that it came from.
+fn command_secrets(paths: &Paths, built: &BuiltRelease) -> io::Result<Secrets> {
+    let target = built.plan.target();
+    let Some(state) = StateStore::new(&paths.state).target(target).map_err(io::Error::other)? else {
+        return secrets::read(&built.plan);
+    };
+    let deployment = match Records::of(paths, target).restore_point()? {
+        Some(point) => Some(point.deployment),
+        None => state.controlling_transaction().map(|tx| tx.id.clone()),
+    };
+    if let Some(id) = deployment
+        && let Some(secrets) = SecretCopy::of_deployment(paths, target, &id, &built.release).read(&built.plan)?
+    {
+        return Ok(secrets);
+    }
+    if state.current().is_some_and(|current| current.release().id() == built.release) {
+        return secret_copies::admitted_or_files(paths, &state, &built.plan);
+    }
+    secrets::read(&built.plan)
 }
 
 fn retry<T, E>(attempt: impl FnMut() -> Result<T, E>) -> Result<T, E> {
