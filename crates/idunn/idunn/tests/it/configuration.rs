@@ -1,0 +1,149 @@
+//! Tests that only an operator's deployment applies a change of the binding, the variables or the secrets.
+
+use crate::app::{BINDING, PYTHON_APP, RECIPE};
+use crate::test_env::{TestEnv, deployed_instance_id, send_signal};
+use rustix::process::Signal;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::process::Command;
+use test_support::eventually_blocking;
+
+impl TestEnv {
+    /// Kills the process in service of `app`, calls `then`, and waits for the daemon to replace the process.
+    pub(crate) fn crash_app(&self, then: impl FnOnce()) {
+        let crashed = deployed_instance_id(&self.wait_idle("app"));
+        let (_, pid) = self.processes().into_iter().find(|(instance, _)| crashed == instance.to_string()).unwrap();
+        send_signal(pid, Signal::KILL);
+        then();
+        eventually_blocking("crash recovery", || {
+            if deployed_instance_id(&self.target_status("app")) == crashed {
+                Err(self.run(&["logs", "app", "--service"]))
+            } else {
+                Ok(())
+            }
+        });
+    }
+
+    /// Returns the source and the state of each change that `idunn status` lists for `app`.
+    pub(crate) fn unapplied_changes(&self) -> Vec<String> {
+        let status = self.target_status("app");
+        let changes = status["changes"].as_array().unwrap().iter();
+        changes
+            .map(|change| format!("{} {}", change["source"].as_str().unwrap(), change["state"].as_str().unwrap()))
+            .collect()
+    }
+
+    fn secrets_copy(&self) -> PathBuf {
+        let instance = deployed_instance_id(&self.wait_idle("app"));
+        let hex = instance.as_str().unwrap().strip_prefix("sha256-").unwrap();
+        self.path(&format!("var/lib/idunn/instances/app/{hex}/secrets-copy"))
+    }
+}
+
+/// Deploys a program that exits unless `POOL` is a number.
+fn deploy_with_pool() -> TestEnv {
+    let env = TestEnv::with_app(&[("app.py", &PYTHON_APP.replace("# startup", "int(os.environ['POOL'])"))], &[]);
+    env.assert_succeeds_with(&["env", "set", "app", "POOL=5", "WORD=a-private-plum"], "`idunn up app`");
+    env.deploy_app();
+    env
+}
+
+#[test]
+fn a_crash_a_backup_and_a_command_use_the_admitted_variables() {
+    let env = deploy_with_pool();
+    env.assert_succeeds_with(&["env", "set", "app", "POOL=5x"], "`idunn restart app`");
+    env.assert_succeeds_with(&["status"], "a change of POOL is pending");
+    env.assert_fails_with(&["up", "app"], "ValueError");
+    env.wait_for_output(&["doctor"], "a change of POOL was rejected");
+    env.crash_app(|| ());
+    assert_eq!(env.get("/POOL"), "5");
+    assert_eq!(env.unapplied_changes(), ["variables rejected"]);
+
+    env.append("etc/idunn/environment/app.env", "stray text");
+    assert_eq!(env.unapplied_changes(), ["secrets unreadable"]);
+    env.assert_fails_with(&["restart", "app"], "expected `NAME=value`");
+    env.run_ok(&["backup", "app"]);
+    assert_eq!(env.get("/POOL"), "5");
+    env.run_ok(&["down", "app"]);
+    env.wait_idle("app");
+    assert_eq!(env.run_ok(&["run", "app", "--", "printenv", "POOL"]), "5\n");
+
+    let search = Command::new("grep").args(["-rls", "a-private-plum"]).arg(env.path("var")).output().unwrap();
+    assert_eq!(String::from_utf8_lossy(&search.stdout), "");
+    assert_eq!(env.secrets_copy().metadata().unwrap().permissions().mode() & 0o777, 0o600);
+}
+
+#[test]
+fn apply_keeps_the_commit_of_a_rollback_and_up_warns_of_the_other() {
+    let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
+    env.assert_fails_with(&["apply", "app"], "has no release yet");
+    env.deploy_app();
+    env.edit("origin/app.py", "\"one\"", "\"two\"");
+    let second = env.commit();
+    let output = env.deploy_app();
+    assert!(output.contains(&format!("uses commit {second}")) && !output.contains("rolled back"), "{output}");
+    env.run_ok(&["rollback", "app"]);
+
+    env.assert_succeeds_with(&["env", "set", "app", "POOL=5"], "`idunn apply app`");
+    assert_eq!(env.unapplied_changes(), ["binding pending"]);
+    env.run_ok(&["apply", "app"]);
+    assert_eq!([env.get("/version"), env.get("/POOL")], ["one", "5"]);
+    assert!(env.unapplied_changes().is_empty());
+
+    env.assert_succeeds_with(&["up", "app"], "rolled back this commit");
+    assert_eq!(env.get("/version"), "two");
+}
+
+#[test]
+fn apply_refuses_a_binding_that_selects_commits_differently() {
+    let env = TestEnv::with_pages();
+    env.start_daemon();
+    env.run_ok(&["up", "pages"]);
+    env.edit("etc/idunn/bindings/pages.toml", "recipe.toml", "other.toml");
+    env.assert_fails_with(&["apply", "pages"], "may now select another commit");
+}
+
+#[test]
+fn a_process_of_an_earlier_idunn_gets_a_copy_only_of_the_secrets_that_it_runs_with() {
+    let env = deploy_with_pool();
+    let copy = env.secrets_copy();
+    env.kill_daemon();
+    fs::remove_file(&copy).unwrap();
+    env.run_ok(&["env", "set", "app", "POOL=5x"]);
+    env.start_daemon();
+    env.assert_fails_with(&["restart", "app"], "ValueError");
+    env.assert_succeeds_with(&["status", "app"], "the admitted ones have no copy");
+    assert!(!copy.exists());
+
+    env.run_ok(&["env", "set", "app", "POOL=5"]);
+    env.start_daemon();
+    eventually_blocking("the copy", || copy.metadata());
+    env.run_ok(&["env", "set", "app", "POOL=5x"]);
+    env.crash_app(|| ());
+    assert_eq!(env.get("/POOL"), "5");
+}
+
+#[test]
+fn an_undo_loads_its_dump_into_the_database_that_it_came_from() {
+    let program = PYTHON_APP.replace("# startup", "assert os.environ['DATABASE'].endswith('old')");
+    let env = TestEnv::with_app(&[("app.py", &program)], &[]);
+    fs::create_dir(env.path("server")).unwrap();
+    for name in ["server/old", "server/new"] {
+        env.append(name, name);
+        fs::set_permissions(env.path(name), fs::Permissions::from_mode(0o666)).unwrap();
+    }
+    let set_database = |name: &str| {
+        env.run_ok(&["env", "set", "app", &format!("DATABASE={}", env.path(name).display())]);
+    };
+    env.append(BINDING, &format!("workload.read_write_paths = [{:?}]", env.path("server")));
+    env.append(RECIPE, "trial = false\nexternal_database.dump = ['sh', '-c', 'cat $DATABASE']");
+    env.append(RECIPE, "external_database.load = ['sh', '-c', 'cat >$DATABASE; echo loaded >>$DATABASE']");
+    env.commit();
+    set_database("server/old");
+    env.deploy_app();
+
+    set_database("server/new");
+    env.assert_fails_with(&["restart", "app"], "the state and the database were restored");
+    assert_eq!([env.read("server/old"), env.read("server/new")], ["server/old\n", "server/new\nloaded\n"]);
+}
