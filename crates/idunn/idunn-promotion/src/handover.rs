@@ -11,7 +11,7 @@ use super::{
     Condition, Effect, Failure, Incident, Observation, Observed, Phase, RolloutPolicy, Step, TargetState, Time,
     Transaction, Wait, WaitReason, WriteLease,
 };
-use idunn_runtime::Name;
+use idunn_runtime::{Digest, Name};
 use std::time::Duration;
 
 /// How long a deployment waits for the old process to finish slow requests, counted from the candidate's start.
@@ -33,6 +33,9 @@ pub struct Handover {
     /// Whether a candidate without a route is still in a step that does no work for clients. It must not get past that
     /// step until the restore point is cleared.
     pub is_preparing: bool,
+    /// The candidates of a restart or a backup that try a change of the configuration. If one fails, the next attempt
+    /// begins without a backoff.
+    pub trying_changes: Vec<Digest>,
 }
 
 /// The observations of a host without snapshots.
@@ -42,6 +45,7 @@ pub(super) static NO_HANDOVER: Handover = Handover {
     is_busy: false,
     is_new_release: false,
     is_preparing: false,
+    trying_changes: Vec::new(),
 };
 
 /// The progress of a deployment's snapshot.

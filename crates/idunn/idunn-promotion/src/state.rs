@@ -293,7 +293,7 @@ impl Transaction {
     /// Whether this deployment is being retried because its candidate exited after it was granted the write lease.
     #[must_use]
     pub fn crashed_with_lease(&self) -> bool {
-        // `pause` is the restart backoff, which is zero when the retry follows a reboot and not a crash.
+        // `pause` is the restart backoff, which is zero when the retry follows a reboot or a rejected change.
         self.kind != Operation::Restart && self.leased && self.phase.is_advancing() && !self.pause.is_zero()
     }
 

@@ -167,6 +167,45 @@ fn cancelled_removal_does_not_mark_the_target_removed() {
 }
 
 #[test]
+fn a_restart_replaces_an_unhealthy_process_at_once_only_if_that_tries_a_change() {
+    let start = timestamp("a", 0, 0);
+    let mut state = deployed(TargetType::Service, start);
+    let mut tx = Transaction::new(&state, name("restart-1"), Operation::Restart, String::new(), start);
+    tx.phase = Phase::AwaitingReady;
+    tx.set_release(state.current_release());
+    tx.set_took_over_at(Some(start));
+    tx.set_port_index(Some(0));
+    state.set_lease_holder(tx.instance, start);
+    state.restart = Some(tx.clone());
+    let decide = |state: &TargetState, trying_changes: Vec<Digest>, health: Health, now: Time| {
+        let probe = ProbeResult::new(tx.instance, Via::Private, now, Ok(ReportedStatus { health, epoch: None }), 0);
+        let observed = Observed {
+            processes: Some(Versioned::new(state.revision, vec![Process { instance: tx.instance, runs: true }])),
+            answers: vec![Versioned::new(state.revision, probe)],
+            ..Observed::default()
+        };
+        let handover = handover::Handover { trying_changes, ..handover::Handover::default() };
+        match handover::decide(state, &observed, &Some(Versioned::new(state.revision, handover)), now) {
+            handover::Decision::Step(step) => step,
+            action => panic!("a restart has no snapshot: {action:?}"),
+        }
+    };
+    assert!(matches!(decide(&state, vec![tx.instance], Health::Warming, start), Step::Wait(_)));
+    for (health, now) in [(Health::Failed, start), (Health::Warming, timestamp("a", 300, 300))] {
+        assert!(matches!(decide(&state, Vec::new(), health, now), Step::Wait(_)));
+        let Step::Write(replaced) = decide(&state, vec![tx.instance], health, now) else { panic!("{health:?}") };
+        let retry = replaced.restart.as_ref().unwrap();
+        assert!(recovery::has_candidate_failed(&tx, retry) && !recovery::may_try_change(retry));
+        assert_eq!((retry.start_delay(), replaced.lease.holder), (Duration::ZERO, None));
+        assert_eq!(decide(&replaced, Vec::new(), health, now), Step::Do(Effect::Stop(tx.instance)));
+    }
+    let Step::Write(rebooted) = decide(&state, vec![tx.instance], Health::Failed, timestamp("b", 0, 0)) else {
+        panic!("the process should be replaced");
+    };
+    assert!(!recovery::has_candidate_failed(&tx, rebooted.restart.as_ref().unwrap()));
+}
+
+#[test]
 fn new_target_without_observations_waits() {
     let now = timestamp("a", 0, 0);
     let state = TargetState::new(name("lantern"), now);

@@ -187,6 +187,9 @@ fn advance_starting(view: &View<'_>, tx: &Transaction, release: ReleaseSpec) -> 
     if tx.kind != Operation::Restart && reconcile::is_published(view) != Some(true) {
         return enforce_deadline(view, tx, Wait::on(WaitReason::NotRegistered, POLL_INTERVAL));
     }
+    if is_overdue(view, tx) && can_fall_back(view, tx) {
+        return Ok(next_attempt(view, tx, Backoff::Skip));
+    }
     enforce_deadline(view, tx, Step::Do(Effect::Start { member: backend, release: release.id() }))
 }
 
@@ -435,8 +438,12 @@ fn probe(view: &View<'_>, tx: &Transaction, via: Via, accept: impl Fn(ReportedSt
     let last_probe = probes.map(|probe| probe.value()).find(|probe| probe.instance == tx.instance && probe.via == via);
     let Some(last_probe) = last_probe else { return Err(send_probe) };
     let age = view.now.since(&last_probe.sent_at());
+    let reports_failure = last_probe.response().as_ref().is_ok_and(|report| report.health == Health::Failed);
     let wait_reason = match last_probe.response() {
         Ok(report) if age <= PROBE_RESULT_TTL && accept(*report) => return Ok(()),
+        _ if can_fall_back(view, tx) && (reports_failure || is_overdue(view, tx)) => {
+            return Err(next_attempt(view, tx, Backoff::Skip));
+        }
         Ok(report) if can_abort_safely(view, tx) && report.health == Health::Failed => {
             return Err(abort_step(view, tx, Failure::Unhealthy));
         }
@@ -510,9 +517,30 @@ fn phase_timeout(tx: &Transaction) -> Option<Duration> {
 /// Handles the candidate's exit. Aborts if that is safe and the cause was not a reboot; otherwise starts a new attempt.
 fn on_candidate_exit(view: &View<'_>, tx: &Transaction) -> Step {
     let rebooted = tx.phase_started_at().boot != view.now.boot;
-    if can_abort_safely(view, tx) && !rebooted {
-        return abort_step(view, tx, Failure::Exited(tx.phase));
+    if rebooted || can_fall_back(view, tx) {
+        next_attempt(view, tx, Backoff::Skip)
+    } else if can_abort_safely(view, tx) {
+        abort_step(view, tx, Failure::Exited(tx.phase))
+    } else {
+        next_attempt(view, tx, Backoff::Apply)
     }
+}
+
+/// Returns whether the candidate tries a change, and an attempt with the admitted configuration follows if it fails.
+///
+/// A backup that has reached the lease already has its snapshot. It aborts if it can, which also undoes the writes.
+fn can_fall_back(view: &View<'_>, tx: &Transaction) -> bool {
+    let tries_change = view.handover.is_some_and(|handover| handover.trying_changes.contains(&tx.instance));
+    tries_change && (tx.is_reversible() || !can_abort_safely(view, tx))
+}
+
+enum Backoff {
+    Apply,
+    Skip,
+}
+
+/// Replaces the candidate. If that still runs, it is now a stray process, which must exit before the next one starts.
+fn next_attempt(view: &View<'_>, tx: &Transaction, backoff: Backoff) -> Step {
     view.write_transaction(tx, |state, tx| {
         if state.lease.holder == Some(tx.instance) {
             state.clear_lease_holder(view.now);
@@ -520,10 +548,9 @@ fn on_candidate_exit(view: &View<'_>, tx: &Transaction) -> Step {
         tx.attempt += 1;
         tx.instance = Transaction::next_instance(state, &tx.id);
         tx.set_port_index(None);
-        tx.set_start_delay(if rebooted {
-            Duration::ZERO
-        } else {
-            recovery::record_restart(&mut state.restarts, view.now)
+        tx.set_start_delay(match backoff {
+            Backoff::Apply => recovery::record_restart(&mut state.restarts, view.now),
+            Backoff::Skip => Duration::ZERO,
         });
         tx.enter_phase(Phase::Starting, view.now);
     })

@@ -114,11 +114,18 @@ fn secret_changes(ctx: &Context, state: &TargetState, plan: &Plan, command: &str
     let mut changes = Vec::new();
     for (name, version) in changed_versions(&files, Some(&admitted)) {
         let rejected_by = records.rejected_by(&version);
-        changes.push(if name.as_str() == VARIABLES_SECRET {
+        let is_skipped_by_recovery = rejected_by.is_some() && state.restart.is_some();
+        let mut change = if name.as_str() == VARIABLES_SECRET {
             UnappliedChange::new("variables", &changed_variables(&name, &files, &admitted), rejected_by, command)
         } else {
             UnappliedChange::new("secrets", &format!("the secret {name}"), rejected_by, command)
-        });
+        };
+        if is_skipped_by_recovery {
+            change.text += &format!(
+                "; recovery retries only the admitted value, so if only the new one works, run `{command}` now"
+            );
+        }
+        changes.push(change);
     }
     Ok(changes)
 }

@@ -1,7 +1,8 @@
 //! Selects the variables and secrets of each new process, and records which changes were admitted or rejected.
 //!
 //! A release's plan fixes its recipe and binding. Its variables and secrets are in files that the operator can edit at
-//! any time, so only an operator's deployment reads those. Every other start repeats the admitted copy.
+//! any time. An operator's deployment uses the files. Crash recovery and a backup try each new version of a file once,
+//! and otherwise repeat the admitted copy.
 
 use super::shared::{BoxError, Daemon};
 use crate::build::BuiltRelease;
@@ -9,10 +10,14 @@ use crate::config::binding::Binding;
 use crate::config::document::Document;
 use crate::release::secret_copies::{self, SecretCopy, changed_versions};
 use crate::release::secrets::{self, Secrets};
-use crate::state::restore_point::Records;
+use crate::state::database;
+use crate::state::restore_point::{Records, Request};
 use crate::store::changes::{Changes, binding_version};
+use idunn_promotion::recovery::{has_candidate_failed, may_try_change};
 use idunn_promotion::{Failure, Operation, Outcome, TargetState, Transaction};
 use idunn_runtime::{Digest, Name};
+use std::io;
+use std::path::Path;
 use std::sync::Arc;
 
 impl Daemon {
@@ -24,25 +29,88 @@ impl Daemon {
         instance: &Digest,
     ) -> Result<Secrets, BoxError> {
         let paths = &self.options.paths;
-        let deployment = state.deployment.as_ref().filter(|tx| tx.instance == *instance);
-        let secrets = match deployment {
-            Some(tx) if self.applies_changes(state, tx)? => self.read_changed_secrets(state, built, tx)?,
-            // Crash recovery, a backup or a restore.
-            _ => secret_copies::admitted_or_files(paths, state, &built.plan)?,
+        let target = &state.target;
+        let tx = state.transactions().find(|tx| tx.instance == *instance).ok_or("no transaction starts the process")?;
+        let is_recovery = tx.kind == Operation::Restart;
+        let request = if is_recovery { None } else { Records::of(paths, target).request(&tx.id)? };
+        let is_backup = matches!(request, Some(Request::Backup));
+        let secrets = if (is_recovery || is_backup) && may_try_change(tx) {
+            self.try_changed_secrets(state, built, instance)?
+        } else if is_recovery || (request.is_some() && tx.kind != Operation::Rollback) {
+            secret_copies::admitted_or_files(paths, state, &built.plan)?
+        } else {
+            self.read_changed_secrets(state, built, tx)?
         };
-        secret_copies::record(paths, &state.target, instance, &secrets)?;
-        if let Some(tx) = deployment
-            && built.plan.recipe().database_commands().is_some()
-        {
-            SecretCopy::of_deployment(paths, &state.target, &tx.id, &built.release).write(&secrets)?;
+        secret_copies::record(paths, target, instance, &secrets)?;
+        if !is_recovery && !is_backup && built.plan.recipe().database_commands().is_some() {
+            SecretCopy::of_deployment(paths, target, &tx.id, &built.release).write(&secrets)?;
         }
         Ok(secrets)
     }
 
-    /// Returns false for a backup, and for a restore that keeps the release.
-    fn applies_changes(&self, state: &TargetState, tx: &Transaction) -> Result<bool, BoxError> {
-        let request = Records::of(&self.options.paths, &state.target).request(&tx.id)?;
-        Ok(request.is_none() || tx.kind == Operation::Rollback)
+    /// Returns the admitted secrets with each change that is readable and not rejected, and records those versions.
+    fn try_changed_secrets(&self, state: &TargetState, built: &BuiltRelease, instance: &Digest) -> io::Result<Secrets> {
+        let paths = &self.options.paths;
+        let Some(mut secrets) = secret_copies::admitted(paths, state, &built.plan)? else {
+            return secrets::read(&built.plan);
+        };
+        let changes = Changes::of(paths, &state.target);
+        // Recovery can begin before an aborted deployment is complete.
+        if let Some(aborted) = state.deployment.as_ref().filter(|tx| rejects_its_changes(tx))
+            && let Err(error) = changes.reject(&aborted.id)
+        {
+            tracing::warn!(target = %state.target, "cannot record the rejected changes: {error}");
+            return Ok(secrets);
+        }
+        let mut files = secrets::read_valid(&built.plan);
+        let mut tried = Vec::new();
+        for (name, version) in changed_versions(&files, Some(&secrets)) {
+            if changes.rejected_by(&version).is_none() {
+                tracing::info!(target = %state.target, "trying a change of {name}");
+                secrets.extend(files.remove_entry(&name));
+                tried.push(version);
+            }
+        }
+        if !tried.is_empty() {
+            secret_copies::record_tried_versions(paths, &state.target, instance, &tried)?;
+        }
+        Ok(secrets)
+    }
+
+    /// Returns the candidates of crash recovery and of a backup that try a change.
+    pub(super) fn instances_trying_changes(&self, state: &TargetState) -> Vec<Digest> {
+        let tries_change =
+            |instance: &Digest| !secret_copies::tried_versions(&self.options.paths, &state.target, instance).is_empty();
+        state.transactions().map(|tx| tx.instance).filter(tries_change).collect()
+    }
+
+    /// Rejects the changes of each such candidate that `new_state` gives up. Must be called before that state is
+    /// stored, which lets the candidate's directory be removed. Idempotent.
+    pub(super) fn reject_failed_changes(&self, old_state: &TargetState, new_state: &TargetState) -> io::Result<()> {
+        let paths = &self.options.paths;
+        for tx in old_state.transactions() {
+            if new_state.transactions().any(|after| after.id == tx.id && has_candidate_failed(tx, after)) {
+                let tried = secret_copies::tried_versions(paths, &old_state.target, &tx.instance);
+                Changes::of(paths, &old_state.target).set_verdict(&tried, Some(&tx.id))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Dumps the database for the snapshot of `tx`. A backup belongs to the database in service, so it uses an untried
+    /// change only if the admitted secrets fail, as after the rotation of a password.
+    pub(super) fn dump_database(&self, tx: &Transaction, built: &BuiltRelease, file: &Path) -> io::Result<()> {
+        let paths = &self.options.paths;
+        let target = built.plan.target();
+        let result = database::dump(&self.drivers, built, file);
+        if result.is_ok() || secret_copies::tried_versions(paths, target, &tx.instance).is_empty() {
+            return result;
+        }
+        let Some(secrets) = SecretCopy::of_instance(paths, target, &tx.instance).read(&built.plan)? else {
+            return result;
+        };
+        SecretCopy::of_deployment(paths, target, &tx.id, &built.release).write(&secrets)?;
+        database::dump(&self.drivers, built, file)
     }
 
     /// Reads the files, and records the versions that the deployment tries. A rollback skips rejected versions.
@@ -107,8 +175,7 @@ impl Daemon {
                     changes.set_commit(&tx.id, &commit, rolled_back)?;
                 }
             }
-            (_, Some(Outcome::FailedBeforeFencing(Failure::Cancelled(_)))) => {}
-            (_, Some(Outcome::FailedBeforeFencing(_) | Outcome::FailedAfterFencing(_))) => changes.reject(&tx.id)?,
+            _ if rejects_its_changes(tx) => changes.reject(&tx.id)?,
             _ => {}
         }
         if Records::of(&self.options.paths, target).restore_point()?.is_none() {
@@ -144,6 +211,15 @@ impl Daemon {
     /// Returns the record of the current release, if there is one and it is readable.
     pub(super) fn current_build(&self, state: &TargetState) -> Option<Arc<BuiltRelease>> {
         self.release_store.get(&state.target, &state.current_release()?.id()).ok()
+    }
+}
+
+/// Returns whether a deployment has failed, unless it was cancelled before it took over.
+fn rejects_its_changes(tx: &Transaction) -> bool {
+    match &tx.outcome {
+        Some(Outcome::FailedBeforeFencing(failure)) => !matches!(failure, Failure::Cancelled(_)),
+        Some(Outcome::FailedAfterFencing(_)) => true,
+        _ => false,
     }
 }
 

@@ -60,6 +60,7 @@ impl Snapshotter {
         let mut handover = Handover::default();
         handover.is_busy = daemon.is_busy(state);
         handover.is_new_release = daemon.is_new_release(state);
+        handover.trying_changes = daemon.instances_trying_changes(state);
         if let Some(tx) = deployment
             && daemon.takes_snapshot(state, tx)?
         {
@@ -358,7 +359,7 @@ impl Daemon {
                 snapshots.mark_upgrade(&tx.id)?;
             }
             if let Some(built) = database_release {
-                database::dump(&self.drivers, built, &snapshots.partial_dump(&tx.id))?;
+                self.dump_database(tx, built, &snapshots.partial_dump(&tx.id))?;
             }
             snapshots.finish(mirror, &tx.id, kind, current.as_deref())?;
             super::failpoints::crash_point("snapshot");

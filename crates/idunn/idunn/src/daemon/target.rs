@@ -211,6 +211,9 @@ impl Reconciler {
                 tracing::warn!(target = %self.name, "cannot update the incidents: {}", runtime::error_chain(&*error));
             }
         }
+        if let Err(error) = self.daemon.reject_failed_changes(old_state, new_state) {
+            tracing::warn!(target = %self.name, "cannot record the rejected changes: {error}");
+        }
         self.daemon.store_reports(old_state, new_state)?;
         super::failpoints::crash_point("write");
         if !self.daemon.state_store.replace(Some(old_state), new_state)? {

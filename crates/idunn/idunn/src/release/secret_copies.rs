@@ -25,6 +25,7 @@ const FORMAT: &[u8] = b"idunn.secrets.v1\n";
 /// The files in the directory of a process (instance). Earlier releases of Idunn wrote only the fingerprint.
 const COPY_FILE: &str = "secrets-copy";
 const FINGERPRINT_FILE: &str = "secrets";
+const TRIED_VERSIONS_FILE: &str = "secrets-tried";
 
 /// The file of one copy.
 pub(crate) struct SecretCopy {
@@ -100,6 +101,22 @@ pub(crate) fn admitted_or_files(paths: &Paths, state: &TargetState, plan: &Plan)
 pub(crate) fn record(paths: &Paths, target: &Name, instance: &Digest, secrets: &Secrets) -> io::Result<()> {
     SecretCopy::of_instance(paths, target, instance).write(secrets)?;
     replace_file(&paths.instance(target, instance).join(FINGERPRINT_FILE), 0o600, fingerprint(secrets).as_bytes())
+}
+
+/// Records the versions that an instance tries although no operator has applied them.
+pub(crate) fn record_tried_versions(
+    paths: &Paths,
+    target: &Name,
+    instance: &Digest,
+    versions: &[Digest],
+) -> io::Result<()> {
+    replace_file(&paths.instance(target, instance).join(TRIED_VERSIONS_FILE), 0o600, &serde_json::to_vec(versions)?)
+}
+
+/// Returns the versions of [`record_tried_versions`], if there are any.
+pub(crate) fn tried_versions(paths: &Paths, target: &Name, instance: &Digest) -> Vec<Digest> {
+    let text = fs::read(paths.instance(target, instance).join(TRIED_VERSIONS_FILE)).unwrap_or_default();
+    serde_json::from_slice(&text).unwrap_or_default()
 }
 
 /// Returns whether the process in service was started with `secrets`, if that is known.

@@ -20,13 +20,26 @@ pub(crate) fn read(plan: &Plan) -> io::Result<Secrets> {
         let secret = read_file(&name, &path)?;
         secrets.insert(name, secret);
     }
-    if let Some(variables) = read_variables(plan)? {
-        secrets.insert(
-            VARIABLES_SECRET.parse().expect("the constant is a valid variable name"),
-            serde_json::to_vec(&variables)?,
-        );
-    }
+    secrets.extend(read_variables_secret(plan)?);
     Ok(secrets)
+}
+
+/// Like [`read`], but omits each file that is unreadable or invalid.
+pub(crate) fn read_valid(plan: &Plan) -> Secrets {
+    let mut secrets = Secrets::new();
+    for (name, path) in plan.secret_files() {
+        if let Ok(secret) = read_file(&name, &path) {
+            secrets.insert(name, secret);
+        }
+    }
+    secrets.extend(read_variables_secret(plan).unwrap_or_default());
+    secrets
+}
+
+fn read_variables_secret(plan: &Plan) -> io::Result<Option<(EnvironmentName, Vec<u8>)>> {
+    let Some(variables) = read_variables(plan)? else { return Ok(None) };
+    let name = VARIABLES_SECRET.parse().expect("the constant is a valid variable name");
+    Ok(Some((name, serde_json::to_vec(&variables)?)))
 }
 
 /// Returns the file from which [`read`] takes a secret.

@@ -64,12 +64,12 @@ impl Changes {
 
     /// Marks the versions that a deployment tried as rejected.
     pub(crate) fn reject(&self, id: &Name) -> io::Result<()> {
-        self.set_verdict(id, Some(id))
+        self.set_verdict(&self.attempted_by(id), Some(id))
     }
 
     /// Clears earlier rejections of the versions that a deployment tried.
     pub(crate) fn admit(&self, id: &Name) -> io::Result<()> {
-        self.set_verdict(id, None)
+        self.set_verdict(&self.attempted_by(id), None)
     }
 
     /// Returns the deployment that failed with a version.
@@ -110,8 +110,8 @@ impl Changes {
         }
     }
 
-    fn set_verdict(&self, id: &Name, rejected_by: Option<&Name>) -> io::Result<()> {
-        let attempted = self.attempted_by(id);
+    /// Records the transaction that failed with these versions, or clears their rejection.
+    pub(crate) fn set_verdict(&self, attempted: &[Digest], rejected_by: Option<&Name>) -> io::Result<()> {
         let before: Vec<(Digest, Name)> = self.read(REJECTED_FILE);
         let mut rejected: Vec<(Digest, Name)> = Vec::new();
         if let Some(deployment) = rejected_by {
@@ -129,6 +129,7 @@ impl Changes {
 
     fn write(&self, name: &str, value: &impl Serialize) -> io::Result<()> {
         DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
+        self.directory.ancestors().take(2).try_for_each(durable_files::sync_parent)?;
         replace_file(&self.directory.join(name), 0o600, &serde_json::to_vec(value)?)
     }
 }
