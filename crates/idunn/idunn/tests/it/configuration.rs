@@ -1,4 +1,4 @@
-//! Tests that only an operator's deployment applies a change of the binding, the variables or the secrets.
+//! Tests of when a change of the binding, the variables or the secrets is tried, admitted and rejected.
 
 use crate::app::{BINDING, PYTHON_APP, RECIPE};
 use crate::test_env::{TestEnv, deployed_instance_id, send_signal};
@@ -49,8 +49,79 @@ fn deploy_with_pool() -> TestEnv {
     env
 }
 
+/// Counts the changes that crash recovery and backups have tried.
+fn tried_change_count(env: &TestEnv) -> usize {
+    env.daemon_log().matches("trying a change of").count()
+}
+
+/// Deploys a program that exits unless `PASSWORD` is the content of the file `server/password`, which is `old`. Its
+/// database dump needs the same password.
+fn deploy_with_password() -> TestEnv {
+    let startup = "assert open(os.environ['SERVER']).read() == os.environ['PASSWORD']";
+    let env = TestEnv::with_app(&[("app.py", &PYTHON_APP.replace("# startup", startup))], &[]);
+    fs::create_dir(env.path("server")).unwrap();
+    set_server_password(&env, "old");
+    env.append(BINDING, &format!("workload.read_write_paths = [{:?}]", env.path("server")));
+    env.append(RECIPE, "external_database.dump = ['sh', '-c', 'grep -x $PASSWORD $SERVER']");
+    env.append(RECIPE, "external_database.load = ['sh', '-c', 'cat >/dev/null']");
+    env.commit();
+    env.run_ok(&["env", "set", "app", "PASSWORD=old", &format!("SERVER={}", env.path("server/password").display())]);
+    env.deploy_app();
+    env
+}
+
+fn set_server_password(env: &TestEnv, password: &str) {
+    fs::write(env.path("server/password"), password).unwrap();
+    fs::set_permissions(env.path("server/password"), fs::Permissions::from_mode(0o644)).unwrap();
+}
+
+/// Waits until crash recovery has failed with both a change and the admitted configuration.
+fn wait_for_both_to_fail(env: &TestEnv) {
+    eventually_blocking("a third attempt", || {
+        let restart = env.target_status("app")["state"]["restart"].take();
+        if restart["attempt"].as_u64() >= Some(3) { Ok(()) } else { Err(restart) }
+    });
+}
+
 #[test]
-fn a_crash_a_backup_and_a_command_use_the_admitted_variables() {
+fn a_crash_and_a_backup_admit_a_rotated_password() {
+    let env = deploy_with_password();
+    env.run_ok(&["env", "set", "app", "PASSWORD=second"]);
+    set_server_password(&env, "second");
+    env.crash_app(|| ());
+    assert_eq!(env.get("/PASSWORD"), "second");
+    assert!(env.unapplied_changes().is_empty());
+
+    env.run_ok(&["env", "set", "app", "PASSWORD=third"]);
+    set_server_password(&env, "third");
+    env.assert_succeeds_with(&["backup", "app"], "is admitted");
+    assert_eq!(env.get("/PASSWORD"), "third");
+    assert!(env.unapplied_changes().is_empty());
+}
+
+#[test]
+fn a_crash_and_a_backup_try_a_bad_change_once() {
+    let env = deploy_with_password();
+    env.run_ok(&["env", "set", "app", "PASSWORD=typo"]);
+    env.crash_app(|| ());
+    assert_eq!(env.get("/PASSWORD"), "old");
+    assert_eq!(env.wait_idle("app")["state"]["restarts"]["streak"], 1, "only the crash has a backoff");
+
+    env.start_daemon();
+    assert_eq!(env.unapplied_changes(), ["variables rejected"]);
+    env.assert_succeeds_with(&["backup", "app"], "is admitted");
+    assert_eq!(tried_change_count(&env), 1);
+
+    env.run_ok(&["env", "set", "app", "PASSWORD=another-typo"]);
+    env.assert_succeeds_with(&["backup", "app"], "the backup was taken, although");
+    env.wait_idle("app");
+    assert_eq!(env.get("/PASSWORD"), "old");
+    assert_eq!(env.unapplied_changes(), ["variables rejected"]);
+    assert_eq!(tried_change_count(&env), 2);
+}
+
+#[test]
+fn a_crash_a_backup_and_a_command_skip_rejected_and_invalid_variables() {
     let env = deploy_with_pool();
     env.assert_succeeds_with(&["env", "set", "app", "POOL=5x"], "`idunn restart app`");
     env.assert_succeeds_with(&["status"], "a change of POOL is pending");
@@ -59,6 +130,7 @@ fn a_crash_a_backup_and_a_command_use_the_admitted_variables() {
     env.crash_app(|| ());
     assert_eq!(env.get("/POOL"), "5");
     assert_eq!(env.unapplied_changes(), ["variables rejected"]);
+    assert_eq!(tried_change_count(&env), 0);
 
     env.append("etc/idunn/environment/app.env", "stray text");
     assert_eq!(env.unapplied_changes(), ["secrets unreadable"]);
@@ -146,4 +218,36 @@ fn an_undo_loads_its_dump_into_the_database_that_it_came_from() {
     set_database("server/new");
     env.assert_fails_with(&["restart", "app"], "the state and the database were restored");
     assert_eq!([env.read("server/old"), env.read("server/new")], ["server/old\n", "server/new\nloaded\n"]);
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_service_returns_with_its_dependency_after_both_configurations_failed() {
+        let env = deploy_with_password();
+        env.run_ok(&["env", "set", "app", "PASSWORD=new"]);
+        fs::remove_file(env.path("server/password")).unwrap();
+        env.crash_app(|| {
+            wait_for_both_to_fail(&env);
+            set_server_password(&env, "old");
+        });
+        assert_eq!(env.get("/PASSWORD"), "old");
+        assert_eq!(tried_change_count(&env), 1);
+    }
+
+    #[test]
+    fn status_names_the_command_if_only_the_rejected_value_works() {
+        let env = deploy_with_password();
+        env.run_ok(&["env", "set", "app", "PASSWORD=new"]);
+        fs::remove_file(env.path("server/password")).unwrap();
+        env.crash_app(|| {
+            wait_for_both_to_fail(&env);
+            set_server_password(&env, "new");
+            env.assert_succeeds_with(&["status"], "if only the new one works, run `idunn restart app`");
+            env.run_ok(&["restart", "app"]);
+        });
+        assert_eq!(env.get("/PASSWORD"), "new");
+        assert!(env.unapplied_changes().is_empty());
+    }
 }

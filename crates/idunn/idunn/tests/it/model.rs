@@ -235,10 +235,12 @@ impl Model {
             Step::Crash | Step::CrashHost if self.consecutive_crashes >= MAX_CONSECUTIVE_CRASHES => self.back_up(),
             Step::Crash => {
                 self.consecutive_crashes += 1;
+                self.expect_untried_changes();
                 self.env.crash_app(|| ());
             }
             Step::CrashHost => {
                 self.consecutive_crashes += 1;
+                self.expect_untried_changes();
                 self.env.kill_daemon();
                 self.env.crash_app(|| self.env.start_daemon());
             }
@@ -305,16 +307,33 @@ impl Model {
         succeeds
     }
 
-    /// Like [`Self::expect_deployment`], for an earlier release with the current files except the rejected ones.
-    fn expect_rollback(&mut self, release: Release) -> bool {
+    /// Returns the current files, with the admitted value in place of each rejected one.
+    fn secrets_without_rejected(&self) -> Secrets {
         let mut secrets = self.secret_files.clone();
         for (value, admitted) in secrets.iter_mut().zip(&self.admitted_secrets) {
             if self.rejected_secrets.contains(value.as_str()) {
                 value.clone_from(admitted);
             }
         }
+        secrets
+    }
+
+    /// Updates the model for crash recovery or a backup, and returns whether its first process succeeds.
+    fn expect_untried_changes(&mut self) -> bool {
+        let secrets = self.secrets_without_rejected();
+        let succeeds = !secrets.iter().any(|value| value.starts_with(BAD));
+        if succeeds {
+            self.admitted_secrets = secrets;
+        } else {
+            self.rejected_secrets.extend(secrets.into_iter().filter(|value| !self.admitted_secrets.contains(value)));
+        }
+        succeeds
+    }
+
+    /// Like [`Self::expect_deployment`], for an earlier release with the current files except the rejected ones.
+    fn expect_rollback(&mut self, release: Release) -> bool {
         let left = self.serving.commit.clone();
-        let succeeds = self.expect_deployment(release, secrets);
+        let succeeds = self.expect_deployment(release, self.secrets_without_rejected());
         if left != self.serving.commit {
             self.rolled_back_commits.insert(left.id);
         }
@@ -374,11 +393,13 @@ impl Model {
     }
 
     fn back_up(&mut self) {
+        if self.expect_untried_changes() {
+            self.consecutive_crashes = 0;
+        }
         self.run(&["backup", "app"], true);
         self.env.wait_idle("app");
         let id = self.env.snapshots("backup").pop().unwrap();
         self.backup = Some(Backup { id, release: self.serving.clone(), writes: self.writes });
-        self.consecutive_crashes = 0;
     }
 
     /// Takes a backup if there is none yet.
@@ -463,6 +484,7 @@ fn an_admitted_release_serves_with_its_admitted_configuration() {
     let opening = [
         Step::Push(Quality::Good),
         Step::FollowAdvice(Quality::Bad),
+        Step::EditSecret(Quality::Good),
         Step::Crash,
         Step::Rollback,
         Step::FollowAdvice(Quality::Good),
