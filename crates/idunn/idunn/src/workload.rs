@@ -10,6 +10,7 @@ mod inspector;
 pub mod process;
 pub(crate) mod providers;
 pub(crate) mod scratch;
+pub(crate) mod state_directories;
 pub(crate) mod standalone;
 pub mod supervisor;
 #[cfg(feature = "systemd")]

@@ -23,6 +23,7 @@ use crate::state::migration::{self, DataTransition, data_transition};
 use crate::system::command::{CancelToken, Deadline};
 use crate::system::disk::WriteBudget;
 use crate::util::atomic_file::replace_file;
+use crate::workload::state_directories;
 use idunn_runtime::{Digest, Name};
 use serde::{Deserialize, Serialize};
 use std::cell::RefCell;
@@ -177,6 +178,7 @@ impl Build<'_> {
             let runner = artifact.runner.as_ref().ok_or("an artifact names no runner")?;
             let limit_mib =
                 self.binding.runners.get(runner).ok_or("an artifact's runner is not in the binding")?.disk_mebibytes;
+            state_directories::replace_with_links(&recipe, artifact, &self.runner_tree(runner))?;
             artifacts.push(release::collect(
                 artifact,
                 &recipe.executable_members(artifact),
@@ -304,6 +306,9 @@ impl Build<'_> {
         self.report_progress(log, "unpacking the source");
         let tree = self.workspace.0.join("source");
         self.unpack(commit, &tree)?;
+        for artifact in artifacts.clone() {
+            state_directories::replace_with_links(recipe, artifact, &tree)?;
+        }
         let budget = self.write_budget(self.binding.repository.maximum_mebibytes);
         let collected: Result<Vec<ManifestArtifact>, _> = artifacts
             .map(|artifact| {

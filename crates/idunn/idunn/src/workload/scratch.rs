@@ -25,8 +25,12 @@ pub(crate) fn directories(recipe: &Recipe, launch: &Launch) -> Vec<PathBuf> {
 }
 
 fn relative_paths(recipe: &Recipe) -> Vec<PathBuf> {
-    let directories = recipe.program.iter().flat_map(|program| &program.scratch_directories);
-    directories.map(|directory| recipe.content_directory().join(directory.as_str())).collect()
+    let Some(program) = &recipe.program else { return Vec::new() };
+    let mut directories: Vec<&str> = program.scratch_directories.iter().map(ServedDirectory::as_str).collect();
+    if !program.state_directories.is_empty() {
+        directories.push(super::state_directories::LINKS);
+    }
+    directories.into_iter().map(|directory| recipe.content_directory().join(directory)).collect()
 }
 
 /// Creates the scratch directories that a build's output lacks. Empty directories change no digest.
@@ -37,8 +41,8 @@ pub(crate) fn create_mount_points(recipe: &Recipe, release: &Path) -> io::Result
         // The path also becomes part of a systemd unit, in which spaces and colons are separators.
         if recipe.content_directory().to_string_lossy().parse::<ServedDirectory>().is_err() {
             return Err(io::Error::other(
-                "`program.scratch_directories` requires an artifact with the whole source directory, whose `destination` \
-                 has only letters, digits and `-_.`",
+                "`program.scratch_directories` and `program.state_directories` require an artifact with the whole \
+                 source directory, whose `destination` has only letters, digits and `-_.`",
             ));
         }
         let mut path = release.to_owned();
@@ -79,7 +83,7 @@ fn remove_entries(directory: &Path) -> io::Result<()> {
 }
 
 /// The depth of a release is limited, and so is this recursion.
-fn copy_entries(source: &Path, destination: &Path) -> io::Result<()> {
+pub(super) fn copy_entries(source: &Path, destination: &Path) -> io::Result<()> {
     for entry in fs::read_dir(source)? {
         let entry = entry?;
         let metadata = entry.metadata()?;

@@ -1,4 +1,4 @@
-//! Tests of `program.scratch_directories`.
+//! Tests of `program.scratch_directories` and `program.state_directories`.
 
 use crate::app::{PYTHON_APP, RECIPE};
 use crate::test_env::TestEnv;
@@ -34,4 +34,33 @@ fn linked_and_nested_scratch_directories_are_refused() {
     env.assert_fails_with(&["up", "app"], "\"link\" is a file or a symlink");
     env.edit(RECIPE, "'link/images'", "'cache/images', 'cache'");
     env.assert_fails_with(&["validate", env.path(RECIPE).to_str().unwrap()], "already part of another entry");
+}
+
+#[test]
+fn a_state_directory_is_filled_once_and_a_trial_run_writes_only_its_copy() {
+    let startup = "with open(os.environ['APP_DIRECTORY'] + '/var/log/starts', 'a') as log: log.write(' started')";
+    let app = PYTHON_APP.replace("# startup", startup);
+    let env = TestEnv::with_app(&[("app.py", &app), ("var/log/starts", "built")], &[]);
+    env.append(RECIPE, "state_directories = ['var/log', 'uploads']");
+    env.commit();
+    env.deploy_app();
+    fs::write(env.path("origin/var/log/starts"), "changed").unwrap();
+    env.commit();
+    env.deploy_app();
+    assert_eq!(env.read("srv/app/state/var/log/starts"), "built started started");
+
+    env.run_ok(&["down", "app"]);
+    env.run_ok(&["run", "app", "--", "sh", "-ec", "echo plum > $APP_DIRECTORY/uploads/jar"]);
+    assert_eq!(env.read("srv/app/state/uploads/jar"), "plum\n");
+}
+
+#[test]
+fn linked_and_stateless_state_directories_are_refused() {
+    let env = TestEnv::with_app(&[("app.py", PYTHON_APP), ("cache/page", "")], &[]);
+    std::os::unix::fs::symlink("cache", env.path("origin/link")).unwrap();
+    env.append(RECIPE, "state_directories = ['link/images']");
+    env.commit();
+    env.assert_fails_with(&["up", "app"], "name only directories in `program.state_directories`");
+    env.edit(RECIPE, "state = \"v1\"\n", "");
+    env.assert_fails_with(&["validate", env.path(RECIPE).to_str().unwrap()], "requires `state`");
 }

@@ -24,7 +24,8 @@ use std::time::Duration;
 /// The maximum number of workers, and of jobs, of one program.
 const MAX_TASKS: usize = 32;
 
-const MAX_SCRATCH_DIRECTORIES: usize = 8;
+/// The maximum length of `scratch_directories`, and of `state_directories`.
+const MAX_WRITABLE_DIRECTORIES: usize = 8;
 
 const DEFAULT_SERVER_ERROR_PERCENT: u32 = 5;
 
@@ -89,6 +90,9 @@ pub struct SupervisedProgram {
     /// Directories below `${APP_DIRECTORY}` of which each instance gets a writable copy in memory.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) scratch_directories: Vec<ServedDirectory>,
+    /// Directories below `${APP_DIRECTORY}` whose content is kept under the same path in the state directory.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) state_directories: Vec<ServedDirectory>,
     /// Declares that the program keeps data outside its state directory. Snapshots cover it only with `dump` and `load`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) external_database: Option<ExternalDatabase>,
@@ -346,13 +350,23 @@ impl Recipe {
         reject_if(health.http.is_some() && !health.command.is_empty(), "health", "set `http` or `command`, not both");
         reject_if(program.workers.len() > MAX_TASKS, "workers", "a program has at most 32 workers");
         reject_if(program.jobs.len() > MAX_TASKS, "jobs", "a program has at most 32 jobs");
-        let mut scratch: Vec<&Path> = program.scratch_directories.iter().map(|path| Path::new(path.as_str())).collect();
-        scratch.sort();
-        reject_if(scratch.len() > MAX_SCRATCH_DIRECTORIES, "scratch_directories", "a program has at most 8 of them");
+        let mut writable: Vec<&Path> = Vec::new();
+        for (field, directories) in
+            [("scratch_directories", &program.scratch_directories), ("state_directories", &program.state_directories)]
+        {
+            writable.extend(directories.iter().map(|path| Path::new(path.as_str())));
+            writable.sort();
+            reject_if(directories.len() > MAX_WRITABLE_DIRECTORIES, field, "a program has at most 8 of them");
+            reject_if(
+                !directories.is_empty() && writable.windows(2).any(|pair| pair[1].starts_with(pair[0])),
+                field,
+                "remove the directory that is already part of another entry",
+            );
+        }
         reject_if(
-            scratch.windows(2).any(|pair| pair[1].starts_with(pair[0])),
-            "scratch_directories",
-            "remove the directory that is already part of another entry",
+            !program.state_directories.is_empty() && program.state.is_none(),
+            "state_directories",
+            "requires `state`; `scratch_directories` are writable without it",
         );
         let paths: BTreeSet<&str> =
             program.static_files.keys().map(|path| path.as_str().trim_end_matches('/')).collect();

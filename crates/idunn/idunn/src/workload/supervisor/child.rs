@@ -44,6 +44,9 @@ impl Child {
 
     /// Prepares the program's environment for tasks, without starting the program.
     pub(super) fn without_program(config: &Config, state_dir: Option<&Path>) -> Result<Self> {
+        if let Some(state_dir) = state_dir {
+            crate::workload::state_directories::attach(&config.app, &config.program.state_directories, state_dir)?;
+        }
         let address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
         let environment = Environment::new(config, state_dir, address)?;
         Ok(Self { pid: None, address, environment, started: Instant::now(), groups: HashMap::new() })
