@@ -66,7 +66,7 @@ pub(super) fn env(ctx: &Context, command: Env) -> Result<u8> {
         Env::Unset { target, names } => change(ctx, &target, &names.into_iter().map(|name| (name, None)).collect()),
         Env::Import { target, file } => {
             let mut changes = Changes::new();
-            for (name, value) in EnvironmentFile::read(&file)?.variables() {
+            for (name, value) in EnvironmentFile::read_for_import(&file)?.variables() {
                 if is_set_by_idunn(&name) {
                     eprintln!("note: {name} is skipped, because Idunn sets it");
                 } else {

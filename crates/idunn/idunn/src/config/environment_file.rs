@@ -25,6 +25,8 @@ struct Entry {
     value: String,
     /// The lines of the assignment.
     span: Range<usize>,
+    /// Whether a shell would replace the whole value with that of a variable, or with the output of a command.
+    is_reference: bool,
 }
 
 /// The line at which a file is invalid, and the problem.
@@ -37,10 +39,28 @@ pub(crate) struct ParseError {
 
 impl EnvironmentFile {
     pub(crate) fn read(path: &Path) -> io::Result<Self> {
-        let file = read_bounded(path).and_then(|bytes| Self::parse(&bytes).map_err(io::Error::other));
+        Self::read_with(path, Self::parse)
+    }
+
+    /// Like [`Self::read`], for a file of another tool. That tool may expand `$NAME` and `$(...)`, so they are refused.
+    pub(crate) fn read_for_import(path: &Path) -> io::Result<Self> {
+        Self::read_with(path, Self::parse_for_import)
+    }
+
+    fn read_with(path: &Path, parse: fn(&[u8]) -> Result<Self, ParseError>) -> io::Result<Self> {
+        let file = read_bounded(path).and_then(|bytes| parse(&bytes).map_err(io::Error::other));
         file.map_err(|error| {
             io::Error::new(error.kind(), format!("cannot read the variables in {}: {error}", path.display()))
         })
+    }
+
+    fn parse_for_import(bytes: &[u8]) -> Result<Self, ParseError> {
+        let file = Self::parse(bytes)?;
+        if let Some(entry) = file.entries.iter().find(|entry| entry.is_reference) {
+            let line = file.text[..entry.span.start].matches('\n').count() + 1;
+            return Err(ParseError { line, problem: ONLY_REFERENCE });
+        }
+        Ok(file)
     }
 
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, ParseError> {
@@ -64,7 +84,8 @@ impl EnvironmentFile {
             let at_line = |problem| ParseError { line: text[..start].matches('\n').count() + 1, problem };
             let (name, value, rest) = parse_assignment(&text[start..]).map_err(at_line)?;
             let end = text.len() - rest.len();
-            entries.push(Entry { name, value, span: start..end });
+            let is_reference = is_reference(&text[start..end], &value);
+            entries.push(Entry { name, value, span: start..end, is_reference });
             start = end;
         }
         Ok(Self { text, entries })
@@ -106,10 +127,7 @@ fn parse_assignment(text: &str) -> Result<(EnvironmentName, String, &str), &'sta
     let value_text = after_name.trim_start_matches(is_space);
     let (value, after_value) = match value_text.chars().next() {
         Some('"') => parse_double_quoted(&value_text[1..])?,
-        Some('\'') => {
-            let (value, rest) = value_text[1..].split_once('\'').ok_or(UNCLOSED_QUOTE)?;
-            (value.to_owned(), rest)
-        }
+        Some('\'') => parse_single_quoted(&value_text[1..])?,
         Some('`' | '\u{2018}'..='\u{201f}') => {
             return Err("the value begins with a backtick or a typographic quote: use `\"` or `'`");
         }
@@ -129,6 +147,41 @@ const UNCLOSED_QUOTE: &str = "the value has no closing quote";
 /// Some programs expand such references and others do not, so either reading could be wrong.
 const REFERENCE: &str =
     "Idunn does not expand `${...}`: write the value in full, or put it in single quotes to keep it as text";
+const ONLY_REFERENCE: &str = "the value only refers to a variable or a command, which Idunn does not expand: write the \
+                              value in full, or put it in single quotes to keep it as text";
+
+/// `value` is the parsed value of `assignment`. A password hash, as in `$argon2id$v=19$...`, is not a variable's name.
+fn is_reference(assignment: &str, value: &str) -> bool {
+    let written = assignment.split_once('=').map_or("", |(_, written)| written.trim_start());
+    let is_quoted_or_escaped = !written.trim_start_matches('"').starts_with(['$', '`']);
+    if is_quoted_or_escaped {
+        return false;
+    }
+    let is_name = |name: &str| {
+        name.starts_with(|first: char| !first.is_ascii_digit())
+            && name.chars().all(|character| character.is_ascii_alphanumeric() || character == '_')
+    };
+    value.starts_with("$(") || value.starts_with('`') || value.strip_prefix('$').is_some_and(is_name)
+}
+
+/// `text` follows the opening quote. Shells write an apostrophe between two quoted parts, as `\'` or `"'"`.
+fn parse_single_quoted(text: &str) -> Result<(String, &str), &'static str> {
+    let mut value = String::new();
+    let mut rest = text;
+    loop {
+        let (part, after_part) = rest.split_once('\'').ok_or(UNCLOSED_QUOTE)?;
+        value.push_str(part);
+        rest = after_part;
+        while let Some(after_apostrophe) = rest.strip_prefix("\\'").or(rest.strip_prefix("\"'\"")) {
+            value.push('\'');
+            rest = after_apostrophe;
+        }
+        match rest.strip_prefix('\'') {
+            Some(next_part) if rest.len() < after_part.len() => rest = next_part,
+            _ => return Ok((value, rest)),
+        }
+    }
+}
 
 /// The value ends with the line, or at a `#` that follows a space.
 fn parse_unquoted(text: &str) -> Result<(String, &str), &'static str> {
@@ -186,6 +239,9 @@ mod tests {
             (r#"A="b # \"c\"\n\d" # note"#, "b # \"c\"\n\\d"),
             ("A='${B}\\n\r\nc'\rB=1", "${B}\\n\nc"),
             ("A=old\nA=new", "new"),
+            (r"export A='it'\''s'\'", "it's'"),
+            (r#"A='it'"'"'s' # note"#, "it's"),
+            ("A=$B", "$B"),
         ] {
             assert_eq!(value_of(text), expected, "{text:?}");
         }
@@ -205,6 +261,17 @@ mod tests {
         ] {
             let error = EnvironmentFile::parse(text).err().unwrap().to_string();
             assert!(error.starts_with(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn an_import_refuses_a_value_that_is_only_a_reference() {
+        let import = |value: &str| EnvironmentFile::parse_for_import(format!("B=1\nA={value}").as_bytes()).err();
+        for value in ["$KEY", " $key_2 # note", "\"$KEY\"", "$(cat token.txt)", "\"$(a b)\"", "\"`a`\""] {
+            assert_eq!(import(value), Some(ParseError { line: 2, problem: ONLY_REFERENCE }), "{value}");
+        }
+        for value in ["$2b$12$abc", "$argon2id$v=19$abc", "\"$apr1$a$b\"", "'$KEY'", r#""\$KEY""#, "a$KEY", "$5", "$"] {
+            assert_eq!(import(value), None, "{value}");
         }
     }
 
