@@ -7,6 +7,7 @@
 mod added_flags;
 pub mod arguments;
 mod backup;
+mod declarations;
 mod delegate;
 mod diagnostics;
 mod doctor;

@@ -6,6 +6,7 @@
 pub mod admission;
 pub mod binding;
 pub mod bindings;
+pub(crate) mod declarations;
 pub mod document;
 pub(crate) mod environment_file;
 pub mod plan;

@@ -195,6 +195,24 @@ impl Sources {
         Ok(())
     }
 
+    /// Reads small files of a commit that has been fetched. A missing file is empty.
+    pub(crate) fn read_files(
+        &self,
+        target: &Name,
+        repository: &Repository,
+        commit: &Revision,
+        paths: &[RelativePath],
+        deadline: &Deadline,
+    ) -> Result<Vec<Vec<u8>>, SourceError> {
+        let git = self.open_mirror(target, repository, &repository.origin, deadline)?;
+        let read = |path: &RelativePath| match git.blob_id_at(commit, path) {
+            Ok(id) => git.read_blob(&id),
+            Err(SourceError::Refused(_)) => Ok(Vec::new()),
+            Err(error) => Err(error),
+        };
+        paths.iter().map(read).collect()
+    }
+
     fn open_mirror<'a>(
         &self,
         target: &Name,

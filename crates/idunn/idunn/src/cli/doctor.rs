@@ -246,6 +246,9 @@ fn check_target(ctx: &Context, state: &TargetState, statuses: &[InstanceStatus],
     for warning in diagnostics::service_warnings(ctx, state) {
         findings.add_warning(target.as_str(), warning);
     }
+    for warning in super::declarations::warnings(ctx, state) {
+        findings.add_warning(target.as_str(), format!("in {target}, {warning}"));
+    }
     let restart_times = state.restarts.recent_times();
     let recent_restarts =
         now().map_or(0, |now| restart_times.iter().filter(|time| now.since(time) < RESTART_WINDOW).count());

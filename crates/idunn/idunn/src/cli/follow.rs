@@ -184,6 +184,7 @@ impl DeploymentProgress {
         } else if let Ok(Some(state)) = ctx.state_store.target(target) {
             warnings.extend(diagnostics::service_warnings(ctx, &state));
             warnings.extend(diagnostics::certificate_warning(ctx, &state));
+            warnings.extend(super::declarations::warnings(ctx, &state));
         }
         let warnings: String = warnings.iter().map(|warning| format!("          warning: {warning}\n")).collect();
         format!("{}\n{caveat}{}{warnings}", describe_outcome(ctx, deployment), details.unwrap_or_default())

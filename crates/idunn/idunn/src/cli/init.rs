@@ -4,15 +4,18 @@
 //! An existing recipe is reused, and no file is overwritten. With `--odin`, the files deploy Odin, Idunn's own service
 //! discovery server.
 
+mod app_json;
 mod binding;
 mod django;
 mod go;
+mod language;
 mod node;
 mod notes;
 mod php;
 mod procfile;
 mod python;
 mod recipe;
+mod ruby;
 mod site;
 mod trial;
 
@@ -31,7 +34,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-const RECIPE_PATH: &str = "deployment/idunn/recipe.toml";
+pub(super) const RECIPE_PATH: &str = "deployment/idunn/recipe.toml";
 
 /// `idunn init`
 #[derive(Debug, clap::Args)]

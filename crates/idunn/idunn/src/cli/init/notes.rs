@@ -4,9 +4,11 @@ use super::{Project, git};
 use crate::config::binding::Binding;
 use crate::config::document::text::Origin;
 use crate::config::recipe::Recipe;
+use std::path::Path;
 
 /// The files that list dependencies, and the programs that install them.
-const MANIFESTS: [(&str, &str); 7] = [
+const MANIFESTS: [(&str, &str); 8] = [
+    ("requirements.txt", "pip"),
     ("Gemfile", "bundle"),
     ("go.mod", "go"),
     ("composer.json", "composer"),
@@ -15,6 +17,30 @@ const MANIFESTS: [(&str, &str); 7] = [
     ("mix.exs", "mix"),
     ("Pipfile", "pipenv"),
 ];
+
+/// Files that configure other platforms or select a runtime, and the way to get the same result.
+const UNREAD_FILES: [(&[&str], &str); 6] = [
+    (
+        &[".node-version", ".nvmrc", ".python-version", ".ruby-version", ".tool-versions", "runtime.txt"],
+        "builds and programs use the host's runtime, so check its version",
+    ),
+    (&["Aptfile", "apt-packages"], "install those packages on the host"),
+    (&[".buildpacks", "heroku.yml", "project.toml"], "the recipe has the build commands"),
+    (&["CHECKS"], "set `program.health.http` in the recipe"),
+    (&["DOKKU_SCALE", "SCALING"], "the program and each of `program.workers` run once"),
+    (&[".profile", "ENV"], "set the variables with `idunn env`"),
+];
+
+/// Returns a note for each file of a project that `idunn init` does not translate.
+pub(super) fn for_unread_files(directory: &Path) -> Vec<String> {
+    let mut notes = Vec::new();
+    for (files, advice) in UNREAD_FILES {
+        for file in files.iter().filter(|file| directory.join(file).is_file()) {
+            notes.push(format!("the recipe leaves out {file}: {advice}"));
+        }
+    }
+    notes
+}
 
 /// Directories that programs usually name by a relative path.
 const ASSET_DIRECTORIES: [&str; 4] = ["public", "views", "static", "templates"];

@@ -36,7 +36,7 @@ impl Procfile {
             let malformed = (number, "expected `NAME: COMMAND` on one line, as in `web: node app.js`");
             let (name, command) = line.split_once(':').filter(|(_, command)| !command.is_empty()).ok_or(malformed)?;
             let name: Name = name.trim().to_ascii_lowercase().parse().map_err(|_| malformed)?;
-            let command = to_arguments(&use_python3(command.trim()));
+            let command = parse_command(command);
             let earlier_command = match name.as_str() {
                 "web" => procfile.web.replace(command),
                 "release" => procfile.release.replace(command),
@@ -48,6 +48,32 @@ impl Procfile {
         }
         Ok(procfile)
     }
+
+    /// Returns the words of all commands, including those of lines for a shell.
+    pub(super) fn words(&self) -> impl Iterator<Item = &str> {
+        let commands = self.web.iter().chain(&self.release).chain(self.workers.values());
+        commands.flatten().flat_map(|argument| argument.split_whitespace())
+    }
+}
+
+/// Converts a command line to a program and its arguments.
+pub(super) fn parse_command(line: &str) -> Vec<String> {
+    to_arguments(&use_python3(line.trim()))
+}
+
+/// Returns a command that runs `second` if `first` succeeds.
+pub(super) fn chain(first: &[String], second: &[String]) -> Vec<String> {
+    let line = |command: &[String]| command.iter().map(|argument| quote(argument)).collect::<Vec<_>>().join(" ");
+    vec!["sh".to_owned(), "-c".to_owned(), format!("{} && {}", line(first), line(second))]
+}
+
+/// Quotes an argument for a shell. The supervisor also replaces its variables within quotes.
+fn quote(argument: &str) -> String {
+    let is_plain = |character: char| character.is_ascii_alphanumeric() || "-_./:".contains(character);
+    if !argument.is_empty() && argument.chars().all(is_plain) {
+        return argument.to_owned();
+    }
+    format!("'{}'", argument.replace('\'', r"'\''"))
 }
 
 /// Replaces the program `python`, which hosts such as Debian lack, with `python3`, for which the build installs packages.
@@ -121,6 +147,13 @@ mod tests {
         std::fs::write(directory.path().join("Procfile"), b"# caf\xe9\nweb: serve caf\xe9\n").unwrap();
         let result = Procfile::read(directory.path());
         assert!(matches!(result, Err(CommandError::Other(message)) if message.contains(":2: the line is not UTF-8")));
+    }
+
+    #[test]
+    fn chained_commands_keep_their_arguments() {
+        let command = chain(&parse_command("false || printf '%s,' 'a b'"), &["printf", "it's $A"].map(str::to_owned));
+        let output = std::process::Command::new(&command[0]).args(&command[1..]).output().unwrap();
+        assert_eq!(output.stdout, b"a b,it's $A");
     }
 
     #[test]

@@ -3,11 +3,15 @@
 //! `idunn init` calls this for programs and static sites. The recipe is the TOML file that says
 //! how to build and start the project. `--odin` selects a fixed recipe for Odin, Idunn's discovery service.
 
+use super::app_json::AppJson;
+use super::language::Language;
 use super::procfile::Procfile;
 use super::site::Site;
 use super::{
-    CommandError, Init, Project, Result, go, node, php, python, read_text, toml_array, toml_key, toml_string, trial,
+    CommandError, Init, Project, Result, git, go, node, notes, php, python, read_text, ruby, toml_array, toml_key,
+    toml_string, trial,
 };
+use crate::config::declarations;
 use idunn_runtime::Name;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
@@ -27,6 +31,9 @@ schema = "odin.verse-topology.v1"
 compatibility = "v1"
 "#;
 
+/// Directories in which programs usually keep data, relative to their working directory.
+const DATA_DIRECTORIES: [&str; 4] = ["data", "sessions", "storage", "uploads"];
+
 /// The settings of a program's recipe.
 #[derive(Default)]
 pub(super) struct DetectedProject {
@@ -34,6 +41,15 @@ pub(super) struct DetectedProject {
     pub(super) command: Option<Vec<String>>,
     pub(super) before_release: Option<Vec<String>>,
     pub(super) environment: Vec<(&'static str, &'static str)>,
+    /// Further variables, from `app.json`.
+    pub(super) declared_environment: Vec<(String, String)>,
+    /// The commands of the workers and jobs. Their lines are in `extra_lines`.
+    pub(super) task_commands: Vec<Vec<String>>,
+    /// Whether the commands name files relative to the project.
+    pub(super) runs_in_source_tree: bool,
+    pub(super) scratch_directories: Vec<&'static str>,
+    /// Directories of the project that hold data. Without state, they become scratch directories.
+    pub(super) state_directories: Vec<&'static str>,
     /// The evidence that the project uses an external database.
     pub(super) database: Option<String>,
     /// Another reason that a trial run could change data outside the state directory.
@@ -54,18 +70,40 @@ pub(super) fn generate(project: &Project, target: &Name, options: &Init) -> Resu
         r#"schema = "gamecult.idunn.target_declaration.v1""#.to_owned(),
         format!("target = {}", toml_string(target)),
     ];
+    for file in declarations::FILES {
+        let content = read_text(&project.directory.join(file))?.unwrap_or_default();
+        lines.extend(declarations::comment(file, content.as_bytes()));
+    }
     if options.odin {
         return Ok((format!("{}\n{ODIN_RECIPE}", lines.join("\n")), Vec::new()));
     }
-    let procfile = Procfile::read(&project.directory)?;
+    let directory = &project.directory;
+    let procfile = Procfile::read(directory)?;
     let mut files = Vec::new();
-    if let Some(site) = find_site(project, &procfile, options)? {
+    let commands = if let Some(site) = find_site(project, &procfile, options)? {
+        for file in ["Procfile", "app.json"].into_iter().filter(|file| directory.join(file).is_file()) {
+            eprintln!("note: the recipe leaves out {file}, because a site has no processes");
+        }
         lines.extend(site.recipe_lines(project));
+        site.commands()
     } else {
-        let mut detected = detect(project, options)?;
+        let app_json = AppJson::read(directory)?;
+        let mut detected = detect(project, &procfile, options)?;
         files = std::mem::take(&mut detected.files);
-        apply_procfile(&mut detected, procfile, options);
+        apply_procfile(&mut detected, procfile, &app_json, options);
+        app_json.apply(&mut detected);
+        if !options.command.is_empty() {
+            detected.command = Some(qualify_paths(directory, &options.command));
+        }
+        let mut commands = [detected.build_commands.as_slice(), detected.task_commands.as_slice()].concat();
+        commands.extend(detected.command.clone());
+        commands.extend(detected.before_release.clone());
         lines.extend(program_table(project, detected, options)?);
+        commands
+    };
+    let package_notes = node::notes(&node::read_package(directory)?, &commands);
+    for note in package_notes.into_iter().chain(notes::for_unread_files(directory)) {
+        eprintln!("note: {note}");
     }
     Ok((lines.join("\n") + "\n", files))
 }
@@ -77,32 +115,38 @@ fn find_site(project: &Project, procfile: &Procfile, options: &Init) -> Result<O
     if !options.command.is_empty() || procfile.web.is_some() {
         return Ok(None);
     }
-    match Language::of(&project.directory) {
+    match Language::of(&project.directory, &[]) {
         Some(Language::Node) => Site::detect_built(project),
         Some(_) => Ok(None),
         None => Site::detect_committed(project),
     }
 }
 
-fn apply_procfile(detected: &mut DetectedProject, procfile: Procfile, options: &Init) {
-    let Procfile { web, mut release, workers } = procfile;
-    let web = web.filter(|_| options.command.is_empty());
+fn apply_procfile(detected: &mut DetectedProject, procfile: Procfile, app_json: &AppJson, options: &Init) {
+    let Procfile { mut web, mut release, workers } = procfile;
+    if web.is_some() && !options.command.is_empty() {
+        eprintln!("note: the given command replaces the Procfile's `web` line");
+        web = None;
+    } else if web.iter().flatten().any(|argument| argument.split_whitespace().any(php::is_buildpack_server)) {
+        eprintln!(
+            "note: the recipe leaves out the Procfile's `web` line, because only the PHP buildpack has that server"
+        );
+        web = None;
+    }
     // These commands find their modules from any directory, and the SQLite file needs a writable one.
     let runs_in_state = detected.migrates_local_file
         && workers.is_empty()
+        && !app_json.has_commands()
         && web.as_ref().is_none_or(|command| python::is_server(&command[0]))
         && release.as_ref().is_none_or(|command| command == &["alembic", "upgrade", "head"]);
     if runs_in_state {
         // The detected step is the same command, with the path of its configuration.
         release = None;
-    } else if web.is_some() || release.is_some() || !workers.is_empty() {
+    } else if web.is_some() || release.is_some() || !workers.is_empty() || app_json.has_commands() {
         // These commands name files relative to the project, and expect all of them.
-        detected.extra_lines.push(r#"directory = "${APP_DIRECTORY}""#.to_owned());
+        detected.runs_in_source_tree = true;
         if let Some(binary) = detected.binary.take() {
             detected.command = Some(vec![app_path(&format!("target/release/{binary}"))]);
-        }
-        if !options.stateless {
-            eprintln!("note: Procfile commands run in the read-only source tree, and can write to $STATE_DIRECTORY");
         }
     }
     if web.iter().flatten().any(|argument| argument.contains("gunicorn")) {
@@ -115,15 +159,14 @@ fn apply_procfile(detected: &mut DetectedProject, procfile: Procfile, options: &
     }
     detected.before_release = release.or(detected.before_release.take());
     for (name, command) in workers {
-        detected.extra_lines.push(format!("workers.{}.command = {}", toml_key(name.as_str()), toml_array(command)));
+        detected.extra_lines.push(format!("workers.{}.command = {}", toml_key(name.as_str()), toml_array(&command)));
+        detected.task_commands.push(command);
     }
 }
 
-fn program_table(project: &Project, detected: DetectedProject, options: &Init) -> Result<Vec<String>> {
+fn program_table(project: &Project, mut detected: DetectedProject, options: &Init) -> Result<Vec<String>> {
     let directory = &project.directory;
-    let command =
-        if options.command.is_empty() { detected.command } else { Some(qualify_paths(directory, &options.command)) };
-    let command = command.ok_or_else(|| {
+    let command = detected.command.take().ok_or_else(|| {
         CommandError::Other(format!(
             "cannot tell how to start {}: give the command, as in `idunn init -- python3 serve.py`, or pass `--site \
              DIRECTORY` for a static site",
@@ -136,17 +179,29 @@ fn program_table(project: &Project, detected: DetectedProject, options: &Init) -
         let steps: Vec<String> = detected.build_commands.iter().map(toml_array).collect();
         lines.push(format!("build = [{}]", steps.join(", ")));
     }
-    if command[0] == "npm" && !options.stateless {
+    // npm runs scripts in the project, whatever the working directory is.
+    let runs_in_source_tree = detected.runs_in_source_tree || command[0] == "npm";
+    if runs_in_source_tree && !options.stateless {
+        for name in DATA_DIRECTORIES {
+            if is_for_data(directory, name) && !detected.state_directories.contains(&name) {
+                detected.state_directories.push(name);
+            }
+        }
         eprintln!(
-            "warning: npm runs scripts in the read-only source tree, so the program must write to $STATE_DIRECTORY"
+            "note: the commands run in the read-only source tree, and can write to $STATE_DIRECTORY and to the \
+             directories that `program.state_directories` in the recipe lists"
         );
     }
+    let directory_lines = directory_lines(&detected, options);
     lines.push(format!("command = {}", toml_array(command)));
     lines.extend(detected.before_release.map(|command| format!("before_release = {}", toml_array(command))));
-    if !detected.environment.is_empty() {
-        let variables = detected.environment.iter().map(|(name, value)| format!("{name} = {}", toml_string(value)));
-        lines.push(format!("environment = {{ {} }}", variables.collect::<Vec<_>>().join(", ")));
+    let declared = detected.declared_environment.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+    let variables = declared.chain(detected.environment.iter().map(|(name, value)| (*name, *value)));
+    let variables: Vec<String> = variables.map(|(name, value)| format!("{name} = {}", toml_string(value))).collect();
+    if !variables.is_empty() {
+        lines.push(format!("environment = {{ {} }}", variables.join(", ")));
     }
+    lines.extend(directory_lines);
     lines.extend(detected.extra_lines);
     let database = detected.database.or(trial::find_database_client(directory)?);
     if let Some(evidence) = &database {
@@ -168,48 +223,67 @@ fn program_table(project: &Project, detected: DetectedProject, options: &Init) -
     Ok(lines)
 }
 
-enum Language {
-    Rust,
-    Python,
-    Node,
-    Go,
-    Php,
+/// Whether a project reserves a directory for data: it commits no more than a placeholder, and ignores the rest.
+fn is_for_data(project: &Path, name: &str) -> bool {
+    let Ok(files) = git(project, &["ls-files", "--", name], "") else { return false };
+    let is_placeholder = |file: &str| ["/.gitignore", "/.gitkeep", "/.keep"].iter().any(|end| file.ends_with(end));
+    if !files.is_empty() {
+        return files.lines().all(is_placeholder);
+    }
+    git(project, &["check-ignore", "--quiet", &format!("{name}/file")], "").is_ok()
 }
 
-impl Language {
-    fn of(directory: &Path) -> Option<Self> {
-        let has_any = |names: &[&str]| first_existing(directory, names).is_some();
-        let has_requirements = has_any(&["requirements.txt", "pyproject.toml"]);
-        if has_any(&["Cargo.toml"]) {
-            Some(Self::Rust)
-        } else if has_any(&python::ENTRY_POINTS)
-            || has_any(&["manage.py"])
-            || has_requirements && has_any(&["Procfile"])
-        {
-            Some(Self::Python)
-        } else if go::main_package(directory).is_some() {
-            Some(Self::Go)
-        } else if php::document_root(directory).is_some() {
-            Some(Self::Php)
-        } else if has_any(&["package.json", "server.js", "server.mjs"])
-            || has_any(&node::ENTRY_POINTS) && !has_any(&["index.html"])
-        {
-            Some(Self::Node)
+/// Returns the recipe's lines for the working directory and the writable directories.
+fn directory_lines(detected: &DetectedProject, options: &Init) -> Vec<String> {
+    let mut lines = Vec::new();
+    if detected.runs_in_source_tree {
+        lines.push(r#"directory = "${APP_DIRECTORY}""#.to_owned());
+    }
+    let mut scratch_directories = detected.scratch_directories.clone();
+    if !detected.state_directories.is_empty() {
+        let names = detected.state_directories.join(", ");
+        if options.stateless {
+            eprintln!("note: without state, each restart discards the data in {names}");
+            scratch_directories.extend(&detected.state_directories);
         } else {
-            has_requirements.then_some(Self::Python)
+            eprintln!("note: the state directory holds {names}; only the first release copies its files there");
+            lines.push(format!("state_directories = {}", toml_array(&detected.state_directories)));
         }
     }
+    if !scratch_directories.is_empty() {
+        lines.push(format!("scratch_directories = {}", toml_array(scratch_directories)));
+    }
+    lines
 }
 
-fn detect(project: &Project, options: &Init) -> Result<DetectedProject> {
-    match Language::of(&project.directory) {
-        Some(Language::Rust) => detect_rust(project),
-        Some(Language::Python) => python::detect(&project.directory, options),
-        Some(Language::Node) => node::detect(&project.directory),
-        Some(Language::Go) => go::detect(&project.directory),
-        Some(Language::Php) => Ok(php::detect(&project.directory)),
-        None => Ok(DetectedProject::default()),
+fn detect(project: &Project, procfile: &Procfile, options: &Init) -> Result<DetectedProject> {
+    let directory = &project.directory;
+    let command = if options.command.is_empty() {
+        procfile.web.as_deref().unwrap_or_default()
+    } else {
+        options.command.as_slice()
+    };
+    let mut detected = match Language::of(directory, command) {
+        // The release may be only the binary, so it would lack the output of npm.
+        Some(Language::Rust) => return detect_rust(project),
+        Some(Language::Node) => return node::detect(directory),
+        Some(Language::Python) => python::detect(directory, options)?,
+        Some(Language::Go) => go::detect(directory, procfile)?,
+        Some(Language::Php) => php::detect(directory, options),
+        Some(Language::Ruby) => ruby::detect(directory)?,
+        None => DetectedProject::default(),
+    };
+    // A package beside another language builds assets, which later steps may collect or embed.
+    let package = node::read_package(directory)?;
+    let runs_node = procfile.words().any(|word| node::PROGRAMS.contains(&word));
+    if runs_node {
+        detected.environment.push(("NODE_ENV", "production"));
     }
+    if runs_node || node::build_script(&package).is_string() {
+        let npm_commands = node::npm_build_commands(directory, &package).into_iter().map(split_words);
+        detected.build_commands = npm_commands.chain(std::mem::take(&mut detected.build_commands)).collect();
+    }
+    Ok(detected)
 }
 
 fn detect_rust(project: &Project) -> Result<DetectedProject> {
@@ -244,6 +318,14 @@ pub(super) fn read_manifest<E: std::fmt::Display>(
 /// Splits a command line in which no argument contains a space.
 pub(super) fn split_words(line: &str) -> Vec<String> {
     line.split(' ').map(str::to_owned).collect()
+}
+
+/// Returns the names of the directories in a directory, in order.
+pub(super) fn subdirectories(directory: &Path) -> Vec<String> {
+    let entries = directory.read_dir().into_iter().flatten().flatten().filter(|entry| entry.path().is_dir());
+    let mut names: Vec<String> = entries.filter_map(|entry| entry.file_name().into_string().ok()).collect();
+    names.sort();
+    names
 }
 
 pub(super) fn first_existing<'a>(worktree: &Path, names: &[&'a str]) -> Option<&'a str> {

@@ -1,6 +1,7 @@
 //! Recognizes static sites, and refuses to publish a directory that looks like a program's source.
 
-use super::node::{depends_on, npm_build_commands, read_package};
+use super::node::{build_script, depends_on, npm_build_commands, read_package};
+use super::recipe::split_words;
 use super::{CommandError, Project, Result, git, toml_array, toml_string};
 use crate::config::document::text::RelativePath;
 use serde_json::Value;
@@ -32,7 +33,7 @@ impl Site {
     /// Returns the site in a directory that the user named.
     pub(super) fn named(project: &Project, directory: &RelativePath) -> Result<Self> {
         let package = read_package(&project.directory)?;
-        let has_build = package["scripts"]["build"].is_string();
+        let has_build = build_script(&package).is_string();
         if !has_build && !project.directory.join(directory.as_str()).is_dir() {
             let project = project.directory.display();
             return Err(CommandError::Other(format!("{project} has no directory {directory}, and no `build` script")));
@@ -45,14 +46,16 @@ impl Site {
     pub(super) fn detect_built(project: &Project) -> Result<Option<Self>> {
         let package = read_package(&project.directory)?;
         let exists = |name: &str| project.directory.join(name).is_file();
-        let (build, start) = (&package["scripts"]["build"], &package["scripts"]["start"]);
+        let build = build_script(&package);
+        let start = &package["scripts"]["start"];
         // A generator's `start` script is a development server.
         let has_server =
             start.is_string() && generator_output(start).is_none() || exists("server.js") || exists("server.mjs");
         let output = if depends_on(&package, "@sveltejs/kit") {
             depends_on(&package, "@sveltejs/adapter-static").then_some("build")
         } else {
-            generator_output(build).or(exists("index.html").then_some("dist"))
+            let generated = generator_output(build).or(generator_output(&package["scripts"]["build"]));
+            generated.or(exists("index.html").then_some("dist"))
         };
         Ok(output.filter(|_| build.is_string() && !has_server).map(|output| Self {
             build_commands: npm_build_commands(&project.directory, &package),
@@ -76,6 +79,11 @@ impl Site {
             )));
         }
         Ok(Some(Self { build_commands: Vec::new(), directory: root.to_owned(), is_single_page: false }))
+    }
+
+    /// Returns the commands of the recipe.
+    pub(super) fn commands(&self) -> Vec<Vec<String>> {
+        self.build_commands.iter().copied().map(split_words).collect()
     }
 
     /// Returns the lines of the recipe.
@@ -110,7 +118,8 @@ fn generator_output(script: &Value) -> Option<&'static str> {
 
 /// Vite and `react-scripts` build applications that route in the browser. SvelteKit uses Vite, but writes every page.
 fn is_single_page(package: &Value) -> bool {
-    let mut words = package["scripts"]["build"].as_str().unwrap_or_default().split_whitespace();
+    let scripts = [build_script(package), &package["scripts"]["build"]];
+    let mut words = scripts.into_iter().filter_map(Value::as_str).flat_map(str::split_whitespace);
     words.any(|word| matches!(word, "vite" | "react-scripts")) && !depends_on(package, "@sveltejs/kit")
 }
 

@@ -6,7 +6,7 @@
 use super::{Result, read_text};
 use std::path::Path;
 
-const MANIFESTS: [&str; 5] = ["requirements.txt", "pyproject.toml", "package.json", "Cargo.toml", "go.mod"];
+const MANIFESTS: [&str; 6] = ["requirements.txt", "pyproject.toml", "package.json", "Cargo.toml", "go.mod", "Gemfile"];
 
 /// Words in the names of packages and Django engines that reach a database server.
 const DATABASE_WORDS: [&str; 23] = [
