@@ -93,6 +93,19 @@ const PACKAGES: &[Package] = &[
     Package { name: "uidmap", files: &["/usr/bin/newuidmap"] },
 ];
 
+/// The runtimes and frameworks that only Idunn's long tests deploy.
+const FRAMEWORK_PACKAGES: [Package; 9] = [
+    Package { name: "golang-go", files: &["/usr/bin/go", "/usr/local/go/bin/go"] },
+    Package { name: "node-express", files: &["/usr/share/nodejs/express"] },
+    Package { name: "php-cli", files: &["/usr/bin/php"] },
+    Package { name: "puma", files: &["/usr/bin/puma"] },
+    Package { name: "python3-fastapi", files: &["/usr/lib/python3/dist-packages/fastapi"] },
+    Package { name: "python3-flask-migrate", files: &["/usr/lib/python3/dist-packages/flask_migrate"] },
+    Package { name: "python3-uvicorn", files: &["/usr/lib/python3/dist-packages/uvicorn"] },
+    Package { name: "ruby-bundler", files: &["/usr/bin/bundle"] },
+    Package { name: "ruby-sinatra", files: &["/var/lib/dpkg/info/ruby-sinatra.list"] },
+];
+
 /// The packages that the cluster demo needs.
 const CLUSTER_DEMO_PACKAGES: [&str; 5] = [NATIVE_QEMU.name, "e2fsprogs", "python3-pip", "busybox-static", "xz-utils"];
 
@@ -140,6 +153,14 @@ fi
 pub(crate) fn install_test_packages() -> Result<()> {
     // Only the Debian VM needs `cpio`, and root does not need `uidmap`.
     install_missing(|package| package.name != "cpio" && (package.name != "uidmap" || !is_root()))
+}
+
+/// Installs the further packages that the long tests need.
+///
+/// # Errors
+/// See [`install_test_packages`].
+pub(crate) fn install_long_test_packages() -> Result<()> {
+    install(&FRAMEWORK_PACKAGES)
 }
 
 /// Installs only the packages that the cluster demo and `cargo xtask artifacts` need.

@@ -76,6 +76,9 @@ impl Options {
 
 pub(crate) fn run(options: &Options) -> Result<()> {
     host::install_test_packages()?;
+    if options.all {
+        host::install_long_test_packages()?;
+    }
     // This precedes every build. The workspace would otherwise be built again with the other compiler.
     if lints_while_compiling() {
         compile_with_clippy()?;

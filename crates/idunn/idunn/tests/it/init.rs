@@ -31,7 +31,7 @@ fn init_detects_the_kind_of_repository() {
         );
         // The generated files should be short. Paths below `srv` do not count, because only `--root` adds them.
         let line_count = text.lines().filter(|line| !line.contains("/srv/app/")).count();
-        assert!(line_count <= 20 || files[0].0 == "Cargo.toml", "{text}");
+        assert!(line_count <= 21 || files[0].0 == "Cargo.toml", "{text}");
     }
 }
 

@@ -4,6 +4,7 @@
 
 mod app;
 mod bad_input;
+mod buildpacks;
 mod builds;
 mod commands;
 mod crashes;
