@@ -8,6 +8,7 @@ mod added_flags;
 pub mod arguments;
 mod backup;
 mod changes;
+mod declarations;
 mod delegate;
 mod diagnostics;
 mod doctor;
