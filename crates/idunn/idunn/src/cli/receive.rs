@@ -69,15 +69,25 @@ fn push(root: &Path, target: &Name, repository: &Repository) -> Result<u8> {
         return Err(CommandError::Other(format!("{target} deploys {branch}, which does not exist: push that branch")));
     };
     // A push of another branch must not undo a rollback or a shutdown. A repeated push changes no ref.
-    let changes_only_other_refs = refs != refs_before && find_ref(&refs_before, branch) == Some(head);
-    if changes_only_other_refs && repository.selection != Selection::SignedRelease {
+    let is_repeated = refs == refs_before;
+    let changes_branch = find_ref(&refs_before, branch) != Some(head);
+    let changes_releases = repository.selection == Selection::SignedRelease && tags(&refs) != tags(&refs_before);
+    if !is_repeated && !changes_branch && !changes_releases {
         eprintln!("idunn: this push changes only other refs than {branch}, so {target} is not deployed");
         return Ok(0);
     }
     // A target that was never deployed has no status.
-    if read_status(root, target).is_ok_and(|status| status.is_idle() && status.serving_commit() == Some(head)) {
-        eprintln!("idunn: {target} already serves commit {head:.10}");
-        return Ok(0);
+    if let Ok(status) = read_status(root, target) {
+        if status.is_idle() && status.serving_commit() == Some(head) {
+            eprintln!("idunn: {target} already serves commit {head:.10}");
+            return Ok(0);
+        }
+        // A dry run, and a push that Git has rejected, send the same as a repeated push.
+        if is_repeated && let Some(cause) = status.reason_to_hold(head, repository.selection) {
+            return Err(CommandError::Other(format!(
+                "this push changes nothing, and {cause}; to deploy, push a new commit or run `ssh HOST up {target}`"
+            )));
+        }
     }
     // Standard output belongs to Git's protocol.
     let exit_code = run(idunn(root, "up", target)?.stdout(io::stderr()))?;
@@ -108,12 +118,25 @@ struct TargetStatus {
     commit: Option<String>,
     #[serde(rename = "absent")]
     unavailable_reason: Option<String>,
+    /// An earlier version of the daemon omits it.
+    #[serde(default)]
+    rolled_back: Vec<String>,
     state: TargetState,
 }
 
 impl TargetStatus {
     fn is_idle(&self) -> bool {
         self.state.deployment.is_none() && self.state.queue.is_empty()
+    }
+
+    /// Describes the operator's shutdown or rollback that a deployment of `head` could undo.
+    fn reason_to_hold(&self, head: &str, selection: Selection) -> Option<String> {
+        if self.state.is_down() {
+            return Some(format!("{} is down", self.state.target));
+        }
+        // The other selections may choose an earlier commit than the head.
+        let commit = self.rolled_back.iter().rfind(|commit| *commit == head || selection != Selection::RefHead)?;
+        Some(format!("commit {commit:.10} was rolled back"))
     }
 
     fn serving_commit(&self) -> Option<&str> {
@@ -150,6 +173,10 @@ fn list_refs(origin: &str) -> Result<String> {
 
 fn find_ref<'a>(refs: &'a str, name: &str) -> Option<&'a str> {
     refs.lines().find_map(|line| line.strip_suffix(name)?.strip_suffix(' '))
+}
+
+fn tags(refs: &str) -> Vec<&str> {
+    refs.lines().filter(|line| line.contains(" refs/tags/")).collect()
 }
 
 fn is_ancestor(origin: &str, ancestor: &str, commit: &str) -> io::Result<bool> {

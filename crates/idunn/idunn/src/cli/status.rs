@@ -8,10 +8,10 @@ use super::{CommandError, Context, EXIT_FAILURE, Result, diagnostics, follow, fo
 use crate::daemon::{LiveStatus, now};
 use crate::fleet::hosts::Hosts;
 use crate::odin::{self, InstanceStatus, Prober, Registry};
-use crate::store::StoreError;
 use crate::store::failures::FailureRecord;
+use crate::store::{StoreError, release_changes};
 use cultcache::File;
-use idunn_promotion::{ReleaseSpec, TargetState};
+use idunn_promotion::{Operation, ReleaseSpec, TargetState, Transaction};
 use idunn_runtime::{Issuer, Name, unix_millis};
 use runtime::{BackoffOptions, retry_blocking};
 use serde::Serialize;
@@ -30,6 +30,8 @@ struct TargetStatus<'a> {
     target: &'a str,
     /// The deployed commit.
     commit: Option<String>,
+    /// The other commits that recent rollbacks have left, oldest first.
+    rolled_back: Vec<String>,
     #[serde(flatten)]
     live: LiveStatus,
     /// The reason that the current release is not serving, if this was checked.
@@ -168,7 +170,16 @@ fn target_status<'a>(
     let (commit, missing_binding) = (deployed_commit(ctx, state), diagnostics::missing_binding_advice(ctx, state));
     let failures =
         failures.iter().filter(|record| record.target == state.target).map(|record| record.text.as_str()).collect();
-    TargetStatus { target: state.target.as_str(), commit, live, unavailable_reason, missing_binding, failures, state }
+    TargetStatus {
+        target: state.target.as_str(),
+        commit,
+        rolled_back: rolled_back_commits(ctx, state),
+        live,
+        unavailable_reason,
+        missing_binding,
+        failures,
+        state,
+    }
 }
 
 /// Returns the current release of a service or site, and the time at which it was deployed or taken down.
@@ -183,6 +194,19 @@ fn deployed_release(state: &TargetState) -> Option<(ReleaseSpec, u64)> {
 fn deployed_commit(ctx: &Context, state: &TargetState) -> Option<String> {
     let (release, _) = deployed_release(state)?;
     ctx.release_store.summary(&state.target, &release.id()).ok().map(|summary| summary.revision.to_string())
+}
+
+fn rolled_back_commits(ctx: &Context, state: &TargetState) -> Vec<String> {
+    let history = ctx.history.list().unwrap_or_default();
+    let past = history.iter().filter(|entry| entry.target == state.target).map(|entry| &entry.transaction);
+    let changes: Vec<&Transaction> = release_changes(past.chain(&state.deployment)).collect();
+    let commit_of = |tx: &Transaction| {
+        let summary = ctx.release_store.summary(&state.target, &tx.release()?.id()).ok()?;
+        Some(summary.revision.to_string())
+    };
+    let rollbacks = changes.windows(2).filter(|pair| pair[1].kind == Operation::Rollback);
+    let deployed = deployed_commit(ctx, state);
+    rollbacks.filter_map(|pair| commit_of(pair[0])).filter(|commit| Some(commit) != deployed.as_ref()).collect()
 }
 
 fn write_table(targets: Vec<TargetStatus<'_>>, text: &mut String) -> Result<()> {

@@ -81,6 +81,10 @@ fn an_ordinary_users_push_deploys_and_a_broken_commit_prints_its_cause() {
     assert!(matches!(as_user(&["status", "app"]), (true, output) if output.contains("state       serving")));
     assert!(matches!(as_user(&["logs", "app"]), (true, output) if output.contains("no such table")));
     assert!(matches!(as_user(&["down", "app"]), (false, output) if output.contains("Permission denied")));
+
+    env.run_ok(&["down", "app"]);
+    let (succeeded, output) = push(&env, "host.test:app");
+    assert!(!succeeded && output.contains("changes nothing, and app is down"), "{output}");
 }
 
 #[test]
@@ -110,6 +114,12 @@ fn a_push_succeeds_only_if_its_head_serves() {
     fs::rename(env.path("moved"), env.path("carried")).unwrap();
     check("main:refs/heads/feature", true, "only other refs", "one");
     check("main", true, "is admitted", "two");
+
+    // The host cannot tell `git push --dry-run` from these pushes.
+    env.run_ok(&["rollback", "pages"]);
+    check("main", false, "was rolled back", "one");
+    env.run_ok(&["up", "pages"]);
+    check("main", true, "already serves", "two");
 
     env.edit(
         binding,
