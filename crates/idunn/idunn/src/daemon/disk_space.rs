@@ -55,6 +55,11 @@ impl Disk {
         self.free_bytes < self.low_space_bytes() / 2
     }
 
+    /// Snapshots that share their blocks with the state may free nothing, so they stay until the disk is critical.
+    fn keeps_snapshots(self, uses_reflinks: bool) -> bool {
+        uses_reflinks && !self.is_critical()
+    }
+
     /// Small snapshots stay on a disk that other files have filled, because deleting them would gain little.
     fn should_reclaim(self, snapshot_bytes: u64) -> bool {
         self.is_low() && self.free_bytes < snapshot_bytes
@@ -143,23 +148,43 @@ fn settled_state(daemon: &Daemon, target: &Name) -> Result<Option<TargetState>, 
     Ok(daemon.state_store.target(target)?.filter(is_settled))
 }
 
+/// An abort is left out, because an undo that lacks space stays in that phase.
+fn has_temporary_copies(phase: Phase) -> bool {
+    matches!(phase, Phase::Warming | Phase::Fencing)
+}
+
 /// Deletes the least valuable copy on a disk, of any service, and returns whether it did.
 fn reclaim_one(daemon: &Daemon, services: &[Service], disk: Disk, sizes: &mut Sizes) -> Result<bool, BoxError> {
+    let services: Vec<&Service> =
+        services.iter().filter(|service| service.snapshots.is_on_device(disk.device)).collect();
     let mut candidates = Vec::new();
-    for service in services.iter().filter(|service| service.snapshots.is_on_device(disk.device)) {
-        // List the copies before reading the state, so that none belongs to a deployment that has begun since.
+    for &service in &services {
+        if disk.keeps_snapshots(matches!(service.snapshots.uses_reflinks(), Ok(true))) {
+            continue;
+        }
         let entries = service.snapshots.reclaimable(sizes)?;
-        let Some(state) = settled_state(daemon, &service.target)? else { continue };
-        let in_use = Records::of(&daemon.options.paths, &service.target).snapshots_in_use(&state)?;
-        candidates.extend(entries.into_iter().filter(|entry| !entry.is_among(&in_use)).map(|entry| (service, entry)));
+        if settled_state(daemon, &service.target)?.is_some() {
+            candidates.extend(entries.into_iter().map(|entry| (service, entry)));
+        }
     }
+    // Read the states after listing the copies, so that none belongs to a deployment that has begun since.
+    let mut in_use = Vec::new();
+    for service in &services {
+        let Some(state) = daemon.state_store.target(&service.target)? else { continue };
+        // Its temporary copies may be all that fills the disk, and it makes room itself if it must.
+        if state.deployment.as_ref().is_some_and(|tx| has_temporary_copies(tx.phase)) {
+            return Ok(false);
+        }
+        // One service may be restoring the snapshot of another.
+        in_use.extend(Records::of(&daemon.options.paths, &service.target).snapshots_in_use(&state)?);
+    }
+    candidates.retain(|(_, entry)| !entry.is_among(&in_use));
     if !disk.should_reclaim(candidates.iter().map(|(_, entry)| entry.bytes).sum()) {
         return Ok(false);
     }
     let Some((service, entry)) = candidates.iter().min_by_key(|(_, entry)| entry.rank) else { return Ok(false) };
     // Measuring the other services may have taken long.
-    let Some(state) = settled_state(daemon, &service.target)? else { return Ok(false) };
-    if entry.is_among(&Records::of(&daemon.options.paths, &service.target).snapshots_in_use(&state)?) {
+    if settled_state(daemon, &service.target)?.is_none() {
         return Ok(false);
     }
     service.snapshots.delete(entry)?;
@@ -209,6 +234,8 @@ mod tests {
             let disk = Disk { device: 0, free_bytes: free << 20, total_bytes: total << 20 };
             assert_eq!(disk.should_reclaim(snapshots << 20), should_reclaim, "{disk:?}, {snapshots}");
             assert_eq!(disk.is_critical(), is_critical, "{disk:?}");
+            assert!(!disk.keeps_snapshots(false));
+            assert_eq!(disk.keeps_snapshots(true), !is_critical, "{disk:?}");
         }
     }
 }
