@@ -22,16 +22,18 @@ pub(super) async fn repeat_removals(store: &dyn Store, origin: Option<Origin<'_>
         return Ok(warnings);
     }
     if let Some(Origin { repository, server, id }) = origin {
-        for later in repository.last_successors(server, id).await.context("cannot list the later backups")? {
-            match read_admissions(repository, &later).await {
-                Ok(Some(entry)) => {
-                    let removed = admitted_bidders::repeat_removals(store, &entry.value).await;
-                    for name in removed.map_err(anyhow::Error::from_boxed)? {
+        // The restore is complete, and must not be discarded for a problem with another state.
+        let successors = repository.last_successors(server, id).await.unwrap_or_else(|error| {
+            warnings.push(format!("cannot list the later backups for removed bidders: {error}"));
+            Vec::new()
+        });
+        for later in successors {
+            match repeat_removals_of(store, repository, &later).await {
+                Ok(removed) => {
+                    for name in removed {
                         warnings.push(format!("the bidder {name} stays removed, as in the later state {later}"));
                     }
                 }
-                // The entry remains after the last removal, so this state has never had the admissions.
-                Ok(None) => {}
                 // Damage to the newest state is a common reason to restore an earlier one.
                 Err(error) => warnings.push(format!("cannot read the removed bidders from {later}: {error:#}")),
             }
@@ -45,6 +47,12 @@ pub(super) async fn repeat_removals(store: &dyn Store, origin: Option<Origin<'_>
         ));
     }
     Ok(warnings)
+}
+
+async fn repeat_removals_of(store: &dyn Store, repository: &Repository, id: &str) -> Result<Vec<String>> {
+    // The entry remains after the last removal, so a state without it has never had the admissions.
+    let Some(entry) = read_admissions(repository, id).await? else { return Ok(Vec::new()) };
+    admitted_bidders::repeat_removals(store, &entry.value).await.map_err(anyhow::Error::from_boxed)
 }
 
 async fn names(store: &dyn Store) -> Result<Vec<String>> {
