@@ -119,6 +119,7 @@ fn a_push_succeeds_only_if_its_head_serves() {
     env.run_ok(&["rollback", "pages"]);
     check("main", false, "was rolled back", "one");
     env.run_ok(&["up", "pages"]);
+    env.wait_idle("pages");
     check("main", true, "already serves", "two");
 
     env.edit(
