@@ -147,6 +147,9 @@ pub fn serve(options: Options) -> Result<Infallible, ServeError> {
         None => None,
     };
     let daemon = Arc::new(Daemon::open(options, state_store)?);
+    if let Err(error) = daemon.adopt_rollbacks() {
+        tracing::warn!("cannot record the earlier rollbacks: {}", runtime::error_chain(&*error));
+    }
     if let Some(listener) = listener {
         let address = listener.local_addr()?;
         match UdpSocket::bind(address) {

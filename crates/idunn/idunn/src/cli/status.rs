@@ -6,13 +6,15 @@
 
 use super::changes::{UnappliedChange, unapplied_changes};
 use super::{CommandError, Context, EXIT_FAILURE, Result, diagnostics, follow, format_age, parse_name, print};
+use crate::config::document::text::Revision;
 use crate::daemon::{LiveStatus, now};
 use crate::fleet::hosts::Hosts;
 use crate::odin::{self, InstanceStatus, Prober, Registry};
+use crate::store::StoreError;
+use crate::store::changes::Changes;
 use crate::store::failures::FailureRecord;
-use crate::store::{StoreError, release_changes};
 use cultcache::File;
-use idunn_promotion::{Operation, ReleaseSpec, TargetState, Transaction};
+use idunn_promotion::{ReleaseSpec, TargetState};
 use idunn_runtime::{Issuer, Name, unix_millis};
 use runtime::{BackoffOptions, retry_blocking};
 use serde::Serialize;
@@ -31,8 +33,8 @@ struct TargetStatus<'a> {
     target: &'a str,
     /// The deployed commit.
     commit: Option<String>,
-    /// The other commits that recent rollbacks have left, oldest first.
-    rolled_back: Vec<String>,
+    /// The commits that were rolled back and not deployed since, oldest first.
+    rolled_back: Vec<Revision>,
     #[serde(flatten)]
     live: LiveStatus,
     /// The reason that the current release is not serving, if this was checked.
@@ -177,7 +179,7 @@ fn target_status<'a>(
     TargetStatus {
         target: state.target.as_str(),
         commit,
-        rolled_back: rolled_back_commits(ctx, state),
+        rolled_back: Changes::of(&ctx.paths, &state.target).rolled_back_commits(),
         live,
         unavailable_reason,
         missing_binding,
@@ -199,19 +201,6 @@ fn deployed_release(state: &TargetState) -> Option<(ReleaseSpec, u64)> {
 fn deployed_commit(ctx: &Context, state: &TargetState) -> Option<String> {
     let (release, _) = deployed_release(state)?;
     ctx.release_store.summary(&state.target, &release.id()).ok().map(|summary| summary.revision.to_string())
-}
-
-fn rolled_back_commits(ctx: &Context, state: &TargetState) -> Vec<String> {
-    let history = ctx.history.list().unwrap_or_default();
-    let past = history.iter().filter(|entry| entry.target == state.target).map(|entry| &entry.transaction);
-    let changes: Vec<&Transaction> = release_changes(past.chain(&state.deployment)).collect();
-    let commit_of = |tx: &Transaction| {
-        let summary = ctx.release_store.summary(&state.target, &tx.release()?.id()).ok()?;
-        Some(summary.revision.to_string())
-    };
-    let rollbacks = changes.windows(2).filter(|pair| pair[1].kind == Operation::Rollback);
-    let deployed = deployed_commit(ctx, state);
-    rollbacks.filter_map(|pair| commit_of(pair[0])).filter(|commit| Some(commit) != deployed.as_ref()).collect()
 }
 
 fn write_table(targets: Vec<TargetStatus<'_>>, text: &mut String) -> Result<()> {

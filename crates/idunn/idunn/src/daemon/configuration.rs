@@ -13,6 +13,7 @@ use crate::release::secrets::{self, Secrets};
 use crate::state::database;
 use crate::state::restore_point::{Records, Request};
 use crate::store::changes::{Changes, binding_version};
+use crate::store::release_changes;
 use idunn_promotion::recovery::{has_candidate_failed, may_try_change};
 use idunn_promotion::{Failure, Operation, Outcome, TargetState, Transaction};
 use idunn_runtime::{Digest, Name};
@@ -180,6 +181,31 @@ impl Daemon {
         }
         if Records::of(&self.options.paths, target).restore_point()?.is_none() {
             crate::release::remove(&changes.deployment_secrets())?;
+        }
+        Ok(())
+    }
+
+    /// Records the rollbacks that an earlier release of Idunn kept only in the history. Must be called before any
+    /// target is reconciled.
+    pub(super) fn adopt_rollbacks(&self) -> Result<(), BoxError> {
+        let history = self.history.list()?;
+        for state in self.state_store.targets()?.records.values() {
+            let target = &state.target;
+            let changes = Changes::of(&self.options.paths, target);
+            if changes.has_rollbacks() {
+                continue;
+            }
+            let past = history.iter().filter(|entry| entry.target == *target).map(|entry| &entry.transaction);
+            let mut previous_commit = None;
+            for tx in release_changes(past.chain(&state.deployment)) {
+                let summary = tx.release().and_then(|release| self.release_store.summary(target, &release.id()).ok());
+                let commit = summary.map(|summary| summary.revision);
+                if let Some(commit) = &commit {
+                    let rolled_back = if tx.kind == Operation::Rollback { previous_commit } else { None };
+                    changes.set_commit(&tx.id, commit, rolled_back)?;
+                }
+                previous_commit = commit;
+            }
         }
         Ok(())
     }

@@ -103,6 +103,17 @@ impl Changes {
         is_in_effect.then_some(entry.rollback)
     }
 
+    /// Returns the commits that were rolled back and not deployed since, oldest first.
+    pub(crate) fn rolled_back_commits(&self) -> Vec<Revision> {
+        let entries: Vec<RolledBack> = self.read(ROLLED_BACK_FILE);
+        entries.into_iter().rev().filter(|entry| entry.redeployed_by.is_none()).map(|entry| entry.commit).collect()
+    }
+
+    /// Returns whether any rollback has been recorded.
+    pub(crate) fn has_rollbacks(&self) -> bool {
+        self.directory.join(ROLLED_BACK_FILE).exists()
+    }
+
     fn attempted_by(&self, id: &Name) -> Vec<Digest> {
         match self.read::<Option<(Name, Vec<Digest>)>>(ATTEMPT_FILE) {
             Some((deployment, versions)) if deployment == *id => versions,

@@ -369,13 +369,17 @@ impl Model {
     }
 
     fn push(&mut self) {
-        let succeeds = self.expect_binding_with(self.newest.commit.clone());
+        // Only a repeated push can have a head that was rolled back, and it deploys nothing.
+        let was_rolled_back = self.rolled_back_commits.contains(&self.newest.commit.id);
+        let succeeds = !was_rolled_back && self.expect_binding_with(self.newest.commit.clone());
         let mut command = Command::new("git");
         command.args(["push", "host.test:app", "main"]).current_dir(self.env.path("origin"));
         command.env("GIT_CONFIG_GLOBAL", "/dev/null").env("GIT_SSH_VARIANT", "simple");
         command.env("GIT_SSH_COMMAND", format!("sh {}", self.env.path("sshd").display()));
         let output = command.output().unwrap();
-        assert_eq!(output.status.success(), succeeds, "{}", combined_output(&output));
+        let text = combined_output(&output);
+        assert_eq!(output.status.success(), succeeds, "{text}");
+        assert_eq!(text.contains("was rolled back"), was_rolled_back, "{text}");
     }
 
     /// Whichever command is advised, it must keep the commit in service.
@@ -487,6 +491,7 @@ fn an_admitted_release_serves_with_its_admitted_configuration() {
         Step::EditSecret(Quality::Good),
         Step::Crash,
         Step::Rollback,
+        Step::RepeatPush,
         Step::FollowAdvice(Quality::Good),
     ];
     run_model(first_seed(), &opening, 3);

@@ -118,6 +118,14 @@ fn a_push_succeeds_only_if_its_head_serves() {
     // The host cannot tell `git push --dry-run` from these pushes.
     env.run_ok(&["rollback", "pages"]);
     check("main", false, "was rolled back", "one");
+    // Earlier releases of Idunn kept a rollback only in the history.
+    env.kill_daemon();
+    fs::remove_dir_all(env.path("var/lib/idunn/changes")).unwrap();
+    env.start_daemon();
+    eventually_blocking("the rollback's record", || {
+        env.path("var/lib/idunn/changes/pages/rolled-back.json").metadata()
+    });
+    check("main", false, "was rolled back", "one");
     env.run_ok(&["up", "pages"]);
     env.wait_idle("pages");
     check("main", true, "already serves", "two");
