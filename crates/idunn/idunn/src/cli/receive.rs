@@ -55,7 +55,7 @@ pub(super) fn receive(ctx: &Context, root: &Path, options: &Receive) -> Result<u
     push(root, target, repository)
 }
 
-/// Receives a push, and deploys the branch's head unless it serves.
+/// Receives a push, and deploys the commit that the binding selects unless that serves.
 fn push(root: &Path, target: &Name, repository: &Repository) -> Result<u8> {
     let origin = repository.origin.as_str();
     let branch = repository.admitted_ref.as_str();
@@ -76,16 +76,33 @@ fn push(root: &Path, target: &Name, repository: &Repository) -> Result<u8> {
         eprintln!("idunn: this push changes only other refs than {branch}, so {target} is not deployed");
         return Ok(0);
     }
+    // The daemon selects a signed release, because this user may be unable to verify the tags.
+    let selected = match (repository.selection, &repository.pinned_revision) {
+        (Selection::SignedRelease, _) => None,
+        (Selection::PinnedObject, Some(revision)) => Some(revision.as_str()),
+        _ => Some(head),
+    };
+    let describe = |commit: &str| {
+        if commit == head {
+            format!("commit {commit:.10}")
+        } else {
+            format!("commit {commit:.10}, which `repository.selection` in its binding selects")
+        }
+    };
+    // A dry run, and a push that Git has rejected, send the same as a repeated push.
+    let selects_new_commit = if repository.selection == Selection::RefHead { changes_branch } else { changes_releases };
     // A target that was never deployed has no status.
     if let Ok(status) = read_status(root, target) {
-        if status.is_idle() && status.serving_commit() == Some(head) {
-            eprintln!("idunn: {target} already serves commit {head:.10}");
+        if let Some(commit) = selected
+            && status.is_idle()
+            && status.serving_commit() == Some(commit)
+        {
+            eprintln!("idunn: {target} already serves {}", describe(commit));
             return Ok(0);
         }
-        // A dry run, and a push that Git has rejected, send the same as a repeated push.
-        if is_repeated && let Some(cause) = status.reason_to_hold(head, repository.selection) {
+        if !selects_new_commit && let Some(cause) = status.reason_to_hold(origin, selected)? {
             return Err(CommandError::Other(format!(
-                "this push changes nothing, and {cause}; to deploy, push a new commit or run `ssh HOST up {target}`"
+                "this push selects no new commit, and {cause}; to deploy anyway, run `ssh HOST up {target}`"
             )));
         }
     }
@@ -98,10 +115,13 @@ fn push(root: &Path, target: &Name, repository: &Repository) -> Result<u8> {
     }
     let status = read_status(root, target)?;
     let cause = match status.serving_commit() {
+        Some(commit) if selected.is_none_or(|selected| selected == commit) => {
+            eprintln!("idunn: {target} serves {}", describe(commit));
+            return Ok(0);
+        }
         // A concurrent push may have added commits.
-        Some(commit) if commit == head || is_ancestor(origin, head, commit)? => return Ok(0),
-        Some(commit) if repository.selection == Selection::RefHead => format!("it serves commit {commit:.10}"),
-        Some(commit) => format!("`repository.selection` in its binding selects commit {commit:.10}"),
+        Some(commit) if is_ancestor(origin, head, commit)? => return Ok(0),
+        Some(commit) => format!("it serves commit {commit:.10}"),
         None => format!("its release is not running; see `idunn status {target}`"),
     };
     Err(CommandError::Other(format!("{failure}: {cause}")))
@@ -129,14 +149,24 @@ impl TargetStatus {
         self.state.deployment.is_none() && self.state.queue.is_empty()
     }
 
-    /// Describes the operator's shutdown or rollback that a deployment of `head` could undo.
-    fn reason_to_hold(&self, head: &str, selection: Selection) -> Option<String> {
+    /// Describes the operator's shutdown or rollback that a deployment could undo. `selected` is the commit that it would
+    /// deploy, if that is known.
+    fn reason_to_hold(&self, origin: &str, selected: Option<&str>) -> io::Result<Option<String>> {
         if self.state.is_down() {
-            return Some(format!("{} is down", self.state.target));
+            return Ok(Some(format!("{} is down", self.state.target)));
         }
-        // The other selections may choose an earlier commit than the head.
-        let commit = self.rolled_back.iter().rfind(|commit| *commit == head || selection != Selection::RefHead)?;
-        Some(format!("commit {commit:.10} was rolled back"))
+        for commit in self.rolled_back.iter().rev() {
+            let may_be_selected = match (selected, &self.commit) {
+                (Some(selected), _) => selected == commit.as_str(),
+                // A later release has superseded a commit that precedes the deployed one.
+                (None, Some(deployed)) => !is_ancestor(origin, commit, deployed)?,
+                (None, None) => true,
+            };
+            if may_be_selected {
+                return Ok(Some(format!("commit {commit:.10} was rolled back")));
+            }
+        }
+        Ok(None)
     }
 
     fn serving_commit(&self) -> Option<&str> {

@@ -84,11 +84,11 @@ fn an_ordinary_users_push_deploys_and_a_broken_commit_prints_its_cause() {
 
     env.run_ok(&["down", "app"]);
     let (succeeded, output) = push(&env, "host.test:app");
-    assert!(!succeeded && output.contains("changes nothing, and app is down"), "{output}");
+    assert!(!succeeded && output.contains("selects no new commit, and app is down"), "{output}");
 }
 
 #[test]
-fn a_push_succeeds_only_if_its_head_serves() {
+fn a_push_succeeds_only_if_the_selected_commit_serves() {
     let env = TestEnv::with_pages();
     let root = env.path("");
     let binding = "etc/idunn/bindings/pages.toml";
@@ -135,8 +135,16 @@ fn a_push_succeeds_only_if_its_head_serves() {
         "recipe_path",
         &format!("selection = 'pinned-object'\npinned_revision = '{second}'\nrecipe_path"),
     );
-    env.commit_pages("three");
-    check("main", false, "`repository.selection`", "two");
+    let third = env.commit_pages("three");
+    check("main", true, &format!("already serves commit {second:.10}, which `repository.selection`"), "two");
+    env.edit(binding, &format!("pinned_revision = '{second}'"), &format!("pinned_revision = '{third}'"));
+    env.commit_pages("four");
+    check("main", true, &format!("pages serves commit {third:.10}, which `repository.selection`"), "three");
+
+    // A new head does not change the selection, so it must not undo a rollback.
+    env.run_ok(&["rollback", "pages"]);
+    env.commit_pages("five");
+    check("main", false, "was rolled back", "two");
 }
 
 #[test]
