@@ -49,6 +49,7 @@ pub(super) fn restore(ctx: &Context, options: &Restore) -> Result<u8> {
         }
         None => Source::open(&Snapshots::of(&service.binding).files(&service.find_snapshot(snapshot)?))?,
     };
+    let _protection = source.protect();
     let Some((state, built)) = &service.deployed else {
         if options.rollback {
             return Err(CommandError::Other(format!("{target} has no release yet: remove `--rollback`")));

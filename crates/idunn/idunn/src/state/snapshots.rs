@@ -19,7 +19,7 @@ use crate::util::atomic_file::replace_file;
 use idunn_runtime::{Digest, Name, unix_millis};
 use rustix::fs::{CWD, Gid, Mode, fchmod, fchown};
 use serde::{Deserialize, Serialize};
-use std::fs::{self, DirBuilder};
+use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
@@ -94,6 +94,34 @@ impl Source {
             dump: has_dump.then_some(dump),
             description: Some(description),
         })
+    }
+
+    /// Keeps a snapshot of any service from deletion until the result is dropped. Returns `None` for other files, and on
+    /// a file system without locks.
+    pub(crate) fn protect(&self) -> Option<File> {
+        self.description.as_ref()?;
+        let directory = File::open(self.files.parent()?).ok()?;
+        directory.lock_shared().ok()?;
+        Some(directory)
+    }
+}
+
+/// An exclusive lock on a snapshot's directory, which excludes [`Source::protect`].
+struct DeletionLock(File);
+
+impl DeletionLock {
+    /// Returns `None` if a restore reads the snapshot.
+    fn take(directory: &Path) -> io::Result<Option<Self>> {
+        let directory = File::open(directory)?;
+        let is_protected = matches!(directory.try_lock(), Err(TryLockError::WouldBlock));
+        Ok(if is_protected { None } else { Some(Self(directory)) })
+    }
+}
+
+impl Drop for DeletionLock {
+    fn drop(&mut self) {
+        // Closing is not enough while a process that another thread has forked shares the descriptor.
+        let _ = self.0.unlock();
     }
 }
 
@@ -195,7 +223,7 @@ impl Snapshots {
 
     /// Records that an incomplete snapshot precedes a new commit. [`Self::finish`] makes that durable.
     pub(crate) fn mark_upgrade(&self, id: &Name) -> io::Result<()> {
-        fs::File::create(self.partial(id).join(UPGRADE_FILE)).map(drop)
+        File::create(self.partial(id).join(UPGRADE_FILE)).map(drop)
     }
 
     /// Copies the last changes and stores the snapshot. No process may be able to write the state. `last_user` is
@@ -245,8 +273,17 @@ impl Snapshots {
         self.directory(id).join(UPGRADE_FILE).exists()
     }
 
+    /// Returns whether a restore reads a snapshot.
+    fn is_protected(&self, id: &Name) -> bool {
+        matches!(DeletionLock::take(&self.directory(id)), Ok(None))
+    }
+
     /// Takes a snapshot off the list, and returns the directory that the caller then deletes.
     pub(crate) fn unlist(&self, id: &Name) -> io::Result<PathBuf> {
+        let Some(_lock) = DeletionLock::take(&self.directory(id))? else {
+            let message = format!("a restore is reading the snapshot {id}; try again when it has ended");
+            return Err(io::Error::new(io::ErrorKind::ResourceBusy, message));
+        };
         let removed = self.root.join(format!("{REMOVED_PREFIX}{id}"));
         durable_files::rename(&self.root.join(id.as_str()), &removed)?;
         Ok(removed)
@@ -265,7 +302,9 @@ impl Snapshots {
             let upgrades: Vec<&Name> =
                 newest_first.clone().filter(|id| self.is_upgrade(id)).take(retained as usize).collect();
             for expired in newest_first.skip(retained as usize).filter(|id| !upgrades.contains(id)) {
-                self.unlist(expired)?;
+                if !self.is_protected(expired) {
+                    self.unlist(expired)?;
+                }
             }
         }
         self.temporary_directories()

@@ -192,6 +192,9 @@ impl Snapshots {
             entries.push(Reclaimable { bytes: disk_usage(&directory)?, directory, snapshot: None, rank: (false, 0) });
         }
         for snapshot in self.list()?.into_iter().filter(|snapshot| snapshot.kind == Kind::Deployment) {
+            if self.is_protected(&snapshot.id) {
+                continue;
+            }
             let directory = self.directory(&snapshot.id);
             let bytes = sizes.get(&directory).copied().map_or_else(|| disk_usage(&directory), Ok)?;
             sizes.insert(directory.clone(), bytes);
@@ -234,6 +237,37 @@ fn disk_usage(directory: &Path) -> io::Result<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::snapshots::{DESCRIPTION_FILE, Source};
+    use std::fs;
+
+    /// Stores a deployment's snapshot for each of `ids`, oldest first.
+    fn snapshots_in(root: &Path, ids: &[&str]) -> Snapshots {
+        for (time, id) in ids.iter().enumerate() {
+            fs::create_dir_all(root.join(id).join("state")).unwrap();
+            let description = format!(r#"{{"id":"{id}","kind":"deployment","unix_millis":{time},"commit":null}}"#);
+            fs::write(root.join(id).join(DESCRIPTION_FILE), description).unwrap();
+        }
+        Snapshots {
+            target: "app".parse().unwrap(),
+            root: root.to_owned(),
+            state_root: root.join("state"),
+            is_configured: false,
+        }
+    }
+
+    #[test]
+    fn the_source_of_a_restore_is_not_deleted() {
+        let directory = test_support::tempdir();
+        let snapshots = snapshots_in(directory.path(), &["app-1"]);
+        let listed = snapshots.reclaimable(&mut Sizes::new()).unwrap().remove(0);
+        let protection = Source::open(&directory.path().join("app-1")).unwrap().protect().unwrap();
+        assert!(snapshots.reclaimable(&mut Sizes::new()).unwrap().is_empty());
+        assert_eq!(snapshots.delete(&listed).unwrap_err().kind(), io::ErrorKind::ResourceBusy);
+
+        protection.unlock().unwrap();
+        snapshots.delete(&listed).unwrap();
+        assert!(snapshots.list().unwrap().is_empty());
+    }
 
     #[test]
     fn deletes_as_little_as_possible_and_nothing_in_vain() {
