@@ -1,5 +1,5 @@
-//! The daemon's thread that watches the disks of the services' state. When one is nearly full, it deletes snapshots of
-//! deployments, and opens an incident if that is not enough.
+//! The daemon's thread that watches the disks of the services' state. When one stays nearly full, it deletes snapshots
+//! of deployments. It opens an incident for each, and another if that is not enough.
 
 use super::shared::{BoxError, Daemon};
 use crate::state::restore_point::Records;
@@ -19,6 +19,10 @@ const LISTINGS_PER_RESYNC: u32 = 6;
 /// A disk is low on space below 10% of its size, up to 2 GiB, and critically low below half of that.
 const LOW_SPACE_DIVISOR: u64 = 10;
 const MAX_LOW_SPACE_BYTES: u64 = 2 << 30;
+/// How long a disk must be low on space before it loses a snapshot, in units of `serve --look-again-seconds`.
+const GRACE_RESYNCS: u32 = 5;
+/// Snapshots are worth deleting if they use at least 5% of the limit for low space.
+const MIN_GAIN_DIVISOR: u64 = 20;
 
 /// A service that is up and writes state.
 struct Service {
@@ -62,7 +66,12 @@ impl Disk {
 
     /// Small snapshots stay on a disk that other files have filled, because deleting them would gain little.
     fn should_reclaim(self, snapshot_bytes: u64) -> bool {
-        self.is_low() && self.free_bytes < snapshot_bytes
+        self.is_low() && self.free_bytes < snapshot_bytes && snapshot_bytes >= self.low_space_bytes() / MIN_GAIN_DIVISOR
+    }
+
+    /// A brief fill costs no snapshot, unless the services are about to run out of space.
+    fn needs_space(self, low_for: Duration, grace: Duration) -> bool {
+        self.is_critical() || (self.is_low() && low_for >= grace)
     }
 }
 
@@ -73,6 +82,8 @@ struct Watcher {
     /// The targets with an open incident about their disk.
     incidents: Vec<Name>,
     sizes: Sizes,
+    /// The time since which each device has been low on space while no build ran.
+    low_since: BTreeMap<u64, Instant>,
 }
 
 /// Runs until the daemon exits.
@@ -96,13 +107,19 @@ impl Watcher {
         if self.listed_at.is_none_or(|time| time.elapsed() >= listing_interval) {
             self.list_services(daemon)?;
         }
+        let grace = daemon.options.resync_interval().saturating_mul(GRACE_RESYNCS);
         let mut errors = Vec::new();
-        // One deletion for each disk is enough until the next check, because a file system may free space late.
+        let mut low_since = BTreeMap::new();
+        // Each disk loses at most one copy before it is measured again.
         let mut has_reclaimed = BTreeMap::new();
         for service in &self.services {
             // A deployment or `idunn doctor` reports a missing state directory.
             let Ok(disk) = Disk::of(service.snapshots.state_root()) else { continue };
+            let since = self.low_since.get(&disk.device).copied().unwrap_or_else(Instant::now);
             if disk.is_low() {
+                low_since.insert(disk.device, since);
+            }
+            if disk.needs_space(since.elapsed(), grace) {
                 let reclaim = || {
                     reclaim_one(daemon, &self.services, disk, &mut self.sizes).unwrap_or_else(|error| {
                         errors.push(runtime::error_chain(&*error));
@@ -117,9 +134,10 @@ impl Watcher {
                 errors.push(format!("{}: {}", service.target, runtime::error_chain(&*error)));
             }
         }
-        if has_reclaimed.is_empty() {
+        if low_since.is_empty() {
             self.sizes.clear();
         }
+        self.low_since = low_since;
         Ok(errors)
     }
 
@@ -130,7 +148,12 @@ impl Watcher {
             let built = daemon.release_store.get(&state.target, &current.release().id()).ok()?;
             Some(Service { target: state.target.clone(), snapshots: Snapshots::of(built.plan.binding()) })
         };
-        self.services = daemon.state_store.targets()?.records.values().filter_map(service).collect();
+        let states = daemon.state_store.targets()?.records;
+        self.services = states.values().filter_map(service).collect();
+        // A build deletes its temporary files when it ends.
+        if states.values().any(|state| state.deployment.as_ref().is_some_and(|tx| tx.phase == Phase::Preparing)) {
+            self.low_since.clear();
+        }
         self.listed_at = Some(Instant::now());
         let open = daemon.incidents.open_failures()?.into_iter();
         self.incidents =
@@ -155,10 +178,9 @@ fn has_temporary_copies(phase: Phase) -> bool {
 
 /// Deletes the least valuable copy on a disk, of any service, and returns whether it did.
 fn reclaim_one(daemon: &Daemon, services: &[Service], disk: Disk, sizes: &mut Sizes) -> Result<bool, BoxError> {
-    let services: Vec<&Service> =
-        services.iter().filter(|service| service.snapshots.is_on_device(disk.device)).collect();
+    let is_on_disk = |service: &Service| service.snapshots.is_on_device(disk.device);
     let mut candidates = Vec::new();
-    for &service in &services {
+    for service in services.iter().filter(|service| is_on_disk(service)) {
         if disk.keeps_snapshots(matches!(service.snapshots.uses_reflinks(), Ok(true))) {
             continue;
         }
@@ -169,10 +191,10 @@ fn reclaim_one(daemon: &Daemon, services: &[Service], disk: Disk, sizes: &mut Si
     }
     // Read the states after listing the copies, so that none belongs to a deployment that has begun since.
     let mut in_use = Vec::new();
-    for service in &services {
+    for service in services {
         let Some(state) = daemon.state_store.target(&service.target)? else { continue };
         // Its temporary copies may be all that fills the disk, and it makes room itself if it must.
-        if state.deployment.as_ref().is_some_and(|tx| has_temporary_copies(tx.phase)) {
+        if is_on_disk(service) && state.deployment.as_ref().is_some_and(|tx| has_temporary_copies(tx.phase)) {
             return Ok(false);
         }
         // One service may be restoring the snapshot of another.
@@ -189,8 +211,17 @@ fn reclaim_one(daemon: &Daemon, services: &[Service], disk: Disk, sizes: &mut Si
     }
     service.snapshots.delete(entry)?;
     if let Some(id) = &entry.snapshot {
-        tracing::warn!(target = %service.target, "deleted the snapshot {id}, because the disk is nearly full");
+        let target = &service.target;
+        tracing::warn!(%target, "deleted the snapshot {id}, because the disk is nearly full");
+        let text = format!(
+            "the snapshot {id} was deleted, because its disk had only {} of {} MiB free, so a rollback of {target} \
+             cannot restore that state; free space or enlarge the disk, and run `idunn backup {target}`",
+            disk.free_bytes >> 20,
+            disk.total_bytes >> 20
+        );
+        daemon.open_incident(target, Cause::DeletedSnapshot(id.clone()), text)?;
     }
+    service.snapshots.sync_file_system()?;
     Ok(true)
 }
 
@@ -219,12 +250,22 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_brief_fill_costs_a_snapshot_only_on_a_critical_disk() {
+        let grace = Duration::from_secs(300);
+        for (free, low_seconds, needs_space) in [(100, 300, false), (99, 299, false), (99, 300, true), (49, 0, true)] {
+            let disk = Disk { device: 0, free_bytes: free << 20, total_bytes: 1000 << 20 };
+            assert_eq!(disk.needs_space(Duration::from_secs(low_seconds), grace), needs_space, "{disk:?}");
+        }
+    }
+
+    #[test]
     fn snapshots_are_deleted_only_on_a_nearly_full_disk_and_if_that_helps() {
         for (total, free, snapshots, should_reclaim, is_critical) in [
             (1000, 100, 500, false, false),
             (1000, 99, 500, true, false),
             (1000, 99, 5, false, false),
             (1000, 4, 5, true, true),
+            (1000, 0, 4, false, true),
             (1000, 0, 0, false, true),
             (1_000_000, 2048, 500_000, false, false),
             (1_000_000, 2047, 500_000, true, false),

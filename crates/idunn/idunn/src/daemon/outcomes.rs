@@ -55,7 +55,7 @@ impl Daemon {
                 Cause::Backup => settings.schedule.is_none(),
                 Cause::BackupCommand => settings.command.is_empty(),
                 Cause::Disk => false,
-                Cause::Database | Cause::Task(_) | Cause::Reads | Cause::Writes => true,
+                Cause::Database | Cause::DeletedSnapshot(_) | Cause::Task(_) | Cause::Reads | Cause::Writes => true,
             })?;
         } else if state.serving().is_some()
             && built.plan.recipe().has_external_database()
@@ -78,7 +78,7 @@ impl Daemon {
         // The backup counts even if the program did not start again.
         if Snapshots::of(built.plan.binding()).files(&tx.id).is_dir() {
             self.monitor_signal.wake();
-            return self.close_incidents(target, |cause| *cause == Cause::Backup);
+            return self.close_incidents(target, |cause| matches!(cause, Cause::Backup | Cause::DeletedSnapshot(_)));
         }
         match failure {
             None | Some(Failure::Cancelled(_)) => Ok(()),

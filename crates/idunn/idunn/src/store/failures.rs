@@ -25,6 +25,8 @@ pub(crate) enum Cause {
     Writes,
     /// The disk of the state, which is nearly full.
     Disk,
+    /// The snapshot with this ID, which was deleted because the disk was nearly full.
+    DeletedSnapshot(Name),
 }
 
 /// A stored incident. In JSON it has the fields of an [`super::IncidentRecord`], and its text.

@@ -128,19 +128,23 @@ fn a_growing_state_displaces_snapshots_and_then_opens_an_incident() {
     let Some(_volume) = deploy_on_small_volume(&env) else { return };
     env.start_daemon_with_fast_monitor();
     env.run_ok(&["backup", "app"]);
+    let snapshot = env.snapshots("deployment").remove(0);
     fs::write(env.path("volume/state/first"), vec![1; 600_000]).unwrap();
     eventually_blocking("the snapshot to be deleted", || {
         let count = fs::read_dir(env.path("volume/state.snapshots")).unwrap().count();
         if count == 1 { Ok(()) } else { Err(env.daemon_log()) }
     });
     assert_eq!(env.snapshots("backup").len(), 1);
-    env.assert_succeeds_with(&["incidents"], "No open incidents");
+    env.wait_for_output(&["incidents"], &format!("the snapshot {snapshot} was deleted"));
 
     fs::write(env.path("volume/state/second"), vec![1; 3_500_000]).unwrap();
     env.wait_for_output(&["incidents"], "the disk with the state of app");
-    fs::remove_file(env.path("volume/state/second")).unwrap();
-    env.wait_for_output(&["incidents"], "No open incidents");
     assert_eq!(env.snapshots("backup").len(), 1);
+    for name in ["archive", "first", "second"] {
+        fs::remove_file(env.path("volume/state").join(name)).unwrap();
+    }
+    env.run_ok(&["backup", "app"]);
+    env.wait_for_output(&["incidents"], "No open incidents");
 }
 
 #[test]

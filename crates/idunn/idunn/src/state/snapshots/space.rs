@@ -51,8 +51,19 @@ pub(crate) struct Reclaimable {
     /// `None` for a temporary directory.
     pub(crate) snapshot: Option<Name>,
     pub(crate) bytes: u64,
-    /// The lowest is deleted first. It tells whether the snapshot precedes a new commit, and its time.
-    pub(crate) rank: (bool, u64),
+    /// The lowest is deleted first. The number is the snapshot's time.
+    pub(crate) rank: (Importance, u64),
+}
+
+/// The reason to keep a copy of the state, least important first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Importance {
+    /// It does not precede a new commit.
+    Ordinary,
+    /// It precedes an earlier commit.
+    EarlierUpgrade,
+    /// It precedes the latest commit, so a rollback may need it.
+    LatestUpgrade,
 }
 
 impl Reclaimable {
@@ -189,16 +200,31 @@ impl Snapshots {
     pub(crate) fn reclaimable(&self, sizes: &mut Sizes) -> io::Result<Vec<Reclaimable>> {
         let mut entries = Vec::new();
         for directory in self.temporary_directories()? {
-            entries.push(Reclaimable { bytes: disk_usage(&directory)?, directory, snapshot: None, rank: (false, 0) });
+            entries.push(Reclaimable {
+                bytes: disk_usage(&directory)?,
+                directory,
+                snapshot: None,
+                rank: (Importance::Ordinary, 0),
+            });
         }
-        for snapshot in self.list()?.into_iter().filter(|snapshot| snapshot.kind == Kind::Deployment) {
+        let mut snapshots = self.list()?;
+        snapshots.retain(|snapshot| snapshot.kind == Kind::Deployment);
+        let latest_upgrade = snapshots.iter().rposition(|snapshot| self.is_upgrade(&snapshot.id));
+        for (index, snapshot) in snapshots.into_iter().enumerate() {
             if self.is_protected(&snapshot.id) {
                 continue;
             }
             let directory = self.directory(&snapshot.id);
             let bytes = sizes.get(&directory).copied().map_or_else(|| disk_usage(&directory), Ok)?;
             sizes.insert(directory.clone(), bytes);
-            let rank = (self.is_upgrade(&snapshot.id), snapshot.unix_millis);
+            let importance = if latest_upgrade == Some(index) {
+                Importance::LatestUpgrade
+            } else if self.is_upgrade(&snapshot.id) {
+                Importance::EarlierUpgrade
+            } else {
+                Importance::Ordinary
+            };
+            let rank = (importance, snapshot.unix_millis);
             entries.push(Reclaimable { directory, snapshot: Some(snapshot.id), bytes, rank });
         }
         entries.sort_by_key(|entry| entry.rank);
@@ -210,6 +236,11 @@ impl Snapshots {
             Some(id) => crate::release::remove(&self.unlist(id)?),
             None => crate::release::remove(&entry.directory),
         }
+    }
+
+    /// Waits until the file system counts the space of deleted files as free.
+    pub(crate) fn sync_file_system(&self) -> io::Result<()> {
+        Ok(rustix::fs::syncfs(std::fs::File::open(&self.root)?)?)
     }
 
     pub(crate) fn is_on_device(&self, device: u64) -> bool {
@@ -237,7 +268,7 @@ fn disk_usage(directory: &Path) -> io::Result<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::snapshots::{DESCRIPTION_FILE, Source};
+    use crate::state::snapshots::{DESCRIPTION_FILE, Source, UPGRADE_FILE};
     use std::fs;
 
     /// Stores a deployment's snapshot for each of `ids`, oldest first.
@@ -253,6 +284,18 @@ mod tests {
             state_root: root.join("state"),
             is_configured: false,
         }
+    }
+
+    #[test]
+    fn the_snapshot_for_a_rollback_is_deleted_last() {
+        let directory = test_support::tempdir();
+        let snapshots = snapshots_in(directory.path(), &["app-1", "app-2", "app-3"]);
+        for id in ["app-1", "app-2"] {
+            fs::write(directory.path().join(id).join(UPGRADE_FILE), "").unwrap();
+        }
+        let entries = snapshots.reclaimable(&mut Sizes::new()).unwrap();
+        let ranks: Vec<_> = entries.iter().map(|entry| entry.rank).collect();
+        assert_eq!(ranks, [(Importance::Ordinary, 2), (Importance::EarlierUpgrade, 0), (Importance::LatestUpgrade, 1)]);
     }
 
     #[test]
@@ -272,8 +315,12 @@ mod tests {
     #[test]
     fn deletes_as_little_as_possible_and_nothing_in_vain() {
         for (needed, expected) in [(10, Some(0)), (11, Some(1)), (15, Some(1)), (22, Some(2)), (23, None)] {
-            let entries =
-                [5, 7].map(|bytes| Reclaimable { directory: PathBuf::new(), snapshot: None, bytes, rank: (false, 0) });
+            let entries = [5, 7].map(|bytes| Reclaimable {
+                directory: PathBuf::new(),
+                snapshot: None,
+                bytes,
+                rank: (Importance::Ordinary, 0),
+            });
             let space = Space { needed, free: 10, reclaimable: entries.into(), retained: 100, delete_command: None };
             assert_eq!(space.select_deletions().map(<[_]>::len), expected, "{needed}");
         }
