@@ -116,7 +116,8 @@ fn secret_changes(ctx: &Context, state: &TargetState, plan: &Plan, command: &str
         let rejected_by = records.rejected_by(&version);
         let is_skipped_by_recovery = rejected_by.is_some() && state.restart.is_some();
         let mut change = if name.as_str() == VARIABLES_SECRET {
-            UnappliedChange::new("variables", &changed_variables(&name, &files, &admitted), rejected_by, command)
+            let names = sanitize(&changed_variables(&name, &files, &admitted).join(", "));
+            UnappliedChange::new("variables", &names, rejected_by, command)
         } else {
             UnappliedChange::new("secrets", &format!("the secret {name}"), rejected_by, command)
         };
@@ -131,15 +132,35 @@ fn secret_changes(ctx: &Context, state: &TargetState, plan: &Plan, command: &str
 }
 
 /// Lists the names of the variables that differ. `secret` is the entry that holds the variables.
-fn changed_variables(secret: &EnvironmentName, files: &Secrets, admitted: &Secrets) -> String {
+fn changed_variables(secret: &EnvironmentName, files: &Secrets, admitted: &Secrets) -> Vec<String> {
     let parse = |secrets: &Secrets| -> BTreeMap<String, String> {
         secrets.get(secret).and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_default()
     };
     let new = parse(files);
     let old = parse(admitted);
     let names: BTreeSet<&str> = new.keys().chain(old.keys()).map(String::as_str).collect();
-    let changed: Vec<&str> = names.into_iter().filter(|name| new.get(*name) != old.get(*name)).collect();
-    sanitize(&changed.join(", "))
+    names.into_iter().filter(|name| new.get(*name) != old.get(*name)).map(str::to_owned).collect()
+}
+
+/// If the file of variables is rejected, returns the deployment that failed with it, and the names of the variables that
+/// differ from the admitted ones. `variables` is the content of that file.
+pub(super) fn rejected_variables(
+    ctx: &Context,
+    binding: &Document<Binding>,
+    variables: &BTreeMap<EnvironmentName, String>,
+) -> Option<(Name, Vec<String>)> {
+    let (state, built) = ctx.deployed_service(binding.target.as_str()).ok()?;
+    let records = Changes::of(&ctx.paths, &state.target);
+    // The first variables are a change of the binding, which names their file.
+    if built.plan.binding().environment_file() != binding.environment_file() {
+        let id = records.rejected_by(&binding_version(binding))?;
+        return Some((id, variables.keys().map(ToString::to_string).collect()));
+    }
+    let files = secrets::read(&built.plan).ok()?;
+    let admitted = secret_copies::admitted(&ctx.paths, &state, &built.plan).ok()??;
+    let mut versions = changed_versions(&files, Some(&admitted)).into_iter();
+    let (secret, version) = versions.find(|(name, _)| name.as_str() == VARIABLES_SECRET)?;
+    Some((records.rejected_by(&version)?, changed_variables(&secret, &files, &admitted)))
 }
 
 /// Says how to apply a change of the variables in `file` without deploying another commit.

@@ -1,7 +1,7 @@
 //! `idunn env`: edits the private file of variables that a binding names in `workload.environment_file`. The first change
 //! creates the file and adds that field. No command prints a value.
 
-use super::changes::variables_advice;
+use super::changes::{rejected_variables, variables_advice};
 use super::{CommandError, Context, Result, parse_name, print};
 use crate::config::binding::Binding;
 use crate::config::document::Document;
@@ -168,6 +168,7 @@ fn change(ctx: &Context, target: &str, changes: &Changes) -> Result<u8> {
     if let Some((name, _)) = changes.iter().find(|(name, value)| value.is_none() && !existing.contains_key(*name)) {
         return Err(CommandError::Other(format!("{path} does not set {name}: see `idunn env list {target}`")));
     }
+    let rejected = rejected_variables(ctx, &binding, &existing);
     let text = file.with_changes(changes);
     EnvironmentFile::parse(text.as_bytes())
         .map_err(|error| CommandError::Other(format!("cannot change {path}: {error}")))?;
@@ -184,6 +185,20 @@ fn change(ctx: &Context, target: &str, changes: &Changes) -> Result<u8> {
             binding.workload.environment.contains_key(name) || binding.workload.secret_files.contains_key(name);
         let note = if is_in_binding && value.is_some() { ", which overrides the binding" } else { "" };
         report += &format!("{} {name}{note}\n", if value.is_some() { "set" } else { "removed" });
+    }
+    if let Some((deployment, mut names)) = rejected {
+        for (name, value) in changes {
+            if existing.get(name) != value.as_ref() {
+                names.retain(|rejected| rejected != name.as_str());
+            }
+        }
+        if !names.is_empty() {
+            eprintln!(
+                "warning: {path} still has the rejected change of {}. {deployment} failed with it, and the next start \
+                 tries it again; if it was the cause, correct it first",
+                names.join(", ")
+            );
+        }
     }
     print(&format!("{report}{}\n", variables_advice(ctx, target, path.as_path()))).map(|()| 0)
 }

@@ -147,6 +147,24 @@ fn a_crash_a_backup_and_a_command_skip_rejected_and_invalid_variables() {
 }
 
 #[test]
+fn an_edit_warns_of_a_rejected_change_that_stays_in_the_file() {
+    let program = PYTHON_APP.replace("# startup", "int(os.environ.get('POOL', 5))");
+    let env = TestEnv::with_app(&[("app.py", &program)], &[]);
+    env.deploy_app();
+    // The first variables also change the binding.
+    for word in ["WORD=first", "WORD=second"] {
+        env.run_ok(&["env", "set", "app", "POOL=a-typo", "WORD=rejected"]);
+        env.assert_fails_with(&["apply", "app"], "ValueError");
+        let (code, output) = env.run(&["env", "set", "app", word]);
+        assert!(code == 0 && output.contains("rejected change of POOL.") && !output.contains("a-typo"), "{output}");
+        env.assert_fails_with(&["apply", "app"], "ValueError");
+        let (code, output) = env.run(&["env", "set", "app", "POOL=5", "WORD=admitted"]);
+        assert!(code == 0 && !output.contains("warning"), "{output}");
+        env.run_ok(&["apply", "app"]);
+    }
+}
+
+#[test]
 fn apply_keeps_the_commit_of_a_rollback_and_up_warns_of_the_other() {
     let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
     env.assert_fails_with(&["apply", "app"], "has no release yet");
