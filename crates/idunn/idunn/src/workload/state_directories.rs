@@ -8,6 +8,7 @@ use super::scratch::copy_entries;
 use crate::config::document::text::ServedDirectory;
 use crate::config::recipe::{Artifact, Recipe};
 use durable_files::ignore_not_found;
+use rustix::fs::{StatVfsMountFlags, statvfs};
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::symlink;
@@ -62,33 +63,55 @@ fn create_directories(root: &Path, relative_path: &str) -> io::Result<PathBuf> {
 /// Points the directories below `app` to those in `state`, and creates the missing ones. Runs in the sandbox.
 pub(super) fn attach(app: &Path, directories: &[ServedDirectory], state: &Path) -> io::Result<()> {
     for (index, directory) in directories.iter().enumerate() {
-        attach_one(app, &index.to_string(), directory, state).map_err(|error| {
+        let destination = state.join(directory.as_str());
+        let attached = create_if_missing(&destination, &initial_content(app, index), state)
+            .and_then(|()| link(app, index, &destination));
+        attached.map_err(|error| {
             io::Error::new(error.kind(), format!("cannot put {directory} into the state directory: {error}"))
         })?;
     }
     Ok(())
 }
 
-fn attach_one(app: &Path, index: &str, directory: &ServedDirectory, state: &Path) -> io::Result<()> {
-    let destination = state.join(directory.as_str());
-    if ignore_not_found(fs::symlink_metadata(&destination))?.is_none() {
-        // The directory is filled only once, so it must not appear before it is complete.
-        let staging = state.join(STAGING);
-        crate::release::remove(&staging)?;
-        fs::create_dir(&staging)?;
-        // A release lacks this directory if it was copied without its empty directories.
-        let initial_content = app.join(INITIAL_CONTENT).join(index);
-        if initial_content.is_dir() {
-            copy_entries(&initial_content, &staging)?;
-            sync_files(&staging)?;
-        }
-        fs::create_dir_all(destination.parent().unwrap_or(state))?;
-        fs::rename(&staging, &destination)?;
-        durable_files::sync_parent(&destination)?;
+/// Like [`attach`], for a command without the program. If the state is read-only, as for a database dump, a missing
+/// directory shows the release's content.
+pub(super) fn attach_for_command(app: &Path, directories: &[ServedDirectory], state: &Path) -> io::Result<()> {
+    if directories.is_empty() || !statvfs(state)?.f_flag.contains(StatVfsMountFlags::RDONLY) {
+        return attach(app, directories, state);
     }
-    let link = app.join(LINKS).join(index);
+    for (index, directory) in directories.iter().enumerate() {
+        let destination = state.join(directory.as_str());
+        link(app, index, &if destination.exists() { destination } else { initial_content(app, index) })?;
+    }
+    Ok(())
+}
+
+fn initial_content(app: &Path, index: usize) -> PathBuf {
+    app.join(INITIAL_CONTENT).join(index.to_string())
+}
+
+fn create_if_missing(destination: &Path, initial_content: &Path, state: &Path) -> io::Result<()> {
+    if ignore_not_found(fs::symlink_metadata(destination))?.is_some() {
+        return Ok(());
+    }
+    // The directory is filled only once, so it must not appear before it is complete.
+    let staging = state.join(STAGING);
+    crate::release::remove(&staging)?;
+    fs::create_dir(&staging)?;
+    // A release lacks this directory if it was copied without its empty directories.
+    if initial_content.is_dir() {
+        copy_entries(initial_content, &staging)?;
+        sync_files(&staging)?;
+    }
+    fs::create_dir_all(destination.parent().unwrap_or(state))?;
+    fs::rename(&staging, destination)?;
+    durable_files::sync_parent(destination)
+}
+
+fn link(app: &Path, index: usize, destination: &Path) -> io::Result<()> {
+    let link = app.join(LINKS).join(index.to_string());
     crate::release::remove(&link)?;
-    symlink(&destination, &link)
+    symlink(destination, &link)
 }
 
 /// The depth of a release is limited, and so is this recursion.

@@ -55,6 +55,18 @@ fn a_state_directory_is_filled_once_and_a_trial_run_writes_only_its_copy() {
 }
 
 #[test]
+fn a_program_with_a_database_dump_can_gain_a_state_directory() {
+    let env = TestEnv::with_app(&[("app.py", PYTHON_APP), ("uploads/jar", "plum")], &[]);
+    env.deploy_app();
+    env.append(RECIPE, "state_directories = ['uploads']");
+    env.append(RECIPE, "external_database.dump = ['sh', '-c', 'cat $APP_DIRECTORY/uploads/jar']");
+    env.append(RECIPE, "external_database.load = ['sh', '-c', 'cat >/dev/null']");
+    env.commit();
+    env.deploy_app();
+    assert_eq!(env.read("srv/app/state/uploads/jar"), "plum");
+}
+
+#[test]
 fn linked_and_stateless_state_directories_are_refused() {
     let env = TestEnv::with_app(&[("app.py", PYTHON_APP), ("cache/page", "")], &[]);
     std::os::unix::fs::symlink("cache", env.path("origin/link")).unwrap();

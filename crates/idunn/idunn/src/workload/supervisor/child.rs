@@ -6,6 +6,7 @@ use crate::config::document::text::Word;
 use crate::release::secrets::VARIABLES_SECRET;
 use crate::system::accounts;
 use crate::workload::ProcessExit;
+use crate::workload::state_directories;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, kill_process_group, wait};
 use std::collections::{BTreeMap, HashMap};
@@ -37,7 +38,10 @@ pub(super) struct Child {
 
 impl Child {
     pub(super) fn spawn(config: &Config, arguments: &[Word], state_dir: Option<&Path>) -> Result<Self> {
-        let mut child = Self::without_program(config, state_dir)?;
+        if let Some(state_dir) = state_dir {
+            state_directories::attach(&config.app, &config.program.state_directories, state_dir)?;
+        }
+        let mut child = Self::new(config, state_dir)?;
         child.pid = Some(child.spawn_task(child.command(arguments).process_group(0))?);
         Ok(child)
     }
@@ -45,8 +49,12 @@ impl Child {
     /// Prepares the program's environment for tasks, without starting the program.
     pub(super) fn without_program(config: &Config, state_dir: Option<&Path>) -> Result<Self> {
         if let Some(state_dir) = state_dir {
-            crate::workload::state_directories::attach(&config.app, &config.program.state_directories, state_dir)?;
+            state_directories::attach_for_command(&config.app, &config.program.state_directories, state_dir)?;
         }
+        Self::new(config, state_dir)
+    }
+
+    fn new(config: &Config, state_dir: Option<&Path>) -> Result<Self> {
         let address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
         let environment = Environment::new(config, state_dir, address)?;
         Ok(Self { pid: None, address, environment, started: Instant::now(), groups: HashMap::new() })
