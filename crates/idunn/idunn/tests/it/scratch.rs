@@ -67,12 +67,15 @@ fn a_program_with_a_database_dump_can_gain_a_state_directory() {
 }
 
 #[test]
-fn linked_and_stateless_state_directories_are_refused() {
+fn linked_served_and_stateless_state_directories_are_refused() {
     let env = TestEnv::with_app(&[("app.py", PYTHON_APP), ("cache/page", "")], &[]);
     std::os::unix::fs::symlink("cache", env.path("origin/link")).unwrap();
     env.append(RECIPE, "state_directories = ['link/images']");
     env.commit();
     env.assert_fails_with(&["up", "app"], "name only directories in `program.state_directories`");
+    env.append(RECIPE, "static_files.'/images' = 'link/images'");
+    env.assert_fails_with(&["validate", env.path(RECIPE).to_str().unwrap()], "let the program serve");
+    env.edit(RECIPE, "static_files.'/images' = 'link/images'", "");
     env.edit(RECIPE, "state = \"v1\"\n", "");
     env.assert_fails_with(&["validate", env.path(RECIPE).to_str().unwrap()], "requires `state`");
 }

@@ -371,6 +371,14 @@ impl Recipe {
         let paths: BTreeSet<&str> =
             program.static_files.keys().map(|path| path.as_str().trim_end_matches('/')).collect();
         reject_if(paths.len() < program.static_files.len(), "static_files", "names one path twice");
+        for served in program.static_files.values() {
+            let served = Path::new(served.as_str());
+            reject_if(
+                program.state_directories.iter().any(|directory| served.starts_with(directory.as_str())),
+                "static_files",
+                "nginx serves only the release's files: let the program serve those in `state_directories`",
+            );
+        }
         let workers = program.workers.iter().map(|(name, worker)| ("workers", name, &worker.command));
         let jobs = program.jobs.iter().map(|(name, job)| ("jobs", name, &job.command));
         for (table, name, command) in workers.chain(jobs) {
