@@ -10,8 +10,8 @@ mod inspector;
 pub mod process;
 pub(crate) mod providers;
 pub(crate) mod scratch;
-pub(crate) mod state_directories;
 pub(crate) mod standalone;
+pub(crate) mod state_directories;
 pub mod supervisor;
 #[cfg(feature = "systemd")]
 pub mod systemd;
