@@ -10,8 +10,10 @@
 mod backup_command;
 mod backups;
 mod claims;
+mod configuration;
 mod cultlib;
 mod delegation;
+mod disk_space;
 mod drivers;
 mod effects;
 mod failpoints;
@@ -145,6 +147,9 @@ pub fn serve(options: Options) -> Result<Infallible, ServeError> {
         None => None,
     };
     let daemon = Arc::new(Daemon::open(options, state_store)?);
+    if let Err(error) = daemon.adopt_rollbacks() {
+        tracing::warn!("cannot record the earlier rollbacks: {}", runtime::error_chain(&*error));
+    }
     if let Some(listener) = listener {
         let address = listener.local_addr()?;
         match UdpSocket::bind(address) {
@@ -172,6 +177,8 @@ pub fn serve(options: Options) -> Result<Infallible, ServeError> {
         }
         Err(error) => tracing::warn!("the users in `deploy.users` cannot reach the daemon: {error}"),
     }
+    let disk_daemon = daemon.clone();
+    std::thread::spawn(move || disk_space::run(&disk_daemon));
     let monitor_daemon = daemon.clone();
     std::thread::spawn(move || monitor::run(&monitor_daemon));
     tracing::info!(state = %state_dir.display(), "serving");

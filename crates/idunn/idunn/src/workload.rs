@@ -11,6 +11,7 @@ pub mod process;
 pub(crate) mod providers;
 pub(crate) mod scratch;
 pub(crate) mod standalone;
+pub(crate) mod state_directories;
 pub mod supervisor;
 #[cfg(feature = "systemd")]
 pub mod systemd;

@@ -1,12 +1,14 @@
 //! Runs the requester, and converts its flags to its configuration.
 
 use super::config::log;
+use super::config_file;
 use crate::arguments::requester::RequesterOptions;
 use crate::paths::Paths;
 use anyhow::Result;
+use clap::FromArgMatches;
 use server::requester_server::{self, Config, Servers};
 use socialweb::commands::vm::files;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 /// Runs the requester until SIGINT or SIGTERM.
@@ -22,8 +24,17 @@ pub(crate) fn state_dir(paths: &Paths) -> Result<PathBuf> {
     Ok(if requester_server::is_state_dir(&state) { state } else { state.join("requester-server") })
 }
 
+/// Returns the configuration in the file of a service. It is not validated yet.
+pub(crate) fn read_config(paths: &Paths, file: &Path) -> Result<Config> {
+    let file = std::path::absolute(file)?;
+    let keys = config_file::read(&file, host::ServerKind::Requester)?;
+    let flags = RequesterOptions::from_arg_matches(&config_file::load(&file, &keys, &[])?)?;
+    config(paths.to_absolute()?.state()?, flags)
+}
+
 /// Returns the configuration. It is not validated yet.
 pub(crate) fn config(state_dir: PathBuf, mut flags: RequesterOptions) -> Result<Config> {
+    let default_to_opentunnel = flags.defaults_to_opentunnel();
     flags.apply_preset();
     let links = flags.link.options(&flags.allowed_networks)?;
     let mut servers = Servers::new(flags.plc_url, flags.handle_resolver, &links);
@@ -44,6 +55,7 @@ pub(crate) fn config(state_dir: PathBuf, mut flags: RequesterOptions) -> Result<
     config.relays = flags.relays;
     config.jetstreams = flags.jetstreams;
     config.bidders = flags.bidders;
+    config.rentals.default_to_opentunnel = default_to_opentunnel;
     config.rentals.ingress_relay = flags.ingress_relay;
     config.rentals.stun_server = flags.stun_server;
     config.rentals.max_per_account = flags.account_max_vms;

@@ -4,7 +4,7 @@
 //! process holds the write lease. For a service that is down, the command does the work and holds the lease's lock.
 
 use super::arguments::Change;
-use super::requests::request_change_with;
+use super::requests::{check_secrets, request_change_with};
 use super::{CommandError, Context, Result, other, parse_name};
 use crate::build::BuiltRelease;
 use crate::config::binding::Binding;
@@ -12,9 +12,10 @@ use crate::config::document::Document;
 use crate::daemon::lease_file;
 use crate::fleet::claims::check_unclaimed;
 use crate::release::instance::new_request_id;
+use crate::release::secret_copies::admitted_or_files;
 use crate::state::database;
 use crate::state::restore_point::{Records, Request, RestorePoint};
-use crate::state::snapshots::{Kind, Snapshots, Source};
+use crate::state::snapshots::{Demand, Kind, Snapshots, Source};
 use crate::workload::Observed;
 use idunn_promotion::{Operation, Phase, TargetState};
 use idunn_runtime::{Digest, Name};
@@ -81,6 +82,9 @@ pub(super) fn perform(
     if state.is_down() && release.is_none() {
         return perform_while_down(ctx, &built, request).map(Progress::Done);
     }
+    if release.is_none() {
+        check_secrets(ctx, &change.target, |state, plan| admitted_or_files(&ctx.paths, state, plan))?;
+    }
     let id = new_request_id(&state.target)?;
     let kind = if release.is_some() { Operation::Rollback } else { Operation::Restart };
     let exit_code = request_change_with(kind, ctx, change, &id, || {
@@ -138,7 +142,13 @@ fn perform_while_down(ctx: &Context, built: &BuiltRelease, request: &Request) ->
         let kind = if matches!(request, Request::Backup) { Kind::Backup } else { Kind::Replaced };
         snapshots.finish(mirror, &id, kind, Some(built))
     };
-    take_snapshot().inspect_err(|_| drop(snapshots.abandon(&id)))?;
+    let restored = request.restored_files();
+    let mut in_use = vec![snapshots.directory(&id)];
+    in_use.extend(restored.clone());
+    let mut demand =
+        Demand { copies: 1, in_progress: vec![snapshots.partial_files(&id)], restored, in_use, may_reclaim: true };
+    let report = |deleted: &Name| eprintln!("warning: the disk was too full, so the snapshot {deleted} was deleted");
+    snapshots.with_room(&demand, report, take_snapshot).inspect_err(|_| drop(snapshots.abandon(&id)))?;
     if let Request::Restore(files) = request {
         let source = Source::open(files)?;
         let dump = if dumps_database { source.dump } else { None };
@@ -152,7 +162,9 @@ fn perform_while_down(ctx: &Context, built: &BuiltRelease, request: &Request) ->
             database_release: dump.as_ref().map(|_| built.release),
         })?;
         let load_database = || dump.map_or(Ok(()), |dump| database::load(&ctx.drivers, built, &dump));
-        if let Err(error) = snapshots.replace_state(files).and_then(|()| load_database()) {
+        demand.copies = 0;
+        let replaced = snapshots.with_room(&demand, report, || snapshots.replace_state(files));
+        if let Err(error) = replaced.and_then(|()| load_database()) {
             records.restore(&ctx.drivers, &ctx.release_store)?;
             return Err(error.into());
         }

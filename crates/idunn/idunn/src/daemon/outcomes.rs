@@ -54,7 +54,8 @@ impl Daemon {
             self.close_incidents(target, |cause| match cause {
                 Cause::Backup => settings.schedule.is_none(),
                 Cause::BackupCommand => settings.command.is_empty(),
-                Cause::Database | Cause::Task(_) | Cause::Reads | Cause::Writes => true,
+                Cause::Disk => false,
+                Cause::Database | Cause::DeletedSnapshot(_) | Cause::Task(_) | Cause::Reads | Cause::Writes => true,
             })?;
         } else if state.serving().is_some()
             && built.plan.recipe().has_external_database()
@@ -77,7 +78,7 @@ impl Daemon {
         // The backup counts even if the program did not start again.
         if Snapshots::of(built.plan.binding()).files(&tx.id).is_dir() {
             self.monitor_signal.wake();
-            return self.close_incidents(target, |cause| *cause == Cause::Backup);
+            return self.close_incidents(target, |cause| matches!(cause, Cause::Backup | Cause::DeletedSnapshot(_)));
         }
         match failure {
             None | Some(Failure::Cancelled(_)) => Ok(()),

@@ -23,6 +23,10 @@ pub(crate) enum Cause {
     Reads,
     /// The responses to requests that write.
     Writes,
+    /// The disk of the state, which is nearly full.
+    Disk,
+    /// The snapshot with this ID, which was deleted because the disk was nearly full.
+    DeletedSnapshot(Name),
 }
 
 /// A stored incident. In JSON it has the fields of an [`super::IncidentRecord`], and its text.

@@ -4,8 +4,10 @@
 
 mod app;
 mod bad_input;
+mod buildpacks;
 mod builds;
 mod commands;
+mod configuration;
 mod crashes;
 mod cultlib;
 mod daemon;
@@ -23,6 +25,7 @@ mod l4;
 mod lease;
 mod managed_odin;
 mod migrations;
+mod model;
 mod nginx;
 mod odin;
 mod operations;
