@@ -5,23 +5,27 @@ use crate::copies::continuous::wait_for_backup;
 use crate::copies::restores::run_json;
 use anyhow::{Context, Result, ensure};
 use e2e::gateway::string;
-use e2e::{Artifacts, Mode, TestEnv};
+use e2e::{Artifacts, Kubectl, Mode, TestEnv};
 use std::fs;
 use std::process::Command;
 
 const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/fixtures/backups-47379f5f/backups.tar.xz");
 const BACKUPS: [&str; 2] = ["20261230-045811-867-33b46a79", "20261230-045812-790-33b46a79"];
 
-/// Checks the objects, the vault and the volume of a cluster that has had these steps.
-pub(super) fn check_cluster(env: &TestEnv, name: &str, steps: &[&str]) -> Result<()> {
-    let kubectl = env.kubectl(name)?;
+/// Returns the content of a file in the volume `data`, which is empty if the file is missing.
+pub(super) fn read_volume_file(env: &TestEnv, kubectl: &Kubectl, name: &str) -> Result<Vec<u8>> {
     let volume = string(&kubectl.get("pvc/data")?["spec"]["volumeName"])?;
     let image = env.directory().join(format!("state/clusters/{}/volumes/{volume}.img", kubectl.logical_cluster()?));
     let debugfs = os_linux::ext4::mke2fs()?.with_file_name("debugfs");
+    Ok(Command::new(debugfs).args(["-R", &format!("cat {name}")]).arg(image).output()?.stdout)
+}
+
+/// Checks the objects, the vault and the volume of a cluster that has had these steps.
+pub(super) fn check_cluster(env: &TestEnv, name: &str, steps: &[&str]) -> Result<()> {
+    let kubectl = env.kubectl(name)?;
     for step in ["first", "second"] {
         let has_object = kubectl.run(&["get", "configmap", step])?.status.success();
-        let has_file =
-            Command::new(&debugfs).args(["-R", &format!("cat {step}")]).arg(&image).output()?.stdout == step.as_bytes();
+        let has_file = read_volume_file(env, &kubectl, step)? == step.as_bytes();
         assert_eq!([has_object, has_file], [steps.contains(&step); 2], "{step} in {name}");
     }
     assert_eq!(env.run(&["secret", "get", name, "db", "--key=password"])?, *steps.last().context("no step")?);

@@ -1,11 +1,14 @@
 //! The state directory, the backups and the export of each release in `fixtures/releases` open.
 
-use super::backups_47379f5f::check_cluster;
+mod accounts;
+
+use super::backups_47379f5f::{check_cluster, read_volume_file};
+use accounts::Recording;
 use anyhow::{Context, Result, ensure};
 use e2e::{Artifacts, Mode, TestEnv};
 use serde_json::json;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/fixtures/releases");
@@ -30,36 +33,105 @@ fn check_and_delete(env: &TestEnv, name: &str) -> Result<()> {
     env.wait_for_no_machines()
 }
 
-fn check_release(archive: &Path) -> Result<()> {
+/// Unpacks an archive into the directory of a new environment.
+fn unpack(archive: &Path) -> Result<TestEnv> {
     let env = stopped_env()?;
     ensure!(Command::new("tar").arg("-xof").arg(archive).arg("-C").arg(env.directory()).status()?.success());
-    let path = |name: &str| env.directory().join(name).display().to_string();
-    let key = path("state/encryption.key");
+    Ok(env)
+}
+
+/// Restores a backup of an unpacked archive into a new environment. `source` has the arguments that select it.
+fn restore(unpacked: &Path, source: &[&str]) -> Result<TestEnv> {
+    let key = unpacked.join("state/encryption.key");
+    let key_flag = format!("--encryption-key-file={}", key.display());
+    let restored = stopped_env()?;
+    restored.run(&[&["admin", "restore", key_flag.as_str()], source].concat())?;
+    fs::copy(&key, restored.directory().join("state/encryption.key"))?;
+    Ok(restored)
+}
+
+/// Starts the server, and checks its accounts if the release has recorded any.
+fn start(env: TestEnv, recording: Option<&Recording>) -> Result<TestEnv> {
+    if let Some(recording) = recording {
+        return recording.start_and_check(env);
+    }
+    env.start()?;
+    Ok(env)
+}
+
+fn check_release(archive: &Path) -> Result<()> {
+    let env = unpack(archive)?;
+    let unpacked = env.directory().to_owned();
+    let path = |name: &str| unpacked.join(name).display().to_string();
+    let recording = Recording::open(&unpacked)?;
     for source in [path("server.backup"), format!("--from={}", path("repository"))] {
-        let restored = stopped_env()?;
-        restored.run(&["admin", "restore", &source, "--encryption-key-file", &key])?;
-        fs::copy(&key, restored.directory().join("state/encryption.key"))?;
-        restored.start()?;
+        let restored = start(restore(&unpacked, &[&source])?, recording.as_ref()).with_context(|| source.clone())?;
         check_and_delete(&restored, "shop")?;
         restored.teardown()?;
     }
-    env.start()?;
+    let env = start(env, recording.as_ref())?;
     check_and_delete(&env, "shop")?;
     env.run(&["cluster", "import", &path("shop.cluster"), "copy"])?;
     check_and_delete(&env, "copy")?;
+    drop(recording);
     env.teardown()
+}
+
+/// Returns whether the cluster `shop` has the ConfigMap `third`, and whether its volume has that file.
+fn has_third_step(env: &TestEnv) -> Result<[bool; 2]> {
+    let kubectl = env.kubectl("shop")?;
+    let has_object = kubectl.names(&["configmaps"])?.contains(&"configmap/third".to_owned());
+    Ok([has_object, read_volume_file(env, &kubectl, "third")? == b"third"])
+}
+
+/// Checks that the recorded moment has the writes that followed the full backup. Returns false if there is no moment.
+fn check_moment(archive: &Path) -> Result<bool> {
+    let unpacked = unpack(archive)?;
+    let Some(recording) = Recording::open(unpacked.directory())? else {
+        unpacked.discard()?;
+        return Ok(false);
+    };
+    let from = format!("--from={}", unpacked.directory().join("repository").display());
+    let full_backup = format!("--backup={}", recording.values.backup);
+    let moment = format!("--at={}", recording.values.moment);
+    for (selection, is_moment) in [(full_backup, false), (moment, true)] {
+        let restored = restore(unpacked.directory(), &[&from, &selection])?;
+        let restored = recording.start_and_check(restored).with_context(|| selection.clone())?;
+        assert_eq!(has_third_step(&restored)?, [is_moment; 2], "{selection}");
+        check_and_delete(&restored, "shop")?;
+        restored.teardown()?;
+    }
+    drop(recording);
+    unpacked.discard()?;
+    Ok(true)
+}
+
+fn archives() -> Result<Vec<PathBuf>> {
+    let mut archives = Vec::new();
+    for entry in fs::read_dir(FIXTURES)? {
+        let path = entry?.path();
+        if path.extension().is_some_and(|extension| extension == "xz") {
+            archives.push(path);
+        }
+    }
+    ensure!(!archives.is_empty(), "{FIXTURES} has no release");
+    Ok(archives)
 }
 
 #[test]
 fn the_state_the_backups_and_the_export_of_each_release_open() -> Result<()> {
-    let mut checked = 0;
-    for entry in fs::read_dir(FIXTURES)? {
-        let path = entry?.path();
-        if path.extension().is_some_and(|extension| extension == "xz") {
-            check_release(&path).with_context(|| path.display().to_string())?;
-            checked += 1;
-        }
+    for archive in archives()? {
+        check_release(&archive).with_context(|| archive.display().to_string())?;
     }
-    ensure!(checked > 0, "{FIXTURES} has no release");
+    Ok(())
+}
+
+#[test]
+fn a_moment_of_each_release_has_the_writes_after_its_full_backup() -> Result<()> {
+    let mut has_checked = false;
+    for archive in archives()? {
+        has_checked |= check_moment(&archive).with_context(|| archive.display().to_string())?;
+    }
+    ensure!(has_checked, "{FIXTURES} has no release with a continuous backup");
     Ok(())
 }
