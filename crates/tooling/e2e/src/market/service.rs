@@ -147,6 +147,11 @@ impl LinkRelay {
         self.service.pid().context("the relay is not running")
     }
 
+    /// The stdout and stderr of all runs.
+    pub fn log(&self) -> String {
+        self.service.log()
+    }
+
     /// Kills the relay with SIGKILL.
     pub fn crash(&self) {
         self.service.crash();

@@ -3,7 +3,9 @@
 //! Under emulation, the guests' CPUs limit most rates. The host's CPU time per byte and the round trips per commit show
 //! the cost of a path anyway.
 
+mod busy_node;
 pub(crate) mod cpu;
+mod first_start;
 mod report;
 mod servers;
 mod workload;
@@ -14,7 +16,7 @@ use anyhow::Result;
 use clap::Args;
 use e2e::ingress::{LISTEN_FLAG, Site, single_port_flag};
 use e2e::market::{Launch, LinkRelay, Market, MarketOptions, Network};
-use e2e::{Artifacts, DebianImage, Registry, TestEnv};
+use e2e::{Artifacts, DebianImage, IMAGE, Registry, TestEnv};
 use report::{Report, Results};
 use serde_json::json;
 use servers::DelayProxy;
@@ -42,9 +44,18 @@ pub(super) struct Options {
     /// Also measure the `socialweb-computer` and `socialweb-node` in this directory, and compare with them
     #[arg(long, value_name = "DIR")]
     baseline: Option<PathBuf>,
-    /// Measure only one kind of node
-    #[arg(long, value_parser = ["local", "rented"])]
-    only: Option<String>,
+    /// Duration of `busy-node`
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=1440))]
+    minutes: u32,
+    /// Measure only these parts. `first-start` and `busy-node` share one rented node
+    #[arg(long, value_delimiter = ',', value_parser = ["local", "rented", "first-start", "busy-node"])]
+    only: Vec<String>,
+}
+
+impl Options {
+    fn includes(&self, part: &str) -> bool {
+        self.only.is_empty() || self.only.iter().any(|selected| selected == part)
+    }
 }
 
 /// One build, and the servers that its Pods use.
@@ -61,17 +72,27 @@ struct Setup<'a> {
 
 pub(super) fn run(options: &Options) -> Result<()> {
     let (artifacts, registry) = (Artifacts::from_environment()?, Registry::start()?);
-    let image = DebianImage::LOAD_TOOLS.push(&registry, &DebianImage::cache_dir()?)?;
+    let needs_load_tools = options.includes("local") || options.includes("rented");
+    let load_tools = if needs_load_tools {
+        Some(DebianImage::LOAD_TOOLS.push(&registry, &DebianImage::cache_dir()?)?)
+    } else {
+        None
+    };
     let download_port = servers::start_download_server()?;
-    let measure = |artifacts, mut host_flags: Vec<String>| {
-        host_flags.push(format!("--node-allow-host-port={download_port}"));
-        let setup = Setup { options, artifacts, registry: &registry, image: &image, download_port, host_flags };
+    let measure = |artifacts: Artifacts, mut host_flags: Vec<String>| {
         let mut results = Results::new(options.runs);
-        if options.only.as_deref() != Some("rented") {
-            measure_local_nodes(&setup, &mut results)?;
+        if options.includes("first-start") || options.includes("busy-node") {
+            measure_one_rented_node(options, &artifacts, &registry, &host_flags, &mut results)?;
         }
-        if options.only.as_deref() != Some("local") {
-            measure_rented_nodes(&setup, &mut results)?;
+        if let Some(image) = &load_tools {
+            host_flags.push(format!("--node-allow-host-port={download_port}"));
+            let setup = Setup { options, artifacts, registry: &registry, image, download_port, host_flags };
+            if options.includes("local") {
+                measure_local_nodes(&setup, &mut results)?;
+            }
+            if options.includes("rented") {
+                measure_rented_nodes(&setup, &mut results)?;
+            }
         }
         anyhow::Ok(results)
     };
@@ -111,14 +132,45 @@ fn measure_local_nodes(setup: &Setup, results: &mut Results) -> Result<()> {
     env.teardown()
 }
 
-fn measure_rented_nodes(setup: &Setup, results: &mut Results) -> Result<()> {
-    let gateway = Launch::with_flags(&[&setup.registry.serve_flag(), LISTEN_FLAG]);
-    let bidders = vec![Launch::default().with_defaults(&setup.host_flags)];
-    let options = MarketOptions { gateway: gateway.with_defaults(&setup.host_flags), bidders, ..MarketOptions::new(1) };
-    let mut relay = LinkRelay::start(&setup.artifacts, options.relay_ip, &options.relay)?;
+/// Starts a market with one bidder, whose links pass the returned proxy.
+fn start_market(artifacts: &Artifacts, registry: &Registry, host_flags: &[String]) -> Result<(Market, DelayProxy)> {
+    let gateway = Launch::with_flags(&[&registry.serve_flag(), LISTEN_FLAG]);
+    let bidders = vec![Launch::default().with_defaults(host_flags)];
+    let options = MarketOptions { gateway: gateway.with_defaults(host_flags), bidders, ..MarketOptions::new(1) };
+    let mut relay = LinkRelay::start(artifacts, options.relay_ip, &options.relay)?;
     let proxy = DelayProxy::start(relay.url.trim_start_matches("http://").parse()?)?;
     relay.url = format!("http://{}", proxy.address);
-    let market = Market::start_with_relay(setup.artifacts.clone(), Network::local()?, relay, options)?;
+    let market = Market::start_with_relay(artifacts.clone(), Network::local()?, relay, options)?;
+    Ok((market, proxy))
+}
+
+fn measure_one_rented_node(
+    options: &Options,
+    artifacts: &Artifacts,
+    registry: &Registry,
+    host_flags: &[String],
+    results: &mut Results,
+) -> Result<()> {
+    let (market, proxy) = start_market(artifacts, registry, host_flags)?;
+    let kubectl = market.cluster(CLUSTER, &["--max-nodes=1"])?;
+    // This Pod keeps the node between the measurements.
+    let overrides = r#"--overrides={"spec":{"terminationGracePeriodSeconds":1}}"#;
+    kubectl.run_ok(&["run", "idle", "--image", IMAGE, overrides, "--command", "--", "sleep", "7d"])?;
+    kubectl.wait(&["pod/idle"], "--for=condition=Ready")?;
+    proxy.set_round_trip_time(LINK_DELAY);
+    if options.includes("first-start") {
+        first_start::measure(artifacts, registry, &kubectl, results)?;
+    }
+    if options.includes("busy-node") {
+        busy_node::measure(&market, &kubectl, options.minutes, results)?;
+    }
+    proxy.set_round_trip_time(Duration::ZERO);
+    market.cli.output(&format!("cluster delete {CLUSTER}"))?;
+    market.teardown()
+}
+
+fn measure_rented_nodes(setup: &Setup, results: &mut Results) -> Result<()> {
+    let (market, proxy) = start_market(&setup.artifacts, setup.registry, &setup.host_flags)?;
     let workload = Workload::start(market.cluster(CLUSTER, &[])?, setup)?;
     let cluster = market.gateway.call(&market.session, "getCluster", &json!({"name": CLUSTER}))?;
     let ingress = Site::of_cluster(&cluster["cluster"])?;

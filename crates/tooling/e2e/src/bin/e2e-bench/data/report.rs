@@ -1,5 +1,6 @@
 //! Collects the medians of one build, and compares two builds with the targets.
 
+use super::{busy_node, first_start};
 use anyhow::Result;
 
 pub(super) const RATE: &str = "MiB/s";
@@ -85,6 +86,13 @@ impl Report {
         }
         let ingress_ratio = ratio("local, Ingress", "local, nginx", REQUEST_RATE);
         print_target("Ingress / nginx", ingress_ratio, "at least 1, with --release");
+        let start_time = |unit| self.current.get(first_start::CASE, unit);
+        let start_times = start_time(first_start::FIRST_START).zip(start_time(first_start::PULL_AND_START));
+        let start_ratio = start_times.map(|(on_demand, pulled)| on_demand / pulled);
+        print_target("rented, first start / pull and start", start_ratio, "at most 1.3");
+        for unit in busy_node::INTERRUPTIONS {
+            print_target(&format!("{}, {unit}", busy_node::CASE), self.current.get(busy_node::CASE, unit), "0");
+        }
     }
 
     fn baseline_value(&self, case: &str, unit: &str) -> Option<f64> {
