@@ -19,6 +19,11 @@ use tokio::task::AbortHandle;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The kernel throttles writers at this much unwritten data, so that flushing a volume is quick even on a slow network.
 const MAX_DIRTY_BYTES: u64 = 16 << 20;
+/// A starting program waits one round trip for each page fault outside the data that has been read. A larger value saves
+/// little more, and volumes share the link.
+const IMAGE_READ_AHEAD_BYTES: u64 = 1 << 20;
+/// The kernel's default. The server executes a volume's requests in order, so a commit waits behind read-ahead.
+const VOLUME_READ_AHEAD_BYTES: u64 = 128 << 10;
 
 static DISKS_BY_TOKEN: Mutex<BTreeMap<String, Disk>> = Mutex::new(BTreeMap::new());
 static IMAGE_CACHE: LazyLock<client::BlockCache> = LazyLock::new(client::BlockCache::default);
@@ -66,6 +71,14 @@ pub(super) fn open(token: &str, content: Content) -> io::Result<PathBuf> {
     });
     let forwarder = forwarder.abort_handle();
     let device = Device::connect(&kernel_end, info).inspect_err(|_| forwarder.abort())?;
+    // The kernel reuses devices, so a volume could otherwise inherit the setting of an image.
+    let read_ahead_bytes = match content {
+        Content::Image => IMAGE_READ_AHEAD_BYTES,
+        Content::Volume => VOLUME_READ_AHEAD_BYTES,
+    };
+    if let Err(error) = device.set_read_ahead(read_ahead_bytes) {
+        tracing::warn!(%error, "cannot set the read-ahead of a network disk");
+    }
     disks().insert(token.to_owned(), Disk { device, is_writable: !info.read_only, forwarder });
     Ok(device.path())
 }

@@ -73,6 +73,12 @@ impl Device {
         format!("/dev/nbd{}", self.index).into()
     }
 
+    /// Sets how much the kernel reads ahead of a sequential read, and around a page fault. Applies to the files that are
+    /// opened afterwards.
+    pub(super) fn set_read_ahead(self, size_bytes: u64) -> io::Result<()> {
+        fs::write(format!("/sys/block/nbd{}/queue/read_ahead_kb", self.index), (size_bytes / 1024).to_string())
+    }
+
     pub(super) fn resize(self, size_bytes: u64) -> io::Result<()> {
         let mut request = new_request(nbd_family()?, NBD_CMD_RECONFIGURE);
         request.native_u32(NBD_ATTR_INDEX, self.index).attribute(NBD_ATTR_SIZE_BYTES, &size_bytes.to_ne_bytes());

@@ -36,6 +36,10 @@ mod long {
         let shell = |script: &str| kubectl.run(&["exec", "deployment/writer", "--", "sh", "-c", script]);
         kubectl.apply(WRITER)?;
         kubectl.wait(&["deployment/writer"], "--for=condition=Available")?;
+        // Only the image, which is read-only, has the larger read-ahead.
+        let list_disks = "cd /sys/block; for disk in nbd*; do \
+            if [ -e $disk/pid ]; then echo $(cat $disk/ro $disk/queue/read_ahead_kb); fi; done | sort";
+        assert_eq!(shell(list_disks)?.ok()?, "0 128\n1 1024\n");
         kubectl.apply(&WRITER.replace("64Mi", "256Mi"))?;
         kubectl.until("pvc/data", |claim| claim["status"]["capacity"]["storage"] == "256Mi")?;
 
