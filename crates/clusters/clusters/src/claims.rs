@@ -36,6 +36,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
+/// A remote machine is observed this much less often. A replica has thousands, and each is lost only after a grace period.
+const REMOTE_OBSERVE_FACTOR: u32 = 5;
 /// How long a responsive rented node may take to flush its volumes, which it writes over the network.
 const MAX_RENTED_FLUSH_TIME: jiff::SignedDuration = jiff::SignedDuration::from_mins(10);
 /// The delay before a request that was declined during an overload of the server is repeated.
@@ -239,7 +241,9 @@ impl NodeClaimReconciler {
         let MachineState::Lost { reason } = self.provider.observe(id).await else {
             self.restore_provider_labels(claim).await;
             self.clear_suspended_condition(workspace, claim).await;
-            return Ok(Action::After(self.options.observe_interval));
+            let is_remote = claim.is_for_cloud() || claim.status.rental.is_some();
+            let factor = if is_remote { REMOTE_OBSERVE_FACTOR } else { 1 };
+            return Ok(Action::After(self.options.observe_interval * factor));
         };
         if let Some(node) = self.node(claim) {
             let existing = node.status.iter().flat_map(|status| status.conditions.iter().flatten());

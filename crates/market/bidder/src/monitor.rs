@@ -13,7 +13,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Each poll reads the state of every VM, so a host with many polls less often.
+const POLL_INTERVAL_PER_VM: Duration = Duration::from_millis(20);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(4);
 /// How often the VMs and objects are listed although no bid has changed.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
 /// The handle is only displayed, so a slow lookup is abandoned.
@@ -57,6 +60,7 @@ impl Monitor {
         let mut next_resync = Instant::now();
         loop {
             let expected = self.expected_vms();
+            let interval = POLL_INTERVAL_PER_VM.saturating_mul(u32::try_from(expected.len()).unwrap_or(u32::MAX));
             for vm in expected.values().filter(|vm| vm.is_running()) {
                 if let Some(Err(error)) = catch_panic(&vm.name, self.report_if_exited(vm)).await {
                     tracing::warn!(vm = vm.name, %error, "cannot report the exit of a VM; retrying");
@@ -70,7 +74,7 @@ impl Monitor {
                 synced = expected;
                 next_resync = Instant::now() + RESYNC_INTERVAL;
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::time::sleep(interval.clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)).await;
         }
     }
 

@@ -18,8 +18,8 @@ pub const RARE_PING_INTERVAL: Duration = Duration::from_secs(300);
 pub const MIN_INTERVAL: Duration = Duration::from_secs(10);
 /// The accounting of node time regards a node as lost after a minute without a heartbeat.
 const MAX_INTERVAL: Duration = Duration::from_secs(50);
-/// Each further group of this size adds [`MIN_INTERVAL`], so that a replica receives ten heartbeats a second.
-const NODES_PER_STEP: usize = 100;
+/// Each further group of this size adds [`MIN_INTERVAL`], so that a replica receives five heartbeats a second.
+const NODES_PER_STEP: usize = 50;
 
 /// Returns the interval for a replica to which this many nodes are connected.
 #[must_use]
@@ -142,7 +142,7 @@ mod tests {
 
     #[test]
     fn the_interval_grows_with_the_nodes() {
-        let intervals = [0, 100, 101, 300, 500, usize::MAX].map(|nodes| interval_for(nodes).as_secs());
+        let intervals = [0, 50, 51, 150, 250, usize::MAX].map(|nodes| interval_for(nodes).as_secs());
         assert_eq!(intervals, [10, 10, 20, 30, 50, 50]);
     }
 

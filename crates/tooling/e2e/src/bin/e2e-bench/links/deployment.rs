@@ -13,9 +13,12 @@ use server::ReplicaStatus;
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
+use std::time::Duration;
 
 pub(super) const REPLICAS: usize = 3;
 const NODES_PER_BIDDER: u16 = 250;
+/// The benchmark does not refresh its sessions at the PDS.
+const TOKEN_LIFETIME: Duration = Duration::from_hours(24);
 
 pub(super) struct Deployment {
     pub(super) replicas: Vec<Replica>,
@@ -54,7 +57,8 @@ impl Deployment {
         let postgres = Postgres::start()?;
         let pid_file = postgres.execute("SELECT pg_read_file('postmaster.pid')")?;
         let postgres_pid = pid_file.lines().next().context("postmaster.pid is empty")?.parse()?;
-        let network = Network::local()?;
+        let network =
+            Network::local_with(Ipv4Addr::LOCALHOST, |options| options.access_token_lifetime = TOKEN_LIFETIME)?;
         let relay_launch = Launch::with_flags(&["--max-clients=16384"]);
         let relay = LinkRelay::start(&artifacts, Ipv4Addr::LOCALHOST.into(), &relay_launch)?;
         let mut flags = network.flags();
