@@ -114,6 +114,15 @@ impl Daemon {
         database::dump(&self.drivers, built, file)
     }
 
+    /// Reads the files of `built` for a rollback. The admitted copy of a file replaces an unreadable or invalid one.
+    pub(super) fn read_rollback_secrets(&self, state: &TargetState, built: &BuiltRelease) -> io::Result<Secrets> {
+        let Some(current) = self.current_build(state) else { return secrets::read(&built.plan) };
+        let admitted = secret_copies::admitted(&self.options.paths, state, &current.plan);
+        let mut fallback = admitted.ok().flatten().unwrap_or_default();
+        fallback.retain(|name, _| secrets::source(&current.plan, name) == secrets::source(&built.plan, name));
+        secrets::read_with_fallback(&built.plan, &fallback)
+    }
+
     /// Reads the files, and records the versions that the deployment tries. A rollback skips rejected versions.
     fn read_changed_secrets(
         &self,
@@ -123,7 +132,9 @@ impl Daemon {
     ) -> Result<Secrets, BoxError> {
         let paths = &self.options.paths;
         let changes = Changes::of(paths, &state.target);
-        let mut secrets = secrets::read(&built.plan)?;
+        let is_rollback = tx.kind == Operation::Rollback;
+        let mut secrets =
+            if is_rollback { self.read_rollback_secrets(state, built)? } else { secrets::read(&built.plan)? };
         let current = self.current_build(state);
         // An unreadable copy must not block the deployment that replaces it.
         let admitted =
@@ -133,8 +144,7 @@ impl Daemon {
             let source = secrets::source(&built.plan, &name);
             let has_same_source =
                 current.as_ref().is_some_and(|current| secrets::source(&current.plan, &name) == source);
-            let is_skipped =
-                tx.kind == Operation::Rollback && has_same_source && changes.rejected_by(&version).is_some();
+            let is_skipped = is_rollback && has_same_source && changes.rejected_by(&version).is_some();
             match admitted.as_ref().and_then(|admitted| admitted.get(&name)) {
                 Some(value) if is_skipped => {
                     secrets.insert(name, value.clone());

@@ -8,7 +8,6 @@ use crate::build::BuiltRelease;
 use crate::config::bindings::check_against_running;
 use crate::config::plan::Plan;
 use crate::release::InstalledReleases;
-use crate::release::secrets;
 use crate::state::restore_point::Records;
 use idunn_promotion::{Operation, Outcome, TargetState};
 use idunn_runtime::{Digest, Name};
@@ -84,7 +83,7 @@ impl Daemon {
             )
             .into());
         }
-        secrets::read(&previous.plan)?;
+        self.read_rollback_secrets(state, &previous)?;
         check_against_running(previous.plan.binding(), &self.state_store, &self.release_store)?;
         Ok(previous)
     }

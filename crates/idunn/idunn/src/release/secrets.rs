@@ -15,12 +15,25 @@ pub(crate) const VARIABLES_SECRET: &str = "GAMECULT_IDUNN_VARIABLES";
 pub(crate) type Secrets = BTreeMap<EnvironmentName, Vec<u8>>;
 
 pub(crate) fn read(plan: &Plan) -> io::Result<Secrets> {
+    read_with_fallback(plan, &Secrets::new())
+}
+
+/// Like [`read`], but takes the content of an unreadable or invalid file from `fallback`, if that has it.
+pub(crate) fn read_with_fallback(plan: &Plan, fallback: &Secrets) -> io::Result<Secrets> {
     let mut secrets = Secrets::new();
     for (name, path) in plan.secret_files() {
-        let secret = read_file(&name, &path)?;
+        let secret = read_file(&name, &path).or_else(|error| fallback.get(&name).cloned().ok_or(error))?;
         secrets.insert(name, secret);
     }
-    secrets.extend(read_variables_secret(plan)?);
+    match read_variables_secret(plan) {
+        Ok(variables) => secrets.extend(variables),
+        Err(error) => {
+            let (name, json) = fallback.iter().find(|(name, _)| name.as_str() == VARIABLES_SECRET).ok_or(error)?;
+            let variables: BTreeMap<EnvironmentName, String> = serde_json::from_slice(json)?;
+            check_required_variables(plan, &variables)?;
+            secrets.insert(name.clone(), json.clone());
+        }
+    }
     Ok(secrets)
 }
 
@@ -57,6 +70,11 @@ pub(crate) fn read_variables(plan: &Plan) -> io::Result<Option<BTreeMap<Environm
     let Some(path) = plan.binding().environment_file() else { return Ok(None) };
     let mut variables = EnvironmentFile::read(path.as_path())?.variables();
     variables.retain(|name, _| !is_set_by_idunn(name));
+    check_required_variables(plan, &variables)?;
+    Ok(Some(variables))
+}
+
+fn check_required_variables(plan: &Plan, variables: &BTreeMap<EnvironmentName, String>) -> io::Result<()> {
     let workload = &plan.binding().workload;
     let is_missing = |name: &&EnvironmentName| {
         !variables.contains_key(*name)
@@ -70,7 +88,7 @@ pub(crate) fn read_variables(plan: &Plan) -> io::Result<Option<BTreeMap<Environm
             plan.target()
         )));
     }
-    Ok(Some(variables))
+    Ok(())
 }
 
 /// Returns whether Idunn sets a variable itself, so that a file of variables cannot.

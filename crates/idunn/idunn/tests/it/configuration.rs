@@ -147,6 +147,27 @@ fn a_crash_a_backup_and_a_command_skip_rejected_and_invalid_variables() {
 }
 
 #[test]
+fn a_rollback_uses_the_admitted_copy_of_an_invalid_or_missing_file() {
+    let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
+    fs::write(env.path("token"), "plum").unwrap();
+    fs::set_permissions(env.path("token"), fs::Permissions::from_mode(0o600)).unwrap();
+    env.append(BINDING, &format!("workload.secret_files.TOKEN = {:?}", env.path("token")));
+    env.append(RECIPE, "secret_values = ['TOKEN']");
+    env.commit();
+    env.run_ok(&["env", "set", "app", "POOL=5"]);
+    env.deploy_app();
+    env.edit("origin/app.py", "\"one\"", "\"two\"");
+    env.commit();
+    env.deploy_app();
+
+    env.append("etc/idunn/environment/app.env", "stray text");
+    fs::remove_file(env.path("token")).unwrap();
+    env.run_ok(&["rollback", "app"]);
+    assert_eq!([env.get("/version"), env.get("/POOL"), env.get("/TOKEN")], ["one", "5", "plum"]);
+    assert_eq!(env.unapplied_changes(), ["secrets unreadable"]);
+}
+
+#[test]
 fn an_edit_warns_of_a_rejected_change_that_stays_in_the_file() {
     let program = PYTHON_APP.replace("# startup", "int(os.environ.get('POOL', 5))");
     let env = TestEnv::with_app(&[("app.py", &program)], &[]);
