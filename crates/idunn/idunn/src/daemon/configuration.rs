@@ -123,7 +123,7 @@ impl Daemon {
         secrets::read_with_fallback(&built.plan, &fallback)
     }
 
-    /// Reads the files, and records the versions that the deployment tries. A rollback skips rejected versions.
+    /// Reads the files, and records the versions that the deployment's result decides. A rollback skips rejected versions.
     fn read_changed_secrets(
         &self,
         state: &TargetState,
@@ -139,17 +139,23 @@ impl Daemon {
         // An unreadable copy must not block the deployment that replaces it.
         let admitted =
             current.as_ref().and_then(|current| secret_copies::admitted(paths, state, &current.plan).ok().flatten());
+        // A new commit may itself be the cause of a failure. The commit of a rollback has served before.
+        let has_proven_commit =
+            is_rollback || current.as_ref().is_some_and(|current| current.commit().revision == built.commit().revision);
         let mut attempted = Vec::new();
         for (name, version) in changed_versions(&secrets, admitted.as_ref()) {
             let source = secrets::source(&built.plan, &name);
             let has_same_source =
                 current.as_ref().is_some_and(|current| secrets::source(&current.plan, &name) == source);
-            let is_skipped = is_rollback && has_same_source && changes.rejected_by(&version).is_some();
+            let is_rejected = changes.rejected_by(&version).is_some();
+            let is_skipped = is_rollback && has_same_source && is_rejected;
             match admitted.as_ref().and_then(|admitted| admitted.get(&name)) {
                 Some(value) if is_skipped => {
                     secrets.insert(name, value.clone());
                 }
-                _ => attempted.push(version),
+                // A success with any commit clears an earlier rejection.
+                _ if has_proven_commit || is_rejected => attempted.push(version),
+                _ => {}
             }
         }
         changes.add_attempt(&tx.id, &attempted)?;

@@ -100,6 +100,20 @@ fn a_crash_and_a_backup_admit_a_rotated_password() {
 }
 
 #[test]
+fn a_broken_commit_does_not_reject_a_rotated_password() {
+    let env = deploy_with_password();
+    env.run_ok(&["env", "set", "app", "PASSWORD=new"]);
+    set_server_password(&env, "new");
+    env.edit("origin/app.py", "assert open(", "assert not_defined(");
+    env.commit();
+    env.assert_fails_with(&["up", "app"], "NameError");
+    env.wait_idle("app");
+    assert_eq!(env.unapplied_changes(), ["variables pending"]);
+    env.crash_app(|| ());
+    assert_eq!(env.get("/PASSWORD"), "new");
+}
+
+#[test]
 fn a_crash_and_a_backup_try_a_bad_change_once() {
     let env = deploy_with_password();
     env.run_ok(&["env", "set", "app", "PASSWORD=typo"]);

@@ -299,8 +299,13 @@ impl Model {
     /// Like [`Self::expect_deployment`], for a commit with all the current files.
     fn expect_binding_with(&mut self, commit: Commit) -> bool {
         let is_changed = self.newest.greeting != self.serving.greeting;
+        let is_new_commit = commit != self.serving.commit;
+        let rejected_before = self.rejected_secrets.clone();
         let release = Release { commit, greeting: self.newest.greeting.clone() };
         let succeeds = self.expect_deployment(release, self.secret_files.clone());
+        if is_new_commit && !succeeds {
+            self.rejected_secrets = rejected_before;
+        }
         if is_changed {
             self.is_binding_rejected = !succeeds;
         }
