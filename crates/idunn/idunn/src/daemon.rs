@@ -17,6 +17,7 @@ mod disk_space;
 mod drivers;
 mod effects;
 mod failpoints;
+mod features;
 mod fleet;
 mod handover;
 mod live;
@@ -41,6 +42,7 @@ mod web;
 mod webhook;
 
 pub use drivers::{Drivers, NginxOptions};
+pub(crate) use features::supports_apply;
 pub use live::{LiveStatus, Waiting};
 pub(crate) use outcomes::may_have_changed_database;
 pub(crate) use shared::lease_file;
@@ -136,6 +138,11 @@ pub fn serve(options: Options) -> Result<Infallible, ServeError> {
     let status_dir = runtime_dir.join("live");
     let created = fs::DirBuilder::new().recursive(true).mode(0o755).create(&status_dir);
     created.map_err(|source| ServeError::Directory { path: status_dir, source })?;
+    // This precedes the daemon's lock, so that a starting daemon is not taken for an earlier release.
+    let apply_lock = features::announce_apply(&options.paths);
+    if let Err(error) = &apply_lock {
+        tracing::warn!("`idunn apply` will be refused: cannot lock a file in {}: {error}", runtime_dir.display());
+    }
     let state_store = StateStore::new(&state_dir);
     let _daemon_lock = state_store.lock_for_daemon().map_err(ServeError::Claimed)?;
     if let Some(recovery) = state_store.recover()? {

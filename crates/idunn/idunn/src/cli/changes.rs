@@ -7,6 +7,7 @@ use crate::config::binding::Binding;
 use crate::config::document::text::EnvironmentName;
 use crate::config::document::{Document, read_bounded};
 use crate::config::plan::Plan;
+use crate::daemon::supports_apply;
 use crate::release::instance::new_request_id;
 use crate::release::secret_copies::{self, changed_versions};
 use crate::release::secrets::{self, Secrets, VARIABLES_SECRET};
@@ -26,6 +27,12 @@ pub(super) fn apply(ctx: &Context, options: &Change) -> Result<u8> {
     ctx.bindings.of(&target)?;
     if ctx.state_store.target(&target)?.is_none_or(|state| state.current_release().is_none()) {
         return Err(CommandError::Other(format!("{target} has no release yet: run `idunn up {target}`")));
+    }
+    if ctx.daemon_is_running() && !supports_apply(&ctx.paths)? {
+        return Err(CommandError::Other(format!(
+            "the running daemon is an earlier release of Idunn, which would deploy the newest commit: restart it \
+             (services keep running), and run `idunn apply {target}` again"
+        )));
     }
     let id = new_request_id(&target)?;
     request_change_with(Operation::Deploy, ctx, options, &id, || Ok(Records::of(&ctx.paths, &target).keep_commit(&id)?))

@@ -2,6 +2,7 @@
 
 use crate::app::{BINDING, PYTHON_APP, RECIPE};
 use crate::test_env::{TestEnv, deployed_instance_id, send_signal};
+use idunn::store::StateStore;
 use rustix::process::Signal;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -227,6 +228,20 @@ fn apply_refuses_a_binding_that_selects_commits_differently() {
     env.run_ok(&["up", "pages"]);
     env.edit("etc/idunn/bindings/pages.toml", "recipe.toml", "other.toml");
     env.assert_fails_with(&["apply", "pages"], "may now select another commit");
+}
+
+#[test]
+fn apply_refuses_a_daemon_of_an_earlier_release() {
+    let env = TestEnv::with_pages();
+    env.start_daemon();
+    env.run_ok(&["up", "pages"]);
+    env.wait_idle("pages");
+    env.kill_daemon();
+    // Such a daemon holds only this lock.
+    let store = StateStore::new(&env.path("var/lib/idunn"));
+    let _lock = eventually_blocking("the daemon's lock", || store.lock_for_daemon());
+    env.assert_fails_with(&["apply", "pages", "--no-wait"], "earlier release of Idunn");
+    assert_eq!(env.target_status("pages")["state"]["queue"], serde_json::json!([]));
 }
 
 #[test]
