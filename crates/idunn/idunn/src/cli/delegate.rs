@@ -45,6 +45,18 @@ pub(super) fn request_for(ctx: &Context, command: &Command, as_json: bool) -> Re
 
 /// Prints the command's output, and returns its exit code.
 pub(super) fn run(ctx: &Context, request: &Request) -> Result<u8> {
+    // The output may reach a terminal through SSH.
+    let (code, errors) = send(ctx, request, |text| print(&escape_controls(text)))?;
+    errors.lines().for_each(|line| eprintln!("{}", escape_controls(line)));
+    Ok(code)
+}
+
+/// Passes the command's output to `on_output`, and returns its exit code and standard error.
+pub(super) fn send(
+    ctx: &Context,
+    request: &Request,
+    mut on_output: impl FnMut(&str) -> Result<()>,
+) -> Result<(u8, String)> {
     let socket = ctx.paths.delegation_socket();
     let connection = UnixStream::connect(&socket).map_err(|error| {
         CommandError::Other(format!(
@@ -56,12 +68,8 @@ pub(super) fn run(ctx: &Context, request: &Request) -> Result<u8> {
     let _ = reply(&connection, request);
     for line in BufReader::new(&connection).lines() {
         match serde_json::from_str(&line?).map_err(super::other)? {
-            // The output may reach a terminal through SSH.
-            Reply::Output(text) => print(&escape_controls(&text))?,
-            Reply::Exit { code, errors } => {
-                errors.lines().for_each(|line| eprintln!("{}", escape_controls(line)));
-                return Ok(code);
-            }
+            Reply::Output(text) => on_output(&text)?,
+            Reply::Exit { code, errors } => return Ok((code, errors)),
         }
     }
     Err(CommandError::Other(format!(

@@ -1,8 +1,10 @@
 //! `idunn receive`: the forced command of an SSH key. It lets the key push to the repositories of some targets, and deploy
 //! those targets. The key gets no shell.
 
-use super::{CommandError, Context, EXIT_FAILURE, Result};
+use super::logs::escape_controls;
+use super::{CommandError, Context, EXIT_FAILURE, Result, delegate};
 use crate::config::binding::{Repository, Selection};
+use crate::delegation::{Action, Request};
 use clap::Args;
 use idunn_promotion::{Outcome, TargetState};
 use idunn_runtime::Name;
@@ -52,11 +54,11 @@ pub(super) fn receive(ctx: &Context, root: &Path, options: &Receive) -> Result<u
     if service == Service::Fetch {
         return run(Command::new("git").args(["upload-pack", repository.origin.as_str()]));
     }
-    push(root, target, repository)
+    push(ctx, root, target, repository)
 }
 
 /// Receives a push, and deploys the commit that the binding selects unless that serves.
-fn push(root: &Path, target: &Name, repository: &Repository) -> Result<u8> {
+fn push(ctx: &Context, root: &Path, target: &Name, repository: &Repository) -> Result<u8> {
     let origin = repository.origin.as_str();
     let branch = repository.admitted_ref.as_str();
     let refs_before = list_refs(origin)?;
@@ -92,7 +94,7 @@ fn push(root: &Path, target: &Name, repository: &Repository) -> Result<u8> {
     // A dry run, and a push that Git has rejected, send the same as a repeated push.
     let selects_new_commit = if repository.selection == Selection::RefHead { changes_branch } else { changes_releases };
     // A target that was never deployed has no status.
-    if let Ok(status) = read_status(root, target) {
+    if let Ok(status) = read_status(ctx, root, target) {
         if let Some(commit) = selected
             && status.is_idle()
             && status.serving_commit() == Some(commit)
@@ -113,7 +115,7 @@ fn push(root: &Path, target: &Name, repository: &Repository) -> Result<u8> {
         eprintln!("idunn: {failure}; another push tries again");
         return Ok(exit_code);
     }
-    let status = read_status(root, target)?;
+    let status = read_status(ctx, root, target)?;
     let cause = match status.serving_commit() {
         Some(commit) if selected.is_none_or(|selected| selected == commit) => {
             eprintln!("idunn: {target} serves {}", describe(commit));
@@ -178,12 +180,23 @@ impl TargetStatus {
     }
 }
 
-/// Runs `idunn status`, which asks the daemon if this user cannot read the records.
-fn read_status(root: &Path, target: &Name) -> Result<TargetStatus> {
-    let output = idunn(root, "status", target)?.arg("--output=json").output()?;
+/// Runs `idunn status`. Another user may be able to read only some of the records, so the daemon runs it for them.
+fn read_status(ctx: &Context, root: &Path, target: &Name) -> Result<TargetStatus> {
+    let mut json = Vec::new();
+    let errors = if delegate::is_other_user(ctx) {
+        let request = Request { target: target.clone(), action: Action::Status { as_json: true } };
+        let (_, errors) = delegate::send(ctx, &request, |text| {
+            json.extend_from_slice(text.as_bytes());
+            Ok(())
+        })?;
+        escape_controls(&errors)
+    } else {
+        let output = idunn(root, "status", target)?.arg("--output=json").output()?;
+        json = output.stdout;
+        String::from_utf8_lossy(&output.stderr).into_owned()
+    };
     // The exit code also reflects the records of other targets.
-    let HostStatus { targets: [status] } = serde_json::from_slice(&output.stdout).map_err(|error| {
-        let errors = String::from_utf8_lossy(&output.stderr);
+    let HostStatus { targets: [status] } = serde_json::from_slice(&json).map_err(|error| {
         let cause = if errors.is_empty() { error.to_string() } else { errors.trim().to_owned() };
         CommandError::Other(format!("cannot determine the commit that {target} serves: {cause}"))
     })?;

@@ -166,6 +166,25 @@ fn a_user_who_can_read_the_records_sees_the_status() {
 }
 
 #[test]
+fn a_user_who_can_read_only_some_records_cannot_repeat_a_rolled_back_push() {
+    if !rustix::process::geteuid().is_root() {
+        test_support::skip!("changing the user needs root");
+    }
+    let env = env_with_remote();
+    env.append(BINDING, &format!("deploy.users = ['{PUSH_USER}']"));
+    for notes in ["first", "second"] {
+        env.commit_notes(notes);
+        let (succeeded, output) = push(&env, "host.test:app");
+        assert!(succeeded, "{output}");
+    }
+    env.run_ok(&["rollback", "app"]);
+    env.wait_idle("app");
+    run_in(&env.path("var/lib/idunn"), "chmod -R o+rX control.cc history.cc releases");
+    let (succeeded, output) = push(&env, "host.test:app");
+    assert!(!succeeded && output.contains("was rolled back"), "{output}");
+}
+
+#[test]
 fn only_a_signed_webhook_deploys() {
     let env = TestEnv::with_pages();
     let address = format!("127.0.0.1:{}", reserve_ports(1));
