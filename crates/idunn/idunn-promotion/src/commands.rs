@@ -52,7 +52,7 @@ pub enum CommandRejected {
     #[error("no service of {0} is admitted, so there is nothing to take down or restart")]
     NothingRuns(Name),
     /// The service is down, and no deployment is pending.
-    #[error("{0} is down already: `idunn up {0}` brings it up again")]
+    #[error("{0} is down already: `idunn apply {0}` starts the same commit again, and `idunn up {0}` the newest")]
     Down(Name),
     /// The target must be down and idle before it can be removed.
     #[error("{0} is in use: run `idunn down {0}` and wait for pending commands before removing it")]

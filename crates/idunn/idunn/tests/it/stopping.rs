@@ -29,6 +29,7 @@ fn down_keeps_a_service_stopped_and_remove_deletes_its_files() {
     assert_eq!(env.processes(), []);
     assert_eq!(env.http("GET", "/entries", "").unwrap_err().kind(), std::io::ErrorKind::ConnectionRefused);
     assert!(combined_output(&env.run_idunn(&["down", "ledger"])).contains("is down already"));
+    env.assert_fails_with(&["restart", "ledger"], "`idunn apply ledger` starts the same commit");
     env.start_daemon();
     let status = env.run_ok(&["status"]);
     assert!(status.lines().any(|line| line.starts_with("ledger  down")), "{status}");
