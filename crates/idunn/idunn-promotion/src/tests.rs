@@ -177,6 +177,8 @@ fn a_restart_replaces_an_unhealthy_process_at_once_only_if_that_tries_a_change()
     tx.set_port_index(Some(0));
     state.set_lease_holder(tx.instance, start);
     state.restart = Some(tx.clone());
+    // Storing the transaction is a write, and the next instance is named after the revision.
+    state.revision += 1;
     let decide = |state: &TargetState, trying_changes: Vec<Digest>, health: Health, now: Time| {
         let probe = ProbeResult::new(tx.instance, Via::Private, now, Ok(ReportedStatus { health, epoch: None }), 0);
         let observed = Observed {
