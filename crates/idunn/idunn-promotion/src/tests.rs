@@ -194,7 +194,12 @@ fn a_restart_replaces_an_unhealthy_process_at_once_only_if_that_tries_a_change()
     };
     assert!(matches!(decide(&state, vec![tx.instance], Health::Warming, start), Step::Wait(_)));
     for (health, now) in [(Health::Failed, start), (Health::Warming, timestamp("a", 300, 300))] {
-        assert!(matches!(decide(&state, Vec::new(), health, now), Step::Wait(_)));
+        match decide(&state, Vec::new(), health, now) {
+            Step::Wait(_) => {}
+            // An overdue restart opens an incident, and keeps its process.
+            Step::Write(written) => assert_eq!(written.restart.as_ref().unwrap().instance, tx.instance),
+            step => panic!("{health:?} without a change: {step:?}"),
+        }
         let Step::Write(replaced) = decide(&state, vec![tx.instance], health, now) else { panic!("{health:?}") };
         let retry = replaced.restart.as_ref().unwrap();
         assert!(recovery::has_candidate_failed(&tx, retry) && !recovery::may_try_change(retry));

@@ -108,9 +108,13 @@ fn a_broken_commit_does_not_reject_a_rotated_password() {
     env.edit("origin/app.py", "assert open(", "assert not_defined(");
     env.commit();
     env.assert_fails_with(&["up", "app"], "NameError");
+    // The deployment has stopped the old process, so its recovery tries the change.
+    eventually_blocking("the admission of the password", || {
+        let changes = env.unapplied_changes();
+        assert_ne!(changes, ["variables rejected"]);
+        if changes.is_empty() { Ok(()) } else { Err(changes) }
+    });
     env.wait_idle("app");
-    assert_eq!(env.unapplied_changes(), ["variables pending"]);
-    env.crash_app(|| ());
     assert_eq!(env.get("/PASSWORD"), "new");
 }
 

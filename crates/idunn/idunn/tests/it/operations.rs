@@ -145,9 +145,9 @@ mod long {
         }
         env.assert_succeeds_with(&["rollback", "app"], &format!("rolled back to commit {commit}"));
         fs::remove_file(env.path("token")).unwrap();
-        for command in ["restart", "rollback"] {
-            env.assert_fails_with(&[command, "app"], "the secret TOKEN in");
-        }
+        env.assert_fails_with(&["restart", "app"], "the secret TOKEN in");
+        env.assert_succeeds_with(&["rollback", "app"], "rolled back to commit");
+        assert_eq!(env.get("/TOKEN"), "fifth", "a rollback uses the admitted copy");
     }
 
     #[test]
