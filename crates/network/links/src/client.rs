@@ -10,7 +10,7 @@
 mod retry_budget;
 
 use parking_lot::Mutex;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -26,13 +26,13 @@ use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use self::retry_budget::{Outcome, RetryBudget};
+use self::retry_budget::{NodeBudget, Outcome, RetryBudget};
 use crate::error::describe;
 use crate::guard::Guard;
 use crate::liveness::{self, FrameCounts, PingRate};
 use crate::socket::Socket;
 use crate::stream::{FULL_RECEIVE_WINDOW, Kind, Notice, SharedConnection};
-use crate::{Endpoint, Error, Stream, Ticket, dumbpipe, probe};
+use crate::{Endpoint, EndpointId, Error, Stream, Ticket, dumbpipe, probe};
 
 /// The time limit for opening a stream, including the dial.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(20);
@@ -40,7 +40,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(20);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection without streams is closed after this time.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Delays a client's dials after an error, such as that of a peer that is starting and does not serve the protocol yet.
+/// Delays a client's dials after an error, including those that no retry budget counts, such as a failed discovery.
 const DIAL_BACKOFF: BackoffOptions =
     BackoffOptions { initial: Duration::from_millis(100), max: Duration::from_secs(2), factor: 2.0, jitter: 0.5 };
 /// The time that an unresponsive connection gets to recover once a peer that cannot answer a probe is reachable.
@@ -242,6 +242,7 @@ pub(crate) struct Pool {
     dial_locks: KeyedMutex<Ticket>,
     /// For the peers to which a dial has recently failed.
     retry_budgets: Mutex<HashMap<Ticket, RetryBudget>>,
+    node_budget: Mutex<NodeBudget>,
 }
 
 impl Pool {
@@ -260,7 +261,18 @@ impl Pool {
             dials: Mutex::default(),
             dial_locks: KeyedMutex::default(),
             retry_budgets: Mutex::default(),
+            node_budget: Mutex::default(),
         })
+    }
+
+    /// Makes the dials to `endpoints` share one retry budget.
+    pub(crate) fn set_server_endpoints(&self, endpoints: HashSet<EndpointId>) {
+        self.node_budget.lock().set_endpoints(endpoints);
+    }
+
+    /// Forgets half of the failures of that budget.
+    pub(crate) fn refund_half_of_budget(&self) {
+        self.node_budget.lock().refund_half();
     }
 
     /// Whether `peer` is known to be running, and wants this endpoint to wait.
@@ -281,10 +293,11 @@ impl Pool {
 
     fn record_outcome(&self, peer: &Ticket, outcome: Outcome) {
         let now = Instant::now();
+        let node_delay = self.node_budget.lock().spend(peer.id(), outcome, now);
         let mut budgets = self.retry_budgets.lock();
         budgets.retain(|_, budget| !budget.is_expired(now));
         if outcome != Outcome::Connected || budgets.contains_key(peer) {
-            budgets.entry(peer.clone()).or_insert_with(|| RetryBudget::new(now)).record(outcome, now);
+            budgets.entry(peer.clone()).or_insert_with(|| RetryBudget::new(now)).record(outcome, node_delay, now);
         }
     }
 
@@ -346,6 +359,7 @@ impl Pool {
                     // The peer is shutting down, and its successor has refused nothing.
                     if matches!(&error, ConnectionError::ApplicationClosed(close) if close.reason.is_empty()) {
                         self.retry_budgets.lock().remove(&key.0);
+                        self.node_budget.lock().reset_for(key.0.id());
                     }
                     connection.log_end(&describe(error));
                 }
@@ -426,7 +440,7 @@ impl Pool {
             match &result {
                 Ok(_) => self.record_outcome(ticket, Outcome::Connected),
                 Err(error) if is_refusal(error) => self.record_outcome(ticket, Outcome::Refused),
-                Err(_) => {}
+                Err(_) => self.record_outcome(ticket, Outcome::HandshakeFailed),
             }
             result.map_err(|error| Error::Connect(describe(error)))
         };

@@ -83,6 +83,11 @@ impl FrameCounts {
     }
 }
 
+/// Returns the number of acknowledgements that a peer has sent on `connections`.
+pub(crate) fn total_acks(connections: &[FrameCounts]) -> u64 {
+    connections.iter().map(|counts| counts.acks).sum()
+}
+
 /// Completes when the peer has sent nothing for `period`. A stall of this process counts as one sample.
 pub(crate) async fn until_silent(connection: &Connection, period: Duration) {
     let mut silent_samples = 0;

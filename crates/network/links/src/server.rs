@@ -146,6 +146,11 @@ impl Server {
                 incoming.ignore();
                 continue;
             }
+            if self.protocols.lock().is_empty() {
+                // The process is still starting. A refusal needs no key exchange, and tells the client to wait.
+                incoming.refuse();
+                continue;
+            }
             while connections.try_join_next().is_some() {}
             let admission = self.admission.get();
             let occupancy = Occupancy { connections: connections.len(), limit: self.limits.connections };

@@ -1,8 +1,9 @@
 //! Keeps a client directed at the owner of its key.
 //!
-//! The follower always has a request open at the owner. While that request fails, it also asks the other replicas. An owner
-//! that refuses connections is running but busy, so the client waits for it. Only a new owner ends open streams. A request
-//! uses the client's connection of the pipe protocol if there is one.
+//! The follower always has a request open at the owner. While that request fails, it also asks the other replicas, at
+//! growing intervals. An owner that refuses connections, or acknowledges packets after a timeout, is running but busy, so
+//! the client waits for it. Only a new owner ends open streams. A request uses the client's connection of the pipe protocol
+//! if there is one.
 //!
 //! | Response | New streams go to | The former connections close |
 //! | --- | --- | --- |
@@ -18,7 +19,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use http::{Request, StatusCode};
-use tokio::time::{sleep, timeout};
+use runtime::{Backoff, BackoffOptions};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{Assignment, CREDENTIAL_HEADER, KEY_HEADER, KNOWN_OWNER_HEADER, LONG_WAIT_HEADER, MAX_LONG_WAIT, PATH};
 use crate::client::open_stream;
@@ -32,9 +34,14 @@ const HANDOVER_GRACE_PERIOD: Duration = Duration::from_secs(10);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(4);
 /// The time limit for a response, in addition to a long wait. A server of an earlier release can take 28 seconds.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
-/// While the owner refuses connections, the other replicas are asked after this time. They may be just as busy.
+/// While the owner is busy, the other replicas are asked after this time. They may be just as busy.
 const MAX_DELAY_WITH_BUSY_OWNER: Duration = Duration::from_secs(30);
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const BUSY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_BACKOFF: BackoffOptions =
+    BackoffOptions { initial: Duration::from_secs(1), max: Duration::from_secs(15), factor: 1.3, jitter: 0.5 };
+/// Delays the first request to another replica. It grows each time that the owner fails and turns out to be the same.
+const SUSPICION_BACKOFF: BackoffOptions =
+    BackoffOptions { initial: Duration::from_millis(500), max: Duration::from_secs(30), factor: 3.0, jitter: 1.0 };
 /// Limits the rate of requests while two replicas name each other.
 const MIN_INTERVAL: Duration = Duration::from_millis(200);
 /// The interval between requests to a server without replicas. It can get some while the client runs.
@@ -55,6 +62,7 @@ pub struct Follower {
     assignment: Assignment,
     /// The time until the next request.
     pause: Duration,
+    suspicion: Backoff,
 }
 
 impl Follower {
@@ -69,8 +77,10 @@ impl Follower {
     pub async fn start_with_credential(client: Client, key: String, credential: Option<String>) -> Self {
         let server = client.ticket().id();
         let assignment = Assignment::new(server, Vec::new());
-        let mut follower = Self { client, key, credential, assignment, pause: MIN_INTERVAL };
-        if let Some(assignment) = follower.ask(server, None).await {
+        let suspicion = Backoff::new(SUSPICION_BACKOFF);
+        let mut follower = Self { client, key, credential, assignment, pause: MIN_INTERVAL, suspicion };
+        follower.share_retry_budget();
+        if let Ok(assignment) = follower.ask(server, None).await {
             follower.accept(assignment, HANDOVER_GRACE_PERIOD);
         }
         follower
@@ -78,17 +88,21 @@ impl Follower {
 
     /// Follows the changes of the owner.
     pub async fn run(mut self) -> Infallible {
+        let mut recovered_at = Instant::now();
         loop {
             sleep(self.pause).await;
             let owner = self.assignment.owner;
             match self.ask(owner, Some(owner)).await {
-                Some(assignment) if assignment.owner == owner && self.is_owner_full() => {
+                Ok(assignment) if assignment.owner == owner && self.is_owner_full() => {
                     self.use_servers_ticket(assignment, INTERVAL_WITH_FULL_OWNER);
                     self.forget_timeouts();
                 }
-                Some(assignment) => self.accept(assignment, HANDOVER_GRACE_PERIOD),
-                None => {
-                    self.recover().await;
+                Ok(assignment) => self.accept(assignment, HANDOVER_GRACE_PERIOD),
+                Err(error) => {
+                    let delay = self.suspicion.next_delay_after(recovered_at.elapsed());
+                    let acks_at_timeout = (error == Error::Timeout).then(|| self.owner_acks());
+                    self.recover(delay, acks_at_timeout).await;
+                    recovered_at = Instant::now();
                     // Those of an owner that was down do not show that it is full.
                     self.forget_timeouts();
                 }
@@ -96,23 +110,34 @@ impl Follower {
         }
     }
 
-    /// Asks the owner and the other replicas, until one of them responds.
-    async fn recover(&mut self) {
+    /// Asks the owner and, after `delay`, the other replicas, until one of them responds.
+    async fn recover(&mut self, delay: Duration, acks_at_timeout: Option<u64>) {
         tokio::select! {
             biased;
             assignment = self.ask_owner() => self.accept(assignment, HANDOVER_GRACE_PERIOD),
-            assignment = self.ask_others() => {
+            assignment = self.ask_others(delay, acks_at_timeout) => {
                 if assignment.owner != self.assignment.owner {
                     self.accept(assignment, Duration::ZERO);
-                } else if !self.is_owner_busy() {
+                } else if !self.is_owner_busy(acks_at_timeout) {
                     self.use_servers_ticket(assignment, MIN_INTERVAL);
                 }
             }
         }
     }
 
-    fn is_owner_busy(&self) -> bool {
-        self.client.endpoint.pool().is_refused_by(&self.owner_ticket())
+    /// `acks_at_timeout` is `None` if the owner's request has failed for another reason than a timeout.
+    fn is_owner_busy(&self, acks_at_timeout: Option<u64>) -> bool {
+        let is_slow = acks_at_timeout.is_some_and(|acks| self.owner_acks() > acks);
+        is_slow || self.client.endpoint.pool().is_refused_by(&self.owner_ticket())
+    }
+
+    fn owner_acks(&self) -> u64 {
+        liveness::total_acks(&self.client.endpoint.pool().frame_counts(&self.owner_ticket()))
+    }
+
+    fn share_retry_budget(&self) {
+        let endpoints = self.assignment.replicas.iter().copied().chain([self.client.ticket().id()]);
+        self.client.endpoint.pool().set_server_endpoints(endpoints.collect());
     }
 
     fn is_owner_full(&self) -> bool {
@@ -129,6 +154,7 @@ impl Follower {
         self.client.set_target(self.client.ticket().clone());
         self.pause = pause;
         self.assignment = assignment;
+        self.share_retry_budget();
     }
 
     fn accept(&mut self, assignment: Assignment, grace_period: Duration) {
@@ -140,43 +166,49 @@ impl Follower {
         }
         if assignment.owner != self.assignment.owner {
             pool.retire(&self.owner_ticket(), grace_period);
+            // Some of the failures were those of the former owner.
+            pool.refund_half_of_budget();
+            self.suspicion.reset();
         }
         self.pause = if assignment.replicas.is_empty() { INTERVAL_WITHOUT_REPLICAS } else { MIN_INTERVAL };
         self.assignment = assignment;
+        self.share_retry_budget();
     }
 
     /// Names no known owner, so that an owner that has recovered responds before the wait of another replica ends.
     async fn ask_owner(&self) -> Assignment {
+        let mut backoff = Backoff::new(RETRY_BACKOFF);
         loop {
-            sleep(RETRY_INTERVAL).await;
-            if let Some(assignment) = self.ask(self.assignment.owner, None).await {
+            sleep(backoff.next_delay()).await;
+            if let Ok(assignment) = self.ask(self.assignment.owner, None).await {
                 return assignment;
             }
         }
     }
 
-    async fn ask_others(&self) -> Assignment {
-        let owner_stopped_refusing = async {
-            while self.is_owner_busy() {
-                sleep(MIN_INTERVAL).await;
-            }
-        };
-        let _ = timeout(MAX_DELAY_WITH_BUSY_OWNER, owner_stopped_refusing).await;
+    async fn ask_others(&self, delay: Duration, acks_at_timeout: Option<u64>) -> Assignment {
+        sleep(delay).await;
         let others = other_endpoints(&self.assignment, self.client.ticket().id(), self.client.endpoint.id());
-        loop {
-            for id in &others {
-                if let Some(assignment) = self.ask(*id, Some(self.assignment.owner)).await {
-                    return assignment;
+        let mut backoff = Backoff::new(RETRY_BACKOFF);
+        for id in others.iter().cycle() {
+            let owner_not_busy = async {
+                while self.is_owner_busy(acks_at_timeout) {
+                    sleep(BUSY_CHECK_INTERVAL).await;
                 }
+            };
+            let _ = timeout(MAX_DELAY_WITH_BUSY_OWNER, owner_not_busy).await;
+            if let Ok(assignment) = self.ask(*id, Some(self.assignment.owner)).await {
+                return assignment;
             }
-            sleep(RETRY_INTERVAL).await;
+            sleep(backoff.next_delay()).await;
         }
+        // The server has no other endpoint.
+        std::future::pending().await
     }
 
-    /// Returns `None` if the endpoint fails or is silent.
-    async fn ask(&self, id: EndpointId, known_owner: Option<EndpointId>) -> Option<Assignment> {
+    async fn ask(&self, id: EndpointId, known_owner: Option<EndpointId>) -> Result<Assignment, Error> {
         let result = self.request(id, known_owner).boxed().await;
-        result.inspect_err(|error| tracing::debug!(peer = %id.fmt_short(), %error, "cannot ask for the owner")).ok()
+        result.inspect_err(|error| tracing::debug!(peer = %id.fmt_short(), %error, "cannot ask for the owner"))
     }
 
     async fn request(&self, id: EndpointId, known_owner: Option<EndpointId>) -> Result<Assignment, Error> {

@@ -40,6 +40,15 @@ async fn an_overloaded_server_refuses_new_peers_and_serves_the_others() {
 }
 
 #[tokio::test]
+async fn an_endpoint_refuses_connections_until_it_serves_a_protocol() {
+    let server = testing::endpoint().await;
+    let client = testing::endpoint().await.client(server.ticket());
+    assert!(matches!(client.open(ECHO).await, Err(Error::Connect(cause)) if cause.contains("refused")));
+    server.serve(ECHO, echo);
+    wait_for_echo(&client).await;
+}
+
+#[tokio::test]
 async fn a_peer_is_charged_until_its_last_connection_closes() {
     let admission = Admission::new(NonZeroUsize::MIN, || Duration::ZERO);
     let server = bind(testing::options()).await;
