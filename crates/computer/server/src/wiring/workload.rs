@@ -15,6 +15,8 @@ use tokio::task::JoinHandle;
 
 /// How long the load of new shards is retried, before all controllers restart.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(30);
+/// The same during an overload. A restart would close the links of all nodes, and then has more to load.
+const OVERLOADED_LOAD_TIMEOUT: Duration = Duration::from_secs(600);
 const LOAD_BACKOFF: BackoffOptions = BackoffOptions::constant(Duration::from_millis(500));
 const NODE_COUNT_INTERVAL: Duration = Duration::from_secs(1);
 const NOT_STARTED: &str = "the controllers have not started";
@@ -88,6 +90,10 @@ impl ShardWorkload {
     }
 }
 
+fn should_retry_load(elapsed: Duration, was_overloaded: bool) -> bool {
+    elapsed < if was_overloaded { OVERLOADED_LOAD_TIMEOUT } else { LOAD_TIMEOUT }
+}
+
 async fn report_node_count(replica: Replica, claims: Store<NodeClaim>) -> Result<(), BoxError> {
     loop {
         replica.set_node_count(claims.len());
@@ -134,7 +140,7 @@ impl Workload for ShardWorkload {
         let (controllers, _) = self.running()?;
         let should_retry = |error: &anyhow::Error, attempts: Attempts| {
             tracing::warn!("{error:#}");
-            attempts.elapsed < LOAD_TIMEOUT
+            should_retry_load(attempts.elapsed, runtime::load::was_overloaded_within(LOAD_TIMEOUT))
         };
         let load = runtime::retry(LOAD_BACKOFF, || self.core.load_rentals(controllers, shards), should_retry);
         controllers.informers.grow(partition(shards), load).await?;
@@ -159,5 +165,18 @@ impl Workload for ShardWorkload {
         if let Some((controllers, _)) = self.running.take() {
             controllers.shrink_contracts(Shards::NONE).await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_overload_postpones_the_restart_after_a_failed_load() {
+        assert!(should_retry_load(LOAD_TIMEOUT / 2, false));
+        assert!(!should_retry_load(LOAD_TIMEOUT, false));
+        assert!(should_retry_load(LOAD_TIMEOUT, true));
+        assert!(!should_retry_load(OVERLOADED_LOAD_TIMEOUT, true));
     }
 }

@@ -8,7 +8,7 @@ use axum::body::{Body, Bytes};
 use axum::http::Method;
 use controller_runtime::{ClientError, Patch};
 use futures_util::StreamExt;
-use runtime::{BoxError, error_chain};
+use runtime::{Backoff, BackoffOptions, BoxError, error_chain};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
@@ -17,6 +17,9 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 pub(super) const FINALIZER: &str = "market.socialweb.computer/release";
 const RETRY_DELAY: Duration = Duration::from_secs(2);
+/// Each watch begins with a list of all objects, which an overloaded process may not finish.
+const WATCH_BACKOFF: BackoffOptions =
+    BackoffOptions { initial: RETRY_DELAY, max: Duration::from_secs(60), factor: 2.0, jitter: 0.2 };
 
 /// The way in which the operator has asked to end a contract.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,11 +67,15 @@ impl<T> Table<T> {
     where
         F: Future<Output = Result<()>>,
     {
+        let mut backoff = Backoff::new(WATCH_BACKOFF);
         loop {
             if let Err(error) = self.watch_once(&release).await {
                 tracing::debug!(kind = ?self.kind, error = error_chain(&*error), "a watch failed");
             }
-            sleep(RETRY_DELAY).await;
+            if !runtime::load::current().is_overloaded() {
+                backoff.reset();
+            }
+            sleep(backoff.next_delay()).await;
         }
     }
 
