@@ -35,6 +35,7 @@ use crate::replication::Replication;
 use crate::volume_flush::TunnelFlusher;
 use crate::{Config, Options, link, monitoring};
 use anyhow::{Context, Result};
+use api::NodeClaim;
 use api::account::ROOT;
 use applications::{Runtime, names};
 use cloud::CloudNodes;
@@ -86,9 +87,27 @@ impl Controllers {
 
     /// Releases the rented VMs whose NodeClaims no longer exist.
     pub(crate) async fn release_unclaimed(&self) {
-        if let Err(error) = self.provider.release_unclaimed().await {
-            tracing::warn!(error = runtime::error_chain(&*error), "cannot release unused rented VMs");
-        }
+        release_unclaimed(&self.provider).await;
+    }
+
+    /// Does the same in the background, once the NodeClaims are cached. Before that, it would cost a request per node.
+    fn spawn_release_of_unclaimed(&self, tasks: &TaskSet) {
+        let claims = self.informers.of::<NodeClaim>();
+        let provider = self.provider.clone();
+        let shutdown = tasks.shutdown().clone();
+        runtime::spawn(async move {
+            let release = async {
+                claims.synced().await;
+                release_unclaimed(&provider).await;
+            };
+            shutdown.unless_triggered(release).await;
+        });
+    }
+}
+
+async fn release_unclaimed(provider: &ProviderRouter<Machines<dyn NodeHost>>) {
+    if let Err(error) = provider.release_unclaimed().await {
+        tracing::warn!(error = runtime::error_chain(&*error), "cannot release unused rented VMs");
     }
 }
 
@@ -209,7 +228,7 @@ impl Core {
         let controllers = Controllers { informers, link, market, cloud, provider: others };
         let Controllers { informers, link, market, .. } = &controllers;
         self.load_rentals(&controllers, shards).await?;
-        controllers.release_unclaimed().await;
+        controllers.spawn_release_of_unclaimed(tasks);
         monitoring::observe_clusters(informers, &self.api.server.metrics());
         self.start_kubernetes_controllers(informers, tasks);
         let registry_hosts = gateway.as_ref().map(BoundGateway::registry_hosts).unwrap_or_default();
