@@ -286,9 +286,11 @@ impl FilterChain {
             let response = session.ended.unless_triggered(work).await.ok_or_else(access::interrupted)??;
             return Ok(access::end_with_session(connection, &session, response));
         }
-        let long_running = is_long_running(&context.info);
+        // An informer has its own timeout, which grows until its list succeeds.
+        let is_wildcard_list = context.info.cluster == ClusterScope::Every && context.info.verb == "list";
+        let is_unlimited = is_wildcard_list || is_long_running(&context.info);
         let work = pin!(self.serve_offloadable(Task::Shared, context, request, audit_details));
-        if long_running { work.await } else { deadline::with_timeout(self.options.request_timeout, work).await }
+        if is_unlimited { work.await } else { deadline::with_timeout(self.options.request_timeout, work).await }
     }
 }
 

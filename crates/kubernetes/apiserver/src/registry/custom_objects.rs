@@ -15,14 +15,17 @@ use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
+use futures_util::future::try_join_all;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::num::NonZeroUsize;
 use store::shards::ShardMask;
-use store::{Change, Entry, KeyRange, RangeOptions, Revision, WatchItem};
+use store::{Change, Entry, KeyRange, RangeOptions, Revision, Store, WatchItem};
 
 /// The resource name, in the API group [`api::GROUP`].
 pub(crate) const RESOURCE: &str = "customobjects";
+/// The number of key ranges that are checked for entries at the same time.
+const CONCURRENT_PROBES: usize = 32;
 
 /// The fields that a `CustomObject` needs. Decoding skips the others, however large they are.
 #[derive(Deserialize)]
@@ -39,21 +42,20 @@ struct Envelope {
 pub(crate) async fn list(registry: &Registry, options: ListOptions) -> Result<Value, ApiError> {
     let limit = options.limit.unwrap_or(usize::MAX);
     let start_key = options.continue_token.as_ref().map(|token| Bytes::from(token.start.clone())).unwrap_or_default();
-    let mut revision = options.continue_token.and_then(|token| token.revision());
+    let requested_revision = options.continue_token.and_then(|token| token.revision());
+    let mut ranges = custom_key_ranges(registry);
+    ranges.retain(|range| range.end.as_ref().is_none_or(|end| *end > start_key));
+    let revision = retain_occupied(registry.store().as_ref(), &mut ranges, requested_revision).await?;
     let (mut items, mut next_token) = (Vec::new(), None);
-    'gaps: for mut range in custom_key_ranges(registry) {
-        if range.end.as_ref().is_some_and(|end| *end <= start_key) {
-            continue;
-        }
+    'gaps: for mut range in ranges {
         range.start = range.start.max(start_key.clone());
         loop {
             let page_size = NonZeroUsize::new(registry.options().page_entries);
             let page = registry
                 .store()
-                .range(&range, RangeOptions { at: revision, limit: page_size })
+                .range(&range, RangeOptions { at: Some(revision), limit: page_size })
                 .await
                 .map_err(store_error)?;
-            revision = Some(page.revision);
             for entry in &page.entries {
                 if items.len() == limit {
                     let start = String::from_utf8_lossy(&entry.key).into_owned();
@@ -68,7 +70,7 @@ pub(crate) async fn list(registry: &Registry, options: ListOptions) -> Result<Va
             }
         }
     }
-    let resource_version = revision.unwrap_or_else(|| registry.store().revision()).to_string();
+    let resource_version = revision.to_string();
     let list = json!({
         "kind": "CustomObjectList", "apiVersion": format!("{}/{}", api::GROUP, api::VERSION),
         "metadata": {"resourceVersion": resource_version, "continue": next_token}, "items": items,
@@ -105,6 +107,37 @@ pub(crate) fn custom_key_ranges(registry: &Registry) -> Vec<KeyRange> {
     gaps.push(KeyRange { start, end: all_objects.end });
     gaps.retain(|gap| !gap.is_empty());
     gaps
+}
+
+/// Removes the ranges that are empty at the revision `at`, which defaults to the newest, and returns that revision.
+///
+/// There is a range for each built-in kind, and almost all are empty. Reading them in sequence would take about a hundred
+/// round trips to the store, and a replica serves new shards only after this list.
+pub(crate) async fn retain_occupied(
+    store: &dyn Store,
+    ranges: &mut Vec<KeyRange>,
+    at: Option<Revision>,
+) -> Result<Revision, ApiError> {
+    let revision = match at {
+        Some(revision) => revision,
+        None => {
+            let no_object = KeyRange::key(Bytes::from(OBJECTS_PREFIX));
+            store.range(&no_object, RangeOptions::default()).await.map_err(store_error)?.revision
+        }
+    };
+    let options = RangeOptions { at: Some(revision), limit: Some(NonZeroUsize::MIN) };
+    let mut occupied = Vec::new();
+    for chunk in ranges.chunks(CONCURRENT_PROBES) {
+        let probes: Vec<_> = chunk.iter().map(|range| store.range(range, options)).collect();
+        let pages = try_join_all(probes).await.map_err(store_error)?;
+        for (range, page) in chunk.iter().zip(pages) {
+            if !page.entries.is_empty() || page.more {
+                occupied.push(range.clone());
+            }
+        }
+    }
+    *ranges = occupied;
+    Ok(revision)
 }
 
 /// Encodes the events for one item of the store's watch. Returns `None` if there are none.

@@ -74,7 +74,11 @@ impl HibernationStore for RegistryHibernation {
             ListScope::Cluster { name, revision } => (Some(name), &[][..], revision),
         };
         let mut revision = revision.map(Revision);
-        for range in self.key_ranges(kind, cluster).await? {
+        let mut ranges = self.key_ranges(kind, cluster).await?;
+        if kind.is_none() && cluster.is_none() {
+            revision = Some(custom_objects::retain_occupied(self.0.store().as_ref(), &mut ranges, revision).await?);
+        }
+        for range in ranges {
             let mut scan = Scan::new(range, skipped, revision);
             while let Some(page) = scan.next_page(self.0.storage()).await? {
                 match kind {

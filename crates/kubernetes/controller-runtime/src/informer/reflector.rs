@@ -12,7 +12,7 @@ use super::InformerOptions;
 use super::objects::{Object, Objects};
 use crate::client::{ApiRequest, api_error};
 use crate::partition::Gate;
-use crate::{ApiKind, BoxError, Client, ClientError, Hibernation, ListOptions};
+use crate::{ApiKind, BoxError, Client, ClientError, ClientOptions, Hibernation, ListOptions};
 use api_values::status::ApiError;
 use bytes::{Bytes, BytesMut};
 use decode::{Decoded, Identity};
@@ -25,6 +25,7 @@ use serde_json::value::RawValue;
 use std::borrow::Cow;
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::{Notify, RwLock, watch};
 use tokio::time::Instant;
 
@@ -59,13 +60,15 @@ impl Reflector {
         let mut backoff = Backoff::new(self.options.backoff);
         let mut is_first_attempt = !self.has_synced();
         let mut list_requests = self.requested_lists.subscribe();
+        let mut page_timeout = self.client.options().request_timeout;
         loop {
             let request = *list_requests.borrow_and_update();
             // A requested list must be newer than its request, which the snapshot of the first attempt is not.
             let may_use_initial_snapshot = std::mem::take(&mut is_first_attempt) && request == 0;
-            let mut resource_version = match self.list(may_use_initial_snapshot).await {
+            let mut resource_version = match self.list(may_use_initial_snapshot, page_timeout).await {
                 Ok(resource_version) => resource_version,
                 Err(error) => {
+                    page_timeout = next_page_timeout(page_timeout, &error, self.options.watch_timeout);
                     // Keep the cache: a failed list does not mean that the objects are gone.
                     let delay = backoff.next_delay();
                     tracing::warn!(resource, error = error_chain(&*error), ?delay, "cannot list");
@@ -104,11 +107,11 @@ impl Reflector {
     }
 
     /// Replaces the cache with a full list and returns its resource version.
-    async fn list(&self, is_first_attempt: bool) -> Result<String, BoxError> {
+    async fn list(&self, is_first_attempt: bool, page_timeout: Duration) -> Result<String, BoxError> {
         let _guard = self.update_lock.write().await;
         let (objects, resource_version) = match self.list_active(is_first_attempt).await? {
             Some((objects, revision)) => (objects, revision.to_string()),
-            None => self.list_all().await?,
+            None => self.list_all(page_timeout).await?,
         };
         let objects = self.record_sizes(objects);
         let mut clusters: Vec<Arc<str>> = objects.iter().map(|(cluster, _)| cluster.clone()).collect();
@@ -128,7 +131,7 @@ impl Reflector {
         objects.into_iter().map(record).collect()
     }
 
-    async fn list_all(&self) -> Result<(Vec<Decoded>, String), ClientError> {
+    async fn list_all(&self, page_timeout: Duration) -> Result<(Vec<Decoded>, String), ClientError> {
         let mut objects = Vec::new();
         let sparse = self.objects.sparse.get();
         let mut id_hashes = HashSet::new();
@@ -140,7 +143,8 @@ impl Reflector {
             }
             Ok(())
         };
-        let resource = self.client.dynamic(self.kind.clone());
+        let client = self.client.with_limits(ClientOptions { request_timeout: page_timeout, ..*self.client.options() });
+        let resource = client.dynamic(self.kind.clone());
         let resource_version = resource.for_each("", &ListOptions::default(), &mut collect).await?;
         if let Some(sparse) = sparse {
             sparse.replace(id_hashes);
@@ -244,6 +248,15 @@ impl Reflector {
     }
 }
 
+/// Doubles the timeout after it has expired, up to `max`. With a fixed one, a slow server would never finish a list.
+fn next_page_timeout(current: Duration, error: &BoxError, max: Duration) -> Duration {
+    if matches!(error.downcast_ref(), Some(ClientError::Timeout { .. })) {
+        current.saturating_mul(2).min(max).max(current)
+    } else {
+        current
+    }
+}
+
 #[derive(Deserialize)]
 struct Event<'a> {
     #[serde(rename = "type", borrow)]
@@ -255,4 +268,20 @@ struct Event<'a> {
 enum EventError {
     Api(ApiError),
     Decode(serde_json::Error),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_timeout_gives_the_next_list_more_time() {
+        let limit = Duration::from_secs(30);
+        let timeout: BoxError = ClientError::Timeout { method: Method::GET, path: "/".to_owned(), limit }.into();
+        assert_eq!(next_page_timeout(limit, &timeout, limit * 3), limit * 2);
+        assert_eq!(next_page_timeout(limit * 2, &timeout, limit * 3), limit * 3);
+        assert_eq!(next_page_timeout(limit, &timeout, limit / 2), limit);
+        let refusal: BoxError = ClientError::Api(ApiError::unauthorized()).into();
+        assert_eq!(next_page_timeout(limit, &refusal, limit * 3), limit);
+    }
 }
