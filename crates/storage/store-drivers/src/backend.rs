@@ -2,6 +2,7 @@
 
 use crate::demand::Demand;
 use async_trait::async_trait;
+use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
 use std::sync::Arc;
@@ -41,6 +42,11 @@ pub(crate) trait Backend: Send + Sync + 'static {
 
     /// Reads up to `limit` entries with one request.
     async fn page(&self, range: &KeyRange, at: Option<Revision>, limit: usize) -> Result<RangeResult, Error>;
+
+    /// Reads the newest version of one key.
+    async fn get(&self, key: Bytes) -> Result<RangeResult, Error> {
+        self.page(&KeyRange::key(key), None, 1).await
+    }
 
     async fn count(&self, range: &KeyRange, at: Option<Revision>) -> Result<usize, Error>;
 

@@ -4,6 +4,7 @@
 
 mod changes;
 mod client;
+mod reader;
 mod shards;
 mod writer;
 
@@ -16,6 +17,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use client::{PostgresConnector, classify};
 use futures_util::stream::BoxStream;
+use reader::Reader;
 use std::sync::Arc;
 use store::driver::Chunk;
 use store::shards::ShardMask;
@@ -60,6 +62,9 @@ type Parameters<'a> = &'a [&'a (dyn ToSql + Sync)];
 pub(crate) struct Postgres {
     failover: Arc<Failover<PostgresConnector>>,
     writer: Writer,
+    /// Limits the reads of single keys that have their own statement to a quarter of the pool. The others go to `reader`.
+    get_permits: Semaphore,
+    reader: Reader,
     /// Notified when any process has committed.
     committed: Arc<Notify>,
     /// `None` if the server cannot compute shards.
@@ -75,6 +80,7 @@ impl Postgres {
         let committed = Arc::new(Notify::new());
         let connector = PostgresConnector::new(url, options, committed.clone())?;
         let history_permits = Semaphore::new(connector.pool_connections.div_ceil(2));
+        let get_permits = Semaphore::new(connector.pool_connections.div_ceil(4));
         let failover = Arc::new(Failover::new(connector, url.endpoints.clone(), options));
         let (schema, create) = (url.namespace.as_str(), options.create);
         let prepared = failover.call(Kind::Idempotent, |session| {
@@ -90,6 +96,8 @@ impl Postgres {
         let demand = can_filter.then(Arc::default);
         Ok(Self {
             writer: Writer::start(failover.clone(), options),
+            get_permits,
+            reader: Reader::start(failover.clone(), options),
             failover,
             committed,
             demand,
@@ -185,6 +193,11 @@ impl Backend for Postgres {
         let more = entries.len() > limit;
         entries.truncate(limit);
         Ok(RangeResult { entries, revision, more })
+    }
+
+    async fn get(&self, key: Bytes) -> Result<RangeResult, Error> {
+        let Ok(_permit) = self.get_permits.try_acquire() else { return self.reader.get(key).await };
+        self.page(&KeyRange::key(key), None, 1).await
     }
 
     async fn count(&self, range: &KeyRange, at: Option<Revision>) -> Result<usize, Error> {

@@ -85,7 +85,14 @@ pub(crate) fn successor(key: &[u8]) -> Bytes {
 #[async_trait]
 impl Store for Remote {
     async fn get(&self, key: &[u8], at: Option<Revision>) -> Result<Option<Entry>, Error> {
-        Ok(self.page(&KeyRange::key(Bytes::copy_from_slice(key)), at, 1).await?.entries.pop())
+        let key = Bytes::copy_from_slice(key);
+        if at.is_some() {
+            return Ok(self.page(&KeyRange::key(key), at, 1).await?.entries.pop());
+        }
+        let before = self.follower.begin()?;
+        let mut page = self.follower.backend.get(key).await?;
+        self.follower.observe(before, page.revision)?;
+        Ok(page.entries.pop())
     }
 
     async fn range(&self, range: &KeyRange, options: RangeOptions) -> Result<RangeResult, Error> {

@@ -12,6 +12,7 @@ async fn check_sharing(url: &str) {
     let (a, b) = tokio::join!(open(url), open(url));
     let (a, b) = (&*a, &*b);
     commits_are_visible_at_once(a, b).await;
+    concurrent_gets_return_their_own_newest_entries(a, b).await;
     a_client_without_a_feed_reads_and_commits(url, a).await;
     watches_see_all_writers_in_order(a, b).await;
     concurrent_compactions_are_safe(a, b).await;
@@ -33,6 +34,18 @@ async fn commits_are_visible_at_once(a: &dyn Store, b: &dyn Store) {
     let revision = put(a, "key", "v").await;
     eventually("the revision of an idle client", || async { (b.revision() == revision).then_some(()).ok_or("behind") })
         .await;
+}
+
+/// There are more reads than one statement takes, with repeated and missing keys.
+async fn concurrent_gets_return_their_own_newest_entries(a: &dyn Store, b: &dyn Store) {
+    put(a, "first", "old").await;
+    let first = put(a, "first", "new").await;
+    let second = put(a, "second", "v").await;
+    let cases = [("first", Some(first)), ("missing", None), ("second", Some(second))].repeat(50);
+    let entries = join_all(cases.iter().map(|(key, _)| b.get(key.as_bytes(), None))).await;
+    for ((key, modified), entry) in cases.into_iter().zip(entries) {
+        assert_eq!(entry.unwrap().map(|entry| entry.modified), modified, "{key}");
+    }
 }
 
 async fn watches_see_all_writers_in_order(a: &dyn Store, b: &dyn Store) {
