@@ -202,3 +202,30 @@ fn key_parts(key: &[u8]) -> Option<(GroupResource, &str)> {
     let (group, resource, cluster) = (parts.next()?, parts.next()?, parts.next()?);
     Some((GroupResource { group: group.to_owned(), resource: resource.to_owned() }, cluster))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use store::{Memory, Op, Txn};
+
+    #[tokio::test]
+    async fn only_the_ranges_with_entries_at_the_revision_are_retained() {
+        let store = Memory::default();
+        let put = |key: &'static str| {
+            let ops = vec![Op::Put { key: key.into(), value: "v".into() }];
+            store.commit(Txn { conditions: Vec::new(), ops })
+        };
+        let range = |index: usize| KeyRange::prefix(format!("r/{index:02}/"));
+        let all_ranges: Vec<_> = (0..3 * CONCURRENT_PROBES).map(range).collect();
+        put("r/03/a").await.unwrap();
+        put("r/70/a").await.unwrap();
+        let mut ranges = all_ranges.clone();
+        let revision = retain_occupied(&store, &mut ranges, None).await.unwrap();
+        assert_eq!(ranges, [range(3), range(70)]);
+
+        put("r/40/a").await.unwrap();
+        let mut ranges = all_ranges;
+        assert_eq!(retain_occupied(&store, &mut ranges, Some(revision)).await.unwrap(), revision);
+        assert_eq!(ranges, [range(3), range(70)]);
+    }
+}

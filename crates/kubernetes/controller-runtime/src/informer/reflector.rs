@@ -250,7 +250,7 @@ impl Reflector {
 
 /// Doubles the timeout after it has expired, up to `max`. With a fixed one, a slow server would never finish a list.
 fn next_page_timeout(current: Duration, error: &BoxError, max: Duration) -> Duration {
-    if matches!(error.downcast_ref(), Some(ClientError::Timeout { .. })) {
+    if matches!(error.downcast_ref::<ClientError>(), Some(ClientError::Timeout { .. })) {
         current.saturating_mul(2).min(max).max(current)
     } else {
         current
