@@ -8,4 +8,5 @@ pub(crate) mod expiring;
 pub(crate) mod limiter;
 pub(crate) mod offload;
 pub(crate) mod sessions;
+pub(crate) mod shedding;
 pub(crate) mod socket;

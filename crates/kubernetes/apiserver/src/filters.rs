@@ -1,7 +1,7 @@
 //! The filters that a request passes before it reaches its endpoint.
 //!
-//! They run in this order: authentication, audit, access, impersonation, budget, flow control with the request deadline,
-//! and authorization. Requests from in-process controllers pass only audit and authorization.
+//! They run in this order: load shedding, authentication, audit, access, impersonation, budget, flow control with the request
+//! deadline, and authorization. Requests from in-process controllers pass only audit and authorization.
 //!
 //! The access filter refuses revoked certificates, suspended user accounts and stopped clusters. If the server has
 //! replicas, a request for another replica's cluster is forwarded after authentication.
@@ -17,6 +17,7 @@ pub(crate) mod forwarding;
 mod impersonation;
 mod nodes;
 pub(crate) mod request_labels;
+mod shedding;
 mod workspaces;
 
 use crate::auth::authentication::{Authenticator, Identity, Peer};
@@ -159,6 +160,7 @@ impl FilterChain {
         if let Some(forwarder) = &self.forwarder {
             forwarder.check_lease(caller, &parsed)?;
         }
+        let _admitted = self.shed_load(caller, &parsed)?;
         let (user, info) = match caller {
             Caller::Local(user) => {
                 let (user, info) = self.resolve_local(user, parsed).await?;

@@ -53,6 +53,7 @@ use crate::concurrency::budget::Budgets;
 use crate::concurrency::erased::ErasedArc;
 use crate::concurrency::executor::FairExecutor;
 use crate::concurrency::sessions::Sessions;
+use crate::concurrency::shedding::LoadShedder;
 use apimachinery::definition::ResourceDefinition;
 use apimachinery::status::ApiError;
 use base::Base;
@@ -106,6 +107,7 @@ struct Inner {
     compiled: CompiledCache,
     /// Each record is cached with the revision of its last change.
     records: IdleCache<(Arc<LogicalClusterRecord>, Revision)>,
+    shedder: LoadShedder,
     list_cache: ListCache,
     metrics: Arc<Metrics>,
     /// The number of bytes that each active user account stores.
@@ -144,6 +146,7 @@ impl Storage {
             watched_crds: std::sync::OnceLock::new(),
             compiled: CompiledCache::new(budgets.clone()),
             records,
+            shedder: LoadShedder::new(std::time::Instant::now()),
             list_cache: ListCache::default(),
             metrics,
             meters: usage::Meters::default(),
@@ -232,6 +235,10 @@ impl Storage {
 
     fn limits(&self) -> &Limits {
         &self.0.limits
+    }
+
+    pub(crate) fn shedder(&self) -> &LoadShedder {
+        &self.0.shedder
     }
 
     /// Evicts idle custom kinds, logical cluster records, cached ranges, usage meters and budgets.

@@ -124,6 +124,11 @@ impl Peer {
         }
     }
 
+    /// The user who first authenticated on the connection.
+    pub(crate) fn flow(&self) -> Option<&FlowKey> {
+        self.slot.as_ref()?.flow()
+    }
+
     pub(crate) fn sessions(&self) -> Option<&ConnectionSessions> {
         self.slot.as_ref().map(|slot| &slot.sessions)
     }

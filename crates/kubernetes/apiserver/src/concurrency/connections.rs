@@ -48,6 +48,7 @@ impl Connections {
             id,
             eviction,
             permit: OnceLock::new(),
+            flow: OnceLock::new(),
             sessions: ConnectionSessions::default(),
         }
     }
@@ -88,6 +89,7 @@ pub(crate) struct ConnectionSlot {
     eviction: Arc<Notify>,
     /// Set once the connection has authenticated.
     permit: OnceLock<Permit>,
+    flow: OnceLock<FlowKey>,
     pub(crate) sessions: ConnectionSessions,
 }
 
@@ -100,11 +102,18 @@ impl ConnectionSlot {
         if self.permit.get().is_some() {
             return Ok(());
         }
-        let permit = self.connections.authenticated.acquire(flow()).await?;
+        let flow = flow();
+        let permit = self.connections.authenticated.acquire(flow.clone()).await?;
         // A concurrent request on the same connection may have set it already.
         let _ = self.permit.set(permit);
+        let _ = self.flow.set(flow);
         self.connections.unauthenticated().by_id.remove(&self.id);
         Ok(())
+    }
+
+    /// The user who first authenticated on the connection.
+    pub(crate) fn flow(&self) -> Option<&FlowKey> {
+        self.flow.get()
     }
 
     /// Removes a connection from the limits.

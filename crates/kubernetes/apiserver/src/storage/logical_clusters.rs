@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use store::keys::KeyKind;
 use store::{Commit, Condition, Entry, KeyRange, Op, RangeOptions, Revision, Txn};
 
@@ -105,12 +105,7 @@ impl Storage {
         &self,
         name: &str,
     ) -> Result<Option<(Arc<LogicalClusterRecord>, Revision)>, ApiError> {
-        if !is_valid_name(name) {
-            return Ok(None);
-        }
-        let Some(entry) = self.store().get(&keys::logical_cluster(name), None).await.map_err(store_error)? else {
-            return Ok(None);
-        };
+        let Some(entry) = self.record_entry(name).await? else { return Ok(None) };
         if let Some(cached) = self.0.records.get(name).filter(|(_, modified)| *modified == entry.modified) {
             return Ok(Some(cached));
         }
@@ -120,17 +115,23 @@ impl Storage {
     }
 
     pub(crate) async fn has_logical_cluster(&self, name: &str) -> Result<bool, ApiError> {
-        Ok(is_valid_name(name)
-            && self.store().get(&keys::logical_cluster(name), None).await.map_err(store_error)?.is_some())
+        Ok(self.record_entry(name).await?.is_some())
     }
 
     /// The revision of the last change to a cluster's record, or `None` if the cluster does not exist.
     pub(crate) async fn logical_cluster_version(&self, name: &str) -> Result<Option<Revision>, ApiError> {
+        Ok(self.record_entry(name).await?.map(|entry| entry.modified))
+    }
+
+    /// Reads a cluster's record. Every request does, so its duration measures the load.
+    async fn record_entry(&self, name: &str) -> Result<Option<Entry>, ApiError> {
         if !is_valid_name(name) {
             return Ok(None);
         }
-        let entry = self.store().get(&keys::logical_cluster(name), None).await.map_err(store_error)?;
-        Ok(entry.map(|entry| entry.modified))
+        let started_at = Instant::now();
+        let entry = self.store().get(&keys::logical_cluster(name), None).await;
+        self.shedder().record_read(started_at, Instant::now());
+        entry.map_err(store_error)
     }
 
     /// Lists all logical clusters, sorted by name.
