@@ -335,3 +335,6 @@ fn http_config(options: &Options) -> http_server::Config {
         .ping_interval(options.keep_alive)
         .ping_timeout(options.keep_alive)
 }
+
+#[cfg(test)]
+mod tests;

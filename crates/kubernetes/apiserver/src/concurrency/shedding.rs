@@ -46,13 +46,14 @@ impl Limit {
     }
 }
 
-/// Whether a further request of `tenant` may run. A tenant below its equal share may exceed the limit, up to twice its
-/// value, so that the slow requests of one tenant do not exclude the others.
+/// Whether a further request of `tenant` may run. A tenant below its equal share may exceed the limit, while fewer
+/// than twice as many tenants are in flight. This bound counts tenants, because one tenant can hold any number of slow
+/// requests from before the limit fell.
 fn has_room(limit: usize, in_flight: &HashMap<String, usize>, tenant: &str) -> bool {
     let total: usize = in_flight.values().sum();
     let own = in_flight.get(tenant).copied().unwrap_or(0);
     let is_below_share = own * in_flight.len() < limit;
-    total < limit || (is_below_share && total < 2 * limit)
+    total < limit || (is_below_share && in_flight.len() < 2 * limit)
 }
 
 /// Measures the delay of reads, and counts the requests that are admitted under a limit.
@@ -187,8 +188,18 @@ mod tests {
         let shedder = LoadShedder::new(Instant::now());
         let fill = |tenant: &str| (0..10).filter_map(|_| shedder.admit(4, tenant)).collect::<Vec<_>>();
         let admitted = ["a", "b", "c", "d"].map(fill);
-        assert_eq!(admitted.each_ref().map(Vec::len), [4, 2, 2, 0]);
+        assert_eq!(admitted.each_ref().map(Vec::len), [4, 2, 2, 1]);
         drop(admitted);
         assert!(shedder.0.lock().in_flight.is_empty());
+    }
+
+    #[test]
+    fn slow_requests_from_before_the_limit_fell_do_not_exclude_other_tenants() {
+        let shedder = LoadShedder::new(Instant::now());
+        let slow: Vec<_> = (0..INITIAL_LIMIT).filter_map(|_| shedder.admit(INITIAL_LIMIT, "slow")).collect();
+        assert_eq!(slow.len(), INITIAL_LIMIT);
+        assert!(shedder.admit(MIN_LIMIT, "slow").is_none());
+        let others: Vec<_> = (0..100).filter_map(|index| shedder.admit(MIN_LIMIT, &index.to_string())).collect();
+        assert_eq!(others.len(), 2 * MIN_LIMIT - 1);
     }
 }
