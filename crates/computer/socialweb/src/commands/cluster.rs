@@ -12,6 +12,7 @@ mod exec_plugin;
 mod kubeconfigs;
 mod load;
 mod rentals;
+mod retries;
 mod run;
 mod sleep;
 mod target;

@@ -4,6 +4,7 @@
 //! Kubernetes-style management API. A gateway is the public API of a remote server. It has queries (GET) and procedures
 //! (POST), whose full names (NSIDs) the `*_nsid` functions build.
 
+use super::retries::RetryingTransport;
 use crate::account_names::Directory;
 use crate::arguments::access::CopyFlags;
 use crate::kubeconfig::{self, Access};
@@ -52,7 +53,7 @@ pub(super) fn client_inside(cluster: &Cluster, access: Access) -> Result<Client>
     let (origin, cluster_path) = url.split_once("/clusters/").context("the cluster has no URL yet")?;
     let mut options = HttpOptions::new(origin, access.ca_pem);
     options.client_certificate = Some((access.credential.certificate, access.credential.key));
-    Ok(Client::new(Arc::new(HttpTransport::new(options)?), cluster_path))
+    Ok(Client::new(Arc::new(RetryingTransport(HttpTransport::new(options)?)), cluster_path))
 }
 
 /// An entry of `listKubeconfigs`.
