@@ -261,11 +261,11 @@ pub(super) async fn restore_advice(wait: &Wait<'_>, paths: &Paths) -> String {
     }
 }
 
-/// Whether the gateway or the local server has sent no response, or a server error.
+/// Whether the gateway or the local server has sent no response, a server error or a 429.
 pub(crate) fn is_outage(error: &anyhow::Error) -> bool {
     match error.downcast_ref() {
         Some(xrpc::Error::Http(_)) => return true,
-        Some(xrpc::Error::Status { status, .. }) => return status.is_server_error(),
+        Some(xrpc::Error::Status { status, .. }) => return status.is_server_error() || status.as_u16() == 429,
         _ => {}
     }
     let client_error = match error.downcast_ref() {
@@ -274,7 +274,7 @@ pub(crate) fn is_outage(error: &anyhow::Error) -> bool {
     };
     match client_error {
         Some(ClientError::Transport { .. } | ClientError::Timeout { .. }) => true,
-        Some(ClientError::Api(error)) => error.code >= 500,
+        Some(ClientError::Api(error)) => error.code >= 500 || error.code == 429,
         _ => false,
     }
 }
