@@ -24,7 +24,7 @@ pub(crate) mod relay;
 pub(crate) mod requester;
 pub(crate) mod service;
 pub(crate) mod sign_in;
-mod state_holder;
+pub(crate) mod state_holder;
 pub(crate) mod status;
 pub(crate) mod store;
 pub(crate) mod trust;

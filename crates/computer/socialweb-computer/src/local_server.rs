@@ -1,6 +1,7 @@
 //! Lets the commands of the client act on the server of this host.
 
 use crate::commands::image::ensure_owner;
+use crate::commands::state_holder::StateHolder;
 use crate::paths::Paths;
 use anyhow::{Context, Result, ensure};
 use compute_api::Architecture;
@@ -21,6 +22,11 @@ pub(crate) struct ThisHost;
 impl LocalServer for ThisHost {
     fn state_hint(&self, paths: &Paths) -> String {
         crate::commands::status::state_hint(paths)
+    }
+
+    fn state_holder(&self, paths: &Paths) -> Option<String> {
+        let holder = StateHolder::find(&paths.state().ok()?)?;
+        Some(format!("{}; {}", holder.describe(), holder.fix()))
     }
 
     fn import_image(

@@ -14,6 +14,11 @@ pub trait LocalServer: Sync {
     /// Returns the lines to append to an error about a missing server.
     fn state_hint(&self, paths: &Paths) -> String;
 
+    /// Describes the process that holds the state directory, with advice for the case that it does not respond.
+    fn state_holder(&self, _paths: &Paths) -> Option<String> {
+        None
+    }
+
     /// Imports an archive with a tag that follows from its content, and returns the image's reference.
     fn import_image(
         &self,

@@ -9,7 +9,7 @@ const LOCK_FILES: [&str; 2] = ["store/lock", "store.lock"];
 
 /// A process that uses a state directory.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct StateHolder {
+pub(crate) struct StateHolder {
     /// `None` if the process is not visible, for example in another container.
     pub(super) pid: Option<u32>,
     /// Whether a signal or a debugger has stopped it.
@@ -18,7 +18,7 @@ pub(super) struct StateHolder {
 
 impl StateHolder {
     /// A server that starts meanwhile is not disturbed, because it retries its lock.
-    pub(super) fn find(state_dir: &Path) -> Option<Self> {
+    pub(crate) fn find(state_dir: &Path) -> Option<Self> {
         let mut files = LOCK_FILES.iter().filter_map(|name| File::open(state_dir.join(name)).ok());
         let locked = files.find(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))?;
         let locks = fs::read_to_string("/proc/locks").unwrap_or_default();
@@ -28,7 +28,7 @@ impl StateHolder {
     }
 
     /// Describes the process, as in "process 7 is paused".
-    pub(super) fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         match self.pid {
             Some(pid) if self.is_paused => format!("process {pid} is paused"),
             Some(pid) => format!("process {pid} holds the state directory"),
@@ -37,7 +37,7 @@ impl StateHolder {
     }
 
     /// Returns the action that the operator should take.
-    pub(super) fn fix(&self) -> String {
+    pub(crate) fn fix(&self) -> String {
         match self.pid {
             Some(pid) if self.is_paused => format!("resume it with `kill -CONT {pid}`"),
             _ => "check its log and the host's load; it may be starting, frozen or overloaded".to_owned(),

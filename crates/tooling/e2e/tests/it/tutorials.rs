@@ -111,9 +111,7 @@ fn follow_with_local_server(page: &str) -> Result<()> {
 #[test]
 fn the_quick_start_of_the_readme_ends_at_a_url() -> Result<()> {
     let section = README.split("\n## ").find(|section| section.starts_with("Quick start")).context("no quick start")?;
-    // The server gets more time to start than `deploy` allows on a busy host.
-    let page = before_deploy(section, "until socialweb-computer admin status; do kill -0 $!; sleep 1; done")?;
-    follow_with_local_server(&page.replace(" &\n", " 2> serve.log &\n"))
+    follow_with_local_server(&section.replace(" &\n", " 2> serve.log &\n"))
 }
 
 mod long {

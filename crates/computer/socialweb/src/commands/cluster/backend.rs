@@ -25,8 +25,10 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How long to wait for a server that is still starting.
-const START_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long to wait for a server to lock its state directory.
+const LAUNCH_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long to wait for a response from a server that has done so.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// The shortest lifetime of a certificate that the local server accepts.
 pub(super) const MIN_LOCAL_LIFETIME_SECS: u32 = 600;
 const GATEWAY_LIFETIME_SECS: RangeInclusive<u32> = 60..=86_400;
@@ -267,13 +269,18 @@ pub async fn connect(paths: &Paths) -> Result<Client> {
             Ok(client) => client.get_text("/livez").await.map(|_| client).map_err(anyhow::Error::from),
             Err(error) => Err(error),
         };
-        if response.is_ok() || started.elapsed() >= START_TIMEOUT {
-            return response.map_err(|cause| {
+        let cause = match response {
+            Ok(client) => return Ok(client),
+            Err(cause) => cause,
+        };
+        if started.elapsed() >= LAUNCH_TIMEOUT {
+            let Some(holder) = server.state_holder(paths) else {
                 let hint = server.state_hint(paths);
-                anyhow::anyhow!(
+                bail!(
                     "the control plane is not responding ({cause:#}). Start it with `socialweb-computer serve`{hint}"
-                )
-            });
+                );
+            };
+            ensure!(started.elapsed() < START_TIMEOUT, "the control plane is not responding ({cause:#}): {holder}");
         }
         progress.update("waiting for the control plane");
         tokio::time::sleep(super::POLL_INTERVAL).await;
