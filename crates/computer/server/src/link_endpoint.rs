@@ -15,11 +15,7 @@ pub(crate) async fn bind(config: &Config, key: SecretKey, options: links::Option
         Udp::Bind(address) => format!("cannot start the link endpoint on --link-udp {address}"),
         Udp::Auto | Udp::Off => "cannot start the link endpoint".to_owned(),
     };
-    let endpoint = match own_relay(config) {
-        Some((host, address)) => Endpoint::bind_with_local_relay(key, options, host, address).await,
-        None => Endpoint::bind(key, options).await,
-    };
-    endpoint.context(context)
+    Endpoint::bind_server(key, options, own_relay(config)).await.context(context)
 }
 
 /// Returns the host name and the local address of the link relay on the gateway's port.

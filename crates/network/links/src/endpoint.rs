@@ -22,6 +22,7 @@ use crate::client::Pool;
 use crate::error::describe;
 use crate::guard::Guard;
 use crate::liveness::PingRate;
+use crate::packet_runtime::PacketRuntime;
 use crate::server::{Protocol, Server};
 use crate::socket::Socket;
 use crate::stream::INITIAL_RECEIVE_WINDOW;
@@ -56,7 +57,7 @@ impl Endpoint {
     /// # Errors
     /// Fails if the UDP address cannot be bound or the CA certificates are invalid.
     pub async fn bind(key: SecretKey, options: Options) -> Result<Self, Error> {
-        Self::bind_with_guard(key, Guard::new(&options), options).await
+        Self::bind_with_guard(key, Guard::new(&options), options, None).await
     }
 
     /// Like [`bind`](Self::bind), but reaches the relay named `host` at `address`, because many hosts cannot connect to
@@ -71,10 +72,34 @@ impl Endpoint {
         address: IpAddr,
     ) -> Result<Self, Error> {
         let guard = Guard::new(&options).map(|guard| guard.with_local_relay(host, address));
-        Self::bind_with_guard(key, guard, options).await
+        Self::bind_with_guard(key, guard, options, None).await
     }
 
-    async fn bind_with_guard(key: SecretKey, guard: Option<Guard>, options: Options) -> Result<Self, Error> {
+    /// Binds an endpoint for many peers, whose packets are processed on threads of their own. Handlers run on the current
+    /// runtime. `local_relay` has the arguments of [`bind_with_local_relay`](Self::bind_with_local_relay).
+    ///
+    /// # Errors
+    /// As for [`bind`](Self::bind), or if the threads cannot be started.
+    #[doc(hidden)]
+    pub async fn bind_server(
+        key: SecretKey,
+        options: Options,
+        local_relay: Option<(&str, IpAddr)>,
+    ) -> Result<Self, Error> {
+        let mut guard = Guard::new(&options);
+        if let Some((host, address)) = local_relay {
+            guard = guard.map(|guard| guard.with_local_relay(host, address));
+        }
+        let packet_runtime = PacketRuntime::start().map_err(|error| Error::Bind(error.to_string()))?;
+        Self::bind_with_guard(key, guard, options, Some(packet_runtime)).await
+    }
+
+    async fn bind_with_guard(
+        key: SecretKey,
+        guard: Option<Guard>,
+        options: Options,
+        packet_runtime: Option<PacketRuntime>,
+    ) -> Result<Self, Error> {
         let resolver = guard.clone().map_or_else(|| unguarded_resolver(&options), DnsResolver::custom);
         let mut net_report = NetReportConfig::default();
         net_report.captive_portal_check = false;
@@ -92,11 +117,17 @@ impl Endpoint {
                 builder.clear_ip_transports().bind_addr(address).map_err(|error| Error::Bind(describe(error)))?
             }
         };
-        let iroh = bind_boxed(builder).await?;
+        let iroh = match &packet_runtime {
+            Some(runtime) => {
+                let bound = runtime.handle().spawn(bind_boxed(builder)).await;
+                bound.map_err(|error| Error::Bind(error.to_string()))??
+            }
+            None => bind_boxed(builder).await?,
+        };
         let discovery = options.discovery.clone().map(PkarrResolver::builder);
         let discovery = discovery.map(|builder| builder.dns_resolver(resolver).build(iroh.tls_config().clone()));
         let ticket = ticket_of(&iroh, &options);
-        let socket = Socket::new(iroh);
+        let socket = Socket::new(iroh, packet_runtime);
         let pool = Pool::new(socket.clone(), guard, discovery, transport_config(&options, PingRate::High));
         let server = Server::new(socket.clone(), options.limits);
         let accept_task = AbortOnDrop(runtime::spawn(Arc::clone(&server).run()));

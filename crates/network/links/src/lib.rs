@@ -18,6 +18,7 @@ mod liveness;
 pub mod mesh;
 mod options;
 pub mod owner;
+mod packet_runtime;
 mod probe;
 #[cfg(feature = "relay")]
 pub mod relay;

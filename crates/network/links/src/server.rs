@@ -140,6 +140,7 @@ impl Server {
     pub(crate) async fn run(self: Arc<Self>) {
         let mut connections = JoinSet::new();
         let Some(iroh) = self.socket.get() else { return };
+        let packet_runtime = self.socket.packet_runtime();
         while let Some(incoming) = iroh.accept().await {
             if self.disconnect.is_triggered() {
                 // The client repeats its packet, which then reaches the next holder of the key.
@@ -174,9 +175,16 @@ impl Server {
                 continue;
             }
             let server = Arc::clone(&self);
+            let packet_runtime = packet_runtime.clone();
             connections.spawn(async move {
                 let _counted = server.connections.clone();
-                let handshake = timeout(HANDSHAKE_TIMEOUT, incoming).await;
+                let accepted = {
+                    // This call spawns the task that drives the connection.
+                    let _context = packet_runtime.enter();
+                    incoming.accept()
+                };
+                let Ok(accepting) = accepted else { return };
+                let handshake = timeout(HANDSHAKE_TIMEOUT, accepting).await;
                 drop(permit);
                 if let Ok(Ok(connection)) = handshake {
                     tokio::select! {

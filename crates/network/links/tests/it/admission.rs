@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use links::admission::Admission;
-use links::{Error, testing};
+use links::{Endpoint, Error, SecretKey, testing};
 
 use crate::support::*;
 
@@ -66,4 +66,28 @@ async fn a_peer_is_charged_until_its_last_connection_closes() {
         }
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_server_acknowledges_packets_while_its_runtime_is_blocked() {
+    let server = Endpoint::bind_server(SecretKey::generate(), testing::options(), None).await.unwrap();
+    server.serve(ECHO, echo);
+    let address = address_of(&server);
+    let (report_echo, echoed) = tokio::sync::oneshot::channel();
+    let (report_block, blocked) = tokio::sync::oneshot::channel();
+    let client = async move {
+        let endpoint = plain_iroh_endpoint().await;
+        let connection = endpoint.connect(address, ECHO).await.unwrap();
+        let (mut send, mut receive) = connection.open_bi().await.unwrap();
+        send.write_all(b"hello!").await.unwrap();
+        receive.read_exact(&mut [0]).await.unwrap();
+        report_echo.send(()).unwrap();
+        blocked.await.unwrap();
+        send.finish().unwrap();
+        send.stopped().await.unwrap()
+    };
+    let thread = std::thread::spawn(|| tokio::runtime::Runtime::new().unwrap().block_on(with_timeout(client)));
+    echoed.await.unwrap();
+    report_block.send(()).unwrap();
+    assert_eq!(thread.join().unwrap(), None);
 }
