@@ -14,6 +14,7 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -63,6 +64,8 @@ pub struct Follower {
     /// The time until the next request.
     pause: Duration,
     suspicion: Backoff,
+    /// Whether an endpoint of the server has accepted requests on a connection of the pipe protocol.
+    has_shared_pipe: AtomicBool,
 }
 
 impl Follower {
@@ -78,7 +81,9 @@ impl Follower {
         let server = client.ticket().id();
         let assignment = Assignment::new(server, Vec::new());
         let suspicion = Backoff::new(SUSPICION_BACKOFF);
-        let mut follower = Self { client, key, credential, assignment, pause: MIN_INTERVAL, suspicion };
+        let has_shared_pipe = AtomicBool::new(false);
+        let mut follower =
+            Self { client, key, credential, assignment, pause: MIN_INTERVAL, suspicion, has_shared_pipe };
         follower.share_retry_budget();
         if let Ok(assignment) = follower.ask(server, None).await {
             follower.accept(assignment, HANDOVER_GRACE_PERIOD);
@@ -244,14 +249,21 @@ impl Follower {
     /// Returns a connection for a request, and the kind of its stream.
     async fn connect(&self, peer: &Ticket) -> Result<(Arc<SharedConnection>, Kind), Error> {
         if let Some(connection) = self.client.endpoint.pool().shared_pipe(peer) {
+            self.has_shared_pipe.store(true, Ordering::Relaxed);
             return Ok((connection, Kind::Http));
         }
         let client = self.client.endpoint.client(peer.clone());
         if self.assignment.replicas.contains(&peer.id()) {
             client.set_ping_rate(PingRate::Low);
+            // If this replica is the owner, the client needs that connection anyway, which saves a handshake.
+            if self.has_shared_pipe.load(Ordering::Relaxed) {
+                let connection = dial(&client, crate::dumbpipe::ALPN).await?;
+                if connection.carries_http() {
+                    return Ok((connection, Kind::Http));
+                }
+            }
         }
-        let dial = timeout(DIAL_TIMEOUT, client.connection(crate::http::ALPN));
-        Ok((dial.await.map_err(|_| Error::Timeout)??, Kind::Native))
+        Ok((dial(&client, crate::http::ALPN).await?, Kind::Native))
     }
 
     fn owner_ticket(&self) -> Ticket {
@@ -262,6 +274,10 @@ impl Follower {
         let server = self.client.ticket();
         if id == server.id() { server.clone() } else { Ticket::new(id, server.relays().cloned()) }
     }
+}
+
+async fn dial(client: &Client, alpn: &'static [u8]) -> Result<Arc<SharedConnection>, Error> {
+    timeout(DIAL_TIMEOUT, client.connection(alpn)).await.map_err(|_| Error::Timeout)?
 }
 
 /// Returns the endpoints to ask while the owner fails. The first depends on the client, which spreads the requests. The
