@@ -14,6 +14,9 @@ pub const REPLY_HEADER: &str = "socialweb-heartbeat";
 pub const RARE_PINGS_HEADER: &str = "socialweb-rare-pings";
 /// These pings only end a tunnel whose other side has disappeared.
 pub const RARE_PING_INTERVAL: Duration = Duration::from_secs(300);
+/// The interval and the timeout of an agent's HTTP/2 pings to a server on loopback. It exceeds the interval of the
+/// server's own pings, which therefore replace these.
+const LOOPBACK_PING_INTERVAL: Duration = Duration::from_secs(45);
 /// The interval on a replica with few nodes, and after a failed heartbeat. Every interval is a multiple of it.
 pub const MIN_INTERVAL: Duration = Duration::from_secs(10);
 /// The accounting of node time regards a node as lost after a minute without a heartbeat.
@@ -26,6 +29,14 @@ const NODES_PER_STEP: usize = 50;
 pub fn interval_for(nodes: usize) -> Duration {
     let steps = u32::try_from(nodes.div_ceil(NODES_PER_STEP)).unwrap_or(u32::MAX);
     MIN_INTERVAL.saturating_mul(steps).clamp(MIN_INTERVAL, MAX_INTERVAL)
+}
+
+/// Returns the interval and the timeout of the pings to the API server at the URL `server`, if they may be rare. That is so
+/// for the local proxy of a link, which resets its connections when the link fails.
+#[doc(hidden)]
+#[must_use]
+pub fn rare_api_ping_interval(server: &str) -> Option<Duration> {
+    server.starts_with("https://127.0.0.1:").then_some(LOOPBACK_PING_INTERVAL)
 }
 
 /// The server's reply to a heartbeat. It also confirms that the server still uses the node, because a released node's

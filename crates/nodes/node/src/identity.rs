@@ -247,6 +247,10 @@ pub(crate) fn validity_period(pem: &str) -> Option<(u64, u64)> {
 fn build_transport(config: &BootConfig, identity: &Identity) -> Result<HttpTransport, IdentityError> {
     let mut options = HttpOptions::new(&config.server, &config.certificate_authority);
     options.client_certificate = Some((identity.certificate.clone(), identity.key.clone()));
+    if let Some(interval) = node_api::heartbeat::rare_api_ping_interval(&config.server) {
+        options.keep_alive_interval = interval;
+        options.keep_alive_timeout = interval;
+    }
     Ok(HttpTransport::new(options)?)
 }
 

@@ -109,6 +109,10 @@ fn generate_key() -> Result<(String, JoinRequest), BoxError> {
 fn connect(config: &BootConfig, credential: Credential) -> Result<(Arc<HttpTransport>, Credential), BoxError> {
     let mut options = HttpOptions::new(&config.server, &config.certificate_authority);
     options.client_certificate = Some(credential.clone());
+    if let Some(interval) = node_api::heartbeat::rare_api_ping_interval(&config.server) {
+        options.keep_alive_interval = interval;
+        options.keep_alive_timeout = interval;
+    }
     Ok((Arc::new(HttpTransport::new(options)?), credential))
 }
 
