@@ -206,7 +206,7 @@ fn add_bidder(
     host: &ServiceHost,
     launcher: &[String],
 ) -> Result<()> {
-    let step = reader.next("service install bidder")?.replace("TOKEN", token).with_flags(&format!(
+    let step = reader.next("service install bidder")?.with_flags(&format!(
         "--root={} --cache={} --agent={} {} {}",
         host.path("/").display(),
         crate::service::shared_cache()?.display(),
@@ -215,6 +215,7 @@ fn add_bidder(
         internet.link_flag(),
     ));
     let mut install = reader.start(&step, launcher)?;
+    install.write_stdin(&format!("{token}\n"))?;
     let link_start = "https://did-key-";
     let link_end = install.wait_for_rest_of_line(link_start, STEP_TIMEOUT)?;
     approve_in_browser(reader, "console/approve-bidder.ts", &format!("{link_start}{link_end}"), BIDDER)?;

@@ -152,6 +152,8 @@ mod long {
             Ok(fixture.host.account.records(nsid)?.iter().map(|record| record["value"][field].clone()).collect())
         };
         assert_eq!(values(R2Released::NSID, "ok")?, [true], "{}", peer.output());
+        // The bidder publishes each of these records independently of the requester's phase.
+        until("both terminations", WAIT_TIMEOUT, || Ok(values(Terminated::NSID, "reason")?.len() == 2))?;
         assert_eq!(values(Terminated::NSID, "reason")?, ["deleted_on_request"; 2]);
         peer.teardown()?;
         fixture.relay.teardown()
