@@ -194,10 +194,13 @@ pub(crate) fn field_value(
     let metadata = &pod.metadata;
     let spec = pod.spec.as_ref();
     let path = field.field_path.as_str();
+    // The kubelet adds this annotation to its own copy of each Pod.
+    let mut annotations = metadata.annotations.clone();
+    annotations.get_or_insert_default().insert("kubernetes.io/config.source".to_owned(), "api".to_owned());
     if let Some((map, key)) = path.strip_suffix("']").and_then(|rest| rest.split_once("['")) {
         let map = match map {
             "metadata.labels" => &metadata.labels,
-            "metadata.annotations" => &metadata.annotations,
+            "metadata.annotations" => &annotations,
             _ => return Err(format!("unsupported fieldPath: {path}")),
         };
         return Ok(map.as_ref().and_then(|map| map.get(key)).cloned().unwrap_or_default());
@@ -211,7 +214,7 @@ pub(crate) fn field_value(
         "metadata.namespace" => metadata.namespace.clone().unwrap_or_default(),
         "metadata.uid" => metadata.uid.clone().unwrap_or_default(),
         "metadata.labels" => lines(&metadata.labels),
-        "metadata.annotations" => lines(&metadata.annotations),
+        "metadata.annotations" => lines(&annotations),
         "spec.nodeName" => runtime_info.node_name.clone(),
         "spec.serviceAccountName" => spec.and_then(|spec| spec.service_account_name.clone()).unwrap_or_default(),
         "status.hostIP" | "status.hostIPs" => runtime_info.host_ip.clone(),

@@ -310,7 +310,19 @@ fn the_downward_api_quotes_annotations_with_go_escapes() {
         api_version: None,
         field_path: "metadata.annotations".into(),
     };
-    assert_eq!(field_value(&pod, &field, &RuntimeInfo::default()).unwrap(), "a=\"e\u{301}\\x1b\\\"\\n\"");
+    let text = field_value(&pod, &field, &RuntimeInfo::default()).unwrap();
+    assert_eq!(text.lines().next(), Some("a=\"e\u{301}\\x1b\\\"\\n\""));
+}
+
+#[test]
+fn the_downward_api_has_the_source_annotation_of_the_kubelet() {
+    let read = |path: &str| {
+        let field = k8s_openapi::api::core::v1::ObjectFieldSelector { api_version: None, field_path: path.into() };
+        field_value(&Pod::default(), &field, &RuntimeInfo::default()).unwrap()
+    };
+    assert_eq!(read("metadata.annotations"), r#"kubernetes.io/config.source="api""#);
+    assert_eq!(read("metadata.annotations['kubernetes.io/config.source']"), "api");
+    assert_eq!(read("metadata.labels"), "");
 }
 
 #[test]

@@ -634,7 +634,7 @@ async fn a_change_of_labels_or_annotations_refreshes_the_volumes_at_once() {
     harness.update_pod(|pod| pod.metadata.labels = entry("second"));
     assert_eq!(read_after_a_second("labels").await.trim(), r#"key="second""#);
     harness.update_pod(|pod| pod.metadata.annotations = entry("third"));
-    assert_eq!(read_after_a_second("annotations").await.trim(), r#"key="third""#);
+    assert_eq!(read_after_a_second("annotations").await, "key=\"third\"\nkubernetes.io/config.source=\"api\"");
     harness.task.abort();
 }
 
