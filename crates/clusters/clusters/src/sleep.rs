@@ -19,6 +19,7 @@ mod operations;
 mod preflight;
 mod readers;
 mod request;
+mod saved_images;
 mod snapshot;
 mod stuck;
 mod suspender;
@@ -58,6 +59,7 @@ use k8s_openapi::api::core::v1::{
 use parking_lot::{Mutex, MutexGuard};
 use preflight::Preflight;
 use runtime::{BackoffOptions, TaskPolicy, TaskSet};
+use saved_images::SavedImages;
 use scheduling::meta::{name, uid};
 use scheduling::taints::draining_since;
 use std::collections::{BTreeMap, BTreeSet};
@@ -82,6 +84,7 @@ pub(crate) struct SleepReconciler {
     stuck: stuck::Tracker,
     work_log: Option<Arc<dyn WorkLog>>,
     image_keeper: Option<Arc<dyn ImageKeeper>>,
+    saved_images: SavedImages,
     /// Has no entry for a cluster that is asleep or has no workloads.
     timers: Mutex<BTreeMap<ObjectKey, Timers>>,
     /// The clusters whose wake has begun or ended, until their next reconcile.
@@ -111,6 +114,7 @@ impl SleepReconciler {
             stuck: stuck::Tracker::default(),
             work_log,
             image_keeper: None,
+            saved_images: SavedImages::default(),
             timers: Mutex::default(),
             woken: Arc::default(),
         }
@@ -396,13 +400,26 @@ impl SleepReconciler {
     }
 
     /// Keeps the images for a cold start. This follows the save, whose check of the account's storage limit would
-    /// otherwise count them twice. The saved nodes have their images, so a failure does not end the sleep.
-    async fn keep_images_of_saved_nodes(&self, logical_cluster: &str) {
-        let Some(image_keeper) = &self.image_keeper else { return };
-        let running = images::read_running(&self.informers, logical_cluster);
-        if let Err(error) = image_keeper.keep(logical_cluster, running).await {
-            tracing::info!(cluster = logical_cluster, %error, "cannot keep the images of a suspended cluster");
+    /// otherwise count them twice. Returns when to try again.
+    async fn keep_images_of_saved_nodes(
+        &self,
+        key: &ObjectKey,
+        cached: &Cluster,
+        desired: &Cluster,
+        logical_cluster: &str,
+    ) -> Option<Duration> {
+        let image_keeper = self.image_keeper.as_deref()?;
+        if desired.suspension_step() != Some(SuspensionStep::Saved) {
+            self.saved_images.forget(key);
+            return None;
         }
+        let has_just_saved = cached.suspension_step() == Some(SuspensionStep::Saving);
+        let needs_retry = desired.is_asleep() && self.saved_images.is_unfinished(key);
+        if !has_just_saved && !needs_retry {
+            return None;
+        }
+        let running = images::read_running(&self.informers, logical_cluster);
+        self.saved_images.keep(image_keeper, key, logical_cluster, running).await
     }
 
     /// Releases the kept images of an awake cluster whose Pods have started. Returns when to try again.
@@ -501,6 +518,7 @@ impl Reconciler for SleepReconciler {
         self.timers().remove(key);
         self.suspension.forget(key);
         self.stuck.forget(key);
+        self.saved_images.forget(key);
     }
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
@@ -510,6 +528,7 @@ impl Reconciler for SleepReconciler {
             self.timers().remove(key);
             self.suspension.forget(key);
             self.stuck.forget(key);
+            self.saved_images.forget(key);
             return Ok(Action::Done);
         };
         let Some(logical_cluster) = cached.status.logical_cluster.as_deref() else { return Ok(Action::Done) };
@@ -526,11 +545,7 @@ impl Reconciler for SleepReconciler {
         let (next_decision, wake) =
             self.apply_decision(key, &mut desired, logical_cluster, mode, &resumption, work.as_ref()).await;
         self.suspension.follow_decision(&target, &mut desired, mode).await?;
-        if cached.suspension_step() == Some(SuspensionStep::Saving)
-            && desired.suspension_step() == Some(SuspensionStep::Saved)
-        {
-            self.keep_images_of_saved_nodes(logical_cluster).await;
-        }
+        let next_copy = self.keep_images_of_saved_nodes(key, &cached, &desired, logical_cluster).await;
         self.suspension.wakes.observe(key, &cached, &mut desired, wake);
         let refusal_expiry = request::expire_refusal(&mut desired, Timestamp::now());
         let has_stopped_pods = cached.is_asleep() && cached.suspension_step().is_none();
@@ -577,7 +592,8 @@ impl Reconciler for SleepReconciler {
             _ => None,
         };
         let next_release = self.release_images(&desired, logical_cluster).await;
-        let delays = [next_decision, refusal_expiry, webhook_progress.recheck_after, next_attempt, next_release];
+        let delays =
+            [next_decision, refusal_expiry, webhook_progress.recheck_after, next_attempt, next_copy, next_release];
         Ok(delays.into_iter().flatten().min().map_or(Action::Done, Action::After))
     }
 }
