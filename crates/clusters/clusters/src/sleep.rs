@@ -50,7 +50,7 @@ use controller_runtime::{
 };
 use decide::{Input, REQUESTED, Resumption, Timers, WakeProgress, decide};
 use jiff::Timestamp;
-use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet, StatefulSet};
+use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{
     ConfigMap, LimitRange, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, ReplicationController,
@@ -156,6 +156,7 @@ impl SleepReconciler {
                 vec![change.key.sibling(&change.object().spec.cluster_name)]
             })
             .require(&self.informers.of::<Service>())
+            .require(&self.informers.of::<ControllerRevision>())
             .require(&self.informers.of::<PersistentVolume>());
         for watch in [
             Self::watch::<Pod>,

@@ -5,12 +5,12 @@ use super::snapshot::is_ready;
 use compute_api::Architecture;
 use compute_api::image_keeper::{PULL_ON_WAKE_ANNOTATION, RunningImage};
 use controller_runtime::{Informers, ObjectKey};
-use k8s_openapi::api::apps::v1::{ReplicaSet, StatefulSet};
+use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, ReplicaSet, StatefulSet};
 use k8s_openapi::api::core::v1::{Node, Pod, ReplicationController, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use node_api::revision::{self, REVISION_LABEL};
 use scheduling::meta::{annotation, controller_of, name, namespace, uid};
-use scheduling::pods::{is_daemon, is_finished, is_terminating, node_of};
+use scheduling::pods::{is_finished, is_terminating, node_of};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
@@ -68,6 +68,9 @@ pub(super) fn read_needed_revisions(informers: &Informers, logical_cluster: &str
     }
     let stateful_sets = informers.of::<StatefulSet>().store().in_cluster(logical_cluster);
     needed.extend(revisions_of_absent_members(&stateful_sets, &pod_names));
+    let daemon_sets = informers.of::<DaemonSet>().store().in_cluster(logical_cluster);
+    let history = informers.of::<ControllerRevision>().store().in_cluster(logical_cluster);
+    needed.extend(revisions_of_absent_daemons(&daemon_sets, &history, &pods));
     needed
 }
 
@@ -119,15 +122,37 @@ fn revisions_of_absent_members(sets: &[Arc<StatefulSet>], pod_names: &PodNames<'
     revisions
 }
 
+/// The revisions of the DaemonSets that lack a Pod, or that can get one on a node that does not exist yet.
+fn revisions_of_absent_daemons(
+    sets: &[Arc<DaemonSet>],
+    history: &[Arc<ControllerRevision>],
+    pods: &[Arc<Pod>],
+) -> BTreeSet<String> {
+    let expects_node = pods.iter().any(|pod| !is_finished(pod) && node_of(pod).is_empty());
+    let pod_names = names_by_owner(pods);
+    let mut incomplete = HashSet::new();
+    for set in sets {
+        let desired_pods = set.status.as_ref().map_or(0, |status| status.desired_number_scheduled);
+        let existing_pods = pod_names.get(uid(&set.metadata)).map_or(0, HashSet::len);
+        if expects_node || existing_pods < usize::try_from(desired_pods).unwrap_or(0) {
+            incomplete.insert(uid(&set.metadata));
+        }
+    }
+    let mut revisions = BTreeSet::new();
+    for entry in history {
+        if let Some(owner) = controller_of(&entry.metadata)
+            && incomplete.contains(owner.uid.as_str())
+        {
+            revisions.insert(revision::key("DaemonSet", &owner.uid, "", entry.metadata.labels.as_ref()));
+        }
+    }
+    revisions
+}
+
 /// The revisions that have a Pod which has yet to start or to be replaced.
 fn starting_revisions(pods: &[Arc<Pod>]) -> BTreeSet<String> {
-    let unfinished = || pods.iter().filter(|pod| !is_finished(pod));
-    // A DaemonSet gets its Pod for a new node only when that node exists.
-    let expects_node = unfinished().any(|pod| node_of(pod).is_empty());
-    unfinished()
-        .filter(|pod| !has_started(pod) || is_terminating(pod) || (expects_node && is_daemon(pod)))
-        .filter_map(|pod| revision_of(pod))
-        .collect()
+    let unfinished = pods.iter().filter(|pod| !is_finished(pod));
+    unfinished.filter(|pod| !has_started(pod) || is_terminating(pod)).filter_map(|pod| revision_of(pod)).collect()
 }
 
 /// `None` for a Pod that nothing replaces after a sleep.
@@ -200,8 +225,25 @@ mod tests {
         assert!(starting_revisions(&pods).is_empty());
         pods.push(pod("ReplicaSet", "web", "node", "waiting"));
         assert_eq!(Vec::from_iter(starting_revisions(&pods)), ["web//"]);
-        pods.push(pod("ReplicaSet", "web", "", "waiting"));
-        assert_eq!(Vec::from_iter(starting_revisions(&pods)), ["agent//", "web//"]);
+    }
+
+    #[test]
+    fn a_daemon_set_needs_its_images_until_each_node_has_its_pod() {
+        let entry = json!({"revision": 1, "metadata": {
+            "labels": {REVISION_LABEL: "a"},
+            "ownerReferences": [{"kind": "DaemonSet", "uid": "agent", "controller": true}],
+        }});
+        let history: [Arc<ControllerRevision>; 1] = [Arc::new(test_support::from_value(entry).unwrap())];
+        let check = |desired_pods: i32, pods: &[Arc<Pod>]| {
+            let mut set = DaemonSet::default();
+            set.metadata.uid = Some("agent".to_owned());
+            set.status.get_or_insert_default().desired_number_scheduled = desired_pods;
+            Vec::from_iter(revisions_of_absent_daemons(&[Arc::new(set)], &history, pods))
+        };
+        assert!(check(0, &[]).is_empty());
+        assert!(check(1, &[pod("DaemonSet", "agent", "node", "running")]).is_empty());
+        assert_eq!(check(1, &[]), ["agent/a/"], "its Pod has been rejected");
+        assert_eq!(check(0, &[pod("Job", "report", "", "waiting")]), ["agent/a/"], "a node is about to start");
     }
 
     #[test]
