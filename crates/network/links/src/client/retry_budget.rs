@@ -13,6 +13,9 @@ use tokio::time::Instant;
 /// A refusal is cheap, and an endpoint also refuses while it closes, so the factor is small.
 const BACKOFF: BackoffOptions =
     BackoffOptions { initial: Duration::from_millis(200), max: Duration::from_secs(60), factor: 1.5, jitter: 1.0 };
+/// Consecutive refusals raise a node's maximum delay twice as fast, up to this one. A longer delay would leave the seats
+/// of a server empty that has just recovered.
+const FAST_BACKOFF_LIMIT: Duration = Duration::from_secs(30);
 /// The backoff starts over after this time without a failure. One successful dial does not show that an overload is over.
 const HEALTHY_PERIOD: Duration = Duration::from_secs(60);
 /// With this many failures, the backoff has reached its maximum.
@@ -33,6 +36,8 @@ pub(super) enum Outcome {
 pub(super) struct NodeBudget {
     endpoints: HashSet<EndpointId>,
     failures: u32,
+    /// The refusals since the last dial that had another outcome.
+    refusals: u32,
     expires_at: Option<Instant>,
 }
 
@@ -43,14 +48,22 @@ impl NodeBudget {
 
     /// Returns the delay before the next dial to `peer`, or `None` if this budget does not apply.
     pub(super) fn spend(&mut self, peer: EndpointId, outcome: Outcome, now: Instant) -> Option<Duration> {
-        if outcome == Outcome::Connected || !self.endpoints.contains(&peer) {
+        if !self.endpoints.contains(&peer) {
+            return None;
+        }
+        if outcome != Outcome::Refused {
+            self.refusals = 0;
+        }
+        if outcome == Outcome::Connected {
             return None;
         }
         if self.expires_at.is_some_and(|expires_at| now >= expires_at) {
-            self.failures = 0;
+            self.reset();
         }
-        let max_delay = BACKOFF.delay(self.failures, 0.0);
-        let mut delay = Backoff::new(BackoffOptions { initial: max_delay, ..BACKOFF }).next_delay();
+        let mut delay = Backoff::new(BackoffOptions { initial: self.max_delay(), ..BACKOFF }).next_delay();
+        if outcome == Outcome::Refused {
+            self.refusals = MAX_FAILURES.min(self.refusals + 1);
+        }
         if outcome == Outcome::TimedOut {
             // The dial has already waited, and a server that was down must be found before it taints the node.
             delay /= 2;
@@ -60,14 +73,25 @@ impl NodeBudget {
         Some(delay)
     }
 
+    fn max_delay(&self) -> Duration {
+        let fast_delay = BACKOFF.delay(self.failures + self.refusals, 0.0).min(FAST_BACKOFF_LIMIT);
+        BACKOFF.delay(self.failures, 0.0).max(fast_delay)
+    }
+
+    fn reset(&mut self) {
+        self.failures = 0;
+        self.refusals = 0;
+    }
+
     pub(super) fn refund_half(&mut self) {
         self.failures /= 2;
+        self.refusals /= 2;
     }
 
     /// Starts over if `peer` is an endpoint of the server.
     pub(super) fn reset_for(&mut self, peer: EndpointId) {
         if self.endpoints.contains(&peer) {
-            self.failures = 0;
+            self.reset();
         }
     }
 }
@@ -160,6 +184,21 @@ mod tests {
             let later = now + BACKOFF.max + HEALTHY_PERIOD;
             assert!(node.spend(owner, outcome, later).unwrap() <= BACKOFF.initial);
         }
+    }
+
+    #[test]
+    fn consecutive_refusals_raise_the_delay_faster_than_timeouts() {
+        let now = Instant::now();
+        let server = new_id();
+        let mut node = NodeBudget::default();
+        node.set_endpoints(HashSet::from([server]));
+        for _ in 0..7 {
+            node.spend(server, Outcome::Refused, now);
+        }
+        assert_eq!(node.max_delay(), FAST_BACKOFF_LIMIT);
+
+        // The replica has died meanwhile.
+        assert!(node.spend(server, Outcome::TimedOut, now).unwrap() < Duration::from_secs(2));
     }
 
     #[test]
