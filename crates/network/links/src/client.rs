@@ -48,7 +48,7 @@ const RECOVERY_PERIOD: Duration = Duration::from_secs(1);
 /// That time passes in steps, so that a stall of this process does not use it up before the queued packets are read.
 const RECOVERY_STEPS: u32 = 10;
 /// How often an unresponsive connection is checked for a response.
-const RECOVERY_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const RECOVERY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The time until the next probe, after the peer has confirmed that it has an unresponsive connection.
 const CONFIRMATION_LIFETIME: Duration = Duration::from_secs(10);
 

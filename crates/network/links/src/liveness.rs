@@ -5,10 +5,14 @@ use std::time::Duration;
 use iroh::endpoint::{Connection, PathId};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+/// Replaces [`SAMPLE_INTERVAL`] while a peer responds and is sent little more than pings.
+const QUIET_SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
+/// The frames that a quiet connection sends between two samples.
+const MAX_QUIET_FRAMES: u64 = 4;
 /// A peer gets at least two seconds to acknowledge a frame.
 const MAX_UNANSWERED_SAMPLES: u32 = 3;
 /// The same, after the longest interval between pings.
-const MAX_SILENT_SAMPLES: u32 = 8;
+const MAX_SILENCE: Duration = Duration::from_secs(8);
 
 /// How often the dialing side pings a quiet connection. Pings are most of the cost of an idle link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,8 +96,8 @@ pub(crate) fn total_acks(connections: &[FrameCounts]) -> u64 {
 pub(crate) async fn until_silent(connection: &Connection, period: Duration) {
     let mut silent_samples = 0;
     let mut last = FrameCounts::of(connection);
-    while SAMPLE_INTERVAL * silent_samples < period {
-        tokio::time::sleep(SAMPLE_INTERVAL).await;
+    while QUIET_SAMPLE_INTERVAL * silent_samples < period {
+        tokio::time::sleep(QUIET_SAMPLE_INTERVAL).await;
         let now = FrameCounts::of(connection);
         silent_samples = if now.is_silent_since(last) { silent_samples + 1 } else { 0 };
         last = now;
@@ -120,15 +124,23 @@ impl Totals {
 #[derive(Default)]
 struct Silence {
     last: Totals,
-    samples: u32,
-    /// Those of them since this side first sent a frame that needs an acknowledgement.
+    /// The sum of their intervals.
+    duration: Duration,
+    /// The samples since this side first sent a frame that needs an acknowledgement.
     unanswered_samples: u32,
+    is_busy: bool,
 }
 
 impl Silence {
+    /// The time until the next sample.
+    fn interval(&self) -> Duration {
+        if self.is_busy || self.unanswered_samples > 0 { SAMPLE_INTERVAL } else { QUIET_SAMPLE_INTERVAL }
+    }
+
     fn record(&mut self, now: Totals) {
+        let is_busy = now.sent.saturating_sub(self.last.sent) > MAX_QUIET_FRAMES;
         if now.received == self.last.received {
-            self.samples += 1;
+            self.duration += self.interval();
             if self.unanswered_samples > 0 || now.sent != self.last.sent {
                 self.unanswered_samples += 1;
             }
@@ -136,10 +148,11 @@ impl Silence {
             *self = Self::default();
         }
         self.last = now;
+        self.is_busy = is_busy;
     }
 
     fn is_too_long(&self) -> bool {
-        self.unanswered_samples >= MAX_UNANSWERED_SAMPLES || self.samples >= MAX_SILENT_SAMPLES
+        self.unanswered_samples >= MAX_UNANSWERED_SAMPLES || self.duration >= MAX_SILENCE
     }
 }
 
@@ -148,7 +161,7 @@ impl Silence {
 pub(crate) async fn until_unanswered(sample: impl Fn() -> Vec<FrameCounts>) {
     let mut silence = Silence { last: Totals::of(&sample()), ..Silence::default() };
     while !silence.is_too_long() {
-        tokio::time::sleep(SAMPLE_INTERVAL).await;
+        tokio::time::sleep(silence.interval()).await;
         silence.record(Totals::of(&sample()));
     }
 }
@@ -187,18 +200,33 @@ mod tests {
 
     #[test]
     fn the_failure_of_a_peer_is_noticed_sooner_while_data_is_sent() {
-        for (case, sent, received, expected) in [
-            ("busy", [1, 2, 3, 4, 5, 6, 7, 8], [0; 8], Some(3)),
-            ("idle until a ping", [0, 0, 0, 0, 1, 1, 1, 1], [0; 8], Some(7)),
+        // The counters at the end of each second.
+        for (case, sent, received, expected_seconds) in [
+            ("busy", [9, 18, 27, 36, 45, 54, 63, 72], [1; 8], Some(5)),
+            ("sends after a quiet time", [1, 2, 3, 4, 5, 6, 7, 8], [0; 8], Some(4)),
+            ("idle until a ping", [0, 0, 0, 0, 1, 1, 1, 1], [0; 8], Some(8)),
             ("without a path", [0; 8], [0; 8], Some(8)),
             ("answers late", [0, 0, 0, 0, 1, 1, 1, 1], [0, 0, 0, 0, 0, 0, 1, 1], None),
         ] {
             let mut silence = Silence::default();
-            let failed_sample = sent.into_iter().zip(received).position(|(sent, received)| {
-                silence.record(Totals { sent, received });
-                silence.is_too_long()
-            });
-            assert_eq!(failed_sample.map(|index| index + 1), expected, "{case}");
+            let mut seconds = 0;
+            while !silence.is_too_long() {
+                seconds += usize::try_from(silence.interval().as_secs()).unwrap();
+                if seconds > sent.len() {
+                    break;
+                }
+                silence.record(Totals { sent: sent[seconds - 1], received: received[seconds - 1] });
+            }
+            assert_eq!(silence.is_too_long().then_some(seconds), expected_seconds, "{case}");
+        }
+    }
+
+    #[test]
+    fn pings_alone_are_sampled_at_the_longer_interval() {
+        let mut silence = Silence::default();
+        for pings in [0, 1, 1, 2] {
+            silence.record(Totals { sent: pings, received: pings });
+            assert_eq!(silence.interval(), QUIET_SAMPLE_INTERVAL);
         }
     }
 

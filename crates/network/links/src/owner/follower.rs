@@ -37,7 +37,7 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(4);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// While the owner is busy, the other replicas are asked after this time. They may be just as busy.
 const MAX_DELAY_WITH_BUSY_OWNER: Duration = Duration::from_secs(30);
-const BUSY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const BUSY_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const RETRY_BACKOFF: BackoffOptions =
     BackoffOptions { initial: Duration::from_secs(1), max: Duration::from_secs(15), factor: 1.3, jitter: 0.5 };
 /// Delays the first request to another replica. It grows each time that the owner fails and turns out to be the same.
