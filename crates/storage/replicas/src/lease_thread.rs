@@ -1,10 +1,12 @@
 //! Gives the coordinator a thread, a runtime and a client of the store, so that it never waits behind a tenant's work.
 
+use bytes::Bytes;
 use runtime::BoxError;
-use std::sync::Arc;
-use store::Store;
+use std::sync::{Arc, Weak};
+use store::{Entry, Store};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
+use tokio::task::JoinSet;
 
 pub(crate) struct LeaseThread {
     runtime: Handle,
@@ -44,6 +46,10 @@ impl LeaseThread {
         started.await?
     }
 
+    pub(crate) fn reader(&self) -> LeaseReader {
+        LeaseReader { runtime: self.runtime.clone(), store: Arc::downgrade(&self.store) }
+    }
+
     /// Runs `work` on the thread, which exits when the work has ended or is aborted.
     pub(crate) fn run(self, work: impl Future<Output = ()> + Send + 'static) -> tokio::task::JoinHandle<()> {
         let stop = self.stop;
@@ -51,5 +57,22 @@ impl LeaseThread {
             work.await;
             drop(stop);
         })
+    }
+}
+
+/// Reads through the client of a [`LeaseThread`], from any runtime.
+pub(crate) struct LeaseReader {
+    runtime: Handle,
+    store: Weak<dyn Store>,
+}
+
+impl LeaseReader {
+    /// Returns `None` if the thread has exited.
+    pub(crate) async fn get(&self, key: Bytes) -> Option<Result<Option<Entry>, store::Error>> {
+        let store = self.store.upgrade()?;
+        // On the caller's runtime, the read could keep a connection from the heartbeats for as long as that is busy.
+        let mut read = JoinSet::new();
+        read.spawn_on(async move { store.get(&key, None).await }, &self.runtime);
+        read.join_next().await?.ok()
     }
 }

@@ -3,7 +3,7 @@
 use crate::arrivals::Arrivals;
 use crate::coordinator::Coordinator;
 use crate::fence::FencedStore;
-use crate::lease_thread::LeaseThread;
+use crate::lease_thread::{LeaseReader, LeaseThread};
 use crate::state::State;
 use crate::watchdog::{Probe, Watchdog};
 use crate::{Error, Options, Phase, Route, Shard, Table, keys};
@@ -24,6 +24,7 @@ struct Inner {
     process: String,
     state: watch::Sender<State>,
     store: Arc<dyn Store>,
+    lease_reader: Option<LeaseReader>,
     wake: Arc<Notify>,
     /// The start of the last read that has confirmed the lease.
     last_confirmation: Mutex<Option<Instant>>,
@@ -92,6 +93,7 @@ impl Replica {
         let arrivals = Arc::new(Arrivals::default());
         let probe = Arc::new(Probe::default());
         let lease_store = thread.as_ref().map_or(&store, |thread| &thread.store).clone();
+        let lease_reader = thread.as_ref().map(LeaseThread::reader);
         let watchdog = Watchdog::new(probe.clone());
         let coordinator =
             Coordinator::new(lease_store, options.clone(), process.clone(), state.clone(), arrivals.clone(), watchdog);
@@ -112,6 +114,7 @@ impl Replica {
             process,
             state,
             store: Arc::new(fenced),
+            lease_reader,
             wake,
             last_confirmation: Mutex::default(),
             coordinator,
@@ -189,9 +192,20 @@ impl Replica {
         if !self.has_lease() {
             return Err(Error::Deposed);
         }
-        let entry = self.0.store.get(&keys::fence(&self.options().name), None).await?;
+        let entry = self.get_fence_entry().await?;
         let process: Option<String> = entry.as_ref().map(keys::decode).transpose()?;
         if process.as_ref() == Some(&self.0.process) { Ok(()) } else { Err(Error::Deposed) }
+    }
+
+    /// Prefers the lease's client, whose connections no tenant uses.
+    async fn get_fence_entry(&self) -> Result<Option<store::Entry>, store::Error> {
+        let key = keys::fence(&self.options().name);
+        if let Some(reader) = &self.0.lease_reader
+            && let Some(result) = reader.get(key.clone()).await
+        {
+            return result;
+        }
+        self.0.store.get(&key, None).await
     }
 
     /// The table at the last heartbeat.

@@ -57,7 +57,8 @@ pub async fn open(url: &str, options: Options) -> Result<Arc<dyn Store>, Error> 
 pub async fn open_without_feed(url: &str) -> Result<Arc<dyn Store>, Error> {
     let options = Options { create: false, ..Options::default() };
     let mut url = parse_url(url)?;
-    url.pool_size = Some(1);
+    // A read must not wait behind a commit, which waits for the commits of other clients.
+    url.pool_size = Some(2);
     url.has_feed = false;
     let backend = connect_to(&url, &options).await?;
     Ok(Arc::new(remote::Remote::start_without_feed(backend, options).await?))

@@ -132,6 +132,16 @@ async fn a_lease_is_renewed_while_the_main_runtime_and_its_connection_are_blocke
 }
 
 #[tokio::test]
+async fn a_lease_is_confirmed_while_the_tenants_connections_are_blocked() {
+    let store = Arc::new(store::Memory::default());
+    let link = Arc::new(Link { store: store.clone(), is_up: watch::Sender::new(false) });
+    let lease_store: Arc<dyn Store> = store;
+    let connect = move || std::future::ready(Ok(lease_store));
+    let replica = Replica::join_isolated(link, Options::new("a", "a"), connect).await.unwrap();
+    replica.confirm_lease().await.unwrap();
+}
+
+#[tokio::test]
 async fn a_replica_joins_without_the_connections_for_its_lease() {
     let refused = || std::future::ready(Err(Error::Unavailable("too many connections".to_owned())));
     let replica = Replica::join_isolated(Arc::new(store::Memory::default()), Options::new("a", "a"), refused).await;
