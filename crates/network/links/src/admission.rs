@@ -101,7 +101,9 @@ impl Admission {
 
     /// Like [`Stream::raise_receive_window`], within the budget of the peer's account.
     pub fn raise_receive_window(&self, stream: &Stream) {
-        self.0.accounts.lock().raise_receive_window(&stream.connection().quic);
+        if stream.is_native() {
+            self.0.accounts.lock().raise_receive_window(&stream.connection().quic);
+        }
     }
 
     /// Whether the handshake of a connection from `source` may begin. `handshakes` are those that have not ended.

@@ -32,7 +32,7 @@ use crate::guard::Guard;
 use crate::liveness::{self, FrameCounts, PingRate};
 use crate::socket::Socket;
 use crate::stream::{FULL_RECEIVE_WINDOW, Kind, Notice, SharedConnection};
-use crate::{Endpoint, EndpointId, Error, Stream, Ticket, dumbpipe, probe};
+use crate::{Endpoint, EndpointId, Error, PipeShare, Stream, Ticket, dumbpipe, probe};
 
 /// The time limit for opening a stream, including the dial.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(20);
@@ -159,6 +159,26 @@ impl Client {
     /// Fails if the ticket has no usable address, or the peer is unreachable or does not serve the protocol.
     pub async fn open(&self, alpn: &'static [u8]) -> Result<Stream, Error> {
         let open = async { open_stream(self.connection(alpn).await?, Kind::Native).await };
+        timeout(OPEN_TIMEOUT, open).await.map_err(|_| Error::Timeout)?
+    }
+
+    /// Like [`open`](Self::open), but on the connection of the pipe protocol, which saves a connection. The caller keeps
+    /// its data in flight within the share. Returns `None` if the peer accepts no such streams.
+    ///
+    /// # Errors
+    /// Fails if the peer is unreachable or does not serve pipes. If it does not serve `alpn`, it resets the stream.
+    #[doc(hidden)]
+    pub async fn open_on_pipe(&self, alpn: &'static [u8]) -> Result<Option<(Stream, PipeShare)>, Error> {
+        let open = async {
+            let connection = self.connection(dumbpipe::ALPN).await?;
+            if !connection.carries_named_streams() {
+                return Ok(None);
+            }
+            let share = PipeShare::new(Arc::clone(&connection.shared_bytes));
+            let mut stream = open_stream(connection, Kind::Named).await?;
+            stream.write_alpn(alpn).await.map_err(|error| Error::Connect(describe(error)))?;
+            Ok::<_, Error>(Some((stream, share)))
+        };
         timeout(OPEN_TIMEOUT, open).await.map_err(|_| Error::Timeout)?
     }
 
@@ -459,6 +479,7 @@ impl Pool {
         let mut options = ConnectOptions::new();
         let mut additional_alpns = Vec::new();
         if alpn == dumbpipe::ALPN {
+            additional_alpns.push(dumbpipe::NAMED_STREAMS_ALPN.to_vec());
             additional_alpns.push(dumbpipe::SHARED_ALPN.to_vec());
             additional_alpns.push(dumbpipe::MULTIPLEXED_ALPN.to_vec());
         }

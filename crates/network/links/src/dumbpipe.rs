@@ -31,6 +31,9 @@ pub(crate) const MULTIPLEXED_ALPN: &[u8] = b"socialweb/pipe/1";
 /// every few seconds, so this saves an idle node a third of its packets.
 pub(crate) const SHARED_ALPN: &[u8] = b"socialweb/pipe/2";
 
+/// Like [`SHARED_ALPN`], and also carries streams that name any other protocol, such as that of a node's quiet disks.
+pub(crate) const NAMED_STREAMS_ALPN: &[u8] = b"socialweb/pipe/3";
+
 /// The time that the client may keep its direction open after the server has closed the other one.
 const HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 

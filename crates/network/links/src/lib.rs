@@ -19,6 +19,7 @@ pub mod mesh;
 mod options;
 pub mod owner;
 mod packet_runtime;
+mod pipe_share;
 mod probe;
 #[cfg(feature = "relay")]
 pub mod relay;
@@ -33,6 +34,8 @@ pub use endpoint::Endpoint;
 pub use error::Error;
 pub use iroh::{EndpointId, RelayUrl, SecretKey};
 pub use options::{Limits, Options, Udp};
+#[doc(hidden)]
+pub use pipe_share::PipeShare;
 pub use server::{Handler, Usage};
 pub use stream::Stream;
 pub use ticket::Ticket;

@@ -120,11 +120,14 @@ impl Server {
         if alpn == dumbpipe::ALPN {
             protocols.insert(dumbpipe::MULTIPLEXED_ALPN, protocol.clone());
             protocols.insert(dumbpipe::SHARED_ALPN, protocol.clone());
+            protocols.insert(dumbpipe::NAMED_STREAMS_ALPN, protocol.clone());
         }
         protocols.insert(alpn, protocol);
         // TLS selects the first entry that the client offers, so the probe goes first, and older pipes last.
         let mut alpns: Vec<_> = protocols.keys().map(|alpn| alpn.to_vec()).collect();
-        alpns.sort_by_key(|alpn| (alpn == dumbpipe::ALPN, alpn == dumbpipe::MULTIPLEXED_ALPN));
+        alpns.sort_by_key(|alpn| {
+            (alpn == dumbpipe::ALPN, alpn == dumbpipe::MULTIPLEXED_ALPN, alpn == dumbpipe::SHARED_ALPN)
+        });
         alpns.insert(0, probe::ALPN.to_vec());
         if let Some(iroh) = self.socket.get() {
             iroh.set_alpns(alpns);
@@ -134,6 +137,13 @@ impl Server {
     /// Drops the handlers, which may hold clones of the endpoint and would otherwise keep it alive.
     pub(crate) fn clear(&self) {
         self.protocols.lock().clear();
+    }
+
+    fn stream_handler(&self, alpn: &[u8]) -> Option<Arc<dyn Handler>> {
+        match self.protocols.lock().get(alpn)? {
+            Protocol::Streams(handler) => Some(Arc::clone(handler)),
+            Protocol::Connections(_) => None,
+        }
     }
 
     /// Accepts connections until the endpoint closes.
@@ -196,7 +206,7 @@ impl Server {
         }
     }
 
-    async fn serve_connection(&self, connection: Connection, occupancy: Occupancy) {
+    async fn serve_connection(self: &Arc<Self>, connection: Connection, occupancy: Occupancy) {
         let limit = self.limits.connections_per_peer;
         let Some(_permit) =
             self.connections_by_peer.try_acquire(connection.remote_id(), |counts| counts.of_key < limit)
@@ -221,7 +231,7 @@ impl Server {
         }
     }
 
-    async fn serve_streams(&self, connection: Arc<SharedConnection>, handler: Arc<dyn Handler>) {
+    async fn serve_streams(self: &Arc<Self>, connection: Arc<SharedConnection>, handler: Arc<dyn Handler>) {
         loop {
             let (mut send, receive) = match timeout(IDLE_TIMEOUT, connection.quic.accept_bi()).await {
                 Ok(Ok(halves)) => halves,
@@ -236,16 +246,23 @@ impl Server {
             };
             let accept = Stream::accept(Arc::clone(&connection), send, receive);
             let handler = Arc::clone(&handler);
-            let http_protocol = self.protocols.lock().get(crate::http::ALPN).cloned();
+            let server = Arc::downgrade(self);
             let counted = self.streams.clone();
             // A handler is never cancelled. It sees an I/O error when the connection closes.
             runtime::spawn(async move {
-                if let Ok(Some((mut stream, kind))) = timeout(STREAM_HANDSHAKE_TIMEOUT, accept).await {
-                    match (kind, http_protocol) {
-                        (Kind::Native, _) => handler.handle(stream).await,
-                        (Kind::Http, Some(Protocol::Streams(http_handler))) => http_handler.handle(stream).await,
-                        (Kind::Http, _) => stream.reset(),
-                    }
+                let dispatch = async move {
+                    let (mut stream, kind) = accept.await?;
+                    let alpn = match kind {
+                        Kind::Native => return Some((stream, Some(handler))),
+                        Kind::Http => crate::http::ALPN.to_vec(),
+                        Kind::Named => stream.read_alpn().await.ok()?,
+                    };
+                    Some((stream, server.upgrade()?.stream_handler(&alpn)))
+                };
+                match timeout(STREAM_HANDSHAKE_TIMEOUT, dispatch).await {
+                    Ok(Some((stream, Some(handler)))) => handler.handle(stream).await,
+                    Ok(Some((mut stream, None))) => stream.reset(),
+                    Ok(None) | Err(_) => {}
                 }
                 drop(permit);
                 drop(counted);

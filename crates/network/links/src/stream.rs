@@ -18,6 +18,8 @@ use tokio::time::Instant;
 const HANDSHAKE: [u8; 5] = *b"hello";
 /// Replaces [`HANDSHAKE`] in a stream of [`Kind::Http`].
 const HTTP_HANDSHAKE: [u8; HANDSHAKE.len()] = *b"http1";
+/// Replaces [`HANDSHAKE`] in a stream of [`Kind::Named`].
+const NAMED_HANDSHAKE: [u8; HANDSHAKE.len()] = *b"alpn1";
 
 /// The unread bytes that an incoming connection may buffer before its peer is authenticated.
 pub(crate) const INITIAL_RECEIVE_WINDOW: VarInt = VarInt::from_u32(512 << 10);
@@ -31,6 +33,9 @@ pub(crate) enum Kind {
     Native,
     /// HTTP, on a connection of [`SHARED_ALPN`](crate::dumbpipe::SHARED_ALPN).
     Http,
+    /// The one whose ALPN follows the handshake, on a connection of
+    /// [`NAMED_STREAMS_ALPN`](crate::dumbpipe::NAMED_STREAMS_ALPN).
+    Named,
 }
 
 /// A server's request to migrate the streams of a connection.
@@ -64,17 +69,29 @@ pub(crate) struct SharedConnection {
     pub(crate) quic: Connection,
     /// Set only on an outgoing connection.
     pub(crate) notice: watch::Sender<Option<Notice>>,
+    /// The sum of the [shares](crate::PipeShare) of its streams.
+    pub(crate) shared_bytes: Arc<Mutex<usize>>,
     last_used: Mutex<Instant>,
 }
 
 impl SharedConnection {
     pub(crate) fn new(quic: Connection) -> Arc<Self> {
-        Arc::new(Self { quic, notice: watch::Sender::default(), last_used: Mutex::new(Instant::now()) })
+        Arc::new(Self {
+            quic,
+            notice: watch::Sender::default(),
+            shared_bytes: Arc::default(),
+            last_used: Mutex::new(Instant::now()),
+        })
     }
 
     /// Whether the connection accepts streams of [`Kind::Http`].
     pub(crate) fn carries_http(&self) -> bool {
-        self.quic.alpn() == crate::dumbpipe::SHARED_ALPN
+        self.quic.alpn() == crate::dumbpipe::SHARED_ALPN || self.carries_named_streams()
+    }
+
+    /// Whether the connection accepts streams of [`Kind::Named`].
+    pub(crate) fn carries_named_streams(&self) -> bool {
+        self.quic.alpn() == crate::dumbpipe::NAMED_STREAMS_ALPN
     }
 
     /// Whether the caller holds the only reference, and no stream has been open for `duration`.
@@ -107,6 +124,7 @@ pub struct Stream {
     send: SendStream,
     receive: RecvStream,
     connection: Arc<SharedConnection>,
+    kind: Kind,
 }
 
 impl Stream {
@@ -114,10 +132,26 @@ impl Stream {
         let handshake = match kind {
             Kind::Native => HANDSHAKE,
             Kind::Http => HTTP_HANDSHAKE,
+            Kind::Named => NAMED_HANDSHAKE,
         };
         let (mut send, receive) = connection.quic.open_bi().await?;
         send.write_all(&handshake).await?;
-        Ok(Self { send, receive, connection })
+        Ok(Self { send, receive, connection, kind })
+    }
+
+    /// Names the protocol of a new stream of [`Kind::Named`].
+    pub(crate) async fn write_alpn(&mut self, alpn: &[u8]) -> io::Result<()> {
+        let length = u8::try_from(alpn.len()).map_err(io::Error::other)?;
+        self.write_u8(length).await?;
+        self.write_all(alpn).await
+    }
+
+    /// Reads what [`Self::write_alpn`] has sent.
+    pub(crate) async fn read_alpn(&mut self) -> io::Result<Vec<u8>> {
+        let length = self.read_u8().await?;
+        let mut alpn = vec![0; usize::from(length)];
+        self.read_exact(&mut alpn).await?;
+        Ok(alpn)
     }
 
     /// Returns `None` if the peer does not begin with a handshake.
@@ -131,9 +165,10 @@ impl Stream {
         let kind = match handshake {
             HANDSHAKE => Kind::Native,
             HTTP_HANDSHAKE if connection.carries_http() => Kind::Http,
+            NAMED_HANDSHAKE if connection.carries_named_streams() => Kind::Named,
             _ => return None,
         };
-        Some((Self { send, receive, connection }, kind))
+        Some((Self { send, receive, connection, kind }, kind))
     }
 
     /// The peer's public key, verified by the TLS handshake.
@@ -143,6 +178,11 @@ impl Stream {
 
     pub(crate) fn connection(&self) -> &SharedConnection {
         &self.connection
+    }
+
+    /// Whether the stream belongs to the protocol of its connection. No other stream may carry bulk data.
+    pub(crate) fn is_native(&self) -> bool {
+        self.kind == Kind::Native
     }
 
     /// The number of the stream within its connection. It is the same on both sides.
@@ -165,7 +205,9 @@ impl Stream {
     /// Lets the peer keep more data in flight. A handler that receives bulk data calls this after it has authenticated
     /// the peer.
     pub fn raise_receive_window(&self) {
-        self.connection.quic.set_receive_window(FULL_RECEIVE_WINDOW);
+        if self.is_native() {
+            self.connection.quic.set_receive_window(FULL_RECEIVE_WINDOW);
+        }
     }
 }
 

@@ -2,14 +2,16 @@
 
 mod block_cache;
 mod image;
+mod placement;
 mod profile;
 mod queue;
 
 pub use block_cache::BlockCache;
 
-use crate::protocol::{Command, ExportInfo, Request, STATUS_READ_ONLY, STATUS_READ_WRITE, STATUS_UNKNOWN_EXPORT};
+use crate::protocol::{ALPN, Command, ExportInfo, Request, STATUS_READ_ONLY, STATUS_READ_WRITE, STATUS_UNKNOWN_EXPORT};
 use bytes::{Buf, Bytes, BytesMut};
 use image::ImageReader;
+use placement::Placement;
 use queue::{CacheMode, Queue};
 use runtime::{Backoff, BackoffOptions};
 use std::collections::VecDeque;
@@ -104,6 +106,50 @@ where
     Forwarder::new(kernel, ImageReader::new(size_bytes, cache)).run(token, connect).await
 }
 
+/// How [`forward_over_link`] treats a disk.
+#[doc(hidden)]
+pub enum Mode {
+    /// As in [`forward`].
+    WriteThrough,
+    /// As in [`forward_with_write_cache`].
+    WriteBack,
+    /// As in [`forward_image`].
+    Image {
+        /// The size of the image.
+        size_bytes: u64,
+        /// Keeps its blocks.
+        cache: BlockCache,
+    },
+}
+
+/// Forwards requests from `kernel` to the export `token` of `server`, which must also serve pipes. While the disk is
+/// quiet, it uses the connection of the pipes.
+///
+/// # Errors
+/// As for the function that `mode` names.
+#[doc(hidden)]
+pub async fn forward_over_link(
+    kernel: impl AsyncRead + AsyncWrite + Unpin,
+    token: &str,
+    mode: Mode,
+    server: &links::Client,
+) -> io::Result<()> {
+    let connect = || open_stream(server.clone());
+    let cache_mode = match mode {
+        Mode::WriteThrough => CacheMode::WriteThrough,
+        Mode::WriteBack => CacheMode::WriteBack,
+        Mode::Image { size_bytes, cache } => {
+            let forwarder = Forwarder::new(kernel, ImageReader::new(size_bytes, cache));
+            return forwarder.with_pipe_of(server).run(token, connect).await;
+        }
+    };
+    Forwarder::new(kernel, Queue::new(cache_mode)).with_pipe_of(server).run(token, connect).await
+}
+
+async fn open_stream(server: links::Client) -> io::Result<links::Stream> {
+    Ok(server.open(ALPN).await?)
+}
+
 /// Turns the kernel's requests and the server's replies into [`Output`].
 trait Pipeline {
     fn output(&mut self) -> &mut Output;
@@ -113,6 +159,8 @@ trait Pipeline {
     fn take_replies(&mut self, buffer: &mut BytesMut) -> io::Result<()>;
     /// Replaces the data for the server with the requests that a new stream must start with.
     fn resend_all(&mut self);
+    /// The requests without a reply from the server, including those that have not been sent.
+    fn in_flight(&self) -> impl Iterator<Item = &Request>;
     /// Whether a completed write is not known to be durable.
     fn has_cached_writes(&self) -> bool;
     /// Whether [`Self::flush`] must be called within [`FLUSH_INTERVAL`].
@@ -134,6 +182,8 @@ enum Failure {
     /// The server has not begun a session.
     Unavailable(io::Error),
     Fatal(io::Error),
+    /// The next session uses the other connection.
+    Moved,
 }
 
 /// The state that survives a reconnect.
@@ -142,11 +192,16 @@ struct Forwarder<K, P> {
     /// An incomplete request.
     from_kernel: BytesMut,
     pipeline: P,
+    placement: Placement,
 }
 
 impl<K: AsyncRead + AsyncWrite + Unpin, P: Pipeline> Forwarder<K, P> {
     fn new(kernel: K, pipeline: P) -> Self {
-        Self { kernel, from_kernel: BytesMut::new(), pipeline }
+        Self { kernel, from_kernel: BytesMut::new(), pipeline, placement: Placement::new(None) }
+    }
+
+    fn with_pipe_of(self, server: &links::Client) -> Self {
+        Self { placement: Placement::new(Some(server.clone())), ..self }
     }
 
     async fn run<S, F>(mut self, token: &str, mut connect: impl FnMut() -> F) -> io::Result<()>
@@ -156,32 +211,45 @@ impl<K: AsyncRead + AsyncWrite + Unpin, P: Pipeline> Forwarder<K, P> {
     {
         let mut backoff = Backoff::new(UNAVAILABLE_BACKOFF);
         loop {
-            let session = async {
-                let mut stream = connect().await.map_err(Failure::Retryable)?;
-                match handshake(&mut stream, token).await.map_err(Failure::Unavailable)? {
-                    Some(_) => {
-                        let started_at = Instant::now();
-                        let result = self.run_session(stream).await;
-                        if started_at.elapsed() >= HEALTHY_PERIOD {
-                            backoff.reset();
-                        }
-                        result
-                    }
-                    None => Err(Failure::Fatal(io::Error::other("the control plane has detached the disk"))),
-                }
+            let result = match self.placement.open_on_pipe().await {
+                Ok(Some(stream)) => self.use_stream(stream, token, &mut backoff).await,
+                Ok(None) => match connect().await {
+                    Ok(stream) => self.use_stream(stream, token, &mut backoff).await,
+                    Err(error) => Err(Failure::Retryable(error)),
+                },
+                Err(error) => Err(Failure::Retryable(error)),
             };
-            let (error, delay) = match session.await {
+            self.placement.end_session();
+            let (error, delay) = match result {
                 Ok(()) if self.pipeline.has_cached_writes() => {
                     return Err(io::Error::other("the disk was disconnected with unflushed writes"));
                 }
                 Ok(()) => return Ok(()),
                 Err(Failure::Fatal(error)) => return Err(error),
+                Err(Failure::Moved) => continue,
                 Err(Failure::Retryable(error)) => (error, RECONNECT_INTERVAL),
                 Err(Failure::Unavailable(error)) => (error, backoff.next_delay()),
             };
             tracing::debug!(%error, "reconnecting to the disk server");
             tokio::time::sleep(delay).await;
         }
+    }
+
+    async fn use_stream(
+        &mut self,
+        mut stream: impl AsyncRead + AsyncWrite + Unpin,
+        token: &str,
+        backoff: &mut Backoff,
+    ) -> Result<(), Failure> {
+        if handshake(&mut stream, token).await.map_err(Failure::Unavailable)?.is_none() {
+            return Err(Failure::Fatal(io::Error::other("the control plane has detached the disk")));
+        }
+        let started_at = Instant::now();
+        let result = self.run_session(stream).await;
+        if started_at.elapsed() >= HEALTHY_PERIOD {
+            backoff.reset();
+        }
+        result
     }
 
     /// Resends the queued requests, and then forwards in both directions until the kernel disconnects.
@@ -192,6 +260,9 @@ impl<K: AsyncRead + AsyncWrite + Unpin, P: Pipeline> Forwarder<K, P> {
         let mut flush_timer = std::pin::pin!(tokio::time::sleep(FLUSH_INTERVAL));
         pipeline.resend_all();
         loop {
+            if !self.placement.admit(&*pipeline) {
+                return Err(Failure::Moved);
+            }
             self.from_kernel.reserve(READ_BUFFER_BYTES);
             from_server.reserve(READ_BUFFER_BYTES);
             let next_unsent = pipeline.output().to_server.front().cloned().unwrap_or_default();
@@ -218,9 +289,11 @@ impl<K: AsyncRead + AsyncWrite + Unpin, P: Pipeline> Forwarder<K, P> {
                     if read.map_err(Failure::Retryable)? == 0 {
                         return Err(Failure::Retryable(io::ErrorKind::UnexpectedEof.into()));
                     }
+                    self.placement.record_reply();
                     pipeline.take_replies(&mut from_server).map_err(Failure::Fatal)?;
                 }
                 () = &mut flush_timer, if needed_flush => pipeline.flush(),
+                () = self.placement.until_move() => return Err(Failure::Moved),
             }
             if pipeline.needs_flush() && !needed_flush {
                 flush_timer.as_mut().reset(Instant::now() + FLUSH_INTERVAL);

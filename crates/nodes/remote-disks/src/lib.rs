@@ -7,6 +7,7 @@
 //!   outage therefore delays I/O but loses none, even if the server's host loses power.
 //! - A flush completes only after the server's fsync.
 //! - The client caches the blocks of images, and reads ahead those that the last start of an image read.
+//! - A quiet disk uses the connection that carries the node's API requests, so an idle node needs only one.
 //! - Detaching a file fences the node: the server rejects all further requests, including those in transit.
 //! - Replicas of the server can share the disks. A replica that has lost a cluster can no longer change its files.
 

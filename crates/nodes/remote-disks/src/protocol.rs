@@ -143,7 +143,6 @@ impl Request {
     }
 
     /// The size of the request and of the data in its reply.
-    #[cfg(feature = "server")]
     pub(crate) fn transfer_bytes(&self) -> usize {
         self.encoded.len() + self.reply_payload_length()
     }

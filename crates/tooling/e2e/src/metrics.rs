@@ -5,6 +5,8 @@ use anyhow::Result;
 
 /// The series of the link connections at a replica's own endpoint.
 pub const OWN_CONNECTIONS: &str = r#"socialweb_link_connections{endpoint="replica"}"#;
+/// The series of the streams on those connections.
+pub const OWN_STREAMS: &str = r#"socialweb_link_streams{endpoint="replica"}"#;
 /// The series of the link connections at the server's ticket.
 pub const TICKET_CONNECTIONS: &str = r#"socialweb_link_connections{endpoint="server"}"#;
 

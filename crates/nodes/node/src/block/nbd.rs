@@ -54,16 +54,16 @@ pub(super) fn open(token: &str, content: Content) -> io::Result<PathBuf> {
     agent_end.set_nonblocking(true)?;
     let task_token = token.to_owned();
     let forwarder = runtime.spawn(async move {
-        let connect = || async { Ok(server.open(ALPN).await?) };
         let forward = async {
             let kernel = tokio::net::UnixStream::from_std(agent_end)?;
-            if content == Content::Image {
-                client::forward_image(kernel, &task_token, info.size_bytes, IMAGE_CACHE.clone(), connect).await
+            let mode = if content == Content::Image {
+                client::Mode::Image { size_bytes: info.size_bytes, cache: IMAGE_CACHE.clone() }
             } else if info.read_only {
-                client::forward(kernel, &task_token, connect).await
+                client::Mode::WriteThrough
             } else {
-                client::forward_with_write_cache(kernel, &task_token, connect).await
-            }
+                client::Mode::WriteBack
+            };
+            client::forward_over_link(kernel, &task_token, mode, server).await
         };
         if let Err(error) = forward.await {
             tracing::warn!(%error, "a network disk has failed");

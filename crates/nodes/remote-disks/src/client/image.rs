@@ -189,6 +189,10 @@ impl Pipeline for ImageReader {
         self.output.to_server = self.in_flight.iter().map(|request| request.encoded.clone()).collect();
     }
 
+    fn in_flight(&self) -> impl Iterator<Item = &Request> {
+        self.in_flight.iter()
+    }
+
     fn has_cached_writes(&self) -> bool {
         false
     }

@@ -105,6 +105,10 @@ impl Pipeline for Queue {
         &mut self.output
     }
 
+    fn in_flight(&self) -> impl Iterator<Item = &Request> {
+        self.in_flight.iter().map(|entry| &entry.request)
+    }
+
     fn has_cached_writes(&self) -> bool {
         self.cached_bytes > 0
     }

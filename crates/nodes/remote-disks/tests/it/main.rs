@@ -2,6 +2,7 @@
 //! kernel would send. The end-to-end tests of rented nodes use a real kernel.
 
 mod images;
+mod placement;
 mod replicas;
 mod write_cache;
 

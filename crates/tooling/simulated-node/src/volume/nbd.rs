@@ -2,7 +2,7 @@
 //! [`remote_disks::client`], which caches the writes and reconnects.
 
 use bytes::BufMut;
-use remote_disks::{ALPN, client};
+use remote_disks::client;
 use std::io;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::task::JoinHandle;
@@ -23,8 +23,9 @@ impl NetworkDisk {
     pub(super) fn connect(gateway: links::Client, export: String) -> Self {
         let (stream, forwarder_end) = tokio::io::duplex(remote_disks::MAX_PAYLOAD_BYTES);
         let forwarder = runtime::spawn(async move {
-            let connect = || async { Ok(gateway.open(ALPN).await?) };
-            if let Err(error) = client::forward_with_write_cache(forwarder_end, &export, connect).await {
+            if let Err(error) =
+                client::forward_over_link(forwarder_end, &export, client::Mode::WriteBack, &gateway).await
+            {
                 tracing::info!(%error, "a network disk of a simulated node has failed");
             }
         });

@@ -6,7 +6,7 @@ use crate::metrics;
 use anyhow::{Context, Result, bail, ensure};
 use e2e::cloud::TestCloud;
 use e2e::ingress::{LISTEN_FLAG, Site, free_port};
-use e2e::metrics::{OWN_CONNECTIONS, TICKET_CONNECTIONS};
+use e2e::metrics::{OWN_CONNECTIONS, OWN_STREAMS, TICKET_CONNECTIONS};
 use e2e::service::Load;
 use e2e::stores::Postgres;
 use e2e::{Mode, WAIT_TIMEOUT};
@@ -53,9 +53,9 @@ impl Scenario {
         Ok(Self { fleet, leader, follower, tenant, site, cloud, services, _postgres: postgres })
     }
 
-    /// A node has one connection for the API, and one for its disks.
+    /// A node has streams for the API, its tunnel, its request for the owner, and its volume.
     fn wait_for_node_on(&self, replica: usize) -> Result<()> {
-        metrics::wait_for(&self.fleet.replicas[replica].env.root_kubectl(), OWN_CONNECTIONS, |count| count >= 2.0)
+        metrics::wait_for(&self.fleet.replicas[replica].env.root_kubectl(), OWN_STREAMS, |count| count >= 4.0)
     }
 
     fn wait_for_no_connections(&self, replica: usize, series: &str) -> Result<()> {

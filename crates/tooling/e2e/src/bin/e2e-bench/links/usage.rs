@@ -4,15 +4,15 @@ use super::cluster::Cluster;
 use super::deployment::{Deployment, REPLICAS};
 use crate::data::cpu::Snapshot;
 use anyhow::{Context, Result, ensure};
-use e2e::metrics::{OWN_CONNECTIONS, TICKET_CONNECTIONS, scrape, value_of};
+use e2e::metrics::{OWN_CONNECTIONS, OWN_STREAMS, TICKET_CONNECTIONS, scrape, value_of};
 use e2e::{TestEnv, WAIT_TIMEOUT, until};
 use replicas::Shard;
 use serde_json::Value;
 use std::fmt;
 use std::time::{Duration, Instant};
 
-/// A node has one connection for the API, and one for its disks.
-const CONNECTIONS_PER_NODE: f64 = 2.0;
+/// The disks of an idle node use its connection for the API.
+const CONNECTIONS_PER_NODE: f64 = 1.0;
 const CONNECTION_TOLERANCE: f64 = 0.1;
 /// Each scrape starts kubectl.
 const SCRAPE_INTERVAL: Duration = Duration::from_secs(2);
@@ -30,7 +30,7 @@ impl ReplicaUsage {
         let metrics = scrape(&replica.root_kubectl())?;
         Ok(Self {
             connections: require(&metrics, OWN_CONNECTIONS)?,
-            streams: require(&metrics, r#"socialweb_link_streams{endpoint="replica"}"#)?,
+            streams: require(&metrics, OWN_STREAMS)?,
             resident_mib: require(&metrics, "process_resident_memory_bytes")? / f64::from(1 << 20),
             open_files: require(&metrics, "process_open_fds")?,
             max_open_files: require(&metrics, "process_max_fds")?,
@@ -128,7 +128,7 @@ pub(super) fn report_steady_state(
     for cluster in clusters {
         nodes[cluster.owner] += cluster.nodes as f64;
     }
-    // A new node has a third connection for less than a minute.
+    // A new node has further connections for about a minute.
     until("the end of the nodes' first connections", WAIT_TIMEOUT, || {
         std::thread::sleep(SCRAPE_INTERVAL);
         let connections: f64 = ReplicaUsage::read_all(deployment)?.iter().map(|usage| usage.connections).sum();
