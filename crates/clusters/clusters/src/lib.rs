@@ -47,4 +47,6 @@ pub use machine_index::MachineIndex;
 pub use options::Options;
 pub use service::Clusters;
 pub use sleep::{ClaimedNode, DiscardedNode, NodeSuspender, SavedNodes, SleepHook, Traffic, TrafficGuard, WorkLog};
+#[doc(hidden)]
+pub use sleep::{Keepers, ValueKeeper};
 pub use takedowns::spawn_takedown_controller;

@@ -14,12 +14,11 @@ use crate::hibernation::{Hibernator, logical_cluster_of};
 use crate::lifecycle::{ClusterSaver, LifecycleReconciler};
 use crate::options::Options;
 use crate::scaler::Scaler;
-use crate::sleep::{NodeSuspender, SleepReconciler, WorkLog};
+use crate::sleep::{Keepers, NodeSuspender, SleepReconciler, WorkLog};
 use crate::workspaces::{Terminating, WorkspaceReconciler};
 use api::market::retry_request;
 use api::{Cluster, NodeClaim, Workspace};
 use compute_api::NodeProvider;
-use compute_api::image_keeper::ImageKeeper;
 use controller_runtime::{
     ApiResource, Change, Client, Controller, ControllerOptions, EventOptions, EventRecorder, Informers,
     LogicalClusters, ObjectKey, QueueOptions,
@@ -77,18 +76,18 @@ impl Clusters {
         defaults: watch::Receiver<Defaults>,
         tasks: &mut TaskSet,
     ) {
-        self.spawn_with_saver(suspender, work_log, None, None, defaults, tasks);
+        self.spawn_with_saver(suspender, work_log, None, Keepers::default(), defaults, tasks);
     }
 
-    /// Like [`Self::spawn_with_work_log`]. With a `saver`, a deletion first lets a backup save the cluster. With an
-    /// `image_keeper`, a wake starts the images that ran before the sleep.
+    /// Like [`Self::spawn_with_work_log`]. With a `saver`, a deletion first lets a backup save the cluster. With
+    /// `keepers`, a wake starts the images and values that ran before the sleep.
     #[doc(hidden)]
     pub fn spawn_with_saver(
         self,
         suspender: Option<Arc<dyn NodeSuspender>>,
         work_log: Option<Arc<dyn WorkLog>>,
         saver: Option<Arc<dyn ClusterSaver>>,
-        image_keeper: Option<Arc<dyn ImageKeeper>>,
+        keepers: Keepers,
         defaults: watch::Receiver<Defaults>,
         tasks: &mut TaskSet,
     ) {
@@ -196,7 +195,7 @@ impl Clusters {
             suspender,
             work_log,
         )
-        .with_image_keeper(image_keeper)
+        .with_keepers(keepers)
         .spawn(controller_options, tasks);
         Hibernator::new(self.client.clone(), &self.informers, cluster_index.clone(), options.hibernate_after).spawn(
             &self.informers,

@@ -27,11 +27,13 @@ mod suspension;
 #[cfg(test)]
 mod tests;
 mod traffic;
+mod value_keeper;
 mod webhooks;
 mod work_log;
 
 pub use suspender::{ClaimedNode, DiscardedNode, NodeSuspender, SavedNodes};
 pub use traffic::{SleepHook, Traffic, TrafficGuard};
+pub use value_keeper::{Keepers, ValueKeeper};
 pub use work_log::WorkLog;
 
 use crate::cluster_index::ClusterIndex;
@@ -43,7 +45,6 @@ use api::sleep::{CONDITION, OperatorWork, SleepMode, SleepPhase, WakeSchedule};
 use api::suspension::Step as SuspensionStep;
 use api::{Cluster, NodeClaim};
 use async_trait::async_trait;
-use compute_api::image_keeper::ImageKeeper;
 use controller_runtime::{
     Action, ApiResource, BoxError, Client, ClientError, Controller, ControllerOptions, DeleteOptions, EventRecorder,
     Informers, ListOptions, ObjectKey, Queue, Reconciler, Store,
@@ -83,7 +84,7 @@ pub(crate) struct SleepReconciler {
     suspension: Suspension,
     stuck: stuck::Tracker,
     work_log: Option<Arc<dyn WorkLog>>,
-    image_keeper: Option<Arc<dyn ImageKeeper>>,
+    keepers: Keepers,
     saved_images: SavedImages,
     /// Has no entry for a cluster that is asleep or has no workloads.
     timers: Mutex<BTreeMap<ObjectKey, Timers>>,
@@ -113,15 +114,15 @@ impl SleepReconciler {
             suspension,
             stuck: stuck::Tracker::default(),
             work_log,
-            image_keeper: None,
+            keepers: Keepers::default(),
             saved_images: SavedImages::default(),
             timers: Mutex::default(),
             woken: Arc::default(),
         }
     }
 
-    pub(crate) fn with_image_keeper(self, image_keeper: Option<Arc<dyn ImageKeeper>>) -> Self {
-        Self { image_keeper, ..self }
+    pub(crate) fn with_keepers(self, keepers: Keepers) -> Self {
+        Self { keepers, ..self }
     }
 
     pub(crate) fn spawn(self, controller_options: ControllerOptions, tasks: &mut TaskSet) {
@@ -287,7 +288,8 @@ impl SleepReconciler {
         let preflight = Preflight {
             informers: &self.informers,
             tenant: self.client.cluster(logical_cluster),
-            image_keeper: self.image_keeper.as_deref(),
+            image_keeper: self.keepers.images.as_deref(),
+            value_keeper: self.keepers.values.as_deref(),
         };
         let diagnosis = preflight.diagnose_wake(cluster, &mut snapshot.workloads, &mut timers.wake_check).await;
         if has_request {
@@ -409,7 +411,7 @@ impl SleepReconciler {
         desired: &Cluster,
         logical_cluster: &str,
     ) -> Option<Duration> {
-        let image_keeper = self.image_keeper.as_deref()?;
+        let image_keeper = self.keepers.images.as_deref()?;
         if desired.suspension_step() != Some(SuspensionStep::Saved) {
             self.saved_images.forget(key);
             return None;
@@ -425,7 +427,7 @@ impl SleepReconciler {
 
     /// Releases the kept images of an awake cluster whose Pods have started. Returns when to try again.
     async fn release_images(&self, cluster: &Cluster, logical_cluster: &str) -> Option<Duration> {
-        let image_keeper = self.image_keeper.as_ref()?;
+        let image_keeper = self.keepers.images.as_ref()?;
         if cluster.status.sleep.is_some() || is_stopped(cluster) {
             return None;
         }

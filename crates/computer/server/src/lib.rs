@@ -36,6 +36,7 @@ pub mod images;
 mod ingress;
 mod ingress_warnings;
 mod inventory;
+mod kept_values;
 mod link;
 mod link_endpoint;
 mod listen;

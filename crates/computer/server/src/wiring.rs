@@ -453,6 +453,7 @@ impl Core {
             registry_mirrors: config.images.node_endpoints(),
             ..config.clusters.clone()
         };
+        let value_keeper = crate::kept_values::KeptValues { tunnels: api.tunnels.clone() };
         let component = self.application.component(names::NODES).expect("a Gateway has this Component");
         Clusters {
             client: api.client.clone(),
@@ -465,7 +466,7 @@ impl Core {
             Some(Arc::new(suspender)),
             Some(Arc::new(RecordedWork(api.server.registry()))),
             self.transfers.cluster_saver(),
-            Some(image_keeper),
+            clusters::Keepers { images: Some(image_keeper), values: Some(Arc::new(value_keeper)) },
             api.settings.cluster_defaults(),
             tasks,
         );

@@ -30,6 +30,8 @@ pub mod rented;
 #[doc(hidden)]
 pub mod revision;
 pub mod size;
+#[doc(hidden)]
+pub mod start_values;
 pub mod stats;
 pub mod suspension;
 pub mod tunnel;

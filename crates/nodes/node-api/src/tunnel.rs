@@ -9,6 +9,7 @@
 //! | `POST /attach/<ns>/<pod>/<uid>/<container>?` [`ExecOptions`] | frames both ways |
 //! | `POST /portforward/<ns>/<pod>/<uid>?port=N` | raw bytes both ways |
 //! | `CONNECT <address>:<port>` | a TCP connection from the node, to a Pod or to the node itself. See [`FRAMES_HEADER`] |
+//! | `GET /start-digests/<ns>/<pod>/<uid>` | the [`Digests`](crate::start_values::Digests) of the Pod |
 //! | `POST /flush` | `ok`, after the cached data of all persistent volumes is on their disks |
 //! | `POST /check-sizes` | `ok`. The agent soon asks for the sizes of its volumes, which it otherwise does once a minute |
 //! | `POST /freeze` | [`Frozen`](crate::suspension::Frozen), once the node is ready to be [suspended](crate::suspension) |

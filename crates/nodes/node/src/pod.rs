@@ -24,6 +24,7 @@ mod sandbox;
 mod seed;
 mod shared;
 mod start;
+mod start_values;
 mod status;
 mod stop;
 mod tmpfs;

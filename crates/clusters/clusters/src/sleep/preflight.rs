@@ -7,7 +7,9 @@ mod owners;
 mod quotas;
 mod refusal;
 mod replacement;
+mod values;
 
+use super::ValueKeeper;
 use super::decide::MIN_WAKE_ATTEMPT;
 use super::images;
 use super::snapshot::{Delay, Workload, is_ready};
@@ -30,6 +32,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
+use values::Values;
 
 /// The type of the Cluster's condition with the details of a failed wake. Anonymous clients see the `Asleep` condition.
 const WAKE_BLOCKED: &str = "WakeBlocked";
@@ -89,6 +92,7 @@ pub(super) struct Preflight<'a> {
     pub(super) informers: &'a Informers,
     pub(super) tenant: Client,
     pub(super) image_keeper: Option<&'a dyn ImageKeeper>,
+    pub(super) value_keeper: Option<&'a dyn ValueKeeper>,
 }
 
 impl Preflight<'_> {
@@ -96,7 +100,8 @@ impl Preflight<'_> {
     /// If there is none, their images are kept.
     pub(super) async fn find_obstacle(&self) -> Option<Cached<String>> {
         let started_at = Instant::now();
-        let result = timeout(SLEEP_CHECK_TIMEOUT, self.check_ready_pods()).await;
+        let mut values = Values::default();
+        let result = timeout(SLEEP_CHECK_TIMEOUT, self.check_ready_pods(&mut values)).await;
         let cluster: &str = self.tenant.cluster_name();
         let message = match result {
             Ok(Ok(refusals)) if refusals.is_empty() => match self.keep_images().await {
@@ -108,7 +113,9 @@ impl Preflight<'_> {
             },
             Ok(Ok(refusals)) => refusal::describe(&refusals, "could not start again"),
             Ok(Err(error)) => format!("Cannot check that the Pods would start again: {:.512}", error.to_string()),
-            Err(_) => "The check that the Pods would start again timed out. Look for a slow admission webhook".into(),
+            Err(_) => {
+                "The check that the Pods would start again timed out. Look for a slow admission webhook or node".into()
+            }
         };
         tracing::debug!(cluster, duration = ?started_at.elapsed(), "the check before a sleep did not pass");
         Some(Cached::new(message, started_at))
@@ -142,7 +149,7 @@ impl Preflight<'_> {
         change.or(node.and_then(|node| replacement::node_dependence(spec, &node)))
     }
 
-    async fn check_ready_pods(&self) -> Result<Refusals, BoxError> {
+    async fn check_ready_pods(&self, values: &mut Values) -> Result<Refusals, BoxError> {
         let mut pods = self.pods();
         let mut owners = owners::list(self.informers, self.tenant.cluster_name(), &pods);
         for owner in &mut owners {
@@ -188,6 +195,9 @@ impl Preflight<'_> {
                     refusals.entry(owner.workload.clone()).or_insert(refusal);
                 }
             }
+        }
+        if let Some(keeper) = self.value_keeper {
+            values.check(&self.tenant, keeper, &owners, &mut refusals).await?;
         }
         Ok(refusals)
     }

@@ -27,6 +27,7 @@ use hyper::body::{Frame, Incoming};
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use node_api::heartbeat::{RARE_PING_INTERVAL, RARE_PINGS_HEADER};
+use node_api::start_values::Digests;
 use node_api::tunnel::{FRAMES_HEADER, MAX_URI_BYTES, PROTOCOL, QUERY_HEADER};
 use parking_lot::{Mutex, RwLock};
 use runtime::Shrink;
@@ -41,6 +42,7 @@ use transport::tcp::{FramedStream, Stream};
 
 const NODE_USER_PREFIX: &str = "system:node:";
 const MAX_STATUS_BYTES: usize = 64 * 1024;
+const MAX_DIGESTS_BYTES: usize = 1 << 20;
 /// The HTTP/2 receive window of one stream, which limits the data that is buffered for a slow client.
 const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 /// The sum of the windows of 4096 streams, so that slow clients cannot stall the other streams of a tunnel.
@@ -251,6 +253,30 @@ impl TunnelHub {
             let limit = self.options.answer_timeout;
             runtime::spawn(async move { drop(tokio::time::timeout(limit, sender.send_request(request)).await) });
         }
+    }
+
+    /// Asks a node with which values the containers of a Pod have started. `pod_path` is `namespace/name/uid`. Returns
+    /// `None` if the node does not have the Pod, or runs an agent of an earlier release.
+    ///
+    /// # Errors
+    /// If the node has no tunnel, does not respond, or sends an invalid response.
+    #[doc(hidden)]
+    pub async fn read_start_digests(
+        &self,
+        cluster: &str,
+        node: &str,
+        pod_path: &str,
+    ) -> Result<Option<Digests>, ApiError> {
+        let request = Request::get(format!("http://node/start-digests/{pod_path}"));
+        let request = request.body(empty()).map_err(ApiError::internal)?;
+        let response = match self.send_to_agent(cluster, node, request).await {
+            Err(error) if error.code == 404 => return Ok(None),
+            result => result?,
+        };
+        let invalid = || ApiError::internal(format!("node {node:?} has sent an incomplete or invalid response"));
+        let read = Limited::new(response.into_body(), MAX_DIGESTS_BYTES).collect();
+        let Ok(Ok(body)) = tokio::time::timeout(self.options.answer_timeout, read).await else { return Err(invalid()) };
+        serde_json::from_slice(&body.to_bytes()).map(Some).map_err(|_| invalid())
     }
 
     async fn command(&self, cluster: &str, node: &str, name: &str) -> Result<Response<Incoming>, ApiError> {

@@ -8,8 +8,10 @@ use super::views::PodViews;
 use crate::events::Recorder;
 use crate::net::controller::NetworkController;
 use crate::net::pods::PodNetworks;
-use controller_runtime::{Client, ClientError};
+use controller_runtime::{ApiKind, Client};
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, PodSpec, Secret};
+use runtime::BoxError;
+use serde::Deserialize as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -101,16 +103,22 @@ impl Context {
         &self,
         namespace: &str,
         names: impl IntoIterator<Item = (ReferenceKind, String)>,
-    ) -> Result<ReferencedObjects, ClientError> {
+    ) -> Result<ReferencedObjects, BoxError> {
         let mut references = ReferencedObjects::default();
         let names: std::collections::BTreeSet<_> = names.into_iter().collect();
         for (kind, name) in names {
+            let api_kind = match kind {
+                ReferenceKind::ConfigMap => ApiKind::of::<ConfigMap>(),
+                ReferenceKind::Secret => ApiKind::of::<Secret>(),
+            };
+            let json = self.client.dynamic(api_kind).get(namespace, &name).await?;
             if kind == ReferenceKind::Secret {
-                let object = self.client.get::<Secret>(namespace, &name).await?;
-                references.secrets.insert(name, object);
+                references.secrets.insert(name.clone(), json.as_ref().map(Secret::deserialize).transpose()?);
             } else {
-                let object = self.client.get::<ConfigMap>(namespace, &name).await?;
-                references.config_maps.insert(name, object);
+                references.config_maps.insert(name.clone(), json.as_ref().map(ConfigMap::deserialize).transpose()?);
+            }
+            if let Some(json) = json {
+                references.json.insert((kind, name), json);
             }
         }
         Ok(references)

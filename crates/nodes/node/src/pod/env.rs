@@ -11,17 +11,15 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 /// The kind of an object that an environment variable or a volume references.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum ReferenceKind {
-    ConfigMap,
-    Secret,
-}
+pub(crate) type ReferenceKind = node_api::start_values::Kind;
 
 /// The objects that a Pod references. `None` marks a missing object.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReferencedObjects {
     pub(crate) config_maps: BTreeMap<String, Option<ConfigMap>>,
     pub(crate) secrets: BTreeMap<String, Option<Secret>>,
+    /// The existing objects as the server has sent them.
+    pub(crate) json: BTreeMap<(ReferenceKind, String), serde_json::Value>,
     pub(crate) env_files: EnvFiles,
 }
 

@@ -2,6 +2,7 @@
 
 use super::context::{Context, hostname, hosts_file, resolv_conf, uses_host_network, write_file};
 use super::shared::{self, PauseContainer};
+use super::start_values::StartValues;
 use super::volumes::{self, Content, Tokens};
 use super::{claims, tmpfs};
 use crate::net::pods::PodNetwork;
@@ -23,11 +24,12 @@ pub(crate) struct PodSandbox {
     pub(crate) network: Option<PodNetwork>,
     /// The pause container, if the Pod shares its PID namespace.
     pub(crate) pause: PauseContainer,
+    pub(crate) start_values: StartValues,
 }
 
 /// Sets up the sandbox, and tears it down again on failure.
 pub(crate) async fn set_up(context: &Context, pod: &Pod, token_cache: &TokenCache) -> Result<PodSandbox, String> {
-    let mut sandbox = PodSandbox::default();
+    let mut sandbox = PodSandbox { start_values: StartValues::new(pod), ..PodSandbox::default() };
     match create_resources(context, pod, token_cache, &mut sandbox).await {
         Ok(()) => Ok(sandbox),
         Err(error) => {
@@ -56,8 +58,8 @@ async fn create_resources(
     }
     let pod_ip = sandbox.network.as_ref().map(|network| network.address);
     write_etc_files(context, pod, &uid, pod_ip).map_err(|error| format!("cannot write the Pod's files: {error}"))?;
-    let (rules, volumes) =
-        tokio::join!(install_network_rules(context, pod, pod_ip), sync_volumes(context, pod, pod_ip, token_cache));
+    let volumes = sync_volumes(context, pod, pod_ip, token_cache, &sandbox.start_values);
+    let (rules, volumes) = tokio::join!(install_network_rules(context, pod, pod_ip), volumes);
     rules.and(volumes)
 }
 
@@ -97,13 +99,14 @@ pub(crate) async fn sync_volumes(
     pod: &Pod,
     pod_ip: Option<Ipv4Addr>,
     token_cache: &TokenCache,
+    start_values: &StartValues,
 ) -> Result<(), String> {
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let references = context
         .fetch_references(namespace, volumes::referenced_objects(pod))
         .await
-        .map_err(|error| runtime::error_chain(&error).to_string())?;
+        .map_err(|error| runtime::error_chain(&*error).to_string())?;
     let valid_tokens = fresh_tokens(context, pod, token_cache).await?;
     let runtime_info = context.runtime_info(pod_ip);
     let spec = pod.spec.as_ref();
@@ -143,6 +146,7 @@ pub(crate) async fn sync_volumes(
             .map_err(|_| "a volume task panicked".to_owned())?
             .map_err(|error| format!("MountVolume.SetUp failed for volume {name:?} : {error}"))?;
     }
+    start_values.record_volumes(&references);
     Ok(())
 }
 

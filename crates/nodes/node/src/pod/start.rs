@@ -262,7 +262,8 @@ async fn build_spec(
     let mut references = context
         .fetch_references(&namespace, env::referenced_objects(spec))
         .await
-        .map_err(|error| runtime::error_chain(&error).to_string())?;
+        .map_err(|error| runtime::error_chain(&*error).to_string())?;
+    job.sandbox.start_values.record_start(&spec.name, &references);
     references.env_files = env_files::read_all(&context.pod_dir(&uid).join("volumes"), spec)?;
     let service_links = service_link_variables(context, pod, &namespace);
     let variables = build_environment(pod, spec, &service_links, &references, &runtime_info)?;

@@ -2,6 +2,7 @@
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
+use node_api::start_values::Digests;
 use parking_lot::RwLock;
 use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
@@ -46,6 +47,7 @@ pub(crate) struct PodView {
     /// The path of the network namespace, or `None` for the node's network.
     pub(crate) network_namespace: Option<PathBuf>,
     pub(crate) containers: BTreeMap<String, ContainerView>,
+    pub(crate) start_digests: Digests,
 }
 
 /// The node's Pods by UID. Clones share state.

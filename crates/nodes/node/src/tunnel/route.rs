@@ -35,6 +35,8 @@ pub(super) enum Route {
     Exec(Target),
     Attach(Target),
     PortForward(Target),
+    /// The digests of the values with which the containers have started. They must not be below `kubelet`.
+    StartDigests(Target),
 }
 
 /// Returns the route of a path, or `None` if it is unknown.
@@ -61,6 +63,7 @@ pub(super) fn parse_route(path: &str) -> Option<Route> {
         ["exec", namespace, pod, uid, container] => Some(Route::Exec(target(namespace, pod, uid, container))),
         ["attach", namespace, pod, uid, container] => Some(Route::Attach(target(namespace, pod, uid, container))),
         ["portforward", namespace, pod, uid] => Some(Route::PortForward(target(namespace, pod, uid, ""))),
+        ["start-digests", namespace, pod, uid] => Some(Route::StartDigests(target(namespace, pod, uid, ""))),
         _ => None,
     }
 }

@@ -69,6 +69,9 @@ impl TunnelHandler {
             Some(Route::Exec(target)) => self.exec(&target, query, body),
             Some(Route::Attach(target)) => self.attach(&target, query, body),
             Some(Route::PortForward(target)) => self.port_forward(&target, query, body).await,
+            Some(Route::StartDigests(target)) => {
+                self.find_pod(&target).and_then(|view| json_response(Ok(view.start_digests)))
+            }
             None => Err(error_response(404, "NotFound", "the node has no such path")),
         };
         result.unwrap_or_else(|error| error)

@@ -47,6 +47,10 @@ async fn route(node: &Node, request: Request<Incoming>) -> HandlerResult {
             return Ok(body::response(StatusCode::OK, "application/json", frozen));
         }
         ["thaw"] => drop(node.guest.power.change(State::Frozen, State::Running)),
+        ["start-digests", _, name, uid] => {
+            let digests = find_pod(node, name, uid)?.start_digests.lock().clone();
+            return Ok(body::response(StatusCode::OK, "application/json", body::full(json!(digests).to_string())));
+        }
         ["logs", _, name, uid, container] => {
             let state = find_container(node, name, uid, container)?;
             return logs(&state, name, container, parse_options(&query)?);

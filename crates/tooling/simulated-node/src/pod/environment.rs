@@ -3,22 +3,21 @@
 use super::state::PodState;
 use super::{items, text};
 use crate::agent::Node;
+use node_api::start_values::{self, Usage};
 use runtime::BoxError;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-#[derive(Clone, Copy)]
-pub(super) enum DataKind {
-    ConfigMap,
-    Secret,
-}
+pub(super) type DataKind = start_values::Kind;
 
 pub(super) async fn resolve(node: &Node, pod: &PodState, spec: &Value) -> Result<BTreeMap<String, String>, BoxError> {
     let mut variables = BTreeMap::from([("HOSTNAME".to_owned(), pod.hostname())]);
     for source in items(&spec["envFrom"]) {
         for (field, kind) in [("configMapRef", DataKind::ConfigMap), ("secretRef", DataKind::Secret)] {
             let Some(reference) = source.get(field) else { continue };
-            for (key, value) in read_data(node, pod, kind, text(&reference["name"]), reference).await? {
+            for (key, value) in
+                read_data(node, pod, kind, text(&reference["name"]), reference, Usage::Environment).await?
+            {
                 variables.insert(format!("{}{key}", text(&source["prefix"])), String::from_utf8(value)?);
             }
         }
@@ -43,7 +42,10 @@ async fn resolve_source(node: &Node, pod: &PodState, source: &Value) -> Result<O
     for (field, kind) in [("configMapKeyRef", DataKind::ConfigMap), ("secretKeyRef", DataKind::Secret)] {
         let Some(reference) = source.get(field) else { continue };
         let key = text(&reference["key"]);
-        return match read_data(node, pod, kind, text(&reference["name"]), reference).await?.remove(key) {
+        return match read_data(node, pod, kind, text(&reference["name"]), reference, Usage::Environment)
+            .await?
+            .remove(key)
+        {
             Some(value) => Ok(Some(String::from_utf8(value)?)),
             None if reference["optional"] == true => Ok(None),
             None => Err(format!("couldn't find key {key} in {}", reference["name"]).into()),
@@ -72,6 +74,7 @@ pub(super) async fn read_data(
     kind: DataKind,
     name: &str,
     reference: &Value,
+    usage: Usage,
 ) -> Result<BTreeMap<String, Vec<u8>>, BoxError> {
     let (singular, base64_field) = match kind {
         DataKind::ConfigMap => ("configmap", "binaryData"),
@@ -82,6 +85,11 @@ pub(super) async fn read_data(
         Err(error) if error.is_not_found() => return Err(format!("{singular} {name:?} not found").into()),
         result => result?,
     };
+    for input in start_values::inputs(&pod.object()["spec"]) {
+        if input.usage == usage && input.object.kind == kind && input.object.name == name {
+            pod.start_digests.lock().insert(input.id(), input.digest(&object));
+        }
+    }
     let mut data = BTreeMap::new();
     for field in ["data", "binaryData"] {
         for (key, value) in object[field].as_object().into_iter().flatten() {

@@ -3,6 +3,7 @@
 use super::{items, text};
 use crate::container::Process;
 use crate::container::log::Log;
+use node_api::start_values::Digests;
 use parking_lot::Mutex;
 use runtime::Shutdown;
 use serde_json::Value;
@@ -33,6 +34,7 @@ pub(crate) struct PodState {
     pub(super) start_permit: Mutex<Option<OwnedSemaphorePermit>>,
     /// The result of the [`ImageResolver`](super::ImageResolver).
     pub(super) image_id: Mutex<Option<String>>,
+    pub(crate) start_digests: Mutex<Digests>,
     object: Mutex<Arc<Value>>,
     /// Empty until the Pod has a status to report.
     containers: Mutex<BTreeMap<String, ContainerState>>,
@@ -102,6 +104,7 @@ impl PodState {
             changed: Notify::new(),
             start_permit: Mutex::default(),
             image_id: Mutex::default(),
+            start_digests: Mutex::default(),
             object: Mutex::default(),
             containers: Mutex::default(),
             events: Mutex::default(),

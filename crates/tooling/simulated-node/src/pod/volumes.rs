@@ -6,6 +6,7 @@ use super::{items, text};
 use crate::agent::Node;
 use crate::container::files::{self, Entry, Source, Tree};
 use crate::volume::Claim;
+use node_api::start_values::Usage;
 use runtime::BoxError;
 use serde_json::{Value, json};
 
@@ -39,7 +40,7 @@ async fn read_files(node: &Node, pod: &PodState, source: &Value) -> Result<Vec<(
     for (field, kind) in [("configMap", DataKind::ConfigMap), ("secret", DataKind::Secret)] {
         let Some(reference) = source.get(field) else { continue };
         let name = reference.get("secretName").unwrap_or(&reference["name"]);
-        let data = read_data(node, pod, kind, text(name), reference).await?;
+        let data = read_data(node, pod, kind, text(name), reference, Usage::Mount).await?;
         let Some(selected) = reference["items"].as_array() else { return Ok(data.into_iter().collect()) };
         let file = |item: &Value| Some((text(&item["path"]).to_owned(), data.get(text(&item["key"]))?.clone()));
         return Ok(selected.iter().filter_map(file).collect());

@@ -17,6 +17,7 @@ pub(super) enum Cause {
     Outdated,
     Rollout,
     Placement,
+    Values,
 }
 
 impl Cause {
@@ -29,6 +30,7 @@ impl Cause {
             Self::Outdated => "its Pods differ from their template",
             Self::Rollout => "its rollout has not finished",
             Self::Placement => "its Pods need a particular node",
+            Self::Values => "its Pods have read values that have changed",
         }
     }
 
@@ -44,6 +46,10 @@ impl Cause {
                 "Wait for the rollout. If its new Pod is broken, run `kubectl rollout undo`, and delete only that Pod"
             }
             Self::Placement => "Remove the nodeName, nodeSelector or node affinity, or use `--sleep-mode suspend`",
+            Self::Values => {
+                "Run `kubectl rollout restart` to apply the change now, undo it, or let a wake apply it with the \
+                 annotation socialweb.computer/reload-on-wake: \"true\" in the Pod template"
+            }
         }
     }
 }

@@ -48,6 +48,7 @@ impl Worker {
             name: metadata.name.clone().unwrap_or_default(),
             network_namespace: self.sandbox.network.as_ref().map(|network| network.namespace.clone()),
             containers: regular.chain(ephemeral).collect(),
+            start_digests: self.sandbox.start_values.started(),
         };
         self.context.pod_views.set(&self.uid(), view);
     }

@@ -1,0 +1,270 @@
+//! Identifies the values of ConfigMaps and Secrets that a container reads only at its start: its variables and its
+//! `subPath` mounts. A sleep must not change them.
+//!
+//! A node remembers their digests, and reports them only through its [tunnel](crate::tunnel). Pod specs and objects are
+//! JSON as the API serves it. An absent object is `null`.
+
+use ring::digest::{Context, SHA256};
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+/// With the value `true`, this annotation of a Pod lets its replacement start with the current values after a sleep.
+pub const RELOAD_ON_WAKE_ANNOTATION: &str = "socialweb.computer/reload-on-wake";
+
+/// The [`Input::digest`] of the values with which a Pod's containers have last started, by [`Input::id`].
+pub type Digests = BTreeMap<String, String>;
+
+/// The kind of an [`Object`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Kind {
+    /// A ConfigMap.
+    ConfigMap,
+    /// A Secret.
+    Secret,
+}
+
+/// A ConfigMap or Secret in a Pod's namespace.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Object {
+    /// Its kind.
+    pub kind: Kind,
+    /// Its name.
+    pub name: String,
+}
+
+impl Object {
+    /// Returns `None` if no object can have this name. The API does not validate the names in a Pod's volumes.
+    #[must_use]
+    pub fn new(kind: Kind, name: &str) -> Option<Self> {
+        let is_valid = name.len() <= 253
+            && name.starts_with(|character: char| character.is_ascii_alphanumeric())
+            && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'.');
+        is_valid.then(|| Self { kind, name: name.to_owned() })
+    }
+}
+
+impl fmt::Display for Object {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{:?} {}", self.kind, self.name)
+    }
+}
+
+/// How a container receives values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Usage {
+    /// Through `env` or `envFrom`.
+    Environment,
+    /// Through a mount with a `subPath`.
+    Mount,
+}
+
+/// The keys of one object that one container reads at its start.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Input {
+    /// The container's name.
+    pub container: String,
+    /// How the container receives the values.
+    pub usage: Usage,
+    /// The object that has the values.
+    pub object: Object,
+    /// `None` selects all keys.
+    keys: Option<BTreeSet<String>>,
+}
+
+impl Input {
+    /// Identifies this input among those of its Pod.
+    #[must_use]
+    pub fn id(&self) -> String {
+        let usage = match self.usage {
+            Usage::Environment => "env",
+            Usage::Mount => "mount",
+        };
+        format!("{}/{usage}/{}", self.container, self.object)
+    }
+
+    /// Hashes the selected keys of `content`, the whole object. Agents of other releases must get the same result.
+    #[must_use]
+    pub fn digest(&self, content: &Value) -> String {
+        let fields: &[&str] = match self.usage {
+            Usage::Environment => &["data"],
+            Usage::Mount => &["data", "binaryData"],
+        };
+        let mut context = Context::new(&SHA256);
+        for field in fields {
+            let entries: BTreeMap<&String, &Value> = content[*field].as_object().into_iter().flatten().collect();
+            for (key, value) in entries {
+                if self.keys.as_ref().is_some_and(|keys| !keys.contains(key)) {
+                    continue;
+                }
+                for part in [*field, key.as_str(), text(value)] {
+                    context.update(&(part.len() as u64).to_be_bytes());
+                    context.update(part.as_bytes());
+                }
+            }
+        }
+        let bytes: Vec<String> = context.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+        bytes.concat()
+    }
+}
+
+/// Lists the inputs of the containers and init containers in a Pod's `spec`.
+#[must_use]
+pub fn inputs(spec: &Value) -> Vec<Input> {
+    let mut inputs = Vec::new();
+    for container in items(&spec["initContainers"]).iter().chain(items(&spec["containers"])) {
+        let mut selection = Selection::default();
+        selection.add_environment(container);
+        for mount in items(&container["volumeMounts"]) {
+            if let Some(volume) = items(&spec["volumes"]).iter().find(|volume| volume["name"] == mount["name"]) {
+                selection.add_mount(mount, volume);
+            }
+        }
+        for ((usage, object), keys) in selection.0 {
+            inputs.push(Input { container: text(&container["name"]).to_owned(), usage, object, keys });
+        }
+    }
+    inputs
+}
+
+/// The keys that one container reads. `None` stands for all keys of an object.
+#[derive(Default)]
+struct Selection(BTreeMap<(Usage, Object), Option<BTreeSet<String>>>);
+
+impl Selection {
+    fn add(&mut self, usage: Usage, object: Object, key: Option<&str>) {
+        let selected = self.0.entry((usage, object)).or_insert_with(|| Some(BTreeSet::new()));
+        let Some(key) = key else {
+            *selected = None;
+            return;
+        };
+        if let Some(keys) = selected {
+            keys.insert(key.to_owned());
+        }
+    }
+
+    fn add_environment(&mut self, container: &Value) {
+        for (kind, object_field, key_field) in
+            [(Kind::ConfigMap, "configMapRef", "configMapKeyRef"), (Kind::Secret, "secretRef", "secretKeyRef")]
+        {
+            for source in items(&container["envFrom"]) {
+                if let Some(object) = Object::new(kind, text(&source[object_field]["name"])) {
+                    self.add(Usage::Environment, object, None);
+                }
+            }
+            for variable in items(&container["env"]) {
+                let selector = &variable["valueFrom"][key_field];
+                if let Some(object) = Object::new(kind, text(&selector["name"])) {
+                    self.add(Usage::Environment, object, Some(text(&selector["key"])));
+                }
+            }
+        }
+    }
+
+    fn add_mount(&mut self, mount: &Value, volume: &Value) {
+        if text(&mount["subPath"]).is_empty() && text(&mount["subPathExpr"]).is_empty() {
+            return;
+        }
+        // It is empty for a `subPathExpr`, which can select any file.
+        let sub_path = segments(text(&mount["subPath"]));
+        for (object, source) in volume_sources(volume) {
+            let files = items(&source["items"]);
+            if files.is_empty() {
+                self.add(Usage::Mount, object, sub_path.first().copied());
+                continue;
+            }
+            for file in files.iter().filter(|file| segments(text(&file["path"])).starts_with(&sub_path)) {
+                self.add(Usage::Mount, object.clone(), Some(text(&file["key"])));
+            }
+        }
+    }
+}
+
+/// Returns the objects of a volume, each with the source that names it.
+fn volume_sources(volume: &Value) -> Vec<(Object, &Value)> {
+    let mut sources = Vec::new();
+    for parent in items(&volume["projected"]["sources"]).iter().chain([volume]) {
+        for (kind, field) in [(Kind::ConfigMap, "configMap"), (Kind::Secret, "secret")] {
+            let source = &parent[field];
+            let name = source.get("secretName").unwrap_or(&source["name"]);
+            if let Some(object) = Object::new(kind, text(name)) {
+                sources.push((object, source));
+            }
+        }
+    }
+    sources
+}
+
+/// Splits a path in a volume. `..data` is a link to the volume's files.
+fn segments(path: &str) -> Vec<&str> {
+    path.split('/').filter(|segment| !matches!(*segment, "" | "." | "..data")).collect()
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+fn items(value: &Value) -> &[Value] {
+    value.as_array().map(Vec::as_slice).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn digests(container: &Value, content: &Value) -> Vec<String> {
+        let files = json!([{"key": "a", "path": "dir/one"}, {"key": "b", "path": "dir2"}]);
+        let spec = json!({"initContainers": [container], "volumes": [
+            {"name": "all", "secret": {"secretName": "x"}},
+            {"name": "some", "projected": {"sources": [{"configMap": {"name": "x", "items": files}}]}},
+        ]});
+        inputs(&spec).iter().map(|input| input.digest(content)).collect()
+    }
+
+    #[test]
+    fn only_a_change_of_a_consumed_key_changes_a_digest() {
+        let before = json!({"data": {"a": "1", "b": "2"}});
+        let changes = [
+            json!({"data": {"a": "9", "b": "2"}}),
+            json!({"data": {"a": "1", "b": "9"}}),
+            json!({"data": {"a": "1", "b": "2", "c": ""}}),
+            json!({"data": {"a": "1", "b": "2"}, "binaryData": {"c": "AA=="}}),
+            json!({"data": {"a": "1", "b": "2"}, "metadata": {"labels": {"a": "b"}}}),
+            Value::Null,
+        ];
+        let variable = |key: &str| json!({"env": [{"valueFrom": {"secretKeyRef": {"name": "x", "key": key}}}]});
+        let mount = |volume: &str, field: &str, path: &str| json!({"volumeMounts": [{"name": volume, field: path}]});
+        for (container, expected) in [
+            (variable("a"), [true, false, false, false, false, true]),
+            (variable("c"), [false, false, true, false, false, false]),
+            (json!({"envFrom": [{"configMapRef": {"name": "x"}}]}), [true, true, true, false, false, true]),
+            (mount("all", "subPath", "b"), [false, true, false, false, false, true]),
+            (mount("all", "subPath", "c"), [false, false, true, true, false, false]),
+            (mount("all", "subPathExpr", "$(A)"), [true, true, true, true, false, true]),
+            (mount("some", "subPath", "dir"), [true, false, false, false, false, true]),
+            (mount("all", "subPath", ""), [false; 6]),
+        ] {
+            let differs = changes.each_ref().map(|after| digests(&container, after) != digests(&container, &before));
+            assert_eq!(differs, expected, "{container}");
+        }
+    }
+
+    #[test]
+    fn the_id_and_the_digest_are_those_of_other_releases() {
+        let spec = json!({"containers": [{"name": "main", "envFrom": [{"secretRef": {"name": "x"}}]}]});
+        let input = inputs(&spec).remove(0);
+        assert_eq!(input.id(), "main/env/Secret x");
+        assert_eq!(
+            input.digest(&json!({"data": {"a": "b"}})),
+            "99c8c09579312e170fb0f8d31e7ec0baaaf1bcdf8c9bc1520fe04c7c9404cd83"
+        );
+    }
+
+    #[test]
+    fn a_name_that_would_change_a_path_is_no_object() {
+        for name in ["", "..", "a/b", "a?b"] {
+            assert_eq!(Object::new(Kind::Secret, name), None, "{name}");
+        }
+    }
+}
