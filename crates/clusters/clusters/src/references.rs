@@ -1,7 +1,9 @@
 //! Finds the ConfigMaps, Secrets and claims without which a Pod cannot start.
 
-use controller_runtime::{Client, ClientError};
+use crate::sleep::ValueKeeper;
+use controller_runtime::{BoxError, Client, ClientError};
 use k8s_openapi::api::core::v1::{ConfigMap, Container, KeyToPath, PersistentVolumeClaim, PodSpec, Secret, Volume};
+use node_api::start_values::{self, Object};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
@@ -106,13 +108,19 @@ fn keys_of(items: Option<&[KeyToPath]>) -> Vec<&str> {
 /// Looks references up in the API server, and reads each object once.
 pub(crate) struct Resolver<'a> {
     tenant: &'a Client,
+    value_keeper: Option<&'a dyn ValueKeeper>,
     /// The keys of each object by kind, namespace and name, or `None` if the object is missing.
     objects: BTreeMap<(Kind, String, String), Option<BTreeSet<String>>>,
 }
 
 impl<'a> Resolver<'a> {
     pub(crate) fn new(tenant: &'a Client) -> Self {
-        Self { tenant, objects: BTreeMap::new() }
+        Self { tenant, value_keeper: None, objects: BTreeMap::new() }
+    }
+
+    /// Also accepts the copies that a sleep has kept for a Pod's revision.
+    pub(crate) fn with_copies(self, value_keeper: Option<&'a dyn ValueKeeper>) -> Self {
+        Self { value_keeper, ..self }
     }
 
     /// The first of the [`required`] references that is missing. A claim that is being deleted counts as missing.
@@ -120,19 +128,39 @@ impl<'a> Resolver<'a> {
         &mut self,
         namespace: &str,
         spec: &PodSpec,
-    ) -> Result<Option<Reference>, ClientError> {
+        revision: Option<&str>,
+    ) -> Result<Option<Reference>, BoxError> {
         for reference in required(spec) {
             let id = (reference.kind, namespace.to_owned(), reference.name.clone());
             if !self.objects.contains_key(&id) {
                 let keys = self.read_keys(namespace, &reference).await?;
                 self.objects.insert(id.clone(), keys);
             }
-            let Some(keys) = &self.objects[&id] else { return Ok(Some(reference)) };
-            if reference.key.as_ref().is_some_and(|key| !keys.contains(key)) {
+            let exists = match (&self.objects[&id], &reference.key) {
+                (Some(keys), Some(key)) => keys.contains(key),
+                (keys, _) => keys.is_some(),
+            };
+            if !exists && !self.has_copy(namespace, &reference, revision).await? {
                 return Ok(Some(reference));
             }
         }
         Ok(None)
+    }
+
+    async fn has_copy(&self, namespace: &str, reference: &Reference, revision: Option<&str>) -> Result<bool, BoxError> {
+        let object = match reference.kind {
+            Kind::ConfigMap => Object::new(start_values::Kind::ConfigMap, &reference.name),
+            Kind::Secret => Object::new(start_values::Kind::Secret, &reference.name),
+            Kind::PersistentVolumeClaim => None,
+        };
+        let (Some(keeper), Some(object), Some(revision)) = (self.value_keeper, object, revision) else {
+            return Ok(false);
+        };
+        let Some(copy) = keeper.find(self.tenant.cluster_name(), &object.path(namespace), revision).await? else {
+            return Ok(false);
+        };
+        let Some(key) = &reference.key else { return Ok(true) };
+        Ok(copy["data"].get(key).is_some() || copy["binaryData"].get(key).is_some())
     }
 
     async fn read_keys(&self, namespace: &str, reference: &Reference) -> Result<Option<BTreeSet<String>>, ClientError> {

@@ -71,8 +71,8 @@ use suspension::{Suspension, Target};
 
 /// How long traffic is remembered in a cluster that has no idle time, so that a short request still wakes it.
 const TRAFFIC_RETENTION: Duration = Duration::from_secs(60);
-/// How often the kept images of a cluster are checked when its Pods are not watched.
-const IMAGE_RELEASE_INTERVAL: Duration = Duration::from_secs(5);
+/// How often the kept images and values of a cluster are checked when its Pods are not watched.
+const RELEASE_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(crate) struct SleepReconciler {
     client: Client,
@@ -425,18 +425,27 @@ impl SleepReconciler {
         self.saved_images.keep(image_keeper, key, logical_cluster, running).await
     }
 
-    /// Releases the kept images of an awake cluster whose Pods have started. Returns when to try again.
-    async fn release_images(&self, cluster: &Cluster, logical_cluster: &str) -> Option<Duration> {
-        let image_keeper = self.keepers.images.as_ref()?;
+    /// Releases the kept images and values of an awake cluster whose Pods have started. Returns when to try again.
+    async fn release_kept(&self, cluster: &Cluster, logical_cluster: &str) -> Option<Duration> {
         if cluster.status.sleep.is_some() || is_stopped(cluster) {
             return None;
         }
         let needed = images::read_needed_revisions(&self.informers, logical_cluster);
-        let has_more = image_keeper.release(logical_cluster, needed).await.unwrap_or_else(|error| {
-            tracing::warn!(cluster = logical_cluster, %error, "cannot release the images that a sleep has kept");
-            false
-        });
-        (has_more && !uses_sleep(cluster)).then_some(IMAGE_RELEASE_INTERVAL)
+        let mut has_more = false;
+        if let Some(value_keeper) = &self.keepers.values {
+            // Try again after a failure, because a copy can hold a deleted Secret.
+            has_more = value_keeper.release(logical_cluster, &needed).await.unwrap_or_else(|error| {
+                tracing::warn!(cluster = logical_cluster, %error, "cannot release the values that a sleep has kept");
+                true
+            });
+        }
+        if let Some(image_keeper) = &self.keepers.images {
+            has_more |= image_keeper.release(logical_cluster, needed).await.unwrap_or_else(|error| {
+                tracing::warn!(cluster = logical_cluster, %error, "cannot release the images that a sleep has kept");
+                false
+            });
+        }
+        (has_more && !uses_sleep(cluster)).then_some(RELEASE_INTERVAL)
     }
 
     /// Takes the next step toward zero nodes. Returns whether the cluster still has any.
@@ -544,7 +553,7 @@ impl Reconciler for SleepReconciler {
         let target = Target { key, workspace: &workspace, tenant: &tenant };
         let resumption = self.suspension.continue_wake(&target, &mut desired).await?;
         let mode = self.suspension.choose_mode(&target, &mut desired).await;
-        self.stuck.refresh(&self.informers, &tenant, key, &desired).await;
+        self.stuck.refresh(&self.informers, &tenant, self.keepers.values.as_deref(), key, &desired).await;
         let (next_decision, wake) =
             self.apply_decision(key, &mut desired, logical_cluster, mode, &resumption, work.as_ref()).await;
         self.suspension.follow_decision(&target, &mut desired, mode).await?;
@@ -594,7 +603,7 @@ impl Reconciler for SleepReconciler {
             _ if desired.suspension_step() == Some(SuspensionStep::Discarding) => Some(self.options.observe_interval),
             _ => None,
         };
-        let next_release = self.release_images(&desired, logical_cluster).await;
+        let next_release = self.release_kept(&desired, logical_cluster).await;
         let delays =
             [next_decision, refusal_expiry, webhook_progress.recheck_after, next_attempt, next_copy, next_release];
         Ok(delays.into_iter().flatten().min().map_or(Action::Done, Action::After))

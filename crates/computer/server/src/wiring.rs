@@ -453,7 +453,8 @@ impl Core {
             registry_mirrors: config.images.node_endpoints(),
             ..config.clusters.clone()
         };
-        let value_keeper = crate::kept_values::KeptValues { tunnels: api.tunnels.clone() };
+        let value_keeper =
+            crate::kept_values::KeptValues { tunnels: api.tunnels.clone(), registry: api.server.registry() };
         let component = self.application.component(names::NODES).expect("a Gateway has this Component");
         Clusters {
             client: api.client.clone(),

@@ -17,6 +17,7 @@ pub(crate) mod delete;
 mod events;
 pub(crate) mod field_manager;
 pub(crate) mod input;
+mod kept_values;
 mod monthly_usage;
 pub(crate) mod operator_work;
 mod options;

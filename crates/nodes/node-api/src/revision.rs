@@ -1,5 +1,6 @@
 //! Identifies the Pods that replace each other, which start from the same images after a sleep.
 
+use serde_json::Value;
 use std::collections::BTreeMap;
 
 /// The label with the revision of a Pod of a StatefulSet or DaemonSet. Each revision of a Deployment has its own owner.
@@ -12,6 +13,17 @@ pub fn key(owner_kind: &str, owner_uid: &str, pod_name: &str, labels: Option<&BT
     let revision = labels.and_then(|labels| labels.get(REVISION_LABEL)).map_or("", String::as_str);
     let member = if owner_kind == "StatefulSet" { pod_name } else { "" };
     format!("{owner_uid:.64}/{revision}/{member}")
+}
+
+/// Returns the [`key`] of a Pod in JSON, or `None` if nothing replaces the Pod after a sleep.
+#[must_use]
+pub fn of_pod(pod: &Value) -> Option<String> {
+    let metadata = &pod["metadata"];
+    let mut owners = metadata["ownerReferences"].as_array()?.iter();
+    let owner = owners.find(|owner| owner["controller"] == true && owner["kind"] != "Job")?;
+    let revision = metadata["labels"][REVISION_LABEL].as_str().unwrap_or_default();
+    let labels = BTreeMap::from([(REVISION_LABEL.to_owned(), revision.to_owned())]);
+    Some(key(owner["kind"].as_str()?, owner["uid"].as_str()?, metadata["name"].as_str()?, Some(&labels)))
 }
 
 #[cfg(test)]

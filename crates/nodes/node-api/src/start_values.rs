@@ -12,6 +12,10 @@ use std::fmt;
 /// With the value `true`, this annotation of a Pod lets its replacement start with the current values after a sleep.
 pub const RELOAD_ON_WAKE_ANNOTATION: &str = "socialweb.computer/reload-on-wake";
 
+/// The query parameter with which a node names the Pod for which it gets an object. If a sleep has kept a copy for that
+/// Pod, the server responds with the copy. Servers of earlier releases ignore it.
+pub const KEPT_FOR_PARAMETER: &str = "keptFor";
+
 /// The [`Input::digest`] of the values with which a Pod's containers have last started, by [`Input::id`].
 pub type Digests = BTreeMap<String, String>;
 
@@ -22,6 +26,17 @@ pub enum Kind {
     ConfigMap,
     /// A Secret.
     Secret,
+}
+
+impl Kind {
+    /// Returns the name of its resource in the API.
+    #[must_use]
+    pub fn resource(self) -> &'static str {
+        match self {
+            Self::ConfigMap => "configmaps",
+            Self::Secret => "secrets",
+        }
+    }
 }
 
 /// A ConfigMap or Secret in a Pod's namespace.
@@ -41,6 +56,18 @@ impl Object {
             && name.starts_with(|character: char| character.is_ascii_alphanumeric())
             && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'.');
         is_valid.then(|| Self { kind, name: name.to_owned() })
+    }
+
+    /// Identifies the object in its cluster.
+    #[must_use]
+    pub fn path(&self, namespace: &str) -> String {
+        format!("{}/{namespace}/{}", self.kind.resource(), self.name)
+    }
+
+    /// Returns the API path of the copy that is kept for a Pod. Without a copy, it serves the current object.
+    #[must_use]
+    pub fn kept_url(&self, namespace: &str, pod: &str) -> String {
+        format!("/api/v1/namespaces/{namespace}/{}/{}?{KEPT_FOR_PARAMETER}={pod}", self.kind.resource(), self.name)
     }
 }
 
@@ -125,6 +152,18 @@ pub fn inputs(spec: &Value) -> Vec<Input> {
         }
     }
     inputs
+}
+
+/// Lists the objects in the volumes of a Pod's `spec`.
+#[must_use]
+pub fn objects_in_volumes(spec: &Value) -> Vec<Object> {
+    items(&spec["volumes"]).iter().flat_map(volume_sources).map(|(object, _)| object).collect()
+}
+
+/// Whether the response for an [`Object::kept_url`] is a copy. Only a stored object has a resource version.
+#[must_use]
+pub fn is_copy(content: &Value) -> bool {
+    content.is_object() && content["metadata"]["resourceVersion"].is_null()
 }
 
 /// The keys that one container reads. `None` stands for all keys of an object.

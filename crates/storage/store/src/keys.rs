@@ -144,6 +144,9 @@ kinds! {
     NodePort "port/*/" => Plain, Restored, Omitted, Derived, Purged;
     /// Serializes changes to the quota usage of a namespace.
     QuotaLedger "quota/*/" => Plain, Restored, Omitted, Derived, Purged;
+    /// A sleep's copy of a ConfigMap or Secret, or the revisions that start with it. It is below the only prefix
+    /// that existing stores encrypt and that nothing lists as a whole. A new one would be plain until a key rotation.
+    KeptValues "atproto/secrets/kept-values/*/" => Encrypted, Restored, Omitted, Separate, Purged;
 
     /// A Workspace in a workspace.
     ChildWorkspace "tenancy/lc/*/children/" => Plain, Restored, Omitted, Kept, Purged;

@@ -17,7 +17,7 @@ use crate::conditions;
 use crate::references::Resolver;
 use api::Cluster;
 use api::sleep::SleepPhase;
-use compute_api::image_keeper::{ImageKeeper, KeepError};
+use compute_api::image_keeper::ImageKeeper;
 use controller_runtime::{BoxError, Client, Informers, ObjectKey};
 use futures_util::future::join_all;
 use jiff::Timestamp;
@@ -97,14 +97,14 @@ pub(super) struct Preflight<'a> {
 
 impl Preflight<'_> {
     /// Explains why the ready Pods would not start again after a sleep. A check that fails is an obstacle too.
-    /// If there is none, their images are kept.
+    /// If there is none, their images and values are kept.
     pub(super) async fn find_obstacle(&self) -> Option<Cached<String>> {
         let started_at = Instant::now();
         let mut values = Values::default();
         let result = timeout(SLEEP_CHECK_TIMEOUT, self.check_ready_pods(&mut values)).await;
         let cluster: &str = self.tenant.cluster_name();
         let message = match result {
-            Ok(Ok(refusals)) if refusals.is_empty() => match self.keep_images().await {
+            Ok(Ok(refusals)) if refusals.is_empty() => match self.keep(values).await {
                 Ok(()) => {
                     tracing::info!(cluster, duration = ?started_at.elapsed(), "checked that the cluster can wake");
                     return None;
@@ -121,12 +121,17 @@ impl Preflight<'_> {
         Some(Cached::new(message, started_at))
     }
 
-    /// Makes the replacements of the running Pods start the same images.
-    async fn keep_images(&self) -> Result<(), KeepError> {
-        let Some(image_keeper) = self.image_keeper else { return Ok(()) };
+    /// Makes the replacements of the running Pods start the same images with the same values.
+    async fn keep(&self, values: Values) -> Result<(), BoxError> {
         let cluster: &str = self.tenant.cluster_name();
-        let running = images::read_running(self.informers, cluster);
-        image_keeper.keep(cluster, running).await
+        if let Some(image_keeper) = self.image_keeper {
+            let running = images::read_running(self.informers, cluster);
+            image_keeper.keep(cluster, running).await?;
+        }
+        if let Some(value_keeper) = self.value_keeper {
+            values.keep(cluster, value_keeper).await?;
+        }
+        Ok(())
     }
 
     /// Explains why the `next` Pod cannot take the place of a `running` one.
@@ -267,7 +272,7 @@ impl Preflight<'_> {
         let mut owners = owners::list(self.informers, self.tenant.cluster_name(), &pods);
         owners.retain(|owner| awaited.contains(&owner.workload));
         let mut quotas = Quotas::read(&self.tenant, &pods).await?;
-        let mut resolver = Resolver::new(&self.tenant);
+        let mut resolver = Resolver::new(&self.tenant).with_copies(self.value_keeper);
         let mut refusals = Refusals::new();
         let mut starting = HashSet::new();
         for owner in &owners {
@@ -302,7 +307,7 @@ impl Preflight<'_> {
 
 async fn check_references(resolver: &mut Resolver<'_>, owner: &Owner, pod: &Pod) -> Result<Option<Refusal>, BoxError> {
     let Some(spec) = &pod.spec else { return Ok(None) };
-    let missing = resolver.first_missing(&owner.namespace, spec).await?;
+    let missing = resolver.first_missing(&owner.namespace, spec, images::revision_of(pod).as_deref()).await?;
     Ok(missing.as_ref().map(Refusal::missing))
 }
 

@@ -9,6 +9,7 @@ mod record;
 #[cfg(test)]
 mod tests;
 
+use super::ValueKeeper;
 use super::blockers::{is_running, join_bounded, qualified_name};
 use super::snapshot::Delay;
 use crate::observe::View;
@@ -160,7 +161,14 @@ impl Tracker {
     }
 
     /// Searches a cluster again. An object that cannot be checked is not stuck, so an error never prevents a wake.
-    pub(super) async fn refresh(&self, informers: &Informers, tenant: &Client, key: &ObjectKey, cluster: &Cluster) {
+    pub(super) async fn refresh(
+        &self,
+        informers: &Informers,
+        tenant: &Client,
+        value_keeper: Option<&dyn ValueKeeper>,
+        key: &ObjectKey,
+        cluster: &Cluster,
+    ) {
         let has_request = super::request::is_pending(cluster);
         if !super::uses_sleep(cluster) && !has_request {
             return self.forget(key);
@@ -171,7 +179,7 @@ impl Tracker {
             Some(SleepPhase::Waking) => has_request,
             _ => true,
         };
-        let search = Search { informers, tenant, cluster, record, previous: self.get(key), is_complete };
+        let search = Search { informers, tenant, value_keeper, cluster, record, previous: self.get(key), is_complete };
         let all_pods = informers.of::<Pod>().store().in_cluster(tenant.cluster_name());
         let mut stuck = Stuck::default();
         search.add_pods(&all_pods, &mut stuck).await;
@@ -187,6 +195,7 @@ impl Tracker {
 struct Search<'a> {
     informers: &'a Informers,
     tenant: &'a Client,
+    value_keeper: Option<&'a dyn ValueKeeper>,
     cluster: &'a Cluster,
     record: Record,
     previous: Arc<Stuck>,
@@ -196,7 +205,7 @@ struct Search<'a> {
 
 impl Search<'_> {
     async fn add_pods(&self, all_pods: &[Arc<Pod>], stuck: &mut Stuck) {
-        let mut resolver = Resolver::new(self.tenant);
+        let mut resolver = Resolver::new(self.tenant).with_copies(self.value_keeper);
         for pod in all_pods {
             let is_checked = self.is_complete || pods::reports_missing_reference(pod);
             if !is_checked || is_daemon(pod) || is_terminating(pod) {
@@ -234,7 +243,8 @@ impl Search<'_> {
             let cause = format!("the removal of its scheduling gate {}", gate.name);
             return Some(Wait { cause, version, is_from_node: false });
         }
-        match resolver.first_missing(namespace(&pod.metadata), spec).await {
+        let revision = super::images::revision_of(pod);
+        match resolver.first_missing(namespace(&pod.metadata), spec, revision.as_deref()).await {
             Ok(Some(reference)) => Some(Wait { cause: reference.to_string(), version, is_from_node: false }),
             Ok(None) => self.wait_from_node(pod),
             Err(error) => {

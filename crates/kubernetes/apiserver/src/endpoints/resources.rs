@@ -7,6 +7,7 @@ mod call;
 mod component_statuses;
 mod consumers;
 mod get;
+mod kept_values;
 mod list;
 mod options;
 mod patch;

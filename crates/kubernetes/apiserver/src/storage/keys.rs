@@ -164,6 +164,11 @@ impl<'a> KeyParts<'a> {
     }
 }
 
+/// The start of the keys of the ConfigMaps and Secrets that a sleep has kept.
+pub(crate) fn kept_values_prefix(cluster: &str) -> String {
+    KeyKind::KeptValues.key(&Segment::new(cluster).0)
+}
+
 /// The private keys that a purge deletes after the objects. Kinds with the same prefix share a range.
 pub(crate) fn purged_ranges(cluster: &str) -> Vec<KeyRange> {
     let kinds = KeyKind::ALL.iter().filter(|kind| kind.declaration().deletion == Deletion::Purged);

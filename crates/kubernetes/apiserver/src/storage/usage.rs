@@ -30,6 +30,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use store::keys::KeyKind;
 use store::{Entry, Op, Revision, Txn};
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
@@ -340,6 +341,7 @@ impl Storage {
             };
             let relative = key.strip_prefix(keys::OBJECTS_PREFIX.as_bytes()).unwrap_or_default();
             let owner = relative.split(|byte| *byte == b'/').nth(2).and_then(|name| std::str::from_utf8(name).ok());
+            let owner = owner.or_else(|| KeyKind::KeptValues.cluster_of(key));
             let Some(owner) = owner.filter(|owner| metered_account(owner, key) == owning_account(cluster)) else {
                 continue;
             };

@@ -8,10 +8,12 @@ use super::views::PodViews;
 use crate::events::Recorder;
 use crate::net::controller::NetworkController;
 use crate::net::pods::PodNetworks;
-use controller_runtime::{ApiKind, Client};
+use controller_runtime::{ApiKind, Client, ClientError};
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, PodSpec, Secret};
+use node_api::start_values::Object;
 use runtime::BoxError;
 use serde::Deserialize as _;
+use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -98,20 +100,18 @@ impl Context {
         }
     }
 
-    /// Fetches ConfigMaps and Secrets by name. Missing objects are recorded as `None`.
+    /// Fetches ConfigMaps and Secrets by name. Missing objects are recorded as `None`. With `kept_for`, the name of a
+    /// Pod, the copies that a sleep has kept for it take precedence.
     pub(crate) async fn fetch_references(
         &self,
         namespace: &str,
         names: impl IntoIterator<Item = (ReferenceKind, String)>,
+        kept_for: Option<&str>,
     ) -> Result<ReferencedObjects, BoxError> {
         let mut references = ReferencedObjects::default();
         let names: std::collections::BTreeSet<_> = names.into_iter().collect();
         for (kind, name) in names {
-            let api_kind = match kind {
-                ReferenceKind::ConfigMap => ApiKind::of::<ConfigMap>(),
-                ReferenceKind::Secret => ApiKind::of::<Secret>(),
-            };
-            let json = self.client.dynamic(api_kind).get(namespace, &name).await?;
+            let json = self.fetch_object(namespace, kind, &name, kept_for).await?;
             if kind == ReferenceKind::Secret {
                 references.secrets.insert(name.clone(), json.as_ref().map(Secret::deserialize).transpose()?);
             } else {
@@ -122,6 +122,26 @@ impl Context {
             }
         }
         Ok(references)
+    }
+
+    async fn fetch_object(
+        &self,
+        namespace: &str,
+        kind: ReferenceKind,
+        name: &str,
+        kept_for: Option<&str>,
+    ) -> Result<Option<Value>, ClientError> {
+        if let (Some(pod), Some(object)) = (kept_for, Object::new(kind, name)) {
+            return match self.client.get_json::<Value>(&object.kept_url(namespace, pod)).await {
+                Err(error) if error.is_not_found() => Ok(None),
+                result => result.map(Some),
+            };
+        }
+        let api_kind = match kind {
+            ReferenceKind::ConfigMap => ApiKind::of::<ConfigMap>(),
+            ReferenceKind::Secret => ApiKind::of::<Secret>(),
+        };
+        self.client.dynamic(api_kind).get(namespace, name).await
     }
 }
 

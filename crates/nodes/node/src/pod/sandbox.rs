@@ -1,17 +1,21 @@
 //! Sets up and tears down a Pod's sandbox: its network, shared namespaces, `/etc` files and volumes.
 
 use super::context::{Context, hostname, hosts_file, resolv_conf, uses_host_network, write_file};
+use super::env::ReferencedObjects;
 use super::shared::{self, PauseContainer};
-use super::start_values::StartValues;
+use super::start::revision_of;
+use super::start_values::{StartValues, has_sub_path_mount, kept_volume_name};
 use super::volumes::{self, Content, Tokens};
 use super::{claims, tmpfs};
 use crate::net::pods::PodNetwork;
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
+use k8s_openapi::api::core::v1::{Pod, ServiceAccount, Volume};
+use node_api::start_values::is_copy;
 use parking_lot::Mutex;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 /// Cached service account tokens and their refresh times, by volume and path.
@@ -58,7 +62,7 @@ async fn create_resources(
     }
     let pod_ip = sandbox.network.as_ref().map(|network| network.address);
     write_etc_files(context, pod, &uid, pod_ip).map_err(|error| format!("cannot write the Pod's files: {error}"))?;
-    let volumes = sync_volumes(context, pod, pod_ip, token_cache, &sandbox.start_values);
+    let volumes = create_volumes(context, pod, pod_ip, token_cache, &sandbox.start_values);
     let (rules, volumes) = tokio::join!(install_network_rules(context, pod, pod_ip), volumes);
     rules.and(volumes)
 }
@@ -93,61 +97,119 @@ fn write_etc_files(context: &Context, pod: &Pod, uid: &str, pod_ip: Option<Ipv4A
     )
 }
 
-/// Creates the Pod's volumes or refreshes their files.
-pub(crate) async fn sync_volumes(
+/// Creates the Pod's volumes. After a sleep, it also creates the [kept volumes](kept_volume_name).
+async fn create_volumes(
     context: &Context,
     pod: &Pod,
     pod_ip: Option<Ipv4Addr>,
     token_cache: &TokenCache,
     start_values: &StartValues,
 ) -> Result<(), String> {
-    let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+    let kept_for = revision_of(pod).and(pod.metadata.name.as_deref());
+    let fetched = fetch_volume_objects(context, pod, kept_for).await?;
+    if kept_for.is_none() || !fetched.json.values().any(is_copy) {
+        write_volumes(context, pod, pod_ip, token_cache, &fetched, None).await?;
+        start_values.record_volumes(&fetched);
+        return Ok(());
+    }
+    let current = fetch_volume_objects(context, pod, None).await?;
+    write_volumes(context, pod, pod_ip, token_cache, &current, Some(&fetched)).await?;
+    start_values.record_volumes(&current);
+    start_values.record_kept_volumes(&fetched);
+    Ok(())
+}
+
+/// Updates the files of the Pod's volumes.
+pub(crate) async fn refresh_volumes(
+    context: &Context,
+    pod: &Pod,
+    pod_ip: Option<Ipv4Addr>,
+    token_cache: &TokenCache,
+    start_values: &StartValues,
+) -> Result<(), String> {
+    let current = fetch_volume_objects(context, pod, None).await?;
+    write_volumes(context, pod, pod_ip, token_cache, &current, None).await?;
+    start_values.record_volumes(&current);
+    Ok(())
+}
+
+async fn fetch_volume_objects(
+    context: &Context,
+    pod: &Pod,
+    kept_for: Option<&str>,
+) -> Result<ReferencedObjects, String> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let references = context
-        .fetch_references(namespace, volumes::referenced_objects(pod))
-        .await
-        .map_err(|error| runtime::error_chain(&*error).to_string())?;
+    let result = context.fetch_references(namespace, volumes::referenced_objects(pod), kept_for).await;
+    result.map_err(|error| runtime::error_chain(&*error))
+}
+
+/// A volume that lacks a required object or key in `current` gets its files from `kept`, as a running Pod retains them.
+async fn write_volumes(
+    context: &Context,
+    pod: &Pod,
+    pod_ip: Option<Ipv4Addr>,
+    token_cache: &TokenCache,
+    current: &ReferencedObjects,
+    kept: Option<&ReferencedObjects>,
+) -> Result<(), String> {
+    let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let valid_tokens = fresh_tokens(context, pod, token_cache).await?;
     let runtime_info = context.runtime_info(pod_ip);
-    let spec = pod.spec.as_ref();
-    let fs_group = spec
-        .and_then(|spec| spec.security_context.as_ref())
-        .and_then(|security| security.fs_group)
-        .and_then(|fs_group| u32::try_from(fs_group).ok());
-    for volume in spec.and_then(|spec| spec.volumes.as_deref()).unwrap_or_default() {
+    for volume in pod.spec.as_ref().and_then(|spec| spec.volumes.as_deref()).unwrap_or_default() {
         let dir = context.volume_dir(uid, &volume.name);
-        let content = match claims::claim_name(pod, volume) {
+        let mut content = match claims::claim_name(pod, volume) {
             // A claim is resolved only once per Pod.
             Some(_) if std::fs::symlink_metadata(&dir).is_ok() => continue,
             Some(claim) => claims::resolve(context, pod, &claim).await.map(Content::Claimed),
             // An image volume is pulled and mounted when a container needs it.
             None if volume.image.is_some() => continue,
-            None => volumes::volume_content(pod, volume, &references, &valid_tokens, &runtime_info),
+            None => volumes::volume_content(pod, volume, current, &valid_tokens, &runtime_info),
         };
+        if let Some(kept) = kept
+            && let Ok(files @ Content::Files(_)) =
+                volumes::volume_content(pod, volume, kept, &valid_tokens, &runtime_info)
+        {
+            if has_sub_path_mount(pod, &volume.name) {
+                let kept_dir = context.volume_dir(uid, &kept_volume_name(&volume.name));
+                write_volume(context, pod, volume, kept_dir, files.clone()).await?;
+            }
+            if content.is_err() {
+                content = Ok(files);
+            }
+        }
         let content =
             content.map_err(|error| format!("MountVolume.SetUp failed for volume {:?} : {error}", volume.name))?;
         // An emptyDir is never refreshed, because the Pod owns its content.
-        if content == Content::Empty && dir.exists() {
-            continue;
+        if content != Content::Empty || !dir.exists() {
+            write_volume(context, pod, volume, dir, content).await?;
         }
-        let name = volume.name.clone();
-        // Like the kubelet, do not change the ownership of a claim that the Pod only reads.
-        let fs_group = fs_group
-            .filter(|_| volume.persistent_volume_claim.as_ref().is_none_or(|claim| claim.read_only != Some(true)));
-        // `pod_networks` is `None` only in unit tests, which must not mount anything.
-        let tmpfs_bytes = tmpfs::required_bytes(volume, context.node_memory_bytes)
-            .filter(|_| context.pod_networks.is_some() && !dir.exists());
-        let write = move || {
-            tmpfs_bytes.map_or(Ok(()), |bytes| tmpfs::mount(&dir, bytes))?;
-            volumes::write_volume(&dir, &content, fs_group)
-        };
-        runtime::spawn_blocking(write)
-            .await
-            .map_err(|_| "a volume task panicked".to_owned())?
-            .map_err(|error| format!("MountVolume.SetUp failed for volume {name:?} : {error}"))?;
     }
-    start_values.record_volumes(&references);
     Ok(())
+}
+
+async fn write_volume(
+    context: &Context,
+    pod: &Pod,
+    volume: &Volume,
+    dir: PathBuf,
+    content: Content,
+) -> Result<(), String> {
+    let security = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
+    let fs_group = security.and_then(|security| security.fs_group).and_then(|fs_group| u32::try_from(fs_group).ok());
+    // Like the kubelet, do not change the ownership of a claim that the Pod only reads.
+    let fs_group =
+        fs_group.filter(|_| volume.persistent_volume_claim.as_ref().is_none_or(|claim| claim.read_only != Some(true)));
+    // `pod_networks` is `None` only in unit tests, which must not mount anything.
+    let tmpfs_bytes = tmpfs::required_bytes(volume, context.node_memory_bytes)
+        .filter(|_| context.pod_networks.is_some() && !dir.exists());
+    let write = move || {
+        tmpfs_bytes.map_or(Ok(()), |bytes| tmpfs::mount(&dir, bytes))?;
+        volumes::write_volume(&dir, &content, fs_group)
+    };
+    runtime::spawn_blocking(write)
+        .await
+        .map_err(|_| "a volume task panicked".to_owned())?
+        .map_err(|error| format!("MountVolume.SetUp failed for volume {:?} : {error}", volume.name))
 }
 
 /// Returns the Pod's tokens, renewing those that have reached 80% of their lifetime.

@@ -11,6 +11,7 @@ use super::resources;
 use super::sandbox::PodSandbox;
 use super::seed;
 use super::shared::{SHM_PATH, shared_memory_dir, shared_namespaces};
+use super::start_values::kept_volume_name;
 use super::variables::Variables;
 use super::volumes::validate_sub_path;
 use super::worker::Report;
@@ -220,7 +221,7 @@ async fn ensure_image(
 }
 
 /// `None` for a Pod that replaces no other after a sleep.
-fn revision_of(pod: &Pod) -> Option<String> {
+pub(super) fn revision_of(pod: &Pod) -> Option<String> {
     let metadata = &pod.metadata;
     let mut owners = metadata.owner_references.iter().flatten();
     let owner = owners.find(|owner| owner.controller == Some(true) && owner.kind != "Job")?;
@@ -259,11 +260,12 @@ async fn build_spec(
     let namespace = pod.metadata.namespace.clone().unwrap_or_default();
     let pod_name = pod.metadata.name.clone().unwrap_or_default();
     let runtime_info = context.runtime_info(job.sandbox.network.as_ref().map(|network| network.address));
+    let is_replacement = job.attempt == 0 && revision_of(pod).is_some();
     let mut references = context
-        .fetch_references(&namespace, env::referenced_objects(spec))
+        .fetch_references(&namespace, env::referenced_objects(spec), is_replacement.then_some(pod_name.as_str()))
         .await
         .map_err(|error| runtime::error_chain(&*error).to_string())?;
-    job.sandbox.start_values.record_start(&spec.name, &references);
+    job.sandbox.start_values.record_start(&spec.name, job.attempt, &references);
     references.env_files = env_files::read_all(&context.pod_dir(&uid).join("volumes"), spec)?;
     let service_links = service_link_variables(context, pod, &namespace);
     let variables = build_environment(pod, spec, &service_links, &references, &runtime_info)?;
@@ -443,7 +445,7 @@ fn prepare_mounts(
         let volume =
             volumes.get(mount.name.as_str()).ok_or_else(|| format!("volume {:?} does not exist", mount.name))?;
         let volume_dir = pod_dir.join("volumes").join(&mount.name);
-        let dir = match &volume.host_path {
+        let mut dir = match &volume.host_path {
             Some(host) => PathBuf::from(&host.path),
             // Resolve the symlink to the claim's backing path.
             None if claim_name(pod, volume).is_some() => mount_source(&volume_dir)?,
@@ -453,6 +455,10 @@ fn prepare_mounts(
             Some(expression) => variables.expand_sub_path(expression)?,
             None => validate_sub_path(mount.sub_path.as_deref().unwrap_or_default())?,
         };
+        let kept_dir = pod_dir.join("volumes").join(kept_volume_name(&mount.name));
+        if attempt == 0 && !sub_path.as_os_str().is_empty() && kept_dir.exists() {
+            dir = kept_dir;
+        }
         let always_read_only = volume.config_map.is_some()
             || volume.image.is_some()
             || volume.secret.is_some()

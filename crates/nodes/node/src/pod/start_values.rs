@@ -17,6 +17,8 @@ struct State {
     inputs: Vec<Input>,
     /// The mounts' inputs as the volumes have them now.
     in_volumes: Digests,
+    /// The same for the [kept volumes](kept_volume_name), if the Pod has them.
+    in_kept_volumes: Digests,
     started: Digests,
 }
 
@@ -42,20 +44,38 @@ impl StartValues {
         state.in_volumes = mount_digests(&state.inputs, references);
     }
 
-    /// Notes that a container starts with variables from `references`, and with the current files of the volumes.
-    pub(super) fn record_start(&self, container: &str, references: &ReferencedObjects) {
+    /// Notes the objects from which the kept volumes have been written.
+    pub(super) fn record_kept_volumes(&self, references: &ReferencedObjects) {
         let mut state = self.0.lock();
-        let State { inputs, in_volumes, started } = &mut *state;
+        state.in_kept_volumes = mount_digests(&state.inputs, references);
+    }
+
+    /// Notes that a container starts with variables from `references`, and with the files of the volumes.
+    pub(super) fn record_start(&self, container: &str, attempt: u32, references: &ReferencedObjects) {
+        let mut state = self.0.lock();
+        let State { inputs, in_volumes, in_kept_volumes, started } = &mut *state;
+        let mounted = if attempt == 0 && !in_kept_volumes.is_empty() { &*in_kept_volumes } else { &*in_volumes };
         for input in inputs.iter().filter(|input| input.container == container) {
             let digest = match input.usage {
                 Usage::Environment => Some(digest_of(input, references)),
-                Usage::Mount => in_volumes.get(&input.id()).cloned(),
+                Usage::Mount => mounted.get(&input.id()).cloned(),
             };
             if let Some(digest) = digest {
                 started.insert(input.id(), digest);
             }
         }
     }
+}
+
+/// Names the directory of a *kept volume*, which has a volume's files as they were before a sleep. The first start of a
+/// container takes its `subPath` mounts from there. No volume has a dot in its name.
+pub(super) fn kept_volume_name(volume: &str) -> String {
+    format!("{volume}.kept")
+}
+
+/// Whether a container of the Pod mounts a part of a volume.
+pub(super) fn has_sub_path_mount(pod: &Pod, volume: &str) -> bool {
+    containers(pod).any(|(_, container)| sub_path_mounts(container).any(|mount| mount.name == volume))
 }
 
 fn mount_digests(inputs: &[Input], references: &ReferencedObjects) -> Digests {

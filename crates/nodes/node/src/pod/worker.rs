@@ -356,7 +356,7 @@ impl Worker {
             let pod_ip = self.state.pod_ip;
             let start_values = self.sandbox.start_values.clone();
             let task = self.spawn(async move {
-                if let Err(message) = sandbox::sync_volumes(&context, &pod, pod_ip, &tokens, &start_values).await {
+                if let Err(message) = sandbox::refresh_volumes(&context, &pod, pod_ip, &tokens, &start_values).await {
                     context.recorder.warning(&pod, None, "FailedMount", message);
                 }
                 drop(guard);

@@ -10,6 +10,7 @@ mod preflight;
 mod stuck;
 mod suspend;
 mod tools;
+mod values;
 mod webhooks;
 
 use crate::ingress::{SITE_MANIFEST, expose_load_balancer};

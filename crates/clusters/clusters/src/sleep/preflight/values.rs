@@ -1,8 +1,10 @@
-//! Compares the values with which containers have started to those that their ConfigMaps and Secrets have now.
+//! Compares the values with which containers have started to those that their ConfigMaps and Secrets have now, and
+//! keeps copies of these objects for the wake.
 
 use super::owners::Owner;
 use super::refusal::{Cause, Refusal, Refusals};
 use crate::sleep::ValueKeeper;
+use crate::sleep::images::revision_of;
 use controller_runtime::{ApiKind, BoxError, Client};
 use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret};
@@ -10,11 +12,13 @@ use node_api::start_values::{self, Digests, Input, Kind, Object, RELOAD_ON_WAKE_
 use scheduling::meta::{annotation, name};
 use scheduling::pods::is_daemon;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 const CONCURRENT_REQUESTS: usize = 16;
 const MAX_OBJECTS: usize = 1024;
 const MAX_TOTAL_MIB: usize = 16;
+/// Every Pod mounts this ConfigMap, which the server restores if it is deleted.
+const ROOT_CA: &str = "kube-root-ca.crt";
 
 /// The objects that the checked Pods refer to, by namespace. Each is read once.
 #[derive(Default)]
@@ -26,6 +30,16 @@ pub(super) struct Values {
 struct Content {
     /// The fields `data` and `binaryData`. An absent object has neither, which has the same effect on a container.
     data: Value,
+    /// The revisions of the Pods that refer to it.
+    revisions: BTreeSet<String>,
+}
+
+/// The objects that a Pod uses.
+struct Usage {
+    inputs: Vec<Input>,
+    in_volumes: Vec<Object>,
+    /// An input without a digest is not compared.
+    digests: Digests,
 }
 
 impl Values {
@@ -52,15 +66,30 @@ impl Values {
             }
             for (index, answer) in join_all(requests).await.into_iter().enumerate() {
                 let (owner, pod) = batch[index];
-                let Some((inputs, digests)) = answer? else { continue };
+                let Some(Usage { inputs, in_volumes, digests }) = answer? else { continue };
+                for object in &in_volumes {
+                    self.read(tenant, &owner.namespace, object).await?.revisions.extend(revision_of(pod));
+                }
                 for input in &inputs {
                     let content = self.read(tenant, &owner.namespace, &input.object).await?;
+                    content.revisions.extend(revision_of(pod));
                     if digests.get(&input.id()).is_some_and(|digest| *digest != input.digest(&content.data)) {
                         let message = format!("{} has changed since Pod {} read it", input.object, name(&pod.metadata));
                         refusals.entry(owner.workload.clone()).or_insert(Refusal::new(Cause::Values, &message));
                     }
                 }
             }
+        }
+        Ok(())
+    }
+
+    /// Makes the replacements of the checked Pods start with the objects as [`Self::check`] has read them.
+    pub(super) async fn keep(self, cluster: &str, keeper: &dyn ValueKeeper) -> Result<(), BoxError> {
+        for ((namespace, object), content) in self.objects {
+            let result = keeper.keep(cluster, &object.path(&namespace), &content.data, content.revisions).await;
+            result.map_err(|error| {
+                format!("Cannot keep a copy of {object} in namespace {namespace} for the wake: {error}")
+            })?;
         }
         Ok(())
     }
@@ -87,23 +116,22 @@ impl Values {
                 );
                 return Err(message.into());
             }
-            self.objects.insert(key.clone(), Content { data });
+            self.objects.insert(key.clone(), Content { data, revisions: BTreeSet::new() });
         }
         Ok(self.objects.get_mut(&key).expect("the object has been read"))
     }
 }
 
-/// Returns the inputs of a Pod and the digests to compare them with, or `None` if its node cannot tell.
-async fn ask_node(
-    cluster: &str,
-    keeper: &dyn ValueKeeper,
-    pod: &Pod,
-) -> Result<Option<(Vec<Input>, Digests)>, BoxError> {
-    let inputs = start_values::inputs(&serde_json::to_value(&pod.spec)?);
+/// Returns `None` if the Pod's node cannot tell with which values it has started. Its objects are then not kept.
+async fn ask_node(cluster: &str, keeper: &dyn ValueKeeper, pod: &Pod) -> Result<Option<Usage>, BoxError> {
+    let spec = serde_json::to_value(&pod.spec)?;
+    let inputs = start_values::inputs(&spec);
+    let mut in_volumes = start_values::objects_in_volumes(&spec);
+    in_volumes.retain(|object| object.kind != Kind::ConfigMap || object.name != ROOT_CA);
     // A DaemonSet never prevents sleep.
     if inputs.is_empty() || is_daemon(pod) {
-        return Ok(Some((Vec::new(), Digests::new())));
+        return Ok(Some(Usage { inputs, in_volumes, digests: Digests::new() }));
     }
     let digests = keeper.read_digests(cluster, pod).await?;
-    Ok(digests.map(|digests| (inputs, digests)))
+    Ok(digests.map(|digests| Usage { inputs, in_volumes, digests }))
 }

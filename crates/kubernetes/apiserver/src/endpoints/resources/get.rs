@@ -2,7 +2,7 @@
 
 use super::accept::Accept;
 use super::call::ResourceCall;
-use super::render;
+use super::{kept_values, render};
 use crate::request::query;
 use crate::storage::Target;
 use apimachinery::status::ApiError;
@@ -14,6 +14,9 @@ pub(super) async fn serve(call: &ResourceCall<'_>, target: &Target<'_>) -> Resul
         call.registry.storage().require_revision(query::parse_resource_version(requested)?)?;
     }
     let accept = Accept::negotiate(call.headers, call.kind)?;
+    if let Some(copy) = Box::pin(kept_values::find(call, target)).await? {
+        return render::object(StatusCode::OK, call.kind, call.info, call.headers, &copy, &[]);
+    }
     let current = call.registry.storage().read_raw_state(target).await?;
     let Some((object, revision)) = current.object else { return Err(target.not_found()) };
     if accept.is_plain_json() {

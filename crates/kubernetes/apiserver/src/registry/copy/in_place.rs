@@ -198,6 +198,7 @@ impl Registry {
         let conditions = [restore.condition()];
         let mut ranges = storage.object_ranges(cluster).await?;
         ranges.extend(keys::derived_ranges(cluster));
+        ranges.push(KeyRange::prefix(keys::kept_values_prefix(cluster)));
         ranges.extend(self.0.strategies.iter().flat_map(|strategy| strategy.cluster_keys(cluster)));
         for range in ranges {
             storage.remove_range(range, &conditions).await?;

@@ -5,7 +5,7 @@
 use super::counts::Usage;
 use super::{Meter, metered_account};
 use crate::storage::tenancy::Key;
-use crate::storage::{Storage, store_error};
+use crate::storage::{Storage, keys, store_error};
 use apimachinery::status::ApiError;
 use futures_util::future::{try_join, try_join_all};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -56,6 +56,7 @@ impl Storage {
             return Ok(Vec::new());
         }
         let mut ranges = self.object_ranges(cluster).await?;
+        ranges.push(KeyRange::prefix(keys::kept_values_prefix(cluster)));
         ranges.retain(|range| metered_account(cluster, &range.start).is_some());
         Ok(ranges.into_iter().map(|keys| KindRange { cluster, keys }).collect())
     }
