@@ -36,6 +36,8 @@ use crate::{Endpoint, EndpointId, Error, PipeShare, Stream, Ticket, dumbpipe, pr
 
 /// The time limit for opening a stream, including the dial.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(20);
+/// The time that a named stream waits for room on an open connection.
+const NAMED_STREAM_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time limit for one dial. It also caps QUIC's exponential backoff, so a peer that returns is found promptly.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection without streams is closed after this time.
@@ -163,7 +165,8 @@ impl Client {
     }
 
     /// Like [`open`](Self::open), but on the connection of the pipe protocol, which saves a connection. The caller keeps
-    /// its data in flight within the share. Returns `None` if the peer accepts no such streams.
+    /// its data in flight within the share. Returns `None` if the peer accepts no such streams, or if the pipes
+    /// have used up the connection's streams or window.
     ///
     /// # Errors
     /// Fails if the peer is unreachable or does not serve pipes. If it does not serve `alpn`, it resets the stream.
@@ -174,10 +177,13 @@ impl Client {
             if !connection.carries_named_streams() {
                 return Ok(None);
             }
-            let share = PipeShare::new(Arc::clone(&connection.shared_bytes));
-            let mut stream = open_stream(connection, Kind::Named).await?;
-            stream.write_alpn(alpn).await.map_err(|error| Error::Connect(describe(error)))?;
-            Ok::<_, Error>(Some((stream, share)))
+            let share = connection.share.clone();
+            let open_named = async {
+                let mut stream = open_stream(connection, Kind::Named).await?;
+                stream.write_alpn(alpn).await.map_err(|error| Error::Connect(describe(error)))?;
+                Ok::<_, Error>(Some((stream, share)))
+            };
+            timeout(NAMED_STREAM_TIMEOUT, open_named).await.unwrap_or(Ok(None))
         };
         timeout(OPEN_TIMEOUT, open).await.map_err(|_| Error::Timeout)?
     }

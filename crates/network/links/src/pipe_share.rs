@@ -4,57 +4,55 @@
 
 use std::sync::Arc;
 
-use parking_lot::Mutex;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// The sum of the shares of one connection. It is a quarter of the initial receive window.
-const MAX_BYTES: usize = 128 << 10;
-
-/// The bytes that one stream may have in flight, in both directions together. Dropping it releases them.
-#[derive(Debug)]
-pub struct PipeShare {
-    total_bytes: Arc<Mutex<usize>>,
-    bytes: usize,
-}
+/// The bytes that the named streams of one connection may have in flight, in both directions together. Clones share them.
+#[derive(Clone, Debug)]
+pub struct PipeShare(Arc<Semaphore>);
 
 impl PipeShare {
-    pub(crate) fn new(total_bytes: Arc<Mutex<usize>>) -> Self {
-        Self { total_bytes, bytes: 0 }
+    /// A quarter of the initial receive window. A larger reservation takes the whole share.
+    pub const MAX_BYTES: usize = 128 << 10;
+
+    pub(crate) fn new() -> Self {
+        Self(Arc::new(Semaphore::new(Self::MAX_BYTES)))
     }
 
-    /// Changes the share to `bytes`, unless the connection has no room for that. Returns whether it has.
+    /// Reserves `bytes` until the permit is dropped, if the share has room for them.
     #[must_use]
-    pub fn try_resize(&mut self, bytes: usize) -> bool {
-        let mut total_bytes = self.total_bytes.lock();
-        let other_bytes = *total_bytes - self.bytes;
-        if bytes > MAX_BYTES - other_bytes {
-            return false;
-        }
-        *total_bytes = other_bytes + bytes;
-        self.bytes = bytes;
-        true
+    pub fn try_reserve(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.0).try_acquire_many_owned(permits_for(bytes)).ok()
+    }
+
+    /// Like [`Self::try_reserve`], but waits for room, in the order of the first polls.
+    pub fn reserve(&self, bytes: usize) -> BoxFuture<'static, OwnedSemaphorePermit> {
+        acquire(Arc::clone(&self.0), bytes).boxed()
     }
 }
 
-impl Drop for PipeShare {
-    fn drop(&mut self) {
-        *self.total_bytes.lock() -= self.bytes;
-    }
+async fn acquire(semaphore: Arc<Semaphore>, bytes: usize) -> OwnedSemaphorePermit {
+    semaphore.acquire_many_owned(permits_for(bytes)).await.expect("the semaphore is never closed")
+}
+
+fn permits_for(bytes: usize) -> u32 {
+    u32::try_from(bytes.min(PipeShare::MAX_BYTES)).expect("the share is small")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn the_shares_of_a_connection_have_one_limit() {
-        let total_bytes = Arc::new(Mutex::new(0));
-        let mut first = PipeShare::new(Arc::clone(&total_bytes));
-        let mut second = PipeShare::new(total_bytes);
-        assert!(first.try_resize(MAX_BYTES));
-        assert!(!second.try_resize(1));
-        assert!(first.try_resize(1));
-        assert!(!second.try_resize(MAX_BYTES));
-        drop(first);
-        assert!(second.try_resize(MAX_BYTES));
+    #[tokio::test]
+    async fn a_large_reservation_waits_for_the_whole_share_and_is_not_overtaken() {
+        let share = PipeShare::new();
+        let small = share.try_reserve(1).unwrap();
+        let mut large = share.reserve(2 * PipeShare::MAX_BYTES);
+        assert!((&mut large).now_or_never().is_none());
+        assert!(share.try_reserve(1).is_none());
+        drop(small);
+        drop(large.await);
+        assert!(share.try_reserve(PipeShare::MAX_BYTES).is_some());
     }
 }

@@ -69,8 +69,7 @@ pub(crate) struct SharedConnection {
     pub(crate) quic: Connection,
     /// Set only on an outgoing connection.
     pub(crate) notice: watch::Sender<Option<Notice>>,
-    /// The sum of the [shares](crate::PipeShare) of its streams.
-    pub(crate) shared_bytes: Arc<Mutex<usize>>,
+    pub(crate) share: crate::PipeShare,
     last_used: Mutex<Instant>,
 }
 
@@ -79,7 +78,7 @@ impl SharedConnection {
         Arc::new(Self {
             quic,
             notice: watch::Sender::default(),
-            shared_bytes: Arc::default(),
+            share: crate::PipeShare::new(),
             last_used: Mutex::new(Instant::now()),
         })
     }

@@ -139,8 +139,10 @@ pub async fn forward_over_link(
         Mode::WriteThrough => CacheMode::WriteThrough,
         Mode::WriteBack => CacheMode::WriteBack,
         Mode::Image { size_bytes, cache } => {
-            let forwarder = Forwarder::new(kernel, ImageReader::new(size_bytes, cache));
-            return forwarder.with_pipe_of(server).run(token, connect).await;
+            let mut forwarder = Forwarder::new(kernel, ImageReader::new(size_bytes, cache)).with_pipe_of(server);
+            // A move would delay the read-ahead.
+            forwarder.placement.start_busy();
+            return forwarder.run(token, connect).await;
         }
     };
     Forwarder::new(kernel, Queue::new(cache_mode)).with_pipe_of(server).run(token, connect).await
@@ -159,7 +161,8 @@ trait Pipeline {
     fn take_replies(&mut self, buffer: &mut BytesMut) -> io::Result<()>;
     /// Replaces the data for the server with the requests that a new stream must start with.
     fn resend_all(&mut self);
-    /// The requests without a reply from the server, including those that have not been sent.
+    /// The requests without a reply from the server, including those that have not been sent. They are in the order of
+    /// [`Output::to_server`], which has one entry for each of the latter.
     fn in_flight(&self) -> impl Iterator<Item = &Request>;
     /// Whether a completed write is not known to be durable.
     fn has_cached_writes(&self) -> bool;
@@ -260,9 +263,7 @@ impl<K: AsyncRead + AsyncWrite + Unpin, P: Pipeline> Forwarder<K, P> {
         let mut flush_timer = std::pin::pin!(tokio::time::sleep(FLUSH_INTERVAL));
         pipeline.resend_all();
         loop {
-            if !self.placement.admit(&*pipeline) {
-                return Err(Failure::Moved);
-            }
+            let may_send = self.placement.admit(&mut *pipeline);
             self.from_kernel.reserve(READ_BUFFER_BYTES);
             from_server.reserve(READ_BUFFER_BYTES);
             let next_unsent = pipeline.output().to_server.front().cloned().unwrap_or_default();
@@ -279,9 +280,12 @@ impl<K: AsyncRead + AsyncWrite + Unpin, P: Pipeline> Forwarder<K, P> {
                         pipeline.push(request);
                     }
                 }
-                written = server_writer.write(&next_unsent), if !next_unsent.is_empty() => {
+                written = server_writer.write(&next_unsent), if may_send && !next_unsent.is_empty() => {
                     match written.map_err(Failure::Retryable)? {
-                        count if count == next_unsent.len() => drop(pipeline.output().to_server.pop_front()),
+                        count if count == next_unsent.len() => {
+                            pipeline.output().to_server.pop_front();
+                            self.placement.record_request();
+                        }
                         count => pipeline.output().to_server[0].advance(count),
                     }
                 }
@@ -293,7 +297,11 @@ impl<K: AsyncRead + AsyncWrite + Unpin, P: Pipeline> Forwarder<K, P> {
                     pipeline.take_replies(&mut from_server).map_err(Failure::Fatal)?;
                 }
                 () = &mut flush_timer, if needed_flush => pipeline.flush(),
-                () = self.placement.until_move() => return Err(Failure::Moved),
+                must_move = self.placement.until_change() => {
+                    if must_move {
+                        return Err(Failure::Moved);
+                    }
+                }
             }
             if pipeline.needs_flush() && !needed_flush {
                 flush_timer.as_mut().reset(Instant::now() + FLUSH_INTERVAL);

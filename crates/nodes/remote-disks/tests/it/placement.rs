@@ -21,9 +21,12 @@ struct LinkedDisk {
 impl LinkedDisk {
     /// `pipe_alpn` selects the version of the server's pipe protocol.
     async fn new(pipe_alpn: &'static [u8]) -> Self {
+        Self::with_server(testing::endpoint().await, pipe_alpn).await
+    }
+
+    async fn with_server(server: Endpoint, pipe_alpn: &'static [u8]) -> Self {
         let fixture = Fixture::new().await;
         let token = fixture.attach("a", ReadWrite).await.expect("attach the volume");
-        let server = testing::endpoint().await;
         server.serve(pipe_alpn, |_: links::Stream| std::future::ready(()));
         let sessions = Arc::new(AtomicUsize::new(0));
         let counter = Arc::clone(&sessions);
@@ -47,6 +50,10 @@ impl LinkedDisk {
         assert!(content[offset as usize..].starts_with(data));
     }
 
+    async fn wait_for_connections(&self, count: usize) {
+        eventually_true("the number of connections", async || self.connections() == count).await;
+    }
+
     fn connections(&self) -> usize {
         self.server.usage().connections
     }
@@ -60,8 +67,23 @@ async fn a_disk_uses_the_pipe_connection_until_it_has_bulk_data() {
 
     write(&mut disk.kernel, 0, b"cached during the move").await.unwrap();
     disk.write_durably(4096, &vec![7; MAX_PAYLOAD_BYTES]).await;
-    assert_eq!(disk.connections(), 2);
+    disk.wait_for_connections(2).await;
     assert!(fs::read(&disk.fixture.volume).unwrap().starts_with(b"cached during the move"));
+}
+
+#[tokio::test]
+async fn a_busy_disk_keeps_working_while_its_connection_is_refused() {
+    let mut options = testing::options();
+    options.limits.connections = 1;
+    let server = Endpoint::bind(links::SecretKey::generate(), options).await.unwrap();
+    let mut disk = LinkedDisk::with_server(server, links::dumbpipe::ALPN).await;
+    let writes = async {
+        for value in 1..=4 {
+            disk.write_durably(0, &vec![value; MAX_PAYLOAD_BYTES]).await;
+        }
+    };
+    tokio::time::timeout(WAIT_TIMEOUT, writes).await.unwrap();
+    assert_eq!(disk.sessions.load(Ordering::Relaxed), 1);
 }
 
 #[tokio::test]
@@ -99,13 +121,13 @@ mod long {
     async fn a_quiet_disk_gives_up_its_connection_and_stays_attached() {
         let mut disk = LinkedDisk::new(links::dumbpipe::ALPN).await;
         disk.write_durably(0, &vec![7; MAX_PAYLOAD_BYTES]).await;
-        assert_eq!(disk.connections(), 2);
-        eventually_true("the end of the disks' connection", async || disk.connections() == 1).await;
+        disk.wait_for_connections(2).await;
+        disk.wait_for_connections(1).await;
         assert_eq!(disk.fixture.attach("b", ReadWrite).await, Err(DiskError::InUse));
 
         disk.write_durably(0, b"small").await;
         assert_eq!(disk.connections(), 1);
         disk.write_durably(0, &vec![8; MAX_PAYLOAD_BYTES]).await;
-        assert_eq!(disk.connections(), 2);
+        disk.wait_for_connections(2).await;
     }
 }
