@@ -5,8 +5,7 @@ use runtime::BoxError;
 use std::sync::{Arc, Weak};
 use store::{Entry, Store};
 use tokio::runtime::{Builder, Handle};
-use tokio::sync::oneshot;
-use tokio::task::JoinSet;
+use tokio::sync::{Mutex, oneshot};
 
 pub(crate) struct LeaseThread {
     runtime: Handle,
@@ -47,7 +46,7 @@ impl LeaseThread {
     }
 
     pub(crate) fn reader(&self) -> LeaseReader {
-        LeaseReader { runtime: self.runtime.clone(), store: Arc::downgrade(&self.store) }
+        LeaseReader { runtime: self.runtime.clone(), store: Arc::downgrade(&self.store), reading: Arc::default() }
     }
 
     /// Runs `work` on the thread, which exits when the work has ended or is aborted.
@@ -64,15 +63,20 @@ impl LeaseThread {
 pub(crate) struct LeaseReader {
     runtime: Handle,
     store: Weak<dyn Store>,
+    /// Held until the store has answered. It keeps executing a cancelled read, so those could queue ahead of a heartbeat.
+    reading: Arc<Mutex<()>>,
 }
 
 impl LeaseReader {
     /// Returns `None` if the thread has exited.
     pub(crate) async fn get(&self, key: Bytes) -> Option<Result<Option<Entry>, store::Error>> {
+        let guard = Arc::clone(&self.reading).lock_owned().await;
         let store = self.store.upgrade()?;
         // On the caller's runtime, the read could keep a connection from the heartbeats for as long as that is busy.
-        let mut read = JoinSet::new();
-        read.spawn_on(async move { store.get(&key, None).await }, &self.runtime);
-        read.join_next().await?.ok()
+        let read = self.runtime.spawn(async move {
+            let _guard = guard;
+            store.get(&key, None).await
+        });
+        read.await.ok()
     }
 }

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::keys;
+use crate::lease_thread::LeaseThread;
 use crate::pause::{MAX_PAUSE, MAX_UNCONFIRMED_PAUSE};
 use crate::rebalancing::{CALM_PERIOD, MANY_NODES};
 use crate::supervisor::ORPHANS_PER_STEP;
@@ -139,6 +140,21 @@ async fn a_lease_is_confirmed_while_the_tenants_connections_are_blocked() {
     let connect = move || std::future::ready(Ok(lease_store));
     let replica = Replica::join_isolated(link, Options::new("a", "a"), connect).await.unwrap();
     replica.confirm_lease().await.unwrap();
+}
+
+#[tokio::test]
+async fn cancelled_confirmations_leave_one_read_at_the_store() {
+    let link = Arc::new(Link { store: Arc::default(), is_up: watch::Sender::new(false) });
+    let lease_store: Arc<dyn Store> = link.clone();
+    let thread = LeaseThread::start(move || std::future::ready(Ok(lease_store))).await.unwrap();
+    let reader = thread.reader();
+    for _ in 0..3 {
+        tokio::time::timeout(Duration::from_millis(10), reader.get("key".into())).await.unwrap_err();
+    }
+    assert_eq!(Arc::strong_count(&link), 3, "the test, the thread and one read hold the client");
+
+    link.is_up.send_replace(true);
+    assert_eq!(reader.get("key".into()).await.unwrap().unwrap(), None);
 }
 
 #[tokio::test]
