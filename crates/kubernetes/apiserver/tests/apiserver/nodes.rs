@@ -8,6 +8,7 @@ use apiserver::{Options, registry};
 use controller_runtime::{ClientCredential, LogicalClusters as _, Transport};
 use node_api::heartbeat::{REPLY_HEADER, Reply};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::time::Duration;
 use test_support::WAIT_TIMEOUT;
 
@@ -265,4 +266,34 @@ async fn node_sees_only_the_addresses_labels_and_ports_of_other_pods() {
     assert_eq!(next_event().await, json!("synced"));
     assert_eq!(set_status(json!({"phase": "Succeeded"})).await.status, 200);
     assert_eq!(next_event().await, json!({"removed": uid}));
+}
+
+#[tokio::test]
+async fn a_node_gets_a_kept_copy_only_while_the_controller_of_its_pod_exists() {
+    let env = start().await;
+    let admin = env.admin("root").await;
+    let node = join_node(&env, "root", "n1").await;
+    let sets = "/apis/apps/v1/namespaces/default/replicasets";
+    let labels = json!({"app": "web"});
+    let container = json!({"name": "c", "image": "i", "envFrom": [{"secretRef": {"name": "token"}}]});
+    let spec = json!({"nodeName": "n1", "containers": [container]});
+    let set = json!({"metadata": {"name": "web"},
+        "spec": {"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": spec}}});
+    let created = post(&admin, sets, set.clone()).await;
+    assert_eq!(created.status, 201, "{}", created.text());
+    let uid = created.json()["metadata"]["uid"].as_str().unwrap().to_owned();
+    let owner = json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "web", "uid": uid, "controller": true});
+    let pod = json!({"metadata": {"name": "web-a", "ownerReferences": [owner]}, "spec": spec});
+    assert_eq!(post(&admin, "/api/v1/namespaces/default/pods", pod).await.status, 201);
+    let content = json!({"data": {"a": "b2xk"}});
+    let revisions = BTreeSet::from([node_api::revision::key("ReplicaSet", &uid, "web-a", None)]);
+    env.server.registry().keep_values("root", "secrets/default/token", &content, revisions).await.unwrap();
+
+    let path = "/api/v1/namespaces/default/secrets/token?keptFor=web-a";
+    assert_eq!(get(&node, path).await.json()["data"], content["data"]);
+    assert_eq!(get(&admin, path).await.status, 404);
+    assert_eq!(send(&admin, "DELETE", &format!("{sets}/web"), Value::Null).await.status, 200);
+    assert_eq!(get(&node, path).await.status, 404, "the controller is deleted");
+    assert_eq!(post(&admin, sets, set).await.status, 201);
+    assert_eq!(get(&node, path).await.status, 404, "another controller has its name");
 }

@@ -2,9 +2,11 @@
 
 use super::call::ResourceCall;
 use crate::auth::authorization::{Attributes, node};
+use crate::registry::Registry;
 use crate::request::query;
 use crate::storage::Target;
 use crate::storage::kinds::{core, is_core};
+use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
 use node_api::revision;
 use node_api::start_values::{KEPT_FOR_PARAMETER, Kind, Object, RELOAD_ON_WAKE_ANNOTATION};
@@ -29,6 +31,9 @@ pub(super) async fn find(call: &ResourceCall<'_>, target: &Target<'_>) -> Result
     let Some(mut copy) = call.registry.find_kept_values(cluster, &object.path(namespace), &revision).await? else {
         return Ok(None);
     };
+    if !has_controller(call.registry, cluster, namespace, &pod).await? {
+        return Ok(None);
+    }
     copy["apiVersion"] = json!("v1");
     copy["kind"] = json!(target.kind.gvk.kind);
     copy["metadata"] = json!({"name": object.name, "namespace": namespace});
@@ -44,6 +49,24 @@ fn revision_if_entitled(pod: &Value, node_name: &str, object: &Object) -> Option
         return None;
     }
     revision::of_pod(pod)
+}
+
+/// Whether the controller that `pod` names exists. A copy outlives its workload and its namespace until the wake, and
+/// the creator of a Pod can name any controller.
+async fn has_controller(registry: &Registry, cluster: &str, namespace: &str, pod: &Value) -> Result<bool, ApiError> {
+    let mut owners = pod["metadata"]["ownerReferences"].as_array().into_iter().flatten();
+    let Some(owner) = owners.find(|owner| owner["controller"] == true) else { return Ok(false) };
+    let (group, resource) = match owner["kind"].as_str() {
+        Some("ReplicaSet") => ("apps", "replicasets"),
+        Some("StatefulSet") => ("apps", "statefulsets"),
+        Some("DaemonSet") => ("apps", "daemonsets"),
+        Some("ReplicationController") => ("", "replicationcontrollers"),
+        _ => return Ok(false),
+    };
+    let resource = GroupResource { group: group.to_owned(), resource: resource.to_owned() };
+    let name = owner["name"].as_str().unwrap_or_default();
+    let controller = registry.get(cluster, &resource, Some(namespace), name).await?;
+    Ok(controller.is_some_and(|controller| controller["metadata"]["uid"] == owner["uid"]))
 }
 
 #[cfg(test)]
