@@ -4,6 +4,7 @@
 //! images and containers, like the kubelet's CRI.
 
 mod apps;
+mod kept_values;
 mod stored_status;
 
 use super::context::{Context, PodOptions};
@@ -26,6 +27,7 @@ use oci::registry::Warn;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::collections::{HashMap, HashSet};
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -47,6 +49,8 @@ struct FakeApi {
     status_updates: watch::Sender<Value>,
     /// The data of each Secret. The first request for a Secret gets no response.
     secrets: Mutex<HashMap<String, Value>>,
+    /// The data of the copies that a sleep has kept.
+    kept_secrets: HashMap<String, Value>,
     has_lost_a_request: AtomicBool,
     events: Mutex<Vec<Value>>,
     /// The names of the Services and the Nodes that exist.
@@ -71,9 +75,13 @@ impl Transport for FakeApi {
             if !self.has_lost_a_request.swap(true, Ordering::Relaxed) {
                 return Err("the connection was lost".into());
             }
-            match self.secrets.lock().get(name) {
-                Some(data) => response = json!({"metadata": {"name": name}, "data": data}),
-                None => code = http::StatusCode::NOT_FOUND,
+            let copy = self.kept_secrets.get(name).filter(|_| request.uri().query() == Some("keptFor=p"));
+            match (copy, self.secrets.lock().get(name)) {
+                (Some(data), _) => response = json!({"metadata": {"name": name}, "data": data}),
+                (None, Some(data)) => {
+                    response = json!({"metadata": {"name": name, "resourceVersion": "1"}, "data": data})
+                }
+                (None, None) => code = http::StatusCode::NOT_FOUND,
             }
         } else if let Some((_, name)) = path.split_once("/services/") {
             if !self.services.contains(&name) {
@@ -117,6 +125,10 @@ struct FakeEngine {
     pause_running: watch::Sender<bool>,
     /// The `USER` of each container's image.
     image_users: Mutex<HashMap<String, String>>,
+    /// The variables of the newest container.
+    variables: Mutex<HashMap<String, OsString>>,
+    /// The source of each mount of the newest container, by its target.
+    mount_sources: Mutex<HashMap<PathBuf, PathBuf>>,
     pull_count: AtomicU32,
     image_missing: bool,
     registry_unavailable: AtomicBool,
@@ -185,7 +197,10 @@ impl Engine for FakeEngine {
         if self.refuses_resize.load(Ordering::Relaxed) { Err("memory in use".into()) } else { Ok(()) }
     }
 
-    async fn start(&self, spec: &ContainerSpec, _: &PodSettings) -> Result<Started, String> {
+    async fn start(&self, spec: &ContainerSpec, settings: &PodSettings) -> Result<Started, String> {
+        *self.variables.lock() = settings.invocation.iter().flat_map(|invocation| invocation.env.clone()).collect();
+        *self.mount_sources.lock() =
+            spec.mounts.iter().map(|mount| (mount.target.clone(), mount.source.join(&mount.sub_path))).collect();
         *self.joined_namespaces.lock() = [spec.ipc_namespace.clone(), spec.pid_namespace.clone()];
         self.image_users.lock().insert(spec.name.clone(), spec.image.config.user.clone());
         let mut id = String::new();
