@@ -155,6 +155,7 @@ async fn write_volumes(
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let valid_tokens = fresh_tokens(context, pod, token_cache).await?;
     let runtime_info = context.runtime_info(pod_ip);
+    let mut result = Ok(());
     for volume in pod.spec.as_ref().and_then(|spec| spec.volumes.as_deref()).unwrap_or_default() {
         let dir = context.volume_dir(uid, &volume.name);
         let mut content = match claims::claim_name(pod, volume) {
@@ -178,13 +179,19 @@ async fn write_volumes(
             }
         }
         let content =
-            content.map_err(|error| format!("MountVolume.SetUp failed for volume {:?} : {error}", volume.name))?;
+            content.map_err(|error| format!("MountVolume.SetUp failed for volume {:?} : {error}", volume.name));
+        // A volume that cannot be refreshed retains its files, and must not hold up the others, such as a token.
+        if content.is_err() && dir.exists() {
+            result = result.and(content.map(drop));
+            continue;
+        }
+        let content = content?;
         // An emptyDir is never refreshed, because the Pod owns its content.
         if content != Content::Empty || !dir.exists() {
             write_volume(context, pod, volume, dir, content).await?;
         }
     }
-    Ok(())
+    result
 }
 
 async fn write_volume(

@@ -11,8 +11,9 @@ fn pod_spec() -> Value {
     let container = json!({"name": "c", "image": "i",
         "env": [{"name": "TOKEN", "valueFrom": {"secretKeyRef": {"name": "token", "key": "a"}}}],
         "volumeMounts": [{"name": "v", "mountPath": "/file", "subPath": "a"}, {"name": "v", "mountPath": "/all"}]});
+    let labels = json!({"items": [{"path": "labels", "fieldRef": {"fieldPath": "metadata.labels"}}]});
     json!({"restartPolicy": "Always", "containers": [container],
-        "volumes": [{"name": "v", "secret": {"secretName": "token"}}]})
+        "volumes": [{"name": "v", "secret": {"secretName": "token"}}, {"name": "info", "downwardAPI": labels}]})
 }
 
 /// A sleep has kept the old value. Without a `current` one, the Secret has been deleted.
@@ -75,5 +76,17 @@ async fn the_copy_replaces_a_deleted_secret_and_is_removed_with_the_pod() {
     harness.update_pod(|pod| pod.metadata.deletion_timestamp = Some(Time(Timestamp::now())));
     harness.wait_for_deletion().await;
     assert!(!kept_dir.exists());
+    harness.task.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deleted_secret_does_not_prevent_the_refresh_of_later_volumes() {
+    let (harness, _) = start_replacement(None);
+    read_values(&harness, 0).await;
+    harness.update_pod(|pod| pod.metadata.labels = Some([("key".to_owned(), "value".to_owned())].into()));
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let labels = std::fs::read_to_string(harness.dir.path().join("pods/u/volumes/info/labels")).unwrap();
+    assert_eq!(labels.trim(), r#"key="value""#);
+    assert_eq!(read_values(&harness, 0).await, ["old"; 3]);
     harness.task.abort();
 }
