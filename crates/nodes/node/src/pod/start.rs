@@ -260,12 +260,12 @@ async fn build_spec(
     let namespace = pod.metadata.namespace.clone().unwrap_or_default();
     let pod_name = pod.metadata.name.clone().unwrap_or_default();
     let runtime_info = context.runtime_info(job.sandbox.network.as_ref().map(|network| network.address));
-    let is_replacement = job.attempt == 0 && revision_of(pod).is_some();
+    let uses_copies = revision_of(pod).is_some() && job.sandbox.start_values.uses_copies(&spec.name, job.attempt);
     let mut references = context
-        .fetch_references(&namespace, env::referenced_objects(spec), is_replacement.then_some(pod_name.as_str()))
+        .fetch_references(&namespace, env::referenced_objects(spec), uses_copies.then_some(pod_name.as_str()))
         .await
         .map_err(|error| runtime::error_chain(&*error).to_string())?;
-    job.sandbox.start_values.record_start(&spec.name, job.attempt, &references);
+    job.sandbox.start_values.record_start(&spec.name, uses_copies, &references);
     references.env_files = env_files::read_all(&context.pod_dir(&uid).join("volumes"), spec)?;
     let service_links = service_link_variables(context, pod, &namespace);
     let variables = build_environment(pod, spec, &service_links, &references, &runtime_info)?;
@@ -291,9 +291,11 @@ async fn build_spec(
         let (pod, spec) = (job.pod.clone(), spec.clone());
         let (pod_dir, attempt) = (context.pod_dir(&uid), job.attempt);
         let shm_dir = shared_memory_dir(context, &pod);
-        runtime::spawn_blocking(move || prepare_mounts(&pod_dir, shm_dir, &pod, &spec, attempt, &variables))
-            .await
-            .map_err(|_| "the mounts could not be prepared".to_owned())??
+        runtime::spawn_blocking(move || {
+            prepare_mounts(&pod_dir, shm_dir, &pod, &spec, attempt, uses_copies, &variables)
+        })
+        .await
+        .map_err(|_| "the mounts could not be prepared".to_owned())??
     };
     let runtime_spec = ContainerSpec {
         pod_uid: uid,
@@ -413,6 +415,7 @@ fn prepare_mounts(
     pod: &Pod,
     spec: &Container,
     attempt: u32,
+    uses_copies: bool,
     variables: &Variables,
 ) -> Result<Vec<BindMount>, String> {
     let mut mounts = Vec::new();
@@ -456,7 +459,7 @@ fn prepare_mounts(
             None => validate_sub_path(mount.sub_path.as_deref().unwrap_or_default())?,
         };
         let kept_dir = pod_dir.join("volumes").join(kept_volume_name(&mount.name));
-        if attempt == 0 && !sub_path.as_os_str().is_empty() && kept_dir.exists() {
+        if uses_copies && !sub_path.as_os_str().is_empty() && kept_dir.exists() {
             dir = kept_dir;
         }
         let always_read_only = volume.config_map.is_some()

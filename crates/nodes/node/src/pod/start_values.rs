@@ -6,7 +6,16 @@ use k8s_openapi::api::core::v1::{Container, Pod, VolumeMount};
 use node_api::start_values::{self, Digests, Input, Usage};
 use parking_lot::Mutex;
 use serde_json::Value;
+use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// A container often exits during a wake because a dependency is not up yet, so its first restarts use the copies too.
+/// Later ones get the current values, which may be the fix for its failure.
+const RESTARTS_WITH_COPIES: u32 = 3;
+/// A restart after this time from the container's first start is not part of a wake.
+const RESTART_WINDOW: Duration = Duration::from_secs(120);
 
 /// Clones share the digests.
 #[derive(Clone, Debug, Default)]
@@ -20,6 +29,8 @@ struct State {
     /// The same for the [kept volumes](kept_volume_name), if the Pod has them.
     in_kept_volumes: Digests,
     started: Digests,
+    /// By the name of the container.
+    first_starts: HashMap<String, Instant>,
 }
 
 impl StartValues {
@@ -38,6 +49,17 @@ impl StartValues {
         self.0.lock().started.clone()
     }
 
+    /// Whether this start of a container takes the copies that a sleep has kept, if there are any.
+    pub(super) fn uses_copies(&self, container: &str, attempt: u32) -> bool {
+        let mut state = self.0.lock();
+        if attempt == 0 {
+            state.first_starts.insert(container.to_owned(), Instant::now());
+            return true;
+        }
+        let is_recent = state.first_starts.get(container).is_some_and(|start| start.elapsed() < RESTART_WINDOW);
+        is_recent && attempt <= RESTARTS_WITH_COPIES
+    }
+
     /// Notes the objects from which the volumes have been written.
     pub(super) fn record_volumes(&self, references: &ReferencedObjects) {
         let mut state = self.0.lock();
@@ -51,10 +73,10 @@ impl StartValues {
     }
 
     /// Notes that a container starts with variables from `references`, and with the files of the volumes.
-    pub(super) fn record_start(&self, container: &str, attempt: u32, references: &ReferencedObjects) {
+    pub(super) fn record_start(&self, container: &str, uses_copies: bool, references: &ReferencedObjects) {
         let mut state = self.0.lock();
-        let State { inputs, in_volumes, in_kept_volumes, started } = &mut *state;
-        let mounted = if attempt == 0 && !in_kept_volumes.is_empty() { &*in_kept_volumes } else { &*in_volumes };
+        let State { inputs, in_volumes, in_kept_volumes, started, .. } = &mut *state;
+        let mounted = if uses_copies && !in_kept_volumes.is_empty() { &*in_kept_volumes } else { &*in_volumes };
         for input in inputs.iter().filter(|input| input.container == container) {
             let digest = match input.usage {
                 Usage::Environment => Some(digest_of(input, references)),
@@ -67,8 +89,8 @@ impl StartValues {
     }
 }
 
-/// Names the directory of a *kept volume*, which has a volume's files as they were before a sleep. The first start of a
-/// container takes its `subPath` mounts from there. No volume has a dot in its name.
+/// Names the directory of a *kept volume*, which has a volume's files as they were before a sleep. The first starts of a
+/// container take its `subPath` mounts from there. No volume has a dot in its name.
 pub(super) fn kept_volume_name(volume: &str) -> String {
     format!("{volume}.kept")
 }

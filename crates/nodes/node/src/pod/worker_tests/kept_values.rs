@@ -55,14 +55,26 @@ fn digests_of(value: &str) -> Digests {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_the_first_start_gets_the_kept_values() {
+async fn a_restart_long_after_the_wake_gets_the_current_values() {
     let (harness, views) = start_replacement(Some(NEW_IN_BASE64));
     assert_eq!(read_values(&harness, 0).await, ["old", "old", "new"]);
     assert_eq!(views.get("d", "p", "u").unwrap().start_digests, digests_of(OLD_IN_BASE64));
 
+    tokio::time::sleep(Duration::from_secs(150)).await;
     harness.engine.exit("1", 1);
     assert_eq!(read_values(&harness, 1).await, ["new"; 3]);
     assert_eq!(views.get("d", "p", "u").unwrap().start_digests, digests_of(NEW_IN_BASE64));
+    harness.task.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_container_that_exits_during_the_wake_gets_the_kept_values_three_more_times() {
+    let (harness, _) = start_replacement(Some(NEW_IN_BASE64));
+    for restart_count in 0..=3 {
+        assert_eq!(read_values(&harness, restart_count).await, ["old", "old", "new"]);
+        harness.engine.exit(&(restart_count + 1).to_string(), 1);
+    }
+    assert_eq!(read_values(&harness, 4).await, ["new"; 3]);
     harness.task.abort();
 }
 
