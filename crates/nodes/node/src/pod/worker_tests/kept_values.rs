@@ -68,14 +68,19 @@ async fn a_restart_long_after_the_wake_gets_the_current_values() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_container_that_exits_during_the_wake_gets_the_kept_values_three_more_times() {
+async fn a_container_that_exits_during_the_wake_gets_the_kept_values_again() {
     let (harness, _) = start_replacement(Some(NEW_IN_BASE64));
-    for restart_count in 0..=3 {
-        assert_eq!(read_values(&harness, restart_count).await, ["old", "old", "new"]);
-        harness.engine.exit(&(restart_count + 1).to_string(), 1);
-    }
-    assert_eq!(read_values(&harness, 4).await, ["new"; 3]);
+    read_values(&harness, 0).await;
+    harness.engine.exit("1", 1);
+    assert_eq!(read_values(&harness, 1).await, ["old", "old", "new"]);
     harness.task.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_container_that_keeps_failing_gets_the_current_values() {
+    let values = crate::pod::start_values::StartValues::default();
+    let uses_copies = [0, 1, 2, 3, 4].map(|attempt| values.uses_copies("c", attempt));
+    assert_eq!(uses_copies, [true, true, true, true, false]);
 }
 
 #[tokio::test(start_paused = true)]
