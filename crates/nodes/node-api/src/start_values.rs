@@ -1,5 +1,5 @@
-//! Identifies the values of ConfigMaps and Secrets that a container reads only at its start: its variables and its
-//! `subPath` mounts. A sleep must not change them.
+//! Identifies the values of ConfigMaps and Secrets that a container may read only at its start: its variables and its
+//! files. A sleep must not change them.
 //!
 //! A node remembers their digests, and reports them only through its [tunnel](crate::tunnel). Pod specs and objects are
 //! JSON as the API serves it. An absent object is `null`.
@@ -15,6 +15,12 @@ pub const RELOAD_ON_WAKE_ANNOTATION: &str = "socialweb.computer/reload-on-wake";
 /// The query parameter with which a node names the Pod for which it gets an object. If a sleep has kept a copy for that
 /// Pod, the server responds with the copy. Servers of earlier releases ignore it.
 pub const KEPT_FOR_PARAMETER: &str = "keptFor";
+
+/// Every Pod mounts this ConfigMap, which the server maintains.
+pub const ROOT_CA: &str = "kube-root-ca.crt";
+
+/// Controllers renew certificates, and programs reload them, so keys with these endings in a whole volume are no input.
+const CERTIFICATE_ENDINGS: [&str; 3] = [".crt", ".key", ".pem"];
 
 /// The [`Input::digest`] of the values with which a Pod's containers have last started, by [`Input::id`].
 pub type Digests = BTreeMap<String, String>;
@@ -82,7 +88,7 @@ impl fmt::Display for Object {
 pub enum Usage {
     /// Through `env` or `envFrom`.
     Environment,
-    /// Through a mount with a `subPath`.
+    /// Through a volume, or a `subPath` of one.
     Mount,
 }
 
@@ -95,8 +101,21 @@ pub struct Input {
     pub usage: Usage,
     /// The object that has the values.
     pub object: Object,
-    /// `None` selects all keys.
-    keys: Option<BTreeSet<String>>,
+    keys: Keys,
+}
+
+/// Selects keys of an object.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Keys {
+    all: bool,
+    all_but_certificates: bool,
+    named: BTreeSet<String>,
+}
+
+impl Keys {
+    fn contains(&self, key: &str) -> bool {
+        self.all || self.named.contains(key) || (self.all_but_certificates && !is_certificate(key))
+    }
 }
 
 impl Input {
@@ -121,7 +140,7 @@ impl Input {
         for field in fields {
             let entries: BTreeMap<&String, &Value> = content[*field].as_object().into_iter().flatten().collect();
             for (key, value) in entries {
-                if self.keys.as_ref().is_some_and(|keys| !keys.contains(key)) {
+                if !self.keys.contains(key) {
                     continue;
                 }
                 for part in [*field, key.as_str(), text(value)] {
@@ -166,19 +185,18 @@ pub fn is_copy(content: &Value) -> bool {
     content.is_object() && content["metadata"]["resourceVersion"].is_null()
 }
 
-/// The keys that one container reads. `None` stands for all keys of an object.
+/// The keys that one container reads.
 #[derive(Default)]
-struct Selection(BTreeMap<(Usage, Object), Option<BTreeSet<String>>>);
+struct Selection(BTreeMap<(Usage, Object), Keys>);
 
 impl Selection {
+    /// `None` stands for all keys.
     fn add(&mut self, usage: Usage, object: Object, key: Option<&str>) {
-        let selected = self.0.entry((usage, object)).or_insert_with(|| Some(BTreeSet::new()));
-        let Some(key) = key else {
-            *selected = None;
-            return;
-        };
-        if let Some(keys) = selected {
-            keys.insert(key.to_owned());
+        let keys = self.0.entry((usage, object)).or_default();
+        if let Some(key) = key {
+            keys.named.insert(key.to_owned());
+        } else {
+            keys.all = true;
         }
     }
 
@@ -200,8 +218,23 @@ impl Selection {
         }
     }
 
+    /// The node refreshes these files, but cannot tell whether the program reads them again.
+    fn add_whole_volume(&mut self, volume: &Value) {
+        for (object, source) in volume_sources(volume) {
+            if object.kind == Kind::ConfigMap && object.name == ROOT_CA {
+                continue;
+            }
+            let keys = self.0.entry((Usage::Mount, object)).or_default();
+            let files = items(&source["items"]);
+            keys.all_but_certificates |= files.is_empty();
+            let named = files.iter().map(|file| text(&file["key"]));
+            keys.named.extend(named.filter(|key| !is_certificate(key)).map(str::to_owned));
+        }
+    }
+
     fn add_mount(&mut self, mount: &Value, volume: &Value) {
         if text(&mount["subPath"]).is_empty() && text(&mount["subPathExpr"]).is_empty() {
+            self.add_whole_volume(volume);
             return;
         }
         // It is empty for a `subPathExpr`, which can select any file.
@@ -232,6 +265,10 @@ fn volume_sources(volume: &Value) -> Vec<(Object, &Value)> {
         }
     }
     sources
+}
+
+fn is_certificate(key: &str) -> bool {
+    CERTIFICATE_ENDINGS.iter().any(|ending| key.ends_with(ending))
 }
 
 /// Splits a path in a volume. `..data` is a link to the volume's files.
@@ -282,10 +319,20 @@ mod tests {
             (mount("all", "subPath", "c"), [false, false, true, true, false, false]),
             (mount("all", "subPathExpr", "$(A)"), [true, true, true, true, false, true]),
             (mount("some", "subPath", "dir"), [true, false, false, false, false, true]),
-            (mount("all", "subPath", ""), [false; 6]),
+            (mount("all", "subPath", ""), [true, true, true, true, false, true]),
+            (mount("some", "subPath", ""), [true, true, false, false, false, true]),
         ] {
             let differs = changes.each_ref().map(|after| digests(&container, after) != digests(&container, &before));
             assert_eq!(differs, expected, "{container}");
+        }
+    }
+
+    #[test]
+    fn a_renewed_certificate_is_a_change_only_in_a_sub_path() {
+        for (sub_path, expected) in [("", false), ("tls.crt", true)] {
+            let container = json!({"volumeMounts": [{"name": "all", "subPath": sub_path}]});
+            let digests_with = |certificate: &str| digests(&container, &json!({"data": {"tls.crt": certificate}}));
+            assert_eq!(digests_with("old") != digests_with("new"), expected, "{sub_path}");
         }
     }
 

@@ -107,15 +107,12 @@ async fn create_volumes(
 ) -> Result<(), String> {
     let kept_for = revision_of(pod).and(pod.metadata.name.as_deref());
     let fetched = fetch_volume_objects(context, pod, kept_for).await?;
-    if kept_for.is_none() || !fetched.json.values().any(is_copy) {
-        write_volumes(context, pod, pod_ip, token_cache, &fetched, None).await?;
-        start_values.record_volumes(&fetched);
-        return Ok(());
+    let has_copies = kept_for.is_some() && fetched.json.values().any(is_copy);
+    write_volumes(context, pod, pod_ip, token_cache, &fetched, has_copies).await?;
+    start_values.record_volumes(&fetched);
+    if has_copies {
+        start_values.record_kept_volumes(&fetched);
     }
-    let current = fetch_volume_objects(context, pod, None).await?;
-    write_volumes(context, pod, pod_ip, token_cache, &current, Some(&fetched)).await?;
-    start_values.record_volumes(&current);
-    start_values.record_kept_volumes(&fetched);
     Ok(())
 }
 
@@ -127,9 +124,10 @@ pub(crate) async fn refresh_volumes(
     token_cache: &TokenCache,
     start_values: &StartValues,
 ) -> Result<(), String> {
-    let current = fetch_volume_objects(context, pod, None).await?;
-    write_volumes(context, pod, pod_ip, token_cache, &current, None).await?;
-    start_values.record_volumes(&current);
+    let kept_for = if start_values.refreshes_from_copies() { pod.metadata.name.as_deref() } else { None };
+    let fetched = fetch_volume_objects(context, pod, kept_for).await?;
+    write_volumes(context, pod, pod_ip, token_cache, &fetched, false).await?;
+    start_values.record_volumes(&fetched);
     Ok(())
 }
 
@@ -143,14 +141,13 @@ async fn fetch_volume_objects(
     result.map_err(|error| runtime::error_chain(&*error))
 }
 
-/// A volume that lacks a required object or key in `current` gets its files from `kept`, as a running Pod retains them.
 async fn write_volumes(
     context: &Context,
     pod: &Pod,
     pod_ip: Option<Ipv4Addr>,
     token_cache: &TokenCache,
-    current: &ReferencedObjects,
-    kept: Option<&ReferencedObjects>,
+    references: &ReferencedObjects,
+    creates_kept_volumes: bool,
 ) -> Result<(), String> {
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let valid_tokens = fresh_tokens(context, pod, token_cache).await?;
@@ -158,25 +155,20 @@ async fn write_volumes(
     let mut result = Ok(());
     for volume in pod.spec.as_ref().and_then(|spec| spec.volumes.as_deref()).unwrap_or_default() {
         let dir = context.volume_dir(uid, &volume.name);
-        let mut content = match claims::claim_name(pod, volume) {
+        let content = match claims::claim_name(pod, volume) {
             // A claim is resolved only once per Pod.
             Some(_) if std::fs::symlink_metadata(&dir).is_ok() => continue,
             Some(claim) => claims::resolve(context, pod, &claim).await.map(Content::Claimed),
             // An image volume is pulled and mounted when a container needs it.
             None if volume.image.is_some() => continue,
-            None => volumes::volume_content(pod, volume, current, &valid_tokens, &runtime_info),
+            None => volumes::volume_content(pod, volume, references, &valid_tokens, &runtime_info),
         };
-        if let Some(kept) = kept
-            && let Ok(files @ Content::Files(_)) =
-                volumes::volume_content(pod, volume, kept, &valid_tokens, &runtime_info)
+        if creates_kept_volumes
+            && let Ok(files @ Content::Files(_)) = &content
+            && has_sub_path_mount(pod, &volume.name)
         {
-            if has_sub_path_mount(pod, &volume.name) {
-                let kept_dir = context.volume_dir(uid, &kept_volume_name(&volume.name));
-                write_volume(context, pod, volume, kept_dir, files.clone()).await?;
-            }
-            if content.is_err() {
-                content = Ok(files);
-            }
+            let kept_dir = context.volume_dir(uid, &kept_volume_name(&volume.name));
+            write_volume(context, pod, volume, kept_dir, files.clone()).await?;
         }
         let content =
             content.map_err(|error| format!("MountVolume.SetUp failed for volume {:?} : {error}", volume.name));

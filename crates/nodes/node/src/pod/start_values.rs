@@ -1,6 +1,6 @@
 //! Remembers the digests of the [values](node_api::start_values) with which a Pod's containers have started.
 
-use super::env::{self, ReferenceKind, ReferencedObjects};
+use super::env::{ReferenceKind, ReferencedObjects};
 use super::model::containers;
 use k8s_openapi::api::core::v1::{Container, Pod, VolumeMount};
 use node_api::start_values::{self, Digests, Input, Usage};
@@ -31,16 +31,12 @@ struct State {
     started: Digests,
     /// By the name of the container.
     first_starts: HashMap<String, Instant>,
+    /// When the kept volumes were written.
+    kept_at: Option<Instant>,
 }
 
 impl StartValues {
     pub(super) fn new(pod: &Pod) -> Self {
-        let has_inputs = containers(pod).any(|(_, container)| {
-            !env::referenced_objects(container).is_empty() || sub_path_mounts(container).next().is_some()
-        });
-        if !has_inputs {
-            return Self::default();
-        }
         let inputs = start_values::inputs(&serde_json::to_value(&pod.spec).unwrap_or_default());
         Self(Arc::new(Mutex::new(State { inputs, ..State::default() })))
     }
@@ -70,6 +66,12 @@ impl StartValues {
     pub(super) fn record_kept_volumes(&self, references: &ReferencedObjects) {
         let mut state = self.0.lock();
         state.in_kept_volumes = mount_digests(&state.inputs, references);
+        state.kept_at = Some(Instant::now());
+    }
+
+    /// Whether a refresh of the volumes still asks for the copies, so that a container that starts late finds them.
+    pub(super) fn refreshes_from_copies(&self) -> bool {
+        self.0.lock().kept_at.is_some_and(|time| time.elapsed() < RESTART_WINDOW)
     }
 
     /// Notes that a container starts with variables from `references`, and with the files of the volumes.

@@ -28,16 +28,12 @@ pub(super) struct Setup {
     pub(super) environments: BTreeMap<String, BTreeMap<String, String>>,
     /// By the name of the volume.
     pub(super) volumes: BTreeMap<String, Source>,
-    /// Replace the `volumes` of ConfigMaps and Secrets in `subPath` mounts.
-    pub(super) sub_path_volumes: BTreeMap<String, Source>,
 }
 
 impl Setup {
     pub(super) fn mounts(&self, spec: &Value) -> Vec<Mount> {
         let mounts = items(&spec["volumeMounts"]).iter().filter_map(|mount| {
-            let name = text(&mount["name"]);
-            let for_sub_path = self.sub_path_volumes.get(name).filter(|_| !text(&mount["subPath"]).is_empty());
-            let source = for_sub_path.or(self.volumes.get(name))?.clone();
+            let source = self.volumes.get(text(&mount["name"]))?.clone();
             let path = files::normalize(text(&mount["mountPath"]));
             let sub_path = files::normalize(text(&mount["subPath"]));
             Some(Mount { path, source, sub_path, is_read_only: mount["readOnly"] == true })

@@ -17,7 +17,7 @@ pub(super) async fn resolve(node: &Node, pod: &PodState, spec: &Value) -> Result
         for (field, kind) in [("configMapRef", DataKind::ConfigMap), ("secretRef", DataKind::Secret)] {
             let Some(reference) = source.get(field) else { continue };
             for (key, value) in
-                read_data(node, pod, kind, text(&reference["name"]), reference, Some(Usage::Environment)).await?
+                read_data(node, pod, kind, text(&reference["name"]), reference, Usage::Environment).await?
             {
                 variables.insert(format!("{}{key}", text(&source["prefix"])), String::from_utf8(value)?);
             }
@@ -43,7 +43,7 @@ async fn resolve_source(node: &Node, pod: &PodState, source: &Value) -> Result<O
     for (field, kind) in [("configMapKeyRef", DataKind::ConfigMap), ("secretKeyRef", DataKind::Secret)] {
         let Some(reference) = source.get(field) else { continue };
         let key = text(&reference["key"]);
-        return match read_data(node, pod, kind, text(&reference["name"]), reference, Some(Usage::Environment))
+        return match read_data(node, pod, kind, text(&reference["name"]), reference, Usage::Environment)
             .await?
             .remove(key)
         {
@@ -69,14 +69,13 @@ pub(super) fn downward_value(node: &Node, pod: &PodState, source: &Value) -> Res
 }
 
 /// Returns the data of a ConfigMap or a Secret. It is empty if the object is absent and `reference` is optional.
-/// `usage` is `None` for a whole volume, which gets the copy that a sleep has kept only if the object has been deleted.
 pub(super) async fn read_data(
     node: &Node,
     pod: &PodState,
     kind: DataKind,
     name: &str,
     reference: &Value,
-    usage: Option<Usage>,
+    usage: Usage,
 ) -> Result<BTreeMap<String, Vec<u8>>, BoxError> {
     let (singular, base64_field) = match kind {
         DataKind::ConfigMap => ("configmap", "binaryData"),
@@ -84,19 +83,12 @@ pub(super) async fn read_data(
     };
     let not_found = || format!("{singular} {name:?} not found");
     let target = Object::new(kind, name).ok_or_else(not_found)?;
-    let mut object = get_object(node, &target.kept_url(&pod.namespace, &pod.name)).await?;
-    if usage.is_none() && start_values::is_copy(&object) {
-        let path = format!("/api/v1/namespaces/{}/{}/{name}", pod.namespace, kind.resource());
-        let current = get_object(node, &path).await?;
-        if !current.is_null() || reference["optional"] == true {
-            object = current;
-        }
-    }
+    let object = get_object(node, &target.kept_url(&pod.namespace, &pod.name)).await?;
     if object.is_null() && reference["optional"] != true {
         return Err(not_found().into());
     }
     for input in start_values::inputs(&pod.object()["spec"]) {
-        if Some(input.usage) == usage && input.object == target {
+        if input.usage == usage && input.object == target {
             pod.start_digests.lock().insert(input.id(), input.digest(&object));
         }
     }

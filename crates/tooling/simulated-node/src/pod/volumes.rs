@@ -10,13 +10,7 @@ use node_api::start_values::Usage;
 use runtime::BoxError;
 use serde_json::{Value, json};
 
-/// `usage` is [`Usage::Mount`] for the files that `subPath` mounts get.
-pub(super) async fn open(
-    node: &Node,
-    pod: &PodState,
-    volume: &Value,
-    usage: Option<Usage>,
-) -> Result<Source, BoxError> {
+pub(super) async fn open(node: &Node, pod: &PodState, volume: &Value) -> Result<Source, BoxError> {
     if let Some(source) = volume.get("persistentVolumeClaim") {
         return open_claim(node, pod, text(&source["claimName"])).await;
     }
@@ -32,7 +26,7 @@ pub(super) async fn open(
     };
     let mut tree = Tree::new();
     for source in sources {
-        for (path, content) in read_files(node, pod, source, usage).await? {
+        for (path, content) in read_files(node, pod, source).await? {
             let path = files::normalize(&path);
             files::insert_directories(&mut tree, files::parent(&path));
             tree.insert(path, Entry::file(content));
@@ -42,16 +36,11 @@ pub(super) async fn open(
 }
 
 /// Returns the paths and contents of a volume, or of one source of a projected volume.
-async fn read_files(
-    node: &Node,
-    pod: &PodState,
-    source: &Value,
-    usage: Option<Usage>,
-) -> Result<Vec<(String, Vec<u8>)>, BoxError> {
+async fn read_files(node: &Node, pod: &PodState, source: &Value) -> Result<Vec<(String, Vec<u8>)>, BoxError> {
     for (field, kind) in [("configMap", DataKind::ConfigMap), ("secret", DataKind::Secret)] {
         let Some(reference) = source.get(field) else { continue };
         let name = reference.get("secretName").unwrap_or(&reference["name"]);
-        let data = read_data(node, pod, kind, text(name), reference, usage).await?;
+        let data = read_data(node, pod, kind, text(name), reference, Usage::Mount).await?;
         let Some(selected) = reference["items"].as_array() else { return Ok(data.into_iter().collect()) };
         let file = |item: &Value| Some((text(&item["path"]).to_owned(), data.get(text(&item["key"]))?.clone()));
         return Ok(selected.iter().filter_map(file).collect());

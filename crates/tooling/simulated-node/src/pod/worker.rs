@@ -8,7 +8,6 @@ use super::{PodStart, containers, environment, items, start_after, status, text,
 use crate::agent::{Node, backoff, now};
 use controller_runtime::{ApiKind, ClientError, DeleteOptions, Patch};
 use k8s_openapi::api::core::v1::Pod;
-use node_api::start_values::{self, Usage};
 use runtime::{Backoff, BoxError, error_chain};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -73,13 +72,8 @@ async fn try_set_up(node: &Node, pod: &PodState) -> Result<containers::Setup, Bo
         }
         setup.environments.insert(text(&spec["name"]).to_owned(), resolve_environment(node, pod, spec).await?);
     }
-    let has_mounted_input = start_values::inputs(&object["spec"]).iter().any(|input| input.usage == Usage::Mount);
     for volume in items(&object["spec"]["volumes"]) {
-        let name = text(&volume["name"]);
-        setup.volumes.insert(name.to_owned(), volumes::open(node, pod, volume, None).await?);
-        if has_mounted_input && ["configMap", "secret", "projected"].iter().any(|field| !volume[*field].is_null()) {
-            setup.sub_path_volumes.insert(name.to_owned(), volumes::open(node, pod, volume, Some(Usage::Mount)).await?);
-        }
+        setup.volumes.insert(text(&volume["name"]).to_owned(), volumes::open(node, pod, volume).await?);
     }
     for spec in items(&object["spec"]["initContainers"]).iter().chain(items(&object["spec"]["containers"])) {
         for mount in setup.mounts(spec) {

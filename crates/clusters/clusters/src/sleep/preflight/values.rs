@@ -8,7 +8,7 @@ use crate::sleep::images::revision_of;
 use controller_runtime::{ApiKind, BoxError, Client};
 use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret};
-use node_api::start_values::{self, Digests, Input, Kind, Object, RELOAD_ON_WAKE_ANNOTATION};
+use node_api::start_values::{self, Digests, Input, Kind, Object, RELOAD_ON_WAKE_ANNOTATION, ROOT_CA};
 use scheduling::meta::{annotation, name};
 use scheduling::pods::is_daemon;
 use serde_json::{Value, json};
@@ -17,8 +17,6 @@ use std::collections::{BTreeMap, BTreeSet};
 const CONCURRENT_REQUESTS: usize = 16;
 const MAX_OBJECTS: usize = 1024;
 const MAX_TOTAL_MIB: usize = 16;
-/// Every Pod mounts this ConfigMap, which the server restores if it is deleted.
-const ROOT_CA: &str = "kube-root-ca.crt";
 
 /// The objects that the checked Pods refer to, by namespace. Each is read once.
 #[derive(Default)]

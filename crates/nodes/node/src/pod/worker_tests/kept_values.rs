@@ -57,10 +57,13 @@ fn digests_of(value: &str) -> Digests {
 #[tokio::test(start_paused = true)]
 async fn a_restart_long_after_the_wake_gets_the_current_values() {
     let (harness, views) = start_replacement(Some(NEW_IN_BASE64));
-    assert_eq!(read_values(&harness, 0).await, ["old", "old", "new"]);
+    assert_eq!(read_values(&harness, 0).await, ["old"; 3]);
     assert_eq!(views.get("d", "p", "u").unwrap().start_digests, digests_of(OLD_IN_BASE64));
 
     tokio::time::sleep(Duration::from_secs(150)).await;
+    // This refreshes the volumes.
+    harness.update_pod(|pod| pod.metadata.labels = Some([("key".to_owned(), "value".to_owned())].into()));
+    tokio::time::sleep(Duration::from_secs(1)).await;
     harness.engine.exit("1", 1);
     assert_eq!(read_values(&harness, 1).await, ["new"; 3]);
     assert_eq!(views.get("d", "p", "u").unwrap().start_digests, digests_of(NEW_IN_BASE64));
@@ -72,7 +75,7 @@ async fn a_container_that_exits_during_the_wake_gets_the_kept_values_again() {
     let (harness, _) = start_replacement(Some(NEW_IN_BASE64));
     read_values(&harness, 0).await;
     harness.engine.exit("1", 1);
-    assert_eq!(read_values(&harness, 1).await, ["old", "old", "new"]);
+    assert_eq!(read_values(&harness, 1).await, ["old"; 3]);
     harness.task.abort();
 }
 
@@ -100,6 +103,7 @@ async fn the_copy_replaces_a_deleted_secret_and_is_removed_with_the_pod() {
 async fn a_deleted_secret_does_not_prevent_the_refresh_of_later_volumes() {
     let (harness, _) = start_replacement(None);
     read_values(&harness, 0).await;
+    tokio::time::sleep(Duration::from_secs(150)).await;
     harness.update_pod(|pod| pod.metadata.labels = Some([("key".to_owned(), "value".to_owned())].into()));
     tokio::time::sleep(Duration::from_secs(1)).await;
     let labels = std::fs::read_to_string(harness.dir.path().join("pods/u/volumes/info/labels")).unwrap();

@@ -71,7 +71,9 @@ fn an_edit_of_a_consumed_key_prevents_sleep_until_it_is_undone() -> Result<()> {
     set_file(&kubectl, "a", "new")?;
     expect_refusal(&env, "ConfigMap files has changed since Pod web-")?;
     set_file(&kubectl, "a", "old")?;
-    set_file(&kubectl, "unused", "new")?;
+    set_file(&kubectl, "b", "new")?;
+    expect_refusal(&env, "ConfigMap files has changed since Pod web-")?;
+    run(&kubectl, r#"patch configmap/files -p {"data":{"b":null,"renewed.crt":"new"}}"#)?;
     set_token(&kubectl, "unused", "new")?;
     set_token(&kubectl, "a", "new")?;
     enable_sleep(&env)?;
@@ -91,7 +93,7 @@ fn an_edit_during_the_sleep_applies_only_at_a_rollout() -> Result<()> {
     env.stop()?;
     env.start()?;
     env.run(&["cluster", "wake", CLUSTER])?;
-    expect_values(&kubectl, ["old", "old", "new"])?;
+    expect_values(&kubectl, ["old"; 3])?;
     expect_refusal(&env, "Secret token has changed")?;
 
     roll_out(&kubectl, "rollout restart deployment/web")?;
