@@ -135,19 +135,30 @@ impl<'a> Auditor<'a> {
             let directory = format!("clusters/{cluster}/volumes");
             let delays = moment.delays.iter().filter(|delay| delay.path.starts_with(&directory));
             let volumes_at = delays.map(|delay| delay.since).fold(moment.captured_at, Timestamp::min);
+            // A moment during a restore in place declares that it has no volumes. Its objects may still be staged, and
+            // a restored server then finishes the restore.
+            let omits_volumes = moment.delays.iter().any(|delay| delay.path == format!("{directory}/replaced"));
+            let is_being_replaced = store_keys.contains(&format!("replacing/{cluster}"));
+            if omits_volumes {
+                let has_volumes = volumes.iter().any(|(path, _)| path.starts_with(&directory));
+                ensure!(!has_volumes, "it has the replaced volumes of {cluster}");
+            }
             for (key, write) in history.writes {
-                let is_in_store = store_keys.contains(&format!("r/core/configmaps/{cluster}/default/{key}"));
+                let store_key = format!("r/core/configmaps/{cluster}/default/{key}");
+                let is_in_store = store_keys.contains(&store_key);
+                let is_staged = is_being_replaced
+                    && store_keys.iter().any(|staged| staged.starts_with("staged/") && staged.ends_with(&store_key));
                 let mut own_volumes = volumes.iter().filter(|(path, _)| path.starts_with(&directory));
                 let is_on_volume = own_volumes.any(|(_, files)| files.iter().any(|file| file.trim_matches('/') == key));
                 if write.started_at > info.created_at && (is_in_store || is_on_volume) {
                     bail!("it has {key} of {cluster}, whose write started at {}", write.started_at);
                 }
                 ensure!(
-                    is_in_store || write.acknowledged_at >= moment.captured_at,
+                    is_in_store || is_staged || write.acknowledged_at >= moment.captured_at,
                     "it lacks the object {key} of {cluster}"
                 );
                 ensure!(
-                    is_on_volume || write.acknowledged_at >= volumes_at,
+                    is_on_volume || omits_volumes || write.acknowledged_at >= volumes_at,
                     "the volumes of {cluster} lack {key}: {moment:?}"
                 );
                 self.found_keys.fetch_add(is_on_volume.into(), Ordering::Relaxed);
