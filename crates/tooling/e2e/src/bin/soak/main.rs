@@ -25,6 +25,7 @@ mod privacy;
 mod process;
 mod project;
 mod records;
+mod repository_locks;
 mod run;
 mod samples;
 mod sharing;

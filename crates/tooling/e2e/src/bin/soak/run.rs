@@ -67,6 +67,8 @@ pub(crate) fn run(options: &Options, store: StoreKind, seed: u64) -> Result<Exit
         scope.spawn(|| {
             while !is_done.load(Ordering::Relaxed) && journal.failure().is_none() {
                 journal.report("moments", run.auditor.check_new_moments(&journal));
+                journal
+                    .report("locks", crate::repository_locks::expire_abandoned(&deployment.repository.path, &journal));
                 sleep(AUDIT_INTERVAL);
             }
         });
