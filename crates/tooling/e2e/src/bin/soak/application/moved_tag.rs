@@ -1,4 +1,4 @@
-//! The step in which a wake must start the image that ran before the sleep, although its tag has moved.
+//! The step in which a wake must start the image and the variable that ran before the sleep, although both have changed.
 
 use super::{Application, DEPLOYMENTS, PODS, SECRETS};
 use crate::images::PULL_LABEL;
@@ -51,6 +51,8 @@ impl Application<'_> {
         let before = self.wait_for_running_pod(name, |_| true)?;
         sleep()?;
         move_tag(2)?;
+        let edit = json!({"stringData": {"VALUE": "new"}});
+        self.request(&Method::PATCH, &format!("{SECRETS}/{name}"), &edit, StatusCode::OK)?;
         self.verify()?;
         let after = self.wait_for_running_pod(name, |_| true)?;
         ensure!(after.uid != before.uid, "the sleep has kept the Pod");
@@ -60,6 +62,12 @@ impl Application<'_> {
             ensure!(!self.journal.has_had_fault_since(started_at), "after a fault, {message}");
             return Err(Violation(message).into());
         }
+        // Only a Pod that runs with the earlier value prevents a sleep.
+        if !self.request_sleep_despite(&format!("Secret {name} has changed"))? {
+            let message = "a wake has started a Pod with the edited Secret";
+            ensure!(!self.journal.has_had_fault_since(started_at), "after a fault, {message}");
+            return Err(Violation(message.into()).into());
+        }
         let restart = json!({"spec": {"template": {"metadata": {"annotations": {"restarted": "true"}}}}});
         self.request(&Method::PATCH, &format!("{DEPLOYMENTS}/{name}"), &restart, StatusCode::OK)?;
         self.wait_for_running_pod(name, |pod| pod.image_id != before.image_id).context("a rollout keeps the image")?;
@@ -68,7 +76,9 @@ impl Application<'_> {
 
     fn deploy_image(&self, name: &str, image: &str) -> Result<()> {
         let labels = json!({"app": name, PULL_LABEL: "true"});
-        let container = json!({"name": "main", "image": image, "imagePullPolicy": "Always"});
+        let container = json!({
+            "name": "main", "image": image, "imagePullPolicy": "Always", "envFrom": [{"secretRef": {"name": name}}],
+        });
         let pod = json!({"containers": [container], "terminationGracePeriodSeconds": 1});
         let spec = json!({
             "selector": {"matchLabels": labels}, "strategy": {"type": "Recreate"},

@@ -33,7 +33,7 @@ impl Application<'_> {
             let spec = json!({"hard": {"limits.cpu": "4"}});
             self.create(QUOTAS, &name, json!({"metadata": {"ownerReferences": [owner]}, "spec": spec}))?;
             self.wait_for(QUOTAS, &name, |quota| quota["status"]["hard"].is_object())?;
-            let is_refused = self.request_sleep_with_quota(&name)?;
+            let is_refused = self.request_sleep_despite(&name)?;
             self.delete(SECRETS, &name)?;
             self.wait_for_deletion(QUOTAS, &name)?;
             // This is no violation: a fault may have ended the Pod, or an earlier request to sleep may have arrived late.
@@ -42,19 +42,20 @@ impl Application<'_> {
         })
     }
 
-    /// Returns `true` once a refusal names `quota`, or `false` once the cluster is asleep.
-    fn request_sleep_with_quota(&self, quota: &str) -> Result<bool> {
-        let names_quota = |condition: &Value| {
-            condition["type"] == SLEEP_REFUSED && condition["message"].as_str().is_some_and(|text| text.contains(quota))
+    /// Returns `true` once a refusal names `object`, or `false` once the cluster is asleep.
+    pub(super) fn request_sleep_despite(&self, object: &str) -> Result<bool> {
+        let names_object = |condition: &Value| {
+            condition["type"] == SLEEP_REFUSED
+                && condition["message"].as_str().is_some_and(|text| text.contains(object))
         };
-        self.journal.retry(format_args!("see {} refuse to sleep because of {quota}", self.cluster), || {
+        self.journal.retry(format_args!("see {} refuse to sleep because of {object}", self.cluster), || {
             let response = self.session.call("sleepCluster", &json!({"name": self.cluster}))?;
             let status = &response["cluster"]["status"];
             if status["sleep"]["phase"] == "Asleep" {
                 return Ok(false);
             }
             let mut conditions = status["conditions"].as_array().into_iter().flatten();
-            ensure!(conditions.any(names_quota), "its status is {status}");
+            ensure!(conditions.any(names_object), "its status is {status}");
             Ok(true)
         })
     }
