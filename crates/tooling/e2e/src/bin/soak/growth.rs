@@ -75,8 +75,8 @@ impl Gauge {
     /// The amount that an account adds once, and keeps after it has deleted its clusters.
     fn retained_per_account(&self) -> u64 {
         match (self.kind, self.group.as_str()) {
-            // A released short name stays reserved for its account. Each account uses one, which has two keys.
-            (Kind::StoreKeys, "short-names") => 2,
+            // A released short name stays reserved for its account. Previews and projects each use one, with two keys.
+            (Kind::StoreKeys, "short-names") => 4,
             // One of them is the record of the workspace's certificate.
             (Kind::StoreKeys, "tenancy") => 2,
             (Kind::StoreKeys, "r/socialweb.computer/atprotorecordwatches" | "r/socialweb.computer/eventsources") => 1,
@@ -214,7 +214,7 @@ mod tests {
             sample
         };
         let earlier = [Sample::new(0)];
-        assert!(find(&earlier, &short_names(32, 64)).is_empty());
+        assert!(find(&earlier, &short_names(32, 128)).is_empty());
         assert_eq!(find(&earlier, &short_names(6, 64)).len(), 1);
     }
 
