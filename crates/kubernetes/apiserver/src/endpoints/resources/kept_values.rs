@@ -3,18 +3,20 @@
 use super::call::ResourceCall;
 use crate::auth::authorization::{Attributes, node};
 use crate::registry::Registry;
-use crate::request::query;
 use crate::storage::Target;
 use crate::storage::kinds::{core, is_core};
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
 use node_api::revision;
-use node_api::start_values::{KEPT_FOR_PARAMETER, Kind, Object, RELOAD_ON_WAKE_ANNOTATION};
+use node_api::start_values::{Kind, Object, RELOAD_ON_WAKE_ANNOTATION};
 use serde_json::{Value, json};
 
 /// Returns `None` if the request gets the current object.
-pub(super) async fn find(call: &ResourceCall<'_>, target: &Target<'_>) -> Result<Option<Value>, ApiError> {
-    let Some(pod_name) = query::non_empty(call.info, KEPT_FOR_PARAMETER) else { return Ok(None) };
+pub(super) async fn find(
+    call: &ResourceCall<'_>,
+    target: &Target<'_>,
+    pod_name: &str,
+) -> Result<Option<Value>, ApiError> {
     let (Some(node_name), Some(namespace)) = (node::node_name(call.user), target.namespace) else { return Ok(None) };
     // A cluster's administrator may impersonate a node.
     if call.headers.contains_key("impersonate-user") {
