@@ -210,11 +210,16 @@ async fn ensure_image(
     }
     context.recorder.normal(pod, container_name, "Pulling", format!("Pulling image {reference:?}"));
     let pull_started = std::time::Instant::now();
-    let credentials = read_credentials(context, pod, image_name).await;
+    let (credentials, may_be_incomplete) = read_credentials(context, pod, image_name).await;
     let warn = |cause| {
         context.recorder.warning(pod, container_name, "PullRetry", format!("Pulling image {image_name:?}: {cause}"))
     };
-    let image = context.engine.pull_image(&reference, credentials, &warn).await.map_err(pull_failure)?;
+    let image = match context.engine.pull_image(&reference, credentials, &warn).await {
+        Ok(image) => image,
+        // The registry may accept the secret that the API server has failed to send.
+        Err(PullError::Other(cause)) if may_be_incomplete => return Err(pull_failure(PullError::Temporary(cause))),
+        Err(error) => return Err(pull_failure(error)),
+    };
     let message = format!("Successfully pulled image {image_name:?} in {:?}", pull_started.elapsed());
     context.recorder.normal(pod, container_name, "Pulled", message);
     Ok(image)
@@ -230,7 +235,8 @@ pub(super) fn revision_of(pod: &Pod) -> Option<String> {
 }
 
 /// Returns the credentials for an image from the Pod's pull secrets, and records an Event for each unusable secret.
-async fn read_credentials(context: &Context, pod: &Pod, image_name: &str) -> Vec<RegistryAuth> {
+/// Also returns whether a later attempt may read more of them.
+async fn read_credentials(context: &Context, pod: &Pod, image_name: &str) -> (Vec<RegistryAuth>, bool) {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let references = pod.spec.as_ref().and_then(|spec| spec.image_pull_secrets.as_deref()).unwrap_or_default();
     let report = |name: &str, cause: &str| {
@@ -238,14 +244,19 @@ async fn read_credentials(context: &Context, pod: &Pod, image_name: &str) -> Vec
         context.recorder.warning(pod, None, "FailedToRetrieveImagePullSecret", message);
     };
     let mut secrets = Vec::new();
+    let mut may_be_incomplete = false;
     for reference in references {
         match retry_lost_requests(|| context.client.get::<Secret>(namespace, &reference.name)).await {
             Ok(Some(secret)) => secrets.push(secret),
             Ok(None) => report(&reference.name, "it does not exist in the Pod's namespace"),
-            Err(error) => report(&reference.name, &runtime::error_chain(&error)),
+            Err(error) => {
+                report(&reference.name, &runtime::error_chain(&error));
+                may_be_incomplete |= matches!(PullError::from_manager(error.into()), PullError::Temporary(_));
+            }
         }
     }
-    pull_secrets::credentials(&secrets, image_name, |name, error| report(name, &error.to_string()))
+    let credentials = pull_secrets::credentials(&secrets, image_name, |name, error| report(name, &error.to_string()));
+    (credentials, may_be_incomplete)
 }
 
 async fn build_spec(

@@ -71,6 +71,8 @@ impl Transport for FakeApi {
                 code = http::StatusCode::FORBIDDEN;
                 self.forbidden_count.send_modify(|count| *count += 1);
             }
+        } else if path.ends_with("/secrets/unavailable") {
+            code = http::StatusCode::SERVICE_UNAVAILABLE;
         } else if let Some((_, name)) = path.split_once("/secrets/") {
             if !self.has_lost_a_request.swap(true, Ordering::Relaxed) {
                 return Err("the connection was lost".into());
@@ -571,6 +573,17 @@ async fn each_unusable_pull_secret_gets_an_event() {
     ];
     assert_eq!(messages, expected);
     harness.task.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_pull_is_temporary_if_the_server_has_failed_to_send_a_pull_secret() {
+    for (secret, reason) in [("unavailable", "RegistryUnavailable"), ("absent", "ErrImagePull")] {
+        let spec = json!({"imagePullSecrets": [{"name": secret}], "containers": [{"name": "c", "image": "i"}]});
+        let harness = start_worker(spec, true);
+        let has_reason = |status: &Value| status["containerStatuses"][0]["state"]["waiting"]["reason"] == reason;
+        harness.wait_for_status(reason, has_reason).await;
+        harness.task.abort();
+    }
 }
 
 #[tokio::test]
