@@ -89,13 +89,15 @@ impl Maintenance<'_> {
             tracing::info!(moment, "added a checkpoint to the continuous backup");
         }
         // A new timeline has nothing to prune.
-        if age >= continuous.window / RUNS_PER_WINDOW {
-            self.prune_moments().await?;
-        }
-        self.prune_fully_if_due().await?;
+        let pruned = if age >= continuous.window / RUNS_PER_WINDOW { self.prune_moments().await } else { Ok(()) };
+        // A retention lock that is longer than the window refuses a deletion in every run. The other steps must go on.
+        let fully_pruned = self.prune_fully_if_due().await;
         drop(lock);
         deleted::forget_before(&*backups.store, now.checked_sub(continuous.window)?).await?;
-        Ok(self.count_moments().await? == 1 && later_moments == 0)
+        let moment_count = self.count_moments().await?;
+        pruned?;
+        fully_pruned?;
+        Ok(moment_count == 1 && later_moments == 0)
     }
 
     /// The caller holds the lock.
