@@ -15,6 +15,7 @@ mod decide;
 mod execute;
 mod exhaustion;
 mod explain;
+mod kept_images;
 mod plan;
 mod replacement;
 mod report;
@@ -31,6 +32,7 @@ use crate::settings::Settings;
 use api::{Cluster, ClusterPhase};
 use async_trait::async_trait;
 use compute_api::NodeProvider;
+use compute_api::image_keeper::ImageKeeper;
 use controller_runtime::{Action, BoxError, Client, EventRecorder, Informer, Informers, ObjectKey, Reconciler};
 use decide::{Decision, State, decide};
 use execute::Executor;
@@ -71,6 +73,7 @@ pub(crate) struct Scaler {
     options: Arc<Options>,
     defaults: watch::Receiver<Defaults>,
     provider: Arc<dyn NodeProvider>,
+    image_keeper: Option<Arc<dyn ImageKeeper>>,
     events: EventRecorder,
     /// For each cluster, the timers of the last decision, and the reasons for pending Pods that Events have reported.
     states: StateMap<(State, ReportedObstacles)>,
@@ -98,6 +101,7 @@ impl Scaler {
             options,
             defaults,
             provider,
+            image_keeper: None,
             events,
             states: StateMap::default(),
             paused_until: StateMap::default(),
@@ -105,8 +109,12 @@ impl Scaler {
         }
     }
 
+    pub(crate) fn with_image_keeper(self, image_keeper: Option<Arc<dyn ImageKeeper>>) -> Self {
+        Self { image_keeper, ..self }
+    }
+
     /// Decides from the informers' caches. Returns `None` if the decision has steps or changes a backoff, which needs a
-    /// consistent view.
+    /// consistent view, or if it depends on the kept images.
     async fn decide_from_caches(
         &self,
         key: &ObjectKey,
@@ -120,6 +128,9 @@ impl Scaler {
         let cluster_key = key.clone();
         controller_runtime::compute(&key.cluster, move || {
             let view = caches.view(&cluster_key, &tenant, &options)?;
+            if !kept_images::failed_pulls(&view).is_empty() {
+                return None;
+            }
             let decision = decide(&view, &state, &settings, now);
             (decision.steps.is_empty() && decision.state.failures == state.failures).then_some((decision, view))
         })
@@ -232,7 +243,10 @@ impl Reconciler for Scaler {
             }
         }
 
-        let view = observe(tenant, workspace, &key.name, &options).await?;
+        let mut view = observe(tenant, workspace, &key.name, &options).await?;
+        if let Some(image_keeper) = self.image_keeper.as_deref() {
+            view.pods_needing_kept_images = kept_images::find_pods(image_keeper, logical_cluster, &view).await;
+        }
         // The account's other clusters may have claimed nodes during the lists.
         let settings = read_settings();
         let now = jiff::Timestamp::now().as_second();

@@ -195,7 +195,7 @@ impl Clusters {
             suspender,
             work_log,
         )
-        .with_keepers(keepers)
+        .with_keepers(keepers.clone())
         .spawn(controller_options, tasks);
         Hibernator::new(self.client.clone(), &self.informers, cluster_index.clone(), options.hibernate_after).spawn(
             &self.informers,
@@ -237,7 +237,10 @@ impl Clusters {
             .watch(&self.informers.of::<Namespace>(), to_cluster_key(&cluster_index))
             .spawn(
                 tasks,
-                Arc::new(Scaler::new(self.client, &self.informers, accounts, options, defaults, self.provider, events)),
+                Arc::new(
+                    Scaler::new(self.client, &self.informers, accounts, options, defaults, self.provider, events)
+                        .with_image_keeper(keepers.images),
+                ),
             );
     }
 }

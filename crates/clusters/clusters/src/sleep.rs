@@ -31,6 +31,7 @@ mod value_keeper;
 mod webhooks;
 mod work_log;
 
+pub(crate) use images::revision_of;
 pub use suspender::{ClaimedNode, DiscardedNode, NodeSuspender, SavedNodes};
 pub use traffic::{SleepHook, Traffic, TrafficGuard};
 pub use value_keeper::{Keepers, ValueKeeper};

@@ -11,6 +11,7 @@
 //! terms.
 
 mod guest_api;
+mod kernel_support;
 mod node_contract;
 mod options;
 mod provider;
@@ -19,7 +20,6 @@ mod rental;
 mod report;
 mod router;
 mod spec;
-mod volume_support;
 
 pub use options::{Agent, Options, Timeouts};
 pub use provider::Requester;

@@ -22,6 +22,8 @@ pub(crate) const NODE: &str = "requester.socialweb.computer/node";
 pub(crate) const JOINED_AT: &str = "requester.socialweb.computer/joined-at";
 /// The annotation of a node whose kernel cannot attach volumes.
 pub(crate) const LACKS_VOLUMES: &str = "requester.socialweb.computer/lacks-volumes";
+/// Present if the node can attach volumes, but cannot mount the host's images.
+pub(crate) const LACKS_IMAGES: &str = "requester.socialweb.computer/lacks-images";
 /// The annotation that explains why the node was given up although its bidder reported no failure.
 pub(crate) const LOSS: &str = "requester.socialweb.computer/loss";
 /// The annotation with the time at which the cluster released the node.
@@ -84,6 +86,10 @@ impl NodeContract {
 
     pub(crate) fn lacks_volumes(&self) -> bool {
         self.0.annotations.contains_key(LACKS_VOLUMES)
+    }
+
+    pub(crate) fn lacks_images(&self) -> bool {
+        self.lacks_volumes() || self.0.annotations.contains_key(LACKS_IMAGES)
     }
 
     pub(crate) fn loss(&self) -> Option<&str> {

@@ -1,11 +1,12 @@
 //! The `NodeProvider` that rents each node under the account of the cluster's owner. A machine's ID names its contract.
 
 use crate::node_contract::{
-    CLUSTER, JOINED_AT, LACKS_VOLUMES, LOGICAL_CLUSTER, LOSS, NODE, NodeContract, OWNER, RELEASED_AT, SECRETS_PREFIX,
-    secrets_path,
+    CLUSTER, JOINED_AT, LACKS_IMAGES, LACKS_VOLUMES, LOGICAL_CLUSTER, LOSS, NODE, NodeContract, OWNER, RELEASED_AT,
+    SECRETS_PREFIX, secrets_path,
 };
-use crate::{Agent, Options, Timeouts, guest_api, rental, report, spec, volume_support};
+use crate::{Agent, Options, Timeouts, guest_api, kernel_support, rental, report, spec};
 use api::account::{ROOT, workspace_of};
+use api::market::REPLACES_ANNOTATION;
 use api::{Cluster, NodeClaim, Workspace};
 use async_trait::async_trait;
 use atproto::Did;
@@ -235,14 +236,44 @@ impl Requester {
         bidders.iter().flat_map(|did| did.parse::<Did>()).collect()
     }
 
-    /// Annotates the contract if its node reports that it cannot attach volumes.
-    async fn record_volume_support(&self, id: &MachineId) -> Result<(), BoxError> {
+    /// Annotates the contract if its node reports that it cannot attach volumes or mount images.
+    async fn record_kernel_support(&self, id: &MachineId) -> Result<(), BoxError> {
         let Some(contract) = self.node_contract(id).filter(|contract| !contract.lacks_volumes()) else { return Ok(()) };
-        let node = self.heartbeats.node(contract.logical_cluster(), contract.node_name());
-        if node.is_some_and(|node| volume_support::cannot_attach_volumes(&node)) {
+        let Some(node) = self.heartbeats.node(contract.logical_cluster(), contract.node_name()) else { return Ok(()) };
+        if kernel_support::cannot_attach_volumes(&node) {
             self.contracts.annotate(&id.0, LACKS_VOLUMES, "true".to_owned()).await?;
+        } else if kernel_support::cannot_mount_images(&node) && !contract.lacks_images() {
+            self.contracts.annotate(&id.0, LACKS_IMAGES, "true".to_owned()).await?;
         }
         Ok(())
+    }
+
+    /// Lists the bidders whose nodes cannot mount the host's images, if the requested node is for a wake or replaces such
+    /// a node. They remain the last resort, because their nodes may be able to pull the images.
+    async fn bidders_without_needed_images(
+        &self,
+        cluster: &Cluster,
+        request: &NodeRequest,
+    ) -> Result<Vec<Did>, ProvisionError> {
+        let logical_cluster: &str = &request.cluster;
+        let lacks_images = |name: &str| {
+            self.heartbeats.node(logical_cluster, name).is_some_and(|node| kernel_support::cannot_mount_images(&node))
+        };
+        let mut bidders = kernel_support::bidders_without_images(&cluster.status.rentals, Timestamp::now());
+        for contract in self.node_contracts().filter(|contract| contract.logical_cluster() == logical_cluster) {
+            if contract.lacks_images() || lacks_images(contract.node_name()) {
+                bidders.extend(contract.winner().map(str::to_owned));
+            }
+        }
+        if !bidders.is_empty() && cluster.status.sleep.is_none() {
+            let workspace = self.client.cluster(workspace_of(logical_cluster));
+            let claim = workspace.get::<NodeClaim>("", &request.node_name).await.map_err(failed)?;
+            let annotations = claim.and_then(|claim| claim.metadata.annotations).unwrap_or_default();
+            if !annotations.get(REPLACES_ANNOTATION).is_some_and(|replaced| lacks_images(replaced)) {
+                bidders.clear();
+            }
+        }
+        Ok(bidders.iter().flat_map(|did| did.parse::<Did>()).collect())
     }
 
     /// Lists the bidders whose nodes could run none of the cluster's waiting Pods, because these have volumes.
@@ -251,17 +282,17 @@ impl Requester {
         cluster: &Cluster,
         logical_cluster: &str,
     ) -> Result<BTreeSet<String>, ProvisionError> {
-        let mut bidders = volume_support::bidders_without_volumes(&cluster.status.rentals, Timestamp::now());
+        let mut bidders = kernel_support::bidders_without_volumes(&cluster.status.rentals, Timestamp::now());
         // The scaler can see a new Node before its contract and the status do.
         for contract in self.node_contracts().filter(|contract| contract.logical_cluster() == logical_cluster) {
             let node = self.heartbeats.node(logical_cluster, contract.node_name());
-            if node.is_some_and(|node| volume_support::cannot_attach_volumes(&node)) {
+            if node.is_some_and(|node| kernel_support::cannot_attach_volumes(&node)) {
                 bidders.extend(contract.winner().map(str::to_owned));
             }
         }
         if !bidders.is_empty() {
             let pods = self.client.cluster(logical_cluster).list("", &ListOptions::default()).await.map_err(failed)?;
-            if !volume_support::next_node_needs_volumes(&pods) {
+            if !kernel_support::next_node_needs_volumes(&pods) {
                 bidders.clear();
             }
         }
@@ -365,6 +396,7 @@ impl NodeProvider for Requester {
         let mut spec =
             spec::build(&self.options, agent, &owner, &settings, request, options).map_err(ProvisionError::Declined)?;
         spec.avoided_bidder_dids.extend(self.bidders_to_avoid(&cluster));
+        spec.avoided_bidder_dids.extend(self.bidders_without_needed_images(&cluster, request).await?);
         let annotations = [
             (OWNER, owner.as_str()),
             (CLUSTER, cluster.metadata.name.as_deref().unwrap_or_default()),
@@ -421,8 +453,8 @@ impl NodeProvider for Requester {
     }
 
     async fn joined(&self, id: &MachineId) {
-        if let Err(error) = self.record_volume_support(id).await {
-            tracing::warn!(%id, error = error_chain(&*error), "cannot record that a rented node lacks volumes");
+        if let Err(error) = self.record_kernel_support(id).await {
+            tracing::warn!(%id, error = error_chain(&*error), "cannot record the kernel features of a rented node");
         }
         if let Err(error) = self.close_joining(id, JOINED_AT).await {
             tracing::warn!(%id, error = error_chain(&*error), "cannot record that a rented node has joined");

@@ -4,7 +4,7 @@
 mod tests;
 
 use crate::node_contract::{JOINED_AT, NodeContract};
-use crate::{released_messages, volume_support};
+use crate::{kernel_support, released_messages};
 use api::market::{Rental, RentalBid, RentalStep};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
@@ -36,8 +36,10 @@ pub(crate) fn summarize(contract: &NodeContract) -> Rental {
         None => (Some(COMPLETE), release_problem(contract.state())),
     };
     let mut bids = bids(contract.state());
-    if let Some(winning_bid) = bids.first_mut().filter(|_| contract.lacks_volumes()) {
-        winning_bid.message = Some(released_messages::NO_VOLUMES.to_owned());
+    if let Some(winning_bid) = bids.first_mut().filter(|_| contract.lacks_images()) {
+        let limitation =
+            if contract.lacks_volumes() { released_messages::NO_VOLUMES } else { released_messages::NO_IMAGES };
+        winning_bid.message = Some(limitation.to_owned());
     }
     Rental {
         node: contract.node_name().to_owned(),
@@ -216,7 +218,7 @@ pub(crate) fn insert(rentals: &mut Vec<Rental>, rental: Rental) {
         let (count, limit) = match rental.outcome.as_deref() {
             None => (&mut active, MAX_ACTIVE_RENTALS),
             Some(BIDDER_LOST) => (&mut lost, MAX_LOST_RENTALS),
-            Some(_) if volume_support::lacks_volumes(rental) => (&mut lost, MAX_LOST_RENTALS),
+            Some(_) if kernel_support::lacks_images(rental) => (&mut lost, MAX_LOST_RENTALS),
             Some(_) => (&mut ended, MAX_OTHER_ENDED_RENTALS),
         };
         *count += 1;

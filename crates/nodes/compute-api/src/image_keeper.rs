@@ -101,4 +101,14 @@ pub trait ImageKeeper: Send + Sync + 'static {
     /// # Errors
     /// If the cluster's files cannot be read or written.
     async fn release(&self, cluster: &str, needed: BTreeSet<String>) -> io::Result<bool>;
+
+    /// Returns those of the revisions for which the host keeps the files of an image, and not only its digest. This
+    /// call may overlap with the others.
+    ///
+    /// # Errors
+    /// If the cluster's files cannot be read.
+    #[doc(hidden)]
+    async fn find_on_host(&self, _cluster: &str, _revisions: BTreeSet<String>) -> io::Result<BTreeSet<String>> {
+        Ok(BTreeSet::new())
+    }
 }

@@ -74,6 +74,14 @@ impl KeptImages {
         Ok(content.and_then(|content| serde_json::from_slice(&content).ok()).unwrap_or_default())
     }
 
+    /// Returns those of the revisions that have a kept file system.
+    pub(crate) fn find_on_host(&self, mut revisions: BTreeSet<String>) -> io::Result<BTreeSet<String>> {
+        let with_files = self.entries()?.into_iter().filter(|entry| entry.rootfs.is_some());
+        let on_host: BTreeSet<Digest> = with_files.map(|entry| entry.revision).collect();
+        revisions.retain(|revision| on_host.contains(&Digest::of(revision.as_bytes())));
+        Ok(revisions)
+    }
+
     /// Opens the kept image with this [`status_id`]. It prefers the store's file, so that the charge can end while the
     /// Pod runs.
     pub(crate) fn open(&self, id: &str, architecture: Architecture) -> io::Result<Option<PinnedImage>> {

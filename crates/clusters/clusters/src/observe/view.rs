@@ -34,8 +34,10 @@ pub(crate) struct View {
     pub(crate) rented_nodes: BTreeSet<String>,
     /// The bill of each cloud VM, by the name of its node.
     pub(crate) bills: BTreeMap<String, Bill>,
-    /// For each machine that was requested to replace an expiring node, the name of that node, by its own node's name.
+    /// For each machine that was requested to replace a node, the name of that node, by its own node's name.
     pub(crate) replaced_nodes: BTreeMap<String, String>,
+    /// The Pods that have failed to pull an image which the host has kept, but which their node cannot mount.
+    pub(crate) pods_needing_kept_images: Vec<Arc<Pod>>,
     /// Nodes that have a finished Pod whose logs are not archived yet.
     pub(crate) nodes_with_unarchived_logs: BTreeSet<String>,
     /// Nodes from which a client is reading the output of a Pod.

@@ -26,7 +26,7 @@ use scheduling::pods::{is_daemon, is_terminating};
 use scheduling::sizing::UsageRecords;
 use scheduling::taints::{condition, draining_since, is_cordoned};
 use scheduling::volumes::claims_of;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// A drain that still has Pods to evict after this time is cancelled.
@@ -51,6 +51,8 @@ pub(super) struct State {
     pub(super) failed_generation: Option<i64>,
     /// The Cluster's request for a retry at that time.
     pub(super) failed_retry_request: Option<String>,
+    /// The new nodes that could not mount images, like the nodes that they were to replace.
+    pub(super) unsuitable_nodes: BTreeSet<String>,
     empty_since: BTreeMap<String, i64>,
     /// The node to drain next, and since when it has qualified.
     drain_candidate: Option<(String, i64)>,
@@ -68,10 +70,12 @@ pub(super) struct Failure {
 pub(super) enum Step {
     /// Create one NodeClaim per machine type.
     Launch(Vec<MachineType>),
-    /// Create a NodeClaim of the given type for each of these expiring nodes.
+    /// Create a NodeClaim of the given type for each of these nodes.
     Replace(Vec<(String, MachineType)>),
     /// Evict a Pod from a node that expires.
     EvictFromExpiring(Arc<Pod>),
+    /// Evict a Pod from a node that is replaced because it cannot mount a kept image.
+    EvictForImages(Arc<Pod>),
     /// Delete a Pod regardless of its budget, because its node is about to expire.
     DeleteFromExpiring(Arc<Pod>),
     /// Delete the NodeClaim of a machine that failed or is about to expire.
@@ -124,7 +128,7 @@ pub(super) fn decide(view: &View, state: &State, settings: &Settings, now: i64) 
         planner.decision.replacement = replacement::plan(view, state, settings, now);
         planner.move_exhausting_pods(state);
         planner.continue_drains();
-        planner.replace_expiring_nodes();
+        planner.replace_due_nodes();
         planner.scale_out();
         planner.release_empty_nodes();
         planner.start_drain();
@@ -244,8 +248,9 @@ impl Planner<'_> {
     }
 
     /// Turns the replacement plan into steps.
-    fn replace_expiring_nodes(&mut self) {
-        let Decision { steps, scale_out, replacement: plan, .. } = &mut self.decision;
+    fn replace_due_nodes(&mut self) {
+        let Decision { steps, state, scale_out, replacement: plan, .. } = &mut self.decision;
+        state.unsuitable_nodes = std::mem::take(&mut plan.unsuitable_nodes);
         steps.append(&mut plan.steps);
         scale_out.receiving_nodes.append(&mut plan.new_nodes);
         // Concurrent steps would choose the same Pod ranges. Creating the other NodeClaims causes the next decision.
@@ -255,6 +260,9 @@ impl Planner<'_> {
         let (message, wake_at) = (plan.message.take(), plan.wake_at);
         if let Some(message) = message {
             self.set_status(true, "Expiring", message);
+        }
+        if let Some(message) = self.decision.replacement.image_message.take() {
+            self.set_status(true, "Replacing", message);
         }
         if let Some(time) = wake_at {
             self.is_due_or_schedule(time);
@@ -447,6 +455,9 @@ impl Planner<'_> {
         if let Some(notice) = self.decision.exhaustion.notices.iter().find(|notice| notice.is_blocked) {
             self.set_status(false, "NodeTooSmall", notice.message_with_pod());
         }
+        if let Some(message) = self.decision.replacement.image_obstacle.take() {
+            self.set_status(false, "UnsuitableKernel", message);
+        }
         blocked.retain(|(pod, _)| {
             let delay = if !has_scheduler(pod) {
                 CUSTOM_SCHEDULER_WAIT_SECONDS
@@ -483,6 +494,8 @@ mod cloud_tests;
 mod expiry_tests;
 #[cfg(test)]
 mod fake_cluster;
+#[cfg(test)]
+mod kept_image_tests;
 #[cfg(test)]
 mod properties;
 #[cfg(test)]

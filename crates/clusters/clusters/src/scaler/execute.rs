@@ -43,6 +43,10 @@ impl Executor<'_> {
             Step::EvictFromExpiring(pod) => {
                 self.evict(pod, "NodeExpiring", format!("evicted because node {} expires soon", node_of(pod))).await
             }
+            Step::EvictForImages(pod) => {
+                let message = format!("evicted because the kernel of node {} cannot mount kept images", node_of(pod));
+                self.evict(pod, "UnsuitableKernel", message).await
+            }
             Step::DeleteFromExpiring(pod) => {
                 let message = format!("deleted because node {} is about to expire", node_of(pod));
                 self.events.warning(self.tenant.cluster_name(), &**pod, "NodeExpired", message);

@@ -1,13 +1,18 @@
-//! Decides how to replace the nodes whose machines expire. Times are Unix times, and durations are in seconds.
+//! Decides how to replace the nodes whose machines expire, and those that cannot mount a kept image. Times are Unix
+//! times, and durations are in seconds.
 //!
 //! A node is *due* for a lead time before its expiry. It first gets a new node of its size, for which due nodes do
 //! not count toward the limits on the number of nodes. Once that is Ready, the old node is cordoned and its Pods are
 //! evicted one at a time. Shortly before the expiry, the remaining Pods are deleted and the machine is released, so that
 //! its volumes are still flushed.
+//!
+//! A node is also due while one of its Pods needs a [kept image](super::kept_images). The Pod stays and retries its
+//! pull until a node that can mount the image is Ready. A new node that cannot is *unsuitable*, and is released.
 
-use super::consolidation::{budget_allows_eviction, pods_to_move, replicas_are_available};
+use super::consolidation::{budget_allows_eviction, is_protected, pods_to_move, replicas_are_available};
 use super::decide::{State, Step, keeps_node_in_use};
-use crate::eviction::{controller_uid, is_available, may_be_disrupted};
+use super::kept_images::cannot_mount_images;
+use crate::eviction::{controller_uid, is_available, may_be_disrupted, needs_replacement};
 use crate::machine_type::MachineType;
 use crate::observe::{Machine, View, is_ready};
 use crate::scale::{Claim, ClaimState};
@@ -17,7 +22,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use node_api::kernel::LACKS_NBD;
 use node_api::size::NodeSize;
 use scheduling::meta::controller_of;
-use scheduling::pods::is_terminating;
+use scheduling::pods::{is_terminating, node_of};
 use scheduling::taints::{condition, draining_since};
 use scheduling::volumes::claims_of;
 use std::collections::BTreeSet;
@@ -30,8 +35,10 @@ const LEAD_SECONDS_PER_NODE: i64 = 600;
 const MAX_SHUTDOWN_SECONDS: i64 = 300;
 /// Keeps the timer of a distant expiry within the range of the controller's queue.
 const MAX_WAIT_SECONDS: i64 = 24 * 3600;
+/// After this many unsuitable nodes, no further one is requested for kept images.
+const MAX_UNSUITABLE_NODES: usize = 3;
 
-/// The response to the expiry of nodes.
+/// The response to the nodes that are due.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     pub(super) due_nodes: BTreeSet<String>,
@@ -42,8 +49,14 @@ pub(super) struct Plan {
     pub(super) steps: Vec<Step>,
     /// Whether a due node has no Ready replacement yet.
     pub(super) awaits_node: bool,
-    /// The progress of the first due node that has Pods.
+    /// The progress of the first expiring node that has Pods.
     pub(super) message: Option<String>,
+    /// The progress of the first node that is replaced for kept images.
+    pub(super) image_message: Option<String>,
+    /// Explains why a node that cannot mount a kept image is not replaced.
+    pub(super) image_obstacle: Option<String>,
+    /// The next value of [`State::unsuitable_nodes`].
+    pub(super) unsuitable_nodes: BTreeSet<String>,
     pub(super) wake_at: Option<i64>,
 }
 
@@ -98,10 +111,46 @@ pub(super) fn plan(view: &View, state: &State, settings: &Settings, now: i64) ->
             due.push((machine, node, schedule));
         }
     }
+    planner.plan.unsuitable_nodes = unsuitable_nodes(view, state);
+    let due_for_images = planner.select_for_images();
     for (machine, node, schedule) in due {
         planner.replace(machine, node, &schedule);
     }
+    for (machine, node) in due_for_images {
+        planner.replace_for_images(machine, node);
+    }
     planner.plan
+}
+
+/// Adds the current unsuitable nodes to the earlier ones. The count restarts once all nodes can mount images.
+fn unsuitable_nodes(view: &View, state: &State) -> BTreeSet<String> {
+    if !view.nodes.iter().any(|node| cannot_mount_images(node)) {
+        return BTreeSet::new();
+    }
+    let mut nodes = state.unsuitable_nodes.clone();
+    for (new, old) in &view.replaced_nodes {
+        if nodes.len() < MAX_UNSUITABLE_NODES && lacks_images(view, new) && lacks_images(view, old) {
+            nodes.insert(new.clone());
+        }
+    }
+    nodes
+}
+
+fn lacks_images(view: &View, node: &str) -> bool {
+    view.node(node).is_some_and(|node| cannot_mount_images(node))
+}
+
+/// The nodes of the active machines that were requested to replace `old`.
+fn replacements_of<'a>(view: &'a View, old: &'a str) -> impl Iterator<Item = &'a str> {
+    let nodes = view.active_machines().map(|machine| machine.claim.node.as_str());
+    nodes.filter(move |node| view.replaced_nodes.get(*node).is_some_and(|replaced| replaced == old))
+}
+
+/// The reason why a node is due.
+#[derive(Clone, Copy, PartialEq)]
+enum Cause {
+    Expiry,
+    KeptImages,
 }
 
 struct Planner<'a> {
@@ -123,7 +172,7 @@ impl<'a> Planner<'a> {
             self.plan.steps.extend((!is_cordoned).then(|| Step::Cordon(name.to_owned())));
             return;
         }
-        let obstacle = self.ensure_new_node(machine);
+        let obstacle = self.ensure_new_node(machine, Cause::Expiry);
         let is_shutting_down = now >= schedule.delete_pods_at;
         let progress = if let Some(obstacle) = obstacle.filter(|_| !is_shutting_down) {
             obstacle
@@ -134,22 +183,91 @@ impl<'a> Planner<'a> {
             self.plan.steps.extend(pods_to_move(view, name).cloned().map(Step::DeleteFromExpiring));
             "deleting the Pods that could not be evicted".to_owned()
         } else {
-            self.evict_next(name, now >= schedule.hurry_at).to_owned()
+            self.evict_next(name, now >= schedule.hurry_at, Step::EvictFromExpiring).to_owned()
         };
         let time = jiff::Timestamp::from_second(schedule.expires_at).unwrap_or_default();
         self.plan.message.get_or_insert(format!("replacing node {name}, which expires at {time}: {progress}"));
     }
 
+    /// Marks the nodes that are due because of kept images, and returns them.
+    fn select_for_images(&mut self) -> Vec<(&'a Machine, &'a Node)> {
+        let (view, now) = (self.view, self.now);
+        let mut due = Vec::new();
+        for machine in view.machines.iter().filter(|machine| machine.claim.state == ClaimState::Joined) {
+            let name = machine.claim.node.as_str();
+            let Some(node) = view.node(name) else { continue };
+            if !cannot_mount_images(node) || is_protected(node) || self.plan.due_nodes.contains(name) {
+                continue;
+            }
+            let has_new_node = replacements_of(view, name).any(|new| !lacks_images(view, new));
+            // A drain that has begun must finish, or the cluster could stay above its limit on the number of nodes.
+            let is_draining = has_new_node && draining_since(node).is_some();
+            let needs_images = view.pods_needing_kept_images.iter().any(|pod| node_of(pod) == name);
+            let is_in_use = view.pods_on(name).any(|pod| keeps_node_in_use(pod, now));
+            let is_due = is_in_use && (needs_images || is_draining);
+            if !is_due {
+                continue;
+            }
+            self.cordon_unsuitable_nodes(name);
+            if has_new_node || self.plan.unsuitable_nodes.len() < MAX_UNSUITABLE_NODES {
+                self.plan.due_nodes.insert(name.to_owned());
+                due.push((machine, &**node));
+            } else {
+                self.plan.image_obstacle.get_or_insert(format!(
+                    "node {name} has failed to pull an image, and its kernel lacks NBD or EROFS to mount the kept one. \
+                     So did the kernels of {MAX_UNSUITABLE_NODES} new nodes. Make the image available in its registry, \
+                     or choose another node provider and delete the node"
+                ));
+            }
+        }
+        due
+    }
+
+    /// Cordons the empty replacements of `old` that cannot mount images, so that they are released at once.
+    fn cordon_unsuitable_nodes(&mut self, old: &str) {
+        let (view, now) = (self.view, self.now);
+        for name in replacements_of(view, old) {
+            let Some(node) = view.node(name) else { continue };
+            let is_in_use = is_protected(node) || view.pods_on(name).any(|pod| keeps_node_in_use(pod, now));
+            if cannot_mount_images(node) && !is_in_use && draining_since(node).is_none() {
+                self.plan.steps.push(Step::Cordon(name.to_owned()));
+            }
+        }
+    }
+
+    fn replace_for_images(&mut self, machine: &'a Machine, node: &Node) {
+        let (view, name) = (self.view, machine.claim.node.as_str());
+        let on_node = view.pods_needing_kept_images.iter().filter(|pod| node_of(pod) == name);
+        let waiting: Vec<Arc<Pod>> = on_node.filter(|pod| needs_replacement(pod)).cloned().collect();
+        let progress = if let Some(obstacle) = self.ensure_new_node(machine, Cause::KeptImages) {
+            obstacle
+        } else if draining_since(node).is_none() {
+            self.plan.steps.push(Step::Cordon(name.to_owned()));
+            "moving its Pods".to_owned()
+        } else if waiting.is_empty() {
+            self.evict_next(name, false, Step::EvictForImages).to_owned()
+        } else {
+            // These Pods are in the phase Pending, so no PodDisruptionBudget applies.
+            self.plan.steps.extend(waiting.into_iter().map(Step::EvictForImages));
+            "moving its Pods".to_owned()
+        };
+        self.plan.image_message.get_or_insert(format!(
+            "replacing node {name}, which has failed to pull an image, and whose kernel lacks NBD or EROFS to mount \
+             the kept one: {progress}"
+        ));
+    }
+
     /// Requests the replacement of a machine unless it exists. Returns the reason why it is not Ready yet.
-    fn ensure_new_node(&mut self, old: &Machine) -> Option<String> {
+    fn ensure_new_node(&mut self, old: &Machine, cause: Cause) -> Option<String> {
         let view = self.view;
         let lacks_disks = |machine: &Machine| {
             view.node(&machine.claim.node).is_some_and(|node| condition(node, LACKS_NBD) == Some("True"))
         };
         let needs_disks = !lacks_disks(old) && view.pods_on(&old.claim.node).any(|pod| claims_of(pod).next().is_some());
         let replaces_old = |machine: &&Machine| {
-            view.replaced_nodes.get(&machine.claim.node) == Some(&old.claim.node)
-                && !(needs_disks && lacks_disks(machine))
+            let is_unsuitable = (needs_disks && lacks_disks(machine))
+                || (cause == Cause::KeptImages && lacks_images(view, &machine.claim.node));
+            view.replaced_nodes.get(&machine.claim.node) == Some(&old.claim.node) && !is_unsuitable
         };
         let obstacle = if let Some(new) = view.active_machines().find(replaces_old) {
             self.plan.new_nodes.insert(new.claim.node.clone());
@@ -184,7 +302,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Evicts one Pod of the node, if the previous one is gone. Returns a description of the progress.
-    fn evict_next(&mut self, node: &'a str, is_urgent: bool) -> &'static str {
+    fn evict_next(&mut self, node: &'a str, is_urgent: bool, eviction: fn(Arc<Pod>) -> Step) -> &'static str {
         let view = self.view;
         if view.pods_on(node).any(|pod| is_terminating(pod) && keeps_node_in_use(pod, self.now)) {
             return "moving its Pods";
@@ -199,7 +317,7 @@ impl<'a> Planner<'a> {
         match movable.iter().copied().find(|pod| may_evict(pod)) {
             Some(pod) => {
                 self.disrupted.insert(controller_uid(pod));
-                self.plan.steps.push(Step::EvictFromExpiring(pod.clone()));
+                self.plan.steps.push(eviction(pod.clone()));
                 "moving its Pods"
             }
             None if movable.is_empty() => "waiting for Jobs, Pods without a controller and Pods that forbid eviction",

@@ -156,7 +156,7 @@ fn starting_revisions(pods: &[Arc<Pod>]) -> BTreeSet<String> {
 }
 
 /// `None` for a Pod that nothing replaces after a sleep.
-pub(super) fn revision_of(pod: &Pod) -> Option<String> {
+pub(crate) fn revision_of(pod: &Pod) -> Option<String> {
     let owner = controller_of(&pod.metadata).filter(|owner| owner.kind != "Job")?;
     Some(revision::key(&owner.kind, &owner.uid, name(&pod.metadata), pod.metadata.labels.as_ref()))
 }

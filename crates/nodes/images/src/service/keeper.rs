@@ -128,6 +128,11 @@ impl ImageKeeper for ImageService {
         let kept = self.kept(cluster);
         unblock(move || kept.release(&needed)).await
     }
+
+    async fn find_on_host(&self, cluster: &str, revisions: BTreeSet<String>) -> io::Result<BTreeSet<String>> {
+        let kept = self.kept(cluster);
+        unblock(move || kept.find_on_host(revisions)).await
+    }
 }
 
 fn check_storage_limit(added_bytes: u64, available_bytes: u64) -> Result<(), KeepError> {

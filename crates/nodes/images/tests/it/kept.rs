@@ -64,6 +64,8 @@ async fn a_wake_needs_neither_the_tag_nor_the_registry_nor_the_cache() {
     assert_eq!(host.attach("a", &digest).await.as_ref(), Some(&image));
     assert_eq!(registry.request_count(&[]), requests);
     assert_eq!(find_kept(&host, "a", "web-2", &name).await, None, "a rollout resolves the tag");
+    let revisions = BTreeSet::from([REVISION.to_owned(), "web-2".to_owned()]);
+    assert_eq!(Vec::from_iter(host.keeper().find_on_host("a", revisions).await.unwrap()), [REVISION]);
 
     assert!(host.keeper().release("a", BTreeSet::from([REVISION.to_owned()])).await.unwrap());
     assert!(!host.keeper().release("a", BTreeSet::new()).await.unwrap());

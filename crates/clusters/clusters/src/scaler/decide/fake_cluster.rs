@@ -180,7 +180,11 @@ impl FakeCluster {
                 node.spec.get_or_insert_default().unschedulable = Some(cordon);
                 node.metadata.annotations = cordon.then(|| [(SCALE_IN_ANNOTATION.to_owned(), now)].into());
             }
-            Step::Evict(pod) | Step::Move(pod, _) | Step::EvictFromExpiring(pod) | Step::DeleteFromExpiring(pod) => {
+            Step::Evict(pod)
+            | Step::Move(pod, _)
+            | Step::EvictFromExpiring(pod)
+            | Step::EvictForImages(pod)
+            | Step::DeleteFromExpiring(pod) => {
                 self.evictions += 1;
                 let replacement = self.pod_mut(name(&pod.metadata));
                 replacement.spec.get_or_insert_default().node_name = None;

@@ -1,4 +1,5 @@
-//! Keeps a cluster whose Pods wait for volumes from renting again from a bidder whose nodes cannot attach them.
+//! Keeps a cluster from renting again from a bidder whose nodes cannot attach the volumes or mount the kept images that
+//! its Pods wait for.
 //!
 //! A bid does not describe the guest kernel, so the cluster learns this from the bidder's first node. The fact is kept
 //! in the Cluster's status, as the message of the winning bid.
@@ -7,27 +8,49 @@ use crate::released_messages;
 use api::market::Rental;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Node, Pod, PodSpec};
+use node_api::kernel::{LACKS_EROFS, LACKS_NBD};
 use std::collections::BTreeSet;
 
 /// After this time the bidder is tried again, because its kernel may have changed.
 const RETRY_INTERVAL: SignedDuration = SignedDuration::from_hours(24);
 
 pub(crate) fn cannot_attach_volumes(node: &Node) -> bool {
-    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    conditions.any(|condition| condition.type_ == node_api::kernel::LACKS_NBD && condition.status == "True")
+    has_condition(node, LACKS_NBD)
 }
 
-pub(crate) fn lacks_volumes(rental: &Rental) -> bool {
+pub(crate) fn cannot_mount_images(node: &Node) -> bool {
+    has_condition(node, LACKS_NBD) || has_condition(node, LACKS_EROFS)
+}
+
+fn has_condition(node: &Node, type_: &str) -> bool {
+    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| condition.type_ == type_ && condition.status == "True")
+}
+
+pub(crate) fn lacks_images(rental: &Rental) -> bool {
+    rental.bids.first().is_some_and(|bid| bid.result == "Won" && released_messages::lacks_images(bid))
+}
+
+fn lacks_volumes(rental: &Rental) -> bool {
     rental.bids.first().is_some_and(|bid| bid.result == "Won" && released_messages::lacks_volumes(bid))
 }
 
 /// Lists the bidders whose current or recent nodes could not attach volumes.
 pub(crate) fn bidders_without_volumes(rentals: &[Rental], now: Timestamp) -> BTreeSet<String> {
+    recent_winners(rentals, now, lacks_volumes)
+}
+
+/// Lists the bidders whose current or recent nodes could not mount the host's images.
+pub(crate) fn bidders_without_images(rentals: &[Rental], now: Timestamp) -> BTreeSet<String> {
+    recent_winners(rentals, now, lacks_images)
+}
+
+fn recent_winners(rentals: &[Rental], now: Timestamp, is_match: fn(&Rental) -> bool) -> BTreeSet<String> {
     let is_recent = |rental: &&Rental| {
         rental.outcome.is_none()
             || rental.steps.last().is_some_and(|step| now.duration_since(step.time.0) < RETRY_INTERVAL)
     };
-    let matching = rentals.iter().filter(|rental| lacks_volumes(rental)).filter(is_recent);
+    let matching = rentals.iter().filter(|rental| is_match(rental)).filter(is_recent);
     matching.filter_map(|rental| rental.winner.clone()).collect()
 }
 
@@ -47,7 +70,7 @@ fn has_claim(spec: &PodSpec) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::released_messages::NO_VOLUMES;
+    use crate::released_messages::{NO_IMAGES, NO_VOLUMES};
     use serde_json::json;
 
     #[test]
@@ -65,10 +88,13 @@ mod tests {
             rental("active", Some(NO_VOLUMES), None, old),
             rental("recent", Some(NO_VOLUMES), Some("Complete"), recent),
             rental("old", Some(NO_VOLUMES), Some("Complete"), old),
+            rental("no-erofs", Some(NO_IMAGES), Some("Complete"), recent),
             rental("capable", None, None, recent),
         ];
         let bidders = bidders_without_volumes(&rentals, "2030-01-03T12:00:00Z".parse().unwrap());
         assert_eq!(Vec::from_iter(bidders), ["active", "recent"]);
+        let bidders = bidders_without_images(&rentals, "2030-01-03T12:00:00Z".parse().unwrap());
+        assert_eq!(Vec::from_iter(bidders), ["active", "no-erofs", "recent"]);
     }
 
     #[test]

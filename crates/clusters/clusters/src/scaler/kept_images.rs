@@ -1,0 +1,59 @@
+//! Finds the Pods of a wake that need a node which can mount the images that the host has kept.
+//!
+//! A rented node whose kernel lacks NBD or EROFS pulls images itself. That is sufficient unless the pull fails.
+
+use crate::observe::View;
+use crate::sleep::revision_of;
+use compute_api::image_keeper::{ImageKeeper, PULL_ON_WAKE_ANNOTATION};
+use k8s_openapi::api::core::v1::{Node, Pod};
+use node_api::kernel::{LACKS_EROFS, LACKS_NBD};
+use scheduling::meta::{annotation, name};
+use scheduling::taints::condition;
+use std::sync::Arc;
+
+/// The reasons of a waiting container whose node could not get its image.
+const PULL_FAILURES: [&str; 4] = ["ErrImagePull", "ImagePullBackOff", "ErrImageNeverPull", "RegistryUnavailable"];
+
+pub(super) fn cannot_mount_images(node: &Node) -> bool {
+    condition(node, LACKS_NBD) == Some("True") || condition(node, LACKS_EROFS) == Some("True")
+}
+
+/// Lists the Pods that have failed to pull an image on a node that cannot mount the host's, each with its revision.
+pub(super) fn failed_pulls(view: &View) -> Vec<(Arc<Pod>, String)> {
+    let mut failed = Vec::new();
+    for node in view.nodes.iter().filter(|node| cannot_mount_images(node)) {
+        for pod in view.pods_on(name(&node.metadata)) {
+            if has_failed_pull(pod)
+                && annotation(&pod.metadata, PULL_ON_WAKE_ANNOTATION) != Some("true")
+                && let Some(revision) = revision_of(pod)
+            {
+                failed.push((pod.clone(), revision));
+            }
+        }
+    }
+    failed
+}
+
+/// Returns those of the [`failed_pulls`] whose images the host has kept.
+pub(super) async fn find_pods(image_keeper: &dyn ImageKeeper, logical_cluster: &str, view: &View) -> Vec<Arc<Pod>> {
+    let failed = failed_pulls(view);
+    if failed.is_empty() {
+        return Vec::new();
+    }
+    let revisions = failed.iter().map(|(_, revision)| revision.clone()).collect();
+    match image_keeper.find_on_host(logical_cluster, revisions).await {
+        Ok(kept) => failed.into_iter().filter(|(_, revision)| kept.contains(revision)).map(|(pod, _)| pod).collect(),
+        // An unreadable index must not stop scaling.
+        Err(error) => {
+            tracing::warn!(cluster = logical_cluster, %error, "cannot read the images that a sleep has kept");
+            Vec::new()
+        }
+    }
+}
+
+fn has_failed_pull(pod: &Pod) -> bool {
+    let Some(status) = &pod.status else { return false };
+    let containers = status.init_container_statuses.iter().chain(&status.container_statuses).flatten();
+    let mut reasons = containers.filter_map(|container| container.state.as_ref()?.waiting.as_ref()?.reason.as_deref());
+    status.phase.as_deref() == Some("Pending") && reasons.any(|reason| PULL_FAILURES.contains(&reason))
+}
