@@ -4,10 +4,10 @@
 
 use crate::observe::View;
 use crate::sleep::revision_of;
-use compute_api::image_keeper::{ImageKeeper, PULL_ON_WAKE_ANNOTATION};
+use compute_api::image_keeper::ImageKeeper;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use node_api::kernel::{LACKS_EROFS, LACKS_NBD};
-use scheduling::meta::{annotation, name};
+use scheduling::meta::name;
 use scheduling::taints::condition;
 use std::sync::Arc;
 
@@ -24,7 +24,6 @@ pub(super) fn failed_pulls(view: &View) -> Vec<(Arc<Pod>, String)> {
     for node in view.nodes.iter().filter(|node| cannot_mount_images(node)) {
         for pod in view.pods_on(name(&node.metadata)) {
             if has_failed_pull(pod)
-                && annotation(&pod.metadata, PULL_ON_WAKE_ANNOTATION) != Some("true")
                 && let Some(revision) = revision_of(pod)
             {
                 failed.push((pod.clone(), revision));

@@ -98,6 +98,12 @@ impl ImageManager {
         Ok(match image {
             Some(image) => Some(KeptImage::Present(Box::new(image))),
             None if can_pull => Some(KeptImage::InRegistry(reference)),
+            // A registry may have another image of this name. The failure makes the cluster replace this node.
+            None if !can_mount_images().await => {
+                return Err(
+                    "the kernel of this node lacks NBD or EROFS to mount the image from before the sleep".into()
+                );
+            }
             None => None,
         })
     }

@@ -196,11 +196,11 @@ async fn write_volume(
     let security = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
     let fs_group = security.and_then(|security| security.fs_group).and_then(|fs_group| u32::try_from(fs_group).ok());
     // Like the kubelet, do not change the ownership of a claim that the Pod only reads.
-    let fs_group =
-        fs_group.filter(|_| volume.persistent_volume_claim.as_ref().is_none_or(|claim| claim.read_only != Some(true)));
+    let is_read_only = volume.persistent_volume_claim.as_ref().is_some_and(|claim| claim.read_only == Some(true));
+    let fs_group = if is_read_only { None } else { fs_group };
     // `pod_networks` is `None` only in unit tests, which must not mount anything.
-    let tmpfs_bytes = tmpfs::required_bytes(volume, context.node_memory_bytes)
-        .filter(|_| context.pod_networks.is_some() && !dir.exists());
+    let may_mount = context.pod_networks.is_some() && !dir.exists();
+    let tmpfs_bytes = if may_mount { tmpfs::required_bytes(volume, context.node_memory_bytes) } else { None };
     let write = move || {
         tmpfs_bytes.map_or(Ok(()), |bytes| tmpfs::mount(&dir, bytes))?;
         volumes::write_volume(&dir, &content, fs_group)

@@ -4,7 +4,7 @@ use super::fake_cluster::*;
 use super::*;
 use crate::scaler::kept_images;
 use async_trait::async_trait;
-use compute_api::image_keeper::{ImageKeeper, KeepError, PULL_ON_WAKE_ANNOTATION, RunningImage};
+use compute_api::image_keeper::{ImageKeeper, KeepError, RunningImage};
 use node_api::kernel::{LACKS_EROFS, LACKS_NBD};
 use scheduling::pods::node_of;
 use serde_json::json;
@@ -84,12 +84,9 @@ async fn the_pod_keeps_its_node_after_three_unsuitable_ones() {
 #[tokio::test]
 async fn only_a_failed_pull_of_a_kept_image_replaces_a_node() {
     let never_slept = cluster_with_failed_pull("new");
-    let mut accepts_pull = cluster_with_failed_pull("web");
-    accepts_pull.pod_mut("web-0").metadata.annotations =
-        Some([(PULL_ON_WAKE_ANNOTATION.to_owned(), "true".to_owned())].into());
     let mut still_pulling = cluster_with_failed_pull("web");
     still_pulling.pod_mut("web-0").status.get_or_insert_default().container_statuses = None;
-    for mut cluster in [never_slept, accepts_pull, still_pulling] {
+    for mut cluster in [never_slept, still_pulling] {
         assert_eq!(run(&mut cluster, 0).await.reason, "Steady");
         assert_eq!(cluster.launched.len(), 1);
     }
