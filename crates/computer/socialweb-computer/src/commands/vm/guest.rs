@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use atproto::{Did, Secret};
 use clap::Parser;
 use durable_files::AtomicFile;
-use rental::{GuestAccountConfig, Rental};
+use rental::{GuestAccountConfig, Phase};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use socialweb::commands::vm::backend::Backend;
@@ -119,17 +119,21 @@ pub(super) async fn apply(flags: &mut BackendFlags, vm: Option<&mut VmFlags>) ->
     Ok(Some(paths))
 }
 
-/// Releases all VMs that this VM has rented.
+/// Releases all VMs that this VM has rented, and finishes the releases that other commands have begun. The account is
+/// retired afterwards, so no later command could continue them.
 pub(crate) async fn release_all() -> Result<()> {
     let config = read_config()?.context("this VM may not rent")?;
     // No command can rent before this file exists.
     let Some(account) = read_json::<Account>(ACCOUNT_PATH)? else { return Ok(()) };
     let Arguments { paths, backend } = account.arguments(&config)?;
     let backend = Standalone::open(&paths, &backend, &account.did.into()).await?;
-    let active = backend.list().await?.into_iter().filter(Rental::is_active);
-    let results = futures_util::future::join_all(active.map(|rental| lifecycle::release(&backend, rental, true))).await;
+    let unfinished = backend.list().await?.into_iter().filter(|rental| rental.phase != Phase::Ended);
+    let releases = unfinished.map(|rental| lifecycle::release(&backend, rental, true));
+    let results = futures_util::future::join_all(releases).await;
+    let settled = backend.settle_all_slots().await;
     backend.close().await;
-    results.into_iter().try_for_each(|result| result.map(drop))
+    results.into_iter().try_for_each(|result| result.map(drop))?;
+    settled
 }
 
 fn read_json<T: DeserializeOwned>(path: &str) -> Result<Option<T>> {

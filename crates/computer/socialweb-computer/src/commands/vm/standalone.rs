@@ -16,7 +16,7 @@ use crate::arguments::vm::BackendFlags;
 use crate::commands::sign_in::Sessions;
 use crate::paths::{Paths, private_directory};
 use crate::remote::printable;
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use async_trait::async_trait;
 use atproto::{AtIdentifier, Did, Secret};
 use jiff::Timestamp;
@@ -196,6 +196,30 @@ impl Standalone {
         true
     }
 
+    /// Waits until no slot of the account has work left, and takes over those whose process exits. Unlike
+    /// [`Self::settle`], it also waits for other processes, and for the late receipt of a withdrawn accept. Fails if a
+    /// rental has not ended by the timeout.
+    pub(super) async fn settle_all_slots(&self) -> Result<()> {
+        let deadline = Instant::now() + SETTLE_TIMEOUT;
+        while Instant::now() < deadline {
+            let mut unsettled = self.slots()?;
+            unsettled.retain(|(_, status)| !status.is_settled);
+            if unsettled.is_empty() {
+                return Ok(());
+            }
+            for (slot, _) in &unsettled {
+                self.ensure_running(slot).await?;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        // `close` must not wait again.
+        self.abandon();
+        if let Some(rental) = self.rentals()?.iter().find(|rental| rental.phase != Phase::Ended) {
+            bail!("the release of VM {} has not finished", rental.name);
+        }
+        Ok(())
+    }
+
     /// Checks that the flags suffice for a new rental, and returns its settings and its repository.
     fn settings_for(&self, request: &Request, secrets: &[SecretFile]) -> Result<(Settings, Repository)> {
         let password_file = self.password.as_ref().map(|(file, _)| file.clone());
@@ -345,6 +369,36 @@ impl Backend for Standalone {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures_util::FutureExt;
+    use serde_json::json;
+
+    #[tokio::test]
+    async fn settling_all_slots_waits_for_the_release_of_another_process() {
+        let directory = test_support::tempdir();
+        let did: Did = "did:web:guest.example.org".parse().unwrap();
+        let network =
+            json!({"plcUrl": "http://127.0.0.1:1", "relays": [], "jetstreams": [], "links": LinkSettings::default()});
+        let network: NetworkSettings = serde_json::from_value(network).unwrap();
+        let slot = Slot::new(directory.path(), 0);
+        let _lock = slot.try_lock().unwrap().unwrap();
+        let settings = Settings { account: did.clone().into(), did, password_file: None, network };
+        slot.prepare(&settings).unwrap();
+        let backend = Standalone {
+            state_directory: directory.path().to_owned(),
+            account: settings.account,
+            did: settings.did,
+            network: settings.network,
+            password: None,
+            runners: RefCell::default(),
+            is_abandoned: Cell::default(),
+            has_warned: Cell::default(),
+        };
+
+        let mut settled = Box::pin(backend.settle_all_slots());
+        assert!(settled.as_mut().now_or_never().is_none());
+        slot.write_status(&Status { is_settled: true, ..Status::default() }).unwrap();
+        settled.await.unwrap();
+    }
 
     #[test]
     fn a_stored_pipe_is_not_read_again() {
