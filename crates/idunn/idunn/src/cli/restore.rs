@@ -75,7 +75,7 @@ pub(super) fn restore(ctx: &Context, options: &Restore) -> Result<u8> {
     print(&describe_database(&source, [built, &restored].map(|built| &**built)))?;
     match rollback {
         None => print(&describe_other_commit(&source, built, state.is_down())).map(|()| 0),
-        Some(_) if is_program => Ok(0),
+        Some(_) if is_program => print(&describe_dropped_variables(built, &restored)).map(|()| 0),
         // The earlier release of a `[service]` may start only now.
         Some(rollback) => {
             let id = new_request_id(target)?;
@@ -201,9 +201,24 @@ pub(super) fn rollback(ctx: &Context, options: &Change) -> Result<u8> {
     let has_rolled_back = exit_code == 0 && !options.no_wait;
     if has_rolled_back && let Some((_, left)) = before {
         let (_, current) = ctx.deployed_service(&options.target)?;
+        print(&describe_dropped_variables(&left, &current))?;
         print(&describe_kept_state(&left, &current)?)?;
     }
     Ok(exit_code)
+}
+
+/// Warns if a rollback has returned to a binding without the file of variables. The first `idunn env set` adds that file
+/// to the binding, so the operator may not know that the variables belong to a release.
+fn describe_dropped_variables(left: &BuiltRelease, current: &BuiltRelease) -> String {
+    let Some(file) = left.plan.binding().environment_file() else { return String::new() };
+    if current.plan.binding().environment_file().as_ref() == Some(&file) {
+        return String::new();
+    }
+    format!(
+        "warning: this release runs without the variables in {file}, because its binding does not name that file; \
+         `idunn apply {}` deploys its commit with them\n",
+        current.plan.target()
+    )
 }
 
 fn describe_kept_state(left: &BuiltRelease, current: &BuiltRelease) -> Result<String> {

@@ -139,9 +139,12 @@ impl Daemon {
         // An unreadable copy must not block the deployment that replaces it.
         let admitted =
             current.as_ref().and_then(|current| secret_copies::admitted(paths, state, &current.plan).ok().flatten());
-        // A new commit may itself be the cause of a failure. The commit of a rollback has served before.
-        let has_proven_commit =
-            is_rollback || current.as_ref().is_some_and(|current| current.commit().revision == built.commit().revision);
+        let changes_only_secrets = current.as_ref().is_some_and(|current| {
+            current.commit().revision == built.commit().revision
+                && current.plan.binding().text() == built.plan.binding().text()
+        });
+        // A new commit or binding may itself be the cause of a failure. Those of a rollback have served before.
+        let is_proven_release = is_rollback || changes_only_secrets;
         let mut attempted = Vec::new();
         for (name, version) in changed_versions(&secrets, admitted.as_ref()) {
             let source = secrets::source(&built.plan, &name);
@@ -154,7 +157,7 @@ impl Daemon {
                     secrets.insert(name, value.clone());
                 }
                 // A success with any commit clears an earlier rejection.
-                _ if has_proven_commit || is_rejected => attempted.push(version),
+                _ if is_proven_release || is_rejected => attempted.push(version),
                 _ => {}
             }
         }

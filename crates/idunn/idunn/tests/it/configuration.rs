@@ -119,6 +119,35 @@ fn a_broken_commit_does_not_reject_a_rotated_password() {
 }
 
 #[test]
+fn a_broken_binding_does_not_reject_a_changed_variable() {
+    let program = PYTHON_APP.replace("# startup", "int(os.environ['POOL'])");
+    let env = TestEnv::with_app(&[("app.py", &program)], &[]);
+    env.append(BINDING, "workload.environment.POOL = '5'");
+    env.run_ok(&["env", "set", "app", "WORD=old"]);
+    env.deploy_app();
+
+    env.run_ok(&["env", "set", "app", "WORD=new"]);
+    env.edit(BINDING, "POOL = '5'", "POOL = '5x'");
+    env.assert_fails_with(&["apply", "app"], "ValueError");
+    env.wait_idle("app");
+    assert_eq!(env.unapplied_changes(), ["binding rejected", "variables pending"]);
+    env.crash_app(|| ());
+    assert_eq!([env.get("/POOL"), env.get("/WORD")], ["5", "new"]);
+}
+
+#[test]
+fn a_rollback_warns_if_it_drops_the_variables() {
+    let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
+    env.deploy_app();
+    env.run_ok(&["env", "set", "app", "POOL=5"]);
+    env.run_ok(&["apply", "app"]);
+    env.assert_succeeds_with(&["rollback", "app"], "runs without the variables");
+    assert_eq!(env.http_status("GET", "/POOL", ""), 404);
+    env.run_ok(&["apply", "app"]);
+    assert_eq!(env.get("/POOL"), "5");
+}
+
+#[test]
 fn a_crash_and_a_backup_try_a_bad_change_once() {
     let env = deploy_with_password();
     env.run_ok(&["env", "set", "app", "PASSWORD=typo"]);

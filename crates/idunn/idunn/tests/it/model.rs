@@ -303,7 +303,7 @@ impl Model {
         let rejected_before = self.rejected_secrets.clone();
         let release = Release { commit, greeting: self.newest.greeting.clone() };
         let succeeds = self.expect_deployment(release, self.secret_files.clone());
-        if is_new_commit && !succeeds {
+        if (is_new_commit || is_changed) && !succeeds {
             self.rejected_secrets = rejected_before;
         }
         if is_changed {
