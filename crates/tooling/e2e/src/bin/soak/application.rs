@@ -132,10 +132,19 @@ impl<'a> Application<'a> {
 
     /// Stores `key` as an object and on the volume. The request wakes a sleeping cluster.
     pub(crate) fn write(&mut self, key: String) -> Result<()> {
+        self.write_with(key, |_| Ok(()))
+    }
+
+    /// Like [`Self::write`], and calls `after_failure` after each attempt that has not reached the volume.
+    fn write_with(&mut self, key: String, after_failure: impl Fn(&Self) -> Result<()>) -> Result<()> {
         let started_at = Timestamp::now();
         self.create(CONFIG_MAPS, &key, json!({"data": {"value": value_of(&key)}}))?;
         self.journal.retry(format_args!("write {key} to the volume of {}", self.cluster), || {
-            self.write_file(&key, value_of(&key))
+            let result = self.write_file(&key, value_of(&key));
+            if result.is_err() {
+                after_failure(self)?;
+            }
+            result
         })?;
         self.ledger.record(&self.logical_cluster, &key, Write { started_at, acknowledged_at: Timestamp::now() });
         self.content.keys.push(key);
@@ -144,6 +153,7 @@ impl<'a> Application<'a> {
             let result = self.write_counter();
             if result.is_err() {
                 self.content.counter_number += 1;
+                after_failure(self)?;
             }
             result
         })

@@ -29,9 +29,19 @@ impl Application<'_> {
             Ok(())
         })?;
         self.delete(PODS, &placeholder)?;
-        self.write(key.clone())?;
+        self.write_with(key.clone(), |application| application.delete_if_started(&second_writer))?;
         self.delete(PODS, &second_writer)?;
         self.delete(SECRETS, &key)
+    }
+
+    /// After the loss of the first node, the second writer can get the volume before the application's new Pod, which
+    /// may already be bound to a third node. That Pod then waits for the volume, as it does in Kubernetes.
+    fn delete_if_started(&self, name: &str) -> Result<()> {
+        let pods = self.get(&format!("{PODS}?fieldSelector=metadata.name%3D{name}"))?;
+        if pods["items"].get(0).is_some_and(|pod| pod["status"]["phase"] != "Pending") {
+            self.delete(PODS, name)?;
+        }
+        Ok(())
     }
 
     fn get_or_create_pod(&self, name: &str, owner: &Value, mut spec: Value) -> Result<Value> {
