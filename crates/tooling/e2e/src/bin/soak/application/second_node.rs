@@ -2,10 +2,13 @@
 
 use super::{Application, PODS, SECRETS};
 use crate::gateway::{REQUEST_TIMEOUT, with_timeout};
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
+use std::time::{Duration, Instant};
 
 const EVENTS: &str = "/api/v1/namespaces/default/events";
+/// A node reports a cause once, and drops an Event that it cannot write. After this time, a new Pod asks again.
+const EVENT_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Application<'_> {
     /// Writes `key` while a Pod on another node has the same claim.
@@ -13,6 +16,7 @@ impl Application<'_> {
         let owner = self.create_owner(&key)?;
         let placeholder = format!("{key}-placeholder");
         let second_writer = format!("{key}-writer");
+        let mut pending_since: Option<Instant> = None;
         self.journal.retry(format_args!("ask for the volume of {} on a second node", self.cluster), || {
             let term =
                 json!({"labelSelector": {"matchLabels": {"app": "kv"}}, "topologyKey": "kubernetes.io/hostname"});
@@ -25,8 +29,15 @@ impl Application<'_> {
                 return Ok(());
             }
             let events = self.get(&format!("{EVENTS}?fieldSelector=involvedObject.name%3D{second_writer}"))?;
-            ensure!(events.to_string().contains("Multi-Attach error"), "the Events are {}", events["items"]);
-            Ok(())
+            if events.to_string().contains("Multi-Attach error") {
+                return Ok(());
+            }
+            let since = *pending_since.get_or_insert_with(Instant::now);
+            if since.elapsed() > EVENT_TIMEOUT {
+                self.delete(PODS, &second_writer)?;
+                pending_since = None;
+            }
+            bail!("the Events are {}", events["items"])
         })?;
         self.delete(PODS, &placeholder)?;
         self.write_with(key.clone(), |application| application.delete_if_started(&second_writer))?;
