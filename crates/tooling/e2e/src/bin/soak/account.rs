@@ -23,7 +23,7 @@ use rand::seq::IndexedRandom as _;
 use serde_json::{Value, json};
 use simulated_cloud::{Fault, Operation};
 use std::collections::VecDeque;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const MAX_CLUSTERS: usize = 3;
 /// A cluster with more keys is deleted, because each check reads all of them.
@@ -360,12 +360,19 @@ impl<'a> Account<'a> {
             "cluster": name, "forkOf": source.cluster, "expiresAfterSeconds": 86_400, "name": "web", "image": e2e::IMAGE,
             "port": 80, "command": ["sh", "-c", script], "shortName": format!("preview-{}", self.name.replace('.', "-")),
         });
+        let started_at = Instant::now();
         let deployed = self.call("deployImage", &input)?;
         ensure!(deployed["expiresAt"].is_string(), "the preview {name} has no expiry");
         let request = Request::get(string(&deployed["url"])?.parse()?);
         let wait_until_it_serves = |outcome: &str| {
             self.journal.retry(format_args!("open the short name of {name} after a release that has {outcome}"), || {
                 let rollout = self.session.call("getRollout", &json!({"cluster": name, "name": "web"}))?;
+                // A fault can fail a correct release, and only a new release can work after that.
+                let has_failed_unexpectedly = outcome == "Worked" && rollout["outcome"] == "Failed";
+                if has_failed_unexpectedly && !self.journal.is_undisturbed_since(started_at) {
+                    self.journal.record(self.name, format!("deploys {name} again after: {}", rollout["message"]));
+                    self.session.call("deployImage", &input)?;
+                }
                 ensure!(rollout["outcome"] == outcome && rollout["phase"] != "Progressing", "the rollout is {rollout}");
                 let body = self.session.send(request.clone())?.body;
                 ensure!(body.trim_ascii() == name.as_bytes(), "it serves {}", String::from_utf8_lossy(&body));
