@@ -19,9 +19,11 @@ use parking_lot::Mutex;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use rustix::process::Signal;
+use serde_json::json;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::ExitCode;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
@@ -34,6 +36,7 @@ const MIN_EPOCH_MINUTES: u32 = 3;
 const OBSERVATION_INTERVAL: Duration = Duration::from_millis(50);
 const AUDIT_INTERVAL: Duration = Duration::from_secs(1);
 const HEALTH_INTERVAL: Duration = Duration::from_millis(500);
+const SIGN_IN_INTERVAL: Duration = Duration::from_secs(5);
 const STEPS_FILE: &str = "steps.log";
 const PRINTED_STEPS: usize = 80;
 
@@ -55,6 +58,7 @@ pub(crate) fn run(options: &Options, store: StoreKind, seed: u64) -> Result<Exit
         store,
         deployment: &deployment,
         journal: &journal,
+        sessions: OnceLock::new(),
         observer: Mutex::default(),
         auditor: Auditor::new(&deployment)?,
         steps: (0..options.accounts).map(|_| AtomicU64::new(0)).collect(),
@@ -64,6 +68,7 @@ pub(crate) fn run(options: &Options, store: StoreKind, seed: u64) -> Result<Exit
     let is_done = AtomicBool::new(false);
     thread::scope(|scope| {
         scope.spawn(|| run.observe(&is_done));
+        scope.spawn(|| run.renew_lost_sign_ins(&is_done));
         scope.spawn(|| {
             while !is_done.load(Ordering::Relaxed) && journal.failure().is_none() {
                 journal.report("moments", run.auditor.check_new_moments(&journal));
@@ -118,6 +123,8 @@ struct Run<'a> {
     store: StoreKind,
     deployment: &'a Deployment,
     journal: &'a Journal,
+    /// The session of each user handle, once all have signed in.
+    sessions: OnceLock<Vec<Session>>,
     observer: Mutex<Observer>,
     auditor: Auditor<'a>,
     /// The completed steps of each tenant.
@@ -150,6 +157,24 @@ impl Run<'_> {
         }
     }
 
+    /// Signs an account in again when the gateway asks for that, until `is_done`. A refresh token works only once, so
+    /// a fault between its use and the saving of its replacement ends the sign-in for renting.
+    fn renew_lost_sign_ins(&self, is_done: &AtomicBool) {
+        let started_at = Instant::now();
+        while !is_done.load(Ordering::Relaxed) {
+            let sessions = self.sessions.get().into_iter().flatten();
+            for (handle, session) in self.deployment.user_handles().zip(sessions) {
+                let Ok(description) = session.call("getSession", &json!({})) else { break };
+                if description["market"]["signInRequired"] == true && self.journal.has_had_fault_since(started_at) {
+                    // The earlier browser session stays valid, so the new one is not needed.
+                    let result = Session::sign_in(&self.deployment.directory, handle).map(drop);
+                    self.journal.record(handle, format!("signs in again, because the gateway requires it: {result:?}"));
+                }
+            }
+            sleep(SIGN_IN_INTERVAL);
+        }
+    }
+
     /// Starts the processes, lets tenants and bidders vouch for each other, and signs the accounts in. The last session
     /// is that of the probe.
     fn start(&self) -> Result<Vec<Session>> {
@@ -176,7 +201,8 @@ impl Run<'_> {
     }
 
     fn run_epochs(&self, seed: u64) -> Result<()> {
-        let sessions = self.start()?;
+        let new_sessions = self.start()?;
+        let sessions = self.sessions.get_or_init(|| new_sessions);
         let mut probed_providers = vec![Provider::Bidder(0), Provider::Bidder(1)];
         let mut providers = vec![Provider::Market; 3];
         if self.options.gateway_program.is_none() {
@@ -187,7 +213,7 @@ impl Run<'_> {
         let mut random = StdRng::seed_from_u64(seed);
         let probe_session = sessions.last().expect("there is a probe");
         let mut accounts = Vec::new();
-        for (handle, session) in self.deployment.user_handles().zip(&sessions) {
+        for (handle, session) in self.deployment.user_handles().zip(sessions) {
             let name = handle.trim_end_matches(".test");
             let random = StdRng::from_rng(&mut random);
             accounts.push(Account::new(
