@@ -7,13 +7,15 @@ use crate::*;
 use atproto::http::Request;
 use atproto::oauth::schedule::{ClientKind, Lifetimes};
 use atproto::oauth::{
-    CallbackParams, Client, ClientConfig, Error, MemorySessionStore, PendingAuthorization, Session, SessionStore,
+    BoxError, CallbackParams, Client, ClientConfig, Error, MemorySessionStore, PendingAuthorization, Session,
+    SessionStore,
 };
 use atproto::{Curve, SigningKey};
 use atproto_server::submit_sign_in_form;
 use axum::routing::get;
 use axum::{Json, Router};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 const SCOPE: &str = "atproto repo:com.example.note?action=create rpc:com.example.ping?aud=*";
 
@@ -74,6 +76,44 @@ async fn concurrent_calls_share_one_refresh() {
             .unwrap();
         assert_ne!(json!(client.session(&fixture.did).await.unwrap())["refresh_token"], stale["refresh_token"]);
     }
+}
+
+#[derive(Default)]
+struct FailingStore {
+    sessions: MemorySessionStore,
+    fails_next_save: AtomicBool,
+}
+
+#[async_trait::async_trait]
+impl SessionStore for FailingStore {
+    async fn load(&self, did: &Did) -> Result<Option<Session>, BoxError> {
+        self.sessions.load(did).await
+    }
+
+    async fn save(&self, session: &Session) -> Result<(), BoxError> {
+        if self.fails_next_save.swap(false, Ordering::Relaxed) {
+            return Err("the disk is full".into());
+        }
+        self.sessions.save(session).await
+    }
+
+    async fn delete(&self, did: &Did) -> Result<(), BoxError> {
+        self.sessions.delete(did).await
+    }
+}
+
+#[tokio::test]
+async fn new_tokens_survive_a_short_failure_of_the_store() {
+    let (fixture, store) = (Fixture::new().await, Arc::<FailingStore>::default());
+    let config = loopback_client(&fixture, Arc::default()).config().clone();
+    let client = Client::new(config, fixture.network.resolver(), store.clone());
+    let session = sign_in(&client).await;
+    store.fails_next_save.store(true, Ordering::Relaxed);
+    client.refresh(&session).await.unwrap();
+
+    // The server would end the session if it saw the first refresh token again.
+    client.refresh(&client.session(&fixture.did).await.unwrap()).await.unwrap();
+    write(&client, &fixture.did, "createRecord", NOTES).await.unwrap();
 }
 
 #[tokio::test]

@@ -7,10 +7,15 @@ use super::{BoxError, ClientConfig, Error, Session, SessionStore, dpop};
 use crate::http::{Request, Response};
 use crate::xrpc::Call;
 use crate::{Did, Resolver, Secret, jwt};
-use runtime::KeyedMutex;
+use runtime::{BackoffOptions, KeyedMutex};
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
+use std::time::Duration;
 use url::Url;
+
+/// How long new tokens wait for a failing store. The account must sign in again if they are lost.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(60);
+const SAVE_BACKOFF: BackoffOptions = BackoffOptions::constant(Duration::from_millis(500));
 
 /// An OAuth client for any number of accounts. Clones share their state.
 #[derive(Clone)]
@@ -110,7 +115,9 @@ impl Client {
                 client.0.store.delete(&current.did).await.map_err(store_error)?;
                 return Err(Error::SignInRequired(current.did));
             };
-            client.0.store.save(&session).await.map_err(store_error)?;
+            let save = || client.0.store.save(&session);
+            let saved = runtime::retry(SAVE_BACKOFF, save, |_, attempts| attempts.elapsed < SAVE_TIMEOUT).await;
+            saved.map_err(store_error)?;
             Ok(session)
         });
         task.await.map_err(|error| store_error(error.into()))?
