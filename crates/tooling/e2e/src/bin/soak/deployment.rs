@@ -5,13 +5,14 @@
 
 use crate::balancer::Balancer;
 use crate::disk::Disk;
-use crate::gateway::{REQUEST_TIMEOUT, with_timeout};
+use crate::gateway::with_timeout;
 use crate::images::{self, Images};
+use crate::journal::RECOVERY_TIMEOUT;
 use crate::moments::Ledger;
 use crate::process::Process;
 use crate::{Options, StoreKind, atproto_network, namespace};
 use anyhow::{Context, Result, ensure};
-use controller_runtime::Client;
+use controller_runtime::{Client, ClientOptions};
 use e2e::cloud::TestCloud;
 use e2e::gateway::{PASSWORD, block_on, string};
 use e2e::stores::Postgres;
@@ -80,10 +81,11 @@ impl Host {
         server::kubeconfig::client(&self.disk.path.join(files::ADMIN_KUBECONFIG))
     }
 
-    /// Sends the operator's request to back up or to restore, which takes longer than others.
+    /// Sends the operator's request to back up or to restore. It may take as long as a whole step.
     pub(crate) fn transfer(&self, path: &str) -> Result<Value> {
-        let operator = self.operator()?;
-        with_timeout(4 * REQUEST_TIMEOUT, operator.post_json::<Value>(path, &json!({})))
+        let limits = ClientOptions { request_timeout: RECOVERY_TIMEOUT, ..ClientOptions::default() };
+        let operator = self.operator()?.with_limits(limits);
+        Ok(block_on(operator.post_json::<Value>(path, &json!({})))?)
     }
 
     /// Takes a backup, and returns its ID.
