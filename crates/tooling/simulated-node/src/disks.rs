@@ -86,7 +86,7 @@ impl Disks {
         let target = (0..=u8::MAX).find(|target| disks.values().all(|disk| disk.target != *target));
         let target = target.ok_or_else(|| Failure::Failed("the node has the maximum of 256 disks".into()))?;
         let file = File::options().read(true).write(is_writable).open(&path)?;
-        let serial = format!("inode-{}", file.metadata()?.ino());
+        let serial = serial_number(&file.metadata()?);
         let mut disk = Disk {
             file,
             is_writable,
@@ -242,6 +242,11 @@ impl Disks {
     }
 }
 
+/// Images and volumes can be on different file systems, so an inode number alone does not identify a disk.
+fn serial_number(file: &fs::Metadata) -> String {
+    format!("{:x}-{:x}", file.dev(), file.ino())
+}
+
 fn canonical(path: &Path) -> PathBuf {
     path.canonicalize().unwrap_or_else(|_| path.to_owned())
 }
@@ -249,4 +254,16 @@ fn canonical(path: &Path) -> PathBuf {
 fn file_version(path: &Path) -> io::Result<FileVersion> {
     let metadata = fs::metadata(path)?;
     Ok((metadata.ino(), metadata.modified()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn equal_inode_numbers_on_two_file_systems_give_different_serial_numbers() {
+        // The roots of procfs and sysfs both have the inode number 1.
+        let [proc, sys] = ["/proc", "/sys"].map(|root| serial_number(&fs::metadata(root).unwrap()));
+        assert_ne!(proc, sys);
+    }
 }
