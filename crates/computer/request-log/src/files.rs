@@ -53,8 +53,9 @@ impl ReportFiles {
     pub(super) fn remove(&self, cluster: &str) -> io::Result<()> {
         remove_if_exists(&self.path(cluster))?;
         match fs::remove_dir(self.clusters_dir.join(cluster)) {
-            Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::DirectoryNotEmpty) => Err(error),
-            _ => Ok(()),
+            Ok(()) => durable_files::sync(&self.clusters_dir),
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::DirectoryNotEmpty) => Ok(()),
+            Err(error) => Err(error),
         }
     }
 

@@ -119,17 +119,25 @@ impl RequestLogs {
     async fn flush(&self, cluster: Arc<str>) -> Result<(), BoxError> {
         let _lock = self.flush_locks.lock(cluster.clone()).await;
         let Some(added) = self.buffer.take(&cluster) else { return Ok(()) };
+        // Nothing would remove the file of a deleted cluster if the server died while it wrote it.
+        if self.is_deleted(&cluster).await {
+            return Ok(());
+        }
         let files = self.files.clone();
         let name = cluster.clone();
         let max_entries = self.max_entries;
         let appended = runtime::spawn_blocking(move || files.append(&name, added, max_entries)).await?;
         // A deletion removes the logical cluster and then its files, so it misses a file that is written later. A write
         // that has failed leaves the directory.
-        if self.registry.has_logical_cluster(&cluster).await.is_ok_and(|exists| !exists) {
+        if self.is_deleted(&cluster).await {
             let files = self.files.clone();
             runtime::spawn_blocking(move || files.remove(&cluster)).await??;
         }
         Ok(appended?)
+    }
+
+    async fn is_deleted(&self, cluster: &str) -> bool {
+        self.registry.has_logical_cluster(cluster).await.is_ok_and(|exists| !exists)
     }
 
     async fn read(&self, cluster: Arc<str>, limit: usize) -> Result<RequestReport, BoxError> {
@@ -168,5 +176,41 @@ impl ConnectHandler for RequestLogs {
         let json = serde_json::to_vec(&report).map_err(ApiError::internal)?;
         let body = Full::from(json).map_err(|never| match never {}).boxed_unsync();
         Response::builder().header(header::CONTENT_TYPE, "application/json").body(body).map_err(ApiError::internal)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use apiserver::pki;
+    use apiserver::registry::{LogicalClusterKind, Options};
+    use ingress::RequestLog as _;
+    use stored_files::ClustersDirectory;
+
+    #[tokio::test]
+    async fn nothing_is_written_for_a_deleted_cluster() {
+        let state_dir = tempfile::tempdir().unwrap();
+        let store = Arc::new(store::Memory::default());
+        let definitions = apimachinery::builtin::definitions();
+        let registry = Registry::open(store, definitions, Vec::new(), Options::default()).unwrap();
+        let authority = pki::new_client_authority("shop").unwrap();
+        registry.create_logical_cluster("shop", LogicalClusterKind::Cluster, authority).await.unwrap();
+        let logs = RequestLogs {
+            buffer: Buffer::new(MAX_LOG_ENTRIES, MAX_BUFFERED_ENTRIES),
+            files: ReportFiles::new(state_dir.path()),
+            registry,
+            flush_locks: KeyedMutex::default(),
+            max_entries: MAX_LOG_ENTRIES,
+        };
+        let entry = || LogEntry::new(Timestamp::now(), [192, 0, 2, 1].into(), "TCP", "default/db:5432", "");
+
+        logs.record(&"deleted".into(), entry());
+        logs.flush_all().await;
+        // A write would have created this directory.
+        assert!(!ClustersDirectory::new(state_dir.path()).path().exists());
+
+        logs.record(&"shop".into(), entry());
+        logs.flush_all().await;
+        assert_eq!(logs.files.read("shop").unwrap().log.len(), 1);
     }
 }

@@ -6,8 +6,9 @@
 
 use async_trait::async_trait;
 use controller_runtime::{ClientCredential, LogicalClusterError, LogicalClusters};
-use std::io::{self, ErrorKind};
-use std::path::PathBuf;
+use durable_files::ignore_not_found;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use stored_files::{ClustersDirectory, Inventory};
@@ -37,14 +38,12 @@ impl LogicalClusters for ClusterFileCleanup {
         }
         self.inventory.forget_owner(cluster).await.map_err(cannot_delete_files)?;
         let cluster_dir = ClustersDirectory::new(&self.state_dir).path().join(cluster);
-        let result = runtime::spawn_blocking(move || std::fs::remove_dir_all(cluster_dir)).await;
-        match result.map_err(io::Error::other).flatten() {
-            Err(error) if error.kind() != ErrorKind::NotFound => Err(cannot_delete_files(error)),
-            _ => self.vaults.delete_all(cluster).await.map_err(|error| LogicalClusterError::Failed {
-                cluster: cluster.to_owned(),
-                reason: format!("cannot delete its secrets: {error}"),
-            }),
-        }
+        let result = runtime::spawn_blocking(move || remove_durably(&cluster_dir)).await;
+        result.map_err(io::Error::other).flatten().map_err(cannot_delete_files)?;
+        self.vaults.delete_all(cluster).await.map_err(|error| LogicalClusterError::Failed {
+            cluster: cluster.to_owned(),
+            reason: format!("cannot delete its secrets: {error}"),
+        })
     }
 
     async fn ready(&self, cluster: &str) -> Result<bool, LogicalClusterError> {
@@ -73,4 +72,11 @@ impl LogicalClusters for ClusterFileCleanup {
     fn certificate_authority(&self) -> String {
         self.inner.certificate_authority()
     }
+}
+
+/// Without the fsync, a power failure could bring the files back after the finalizer is gone. It is also needed for a
+/// missing directory, which an interrupted attempt may have removed.
+fn remove_durably(directory: &Path) -> io::Result<()> {
+    ignore_not_found(std::fs::remove_dir_all(directory))?;
+    ignore_not_found(durable_files::sync_parent(directory)).map(drop)
 }
