@@ -143,7 +143,7 @@ impl Scaler {
     }
 
     fn save_state(&self, key: &ObjectKey, cluster: &Cluster, mut state: State, reported: ReportedObstacles) {
-        if state.failures.is_empty() {
+        if state.failures.is_empty() && state.unsuitable_nodes.count == 0 {
             state.failed_generation = None;
             state.failed_retry_request = None;
         } else {
@@ -228,6 +228,7 @@ impl Reconciler for Scaler {
         let retry_request = api::market::retry_request(&cluster).cloned();
         if state.failed_generation != cluster.metadata.generation || state.failed_retry_request != retry_request {
             state.failures.clear();
+            state.unsuitable_nodes.retry_at = 0;
         }
 
         let settings = read_settings();

@@ -30,6 +30,8 @@ mod script_image;
 mod server;
 pub mod service;
 mod simulated_guests;
+#[doc(hidden)]
+pub mod simulated_images;
 mod simulation;
 mod streaming;
 mod test_env;

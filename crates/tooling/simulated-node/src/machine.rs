@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use runtime::{Shutdown, error_chain};
 use std::collections::BTreeSet;
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread::{self, JoinHandle};
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -51,6 +52,7 @@ pub(crate) struct Host {
     pub(crate) handshakes: Semaphore,
     pub(crate) pod_starts: Option<mpsc::UnboundedSender<PodStart>>,
     pub(crate) image_resolver: OnceLock<ImageResolver>,
+    pub(crate) lacks_erofs: AtomicBool,
     pub(crate) unsupported: Mutex<BTreeSet<String>>,
     log: tracing::Dispatch,
 }
@@ -59,7 +61,14 @@ impl Host {
     pub(crate) fn new(pod_starts: Option<mpsc::UnboundedSender<PodStart>>) -> Arc<Self> {
         let handshakes = Semaphore::new(MAX_CONCURRENT_HANDSHAKES);
         let log = tracing::dispatcher::get_default(Clone::clone);
-        Arc::new(Self { handshakes, pod_starts, image_resolver: OnceLock::new(), unsupported: Mutex::default(), log })
+        Arc::new(Self {
+            handshakes,
+            pod_starts,
+            image_resolver: OnceLock::new(),
+            lacks_erofs: AtomicBool::new(false),
+            unsupported: Mutex::default(),
+            log,
+        })
     }
 
     /// Starts a thread that logs to the subscriber of the simulator's creator.
@@ -84,6 +93,7 @@ impl Host {
 /// The state that a machine's thread shares with the simulator.
 pub(crate) struct Guest {
     pub(crate) host: Arc<Host>,
+    pub(crate) lacks_erofs: bool,
     pub(crate) disks: Disks,
     pub(crate) power: Power,
     pub(crate) open_volumes: OpenVolumes,
@@ -96,6 +106,7 @@ pub(crate) struct Guest {
 impl Guest {
     pub(crate) fn new(host: Arc<Host>) -> Arc<Self> {
         Arc::new(Self {
+            lacks_erofs: host.lacks_erofs.load(Ordering::Relaxed),
             host,
             disks: Disks::default(),
             power: Power::default(),

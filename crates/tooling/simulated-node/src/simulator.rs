@@ -14,6 +14,7 @@ use std::io::{self, Write};
 use std::os::unix::net::UnixListener;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -75,6 +76,11 @@ impl Simulator {
     /// Makes the machines call `resolver` before they start a Pod. Only the first call has an effect.
     pub fn set_image_resolver(&self, resolver: ImageResolver) {
         self.machines.host.image_resolver.get_or_init(|| resolver);
+    }
+
+    /// Makes the machines that boot from now on report a kernel without EROFS. Their Pods fail to pull their images.
+    pub fn remove_erofs(&self) {
+        self.machines.host.lacks_erofs.store(true, Ordering::Relaxed);
     }
 
     /// Lists the machines that have not been released, including those that have ended.

@@ -10,6 +10,7 @@
 use super::consolidation::{self, is_protected, pods_to_move};
 use super::exhaustion::{self, Response};
 use super::explain::Obstacle;
+use super::kept_images::UnsuitableNodes;
 use super::replacement;
 use super::scale_out::{self, ScaleOut};
 use super::simulation::{
@@ -26,7 +27,7 @@ use scheduling::pods::{is_daemon, is_terminating};
 use scheduling::sizing::UsageRecords;
 use scheduling::taints::{condition, draining_since, is_cordoned};
 use scheduling::volumes::claims_of;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// A drain that still has Pods to evict after this time is cancelled.
@@ -47,12 +48,11 @@ const CUSTOM_SCHEDULER_WAIT_SECONDS: i64 = 60;
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct State {
     pub(super) failures: BTreeMap<MachineType, Failure>,
-    /// The generation of the Cluster at the time of `failures`.
+    /// The generation of the Cluster at the time of `failures` and `unsuitable_nodes`.
     pub(super) failed_generation: Option<i64>,
     /// The Cluster's request for a retry at that time.
     pub(super) failed_retry_request: Option<String>,
-    /// The new nodes that could not mount images, like the nodes that they were to replace.
-    pub(super) unsuitable_nodes: BTreeSet<String>,
+    pub(super) unsuitable_nodes: UnsuitableNodes,
     empty_since: BTreeMap<String, i64>,
     /// The node to drain next, and since when it has qualified.
     drain_candidate: Option<(String, i64)>,

@@ -3,16 +3,60 @@
 //! A rented node whose kernel lacks NBD or EROFS pulls images itself. That is sufficient unless the pull fails.
 
 use crate::observe::View;
+use crate::scale::Backoff;
 use crate::sleep::revision_of;
 use compute_api::image_keeper::ImageKeeper;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use node_api::kernel::{LACKS_EROFS, LACKS_NBD};
 use scheduling::meta::name;
 use scheduling::taints::condition;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The reasons of a waiting container whose node could not get its image.
 const PULL_FAILURES: [&str; 4] = ["ErrImagePull", "ImagePullBackOff", "ErrImageNeverPull", "RegistryUnavailable"];
+/// This many new nodes are tried without a delay.
+const IMMEDIATE_ATTEMPTS: u32 = 3;
+/// Each attempt rents a machine, so these delays are longer than those after a declined request.
+const BACKOFF_BASE_SECONDS: i64 = 30;
+const BACKOFF_CAP_SECONDS: i64 = 1800;
+
+/// The new nodes that could not mount images, like the nodes that they were to replace.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct UnsuitableNodes {
+    /// Those that still exist, so that each is counted once.
+    existing: BTreeSet<String>,
+    pub(super) count: u32,
+    /// The Unix time before which no further node is requested.
+    pub(super) retry_at: i64,
+}
+
+impl UnsuitableNodes {
+    /// Counts the unsuitable nodes that have appeared. The count restarts once all nodes can mount images.
+    pub(super) fn update(&self, view: &View, now: i64) -> Self {
+        if !view.nodes.iter().any(|node| cannot_mount_images(node)) {
+            return Self::default();
+        }
+        let mut next = Self { existing: BTreeSet::new(), ..*self };
+        for (new, old) in &view.replaced_nodes {
+            if lacks_images(view, new) && lacks_images(view, old) {
+                next.existing.insert(new.clone());
+            }
+        }
+        for _ in next.existing.difference(&self.existing) {
+            next.count = next.count.saturating_add(1);
+            if let Some(declines) = next.count.checked_sub(IMMEDIATE_ATTEMPTS) {
+                let previous = Some(Backoff { declines, until: next.retry_at });
+                next.retry_at = Backoff::after_decline(previous, now, BACKOFF_BASE_SECONDS, BACKOFF_CAP_SECONDS).until;
+            }
+        }
+        next
+    }
+}
+
+pub(super) fn lacks_images(view: &View, node: &str) -> bool {
+    view.node(node).is_some_and(|node| cannot_mount_images(node))
+}
 
 pub(super) fn cannot_mount_images(node: &Node) -> bool {
     condition(node, LACKS_NBD) == Some("True") || condition(node, LACKS_EROFS) == Some("True")

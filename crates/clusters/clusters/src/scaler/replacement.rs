@@ -8,10 +8,11 @@
 //!
 //! A node is also due while one of its Pods needs a [kept image](super::kept_images). The Pod stays and retries its
 //! pull until a node that can mount the image is Ready. A new node that cannot is *unsuitable*, and is released.
+//! Several of those in a row delay the next attempt.
 
 use super::consolidation::{budget_allows_eviction, is_protected, pods_to_move, replicas_are_available};
 use super::decide::{State, Step, keeps_node_in_use};
-use super::kept_images::cannot_mount_images;
+use super::kept_images::{UnsuitableNodes, cannot_mount_images, lacks_images};
 use crate::eviction::{controller_uid, is_available, may_be_disrupted, needs_replacement};
 use crate::machine_type::MachineType;
 use crate::observe::{Machine, View, is_ready};
@@ -35,8 +36,6 @@ const LEAD_SECONDS_PER_NODE: i64 = 600;
 const MAX_SHUTDOWN_SECONDS: i64 = 300;
 /// Keeps the timer of a distant expiry within the range of the controller's queue.
 const MAX_WAIT_SECONDS: i64 = 24 * 3600;
-/// After this many unsuitable nodes, no further one is requested for kept images.
-const MAX_UNSUITABLE_NODES: usize = 3;
 
 /// The response to the nodes that are due.
 #[derive(Debug, Default)]
@@ -53,10 +52,10 @@ pub(super) struct Plan {
     pub(super) message: Option<String>,
     /// The progress of the first node that is replaced for kept images.
     pub(super) image_message: Option<String>,
-    /// Explains why a node that cannot mount a kept image is not replaced.
+    /// Explains why a node that cannot mount a kept image is not being replaced at present.
     pub(super) image_obstacle: Option<String>,
     /// The next value of [`State::unsuitable_nodes`].
-    pub(super) unsuitable_nodes: BTreeSet<String>,
+    pub(super) unsuitable_nodes: UnsuitableNodes,
     pub(super) wake_at: Option<i64>,
 }
 
@@ -111,7 +110,7 @@ pub(super) fn plan(view: &View, state: &State, settings: &Settings, now: i64) ->
             due.push((machine, node, schedule));
         }
     }
-    planner.plan.unsuitable_nodes = unsuitable_nodes(view, state);
+    planner.plan.unsuitable_nodes = state.unsuitable_nodes.update(view, now);
     let due_for_images = planner.select_for_images();
     for (machine, node, schedule) in due {
         planner.replace(machine, node, &schedule);
@@ -120,24 +119,6 @@ pub(super) fn plan(view: &View, state: &State, settings: &Settings, now: i64) ->
         planner.replace_for_images(machine, node);
     }
     planner.plan
-}
-
-/// Adds the current unsuitable nodes to the earlier ones. The count restarts once all nodes can mount images.
-fn unsuitable_nodes(view: &View, state: &State) -> BTreeSet<String> {
-    if !view.nodes.iter().any(|node| cannot_mount_images(node)) {
-        return BTreeSet::new();
-    }
-    let mut nodes = state.unsuitable_nodes.clone();
-    for (new, old) in &view.replaced_nodes {
-        if nodes.len() < MAX_UNSUITABLE_NODES && lacks_images(view, new) && lacks_images(view, old) {
-            nodes.insert(new.clone());
-        }
-    }
-    nodes
-}
-
-fn lacks_images(view: &View, node: &str) -> bool {
-    view.node(node).is_some_and(|node| cannot_mount_images(node))
 }
 
 /// The nodes of the active machines that were requested to replace `old`.
@@ -209,16 +190,20 @@ impl<'a> Planner<'a> {
                 continue;
             }
             self.cordon_unsuitable_nodes(name);
-            if has_new_node || self.plan.unsuitable_nodes.len() < MAX_UNSUITABLE_NODES {
+            let retry_at = self.plan.unsuitable_nodes.retry_at;
+            if has_new_node || now >= retry_at {
                 self.plan.due_nodes.insert(name.to_owned());
                 due.push((machine, &**node));
-            } else {
-                self.plan.image_obstacle.get_or_insert(format!(
-                    "node {name} has failed to pull an image, and its kernel lacks NBD or EROFS to mount the kept one. \
-                     So did the kernels of {MAX_UNSUITABLE_NODES} new nodes. Make the image available in its registry, \
-                     or choose another node provider and delete the node"
-                ));
+                continue;
             }
+            self.plan.wake_at = Some(self.plan.wake_at.map_or(retry_at, |time| time.min(retry_at)));
+            let count = self.plan.unsuitable_nodes.count;
+            let time = jiff::Timestamp::from_second(retry_at).unwrap_or_default();
+            self.plan.image_obstacle.get_or_insert(format!(
+                "node {name} has failed to pull an image, and its kernel lacks NBD or EROFS to mount the kept one. So \
+                 did the kernels of {count} new nodes, and the next one starts at {time}. Make the image available in \
+                 its registry, or choose another node provider"
+            ));
         }
         due
     }

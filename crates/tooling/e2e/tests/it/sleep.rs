@@ -4,6 +4,7 @@ mod equivalence;
 mod exemptions;
 mod extended;
 mod frozen;
+mod kernels;
 pub(crate) mod operators;
 mod order;
 mod preflight;

@@ -130,14 +130,18 @@ async fn write_status(node: &Node) -> Result<(), ClientError> {
 
 fn status(node: &Node) -> Value {
     let now = now();
-    let conditions =
-        [("MemoryPressure", "False"), ("DiskPressure", "False"), ("PIDPressure", "False"), ("Ready", "True")];
-    let conditions = conditions.map(|(type_, status)| {
+    let mut conditions =
+        vec![("MemoryPressure", "False"), ("DiskPressure", "False"), ("PIDPressure", "False"), ("Ready", "True")];
+    if node.guest.lacks_erofs {
+        conditions.push((node_api::kernel::LACKS_EROFS, "True"));
+    }
+    let conditions = conditions.into_iter().map(|(type_, status)| {
         json!({
             "type": type_, "status": status, "reason": "Simulated", "message": "the node is simulated",
             "lastHeartbeatTime": now, "lastTransitionTime": now,
         })
     });
+    let conditions: Vec<Value> = conditions.collect();
     let resources = node.options.size.allocatable();
     json!({
         "capacity": resources, "allocatable": resources, "conditions": conditions,

@@ -52,6 +52,7 @@ pub(crate) struct ContainerState {
     pub(super) phase: Phase,
     /// Why the environment cannot be resolved.
     pub(super) config_error: Option<String>,
+    pub(super) has_failed_pull: bool,
     pub(super) is_ready: bool,
     pub(super) restart_count: u32,
     pub(super) last_termination: Option<Termination>,

@@ -81,6 +81,7 @@ fn has_succeeded(state: &ContainerState) -> bool {
 
 fn container_status(pod: &PodState, spec: &Value, state: &ContainerState) -> Value {
     let current = match &state.phase {
+        Phase::Creating if state.has_failed_pull => json!({"waiting": {"reason": "ErrImagePull"}}),
         Phase::Creating => match &state.config_error {
             Some(message) => json!({"waiting": {"reason": "CreateContainerConfigError", "message": message}}),
             None => json!({"waiting": {"reason": "ContainerCreating"}}),

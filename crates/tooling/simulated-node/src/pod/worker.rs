@@ -61,6 +61,10 @@ async fn set_up(node: &Node, pod: &PodState) -> containers::Setup {
 
 async fn try_set_up(node: &Node, pod: &PodState) -> Result<containers::Setup, BoxError> {
     let object = pod.object();
+    if node.guest.lacks_erofs {
+        pod.update_container(text(&object["spec"]["containers"][0]["name"]), |state| state.has_failed_pull = true);
+        return Err("a simulated node without EROFS cannot pull images".into());
+    }
     if let Some(resolve) = node.guest.host.image_resolver.get() {
         let image_id = resolve(node.client.clone(), node.options.name.clone(), object.clone()).await?;
         *pod.image_id.lock() = image_id;

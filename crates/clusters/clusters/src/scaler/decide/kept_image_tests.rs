@@ -74,11 +74,25 @@ async fn pods_move_to_the_first_node_that_can_mount_images_even_at_the_node_limi
 }
 
 #[tokio::test]
-async fn the_pod_keeps_its_node_after_three_unsuitable_ones() {
+async fn unsuitable_nodes_delay_the_next_one_but_never_end_the_search() {
     let mut cluster = cluster_with_failed_pull("web");
     assert_eq!(run(&mut cluster, usize::MAX).await.reason, "UnsuitableKernel");
     assert_eq!(nodes_of_pods(&cluster), ["n00", "n00"]);
     assert_eq!((cluster.launched.len(), cluster.view.machines.len(), cluster.evictions), (4, 1, 0));
+
+    for (attempt, delay) in [30, 60, 120, 240, 480, 960, 1800, 1800].into_iter().enumerate() {
+        assert_eq!(cluster.step().wake_at, Some(cluster.now + delay));
+        cluster.now += delay - 1;
+        run(&mut cluster, usize::MAX).await;
+        assert_eq!(cluster.launched.len(), 4 + attempt);
+        cluster.now += 1;
+        assert_eq!(run(&mut cluster, usize::MAX).await.reason, "UnsuitableKernel");
+        assert_eq!((cluster.launched.len(), cluster.view.machines.len()), (5 + attempt, 1));
+    }
+    cluster.now += 1800;
+    assert_eq!(run(&mut cluster, 0).await.reason, "Steady");
+    assert_eq!(nodes_of_pods(&cluster), ["n12", "n12"]);
+    assert_eq!(cluster.state, State::default());
 }
 
 #[tokio::test]

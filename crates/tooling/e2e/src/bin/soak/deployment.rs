@@ -6,7 +6,7 @@
 use crate::balancer::Balancer;
 use crate::disk::Disk;
 use crate::gateway::with_timeout;
-use crate::images::{self, Images};
+use crate::images::Images;
 use crate::journal::RECOVERY_TIMEOUT;
 use crate::moments::Ledger;
 use crate::process::Process;
@@ -221,7 +221,7 @@ impl Deployment {
             balancer,
         };
         for simulator in deployment.simulators() {
-            simulator.set_image_resolver(images::resolve);
+            simulator.set_image_resolver(e2e::simulated_images::resolve);
         }
         Ok(deployment)
     }

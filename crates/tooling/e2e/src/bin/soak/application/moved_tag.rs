@@ -1,10 +1,10 @@
 //! The step in which a wake must start the image and the variable that ran before the sleep, although both have changed.
 
 use super::{Application, DEPLOYMENTS, PODS, SECRETS};
-use crate::images::PULL_LABEL;
 use crate::journal::Violation;
 use anyhow::{Context, Result, ensure};
 use e2e::gateway::string;
+use e2e::simulated_images::PULL_LABEL;
 use http::{Method, StatusCode};
 use serde_json::json;
 use std::time::Instant;
