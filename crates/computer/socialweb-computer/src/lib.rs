@@ -3,6 +3,7 @@
 mod arguments;
 mod command_line;
 mod commands;
+mod executor;
 mod local_server;
 mod serve;
 
@@ -10,6 +11,7 @@ pub use command_line::{bidder_config, server_config, server_options};
 
 use arguments::bidder::{BidderArguments, BidderCommand};
 use arguments::{AdminCommand, Command, GlobalFlags, HostCommand, MarketCommand, RelayCommand};
+use executor::{block_on, block_on_server};
 use output::Format;
 use paths::Paths;
 use socialweb::{account_names, kubeconfig, output, paths, remote};
@@ -44,22 +46,26 @@ fn run(paths: &Paths, output: Format, command: Command) -> anyhow::Result<ExitCo
         Command::Market(MarketCommand::SignOut(flags)) => block_on(commands::sign_in::sign_out(paths, output, *flags)),
         Command::Market(MarketCommand::Policy(command)) => commands::trust::policy(output, command),
         Command::Bidder(BidderArguments { state_dir, command }) => match command {
-            BidderCommand::Run(options) => block_on(serve::bidder::run(paths, *options)),
+            BidderCommand::Run(options) => block_on_server(serve::bidder::run(paths, *options)),
             BidderCommand::Control(command) => {
                 block_on(commands::bidder::run(&state_dir.apply(paths)?, output, command))
             }
             BidderCommand::Image(command) => commands::guest_image::run(paths, output, command),
         },
-        Command::Requester(command) => block_on(commands::requester::run(paths, output, command)),
+        Command::Requester(command) => block_on_server(commands::requester::run(paths, output, command)),
         Command::Serve(command) => {
             serve::withhold_capabilities_from_children();
             // Best effort: `SCHED_BATCH` keeps woken controllers from preempting request handlers.
             let _ = os_linux::sched::set_batch_policy();
-            block_on(serve::run(paths, *command))
+            block_on_server(serve::run(paths, *command))
         }
-        Command::Relay(RelayCommand::Link(options)) => block_on(commands::relay::run(output, *options)),
-        Command::Relay(RelayCommand::Ingress(options)) => block_on(commands::ingress_relay::run(output, *options)),
-        Command::Relay(RelayCommand::Atproto(flags)) => block_on(commands::atproto_relay::run(paths, output, *flags)),
+        Command::Relay(RelayCommand::Link(options)) => block_on_server(commands::relay::run(output, *options)),
+        Command::Relay(RelayCommand::Ingress(options)) => {
+            block_on_server(commands::ingress_relay::run(output, *options))
+        }
+        Command::Relay(RelayCommand::Atproto(flags)) => {
+            block_on_server(commands::atproto_relay::run(paths, output, *flags))
+        }
         Command::Service(command) => commands::service::run(paths, output, command),
         Command::Doctor(options) => block_on(commands::doctor::run(paths, output, options)),
         Command::Cloud(command) => block_on(commands::cloud::run(paths, output, command)),
@@ -82,26 +88,10 @@ fn run(paths: &Paths, output: Format, command: Command) -> anyhow::Result<ExitCo
             AdminCommand::Drain(options) => block_on(commands::drain::run(paths, output, options)),
             AdminCommand::Status => block_on(commands::status::run(paths, output)),
         },
-        Command::Dev(command) => block_on(commands::dev::run(paths, output, command)),
+        Command::Dev(command) => block_on_server(commands::dev::run(paths, output, command)),
         Command::Version => socialweb::commands::version(output),
         Command::Completion { shell } => socialweb::commands::completion(shell, arguments::command_tree()),
         Command::GuestAccount { release } => block_on(serve::guest_account::run(release)),
         Command::Supervise(arguments) => Ok(host::supervisor::run(&arguments)),
     }
-}
-
-/// Number of task polls between two checks for I/O events and for tasks from other threads. With tokio's default of 61,
-/// a busy cluster delays the requests of other clusters by several milliseconds.
-const EVENT_INTERVAL: u32 = 4;
-
-fn block_on<T>(future: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    // Best effort: without these threads, an idle process keeps its unused pages.
-    #[cfg(feature = "jemalloc")]
-    let _ = allocator::start_background_threads();
-    tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .event_interval(EVENT_INTERVAL)
-        .global_queue_interval(EVENT_INTERVAL)
-        .build()?
-        .block_on(future)
 }
