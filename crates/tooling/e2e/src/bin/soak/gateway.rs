@@ -16,6 +16,10 @@ use std::time::{Duration, Instant};
 
 /// A request to a frozen process gets no response.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+/// These methods make many writes, and continue after a disconnect, so an early retry would conflict with its predecessor.
+const SLOW_METHODS: [&str; 4] = ["deployImage", "deployProject", "forkCluster", "restoreCluster"];
+/// Leaves time for a second attempt within [`RECOVERY_TIMEOUT`](crate::journal::RECOVERY_TIMEOUT).
+const SLOW_METHOD_TIMEOUT: Duration = Duration::from_secs(60);
 const KUBECONFIG_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
 /// Runs a request until it completes or `timeout` expires.
@@ -90,7 +94,15 @@ impl Session {
     /// Calls a method by its short name, such as `createCluster`.
     pub(crate) fn try_call(&self, method: &str, input: &Value) -> Result<Response> {
         let (_, request) = xrpc_request(&self.url, method, input)?;
-        self.send(request.header(header::COOKIE, &self.cookie).header(header::ORIGIN, origin(&self.url)))
+        self.send_call(method, request.header(header::COOKIE, &self.cookie).header(header::ORIGIN, origin(&self.url)))
+    }
+
+    fn send_call(&self, method: &str, request: Request) -> Result<Response> {
+        let mut http = self.http.clone();
+        if SLOW_METHODS.contains(&method) {
+            http.timeout = SLOW_METHOD_TIMEOUT;
+        }
+        Ok(block_on(HttpClient::new(http).send(request))?)
     }
 
     pub(crate) fn accept_invitation(&self, owner: &str, secret: &str) -> Result<Value> {
@@ -102,7 +114,7 @@ impl Session {
     /// Like [`Self::try_call`], with a bearer token instead of the session's cookie.
     pub(crate) fn try_call_with_token(&self, token: &str, method: &str, input: &Value) -> Result<Response> {
         let (_, request) = xrpc_request(&self.url, method, input)?;
-        self.send(request.header(header::AUTHORIZATION, format!("Bearer {token}")))
+        self.send_call(method, request.header(header::AUTHORIZATION, format!("Bearer {token}")))
     }
 
     /// Like [`Self::try_call`], but requires success and returns the output.
