@@ -7,6 +7,7 @@
 //! of an earlier release can stay at the ticket.
 
 mod credentials;
+pub(crate) mod expected_nodes;
 mod owners;
 mod published_keys;
 mod reachability;
@@ -54,7 +55,7 @@ pub(crate) struct Link {
     pub(crate) reachability: Option<Reachability>,
     server_key: SecretKey,
     /// The endpoints of this process share its CPUs, and therefore one gate.
-    admission: Admission,
+    pub(crate) admission: Admission,
 }
 
 impl Link {

@@ -64,6 +64,7 @@ pub(super) fn start(core: &Core, link: Option<&Link>, rentals: Option<Rentals>, 
     if let Some(host) = relays.link_host() {
         let mut options = HostedOptions::new(host.to_owned(), certificates.clone());
         options.own_endpoints = link.map(|link| link.own_endpoints(core));
+        options.admission = link.map(|link| link.admission.clone());
         options.max_clients = options.max_clients.min(open_files / 16);
         options.max_clients_per_address = share_of_address(options.max_clients_per_address, options.max_clients);
         // A handshake uses two file descriptors.

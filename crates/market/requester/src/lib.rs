@@ -13,6 +13,7 @@
 mod guest_api;
 mod kernel_support;
 mod node_contract;
+mod node_keys;
 mod options;
 mod provider;
 mod released_messages;
@@ -21,6 +22,8 @@ mod report;
 mod router;
 mod spec;
 
+#[doc(hidden)]
+pub use node_keys::NodeKeys;
 pub use options::{Agent, Options, Timeouts};
 pub use provider::Requester;
 pub use router::{ProviderRouter, RevocableDisks};

@@ -3,7 +3,11 @@
 //! The decision precedes the handshake, so a refusal costs no key exchange and no signature.
 
 mod accounts;
+mod expected;
 mod gate;
+
+pub use self::expected::ExpectedNodes;
+pub(crate) use self::expected::{pass_alpn, pass_for};
 
 use std::net::SocketAddr;
 use std::num::NonZeroUsize;
@@ -11,11 +15,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use iroh::EndpointId;
-use iroh::endpoint::{Connection, IncomingAddr};
+use iroh::endpoint::{Connection, Incoming, IncomingAddr};
 use parking_lot::Mutex;
 
 use self::accounts::Accounts;
-use self::gate::Gate;
+use self::gate::{Dial, Gate};
 use crate::Stream;
 
 /// The state that the endpoints of one server process share. Clones share it too.
@@ -66,6 +70,23 @@ pub(crate) struct Occupancy {
     pub(crate) limit: usize,
 }
 
+/// The handshakes of an endpoint that have not ended, without the one that is being decided.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Handshakes {
+    pub(crate) total: usize,
+    pub(crate) of_source: usize,
+    pub(crate) limit: usize,
+}
+
+/// The decision about a connection's first packet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Decision {
+    Admitted,
+    Refused,
+    /// A copy of the packet may arrive through a relay, which names its key. A refusal would end the dial before that.
+    Deferred,
+}
+
 /// Counts a connection until it is dropped.
 pub(crate) struct Registration {
     admission: Admission,
@@ -88,6 +109,20 @@ impl Admission {
         self.0.gate.lock().status(queue_delay, Instant::now())
     }
 
+    /// Replaces the nodes that have precedence. Their new connections are charged to their accounts.
+    pub fn set_expected_nodes(&self, nodes: ExpectedNodes) {
+        self.0.accounts.lock().expected.replace(nodes);
+    }
+
+    #[cfg(feature = "relay")]
+    pub(crate) fn use_pass(&self, pass: &str, peer: EndpointId) {
+        self.0.accounts.lock().expected.use_pass(pass, peer);
+    }
+
+    pub(crate) fn is_expected(&self, peer: EndpointId) -> bool {
+        self.0.accounts.lock().expected.account_of(peer).is_some()
+    }
+
     /// Charges the connections of `peer` to `account`, until its last one closes. The peers without an account share
     /// the limits of one.
     pub fn charge(&self, peer: EndpointId, account: &str) {
@@ -106,21 +141,48 @@ impl Admission {
         }
     }
 
-    /// Whether the handshake of a connection from `source` may begin. `handshakes` are those that have not ended.
-    pub(crate) fn admits(&self, source: Source, occupancy: Occupancy, handshakes: Occupancy) -> bool {
-        let peer = if let Source::Key(peer) = source { Some(peer) } else { None };
-        let (has_room, priority) = {
-            let accounts = self.0.accounts.lock();
-            (accounts.has_room(peer, occupancy), peer.map(|peer| accounts.priority_of(peer)).unwrap_or_default())
-        };
-        let queue_delay = (self.0.queue_delay)();
+    /// Decides whether the handshake of a connection may begin.
+    pub(crate) fn decide(
+        &self,
+        incoming: &Incoming,
+        occupancy: Occupancy,
+        handshakes: Handshakes,
+        has_relays: bool,
+    ) -> Decision {
+        let source = Source::of(incoming.remote_addr());
         let now = Instant::now();
+        let mut accounts = self.0.accounts.lock();
+        let peer = match source {
+            Source::Key(peer) => {
+                if accounts.expected.has_unused_pass()
+                    && let Some(pass) = expected::pass_of(incoming)
+                {
+                    accounts.expected.use_pass(&pass, peer);
+                }
+                Some(peer)
+            }
+            Source::Address(address) => accounts.peer_at(address, now),
+            Source::Unknown => None,
+        };
+        let has_room = accounts.has_room(peer, occupancy);
+        let dial = Dial {
+            source,
+            account: peer.and_then(|peer| accounts.presumed_account_of(peer)),
+            is_expected: peer.is_some_and(|peer| accounts.expected.account_of(peer).is_some()),
+            is_served: peer.is_some_and(|peer| accounts.is_served(peer)),
+        };
+        drop(accounts);
+
+        let queue_delay = (self.0.queue_delay)();
         let mut gate = self.0.gate.lock();
-        if !has_room {
-            gate.record_refusal(source, now);
-            return false;
+        if has_room && gate.admit(dial, handshakes, queue_delay, now) {
+            return Decision::Admitted;
         }
-        gate.admit(source, priority, handshakes, queue_delay, now)
+        if peer.is_none() && has_relays && gate.defer(source, now) {
+            return Decision::Deferred;
+        }
+        gate.record_refusal(source, now);
+        Decision::Refused
     }
 
     /// Returns `None` if the account has no room. Without a relay, only the handshake tells whose connection it is.

@@ -27,6 +27,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use self::retry_budget::{NodeBudget, Outcome, RetryBudget};
+use crate::admission::pass_alpn;
 use crate::error::describe;
 use crate::guard::Guard;
 use crate::liveness::{self, FrameCounts, PingRate};
@@ -269,6 +270,8 @@ pub(crate) struct Pool {
     /// For the peers to which a dial has recently failed.
     retry_budgets: Mutex<HashMap<Ticket, RetryBudget>>,
     node_budget: Mutex<NodeBudget>,
+    /// Each dial offers it.
+    pass_alpn: Option<Vec<u8>>,
 }
 
 impl Pool {
@@ -277,6 +280,7 @@ impl Pool {
         guard: Option<Guard>,
         discovery: Option<PkarrResolver>,
         high_ping_rate: QuicTransportConfig,
+        pass: Option<&str>,
     ) -> Arc<Self> {
         Arc::new(Self {
             socket,
@@ -288,6 +292,7 @@ impl Pool {
             dial_locks: KeyedMutex::default(),
             retry_budgets: Mutex::default(),
             node_budget: Mutex::default(),
+            pass_alpn: pass.map(pass_alpn),
         })
     }
 
@@ -494,6 +499,7 @@ impl Pool {
             Purpose::Traffic(PingRate::Low) => {}
             Purpose::Probe(_) => additional_alpns.push(probe::ALPN.to_vec()),
         }
+        additional_alpns.extend(self.pass_alpn.clone());
         options.with_additional_alpns(additional_alpns)
     }
 

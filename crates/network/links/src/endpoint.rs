@@ -13,11 +13,11 @@ use iroh::address_lookup::PkarrResolver;
 use iroh::dns::{DnsResolver, NameserverConfig};
 use iroh::endpoint::{QuicTransportConfig, presets};
 use iroh::tls::CaTlsConfig;
-use iroh::{EndpointId, NetReportConfig, RelayConfig, RelayMode, SecretKey, TransportAddr, Watcher};
+use iroh::{EndpointId, NetReportConfig, RelayConfig, RelayMap, RelayMode, SecretKey, TransportAddr, Watcher};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
-use crate::admission::Admission;
+use crate::admission::{Admission, pass_for};
 use crate::client::Pool;
 use crate::error::describe;
 use crate::guard::Guard;
@@ -57,7 +57,16 @@ impl Endpoint {
     /// # Errors
     /// Fails if the UDP address cannot be bound or the CA certificates are invalid.
     pub async fn bind(key: SecretKey, options: Options) -> Result<Self, Error> {
-        Self::bind_with_guard(key, Guard::new(&options), options, None).await
+        Self::bind_with_guard(key, Guard::new(&options), options, None, None).await
+    }
+
+    /// Like [`bind`](Self::bind). A server that expects the holder of `secret` admits this endpoint before strangers.
+    ///
+    /// # Errors
+    /// As for [`bind`](Self::bind).
+    #[doc(hidden)]
+    pub async fn bind_with_secret(key: SecretKey, options: Options, secret: Option<&str>) -> Result<Self, Error> {
+        Self::bind_with_guard(key, Guard::new(&options), options, None, secret.map(pass_for)).await
     }
 
     /// Like [`bind`](Self::bind), but reaches the relay named `host` at `address`, because many hosts cannot connect to
@@ -72,7 +81,7 @@ impl Endpoint {
         address: IpAddr,
     ) -> Result<Self, Error> {
         let guard = Guard::new(&options).map(|guard| guard.with_local_relay(host, address));
-        Self::bind_with_guard(key, guard, options, None).await
+        Self::bind_with_guard(key, guard, options, None, None).await
     }
 
     /// Binds an endpoint for many peers, whose packets are processed on threads of their own. Handlers run on the current
@@ -91,7 +100,7 @@ impl Endpoint {
             guard = guard.map(|guard| guard.with_local_relay(host, address));
         }
         let packet_runtime = PacketRuntime::start().map_err(|error| Error::Bind(error.to_string()))?;
-        Self::bind_with_guard(key, guard, options, Some(packet_runtime)).await
+        Self::bind_with_guard(key, guard, options, Some(packet_runtime), None).await
     }
 
     async fn bind_with_guard(
@@ -99,13 +108,14 @@ impl Endpoint {
         guard: Option<Guard>,
         options: Options,
         packet_runtime: Option<PacketRuntime>,
+        pass: Option<String>,
     ) -> Result<Self, Error> {
         let resolver = guard.clone().map_or_else(|| unguarded_resolver(&options), DnsResolver::custom);
         let mut net_report = NetReportConfig::default();
         net_report.captive_portal_check = false;
         let builder = iroh::Endpoint::builder(presets::Minimal)
             .secret_key(key)
-            .relay_mode(relay_mode(&options))
+            .relay_mode(relay_mode(&options, pass.as_deref()))
             .ca_tls_config(trusted_roots(&options)?)
             .dns_resolver(resolver.clone())
             .net_report_config(net_report)
@@ -128,8 +138,9 @@ impl Endpoint {
         let discovery = discovery.map(|builder| builder.dns_resolver(resolver).build(iroh.tls_config().clone()));
         let ticket = ticket_of(&iroh, &options);
         let socket = Socket::new(iroh, packet_runtime);
-        let pool = Pool::new(socket.clone(), guard, discovery, transport_config(&options, PingRate::High));
-        let server = Server::new(socket.clone(), options.limits);
+        let pool =
+            Pool::new(socket.clone(), guard, discovery, transport_config(&options, PingRate::High), pass.as_deref());
+        let server = Server::new(socket.clone(), &options);
         let accept_task = AbortOnDrop(runtime::spawn(Arc::clone(&server).run()));
         Ok(Self(Arc::new(Inner { socket, ticket, options, server, pool, _accept_task: accept_task })))
     }
@@ -238,13 +249,17 @@ fn ticket_of(iroh: &iroh::Endpoint, options: &Options) -> Ticket {
     ticket
 }
 
-fn relay_mode(options: &Options) -> RelayMode {
+fn relay_mode(options: &Options, pass: Option<&str>) -> RelayMode {
     // Only a relay with a certificate can report an endpoint's public UDP address over QUIC.
     let relays = options.relays.iter().cloned().map(|url| match url.scheme() {
         "https" => RelayConfig::from(url),
         _ => RelayConfig::new(url, None),
     });
-    RelayMode::Custom(relays.collect())
+    let relays: RelayMap = relays.collect();
+    RelayMode::Custom(match pass {
+        Some(pass) => relays.with_auth_token(pass),
+        None => relays,
+    })
 }
 
 /// Returns a resolver that, unlike iroh's default, never falls back to public DNS servers.

@@ -14,12 +14,12 @@ use iroh::endpoint::{Connection, VarInt};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::admission::{Admission, Occupancy, Source};
+use crate::admission::{Admission, Decision, Handshakes, Occupancy, Source};
 use crate::error::describe;
 use crate::probe::{self, ConnectionName};
 use crate::socket::Socket;
 use crate::stream::{Kind, SharedConnection};
-use crate::{Limits, Stream, dumbpipe};
+use crate::{Limits, Options, Stream, dumbpipe};
 
 /// The time limit for the handshake of a connection, and for a probe. Clients give up after the same time.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -84,6 +84,7 @@ pub(crate) struct Server {
     pub(crate) disconnect: Shutdown,
     pub(crate) admission: OnceLock<Admission>,
     limits: Limits,
+    has_relays: bool,
     protocols: Mutex<BTreeMap<&'static [u8], Protocol>>,
     handshakes_by_source: KeyedRefs<Source>,
     connections_by_peer: KeyedRefs<EndpointId>,
@@ -94,12 +95,13 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    pub(crate) fn new(socket: Socket, limits: Limits) -> Arc<Self> {
+    pub(crate) fn new(socket: Socket, options: &Options) -> Arc<Self> {
         Arc::new(Self {
             socket,
             disconnect: Shutdown::new(),
             admission: OnceLock::new(),
-            limits,
+            limits: options.limits,
+            has_relays: !options.relays.is_empty(),
             protocols: Mutex::default(),
             handshakes_by_source: KeyedRefs::default(),
             connections_by_peer: KeyedRefs::default(),
@@ -172,15 +174,21 @@ impl Server {
                 continue;
             }
             let source = Source::of(incoming.remote_addr());
-            let mut handshakes = Occupancy { connections: 0, limit: self.limits.handshakes };
+            let mut handshakes = Handshakes { total: 0, of_source: 0, limit: self.limits.handshakes };
             let permit = self.handshakes_by_source.try_acquire(source, |counts| {
-                handshakes.connections = counts.total;
+                (handshakes.total, handshakes.of_source) = (counts.total, counts.of_key);
                 counts.total < handshakes.limit && counts.of_key < MAX_HANDSHAKES_PER_SOURCE
             });
-            let is_admitted = !is_full
-                && permit.is_some()
-                && admission.is_none_or(|admission| admission.admits(source, occupancy, handshakes));
-            if !is_admitted {
+            let decision = match admission {
+                _ if is_full || permit.is_none() => Decision::Refused,
+                Some(admission) => admission.decide(&incoming, occupancy, handshakes, self.has_relays),
+                None => Decision::Admitted,
+            };
+            if decision == Decision::Deferred {
+                incoming.ignore();
+                continue;
+            }
+            if decision != Decision::Admitted {
                 incoming.refuse();
                 continue;
             }
@@ -239,8 +247,10 @@ impl Server {
                 Err(_) => return connection.log_end("it is idle"),
                 Ok(Err(error)) => return connection.log_end(&describe(error)),
             };
-            let is_allowed = |counts| admits_stream(counts, self.limits.streams);
-            let Some(permit) = self.streams_by_peer.try_acquire(connection.quic.remote_id(), is_allowed) else {
+            let peer = connection.quic.remote_id();
+            let is_stranger = || self.admission.get().is_some_and(|admission| !admission.is_expected(peer));
+            let is_allowed = |counts| admits_stream(counts, self.limits.streams, is_stranger);
+            let Some(permit) = self.streams_by_peer.try_acquire(peer, is_allowed) else {
                 let _ = send.reset(REFUSED);
                 continue;
             };
@@ -272,10 +282,11 @@ impl Server {
 }
 
 /// Half of an endpoint's streams are kept for the peers that have few, so that one peer cannot take them all.
-fn admits_stream(counts: RefCounts, max_streams: usize) -> bool {
-    if counts.of_key < GUARANTEED_STREAMS_PER_PEER {
-        counts.total < max_streams
-    } else {
-        counts.total < max_streams / 2
+/// Keys are free to generate, so the last quarter is not for strangers.
+fn admits_stream(counts: RefCounts, max_streams: usize, is_stranger: impl FnOnce() -> bool) -> bool {
+    if counts.of_key >= GUARANTEED_STREAMS_PER_PEER {
+        return counts.total < max_streams / 2;
     }
+    let reserved_streams = max_streams / 4;
+    counts.total < max_streams - reserved_streams || (counts.total < max_streams && !is_stranger())
 }

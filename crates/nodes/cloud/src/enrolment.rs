@@ -9,6 +9,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use data_encoding::HEXLOWER;
+use links::admission::ExpectedNodes;
 use links::http::Peer;
 use node_api::enrolment::{CONTRACT_PREFIX, ROUND_TRIP_HEADER};
 use serde_json::json;
@@ -40,6 +41,19 @@ impl CloudNodes {
             .route("/xrpc/com.publicdomainrelay.temp.compute.secrets.getSecrets/{contract}", get(enrol))
             .route("/contracts/{contract}", get(check_contract))
             .with_state(api)
+    }
+
+    /// Adds the active nodes to `expected`. Another replica's new nodes are missing until the next poll of the VMs.
+    #[doc(hidden)]
+    pub fn add_expected_nodes(&self, expected: &mut ExpectedNodes, account_of: fn(&str) -> &str) {
+        for machine in self.ledger.cached().machines.values().filter(|machine| machine.is_active()) {
+            let account = account_of(&machine.cluster);
+            if let Some(key) = machine.link_key.as_ref().and_then(|key| key.parse().ok()) {
+                expected.add_key(key, account);
+            } else if let Some(secret_digest) = &machine.secret_digest {
+                expected.add_pass(secret_digest, account);
+            }
+        }
     }
 }
 

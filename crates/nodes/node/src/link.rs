@@ -57,7 +57,7 @@ pub(crate) async fn contract_ended() {
 ///
 /// This seeds random number generators, so it must not be called before the VM is restored from a snapshot.
 pub(crate) async fn bind(relays: Vec<RelayUrl>, relay_ca_pem: Option<String>) -> Result<&'static NodeLink, BoxError> {
-    bind_with_gateway(relays, relay_ca_pem, None).await
+    bind_with_gateway(relays, relay_ca_pem, None, None).await
 }
 
 /// Like `bind`. On a rented node, `gateway` is the gateway's iroh address (its *ticket*).
@@ -65,6 +65,7 @@ async fn bind_with_gateway(
     relays: Vec<RelayUrl>,
     relay_ca_pem: Option<String>,
     gateway: Option<Ticket>,
+    enrolment_secret: Option<String>,
 ) -> Result<&'static NodeLink, BoxError> {
     let nameservers = resolver::nameservers();
     let options = links::Options { relays, relay_ca_pem, nameservers, ..links::Options::default() };
@@ -72,7 +73,7 @@ async fn bind_with_gateway(
     let bind_endpoint = async move {
         // After an error, dropping the forwarders frees their ports for the next attempt.
         let mut forwarders = loopback_relay::forward_all(&options.relays).await?;
-        let endpoint = Endpoint::bind(SecretKey::generate(), options).await?;
+        let endpoint = Endpoint::bind_with_secret(SecretKey::generate(), options, enrolment_secret.as_deref()).await?;
         forwarders.detach_all();
         let gateway = gateway.map(|ticket| endpoint.client(ticket));
         Ok(NodeLink { endpoint, gateway, runtime: Handle::current() })

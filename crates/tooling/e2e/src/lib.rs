@@ -33,6 +33,7 @@ mod simulated_guests;
 #[doc(hidden)]
 pub mod simulated_images;
 mod simulation;
+pub mod strangers;
 mod streaming;
 mod test_env;
 mod vm_slots;

@@ -162,11 +162,11 @@ pub(crate) async fn run(boot: Boot, guest: Arc<Guest>) -> Result<Infallible, Box
             Box::pin(join_and_run(config, secret, guest, None)).await
         }
         Boot::Rented(boot, bind_secret) => {
-            let link = link::Link::bind(boot.link.clone()).await?;
+            let link = link::Link::bind(boot.link.clone(), None).await?;
             run_remote(&link, Box::pin(link.bootstrap(boot, bind_secret)), guest).await
         }
         Boot::Cloud(boot, enrolment) => {
-            let link = link::Link::bind(boot).await?;
+            let link = link::Link::bind(boot, Some(&enrolment.secret)).await?;
             run_remote(&link, Box::pin(link.enrol(&enrolment.secret)), guest).await
         }
     }

@@ -96,7 +96,7 @@ fn asks_for_secrets_of_node(path: &str) -> bool {
 }
 
 /// Each of the operator's clusters counts as an account.
-fn account_of(cluster: &str) -> &str {
+pub(super) fn account_of(cluster: &str) -> &str {
     owning_account(cluster).unwrap_or(cluster)
 }
 

@@ -1,13 +1,14 @@
 //! Charges incoming connections and their receive windows to accounts.
 
 use std::collections::{HashMap, HashSet};
+use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use iroh::EndpointId;
 use iroh::endpoint::{Connection, VarInt};
+use iroh::{EndpointId, TransportAddr};
 
-use super::Occupancy;
-use super::gate::Priority;
+use super::{ExpectedNodes, Occupancy};
 use crate::stream::{FULL_RECEIVE_WINDOW, INITIAL_RECEIVE_WINDOW};
 
 /// An account with fewer connections may use the last quarter of an endpoint's.
@@ -16,8 +17,10 @@ const GUARANTEED_CONNECTIONS: usize = 64;
 const WINDOW_BUDGET_BYTES: u32 = 128 << 20;
 /// At least this many keys of nodes are remembered, and at most twice as many.
 const REMEMBERED_NODES: usize = 8192;
+/// Collecting the addresses visits every connection, and anyone can cause a lookup.
+const ADDRESS_CACHE_LIFETIME: Duration = Duration::from_secs(1);
 
-/// `None` stands for all peers that have presented no credential.
+/// `None` stands for all peers that are not expected and have presented no credential.
 type Account = Option<Arc<str>>;
 
 #[derive(Default)]
@@ -26,25 +29,29 @@ pub(super) struct Accounts {
     peers: HashMap<EndpointId, Peer>,
     peers_by_account: HashMap<Account, HashSet<EndpointId>>,
     /// Outlasts the connections, which all end during an outage of the relay.
-    node_keys: RecentKeys,
+    former_accounts: RecentKeys,
+    pub(super) expected: ExpectedNodes,
+    /// The UDP addresses of the peers' direct paths.
+    peers_by_address: HashMap<SocketAddr, EndpointId>,
+    addresses_expire_at: Option<Instant>,
 }
 
 #[derive(Default)]
 struct RecentKeys {
-    newer: HashSet<EndpointId>,
-    older: HashSet<EndpointId>,
+    newer: HashMap<EndpointId, Arc<str>>,
+    older: HashMap<EndpointId, Arc<str>>,
 }
 
 impl RecentKeys {
-    fn insert(&mut self, id: EndpointId) {
+    fn insert(&mut self, id: EndpointId, account: Arc<str>) {
         if self.newer.len() >= REMEMBERED_NODES {
             self.older = std::mem::take(&mut self.newer);
         }
-        self.newer.insert(id);
+        self.newer.insert(id, account);
     }
 
-    fn contains(&self, id: EndpointId) -> bool {
-        self.newer.contains(&id) || self.older.contains(&id)
+    fn get(&self, id: EndpointId) -> Account {
+        self.newer.get(&id).or_else(|| self.older.get(&id)).cloned()
     }
 }
 
@@ -65,20 +72,37 @@ impl Accounts {
         self.peers.get(&id)?.account.clone()
     }
 
-    pub(super) fn priority_of(&self, id: EndpointId) -> Priority {
-        let is_node = self.account_of(id).is_some() || self.node_keys.contains(id);
-        Priority { is_served: self.is_served(id), is_node }
+    /// Returns the account of a node that may not be connected. A bidder could report the key of another account's node,
+    /// so a charge has precedence.
+    pub(super) fn presumed_account_of(&self, id: EndpointId) -> Account {
+        self.account_of(id).or_else(|| self.former_accounts.get(id)).or_else(|| self.expected.account_of(id))
+    }
+
+    /// Returns the connected peer that has a direct path from `address`. Its further dials use only that path.
+    pub(super) fn peer_at(&mut self, address: SocketAddr, now: Instant) -> Option<EndpointId> {
+        if self.addresses_expire_at.is_none_or(|expires_at| now >= expires_at) {
+            self.addresses_expire_at = Some(now + ADDRESS_CACHE_LIFETIME);
+            self.peers_by_address.clear();
+            for link in self.peers.values().flat_map(|peer| &peer.links) {
+                for path in link.quic.paths().iter() {
+                    if let TransportAddr::Ip(address) = path.remote_addr() {
+                        self.peers_by_address.insert(*address, link.quic.remote_id());
+                    }
+                }
+            }
+        }
+        self.peers_by_address.get(&address).copied()
     }
 
     /// Whether the peer does more than ask for its owner.
-    fn is_served(&self, id: EndpointId) -> bool {
+    pub(super) fn is_served(&self, id: EndpointId) -> bool {
         let carries_work = |link: &Link| ![crate::http::ALPN, crate::probe::ALPN].contains(&link.quic.alpn());
         self.peers.get(&id).is_some_and(|peer| peer.links.iter().any(carries_work))
     }
 
     /// Whether the account of a peer may have a further connection.
     pub(super) fn has_room(&self, id: Option<EndpointId>, occupancy: Occupancy) -> bool {
-        let account = id.and_then(|id| self.account_of(id));
+        let account = id.and_then(|id| self.presumed_account_of(id));
         admits_connection(self.links_of(&account).take(GUARANTEED_CONNECTIONS).count(), occupancy)
     }
 
@@ -87,6 +111,9 @@ impl Accounts {
         let peer = self.peers.entry(id).or_default();
         peer.links.push(Link { quic: connection.clone(), raised_window: None });
         self.peers_by_account.entry(peer.account.clone()).or_default().insert(id);
+        if let Some(account) = self.presumed_account_of(id) {
+            self.charge(id, &account);
+        }
     }
 
     pub(super) fn remove(&mut self, connection: &Connection) {
@@ -98,8 +125,8 @@ impl Accounts {
         let account = peer.account.clone();
         if peer.links.is_empty() {
             self.peers.remove(&id);
-            if account.is_some() {
-                self.node_keys.insert(id);
+            if let Some(account) = &account {
+                self.former_accounts.insert(id, account.clone());
             }
             self.remove_from_account(id, &account);
         }

@@ -10,9 +10,12 @@ use parking_lot::Mutex;
 use runtime::{KeyedRef, KeyedRefs, RefCounts};
 
 use crate::EndpointId;
+use crate::admission::Admission;
 
 /// The request header in which the relay's accept loop passes the client's address, which iroh does not record.
 pub(super) const ADDRESS_HEADER: &str = "x-relay-client-address";
+/// A node that reconnects may still have its former connection.
+const EXTRA_CONNECTIONS_PER_NODE: usize = 2;
 
 /// Recognizes the endpoints of the server that hosts a relay.
 #[derive(Clone)]
@@ -40,11 +43,28 @@ pub(super) struct ClientLimit {
     exempt: Option<OwnEndpoints>,
     by_address: KeyedRefs<Option<IpAddr>>,
     admitted: Mutex<HashMap<ConnectionId, KeyedRef<Option<IpAddr>>>>,
+    /// Knows the nodes that are admitted above the limits.
+    admission: Option<Admission>,
+    extra_by_node: KeyedRefs<EndpointId>,
+    extra_connections: Mutex<HashMap<ConnectionId, KeyedRef<EndpointId>>>,
 }
 
 impl ClientLimit {
     pub(super) fn new(max_total: usize, max_per_address: usize, exempt: Option<OwnEndpoints>) -> Self {
-        Self { max_total, max_per_address, exempt, by_address: KeyedRefs::default(), admitted: Mutex::default() }
+        Self {
+            max_total,
+            max_per_address,
+            exempt,
+            by_address: KeyedRefs::default(),
+            admitted: Mutex::default(),
+            admission: None,
+            extra_by_node: KeyedRefs::default(),
+            extra_connections: Mutex::default(),
+        }
+    }
+
+    pub(super) fn with_admission(self, admission: Option<Admission>) -> Self {
+        Self { admission, ..self }
     }
 }
 
@@ -55,14 +75,26 @@ impl AccessControl for ClientLimit {
         }
         let address = request.headers().get(ADDRESS_HEADER).and_then(|value| value.to_str().ok()?.parse().ok());
         let is_allowed = |counts: RefCounts| counts.total < self.max_total && counts.of_key < self.max_per_address;
-        let Some(permit) = self.by_address.try_acquire(address, is_allowed) else {
-            return Access::Deny { reason: Some("the relay has too many clients".to_owned()) };
-        };
-        self.admitted.lock().insert(request.connection_id(), permit);
-        Access::Allow
+        if let Some(permit) = self.by_address.try_acquire(address, is_allowed) {
+            self.admitted.lock().insert(request.connection_id(), permit);
+            return Access::Allow;
+        }
+        let key = request.endpoint_id();
+        if let (Some(admission), Some(pass)) = (&self.admission, request.auth_token()) {
+            admission.use_pass(&pass, key);
+        }
+        if self.admission.as_ref().is_some_and(|admission| admission.is_expected(key))
+            && let Some(permit) =
+                self.extra_by_node.try_acquire(key, |counts| counts.of_key < EXTRA_CONNECTIONS_PER_NODE)
+        {
+            self.extra_connections.lock().insert(request.connection_id(), permit);
+            return Access::Allow;
+        }
+        Access::Deny { reason: Some("the relay has too many clients".to_owned()) }
     }
 
     fn on_disconnect(&self, _endpoint: EndpointId, connection: ConnectionId) {
         self.admitted.lock().remove(&connection);
+        self.extra_connections.lock().remove(&connection);
     }
 }

@@ -44,6 +44,9 @@ pub struct HostedOptions {
     pub certificates: Arc<dyn CertificateSource>,
     /// The server's own endpoints, which the limits on the number of endpoints do not count.
     pub own_endpoints: Option<OwnEndpoints>,
+    /// The nodes that this expects are admitted even if the relay is full.
+    #[doc(hidden)]
+    pub admission: Option<crate::admission::Admission>,
     /// The maximum number of connected endpoints.
     pub max_clients: usize,
     /// The maximum number of connected endpoints of one address.
@@ -65,6 +68,7 @@ impl HostedOptions {
             host,
             certificates,
             own_endpoints: None,
+            admission: None,
             max_clients: DEFAULT_MAX_CLIENTS as usize,
             max_clients_per_address: 256,
             max_handshakes: 1024,
@@ -89,7 +93,8 @@ impl HostedRelay {
         // Endpoints measure their latency to each relay before they connect to one.
         handlers.insert((Method::GET, RELAY_PROBE_PATH), Box::new(respond_to_probe));
         let clients =
-            ClientLimit::new(options.max_clients, options.max_clients_per_address, options.own_endpoints.clone());
+            ClientLimit::new(options.max_clients, options.max_clients_per_address, options.own_endpoints.clone())
+                .with_admission(options.admission.clone());
         let service = RelayService::new(
             handlers,
             HeaderMap::new(),

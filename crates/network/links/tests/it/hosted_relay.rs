@@ -4,6 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use links::admission::{Admission, ExpectedNodes};
 use links::relay::{HostedOptions, HostedRelay, OwnEndpoints};
 use links::{Endpoint, Options, SecretKey};
 use rustls::pki_types::PrivateKeyDer;
@@ -41,7 +42,7 @@ async fn start(configure: impl FnOnce(&mut HostedOptions)) -> (SocketAddr, Optio
 
 /// Like [`start`], and also returns the task that serves the relay.
 async fn start_task(configure: impl FnOnce(&mut HostedOptions)) -> (SocketAddr, Options, JoinHandle<()>) {
-    let issued = rcgen::generate_simple_self_signed([HOST.to_owned()]).unwrap();
+    let issued = rcgen::generate_simple_self_signed([HOST.to_owned(), Ipv4Addr::LOCALHOST.to_string()]).unwrap();
     let key = PrivateKeyDer::Pkcs8(issued.signing_key.serialize_der().into());
     let certificate = CertifiedKey::from_der(vec![issued.cert.der().clone()], key, &tls::provider()).unwrap();
     let mut options = HostedOptions::new(HOST.to_owned(), Arc::new(OneCertificate(Arc::new(certificate))));
@@ -77,6 +78,30 @@ async fn the_limit_of_an_address_does_not_apply_to_the_own_endpoint() {
     assert_eq!(tokio::time::timeout(Duration::from_secs(1), second.online()).await.ok(), None);
     first.close().await;
     with_timeout(second.online()).await;
+}
+
+#[tokio::test]
+async fn a_full_relay_admits_expected_nodes() {
+    let node_key = SecretKey::generate();
+    let mut expected = ExpectedNodes::default();
+    expected.add_key(node_key.public(), "shop");
+    expected.add_pass(SECRET_DIGEST, "blog");
+    let admission = Admission::new(std::num::NonZeroUsize::MIN, || Duration::ZERO);
+    admission.set_expected_nodes(expected);
+    let (address, options) = start(|options| {
+        options.admission = Some(admission);
+        options.max_clients = 1;
+    })
+    .await;
+    let first = bind_locally(SecretKey::generate(), &options).await;
+    with_timeout(first.online()).await;
+    let second = bind_locally(SecretKey::generate(), &options).await;
+    let node = bind_locally(node_key, &options).await;
+    with_timeout(node.online()).await;
+    let options = Options { guard: None, relays: vec![format!("https://{address}").parse().unwrap()], ..options };
+    let cloud_node = Endpoint::bind_with_secret(SecretKey::generate(), options, Some("secret")).await.unwrap();
+    with_timeout(cloud_node.online()).await;
+    assert_eq!(tokio::time::timeout(Duration::from_secs(1), second.online()).await.ok(), None);
 }
 
 #[tokio::test]

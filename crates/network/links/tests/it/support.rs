@@ -17,6 +17,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// The ALPN of the echo protocol.
 pub(crate) const ECHO: &[u8] = b"test/echo";
+/// The SHA-256 digest of `secret`.
+pub(crate) const SECRET_DIGEST: &str = "2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b";
 pub(crate) const ANY_LOOPBACK_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
 /// Panics if `future` takes longer than [`WAIT_TIMEOUT`].

@@ -26,7 +26,7 @@ const MAX_SECRETS_BYTES: usize = 1 << 20;
 
 /// Returns the node's configuration, with the local proxy as its server, and its join secret.
 pub(crate) async fn bootstrap(boot: &LinkBoot, bidder: Bidder) -> Result<(BootConfig, JoinSecret), BoxError> {
-    let (link, gateway) = connect(boot).await?;
+    let (link, gateway) = connect(boot, None).await?;
     let bidder = Arc::new(bidder);
     runtime::spawn(report_address(bidder.clone(), format!("iroh://{}", link.endpoint.ticket())));
     let fetch = || fetch_secrets(boot, &bidder, &gateway);
@@ -36,7 +36,7 @@ pub(crate) async fn bootstrap(boot: &LinkBoot, bidder: Bidder) -> Result<(BootCo
 
 /// Like [`bootstrap`], for a cloud node.
 pub(crate) async fn enrol(boot: &LinkBoot, secret: &str) -> Result<(BootConfig, JoinSecret), BoxError> {
-    let (link, gateway) = connect(boot).await?;
+    let (link, gateway) = connect(boot, Some(secret)).await?;
     let fetch = || async {
         let round_trip = contract::measure_round_trip(&gateway, &boot.contract).await?;
         let request =
@@ -48,12 +48,17 @@ pub(crate) async fn enrol(boot: &LinkBoot, secret: &str) -> Result<(BootConfig, 
 }
 
 /// Binds the node's endpoint, and starts to poll the contract.
-async fn connect(boot: &LinkBoot) -> Result<(&'static NodeLink, links::Client), BoxError> {
+async fn connect(
+    boot: &LinkBoot,
+    enrolment_secret: Option<&str>,
+) -> Result<(&'static NodeLink, links::Client), BoxError> {
     boot.validate()?;
     // A ticket is an iroh address, which includes a public key and relay servers.
     let ticket: Ticket = boot.ticket.parse().map_err(|error| format!("the gateway's ticket is invalid: {error}"))?;
     let relays = ticket.relays().cloned().collect();
-    let link = super::bind_with_gateway(relays, boot.relay_ca_pem.clone(), Some(ticket)).await?;
+    let link =
+        super::bind_with_gateway(relays, boot.relay_ca_pem.clone(), Some(ticket), enrolment_secret.map(str::to_owned))
+            .await?;
     let gateway = link.gateway.clone().ok_or("the node's endpoint was bound without a gateway")?;
     // The contract is the rental of this VM. The agent exits when it ends.
     let contract_ended = contract::wait_until_ended(gateway.clone(), boot.contract.clone(), contract::POLL_INTERVAL);

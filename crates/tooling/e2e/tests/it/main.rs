@@ -95,6 +95,7 @@ mod soak;
 mod stateful;
 mod status_validation;
 mod stores;
+mod strangers;
 mod stream_protocols;
 mod systemd;
 mod tenant_domains;

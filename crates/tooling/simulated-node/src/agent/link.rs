@@ -28,7 +28,7 @@ pub(super) struct Link {
 }
 
 impl Link {
-    pub(super) async fn bind(boot: LinkBoot) -> Result<Self, BoxError> {
+    pub(super) async fn bind(boot: LinkBoot, enrolment_secret: Option<&str>) -> Result<Self, BoxError> {
         boot.validate()?;
         let ticket: Ticket = boot.ticket.parse().map_err(|error| format!("the ticket is invalid: {error}"))?;
         ticket.relays().try_for_each(|relay| loopback::require_loopback(relay))?;
@@ -38,7 +38,7 @@ impl Link {
             udp: Udp::Off,
             ..links::Options::default()
         };
-        let endpoint = Endpoint::bind(SecretKey::generate(), options).await?;
+        let endpoint = Endpoint::bind_with_secret(SecretKey::generate(), options, enrolment_secret).await?;
         Ok(Self { boot, gateway: endpoint.client(ticket), endpoint })
     }
 

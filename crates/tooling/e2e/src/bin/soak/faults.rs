@@ -70,6 +70,8 @@ pub(crate) enum Fault {
     BlockPort(u16, Duration),
     /// Freezes PostgreSQL until a replica has lost its lease, and for this time afterwards.
     LoseLease(Duration),
+    /// Peers that are not nodes dial the gateway's ticket for this time.
+    Strangers(Duration),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -111,7 +113,10 @@ impl Planner {
         let pair = |first, trigger, second| Round { first, second: Some((trigger, second)) };
         if !self.may_restart {
             let full_disk = Fault::FillDisk(Target::Volumes, long);
-            return vec![pair(Fault::PowerOff(0), Trigger::Delay(short), full_disk)];
+            return vec![
+                pair(Fault::PowerOff(0), Trigger::Delay(short), full_disk),
+                Round::single(Fault::Strangers(long)),
+            ];
         }
         let mut rounds = Vec::new();
         if self.has_postgres {
@@ -193,6 +198,7 @@ impl Planner {
             Fault::Kill(dependency, duration),
             self.full_disk(),
             Fault::PowerOff(self.random.random()),
+            Fault::Strangers(duration),
             Fault::BlockPort(self.choose(&[PLC_PORT, PDS_PORT, RELAY_PORT]), duration),
         ];
         if self.may_restart {
@@ -231,7 +237,7 @@ impl Fault {
             Self::Freeze(target, _) | Self::FillDisk(target, _) | Self::PowerFailure(target, _) => Some(target),
             Self::BlockPort(port, _) => Some(Target::Port(port)),
             Self::LoseLease(_) => Some(Target::Postgres),
-            Self::ColdStart(_) | Self::PowerOff(_) => None,
+            Self::ColdStart(_) | Self::PowerOff(_) | Self::Strangers(_) => None,
         }
     }
 
@@ -247,6 +253,7 @@ impl Fault {
             Self::PowerFailure(..) => "power failure of a server",
             Self::BlockPort(..) => "blocked port",
             Self::LoseLease(_) => "lost lease",
+            Self::Strangers(_) => "strangers",
         }
     }
 }

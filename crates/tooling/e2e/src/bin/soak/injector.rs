@@ -6,12 +6,17 @@ use crate::journal::{Journal, RECOVERY_TIMEOUT};
 use crate::namespace;
 use crate::process::{LogReader, Process};
 use anyhow::{Context, Result, bail, ensure};
+use api::cluster_link::ClusterLink;
+use e2e::gateway::block_on;
+use e2e::strangers::Strangers;
+use links::Ticket;
 use rustix::process::Signal;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
+const TICKET_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// A power failure follows the next write, or this time.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// It exceeds the 40 s after which a silent node is not ready, and the grace periods of rented and cloud nodes.
@@ -142,6 +147,12 @@ impl Injector<'_> {
             Fault::PowerOff(number) => self.power_off_machine(usize::try_from(number)?)?,
             Fault::PowerFailure(target, downtime) => self.power_off_host(target, downtime)?,
             Fault::BlockPort(port, duration) => namespace::block_port(port, duration)?,
+            Fault::Strangers(duration) => {
+                let ticket = self.read_ticket()?;
+                let relay_ca_pem = std::fs::read_to_string(self.deployment.directory.join("ingress.crt"))?;
+                let _strangers = Strangers::start(&ticket, Some(relay_ca_pem))?;
+                sleep(duration);
+            }
             Fault::LoseLease(duration) => {
                 let mut logs = self.follow_replica_logs()?;
                 let mut server = postgres()?;
@@ -152,6 +163,23 @@ impl Injector<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Waits for the round's other fault, if that has stopped all replicas.
+    fn read_ticket(&self) -> Result<Ticket> {
+        let read_from = |host: &Host| {
+            let link = block_on(host.operator().ok()?.get::<ClusterLink>("", "apiserver")).ok()??;
+            link.status.ticket.parse().ok()
+        };
+        let mut ticket = None;
+        self.wait_until("the gateway's ticket", || {
+            ticket = self.deployment.replicas.iter().find_map(read_from);
+            if ticket.is_none() {
+                sleep(TICKET_RETRY_INTERVAL);
+            }
+            Ok(ticket.is_some())
+        })?;
+        ticket.context("the gateway has no ticket")
     }
 
     fn power_off_machine(&self, number: usize) -> Result<()> {

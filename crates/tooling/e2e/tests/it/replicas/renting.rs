@@ -4,6 +4,7 @@ mod deployment;
 mod outages;
 mod releases;
 mod rows;
+mod strangers;
 
 use super::MAX_FAILOVER_TIME;
 use super::load::Load;

@@ -1,0 +1,55 @@
+//! Tells the gate which peers are nodes, so that the dials of strangers cannot keep a node out.
+//!
+//! Each replica knows the nodes of all shards, because it may take them over, and new nodes dial the leader first.
+
+use super::Link;
+use super::credentials::account_of;
+use cloud::CloudNodes;
+use controller_runtime::Client;
+use links::admission::ExpectedNodes;
+use requester::NodeKeys;
+use runtime::TaskSet;
+use server_base::tasks::spawn_until_shutdown;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+
+/// Each update visits all contracts.
+const MIN_UPDATE_INTERVAL: Duration = Duration::from_millis(100);
+const CLOUD_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// `has_market` tells whether the server rents nodes.
+pub(crate) fn follow(
+    link: &Link,
+    client: &Client,
+    has_market: bool,
+    cloud: Option<Arc<CloudNodes>>,
+    tasks: &mut TaskSet,
+) {
+    let changed = Arc::new(Notify::new());
+    let notifier = changed.clone();
+    let rented = has_market.then(|| NodeKeys::watch(client, move || notifier.notify_one(), tasks));
+    let admission = link.admission.clone();
+    spawn_until_shutdown(tasks, "expected nodes", move || {
+        let (admission, changed, rented, cloud) = (admission.clone(), changed.clone(), rented.clone(), cloud.clone());
+        async move {
+            loop {
+                let mut expected = ExpectedNodes::default();
+                if let Some(rented) = &rented {
+                    rented.add_to(&mut expected, account_of);
+                }
+                if let Some(cloud) = &cloud {
+                    cloud.add_expected_nodes(&mut expected, account_of);
+                }
+                admission.set_expected_nodes(expected);
+                sleep(MIN_UPDATE_INTERVAL).await;
+                if cloud.is_some() {
+                    let _ = timeout(CLOUD_POLL_INTERVAL, changed.notified()).await;
+                } else {
+                    changed.notified().await;
+                }
+            }
+        }
+    });
+}
