@@ -40,7 +40,8 @@ impl Contract {
     fn expected_events(&self, winner: &Winner, receipt: &RecordUri) -> Vec<EventKeys> {
         let mut keys: Vec<_> = self.missing_address_tags().map(|tag| rkey::on_network(receipt, Some(tag))).collect();
         let awaits_network = self.step() == Step::Receipt && self.spec.wait_for_network;
-        if awaits_network && winner.address().is_none() {
+        // A node's contract is held without an address, but the gateway recognizes the node by it.
+        if (awaits_network || self.step() == Step::Held) && winner.address().is_none() {
             keys.push(rkey::on_network(receipt, None));
         }
         if awaits_network && winner.host_keys.is_empty() {

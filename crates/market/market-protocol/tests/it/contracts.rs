@@ -141,6 +141,16 @@ fn guest_without_an_address_is_released_unless_none_is_required() {
 }
 
 #[test]
+fn an_address_that_is_not_required_is_found_by_polling() {
+    let mut fixture = Fixture::running();
+    fixture.contract.spec.wait_for_network = false;
+    fixture.advance(1);
+    fixture.bid.as_mut().unwrap().report_address(&fixture.env.bidder(), &address()).unwrap();
+    fixture.advance(30);
+    assert_eq!(fixture.contract.winner.unwrap().addresses, [address()]);
+}
+
+#[test]
 fn vm_is_destroyed_during_a_pds_outage_and_reported_afterwards() {
     let mut fixture = Fixture::running();
     fixture.env.network.offline.insert(did("bidder"));
