@@ -47,8 +47,9 @@ use temporary::TemporaryCluster;
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a cluster can remain `Suspended` after the cause has ended.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(3);
-/// The time limit of a stop or a deletion, including the release of the cluster's VMs.
-const RELEASE_TIMEOUT: Duration = Duration::from_secs(120);
+/// The time limit of a stop, a sleep or a deletion, including the release of the cluster's VMs. The release follows the
+/// grace periods of the Pods, and the server gives a rented node ten minutes to flush its volumes.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(900);
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 

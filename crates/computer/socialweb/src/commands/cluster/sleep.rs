@@ -2,7 +2,7 @@
 
 use super::backend::Backend;
 use super::wake::get_running;
-use super::{POLL_INTERVAL, READY_TIMEOUT, condition, release_hint};
+use super::{POLL_INTERVAL, READY_TIMEOUT, RELEASE_TIMEOUT, condition, release_hint};
 use crate::arguments::NodeFlags;
 use crate::output::{Format, Progress};
 use crate::remote::{gateway_nsid, printable};
@@ -14,8 +14,6 @@ use controller_runtime::Patch;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
-/// The maximum wait for the release of the nodes, which follows the grace periods of the Pods.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(900);
 /// How long `cluster update` waits for the server to look for objects that prevent sleep.
 const CONDITION_TIMEOUT: Duration = Duration::from_secs(2);
 const CONDITION_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -35,8 +33,8 @@ pub(super) async fn run(backend: &Backend, output: Format, name: &str, no_wait: 
             break;
         }
         ensure!(
-            started.elapsed() < SHUTDOWN_TIMEOUT,
-            "cluster {name:?} still has nodes after {SHUTDOWN_TIMEOUT:?}; {}",
+            started.elapsed() < RELEASE_TIMEOUT,
+            "cluster {name:?} still has nodes after {RELEASE_TIMEOUT:?}; {}",
             release_hint(&cluster)
         );
         let action = if cluster.suspension_step().is_some() { "suspending the nodes" } else { "stopping the Pods" };
