@@ -1,4 +1,4 @@
-//! Downloads single programs and directories from conda-forge, without a conda client.
+//! Downloads single programs from conda-forge, without a conda client.
 
 use crate::clients::{create_if_missing, unpack};
 use crate::step::run_step;
@@ -22,20 +22,20 @@ impl Package {
     pub(crate) fn fetch(&self, parent: &Path) -> Result<PathBuf> {
         let directory = parent.join(self.name);
         let member = format!("bin/{}", self.program);
-        create_if_missing(&directory, |temp_dir| extract("linux-64", self.name, self.sha256, &member, temp_dir))?;
+        create_if_missing(&directory, |temp_dir| extract(self.name, self.sha256, &member, temp_dir))?;
         Ok(directory.join(member))
     }
 }
 
 /// Downloads a package, and creates `directory/MEMBER`. A package is a zip file with its content in a tar archive.
-pub(crate) fn extract(platform: &str, name: &str, sha256: &str, member: &str, directory: &Path) -> Result<()> {
+fn extract(name: &str, sha256: &str, member: &str, directory: &Path) -> Result<()> {
     let work_dir = directory.join("download");
     fs::create_dir_all(&work_dir)?;
     let package = work_dir.join("package.conda");
     let checksum_file = work_dir.join("sha256");
     let mut curl = Command::new("curl");
     curl.args(["--fail", "--silent", "--show-error", "--location", "--retry", "3", "--max-time", "600"]);
-    curl.arg("--output").arg(&package).arg(format!("{CONDA_FORGE_URL}/{platform}/{name}.conda"));
+    curl.arg("--output").arg(&package).arg(format!("{CONDA_FORGE_URL}/linux-64/{name}.conda"));
     run_step(&format!("fetching {name}"), &mut curl, "This needs curl and conda-forge.")?;
     fs::write(&checksum_file, format!("{sha256}  package.conda\n"))?;
     let mut sha256sum = Command::new("sha256sum");

@@ -1,13 +1,12 @@
 //! `cargo xtask e2e client-platforms`: type-checks the client for macOS, and tests its Windows build under Wine.
 
-mod standard_library;
 mod wine;
 
-use crate::step::{cargo, run_step, target_directory, workspace_root};
+use crate::step::{cargo, read_output, run_step, target_directory, workspace_root};
 use crate::test::report::Report;
 use crate::{host, suites};
 use anyhow::{Result, bail};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use test_artifacts::{CLIENT, CLIENT_VARIABLE};
 
@@ -23,8 +22,13 @@ const BUILD_HINT: &str = "Fix the compiler errors.";
 
 /// Returns the reason why this toolchain cannot run the suite, if there is one.
 pub(crate) fn unmet_requirement() -> Option<String> {
-    let has_targets = [MACOS, WINDOWS].into_iter().all(standard_library::is_available);
+    let has_targets = [MACOS, WINDOWS].into_iter().all(is_installed);
     if has_targets { None } else { Some(format!("needs `rustup target add {MACOS} {WINDOWS}`")) }
+}
+
+fn is_installed(triple: &str) -> bool {
+    let directory = read_output(Command::new("rustc").args(["--print", "target-libdir", "--target", triple]));
+    directory.is_ok_and(|directory| Path::new(directory.trim()).is_dir())
 }
 
 pub(crate) fn run_suite() -> Result<Report> {
@@ -32,11 +36,11 @@ pub(crate) fn run_suite() -> Result<Report> {
         bail!("this suite {reason}");
     }
     host::install_windows_packages()?;
-    let mut check = cargo_for("check", MACOS)?;
+    let mut check = cargo_for("check", MACOS);
     // The C code of the dependencies needs Apple's SDK, and a type check never links it.
     check.env("CC_aarch64_apple_darwin", "true").env("AR_aarch64_apple_darwin", "true");
     run_step("type check of the client for macOS", &mut check, BUILD_HINT)?;
-    run_step("building the client for Windows", &mut cargo_for("build", WINDOWS)?, BUILD_HINT)?;
+    run_step("building the client for Windows", &mut cargo_for("build", WINDOWS), BUILD_HINT)?;
 
     let mut tests = suites::with_artifacts("")?;
     tests.filterset(&format!("test({WINE_TESTS}) | ({SHARED_TESTS})"));
@@ -52,16 +56,11 @@ fn build_directory() -> PathBuf {
     target_directory().join("platforms")
 }
 
-fn cargo_for(subcommand: &str, triple: &str) -> Result<Command> {
+fn cargo_for(subcommand: &str, triple: &str) -> Command {
     let mut command = cargo(&[subcommand, "--locked", "--package", CLIENT, "--target", triple]);
     command.env("CARGO_TARGET_DIR", build_directory()).env_remove("RUSTC_WORKSPACE_WRAPPER");
-    let mut flags = Vec::new();
-    if let Some(sysroot) = standard_library::sysroot(triple)? {
-        flags.push(format!("--sysroot={}", sysroot.display()));
-    }
     if triple == WINDOWS {
-        flags.push(MINGW_FLAG.to_owned());
+        command.env("CARGO_ENCODED_RUSTFLAGS", MINGW_FLAG);
     }
-    command.env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"));
-    Ok(command)
+    command
 }

@@ -2,7 +2,7 @@
 
 use netlink_sys::{Socket, SocketAddr};
 use std::io;
-use std::os::fd::{FromRawFd, IntoRawFd, OwnedFd};
+use std::os::fd::OwnedFd;
 
 /// Flags of a message's header.
 pub mod flag {
@@ -114,7 +114,7 @@ pub struct Connection {
 impl Connection {
     /// Connects to `protocol`: 0 is routing, 12 is netfilter.
     pub fn open(protocol: isize) -> io::Result<Self> {
-        let mut socket = Socket::new(protocol)?;
+        let socket = Socket::new(protocol.try_into().map_err(io::Error::other)?)?;
         socket.bind_auto()?;
         socket.connect(&SocketAddr::new(0, 0))?;
         Ok(Self { socket, sequence: 0 })
@@ -122,10 +122,7 @@ impl Connection {
 
     /// Uses a netlink socket that was opened elsewhere, such as in another network namespace.
     pub(crate) fn from_socket(socket: OwnedFd) -> Self {
-        // SAFETY: the descriptor is open, and `Socket` becomes its only owner.
-        #[allow(unsafe_code)]
-        let socket = unsafe { Socket::from_raw_fd(socket.into_raw_fd()) };
-        Self { socket, sequence: 0 }
+        Self { socket: socket.into(), sequence: 0 }
     }
 
     /// Sends one request and waits for its acknowledgement.

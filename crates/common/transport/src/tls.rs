@@ -27,6 +27,7 @@ pub type ConfigError = BoxError;
 
 /// Returns the cryptography provider.
 #[expect(clippy::disallowed_methods, reason = "the shared implementation")]
+#[expect(deprecated, reason = "ring has no post-quantum key exchange, but builds without aws-lc")]
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }

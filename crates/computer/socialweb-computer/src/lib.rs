@@ -19,7 +19,6 @@ use std::num::NonZero;
 use std::process::ExitCode;
 
 /// Runs the command that the arguments of this process name.
-#[must_use]
 pub fn main() -> ExitCode {
     if let Some(code) = guest_agent::run_if_invoked().or_else(microvm::run_switch_if_invoked) {
         return code;

@@ -47,7 +47,6 @@ enum Command {
 }
 
 /// Runs the command that the arguments of this process name.
-#[must_use]
 pub fn main() -> ExitCode {
     let thread = std::thread::Builder::new().name("command".into()).stack_size(STACK_BYTES).spawn(parse_and_run);
     match thread {

@@ -72,7 +72,7 @@ impl FromStr for Digest {
                 return None;
             }
             let mut bytes = [0; 32];
-            for (byte, pair) in bytes.iter_mut().zip(digits.chunks_exact(2)) {
+            for (byte, pair) in bytes.iter_mut().zip(digits.as_chunks::<2>().0) {
                 *byte = hex_value(pair[0])? << 4 | hex_value(pair[1])?;
             }
             Some(Self(bytes))

@@ -113,7 +113,6 @@ enum AddedCommand {
 }
 
 /// Runs `idunn` with the arguments of this process.
-#[must_use]
 pub fn main() -> ExitCode {
     let command = added_flags::add_to(AddedCommand::augment_subcommands(Arguments::command()));
     exit_code(dispatch_matches(&command.get_matches()))
@@ -152,7 +151,6 @@ fn dispatch_matches(matches: &ArgMatches) -> Result<u8> {
 }
 
 /// Runs one of the subcommands in [`Command`].
-#[must_use]
 pub fn run(arguments: Arguments) -> ExitCode {
     exit_code(dispatch(arguments))
 }

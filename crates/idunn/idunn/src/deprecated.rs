@@ -301,7 +301,6 @@ pub(crate) mod l4 {
 
     #[doc(hidden)]
     #[deprecated(note = "renamed to `run_proxy`")]
-    #[must_use]
     pub fn hold(arguments: &[String]) -> std::process::ExitCode {
         crate::route::l4::run_proxy(arguments)
     }
@@ -345,7 +344,6 @@ pub(crate) mod process {
 
     #[doc(hidden)]
     #[deprecated(note = "renamed to `run_keeper`")]
-    #[must_use]
     pub fn keep(arguments: &[String]) -> std::process::ExitCode {
         crate::workload::process::run_keeper(arguments)
     }

@@ -283,7 +283,6 @@ impl Informers {
     }
 
     /// Returns a future that waits, without a timeout, for the initial lists of the informers that exist now.
-    #[must_use]
     pub fn synced(&self) -> BoxFuture<'static, ()> {
         let waits: Vec<_> = self.registry.lock().informers.values().map(|(_, status)| status.synced()).collect();
         Box::pin(async move {

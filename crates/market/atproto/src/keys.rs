@@ -97,7 +97,7 @@ impl SigningKey {
             ByCurve::K256(key) => Signer::<k256::ecdsa::Signature>::sign(key, message).to_vec(),
             ByCurve::P256(key) => {
                 let signature: p256::ecdsa::Signature = key.sign(message);
-                signature.normalize_s().unwrap_or(signature).to_vec()
+                signature.normalize_s().to_vec()
             }
         }
     }
@@ -158,16 +158,16 @@ impl PublicKey {
     /// Returns the multikey form.
     pub fn to_multikey(&self) -> String {
         match &self.0 {
-            ByCurve::K256(key) => encode_multibase(K256_PUBLIC, key.to_encoded_point(true).as_bytes()),
-            ByCurve::P256(key) => encode_multibase(P256_PUBLIC, key.to_encoded_point(true).as_bytes()),
+            ByCurve::K256(key) => encode_multibase(K256_PUBLIC, key.to_sec1_point(true).as_bytes()),
+            ByCurve::P256(key) => encode_multibase(P256_PUBLIC, key.to_sec1_point(true).as_bytes()),
         }
     }
 
     /// Returns the JSON Web Key form.
     pub fn to_jwk(&self) -> Jwk {
         let point = match &self.0 {
-            ByCurve::K256(key) => key.to_encoded_point(false),
-            ByCurve::P256(key) => key.to_encoded_point(false),
+            ByCurve::K256(key) => key.to_sec1_point(false),
+            ByCurve::P256(key) => key.to_sec1_point(false),
         };
         let (x, y) = point.as_bytes()[1..].split_at(32);
         Jwk {
@@ -211,10 +211,11 @@ impl PublicKey {
 
     /// Converts a high-S signature. Returns `None` for any other input.
     fn to_low_s(&self, signature: &[u8]) -> Option<Vec<u8>> {
-        Some(match self.curve() {
-            Curve::K256 => k256::ecdsa::Signature::from_slice(signature).ok()?.normalize_s()?.to_vec(),
-            Curve::P256 => p256::ecdsa::Signature::from_slice(signature).ok()?.normalize_s()?.to_vec(),
-        })
+        let normalized = match self.curve() {
+            Curve::K256 => k256::ecdsa::Signature::from_slice(signature).ok()?.normalize_s().to_vec(),
+            Curve::P256 => p256::ecdsa::Signature::from_slice(signature).ok()?.normalize_s().to_vec(),
+        };
+        (normalized != signature).then_some(normalized)
     }
 }
 

@@ -3,7 +3,7 @@
 //! The providers that come with str0m depend on aws-lc. This one uses dimpl for DTLS 1.2, ring for hashes and rcgen
 //! for certificates. Data channels do not use SRTP, so its ciphers reject every packet.
 
-use ring::hmac;
+use ring::{digest, hmac};
 use std::sync::Arc;
 use std::time::Instant;
 use str0m::config::Fingerprint;
@@ -12,7 +12,8 @@ use str0m::crypto::dtls::{
 };
 use str0m::crypto::{
     AeadAes128GcmCipher, AeadAes256GcmCipher, Aes128CmSha1_80Cipher, CryptoError, CryptoProvider, Sha1HmacProvider,
-    Sha256Provider, SrtpProvider, SupportedAeadAes128Gcm, SupportedAeadAes256Gcm, SupportedAes128CmSha1_80,
+    Sha1Provider, Sha256Provider, SrtpProvider, SupportedAeadAes128Gcm, SupportedAeadAes256Gcm,
+    SupportedAes128CmSha1_80,
 };
 
 /// A DTLS certificate with its private key.
@@ -22,6 +23,7 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(CryptoProvider {
         srtp_provider: &NoSrtp,
         sha1_hmac_provider: &Hashes,
+        sha1_provider: &Hashes,
         sha256_provider: &Hashes,
         dtls_provider: &Dimpl,
     })
@@ -46,6 +48,15 @@ impl Sha1HmacProvider for Hashes {
         let mut context = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, key));
         payloads.iter().for_each(|payload| context.update(payload));
         context.sign().as_ref().try_into().expect("a SHA-1 digest has 20 bytes")
+    }
+}
+
+impl Sha1Provider for Hashes {
+    fn sha1(&self, data: &[u8]) -> [u8; 20] {
+        digest::digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, data)
+            .as_ref()
+            .try_into()
+            .expect("a SHA-1 digest has 20 bytes")
     }
 }
 
@@ -106,7 +117,7 @@ impl DtlsInstance for Connection {
         self.0.handle_timeout(now)
     }
 
-    fn send_application_data(&mut self, data: &[u8]) -> Result<(), DtlsImplError> {
+    fn send_application_data(&mut self, data: &[u8]) -> Result<usize, DtlsImplError> {
         self.0.send_application_data(data)
     }
 

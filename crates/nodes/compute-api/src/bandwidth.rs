@@ -42,7 +42,7 @@ impl Throttle {
         let now = self.created_at.elapsed().as_nanos() as u64;
         let add_transfer = |busy_until: u64| busy_until.max(now).saturating_add(transfer_time);
         let update = |busy_until| Some(add_transfer(busy_until));
-        let (Ok(previous) | Err(previous)) = self.busy_until.fetch_update(Ordering::Relaxed, Ordering::Relaxed, update);
+        let (Ok(previous) | Err(previous)) = self.busy_until.try_update(Ordering::Relaxed, Ordering::Relaxed, update);
         let delay = Duration::from_nanos(add_transfer(previous) - now).saturating_sub(BURST_PERIOD);
         if !delay.is_zero() {
             tokio::time::sleep(delay).await;

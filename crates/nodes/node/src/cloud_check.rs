@@ -47,8 +47,9 @@ fn write_durably(path: &Path) -> io::Result<()> {
 async fn resolve(name: &str, server: SocketAddr) -> Result<(), BoxError> {
     let parsed = Name::from_ascii(format!("{}.", name.trim_end_matches('.')))
         .map_err(|error| format!("{name:?} is not a DNS name: {error}"))?;
-    let mut message = Message::new();
-    message.set_recursion_desired(true).add_query(Query::query(parsed, RecordType::A));
+    let mut message = Message::query();
+    message.metadata.recursion_desired = true;
+    message.add_query(Query::query(parsed, RecordType::A));
     let query = message.to_vec().map_err(|error| format!("cannot encode a query for {name}: {error}"))?;
     let mut problem = String::new();
     for _ in 0..QUERY_ATTEMPTS {
@@ -57,10 +58,10 @@ async fn resolve(name: &str, server: SocketAddr) -> Result<(), BoxError> {
             Ok(Err(error)) => error.to_string(),
             Ok(Ok(response)) => match Message::from_vec(&response) {
                 Err(error) => format!("its response is invalid: {error}"),
-                Ok(response) if response.response_code() != ResponseCode::NoError => {
-                    format!("it responds with {:?}", response.response_code())
+                Ok(response) if response.response_code != ResponseCode::NoError => {
+                    format!("it responds with {:?}", response.response_code)
                 }
-                Ok(response) if response.answers().is_empty() => "the name has no IPv4 address".to_owned(),
+                Ok(response) if response.answers.is_empty() => "the name has no IPv4 address".to_owned(),
                 Ok(_) => return Ok(()),
             },
         };
@@ -91,12 +92,12 @@ mod tests {
             let mut buffer = [0; 512];
             while let Ok((length, client)) = socket.recv_from(&mut buffer).await {
                 let mut message = Message::from_vec(&buffer[..length]).unwrap();
-                let name = message.queries()[0].name().clone();
-                message.set_message_type(MessageType::Response);
+                let name = message.queries[0].name().clone();
+                message.metadata.message_type = MessageType::Response;
                 if name.to_ascii() == "known.test." {
                     message.add_answer(Record::from_rdata(name, 1, RData::A("192.0.2.1".parse().unwrap())));
                 } else {
-                    message.set_response_code(ResponseCode::ServFail);
+                    message.metadata.response_code = ResponseCode::ServFail;
                 }
                 socket.send_to(&message.to_vec().unwrap(), client).await.unwrap();
             }

@@ -34,7 +34,6 @@ use std::process::ExitCode;
 pub(crate) const EXIT_FATAL: i32 = 3;
 
 /// Runs as PID 1, the agent, a container shim, modprobe or the Pod of `cloud check`, depending on the arguments.
-#[must_use]
 pub fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let program = PathBuf::from(std::env::args_os().next().unwrap_or_default());

@@ -1,9 +1,9 @@
 //! Parses the SSH public keys that a gateway accepts.
 
-use ssh_key_07::public::KeyData;
+use ssh_key::public::KeyData;
 use std::ops::RangeInclusive;
 
-pub use ssh_key_07::PublicKey;
+pub use ssh_key::PublicKey;
 
 const RSA_BITS: RangeInclusive<u32> = 2048..=8192;
 

@@ -64,7 +64,6 @@ pub(crate) fn control_socket(runtime_dir: &File) -> String {
 
 /// Runs the supervisor or its launcher, with the arguments that follow [`SUBCOMMAND`]. The process must be
 /// single-threaded.
-#[must_use]
 pub fn run(arguments: &[String]) -> ExitCode {
     let result = match arguments {
         [mode] if mode == START => start(),

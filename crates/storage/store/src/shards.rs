@@ -37,7 +37,6 @@ impl ShardMask {
     }
 
     /// Removes the changes of other shards from a watch.
-    #[must_use]
     pub fn filter(self, watch: WatchStream) -> WatchStream {
         if self == Self::ALL {
             return watch;

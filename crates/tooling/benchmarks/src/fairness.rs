@@ -126,7 +126,7 @@ async fn measure_latency(client: &Client, worker_count: usize, duration: Duratio
     let deadline = Instant::now() + duration;
     let workers = (0..worker_count).map(|worker| async move {
         let mut samples = Vec::new();
-        for iteration in 0.. {
+        for iteration in 0..usize::MAX {
             if Instant::now() >= deadline {
                 break;
             }
@@ -265,7 +265,7 @@ pub(crate) async fn flood(options: &FloodOptions) -> Result<()> {
     let workers = (0..options.workers).map(|worker| {
         let (client, success_count) = (&client, &success_count);
         async move {
-            for iteration in 0.. {
+            for iteration in 0..usize::MAX {
                 match send_request(client, worker, iteration, Operation::ALL[iteration % Operation::ALL.len()]).await {
                     Ok(()) => drop(success_count.fetch_add(1, Ordering::Relaxed)),
                     Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,

@@ -49,7 +49,7 @@ fn memory_file() -> File {
 /// Corrects the checksum of each tar header, which would otherwise reject nearly every mutation.
 fn with_valid_checksums(blob: &[u8]) -> Vec<u8> {
     let mut blob = blob.to_vec();
-    for block in blob.chunks_exact_mut(TAR_BLOCK_BYTES) {
+    for block in blob.as_chunks_mut::<TAR_BLOCK_BYTES>().0 {
         let mut header = Header::from_byte_slice(block).clone();
         if header.as_ustar().is_some() || header.as_gnu().is_some() {
             header.set_cksum();

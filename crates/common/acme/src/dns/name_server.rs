@@ -93,35 +93,36 @@ impl NameServer {
 
     /// Returns `None` for a message that gets no response.
     fn respond(&self, zone: &Name, bytes: &[u8]) -> Option<Vec<u8>> {
-        let request = Message::from_vec(bytes).ok().filter(|message| message.message_type() == MessageType::Query)?;
-        let [query] = request.queries() else { return None };
-        let mut response = Message::new();
-        response.set_id(request.id()).set_message_type(MessageType::Response).set_op_code(request.op_code());
-        response.set_recursion_desired(request.recursion_desired()).add_query(query.clone());
-        if request.extensions().is_some() {
+        let request = Message::from_vec(bytes).ok().filter(|message| message.message_type == MessageType::Query)?;
+        let [query] = request.queries.as_slice() else { return None };
+        let mut response = Message::response(request.id, request.op_code);
+        response.metadata.recursion_desired = request.recursion_desired;
+        response.add_query(query.clone());
+        if request.edns.is_some() {
             let mut edns = Edns::new();
             edns.set_max_payload(MAX_QUERY_BYTES);
             response.set_edns(edns);
         }
         let name = query.name();
-        if request.op_code() != OpCode::Query || query.query_class() != DNSClass::IN || !zone.zone_of(name) {
-            return response.set_response_code(ResponseCode::Refused).to_vec().ok();
+        if request.op_code != OpCode::Query || query.query_class() != DNSClass::IN || !zone.zone_of(name) {
+            response.metadata.response_code = ResponseCode::Refused;
+            return response.to_vec().ok();
         }
-        response.set_authoritative(true);
+        response.metadata.authoritative = true;
         let soa = RData::SOA(SOA::new(self.host.clone(), self.host.clone(), 1, 60, 60, 60, TTL_SECONDS));
         let answer = match query.query_type() {
             _ if name != zone => {
-                response.set_response_code(ResponseCode::NXDomain);
+                response.metadata.response_code = ResponseCode::NXDomain;
                 None
             }
-            RecordType::TXT => self.value.lock().clone().map(|value| RData::TXT(TXT::new(vec![value]))),
+            RecordType::TXT => self.value.lock().clone().and_then(|value| TXT::try_from(value).ok()).map(RData::TXT),
             RecordType::NS => Some(RData::NS(NS(self.host.clone()))),
             RecordType::SOA => Some(soa.clone()),
             _ => None,
         };
         match answer {
             Some(data) => response.add_answer(Record::from_rdata(name.clone(), TTL_SECONDS, data)),
-            None => response.add_name_server(Record::from_rdata(zone.clone(), TTL_SECONDS, soa)),
+            None => response.add_authority(Record::from_rdata(zone.clone(), TTL_SECONDS, soa)),
         };
         response.to_vec().ok()
     }
@@ -144,13 +145,13 @@ mod tests {
             ("x._acme-challenge.a.test.", RecordType::TXT, ResponseCode::NXDomain, 0),
             ("a.test.", RecordType::TXT, ResponseCode::Refused, 0),
         ] {
-            let mut query = Message::new();
+            let mut query = Message::query();
             query.add_query(Query::query(Name::from_ascii(name).unwrap(), kind));
             let bytes = server.respond(&zone, &query.to_vec().unwrap()).unwrap();
             let response = Message::from_vec(&bytes).unwrap();
-            assert_eq!((response.response_code(), response.answers().len()), (code, answers), "{name} {kind}");
+            assert_eq!((response.response_code, response.answers.len()), (code, answers), "{name} {kind}");
             // Resolvers vary the case of a name, and require the same in the response.
-            assert_eq!(response.queries()[0].name().to_ascii(), name);
+            assert_eq!(response.queries[0].name().to_ascii(), name);
             assert_eq!(server.respond(&zone, &bytes), None, "a response must not start a loop");
         }
         assert_eq!(server.respond(&zone, b"not DNS"), None);

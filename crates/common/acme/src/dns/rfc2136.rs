@@ -2,11 +2,10 @@
 
 use super::{Change, TxtRecord};
 use crate::BoxError;
-use hickory_proto::dnssec::rdata::tsig::TsigAlgorithm;
-use hickory_proto::dnssec::tsig::TSigner;
 use hickory_proto::op::{Message, Query, ResponseCode, update_message};
 use hickory_proto::rr::rdata::TXT;
-use hickory_proto::rr::{Name, RData, Record, RecordSet, RecordType};
+use hickory_proto::rr::rdata::tsig::TsigAlgorithm;
+use hickory_proto::rr::{Name, RData, Record, RecordSet, RecordType, TSigner};
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -34,7 +33,7 @@ impl Rfc2136 {
 
     pub(super) async fn apply(&self, change: Change, record: &TxtRecord) -> Result<(), BoxError> {
         let (zone, name) = self.find_zone(Name::from_ascii(&record.name)?).await?;
-        let text = RData::TXT(TXT::new(vec![record.value.clone()]));
+        let text = RData::TXT(TXT::try_from(record.value.clone())?);
         let records = RecordSet::from(Record::from_rdata(name, RECORD_TTL_SECONDS, text));
         let update = match change {
             Change::Add => update_message::append(records, zone, false, false),
@@ -56,14 +55,14 @@ impl Rfc2136 {
                 response = self.query_soa(&name).await?;
             }
         }
-        let mut records = response.answers().iter().chain(response.name_servers());
-        let soa = records.find(|record| record.record_type() == RecordType::SOA && record.name().zone_of(&name));
+        let mut records = response.answers.iter().chain(&response.authorities);
+        let soa = records.find(|record| record.record_type() == RecordType::SOA && record.name.zone_of(&name));
         let soa = soa.ok_or_else(|| format!("the DNS server {} has no zone for {name}", self.host))?;
-        Ok((soa.name().clone(), name))
+        Ok((soa.name.clone(), name))
     }
 
     async fn query_soa(&self, name: &Name) -> Result<Message, BoxError> {
-        let mut query = Message::new();
+        let mut query = Message::query();
         query.add_query(Query::query(name.clone(), RecordType::SOA));
         self.exchange(query).await
     }
@@ -71,17 +70,18 @@ impl Rfc2136 {
     /// Signs and sends a request, and returns the verified response.
     async fn exchange(&self, mut request: Message) -> Result<Message, BoxError> {
         let Self { host, port, signer } = self;
-        let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs().try_into()?;
+        let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
         let verifier = request.finalize(signer, now)?;
         let bytes = tokio::time::timeout(EXCHANGE_TIMEOUT, self.send(&request.to_vec()?)).await;
         let bytes = bytes.unwrap_or_else(|elapsed| Err(elapsed.into()));
         let bytes = bytes.map_err(|error| format!("no response from the DNS server {host}, port {port}: {error}"))?;
         let response = Message::from_vec(&bytes)?;
         let key = signer.signer_name();
-        let reason = match response.response_code() {
+        let reason = match response.response_code {
             ResponseCode::NoError | ResponseCode::NXDomain => {
-                if let Some(mut verify) = verifier {
-                    verify(&bytes)
+                if let Some(mut verifier) = verifier {
+                    verifier
+                        .verify(&bytes)
                         .map_err(|error| format!("the response of {host} has no valid signature: {error}"))?;
                 }
                 return Ok(response);
@@ -104,7 +104,10 @@ impl Rfc2136 {
 }
 
 fn alias_target(response: &Message) -> Option<Name> {
-    response.answers().iter().rev().find_map(|record| record.data().as_cname()).map(|alias| alias.0.clone())
+    response.answers.iter().rev().find_map(|record| match &record.data {
+        RData::CNAME(alias) => Some(alias.0.clone()),
+        _ => None,
+    })
 }
 
 fn parse_server(text: &str) -> Option<(&str, u16)> {

@@ -199,6 +199,7 @@ impl<B: RequestBody + Unpin> Upstreams<B> {
 
 impl<B: RequestBody + Unpin> Sender<B> {
     /// The error contains the request if none of it was written.
+    #[expect(clippy::result_large_err, reason = "hyper returns the request in its error")]
     async fn send(self, request: Request<Body<B>>) -> Result<Response<Incoming>, TrySendError<Request<Body<B>>>> {
         match self {
             Self::Shared(mut sender) => sender.try_send_request(request).await,

@@ -26,9 +26,11 @@ fn unique_address() -> SocketAddr {
 }
 
 fn example_path(example: &str) -> PathBuf {
-    let program = std::env::current_exe().unwrap().parent().unwrap().with_file_name("examples").join(example);
-    assert!(program.exists(), "{} is missing: `cargo build -p idunn-runtime --examples`", program.display());
-    program
+    // The depth of a test's executable in the profile's directory is not stable.
+    let test_binary = std::env::current_exe().unwrap();
+    let mut candidates = test_binary.ancestors().map(|directory| directory.join("examples").join(example));
+    let program = candidates.find(|path| path.is_file());
+    program.unwrap_or_else(|| panic!("{example} is missing: `cargo build -p idunn-runtime --examples`"))
 }
 
 /// A running example service.

@@ -184,7 +184,6 @@ struct Status {
 }
 
 /// Runs `idunn-provision` with these arguments.
-#[must_use]
 pub fn run(arguments: Arguments) -> ExitCode {
     // Set the umask so that files get the modes that this command prints.
     rustix::process::umask(rustix::fs::Mode::WGRP | rustix::fs::Mode::WOTH);

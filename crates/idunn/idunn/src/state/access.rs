@@ -52,7 +52,6 @@ pub(crate) fn remount(helper_path: &Path, process: ProcessId, state_dir: &Path, 
 }
 
 /// Runs the helper with the arguments that follow [`SUBCOMMAND`]. The process must be single-threaded.
-#[must_use]
 pub fn main(arguments: &[String]) -> ExitCode {
     let (output, code) = match enter_and_remount(&arguments.concat()) {
         Ok(()) => (SUCCESS_OUTPUT.to_owned(), ExitCode::SUCCESS),

@@ -82,7 +82,7 @@ fn state_generation(current_plan: Option<&Plan>, root: &AbsolutePath) -> Result<
     let marker = GenerationMarker::read(root.as_path())
         .map_err(|error| format!("cannot determine the generation of the state in {root}: {error}"))?;
     if let Some(marker) = marker {
-        return Ok(Some(marker.generation).filter(|_| !marker.untouched));
+        return Ok((!marker.untouched).then_some(marker.generation));
     }
     let owner = current_plan.filter(|current_plan| current_plan.binding().state_root() == *root);
     Ok(owner.and_then(|current_plan| current_plan.recipe().state.as_ref()).map(|state| state.schema_generation.clone()))

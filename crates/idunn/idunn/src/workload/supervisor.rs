@@ -60,7 +60,6 @@ const TRIAL_STATE_DIR: &str = "/tmp/idunn-trial";
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
 /// Runs the supervisor with the arguments that follow [`SUBCOMMAND`].
-#[must_use]
 pub fn main(arguments: &[String]) -> ExitCode {
     if let [first, program, arguments @ ..] = arguments
         && first == commands::TERMINAL_ARGUMENT

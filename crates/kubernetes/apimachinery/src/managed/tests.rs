@@ -198,7 +198,7 @@ fn conflict_with_updater_includes_api_version() {
     let rejected = expect_conflicts(fixture.apply("me", &json!({"spec": {"replicas": 2}}), false).unwrap_err());
     assert_eq!(
         rejected.message,
-        format!("Apply failed with 1 conflict: conflict with \"kubectl\" using apps/v1: .spec.replicas")
+        "Apply failed with 1 conflict: conflict with \"kubectl\" using apps/v1: .spec.replicas"
     );
 }
 

@@ -123,7 +123,7 @@ impl Policies {
                         denials.extend(denied);
                         warnings.extend(warned);
                     }
-                    Err(error) => denials.extend(Some(error).filter(|_| policy.fails_closed)),
+                    Err(error) => denials.extend(policy.fails_closed.then_some(error)),
                 }
                 denials.truncate(MAX_MESSAGES);
                 warnings.truncate(MAX_MESSAGES);

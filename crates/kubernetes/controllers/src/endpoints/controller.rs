@@ -174,7 +174,7 @@ impl EndpointsReconciler {
         };
         let existing = self.slices_of(key);
         let mut plan = plan_slices(service, pods, zone, &existing, self.options.max_endpoints_per_slice);
-        let before = Some(states_in_slices(existing.iter().map(AsRef::as_ref))).filter(|_| !existing.is_empty());
+        let before = (!existing.is_empty()).then(|| states_in_slices(existing.iter().map(AsRef::as_ref)));
         let trigger =
             trigger_time(service, pods, before.as_ref(), &states_in_slices(plan.create.iter().chain(&plan.update)));
         plan.create.iter_mut().chain(&mut plan.update).for_each(|slice| set_trigger_time(&mut slice.metadata, trigger));

@@ -8,10 +8,11 @@ use crate::http::{ErrorKind, Request, append_path};
 use crate::xrpc::{self, Call};
 use crate::{Did, Handle, HttpClient};
 use hickory_resolver::TokioResolver;
-use hickory_resolver::config::{NameServerConfigGroup, ResolverConfig};
-use hickory_resolver::name_server::TokioConnectionProvider;
-use hickory_resolver::proto::ProtoErrorKind;
+use hickory_resolver::config::{NameServerConfig, ResolverConfig};
+use hickory_resolver::net::runtime::TokioRuntimeProvider;
+use hickory_resolver::net::{DnsError, NetError};
 use hickory_resolver::proto::op::ResponseCode;
+use hickory_resolver::proto::rr::RecordType;
 use http::StatusCode;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -102,18 +103,19 @@ async fn handle_by_service(http: &HttpClient, service: &Url, handle: &Handle) ->
 }
 
 /// Creates a DNS resolver for one lookup, so that a forced refresh does not hit a second cache.
-fn dns_resolver(server: Option<SocketAddr>) -> Result<TokioResolver, hickory_resolver::ResolveError> {
-    let Some(server) = server else { return Ok(TokioResolver::builder_tokio()?.build()) };
-    let servers = NameServerConfigGroup::from_ips_clear(&[server.ip()], server.port(), true);
-    let config = ResolverConfig::from_parts(None, Vec::new(), servers);
-    Ok(TokioResolver::builder_with_config(config, TokioConnectionProvider::default()).build())
+fn dns_resolver(server: Option<SocketAddr>) -> Result<TokioResolver, NetError> {
+    let Some(server) = server else { return TokioResolver::builder_tokio()?.build() };
+    let mut name_server = NameServerConfig::udp_and_tcp(server.ip());
+    for connection in &mut name_server.connections {
+        connection.port = server.port();
+    }
+    let config = ResolverConfig::from_name_servers(vec![name_server]);
+    TokioResolver::builder_with_config(config, TokioRuntimeProvider::default()).build()
 }
 
-fn is_negative_answer(error: &hickory_resolver::ResolveError) -> bool {
-    matches!(
-        error.proto().map(|error| error.kind()),
-        Some(ProtoErrorKind::NoRecordsFound { response_code: ResponseCode::NXDomain | ResponseCode::NoError, .. })
-    )
+fn is_negative_answer(error: &NetError) -> bool {
+    let NetError::Dns(DnsError::NoRecordsFound(answer)) = error else { return false };
+    matches!(answer.response_code, ResponseCode::NXDomain | ResponseCode::NoError)
 }
 
 async fn has_no_address(server: Option<SocketAddr>, handle: &Handle) -> bool {
@@ -128,8 +130,9 @@ async fn handle_by_dns(server: Option<SocketAddr>, handle: &Handle) -> Result<Di
         .txt_lookup(format!("_atproto.{handle}."))
         .await
         .map_err(|error| if is_negative_answer(&error) { not_found() } else { unavailable(handle, error) })?;
+    let texts = records.answers().iter().filter(|record| record.record_type() == RecordType::TXT);
     let mut dids: BTreeSet<Did> =
-        records.iter().filter_map(|record| record.to_string().strip_prefix("did=")?.parse().ok()).collect();
+        texts.filter_map(|record| record.data.to_string().strip_prefix("did=")?.parse().ok()).collect();
     if dids.len() > 1 {
         return Err(invalid(handle, "its _atproto TXT records name more than one DID"));
     }

@@ -1,10 +1,11 @@
 //! Looks up the TXT records with which the owners of domains assign them to clusters.
 
-use hickory_resolver::config::{NameServerConfigGroup, ResolverConfig};
-use hickory_resolver::name_server::TokioConnectionProvider;
-use hickory_resolver::proto::ProtoErrorKind;
+use hickory_resolver::TokioResolver;
+use hickory_resolver::config::{NameServerConfig, ResolverConfig};
+use hickory_resolver::net::runtime::TokioRuntimeProvider;
+use hickory_resolver::net::{DnsError, NetError};
 use hickory_resolver::proto::op::ResponseCode;
-use hickory_resolver::{ResolveError, TokioResolver};
+use hickory_resolver::proto::rr::RecordType;
 use runtime::BoxError;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -16,25 +17,29 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 /// host's resolver. It caches nothing.
 pub(super) async fn challenge_values(server: Option<SocketAddr>, host: &str) -> Result<BTreeSet<String>, BoxError> {
     let resolver = match server {
-        None => TokioResolver::builder_tokio()?.build(),
+        None => TokioResolver::builder_tokio()?.build()?,
         Some(server) => {
-            let servers = NameServerConfigGroup::from_ips_clear(&[server.ip()], server.port(), true);
-            let config = ResolverConfig::from_parts(None, Vec::new(), servers);
-            TokioResolver::builder_with_config(config, TokioConnectionProvider::default()).build()
+            let mut name_server = NameServerConfig::udp_and_tcp(server.ip());
+            for connection in &mut name_server.connections {
+                connection.port = server.port();
+            }
+            let config = ResolverConfig::from_name_servers(vec![name_server]);
+            TokioResolver::builder_with_config(config, TokioRuntimeProvider::default()).build()?
         }
     };
     // The final dot disables the host's search domains.
     let name = format!("{}.", api::ingress::challenge_name(host));
     match tokio::time::timeout(LOOKUP_TIMEOUT, resolver.txt_lookup(name)).await? {
-        Ok(records) => Ok(records.iter().map(|record| record.to_string().trim().to_owned()).collect()),
+        Ok(records) => {
+            let texts = records.answers().iter().filter(|record| record.record_type() == RecordType::TXT);
+            Ok(texts.map(|record| record.data.to_string().trim().to_owned()).collect())
+        }
         Err(error) if is_negative_response(&error) => Ok(BTreeSet::new()),
         Err(error) => Err(error.into()),
     }
 }
 
-fn is_negative_response(error: &ResolveError) -> bool {
-    matches!(
-        error.proto().map(|error| error.kind()),
-        Some(ProtoErrorKind::NoRecordsFound { response_code: ResponseCode::NXDomain | ResponseCode::NoError, .. })
-    )
+fn is_negative_response(error: &NetError) -> bool {
+    let NetError::Dns(DnsError::NoRecordsFound(answer)) = error else { return false };
+    matches!(answer.response_code, ResponseCode::NXDomain | ResponseCode::NoError)
 }

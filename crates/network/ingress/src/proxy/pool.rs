@@ -43,6 +43,7 @@ impl Sender {
     }
 
     /// Sends a request. The error contains the request if none of it was written.
+    #[expect(clippy::result_large_err, reason = "hyper returns the request in its error")]
     pub(super) async fn send(
         &mut self,
         request: Request<RequestBody>,

@@ -15,7 +15,6 @@ use http_body_util::Empty;
 use hyper::body::Incoming;
 use hyper::service::{Service as _, service_fn};
 use iroh_relay::KeyCache;
-use iroh_relay::http::RELAY_PROBE_PATH;
 use iroh_relay::server::http_server::{BytesBody, HyperResult, RelayServiceWithNotify};
 use iroh_relay::server::streams::MaybeTlsStream;
 use iroh_relay::server::{ClientRateLimit, Handlers, RelayService};
@@ -31,6 +30,8 @@ use transport::tcp::Listener;
 use super::clients::{ADDRESS_HEADER, ClientLimit, OwnEndpoints};
 use super::{DEFAULT_MAX_CLIENTS, KEY_CACHE_CAPACITY};
 
+/// The path at which clients measure their latency to the relay.
+const RELAY_PROBE_PATH: &str = "/ping";
 /// [`HostedOptions::handshake_timeout`] replaces the header timeout.
 const HTTP: Config = Config::new().without_header_timeout().max_header_bytes(16 << 10);
 

@@ -4,7 +4,6 @@
 use crate::boot::modules::Modules;
 use crate::net::netlink::{Message, flag, parse_ack};
 use netlink_packet_core::NlasIterator;
-use netlink_sys::protocols::NETLINK_GENERIC;
 use netlink_sys::{Socket, SocketAddr};
 use remote_disks::{ExportInfo, MAX_PAYLOAD_BYTES};
 use std::os::fd::AsRawFd;
@@ -122,7 +121,7 @@ fn new_request(family: u16, command: u8) -> Message {
 /// Sends a request. Returns the message that precedes the acknowledgement, or an empty vector if there is none.
 fn send(request: Message) -> io::Result<Vec<u8>> {
     const SEQUENCE: u32 = 1;
-    let socket = Socket::new(NETLINK_GENERIC)?;
+    let socket = Socket::new(libc::NETLINK_GENERIC)?;
     socket.send_to(&request.finish(SEQUENCE), &SocketAddr::new(0, 0), 0)?;
     let mut response = Vec::new();
     loop {
@@ -135,7 +134,8 @@ fn send(request: Message) -> io::Result<Vec<u8>> {
 }
 
 fn find_attribute<const LENGTH: usize>(response: &[u8], kind: u16) -> io::Result<[u8; LENGTH]> {
-    let mut attributes = NlasIterator::new(response.get(HEADERS_BYTES..).unwrap_or_default()).map_while(Result::ok);
+    let mut attributes =
+        NlasIterator::new(response.get(HEADERS_BYTES..).unwrap_or_default()).map_err(io::Error::other)?;
     let value =
         attributes.find(|attribute| attribute.kind() == kind).and_then(|attribute| attribute.value().try_into().ok());
     value.ok_or_else(|| io::Error::other(format!("the kernel's response has no attribute {kind}")))

@@ -89,7 +89,7 @@ fn parse_record(record: &[u8], is_joliet: bool) -> Option<Entry> {
     let length = usize::from(header[32]);
     let raw_name = record.get(RECORD_HEADER_BYTES..RECORD_HEADER_BYTES + length)?;
     let name = if is_joliet {
-        let units: Vec<u16> = raw_name.chunks_exact(2).map(|pair| u16::from_be_bytes([pair[0], pair[1]])).collect();
+        let units: Vec<u16> = raw_name.as_chunks().0.iter().copied().map(u16::from_be_bytes).collect();
         String::from_utf16_lossy(&units)
     } else {
         let system_use_offset = RECORD_HEADER_BYTES + length + usize::from(length % 2 == 0);

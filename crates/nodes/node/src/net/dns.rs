@@ -86,7 +86,7 @@ impl Zone {
                 Lookup::OutsideZone => return Some(name),
                 Lookup::Found(found) => found,
                 Lookup::NoSuchName => {
-                    response.set_response_code(ResponseCode::NXDomain);
+                    response.metadata.response_code = ResponseCode::NXDomain;
                     Vec::new()
                 }
             };
@@ -100,18 +100,20 @@ impl Zone {
             found.retain(is_requested);
             if found.is_empty() && self.domain.zone_of(&name) {
                 // The SOA record tells clients how long they may cache a negative answer.
-                response.add_name_server(record(&self.domain, self.start_of_authority()));
+                response.add_authority(record(&self.domain, self.start_of_authority()));
             }
-            let srv_targets: BTreeSet<_> = found.iter().filter_map(RData::as_srv).map(SRV::target).collect();
+            let srv_targets: BTreeSet<_> = found.iter().filter_map(srv_target).collect();
             for target in srv_targets {
                 if let Lookup::Found(entries) = self.lookup(target) {
-                    response.add_additionals(entries.into_iter().filter(RData::is_a).map(|data| record(target, data)));
+                    let addresses = entries.into_iter().filter(|data| matches!(data, RData::A(_)));
+                    response.add_additionals(addresses.map(|data| record(target, data)));
                 }
             }
             response.add_answers(found.into_iter().map(|data| record(&name, data)));
             return None;
         }
-        response.set_response_code(ResponseCode::ServFail).take_answers();
+        response.metadata.response_code = ResponseCode::ServFail;
+        response.answers.clear();
         None
     }
 
@@ -123,7 +125,7 @@ impl Zone {
         let labels: Vec<_> = labels.map(|label| String::from_utf8_lossy(label).to_ascii_lowercase()).collect();
         let found = match labels.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
             [] => Some(vec![self.start_of_authority()]),
-            ["dns-version"] => Some(vec![RData::TXT(TXT::new(vec![SCHEMA_VERSION.to_owned()]))]),
+            ["dns-version"] => TXT::try_from(SCHEMA_VERSION.to_owned()).ok().map(|text| vec![RData::TXT(text)]),
             ["svc" | "pod"] => Some(Vec::new()),
             [address, _, "pod"] => address.replace('-', ".").parse().ok().map(|address| vec![RData::A(A(address))]),
             _ => {
@@ -167,6 +169,13 @@ impl Zone {
         let [server, contact] = ["ns.dns", "hostmaster"].map(|name| self.qualify(name).unwrap_or_default());
         // The zone has no secondary servers, so its serial number and transfer intervals are arbitrary.
         RData::SOA(SOA::new(server, contact, 1, 7200, 1800, 86_400, TTL_SECONDS))
+    }
+}
+
+fn srv_target(data: &RData) -> Option<&Name> {
+    match data {
+        RData::SRV(srv) => Some(&srv.target),
+        _ => None,
     }
 }
 

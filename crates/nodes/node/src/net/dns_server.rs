@@ -2,7 +2,7 @@
 
 use super::dns::Zone;
 use super::dns_upstream::{MAX_UDP_BYTES, Resolvers, Transport, read_message, write_message};
-use hickory_proto::op::{Edns, Header, Message, MessageType, OpCode, Query, ResponseCode};
+use hickory_proto::op::{Edns, Header, Message, MessageType, Metadata, OpCode, Query, ResponseCode};
 use hickory_proto::serialize::binary::{BinDecodable, BinEncodable, BinEncoder};
 use parking_lot::RwLock;
 use runtime::{KeyedRef, KeyedRefs};
@@ -132,30 +132,30 @@ struct Exchange {
 impl Exchange {
     /// Answers as much as possible from the zone. Returns `None` if the message is not a query.
     fn start(message: &[u8], zone: &Zone, transport: Transport) -> Option<Self> {
-        let header = Header::from_bytes(message).ok().filter(|header| header.message_type() == MessageType::Query)?;
+        let header = Header::from_bytes(message).ok().filter(|header| header.message_type == MessageType::Query)?;
         // A malformed query is treated like one without a question.
-        let mut query = Message::from_vec(message).unwrap_or_default();
-        let mut response = Message::new();
-        response
-            .set_header(Header::response_from_request(&header))
-            .set_authoritative(true)
-            .set_recursion_available(true);
-        if query.extensions().is_some() {
-            response.extensions_mut().insert(Edns::new()).set_max_payload(MAX_UDP_BYTES);
+        let mut query =
+            Message::from_vec(message).unwrap_or_else(|_| Message::new(header.id, MessageType::Query, header.op_code));
+        let mut response = Message::response(header.id, header.op_code);
+        response.metadata = Metadata::response_from_request(&header);
+        response.metadata.authoritative = true;
+        response.metadata.recursion_available = true;
+        if query.edns.is_some() {
+            response.edns.insert(Edns::new()).set_max_payload(MAX_UDP_BYTES);
         }
         let mut upstream_query = None;
-        match query.take_queries().as_slice() {
-            _ if header.op_code() != OpCode::Query => _ = response.set_response_code(ResponseCode::NotImp),
+        match std::mem::take(&mut query.queries).as_slice() {
+            _ if header.op_code != OpCode::Query => response.metadata.response_code = ResponseCode::NotImp,
             [question] => {
                 response.add_query(question.clone());
                 upstream_query = match zone.answer(question.name().clone(), question.query_type(), &mut response) {
                     None => None,
-                    Some(_) if response.answers().is_empty() => Some(message.to_vec()),
+                    Some(_) if response.answers.is_empty() => Some(message.to_vec()),
                     // Stub resolvers do not follow a CNAME record, so the response must include its target's records.
                     Some(target) => query.add_query(Query::query(target, question.query_type())).to_vec().ok(),
                 };
             }
-            _ => _ = response.set_response_code(ResponseCode::FormErr),
+            _ => response.metadata.response_code = ResponseCode::FormErr,
         }
         let max_response_bytes =
             if transport == Transport::Udp { query.max_payload().min(MAX_UDP_BYTES) } else { u16::MAX };
@@ -165,14 +165,15 @@ impl Exchange {
     /// Queries the upstream resolver if necessary, and returns the encoded response.
     async fn finish(mut self, options: &DnsOptions) -> io::Result<Vec<u8>> {
         if let Some(query) = &self.upstream_query {
-            let has_alias = !self.response.answers().is_empty();
+            let has_alias = !self.response.answers.is_empty();
             match options.resolvers.forward(query, self.transport, options.timeout).await {
                 Ok(upstream) if !has_alias => return Ok(upstream),
-                Err(code) if !has_alias => _ = self.response.set_response_code(code),
+                Err(code) if !has_alias => self.response.metadata.response_code = code,
                 // The alias is a valid answer even if its target does not resolve.
                 result => {
-                    if let Ok(mut upstream) = Message::from_vec(&result.unwrap_or_default()) {
-                        self.response.add_answers(upstream.take_answers()).set_truncated(upstream.truncated());
+                    if let Ok(upstream) = Message::from_vec(&result.unwrap_or_default()) {
+                        self.response.metadata.truncation = upstream.truncation;
+                        self.response.add_answers(upstream.answers);
                     }
                 }
             }

@@ -4,7 +4,7 @@ use super::dns_server::{DnsOptions, SharedZone, serve};
 use super::dns_upstream::{Resolvers, query_over_tcp, query_over_udp, read_message, write_message};
 use super::state::NetworkState;
 use super::tests::{annotate_service, node_config, set_service};
-use hickory_proto::op::{Message, MessageType, Query, ResponseCode};
+use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::RecordType::{self, A, AAAA, CNAME, PTR, SRV, TXT};
 use hickory_proto::rr::{Name, RData, Record};
 use serde_json::json;
@@ -30,8 +30,9 @@ async fn bind_both_transports() -> (SocketAddr, UdpSocket, TcpListener) {
 async fn start_upstream() -> SocketAddr {
     let answer = |query: &[u8], address: &str| {
         let mut message = Message::from_vec(query).unwrap();
-        let record = Record::from_rdata(message.queries()[0].name().clone(), 1, RData::A(address.parse().unwrap()));
-        message.set_message_type(MessageType::Response).add_answer(record).to_vec().unwrap()
+        let record = Record::from_rdata(message.queries[0].name().clone(), 1, RData::A(address.parse().unwrap()));
+        message.metadata.message_type = MessageType::Response;
+        message.add_answer(record).to_vec().unwrap()
     };
     let (address, udp, tcp) = bind_both_transports().await;
     tokio::spawn(async move {
@@ -58,8 +59,9 @@ async fn start_udp_upstream(address: &str, code: ResponseCode) -> std::io::Resul
         let mut buffer = [0; 512];
         while let Ok((length, client)) = socket.recv_from(&mut buffer).await {
             let mut message = Message::from_vec(&buffer[..length]).unwrap();
-            if !message.queries()[0].name().to_ascii().starts_with("silent") {
-                message.set_message_type(MessageType::Response).set_response_code(code);
+            if !message.queries[0].name().to_ascii().starts_with("silent") {
+                message.metadata.message_type = MessageType::Response;
+                message.metadata.response_code = code;
                 socket.send_to(&message.to_vec().unwrap(), client).await.unwrap();
             }
         }
@@ -100,7 +102,7 @@ async fn start_server_with(options: DnsOptions) -> SocketAddr {
 /// Encodes a query. `@` stands for the domain of the Services in the namespace `default`.
 fn query(name: &str, record_type: RecordType) -> Vec<u8> {
     let name = Name::from_ascii(name.replace('@', "default.svc.cluster.local.")).unwrap();
-    Message::new().set_id(7).add_query(Query::query(name, record_type)).to_vec().unwrap()
+    Message::new(7, MessageType::Query, OpCode::Query).add_query(Query::query(name, record_type)).to_vec().unwrap()
 }
 
 async fn receive(exchange: impl Future<Output = std::io::Result<Vec<u8>>>) -> Message {
@@ -109,8 +111,8 @@ async fn receive(exchange: impl Future<Output = std::io::Result<Vec<u8>>>) -> Me
 
 /// Formats the data of the answers with `@` as in [`query`], or the response code if it is an error.
 fn describe(response: &Message) -> String {
-    let answers: Vec<_> = response.answers().iter().map(|record| record.data().to_string()).collect();
-    match response.response_code() {
+    let answers: Vec<_> = response.answers.iter().map(|record| record.data.to_string()).collect();
+    match response.response_code {
         ResponseCode::NoError => answers.join(", ").replace("default.svc.cluster.local.", "@"),
         code => format!("{code:?}"),
     }
@@ -196,9 +198,9 @@ async fn tcp_queries_are_forwarded_over_tcp() {
 async fn long_responses_are_truncated_only_over_udp() {
     let (server, query) = (start_server(None).await, query("big.@", A));
     let udp = receive(query_over_udp(server, &query)).await;
-    assert!(udp.truncated() && !udp.answers().is_empty() && udp.to_vec().unwrap().len() <= 512, "{udp}");
+    assert!(udp.truncation && !udp.answers.is_empty() && udp.to_vec().unwrap().len() <= 512, "{udp}");
     let tcp = receive(query_over_tcp(server, &query)).await;
-    assert_eq!((tcp.truncated(), tcp.answers().len()), (false, 100));
+    assert_eq!((tcp.truncation, tcp.answers.len()), (false, 100));
 }
 
 #[tokio::test]

@@ -14,6 +14,7 @@ use tokio::net::{TcpStream, UdpSocket};
 
 /// Maximum size of a UDP message, for clients that support EDNS.
 pub(super) const MAX_UDP_BYTES: u16 = 4096;
+const HEADER_BYTES: usize = 12;
 const MAX_RESOLVERS: usize = 6;
 /// How long a resolver may be silent before the next one gets the query too.
 const NEXT_RESOLVER_DELAY: Duration = Duration::from_millis(500);
@@ -78,7 +79,7 @@ impl Resolvers {
 /// Whether another resolver may have an answer.
 fn is_server_failure(response: &[u8]) -> bool {
     let Ok(header) = Header::from_bytes(response) else { return true };
-    matches!(header.response_code(), ResponseCode::ServFail | ResponseCode::Refused)
+    matches!(header.response_code, ResponseCode::ServFail | ResponseCode::Refused)
 }
 
 /// Uses the client's transport, so that a client's retry over TCP gets the full answer.
@@ -112,7 +113,7 @@ pub(crate) async fn query_over_udp(server: SocketAddr, query: &[u8]) -> io::Resu
     loop {
         let length = socket.recv(&mut buffer).await?;
         // Accept only a response that has a complete header and the query's ID.
-        if length >= Header::len() && buffer[..2] == query[..2] {
+        if length >= HEADER_BYTES && buffer[..2] == query[..2] {
             buffer.truncate(length);
             return Ok(buffer);
         }

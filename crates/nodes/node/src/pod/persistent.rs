@@ -126,7 +126,7 @@ impl PersistentVolumes {
         let volumes = Arc::new(Self { control_plane, recorder, volumes: Mutex::default() });
         let task_volumes = volumes.clone();
         runtime::spawn(async move {
-            for round in 1_u64.. {
+            for round in 1..=u64::MAX {
                 tokio::time::sleep(SYNC_INTERVAL).await;
                 let is_requested = IS_SIZE_CHECK_REQUESTED.swap(false, Ordering::Relaxed);
                 let checks_sizes = is_requested || round.is_multiple_of(SYNCS_PER_SIZE_CHECK);

@@ -100,7 +100,7 @@ impl Transport for FakeApi {
             if path.ends_with("/pods/p") && request.method() == http::Method::DELETE {
                 self.deleted.send_replace(true);
             }
-        } else if self.remaining_failures.fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement).is_ok() {
+        } else if self.remaining_failures.try_update(Ordering::Relaxed, Ordering::Relaxed, decrement).is_ok() {
             code = http::StatusCode::INTERNAL_SERVER_ERROR;
         } else {
             let patch: Value = serde_json::from_slice(request.body())?;

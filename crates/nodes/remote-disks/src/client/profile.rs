@@ -50,7 +50,7 @@ impl Recorder {
 
 /// Returns the blocks of a profile. Another node has written it, so they may repeat or lie outside the image.
 pub(super) fn decode(encoded: &[u8]) -> impl Iterator<Item = u64> {
-    let runs = encoded.chunks_exact(RUN_BYTES).map(|run| {
+    let runs = encoded.as_chunks::<RUN_BYTES>().0.iter().map(|run| {
         let first = u64::from(u32::from_be_bytes([0, run[0], run[1], run[2]]));
         first..first + u64::from(run[3])
     });

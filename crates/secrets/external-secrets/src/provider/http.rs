@@ -8,7 +8,7 @@ use crate::Options;
 use crate::failure::Failure;
 use hickory_resolver::TokioResolver;
 use hickory_resolver::config::{LookupIpStrategy, ResolverConfig};
-use hickory_resolver::name_server::TokioConnectionProvider;
+use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use reqwest::header::{CONTENT_TYPE, HeaderValue};
 use reqwest::{Method, StatusCode};
@@ -78,10 +78,10 @@ pub(super) fn parse_server(server: &str) -> Result<Url, Failure> {
 async fn lookup(host: &str) -> Option<Vec<IpAddr>> {
     // Without a system configuration, only the hosts file is used.
     let mut builder = TokioResolver::builder_tokio().unwrap_or_else(|_| {
-        TokioResolver::builder_with_config(ResolverConfig::new(), TokioConnectionProvider::default())
+        TokioResolver::builder_with_config(ResolverConfig::default(), TokioRuntimeProvider::default())
     });
     builder.options_mut().ip_strategy = LookupIpStrategy::Ipv4AndIpv6;
-    Some(builder.build().lookup_ip(host).await.ok()?.iter().take(MAX_ADDRESSES).collect())
+    Some(builder.build().ok()?.lookup_ip(host).await.ok()?.iter().take(MAX_ADDRESSES).collect())
 }
 
 async fn allowed_addresses(server: &Url, options: &Options) -> Result<Vec<SocketAddr>, Failure> {

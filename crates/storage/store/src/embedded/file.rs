@@ -321,19 +321,19 @@ impl Storage {
 struct Backend(Arc<Storage>);
 
 impl StorageBackend for Backend {
-    fn len(&self) -> Result<u64, io::Error> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.0.file.metadata()?.len().saturating_sub(self.0.header_bytes))
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), io::Error> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.0.record_io(out.len());
-        self.0.file.read_exact_at(out, self.0.header_bytes + offset)
+        Ok(self.0.file.read_exact_at(out, self.0.header_bytes + offset)?)
     }
 
     /// Preallocates when growing, so that a full disk is detected here instead of in the middle of later writes.
-    fn set_len(&self, len: u64) -> Result<(), io::Error> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         let len = self.0.header_bytes + len;
-        Ok(self.0.modify(|| {
+        self.0.modify(|| {
             let old_len = self.0.file.metadata()?.len();
             if len <= old_len {
                 return self.0.file.set_len(len);
@@ -346,16 +346,16 @@ impl StorageBackend for Backend {
             }
             self.0.has_holes.store(true, Ordering::Relaxed);
             self.0.file.set_len(len)
-        })?)
+        })
     }
 
-    fn sync_data(&self) -> Result<(), io::Error> {
-        Ok(self.0.modify(|| self.0.file.sync_data())?)
+    fn sync_data(&self) -> Result<(), BackendError> {
+        self.0.modify(|| self.0.file.sync_data())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> Result<(), io::Error> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.0.record_io(data.len());
-        Ok(self.0.modify(|| self.0.file.write_all_at(data, self.0.header_bytes + offset))?)
+        self.0.modify(|| self.0.file.write_all_at(data, self.0.header_bytes + offset))
     }
 }
 

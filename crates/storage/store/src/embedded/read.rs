@@ -12,7 +12,7 @@ use super::schema::{HISTORY, LIVE, LOG, META, Record, State, corrupt, decode_liv
 use crate::watch::{Chunk, Event};
 use crate::{Change, Entry, Error, KeyRange, Revision};
 use bytes::Bytes;
-use redb::{Range, ReadOnlyTable, ReadTransaction, ReadableDatabase};
+use redb::{OwnedRange, ReadOnlyTable, ReadTransaction, ReadableDatabase, ReadableTable};
 use std::iter::Peekable;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -66,7 +66,8 @@ impl Snapshot {
 
     pub(super) fn get(&self, key: &[u8], at: Option<Revision>) -> Result<Option<Entry>, ReadError> {
         if let Some(at) = self.check_revision(at)? {
-            let next_change = self.txn.open_table(HISTORY)?.range((key, at + 1)..=(key, u64::MAX))?.next();
+            let history = self.txn.open_table(HISTORY)?;
+            let next_change = history.range((key, at + 1)..=(key, u64::MAX))?.next();
             if let Some(next_change) = next_change {
                 let (history_key, position) = next_change?;
                 let log = self.txn.open_table(LOG)?;
@@ -87,12 +88,12 @@ impl Snapshot {
             Some(at) => {
                 let start = Bound::Included((&range.start[..], 0));
                 let end = range.end.as_ref().map_or(Bound::Unbounded, |end| Bound::Excluded((&end[..], 0)));
-                let changes = self.txn.open_table(HISTORY)?.range::<(&[u8], u64)>((start, end))?.peekable();
+                let changes = self.txn.open_table(HISTORY)?.range_owned((start, end))?.peekable();
                 Some(HistoryCursor { at, changes, log: self.txn.open_table(LOG)? })
             }
         };
         let end = range.end.as_ref().map_or(Bound::Unbounded, |end| Bound::Excluded(&end[..]));
-        let live = self.txn.open_table(LIVE)?.range::<&[u8]>((Bound::Included(&range.start[..]), end))?.peekable();
+        let live = self.txn.open_table(LIVE)?.range_owned((Bound::Included(&range.start[..]), end))?.peekable();
         Ok(Scan { live, history_cursor, overlay: self.overlay.clone(), _reader: self.reader.clone() })
     }
 
@@ -186,7 +187,7 @@ fn read_record(log: &Log, revision: u64, position: u32) -> Result<Record, redb::
 
 /// A range being read in key order. It owns its snapshot and can move between threads.
 pub(super) struct Scan {
-    live: Peekable<Range<'static, &'static [u8], &'static [u8]>>,
+    live: Peekable<OwnedRange<&'static [u8], &'static [u8]>>,
     history_cursor: Option<HistoryCursor>,
     /// Unflushed writes, which override entries of the live table.
     overlay: Writes,
@@ -197,7 +198,7 @@ pub(super) struct Scan {
 struct HistoryCursor {
     at: u64,
     /// The changes of each key, oldest first.
-    changes: Peekable<Range<'static, (&'static [u8], u64), u32>>,
+    changes: Peekable<OwnedRange<(&'static [u8], u64), u32>>,
     log: Log,
 }
 

@@ -128,7 +128,7 @@ impl StateView for Tables<'_> {
             return Ok(Vec::new());
         }
         let end = range.end.as_ref().map_or(Bound::Unbounded, |end| Bound::Excluded(&end[..]));
-        let found = self.live.range::<&[u8]>((Bound::Included(&range.start[..]), end))?;
+        let found = self.live.range((Bound::Included(&range.start[..]), end))?;
         found
             .map(|item| {
                 let (key, bytes) = item?;

@@ -19,7 +19,7 @@ const UNREADY_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) async fn check_readiness(process: &Process, spec: &Value, set_ready: impl Fn(bool)) -> Infallible {
     let probe = &spec["readinessProbe"];
     if probe.is_null() {
-        return std::future::pending().await;
+        std::future::pending::<Infallible>().await;
     }
     let number = |field: &str| probe[field].as_u64().unwrap_or_default();
     let probe_forever = async {

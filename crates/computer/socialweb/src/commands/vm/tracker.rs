@@ -106,7 +106,7 @@ impl<'a> Tracker<'a> {
         loop {
             let seen = self.current();
             if seen.phase == Phase::Ended {
-                return std::future::pending().await;
+                std::future::pending::<Infallible>().await;
             }
             match self.backend.poll(&seen).await {
                 Ok(rental) => {

@@ -98,7 +98,6 @@ pub(super) struct ControlResponse {
 }
 
 /// Runs the proxy with the arguments that follow [`PROXY_SUBCOMMAND`]. The process must be single-threaded.
-#[must_use]
 pub fn run_proxy(arguments: &[String]) -> ExitCode {
     let result = match arguments {
         [directory] => start(Path::new(directory)),

@@ -27,7 +27,6 @@ pub(crate) fn wrap(launch: &mut Launch, helper_path: &Path, output_dir: &Path) -
 }
 
 /// Takes the empty output directory, the script and its arguments. Exits with the script's code.
-#[must_use]
 pub fn main(arguments: &[String]) -> ExitCode {
     run(arguments).unwrap_or_else(|error| {
         eprintln!("idunn: {error}");

@@ -59,7 +59,6 @@ pub(super) struct Request {
 }
 
 /// Runs the keeper with the arguments that follow [`KEEPER_SUBCOMMAND`]. The process must be single-threaded.
-#[must_use]
 pub fn run_keeper(arguments: &[String]) -> ExitCode {
     let result = match arguments {
         [check] if check == SELF_CHECK_ARGUMENT => sandbox::check(),

@@ -103,7 +103,7 @@ impl ObjectStore for Bucket {
     }
 
     async fn get_opts(&self, path: &ObjectPath, options: GetOptions) -> object_store::Result<GetResult> {
-        if self.faults.refused_reads.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok() {
+        if self.faults.refused_reads.try_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok() {
             return Err(refusal(path, "download_cap_exceeded"));
         }
         self.files.get_opts(path, options).await

@@ -85,7 +85,7 @@ fn distinct_item(list: &Schema, items: &Schema, item: &Value, index: usize) -> V
     let mut item = item.clone();
     let identity = match list.list_map_keys.first() {
         Some(key) => item.get_mut(key),
-        None => Some(&mut item).filter(|_| items.enum_.is_empty()),
+        None => items.enum_.is_empty().then_some(&mut item),
     };
     if let Some(Value::String(text)) = identity.filter(|_| index > 0) {
         text.push_str(&index.to_string());
