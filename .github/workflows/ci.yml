@@ -16,7 +16,8 @@ concurrency:
 
 env:
   # Pinned, because a new version of clippy can fail the checks.
-  RUST_VERSION: "1.95"
+  RUST_VERSION: "1.100"
+  NODE_VERSION: "26"
 
 defaults:
   run:
@@ -34,11 +35,15 @@ jobs:
         run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet /opt/hostedtoolcache
       - name: Allow the user namespaces that confine VMs
         run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+      - uses: actions/setup-node@v4
+        with:
+          node-version: ${{ env.NODE_VERSION }}
       # The tests need Debian's packages, and root for namespaces, mounts and /dev/kvm.
       - name: cargo xtask test
         run: |
           docker run --rm --init --privileged --env CI --volume "$PWD:/src" --volume /tmp --workdir /src \
-            "rust:$RUST_VERSION-bookworm" sh -ec '
+            --volume "$(dirname "$(dirname "$(command -v node)")"):/opt/node:ro" "rust:$RUST_VERSION-bookworm" sh -ec '
+              cp -a /opt/node/bin /opt/node/include /opt/node/lib /usr/local
               git config --global --add safe.directory /src
               rustup component add clippy rustfmt
               cargo xtask test'

@@ -15,7 +15,8 @@ const collection = "com.example.note";
 const agent = new AtpAgent({ service: pdsUrl });
 const { repo, sync } = agent.com.atproto;
 const { did } = (await agent.createAccount({ handle: "writer.test", password: "a password for tests" })).data;
-const idResolver = new IdResolver({ plcUrl, timeout: 60_000 });
+// The default fetch refuses loopback addresses.
+const idResolver = new IdResolver({ plcUrl, timeout: 60_000, fetch });
 
 /** Record CIDs by record key. */
 const expected = new Map<string, string>();

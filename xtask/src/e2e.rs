@@ -111,7 +111,7 @@ pub(crate) fn prepare(tests: &mut TestRun) -> Result<()> {
     let artifacts = artifacts::build_all(BuildMode::Tests)?;
     let (artifacts_variable, artifacts_json) = artifacts.to_variable()?;
     tests
-        .env("PATH", clients::with_compose(&interop::search_path())?)
+        .env("PATH", clients::path_with_compose()?)
         .env(artifacts_variable, artifacts_json)
         .env(CLIENTS_VARIABLE, clients::fetch(&artifacts.kubectl)?)
         .env(IDUNN_VARIABLE, artifacts::build_idunn(BuildMode::Tests)?);

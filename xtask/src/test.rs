@@ -123,6 +123,7 @@ fn run_complete(options: &Options) -> Result<Report> {
 
 /// Builds everything before the first test starts, because a compiler would starve the VMs.
 fn check_and_build() -> Result<()> {
+    interop::find_node()?;
     // The agent's build ends on one core, so it starts first and runs beside the others.
     let agent_build = std::thread::spawn(artifacts::build_agent);
     let downloads = std::thread::spawn(|| {
@@ -230,7 +231,7 @@ fn prepare_targets(packages: &[&Package], target_flags: &[String]) -> Result<Tes
     let has_integration_tests = target_flags.iter().any(|flag| flag.starts_with("--test="));
     let has_examples = packages.iter().flat_map(|package| &package.targets).any(|target| target.kind() == "example");
     if packages.iter().any(|package| package.name == "socialweb") {
-        tests.env("PATH", clients::with_compose(&std::env::var_os("PATH").unwrap_or_default())?);
+        tests.env("PATH", clients::path_with_compose()?);
     }
     if target_flags.contains(&format!("--test={}", e2e::TARGET)) {
         e2e::prepare(&mut tests)?;

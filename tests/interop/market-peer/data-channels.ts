@@ -136,7 +136,7 @@ export class DataChannels {
         ({ channels }, { id, bytes }) => channels[id].readyState === "open" && channels[id].send(new Uint8Array(bytes)),
         { id, bytes },
       );
-    socket.on("data", (data) => {
+    socket.on("data", (data: Buffer) => {
       for (let start = 0; start < data.length; start += MAX_MESSAGE_BYTES)
         send([...data.subarray(start, start + MAX_MESSAGE_BYTES)]).catch(reportUnlessClosed);
     });

@@ -15,7 +15,8 @@ export function follow(relayUrl: string, plcUrl: string, ownDid: string, consume
   assert(relayUrl && plcUrl, "without these URLs the libraries would contact public servers");
   const firehose = new Firehose({
     service: new URL(relayUrl).origin.replace("http", "ws"),
-    idResolver: new IdResolver({ plcUrl, timeout: 60_000 }),
+    // The default fetch refuses loopback addresses.
+    idResolver: new IdResolver({ plcUrl, timeout: 60_000, fetch }),
     filterCollections: types,
     // Verifying the handle of an identity event would query the public DNS.
     excludeIdentity: true,

@@ -29,7 +29,7 @@ const isConnected = async () => (await run("status")).includes("Service: connect
 // The target answers only after a half-close.
 const target = createServer({ allowHalfOpen: true }, (socket) => {
   const chunks: Buffer[] = [];
-  socket.on("data", (chunk) => chunks.push(chunk));
+  socket.on("data", (chunk: Buffer) => chunks.push(chunk));
   socket.on("end", () => socket.end(Buffer.concat(chunks)));
   socket.on("error", () => socket.destroy());
 });

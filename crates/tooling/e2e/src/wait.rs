@@ -8,7 +8,7 @@ use test_support::Wait;
 
 pub use test_support::WAIT_TIMEOUT;
 
-/// The timeout of one command. It exceeds the program's own timeouts, and that of `kubectl wait`.
+/// The timeout of one command. It exceeds that of `kubectl wait`.
 pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(WAIT_TIMEOUT.as_secs() + 60);
 
 /// Many predicates start kubectl, which would otherwise take a whole CPU from the VM that the test waits for.

@@ -84,7 +84,7 @@ export function mountDiff(options: ViewOptions, original: string): MountedView {
 }
 
 export function toYaml(value: unknown): string {
-  return dump(value, { lineWidth: -1, noArrayIndent: true, noRefs: true, sortKeys: true });
+  return dump(value, { lineWidth: -1, seqNoIndent: true, noRefs: true, sortKeys: true });
 }
 
 /** Parses one document into JSON values. Timestamps stay strings. */
@@ -96,7 +96,7 @@ export function fromYaml(text: string): unknown {
     return value;
   };
   try {
-    return JSON.parse(JSON.stringify(load(text, { schema: CORE_SCHEMA }) ?? null, check));
+    return JSON.parse(JSON.stringify(load(text, { schema: CORE_SCHEMA }), check));
   } catch (error) {
     if (!(error instanceof YAMLException)) throw error;
     const position = error.mark ? ` in line ${error.mark.line + 1}` : "";
