@@ -307,6 +307,8 @@ impl NodeClaimReconciler {
         }
         if let Err(error) = self.flush_volumes(claim, id).await {
             if error.is::<tokio::time::error::Elapsed>() && may_keep_flushing(claim, jiff::Timestamp::now()) {
+                let (cluster, node) = (&claim.spec.cluster_name, &claim.spec.node_name);
+                tracing::info!(cluster, node, "the release of a node waits until it has flushed its volumes");
                 return Ok(Action::After(self.options.observe_interval));
             }
             self.report_failed_flush(claim, &error);
