@@ -2,6 +2,6 @@
 
 /** Parses the JSON argument that `e2e::interop::run_script` passes. */
 export function readInput<T>(): T {
-  if (process.argv.length !== 3) throw new Error("usage: node --import tsx SCRIPT JSON");
+  if (process.argv.length !== 3) throw new Error("usage: node SCRIPT JSON");
   return JSON.parse(process.argv[2]) as T;
 }

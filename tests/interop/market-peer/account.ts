@@ -32,12 +32,17 @@ const xrpcUrl = (base: string, method: string, parameters: Record<string, string
   `${new URL(`/xrpc/${method}`, base).href}?${new URLSearchParams(parameters).toString()}`.replace(/\?$/, "");
 
 export class Account {
-  private constructor(
-    readonly did: string,
-    private readonly login: Login,
-    private readonly accessToken: string,
-    private readonly key: Secp256k1Keypair,
-  ) {}
+  readonly did: string;
+  private readonly login: Login;
+  private readonly accessToken: string;
+  private readonly key: Secp256k1Keypair;
+
+  private constructor(did: string, login: Login, accessToken: string, key: Secp256k1Keypair) {
+    this.did = did;
+    this.login = login;
+    this.accessToken = accessToken;
+    this.key = key;
+  }
 
   /** Signs in, and publishes a new signing key for one role. */
   static async open(login: Login, service: "bidder_attestation" | "market_requester"): Promise<Account> {

@@ -35,8 +35,10 @@ export class Bidder {
   readonly denials = new Map<string, string>();
   private readonly bids = new Map<string, Omit<Terms, "accept" | "receipt"> & { rfp: Stored<Rfp> }>();
   private readonly queued = new Set<string>();
+  private readonly account: Account;
 
-  constructor(private readonly account: Account) {
+  constructor(account: Account) {
+    this.account = account;
     this.controlPlane = new ControlPlane(account);
   }
 

@@ -33,7 +33,11 @@ export function guestScript(name: string, settings: Record<string, string> = {})
 }
 
 export class CloudConfig {
-  constructor(readonly document: Document = {}) {}
+  readonly document: Document;
+
+  constructor(document: Document = {}) {
+    this.document = document;
+  }
 
   static parse(text: string): CloudConfig {
     const document = load(text);

@@ -85,8 +85,11 @@ async function openPage(): Promise<Page> {
 export class DataChannels {
   private stack!: JSHandle<Awaited<ReturnType<typeof createStack>>>;
   private readonly sockets = new Map<number, Socket>();
+  private readonly serverPort?: number;
 
-  private constructor(private readonly serverPort?: number) {}
+  private constructor(serverPort?: number) {
+    this.serverPort = serverPort;
+  }
 
   /** Starts Chromium. The channels that the other party opens lead to `serverPort`. */
   static async start(serverPort?: number): Promise<DataChannels> {

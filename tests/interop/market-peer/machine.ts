@@ -48,8 +48,11 @@ export class ControlPlane {
   /** The client for the VMs that ask for opentunnel. */
   opentunnelProgram?: string;
   private readonly keys = generateKeyPairSync("ec", { namedCurve: "P-256" });
+  readonly account: Account;
 
-  constructor(readonly account: Account) {}
+  constructor(account: Account) {
+    this.account = account;
+  }
 
   private get issuer(): string {
     return `http://127.0.0.1:${this.port}${ISSUER_PATH}`;
@@ -122,11 +125,12 @@ export class Machine implements Channel {
   endReason?: string;
   private sandbox?: Sandbox;
   private readonly reportedStems = new Set<string>();
+  private readonly controlPlane: ControlPlane;
+  readonly terms: Terms;
 
-  constructor(
-    private readonly controlPlane: ControlPlane,
-    readonly terms: Terms,
-  ) {
+  constructor(controlPlane: ControlPlane, terms: Terms) {
+    this.controlPlane = controlPlane;
+    this.terms = terms;
     this.requester = parseUri(terms.accept.uri).repo;
   }
 

@@ -96,8 +96,11 @@ export class Requester {
   private readonly contracts = new Map<string, Contract>();
   /** The records that the stream has announced, by URI. If it is set, the requester makes and takes no calls. */
   private streamed?: Map<string, Ref>;
+  private readonly account: Account;
 
-  constructor(private readonly account: Account) {}
+  constructor(account: Account) {
+    this.account = account;
+  }
 
   async listen() {
     this.ports = { requester: await serve(this.routes()), cluster: await serve(this.cluster.routes) };

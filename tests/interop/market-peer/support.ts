@@ -38,12 +38,13 @@ export async function until<T>(what: string, probe: () => T | undefined | Promis
 
 /** An HTTP error, either received or to be sent. */
 export class HttpError extends Error {
-  constructor(
-    readonly status: number,
-    readonly code: string,
-    detail = "",
-  ) {
+  readonly status: number;
+  readonly code: string;
+
+  constructor(status: number, code: string, detail = "") {
     super(`${status} ${code} ${detail}`);
+    this.status = status;
+    this.code = code;
   }
 }
 

@@ -25,8 +25,10 @@ export class Bridge {
   /** The control messages from the client. */
   readonly received: ClientMessage[] = [];
   private readonly connections = new Map<number, Duplex>();
+  readonly socket: WebSocket;
 
-  constructor(readonly socket: WebSocket) {
+  constructor(socket: WebSocket) {
+    this.socket = socket;
     socket.on("message", (frame: Buffer, isBinary: boolean) => {
       if (isBinary) this.handleData(frame);
       else this.handleControl(JSON.parse(frame.toString()) as ClientMessage);

@@ -25,7 +25,7 @@ fn script_command(name: &str, input: &Value) -> Result<Command> {
     ensure!(package_dir.join("node_modules").exists(), "tests/interop/node_modules is missing; run `cargo xtask e2e`");
     let mut command = Command::new("node");
     // The scripts connect only to the test's own servers, which must not go through a proxy.
-    command.current_dir(package_dir).args(["--import", "tsx", name, &input.to_string()]).env("no_proxy", "*");
+    command.current_dir(package_dir).args([name, &input.to_string()]).env("no_proxy", "*");
     // Node.js has its own list of CAs, which lacks those that a test has added to the system's.
     command.env("NODE_EXTRA_CA_CERTS", crate::hosts::CA_BUNDLE);
     Ok(command)

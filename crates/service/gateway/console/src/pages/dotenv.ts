@@ -24,11 +24,13 @@ class Parser {
   private readonly variables = new Map<string, string>();
   private position = 0;
   private entryStart = 0;
+  private readonly label: string;
+  private readonly text: string;
 
-  constructor(
-    private readonly label: string,
-    private readonly text: string,
-  ) {}
+  constructor(label: string, text: string) {
+    this.label = label;
+    this.text = text;
+  }
 
   parse(): Record<string, string> {
     let totalLength = 0;
