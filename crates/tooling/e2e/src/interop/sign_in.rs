@@ -17,10 +17,10 @@ impl ReferenceAccount {
         let password = ReferenceNetwork::PASSWORD;
         page.call_api(
             "sign-in",
-            json!({"locale": "en", "username": self.handle, "password": password, "remember": true}),
+            json!({"locale": "en", "identifier": self.handle, "password": password, "remember": true}),
         )
         .await?;
-        let consent = page.call_api("consent", json!({"sub": self.did})).await?;
+        let consent = page.call_api("consent", json!({"did": self.did})).await?;
         let redirect = page.send(Request::get(serde_json::from_value(consent["url"].clone())?), "navigate").await?;
         Ok(redirect.header("location").context("the PDS did not redirect to the client")?.parse()?)
     }
