@@ -12,6 +12,8 @@ import { CORE_SCHEMA, YAMLException, dump, load } from "js-yaml";
 
 /** Aliases can expand a short text to any size. The API server accepts 3 MiB. */
 const MAX_VALUES = 500_000;
+/** Each line that `loadLeniently` indents costs another parse. */
+const MAX_INDENTED_LINES = 200;
 const DIFF_TIMEOUT_MS = 500;
 
 const tint = (colour: string, percent: number) => `color-mix(in srgb, var(--${colour}) ${percent}%, transparent)`;
@@ -84,7 +86,27 @@ export function mountDiff(options: ViewOptions, original: string): MountedView {
 }
 
 export function toYaml(value: unknown): string {
-  return dump(value, { lineWidth: -1, seqNoIndent: true, noRefs: true, sortKeys: true });
+  const text = dump(value, { lineWidth: -1, seqNoIndent: true, noRefs: true, sortKeys: true });
+  // js-yaml ends the document after a final `|+` string. A field that the user appends would start a second one.
+  return text.endsWith("\n...\n") ? text.slice(0, -"...\n".length) : text;
+}
+
+/**
+ * Like kubectl, accepts any indentation inside brackets and quotes, such as a `]` in the column of its key. js-yaml
+ * rejects such a line, so this indents it, which does not change the value.
+ */
+function loadLeniently(text: string): unknown {
+  const lines = text.split("\n");
+  const padding = " ".repeat(lines.reduce((deepest, line) => Math.max(deepest, line.search(/[^ ?:-]/)), 0) + 1);
+  for (let indented = 0; ; indented++) {
+    try {
+      return load(lines.join("\n"), { schema: CORE_SCHEMA });
+    } catch (error) {
+      const mark = error instanceof YAMLException && error.reason === "deficient indentation" ? error.mark : undefined;
+      if (!mark || indented === MAX_INDENTED_LINES) throw error;
+      lines[mark.line] = padding + (lines[mark.line] ?? "");
+    }
+  }
 }
 
 /** Parses one document into JSON values. Timestamps stay strings. */
@@ -96,7 +118,7 @@ export function fromYaml(text: string): unknown {
     return value;
   };
   try {
-    return JSON.parse(JSON.stringify(load(text, { schema: CORE_SCHEMA }), check));
+    return JSON.parse(JSON.stringify(loadLeniently(text), check));
   } catch (error) {
     if (!(error instanceof YAMLException)) throw error;
     const position = error.mark ? ` in line ${error.mark.line + 1}` : "";
