@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
-import { dump, load } from "js-yaml";
+import { CORE_SCHEMA, binaryTag, dump, load, mergeTag } from "js-yaml";
 import type { Fields } from "./support.ts";
 
 export const AGENT_CONFIG_DIRECTORY = "/etc/socialweb-guest-agent";
@@ -40,7 +40,7 @@ export class CloudConfig {
   }
 
   static parse(text: string): CloudConfig {
-    const document = load(text);
+    const document = load(text, { schema: CORE_SCHEMA.withTags(mergeTag, binaryTag) });
     const isMapping = typeof document === "object" && document !== null && !Array.isArray(document);
     assert(text.startsWith("#cloud-config") && isMapping, "the user data is not a cloud-config mapping");
     return new CloudConfig(document as Document);

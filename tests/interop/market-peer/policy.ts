@@ -1,7 +1,7 @@
 // Runs a `ghalite` policy: a workflow whose steps are built-in actions. The peer has `tangled-vouch` and `open`.
 
 import assert from "node:assert/strict";
-import { load } from "js-yaml";
+import { CORE_SCHEMA, load, mergeTag } from "js-yaml";
 import type { Account } from "./account.ts";
 import { NSID, type Ref } from "./protocol.ts";
 import type { Fields } from "./support.ts";
@@ -66,7 +66,8 @@ export async function findViolations(account: Account, policies: Ref[], perspect
   for (const reference of policies) {
     const { $type, workflow } = (await account.resolve<{ workflow: string | Fields }>(reference)).value;
     assert.equal($type, NSID.policy);
-    const jobs = Object.values(((typeof workflow === "string" ? load(workflow) : workflow) as Workflow).jobs);
+    const parsed = typeof workflow === "string" ? load(workflow, { schema: CORE_SCHEMA.withTags(mergeTag) }) : workflow;
+    const jobs = Object.values((parsed as Workflow).jobs);
     assert(jobs.length > 0, "the policy has no job");
     for (const job of jobs) {
       const variables: Values = {
