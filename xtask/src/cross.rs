@@ -3,7 +3,7 @@
 use crate::artifacts::{self, BuildMode};
 use crate::step::{cargo, run_step};
 use crate::test::report::Report;
-use crate::{e2e, host};
+use crate::{e2e, host, interop};
 use anyhow::{Result, ensure};
 use std::ffi::OsString;
 use std::path::Path;
@@ -63,6 +63,7 @@ pub(crate) fn check_agent() -> Result<()> {
 /// Runs the tests with emulated arm64 nodes.
 pub(crate) fn run_arm64_suite() -> Result<Report> {
     ensure!(Target::NATIVE == Target::AMD64, "this suite needs an x86-64 host");
+    interop::find_node()?;
     install_toolchain()?;
     host::install_qemu(Target::ARM64)?;
     let agent = artifacts::build_agent_for(Target::ARM64)?;

@@ -206,6 +206,9 @@ fn run_selected(options: &Options) -> Result<Report> {
             packages_by_flags.entry(flags).or_default().push(package);
         }
     }
+    if packages_by_flags.keys().any(|flags| has_e2e_target(flags)) {
+        interop::find_node()?;
+    }
     let mut report = doctests::run(&packages, filter)?;
     for (target_flags, packages) in packages_by_flags {
         let mut tests = prepare_targets(&packages, &target_flags)?;
@@ -224,6 +227,10 @@ fn target_flag(target: &Target) -> String {
     if target.is_library() { "--lib".to_owned() } else { format!("--{}={}", target.kind(), target.name) }
 }
 
+fn has_e2e_target(target_flags: &[String]) -> bool {
+    target_flags.contains(&format!("--test={}", e2e::TARGET))
+}
+
 /// Builds the programs that the tests of these targets start.
 fn prepare_targets(packages: &[&Package], target_flags: &[String]) -> Result<TestRun> {
     let package_flags: Vec<_> = packages.iter().map(|package| format!("--package={}", package.name)).collect();
@@ -233,7 +240,7 @@ fn prepare_targets(packages: &[&Package], target_flags: &[String]) -> Result<Tes
     if packages.iter().any(|package| package.name == "socialweb") {
         tests.env("PATH", clients::path_with_compose()?);
     }
-    if target_flags.contains(&format!("--test={}", e2e::TARGET)) {
+    if has_e2e_target(target_flags) {
         e2e::prepare(&mut tests)?;
     } else if has_integration_tests && has_examples {
         run_step(
