@@ -107,6 +107,13 @@ fn writes_block_style() {
     assert_eq!(from_json(&value), yaml);
 }
 
+#[test]
+fn output_escapes_the_characters_that_yaml_forbids() {
+    let value = json!({"a": "\u{7f}\u{85}\u{2028}\u{ffff}é"});
+    assert_eq!(from_json(&value), "a: \"\\u007f\\u0085\\u2028\\uffffé\"\n");
+    assert_eq!(parse_yaml(&from_json(&value)), value);
+}
+
 proptest! {
     #[test]
     fn output_round_trips(strings in proptest::collection::vec(

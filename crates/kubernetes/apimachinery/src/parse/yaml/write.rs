@@ -77,5 +77,18 @@ fn inline_scalar(text: &str) -> String {
     if has_safe_start && text.chars().all(is_safe) && matches!(resolve_plain_scalar(text), Ok(None)) {
         return text.to_owned();
     }
-    Value::from(text).to_string()
+    let mut quoted = String::new();
+    for character in Value::from(text).to_string().chars() {
+        if needs_yaml_escape(character) {
+            quoted.push_str(&format!("\\u{:04x}", u32::from(character)));
+        } else {
+            quoted.push(character);
+        }
+    }
+    quoted
+}
+
+/// Whether YAML forbids a character that JSON permits, or reads it as a line break.
+fn needs_yaml_escape(character: char) -> bool {
+    matches!(character, '\u{7f}'..='\u{9f}' | '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}')
 }
