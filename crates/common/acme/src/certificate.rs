@@ -25,8 +25,10 @@ impl Certificate {
     /// # Errors
     /// Fails if `name` is not ASCII.
     pub fn self_signed(name: &str) -> Result<Self, Error> {
-        let generated = rcgen::generate_simple_self_signed([name.to_owned()]).map_err(Error::invalid)?;
-        Ok(Self { chain_pem: generated.cert.pem(), key_pem: generated.signing_key.serialize_pem() })
+        let key = generate_key()?;
+        let parameters = rcgen::CertificateParams::new([name.to_owned()]).map_err(Error::invalid)?;
+        let certificate = parameters.self_signed(&key).map_err(Error::invalid)?;
+        Ok(Self { chain_pem: certificate.pem(), key_pem: key.serialize_pem() })
     }
 
     /// Returns the chain followed by the private key, so that one atomic write replaces both.
@@ -77,6 +79,20 @@ impl Validity {
     }
 }
 
+/// Returns a new key, and a certificate request for `name` in DER.
+pub(crate) fn signing_request(name: &str) -> Result<(rcgen::KeyPair, Vec<u8>), Error> {
+    let key = generate_key()?;
+    let mut parameters = rcgen::CertificateParams::new([name.to_owned()]).map_err(Error::invalid)?;
+    parameters.distinguished_name = rcgen::DistinguishedName::new();
+    let request = parameters.serialize_request(&key).map_err(Error::invalid)?;
+    Ok((key, request.der().to_vec()))
+}
+
+/// The libraries default to P-384, whose signature makes each TLS handshake several times more expensive.
+fn generate_key() -> Result<rcgen::KeyPair, Error> {
+    rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(Error::invalid)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -93,6 +109,12 @@ mod tests {
         let pem = Certificate::self_signed("shop.test").unwrap().to_pem();
         assert_eq!(Validity::of(pem.as_bytes()).unwrap().renewal_time(), UNIX_EPOCH);
         assert!(Validity::of(b"not a certificate").is_err());
+    }
+
+    #[test]
+    fn a_request_has_a_p256_key() {
+        let (key, _) = signing_request("*.shop.test").unwrap();
+        assert_eq!(key.algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
     }
 
     #[test]

@@ -168,7 +168,7 @@ impl Client {
             let mut order = self.new_order(name).await?;
             let mut published = PublishedTokens { responder, tokens: Vec::new() };
             start_http_challenges(&mut order, &mut published).await?;
-            complete(order).await
+            complete(order, name).await
         };
         self.limit_time(ORDER_TIMEOUT, order).await
     }
@@ -186,7 +186,7 @@ impl Client {
         let order = provider.while_serving(name, async {
             let mut order = self.new_order(name).await?;
             start_dns_challenges(&mut order, name, provider, &mut records).await?;
-            complete(order).await
+            complete(order, name).await
         });
         let result = self.limit_time(ORDER_TIMEOUT + provider.propagation_delay, order).await;
         for record in &records {
@@ -250,7 +250,7 @@ impl Client {
 }
 
 /// Waits for the validation of an order, and obtains its certificate.
-async fn complete(mut order: Order) -> Result<Certificate, Error> {
+async fn complete(mut order: Order, name: &str) -> Result<Certificate, Error> {
     let retries = RetryPolicy::new().timeout(POLL_TIMEOUT);
     match order.poll_ready(&retries).await {
         Ok(OrderStatus::Ready) => {}
@@ -267,8 +267,9 @@ async fn complete(mut order: Order) -> Result<Certificate, Error> {
         Error::Authority(source) => Error::Issuance(source),
         error => error,
     };
-    let key_pem = order.finalize().await.map_err(after_validation)?;
-    Certificate::new(order.poll_certificate(&retries).await.map_err(after_validation)?, key_pem)
+    let (key, request) = certificate::signing_request(name)?;
+    order.finalize_csr(&request).await.map_err(after_validation)?;
+    Certificate::new(order.poll_certificate(&retries).await.map_err(after_validation)?, key.serialize_pem())
 }
 
 /// Withdraws the tokens of an order when dropped.

@@ -31,8 +31,9 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
 
 /// Creates a self-signed P-256 certificate. WebRTC peers check only its fingerprint.
 pub fn generate_certificate() -> crate::Result<Certificate> {
-    let generated = rcgen::generate_simple_self_signed(["guest".to_owned()])?;
-    Ok(DtlsCert { certificate: generated.cert.der().to_vec(), private_key: generated.signing_key.serialize_der() })
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+    let certificate = rcgen::CertificateParams::new(["guest".to_owned()])?.self_signed(&key)?;
+    Ok(DtlsCert { certificate: certificate.der().to_vec(), private_key: key.serialize_der() })
 }
 
 /// Returns the fingerprint as a session description has it: `sha-256` and upper-case hexadecimal pairs.

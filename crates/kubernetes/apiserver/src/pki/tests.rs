@@ -43,7 +43,7 @@ fn a_ca_round_trips_and_debug_omits_its_key() {
 
 #[test]
 fn a_request_must_be_signed_by_its_own_p256_key() {
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let request = CertificateParams::default().serialize_request(&key).unwrap();
     let found = parse_csr_public_key(&request.pem().unwrap()).unwrap();
     assert_eq!(rcgen::PublicKeyData::der_bytes(&found), key.public_key_raw());

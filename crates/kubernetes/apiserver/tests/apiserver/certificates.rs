@@ -125,7 +125,11 @@ async fn invalid_and_denied_csrs_get_no_certificate() {
     assert_eq!(rejected.status, 422, "{}", rejected.text());
     let mut params = rcgen::CertificateParams::default();
     params.distinguished_name.push(rcgen::DnType::OrganizationName, "system:masters");
-    let masters_csr = params.serialize_request(&rcgen::KeyPair::generate().unwrap()).unwrap().pem().unwrap();
+    let masters_csr = params
+        .serialize_request(&rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+        .unwrap()
+        .pem()
+        .unwrap();
     let rejected = post(&admin, CSRS, csr_object("x", CLIENT_SIGNER, &masters_csr)).await;
     assert_eq!(rejected.status, 403, "{}", rejected.text());
     let error_text = "use of kubernetes.io/kube-apiserver-client signer with system:masters group is not allowed";

@@ -14,7 +14,7 @@ use test_support::WAIT_TIMEOUT;
 
 /// Generates a key and a CSR, both in PEM.
 pub(crate) fn generate_csr() -> (String, String) {
-    let key = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let csr = rcgen::CertificateParams::default().serialize_request(&key).unwrap().pem().unwrap();
     (key.serialize_pem(), csr)
 }

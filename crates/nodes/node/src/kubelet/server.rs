@@ -123,9 +123,11 @@ impl Server {
 }
 
 fn self_signed_config(node_name: &str, address: IpAddr) -> Result<ServerConfig, BoxError> {
-    let issued = rcgen::generate_simple_self_signed([node_name.to_owned(), address.to_string()])?;
-    let key = PrivateKeyDer::Pkcs8(issued.signing_key.serialize_der().into());
-    Ok(tls::server(vec![issued.cert.der().clone()], key)?)
+    let key_pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+    let certificate =
+        rcgen::CertificateParams::new([node_name.to_owned(), address.to_string()])?.self_signed(&key_pair)?;
+    let key = PrivateKeyDer::Pkcs8(key_pair.serialize_der().into());
+    Ok(tls::server(vec![certificate.der().clone()], key)?)
 }
 
 fn bearer_token(request: &Request<()>) -> Option<&str> {

@@ -101,7 +101,7 @@ impl Transport for NodeTransport {
 }
 
 fn generate_key() -> Result<(String, JoinRequest), BoxError> {
-    let key = rcgen::KeyPair::generate()?;
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let certificate_request = rcgen::CertificateParams::default().serialize_request(&key)?.pem()?;
     Ok((key.serialize_pem(), JoinRequest { certificate_request }))
 }

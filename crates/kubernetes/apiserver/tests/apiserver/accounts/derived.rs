@@ -54,7 +54,8 @@ async fn token_from_secret(client: &impl Transport, name: &str) -> String {
 
 /// Creates and approves a request that tries to name another certificate as its parent.
 async fn certificate_from_csr(client: &impl Transport, forged_parent: &str) -> ClientCredential {
-    let (key, mut parameters) = (rcgen::KeyPair::generate().unwrap(), rcgen::CertificateParams::default());
+    let (key, mut parameters) =
+        (rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(), rcgen::CertificateParams::default());
     let uri = format!("urn:socialweb-computer:parent:{forged_parent}");
     parameters.subject_alt_names.push(rcgen::SanType::URI(uri.try_into().unwrap()));
     let pem = parameters.serialize_request(&key).unwrap().pem().unwrap();

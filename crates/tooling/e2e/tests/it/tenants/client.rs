@@ -85,7 +85,8 @@ impl Api {
     /// Approves a certificate for the node `name`. Returns a client with it, and the certificate request.
     pub(super) fn as_node(&self, name: &str) -> Result<(Self, String)> {
         const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
-        let (key, mut parameters) = (rcgen::KeyPair::generate()?, rcgen::CertificateParams::default());
+        let (key, mut parameters) =
+            (rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?, rcgen::CertificateParams::default());
         parameters.distinguished_name = rcgen::DistinguishedName::new();
         parameters.distinguished_name.push(rcgen::DnType::OrganizationName, "system:nodes");
         parameters.distinguished_name.push(rcgen::DnType::CommonName, format!("system:node:{name}"));
