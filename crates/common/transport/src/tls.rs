@@ -5,6 +5,7 @@ use parking_lot::Mutex;
 use runtime::BoxError;
 use rustls::client::WantsClientCert;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::ring::kx_group;
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
 use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
@@ -29,7 +30,9 @@ pub type ConfigError = BoxError;
 #[expect(clippy::disallowed_methods, reason = "the shared implementation")]
 #[expect(deprecated, reason = "ring has no post-quantum key exchange, but builds without aws-lc")]
 pub fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    // rustls prefers P-384, which makes each handshake several times more expensive.
+    let kx_groups = vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1];
+    Arc::new(CryptoProvider { kx_groups, ..rustls::crypto::ring::default_provider() })
 }
 
 /// Parses all certificates of a PEM text.
@@ -221,6 +224,11 @@ mod tests {
     use super::*;
     use crate::roots;
     use std::sync::atomic::{AtomicBool, Ordering};
+
+    #[test]
+    fn the_cheapest_key_exchange_is_preferred() {
+        assert_eq!(provider().kx_groups[0].name(), rustls::NamedGroup::X25519);
+    }
 
     /// Returns a server for `a.test`, and its certificate as PEM.
     fn self_signed() -> (ServerConfig, String) {

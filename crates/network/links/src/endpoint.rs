@@ -114,6 +114,8 @@ impl Endpoint {
         let mut net_report = NetReportConfig::default();
         net_report.captive_portal_check = false;
         let builder = iroh::Endpoint::builder(presets::Minimal)
+            // With iroh's provider, a ClientHello exceeds the first packet, from which a server reads the node's pass.
+            .crypto_provider(transport::tls::provider())
             .secret_key(key)
             .relay_mode(relay_mode(&options, pass.as_deref()))
             .ca_tls_config(trusted_roots(&options)?)
