@@ -125,6 +125,7 @@ impl Offer {
         let Self { mut peer, pending } = self;
         let answer = SdpAnswer::from_sdp_string(answer).map_err(|_| "the answer is not a valid session description")?;
         peer.rtc.sdp_api().accept_answer(pending, answer)?;
+        peer.start_checks()?;
         Ok(peer)
     }
 }
@@ -165,7 +166,13 @@ impl Peer {
         }
         let mut peer = Self::new(certificate, socket, forwarded)?;
         let answer = peer.rtc.sdp_api().accept_offer(offer)?.to_sdp_string();
+        peer.start_checks()?;
         Ok((peer, without_own_candidate(&answer)))
+    }
+
+    /// ICE schedules no check until it has been told the time.
+    fn start_checks(&mut self) -> Result<()> {
+        self.handle(None)
     }
 
     /// Limits the other end's addresses to the internet and the `allowed` networks.
