@@ -26,6 +26,15 @@ pub struct Limits {
     pub tasks: u32,
 }
 
+impl Limits {
+    /// The `RLIMIT_DATA` of each process on a host without a memory controller.
+    pub(crate) fn data_bytes(&self) -> u64 {
+        // This limit also counts memory that is only reserved. Node.js reserves this much for its compiler.
+        const RESERVED_BYTES: u64 = 512 << 20;
+        self.memory_bytes.saturating_add(RESERVED_BYTES)
+    }
+}
+
 impl Cgroups {
     /// Creates the cgroup `name` below `hierarchy`, such as `/sys/fs/cgroup`.
     ///

@@ -93,7 +93,7 @@ fn apply_limits(request: &Request) -> Result<(), Error> {
         .with_context(|| format!("allow {open_files} open files (`workload.open_files`)"))?;
     match &request.cgroup {
         Some(group) => Ok(group.join().context("join its control group")?),
-        None => set_limit(Resource::Data, limits.memory_bytes)
+        None => set_limit(Resource::Data, limits.data_bytes())
             // The limit is per UID, so it is meaningful only for a dynamic user.
             .and_then(|()| match request.launch.user {
                 None => set_limit(Resource::Nproc, limits.tasks.into()),

@@ -114,7 +114,7 @@ pub(super) fn properties(
         }
     }
     if !has_memory_controller {
-        properties.push(("LimitDATA", limits.memory_bytes.into()));
+        properties.push(("LimitDATA", limits.data_bytes().into()));
     }
     properties.extend(launch.user.clone().map(|user| ("User", user.into())));
     properties.extend(launch.group.clone().map(|group| ("Group", group.into())));

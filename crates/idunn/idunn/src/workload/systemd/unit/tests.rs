@@ -84,7 +84,7 @@ fn applies_user_device_and_network_settings() {
         ("DevicePolicy", r#""closed""#),
         ("DeviceAllow", r#"[("/dev/dri/card0", "rw")]"#),
         ("PrivateNetwork", "true"),
-        ("LimitDATA", "uint64 536870912"),
+        ("LimitDATA", "uint64 1073741824"),
     ] {
         assert_eq!(rendered.get(name).map(String::as_str), Some(expected), "{name}");
     }
