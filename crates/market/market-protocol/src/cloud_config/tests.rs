@@ -44,7 +44,7 @@ fn any_text_survives_rendering() {
 
 #[test]
 fn flow_scalars_do_not_become_block_syntax() {
-    let config = parse("{runcmd: [>, |a], >b: c, ... d: e}");
+    let config = parse("{runcmd: ['>', '|a'], '>b': c, ... d: e}");
     let expected = parse("{runcmd: ['>', '|a'], '>b': c, '... d': e}");
     assert_eq!(CloudConfig::parse(&config.render()), Ok(expected));
 }

@@ -41,11 +41,12 @@ fn scalars_follow_yaml_1_1() {
         (".", json!(".")),
         ("infinity", json!("infinity")),
         ("1e", json!("1e")),
-        ("a\u{7}b", json!("a\u{7}b")),
+        (r#""a\ab""#, json!("a\u{7}b")),
     ] {
         let parsed = to_json(yaml.as_bytes()).map(|json| serde_json::from_str::<Value>(&json).unwrap());
         assert_eq!(parsed.ok().as_ref(), Some(&expected), "{yaml:?}");
     }
+    assert!(to_json(b"a\x07b").unwrap_err().contains("unprintable"));
     assert!(to_json(b".inf").unwrap_err().contains("unsupported value"));
 }
 
