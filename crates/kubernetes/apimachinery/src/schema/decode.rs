@@ -16,7 +16,9 @@ impl Schema {
     }
 
     /// Like `decode_error`, without the kind and version prefix.
-    pub(super) fn unmarshal_error(&self, value: &Value, struct_name: &str) -> Option<String> {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unmarshal_error(&self, value: &Value, struct_name: &str) -> Option<String> {
         self.find_mismatch(value, &mut Location { path: Vec::new(), struct_name })
     }
 

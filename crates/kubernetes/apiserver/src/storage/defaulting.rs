@@ -6,7 +6,7 @@ use super::Kind;
 use super::kinds::StorageVersion;
 use crate::concurrency::offload;
 use apimachinery::definition::StorageConversion;
-use apimachinery::schema::object_meta;
+use apimachinery::schema::{Schema, object_meta};
 use apimachinery::size::Size;
 use apimachinery::status::ApiError;
 use serde_json::Value;
@@ -80,9 +80,18 @@ impl Kind {
     /// Describes a type mismatch that prevents decoding. For a custom resource only the metadata is checked here, and
     /// schema validation covers the rest.
     pub(crate) fn decode_error(&self, object: &Value) -> Option<String> {
-        let (schema, part) =
-            if self.is_built_in() { (&self.schema, object) } else { (object_meta(), &object["metadata"]) };
+        let (schema, part) = self.typed_part(object);
         schema.decode_error(part, &self.gvk.kind, &self.gvk.version)
+    }
+
+    /// Like [`Self::decode_error`], without the kind and the version.
+    pub(crate) fn type_mismatch(&self, object: &Value) -> Option<String> {
+        let (schema, part) = self.typed_part(object);
+        schema.unmarshal_error(part, &self.gvk.kind)
+    }
+
+    fn typed_part<'a>(&'a self, object: &'a Value) -> (&'a Schema, &'a Value) {
+        if self.is_built_in() { (&self.schema, object) } else { (object_meta(), &object["metadata"]) }
     }
 
     /// Normalizes an object as a typed decoder would: drops nulls and converts times to UTC.

@@ -82,13 +82,12 @@ fn parse_json(call: &ResourceCall<'_>) -> Result<Value, ApiError> {
 }
 
 /// Reports an undecodable patch result as 422 Invalid, like kube-apiserver, so that `kubectl edit` reopens the editor.
-fn invalid_patch(call: &ResourceCall<'_>, cause: &ApiError) -> ApiError {
-    let detail = cause.message.split_once(" cannot be handled as a ").and_then(|(_, cause)| cause.split_once(": "));
+fn invalid_patch(call: &ResourceCall<'_>, cause: String) -> ApiError {
     let error = FieldError {
         kind: FieldErrorKind::Invalid,
         field: "patch".into(),
         value: Some(body_excerpt(call.body).into()),
-        detail: detail.map_or(cause.message.as_str(), |(_, cause)| cause).to_owned(),
+        detail: cause,
     };
     ApiError::invalid("", "", "", &[error])
 }
@@ -110,7 +109,8 @@ pub(super) async fn serve(
     let mut build = |mut old: ObjectView<'_>| {
         patch.hide_unused_fields(&mut old, call.kind, part);
         let patched = patch.apply(&old, call.kind)?;
-        let input = input::decode(call.kind, patched, &[], validation).map_err(|error| invalid_patch(call, &error))?;
+        let input =
+            input::try_decode(call.kind, patched, &[], validation).map_err(|error| invalid_patch(call, error.cause))?;
         check_names(target, &input.object)?;
         Ok(input)
     };
