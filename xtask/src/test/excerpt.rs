@@ -1,26 +1,30 @@
 //! Shortens the output of a failed test for the summary.
 
 const LAST_LINES: usize = 20;
-/// The location of a panic, and the start of its message.
+/// The location of a panic and the start of its message, or the first sources of an error.
 const CAUSE_LINES: usize = 5;
-const MAX_LINE_CHARACTERS: usize = 300;
+/// A longer line keeps its start and its end, where a chain of errors has its cause.
+const MAX_LINE_CHARACTERS: usize = 400;
 
-/// Returns the last lines of `output`, without backtraces. The first panic or error precedes them if it is earlier,
-/// because a fixture can print long logs after it.
+/// Returns the last lines of `output`, without backtraces. The first panic or error and its sources precede them if
+/// they are earlier, because a fixture can print long logs after them.
 pub(super) fn excerpt(output: &str) -> Vec<String> {
     let lines = without_backtraces(output);
-    let tail_start = lines.len().saturating_sub(LAST_LINES);
-    let is_cause = |line: &&str| line.contains(" panicked at ") || line.starts_with("Error: ");
+    let failure_start = lines.iter().position(|line| line.contains(" panicked at ") || line.starts_with("Error: "));
+    let sources_start = lines.iter().position(|line| *line == "Caused by:");
+    let is_kept = |index: usize| {
+        let is_cause = |start: Option<usize>| start.is_some_and(|start| (start..start + CAUSE_LINES).contains(&index));
+        index + LAST_LINES >= lines.len() || is_cause(failure_start) || is_cause(sources_start)
+    };
     let mut kept = Vec::new();
-    if let Some(cause_start) = lines[..tail_start].iter().position(is_cause) {
-        let cause_end = tail_start.min(cause_start + CAUSE_LINES);
-        kept.extend(&lines[cause_start..cause_end]);
-        if cause_end < tail_start {
-            kept.push("...");
+    for (index, line) in lines.iter().enumerate() {
+        if is_kept(index) {
+            kept.push(shorten(line));
+        } else if index > 0 && is_kept(index - 1) {
+            kept.push("...".to_owned());
         }
     }
-    kept.extend(&lines[tail_start..]);
-    kept.into_iter().map(shorten).collect()
+    kept
 }
 
 fn without_backtraces(output: &str) -> Vec<&str> {
@@ -37,10 +41,13 @@ fn without_backtraces(output: &str) -> Vec<&str> {
 }
 
 fn shorten(line: &str) -> String {
-    match line.char_indices().nth(MAX_LINE_CHARACTERS) {
-        Some((end, _)) => format!("{}...", &line[..end]),
-        None => line.to_owned(),
+    let length = line.chars().count();
+    if length <= MAX_LINE_CHARACTERS {
+        return line.to_owned();
     }
+    let start: String = line.chars().take(MAX_LINE_CHARACTERS / 2).collect();
+    let end: String = line.chars().skip(length - MAX_LINE_CHARACTERS / 2).collect();
+    format!("{start}...{end}")
 }
 
 #[cfg(test)]
@@ -59,7 +66,18 @@ mod tests {
     }
 
     #[test]
-    fn a_long_line_is_cut_between_characters() {
-        assert_eq!(excerpt(&"é".repeat(1000)), [format!("{}...", "é".repeat(MAX_LINE_CHARACTERS))]);
+    fn the_sources_of_an_error_are_kept_after_a_long_message() {
+        let steps = "step\n".repeat(50);
+        let log = "log\n".repeat(50);
+        let lines =
+            excerpt(&format!("Error: after:\n{steps}\nCaused by:\n    0: no connection\n    1: refused\n{log}"));
+        assert_eq!(lines[4..9], ["step", "...", "Caused by:", "    0: no connection", "    1: refused"]);
+    }
+
+    #[test]
+    fn a_long_line_keeps_its_start_and_its_end() {
+        let half = MAX_LINE_CHARACTERS / 2;
+        let line = "é".repeat(500) + &"ü".repeat(500);
+        assert_eq!(excerpt(&line), [format!("{}...{}", "é".repeat(half), "ü".repeat(half))]);
     }
 }
