@@ -4,21 +4,33 @@
 //! directly.
 
 mod clients;
+mod connections;
 mod hosted;
+mod routes;
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::io;
+use std::net::SocketAddr;
 use std::num::NonZeroU32;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
-use iroh_relay::server::{CertConfig, ClientRateLimit, QuicConfig, RelayConfig, Server, ServerConfig, TlsConfig};
+use http::header::STRICT_TRANSPORT_SECURITY;
+use http::{HeaderMap, HeaderValue};
+use iroh_relay::KeyCache;
+use iroh_relay::server::{ClientRateLimit, Handlers, QuicConfig, RelayService, Server, ServerConfig};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
+use tokio::net::{TcpListener, TcpSocket};
+use tokio::task::JoinHandle;
 use transport::certificates::server_config;
+use transport::drain::Drain;
 use transport::key_pair;
+use transport::tcp::Listener;
 use transport::tls::ReloadingConfig;
 
 use self::clients::ClientLimit;
+use self::connections::{Connections, Encryption, HandshakeLimits};
 use crate::error::describe;
 use crate::{Error, RelayUrl};
 
@@ -32,6 +44,10 @@ pub const ADDRESS_DISCOVERY_PORT: u16 = iroh_relay::defaults::DEFAULT_RELAY_QUIC
 
 /// The number of parsed public keys that the relay caches. iroh's default reserves memory for a million.
 const KEY_CACHE_CAPACITY: usize = 4096;
+const LISTEN_BACKLOG: u32 = 1024;
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The lowest limit on handshakes, whatever [`Options::max_clients`] is.
+const MIN_HANDSHAKE_LIMIT: usize = 1024;
 
 /// The configuration of a [`Relay`].
 #[derive(Clone, Debug)]
@@ -41,7 +57,7 @@ pub struct Options {
     pub listen: SocketAddr,
     /// Serves HTTPS instead of HTTP.
     pub tls: Option<Tls>,
-    /// The maximum number of connected endpoints.
+    /// The maximum number of connected endpoints. A public address with 64 endpoints gets none of the last quarter.
     pub max_clients: u32,
     /// The rate at which each endpoint may send. `None` is unlimited.
     pub client_bytes_per_second: Option<NonZeroU32>,
@@ -68,9 +84,12 @@ pub struct Tls {
 /// A running relay. It stops when dropped.
 #[derive(Debug)]
 pub struct Relay {
-    server: Server,
     address: SocketAddr,
     url: RelayUrl,
+    drain: Drain,
+    shutdown: runtime::Shutdown,
+    task: JoinHandle<()>,
+    address_discovery: Option<Server>,
 }
 
 impl Relay {
@@ -79,24 +98,39 @@ impl Relay {
     /// # Errors
     /// Fails if an address cannot be bound or the certificate cannot be loaded.
     pub async fn start(options: Options) -> Result<Self, Error> {
-        let mut config = ServerConfig::default();
-        let mut relay = RelayConfig::new(options.listen);
-        relay.key_cache_capacity = Some(KEY_CACHE_CAPACITY);
-        relay.access = Arc::new(ClientLimit::new(options.max_clients as usize, usize::MAX, None));
-        relay.limits.client_rx = options.client_bytes_per_second.map(ClientRateLimit::new);
+        let mut encryption = Encryption::None;
+        let mut headers = HeaderMap::new();
+        let mut address_discovery = None;
         if let Some(tls) = &options.tls {
-            relay.tls =
-                Some(TlsConfig::new(options.listen, CertConfig::Manual { server_config: load_tls(tls.clone())? }));
-            // With TLS, iroh also opens an HTTP port for captive portal detection, which our endpoints do not use.
-            relay.http_bind_addr = (Ipv4Addr::LOCALHOST, 0).into();
-            config.quic = tls.address_discovery.map(QuicConfig::new);
+            let config = load_tls(tls.clone())?;
+            if let Some(address) = tls.address_discovery {
+                address_discovery = Some(start_address_discovery(address, config.clone()).await?);
+            }
+            encryption = Encryption::Config(Arc::new(config));
+            headers.insert(STRICT_TRANSPORT_SECURITY, HeaderValue::from_static("max-age=63072000; includeSubDomains"));
         }
-        config.relay = Some(relay);
-        let server = Server::spawn(config).await.map_err(|error| Error::Bind(describe(error)))?;
-        let address = server.https_addr().or(server.http_addr()).unwrap_or(options.listen);
+        let bind_error = |error: io::Error| Error::Bind(format!("{}: {error}", options.listen));
+        let socket = bind(options.listen).map_err(bind_error)?;
+        let address = socket.local_addr().map_err(bind_error)?;
         let scheme = if options.tls.is_some() { "https" } else { "http" };
         let url = format!("{scheme}://{address}").parse::<RelayUrl>().map_err(|error| Error::Bind(describe(error)))?;
-        Ok(Self { server, address, url })
+
+        // All clients may share the address of a proxy, and they reconnect together after a restart.
+        let max_clients = options.max_clients as usize;
+        let limits = HandshakeLimits {
+            total: max_clients.max(MIN_HANDSHAKE_LIMIT),
+            per_address: usize::MAX,
+            timeout: HANDSHAKE_TIMEOUT,
+        };
+        let clients = ClientLimit::new(max_clients, usize::MAX, None).with_reserve(max_clients / 4);
+        let service = new_service(routes::standalone(), headers, clients, options.client_bytes_per_second);
+        let connections = Connections { service, encryption, limits };
+        let drain = Drain::default();
+        let listener = Listener::from(socket).with_drain(drain.clone());
+        let shutdown = runtime::Shutdown::new();
+        let stopped = shutdown.clone();
+        let task = runtime::spawn(async move { connections.serve(&listener, &stopped).await });
+        Ok(Self { address, url, drain, shutdown, task, address_discovery })
     }
 
     /// The TCP address that the relay listens on.
@@ -109,12 +143,50 @@ impl Relay {
         self.url.clone()
     }
 
-    /// Disconnects all endpoints and stops listening.
-    pub async fn shutdown(self) {
-        if let Err(error) = self.server.shutdown().await {
+    /// Lets the HTTP requests finish, and then disconnects all endpoints and stops listening.
+    pub async fn shutdown(mut self) {
+        self.drain.complete().await;
+        self.shutdown.trigger();
+        if let Err(error) = (&mut self.task).await {
             tracing::warn!(%error, "the relay did not stop cleanly");
         }
+        if let Some(server) = self.address_discovery.take()
+            && let Err(error) = server.shutdown().await
+        {
+            tracing::warn!(%error, "the relay's address discovery did not stop cleanly");
+        }
     }
+}
+
+impl Drop for Relay {
+    fn drop(&mut self) {
+        self.shutdown.trigger();
+    }
+}
+
+fn new_service(
+    routes: Handlers,
+    headers: HeaderMap,
+    clients: ClientLimit,
+    client_bytes_per_second: Option<NonZeroU32>,
+) -> RelayService {
+    let rate_limit = client_bytes_per_second.map(ClientRateLimit::new);
+    RelayService::new(routes, headers, rate_limit, KeyCache::new(KEY_CACHE_CAPACITY), Arc::new(clients), Arc::default())
+}
+
+fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(LISTEN_BACKLOG)
+}
+
+async fn start_address_discovery(address: SocketAddr, tls: rustls::ServerConfig) -> Result<Server, Error> {
+    let mut quic = QuicConfig::new(address);
+    quic.server_config = Some(tls);
+    let mut config = ServerConfig::default();
+    config.quic = Some(quic);
+    Server::spawn(config).await.map_err(|error| Error::Bind(describe(error)))
 }
 
 fn load_tls(tls: Tls) -> Result<rustls::ServerConfig, Error> {

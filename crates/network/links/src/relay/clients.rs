@@ -16,6 +16,8 @@ use crate::admission::Admission;
 pub(super) const ADDRESS_HEADER: &str = "x-relay-client-address";
 /// A node that reconnects may still have its former connection.
 const EXTRA_CONNECTIONS_PER_NODE: usize = 2;
+/// A public address with this many endpoints gets none of the reserved slots.
+const MAX_CLIENTS_FOR_RESERVE: usize = 64;
 
 /// Recognizes the endpoints of the server that hosts a relay.
 #[derive(Clone)]
@@ -39,6 +41,8 @@ impl fmt::Debug for OwnEndpoints {
 pub(super) struct ClientLimit {
     max_total: usize,
     max_per_address: usize,
+    /// The last slots, which one stranger cannot fill.
+    reserve: usize,
     /// The endpoints that are always admitted.
     exempt: Option<OwnEndpoints>,
     by_address: KeyedRefs<Option<IpAddr>>,
@@ -54,6 +58,7 @@ impl ClientLimit {
         Self {
             max_total,
             max_per_address,
+            reserve: 0,
             exempt,
             by_address: KeyedRefs::default(),
             admitted: Mutex::default(),
@@ -66,6 +71,17 @@ impl ClientLimit {
     pub(super) fn with_admission(self, admission: Option<Admission>) -> Self {
         Self { admission, ..self }
     }
+
+    pub(super) fn with_reserve(self, reserve: usize) -> Self {
+        Self { reserve, ..self }
+    }
+
+    fn has_room(&self, address: Option<IpAddr>, of_address: usize, total: usize) -> bool {
+        // A private address is that of the operator's own host or proxy.
+        let may_use_reserve = of_address < MAX_CLIENTS_FOR_RESERVE || !address.is_some_and(address_guard::is_public);
+        let max_total = if may_use_reserve { self.max_total } else { self.max_total - self.reserve };
+        total < max_total && of_address < self.max_per_address
+    }
 }
 
 impl AccessControl for ClientLimit {
@@ -73,8 +89,9 @@ impl AccessControl for ClientLimit {
         if self.exempt.as_ref().is_some_and(|OwnEndpoints(is_own)| is_own(request.endpoint_id())) {
             return Access::Allow;
         }
-        let address = request.headers().get(ADDRESS_HEADER).and_then(|value| value.to_str().ok()?.parse().ok());
-        let is_allowed = |counts: RefCounts| counts.total < self.max_total && counts.of_key < self.max_per_address;
+        let address: Option<IpAddr> =
+            request.headers().get(ADDRESS_HEADER).and_then(|value| value.to_str().ok()?.parse().ok());
+        let is_allowed = |counts: RefCounts| self.has_room(address, counts.of_key, counts.total);
         if let Some(permit) = self.by_address.try_acquire(address, is_allowed) {
             self.admitted.lock().insert(request.connection_id(), permit);
             return Access::Allow;
@@ -96,5 +113,28 @@ impl AccessControl for ClientLimit {
     fn on_disconnect(&self, _endpoint: EndpointId, connection: ConnectionId) {
         self.admitted.lock().remove(&connection);
         self.extra_connections.lock().remove(&connection);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_public_address_cannot_fill_the_reserve() {
+        let limit = ClientLimit::new(400, usize::MAX, None).with_reserve(100);
+        for (address, of_address, total, expected) in [
+            ("192.0.2.1", 299, 299, true),
+            ("192.0.2.1", 300, 300, false),
+            ("2001:db8::", 64, 300, false),
+            ("192.0.2.2", 63, 399, true),
+            ("192.0.2.2", 0, 400, false),
+            ("127.0.0.1", 399, 399, true),
+            ("10.0.0.1", 399, 399, true),
+            ("10.0.0.1", 400, 400, false),
+        ] {
+            let has_room = limit.has_room(Some(address.parse().unwrap()), of_address, total);
+            assert_eq!(has_room, expected, "{address} with {of_address} of {total}");
+        }
     }
 }

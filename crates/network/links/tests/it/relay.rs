@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use links::relay::{self, Relay, Tls};
 use links::{Endpoint, Error, Options, SecretKey};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 use crate::support::*;
 
@@ -57,4 +59,39 @@ async fn stream_survives_a_relay_restart() {
     relay.shutdown().await;
     let _restarted = Relay::start(relay::Options::new(address)).await.unwrap();
     ping(&mut stream).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_dropped_relay_disconnects_its_endpoints() {
+    let relay = start_relay().await;
+    let endpoint = bind(relay_only(relay.url())).await;
+    drop(relay);
+    with_timeout(endpoint.offline()).await;
+}
+
+#[tokio::test]
+async fn an_address_that_is_in_use_is_named() {
+    let relay = start_relay().await;
+    let error = Relay::start(relay::Options::new(relay.address())).await.unwrap_err();
+    assert!(matches!(&error, Error::Bind(cause) if cause.starts_with(&relay.address().to_string())), "{error}");
+}
+
+#[tokio::test]
+async fn a_relay_answers_health_checks_and_probes() {
+    let relay = start_relay().await;
+    for (path, status, content) in [
+        ("/", "200", "link relay"),
+        ("/healthz", "200", r#"{"status":"ok","#),
+        ("/robots.txt", "200", "Disallow: /"),
+        ("/ping", "200", "access-control-allow-origin: *"),
+        ("/generate_204", "204", "x-iroh-response: response ts_1"),
+        ("/other", "404", ""),
+    ] {
+        let mut stream = TcpStream::connect(relay.address()).await.unwrap();
+        let request = format!("GET {path} HTTP/1.1\r\nhost: a\r\nx-iroh-challenge: ts_1\r\nconnection: close\r\n\r\n");
+        stream.write_all(request.as_bytes()).await.unwrap();
+        let mut response = String::new();
+        with_timeout(stream.read_to_string(&mut response)).await.unwrap();
+        assert!(response.starts_with(&format!("HTTP/1.1 {status}")) && response.contains(content), "{response}");
+    }
 }

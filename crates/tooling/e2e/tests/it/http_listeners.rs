@@ -30,7 +30,7 @@ impl Relays {
         for (name, command, seconds, bytes) in [
             ("relay ingress", "relay ingress", 30, 64 << 10),
             ("relay atproto", atproto_command.as_str(), 10, 16 << 10),
-            ("relay link", "relay link", 30, 408 << 10),
+            ("relay link", "relay link", 30, 16 << 10),
         ] {
             let mut command = cli.command(&format!("{command} --listen=127.0.0.1:0"));
             let mut process = ProcessGuard::spawn(command.stdout(Stdio::piped()));
@@ -45,8 +45,10 @@ impl Relays {
     }
 
     fn stop(processes: &mut [ProcessGuard]) -> Result<()> {
-        for process in processes {
+        for process in processes.iter_mut() {
             kill_process(Pid::from_child(process.child()), Signal::TERM)?;
+        }
+        for process in processes {
             let status = process.child().wait()?;
             ensure!(status.success(), "a relay has exited with {status}");
         }
@@ -62,8 +64,7 @@ fn loopback(port: u16) -> SocketAddr {
 fn the_standalone_relays_refuse_large_headers_and_drain() -> Result<()> {
     let mut relays = Relays::start()?;
     check_large_headers(&relays.listeners);
-    // `relay link` is iroh's server, which has no drain. Its only long requests are WebSockets, which reconnect.
-    check_drain(&relays.listeners[..2], || Relays::stop(&mut relays.processes))
+    check_drain(&relays.listeners, || Relays::stop(&mut relays.processes))
 }
 
 mod long {
@@ -130,6 +131,19 @@ mod long {
         check_slow_headers(&listeners);
         check_drain(&listeners, || env.stop())?;
         env.discard()
+    }
+
+    /// `dev up` serves them on loopback, and they stop without a drain.
+    #[test]
+    fn the_embedded_atproto_servers_limit_headers() -> Result<()> {
+        let network = local_network()?;
+        let mut listeners = Vec::new();
+        for (name, url) in [("the PLC directory", network.plc_url()), ("the PDS", network.pds_url())] {
+            listeners.push(HttpListener::new(name, loopback(url.port().context("the URL has no port")?)));
+        }
+        check_large_headers(&listeners);
+        check_slow_headers(&listeners);
+        Ok(())
     }
 
     #[test]
