@@ -120,7 +120,7 @@ impl Admission {
     }
 
     pub(crate) fn is_expected(&self, peer: EndpointId) -> bool {
-        self.0.accounts.lock().expected.account_of(peer).is_some()
+        self.0.accounts.lock().expected.contains(peer)
     }
 
     /// Charges the connections of `peer` to `account`, until its last one closes. The peers without an account share
@@ -168,7 +168,7 @@ impl Admission {
         let dial = Dial {
             source,
             account: peer.and_then(|peer| accounts.presumed_account_of(peer)),
-            is_expected: peer.is_some_and(|peer| accounts.expected.account_of(peer).is_some()),
+            is_expected: peer.is_some_and(|peer| accounts.expected.contains(peer)),
             is_served: peer.is_some_and(|peer| accounts.is_served(peer)),
         };
         drop(accounts);

@@ -2,6 +2,8 @@
 //!
 //! A node gets a *credential* with its secrets: a MAC of its key and its cluster, which every replica can verify without
 //! the store. The agent of an earlier release ignores it, but publishes its key on its Node after it has joined.
+//!
+//! A credential outlives its node. It therefore gives no precedence over the [expected nodes](super::expected_nodes).
 
 use super::published_keys::PublishedKeys;
 use axum::body::Body;

@@ -100,10 +100,14 @@ impl Accounts {
         self.peers.get(&id).is_some_and(|peer| peer.links.iter().any(carries_work))
     }
 
-    /// Whether the account of a peer may have a further connection.
+    /// Whether the account of a peer may have a further connection. The host of a released node keeps its credentials,
+    /// so only the connections of expected nodes count against an expected one.
     pub(super) fn has_room(&self, id: Option<EndpointId>, occupancy: Occupancy) -> bool {
         let account = id.and_then(|id| self.presumed_account_of(id));
-        admits_connection(self.links_of(&account).take(GUARANTEED_CONNECTIONS).count(), occupancy)
+        let is_expected = id.is_some_and(|id| self.expected.contains(id));
+        let competing_links =
+            self.links_of(&account).filter(|link| !is_expected || self.expected.contains(link.quic.remote_id()));
+        admits_connection(competing_links.take(GUARANTEED_CONNECTIONS).count(), is_expected, occupancy)
     }
 
     pub(super) fn insert(&mut self, connection: &Connection) {
@@ -188,8 +192,11 @@ impl Accounts {
     }
 }
 
-fn admits_connection(connections_of_account: usize, occupancy: Occupancy) -> bool {
-    connections_of_account < GUARANTEED_CONNECTIONS || occupancy.connections < occupancy.limit / 4 * 3
+fn admits_connection(connections_of_account: usize, is_expected: bool, occupancy: Occupancy) -> bool {
+    if connections_of_account >= GUARANTEED_CONNECTIONS {
+        return occupancy.connections < occupancy.limit / 4 * 3;
+    }
+    is_expected || occupancy.connections < occupancy.limit - occupancy.limit / 8
 }
 
 /// Divides the budget among `connections`. The result is a power of two, so that it rarely changes.
@@ -205,7 +212,14 @@ mod tests {
     #[test]
     fn the_last_quarter_of_the_connections_is_kept_for_small_accounts() {
         for (of_account, connections, expected) in [(749, 749, true), (64, 750, false), (63, 999, true)] {
-            assert_eq!(admits_connection(of_account, Occupancy { connections, limit: 1000 }), expected);
+            assert_eq!(admits_connection(of_account, true, Occupancy { connections, limit: 1000 }), expected);
+        }
+    }
+
+    #[test]
+    fn the_last_eighth_of_the_connections_is_kept_for_expected_nodes() {
+        for (connections, expected) in [(874, true), (875, false)] {
+            assert_eq!(admits_connection(0, false, Occupancy { connections, limit: 1000 }), expected);
         }
     }
 

@@ -43,6 +43,10 @@ impl ExpectedNodes {
         self.keys.get(&key).cloned()
     }
 
+    pub(super) fn contains(&self, key: EndpointId) -> bool {
+        self.keys.contains_key(&key)
+    }
+
     pub(super) fn has_unused_pass(&self) -> bool {
         self.passes.values().any(|pass| pass.holder.is_none())
     }

@@ -4,7 +4,8 @@
 //! connections pass, so that work that has begun is finished. The number of seats is halved while tasks wait for a CPU,
 //! and grows slowly otherwise. A peer that has waited for long has no precedence.
 //!
-//! Anyone can dial, so the seats of strangers do not count against a node, and some handshakes are kept for expected ones.
+//! Anyone can dial, and the host of a released node keeps its credentials. So a seat counts only against peers of its own
+//! [`Class`] or a lower one, and some handshakes are kept for expected nodes.
 //! Some seats are kept for the accounts that have few, and a peer that dials often gets only half.
 
 use std::collections::HashMap;
@@ -54,8 +55,30 @@ pub(super) struct Dial {
     pub(super) is_served: bool,
 }
 
+impl Dial {
+    fn class(&self) -> Class {
+        if self.is_expected {
+            Class::Expected
+        } else if self.account.is_some() {
+            Class::Charged
+        } else {
+            Class::Stranger
+        }
+    }
+}
+
+/// The precedence of a peer, lowest first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Class {
+    Stranger,
+    /// The peer has had a node's credential.
+    Charged,
+    Expected,
+}
+
 struct Seat {
     taken_at: Instant,
+    class: Class,
     account: Option<Arc<str>>,
 }
 
@@ -107,19 +130,23 @@ impl Gate {
             let reserved_handshakes = if may_use_reserve { 0 } else { handshakes.limit / 4 };
             (self.max_seats(&dial), handshakes.limit - reserved_handshakes)
         };
-        let competing_seats = self.seats.values().filter(|seat| dial.account.is_none() || seat.account.is_some());
-        let has_seat = self.seats.contains_key(&source) || competing_seats.count() < max_seats;
+        let class = dial.class();
+        let has_seat = self.seats.contains_key(&source) || self.seats_against(class).count() < max_seats;
         if !has_seat || handshakes.total >= max_handshakes {
             return false;
         }
-        self.seats.entry(source).or_insert(Seat { taken_at: now, account: dial.account });
+        self.seats.entry(source).or_insert(Seat { taken_at: now, class, account: dial.account });
         self.handshake_counts.entry(source).or_insert(HandshakeCount { since: now, count: 0 }).count += 1;
         self.waiting.remove(&source);
         true
     }
 
+    fn seats_against(&self, class: Class) -> impl Iterator<Item = &Seat> {
+        self.seats.values().filter(move |seat| seat.class >= class)
+    }
+
     fn max_seats(&self, dial: &Dial) -> usize {
-        let seats_of_account = self.seats.values().filter(|seat| seat.account == dial.account).count();
+        let seats_of_account = self.seats_against(dial.class()).filter(|seat| seat.account == dial.account).count();
         let account_has_few = dial.account.is_some() && seats_of_account < self.limit / 4;
         let quarters = match (account_has_few, dial.is_served) {
             (false, false) => 4,
@@ -269,6 +296,16 @@ mod tests {
         assert_eq!(fill(|number| node(number, "shop")), 4);
         assert_eq!(fill(|number| node(number, "blog")), 0);
         assert_eq!(fill(|number| served(node(number, "blog"))), 4);
+    }
+
+    #[test]
+    fn the_keys_of_released_nodes_take_no_seat_of_an_expected_node() {
+        let now = Instant::now();
+        let mut gate = Gate::new(NonZeroUsize::MIN, now);
+        let mut admit = |dial| gate.admit(dial, NO_HANDSHAKES, Duration::ZERO, now);
+        let released = |number| Dial { is_expected: false, ..node(number, "shop") };
+        assert_eq!((0..100).filter(|number| admit(released(*number))).count(), 16);
+        assert_eq!((100..200).filter(|number| admit(node(*number, "shop"))).count(), 16);
     }
 
     #[test]

@@ -129,6 +129,27 @@ async fn strangers_leave_a_quarter_of_the_streams_to_nodes() {
 }
 
 #[tokio::test]
+async fn the_keys_of_released_nodes_leave_connections_for_an_expected_node_of_their_account() {
+    let relay = start_relay().await;
+    let options = relay_only(relay.url());
+    let admission = Admission::new(NonZeroUsize::new(16).unwrap(), || Duration::ZERO);
+    let server = bind(Options { limits: Limits { connections: 8, ..Limits::default() }, ..options.clone() }).await;
+    server.set_admission(admission.clone());
+    let mut streams = Vec::new();
+    loop {
+        let released = bind(options.clone()).await;
+        let client = released.client(server.ticket());
+        let Ok(stream) = open_echo(&client).await else { break };
+        admission.charge(released.id(), "shop");
+        streams.push((client, stream));
+    }
+    assert_eq!(streams.len(), 7);
+    let node = bind(options).await;
+    expect(&admission, node.id());
+    open_echo(&node.client(server.ticket())).await.unwrap();
+}
+
+#[tokio::test]
 async fn an_endpoint_refuses_connections_until_it_serves_a_protocol() {
     let server = testing::endpoint().await;
     let client = testing::endpoint().await.client(server.ticket());
