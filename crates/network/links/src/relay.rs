@@ -195,7 +195,7 @@ fn load_tls(tls: Tls) -> Result<rustls::ServerConfig, Error> {
     Ok(transport::tls::server_builder().with_no_client_auth().with_cert_resolver(Arc::new(ReloadingResolver(config))))
 }
 
-/// Provides the current certificate to iroh, which keeps one configuration for all connections.
+/// Provides the current certificate to a configuration that all connections share.
 #[derive(Debug)]
 struct ReloadingResolver(ReloadingConfig);
 

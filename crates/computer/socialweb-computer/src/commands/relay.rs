@@ -1,4 +1,4 @@
-//! `relay link`: an iroh server that forwards encrypted packets between hosts without inbound ports.
+//! `relay link`: a server that forwards encrypted packets between hosts without inbound ports.
 
 use crate::arguments::relay::RelayOptions;
 use crate::output::Format;

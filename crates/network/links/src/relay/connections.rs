@@ -3,12 +3,10 @@
 use std::collections::{HashMap, VecDeque};
 use std::net::{IpAddr, Shutdown};
 use std::os::fd::AsFd as _;
-use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use http::{HeaderValue, Request, StatusCode};
+use http::{HeaderValue, Request};
 use hyper::body::Incoming;
 use hyper::service::{Service as _, service_fn};
 use iroh_relay::server::RelayService;
@@ -16,7 +14,7 @@ use iroh_relay::server::http_server::RelayServiceWithNotify;
 use iroh_relay::server::streams::MaybeTlsStream;
 use runtime::{BoxError, address_key};
 use tokio::net::TcpStream;
-use tokio::sync::Notify;
+use tokio::sync::mpsc;
 use tokio_rustls::TlsAcceptor;
 use transport::certificates::{self, CertificateSource, Holder};
 use transport::drain;
@@ -27,6 +25,8 @@ use super::clients::ADDRESS_HEADER;
 
 /// [`HandshakeLimits::timeout`] replaces the header timeout.
 const HTTP: Config = Config::new().without_header_timeout().max_header_bytes(16 << 10);
+/// An address with this many handshakes may be a NAT, and does not lose them before older ones of other addresses.
+const ORDINARY_HANDSHAKES_PER_ADDRESS: usize = 8;
 
 /// The limits on connections whose endpoint has not authenticated yet.
 #[derive(Clone, Copy, Debug)]
@@ -68,10 +68,12 @@ impl Connections {
         let mut handshakes: VecDeque<(IpAddr, runtime::Shutdown)> = VecDeque::new();
         while let Some((stream, peer)) = shutdown.unless_triggered(listener.acceptor("the link relay").accept()).await {
             let address = address_key(peer.ip());
-            handshakes.retain(|(_, ended)| !ended.is_triggered());
-            let addresses: Vec<IpAddr> = handshakes.iter().map(|(address, _)| *address).collect();
-            if let Some(index) = self.limits.choose_eviction(&addresses, address) {
-                handshakes[index].1.trigger();
+            if handshakes.len() >= self.limits.total.min(self.limits.per_address) {
+                handshakes.retain(|(_, ended)| !ended.is_triggered());
+                let addresses: Vec<IpAddr> = handshakes.iter().map(|(address, _)| *address).collect();
+                if let Some(index) = self.limits.choose_eviction(&addresses, address) {
+                    handshakes[index].1.trigger();
+                }
             }
             let relay = self.clone();
             let ended = shutdown.child();
@@ -105,29 +107,27 @@ impl Connections {
         }
     }
 
-    /// Completes when the connection has closed, or when iroh has admitted its endpoint.
+    /// Completes when the connection has closed, or when iroh has admitted or refused its endpoint.
     async fn handshake(&self, stream: TcpStream, address: IpAddr, tracked: &drain::Connection) -> Result<(), BoxError> {
         let stream = self.encryption.accept(stream).await?;
 
-        let on_admission = Arc::new(Notify::new());
-        let admitted = pin!(on_admission.notified());
-        let relay = RelayServiceWithNotify::new(self.service.clone(), Arc::clone(&on_admission));
+        // iroh notifies only of an admission, but it keeps the request until either outcome.
+        let relay = RelayServiceWithNotify::new(self.service.clone(), Arc::default());
+        let (request_guard, mut requests) = mpsc::channel::<()>(1);
         let address = HeaderValue::try_from(address.to_string())?;
-        let is_upgraded = AtomicBool::new(false);
         let service = service_fn(|mut request: Request<Incoming>| {
             request.headers_mut().insert(ADDRESS_HEADER, address.clone());
+            request.extensions_mut().insert(request_guard.clone());
             tracked.begin_request(request.version());
             let mut response = relay.call(request).into_inner();
             if let Ok(response) = &mut response {
                 tracked.finish_response(response);
-                is_upgraded.fetch_or(response.status() == StatusCode::SWITCHING_PROTOCOLS, Ordering::Relaxed);
             }
             std::future::ready(response)
         });
         HTTP.serve_http1(stream, service).with_graceful_shutdown(tracked.closing()).await?;
-        if is_upgraded.load(Ordering::Relaxed) {
-            admitted.await;
-        }
+        drop(request_guard);
+        requests.recv().await;
         Ok(())
     }
 }
@@ -163,8 +163,11 @@ impl HandshakeLimits {
         for other in open {
             *counts.entry(*other).or_default() += 1;
         }
-        let largest_count = counts.values().max()?;
-        open.iter().position(|other| counts[other] == *largest_count)
+        let largest_count = *counts.values().max()?;
+        if largest_count <= ORDINARY_HANDSHAKES_PER_ADDRESS {
+            return Some(0);
+        }
+        open.iter().position(|other| counts[other] == largest_count)
     }
 }
 
@@ -173,20 +176,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_handshake_of_the_address_with_the_most_is_evicted() {
-        let limits = HandshakeLimits { total: 4, per_address: 3, timeout: Duration::MAX };
-        let address = |host: u8| IpAddr::from([192, 0, 2, host]);
+    fn an_address_with_many_handshakes_loses_its_oldest() {
+        let limits = HandshakeLimits { total: 12, per_address: 10, timeout: Duration::MAX };
+        let address = |host: char| IpAddr::from([192, 0, 2, host as u8]);
         for (open, new, expected) in [
-            (&[][..], 1, None),
-            (&[1, 2, 2], 2, None),
-            (&[2, 2, 2], 1, None),
-            (&[2, 2, 2], 2, Some(0)),
-            (&[1, 2, 2, 2], 2, Some(1)),
-            (&[1, 3, 2, 2], 1, Some(2)),
-            (&[1, 2, 3, 4], 5, Some(0)),
+            ("", 'a', None),
+            ("abbbbbbbbb", 'b', None),
+            ("abbbbbbbbbb", 'a', None),
+            ("abbbbbbbbbb", 'b', Some(1)),
+            ("acdbbbbbbbbb", 'a', Some(3)),
+            ("acdebbbbbbbb", 'b', Some(0)),
         ] {
-            let addresses: Vec<IpAddr> = open.iter().copied().map(address).collect();
-            assert_eq!(limits.choose_eviction(&addresses, address(new)), expected, "{new} after {open:?}");
+            let addresses: Vec<IpAddr> = open.chars().map(address).collect();
+            assert_eq!(limits.choose_eviction(&addresses, address(new)), expected, "{new} after {open}");
         }
     }
 }

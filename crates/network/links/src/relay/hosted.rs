@@ -29,8 +29,8 @@ pub struct HostedOptions {
     pub max_clients: usize,
     /// The maximum number of connected endpoints of one address.
     pub max_clients_per_address: usize,
-    /// The maximum number of connections whose endpoint has not authenticated yet. A further one closes the oldest
-    /// of the address that has the most.
+    /// The maximum number of connections whose endpoint has not authenticated yet. A further one closes the oldest,
+    /// or that of an address with many.
     pub max_handshakes: usize,
     /// The maximum number of such connections of one address. A further one closes that address's oldest.
     pub max_handshakes_per_address: usize,

@@ -9,7 +9,7 @@ use links::relay::{HostedOptions, HostedRelay, OwnEndpoints};
 use links::{Endpoint, Options, SecretKey};
 use rustls::pki_types::PrivateKeyDer;
 use rustls::sign::CertifiedKey;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use transport::certificates::{CertificateSource, Holder, PendingCertificate};
@@ -107,16 +107,30 @@ async fn a_full_relay_admits_expected_nodes() {
 #[tokio::test]
 async fn a_websocket_whose_endpoint_does_not_authenticate_is_closed() {
     let (address, _) = start(|options| options.handshake_timeout = Duration::from_secs(2)).await;
+    let mut stream = request_upgrade(address).await;
+    let mut response = Vec::new();
+    // The relay closes the socket without a TLS alert, which is an error for the reader.
+    let _ = with_timeout(stream.read_to_end(&mut response)).await;
+    assert!(response.starts_with(b"HTTP/1.1 101"), "{}", String::from_utf8_lossy(&response));
+}
+
+#[tokio::test]
+async fn a_websocket_whose_handshake_fails_is_closed_before_the_timeout() {
+    let (address, _) = start(|options| options.handshake_timeout = Duration::from_secs(3600)).await;
+    let mut stream = request_upgrade(address).await;
+    assert_eq!(with_timeout(stream.read_u8()).await.unwrap(), b'H');
+    stream.write_all(&[0xff; 16]).await.unwrap();
+    let _ = with_timeout(stream.read_to_end(&mut Vec::new())).await;
+}
+
+async fn request_upgrade(address: SocketAddr) -> impl AsyncRead + AsyncWrite + Unpin {
     let stream = TcpStream::connect(address).await.unwrap();
     let mut stream = tls::connect(tls::unverified_client(), HOST, stream).await.unwrap();
     let upgrade = "GET /relay HTTP/1.1\r\nhost: a\r\nconnection: upgrade\r\nupgrade: websocket\r\n\
                    sec-websocket-key: AAAAAAAAAAAAAAAAAAAAAA==\r\nsec-websocket-version: 13\r\n\
                    sec-websocket-protocol: iroh-relay-v1\r\n\r\n";
     stream.write_all(upgrade.as_bytes()).await.unwrap();
-    let mut response = Vec::new();
-    // The relay closes the socket without a TLS alert, which is an error for the reader.
-    let _ = with_timeout(stream.read_to_end(&mut response)).await;
-    assert!(response.starts_with(b"HTTP/1.1 101"), "{}", String::from_utf8_lossy(&response));
+    stream
 }
 
 #[tokio::test]
