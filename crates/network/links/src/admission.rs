@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use iroh::EndpointId;
 use iroh::endpoint::{Connection, Incoming, IncomingAddr};
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use self::accounts::Accounts;
 use self::gate::{Dial, Gate};
@@ -29,6 +30,7 @@ pub struct Admission(Arc<Inner>);
 struct Inner {
     gate: Mutex<Gate>,
     accounts: Mutex<Accounts>,
+    expected_nodes_set: watch::Sender<()>,
     queue_delay: Box<dyn Fn() -> Duration + Send + Sync>,
 }
 
@@ -99,6 +101,7 @@ impl Admission {
         Self(Arc::new(Inner {
             gate: Mutex::new(Gate::new(cpus, Instant::now())),
             accounts: Mutex::default(),
+            expected_nodes_set: watch::Sender::new(()),
             queue_delay: Box::new(queue_delay),
         }))
     }
@@ -112,6 +115,18 @@ impl Admission {
     /// Replaces the nodes that have precedence. Their new connections are charged to their accounts.
     pub fn set_expected_nodes(&self, nodes: ExpectedNodes) {
         self.0.accounts.lock().expected.replace(nodes);
+        self.0.expected_nodes_set.send_replace(());
+    }
+
+    #[cfg(feature = "relay")]
+    pub(crate) fn expected_nodes(&self) -> ExpectedNodes {
+        self.0.accounts.lock().expected.clone()
+    }
+
+    /// The receiver is notified of each call of [`Self::set_expected_nodes`].
+    #[cfg(feature = "relay")]
+    pub(crate) fn subscribe(&self) -> watch::Receiver<()> {
+        self.0.expected_nodes_set.subscribe()
     }
 
     #[cfg(feature = "relay")]

@@ -219,6 +219,12 @@ impl Endpoint {
         self.0.server.register(alpn, protocol);
     }
 
+    /// Returns `None` after [`close`](Self::close).
+    #[cfg(feature = "relay")]
+    pub(crate) fn iroh(&self) -> Option<iroh::Endpoint> {
+        self.0.socket.get()
+    }
+
     pub(crate) fn pool(&self) -> &Arc<Pool> {
         &self.0.pool
     }

@@ -33,6 +33,8 @@ pub use client::Client;
 pub use endpoint::Endpoint;
 pub use error::Error;
 pub use iroh::{EndpointId, RelayUrl, SecretKey};
+#[doc(hidden)]
+pub use options::is_loopback;
 pub use options::{Limits, Options, Udp};
 #[doc(hidden)]
 pub use pipe_share::PipeShare;

@@ -32,12 +32,16 @@ pub struct Options {
 impl Options {
     /// Whether [`Udp::Auto`] enables UDP.
     pub(crate) fn prefers_udp(&self) -> bool {
-        let is_loopback = |relay: &RelayUrl| match relay.host() {
-            Some(Host::Ipv4(address)) => address.is_loopback(),
-            Some(Host::Ipv6(address)) => address.is_loopback(),
-            host => host == Some(Host::Domain("localhost")),
-        };
         self.guard.is_none() && !self.relays.iter().any(is_loopback)
+    }
+}
+
+/// Whether only this host can reach `relay`.
+pub fn is_loopback(relay: &RelayUrl) -> bool {
+    match relay.host() {
+        Some(Host::Ipv4(address)) => address.is_loopback(),
+        Some(Host::Ipv6(address)) => address.is_loopback(),
+        host => host == Some(Host::Domain("localhost")),
     }
 }
 

@@ -3,8 +3,11 @@
 //! Endpoints are peers that use iroh (a peer-to-peer QUIC library). They need a relay when they cannot reach each other
 //! directly.
 
+mod announcement;
+mod announcer;
 mod clients;
 mod connections;
+mod gateways;
 mod hosted;
 mod routes;
 
@@ -31,9 +34,12 @@ use transport::tls::ReloadingConfig;
 
 use self::clients::ClientLimit;
 use self::connections::{Connections, Encryption, HandshakeLimits};
+use self::gateways::Gateways;
 use crate::error::describe;
-use crate::{Error, RelayUrl};
+use crate::{EndpointId, Error, RelayUrl};
 
+#[doc(hidden)]
+pub use self::announcer::{Announcer, Outcome};
 pub use self::clients::OwnEndpoints;
 pub use self::hosted::{HostedOptions, HostedRelay};
 
@@ -59,6 +65,8 @@ pub struct Options {
     pub tls: Option<Tls>,
     /// The maximum number of connected endpoints. A public address with 64 endpoints gets none of the last quarter.
     pub max_clients: u32,
+    /// The endpoints that are admitted above `max_clients`. A gateway's replicas and expected nodes are too.
+    pub admitted: Vec<EndpointId>,
     /// The rate at which each endpoint may send. `None` is unlimited.
     pub client_bytes_per_second: Option<NonZeroU32>,
 }
@@ -66,7 +74,13 @@ pub struct Options {
 impl Options {
     /// Returns the options of an HTTP relay on `listen`.
     pub fn new(listen: SocketAddr) -> Self {
-        Self { listen, tls: None, max_clients: DEFAULT_MAX_CLIENTS, client_bytes_per_second: None }
+        Self {
+            listen,
+            tls: None,
+            max_clients: DEFAULT_MAX_CLIENTS,
+            admitted: Vec::new(),
+            client_bytes_per_second: None,
+        }
     }
 }
 
@@ -122,9 +136,12 @@ impl Relay {
             per_address: usize::MAX,
             timeout: HANDSHAKE_TIMEOUT,
         };
-        let clients = ClientLimit::new(max_clients, usize::MAX, None).with_reserve(max_clients / 4);
+        let gateways = Arc::new(Gateways::new(options.admitted));
+        let clients = ClientLimit::new(max_clients, usize::MAX, None)
+            .with_reserve(max_clients / 4)
+            .with_gateways(Arc::clone(&gateways));
         let service = new_service(routes::standalone(), headers, clients, options.client_bytes_per_second);
-        let connections = Connections { service, encryption, limits };
+        let connections = Connections { service, encryption, limits, gateways };
         let drain = Drain::default();
         let listener = Listener::from(socket).with_drain(drain.clone());
         let shutdown = runtime::Shutdown::new();

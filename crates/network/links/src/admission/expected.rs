@@ -39,11 +39,22 @@ impl ExpectedNodes {
         self.passes.insert(secret_digest.to_owned(), Pass { account: account.into(), holder: None });
     }
 
+    #[cfg(feature = "relay")]
+    pub(crate) fn keys(&self) -> impl Iterator<Item = EndpointId> {
+        self.keys.keys().copied()
+    }
+
+    #[cfg(feature = "relay")]
+    pub(crate) fn passes(&self) -> impl Iterator<Item = &str> {
+        self.passes.keys().map(String::as_str)
+    }
+
     pub(super) fn account_of(&self, key: EndpointId) -> Option<Arc<str>> {
         self.keys.get(&key).cloned()
     }
 
-    pub(super) fn contains(&self, key: EndpointId) -> bool {
+    /// Whether `key` was added, or has used a pass.
+    pub fn contains(&self, key: EndpointId) -> bool {
         self.keys.contains_key(&key)
     }
 
@@ -52,7 +63,7 @@ impl ExpectedNodes {
     }
 
     /// Expects `key` for as long as `pass` is listed, unless another key has used that.
-    pub(super) fn use_pass(&mut self, pass: &str, key: EndpointId) {
+    pub(crate) fn use_pass(&mut self, pass: &str, key: EndpointId) {
         if let Some(pass) = self.passes.get_mut(pass).filter(|pass| pass.holder.is_none()) {
             pass.holder = Some(key);
             self.keys.insert(key, pass.account.clone());
@@ -60,7 +71,7 @@ impl ExpectedNodes {
     }
 
     /// Passes that remain keep their holders.
-    pub(super) fn replace(&mut self, newer: Self) {
+    pub(crate) fn replace(&mut self, newer: Self) {
         for (text, pass) in std::mem::replace(self, newer).passes {
             if let Some(holder) = pass.holder {
                 self.use_pass(&text, holder);

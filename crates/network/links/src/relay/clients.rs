@@ -4,11 +4,13 @@ use std::collections::HashMap;
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Instant;
 
 use iroh_relay::server::{Access, AccessControl, ClientRequest, ConnectionId};
 use parking_lot::Mutex;
 use runtime::{KeyedRef, KeyedRefs, RefCounts};
 
+use super::gateways::Gateways;
 use crate::EndpointId;
 use crate::admission::Admission;
 
@@ -47,8 +49,9 @@ pub(super) struct ClientLimit {
     exempt: Option<OwnEndpoints>,
     by_address: KeyedRefs<Option<IpAddr>>,
     admitted: Mutex<HashMap<ConnectionId, KeyedRef<Option<IpAddr>>>>,
-    /// Knows the nodes that are admitted above the limits.
+    /// These two know the nodes that are admitted above the limits.
     admission: Option<Admission>,
+    gateways: Arc<Gateways>,
     extra_by_node: KeyedRefs<EndpointId>,
     extra_connections: Mutex<HashMap<ConnectionId, KeyedRef<EndpointId>>>,
 }
@@ -63,6 +66,7 @@ impl ClientLimit {
             by_address: KeyedRefs::default(),
             admitted: Mutex::default(),
             admission: None,
+            gateways: Arc::default(),
             extra_by_node: KeyedRefs::default(),
             extra_connections: Mutex::default(),
         }
@@ -72,15 +76,35 @@ impl ClientLimit {
         Self { admission, ..self }
     }
 
+    pub(super) fn with_gateways(self, gateways: Arc<Gateways>) -> Self {
+        Self { gateways, ..self }
+    }
+
     pub(super) fn with_reserve(self, reserve: usize) -> Self {
         Self { reserve, ..self }
     }
 
+    fn is_expected(&self, key: EndpointId, pass: Option<&str>) -> bool {
+        if let (Some(admission), Some(pass)) = (&self.admission, pass) {
+            admission.use_pass(pass, key);
+        }
+        let is_announced = self.gateways.expects(key, pass, Instant::now());
+        is_announced || self.admission.as_ref().is_some_and(|admission| admission.is_expected(key))
+    }
+
     fn has_room(&self, address: Option<IpAddr>, of_address: usize, total: usize) -> bool {
-        // A private address is that of the operator's own host or proxy.
-        let may_use_reserve = of_address < MAX_CLIENTS_FOR_RESERVE || !address.is_some_and(address_guard::is_public);
+        let may_use_reserve = of_address < MAX_CLIENTS_FOR_RESERVE || address.is_none_or(is_private);
         let max_total = if may_use_reserve { self.max_total } else { self.max_total - self.reserve };
         total < max_total && of_address < self.max_per_address
+    }
+}
+
+/// Whether an address may be that of the operator's own host or proxy.
+fn is_private(address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(_) => !address_guard::is_public(address),
+        // Only the /64 is left, so the loopback address is `::`. Teredo, 6to4 and NAT64 clients are on the internet.
+        IpAddr::V6(address) => address.is_unspecified() || address.is_unique_local() || address.is_unicast_link_local(),
     }
 }
 
@@ -97,10 +121,7 @@ impl AccessControl for ClientLimit {
             return Access::Allow;
         }
         let key = request.endpoint_id();
-        if let (Some(admission), Some(pass)) = (&self.admission, request.auth_token()) {
-            admission.use_pass(&pass, key);
-        }
-        if self.admission.as_ref().is_some_and(|admission| admission.is_expected(key))
+        if self.is_expected(key, request.auth_token().as_deref())
             && let Some(permit) =
                 self.extra_by_node.try_acquire(key, |counts| counts.of_key < EXTRA_CONNECTIONS_PER_NODE)
         {
@@ -127,6 +148,11 @@ mod tests {
             ("192.0.2.1", 299, 299, true),
             ("192.0.2.1", 300, 300, false),
             ("2001:db8::", 64, 300, false),
+            ("2001:0:c000:201::", 64, 300, false),
+            ("2002:c000:201::", 64, 300, false),
+            ("64:ff9b::", 64, 300, false),
+            ("::", 399, 399, true),
+            ("fd00::", 399, 399, true),
             ("192.0.2.2", 63, 399, true),
             ("192.0.2.2", 0, 400, false),
             ("127.0.0.1", 399, 399, true),

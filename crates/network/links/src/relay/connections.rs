@@ -6,11 +6,11 @@ use std::os::fd::AsFd as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::{HeaderValue, Request};
+use http::{HeaderValue, Method, Request, Response};
 use hyper::body::Incoming;
 use hyper::service::{Service as _, service_fn};
 use iroh_relay::server::RelayService;
-use iroh_relay::server::http_server::RelayServiceWithNotify;
+use iroh_relay::server::http_server::{BytesBody, HyperResult, RelayServiceWithNotify};
 use iroh_relay::server::streams::MaybeTlsStream;
 use runtime::{BoxError, address_key};
 use tokio::net::TcpStream;
@@ -22,6 +22,8 @@ use transport::http_server::Config;
 use transport::tcp::Listener;
 
 use super::clients::ADDRESS_HEADER;
+use super::gateways::Gateways;
+use super::{announcement, routes};
 
 /// [`HandshakeLimits::timeout`] replaces the header timeout.
 const HTTP: Config = Config::new().without_header_timeout().max_header_bytes(16 << 10);
@@ -50,6 +52,7 @@ pub(super) struct Connections {
     pub(super) service: RelayService,
     pub(super) encryption: Encryption,
     pub(super) limits: HandshakeLimits,
+    pub(super) gateways: Arc<Gateways>,
 }
 
 impl Connections {
@@ -119,16 +122,30 @@ impl Connections {
             request.headers_mut().insert(ADDRESS_HEADER, address.clone());
             request.extensions_mut().insert(request_guard.clone());
             tracked.begin_request(request.version());
-            let mut response = relay.call(request).into_inner();
-            if let Ok(response) = &mut response {
-                tracked.finish_response(response);
+            let response = self.respond(&relay, request);
+            async move {
+                let mut response = response.await;
+                if let Ok(response) = &mut response {
+                    tracked.finish_response(response);
+                }
+                response
             }
-            std::future::ready(response)
         });
         HTTP.serve_http1(stream, service).with_graceful_shutdown(tracked.closing()).await?;
         drop(request_guard);
         requests.recv().await;
         Ok(())
+    }
+
+    async fn respond(
+        &self,
+        relay: &RelayServiceWithNotify,
+        request: Request<Incoming>,
+    ) -> HyperResult<Response<BytesBody>> {
+        if request.method() == Method::PUT && request.uri().path() == announcement::PATH {
+            return routes::respond_to_announcement(self.gateways.receive(request).await);
+        }
+        relay.call(request).into_inner()
     }
 }
 

@@ -10,6 +10,7 @@ use transport::tcp::Listener;
 
 use super::clients::{ClientLimit, OwnEndpoints};
 use super::connections::{Connections, Encryption, HandshakeLimits};
+use super::gateways::Gateways;
 use super::{DEFAULT_MAX_CLIENTS, new_service, routes};
 
 /// The configuration of a [`HostedRelay`]. An IPv6 /64 counts as one address.
@@ -25,6 +26,9 @@ pub struct HostedOptions {
     /// The nodes that this expects are admitted even if the relay is full.
     #[doc(hidden)]
     pub admission: Option<crate::admission::Admission>,
+    /// So are the endpoints that this gateway's processes announce.
+    #[doc(hidden)]
+    pub gateway: Option<crate::EndpointId>,
     /// The maximum number of connected endpoints.
     pub max_clients: usize,
     /// The maximum number of connected endpoints of one address.
@@ -48,6 +52,7 @@ impl HostedOptions {
             certificates,
             own_endpoints: None,
             admission: None,
+            gateway: None,
             max_clients: DEFAULT_MAX_CLIENTS as usize,
             max_clients_per_address: 256,
             max_handshakes: 1024,
@@ -67,8 +72,10 @@ pub struct HostedRelay {
 impl HostedRelay {
     /// Creates a relay, which does nothing until [`serve`](Self::serve) runs.
     pub fn new(options: HostedOptions) -> Self {
+        let gateways = Arc::new(Gateways::new(options.gateway.into_iter().collect()));
         let clients = ClientLimit::new(options.max_clients, options.max_clients_per_address, options.own_endpoints)
-            .with_admission(options.admission);
+            .with_admission(options.admission)
+            .with_gateways(Arc::clone(&gateways));
         let connections = Connections {
             service: new_service(routes::hosted(), HeaderMap::new(), clients, options.client_bytes_per_second),
             encryption: Encryption::Source { host: options.host.into(), certificates: options.certificates },
@@ -77,6 +84,7 @@ impl HostedRelay {
                 per_address: options.max_handshakes_per_address,
                 timeout: options.handshake_timeout,
             },
+            gateways,
         };
         Self { connections }
     }

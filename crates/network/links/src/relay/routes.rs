@@ -54,6 +54,10 @@ fn respond_to_portal_check(request: Request<Incoming>, mut response: Builder) ->
     finish(response.status(StatusCode::NO_CONTENT), "")
 }
 
+pub(super) fn respond_to_announcement(status: StatusCode) -> HyperResult<Response<BytesBody>> {
+    finish(Response::builder().status(status).header(super::announcement::HEADER, ""), "")
+}
+
 fn finish(response: Builder, text: &'static str) -> HyperResult<Response<BytesBody>> {
     let body: BytesBody = Box::new(Full::new(Bytes::from_static(text.as_bytes())));
     Ok(response.body(body)?)

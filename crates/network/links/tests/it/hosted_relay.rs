@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use links::admission::{Admission, ExpectedNodes};
-use links::relay::{HostedOptions, HostedRelay, OwnEndpoints};
+use links::relay::{Announcer, HostedOptions, HostedRelay, OwnEndpoints};
 use links::{Endpoint, Options, SecretKey};
 use rustls::pki_types::PrivateKeyDer;
 use rustls::sign::CertifiedKey;
@@ -102,6 +102,22 @@ async fn a_full_relay_admits_expected_nodes() {
     let cloud_node = Endpoint::bind_with_secret(SecretKey::generate(), options, Some("secret")).await.unwrap();
     with_timeout(cloud_node.online()).await;
     assert_eq!(tokio::time::timeout(Duration::from_secs(1), second.online()).await.ok(), None);
+}
+
+#[tokio::test]
+async fn a_full_relay_admits_an_endpoint_that_its_gateway_announces() {
+    let gateway_key = SecretKey::generate();
+    let (_, options) = start(|options| {
+        options.gateway = Some(gateway_key.public());
+        options.max_clients = 0;
+    })
+    .await;
+    let endpoint = bind_locally(SecretKey::generate(), &options).await;
+    assert_eq!(tokio::time::timeout(Duration::from_secs(1), endpoint.online()).await.ok(), None);
+    let announcer =
+        Announcer { endpoint: endpoint.clone(), gateway_key, admission: None, relay: options.relays[0].clone() };
+    runtime::spawn(async move { announcer.run(drop).await });
+    with_timeout(endpoint.online()).await;
 }
 
 #[tokio::test]

@@ -5,10 +5,12 @@
 
 use std::time::Duration;
 
-use links::relay::{self, Relay, Tls};
+use links::admission::{Admission, ExpectedNodes};
+use links::relay::{self, Announcer, Outcome, Relay, Tls};
 use links::{Endpoint, Error, Options, SecretKey};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::sync::mpsc;
 
 use crate::support::*;
 
@@ -17,6 +19,19 @@ async fn bind_offline(options: Options) -> Endpoint {
     let endpoint = Endpoint::bind(SecretKey::generate(), options).await.unwrap();
     assert_eq!(tokio::time::timeout(Duration::from_secs(1), endpoint.online()).await.ok(), None);
     endpoint
+}
+
+/// Runs the announcer of `endpoint`, and returns its results.
+fn start_announcer(endpoint: &Endpoint, gateway_key: SecretKey, admission: &Admission) -> mpsc::Receiver<Outcome> {
+    let relay = endpoint.options().relays[0].clone();
+    let announcer = Announcer { endpoint: endpoint.clone(), gateway_key, admission: Some(admission.clone()), relay };
+    let (sender, outcomes) = mpsc::channel(64);
+    runtime::spawn(async move { announcer.run(|outcome| drop(sender.try_send(outcome))).await });
+    outcomes
+}
+
+fn new_admission() -> Admission {
+    Admission::new(std::num::NonZeroUsize::MIN, || Duration::ZERO)
 }
 
 #[tokio::test]
@@ -36,6 +51,59 @@ async fn https_relay_serves_endpoints_that_trust_its_certificate() {
     let server = bind(trusting.clone()).await;
     open_echo(&bind(trusting).await.client(server.ticket())).await.unwrap();
     bind_offline(relay_only(relay.url())).await;
+
+    let mut outcomes = start_announcer(&server, SecretKey::generate(), &new_admission());
+    assert_eq!(with_timeout(outcomes.recv()).await, Some(Outcome::UnknownGateway));
+}
+
+#[tokio::test]
+async fn the_refusal_of_a_long_announcement_reaches_its_sender() {
+    let relay = start_relay().await;
+    let body = "a".repeat(4 << 20);
+    let head = "PUT /socialweb/expected-nodes HTTP/1.1\r\nhost: a\r\nconnection: close";
+    let mut stream = TcpStream::connect(relay.address()).await.unwrap();
+    let request = format!("{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+    with_timeout(stream.write_all(request.as_bytes())).await.unwrap();
+    let mut response = String::new();
+    with_timeout(stream.read_to_string(&mut response)).await.unwrap();
+    assert!(response.starts_with("HTTP/1.1 400"), "{response}");
+}
+
+#[tokio::test]
+async fn a_full_relay_admits_its_gateway_with_the_replicas_and_the_expected_nodes() {
+    let [gateway_key, node_key] = [(); 2].map(|()| SecretKey::generate());
+    let mut options = relay::Options::new(ANY_LOOPBACK_PORT);
+    options.max_clients = 1;
+    options.admitted = vec![gateway_key.public()];
+    let relay = Relay::start(options.clone()).await.unwrap();
+    let stranger = bind(relay_only(relay.url())).await;
+    let gateway = bind_with_key(gateway_key.clone(), relay_only(relay.url())).await;
+
+    let replica = bind_offline(relay_only(relay.url())).await;
+    let admission = new_admission();
+    let mut outcomes = start_announcer(&replica, gateway_key, &admission);
+    assert_eq!(with_timeout(outcomes.recv()).await, Some(Outcome::Accepted));
+    with_timeout(replica.online()).await;
+
+    let mut expected = ExpectedNodes::default();
+    expected.add_key(node_key.public(), "shop");
+    expected.add_pass(SECRET_DIGEST, "blog");
+    admission.set_expected_nodes(expected);
+    let rented_node = bind_with_key(node_key, relay_only(relay.url())).await;
+    open_echo(&rented_node.client(gateway.ticket())).await.unwrap();
+    let cloud_node = Endpoint::bind_with_secret(SecretKey::generate(), relay_only(relay.url()), Some("secret"));
+    with_timeout(cloud_node.await.unwrap().online()).await;
+    bind_offline(relay_only(relay.url())).await;
+
+    // A restarted relay has lost the announcement.
+    options.listen = relay.address();
+    options.max_clients = 0;
+    relay.shutdown().await;
+    with_timeout(rented_node.offline()).await;
+    with_timeout(stranger.offline()).await;
+    let _restarted = Relay::start(options).await.unwrap();
+    with_timeout(rented_node.online()).await;
+    assert_eq!(tokio::time::timeout(Duration::from_secs(1), stranger.online()).await.ok(), None);
 }
 
 #[tokio::test]
