@@ -6,8 +6,10 @@
 //! to the endpoint of its cluster's owner. Every endpoint forwards the streams of the other replicas' clusters, so a node
 //! of an earlier release can stay at the ticket.
 
+mod announcements;
 mod credentials;
 pub(crate) mod expected_nodes;
+mod mesh_keys;
 mod owners;
 mod published_keys;
 mod reachability;
@@ -98,14 +100,18 @@ pub(super) async fn open(core: &Core, tasks: &mut TaskSet) -> Result<Option<Link
     let cpus = std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN);
     let admission = Admission::new(cpus, || runtime::load::current().queue_delay);
     usage::observe_admission(core, admission.clone(), tasks);
-    let Some(replica) = core.ownership.replica() else {
+    let link = if let Some(replica) = core.ownership.replica() {
+        let ticket = Ticket::new(server_key.public(), options.relays.iter().cloned());
+        let endpoint = bind_replica(core, replica_key(&server_key, &replica.options().name), options, tasks).await?;
+        let reachability = Some(Reachability::receive_reports(&core.peers, tasks));
+        Link { endpoint, ticket, reachability, server_key, admission }
+    } else {
         let endpoint = bind_own(core, server_key.clone(), options, tasks).await?;
-        return Ok(Some(Link { ticket: endpoint.ticket(), endpoint, reachability: None, server_key, admission }));
+        Link { ticket: endpoint.ticket(), endpoint, reachability: None, server_key, admission }
     };
-    let ticket = Ticket::new(server_key.public(), options.relays.iter().cloned());
-    let endpoint = bind_replica(core, replica_key(&server_key, &replica.options().name), options, tasks).await?;
-    let reachability = Some(Reachability::receive_reports(&core.peers, tasks));
-    Ok(Some(Link { endpoint, ticket, reachability, server_key, admission }))
+    core.link_handover.gateway_key.get_or_init(|| link.server_key.clone());
+    announcements::start(core, &link, tasks);
+    Ok(Some(link))
 }
 
 /// Binds a replica's own endpoint. A port in use is no error: replicas on one host may have the same `--link-udp`.

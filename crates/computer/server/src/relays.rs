@@ -65,6 +65,7 @@ pub(super) fn start(core: &Core, link: Option<&Link>, rentals: Option<Rentals>, 
         let mut options = HostedOptions::new(host.to_owned(), certificates.clone());
         options.own_endpoints = link.map(|link| link.own_endpoints(core));
         options.admission = link.map(|link| link.admission.clone());
+        options.gateway = link.map(|link| link.ticket.id());
         options.max_clients = options.max_clients.min(open_files / 16);
         options.max_clients_per_address = share_of_address(options.max_clients_per_address, options.max_clients);
         // A handshake uses two file descriptors.

@@ -248,7 +248,14 @@ impl Core {
         informers.start(tasks);
         self.ownership.set_loaded(shards);
         if let Some(link) = link {
-            link::expected_nodes::follow(link, &self.api.client, market.is_some(), controllers.cloud.clone(), tasks);
+            link::expected_nodes::follow(
+                link,
+                &self.api.client,
+                informers,
+                market.is_some(),
+                controllers.cloud.clone(),
+                tasks,
+            );
             link::serve_replica(self, link, controllers.guest_routes(), tasks);
         }
         self.acme.start_delegation(&self.peers, tasks);

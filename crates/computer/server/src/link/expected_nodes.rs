@@ -1,11 +1,12 @@
 //! Tells the gate which peers are nodes, so that the dials of strangers cannot keep a node out.
 //!
-//! Each replica knows the nodes of all shards, because it may take them over, and new nodes dial the leader first.
+//! Each replica knows the rented and cloud nodes of all shards, because it may take them over, and new nodes dial the leader first.
 
 use super::Link;
 use super::credentials::account_of;
+use super::mesh_keys::MeshKeys;
 use cloud::CloudNodes;
-use controller_runtime::Client;
+use controller_runtime::{Client, Informers};
 use links::admission::ExpectedNodes;
 use requester::NodeKeys;
 use runtime::TaskSet;
@@ -23,6 +24,7 @@ const CLOUD_POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) fn follow(
     link: &Link,
     client: &Client,
+    informers: &Informers,
     has_market: bool,
     cloud: Option<Arc<CloudNodes>>,
     tasks: &mut TaskSet,
@@ -30,12 +32,16 @@ pub(crate) fn follow(
     let changed = Arc::new(Notify::new());
     let notifier = changed.clone();
     let rented = has_market.then(|| NodeKeys::watch(client, move || notifier.notify_one(), tasks));
+    let mesh_keys = MeshKeys::watch(informers, changed.clone());
     let admission = link.admission.clone();
     spawn_until_shutdown(tasks, "expected nodes", move || {
         let (admission, changed, rented, cloud) = (admission.clone(), changed.clone(), rented.clone(), cloud.clone());
+        let mesh_keys = mesh_keys.clone();
         async move {
             loop {
                 let mut expected = ExpectedNodes::default();
+                // These come first, so that a tenant who publishes the key of another node does not change its account.
+                mesh_keys.add_to(&mut expected);
                 if let Some(rented) = &rented {
                     rented.add_to(&mut expected, account_of);
                 }

@@ -92,9 +92,12 @@ async fn list_nodes(client: Client, accounts: Accounts, cluster: String) -> Resu
     }
 }
 
-fn published_key(node: &Node) -> Option<EndpointId> {
-    let ticket = node.metadata.annotations.as_ref()?.get(TICKET_ANNOTATION)?;
-    Some(ticket.parse::<Ticket>().ok()?.id())
+pub(super) fn published_ticket(node: &Node) -> Option<&String> {
+    node.metadata.annotations.as_ref()?.get(TICKET_ANNOTATION)
+}
+
+pub(super) fn published_key(node: &Node) -> Option<EndpointId> {
+    Some(published_ticket(node)?.parse::<Ticket>().ok()?.id())
 }
 
 #[cfg(test)]

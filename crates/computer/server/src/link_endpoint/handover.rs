@@ -4,6 +4,7 @@ use super::bind;
 use crate::config::Config;
 use anyhow::{Context, Result};
 use links::dumbpipe::{self, Forwarder};
+use links::relay::Announcer;
 use links::{Endpoint, SecretKey, Udp};
 use runtime::{Shutdown, TaskSet};
 use std::net::SocketAddr;
@@ -21,6 +22,9 @@ pub(crate) struct LinkHandover {
     config: Arc<Config>,
     forwarder: Forwarder,
     disconnect: Shutdown,
+    closed: Shutdown,
+    /// The key of the server's ticket, once it is loaded.
+    pub(crate) gateway_key: OnceLock<SecretKey>,
     /// The address of `--link-udp`, once an endpoint of this process has bound it.
     pub(crate) udp_address: OnceLock<SocketAddr>,
     /// Has a random key and no port, and carries the streams from a handover until the process exits.
@@ -33,6 +37,8 @@ impl LinkHandover {
             config,
             forwarder: Forwarder::default(),
             disconnect: Shutdown::new(),
+            closed: Shutdown::new(),
+            gateway_key: OnceLock::new(),
             udp_address: OnceLock::new(),
             temporary_endpoint: OnceLock::new(),
         })
@@ -72,9 +78,21 @@ impl LinkHandover {
         options.limits.handshakes = options.limits.connections;
         let endpoint = bind(&self.config, SecretKey::generate(), options).await?;
         let endpoint = self.temporary_endpoint.get_or_init(|| endpoint);
+        self.announce(endpoint);
         timeout_at(deadline, endpoint.online()).await.context("the link relay is unreachable or full")?;
         let migrated = timeout_at(deadline, self.forwarder.migrate_to(endpoint)).await;
         migrated.context("a node does not respond, or has the agent of an earlier release")
+    }
+
+    /// Lets `endpoint` connect to a relay that is full.
+    fn announce(&self, endpoint: &Endpoint) {
+        let Some(gateway_key) = self.gateway_key.get() else { return };
+        for relay in endpoint.options().relays.iter().cloned() {
+            let announcer =
+                Announcer { endpoint: endpoint.clone(), gateway_key: gateway_key.clone(), admission: None, relay };
+            let closed = self.closed.clone();
+            runtime::spawn(async move { closed.unless_triggered(announcer.run(drop)).await });
+        }
     }
 
     /// Makes the nodes dial again. Without this, they would need several seconds to notice the restart.
@@ -87,6 +105,7 @@ impl LinkHandover {
 
     /// Ends the migrated streams.
     pub(crate) async fn close(&self) {
+        self.closed.trigger();
         if let Some(endpoint) = self.temporary_endpoint.get() {
             endpoint.close().await;
         }

@@ -3,6 +3,7 @@
 
 use super::{existing_file, units};
 use clap::Args;
+use links::EndpointId;
 use links::relay::{self, ADDRESS_DISCOVERY_PORT, DEFAULT_MAX_CLIENTS, Tls};
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
@@ -26,6 +27,9 @@ pub(crate) struct RelayOptions {
     /// Maximum number of connected gateways, bidders and nodes
     #[arg(long, value_name = "N", default_value_t = DEFAULT_MAX_CLIENTS, value_parser = clap::value_parser!(u32).range(1..), help_heading = "Limits")]
     max_clients: u32,
+    /// Admit this gateway with its nodes, or this bidder, above --max-clients. Takes a ticket or an endpoint ID
+    #[arg(long, value_name = "TICKET", value_parser = parse_endpoint, help_heading = "Limits")]
+    admit: Vec<EndpointId>,
     /// Data that each client may send per second, such as 50Mi [default: unlimited]
     #[arg(long, value_name = "SIZE", value_parser = parse_rate, help_heading = "Limits")]
     client_rate_limit: Option<NonZeroU32>,
@@ -40,9 +44,15 @@ impl RelayOptions {
         let mut options = relay::Options::new(self.listen);
         options.tls = files.map(|(certificate_file, key_file)| Tls { certificate_file, key_file, address_discovery });
         options.max_clients = self.max_clients;
+        options.admitted.clone_from(&self.admit);
         options.client_bytes_per_second = self.client_rate_limit;
         options
     }
+}
+
+fn parse_endpoint(text: &str) -> Result<EndpointId, String> {
+    let id = text.parse().or_else(|_| text.parse().map(|ticket: links::Ticket| ticket.id()));
+    id.map_err(|_| "expected the ticket in `kubectl get clusterlink -o wide` or `bidder status -o json`".to_owned())
 }
 
 /// Parses a size into bytes.
