@@ -42,12 +42,7 @@ impl Strangers {
 
     /// Takes all connections that a gateway with [`CONNECTION_LIMIT_FLAG`] gives to strangers. `root` is the operator's.
     pub fn fill(root: &Kubectl) -> Result<Self> {
-        let mut ticket = String::new();
-        until("the gateway's ticket", WAIT_TIMEOUT, || {
-            ticket = string(&root.get("clusterlink/apiserver")?["status"]["ticket"]).unwrap_or_default();
-            Ok(!ticket.is_empty())
-        })?;
-        let strangers = Self::start(&ticket.parse()?, None)?;
+        let strangers = Self::start(&read_ticket(root)?, None)?;
         until("the connections of the strangers", WAIT_TIMEOUT, || Ok(strangers.connected() >= FULL_SHARE))?;
         Ok(strangers)
     }
@@ -55,6 +50,16 @@ impl Strangers {
     fn connected(&self) -> usize {
         self.connected.load(Ordering::Relaxed)
     }
+}
+
+/// Waits until a gateway has published its ticket. `root` is the operator's.
+pub fn read_ticket(root: &Kubectl) -> Result<Ticket> {
+    let mut ticket = String::new();
+    until("the gateway's ticket", WAIT_TIMEOUT, || {
+        ticket = string(&root.get("clusterlink/apiserver")?["status"]["ticket"]).unwrap_or_default();
+        Ok(!ticket.is_empty())
+    })?;
+    Ok(ticket.parse()?)
 }
 
 async fn keep_connected(client: links::Client, connected: Arc<AtomicUsize>) {

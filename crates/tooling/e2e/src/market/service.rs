@@ -159,7 +159,13 @@ impl LinkRelay {
 
     /// Starts a killed relay on its previous port.
     pub fn restart(&self) -> Result<()> {
-        self.service.start(&["--listen", self.url.trim_start_matches("http://")], Self::URL_PATTERN).map(drop)
+        self.restart_with(&[])
+    }
+
+    /// Kills the relay if it runs, and starts it on its previous port with additional flags.
+    pub fn restart_with(&self, flags: &[&str]) -> Result<()> {
+        let flags = [&["--listen", self.url.trim_start_matches("http://")], flags].concat();
+        self.service.start(&flags, Self::URL_PATTERN).map(drop)
     }
 
     /// Stops the relay at the end of a successful test.

@@ -66,6 +66,7 @@ fn invalid_link_and_relay_flags_are_explained() -> Result<()> {
         (format!("run relay --listen {address} --tls-cert key.pem"), "--tls-key"),
         (format!("run relay --listen {address} --tls-cert key.pem --tls-key key.pem"), "cannot load key.pem"),
         (format!("run relay --listen {address} --client-rate-limit 8Gi"), "4095Mi"),
+        (format!("run relay --listen {address} --admit k8s.example.com"), "kubectl get clusterlink"),
     ] {
         let mut command = std::process::Command::new(&program);
         command.args(line.split(' ')).current_dir(&directory).env("SOCIALWEB_STATE", directory.path());

@@ -1,12 +1,62 @@
-//! Nodes join and return although strangers have all the link connections that they can get.
+//! Nodes join and return although strangers have all the connections that they can get, at the gateway or at its relay.
 
 use crate::cloud_nodes::{ON_CLOUD, Services, as_strs};
 use crate::renting::create_pod;
-use anyhow::Result;
+use anyhow::{Context, Result};
 use e2e::cloud::TestCloud;
-use e2e::market::Market;
-use e2e::strangers::{CONNECTION_LIMIT_FLAG, Strangers};
+use e2e::gateway::{block_on, string};
+use e2e::market::{LinkRelay, Market};
+use e2e::strangers::{CONNECTION_LIMIT_FLAG, Strangers, read_ticket};
 use e2e::{TestEnv, WAIT_TIMEOUT, until};
+use links::Ticket;
+
+/// Restarts `relay` with room for one client. Returns a stranger that has taken it.
+fn fill_relay(relay: &LinkRelay, admitted: &[Ticket]) -> Result<links::Endpoint> {
+    let mut flags = vec!["--max-clients=1".to_owned()];
+    flags.extend(admitted.iter().map(|ticket| format!("--admit={ticket}")));
+    let options = links::Options { relays: vec![relay.url.parse()?], ..links::Options::default() };
+    relay.restart_with(&as_strs(&flags))?;
+    block_on(async {
+        let stranger = links::Endpoint::bind(links::SecretKey::generate(), options).await?;
+        tokio::time::timeout(WAIT_TIMEOUT, stranger.online()).await.context("the stranger has not connected")?;
+        Ok(stranger)
+    })
+}
+
+#[test]
+fn a_rented_node_joins_through_a_full_relay() -> Result<()> {
+    let market = Market::simulated(1, &[])?;
+    let (env, bidder) = (&market.gateway.env, &market.bidders[0]);
+    let kubectl = market.cluster("rented", &[])?;
+    let admitted = [read_ticket(&env.root_kubectl())?, string(&bidder.status()?["ticket"])?.parse()?];
+    env.stop()?;
+    bidder.stop()?;
+    let _stranger = fill_relay(&market.relay, &admitted)?;
+    bidder.start()?;
+    env.start()?;
+    create_pod(&kubectl)?;
+    kubectl.wait(&["pod/sleeper"], "--for=condition=Ready")?;
+    let report = env.root_kubectl().output(&["get", "--raw", "/doctor"])?;
+    assert!(report.contains("admits this gateway's nodes even if it is full"), "{report}");
+    market.cli.output("cluster delete rented")?;
+    market.teardown()
+}
+
+#[test]
+fn a_cloud_node_joins_through_a_full_relay() -> Result<()> {
+    let services = Services::start()?;
+    let cloud = TestCloud::simulated()?;
+    let env = TestEnv::simulated(&as_strs(&services.flags(&cloud.serve_flags("command", 1), &[])))?;
+    let kubectl = env.cluster("shop", &[ON_CLOUD])?;
+    let ticket = read_ticket(&env.root_kubectl())?;
+    env.stop()?;
+    let _stranger = fill_relay(&services.relay, &[ticket])?;
+    env.start()?;
+    create_pod(&kubectl)?;
+    kubectl.wait(&["pod/sleeper"], "--for=condition=Ready")?;
+    env.run(&["cluster", "delete", "shop"])?;
+    env.teardown()
+}
 
 #[test]
 fn a_rented_node_joins_and_returns_after_a_restart() -> Result<()> {

@@ -12,11 +12,13 @@ use crate::moments::Ledger;
 use crate::process::Process;
 use crate::{Options, StoreKind, atproto_network, namespace};
 use anyhow::{Context, Result, ensure};
+use api::cluster_link::ClusterLink;
 use controller_runtime::{Client, ClientOptions};
 use e2e::cloud::TestCloud;
 use e2e::gateway::{PASSWORD, block_on, string};
 use e2e::stores::Postgres;
 use e2e::{Artifacts, SimulatedGuests};
+use links::Ticket;
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
@@ -250,6 +252,14 @@ impl Deployment {
     /// All processes but PostgreSQL, in the order of their first start.
     pub(crate) fn processes(&self) -> impl Iterator<Item = &Process> {
         [&self.atproto].into_iter().chain(&self.link_relay).chain(self.hosts().map(|host| &host.process))
+    }
+
+    /// Returns `None` if no replica responds with the gateway's ticket.
+    pub(crate) fn read_ticket(&self) -> Option<Ticket> {
+        self.replicas.iter().find_map(|host| {
+            let link = block_on(host.operator().ok()?.get::<ClusterLink>("", "apiserver")).ok()??;
+            link.status.ticket.parse().ok()
+        })
     }
 
     /// The index of the replica that has last reported itself as the leader.

@@ -6,8 +6,6 @@ use crate::journal::{Journal, RECOVERY_TIMEOUT};
 use crate::namespace;
 use crate::process::{LogReader, Process};
 use anyhow::{Context, Result, bail, ensure};
-use api::cluster_link::ClusterLink;
-use e2e::gateway::block_on;
 use e2e::strangers::Strangers;
 use links::Ticket;
 use rustix::process::Signal;
@@ -167,13 +165,9 @@ impl Injector<'_> {
 
     /// Waits for the round's other fault, if that has stopped all replicas.
     fn read_ticket(&self) -> Result<Ticket> {
-        let read_from = |host: &Host| {
-            let link = block_on(host.operator().ok()?.get::<ClusterLink>("", "apiserver")).ok()??;
-            link.status.ticket.parse().ok()
-        };
         let mut ticket = None;
         self.wait_until("the gateway's ticket", || {
-            ticket = self.deployment.replicas.iter().find_map(read_from);
+            ticket = self.deployment.read_ticket();
             if ticket.is_none() {
                 sleep(TICKET_RETRY_INTERVAL);
             }

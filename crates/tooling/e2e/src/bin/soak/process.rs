@@ -85,6 +85,11 @@ impl Process {
         self.state.lock().start_at = Some(Instant::now());
     }
 
+    /// Adds flags to the later runs.
+    pub(crate) fn add_flags(&self, flags: &[String]) {
+        self.state.lock().command.args(flags);
+    }
+
     /// Starts the process if it should run. Fails if it has panicked, has exited by itself after its start, or has not
     /// shut down cleanly.
     pub(crate) fn supervise(&self, journal: &Journal) -> Result<()> {

@@ -14,7 +14,7 @@ use crate::moments::{Auditor, wait_for_continuous_backup};
 use crate::steps::Step;
 use crate::totals::Totals;
 use crate::{Options, StoreKind, atproto_network, injector, samples};
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use parking_lot::Mutex;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
@@ -186,6 +186,7 @@ impl Run<'_> {
                 Ok(())
             })?;
         }
+        self.limit_link_relay()?;
         let bidders = BIDDER_HANDLES.into_iter().map(atproto_network::sign_in).collect::<Result<Vec<_>>>()?;
         let mut sessions = Vec::new();
         for handle in self.deployment.user_handles() {
@@ -198,6 +199,24 @@ impl Run<'_> {
             sessions.push(self.journal.retry(format_args!("sign in as {handle}"), sign_in)?);
         }
         Ok(sessions)
+    }
+
+    /// Restarts a separate relay with a limit that the strangers reach, and with the gateway's nodes above that limit.
+    fn limit_link_relay(&self) -> Result<()> {
+        let is_this_release = self.options.program.is_none() && self.options.gateway_program.is_none();
+        let Some(relay) = self.deployment.link_relay.as_ref().filter(|_| is_this_release) else { return Ok(()) };
+        let ticket =
+            self.journal.retry("read the ticket", || self.deployment.read_ticket().context("it is missing"))?;
+        // This leaves room for the bidders and the plain VMs.
+        let max_clients = 24 + 2 * self.options.accounts;
+        relay.add_flags(&[format!("--admit={ticket}"), format!("--max-clients={max_clients}")]);
+        relay.kill()?;
+        relay.wait_for_exit(self.journal)?;
+        relay.start();
+        self.journal.retry("restart the link relay", || {
+            ensure!(relay.is_ready(), "it has not logged that it is ready");
+            Ok(())
+        })
     }
 
     fn run_epochs(&self, seed: u64) -> Result<()> {
