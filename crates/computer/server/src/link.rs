@@ -7,6 +7,7 @@
 //! of an earlier release can stay at the ticket.
 
 mod announcements;
+mod bidder_keys;
 mod credentials;
 pub(crate) mod expected_nodes;
 mod mesh_keys;

@@ -248,14 +248,8 @@ impl Core {
         informers.start(tasks);
         self.ownership.set_loaded(shards);
         if let Some(link) = link {
-            link::expected_nodes::follow(
-                link,
-                &self.api.client,
-                informers,
-                market.is_some(),
-                controllers.cloud.clone(),
-                tasks,
-            );
+            let network = market.as_ref().map(|market| market.rentals.contracts().network());
+            link::expected_nodes::follow(link, &self.api.client, informers, network, controllers.cloud.clone(), tasks);
             link::serve_replica(self, link, controllers.guest_routes(), tasks);
         }
         self.acme.start_delegation(&self.peers, tasks);

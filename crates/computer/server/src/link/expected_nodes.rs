@@ -3,11 +3,13 @@
 //! Each replica knows the rented and cloud nodes of all shards, because it may take them over, and new nodes dial the leader first.
 
 use super::Link;
+use super::bidder_keys::BidderKeys;
 use super::credentials::account_of;
 use super::mesh_keys::MeshKeys;
 use cloud::CloudNodes;
 use controller_runtime::{Client, Informers};
 use links::admission::ExpectedNodes;
+use market::Network;
 use requester::NodeKeys;
 use runtime::TaskSet;
 use server_base::tasks::spawn_until_shutdown;
@@ -20,28 +22,33 @@ use tokio::time::{sleep, timeout};
 const MIN_UPDATE_INTERVAL: Duration = Duration::from_millis(100);
 const CLOUD_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// `has_market` tells whether the server rents nodes.
+/// `market` is set if the server rents nodes.
 pub(crate) fn follow(
     link: &Link,
     client: &Client,
     informers: &Informers,
-    has_market: bool,
+    market: Option<&Network>,
     cloud: Option<Arc<CloudNodes>>,
     tasks: &mut TaskSet,
 ) {
     let changed = Arc::new(Notify::new());
     let notifier = changed.clone();
-    let rented = has_market.then(|| NodeKeys::watch(client, move || notifier.notify_one(), tasks));
+    let rented = market.is_some().then(|| NodeKeys::watch(client, move || notifier.notify_one(), tasks));
+    let bidders = market.map(|network| BidderKeys::watch(network.clone(), changed.clone(), tasks));
     let mesh_keys = MeshKeys::watch(informers, changed.clone());
     let admission = link.admission.clone();
     spawn_until_shutdown(tasks, "expected nodes", move || {
         let (admission, changed, rented, cloud) = (admission.clone(), changed.clone(), rented.clone(), cloud.clone());
+        let bidders = bidders.clone();
         let mesh_keys = mesh_keys.clone();
         async move {
             loop {
                 let mut expected = ExpectedNodes::default();
-                // These come first, so that a tenant who publishes the key of another node does not change its account.
+                // These come first, so that publishing the key of another node does not change its account.
                 mesh_keys.add_to(&mut expected);
+                if let Some(bidders) = &bidders {
+                    bidders.add_to(&mut expected);
+                }
                 if let Some(rented) = &rented {
                     rented.add_to(&mut expected, account_of);
                 }

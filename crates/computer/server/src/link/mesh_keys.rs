@@ -43,7 +43,8 @@ impl MeshKeys {
 
     /// Returns whether the Node's ticket has changed.
     fn apply(&self, change: &Change<Node>) -> bool {
-        let (before, after) = (change.before.as_deref(), change.after.as_deref());
+        let before = change.before.as_deref();
+        let after = change.after.as_deref();
         if before.and_then(published_ticket) == after.and_then(published_ticket) {
             return false;
         }

@@ -5,9 +5,9 @@ use crate::renting::create_pod;
 use anyhow::{Context, Result};
 use e2e::cloud::TestCloud;
 use e2e::gateway::{block_on, string};
-use e2e::market::{LinkRelay, Market};
+use e2e::market::{Bidder, Launch, LinkRelay, Market, MarketOptions, Network};
 use e2e::strangers::{CONNECTION_LIMIT_FLAG, Strangers, read_ticket};
-use e2e::{TestEnv, WAIT_TIMEOUT, until};
+use e2e::{Artifacts, TestEnv, WAIT_TIMEOUT, until};
 use links::Ticket;
 
 /// Restarts `relay` with room for one client. Returns a stranger that has taken it.
@@ -25,15 +25,20 @@ fn fill_relay(relay: &LinkRelay, admitted: &[Ticket]) -> Result<links::Endpoint>
 
 #[test]
 fn a_rented_node_joins_through_a_full_relay() -> Result<()> {
-    let market = Market::simulated(1, &[])?;
-    let (env, bidder) = (&market.gateway.env, &market.bidders[0]);
+    let network = Network::local()?;
+    let gateway = Launch::with_flags(&[&format!("--market-bidder={}", network.account("bidder1.test")?.did)]);
+    let options = MarketOptions { gateway, ..MarketOptions::simulated(2) };
+    let market = Market::start_on(Artifacts::from_environment()?, network, options)?;
+    let env = &market.gateway.env;
     let kubectl = market.cluster("rented", &[])?;
-    let admitted = [read_ticket(&env.root_kubectl())?, string(&bidder.status()?["ticket"])?.parse()?];
+    // The gateway announces the first bidder.
+    let admitted = [read_ticket(&env.root_kubectl())?, string(&market.bidders[1].status()?["ticket"])?.parse()?];
     env.stop()?;
-    bidder.stop()?;
+    market.bidders.iter().try_for_each(Bidder::stop)?;
     let _stranger = fill_relay(&market.relay, &admitted)?;
-    bidder.start()?;
     env.start()?;
+    // A bidder is ready only once it is connected to the relay.
+    market.bidders.iter().try_for_each(Bidder::start)?;
     create_pod(&kubectl)?;
     kubectl.wait(&["pod/sleeper"], "--for=condition=Ready")?;
     let report = env.root_kubectl().output(&["get", "--raw", "/doctor"])?;

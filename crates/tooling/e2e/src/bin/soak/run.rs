@@ -203,8 +203,11 @@ impl Run<'_> {
 
     /// Restarts a separate relay with a limit that the strangers reach, and with the gateway's nodes above that limit.
     fn limit_link_relay(&self) -> Result<()> {
-        let is_this_release = self.options.program.is_none() && self.options.gateway_program.is_none();
-        let Some(relay) = self.deployment.link_relay.as_ref().filter(|_| is_this_release) else { return Ok(()) };
+        let Some(relay) = &self.deployment.link_relay else { return Ok(()) };
+        let has_other_release = self.options.program.is_some() || self.options.gateway_program.is_some();
+        if has_other_release {
+            return Ok(());
+        }
         let ticket =
             self.journal.retry("read the ticket", || self.deployment.read_ticket().context("it is missing"))?;
         // This leaves room for the bidders and the plain VMs.
