@@ -2,7 +2,7 @@
 
 use crate::peer::Step;
 use crate::streams::MAX_STREAMS;
-use crate::{Connection, Offer, Peer, Socket, Stream, crypto, generate_certificate};
+use crate::{Connection, Datagram, ForwardedPort, Offer, Peer, Socket, Stream, crypto, generate_certificate};
 use address_guard::Network;
 use std::time::{Duration, Instant};
 use str0m::media::{Direction, MediaKind};
@@ -10,6 +10,7 @@ use str0m::{Event, IceConnectionState, Input, Output, Rtc};
 use test_support::WAIT_TIMEOUT;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UdpSocket;
+use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 async fn within<T>(work: impl Future<Output = T>) -> T {
@@ -61,6 +62,45 @@ async fn each_channel_is_a_stream_that_ends_after_its_last_byte() {
     assert_eq!(read_all(first).await, [255; 25_500]);
     client.close().await;
     within(server).await.unwrap();
+}
+
+/// Forwards the datagrams of a loopback port, as a bidder does for a guest.
+async fn forwarded_port() -> ForwardedPort {
+    let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let (sender, mut outgoing) = mpsc::channel::<Datagram>(256);
+    let (incoming, receiver) = mpsc::channel(256);
+    let port = ForwardedPort::new(socket.local_addr().unwrap(), sender, receiver);
+    tokio::spawn(async move {
+        let mut buffer = [0; 1500];
+        loop {
+            tokio::select! {
+                Some((peer, payload)) = outgoing.recv() => drop(socket.send_to(&payload, peer).await),
+                Ok((length, peer)) = socket.recv_from(&mut buffer) => {
+                    drop(incoming.try_send((peer, buffer[..length].to_vec())));
+                }
+            }
+        }
+    });
+    port
+}
+
+#[tokio::test]
+async fn both_ends_take_turns_through_a_forwarded_port() {
+    let (offer, sdp) = Offer::new(Socket::bind(None).await.unwrap(), "ssh").unwrap();
+    let socket = Socket::bind(None).await.unwrap();
+    let port = Some(forwarded_port().await);
+    let (server, answer) = Peer::answer(&sdp, generate_certificate().unwrap(), socket, port).unwrap();
+    let server = server.into_streams("ssh", WAIT_TIMEOUT);
+    let client = offer.guarded(Network::LOOPBACK.into()).accept(&answer).unwrap().into_streams("ssh", WAIT_TIMEOUT);
+    let mut writer = within(server.accept()).await.unwrap();
+    let mut reader = within(client.accept()).await.unwrap();
+    for length in [40, 40, 1100, 1600, 1200, 1300, 16, 44, 5000] {
+        let mut received = vec![0; length];
+        within(writer.write_all(&vec![7; length])).await.unwrap();
+        within(reader.read_exact(&mut received)).await.unwrap();
+        assert_eq!(received, vec![7; length]);
+        std::mem::swap(&mut writer, &mut reader);
+    }
 }
 
 #[tokio::test]
