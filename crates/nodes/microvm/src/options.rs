@@ -25,6 +25,8 @@ pub struct CpuFeatures {
     /// Whether the guest can run VMs with hardware virtualisation. It can then reach the host kernel's code for nested
     /// virtualisation, which the confinement of QEMU does not cover. arm64 guests never have this feature.
     pub nested_virtualization: bool,
+    /// Whether an emulated amd64 CPU has VAES, as those of earlier releases have. Their guests need it after a resume.
+    pub(crate) emulated_vaes: bool,
 }
 
 /// Options of a [`HostProvider`](crate::HostProvider).

@@ -28,8 +28,8 @@ impl Platform {
 
     /// The value of QEMU's `-cpu` option. With KVM, `max` alone includes the performance counters, and on amd64 nested
     /// virtualisation.
-    pub(crate) fn cpu_argument(self, acceleration: Acceleration, features: CpuFeatures) -> &'static str {
-        match (self, acceleration) {
+    pub(crate) fn cpu_argument(self, acceleration: Acceleration, features: CpuFeatures) -> String {
+        let model = match (self, acceleration) {
             (Self::Q35, Acceleration::Kvm) if features.nested_virtualization => "max,pmu=off",
             (Self::Q35, Acceleration::Kvm) => "max,svm=off,vmx=off,pmu=off",
             // With ERMS or FSRM, a guest clears and copies memory with instructions that QEMU emulates byte by byte.
@@ -38,7 +38,12 @@ impl Platform {
             (Self::Virt, Acceleration::Kvm) => "max,pmu=off",
             // Emulated pointer authentication runs a cipher in each function call of the kernel.
             (Self::Virt, Acceleration::Tcg) => "max,pauth=off,pmu=off",
+        };
+        // QEMU 7.2 emulates the 256-bit AES instructions incorrectly, so a guest would encrypt long messages wrongly.
+        if self == Self::Q35 && acceleration == Acceleration::Tcg && !features.emulated_vaes {
+            return format!("{model},vaes=off");
         }
+        model.to_owned()
     }
 
     /// The guest kernel's name for the serial port.

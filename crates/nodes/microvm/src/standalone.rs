@@ -65,7 +65,7 @@ impl Standalone<'_> {
             translation_cache_mib: LARGE_TRANSLATION_CACHE_MIB,
             cpus: self.cpus,
             // The guest runs the caller's own code, which may start VMs.
-            cpu_features: crate::CpuFeatures { nested_virtualization: true },
+            cpu_features: crate::CpuFeatures { nested_virtualization: true, emulated_vaes: false },
             memory_mib: self.memory_mib,
             memory: Memory::Anonymous,
             kernel,

@@ -229,7 +229,8 @@ mod tests {
             has_balloon: true,
         };
         let key = |nested_virtualization| {
-            let (size, cpu_features) = (Size { cpus: 1, memory_mib: 256 }, CpuFeatures { nested_virtualization });
+            let size = Size { cpus: 1, memory_mib: 256 };
+            let cpu_features = CpuFeatures { nested_virtualization, emulated_vaes: false };
             cache_key(&options, &boot_files, Hardware { size, disk_mib: 64, cpu_features }).unwrap()
         };
         assert_eq!(key(false), key(false));

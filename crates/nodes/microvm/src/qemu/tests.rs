@@ -35,10 +35,14 @@ fn commas_in_paths_are_doubled_and_drives_keep_their_order() {
     });
     assert!(drive_positions.is_sorted());
     assert!(position(&name_argument("sw-1")).is_some());
-    assert!(position("max,svm=off,vmx=off,pmu=off,erms=off,fsrm=off").is_some());
+    assert!(position("max,svm=off,vmx=off,pmu=off,erms=off,fsrm=off,vaes=off").is_some());
+    let earlier =
+        VmConfig { cpu_features: CpuFeatures { emulated_vaes: true, ..CpuFeatures::default() }, ..guest.clone() };
+    assert!(arguments(&earlier).iter().any(|argument| argument == "max,svm=off,vmx=off,pmu=off,erms=off,fsrm=off"));
     let kvm = VmConfig { acceleration: Acceleration::Kvm, ..guest.clone() };
     assert!(arguments(&kvm).iter().any(|argument| argument == "max,svm=off,vmx=off,pmu=off"));
-    let nesting = VmConfig { cpu_features: CpuFeatures { nested_virtualization: true }, ..kvm };
+    let nesting =
+        VmConfig { cpu_features: CpuFeatures { nested_virtualization: true, ..CpuFeatures::default() }, ..kvm };
     assert!(arguments(&nesting).iter().any(|argument| argument == "max,pmu=off"));
     assert!(position("console=ttyS0 quiet").is_some());
     // A suspended arm64 guest is resumed from a file, so its anonymous memory must have the same name.

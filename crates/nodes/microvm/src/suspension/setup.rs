@@ -30,6 +30,9 @@ pub(crate) struct Setup {
     cpus: u32,
     pub(crate) memory_mib: u32,
     nested_virtualization: bool,
+    /// Earlier releases did not write this.
+    #[serde(default)]
+    hides_emulated_vaes: bool,
     pub(super) has_balloon: bool,
     /// These paths are relative to the machine's directory.
     kernel: PathBuf,
@@ -61,6 +64,7 @@ impl Setup {
             cpus: hardware.size.cpus,
             memory_mib: hardware.size.memory_mib,
             nested_virtualization: hardware.cpu_features.nested_virtualization,
+            hides_emulated_vaes: !hardware.cpu_features.emulated_vaes,
             has_balloon: boot_files.has_balloon,
             kernel: keep("kernel", &boot_files.kernel)?,
             module_drive: boot_files.module_drive.as_ref().map(|path| keep("modules", path)).transpose()?,
@@ -104,7 +108,10 @@ impl Setup {
         let hardware = Hardware {
             size: Size { cpus: self.cpus, memory_mib: self.memory_mib },
             disk_mib: 0,
-            cpu_features: CpuFeatures { nested_virtualization: self.nested_virtualization },
+            cpu_features: CpuFeatures {
+                nested_virtualization: self.nested_virtualization,
+                emulated_vaes: !self.hides_emulated_vaes,
+            },
         };
         // The guest does not boot again. The kernel is needed because it selects a ROM, which is part of the state.
         let boot_files = BootFiles {
@@ -146,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn another_qemu_or_cpu_is_detected() {
+    fn a_resume_keeps_the_cpu_and_detects_another_qemu_or_host() {
         let dir = tempfile::tempdir().unwrap();
         let [kernel, qemu] = ["vmlinux", "qemu"].map(|name| dir.path().join(name));
         [&kernel, &qemu].into_iter().for_each(|path| fs::write(path, "1").unwrap());
@@ -159,6 +166,11 @@ mod tests {
         Setup::store(dir.path(), hardware, &boot_files, &seed, &options).unwrap();
 
         let setup = Setup::read(dir.path()).unwrap().unwrap();
+        let has_vaes = |setup: &Setup| setup.vm_config(dir.path(), dir.path(), &options).cpu_features.emulated_vaes;
+        let mut earlier = serde_json::json!(setup);
+        earlier.as_object_mut().unwrap().remove("hides_emulated_vaes");
+        assert!(!has_vaes(&setup) && has_vaes(&serde_json::from_value(earlier).unwrap()));
+
         assert_eq!(setup.host_change(&options), None);
         let other_cpu = Setup { host_cpu: Some(cpu_digest("model: 0")), ..setup.clone() };
         assert!(other_cpu.host_change(&options).unwrap().contains("CPU"));
