@@ -27,7 +27,6 @@ pub mod site;
 pub mod sleep;
 pub mod suspension;
 pub mod takedown;
-mod wire;
 mod workspace;
 
 pub use definitions::{KUBECONFIG, USAGE, VAULT, definitions};
@@ -68,8 +67,8 @@ pub const MIN_NODE_MEMORY_MIB: u32 = 128;
 pub const MIN_NODE_DISK_MIB: u32 = 256;
 
 /// A virtual Kubernetes cluster whose nodes are provisioned on demand.
-#[derive(Clone, Debug, Default, JsonSchema, PartialEq)]
-#[serde(rename_all = "camelCase")]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema, PartialEq)]
+#[serde(rename_all = "camelCase", expecting = "a Cluster")]
 pub struct Cluster {
     /// `socialweb.computer/v1alpha1`.
     pub api_version: String,
@@ -90,6 +89,11 @@ impl Cluster {
     #[must_use]
     pub fn is_running(&self) -> bool {
         self.spec.running != Some(false)
+    }
+
+    /// The value of `spec.nodes.cloud`, which defaults to false.
+    pub fn uses_cloud(&self) -> bool {
+        self.spec.nodes.cloud == Some(true)
     }
 
     /// The phase to show to users: `Stopped`, `Suspended` while the account is denied or has no node-hours left,
@@ -122,11 +126,9 @@ pub struct ClusterSpec {
     pub running: Option<bool>,
     /// Node scaling settings.
     #[serde(default)]
-    #[schemars(with = "wire::WireNodes")]
     pub nodes: NodeScaling,
     /// Stops or suspends the Pods of the cluster while it has no traffic.
     #[serde(default, skip_serializing_if = "sleep::SleepSpec::is_unset")]
-    #[schemars(with = "wire::WireSleep")]
     pub sleep: sleep::SleepSpec,
     /// Limits on its persistent volumes.
     #[serde(default, skip_serializing_if = "ClusterStorage::is_unset")]
@@ -177,6 +179,9 @@ pub struct NodeScaling {
     /// Disk of a node, MiB; at least 256, and capped by the server's limit. Default 20480, or more if a Pod needs it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub disk_mi_b: Option<i32>,
+    /// Set to true to run new nodes in the operator's cloud account. `provider` must then be absent or `local`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cloud: Option<bool>,
 }
 
 /// The lifecycle phase of a cluster. A cluster that is scaled to zero nodes is still Ready.

@@ -48,13 +48,6 @@ pub struct SleepSpec {
     /// default, the cluster never sleeps.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub after_seconds: Option<i32>,
-}
-
-/// The other fields of `spec.sleep`. [`Cluster::sleep_options`] returns them.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema, PartialEq)]
-#[serde(rename_all = "camelCase")]
-#[non_exhaustive]
-pub struct SleepOptions {
     /// How the cluster sleeps: `stop` deletes the Pods and releases the nodes, and `suspend` saves the nodes to disk with
     /// their Pods. Default `stop`.
     #[serde(skip_serializing_if = "Option::is_none")]

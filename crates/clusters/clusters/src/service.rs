@@ -213,7 +213,6 @@ impl Clusters {
                 (Some(before), Some(after)) if before.has_frozen_pods() && !after.has_frozen_pods() => {
                     vec![change.key.clone()]
                 }
-                (Some(before), Some(after)) if before.uses_cloud() != after.uses_cloud() => vec![change.key.clone()],
                 (Some(before), Some(after)) if before.is_offline() != after.is_offline() => vec![change.key.clone()],
                 (Some(before), Some(after)) if retry_request(before) != retry_request(after) => {
                     vec![change.key.clone()]

@@ -303,7 +303,7 @@ impl SleepReconciler {
                 is_requested = true;
             }
         }
-        let settings = cluster.sleep_options();
+        let settings = cluster.spec.sleep.clone();
         let schedule = settings.wake_schedule.and_then(|text| text.parse::<WakeSchedule>().ok());
         let mut traffic_age = traffic.idle_time(logical_cluster, sleep_after.unwrap_or(TRAFFIC_RETENTION));
         if cluster.status.sleep.is_none() && !traffic.nodes_with_readers(logical_cluster).is_empty() {
@@ -458,8 +458,7 @@ impl SleepReconciler {
             return Ok(false);
         }
         // The caches may not show a new Pod yet. When they do, it wakes the cluster.
-        if blockers::find(&cluster.sleep_options(), &[], view.pods.all(), &view.nodes, &view.storage, &stuck).is_none()
-        {
+        if blockers::find(&cluster.spec.sleep, &[], view.pods.all(), &view.nodes, &view.storage, &stuck).is_none() {
             self.release(&view, target).await?;
         }
         Ok(true)

@@ -364,7 +364,8 @@ fn being_deleted() -> ApiError {
 
 /// The settings that a copy inherits.
 fn settings(cluster: &Cluster) -> Result<Map<String, Value>, ApiError> {
-    let mut spec: Map<String, Value> = serde_json::from_value(cluster.spec_json()).map_err(ApiError::internal)?;
+    let mut spec: Map<String, Value> =
+        serde_json::from_value(serde_json::json!(cluster.spec)).map_err(ApiError::internal)?;
     spec.remove("running");
     Ok(spec)
 }

@@ -2,7 +2,7 @@
 
 use crate::context::Context;
 use crate::error::Error;
-use api::sleep::SleepOptions;
+use api::sleep::SleepSpec;
 use http::header::USER_AGENT;
 use http::request::Parts;
 
@@ -19,7 +19,7 @@ pub(crate) fn keep_awake(
     cluster: &str,
     head: &Parts,
 ) -> Result<Option<Box<dyn Send + Sync>>, Error> {
-    match context.clusters.get(cluster).filter(|object| is_exempt(&object.sleep_options(), head)) {
+    match context.clusters.get(cluster).filter(|object| is_exempt(&object.spec.sleep, head)) {
         None => Ok(Some(context.clusters.keep_awake(cluster))),
         Some(object) if object.is_asleep() => {
             Err(Error::Unavailable("the cluster is asleep, and this request does not wake it".to_owned()))
@@ -28,7 +28,7 @@ pub(crate) fn keep_awake(
     }
 }
 
-fn is_exempt(settings: &SleepOptions, head: &Parts) -> bool {
+fn is_exempt(settings: &SleepSpec, head: &Parts) -> bool {
     let covers_path = |prefix: &String| {
         let rest = head.uri.path().strip_prefix(prefix.trim_end_matches('/'));
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
@@ -50,7 +50,7 @@ mod tests {
 
     #[test]
     fn paths_match_by_segment_and_user_agents_in_any_case() {
-        let mut settings = SleepOptions::default();
+        let mut settings = SleepSpec::default();
         settings.exempt_paths = vec!["/healthz".into(), "/.well-known/".into()];
         settings.exempt_user_agents = vec!["UptimeRobot".into()];
         for (uri, user_agent, expected) in [

@@ -1,7 +1,7 @@
 //! Finds the Jobs, Pods and Nodes that keep a cluster awake, because stopping them would lose work or data.
 
 use super::stuck::Stuck;
-use api::sleep::SleepOptions;
+use api::sleep::SleepSpec;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -47,7 +47,7 @@ impl Fix {
 
 /// Describes all objects that keep the cluster awake, separated by semicolons. A sentence for each fix follows.
 pub(super) fn find(
-    settings: &SleepOptions,
+    settings: &SleepSpec,
     jobs: &[Arc<Job>],
     pods: &[Arc<Pod>],
     nodes: &[Arc<Node>],
@@ -164,7 +164,7 @@ pub(super) fn is_running(job: &Job) -> bool {
 }
 
 /// Explains why a Pod must keep running, and adds the changes that would let it stop to `fixes`.
-fn reason_to_keep(settings: &SleepOptions, pod: &Pod, storage: &Storage, fixes: &mut BTreeSet<Fix>) -> Option<String> {
+fn reason_to_keep(settings: &SleepSpec, pod: &Pod, storage: &Storage, fixes: &mut BTreeSet<Fix>) -> Option<String> {
     match (annotation(&pod.metadata, DO_NOT_DISRUPT), annotation(&pod.metadata, SAFE_TO_EVICT)) {
         (Some("true"), _) => return Some(format!("is annotated {DO_NOT_DISRUPT}")),
         (_, Some("false")) => return Some(format!("is annotated {SAFE_TO_EVICT}=false")),
@@ -186,7 +186,7 @@ fn describe_loss(volumes: &[(&str, Fix)], fixes: &mut BTreeSet<Fix>) -> Option<S
 }
 
 /// The volumes whose data on disk is deleted with the Pod or with its node, unless the user allows that.
-fn volumes_to_keep<'a>(settings: &SleepOptions, pod: &'a Pod, storage: &Storage) -> Vec<(&'a str, Fix)> {
+fn volumes_to_keep<'a>(settings: &SleepSpec, pod: &'a Pod, storage: &Storage) -> Vec<(&'a str, Fix)> {
     let safe_list = annotation(&pod.metadata, SAFE_LOCAL_VOLUMES).unwrap_or_default();
     let safe_names: HashSet<&str> = safe_list.split(',').map(str::trim).collect();
     let local_claims: HashSet<&str> = storage
@@ -224,7 +224,7 @@ mod tests {
 
     fn blocker_for_pod(owner_kind: &str, annotations: Value, volumes: Value) -> Option<String> {
         find(
-            &SleepOptions::default(),
+            &SleepSpec::default(),
             &[],
             &[pod("a", owner_kind, annotations, volumes)],
             &[],
@@ -264,7 +264,7 @@ mod tests {
 
     #[test]
     fn the_setting_discards_only_empty_dirs() {
-        let mut settings = SleepOptions::default();
+        let mut settings = SleepSpec::default();
         settings.discard_empty_dirs = Some(true);
         let blocker = |volumes| {
             find(
@@ -288,7 +288,7 @@ mod tests {
             let volumes = || json!([{"name": "tmp", "emptyDir": {}}]);
             let pods: Vec<_> =
                 (0..count).map(|n| pod(&format!("{n:04}"), "ReplicaSet", json!({}), volumes())).collect();
-            find(&SleepOptions::default(), &[], &pods, &[], &Storage::default(), &Stuck::default()).unwrap()
+            find(&SleepSpec::default(), &[], &pods, &[], &Storage::default(), &Stuck::default()).unwrap()
         };
         assert_eq!(describe(100).matches("Pod ns/").count(), 100);
         let long = describe(1000);

@@ -135,7 +135,7 @@ pub(super) fn read(
         blockers::find_for_suspension(&reader.list(), &pods, &nodes, stuck)
     } else {
         let storage = Storage::new(reader.list(), reader.list(), Vec::new());
-        blockers::find(&cluster.sleep_options(), &reader.list(), &pods, &nodes, &storage, stuck)
+        blockers::find(&cluster.spec.sleep, &reader.list(), &pods, &nodes, &storage, stuck)
     };
     let blocker = blocker.or_else(|| stuck.wake_reason.clone());
     let unfinished_pods = pods.iter().filter(|pod| !is_finished(pod)).map(|pod| &pod.metadata);

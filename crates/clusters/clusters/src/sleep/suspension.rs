@@ -85,7 +85,7 @@ impl Suspension {
         if cluster.suspension_step().is_some() {
             return SleepMode::Suspend;
         }
-        if cluster.sleep_options().mode != Some(SleepMode::Suspend) {
+        if cluster.spec.sleep.mode != Some(SleepMode::Suspend) {
             remove_condition(cluster);
             return SleepMode::Stop;
         }
@@ -293,7 +293,7 @@ impl Suspension {
 
 /// Whether the sleep controller must reconcile the cluster for its suspension or for the condition that describes it.
 pub(super) fn is_relevant(cluster: &Cluster) -> bool {
-    cluster.sleep_options().mode == Some(SleepMode::Suspend)
+    cluster.spec.sleep.mode == Some(SleepMode::Suspend)
         || cluster.status.conditions.iter().any(|condition| condition.type_ == CONDITION)
 }
 

@@ -108,7 +108,7 @@ impl Traffic {
     pub async fn wake_for_write(&self, logical_cluster: &str, timeout: Duration) -> Option<TrafficGuard> {
         let cluster = self.cluster(logical_cluster)?;
         let has_stopped_pods = is_wake_pending(&cluster) && cluster.suspension_step().is_none();
-        if !has_stopped_pods || cluster.sleep_options().wake_on_writes == Some(false) {
+        if !has_stopped_pods || cluster.spec.sleep.wake_on_writes == Some(false) {
             return None;
         }
         Some(self.wait_for_wake(logical_cluster, timeout, |_| true).await)

@@ -348,14 +348,20 @@ fn requested_cluster(flags: &NodeFlags) -> Cluster {
             cpus: flags.cpus,
             memory_mi_b: signed(flags.memory),
             disk_mi_b: signed(flags.disk),
+            cloud: (flags.market.node_provider == Some(NodeProvider::Cloud)).then_some(true),
         },
-        sleep: api::sleep::SleepSpec { after_seconds: signed(flags.sleep_after) },
+        sleep: api::sleep::SleepSpec {
+            after_seconds: signed(flags.sleep_after),
+            mode: flags.sleep_mode,
+            discard_empty_dirs: flags.sleep_discard_empty_dirs,
+            exempt_paths: flags.sleep_exempt_path.clone(),
+            exempt_user_agents: flags.sleep_exempt_user_agent.clone(),
+            wake_on_writes: flags.sleep_wake_on_writes,
+            wake_schedule: flags.sleep_wake_schedule.clone(),
+        },
         storage: ClusterStorage { limit_mi_b: signed(flags.storage_limit) },
     };
-    let mut cluster = Cluster { spec, ..Cluster::default() };
-    cluster.set_sleep_options(&sleep::options(flags));
-    cluster.set_uses_cloud(flags.market.node_provider == Some(NodeProvider::Cloud));
-    cluster
+    Cluster { spec, ..Cluster::default() }
 }
 
 async fn update(backend: &Backend, output: Format, name: &str, flags: &NodeFlags, reset: &[Setting]) -> Result<()> {
@@ -365,7 +371,7 @@ async fn update(backend: &Backend, output: Format, name: &str, flags: &NodeFlags
         changes_spec || flags.access.is_some(),
         "nothing to update; give a setting such as `--memory 2Gi`, or `--reset memory`"
     );
-    let mut patch = requested.spec_json();
+    let mut patch = serde_json::json!(requested.spec);
     for setting in reset {
         let (section, field) = setting.field();
         ensure!(patch[section][field].is_null(), "cannot both set and reset spec.{section}.{field}");
@@ -391,7 +397,7 @@ async fn update(backend: &Backend, output: Format, name: &str, flags: &NodeFlags
     if let Some(mode) = flags.access {
         cluster = access::set_mode(backend, name, cluster, mode).await?;
     }
-    if flags.sleep_after.is_some() || before.sleep_options() != cluster.sleep_options() {
+    if flags.sleep_after.is_some() || before.spec.sleep != cluster.spec.sleep {
         sleep::warn_about_blockers(backend, name, &cluster).await;
     }
     let size = |nodes: &NodeScaling| (nodes.cpus, nodes.memory_mi_b, nodes.disk_mi_b);
@@ -424,7 +430,7 @@ fn settings(cluster: &Cluster) -> String {
     if cluster.is_private() {
         set.push("--access private".to_owned());
     }
-    set.extend(sleep::flags(&cluster.sleep_options()));
+    set.extend(sleep::flags(&cluster.spec.sleep));
     set.extend(rentals::flags(cluster));
     if set.is_empty() { "defaults".to_owned() } else { set.join(" ") }
 }

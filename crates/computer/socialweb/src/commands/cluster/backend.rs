@@ -140,7 +140,7 @@ impl Backend {
                 if requested == Cluster::default() {
                     return self.get(name).await;
                 }
-                let configured = self.patch_spec(name, requested.spec_json()).await;
+                let configured = self.patch_spec(name, serde_json::json!(requested.spec)).await;
                 if let Err(error) = &configured {
                     // Otherwise the cluster could be used without its settings, such as a restrictive market policy.
                     procedure(session, "deleteCluster", json!({"name": name})).await.with_context(|| {

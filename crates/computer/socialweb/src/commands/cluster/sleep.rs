@@ -8,7 +8,7 @@ use crate::output::{Format, Progress};
 use crate::remote::{gateway_nsid, printable};
 use anyhow::{Result, bail, ensure};
 use api::Cluster;
-use api::sleep::{CONDITION, KEPT_AWAKE, SLEEP_ANNOTATION, SLEEP_REFUSED, SleepOptions, sleep_patch};
+use api::sleep::{CONDITION, KEPT_AWAKE, SLEEP_ANNOTATION, SLEEP_REFUSED, SleepSpec, sleep_patch};
 use atproto::xrpc::Call;
 use controller_runtime::Patch;
 use serde_json::{Value, json};
@@ -103,19 +103,8 @@ fn as_list(message: &str) -> String {
     format!("\n  {}", printable(message).replace("; ", "\n  ").replace(". ", "\n"))
 }
 
-pub(super) fn options(flags: &NodeFlags) -> SleepOptions {
-    let mut options = SleepOptions::default();
-    options.mode = flags.sleep_mode;
-    options.discard_empty_dirs = flags.sleep_discard_empty_dirs;
-    options.exempt_paths.clone_from(&flags.sleep_exempt_path);
-    options.exempt_user_agents.clone_from(&flags.sleep_exempt_user_agent);
-    options.wake_on_writes = flags.sleep_wake_on_writes;
-    options.wake_schedule.clone_from(&flags.sleep_wake_schedule);
-    options
-}
-
 /// The settings other than the idle time, as flags.
-pub(super) fn flags(settings: &SleepOptions) -> impl Iterator<Item = String> {
+pub(super) fn flags(settings: &SleepSpec) -> impl Iterator<Item = String> {
     let mode = settings.mode.map(|mode| format!("--sleep-mode {mode}"));
     let discard = settings.discard_empty_dirs.map(|discard| format!("--sleep-discard-empty-dirs={discard}"));
     let paths = settings.exempt_paths.iter().map(|path| format!("--sleep-exempt-path {path}"));

@@ -51,7 +51,7 @@ impl TemporaryCluster<'_> {
     }
 
     fn spec_patch(&self) -> Value {
-        let mut spec = self.settings.spec_json();
+        let mut spec = serde_json::json!(self.settings.spec);
         if self.stays_awake && self.fork_of.is_some() {
             spec["sleep"]["afterSeconds"] = json!(self.settings.spec.sleep.after_seconds);
         }
