@@ -149,7 +149,7 @@ impl NodeClaimReconciler {
             let limit = NodeSize { cpus: limits.max_node_cpus, memory_mib: limits.max_node_memory_mib, ..size };
             options.size_limit = Some(limit);
         }
-        match self.provider.provision_with(&request, &options).await {
+        match self.provider.provision(&request, &options).await {
             Ok(accepted) => {
                 let expiry = accepted.expiry.map(|expiry| match expiry {
                     NodeExpiry::Unlimited => 0,

@@ -102,7 +102,12 @@ impl SimulatedNodes {
 
 #[async_trait]
 impl NodeProvider for SimulatedNodes {
-    async fn provision(&self, request: &NodeRequest) -> Result<Accepted, ProvisionError> {
+    async fn provision(
+        &self,
+        request: &NodeRequest,
+        options: &compute_api::ProvisionOptions,
+    ) -> Result<Accepted, ProvisionError> {
+        options.select_architecture(&self.architectures())?;
         if request.cpus == 0 {
             return Err(ProvisionError::Declined("a node needs at least one CPU".into()));
         }
@@ -135,6 +140,22 @@ impl NodeProvider for SimulatedNodes {
 
     async fn list(&self) -> Result<Vec<MachineId>, String> {
         self.directory.machine_ids().map_err(|error| error.to_string())
+    }
+
+    fn architectures(&self) -> Vec<compute_api::Architecture> {
+        vec![compute_api::Architecture::NATIVE]
+    }
+
+    fn is_rented(&self, _: &MachineId) -> bool {
+        false
+    }
+
+    async fn cloud_offerings(&self) -> Option<Vec<compute_api::pricing::Offering>> {
+        None
+    }
+
+    fn bill(&self, _: &MachineId) -> Option<compute_api::pricing::Bill> {
+        None
     }
 }
 

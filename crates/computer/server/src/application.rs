@@ -48,22 +48,14 @@ pub(super) struct SuspendableNodes {
 
 #[async_trait]
 impl NodeProvider for SuspendableNodes {
-    async fn provision(&self, request: &NodeRequest) -> Result<Accepted, ProvisionError> {
-        self.provision_with(request, &ProvisionOptions::default()).await
-    }
-
-    async fn provision_with(
-        &self,
-        request: &NodeRequest,
-        options: &ProvisionOptions,
-    ) -> Result<Accepted, ProvisionError> {
+    async fn provision(&self, request: &NodeRequest, options: &ProvisionOptions) -> Result<Accepted, ProvisionError> {
         // A repeated request for an existing machine must succeed, or its caller would release the machine.
         if self.component.spec().suspend
             && !self.inner.list().await.map_err(ProvisionError::Failed)?.contains(&request.id)
         {
             return Err(ProvisionError::Declined(NODES_SUSPENDED.to_owned()));
         }
-        self.inner.provision_with(request, options).await
+        self.inner.provision(request, options).await
     }
 
     fn architectures(&self) -> Vec<Architecture> {

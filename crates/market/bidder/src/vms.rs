@@ -231,7 +231,7 @@ impl Vms {
         };
         let mut options = ProvisionOptions::default();
         options.disk_mib = Some(bid.resources.disk_mib);
-        self.provider.provision_with(&request, &options).await.map(drop).map_err(|error| error.to_string())
+        self.provider.provision(&request, &options).await.map(drop).map_err(|error| error.to_string())
     }
 
     async fn start_plain_vm(

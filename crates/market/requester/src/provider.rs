@@ -359,15 +359,7 @@ fn failed(error: impl std::error::Error + 'static) -> ProvisionError {
 
 #[async_trait]
 impl NodeProvider for Requester {
-    async fn provision(&self, request: &NodeRequest) -> Result<Accepted, ProvisionError> {
-        self.provision_with(request, &ProvisionOptions::default()).await
-    }
-
-    async fn provision_with(
-        &self,
-        request: &NodeRequest,
-        options: &ProvisionOptions,
-    ) -> Result<Accepted, ProvisionError> {
+    async fn provision(&self, request: &NodeRequest, options: &ProvisionOptions) -> Result<Accepted, ProvisionError> {
         if self.is_rented(&request.id) {
             return Ok(self.accepted(&request.id));
         }
@@ -477,5 +469,13 @@ impl NodeProvider for Requester {
     async fn list(&self) -> Result<Vec<MachineId>, String> {
         let contracts = self.node_contracts().filter(|contract| !contract.is_released());
         Ok(contracts.map(|contract| MachineId(contract.name().to_owned())).collect())
+    }
+
+    async fn cloud_offerings(&self) -> Option<Vec<compute_api::pricing::Offering>> {
+        None
+    }
+
+    fn bill(&self, _: &MachineId) -> Option<compute_api::pricing::Bill> {
+        None
     }
 }

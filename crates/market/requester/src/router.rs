@@ -100,27 +100,19 @@ impl<Local: NodeProvider> ProviderRouter<Local> {
 
     async fn rent(&self, request: &NodeRequest, options: &ProvisionOptions) -> Result<Accepted, ProvisionError> {
         let market = self.market.as_ref().ok_or_else(|| ProvisionError::Declined(MARKET_DISABLED.to_owned()))?;
-        market.provision_with(request, options).await
+        market.provision(request, options).await
     }
 }
 
 #[async_trait]
 impl<Local: NodeProvider> NodeProvider for ProviderRouter<Local> {
-    async fn provision(&self, request: &NodeRequest) -> Result<Accepted, ProvisionError> {
-        self.provision_with(request, &ProvisionOptions::default()).await
-    }
-
-    async fn provision_with(
-        &self,
-        request: &NodeRequest,
-        options: &ProvisionOptions,
-    ) -> Result<Accepted, ProvisionError> {
+    async fn provision(&self, request: &NodeRequest, options: &ProvisionOptions) -> Result<Accepted, ProvisionError> {
         use ProvisionError::{Declined, Failed};
         let source = self.select_source(request, options).await.map_err(|error| Failed(error.to_string()))?;
         if source == NodeSource::Market {
             return self.rent(request, options).await;
         }
-        match self.local.provision_with(request, options).await {
+        match self.local.provision(request, options).await {
             Err(Declined(local_reason) | Failed(local_reason)) if source == NodeSource::LocalFirst => {
                 tracing::info!(
                     node = request.node_name,
@@ -165,6 +157,14 @@ impl<Local: NodeProvider> NodeProvider for ProviderRouter<Local> {
             ids.extend(market.list().await?);
         }
         Ok(ids)
+    }
+
+    async fn cloud_offerings(&self) -> Option<Vec<compute_api::pricing::Offering>> {
+        None
+    }
+
+    fn bill(&self, _: &MachineId) -> Option<compute_api::pricing::Bill> {
+        None
     }
 }
 

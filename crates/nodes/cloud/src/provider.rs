@@ -280,15 +280,7 @@ impl CloudNodes {
 
 #[async_trait]
 impl NodeProvider for CloudNodes {
-    async fn provision(&self, request: &NodeRequest) -> Result<Accepted, ProvisionError> {
-        self.provision_with(request, &ProvisionOptions::default()).await
-    }
-
-    async fn provision_with(
-        &self,
-        request: &NodeRequest,
-        options: &ProvisionOptions,
-    ) -> Result<Accepted, ProvisionError> {
+    async fn provision(&self, request: &NodeRequest, options: &ProvisionOptions) -> Result<Accepted, ProvisionError> {
         let _lock = self.machine_locks.lock(request.id.0.clone()).await;
         let ledger = self.ledger.load().await.map_err(create::failed)?;
         if !ledger.machines.contains_key(&request.id.0) {

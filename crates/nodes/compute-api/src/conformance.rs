@@ -76,7 +76,7 @@ async fn unknown_ids_are_lost_and_released<H: Harness>(harness: &H) {
 
 async fn rejected_requests_leak_nothing<H: Harness>(harness: &H) {
     let (provider, id) = (harness.open().await, machine_id("refused"));
-    match provider.provision(&harness.bad_request(&id)).await {
+    match provider.provision(&harness.bad_request(&id), &Default::default()).await {
         Ok(_) => panic!("a bad request was accepted"),
         Err(ProvisionError::Declined(reason) | ProvisionError::Failed(reason)) => {
             assert!(!reason.trim().is_empty(), "a rejection should have a reason");
@@ -93,7 +93,7 @@ async fn other_architectures_are_declined<H: Harness>(harness: &H) {
     assert!(!offered.is_empty(), "a provider should offer an architecture");
     for architecture in Architecture::ALL.iter().filter(|architecture| !offered.contains(architecture)) {
         let options = ProvisionOptions { architecture: Some(*architecture), ..ProvisionOptions::default() };
-        let result = provider.provision_with(&harness.request(&id), &options).await;
+        let result = provider.provision(&harness.request(&id), &options).await;
         assert!(matches!(result, Err(ProvisionError::Declined(_))), "{architecture} should be declined: {result:?}");
     }
     assert_no_resources_left(harness, &id, "a request for another architecture").await;
@@ -103,10 +103,13 @@ async fn provision_is_idempotent_and_survives_restarts<H: Harness>(harness: &H) 
     let (provider, id) = (harness.open().await, machine_id("survivor"));
     let request = harness.request(&id);
     // Concurrent and repeated requests create one machine.
-    let (first, second) = tokio::join!(provider.provision(&request), provider.provision(&request));
+    let (first, second) = tokio::join!(
+        provider.provision(&request, &Default::default()),
+        provider.provision(&request, &Default::default())
+    );
     assert_accepted(first);
     assert_accepted(second);
-    assert_accepted(provider.provision(&request).await);
+    assert_accepted(provider.provision(&request, &Default::default()).await);
     assert_eq!(provider.list().await, Ok(vec![id.clone()]), "one id should create one machine");
 
     // Restart the provider while the machine starts, and again while it runs.
@@ -121,7 +124,7 @@ async fn provision_is_idempotent_and_survives_restarts<H: Harness>(harness: &H) 
     wait_until_running(harness, &provider, &id).await;
     provider.joined(&id).await;
     provider.joined(&id).await;
-    assert_accepted(provider.provision(&request).await);
+    assert_accepted(provider.provision(&request, &Default::default()).await);
     assert_eq!(provider.observe(&id).await, MachineState::Running, "an adopted machine should not be restarted");
 
     assert_releases(&provider, &id).await;
@@ -137,8 +140,8 @@ async fn provision_is_idempotent_and_survives_restarts<H: Harness>(harness: &H) 
 async fn lost_machines_are_listed_until_released<H: Harness>(harness: &H) {
     let (watched, unwatched) = (machine_id("dies-while-watched"), machine_id("dies-unwatched"));
     let provider = harness.open().await;
-    assert_accepted(provider.provision(&harness.request(&watched)).await);
-    assert_accepted(provider.provision(&harness.request(&unwatched)).await);
+    assert_accepted(provider.provision(&harness.request(&watched), &Default::default()).await);
+    assert_accepted(provider.provision(&harness.request(&unwatched), &Default::default()).await);
     wait_until_running(harness, &provider, &watched).await;
     wait_until_running(harness, &provider, &unwatched).await;
 
@@ -164,8 +167,8 @@ async fn lost_machines_are_listed_until_released<H: Harness>(harness: &H) {
 async fn release_affects_only_one_machine<H: Harness>(harness: &H) {
     let (kept, removed) = (machine_id("stays"), machine_id("goes"));
     let provider = harness.open().await;
-    assert_accepted(provider.provision(&harness.request(&kept)).await);
-    assert_accepted(provider.provision(&harness.request(&removed)).await);
+    assert_accepted(provider.provision(&harness.request(&kept), &Default::default()).await);
+    assert_accepted(provider.provision(&harness.request(&removed), &Default::default()).await);
     // Two callers concurrently release a machine that is still starting.
     let (first, second) = tokio::join!(provider.release(&removed), provider.release(&removed));
     assert_eq!((first, second), (Ok(()), Ok(())), "release should be idempotent");

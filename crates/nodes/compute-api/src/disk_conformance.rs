@@ -25,7 +25,7 @@ pub async fn run<H: Harness<Provider: DiskAttacher>>(harness: &H, directory: &Pa
     let [machine_a, machine_b] = ["disks-1", "disks-2"].map(|name| MachineId(name.to_owned()));
     let provider = harness.open().await;
     for id in [&machine_a, &machine_b] {
-        provider.provision(&harness.request(id)).await.expect("the machine starts");
+        provider.provision(&harness.request(id), &Default::default()).await.expect("the machine starts");
     }
 
     let address = provider.attach(&machine_a, &volume, ReadWrite).await.expect("a free disk should attach");

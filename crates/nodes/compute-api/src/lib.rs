@@ -184,44 +184,25 @@ pub enum ProvisionError {
 #[async_trait]
 pub trait NodeProvider: Send + Sync + 'static {
     /// Requests a machine and returns without waiting for it to start.
-    async fn provision(&self, request: &NodeRequest) -> Result<Accepted, ProvisionError>;
-
-    /// Like [`provision`](Self::provision), with options. The default implementation checks the architecture,
-    /// and ignores the others.
-    async fn provision_with(
-        &self,
-        request: &NodeRequest,
-        options: &ProvisionOptions,
-    ) -> Result<Accepted, ProvisionError> {
-        options.select_architecture(&self.architectures())?;
-        self.provision(request).await
-    }
+    async fn provision(&self, request: &NodeRequest, options: &ProvisionOptions) -> Result<Accepted, ProvisionError>;
 
     /// Returns the architectures of this provider's machines, the default first. The list is not empty and does not
-    /// change. [`provision_with`](Self::provision_with) declines a request for another architecture.
-    fn architectures(&self) -> Vec<Architecture> {
-        vec![Architecture::NATIVE]
-    }
+    /// change. [`provision`](Self::provision) declines a request for another architecture.
+    fn architectures(&self) -> Vec<Architecture>;
 
     /// Returns the current state of a machine.
     async fn observe(&self, id: &MachineId) -> MachineState;
 
     /// Returns whether the machine is rented from another host. The provider of such a machine applies its own
     /// timeouts, and reports it as lost if its node does not join or becomes unreachable.
-    fn is_rented(&self, _id: &MachineId) -> bool {
-        false
-    }
+    fn is_rented(&self, id: &MachineId) -> bool;
 
     /// Returns the types of cloud VMs that a request can get, the cheapest first. `None` if the provider has no cloud,
     /// or cannot read its types; it then declines such a request with the reason.
-    async fn cloud_offerings(&self) -> Option<Vec<pricing::Offering>> {
-        None
-    }
+    async fn cloud_offerings(&self) -> Option<Vec<pricing::Offering>>;
 
     /// Returns what a cloud VM is billed for.
-    fn bill(&self, _id: &MachineId) -> Option<pricing::Bill> {
-        None
-    }
+    fn bill(&self, id: &MachineId) -> Option<pricing::Bill>;
 
     /// Notifies the provider that the node has joined, so that it can discard the join data.
     async fn joined(&self, id: &MachineId);

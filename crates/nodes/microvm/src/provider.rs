@@ -394,15 +394,7 @@ impl Inner {
 
 #[async_trait]
 impl NodeProvider for HostProvider {
-    async fn provision(&self, request: &NodeRequest) -> Result<Accepted, ProvisionError> {
-        self.provision_with(request, &ProvisionOptions::default()).await
-    }
-
-    async fn provision_with(
-        &self,
-        request: &NodeRequest,
-        options: &ProvisionOptions,
-    ) -> Result<Accepted, ProvisionError> {
+    async fn provision(&self, request: &NodeRequest, options: &ProvisionOptions) -> Result<Accepted, ProvisionError> {
         options.select_architecture(&self.architectures())?;
         let disk_mib = options.disk_mib.unwrap_or(self.inner.options.default_disk_mib);
         let (inner, request) = (self.inner.clone(), request.clone());
@@ -447,6 +439,18 @@ impl NodeProvider for HostProvider {
         let mut ids = on_disk.map_err(|error| runtime::error_chain(&error))?;
         ids.extend(self.inner.slots().keys().cloned());
         Ok(ids.into_iter().collect())
+    }
+
+    fn is_rented(&self, _: &MachineId) -> bool {
+        false
+    }
+
+    async fn cloud_offerings(&self) -> Option<Vec<compute_api::pricing::Offering>> {
+        None
+    }
+
+    fn bill(&self, _: &MachineId) -> Option<compute_api::pricing::Bill> {
+        None
     }
 }
 

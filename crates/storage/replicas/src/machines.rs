@@ -209,16 +209,8 @@ impl Records {
 
 #[async_trait]
 impl<P: NodeProvider + ?Sized> NodeProvider for Machines<P> {
-    async fn provision(&self, request: &NodeRequest) -> Result<Accepted, ProvisionError> {
-        self.provision_with(request, &ProvisionOptions::default()).await
-    }
-
-    async fn provision_with(
-        &self,
-        request: &NodeRequest,
-        options: &ProvisionOptions,
-    ) -> Result<Accepted, ProvisionError> {
-        let Some(records) = self.records.clone() else { return self.local.provision_with(request, options).await };
+    async fn provision(&self, request: &NodeRequest, options: &ProvisionOptions) -> Result<Accepted, ProvisionError> {
+        let Some(records) = self.records.clone() else { return self.local.provision(request, options).await };
         let (local, request, options) = (self.local.clone(), request.clone(), options.clone());
         // A separate task, so that stopping the controllers cannot leave a record without its VM.
         let task = runtime::spawn(async move {
@@ -226,7 +218,7 @@ impl<P: NodeProvider + ?Sized> NodeProvider for Machines<P> {
             let Some(_starting) = claimed.map_err(|error| ProvisionError::Failed(error_chain(&error)))? else {
                 return Ok(Accepted { expiry: Some(NodeExpiry::Unlimited) });
             };
-            let result = local.provision_with(&request, &options).await;
+            let result = local.provision(&request, &options).await;
             if result.is_err()
                 && let Err(error) = records.delete(&request.id).await
             {
@@ -270,6 +262,18 @@ impl<P: NodeProvider + ?Sized> NodeProvider for Machines<P> {
 
     async fn list(&self) -> Result<Vec<MachineId>, String> {
         self.local.list().await
+    }
+
+    fn is_rented(&self, _: &MachineId) -> bool {
+        false
+    }
+
+    async fn cloud_offerings(&self) -> Option<Vec<compute_api::pricing::Offering>> {
+        None
+    }
+
+    fn bill(&self, _: &MachineId) -> Option<compute_api::pricing::Bill> {
+        None
     }
 }
 

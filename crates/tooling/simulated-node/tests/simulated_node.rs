@@ -107,7 +107,7 @@ async fn dropping_the_simulator_closes_the_connections_and_disks_of_its_machines
     let mut harness = Harness::new();
     let provider = harness.open().await;
     let id = MachineId("machine".into());
-    provider.provision(&harness.request(&id)).await.unwrap();
+    provider.provision(&harness.request(&id), &Default::default()).await.unwrap();
     let volume = harness.directory.path().join("volume");
     let file = File::create(&volume).unwrap();
     provider.attach(&id, &volume, DiskAccess::ReadWrite).await.unwrap();
@@ -127,7 +127,10 @@ async fn a_machine_with_an_invalid_request_is_lost() {
     let harness = Harness::new();
     let provider = harness.open().await;
     let id = MachineId("machine".into());
-    provider.provision(&NodeRequest { boot_config: "{}".into(), ..harness.request(&id) }).await.unwrap();
+    provider
+        .provision(&NodeRequest { boot_config: "{}".into(), ..harness.request(&id) }, &Default::default())
+        .await
+        .unwrap();
     let state = provider.observe(&id).await;
     assert!(matches!(&state, MachineState::Lost { reason } if reason.contains("missing field")), "{state:?}");
 }

@@ -12,10 +12,7 @@ pub(crate) struct UnreachableHost;
 
 #[async_trait]
 impl NodeProvider for UnreachableHost {
-    async fn provision(&self, _: &NodeRequest) -> Result<Accepted, ProvisionError> {
-        unreachable!()
-    }
-    async fn provision_with(&self, _: &NodeRequest, options: &ProvisionOptions) -> Result<Accepted, ProvisionError> {
+    async fn provision(&self, _: &NodeRequest, options: &ProvisionOptions) -> Result<Accepted, ProvisionError> {
         options.check_server_load()?;
         Err(ProvisionError::Declined("there is no bid".to_owned()))
     }
@@ -28,6 +25,22 @@ impl NodeProvider for UnreachableHost {
     }
     async fn list(&self) -> Result<Vec<MachineId>, String> {
         unreachable!()
+    }
+
+    fn architectures(&self) -> Vec<compute_api::Architecture> {
+        vec![compute_api::Architecture::NATIVE]
+    }
+
+    fn is_rented(&self, _: &MachineId) -> bool {
+        false
+    }
+
+    async fn cloud_offerings(&self) -> Option<Vec<compute_api::pricing::Offering>> {
+        None
+    }
+
+    fn bill(&self, _: &MachineId) -> Option<compute_api::pricing::Bill> {
+        None
     }
 }
 

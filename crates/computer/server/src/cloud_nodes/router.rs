@@ -39,20 +39,12 @@ impl<Others: NodeProvider> CloudRouter<Others> {
 
 #[async_trait]
 impl<Others: NodeProvider> NodeProvider for CloudRouter<Others> {
-    async fn provision(&self, request: &NodeRequest) -> Result<Accepted, ProvisionError> {
-        self.provision_with(request, &ProvisionOptions::default()).await
-    }
-
-    async fn provision_with(
-        &self,
-        request: &NodeRequest,
-        options: &ProvisionOptions,
-    ) -> Result<Accepted, ProvisionError> {
+    async fn provision(&self, request: &NodeRequest, options: &ProvisionOptions) -> Result<Accepted, ProvisionError> {
         if !options.is_for_cloud {
-            return self.others.provision_with(request, options).await;
+            return self.others.provision(request, options).await;
         }
         let cloud = self.cloud.as_ref().ok_or_else(|| ProvisionError::Declined(CLOUD_DISABLED.to_owned()))?;
-        cloud.provision_with(request, options).await
+        cloud.provision(request, options).await
     }
 
     /// The cloud's offerings name their own architectures.

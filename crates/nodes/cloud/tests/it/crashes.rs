@@ -101,7 +101,7 @@ async fn no_crash_leaks_a_vm_or_creates_it_twice() {
         let request = request("node");
         let is_claim_deleted = AtomicBool::new(false);
         let lifetime = async {
-            nodes.provision(&request).await.unwrap();
+            nodes.provision(&request, &Default::default()).await.unwrap();
             nodes.joined(&request.id).await;
             is_claim_deleted.store(true, Ordering::SeqCst);
             nodes.release(&request.id).await.unwrap();
@@ -116,8 +116,8 @@ async fn no_crash_leaks_a_vm_or_creates_it_twice() {
 
         let successor = setup.start().await;
         if !is_claim_deleted.load(Ordering::SeqCst) {
-            successor.nodes.provision(&request).await.unwrap();
-            let other = successor.nodes.provision(&crate::support::request("other")).await;
+            successor.nodes.provision(&request, &Default::default()).await.unwrap();
+            let other = successor.nodes.provision(&crate::support::request("other"), &Default::default()).await;
             assert!(other.is_err(), "step {step} has exceeded the cap");
             successor.settled_state(&request.id).await;
         }

@@ -52,9 +52,9 @@ async fn no_vm_is_created_behind_a_firewall_with_an_inbound_rule() {
     for driver in [Driver::Hetzner, Driver::DigitalOcean] {
         let setup = Setup::new(driver).await;
         let running = setup.start().await;
-        running.nodes.provision(&request("first")).await.unwrap();
+        running.nodes.provision(&request("first"), &Default::default()).await.unwrap();
         setup.simulator.open_firewalls();
-        let error = running.nodes.provision(&request("second")).await.unwrap_err();
+        let error = running.nodes.provision(&request("second"), &Default::default()).await.unwrap_err();
         assert!(error.to_string().contains("has inbound rules"), "{error}");
         assert_eq!(setup.simulator.history().len(), 1);
     }
@@ -101,7 +101,7 @@ async fn vms_share_one_ssh_key_and_a_token_without_its_scope_still_creates_them(
         let running = setup.start().await;
         for (name, has_scope) in [("a", false), ("b", true), ("c", true)] {
             setup.simulator.set_ssh_key_scope(has_scope);
-            running.nodes.provision(&request(name)).await.unwrap();
+            running.nodes.provision(&request(name), &Default::default()).await.unwrap();
             assert_eq!(setup.simulator.history().pop().unwrap().has_ssh_key, has_scope, "{driver:?} {name}");
             let error = running.nodes.health().await.unwrap().ssh_key_error;
             assert_eq!(error.map(|error| error.kind), (!has_scope).then_some(ErrorKind::Unauthorized), "{driver:?}");
@@ -117,10 +117,10 @@ async fn an_image_without_a_root_password_needs_the_ssh_key() {
     setup.cloud = setup.driver_options.open(Some(Secret::new(TOKEN))).unwrap();
     let running = setup.start().await;
     setup.simulator.set_ssh_key_scope(false);
-    let error = running.nodes.provision(&request("first")).await.unwrap_err();
+    let error = running.nodes.provision(&request("first"), &Default::default()).await.unwrap_err();
     assert!(error.to_string().contains("needs an SSH key"), "{error}");
     setup.simulator.set_ssh_key_scope(true);
-    running.nodes.provision(&request("second")).await.unwrap();
+    running.nodes.provision(&request("second"), &Default::default()).await.unwrap();
 }
 
 #[test]

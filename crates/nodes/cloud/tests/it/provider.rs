@@ -13,8 +13,12 @@ use tokio::task::JoinSet;
 
 #[async_trait]
 impl NodeProvider for Running {
-    async fn provision(&self, request: &NodeRequest) -> Result<Accepted, ProvisionError> {
-        self.nodes.provision(request).await
+    async fn provision(
+        &self,
+        request: &NodeRequest,
+        options: &compute_api::ProvisionOptions,
+    ) -> Result<Accepted, ProvisionError> {
+        self.nodes.provision(request, options).await
     }
 
     fn architectures(&self) -> Vec<Architecture> {
@@ -35,6 +39,18 @@ impl NodeProvider for Running {
 
     async fn list(&self) -> Result<Vec<MachineId>, String> {
         self.nodes.list().await
+    }
+
+    fn is_rented(&self, _: &MachineId) -> bool {
+        false
+    }
+
+    async fn cloud_offerings(&self) -> Option<Vec<compute_api::pricing::Offering>> {
+        None
+    }
+
+    fn bill(&self, _: &MachineId) -> Option<compute_api::pricing::Bill> {
+        None
     }
 }
 
@@ -96,8 +112,8 @@ async fn a_request_without_a_reply_is_never_repeated() {
         {
             let request = request(name);
             setup.simulator.inject(Operation::Create, fault);
-            running.provision(&request).await.unwrap();
-            running.provision(&request).await.unwrap();
+            running.provision(&request, &Default::default()).await.unwrap();
+            running.provision(&request, &Default::default()).await.unwrap();
             assert_eq!(running.settled_state(&request.id).await == MachineState::Running, exists, "{driver:?} {name}");
             setup.simulator.inject(Operation::Delete, fault);
             running.release(&request.id).await;
@@ -114,7 +130,7 @@ async fn a_vm_that_outlives_its_deletion_is_reported_and_counts_toward_the_cap()
         setup.options.limits = Limits::new(Some(1), None).unwrap();
         let running = setup.start().await;
         let first = request("first");
-        running.provision(&first).await.unwrap();
+        running.provision(&first, &Default::default()).await.unwrap();
         for _ in 0..10_000 {
             setup.simulator.inject(Operation::Delete, Fault::LateFailure);
         }
@@ -126,7 +142,7 @@ async fn a_vm_that_outlives_its_deletion_is_reported_and_counts_toward_the_cap()
             if reported.len() == 2 { Ok(()) } else { Err(reported) }
         })
         .await;
-        let error = running.provision(&request("second")).await.unwrap_err();
+        let error = running.provision(&request("second"), &Default::default()).await.unwrap_err();
         assert!(error.to_string().contains("limit of 1 cloud node"), "{driver:?}: {error}");
 
         setup.simulator.clear_faults();
@@ -165,7 +181,7 @@ async fn a_vm_that_was_unused_before_the_start_is_reported_until_it_is_deleted()
 async fn the_vms_of_an_account_that_has_lost_its_permission_are_reported() {
     let setup = Setup::new(Driver::Hetzner).await;
     let running = setup.start().await;
-    running.provision(&request("node")).await.unwrap();
+    running.provision(&request("node"), &Default::default()).await.unwrap();
     assert!(running.nodes.health().await.unwrap().denied_clusters.is_empty());
     *setup.server.is_denied.lock() = true;
     assert_eq!(running.nodes.health().await.unwrap().denied_clusters, ["shop"]);
@@ -179,12 +195,12 @@ async fn a_sold_out_type_is_replaced_by_the_next_cheapest() {
         setup.options.poll_interval = Duration::from_secs(60);
         let running = setup.start().await;
         setup.simulator.set_sold_out(&["small"]);
-        running.provision(&request("first")).await.unwrap();
+        running.provision(&request("first"), &Default::default()).await.unwrap();
         assert_eq!(running.nodes.bill(&request("first").id).unwrap().machine_type, "medium");
 
         // `large` costs more than three times as much as `small`.
         setup.simulator.set_sold_out(&["medium"]);
-        let error = running.provision(&request("second")).await.unwrap_err();
+        let error = running.provision(&request("second"), &Default::default()).await.unwrap_err();
         let message = error.to_string();
         assert!(message.contains("are sold out: small, medium ("), "{driver:?}: {error}");
         assert!(message.contains("or --cloud-type large for 4"), "{driver:?}: {error}");
@@ -205,7 +221,7 @@ async fn a_quota_or_a_rate_limit_pauses_all_requests() {
                 setup.simulator.inject(Operation::Create, Fault::RateLimit);
             }
             for name in ["first", "second"] {
-                let error = running.provision(&request(name)).await.unwrap_err();
+                let error = running.provision(&request(name), &Default::default()).await.unwrap_err();
                 assert!(matches!(&error, ProvisionError::Declined(reason) if reason.contains(expected)), "{error}");
                 setup.simulator.set_quota(10);
             }
@@ -222,7 +238,7 @@ async fn late_failures_end_their_claims_but_not_all_attempts() {
     let requests = ["a", "b", "c"].map(request);
     for request in &requests {
         setup.simulator.inject(Operation::Create, Fault::LateFailure);
-        running.provision(request).await.unwrap();
+        running.provision(request, &Default::default()).await.unwrap();
     }
     for request in &requests {
         assert_eq!(running.wait_for_loss(&request.id).await, "the cloud VM of type small was not created by the cloud");
@@ -230,7 +246,7 @@ async fn late_failures_end_their_claims_but_not_all_attempts() {
     }
     assert_eq!(running.nodes.health().await.unwrap().failed_boots, None);
     let next = request("d");
-    eventually("the next VM", || running.provision(&next)).await;
+    eventually("the next VM", || running.provision(&next, &Default::default())).await;
     assert_eq!(running.settled_state(&next.id).await, MachineState::Running);
 }
 
@@ -244,7 +260,7 @@ async fn no_deadline_passes_while_the_cloud_cannot_be_reached() {
     let running = setup.start().await;
     setup.wait_for_lists(1).await;
     let request = request("node");
-    running.provision(&request).await.unwrap();
+    running.provision(&request, &Default::default()).await.unwrap();
     setup.wait_for_lists(2).await;
     let started_at = Instant::now();
     while started_at.elapsed() < setup.options.join_timeout * 2 {
@@ -263,7 +279,7 @@ async fn a_fallback_stays_within_the_size_limit_of_an_account() {
     let offerings = setup.cloud.offerings().await.unwrap();
     options.size_limit = offerings.iter().find(|offering| offering.name == "small").map(|offering| offering.size);
     setup.simulator.set_sold_out(&["small"]);
-    let error = running.nodes.provision_with(&request("node"), &options).await.unwrap_err();
+    let error = running.nodes.provision(&request("node"), &options).await.unwrap_err();
     assert!(error.to_string().contains("are sold out: small ("), "{error}");
 }
 
@@ -273,7 +289,7 @@ async fn stale_and_failed_lists_lose_no_node_and_delete_no_vm() {
     setup.simulator.set_stale_lists(true);
     let running = setup.start().await;
     let request = request("node");
-    running.provision(&request).await.unwrap();
+    running.provision(&request, &Default::default()).await.unwrap();
     running.joined(&request.id).await;
     let stray = setup.simulator.add_vm(&setup.server_id, "stray");
     setup.wait_for_lists(30).await;
@@ -296,10 +312,10 @@ async fn stale_and_failed_lists_lose_no_node_and_delete_no_vm() {
 async fn a_replaced_server_creates_and_deletes_no_vm_until_it_is_promoted() {
     let setup = Setup::new(Driver::Hetzner).await;
     let running = setup.start().await;
-    running.provision(&request("own")).await.unwrap();
+    running.provision(&request("own"), &Default::default()).await.unwrap();
     *setup.server.is_replaced.lock() = true;
     let of_successor = setup.simulator.add_vm(&setup.server_id, "successor");
-    let declined = running.provision(&request("new")).await;
+    let declined = running.provision(&request("new"), &Default::default()).await;
     assert!(matches!(&declined, Err(ProvisionError::Declined(reason)) if reason == "it is replaced"), "{declined:?}");
     assert_eq!(running.nodes.release(&request("own").id).await, Err("it is replaced".to_owned()));
     setup.wait_for_lists(3).await;
@@ -316,7 +332,7 @@ async fn the_sweep_deletes_only_this_servers_vms_without_a_claim() {
         let running = setup.start().await;
         let foreign = setup.simulator.add_vm("0123456789abcdef", "foreign");
         for name in ["kept", "unclaimed"] {
-            running.provision(&request(name)).await.unwrap();
+            running.provision(&request(name), &Default::default()).await.unwrap();
         }
         // The first is a duplicate.
         setup.simulator.add_vm(&setup.server_id, "kept");
@@ -335,7 +351,8 @@ async fn the_caps_hold_for_concurrent_requests_on_two_replicas() {
         let mut requests = JoinSet::new();
         for number in 0..10 {
             let nodes = replicas[number % 2].nodes.clone();
-            requests.spawn(async move { nodes.provision(&request(&format!("node-{number}"))).await });
+            requests
+                .spawn(async move { nodes.provision(&request(&format!("node-{number}")), &Default::default()).await });
         }
         let errors = Vec::from_iter(requests.join_all().await.into_iter().filter_map(Result::err));
         assert!(errors.iter().all(|error| error.to_string().contains("--cloud-max-")), "{errors:?}");
@@ -363,7 +380,7 @@ async fn without_nodes_an_hour_needs_at_most_30_calls() {
 async fn the_driver_cannot_change_while_vms_exist() {
     let setup = Setup::new(Driver::Hetzner).await;
     let running = setup.start().await;
-    running.provision(&request("node")).await.unwrap();
+    running.provision(&request("node"), &Default::default()).await.unwrap();
     let error = cloud::prepare(&*setup.store, Driver::DigitalOcean).await.unwrap_err();
     assert!(error.to_string().contains("1 VM(s) at hetzner"), "{error}");
     running.release(&request("node").id).await;
@@ -374,7 +391,7 @@ async fn the_driver_cannot_change_while_vms_exist() {
 async fn the_project_cannot_change_while_vms_exist() {
     let setup = Setup::new(Driver::Hetzner).await;
     let nodes = setup.open_on(setup.cloud.clone(), setup.store.clone()).await;
-    nodes.provision(&request("node")).await.unwrap();
+    nodes.provision(&request("node"), &Default::default()).await.unwrap();
     let other_setup = Setup::new(Driver::Hetzner).await;
     let error = cloud::check_token_change(&*setup.store, &*setup.cloud, &*other_setup.cloud).await.unwrap_err();
     assert!(error.to_string().contains("has 1 cloud VM(s), and the new token lists none"), "{error}");
@@ -389,7 +406,7 @@ async fn the_operator_sees_the_error_of_a_request_without_a_result() {
     let running = setup.start().await;
     setup.simulator.inject(Operation::Create, Fault::LostRequest);
     let request = request("node");
-    running.provision(&request).await.unwrap();
+    running.provision(&request, &Default::default()).await.unwrap();
     assert!(running.nodes.health().await.unwrap().refusal.is_some());
     let reason = running.wait_for_loss(&request.id).await;
     assert!(reason.contains("the last request for a VM failed") && reason.contains("504"), "{reason}");
@@ -401,7 +418,7 @@ async fn a_failed_vm_is_lost_with_the_end_of_its_log() {
     let running = setup.start().await;
     let requests = ["failed", "working"].map(request);
     for request in &requests {
-        running.provision(request).await.unwrap();
+        running.provision(request, &Default::default()).await.unwrap();
     }
     let user_data = setup.simulator.vms().remove(0).user_data;
     let token = node_api::failure_report::token_in(&user_data).unwrap();

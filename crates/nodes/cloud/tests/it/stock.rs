@@ -20,7 +20,7 @@ async fn a_node_gets_the_cheapest_type_on_sale() {
         assert_eq!(running.nodes.cloud_offerings().await.unwrap()[0].name, "cpx12", "{driver:?}");
         for (memory_mib, expected) in [(512, "cpx12"), (2048, "cpx22"), (6144, "cpx32")] {
             let request = request_with_memory(expected, memory_mib);
-            running.nodes.provision(&request).await.unwrap();
+            running.nodes.provision(&request, &Default::default()).await.unwrap();
             assert_eq!(running.nodes.bill(&request.id).unwrap().machine_type, expected, "{driver:?}");
         }
     }
@@ -32,13 +32,13 @@ async fn no_fallback_exceeds_the_cap_on_cost_or_on_size() {
     setup.simulator.set_types(&SCARCE_TYPES);
     setup.options.limits = Limits::new(None, Some(15_000_000)).unwrap();
     let running = setup.start().await;
-    let error = running.nodes.provision(&request_with_memory("costly", 2048)).await.unwrap_err();
+    let error = running.nodes.provision(&request_with_memory("costly", 2048), &Default::default()).await.unwrap_err();
     assert!(error.to_string().contains("type cpx22 for 20.24 EUR per hour would exceed"), "{error}");
 
     setup.simulator.set_sold_out(&["cpx12"]);
     let mut options = ProvisionOptions::default();
     options.size_limit = Some(NodeSize { cpus: 1, memory_mib: 2048, disk_mib: 0 });
-    let error = running.nodes.provision_with(&request("small"), &options).await.unwrap_err();
+    let error = running.nodes.provision(&request("small"), &options).await.unwrap_err();
     assert!(error.to_string().contains("are sold out: cpx12 ("), "{error}");
     assert!(setup.simulator.history().is_empty());
 }
@@ -51,13 +51,14 @@ async fn only_the_operator_sees_the_clouds_words_about_a_closed_region() {
     let running = setup.start().await;
     // The second claim sends no request, because the types are avoided.
     for name in ["first", "second"] {
-        let error = running.nodes.provision(&request(name)).await.unwrap_err().to_string();
+        let error = running.nodes.provision(&request(name), &Default::default()).await.unwrap_err().to_string();
         assert!(error.contains("the location is disabled") && error.contains("--cloud-region"), "{error}");
     }
     assert_eq!(running.nodes.health().await.unwrap().refusal.unwrap().kind, ErrorKind::SoldOut);
 
     let cluster = api::account::logical_cluster_name(Some(&api::account::new_account_id("account")), "shop", "uid");
-    let error = running.nodes.provision(&NodeRequest { cluster, ..request("third") }).await.unwrap_err();
+    let error =
+        running.nodes.provision(&NodeRequest { cluster, ..request("third") }, &Default::default()).await.unwrap_err();
     assert!(error.to_string().ends_with("are sold out: small, medium"), "{error}");
 }
 
@@ -73,7 +74,7 @@ async fn the_next_region_replaces_a_closed_one() {
 
         setup.simulator.close_region(REGION);
         let running = setup.start().await;
-        running.nodes.provision(&request("node")).await.unwrap();
+        running.nodes.provision(&request("node"), &Default::default()).await.unwrap();
         let vm = setup.simulator.history().pop().unwrap();
         assert_eq!((&*vm.region, &*vm.machine_type), ("sim2", "small"), "{driver:?}");
     }

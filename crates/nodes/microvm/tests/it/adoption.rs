@@ -23,7 +23,7 @@ mod long {
         let machine = host::id("survivor");
         if let Some(state_dir) = std::env::var_os(CHILD_STATE_DIR_ENV) {
             let provider = HostProvider::open(host::emulated_options(Path::new(&state_dir))).await.unwrap();
-            provider.provision(&host::request(&machine, "ready")).await.unwrap();
+            provider.provision(&host::request(&machine, "ready"), &Default::default()).await.unwrap();
             println!("{STARTED_MARKER}");
             std::future::pending::<()>().await;
         }

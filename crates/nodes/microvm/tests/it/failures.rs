@@ -15,8 +15,8 @@ async fn lost_guest_reports_its_fatal_error() {
     let dir = host::StateDir::new();
     let provider = HostProvider::open(host::options(dir.path())).await.unwrap();
     let (fatal, panic) = (host::id("fatal"), host::id("panic"));
-    provider.provision(&host::request(&fatal, "fatal")).await.unwrap();
-    provider.provision(&host::request(&panic, "panic")).await.unwrap();
+    provider.provision(&host::request(&fatal, "fatal"), &Default::default()).await.unwrap();
+    provider.provision(&host::request(&panic, "panic"), &Default::default()).await.unwrap();
     assert_eq!(host::wait_until_lost(&provider, &fatal).await, "socialweb-node: fatal: told to fail");
     let message = host::wait_until_lost(&provider, &panic).await;
     assert!(message.starts_with("Kernel panic - not syncing: Attempted to kill init!"), "{message}");
@@ -49,7 +49,7 @@ async fn early_qemu_exit_reports_its_stderr() {
     fs::set_permissions(&broken_qemu, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
     let options = HostOptions { qemu: broken_qemu, ..host::emulated_options(dir.path()) };
     let provider = HostProvider::open(options).await.unwrap();
-    provider.provision(&host::request(&machine, "ready")).await.unwrap();
+    provider.provision(&host::request(&machine, "ready"), &Default::default()).await.unwrap();
     let reason = host::wait_until_lost(&provider, &machine).await;
     assert_eq!(reason, "its QEMU exited with code 1: qemu: no such machine");
     provider.release(&machine).await.unwrap();
@@ -60,11 +60,11 @@ async fn a_machine_is_lost_with_its_network_process_and_the_next_gets_a_new_one(
     let dir = host::StateDir::new();
     let provider = HostProvider::open(host::options(dir.path())).await.unwrap();
     let (first, second) = (host::id("first"), host::id("second"));
-    provider.provision(&host::request(&first, "ready")).await.unwrap();
+    provider.provision(&host::request(&first, "ready"), &Default::default()).await.unwrap();
     let [network_pid] = host::pids_logging_to(&dir.path().join("networks"))[..] else { panic!("one network process") };
     host::kill(network_pid);
     assert_eq!(host::wait_until_lost(&provider, &first).await, "the network process of its cluster has exited");
-    provider.provision(&host::request(&second, "ready")).await.unwrap();
+    provider.provision(&host::request(&second, "ready"), &Default::default()).await.unwrap();
     provider.release(&first).await.unwrap();
     host::wait_until_running(&provider, &second).await;
 }
@@ -75,7 +75,7 @@ async fn provision_error(options: HostOptions, configure: impl Fn(&mut NodeReque
     let machine = host::id("refused");
     let mut request = host::request(&machine, "ready");
     configure(&mut request);
-    let error = provider.provision(&request).await.unwrap_err();
+    let error = provider.provision(&request, &Default::default()).await.unwrap_err();
     assert_eq!(provider.list().await.unwrap(), [], "no machine should be left");
     error
 }

@@ -16,7 +16,7 @@ async fn a_joined_machine_keeps_no_secret() {
     let dir = host::StateDir::new();
     let provider = HostProvider::open(host::options(dir.path())).await.unwrap();
     let machine = host::id("joins");
-    provider.provision(&host::request(&machine, "ready")).await.unwrap();
+    provider.provision(&host::request(&machine, "ready"), &Default::default()).await.unwrap();
     provider.joined(&machine).await;
     assert!(!dir.path().join("machines/joins/join.img").exists());
     provider.joined(&machine).await;
@@ -33,7 +33,7 @@ async fn a_saved_state_outlasts_a_resume_whose_network_fails() {
     let dir = host::StateDir::new();
     let provider = HostProvider::open(host::emulated_options(dir.path())).await.unwrap();
     let machine = host::id("sleeps");
-    provider.provision(&host::request(&machine, "ready")).await.unwrap();
+    provider.provision(&host::request(&machine, "ready"), &Default::default()).await.unwrap();
     host::wait_until_running(&provider, &machine).await;
     provider.suspend(&machine, 0).await.unwrap();
 
@@ -81,7 +81,7 @@ mod long {
         assert!(findings.iter().all(|finding| finding.severity != Severity::Error), "{findings:?}");
 
         let machine = host::id("one");
-        provider.provision(&host::request(&machine, "modules")).await.unwrap();
+        provider.provision(&host::request(&machine, "modules"), &Default::default()).await.unwrap();
         let machine_dir = state_dir.join("machines/one");
         let join_drive = machine_dir.join("join.img");
         if let Ok(metadata) = fs::metadata(&join_drive) {

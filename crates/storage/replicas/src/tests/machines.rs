@@ -11,7 +11,12 @@ struct Host(Mutex<BTreeSet<MachineId>>);
 
 #[async_trait]
 impl NodeProvider for Host {
-    async fn provision(&self, request: &NodeRequest) -> Result<Accepted, ProvisionError> {
+    async fn provision(
+        &self,
+        request: &NodeRequest,
+        options: &compute_api::ProvisionOptions,
+    ) -> Result<Accepted, ProvisionError> {
+        options.select_architecture(&self.architectures())?;
         self.0.lock().insert(request.id.clone());
         Ok(Accepted { expiry: None })
     }
@@ -30,6 +35,22 @@ impl NodeProvider for Host {
 
     async fn list(&self) -> Result<Vec<MachineId>, String> {
         Ok(self.0.lock().iter().cloned().collect())
+    }
+
+    fn architectures(&self) -> Vec<compute_api::Architecture> {
+        vec![compute_api::Architecture::NATIVE]
+    }
+
+    fn is_rented(&self, _: &MachineId) -> bool {
+        false
+    }
+
+    async fn cloud_offerings(&self) -> Option<Vec<compute_api::pricing::Offering>> {
+        None
+    }
+
+    fn bill(&self, _: &MachineId) -> Option<compute_api::pricing::Bill> {
+        None
     }
 }
 
@@ -56,17 +77,17 @@ async fn a_vm_is_started_once_and_destroyed_by_its_own_host() {
     until_balanced(&[&a, &b]).await;
     let (on_a, on_b) = (open(&a).await, open(&b).await);
     let (first, second) = (request("first", &a.own_cluster()), request("second", &a.own_cluster()));
-    on_a.provision(&first).await.unwrap();
+    on_a.provision(&first, &Default::default()).await.unwrap();
 
     a.set_connected(false);
     let delayed = runtime::spawn({
         let (on_a, second) = (on_a.clone(), second.clone());
-        async move { on_a.provision(&second).await }
+        async move { on_a.provision(&second, &Default::default()).await }
     });
     until_balanced(&[&b]).await;
     assert_eq!(on_a.release(&first.id).await, Err(crate::Error::Deposed.to_string()));
-    on_b.provision(&first).await.unwrap();
-    on_b.provision(&second).await.unwrap();
+    on_b.provision(&first, &Default::default()).await.unwrap();
+    on_b.provision(&second, &Default::default()).await.unwrap();
     assert_eq!(on_b.list().await.unwrap(), std::slice::from_ref(&second.id));
     assert!(matches!(on_b.observe(&first.id).await, MachineState::Unknown { .. }));
     assert_eq!(on_b.replica_of(&first.id).await.unwrap().as_deref(), Some("a"));
@@ -90,7 +111,7 @@ async fn a_vm_from_before_a_migration_brings_its_shard_to_its_host() {
     let (a, b) = (network.start("a").await, network.start("b").await);
     until_balanced(&[&a, &b]).await;
     let (request, host) = (request("old", &a.own_cluster()), Arc::new(Host::default()));
-    host.provision(&request).await.unwrap();
+    host.provision(&request, &Default::default()).await.unwrap();
     let claims = BTreeMap::from([(request.id.clone(), request.cluster.clone())]);
     let on_b = Machines::open(host, b.replica.clone(), &claims).await.unwrap();
     assert_eq!(on_b.observe(&request.id).await, MachineState::Running);

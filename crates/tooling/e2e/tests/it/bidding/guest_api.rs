@@ -41,7 +41,12 @@ struct FakeProvider {
 
 #[async_trait]
 impl NodeProvider for FakeProvider {
-    async fn provision(&self, request: &NodeRequest) -> Result<Accepted, ProvisionError> {
+    async fn provision(
+        &self,
+        request: &NodeRequest,
+        options: &compute_api::ProvisionOptions,
+    ) -> Result<Accepted, ProvisionError> {
+        options.select_architecture(&self.architectures())?;
         self.machines.lock().insert(request.id.clone(), request.clone());
         let _guard = self.start_lock.lock().await;
         Ok(Accepted { expiry: None })
@@ -61,6 +66,22 @@ impl NodeProvider for FakeProvider {
 
     async fn list(&self) -> Result<Vec<MachineId>, String> {
         Ok(self.machines.lock().keys().cloned().collect())
+    }
+
+    fn architectures(&self) -> Vec<compute_api::Architecture> {
+        vec![compute_api::Architecture::NATIVE]
+    }
+
+    fn is_rented(&self, _: &MachineId) -> bool {
+        false
+    }
+
+    async fn cloud_offerings(&self) -> Option<Vec<compute_api::pricing::Offering>> {
+        None
+    }
+
+    fn bill(&self, _: &MachineId) -> Option<compute_api::pricing::Bill> {
+        None
     }
 }
 
@@ -297,7 +318,7 @@ fn an_exited_vm_frees_its_capacity_and_loses_its_credentials() -> Result<()> {
     block_on(fixture.contracts.release("excess"))?;
 
     let without_contract = NodeRequest { id: MachineId("orphan".into()), ..exiting.request.clone() };
-    block_on(fixture.provider.provision(&without_contract))?;
+    block_on(fixture.provider.provision(&without_contract, &Default::default()))?;
     block_on(fixture.provider.release(&exiting.request.id)).unwrap();
     let winner = fixture.wait_for("exiting", |contract| contract.outcome.is_some())?.winner.unwrap();
     assert_eq!(winner.termination.unwrap().reason, TerminationReason::VmmExited);

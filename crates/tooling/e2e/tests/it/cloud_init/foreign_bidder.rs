@@ -174,7 +174,12 @@ impl CloudProvider {
 
 #[async_trait]
 impl NodeProvider for CloudProvider {
-    async fn provision(&self, request: &NodeRequest) -> Result<Accepted, ProvisionError> {
+    async fn provision(
+        &self,
+        request: &NodeRequest,
+        options: &compute_api::ProvisionOptions,
+    ) -> Result<Accepted, ProvisionError> {
+        options.select_architecture(&self.architectures())?;
         let booted = tokio::task::block_in_place(|| self.boot(request));
         booted.map(|()| Accepted { expiry: None }).map_err(|error| ProvisionError::Failed(format!("{error:#}")))
     }
@@ -196,5 +201,21 @@ impl NodeProvider for CloudProvider {
 
     async fn list(&self) -> Result<Vec<MachineId>, String> {
         Ok(self.vms().keys().cloned().collect())
+    }
+
+    fn architectures(&self) -> Vec<compute_api::Architecture> {
+        vec![compute_api::Architecture::NATIVE]
+    }
+
+    fn is_rented(&self, _: &MachineId) -> bool {
+        false
+    }
+
+    async fn cloud_offerings(&self) -> Option<Vec<compute_api::pricing::Offering>> {
+        None
+    }
+
+    fn bill(&self, _: &MachineId) -> Option<compute_api::pricing::Bill> {
+        None
     }
 }

@@ -191,7 +191,7 @@ impl Harness for Fixture<'_> {
 
 /// Provisions a machine, and returns its first state other than `Starting`.
 fn rent(fixture: &Fixture<'_>, requester: &Requester, id: &MachineId) -> Result<MachineState> {
-    block_on(requester.provision(&fixture.request(id)))?;
+    block_on(requester.provision(&fixture.request(id), &Default::default()))?;
     until("the auction's result", WAIT_TIMEOUT, || Ok(block_on(requester.observe(id)) != MachineState::Starting))?;
     Ok(block_on(requester.observe(id)))
 }
@@ -272,7 +272,7 @@ fn an_outage_of_the_link_relay_is_named_and_makes_the_scaler_back_off() -> Resul
     // Bidders that share the relay stop their heartbeats, so the market looks empty.
     market.relay.crash();
     block_on(fixture.endpoint.offline());
-    let result = block_on(requester.provision(&fixture.request(&MachineId("node".into()))));
+    let result = block_on(requester.provision(&fixture.request(&MachineId("node".into())), &Default::default()));
     let expected = format!("its own link relay {}", market.relay.url);
     assert!(matches!(&result, Err(ProvisionError::Declined(reason)) if reason.contains(&expected)), "{result:?}");
     drop(fixture);
@@ -347,15 +347,18 @@ mod long {
             // Without its tasks, the requester finishes no clean-up, as when the account's server is down.
             let (_, tasks) = fixture.running.lock().await.take().context("the requester is not running")?;
             let ids: Vec<_> = (0..64).map(|index| MachineId(format!("node{index}"))).collect();
-            requester.provision(&fixture.request(&ids[0])).await?;
+            requester.provision(&fixture.request(&ids[0]), &Default::default()).await?;
             tasks.shutdown().trigger();
             tasks.join(WAIT_TIMEOUT).await?;
             for id in &ids {
-                requester.provision(&fixture.request(id)).await?;
+                requester.provision(&fixture.request(id), &Default::default()).await?;
             }
             let releases = futures_util::future::try_join_all(ids.iter().map(|id| requester.release(id)));
             releases.await.map_err(anyhow::Error::msg)?;
-            let error = requester.provision(&fixture.request(&MachineId("next".into()))).await.unwrap_err();
+            let error = requester
+                .provision(&fixture.request(&MachineId("next".into())), &Default::default())
+                .await
+                .unwrap_err();
             assert!(error.to_string().contains("64 released nodes"), "{error}");
             anyhow::Ok(())
         })?;
