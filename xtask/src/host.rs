@@ -147,34 +147,22 @@ fi
 "#;
 
 /// Installs the packages that the tests need. Without root or apt, the error lists the missing ones.
-///
-/// # Errors
-/// When packages are missing and cannot be installed.
 pub(crate) fn install_test_packages() -> Result<()> {
     // Only the Debian VM needs `cpio`, and root does not need `uidmap`.
     install_missing(|package| package.name != "cpio" && (package.name != "uidmap" || !is_root()))
 }
 
 /// Installs the further packages that the long tests need.
-///
-/// # Errors
-/// See [`install_test_packages`].
 pub(crate) fn install_long_test_packages() -> Result<()> {
     install(&FRAMEWORK_PACKAGES)
 }
 
 /// Installs only the packages that the cluster demo and `cargo xtask artifacts` need.
-///
-/// # Errors
-/// See [`install_test_packages`].
 pub(crate) fn install_cluster_demo_packages() -> Result<()> {
     install_missing(|package| CLUSTER_DEMO_PACKAGES.contains(&package.name) || BUILD_PACKAGES.contains(&package.name))
 }
 
 /// Installs only the packages that compile the workspace and download the tools of `cargo xtask check`.
-///
-/// # Errors
-/// See [`install_test_packages`].
 pub(crate) fn install_build_packages() -> Result<()> {
     install_missing(|package| {
         BUILD_PACKAGES.contains(&package.name) || ["curl", "python3-pip", "zstd"].contains(&package.name)
@@ -182,17 +170,11 @@ pub(crate) fn install_build_packages() -> Result<()> {
 }
 
 /// Installs only the packages that the Idunn demo needs.
-///
-/// # Errors
-/// See [`install_test_packages`].
 pub(crate) fn install_idunn_demo_packages() -> Result<()> {
     install_missing(|package| IDUNN_DEMO_PACKAGES.contains(&package.name) || BUILD_PACKAGES.contains(&package.name))
 }
 
 /// Installs only the packages that build and boot a Debian VM.
-///
-/// # Errors
-/// See [`install_test_packages`].
 pub(crate) fn install_debian_vm_packages() -> Result<()> {
     install_missing(|package| match package.name {
         "uidmap" => !is_root(),
@@ -201,33 +183,21 @@ pub(crate) fn install_debian_vm_packages() -> Result<()> {
 }
 
 /// Installs the C toolchain that builds for `target` on a host of the other architecture.
-///
-/// # Errors
-/// See [`install_test_packages`].
 pub(crate) fn install_cross_packages(target: Target) -> Result<()> {
     install(if target == Target::ARM64 { &ARM64_TOOLCHAIN } else { &AMD64_TOOLCHAIN })
 }
 
 /// Installs the font that the console prefers, so that its screenshots look the same from every host.
-///
-/// # Errors
-/// See [`install_test_packages`].
 pub(crate) fn install_console_font() -> Result<()> {
     install([&Package { name: "fonts-inter", files: &["/usr/share/fonts/opentype/inter"] }])
 }
 
 /// Installs the C toolchain for Windows, and Wine.
-///
-/// # Errors
-/// See [`install_test_packages`].
 pub(crate) fn install_windows_packages() -> Result<()> {
     install(&WINDOWS_PACKAGES)
 }
 
 /// Installs QEMU for the guests of `target`.
-///
-/// # Errors
-/// See [`install_test_packages`].
 pub(crate) fn install_qemu(target: Target) -> Result<()> {
     install([if target == Target::ARM64 { &QEMU_ARM } else { &QEMU_X86 }])
 }

@@ -4,7 +4,6 @@
 //! keys are outside the prefix that only the operator can write, so the owner of a workspace can set them.
 
 mod rules;
-#[doc(hidden)]
 pub mod tickets;
 pub(crate) mod validation;
 
@@ -34,7 +33,6 @@ pub const LINK_PATH: &str = "/.well-known/socialweb-computer/share";
 /// Selects the visitors that a cluster's host names admit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum AccessMode {
     /// All visitors.
     Public,
@@ -44,7 +42,6 @@ pub enum AccessMode {
 
 impl AccessMode {
     /// The name in the API and the CLI.
-    #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Public => "public",
@@ -53,7 +50,6 @@ impl AccessMode {
     }
 
     /// Returns the mode of a `Cluster` in JSON form.
-    #[must_use]
     pub fn of_object(cluster: &Value) -> Self {
         Self::of_annotation(cluster["metadata"]["annotations"][MODE_ANNOTATION].as_str())
     }
@@ -81,13 +77,11 @@ impl std::str::FromStr for AccessMode {
 
 impl Cluster {
     /// The mode in [`MODE_ANNOTATION`].
-    #[must_use]
     pub fn access_mode(&self) -> AccessMode {
         AccessMode::of_annotation(self.access_annotation(MODE_ANNOTATION))
     }
 
     /// Whether the mode is [`AccessMode::Private`].
-    #[must_use]
     pub fn is_private(&self) -> bool {
         self.access_mode() == AccessMode::Private
     }
@@ -98,7 +92,6 @@ impl Cluster {
     }
 
     /// The rules in [`RULES_ANNOTATION`], or `None` if they are damaged or of a later release.
-    #[must_use]
     pub fn access_rules(&self) -> Option<Rules> {
         match self.access_annotation(RULES_ANNOTATION) {
             Some(json) => serde_json::from_str(json).ok(),
@@ -107,7 +100,6 @@ impl Cluster {
     }
 
     /// Whether the cluster's LoadBalancer Services get public ports.
-    #[must_use]
     pub fn has_open_load_balancers(&self) -> bool {
         !self.is_private() || self.access_rules().is_some_and(|rules| rules.open_load_balancers)
     }

@@ -65,7 +65,6 @@ pub enum Denial {
 
 impl Denial {
     /// The value of [`DENIED_ANNOTATION`].
-    #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
             Self::User => "User",
@@ -75,7 +74,6 @@ impl Denial {
     }
 
     /// Parses the value of [`DENIED_ANNOTATION`].
-    #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         [Self::User, Self::Operator, Self::Tombstone].into_iter().find(|denial| denial.as_str() == text)
     }
@@ -104,7 +102,6 @@ impl CertificateRecord {
     pub const MEMBER_PREFIX: &str = "member ";
 
     /// The DID of the member who holds the certificate, unless it is the owner's.
-    #[must_use]
     pub fn member(&self) -> Option<&str> {
         self.issued_by.strip_prefix(Self::MEMBER_PREFIX)?.split(' ').next()
     }

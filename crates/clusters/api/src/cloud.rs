@@ -18,7 +18,6 @@ const BOOT_ALLOWANCE: Duration = Duration::from_secs(180);
 
 impl Cluster {
     /// The time that a wake of this cluster may take, given the server's timeout for local nodes.
-    #[must_use]
     pub fn wake_timeout(&self, local_timeout: Duration) -> Duration {
         if self.uses_cloud() { local_timeout + BOOT_ALLOWANCE } else { local_timeout }
     }
@@ -26,14 +25,12 @@ impl Cluster {
 
 impl NodeClaim {
     /// Whether the claim requests a cloud VM. The scaler decides this when it creates the claim.
-    #[must_use]
     pub fn is_for_cloud(&self) -> bool {
         let provider = self.metadata.labels.as_ref().and_then(|labels| labels.get(PROVIDER_LABEL));
         provider.is_some_and(|provider| provider == PROVIDER)
     }
 
     /// Whether the machine is rented from the market or from a cloud. Its node then reaches the server only over links.
-    #[must_use]
     pub fn is_remote(&self) -> bool {
         let provider = self.status.provider.as_deref().unwrap_or_default();
         self.is_for_cloud() || self.status.rental.is_some() || is_remote_provider(provider)
@@ -41,7 +38,6 @@ impl NodeClaim {
 }
 
 /// Whether this value of [`PROVIDER_LABEL`] marks a node that runs on no host of the server.
-#[must_use]
 pub fn is_remote_provider(provider: &str) -> bool {
     provider == PROVIDER || provider == crate::market::PROVIDER
 }

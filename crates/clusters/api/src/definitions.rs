@@ -26,7 +26,6 @@ pub const USAGE: &str = "usage";
 const VERBS: [&str; 8] = ["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
 
 /// The product's kinds. Built on first use; cloning shares the schemas.
-#[must_use]
 pub fn definitions() -> Vec<ResourceDefinition> {
     static DEFINITIONS: OnceLock<Vec<ResourceDefinition>> = OnceLock::new();
     DEFINITIONS.get_or_init(build).clone()

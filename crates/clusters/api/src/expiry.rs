@@ -10,13 +10,11 @@ pub const TEST_TOKEN_ANNOTATION: &str = "socialweb.computer/test-token";
 
 impl Cluster {
     /// The value of [`TEST_TOKEN_ANNOTATION`].
-    #[must_use]
     pub fn test_token(&self) -> Option<&str> {
         self.metadata.annotations.as_ref()?.get(TEST_TOKEN_ANNOTATION).map(String::as_str)
     }
 
     /// The time at which the server deletes the cluster with its data. An invalid annotation deletes nothing.
-    #[must_use]
     pub fn expires_at(&self) -> Option<Timestamp> {
         self.metadata.annotations.as_ref()?.get(EXPIRES_AT_ANNOTATION)?.parse().ok()
     }

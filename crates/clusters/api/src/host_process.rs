@@ -18,7 +18,6 @@ pub const PLURAL: &str = "hostprocesses";
 
 /// The `spec` and `status` of a HostProcess. An absent value is serialized as null, so that a merge patch removes it.
 #[derive(Clone, Debug, Serialize)]
-#[non_exhaustive]
 pub struct Report {
     /// The identity of the process.
     pub spec: Spec,
@@ -28,7 +27,6 @@ pub struct Report {
 
 impl Report {
     /// Returns an otherwise empty report of a process with this purpose.
-    #[must_use]
     pub fn new(type_: ProcessType) -> Self {
         let spec = Spec { host: String::new(), role: String::new(), manager: String::new(), type_ };
         Self { spec, status: Status::default() }
@@ -37,7 +35,6 @@ impl Report {
 
 /// The identity of a process.
 #[derive(Clone, Debug, Serialize)]
-#[non_exhaustive]
 pub struct Spec {
     /// The name of the host.
     pub host: String,
@@ -66,7 +63,6 @@ pub enum ProcessType {
 
 /// The observed state of a process.
 #[derive(Clone, Debug, Default, Serialize)]
-#[non_exhaustive]
 pub struct Status {
     /// `Starting`, `Running`, `Failed` or `Stopped`.
     pub phase: String,
@@ -77,7 +73,6 @@ pub struct Status {
 }
 
 /// Returns the definition to register with the API server.
-#[must_use]
 pub fn definition() -> ResourceDefinition {
     let of_type = |type_: &str, description: &str| Schema {
         type_: type_.into(),

@@ -50,7 +50,6 @@ impl Cluster {
     }
 
     /// Whether the cluster has the [`COPY_ANNOTATION`].
-    #[must_use]
     pub fn is_copy(&self) -> bool {
         let value = self.metadata.annotations.as_ref().and_then(|annotations| annotations.get(COPY_ANNOTATION));
         value.is_some_and(|value| value == "true")
@@ -58,7 +57,6 @@ impl Cluster {
 
     /// The value of the TXT record at [`challenge_name`] with which the owner of a domain assigns it to this cluster.
     /// It contains the UID, which no fork, import or recreated cluster shares.
-    #[must_use]
     pub fn challenge_value(&self) -> Option<String> {
         Some(format!("{}:{}", self.status.logical_cluster.as_ref()?, self.metadata.uid.as_ref()?))
     }
@@ -70,7 +68,6 @@ impl Cluster {
 }
 
 /// Returns the name of the TXT record that proves the ownership of a host name. A wildcard uses its parent's record.
-#[must_use]
 pub fn challenge_name(host: &str) -> String {
     format!("_socialweb-challenge.{}", host.strip_prefix("*.").unwrap_or(host))
 }
@@ -80,7 +77,6 @@ pub(crate) fn split_hosts(list: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Whether `host` is a lowercase DNS name, with an optional `*.` prefix. IP addresses are not accepted.
-#[must_use]
 pub fn is_host_pattern(host: &str) -> bool {
     dns1123_subdomain(host.strip_prefix("*.").unwrap_or(host)).is_empty() && host.parse::<std::net::IpAddr>().is_err()
 }

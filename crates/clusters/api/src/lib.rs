@@ -7,7 +7,6 @@
 
 pub mod access;
 pub mod account;
-#[doc(hidden)]
 pub mod certificate_events;
 pub mod cloud;
 pub mod cluster_link;
@@ -17,7 +16,6 @@ pub mod host_process;
 pub mod ingress;
 pub mod kcp;
 pub mod market;
-#[doc(hidden)]
 pub mod released_messages;
 pub mod requests;
 mod resource;
@@ -86,7 +84,6 @@ pub struct Cluster {
 
 impl Cluster {
     /// The value of `spec.running`, which defaults to true.
-    #[must_use]
     pub fn is_running(&self) -> bool {
         self.spec.running != Some(false)
     }
@@ -98,7 +95,6 @@ impl Cluster {
 
     /// The phase to show to users: `Stopped`, `Suspended` while the account is denied or has no node-hours left,
     /// `Offline`, a sleep phase, or else `status.phase`.
-    #[must_use]
     pub fn display_phase(&self) -> &'static str {
         match self.status.phase {
             ClusterPhase::Draining => "Draining",

@@ -28,13 +28,11 @@ pub const MAX_LISTED_BIDDERS: usize = 32;
 pub const MAX_POLICY_BYTES: usize = 16 << 10;
 
 /// Returns a JSON merge patch that makes a `Cluster` try to get its missing nodes now.
-#[must_use]
 pub fn retry_patch() -> serde_json::Value {
     serde_json::json!({"metadata": {"annotations": {RETRY_ANNOTATION: jiff::Timestamp::now().to_string()}}})
 }
 
 /// Returns the value of a cluster's [`RETRY_ANNOTATION`].
-#[must_use]
 pub fn retry_request(cluster: &crate::Cluster) -> Option<&String> {
     cluster.metadata.annotations.as_ref()?.get(RETRY_ANNOTATION)
 }
@@ -54,7 +52,6 @@ pub enum NodeSource {
 
 impl NodeSource {
     /// The serialized name.
-    #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Local => "local",
@@ -122,7 +119,6 @@ pub struct Rental {
 
 impl Rental {
     /// Returns the time from the first step to `step`, in seconds.
-    #[must_use]
     pub fn seconds_until(&self, step: &RentalStep) -> f64 {
         self.steps.first().map_or(0.0, |first| step.time.0.duration_since(first.time.0).as_secs_f64())
     }

@@ -26,7 +26,6 @@ const MAX_PATH_BYTES: usize = 128;
 /// An HTTP request, or a connection to a LoadBalancer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct LogEntry {
     /// The time of arrival.
     pub time: Timestamp,
@@ -48,7 +47,6 @@ pub struct LogEntry {
 
 impl LogEntry {
     /// Returns an entry without a response. Long texts are cut off.
-    #[must_use]
     pub fn new(time: Timestamp, client: IpAddr, method: &str, host: &str, path: &str) -> Self {
         Self {
             time,
@@ -70,7 +68,6 @@ fn truncate(text: &str, max_bytes: usize) -> String {
 /// The traffic of a cluster in one hour.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct HourlyCounts {
     /// The start of the hour.
     pub start: Timestamp,
@@ -99,7 +96,6 @@ impl HourlyCounts {
     }
 
     /// Returns the index of the latency bucket that holds a percentile, or `None` without requests.
-    #[must_use]
     pub fn percentile_bucket(&self, percent: u64) -> Option<usize> {
         let rank = self.requests.saturating_mul(percent).div_ceil(100).max(1);
         let mut cumulative = 0;
@@ -115,7 +111,6 @@ impl HourlyCounts {
 
 /// The recent traffic of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct RequestReport {
     /// The hours with traffic, oldest first.
     pub hours: Vec<HourlyCounts>,

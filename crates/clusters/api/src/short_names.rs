@@ -34,7 +34,6 @@ const RESERVED_LABELS: &str = "account accounts admin api auth autoconfig autodi
 
 /// The reason that a cluster does not get a short name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Refusal {
     /// The label is invalid, or belongs to the operator.
     Reserved,
@@ -57,7 +56,6 @@ impl Refusal {
         [Self::Reserved, Self::InUse, Self::Held, Self::Taken, Self::Limit, Self::Disabled, Self::TestCluster];
 
     /// The value in [`REFUSED_ANNOTATION`].
-    #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Reserved => "Reserved",
@@ -71,7 +69,6 @@ impl Refusal {
     }
 
     /// Returns the cause and the fix.
-    #[must_use]
     pub fn describe(self, host: &str) -> String {
         match self {
             Self::Reserved => format!("{host} is reserved for the operator; choose another short name"),

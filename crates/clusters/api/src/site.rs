@@ -20,7 +20,6 @@ pub(crate) enum Claim {
 
 impl Cluster {
     /// The host name of `status.ingressUrl`.
-    #[must_use]
     pub fn subdomain(&self) -> Option<&str> {
         self.status.ingress_url.as_deref()?.split_once("://")?.1.split(':').next()
     }
@@ -39,7 +38,6 @@ impl Cluster {
 }
 
 /// Whether `pattern` is `host`, or the wildcard for its first label.
-#[must_use]
 pub fn matches_host(pattern: &str, host: &str) -> bool {
     match (pattern.strip_prefix("*."), host.split_once('.')) {
         (Some(wildcard_parent), Some((_, parent))) => wildcard_parent == parent,
@@ -57,7 +55,6 @@ pub struct Address {
 
 /// The text is not an [`Address`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct InvalidAddress;
 
 impl fmt::Display for InvalidAddress {
@@ -113,19 +110,16 @@ impl fmt::Display for Address {
 
 impl Address {
     /// The host name or wildcard, if the address has one.
-    #[must_use]
     pub fn host(&self) -> Option<&str> {
         self.name.as_deref().filter(|name| name.contains('.') || !is_logical_cluster_name(name))
     }
 
     /// The name of a logical cluster, if the address is one.
-    #[must_use]
     pub fn logical_cluster(&self) -> Option<&str> {
         if self.host().is_some() { None } else { self.name.as_deref() }
     }
 
     /// Whether the address has one of the cluster's LoadBalancer ports.
-    #[must_use]
     pub fn is_port_of(&self, cluster: &Cluster) -> bool {
         cluster.status.load_balancers.iter().any(|record| Some(record.port) == self.port.map(i32::from))
     }
@@ -133,7 +127,6 @@ impl Address {
     /// Returns the clusters with the best claim to the address. The proxy serves it only if there is exactly one.
     ///
     /// A LoadBalancer's port takes precedence, because every host name of the server leads to it.
-    #[must_use]
     pub fn owners<'a>(&self, clusters: &'a [Cluster]) -> Vec<&'a Cluster> {
         let by_port: Vec<_> = clusters.iter().filter(|cluster| self.is_port_of(cluster)).collect();
         if !by_port.is_empty() {

@@ -75,7 +75,6 @@ pub struct SleepSpec {
 /// How a cluster sleeps.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum SleepMode {
     /// The Pods are deleted, and the nodes are released.
     #[default]
@@ -137,25 +136,21 @@ pub struct SleepStatus {
 
 impl Cluster {
     /// The sleep phase, or `None` if the cluster is awake.
-    #[must_use]
     pub fn sleep_phase(&self) -> Option<SleepPhase> {
         self.status.sleep.as_ref().map(|sleep| sleep.phase)
     }
 
     /// Whether the cluster is asleep and has not begun to wake.
-    #[must_use]
     pub fn is_asleep(&self) -> bool {
         self.sleep_phase() == Some(SleepPhase::Asleep)
     }
 
     /// Whether the cluster is waking, and has the workloads that all requests wait for.
-    #[must_use]
     pub fn is_partly_awake(&self) -> bool {
         self.status.conditions.iter().any(|condition| condition.type_ == CONDITION && condition.reason == PARTLY_AWAKE)
     }
 
     /// The message of the [`CONDITION`] condition, or an empty string.
-    #[must_use]
     pub fn sleep_message(&self) -> &str {
         let condition = self.status.conditions.iter().find(|condition| condition.type_ == CONDITION);
         condition.map_or("", |condition| &condition.message)
@@ -163,13 +158,11 @@ impl Cluster {
 }
 
 /// Returns a JSON merge patch that wakes a `Cluster`, or restarts its idle timer if it is awake.
-#[must_use]
 pub fn wake_patch() -> Value {
     json!({"metadata": {"annotations": {WAKE_ANNOTATION: jiff::Timestamp::now().to_string()}}})
 }
 
 /// Returns a JSON merge patch that asks a `Cluster` to sleep now.
-#[must_use]
 pub fn sleep_patch() -> Value {
     json!({"metadata": {"annotations": {SLEEP_ANNOTATION: jiff::Timestamp::now().to_string()}}})
 }
@@ -205,7 +198,6 @@ pub fn check_exempt_user_agent(text: &str) -> Result<(), &'static str> {
 
 /// Whether an entry of a webhook configuration's `webhooks` has a rule for the creation of Pods. Its selectors and
 /// match conditions are not considered.
-#[must_use]
 pub fn reviews_new_pods(webhook: &Value) -> bool {
     let contains = |list: &Value, wanted: &str| {
         let mut items = list.as_array().into_iter().flatten().filter_map(Value::as_str);

@@ -14,7 +14,6 @@ pub const CLAIM_CONDITION: &str = "Suspended";
 
 /// The progress of a suspension and of the resume that follows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Step {
     /// The Nodes get their condition. The Pods still run, so that webhooks can review these writes.
     Preparing,
@@ -32,7 +31,6 @@ impl Step {
     const ALL: [Self; 5] = [Self::Preparing, Self::Saving, Self::Saved, Self::Resuming, Self::Discarding];
 
     /// The reason of [`CONDITION`].
-    #[must_use]
     pub fn reason(self) -> &'static str {
         match self {
             Self::Preparing => "Preparing",
@@ -44,13 +42,11 @@ impl Step {
     }
 
     /// Parses a reason of [`CONDITION`].
-    #[must_use]
     pub fn from_reason(reason: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|step| step.reason() == reason)
     }
 
     /// Whether the Pods may be frozen. This is the status of [`CONDITION`].
-    #[must_use]
     pub fn has_frozen_pods(self) -> bool {
         matches!(self, Self::Saving | Self::Saved | Self::Resuming)
     }
@@ -58,13 +54,11 @@ impl Step {
 
 impl Cluster {
     /// The step of the current suspension, if there is one.
-    #[must_use]
     pub fn suspension_step(&self) -> Option<Step> {
         Step::from_reason(&self.status.conditions.iter().find(|condition| condition.type_ == CONDITION)?.reason)
     }
 
     /// Whether the cluster has Pods that cannot respond before its nodes are resumed.
-    #[must_use]
     pub fn has_frozen_pods(&self) -> bool {
         self.suspension_step().is_some_and(Step::has_frozen_pods)
     }
@@ -72,14 +66,12 @@ impl Cluster {
 
 impl NodeClaim {
     /// Whether the machine is saved on disk. It then counts toward no limit on nodes, and uses no node time.
-    #[must_use]
     pub fn is_suspended(&self) -> bool {
         self.status.conditions.iter().any(|condition| condition.type_ == CLAIM_CONDITION)
     }
 }
 
 /// [`NodeClaim::is_suspended`] for a claim in JSON form.
-#[must_use]
 pub fn is_suspended_claim(claim: &Value) -> bool {
     claim["status"]["conditions"].as_array().into_iter().flatten().any(|condition| condition["type"] == CLAIM_CONDITION)
 }

@@ -32,7 +32,6 @@ const NAME_DIGITS: usize = 16;
 /// Takes host names or a cluster offline until it is deleted. It has an effect only in the root workspace.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema, PartialEq)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Takedown {
     /// `socialweb.computer/v1alpha1`.
     pub api_version: String,
@@ -47,7 +46,6 @@ pub struct Takedown {
 /// The subject of a takedown, and its reason.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema, PartialEq)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct TakedownSpec {
     /// The text that the owner sees. Visitors do not see it.
     pub reason: String,
@@ -61,7 +59,6 @@ pub struct TakedownSpec {
 
 impl Takedown {
     /// Returns the takedown of one host name.
-    #[must_use]
     pub fn of_site(host: &str, reason: &str) -> Self {
         let spec = TakedownSpec { reason: reason.to_owned(), hosts: vec![host.to_owned()], logical_cluster: None };
         Self::new(format!("site-{}", hash(host, NAME_DIGITS)), spec)
@@ -69,7 +66,6 @@ impl Takedown {
 
     /// Returns the takedown of a cluster. It lists the cluster's domains, so that they cannot move to a copy. It
     /// leaves out wildcards, because other accounts can own names below them.
-    #[must_use]
     pub fn of_cluster(cluster: &Cluster, reason: &str) -> Self {
         let logical_cluster = cluster.status.logical_cluster.clone().unwrap_or_default();
         let domains = cluster.own_hosts();
@@ -84,13 +80,11 @@ impl Takedown {
     }
 
     /// Whether this takes a whole cluster offline, and that cluster is `cluster`.
-    #[must_use]
     pub fn stops(&self, cluster: &Cluster) -> bool {
         self.spec.logical_cluster.is_some() && self.spec.logical_cluster == cluster.status.logical_cluster
     }
 
     /// Whether this takes `cluster` or one of its host names offline.
-    #[must_use]
     pub fn concerns(&self, cluster: &Cluster) -> bool {
         self.stops(cluster) || self.hosts_of(cluster).next().is_some()
     }
@@ -105,7 +99,6 @@ impl Takedown {
 
 /// The reason and the message of a Cluster's [`CONDITION`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Notice {
     /// `ClusterOffline` or `SitesOffline`.
     pub reason: &'static str,
@@ -144,19 +137,16 @@ impl Notice {
 
 impl Cluster {
     /// Whether the operator has taken the whole cluster offline.
-    #[must_use]
     pub fn is_offline(&self) -> bool {
         self.offline_condition().is_some_and(|condition| condition.reason == CLUSTER_OFFLINE)
     }
 
     /// The [`CONDITION`], if the cluster or one of its host names is offline.
-    #[must_use]
     pub fn offline_condition(&self) -> Option<&Condition> {
         self.status.conditions.iter().find(|condition| condition.type_ == CONDITION)
     }
 
     /// Whether the [`CONDITION`] is that of `notice`.
-    #[must_use]
     pub fn shows_notice(&self, notice: Option<&Notice>) -> bool {
         let shown = self.offline_condition().map(|condition| (condition.reason.as_str(), &condition.message));
         shown == notice.map(|notice| (notice.reason, &notice.message))
@@ -175,7 +165,6 @@ pub fn check_reason(reason: &str) -> Result<(), &'static str> {
 }
 
 /// Returns the definition of the kind.
-#[must_use]
 pub fn definition() -> ResourceDefinition {
     let mut converter = Converter::default();
     converter.add::<Takedown>();

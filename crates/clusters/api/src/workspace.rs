@@ -57,7 +57,6 @@ pub struct WorkspaceStatus {
 
 impl Workspace {
     /// Returns a new Workspace for a DID.
-    #[must_use]
     pub fn for_account(did: &str) -> Self {
         let metadata = ObjectMeta {
             name: Some(workspace_name(did)),
@@ -68,31 +67,26 @@ impl Workspace {
     }
 
     /// The owner's DID.
-    #[must_use]
     pub fn did(&self) -> Option<&str> {
         self.annotation(DID_ANNOTATION)
     }
 
     /// The owner's last known handle.
-    #[must_use]
     pub fn handle(&self) -> Option<&str> {
         self.annotation(HANDLE_ANNOTATION)
     }
 
     /// The reason why the account is denied, if it is.
-    #[must_use]
     pub fn denial(&self) -> Option<Denial> {
         Denial::parse(self.annotation(DENIED_ANNOTATION)?)
     }
 
     /// The operator's reason, if the account is suspended with one.
-    #[must_use]
     pub fn suspension_reason(&self) -> Option<&str> {
         if self.denial() == Some(Denial::Operator) { self.annotation(SUSPENSION_REASON_ANNOTATION) } else { None }
     }
 
     /// The account's limits, given the server's defaults.
-    #[must_use]
     pub fn limits(&self, defaults: Resources) -> Resources {
         self.metadata.annotations.as_ref().map_or(defaults, |annotations| defaults.with_overrides(annotations))
     }

@@ -9,7 +9,6 @@ use tokio::sync::watch;
 
 /// The server's defaults and limits for all clusters. The fields replace those of [`Options`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Defaults {
     /// How long an empty node is kept if the `Cluster` sets no time.
     pub hold_seconds: i64,
@@ -25,7 +24,6 @@ pub struct Defaults {
 
 impl Defaults {
     /// Returns the values in `options`.
-    #[must_use]
     pub fn of(options: &Options) -> Self {
         Self {
             hold_seconds: options.scale.hold,

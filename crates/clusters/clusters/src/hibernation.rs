@@ -28,7 +28,6 @@ const MIN_SWEEP_INTERVAL: Duration = Duration::from_millis(250);
 const MAX_SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Whether the `Cluster` has the `Hibernated` condition.
-#[must_use]
 pub fn is_hibernated(cluster: &Cluster) -> bool {
     message_of(cluster).is_some()
 }

@@ -40,13 +40,11 @@ mod workspaces;
 pub use claims::VolumeFlusher;
 pub use defaults::Defaults;
 pub use hibernation::is_hibernated;
-#[doc(hidden)]
 pub use lifecycle::{ClusterSaver, SaveProgress};
 pub use logs::{ArchivedLog, LogArchive};
 pub use machine_index::MachineIndex;
 pub use options::Options;
 pub use service::Clusters;
 pub use sleep::{ClaimedNode, DiscardedNode, NodeSuspender, SavedNodes, SleepHook, Traffic, TrafficGuard, WorkLog};
-#[doc(hidden)]
 pub use sleep::{Keepers, ValueKeeper};
 pub use takedowns::spawn_takedown_controller;

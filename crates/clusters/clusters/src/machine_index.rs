@@ -17,7 +17,6 @@ pub struct MachineIndex(Arc<RwLock<BTreeMap<(String, String), MachineId>>>);
 
 impl MachineIndex {
     /// Follows an informer that has not been started yet.
-    #[must_use]
     pub fn new(claims: &Informer<NodeClaim>) -> Self {
         let index = Self::default();
         let handler_index = index.clone();
@@ -26,14 +25,11 @@ impl MachineIndex {
     }
 
     /// The machine of a node.
-    #[must_use]
     pub fn get(&self, cluster: &str, node: &str) -> Option<MachineId> {
         self.0.read().get(&(cluster.to_owned(), node.to_owned())).cloned()
     }
 
     /// The machines of a cluster's nodes.
-    #[doc(hidden)]
-    #[must_use]
     pub fn in_cluster(&self, cluster: &str) -> Vec<MachineId> {
         let machines = self.0.read();
         let following = machines.range((cluster.to_owned(), String::new())..);

@@ -124,7 +124,6 @@ pub struct Decision {
 }
 
 /// Computes the next scaling action. `now` is a Unix time in seconds. Kept only for compatibility.
-#[must_use]
 pub fn decide(observation: &Observation, state: &State, baseline: &Baseline, now: i64, options: &Options) -> Decision {
     let demand = baseline::compute_demand(observation, baseline).retain_satisfiable(observation, options);
     let target = demand::target(&demand, options);

@@ -81,7 +81,6 @@ impl Clusters {
 
     /// Like [`Self::spawn_with_work_log`]. With a `saver`, a deletion first lets a backup save the cluster. With
     /// `keepers`, a wake starts the images and values that ran before the sleep.
-    #[doc(hidden)]
     pub fn spawn_with_saver(
         self,
         suspender: Option<Arc<dyn NodeSuspender>>,

@@ -7,7 +7,6 @@ use prometheus_client::registry::Registry;
 
 /// The metrics of the backups to a repository. The gauges are 0 in a process that does not run the schedule.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Backups {
     /// Failures, by operation.
     pub failures: LabelledCounter,

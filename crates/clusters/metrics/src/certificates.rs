@@ -7,7 +7,6 @@ use prometheus_client::registry::Registry;
 
 /// The orders and the expiry of certificates. The label `holder` is `operator` or `tenant`.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Certificates {
     /// Orders, by result: `issued`, `failed`, or `deferred` by the allowance.
     pub orders: LabelledCounter,

@@ -37,7 +37,6 @@ pub struct ClusterRequestLabels {
 impl ClusterRequestLabels {
     /// Creates the labels. The client chooses `group`, `version`, `resource` and `subresource`, so a value that is long
     /// or would need escaping becomes `other`.
-    #[must_use]
     pub fn new(verb: &'static str, scope: &'static str, [group, version, resource, subresource]: [&str; 4]) -> Self {
         let label = |value: &str| {
             let is_plain = value.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-./".contains(&byte));
@@ -109,13 +108,11 @@ impl ClusterRequests {
     }
 
     /// An estimate of the memory that the series take.
-    #[must_use]
     pub fn memory_bytes(&self) -> u64 {
         self.label_sets.lock().len() as u64 * LABEL_SET_BYTES
     }
 
     /// Encodes the metrics in the Prometheus text format. `build` has the labels of `kubernetes_build_info`.
-    #[must_use]
     pub fn render(&self, build: [(&'static str, &'static str); 3]) -> String {
         let build_info = Family::<[(&'static str, &'static str); 3], Gauge>::default();
         build_info.get_or_create(&build).set(1);
@@ -153,7 +150,6 @@ impl ClusterRequests {
 
 /// A cluster's request in flight. If it is dropped before [`Self::finish`], it is recorded with the code 499.
 #[derive(Debug)]
-#[must_use]
 pub struct ClusterRequestTimer {
     requests: Arc<ClusterRequests>,
     labels: SharedLabels,

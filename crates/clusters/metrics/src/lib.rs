@@ -35,7 +35,6 @@ pub const MEDIA_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// The metrics that one server process records as events occur.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Metrics {
     /// API requests.
     pub requests: Requests,
@@ -106,7 +105,6 @@ impl Default for Metrics {
 
 impl Metrics {
     /// Encodes `snapshot` and the recorded metrics in the Prometheus text format.
-    #[must_use]
     pub fn render(&self, snapshot: &Snapshot) -> String {
         let mut text = String::new();
         for registry in [&snapshot.registry, &self.registry] {

@@ -59,7 +59,6 @@ impl Phases {
     }
 
     /// Returns a tracker for one source of changes, such as an informer. The series of `phases` start at zero.
-    #[must_use]
     pub fn tracker(&self, phases: &[&'static str]) -> PhaseTracker {
         self.transitions.declare(phases);
         let tracker = PhaseTracker { phases: self.clone(), counts: Mutex::default() };

@@ -38,7 +38,6 @@ impl Links {
     }
 
     /// Records a sample of the gate, with the refusals since the previous one.
-    #[doc(hidden)]
     pub fn record_admission(&self, limit: usize, waiting_nodes: usize, new_refusals: u64) {
         self.admission_limit.set(limit.try_into().unwrap_or(i64::MAX));
         self.waiting_nodes.set(waiting_nodes.try_into().unwrap_or(i64::MAX));

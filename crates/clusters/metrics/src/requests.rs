@@ -68,7 +68,6 @@ impl Requests {
 
 /// A request in flight. If it is dropped before [`Self::finish`], it is recorded with the code 499.
 #[derive(Debug)]
-#[must_use]
 pub struct RequestTimer<'a> {
     requests: &'a Requests,
     origin: &'static str,

@@ -32,7 +32,6 @@ impl Certificate {
     }
 
     /// Returns the chain followed by the private key, so that one atomic write replaces both.
-    #[must_use]
     pub fn to_pem(&self) -> String {
         format!("{}\n{}", self.chain_pem.trim_end(), self.key_pem)
     }
@@ -40,7 +39,6 @@ impl Certificate {
 
 /// The period in which a certificate is valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Validity {
     /// The start of the period.
     pub not_before: SystemTime,
@@ -52,9 +50,6 @@ pub struct Validity {
 
 impl Validity {
     /// Reads the first certificate of a PEM text.
-    ///
-    /// # Errors
-    /// Fails if there is none, or if it is invalid.
     pub fn of(pem: &[u8]) -> Result<Self, Error> {
         let chain = transport::tls::certificates(pem).map_err(Error::invalid)?;
         let leaf = chain.first().ok_or_else(|| Error::invalid("the text contains no PEM certificate"))?;
@@ -69,7 +64,6 @@ impl Validity {
 
     /// Returns the time from which to order a replacement: after two thirds of the period, and at once for a
     /// self-signed certificate.
-    #[must_use]
     pub fn renewal_time(&self) -> SystemTime {
         if self.is_self_signed {
             return UNIX_EPOCH;

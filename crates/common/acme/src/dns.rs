@@ -54,9 +54,6 @@ fn challenge_name(name: &str) -> String {
 impl DnsProvider {
     /// Sends dynamic updates (RFC 2136) over TCP to `server`, a host with an optional port. `key_file` is the text of a
     /// TSIG key in BIND's format.
-    ///
-    /// # Errors
-    /// Fails if the address or the key is invalid.
     pub fn rfc2136(server: &str, key_file: &str) -> Result<Self, Error> {
         let driver = Rfc2136::new(server, key_file).map_err(Error::Dns)?;
         Ok(Self { driver: Driver::Rfc2136(driver), propagation_delay: Duration::ZERO })
@@ -64,7 +61,6 @@ impl DnsProvider {
 
     /// Runs `program`, without a shell. It gets `arguments`, then `present` or `cleanup`, the record's name with its
     /// final dot, and the record's value.
-    #[must_use]
     pub fn hook(program: PathBuf, arguments: Vec<String>) -> Self {
         Self { driver: Driver::Hook(Hook { program, arguments }), propagation_delay: Duration::ZERO }
     }
@@ -80,7 +76,6 @@ impl DnsProvider {
     }
 
     /// Waits this long after adding a record, so that it reaches all name servers before the authority queries one.
-    #[must_use]
     pub fn with_propagation_delay(self, propagation_delay: Duration) -> Self {
         Self { propagation_delay, ..self }
     }

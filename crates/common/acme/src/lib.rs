@@ -38,7 +38,6 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The reason that no certificate was obtained.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// The authority is unreachable, refused a request, or sent an invalid response.
     #[error("the request to the certificate authority failed")]
@@ -57,7 +56,6 @@ pub enum Error {
     Dns(#[source] BoxError),
     /// The authority limits the rate of requests, or is overloaded.
     #[error("the certificate authority asks to wait: {detail}")]
-    #[non_exhaustive]
     RateLimited {
         /// The authority's explanation.
         detail: String,
@@ -110,13 +108,11 @@ impl AccountKey {
     }
 
     /// Wraps the result of [`Self::as_der`]. An order fails if the bytes are not a key.
-    #[must_use]
     pub fn from_der(der: Vec<u8>) -> Self {
         Self(der.into())
     }
 
     /// Returns the key in PKCS #8 format, which the caller must keep secret.
-    #[must_use]
     pub fn as_der(&self) -> &[u8] {
         self.0.secret_pkcs8_der()
     }
@@ -134,14 +130,12 @@ pub struct Client {
 
 impl Client {
     /// Creates a client for the directory at this `https://` URL, which the host's or Mozilla's roots must certify.
-    #[must_use]
     pub fn new(directory: impl Into<String>, key: AccountKey) -> Self {
         let roots = transport::roots::public();
         Self { directory: directory.into(), key, roots, contact: None, account: Mutex::default() }
     }
 
     /// Sets the contact address of the account. An authority need not use it.
-    #[must_use]
     pub fn with_contact(self, email: &str) -> Self {
         Self { contact: Some(format!("mailto:{email}")), ..self }
     }
@@ -178,9 +172,6 @@ impl Client {
     ///
     /// While the record `_acme-challenge.NAME` exists, a wildcard record of the parent domain applies neither to `NAME`
     /// nor to the names below it (RFC 4592), so they need address records of their own.
-    ///
-    /// # Errors
-    /// See [`Error`].
     pub async fn order_with_dns(&self, name: &str, provider: &DnsProvider) -> Result<Certificate, Error> {
         let mut records = Vec::new();
         let order = provider.while_serving(name, async {
@@ -199,9 +190,6 @@ impl Client {
 
     /// Asks the authority from when the first certificate in `pem` should be replaced (RFC 9773). That is how it announces
     /// a revocation. Returns `None` if it offers no renewal information.
-    ///
-    /// # Errors
-    /// Fails if the certificate is invalid, or the request fails.
     pub async fn suggested_renewal_time(&self, pem: &[u8]) -> Result<Option<SystemTime>, Error> {
         let chain = transport::tls::certificates(pem).map_err(Error::invalid)?;
         let leaf = chain.first().ok_or_else(|| Error::invalid("the text contains no PEM certificate"))?;

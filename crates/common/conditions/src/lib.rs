@@ -70,13 +70,11 @@ impl Condition for Value {
 }
 
 /// Returns `True` or `False`.
-#[must_use]
 pub fn status(is_true: bool) -> &'static str {
     if is_true { "True" } else { "False" }
 }
 
 /// Builds a standard condition without `observedGeneration`.
-#[must_use]
 pub fn new(type_: &str, status: &str, reason: &str, message: &str, now: Timestamp) -> meta::Condition {
     meta::Condition {
         type_: type_.to_owned(),
@@ -89,19 +87,16 @@ pub fn new(type_: &str, status: &str, reason: &str, message: &str, now: Timestam
 }
 
 /// Returns the `conditions` of a JSON status, which are empty if the field is not a list.
-#[must_use]
 pub fn of_status(status: &Value) -> &[Value] {
     status["conditions"].as_array().map_or(&[], Vec::as_slice)
 }
 
 /// Returns the condition of a type.
-#[must_use]
 pub fn find<'a, C: Condition>(list: &'a [C], type_: &str) -> Option<&'a C> {
     list.iter().find(|condition| condition.type_() == type_)
 }
 
 /// Returns the condition that has this type and this status.
-#[must_use]
 pub fn find_with_status<'a, C: Condition>(list: &'a [C], type_: &str, status: &str) -> Option<&'a C> {
     list.iter().find(|condition| condition.type_() == type_ && condition.status() == status)
 }

@@ -51,7 +51,6 @@ impl Schedule {
     }
 
     /// Returns the interval of an `@every` schedule.
-    #[must_use]
     pub fn interval(&self) -> Option<SignedDuration> {
         match self.0 {
             ScheduleKind::Every(interval) => Some(interval),
@@ -81,7 +80,6 @@ impl Schedule {
 
     /// Returns the first run after `after`, or `None` if there is none within five years. Local times that fall in a
     /// daylight saving gap are skipped.
-    #[must_use]
     pub fn next(&self, after: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
         match &self.0 {
             ScheduleKind::Every(interval) => {
@@ -128,7 +126,6 @@ pub const MAX_MISSED_RUNS: usize = 100;
 
 impl Schedule {
     /// Returns the runs in `(after, now]`, or `None` if there are none.
-    #[must_use]
     pub fn passed(&self, after: Timestamp, now: Timestamp, zone: &TimeZone) -> Option<PastRuns> {
         let mut runs = PastRuns { last: self.next(after, zone).filter(|first| *first <= now)?, count: 1 };
         while let Some(next) = self.next(runs.last, zone).filter(|next| *next <= now) {

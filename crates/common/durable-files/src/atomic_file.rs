@@ -8,7 +8,6 @@ use tempfile::{NamedTempFile, TempPath};
 
 /// The state of a file after a power failure. Every level is atomic for readers, and if the process is killed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Durability {
     /// Nothing is fsynced, so the file may be empty or partial.
     None,
@@ -20,7 +19,6 @@ pub enum Durability {
 
 /// The destination and the options of an atomic write.
 #[derive(Debug)]
-#[must_use]
 pub struct AtomicFile {
     path: PathBuf,
     temporary: TemporaryName,
@@ -149,13 +147,11 @@ pub struct StagedFile {
 
 impl StagedFile {
     /// Returns the temporary file, which is open for reading and writing.
-    #[must_use]
     pub fn file(&self) -> &File {
         self.temporary.as_file()
     }
 
     /// Returns the path of the temporary file.
-    #[must_use]
     pub fn path(&self) -> &Path {
         self.temporary.path()
     }

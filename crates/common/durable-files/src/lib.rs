@@ -43,7 +43,6 @@ pub fn sync_parent(path: &Path) -> io::Result<()> {
 }
 
 /// Returns the directory that contains `path`. For a bare file name, that is `.`.
-#[must_use]
 pub fn parent_directory(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }

@@ -74,7 +74,6 @@ pub struct Jail {
 
 impl Jail {
     /// A jail that contains no files.
-    #[must_use]
     pub fn new(user: User, network: Network) -> Self {
         Self {
             user,
@@ -172,9 +171,6 @@ impl Jail {
     }
 
     /// Gives the process a writable copy of a file, held in memory.
-    ///
-    /// # Errors
-    /// When it cannot be opened.
     pub fn copy(&mut self, source: &Path, target: &Path) -> io::Result<()> {
         let (source, target) = (File::open(source)?, self.add_parents(target)?);
         self.copied_bytes += source.metadata()?.len();
@@ -290,9 +286,6 @@ pub struct Confinement {
 }
 
 /// Starts a process as [`process::spawn_detached`] does, and confines it.
-///
-/// # Errors
-/// When the kernel rejects a step, or the program cannot be started.
 pub fn spawn(mut command: Command, options: DetachedOptions, confinement: Confinement) -> io::Result<Process> {
     let Confinement { jail, cgroups, inherited } = confinement;
     let enter_jail = jail.map(Jail::into_pre_exec_hook).transpose()?;

@@ -20,5 +20,4 @@ pub mod tree;
 pub mod tun;
 pub mod user_namespace;
 
-#[doc(hidden)]
 pub use deprecated::{passed, turns};

@@ -63,9 +63,6 @@ pub struct Process {
 
 impl Process {
     /// Opens a running process. Returns `None` if it has exited or its PID has been reused.
-    ///
-    /// # Errors
-    /// When its state cannot be determined.
     pub fn open(id: ProcessId) -> io::Result<Option<Self>> {
         let Some(pid) = i32::try_from(id.pid).ok().and_then(Pid::from_raw) else {
             return Ok(None);
@@ -85,7 +82,6 @@ impl Process {
     }
 
     /// Returns the PID and start time.
-    #[must_use]
     pub fn id(&self) -> ProcessId {
         self.id
     }
@@ -126,9 +122,6 @@ impl Process {
     }
 
     /// Waits up to `timeout` for the process to exit, and returns whether it has.
-    ///
-    /// # Errors
-    /// When polling fails.
     pub fn wait_ended(&self, timeout: Duration) -> io::Result<bool> {
         let timeout = Timespec::try_from(timeout).map_err(io::Error::other)?;
         let mut fds = [PollFd::new(&self.pidfd, PollFlags::IN)];
@@ -157,7 +150,6 @@ impl Process {
     }
 
     /// Reaps the process and returns its status, if it is a child that has exited.
-    #[must_use]
     pub fn reap(&self) -> Option<Ended> {
         let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG;
         let status = rustix::process::waitid(WaitId::PidFd(self.pidfd.as_fd()), options).ok()??;
@@ -174,9 +166,6 @@ impl AsFd for Process {
 
 /// Starts `command` in a new session, so that it survives a terminal hangup and this process's exit. It inherits only
 /// the standard streams, which the caller must set to files rather than pipes.
-///
-/// # Errors
-/// When the program cannot be started.
 pub fn spawn_detached(command: &mut Command, options: DetachedOptions) -> io::Result<Process> {
     detach(command, options);
     spawn(command)
@@ -250,9 +239,6 @@ pub fn boot_id() -> io::Result<String> {
 }
 
 /// Every running process one of whose arguments is exactly `argument`.
-///
-/// # Errors
-/// When the process list cannot be read.
 pub fn find_by_argument(argument: &str) -> io::Result<Vec<ProcessId>> {
     let mut process_ids = Vec::new();
     for entry in fs::read_dir("/proc")? {

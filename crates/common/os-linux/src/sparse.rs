@@ -6,9 +6,6 @@ use std::io;
 use std::os::fd::AsFd;
 
 /// Copies `from` to the empty file `to` and preserves its holes. Allocates no memory.
-///
-/// # Errors
-/// When reading or writing fails.
 pub fn copy(from: impl AsFd, to: impl AsFd) -> io::Result<()> {
     ftruncate(&to, seek(&from, SeekFrom::End(0))?)?;
     let mut offset = 0;

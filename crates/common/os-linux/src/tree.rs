@@ -16,17 +16,11 @@ use std::path::Path;
 
 /// Removes a directory tree. Unlike [`std::fs::remove_dir_all`], it uses a constant amount of stack and descriptors, so
 /// a deep tree cannot crash the process. It moves nested directories to the top first.
-///
-/// # Errors
-/// When the directory does not exist, or an entry such as a mount point cannot be removed.
 pub fn remove(path: &Path) -> io::Result<()> {
     remove_at(CWD, path)
 }
 
 /// Like [`remove`], but relative to an open directory, which prevents symlink races.
-///
-/// # Errors
-/// See [`remove`].
 pub fn remove_at(parent: impl AsFd, path: impl Arg + Copy) -> io::Result<()> {
     let root = open_directory(&parent, path)?;
     let mut moved_count = 0;
@@ -35,9 +29,6 @@ pub fn remove_at(parent: impl AsFd, path: impl Arg + Copy) -> io::Result<()> {
 }
 
 /// Returns the disk usage of a tree in bytes, counting hard links once. Concurrent changes may be missed.
-///
-/// # Errors
-/// See [`visit`].
 pub fn size(path: &Path) -> io::Result<u64> {
     let (mut bytes, mut seen_inodes) = (0, HashSet::new());
     visit(path, |_, _, stat| {

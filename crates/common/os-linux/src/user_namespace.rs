@@ -55,9 +55,6 @@ pub fn create(path: &Path, uid: u32, gid: u32, first_id: u32) -> io::Result<()> 
 }
 
 /// Opens the namespace that is mounted on `path`. Returns `None` if there is none.
-///
-/// # Errors
-/// When the file exists and cannot be opened.
 pub fn open(path: &Path) -> io::Result<Option<File>> {
     const NSFS_MAGIC: rustix::fs::FsWord = 0x6e73_6673;
     match File::open(path) {

@@ -23,7 +23,6 @@ impl Default for BackoffOptions {
 
 impl BackoffOptions {
     /// Waits `delay` before every retry, without jitter.
-    #[must_use]
     pub const fn constant(delay: Duration) -> Self {
         Self { initial: delay, max: delay, factor: 1.0, jitter: 0.0 }
     }
@@ -31,7 +30,6 @@ impl BackoffOptions {
     /// Returns the delay before retry `attempt` (zero-based). `random` is a number in 0..1.
     ///
     /// The result is at most `max`. For a fixed `random`, it never decreases as `attempt` grows.
-    #[must_use]
     pub fn delay(&self, attempt: u32, random: f64) -> Duration {
         let factor = if self.factor >= 1.0 { self.factor } else { 1.0 };
         let jitter = if self.jitter >= 0.0 { self.jitter.min(1.0) } else { 0.0 };
@@ -55,7 +53,6 @@ pub struct Backoff {
 
 impl Backoff {
     /// Creates a backoff with no recorded failures.
-    #[must_use]
     pub fn new(options: BackoffOptions) -> Self {
         Self { options, attempt: 0 }
     }
@@ -77,7 +74,6 @@ impl Backoff {
     }
 
     /// Failures since the last success.
-    #[must_use]
     pub fn attempts(&self) -> u32 {
         self.attempt
     }

@@ -27,7 +27,6 @@ pub struct ManualClock(Mutex<SystemTime>);
 
 impl ManualClock {
     /// Creates a clock that is set to `start`.
-    #[must_use]
     pub fn new(start: SystemTime) -> Self {
         Self(Mutex::new(start))
     }

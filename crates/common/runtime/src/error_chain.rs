@@ -26,7 +26,6 @@ impl fmt::Display for ErrorChain<'_> {
 }
 
 /// [`ErrorChain`] as a string.
-#[must_use]
 pub fn error_chain(error: &(dyn Error + '_)) -> String {
     ErrorChain(error).to_string()
 }

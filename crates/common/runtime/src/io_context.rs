@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 /// An I/O error and the operation that caused it. A crate's error type takes it through `From`.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {action}")]
-#[non_exhaustive]
 pub struct IoError {
     /// The operation that failed, such as `read /etc/hosts`.
     pub action: String,
@@ -17,7 +16,6 @@ pub struct IoError {
 /// An I/O error, the operation that caused it, and its path.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {operation} {}", path.display())]
-#[non_exhaustive]
 pub struct PathError {
     /// The operation that failed, such as `read`.
     pub operation: &'static str,

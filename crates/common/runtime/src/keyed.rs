@@ -20,7 +20,6 @@ struct Entries<K, V> {
 
 /// The references that exist before [`KeyedRefs::try_acquire`] adds one.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct RefCounts {
     /// The references to the requested key.
     pub of_key: usize,
@@ -68,7 +67,6 @@ impl<K: Clone + Eq + Hash, V> KeyedRefs<K, V> {
     }
 
     /// Whether no key is stored.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.lock().by_key.is_empty()
     }
@@ -83,7 +81,6 @@ impl<K: Clone + Eq + Hash, V> KeyedRefs<K, V> {
 
 impl<K: Eq + Hash, V> KeyedRef<K, V> {
     /// Returns the value that the references to this key share.
-    #[must_use]
     pub fn value(&self) -> &V {
         &self.value
     }
@@ -119,7 +116,6 @@ pub struct KeyedGuard<K: Eq + Hash> {
 
 impl<K: Clone + Eq + Hash> KeyedSemaphore<K> {
     /// Creates semaphores with `permits_per_key` permits each.
-    #[must_use]
     pub fn new(permits_per_key: usize) -> Self {
         Self { permits_per_key, semaphores: KeyedRefs::default() }
     }
@@ -133,7 +129,6 @@ impl<K: Clone + Eq + Hash> KeyedSemaphore<K> {
     }
 
     /// Whether no permit is held or awaited.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.semaphores.is_empty()
     }

@@ -14,7 +14,6 @@ mod clock;
 mod error_chain;
 mod io_context;
 mod keyed;
-#[doc(hidden)]
 pub mod load;
 pub mod logging;
 mod rate_limit;

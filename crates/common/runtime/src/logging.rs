@@ -48,7 +48,6 @@ pub enum Error {
 }
 
 /// Returns the log filter: the command line flag if given, otherwise [`FILTER_VARIABLE`], otherwise `info`.
-#[must_use]
 pub fn filter_from_env(flag: Option<&str>) -> String {
     flag.map(str::to_owned)
         .or_else(|| std::env::var(FILTER_VARIABLE).ok().filter(|value| !value.is_empty()))
@@ -56,9 +55,6 @@ pub fn filter_from_env(flag: Option<&str>) -> String {
 }
 
 /// Parses a filter: a level, or comma-separated `target=level` pairs.
-///
-/// # Errors
-/// If the filter is invalid.
 pub fn parse_filter(filter: &str) -> Result<Targets, Error> {
     let invalid = || Error::Filter(filter.to_owned());
     // `Targets` would accept a misspelt level as the name of a target.

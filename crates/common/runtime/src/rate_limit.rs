@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 const MIN_SWEEP_LEN: usize = 1024;
 
 /// Returns the key for per-address limits. An IPv6 client usually controls a whole /64.
-#[must_use]
 pub fn address_key(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << 64)).into(),
@@ -29,13 +28,11 @@ pub struct Rate {
 
 impl Rate {
     /// Adds one token per `refill_interval`, up to `burst` tokens.
-    #[must_use]
     pub fn new(refill_interval: Duration, burst: u32) -> Self {
         Self { refill_interval, fill_time: refill_interval.saturating_mul(burst) }
     }
 
     /// Adds one token per `refill_interval`, up to the tokens of `burst_period`.
-    #[must_use]
     pub fn with_burst_period(refill_interval: Duration, burst_period: Duration) -> Self {
         Self { refill_interval, fill_time: burst_period }
     }
@@ -49,7 +46,6 @@ pub struct TokenBucket {
 
 impl TokenBucket {
     /// Creates a full bucket.
-    #[must_use]
     pub fn new(now: Instant) -> Self {
         Self { full_at: now }
     }
@@ -68,7 +64,6 @@ impl TokenBucket {
     }
 
     /// Whether the bucket is equal to a new one, and so need not be stored.
-    #[must_use]
     pub fn is_full(&self, now: Instant) -> bool {
         self.full_at <= now
     }
@@ -92,7 +87,6 @@ struct Buckets<K> {
 impl<K: Eq + Hash> RateLimiter<K> {
     /// Creates a limiter that rejects new keys while it stores `max_keys` buckets. An owner that sets such a limit must
     /// call [`Self::expire`] regularly.
-    #[must_use]
     pub fn new(rate: Rate, max_keys: usize) -> Self {
         Self { rate, max_keys, buckets: Mutex::new(Buckets { by_key: HashMap::new(), sweep_len: MIN_SWEEP_LEN }) }
     }

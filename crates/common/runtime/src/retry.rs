@@ -5,7 +5,6 @@ use std::time::Duration;
 
 /// The progress of a [`retry`] at the time of a failure.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct Attempts {
     /// The number of failures, including this one.
     pub failures: u32,
@@ -15,7 +14,6 @@ pub struct Attempts {
 
 impl Attempts {
     /// Whether this is failure 1, 2, 4, 8 and so on. Logging only those keeps the log short during a long outage.
-    #[must_use]
     pub fn should_log(&self) -> bool {
         self.failures.is_power_of_two()
     }

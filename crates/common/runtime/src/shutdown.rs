@@ -12,7 +12,6 @@ pub struct Shutdown {
 
 impl Shutdown {
     /// Creates a signal that is not yet triggered.
-    #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
@@ -34,7 +33,6 @@ impl Shutdown {
     }
 
     /// Whether the signal has been triggered.
-    #[must_use]
     pub fn is_triggered(&self) -> bool {
         self.observed.is_cancelled()
     }
@@ -45,7 +43,6 @@ impl Shutdown {
     }
 
     /// Creates a child signal. Triggering the parent triggers the child, but not the reverse.
-    #[must_use]
     pub fn child(&self) -> Self {
         Self { observed: self.observed.child_token(), outer: None }
     }
@@ -61,9 +58,6 @@ impl Shutdown {
     }
 
     /// Spawns a task that triggers the signal on SIGINT or SIGTERM.
-    ///
-    /// # Errors
-    /// When the handlers cannot be installed.
     #[cfg(unix)]
     pub fn trigger_on_signals(&self) -> std::io::Result<()> {
         use tokio::signal::unix::{SignalKind, signal};

@@ -74,13 +74,11 @@ pub struct TaskSet {
 
 impl TaskSet {
     /// An empty set whose tasks are expected to stop on `shutdown`.
-    #[must_use]
     pub fn new(shutdown: Shutdown) -> Self {
         Self { shutdown: shutdown.scope(), tasks: JoinSet::new(), is_joined: false }
     }
 
     /// The signal that the set's tasks stop on.
-    #[must_use]
     pub fn shutdown(&self) -> &Shutdown {
         &self.shutdown
     }

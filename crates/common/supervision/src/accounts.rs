@@ -5,33 +5,23 @@ use std::io;
 use std::path::Path;
 
 /// Returns the UID and primary GID of a user.
-///
-/// # Errors
-/// Fails if the accounts cannot be read.
 pub fn user(name: &str) -> io::Result<Option<(u32, u32)>> {
     Ok(find_entry(Path::new("/etc/passwd"), name)?
         .and_then(|line| Some((numeric_id(&line)?, numeric_field(&line, 3)?))))
 }
 
 /// Returns the GID of a group.
-///
-/// # Errors
-/// Fails if the groups cannot be read.
 pub fn group(name: &str) -> io::Result<Option<u32>> {
     Ok(find_entry(Path::new("/etc/group"), name)?.and_then(|line| numeric_id(&line)))
 }
 
 /// Returns the GIDs of the groups that list a user as a member.
-///
-/// # Errors
-/// Fails if the groups cannot be read.
 pub fn supplementary_groups(name: &str) -> io::Result<Vec<u32>> {
     let has_member = |line: &&str| line.split(':').nth(3).is_some_and(|members| members.split(',').any(|m| m == name));
     Ok(fs::read_to_string("/etc/group")?.lines().filter(has_member).filter_map(numeric_id).collect())
 }
 
 /// Returns the login name of a user, or the UID as text if it has no account.
-#[must_use]
 pub fn login(uid: u32) -> String {
     let accounts = fs::read_to_string("/etc/passwd").unwrap_or_default();
     let line = accounts.lines().find(|line| numeric_id(line) == Some(uid));
@@ -39,7 +29,6 @@ pub fn login(uid: u32) -> String {
 }
 
 /// Returns the name of the invoking user, preferring `SUDO_USER`.
-#[must_use]
 pub fn caller() -> String {
     let sudo_user = std::env::var("SUDO_USER").ok().filter(|user| !user.is_empty());
     sudo_user.unwrap_or_else(|| login(rustix::process::geteuid().as_raw()))

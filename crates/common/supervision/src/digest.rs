@@ -4,9 +4,6 @@ use ring::digest::{Context, SHA256};
 use std::io::{self, Read};
 
 /// Reads to EOF and returns the SHA-256 of the content.
-///
-/// # Errors
-/// Fails if reading fails.
 pub fn sha256(mut reader: impl Read) -> io::Result<[u8; 32]> {
     let mut context = Context::new(&SHA256);
     let mut buffer = vec![0; 1 << 16];

@@ -100,14 +100,12 @@ impl<'a> Request<'a> {
     }
 
     /// Adds a header.
-    #[must_use]
     pub fn header(mut self, name: &str, value: impl std::fmt::Display) -> Self {
         self.headers += &format!("{name}: {value}\r\n");
         self
     }
 
     /// Uses HTTP/1.1. [`Response::body`] does not decode chunks, so this suits callers that need only the status.
-    #[must_use]
     pub fn http_1_1(self) -> Self {
         Self { version: "1.1", ..self }
     }

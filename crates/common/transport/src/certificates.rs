@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 /// The party whose allowance of new certificates an order uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Holder<'a> {
     /// The operator, for the server's own host names.
     Operator,

@@ -66,7 +66,6 @@ struct Shared {
 
 /// Registers work in a [`Drain`] until it is dropped.
 #[derive(Debug)]
-#[must_use]
 pub struct Hold {
     _tokens: [Option<TaskTrackerToken>; 2],
 }
@@ -103,7 +102,6 @@ impl Drain {
     }
 
     /// Whether the readiness checks must fail.
-    #[must_use]
     pub fn is_withdrawn(&self) -> bool {
         self.0.withdrawals.load(Ordering::Relaxed) > 0
     }
@@ -144,7 +142,6 @@ impl Drain {
     }
 
     /// Drains a server that has no successor and no stages of its own, within six seconds.
-    #[doc(hidden)]
     pub async fn complete(&self) {
         let _ = tokio::time::timeout(KEEP_ALIVE_TIMEOUT, self.disable_keep_alive()).await;
         let close = async {
@@ -155,7 +152,6 @@ impl Drain {
     }
 
     /// Whether the servers have stopped accepting connections.
-    #[must_use]
     pub fn is_closed(&self) -> bool {
         self.has_reached(Stage::Closed)
     }
@@ -166,7 +162,6 @@ impl Drain {
     }
 
     /// Whether the state of this process belongs to its successor.
-    #[must_use]
     pub fn is_handed_over(&self) -> bool {
         self.has_reached(Stage::HandedOver)
     }

@@ -31,7 +31,6 @@ const LARGE_BUFFER_BYTES: usize = 408 << 10;
 
 /// The limits and settings of a server's connections.
 #[derive(Clone, Copy, Debug)]
-#[must_use]
 pub struct Config {
     header_timeout: Option<Duration>,
     max_header_bytes: u32,

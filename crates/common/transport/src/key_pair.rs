@@ -29,7 +29,6 @@ const UNCOMPRESSED_POINT: u8 = 4;
 
 /// The reason why a certificate cannot be served. The message names the fix, and never quotes the key.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub enum Error {
     /// The chain has no PEM certificate.
     MissingCertificate,
@@ -81,7 +80,6 @@ impl std::error::Error for Error {}
 
 /// The error of [`read`].
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct FileError {
     /// The unusable file.
     pub path: PathBuf,

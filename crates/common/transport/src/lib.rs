@@ -45,7 +45,6 @@ pub mod http1;
 #[cfg(feature = "reqwest")]
 pub mod http_client;
 #[cfg(feature = "http1")]
-#[doc(hidden)]
 pub mod http_server;
 #[cfg(feature = "tls")]
 pub mod key_pair;

@@ -36,7 +36,6 @@ pub type Handler = Box<dyn Fn(Box<dyn Stream>, IpAddr) -> Pending<'static, ()> +
 
 /// The replica that owns a cluster.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub enum Location {
     /// This replica.
     Local,
@@ -75,7 +74,6 @@ pub trait Owners: Debug + Send + Sync + 'static {
 
 /// The reason that work was not passed to an owner. The message is suitable for a client.
 #[derive(Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Error {
     /// No owner was reached within [`OWNER_TIMEOUT`], so the work has had no effect.
     Unreachable,

@@ -78,7 +78,6 @@ pub async fn copy_upgraded(client: OnUpgrade, backend: OnUpgrade, idle_timeout: 
 }
 
 /// Like [`copy_upgraded`], but passes on a reset. The servers must have enabled their sockets' `ResetSwitch`.
-#[doc(hidden)]
 pub async fn copy_upgraded_with_resets(
     client: OnUpgrade,
     backend: OnUpgrade,

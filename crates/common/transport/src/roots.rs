@@ -33,9 +33,6 @@ pub fn bundled() -> RootCertStore {
 }
 
 /// Parses a CA bundle. The result is empty if the text has no certificate.
-///
-/// # Errors
-/// If any certificate is invalid.
 pub fn from_pem(pem: &[u8]) -> Result<RootCertStore, ConfigError> {
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(pem) {

@@ -7,14 +7,10 @@ mod resetting;
 #[cfg(test)]
 mod tests;
 
-#[doc(hidden)]
 pub use close_notify::OptionalCloseNotify;
-#[doc(hidden)]
 pub use copying::{copy_until_backend_ends, copy_with_resets};
 pub use copying::{copy_until_closed, copy_until_idle};
-#[doc(hidden)]
 pub use framed::FramedStream;
-#[doc(hidden)]
 pub use resetting::{ResetSwitch, ResettingSocket};
 
 use crate::drain::Drain;
@@ -66,13 +62,11 @@ impl Listener {
 
     /// Makes the listener stop accepting from its socket when `drain` closes. The connections that the owner of a
     /// shared socket has accepted are still delivered.
-    #[must_use]
     pub fn with_drain(self, drain: Drain) -> Self {
         Self { drain, ..self }
     }
 
     /// The drain in which the server registers the work of these connections.
-    #[must_use]
     pub fn drain(&self) -> &Drain {
         &self.drain
     }
@@ -125,13 +119,11 @@ impl<'a> Acceptor<'a> {
     }
 
     /// Sets the delay after an error. The default is 100 ms.
-    #[must_use]
     pub fn retry_delay(self, retry_delay: Duration) -> Self {
         Self { retry_delay, ..self }
     }
 
     /// Accepts nothing from the socket once `drain` has closed, so that connections wait for the next process.
-    #[must_use]
     pub fn with_drain(self, drain: &'a Drain) -> Self {
         Self { drain: Some(drain), ..self }
     }

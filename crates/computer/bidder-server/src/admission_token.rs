@@ -12,7 +12,6 @@ const PREFIX: &str = "bidder1.";
 /// The key admits the bidder before it has signed in, and therefore before it can prove its account.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct AdmissionToken {
     /// The key that determines the public URL.
     pub key: SigningKey,

@@ -53,7 +53,6 @@ pub struct Config {
 
 /// The optional settings of a bidder, in addition to its [`Config`].
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Options {
     /// The bidder's public URL. Without one, the bidder declines the requesters that cannot call it over a link.
     pub public: Option<PublicConfig>,

@@ -118,7 +118,6 @@ impl LocalRepository {
     }
 
     /// Deletes the account, and tombstones its DID in the directory at `plc_url`. It can be repeated after a failure.
-    #[doc(hidden)]
     pub async fn tombstone(&self, http: &HttpClient, plc_url: &Url) -> Result<()> {
         self.server.tombstone(self.repository.did()).await?;
         self.register(http, plc_url).await

@@ -14,7 +14,6 @@ pub(super) const EXPOSURE: &str = "bidder-public";
 
 /// The way in which other hosts reach the bidder over HTTPS.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub enum PublicConfig {
     /// The bidder serves plain HTTP, behind the operator's TLS proxy.
     Listen {

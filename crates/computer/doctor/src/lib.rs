@@ -5,30 +5,18 @@
 //!
 //! This crate is internal. The module `server::config` re-exports the items that other programs may rely on.
 
-#[doc(hidden)]
 pub mod bucket;
-#[doc(hidden)]
 pub mod certificate_files;
-#[doc(hidden)]
 pub mod dns;
-#[doc(hidden)]
 pub mod headroom;
-#[doc(hidden)]
 pub mod host;
-#[doc(hidden)]
 pub mod issuers;
-#[doc(hidden)]
 pub mod nfs;
 mod notification_config;
-#[doc(hidden)]
 pub mod notifications;
-#[doc(hidden)]
 pub mod oauth;
-#[doc(hidden)]
 pub mod phases;
-#[doc(hidden)]
 pub mod ports;
-#[doc(hidden)]
 pub mod suspended_nodes;
 mod transitions;
 

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 /// The receiver of notifications.
 #[derive(Clone)]
-#[non_exhaustive]
 pub enum NotificationTarget {
     /// A URL that receives a POST request. Its path can be a secret.
     Webhook(Url),

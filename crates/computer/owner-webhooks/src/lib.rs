@@ -9,7 +9,6 @@ mod crashes;
 mod outbox;
 mod sweep;
 
-#[doc(hidden)]
 pub use self::outbox::Notification;
 
 use self::outbox::{Kind, Outbox};
@@ -52,7 +51,6 @@ struct Record {
 }
 
 /// The webhooks of all accounts.
-#[doc(hidden)]
 pub struct OwnerWebhooks {
     vault: Arc<dyn Vault>,
     accounts: apiserver::Accounts,
@@ -64,7 +62,6 @@ pub struct OwnerWebhooks {
 }
 
 /// The parts of the server that the webhooks need.
-#[doc(hidden)]
 pub struct Dependencies<'a> {
     /// The API server, which has the accounts.
     pub server: &'a apiserver::Server,
@@ -81,7 +78,6 @@ pub struct Dependencies<'a> {
 }
 
 /// Starts to watch for crashes and lost sign-ins.
-#[doc(hidden)]
 pub fn start(dependencies: Dependencies<'_>, informers: &Informers, tasks: &mut TaskSet) -> Arc<OwnerWebhooks> {
     let Dependencies { server, vault, ownership, renting, http, sweep_interval } = dependencies;
     let webhooks = Arc::new(OwnerWebhooks {

@@ -34,7 +34,6 @@ const MAX_BUFFERED_ENTRIES: usize = 50_000;
 const MAX_TOTAL_BYTES: u64 = 1 << 30;
 
 /// The access logs of all clusters.
-#[doc(hidden)]
 pub struct RequestLogs {
     buffer: Buffer,
     files: ReportFiles,

@@ -26,7 +26,6 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(150);
 /// A call. An `id` is that of a rental.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
-#[non_exhaustive]
 #[expect(missing_docs, reason = "the fields are the arguments of the methods of `Rentals`")]
 pub enum Call {
     /// Returns the [`Status`].
@@ -58,7 +57,6 @@ pub enum Call {
 /// The state of a requester.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Status {
     /// The account.
     pub did: Did,
@@ -77,7 +75,6 @@ pub struct Status {
 /// The settings with which a command resolves accounts and dials VMs in the same way as its requester.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Servers {
     /// The PLC directory.
     pub plc_url: Url,

@@ -44,7 +44,6 @@ use vault::Vault;
 const WRITER_URL: &str = "urn:socialweb-computer:requester";
 
 /// The configuration of a requester.
-#[non_exhaustive]
 pub struct Config {
     /// The absolute path of the requester's own state directory.
     pub state_dir: PathBuf,

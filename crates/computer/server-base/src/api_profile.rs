@@ -17,7 +17,6 @@ use store::Store;
 pub type BaseObjects = Box<dyn FnOnce(&str) -> Vec<Value> + Send>;
 
 /// The settings in which the roles' API servers differ.
-#[non_exhaustive]
 pub struct Profile {
     /// The kinds.
     pub definitions: Vec<ResourceDefinition>,

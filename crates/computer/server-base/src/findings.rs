@@ -1,6 +1,5 @@
 //! The findings of `doctor`, and the registry of the checks that the running components contribute.
 
-#[doc(hidden)]
 pub mod periodic;
 pub mod probe;
 mod route;
@@ -19,7 +18,6 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 /// The importance of a finding.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub enum Severity {
     /// The check passed.
     Ok,
@@ -41,7 +39,6 @@ impl fmt::Display for Severity {
 
 /// The results of all checks.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-#[non_exhaustive]
 pub struct Report {
     /// Whether no finding is an error.
     pub passed: bool,
@@ -59,7 +56,6 @@ impl Report {
 
 /// The result of one check.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-#[non_exhaustive]
 pub struct Finding {
     /// The name of the check, such as `certificates`.
     pub check: String,
@@ -95,7 +91,6 @@ impl Finding {
     }
 
     /// Reports that the check could observe neither a success nor a failure.
-    #[doc(hidden)]
     pub fn unknown(check: &str, message: impl Into<String>, fix: impl Into<String>) -> Self {
         Self { unknown: true, ..Self::warning(check, message, fix) }
     }
@@ -133,7 +128,6 @@ impl Checks {
     }
 
     /// Returns the names under which the checks are registered.
-    #[doc(hidden)]
     pub fn names(&self) -> Vec<&'static str> {
         self.0.lock().iter().map(|(name, _)| *name).collect()
     }

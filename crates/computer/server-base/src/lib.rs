@@ -3,7 +3,6 @@
 //!
 //! This crate is internal. The crate `server` re-exports the items that other programs may rely on.
 
-#[doc(hidden)]
 pub mod accounts;
 pub mod addresses;
 pub mod agent;
@@ -14,9 +13,7 @@ pub mod file_limit;
 pub mod files;
 pub mod findings;
 pub mod forwarding;
-#[doc(hidden)]
 pub mod infra;
-#[doc(hidden)]
 pub mod kinds;
 pub mod link_key;
 pub mod log;
@@ -25,17 +22,14 @@ pub mod ownership;
 pub mod peers;
 pub mod ports;
 pub mod providers;
-#[doc(hidden)]
 pub mod record_rules;
 pub mod relay_exposure;
-#[doc(hidden)]
 pub mod requester_root;
 pub mod simulated_nodes;
 pub mod stores;
 pub mod tasks;
 pub mod vault_errors;
 pub mod vaults;
-#[doc(hidden)]
 pub mod webhook;
 
 pub use gateway_protocol::kubeconfig;

@@ -19,7 +19,6 @@ pub struct Providers {
 
 impl Providers {
     /// Returns the providers of the machines that another program simulates through `directory`.
-    #[must_use]
     pub fn simulated(directory: &Path) -> Self {
         let providers = Self::default().with_nodes(Arc::new(SimulatedNodes::new(directory)));
         match SimulatedVms::open(directory) {
@@ -29,14 +28,12 @@ impl Providers {
     }
 
     /// Runs the nodes of this host on `nodes`. The server then starts no microVM.
-    #[must_use]
     pub fn with_nodes(mut self, nodes: Arc<dyn NodeHost>) -> Self {
         self.nodes = Some(nodes);
         self
     }
 
     /// Runs a bidder's plain VMs on `vms`. It applies only together with [`Self::with_nodes`].
-    #[must_use]
     pub fn with_vms(mut self, vms: Arc<dyn VmProvider>) -> Self {
         self.vms = Some(vms);
         self
@@ -53,7 +50,6 @@ impl Providers {
     }
 
     /// Returns [`Self::simulated`] if there is a directory, and these providers replace nothing.
-    #[must_use]
     pub fn or_simulated(self, directory: Option<&Path>) -> Self {
         match directory {
             Some(directory) if self.nodes.is_none() => Self::simulated(directory),

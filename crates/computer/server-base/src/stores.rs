@@ -22,7 +22,6 @@ use vault::Vault;
 const QUIET_PERIOD: Duration = Duration::from_secs(3);
 
 /// The subdirectory of the state directory that holds a restore in progress.
-#[doc(hidden)]
 pub const PARTIAL_RESTORE_DIRECTORY: &str = "restore.partial";
 
 /// The lock of [`lock_state`], which the process holds until it exits.

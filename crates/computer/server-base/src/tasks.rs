@@ -21,7 +21,6 @@ where
 }
 
 /// Measures the queue delay of this process, by which its components tell their own slowness from that of a peer.
-#[doc(hidden)]
 pub fn spawn_load_monitor(tasks: &mut TaskSet) {
     spawn_until_shutdown(tasks, "load monitor", || async {
         runtime::load::monitor().await;

@@ -30,7 +30,6 @@ const MAX_NAME_BYTES: usize = 63;
 /// A request of the operator.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(tag = "action", content = "name", rename_all = "camelCase")]
-#[non_exhaustive]
 pub enum Action {
     /// Returns `bidders`, each with its `name` and `url`.
     List,
@@ -65,7 +64,6 @@ async fn load(store: &dyn Store) -> Result<(Admissions, Condition), BoxError> {
 }
 
 /// Lists the names of the admitted bidders.
-#[doc(hidden)]
 pub async fn names(store: &dyn Store) -> Result<Vec<String>, BoxError> {
     Ok(load(store).await?.0.into_keys().collect())
 }
@@ -73,7 +71,6 @@ pub async fn names(store: &dyn Store) -> Result<Vec<String>, BoxError> {
 /// Repeats in a restored store the removals that a later backup shows, and returns the names of those bidders.
 ///
 /// `later` is that backup's entry. A name that has been admitted again has another key there.
-#[doc(hidden)]
 pub async fn repeat_removals(store: &dyn Store, later: &[u8]) -> Result<Vec<String>, BoxError> {
     let later: Admissions = serde_json::from_slice(later)?;
     let (admissions, _) = load(store).await?;

@@ -94,7 +94,6 @@ pub struct Config {
 
 /// The settings that [`Config`] lacks. Programs build that with a literal, so it cannot get another field.
 #[derive(Clone, Default)]
-#[non_exhaustive]
 pub struct Options {
     /// The receiver of the errors that the checks of `doctor` find.
     pub notifications: Option<NotificationConfig>,

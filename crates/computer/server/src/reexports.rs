@@ -2,7 +2,6 @@
 
 /// Backups to a repository.
 pub mod backups {
-    #[doc(hidden)]
     pub use transfers::backups::record_predecessor;
     pub use transfers::backups::{BackupConfig, mark_as_drill};
 }
@@ -58,7 +57,6 @@ pub mod requester_server {
 /// The store of a state directory.
 pub mod stores {
     pub use crate::replication::reserve_first_start;
-    #[doc(hidden)]
     pub use server_base::stores::PARTIAL_RESTORE_DIRECTORY;
     pub use server_base::stores::{
         StorageConfig, lock_state, require_embedded, require_unused, store_path, write_store_file,

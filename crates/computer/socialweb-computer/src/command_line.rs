@@ -20,9 +20,6 @@ pub fn server_config(flags: &[impl AsRef<str>]) -> Result<server::Config> {
 }
 
 /// Returns the settings of `serve` that [`server_config`] does not cover.
-///
-/// # Errors
-/// If a flag is invalid.
 pub fn server_options(flags: &[impl AsRef<str>]) -> Result<server::Options> {
     let (_, Command::Serve(command)) = parse(&["serve"], flags)? else {
         bail!("these are not the flags of `serve`");
@@ -31,9 +28,6 @@ pub fn server_options(flags: &[impl AsRef<str>]) -> Result<server::Options> {
 }
 
 /// Returns the configuration of `bidder run` with these flags. It is not validated yet.
-///
-/// # Errors
-/// If a flag is invalid.
 pub fn bidder_config(flags: &[impl AsRef<str>]) -> Result<(server::bidder::Config, server::bidder::Options)> {
     let (GlobalFlags { paths, .. }, command) = parse(&["bidder", "run"], flags)?;
     let Command::Bidder(BidderArguments { command: BidderCommand::Run(flags), .. }) = command else {

@@ -14,7 +14,6 @@ mod succession;
 
 pub use continuous::LastMomentSaver;
 pub(crate) use continuous::{DeletionSaver, Report};
-#[doc(hidden)]
 pub use findings::of_stopped_server as check_offline;
 pub use status::{is_drill, mark_as_drill};
 pub use succession::{ReplacementGuard, record_predecessor};

@@ -42,18 +42,12 @@ impl<'a> Change<'a> {
     }
 
     /// Inserts or replaces a record.
-    ///
-    /// # Errors
-    /// If the value cannot be encoded, or the existing record cannot be decoded.
     pub fn put<R: Record>(&mut self, key: &str, record: &R) -> Result<(), ChangeError> {
         let payload = encode(record)?;
         self.edit::<R>(key, Edit::Put { schema: R::SCHEMA, payload })
     }
 
     /// Removes a record, if there is one.
-    ///
-    /// # Errors
-    /// When it cannot be read.
     pub fn remove<R: Record>(&mut self, key: &str) -> Result<(), ChangeError> {
         self.edit::<R>(key, Edit::Remove)
     }
@@ -65,9 +59,6 @@ impl<'a> Change<'a> {
 
     /// Rewrites all records of a type in another schema, usually the previous one before a downgrade. Returns their
     /// number.
-    ///
-    /// # Errors
-    /// When one cannot be read or written.
     pub fn convert<From: Record, To: Record>(
         &mut self,
         convert_record: impl Fn(From) -> To,

@@ -5,13 +5,11 @@ use std::io;
 use std::path::PathBuf;
 
 impl File {
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `related_paths`")]
     pub fn parts(&self) -> io::Result<Vec<PathBuf>> {
         self.related_paths()
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `lock_directory`")]
     pub fn claim(&self) -> Result<Lock, LockError> {
         self.lock_directory()

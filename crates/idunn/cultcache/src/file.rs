@@ -125,13 +125,11 @@ pub struct File {
 
 impl File {
     /// Creates a handle without opening the file. The directory must exist before the first write.
-    #[must_use]
     pub fn new(path: impl Into<PathBuf>, options: Options) -> Self {
         Self { path: path.into(), options }
     }
 
     /// Returns the file's path.
-    #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -145,17 +143,11 @@ impl File {
     }
 
     /// Reads the previous generation, which every write saves as `<file>.previous`.
-    ///
-    /// # Errors
-    /// As [`File::read`].
     pub fn read_previous(&self) -> Result<Snapshot, ReadError> {
         self.read_at(&with_suffix(&self.path, ".previous"))
     }
 
     /// Returns whether the file is unchanged since `snapshot`. Costs one `lstat`.
-    ///
-    /// # Errors
-    /// If the file cannot be accessed.
     pub fn is_current(&self, snapshot: &Snapshot) -> Result<bool, ReadError> {
         match self.path.symlink_metadata() {
             Ok(metadata) => Ok(snapshot.generation.as_ref().is_some_and(|generation| generation.matches(&metadata))),
@@ -215,9 +207,6 @@ impl File {
     }
 
     /// Lists the file and its lock, temporary and backup files.
-    ///
-    /// # Errors
-    /// When its directory cannot be listed.
     pub fn related_paths(&self) -> io::Result<Vec<PathBuf>> {
         let (Some(directory), Some(name)) = (self.path.parent(), self.path.file_name()) else { return Ok(Vec::new()) };
         let entries = match fs::read_dir(directory) {

@@ -111,7 +111,6 @@ impl CatalogueEntry {
 
 /// Returns the bytes of a file with these records, for a program that sends the file instead of storing it. Each record
 /// consists of its ID, its schema and the result of [`encode`](crate::encode).
-#[must_use]
 pub fn encode_file<'a>(records: impl IntoIterator<Item = (Id, &'a str, &'a [u8])>) -> Vec<u8> {
     let stored_at = format!("{:.3}", jiff::Timestamp::now());
     let mut contents = Contents::default();

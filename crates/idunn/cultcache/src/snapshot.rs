@@ -71,9 +71,6 @@ impl Snapshot {
     }
 
     /// Reads one record.
-    ///
-    /// # Errors
-    /// If the record exists but cannot be decoded.
     pub fn get<R: Record>(&self, key: &str) -> Result<Option<R>, Unreadable> {
         let id = Id { kind: R::TYPE.to_owned(), key: key.to_owned() };
         let Some(raw) = self.contents.records.get(&id) else { return Ok(None) };
@@ -82,7 +79,6 @@ impl Snapshot {
     }
 
     /// Reads all records of a type.
-    #[must_use]
     pub fn list<R: Record>(&self) -> Listing<R> {
         let mut listing = Listing { records: BTreeMap::new(), unreadable: Vec::new() };
         let range_start = Id { kind: R::TYPE.to_owned(), key: String::new() };
@@ -101,19 +97,16 @@ impl Snapshot {
     }
 
     /// Whether the snapshot was read from an existing file.
-    #[must_use]
     pub fn file_exists(&self) -> bool {
         self.generation.is_some()
     }
 
     /// The user that owns the file, or `None` when there is no file.
-    #[must_use]
     pub fn owner(&self) -> Option<u32> {
         self.generation.as_ref().map(|generation| generation.metadata.uid())
     }
 
     /// Begins a change based on this snapshot.
-    #[must_use]
     pub fn change(&self) -> Change<'_> {
         Change::new(self)
     }

@@ -21,7 +21,6 @@ use std::time::Duration;
 
 impl TargetState {
     /// The process in service and its release. The daemon restarts that release if the process exits.
-    #[must_use]
     pub fn current(&self) -> Option<DeployedInstance> {
         self.admitted
     }
@@ -32,7 +31,6 @@ impl TargetState {
     }
 
     /// When an operator took the target down. While this is set, the service is not restarted.
-    #[must_use]
     pub fn down_since(&self) -> Option<Time> {
         self.down
     }
@@ -45,7 +43,6 @@ impl TargetState {
 
 impl Request {
     /// The user who submitted it.
-    #[must_use]
     pub fn requested_by(&self) -> &str {
         &self.by
     }
@@ -53,13 +50,11 @@ impl Request {
 
 impl Transaction {
     /// The user who submitted it.
-    #[must_use]
     pub fn requested_by(&self) -> &str {
         &self.by
     }
 
     /// The time from which the phase's deadline is measured.
-    #[must_use]
     pub fn phase_started_at(&self) -> Time {
         self.since
     }
@@ -70,7 +65,6 @@ impl Transaction {
     }
 
     /// The release being deployed, once it is built.
-    #[must_use]
     pub fn release(&self) -> Option<ReleaseSpec> {
         self.sealed
     }
@@ -81,7 +75,6 @@ impl Transaction {
     }
 
     /// The index of the candidate's private address.
-    #[must_use]
     pub fn port_index(&self) -> Option<u8> {
         self.slot
     }
@@ -92,7 +85,6 @@ impl Transaction {
     }
 
     /// The restart backoff: how long after the start of the phase the candidate may start.
-    #[must_use]
     pub fn start_delay(&self) -> Duration {
         self.pause
     }
@@ -103,7 +95,6 @@ impl Transaction {
     }
 
     /// When the transaction took over the target. While this is `None`, the old process is unaffected.
-    #[must_use]
     pub fn took_over_at(&self) -> Option<Time> {
         self.taken
     }
@@ -114,7 +105,6 @@ impl Transaction {
     }
 
     /// Whether the candidate of any attempt was assigned the write lease, and so may have written data.
-    #[must_use]
     pub fn may_have_written(&self) -> bool {
         self.leased
     }
@@ -127,19 +117,16 @@ impl Transaction {
 
 impl ReleaseSpec {
     /// Creates a value from its fields.
-    #[must_use]
     pub fn new(id: Digest, plan: Digest, policy: RolloutPolicy) -> Self {
         Self { release: id, plan, terms: policy }
     }
 
     /// The digest of the release.
-    #[must_use]
     pub fn id(&self) -> Digest {
         self.release
     }
 
     /// The settings for rolling out the release.
-    #[must_use]
     pub fn policy(&self) -> RolloutPolicy {
         self.terms
     }
@@ -147,43 +134,36 @@ impl ReleaseSpec {
 
 impl RolloutPolicy {
     /// The type of target.
-    #[must_use]
     pub fn target_type(&self) -> TargetType {
         self.product
     }
 
     /// Whether the service has a stable endpoint.
-    #[must_use]
     pub fn has_route(&self) -> bool {
         self.routed
     }
 
     /// Whether the service writes data and therefore needs the write lease.
-    #[must_use]
     pub fn needs_lease(&self) -> bool {
         self.leased
     }
 
     /// When the old process must stop.
-    #[must_use]
     pub fn strategy(&self) -> Rollout {
         self.rollout
     }
 
     /// The number of private addresses available.
-    #[must_use]
     pub fn port_count(&self) -> u8 {
         self.slots
     }
 
     /// The number of releases to retain. Releases in use are always retained.
-    #[must_use]
     pub fn retained_releases(&self) -> u8 {
         self.retain
     }
 
     /// How long a replaced process may drain.
-    #[must_use]
     pub fn drain_timeout(&self) -> Duration {
         self.drain
     }
@@ -191,7 +171,6 @@ impl RolloutPolicy {
 
 impl Deadlines {
     /// Timeout for a process to release a revoked lease before it is stopped.
-    #[must_use]
     pub fn lease_release(&self) -> Duration {
         self.letting_go
     }
@@ -199,25 +178,21 @@ impl Deadlines {
 
 impl DeployedInstance {
     /// Creates a value from its fields.
-    #[must_use]
     pub fn new(backend: Backend, release: ReleaseSpec, serving_since: Time) -> Self {
         Self { member: backend, sealed: release, since: serving_since }
     }
 
     /// Its process and address.
-    #[must_use]
     pub fn backend(&self) -> Backend {
         self.member
     }
 
     /// Its release.
-    #[must_use]
     pub fn release(&self) -> ReleaseSpec {
         self.sealed
     }
 
     /// When this process was deployed.
-    #[must_use]
     pub fn serving_since(&self) -> Time {
         self.since
     }
@@ -225,19 +200,16 @@ impl DeployedInstance {
 
 impl Site {
     /// Creates a value from its fields.
-    #[must_use]
     pub fn new(current: ReleaseSpec, previous: Option<ReleaseSpec>, since: Time) -> Self {
         Self { shown: current, before: previous, since }
     }
 
     /// The release that the symlink should point to.
-    #[must_use]
     pub fn current(&self) -> ReleaseSpec {
         self.shown
     }
 
     /// The previous release.
-    #[must_use]
     pub fn previous(&self) -> Option<ReleaseSpec> {
         self.before
     }
@@ -245,13 +217,11 @@ impl Site {
 
 impl Backend {
     /// Creates a value from its fields.
-    #[must_use]
     pub fn new(instance: Digest, port_index: u8) -> Self {
         Self { instance, slot: port_index }
     }
 
     /// The index of its private address.
-    #[must_use]
     pub fn port_index(&self) -> u8 {
         self.slot
     }
@@ -259,7 +229,6 @@ impl Backend {
 
 impl Restarts {
     /// The times of the latest restarts, oldest first. Only as many are kept as crash loop detection needs.
-    #[must_use]
     pub fn recent_times(&self) -> &[Time] {
         &self.charged
     }
@@ -301,13 +270,11 @@ impl Failure {
 
 impl<T> Versioned<T> {
     /// Creates a value from its fields.
-    #[must_use]
     pub fn new(revision: u64, value: T) -> Self {
         Self { revision, fact: value }
     }
 
     /// The observed value.
-    #[must_use]
     pub fn value(&self) -> &T {
         &self.fact
     }
@@ -325,7 +292,6 @@ impl<T> Versioned<T> {
 
 impl Observed {
     /// Whether the candidate writes to a migrated copy of the data, leaving the old process's data untouched.
-    #[must_use]
     pub fn writes_to_copy(&self) -> &Observation<bool> {
         &self.apart
     }
@@ -336,7 +302,6 @@ impl Observed {
     }
 
     /// The list of expected processes that was last published for Odin, the discovery service.
-    #[must_use]
     pub fn registry(&self) -> &Observation<Vec<RegistryEntry>> {
         &self.projection
     }
@@ -352,7 +317,6 @@ impl Observed {
     }
 
     /// The draining process, once all of its clients have disconnected.
-    #[must_use]
     pub fn drained_instance(&self) -> &Observation<Digest> {
         &self.left
     }
@@ -364,7 +328,6 @@ impl Observed {
 
     /// The latest probe result per process and path. Results for running processes survive state changes, so that
     /// consecutive failures can be counted.
-    #[must_use]
     pub fn probe_results(&self) -> &[Versioned<ProbeResult>] {
         &self.answers
     }
@@ -380,7 +343,6 @@ impl Observed {
     }
 
     /// The switches with which a person can block deployments of this target.
-    #[must_use]
     pub fn deployment_brakes(&self) -> &Observation<Vec<Brake>> {
         &self.stops
     }
@@ -396,7 +358,6 @@ impl Observed {
     }
 
     /// The switch with which an operator can block automatic restarts.
-    #[must_use]
     pub fn lifecycle_brake(&self) -> &Observation<Brake> {
         &self.lifecycle
     }
@@ -407,7 +368,6 @@ impl Observed {
     }
 
     /// The new release's unmet dependencies on other targets.
-    #[must_use]
     pub fn unmet_dependencies(&self) -> &Observation<Vec<UnmetDependency>> {
         &self.missing
     }
@@ -423,7 +383,6 @@ impl Observed {
     }
 
     /// The effects attempted since the last state change.
-    #[must_use]
     pub fn attempts(&self) -> &[Versioned<Attempts>] {
         &self.tried
     }
@@ -436,7 +395,6 @@ impl Observed {
 
 impl Process {
     /// Whether it is running. A process that is being stopped counts as running.
-    #[must_use]
     pub fn is_running(&self) -> bool {
         self.runs
     }
@@ -444,7 +402,6 @@ impl Process {
 
 impl ProbeResult {
     /// Creates a value from its fields.
-    #[must_use]
     pub fn new(
         instance: Digest,
         via: Via,
@@ -456,7 +413,6 @@ impl ProbeResult {
     }
 
     /// When the probe was sent.
-    #[must_use]
     pub fn sent_at(&self) -> Time {
         self.asked
     }
@@ -467,7 +423,6 @@ impl ProbeResult {
     }
 
     /// Consecutive probes, including this one, that got no response or a `Failed` one.
-    #[must_use]
     pub fn consecutive_failures(&self) -> u32 {
         self.in_vain
     }
@@ -475,7 +430,6 @@ impl ProbeResult {
 
 impl ReportedStatus {
     /// The epoch of the write lease that it holds.
-    #[must_use]
     pub fn lease_epoch(&self) -> Option<u64> {
         self.epoch
     }
@@ -483,7 +437,6 @@ impl ReportedStatus {
 
 impl UnmetDependency {
     /// A sentence that describes the problem.
-    #[must_use]
     pub fn reason(&self) -> &str {
         &self.why
     }
@@ -491,19 +444,16 @@ impl UnmetDependency {
 
 impl Preflight {
     /// Creates a value from its fields.
-    #[must_use]
     pub fn new(backend: Backend, rejection: Option<String>) -> Self {
         Self { member: backend, refused: rejection }
     }
 
     /// The proposed backend.
-    #[must_use]
     pub fn backend(&self) -> Backend {
         self.member
     }
 
     /// The reason that the route would be rejected, if any.
-    #[must_use]
     pub fn rejection(&self) -> &Option<String> {
         &self.refused
     }
@@ -511,19 +461,16 @@ impl Preflight {
 
 impl Attempts {
     /// Creates a value from its fields.
-    #[must_use]
     pub fn new(effect: Effect, count: u32, last_attempt_at: Time, error: Option<String>) -> Self {
         Self { effect, times: count, last: last_attempt_at, error }
     }
 
     /// The number of attempts.
-    #[must_use]
     pub fn count(&self) -> u32 {
         self.times
     }
 
     /// The time of the last attempt.
-    #[must_use]
     pub fn last_attempt_at(&self) -> Time {
         self.last
     }
@@ -536,13 +483,11 @@ impl Migration {
 
 impl Wait {
     /// The delay before reevaluating if no event arrives. `None` means no timer.
-    #[must_use]
     pub fn requeue_after(&self) -> Option<Duration> {
         self.wake
     }
 
     /// The reasons for waiting, as shown by `idunn status`.
-    #[must_use]
     pub fn reasons(&self) -> &[WaitReason] {
         &self.on
     }
@@ -555,7 +500,6 @@ impl Wait {
 
 impl RegistryEntry {
     /// Whether the process has been seen running. The signed record of its start is published only after that.
-    #[must_use]
     pub fn has_started(&self) -> bool {
         self.activated
     }
@@ -591,13 +535,11 @@ impl WaitReason {
 
 impl Brake {
     /// Its state.
-    #[must_use]
     pub fn state(&self) -> &BrakeState {
         &self.reading
     }
 
     /// The command line that clears it.
-    #[must_use]
     pub fn clear_command(&self) -> &str {
         &self.clear
     }

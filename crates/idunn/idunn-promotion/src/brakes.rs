@@ -45,7 +45,6 @@ pub enum BrakeState {
 
 impl Brake {
     /// Returns whether work may proceed. An unreadable brake fails closed.
-    #[must_use]
     pub fn is_clear(&self) -> bool {
         matches!(self.reading, BrakeState::Absent | BrakeState::Clear)
     }

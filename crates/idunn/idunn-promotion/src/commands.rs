@@ -103,7 +103,6 @@ impl TargetState {
     }
 
     /// Returns whether the command is queued or in progress.
-    #[must_use]
     pub fn has_command(&self, id: &Name) -> bool {
         let in_progress = self.transactions().map(|tx| &tx.id);
         in_progress.chain(self.queue.iter().map(|queued| &queued.id)).any(|known| known == id)

@@ -20,7 +20,6 @@ const QUIET_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The observations that [`decide`] needs in addition to [`Observed`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Handover {
     /// The progress of the deployment's snapshot.
     pub snapshot: Snapshot,
@@ -50,7 +49,6 @@ pub(super) static NO_HANDOVER: Handover = Handover {
 
 /// The progress of a deployment's snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Snapshot {
     /// Copying has not begun.
     Pending,
@@ -67,7 +65,6 @@ pub enum Snapshot {
 
 /// An idempotent action on a target's snapshots. All but the first finish before the next decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Action {
     /// Start copying the data in the background.
     CopyAhead,
@@ -89,7 +86,6 @@ pub enum Decision {
 }
 
 /// Like [`next`](super::next), for a host that takes snapshots.
-#[must_use]
 pub fn decide(state: &TargetState, observed: &Observed, handover: &Observation<Handover>, now: Time) -> Decision {
     let view = View { state, observed, handover: None, now };
     let view = View { handover: view.if_fresh(handover), ..view };
@@ -98,7 +94,6 @@ pub fn decide(state: &TargetState, observed: &Observed, handover: &Observation<H
 
 /// Returns the next state after an [`Action`] has failed, or `None` if the state needs no change. No other step can
 /// precede the action, so the state gets an incident, which closes when the deployment and its restore point are gone.
-#[must_use]
 pub fn report_failure(state: &TargetState, handover: &Handover, now: Time) -> Option<TargetState> {
     let id = handover.restore_point.as_ref().or(state.deployment.as_ref().map(|tx| &tx.id))?;
     let condition = Condition::OperatorRequired(id.clone());

@@ -79,7 +79,6 @@ const RECONCILERS: [Reconciler; 11] = [
 /// Decides the next step for a target. A host that takes snapshots calls [`handover::decide`] instead.
 ///
 /// A reconciler that is waiting, or whose effect is in backoff, does not block the later ones.
-#[must_use]
 pub fn next(state: &TargetState, observed: &Observed, now: Time) -> Step {
     next_step(&View { state, observed, handover: Some(&handover::NO_HANDOVER), now })
 }

@@ -146,7 +146,6 @@ pub struct ProbeResult {
 
 impl ProbeResult {
     /// Continues the consecutive failure count of the previous result.
-    #[must_use]
     pub fn with_previous_failures(self, previous: Option<&Self>) -> Self {
         let previous = previous
             .filter(|previous| self.in_vain > 0 && previous.instance == self.instance && previous.via == self.via);

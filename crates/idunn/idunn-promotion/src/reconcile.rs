@@ -186,7 +186,6 @@ pub(super) fn find_free_port(view: &View<'_>, port_count: u8) -> Result<u8, Step
 }
 
 /// Returns the entries that the service discovery registry should have for this service.
-#[must_use]
 pub fn registry_entries(state: &TargetState) -> Vec<RegistryEntry> {
     desired_entries(state).collect()
 }

@@ -79,16 +79,12 @@ pub(super) fn begin_restart(view: &View<'_>) -> Option<Step> {
 
 /// Returns whether the candidate of a restart or a backup may try a change of the configuration. The attempt after a
 /// failed change has no backoff, so it must use the admitted configuration, even if the files have changed again.
-#[doc(hidden)]
-#[must_use]
 pub fn may_try_change(tx: &Transaction) -> bool {
     tx.attempt == 1 || !tx.start_delay().is_zero()
 }
 
 /// Returns whether a transaction gives up its candidate, between two consecutive states, because that did not become
 /// healthy. A reboot, a cancellation or a failed snapshot says nothing about the candidate's configuration.
-#[doc(hidden)]
-#[must_use]
 pub fn has_candidate_failed(before: &Transaction, after: &Transaction) -> bool {
     if before.instance != after.instance {
         return before.phase_started_at().boot == after.phase_started_at().boot;

@@ -7,7 +7,6 @@ use idunn_runtime::Digest;
 
 /// The reason that an operator replaces a service's process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Purpose {
     /// A deployment, a restart or a rollback.
     #[default]
@@ -20,14 +19,12 @@ pub enum Purpose {
 
 impl Purpose {
     /// Returns whether the new process runs `before_release`. Restored data may be from before a migration.
-    #[must_use]
     pub fn runs_before_release(self) -> bool {
         self != Self::Backup
     }
 
     /// Returns whether a failure loads the snapshot's dump into an external database. A backup has changed nothing
     /// there, and the dump lacks the later writes of the database's other clients.
-    #[must_use]
     pub fn undoes_database(self) -> bool {
         self != Self::Backup
     }
@@ -57,7 +54,6 @@ pub fn restore_warning<C: PartialEq>(snapshot_commit: Option<C>, current_commit:
 
 /// The report that a rollback keeps data which another commit may have migrated.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RollbackWarning<S> {
     /// The snapshot that the operator can restore instead.
     pub snapshot: Option<S>,

@@ -51,7 +51,6 @@ impl Record for TargetState {
 
 impl TargetState {
     /// Creates the state of a target that has never been deployed.
-    #[must_use]
     pub fn new(target: Name, now: Time) -> Self {
         Self {
             target,
@@ -70,31 +69,26 @@ impl TargetState {
 
     /// Returns the transaction that has taken over the target and so controls its lease and route. There is at most
     /// one.
-    #[must_use]
     pub fn controlling_transaction(&self) -> Option<&Transaction> {
         self.transactions().find(|tx| tx.taken.is_some() && tx.phase.is_advancing())
     }
 
     /// Returns the process in service and its release, unless the target is down.
-    #[must_use]
     pub fn serving(&self) -> Option<DeployedInstance> {
         self.admitted.filter(|_| self.down.is_none())
     }
 
     /// Returns the deployed release of the service or static site, even if the service is down.
-    #[must_use]
     pub fn current_release(&self) -> Option<ReleaseSpec> {
         self.current().map(|current| current.release()).or(self.site.map(|site| site.current()))
     }
 
     /// Returns whether an operator has taken the target down.
-    #[must_use]
     pub fn is_down(&self) -> bool {
         self.down.is_some()
     }
 
     /// Returns the process that is draining its connections.
-    #[must_use]
     pub fn draining(&self) -> Option<Backend> {
         self.transactions().find_map(|tx| match tx.phase {
             Phase::Draining => self.admitted.map(|current| current.member),
@@ -106,7 +100,6 @@ impl TargetState {
     /// Returns whether the target has been removed and no command has been submitted since.
     ///
     /// This state stays on disk after a removal, so that instance IDs and lease epochs are never reused.
-    #[must_use]
     pub fn is_removed(&self) -> bool {
         let has_no_release = self.admitted.is_none() && self.site.is_none();
         self.down.is_some() && has_no_release && self.deployment.is_none() && self.queue.is_empty()
@@ -207,7 +200,6 @@ pub enum Phase {
 
 impl Phase {
     /// Returns whether the transaction is neither aborting nor complete.
-    #[must_use]
     pub fn is_advancing(self) -> bool {
         self < Self::Aborting
     }
@@ -274,7 +266,6 @@ impl Transaction {
     }
 
     /// Returns whether the transaction has taken over from the old process, which is unaffected until then.
-    #[must_use]
     pub fn has_taken_over(&self) -> bool {
         self.taken.is_some()
     }
@@ -285,13 +276,11 @@ impl Transaction {
     }
 
     /// Returns the candidate as a route backend, once it has an address.
-    #[must_use]
     pub fn candidate_backend(&self) -> Option<Backend> {
         self.slot.map(|port_index| Backend::new(self.instance, port_index))
     }
 
     /// Whether this deployment is being retried because its candidate exited after it was granted the write lease.
-    #[must_use]
     pub fn crashed_with_lease(&self) -> bool {
         // `pause` is the restart backoff, which is zero when the retry follows a reboot or a rejected change.
         self.kind != Operation::Restart && self.leased && self.phase.is_advancing() && !self.pause.is_zero()
@@ -299,7 +288,6 @@ impl Transaction {
 
     /// Returns whether the transaction can be undone safely, because no candidate has had the write lease. An automatic
     /// restart cannot be undone, because there is no working process to return to.
-    #[must_use]
     pub fn is_reversible(&self) -> bool {
         self.kind != Operation::Restart && !self.leased
     }
@@ -318,13 +306,11 @@ pub struct ReleaseSpec {
 
 impl ReleaseSpec {
     /// Returns whether this is a release of a static site.
-    #[must_use]
     pub fn is_site(&self) -> bool {
         self.terms.product == TargetType::Site
     }
 
     /// Returns whether this is a release of a long-running service.
-    #[must_use]
     pub fn is_service(&self) -> bool {
         self.terms.product == TargetType::Service
     }
@@ -452,7 +438,6 @@ pub struct Lease {
 
 impl Lease {
     /// Returns the grant that should exist on the host.
-    #[must_use]
     pub fn grant(&self) -> Option<Grant> {
         self.holder.map(|instance| Grant { instance, epoch: self.epoch })
     }
@@ -552,7 +537,6 @@ pub enum Failure {
 
 impl Phase {
     /// Describes the phase, as a clause to follow "while".
-    #[must_use]
     pub fn activity(self) -> &'static str {
         match self {
             Self::Sealing => "preparing the release",

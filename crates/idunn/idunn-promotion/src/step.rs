@@ -158,7 +158,6 @@ pub enum WaitReason {
 
 impl WaitReason {
     /// Returns a command that resolves the wait, if there is one.
-    #[must_use]
     pub fn command(&self) -> Option<String> {
         match self {
             Self::Stopped(brake) | Self::Braked(brake) => Some(brake.clear_command().to_owned()),

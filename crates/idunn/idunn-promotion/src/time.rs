@@ -20,7 +20,6 @@ impl Time {
     ///
     /// If `earlier` is from a previous boot, this is the current uptime. A timeout therefore starts over after a
     /// reboot, and never expires early.
-    #[must_use]
     pub fn since(&self, earlier: &Self) -> Duration {
         let start = if self.boot == earlier.boot { earlier.up_millis } else { 0 };
         Duration::from_millis(self.up_millis.saturating_sub(start))

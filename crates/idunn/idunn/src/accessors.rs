@@ -19,7 +19,6 @@ use std::time::Duration;
 
 impl crate::odin::RegisteredInstance {
     /// The release and configuration that the process should run.
-    #[must_use]
     pub fn spec(&self) -> &ProcessSpec {
         &self.expected
     }
@@ -30,7 +29,6 @@ impl crate::odin::RegisteredInstance {
     }
 
     /// The daemon's certificate for the process's key, once the process has been seen running.
-    #[must_use]
     pub fn certificate(&self) -> &Option<InstanceCertificate> {
         &self.activation
     }
@@ -41,7 +39,6 @@ impl crate::odin::RegisteredInstance {
     }
 
     /// Whether the process is in service. A candidate that is still being deployed provides no capabilities yet.
-    #[must_use]
     pub fn is_current(&self) -> bool {
         self.admitted
     }
@@ -52,7 +49,6 @@ impl crate::odin::RegisteredInstance {
     }
 
     /// The external provider of each external dependency.
-    #[must_use]
     pub fn external_providers(&self) -> &BTreeMap<Dependency, ExternalProvider> {
         &self.outside
     }
@@ -70,7 +66,6 @@ impl crate::odin::RegisteredInstance {
 
 impl crate::odin::Observations {
     /// Creates a value from its fields.
-    #[must_use]
     pub fn new(
         responses: BTreeMap<Digest, Result<ProbeResponse, String>>,
         external_checks: BTreeMap<ExternalProvider, Result<(), String>>,
@@ -79,7 +74,6 @@ impl crate::odin::Observations {
     }
 
     /// Health reports, by certificate digest.
-    #[must_use]
     pub fn responses(&self) -> &BTreeMap<Digest, Result<ProbeResponse, String>> {
         &self.heard
     }
@@ -90,7 +84,6 @@ impl crate::odin::Observations {
     }
 
     /// Health check results of external providers.
-    #[must_use]
     pub fn external_checks(&self) -> &BTreeMap<ExternalProvider, Result<(), String>> {
         &self.reached
     }
@@ -103,13 +96,11 @@ impl crate::odin::Observations {
 
 impl ProbeResponse {
     /// Creates a value from its fields.
-    #[must_use]
     pub fn new(report: HealthReport, challenge: Challenge, after_sequence: u64) -> Self {
         Self { presence: report, challenge, after_sequence }
     }
 
     /// The signed response.
-    #[must_use]
     pub fn report(&self) -> &HealthReport {
         &self.presence
     }
@@ -117,13 +108,11 @@ impl ProbeResponse {
 
 impl crate::odin::InstanceStatus {
     /// Whether the process is in service, as opposed to a candidate that is still being deployed.
-    #[must_use]
     pub fn is_current(&self) -> bool {
         self.admitted
     }
 
     /// Whether the process has proved its identity.
-    #[must_use]
     pub fn is_verified(&self) -> bool {
         self.present
     }
@@ -134,7 +123,6 @@ impl crate::odin::InstanceStatus {
     }
 
     /// All differences between the expected and the observed state.
-    #[must_use]
     pub fn failed_checks(&self) -> &[FailedCheck] {
         &self.disagreements
     }
@@ -147,7 +135,6 @@ impl crate::odin::InstanceStatus {
 
 impl crate::odin::ResolvedDependency {
     /// The reason that there is no provider.
-    #[must_use]
     pub fn unresolved_reason(&self) -> &Option<UnresolvedReason> {
         &self.lacks
     }
@@ -155,7 +142,6 @@ impl crate::odin::ResolvedDependency {
 
 impl crate::odin::StartOrder {
     /// Redundant providers of shared infrastructure, each paired with the provider that is used instead.
-    #[must_use]
     pub fn redundant_providers(&self) -> &[(Name, Name)] {
         &self.spare
     }
@@ -168,7 +154,6 @@ impl UnresolvedReason {
 
 impl crate::build::BuiltRelease {
     /// The selected commit.
-    #[must_use]
     pub fn commit(&self) -> &SourceCommit {
         &self.facts
     }
@@ -176,25 +161,21 @@ impl crate::build::BuiltRelease {
 
 impl crate::daemon::Options {
     /// The interval for rechecking idle targets.
-    #[must_use]
     pub fn resync_interval(&self) -> Duration {
         self.look_again
     }
 
     /// The maximum number of concurrent builds.
-    #[must_use]
     pub fn max_concurrent_builds(&self) -> usize {
         self.builds_at_once
     }
 
     /// The maximum number of queued builds.
-    #[must_use]
     pub fn max_queued_builds(&self) -> usize {
         self.builds_waiting
     }
 
     /// The maximum size of a file that is downloaded for a build.
-    #[must_use]
     pub fn max_input_bytes(&self) -> u64 {
         self.most_input_bytes
     }
@@ -202,7 +183,6 @@ impl crate::daemon::Options {
 
 impl crate::daemon::LiveStatus {
     /// Observations that failed. Decisions that depend on them are postponed.
-    #[must_use]
     pub fn observation_errors(&self) -> &[String] {
         &self.unseen
     }
@@ -210,7 +190,6 @@ impl crate::daemon::LiveStatus {
 
 impl crate::daemon::Waiting {
     /// A description of the condition that blocks the target.
-    #[must_use]
     pub fn description(&self) -> &str {
         &self.what
     }
@@ -218,7 +197,6 @@ impl crate::daemon::Waiting {
 
 impl crate::store::IncidentRecord {
     /// Whether a notification was sent for the current status.
-    #[must_use]
     pub fn is_notified(&self) -> bool {
         self.told
     }
@@ -226,7 +204,6 @@ impl crate::store::IncidentRecord {
 
 impl crate::route::RouteEntry {
     /// The address that clients connect to.
-    #[must_use]
     pub fn listen_address(&self) -> SocketAddr {
         self.stable
     }
@@ -242,7 +219,6 @@ impl crate::route::l4::Kind {
 
 impl crate::route::l4::Limits {
     /// The maximum number of concurrent connections. Further ones wait in the listen backlog.
-    #[must_use]
     pub fn max_connections(&self) -> u32 {
         self.most_connections
     }

@@ -146,9 +146,6 @@ struct BuildEntry {
 
 impl Builds {
     /// Creates the directories and an empty queue.
-    ///
-    /// # Errors
-    /// Fails if a directory cannot be created.
     pub fn new(options: Options) -> io::Result<Self> {
         // Steps can traverse this directory but cannot list it.
         DirBuilder::new().recursive(true).mode(0o711).create(&options.workspaces)?;
@@ -212,9 +209,6 @@ impl Builds {
     }
 
     /// Marks a build as failed without running it, and writes the reason to its log.
-    ///
-    /// # Errors
-    /// Fails if its workspace or its log cannot be created.
     pub fn mark_failed(&self, deployment_id: &Name, reason: String) -> io::Result<()> {
         self.finish_without_building(deployment_id, &reason, Progress::Failed(reason.clone()))
     }
@@ -236,7 +230,6 @@ impl Builds {
     }
 
     /// Returns the status of a deployment's build.
-    #[must_use]
     pub fn observe(&self, deployment_id: &Name) -> Progress {
         let mut state = self.0.state();
         if let Some(entry) = state.builds.get(deployment_id) {
@@ -263,21 +256,16 @@ impl Builds {
     }
 
     /// Returns the directory from which a deployment's finished release can be installed.
-    #[must_use]
     pub fn release_dir(&self, deployment_id: &Name) -> PathBuf {
         work::Workspace::of(&self.0.options, deployment_id).release()
     }
 
     /// Returns the path of a deployment's build log.
-    #[must_use]
     pub fn log(&self, deployment_id: &Name) -> PathBuf {
         self.0.options.log_path(deployment_id)
     }
 
     /// The deployments that have a workspace.
-    ///
-    /// # Errors
-    /// Fails if the directory cannot be listed.
     pub fn workspaces(&self) -> io::Result<Vec<Name>> {
         let mut deployment_ids = Vec::new();
         for entry in fs::read_dir(&self.0.options.workspaces)? {
@@ -287,9 +275,6 @@ impl Builds {
     }
 
     /// Removes a deployment's build and workspace. An unfinished build is cancelled, and the caller must retry.
-    ///
-    /// # Errors
-    /// Fails if the build is unfinished or the workspace cannot be removed.
     pub fn remove_workspace(&self, deployment_id: &Name) -> io::Result<()> {
         let mut state = self.0.state();
         if let Some(entry) = state.builds.get(deployment_id) {

@@ -6,132 +6,106 @@ use crate::system::cgroup::{Cgroups, Group, Limits};
 
 /// Modules that were at the crate root.
 pub(crate) mod modules {
-    #[doc(hidden)]
     #[deprecated(note = "moved to `system::accounts`")]
     pub mod accounts {
         pub use crate::system::accounts::*;
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "moved to `config::admission`")]
     pub mod admission {
         pub use crate::config::admission::*;
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "moved to `config::binding`")]
     pub mod binding {
         pub use crate::config::binding::*;
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "moved to `config::bindings`")]
     pub mod bindings {
         pub use crate::config::bindings::*;
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "moved to `system::cgroup`")]
     pub mod cgroup {
         pub use crate::system::cgroup::*;
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "moved to `system::command`")]
     pub mod command {
         pub use crate::system::command::*;
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "moved to `config::recipe`")]
     pub mod declaration {
         pub use crate::config::recipe::*;
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "moved to `config::document`")]
     pub mod document {
         pub use crate::config::document::*;
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "moved to `release::instance`")]
     pub mod incarnation {
         pub use crate::deprecated::incarnation::*;
         pub use crate::release::instance::*;
-        #[doc(hidden)]
         #[deprecated(note = "renamed to `release::instance::InstanceConfig`")]
         pub type Own<'a> = crate::release::instance::InstanceConfig<'a>;
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "moved to `build::input`")]
     pub mod input {
         pub use crate::build::input::*;
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "moved to `state::migration`")]
     pub mod migration {
-        #[doc(hidden)]
         pub use crate::state::migration::DataTransition as Succession;
 
-        #[doc(hidden)]
         pub use crate::state::migration::data_transition as succession;
 
         pub use crate::state::migration::*;
-        #[doc(hidden)]
         #[deprecated(note = "renamed to `state::migration::GenerationMarker`")]
         pub type Mark = crate::state::migration::GenerationMarker;
-        #[doc(hidden)]
         #[deprecated(note = "renamed to `state::migration::StagingDir`")]
         pub type Place = crate::state::migration::StagingDir;
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "moved to `system::paths`")]
     pub mod paths {
         pub use crate::system::paths::*;
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "moved to `config::plan`")]
     pub mod plan {
         pub use crate::config::plan::*;
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "moved to `release::link`")]
     pub mod release_link {
         pub use crate::release::link::*;
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "moved to `build::runner`")]
     pub mod runner {
         pub use crate::build::runner::*;
-        #[doc(hidden)]
         #[deprecated(note = "renamed to `build::runner::StepPaths`")]
         pub type Place<'a> = crate::build::runner::StepPaths<'a>;
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "moved to `daemon`")]
     pub mod service {
         pub use crate::daemon::*;
-        #[doc(hidden)]
         #[deprecated(note = "renamed to `daemon::LiveStatus`")]
         pub type Now = crate::daemon::LiveStatus;
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "moved to `store::brakes`")]
     pub mod stops {
-        #[doc(hidden)]
         #[deprecated(note = "renamed to `BrakeFile`")]
         pub type StopFile = crate::store::brakes::BrakeFile;
 
-        #[doc(hidden)]
         pub use crate::store::brakes::BrakeError as StopError;
 
         pub use crate::store::brakes::*;
@@ -139,64 +113,48 @@ pub(crate) mod modules {
 }
 
 pub(crate) mod odin {
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `StartOrder`")]
     pub type Order = crate::odin::StartOrder;
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `PlannedStart`")]
     pub type Start = crate::odin::PlannedStart;
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `Registry`")]
     pub type Topology<'a> = crate::odin::Registry<'a>;
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `RegisteredInstance`")]
     pub type Incarnation = crate::odin::RegisteredInstance;
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `InstanceStatus`")]
     pub type Correlation = crate::odin::InstanceStatus;
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `ResolvedDependency`")]
     pub type Resolved = crate::odin::ResolvedDependency;
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `TargetInterfaces`")]
     pub type Member = crate::odin::TargetInterfaces;
 
-    #[doc(hidden)]
     pub use crate::odin::check_readiness as correlate;
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `odin::ProbeResponse`")]
     pub type Heard = crate::odin::ProbeResponse;
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `odin::UnresolvedReason`")]
     pub type Lack = crate::odin::UnresolvedReason;
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `odin::ExternalProvider`")]
     pub type Outside = crate::odin::ExternalProvider;
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `odin::Prober`")]
     pub type Watch = crate::odin::Prober;
 }
 
 pub(crate) mod store {
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `ReleaseStore`")]
     pub type Releases = crate::store::ReleaseStore;
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `StateStore`")]
     pub type Control = crate::store::StateStore;
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `store::IncidentRecord`")]
     pub type Case = crate::store::IncidentRecord;
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `store::HistoryEntry`")]
     pub type Past = crate::store::HistoryEntry;
 }
@@ -206,82 +164,63 @@ pub(crate) mod provision {
     use crate::daemon::Drivers;
     use crate::provision::{HostProblem, check_host};
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `provision::HostProblem`")]
     pub type Lack = HostProblem;
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `check_host`")]
-    #[must_use]
     pub fn lacks(binding: &Binding, drivers: &Drivers) -> Vec<HostProblem> {
         check_host(binding, drivers)
     }
 }
 
 pub(crate) mod route {
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `RouteEntry`")]
     pub type Membership = crate::route::RouteEntry;
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `l4`")]
     pub mod front {
         pub use crate::route::l4::*;
-        #[doc(hidden)]
         #[deprecated(note = "renamed to `route::l4::L4ProxyDriver`")]
         pub type Fronts = crate::route::l4::L4ProxyDriver;
     }
 }
 
 pub(crate) mod build {
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `BuiltRelease`")]
     pub type Built = crate::build::BuiltRelease;
 }
 
 pub(crate) mod cli {
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `EXIT_FAILURE`")]
     pub const FAILED: u8 = crate::cli::EXIT_FAILURE;
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `EXIT_IN_PROGRESS`")]
     pub const UNDER_WAY: u8 = crate::cli::EXIT_IN_PROGRESS;
 }
 
 pub(crate) mod bindings {
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `LoadedBindings`")]
     pub type Found = crate::config::bindings::LoadedBindings;
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `host_name`")]
-    #[must_use]
     pub fn this_node() -> String {
         crate::config::bindings::host_name()
     }
 }
 
 pub(crate) mod incarnation {
-    #[doc(hidden)]
     pub use crate::release::instance::release_spec as sealed;
 
-    #[doc(hidden)]
     pub use crate::release::instance::process_spec as expected;
 
-    #[doc(hidden)]
     pub use crate::release::instance::port_index as slot;
 
-    #[doc(hidden)]
     pub use crate::release::instance::route_entry as route;
 
-    #[doc(hidden)]
     pub use crate::release::instance::probe_socket as socket;
 
-    #[doc(hidden)]
     pub use crate::release::instance::migration_instance_id as migration_of;
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `new_request_id`")]
     pub fn command_for(target: &idunn_runtime::Name) -> std::io::Result<idunn_runtime::Name> {
         crate::release::instance::new_request_id(target)
@@ -289,17 +228,14 @@ pub(crate) mod incarnation {
 }
 
 pub(crate) mod link {
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `SymlinkSwitch`")]
     pub type Flip = crate::release::link::SymlinkSwitch;
 }
 
 pub(crate) mod l4 {
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `PROXY_SUBCOMMAND`")]
     pub const FRONT: &str = crate::route::l4::PROXY_SUBCOMMAND;
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `run_proxy`")]
     pub fn hold(arguments: &[String]) -> std::process::ExitCode {
         crate::route::l4::run_proxy(arguments)
@@ -307,42 +243,33 @@ pub(crate) mod l4 {
 }
 
 pub(crate) mod source {
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `SourceCommit`")]
     pub type Facts = crate::source::SourceCommit;
 }
 
 pub(crate) mod command {
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `Deadline`")]
     pub type Bounds = crate::system::command::Deadline;
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `CancelToken`")]
     pub type Cancel = crate::system::command::CancelToken;
 
-    #[doc(hidden)]
     pub use crate::system::command::Interruption as Ended;
 }
 
 pub(crate) mod workload {
-    #[doc(hidden)]
     pub use crate::workload::LISTEN_ADDRESS_ENV as CANDIDATE_BIND;
 
-    #[doc(hidden)]
     pub use crate::workload::ProcessExit as Ending;
 }
 
 pub(crate) mod process {
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `ProcessDriver`")]
     pub type Processes = crate::workload::process::ProcessDriver;
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `KEEPER_SUBCOMMAND`")]
     pub const KEEPER: &str = crate::workload::process::KEEPER_SUBCOMMAND;
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `run_keeper`")]
     pub fn keep(arguments: &[String]) -> std::process::ExitCode {
         crate::workload::process::run_keeper(arguments)
@@ -351,46 +278,38 @@ pub(crate) mod process {
 
 #[cfg(feature = "systemd")]
 pub(crate) mod systemd {
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `SystemdDriver`")]
     pub type Units = crate::workload::systemd::SystemdDriver;
 }
 
 impl crate::system::paths::Paths {
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `create_directories`")]
     pub fn make(&self) -> std::io::Result<()> {
         self.create_directories()
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `check_free_space`")]
     pub fn check_room(&self) -> std::io::Result<()> {
         self.check_free_space()
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `exit_log`")]
-    #[must_use]
     pub fn last_words(&self, target: &idunn_runtime::Name) -> std::path::PathBuf {
         self.exit_log(target)
     }
 }
 
 impl crate::state::migration::StagingDir {
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `create`")]
     pub fn make(&self) -> std::io::Result<bool> {
         self.create()
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `is_complete`")]
     pub fn is_whole(&self) -> std::io::Result<bool> {
         self.is_complete()
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `commit`")]
     pub fn settle(&self, generation: &idunn_runtime::Name) -> std::io::Result<bool> {
         self.commit(generation)
@@ -398,7 +317,6 @@ impl crate::state::migration::StagingDir {
 }
 
 impl crate::build::runner::log::Log {
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `write_status`")]
     pub fn say(&mut self, text: &str) {
         self.write_status(text);
@@ -406,7 +324,6 @@ impl crate::build::runner::log::Log {
 }
 
 impl crate::store::Incidents {
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `mark_notified`")]
     pub fn told(&self, record: &crate::store::IncidentRecord) -> Result<(), crate::store::StoreError> {
         self.mark_notified(record)
@@ -414,22 +331,18 @@ impl crate::store::Incidents {
 }
 
 impl crate::store::StateStore {
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `lock_for_daemon`")]
     pub fn claim(&self) -> Result<cultcache::Lock, cultcache::LockError> {
         self.lock_for_daemon()
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `has_daemon`")]
-    #[must_use]
     pub fn is_claimed(&self) -> bool {
         self.has_daemon()
     }
 }
 
 impl crate::store::ReleaseStore {
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `retain`")]
     pub fn keep(&self, target: &idunn_runtime::Name, needed: &[idunn_runtime::Digest]) -> std::io::Result<()> {
         self.retain(target, needed)
@@ -437,14 +350,11 @@ impl crate::store::ReleaseStore {
 }
 
 impl crate::build::Builds {
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `release_dir`")]
-    #[must_use]
     pub fn sealed_release(&self, deployment_id: &idunn_runtime::Name) -> std::path::PathBuf {
         self.release_dir(deployment_id)
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `mark_failed`")]
     pub fn refuse(&self, transaction: &idunn_runtime::Name, reason: String) -> std::io::Result<()> {
         self.mark_failed(transaction, reason)
@@ -452,7 +362,6 @@ impl crate::build::Builds {
 }
 
 impl crate::route::firewall::Firewall {
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `set_allowed`")]
     pub fn admit(
         &self,
@@ -463,7 +372,6 @@ impl crate::route::firewall::Firewall {
         self.set_allowed(set, route, endpoint)
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `is_allowed`")]
     pub fn admits(
         &self,
@@ -476,16 +384,13 @@ impl crate::route::firewall::Firewall {
 }
 
 impl Endpoint {
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `is_udp`")]
-    #[must_use]
     pub fn takes_datagrams(&self) -> bool {
         self.is_udp()
     }
 }
 
 impl Cgroups {
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `create`")]
     pub fn make(&self, name: &str, limits: &Limits) -> std::io::Result<Group> {
         self.create(name, limits)
@@ -493,7 +398,6 @@ impl Cgroups {
 }
 
 impl Group {
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `open_procs_file`")]
     pub fn members(&self) -> std::io::Result<std::fs::File> {
         self.open_procs_file()
@@ -501,22 +405,17 @@ impl Group {
 }
 
 pub(crate) mod release {
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `InstalledReleases`")]
     pub type Releases = crate::release::InstalledReleases;
 
-    #[doc(hidden)]
     pub use crate::release::write_manifest as seal;
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `ManifestArtifact`")]
     pub type Sealed = crate::release::ManifestArtifact;
 }
 
 impl crate::odin::Registry<'_> {
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `check_readiness`")]
-    #[must_use]
     pub fn correlate(
         &self,
         prober: &crate::odin::Prober,
@@ -527,34 +426,27 @@ impl crate::odin::Registry<'_> {
 }
 
 impl crate::system::paths::Paths {
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `registry`")]
-    #[must_use]
     pub fn topology(&self) -> std::path::PathBuf {
         Self::registry(self)
     }
 }
 
 impl crate::config::binding::Binding {
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `service_key_file`")]
-    #[must_use]
     pub fn presence_identity(&self) -> crate::config::document::text::AbsolutePath {
         Self::service_key_file(self)
     }
 }
 
 pub(crate) mod binding {
-    #[doc(hidden)]
     pub use crate::config::binding::StepPermission as Affordance;
 }
 
 pub(crate) mod arguments {
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `DriverOptions`")]
     pub type Host = crate::cli::arguments::DriverOptions;
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `DeploymentSelector`")]
     pub type Order = crate::cli::arguments::DeploymentSelector;
 }

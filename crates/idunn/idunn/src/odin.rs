@@ -91,7 +91,6 @@ impl Record for InstanceContext {
 impl<'a> Registry<'a> {
     /// Reads the registry of the daemon whose public key is `daemon_key`. `states` identifies the current instances,
     /// `releases` supplies the external providers, and `drivers` connects to services without a route.
-    #[must_use]
     pub fn read<'s>(
         registry_records: &Snapshot,
         states: impl Iterator<Item = &'s TargetState>,
@@ -124,7 +123,6 @@ impl<'a> Registry<'a> {
 
     /// Returns the status of the instances of one target, or of all targets. Probes only those and their transitive
     /// providers, and reuses recent results.
-    #[must_use]
     pub fn check_readiness(&self, prober: &Prober, target: Option<&Name>) -> Vec<InstanceStatus> {
         let is_selected = |entry: &Name| target.is_none_or(|target| entry == target);
         let selected = || self.instances.iter().filter(|entry| is_selected(&entry.spec().target));
@@ -136,7 +134,6 @@ impl<'a> Registry<'a> {
     }
 
     /// Resolves the required dependencies in a release's configuration.
-    #[must_use]
     pub fn resolve(&self, prober: &Prober, plan: &Plan) -> Vec<ResolvedDependency> {
         let (mut dependencies, external) = (instance::dependencies(plan), external_providers(plan));
         dependencies.retain(is_required);
@@ -226,7 +223,6 @@ fn read_instances(registry_records: &Snapshot) -> Vec<RegisteredInstance> {
 }
 
 /// Formats the status of each instance as text or JSON. The output calls instances "incarnations".
-#[must_use]
 pub fn catalogue(statuses: &[InstanceStatus], as_json: bool) -> String {
     if as_json {
         let text = serde_json::to_string_pretty(&serde_json::json!({ "incarnations": statuses }));

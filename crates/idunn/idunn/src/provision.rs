@@ -85,7 +85,6 @@ pub struct HostProblem {
 }
 
 /// Checks the host resources that a binding needs, without changing anything.
-#[must_use]
 pub fn check_host(binding: &Binding, drivers: &Drivers) -> Vec<HostProblem> {
     let mut requirements = requirements(binding);
     requirements.extend(drivers::requirements(binding, drivers));

@@ -131,9 +131,6 @@ pub(crate) fn collect(
 }
 
 /// Syncs the artifacts to disk, writes the manifest, and returns the release ID.
-///
-/// # Errors
-/// Fails if the file cannot be written.
 pub fn write_manifest(release_dir: &Path, manifest: &Manifest) -> Result<Digest, ReleaseError> {
     let text = serde_json::to_vec_pretty(manifest).expect("a manifest is JSON");
     let write = || {
@@ -152,16 +149,12 @@ pub struct InstalledReleases {
 
 impl InstalledReleases {
     /// Opens the release directory `root`, creating it if necessary.
-    ///
-    /// # Errors
-    /// Fails if the directory cannot be created.
     pub fn open(root: &Path) -> io::Result<Self> {
         fs::create_dir_all(root)?;
         Ok(Self { root: root.to_owned() })
     }
 
     /// Returns the installation path of a release.
-    #[must_use]
     pub fn path(&self, release: &Digest) -> PathBuf {
         self.root.join(release.hex())
     }
@@ -203,9 +196,6 @@ impl InstalledReleases {
     }
 
     /// The installed releases, newest first.
-    ///
-    /// # Errors
-    /// Fails if the directory cannot be listed.
     pub fn list(&self) -> io::Result<Vec<Digest>> {
         let mut releases = Vec::new();
         for entry in fs::read_dir(&self.root)? {
@@ -222,9 +212,6 @@ impl InstalledReleases {
     }
 
     /// Removes a release if it exists. The caller must ensure that it is not in use.
-    ///
-    /// # Errors
-    /// Fails if it cannot be removed.
     pub fn prune(&self, release: &Digest) -> Result<(), ReleaseError> {
         // Rename it first, so that a partly removed release is never listed.
         let trash = self.root.join(format!(".{}", release.hex()));
@@ -242,9 +229,6 @@ impl InstalledReleases {
     }
 
     /// Removes the leftovers of interrupted installations and removals. Must not run concurrently with them.
-    ///
-    /// # Errors
-    /// Fails if a file cannot be removed.
     pub fn sweep(&self) -> io::Result<()> {
         for entry in fs::read_dir(&self.root)? {
             let entry = entry?;

@@ -57,9 +57,6 @@ pub trait Route: Send + Sync {
     }
 
     /// Lists all routes, including inactive ones that still have files.
-    ///
-    /// # Errors
-    /// Fails if the routes cannot be listed.
     fn routes(&self) -> Result<Vec<Name>, Error>;
 
     /// Like [`Route::preflight`], with an optional virtual host.
@@ -114,7 +111,6 @@ pub struct VirtualHost {
 
 impl VirtualHost {
     /// The virtual host of a binding's `route.public_url`.
-    #[must_use]
     pub fn of(binding: &Binding) -> Option<Self> {
         let route = binding.route.as_ref()?;
         let (_, name, port) = route.public_url.as_ref()?.parts();

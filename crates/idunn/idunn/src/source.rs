@@ -80,7 +80,6 @@ impl SourceError {
 }
 
 /// Returns the paths of a target's mirrors below `root`.
-#[must_use]
 pub fn mirrors(root: &Path, target: &Name, repository: &Repository) -> Vec<PathBuf> {
     let origins = std::iter::once(&repository.origin).chain(repository.gitlinks.values().map(|link| &link.origin));
     origins.map(|origin| mirror_path(root, target, repository, origin)).collect()
@@ -95,9 +94,6 @@ fn mirror_path(root: &Path, target: &Name, repository: &Repository, origin: &Ori
 
 impl Sources {
     /// Opens the mirror directory `root`, creating it if necessary.
-    ///
-    /// # Errors
-    /// Fails if the directory cannot be created.
     pub fn open(root: &Path) -> io::Result<Self> {
         git::prepare(root)?;
         Ok(Self { root: root.to_owned() })

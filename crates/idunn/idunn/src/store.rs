@@ -98,7 +98,6 @@ pub struct StateStore(CachedFile);
 
 impl StateStore {
     /// Creates a handle for the file in the state directory, without opening it.
-    #[must_use]
     pub fn new(state_dir: &Path) -> Self {
         Self(CachedFile::new(File::new(state_dir.join("control.cc"), cultcache::Options::default())))
     }
@@ -112,7 +111,6 @@ impl StateStore {
     }
 
     /// Whether a daemon holds the lock. Also true if that cannot be checked, as on a read-only disk.
-    #[must_use]
     pub fn has_daemon(&self) -> bool {
         let options = cultcache::Options { lock_wait: std::time::Duration::ZERO, ..cultcache::Options::default() };
         match File::new(self.0.file.path(), options).lock_directory() {
@@ -131,33 +129,21 @@ impl StateStore {
     }
 
     /// Returns the current records. Returns the same `Arc` as long as the file is unchanged.
-    ///
-    /// # Errors
-    /// Fails if the file cannot be read.
     pub fn snapshot(&self) -> Result<Arc<Snapshot>, StoreError> {
         Ok(self.0.read()?)
     }
 
     /// Returns the states of all targets, and the records that cannot be read.
-    ///
-    /// # Errors
-    /// Fails if the file cannot be read.
     pub fn targets(&self) -> Result<Listing<TargetState>, StoreError> {
         Ok(self.0.read()?.list())
     }
 
     /// Returns the state of one target, if it has ever received a request.
-    ///
-    /// # Errors
-    /// Fails if it cannot be read.
     pub fn target(&self, target: &Name) -> Result<Option<TargetState>, StoreError> {
         Ok(self.0.read()?.get(target.as_str())?)
     }
 
     /// Updates the state of a target, retrying on conflict. Returns false if every attempt conflicted.
-    ///
-    /// # Errors
-    /// Fails if the change is refused, or cannot be written.
     pub fn change<E: From<StoreError>>(
         &self,
         target: &Name,
@@ -173,9 +159,6 @@ impl StateStore {
     }
 
     /// Compare-and-swap: stores `new` if the current state is `old`, and returns whether it did.
-    ///
-    /// # Errors
-    /// Fails if the file cannot be written.
     pub fn replace(&self, old: Option<&TargetState>, new: &TargetState) -> Result<bool, StoreError> {
         let snapshot = self.0.read()?;
         let key = new.target.as_str();

@@ -86,15 +86,9 @@ pub trait Workload: Send + Sync {
     fn observe(&self, instance: &Digest) -> Result<Observed, Error>;
 
     /// Sends SIGTERM, or SIGKILL once `grace` has passed since the first call. Repeat it until the instance has exited.
-    ///
-    /// # Errors
-    /// Fails if the signal cannot be sent.
     fn stop(&self, instance: &Digest, grace: Duration) -> Result<(), Error>;
 
     /// Lists the instances that were started and not removed, including exited ones.
-    ///
-    /// # Errors
-    /// Fails if the directory cannot be listed.
     fn instances(&self) -> Result<Vec<Digest>, Error>;
 
     /// Removes the files and output of an exited instance.
@@ -104,9 +98,6 @@ pub trait Workload: Send + Sync {
     fn remove(&self, instance: &Digest) -> Result<(), Error>;
 
     /// Returns the last `max_bytes` of an instance's output.
-    ///
-    /// # Errors
-    /// Fails if the output cannot be read.
     fn logs(&self, instance: &Digest, max_bytes: usize) -> Result<Vec<u8>, Error>;
 }
 
@@ -230,7 +221,6 @@ pub struct Secret(Vec<u8>);
 
 impl Secret {
     /// Wraps a secret.
-    #[must_use]
     pub fn new(bytes: impl Into<Vec<u8>>) -> Self {
         Self(bytes.into())
     }

@@ -11,7 +11,6 @@ const MAX_LABEL_BYTES: usize = 63;
 const MAX_SUBDOMAIN_BYTES: usize = 253;
 
 /// Validates an RFC 1123 subdomain, the name format of most kinds.
-#[must_use]
 pub fn dns1123_subdomain(name: &str) -> Vec<String> {
     let mut errors = length_errors(name, MAX_SUBDOMAIN_BYTES);
     if !name.split('.').all(is_dns1123_label) {
@@ -25,7 +24,6 @@ pub fn dns1123_subdomain(name: &str) -> Vec<String> {
 }
 
 /// Validates an RFC 1123 label, used for Namespace and Service names.
-#[must_use]
 pub fn dns1123_label(name: &str) -> Vec<String> {
     let mut errors = length_errors(name, MAX_LABEL_BYTES);
     if !is_dns1123_label(name) {
@@ -39,7 +37,6 @@ pub fn dns1123_label(name: &str) -> Vec<String> {
 }
 
 /// Validates an RFC 1035 label, used for versions and kind names.
-#[must_use]
 pub fn dns1035_label(name: &str) -> Vec<String> {
     let mut errors = length_errors(name, MAX_LABEL_BYTES);
     if !(is_dns1123_label(name) && name.starts_with(|c: char| c.is_ascii_lowercase())) {
@@ -54,7 +51,6 @@ pub fn dns1035_label(name: &str) -> Vec<String> {
 }
 
 /// Validates a URL path segment, used for the names of RBAC objects.
-#[must_use]
 pub fn path_segment(name: &str) -> Vec<String> {
     if name == "." || name == ".." {
         return vec![format!("may not be '{name}'")];
@@ -67,7 +63,6 @@ pub fn path_segment(name: &str) -> Vec<String> {
 }
 
 /// Validates a qualified name such as `example.com/name`, used for label keys, annotation keys and resource names.
-#[must_use]
 pub fn qualified_name(name: &str) -> Vec<String> {
     let mut errors = Vec::new();
     let name_part = match name.split_once('/') {
@@ -98,7 +93,6 @@ pub fn qualified_name(name: &str) -> Vec<String> {
 }
 
 /// Validates a label value.
-#[must_use]
 pub fn label_value(value: &str) -> Vec<String> {
     let mut errors = length_errors(value, MAX_LABEL_BYTES);
     if !value.is_empty() && !is_qualified(value) {

@@ -99,43 +99,36 @@ impl Quantity {
     }
 
     /// Creates a quantity from whole units.
-    #[must_use]
     pub fn from_units(units: i64, format: Format) -> Self {
         Self { nanos: i128::from(units) * NANOS_PER_UNIT, format }
     }
 
     /// Creates a quantity from thousandths of a unit.
-    #[must_use]
     pub fn from_milli(milli: i64, format: Format) -> Self {
         Self { nanos: i128::from(milli) * (NANOS_PER_UNIT / 1000), format }
     }
 
     /// The value in units, rounded up (away from zero).
-    #[must_use]
     pub fn value(self) -> i64 {
         saturate(div_away_from_zero(self.nanos, NANOS_PER_UNIT))
     }
 
     /// The value in thousandths, rounded up (away from zero).
-    #[must_use]
     pub fn milli_value(self) -> i64 {
         saturate(div_away_from_zero(self.nanos, NANOS_PER_UNIT / 1000))
     }
 
     /// Whether it is zero.
-    #[must_use]
     pub fn is_zero(self) -> bool {
         self.nanos == 0
     }
 
     /// Whether it is below zero.
-    #[must_use]
     pub fn is_negative(self) -> bool {
         self.nanos < 0
     }
 
     /// Returns the notation used for printing.
-    #[must_use]
     pub fn format(self) -> Format {
         self.format
     }

@@ -12,7 +12,6 @@ const METACHARACTERS: &str = r"\.+*?()|[]{}^$#&-~";
 type Source<'a> = Peekable<Chars<'a>>;
 
 /// Translates `source`. Returns `None` for an invalid escape or an unterminated character class.
-#[must_use]
 pub fn translate(source: &str) -> Option<String> {
     let mut chars = source.chars().peekable();
     let mut out = String::with_capacity(source.len());

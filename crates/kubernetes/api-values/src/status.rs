@@ -12,7 +12,6 @@ pub const MAX_QUOTED_BYTES: usize = 8 << 10;
 const MAX_CAUSES: usize = 200;
 
 /// Shortens `text` to about [`MAX_QUOTED_BYTES`] by replacing its middle with `...`.
-#[must_use]
 pub fn abbreviate(text: &str) -> Cow<'_, str> {
     if text.len() <= MAX_QUOTED_BYTES {
         return text.into();
@@ -116,40 +115,34 @@ impl std::error::Error for ApiError {}
 
 impl ApiError {
     /// An error with the given code, reason and message.
-    #[must_use]
     pub fn new(code: u16, reason: &str, message: impl Into<String>) -> Self {
         Self { code, reason: reason.into(), message: message.into(), details: None, continue_token: None }
     }
 
     /// Adds `details`.
-    #[must_use]
     pub fn with_details(mut self, details: Value) -> Self {
         self.details = Some(details);
         self
     }
 
     /// 404 for a named object. `resource` is `pods` or `deployments.apps`.
-    #[must_use]
     pub fn not_found(group: &str, resource: &str, name: &str) -> Self {
         Self::new(404, "NotFound", format!("{} {name:?} not found", qualified_resource(group, resource)))
             .with_details(object_details(group, resource, name))
     }
 
     /// 404 for an unknown path.
-    #[must_use]
     pub fn no_such_path() -> Self {
         Self::new(404, "NotFound", "the server could not find the requested resource").with_details(json!({}))
     }
 
     /// 409 on create.
-    #[must_use]
     pub fn already_exists(group: &str, resource: &str, name: &str) -> Self {
         Self::new(409, "AlreadyExists", format!("{} {name:?} already exists", qualified_resource(group, resource)))
             .with_details(object_details(group, resource, name))
     }
 
     /// 409 on a stale resourceVersion or a failed precondition.
-    #[must_use]
     pub fn conflict(group: &str, resource: &str, name: &str, cause: &str) -> Self {
         Self::new(
             409,
@@ -160,7 +153,6 @@ impl ApiError {
     }
 
     /// 409 with the upstream message for a stale resourceVersion.
-    #[must_use]
     pub fn modified(group: &str, resource: &str, name: &str) -> Self {
         Self::conflict(
             group,
@@ -171,7 +163,6 @@ impl ApiError {
     }
 
     /// 403. `cause` is a message such as `cannot get resource "pods" in API group "" in the namespace "x"`.
-    #[must_use]
     pub fn forbidden(group: &str, resource: &str, name: &str, cause: &str) -> Self {
         let subject = if name.is_empty() {
             qualified_resource(group, resource)
@@ -183,19 +174,16 @@ impl ApiError {
     }
 
     /// 401.
-    #[must_use]
     pub fn unauthorized() -> Self {
         Self::new(401, "Unauthorized", "Unauthorized")
     }
 
     /// 400.
-    #[must_use]
     pub fn bad_request(message: impl Into<String>) -> Self {
         Self::new(400, "BadRequest", message)
     }
 
     /// 422 with the first 200 violations. `group` and `kind` name the object.
-    #[must_use]
     pub fn invalid(group: &str, kind: &str, name: &str, errors: &[FieldError]) -> Self {
         let errors = &errors[..errors.len().min(MAX_CAUSES)];
         let messages: Vec<String> = errors.iter().map(ToString::to_string).collect();
@@ -220,13 +208,11 @@ impl ApiError {
     }
 
     /// 410: the resourceVersion is too old.
-    #[must_use]
     pub fn expired(message: impl Into<String>) -> Self {
         Self::new(410, "Expired", message)
     }
 
     /// 405.
-    #[must_use]
     pub fn method_not_supported(group: &str, resource: &str, verb: &str) -> Self {
         Self::new(
             405,
@@ -237,13 +223,11 @@ impl ApiError {
     }
 
     /// 413.
-    #[must_use]
     pub fn too_large(max_bytes: usize) -> Self {
         Self::new(413, "RequestEntityTooLarge", format!("Request entity too large: limit is {max_bytes}"))
     }
 
     /// 415.
-    #[must_use]
     pub fn unsupported_media_type(accepted: &[&str]) -> Self {
         Self::new(
             415,
@@ -256,31 +240,26 @@ impl ApiError {
     }
 
     /// 406.
-    #[must_use]
     pub fn not_acceptable(accepted: &[&str]) -> Self {
         Self::new(406, "NotAcceptable", format!("only the following media types are accepted: {}", accepted.join(", ")))
     }
 
     /// 429 with a Retry-After hint in seconds.
-    #[must_use]
     pub fn too_many_requests(message: impl Into<String>, retry_after_seconds: u32) -> Self {
         Self::new(429, "TooManyRequests", message).with_details(json!({"retryAfterSeconds": retry_after_seconds}))
     }
 
     /// 500. The message is shown to the client: keep internals out of it.
-    #[must_use]
     pub fn internal(message: impl std::fmt::Display) -> Self {
         Self::new(500, "InternalError", format!("Internal error occurred: {message}"))
     }
 
     /// 503.
-    #[must_use]
     pub fn unavailable(message: impl Into<String>) -> Self {
         Self::new(503, "ServiceUnavailable", message)
     }
 
     /// The `Status` object of a response body or of a watch's ERROR event.
-    #[must_use]
     pub fn to_status(&self) -> Value {
         let mut status = json!({
             "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
@@ -296,7 +275,6 @@ impl ApiError {
     }
 
     /// Parses a `Status` object. Returns `None` for any other kind.
-    #[must_use]
     pub fn from_status(status: &Value) -> Option<Self> {
         (status["kind"] == "Status").then(|| Self {
             code: u16::try_from(status["code"].as_u64().unwrap_or(500)).unwrap_or(500),

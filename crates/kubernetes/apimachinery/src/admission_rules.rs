@@ -26,7 +26,6 @@ pub enum Operation {
 
 impl Operation {
     /// Returns the name used in rules and AdmissionReviews.
-    #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Create => "CREATE",
@@ -89,17 +88,11 @@ struct Rule {
 
 impl Criteria {
     /// Reads one of the `webhooks` of a configuration.
-    ///
-    /// # Errors
-    /// Fails if a label selector is invalid.
     pub fn of_webhook(webhook: &Value) -> Result<Self, ApiError> {
         Self::parse(Source::Webhook, webhook, "rules")
     }
 
     /// Reads the `matchConstraints` of a policy or the `matchResources` of a binding; null matches everything.
-    ///
-    /// # Errors
-    /// Fails if a label selector is invalid.
     pub fn of_policy(resources: &Value) -> Result<Self, ApiError> {
         Self::parse(Source::Policy, resources, "resourceRules")
     }
@@ -121,7 +114,6 @@ impl Criteria {
     }
 
     /// If the request matches, returns the version in which the webhook or policy expects the object.
-    #[must_use]
     pub fn matches<'a>(&self, request: &Write<'a>) -> Option<&'a ResourceDefinition> {
         if self.is_exempt(request.kind) || !self.selects_namespace(request) || !self.selects_object(request) {
             return None;

@@ -28,13 +28,11 @@ pub struct UserInfo {
 
 impl UserInfo {
     /// The identity of a request without credentials.
-    #[must_use]
     pub fn anonymous() -> Self {
         Self { name: USER_ANONYMOUS.into(), groups: vec![GROUP_UNAUTHENTICATED.into()], ..Self::default() }
     }
 
     /// Whether the identity belongs to `group`.
-    #[must_use]
     pub fn in_group(&self, group: &str) -> bool {
         self.groups.iter().any(|g| g == group)
     }

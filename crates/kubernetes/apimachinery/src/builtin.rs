@@ -30,9 +30,7 @@ pub use status_rules::{has_status_rules, repair_status, validate_container_resta
 pub use warnings::warnings;
 
 // Former module paths.
-#[doc(hidden)]
 pub use crate::schema::convert as schemas;
-#[doc(hidden)]
 pub use groups::{apiextensions as custom, policy as disruption};
 
 #[cfg(test)]
@@ -49,13 +47,11 @@ use std::sync::OnceLock;
 pub use crate::builtin::deprecated::top_level::*;
 
 /// Every built-in kind. Built on first use; cloning shares the schemas.
-#[must_use]
 pub fn definitions() -> Vec<ResourceDefinition> {
     all().to_vec()
 }
 
 /// Every built-in kind, without a copy.
-#[must_use]
 pub fn all() -> &'static [ResourceDefinition] {
     static DEFINITIONS: OnceLock<Vec<ResourceDefinition>> = OnceLock::new();
     DEFINITIONS.get_or_init(groups::build)
@@ -63,7 +59,6 @@ pub fn all() -> &'static [ResourceDefinition] {
 
 /// Returns the object paths behind a field selector alias; the first one that is set applies. Empty if `field` is not
 /// an alias.
-#[must_use]
 pub fn field_selector_paths(kind: &GroupResource, field: &str) -> &'static [&'static str] {
     match (kind.group.as_str(), kind.resource.as_str(), field) {
         ("", "events", "source") => &["source.component", "reportingComponent"],
@@ -73,7 +68,6 @@ pub fn field_selector_paths(kind: &GroupResource, field: &str) -> &'static [&'st
 }
 
 /// Returns the name rule to pass to [`validation::validate_object_meta`].
-#[must_use]
 pub fn name_rule(kind: &GroupResource) -> NameRule {
     match (kind.group.as_str(), kind.resource.as_str()) {
         ("", "namespaces" | "services") => validation::dns1123_label,
@@ -86,7 +80,6 @@ pub fn name_rule(kind: &GroupResource) -> NameRule {
 }
 
 /// Whether [`validation::validate_new_finalizers`] applies to this kind.
-#[must_use]
 pub fn validates_finalizers(kind: &GroupResource) -> bool {
     match kind.group.as_str() {
         "" => kind.resource != "events",

@@ -21,7 +21,6 @@ pub struct GroupVersionKind {
 
 impl GroupVersionKind {
     /// `group/version`, or `version` for the core group, as in `apiVersion`.
-    #[must_use]
     pub fn api_version(&self) -> String {
         if self.group.is_empty() { self.version.clone() } else { format!("{}/{}", self.group, self.version) }
     }
@@ -38,7 +37,6 @@ pub struct GroupResource {
 
 impl GroupResource {
     /// Whether this is the Event resource of either API group.
-    #[must_use]
     pub fn is_events(&self) -> bool {
         self.resource == "events" && matches!(self.group.as_str(), "" | "events.k8s.io")
     }
@@ -225,7 +223,6 @@ pub type Validate = fn(new: &serde_json::Value, old: Option<&serde_json::Value>)
 
 /// Returns the validation errors of `new` that `old` does not have (ratcheting), so that stored objects can still be
 /// updated after validation becomes stricter.
-#[must_use]
 pub fn new_violations(
     validate: Validate,
     new: &serde_json::Value,
@@ -260,27 +257,23 @@ impl std::fmt::Debug for Rules {
 
 impl ResourceDefinition {
     /// Group and plural.
-    #[must_use]
     pub fn group_resource(&self) -> GroupResource {
         GroupResource { group: self.gvk.group.clone(), resource: self.names.plural.clone() }
     }
 
     /// Looks up an [`Edit`] subresource by name.
-    #[must_use]
     pub fn edit(&self, name: &str) -> Option<&Edit> {
         self.subresources.edits.iter().find(|edit| edit.name == name)
     }
 
     /// Whether the garbage collector handles this kind, which enables foreground and orphan deletion. Excludes Events,
     /// as upstream does, and this project's own kinds, whose controllers handle deletion.
-    #[must_use]
     pub fn is_collected(&self) -> bool {
         self.audience == Audience::Every && !self.group_resource().is_events()
     }
 
     /// Whether the kind is one of Kubernetes' own: wrong types are then decoding errors, and strategic
     /// merge patches are accepted.
-    #[must_use]
     pub fn is_built_in(&self) -> bool {
         self.schema.component.as_deref().is_some_and(|component| component.starts_with("io.k8s."))
     }

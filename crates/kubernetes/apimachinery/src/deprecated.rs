@@ -3,11 +3,9 @@
 pub(crate) mod cron {
     use crate::cron::*;
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `MAX_MISSED_RUNS`")]
     pub const MANY: usize = MAX_MISSED_RUNS;
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `PastRuns`")]
     pub type Passed = PastRuns;
 }
@@ -15,7 +13,6 @@ pub(crate) mod cron {
 pub(crate) mod definition {
     use crate::definition::*;
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `StorageConversion`")]
     pub type KeptAs = StorageConversion;
 }
@@ -23,7 +20,6 @@ pub(crate) mod definition {
 pub(crate) mod parse {
     use crate::parse::*;
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `strict_errors`")]
     pub fn complaints(unknown: &[String], duplicates: &[String]) -> Vec<String> {
         strict_errors(unknown, duplicates)
@@ -34,7 +30,6 @@ pub(crate) mod patch {
     use crate::patch::*;
     use serde_json::Value;
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `apply_operations`")]
     pub fn operate(doc: &Value, operations: &[Value]) -> Result<Value, Failed> {
         apply_operations(doc, operations)
@@ -46,13 +41,11 @@ pub(crate) mod schema {
     use serde_json::Value;
 
     impl Schema {
-        #[doc(hidden)]
         #[deprecated(note = "renamed to `normalise_apply_config`")]
         pub fn normalise_wanted(&self, object: &mut Value) {
             self.normalise_apply_config(object)
         }
 
-        #[doc(hidden)]
         #[deprecated(note = "renamed to `old_items`")]
         pub fn items_before<'a>(&'a self, items: &[Value], old: Option<&'a Value>) -> OldItems<'a> {
             self.old_items(items, old)
@@ -63,7 +56,6 @@ pub(crate) mod schema {
 pub(crate) mod validation {
     use crate::validation::*;
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `finalizer_name_error`")]
     pub fn known_finalizer(name: &str) -> Option<String> {
         finalizer_name_error(name)

@@ -72,14 +72,12 @@ pub struct OpenApi {
 
 impl OpenApi {
     /// Documents for `definitions`; nothing is generated yet.
-    #[must_use]
     pub fn new(definitions: Vec<Arc<ResourceDefinition>>) -> Self {
         Self::with_components(definitions, BTreeMap::new())
     }
 
     /// Like [`Self::new`], with explicit shared types keyed by name, such as `io.k8s.api.core.v1.PodSpec`. Other types
     /// are collected from `definitions`.
-    #[must_use]
     pub fn with_components(
         definitions: Vec<Arc<ResourceDefinition>>,
         components: BTreeMap<String, Arc<Schema>>,
@@ -88,7 +86,6 @@ impl OpenApi {
     }
 
     /// Extends `base` with `definitions`, reusing the documents of unaffected group-versions.
-    #[must_use]
     pub fn over(base: &Arc<Self>, mut definitions: Vec<Arc<ResourceDefinition>>) -> Self {
         // A document must include all kinds of its group-version.
         let affected_paths: BTreeSet<String> =
@@ -101,7 +98,6 @@ impl OpenApi {
     /// Marks the custom kinds that are served without a CRD. The JSON of v2 lists their fields even where they preserve
     /// unknown ones, because OpenTofu reads the fields of a kind from its CRD or else from that document. The protobuf
     /// does not, because kubectl validates with it and would reject the unknown fields.
-    #[must_use]
     pub fn with_default_kinds(self, default_kinds: BTreeSet<GroupVersionKind>) -> Self {
         Self { default_kinds, ..self }
     }
@@ -131,7 +127,6 @@ impl OpenApi {
 
     /// The index at `/openapi/v3`. `prefix` is put before each URL: empty, or `/clusters/<name>` if the request selects
     /// one of the server's clusters by path.
-    #[must_use]
     pub fn v3_index(&self, prefix: &str) -> Arc<[u8]> {
         let mut hashes = BTreeMap::new();
         self.collect_hashes(&mut hashes);
@@ -144,7 +139,6 @@ impl OpenApi {
     }
 
     /// The document of a group-version, by the path of the index: `api/v1`, `apis/apps/v1`.
-    #[must_use]
     pub fn v3(&self, path: &str) -> Option<Document> {
         let in_this_layer = self.group_versions.get(path).map(|group_version| self.document(group_version));
         in_this_layer.or_else(|| self.base.as_ref()?.v3(path))
@@ -173,14 +167,12 @@ impl OpenApi {
     }
 
     /// The document at `/openapi/v2`.
-    #[must_use]
     pub fn v2(&self) -> Document {
         let generate = || Document::new(&v2::document(self.components(), &self.definitions(), &self.default_kinds));
         self.v2.get_or_init(generate).clone()
     }
 
     /// The document at `/openapi/v2` in protobuf.
-    #[must_use]
     pub fn v2_protobuf(&self) -> Arc<[u8]> {
         let generate =
             || gnostic::encode_document(&v2::document(self.components(), &self.definitions(), &BTreeSet::new())).into();
@@ -198,7 +190,6 @@ impl OpenApi {
 }
 
 /// Renders a schema without named types as the `openAPIV3Schema` of a CRD.
-#[must_use]
 pub fn crd_schema(schema: &Schema) -> Value {
     Components::collect(&BTreeMap::new(), std::iter::empty()).render_inline(schema, true)
 }

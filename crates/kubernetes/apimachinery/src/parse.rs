@@ -43,14 +43,12 @@ pub fn value(bytes: &[u8]) -> Result<(Value, Vec<String>), String> {
 
 /// Formats the error for `fieldValidation=Strict`, such as `strict decoding error: unknown field "spec.foo"`. Returns
 /// `None` if both lists are empty.
-#[must_use]
 pub fn strict_decoding_error(unknown: &[String], duplicates: &[String]) -> Option<String> {
     let strict_errors = strict_errors(unknown, duplicates);
     (!strict_errors.is_empty()).then(|| format!("strict decoding error: {}", strict_errors.join(", ")))
 }
 
 /// Returns one message per unknown or duplicate field, such as `unknown field "spec.foo"`.
-#[must_use]
 pub fn strict_errors(unknown: &[String], duplicates: &[String]) -> Vec<String> {
     let unknown = unknown.iter().map(|path| format!("unknown field {path:?}"));
     let duplicates = duplicates.iter().map(|path| format!("duplicate field {path:?}"));
@@ -58,7 +56,6 @@ pub fn strict_errors(unknown: &[String], duplicates: &[String]) -> Vec<String> {
 }
 
 /// Whether `value` nests at most `limit` levels. Recursion stops at the limit.
-#[must_use]
 pub fn depth_within(value: &Value, limit: usize) -> bool {
     match value {
         Value::Array(items) => limit > 0 && items.iter().all(|item| depth_within(item, limit - 1)),

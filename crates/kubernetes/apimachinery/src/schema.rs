@@ -107,7 +107,6 @@ pub struct PatchStrategy {
 
 impl PatchStrategy {
     /// Returns the values for `x-kubernetes-patch-strategy`.
-    #[must_use]
     pub fn names(self) -> Vec<&'static str> {
         let strategies = [(self.merge, "merge"), (self.retain_keys, "retainKeys"), (self.replace, "replace")];
         strategies.into_iter().filter_map(|(enabled, name)| enabled.then_some(name)).collect()
@@ -120,20 +119,17 @@ pub(crate) const QUANTITY: &str = "io.k8s.apimachinery.pkg.api.resource.Quantity
 pub(crate) const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 
 /// Returns the `ObjectMeta` schema, which custom resource schemas include implicitly.
-#[must_use]
 pub fn object_meta() -> &'static Arc<Schema> {
     &convert::machinery_components()[OBJECT_META]
 }
 
 impl Schema {
     /// The schema of field `name`: a property, or the schema of other fields.
-    #[must_use]
     pub fn field(&self, name: &str) -> Option<&Schema> {
         self.properties.get(name).or(self.additional_properties.as_ref()).map(AsRef::as_ref)
     }
 
     /// Returns the schema at a simple path such as `.spec.size` or `['a.b']`.
-    #[must_use]
     pub fn at(&self, path: &str) -> Option<&Schema> {
         let (name, rest) = match path.strip_prefix("['") {
             Some(quoted) => quoted.split_once("']")?,
@@ -161,5 +157,4 @@ impl Schema {
 }
 
 // Former name.
-#[doc(hidden)]
 pub use OldItems as ItemsBefore;

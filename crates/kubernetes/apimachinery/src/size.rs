@@ -12,7 +12,6 @@ const SCALAR_BYTES: usize = 4;
 
 /// The approximate size of a value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Size {
     /// The length as JSON.
     pub encoded_bytes: usize,
@@ -22,7 +21,6 @@ pub struct Size {
 
 impl Size {
     /// Measures `value`.
-    #[must_use]
     pub fn of(value: &Value) -> Self {
         match value {
             Value::String(text) => Self { encoded_bytes: text.len() + 2, decoded_bytes: text.len() },
@@ -51,7 +49,6 @@ impl Size {
 
     /// One figure to compare with a limit on encoded bytes: the encoded length, or an eighth of the memory if that is
     /// more.
-    #[must_use]
     pub fn weight(self) -> usize {
         self.encoded_bytes.max(self.decoded_bytes / 8)
     }
@@ -65,7 +62,6 @@ impl AddAssign for Size {
 }
 
 /// Whether `value` is longer than about `max_bytes` as JSON. Takes time in proportion to `max_bytes` at most.
-#[must_use]
 pub fn exceeds(value: &Value, max_bytes: usize) -> bool {
     bytes_left_after(value, max_bytes).is_none()
 }

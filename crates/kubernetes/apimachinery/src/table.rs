@@ -32,7 +32,6 @@ pub enum IncludeObject {
 
 impl IncludeObject {
     /// Reads the query parameter; `None` for a value that is not allowed.
-    #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         match text {
             "None" => Some(Self::None),

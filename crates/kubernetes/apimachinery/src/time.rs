@@ -8,7 +8,6 @@ use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 
 /// Parses `text` as a UTC date and time.
-#[must_use]
 pub fn utc(text: &str) -> Option<DateTime> {
     match text.parse::<Timestamp>() {
         Ok(time) => Some(TimeZone::UTC.to_datetime(time)),
@@ -17,7 +16,6 @@ pub fn utc(text: &str) -> Option<DateTime> {
 }
 
 /// Parses `text`, clamping it to [`Timestamp::MAX`].
-#[must_use]
 pub fn timestamp(text: &str) -> Option<Timestamp> {
     text.parse().ok().or_else(|| utc(text).map(|_| Timestamp::MAX))
 }

@@ -74,9 +74,6 @@ impl Dialer {
     }
 
     /// Resolves a destination and connects to it, within the timeouts of [`tunnel::StreamOptions`].
-    ///
-    /// # Errors
-    /// If the object does not exist, has no ready endpoints or is unreachable.
     pub(crate) async fn connect(
         &self,
         reader: &Reader,

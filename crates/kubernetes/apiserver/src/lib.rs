@@ -59,7 +59,6 @@ mod storage;
 
 pub use auth::authentication::oidc::Error as IssuerError;
 pub use backends::webhook::{Network, ParseNetworkError};
-#[doc(hidden)]
 pub use deprecated::NotANetwork;
 pub use endpoints::streams;
 pub use filters::audit;

@@ -150,7 +150,6 @@ pub struct AuditOptions {
 
 impl AuditOptions {
     /// Creates options with the default limits.
-    #[must_use]
     pub fn new(policy: PathBuf, log: PathBuf) -> Self {
         Self {
             policy,

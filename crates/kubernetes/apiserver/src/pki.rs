@@ -66,9 +66,6 @@ impl From<rcgen::Error> for Error {
 }
 
 /// Generates the client CA of a logical cluster. It is valid for twenty years, so that it outlasts the cluster.
-///
-/// # Errors
-/// If the system's random number generator fails.
 pub fn new_client_authority(cluster: &str) -> Result<Authority, Error> {
     Authority::generate(cluster, CLIENT_AUTHORITY_ORGANISATION, std::time::Duration::from_secs(20 * 365 * 86_400))
 }

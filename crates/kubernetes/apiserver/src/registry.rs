@@ -164,27 +164,21 @@ impl Registry {
     }
 
     /// The registered kinds. Custom resources are not included.
-    #[must_use]
     pub fn definitions(&self) -> &Definitions {
         self.storage().definitions()
     }
 
     /// The underlying key-value store.
-    #[must_use]
     pub fn store(&self) -> &Arc<dyn Store> {
         self.storage().store()
     }
 
     /// A read-only view of the objects.
-    #[must_use]
     pub fn reader(&self) -> &Reader {
         &self.0.reader
     }
 
     /// Reads one object, which may come from the base layer.
-    ///
-    /// # Errors
-    /// If the kind is not registered or the store fails.
     pub async fn get(
         &self,
         cluster: &str,
@@ -196,9 +190,6 @@ impl Registry {
     }
 
     /// Lists the objects of a kind in one namespace or in all, including those of the base layer.
-    ///
-    /// # Errors
-    /// If the kind is not registered or the store fails.
     pub async fn list(
         &self,
         cluster: &str,
@@ -209,9 +200,6 @@ impl Registry {
     }
 
     /// Returns the record of a logical cluster, or `None` if it does not exist or was purged.
-    ///
-    /// # Errors
-    /// If the store fails.
     pub async fn logical_cluster(&self, name: &str) -> Result<Option<Arc<LogicalClusterRecord>>, ApiError> {
         self.storage().logical_cluster(name).await
     }
@@ -221,25 +209,16 @@ impl Registry {
     }
 
     /// Whether a logical cluster exists. Only a restore of the same cluster reuses the name of a purged one.
-    ///
-    /// # Errors
-    /// If the store fails.
     pub async fn has_logical_cluster(&self, name: &str) -> Result<bool, ApiError> {
         self.storage().has_logical_cluster(name).await
     }
 
     /// Lists all logical clusters, sorted by name.
-    ///
-    /// # Errors
-    /// If the store fails.
     pub async fn logical_clusters(&self) -> Result<Vec<Arc<LogicalClusterRecord>>, ApiError> {
         self.storage().logical_clusters().await
     }
 
     /// Creates a logical cluster, or returns the existing one with that name.
-    ///
-    /// # Errors
-    /// If the name is not a DNS label or belonged to a purged cluster, or if the store fails.
     pub async fn create_logical_cluster(
         &self,
         name: &str,
@@ -267,9 +246,6 @@ impl Registry {
 
     /// Finds the CRDs whose accepted names a client wrote in an earlier release, and the objects that such CRDs stored
     /// under the keys of other clusters. Neither are served, and nothing is deleted. Returns one description of each.
-    ///
-    /// # Errors
-    /// If the store fails.
     pub async fn find_forged_objects(&self) -> Result<Vec<String>, ApiError> {
         self.storage().find_forged_objects().await
     }

@@ -74,7 +74,6 @@ pub struct ResourceRequest {
 
 impl ResourceRequest {
     /// Group and plural.
-    #[must_use]
     pub fn group_resource(&self) -> GroupResource {
         GroupResource { group: self.group.clone(), resource: self.resource.clone() }
     }
@@ -87,7 +86,6 @@ impl RequestInfo {
     }
 
     /// The first value of a query parameter.
-    #[must_use]
     pub fn query(&self, name: &str) -> Option<&str> {
         self.query.iter().find(|(k, _)| k == name).map(|(_, v)| v.as_str())
     }

@@ -70,13 +70,11 @@ impl Server {
     }
 
     /// A transport for clients in this process that act as `user`.
-    #[must_use]
     pub fn local(&self, user: UserInfo) -> LocalTransport {
         LocalTransport::new(Arc::clone(&self.filters), user)
     }
 
     /// The registry, for direct access to the objects of all clusters.
-    #[must_use]
     pub fn registry(&self) -> Registry {
         self.filters.endpoints.registry.clone()
     }
@@ -105,13 +103,11 @@ impl Server {
     }
 
     /// A handle to manage logical clusters and issue credentials.
-    #[must_use]
     pub fn administration(&self) -> Administration {
         self.administration.clone()
     }
 
     /// A handle to manage the accounts of the users who own clusters. It requires the kinds of [`api::definitions`].
-    #[must_use]
     pub fn accounts(&self) -> Accounts {
         self.accounts.clone()
     }
@@ -124,13 +120,11 @@ impl Server {
     }
 
     /// A handle to observe key rotations.
-    #[must_use]
     pub fn key_updates(&self) -> KeyUpdates {
         KeyUpdates { storage: self.filters.storage().clone(), keys: Arc::clone(&self.keys) }
     }
 
     /// The metrics that `/metrics` reports. The embedding program records those of its controllers here.
-    #[must_use]
     pub fn metrics(&self) -> Arc<metrics::Metrics> {
         Arc::clone(self.filters.storage().metrics())
     }

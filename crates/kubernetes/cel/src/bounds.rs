@@ -22,24 +22,20 @@ impl Bounds {
         Self { min: 0, max }
     }
 
-    #[must_use]
     pub(crate) fn plus(self, other: Self) -> Self {
         self.combine(other, u64::saturating_add)
     }
 
-    #[must_use]
     pub(crate) fn times(self, other: Self) -> Self {
         self.combine(other, u64::saturating_mul)
     }
 
     /// Multiplies by `factor`, rounding up.
-    #[must_use]
     pub(crate) fn scaled(self, factor: f64) -> Self {
         Self { min: scale(self.min, factor), max: scale(self.max, factor) }
     }
 
     /// Returns the smallest range that contains both.
-    #[must_use]
     pub(crate) fn union(self, other: Self) -> Self {
         Self { min: self.min.min(other.min), max: self.max.max(other.max) }
     }

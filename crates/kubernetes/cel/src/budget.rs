@@ -21,7 +21,6 @@ pub struct Budget {
 
 impl Budget {
     /// A budget of `units` for all evaluations that share it.
-    #[must_use]
     pub fn new(units: u64) -> Self {
         Self {
             total_left: units,
@@ -32,7 +31,6 @@ impl Budget {
     }
 
     /// The units that are left.
-    #[must_use]
     pub fn left(&self) -> u64 {
         self.total_left
     }

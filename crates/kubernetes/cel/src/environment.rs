@@ -16,13 +16,11 @@ pub struct Environment {
 
 impl Environment {
     /// An environment without variables.
-    #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
     /// Declares a variable. A dotted name such as `variables.x` takes precedence over the field `x` of `variables`.
-    #[must_use]
     pub fn variable(mut self, name: &str, type_: Type) -> Self {
         self.variables.insert(name.to_owned(), type_);
         self
@@ -30,7 +28,6 @@ impl Environment {
 
     /// Declares a type for object literals such as `Object{spec: Object.spec{replicas: 3}}`. Nested types are named by
     /// their field path, without list indices.
-    #[must_use]
     pub fn object(mut self, name: &str, type_: Type) -> Self {
         self.objects.insert(name.to_owned(), type_);
         self

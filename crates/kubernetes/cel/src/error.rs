@@ -16,7 +16,6 @@ pub enum Error {
 
 impl Error {
     /// Creates an [`Error::Failed`].
-    #[must_use]
     pub fn new(message: impl Into<Box<str>>) -> Self {
         Self::Failed(message.into())
     }

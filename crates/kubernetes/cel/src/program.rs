@@ -22,14 +22,12 @@ pub struct Program {
 
 impl Program {
     /// The type of the result.
-    #[must_use]
     pub fn output_type(&self) -> &Type {
         &self.output
     }
 
     /// Returns the estimated cost, based on the size bounds of the variables' types. Kubernetes rejects rules whose
     /// estimate exceeds 10,000,000.
-    #[must_use]
     pub fn estimate(&self) -> Bounds {
         self.cost
     }
@@ -40,7 +38,6 @@ impl Program {
     }
 
     /// Whether the expression references `name`. A rule that references `oldSelf` is a transition rule.
-    #[must_use]
     pub fn reads(&self, name: &str) -> bool {
         self.variables.iter().any(|variable| variable == name)
     }

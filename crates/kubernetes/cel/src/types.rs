@@ -105,7 +105,6 @@ pub trait Fields: fmt::Debug + Send + Sync {
         self.field(name)
     }
     /// The type that this one wraps to lower its size bounds. Only the checker's own types implement it.
-    #[doc(hidden)]
     fn uncapped(&self) -> Option<&Arc<dyn Fields>> {
         None
     }
@@ -153,49 +152,41 @@ impl Type {
     }
 
     /// A list of `item`.
-    #[must_use]
     pub fn list(item: Self) -> Self {
         Self::merged_list(item, Merge::Atomic)
     }
 
     /// A list of `item` with the given comparison and concatenation semantics.
-    #[must_use]
     pub fn merged_list(item: Self, merge: Merge) -> Self {
         Self::new(Kind::List(Arc::new(ListType { item, merge })))
     }
 
     /// A map from strings to `value`.
-    #[must_use]
     pub fn map(value: Self) -> Self {
         Self::map_of(Self::STRING, value)
     }
 
     /// A map from `key` to `value`.
-    #[must_use]
     pub fn map_of(key: Self, value: Self) -> Self {
         Self::new(Kind::Map(Arc::new(MapType { key, value })))
     }
 
     /// An object with named fields.
-    #[must_use]
     pub fn object(fields: Arc<dyn Fields>) -> Self {
         Self::new(Kind::Object(fields))
     }
 
     /// A schemaless object type that accepts any field. Nested literals are named by path, such as `Object.spec{}`.
-    #[must_use]
     pub fn open_object(name: &str) -> Self {
         Self::object(Arc::new(open::OpenObject(name.to_owned())))
     }
 
     /// A value that may be absent.
-    #[must_use]
     pub fn optional(value: Self) -> Self {
         Self::new(Kind::Optional(Arc::new(value)))
     }
 
     /// Bounds the size to `size` bytes, items or entries. See [`request`] for schemas without a limit.
-    #[must_use]
     pub fn at_most(self, size: u64) -> Self {
         self.with_size(Bounds::up_to(size))
     }

@@ -57,7 +57,6 @@ pub enum Value<'a> {
 
 impl<'a> Value<'a> {
     /// The value when it is a bool.
-    #[must_use]
     pub fn as_bool(&self) -> Option<bool> {
         match self {
             Self::Bool(value) => Some(*value),
@@ -66,7 +65,6 @@ impl<'a> Value<'a> {
     }
 
     /// The value when it is a string.
-    #[must_use]
     pub fn as_str(&self) -> Option<&str> {
         match self {
             Self::String(text) => Some(text),

@@ -50,19 +50,16 @@ impl std::fmt::Debug for CallBudget {
 
 impl CallBudget {
     /// Creates the budget of a call that `meter` charges to the account with the ID `account`.
-    #[must_use]
     pub fn new(account: &str, meter: Arc<dyn Meter>) -> Self {
         Self { meter: Some(meter), account: account.into() }
     }
 
     /// The budget of a call that no account pays for.
-    #[must_use]
     pub fn unlimited() -> Self {
         Self { meter: None, account: Arc::default() }
     }
 
     /// Returns a budget that charges no memory, for a call that must work while the account's budget is full.
-    #[must_use]
     pub fn without_memory_limit(self) -> Self {
         Self { meter: None, ..self }
     }
@@ -78,7 +75,6 @@ impl CallBudget {
     }
 
     /// The bytes of all of the call's reservations.
-    #[must_use]
     pub fn charged_bytes(&self) -> u64 {
         self.meter.as_ref().map_or(0, |meter| meter.charged_bytes())
     }
@@ -89,7 +85,6 @@ impl CallBudget {
     }
 
     /// Charges a response to the account until it has been sent.
-    #[must_use]
     pub fn attach_response(&self, body: Bytes) -> Bytes {
         match &self.meter {
             Some(meter) => meter.attach_response(body),

@@ -85,7 +85,6 @@ impl Client {
     }
 
     /// Returns a client for another logical cluster with the same transport and options.
-    #[must_use]
     pub fn cluster(&self, cluster: impl Into<Arc<str>>) -> Self {
         Self {
             transport: self.transport.clone(),
@@ -96,38 +95,32 @@ impl Client {
     }
 
     /// Returns a copy of this client with different options.
-    #[must_use]
     pub fn with_limits(&self, options: ClientOptions) -> Self {
         Self { options, ..self.clone() }
     }
 
     /// Returns a copy of this client that charges each response to `budget` before it is decoded. The charges add up
     /// until the copy and its clones are dropped.
-    #[must_use]
     pub fn charged_to(&self, budget: &CallBudget) -> Self {
         Self { decoded: Some(Arc::new(Mutex::new(budget.reservation()))), ..self.clone() }
     }
 
     /// The name of the logical cluster, or `*` for a wildcard client.
-    #[must_use]
     pub fn cluster_name(&self) -> &Arc<str> {
         &self.cluster
     }
 
     /// The client's limits.
-    #[must_use]
     pub fn options(&self) -> &ClientOptions {
         &self.options
     }
 
     /// Returns a typed client for `K`.
-    #[must_use]
     pub fn resource<K: ApiResource>(&self) -> ResourceClient<'_, K> {
         ResourceClient::new(self, ApiKind::of::<K>(), |_, _| ())
     }
 
     /// Returns a client that handles objects of `kind` as JSON values.
-    #[must_use]
     pub fn dynamic(&self, kind: ApiKind) -> ResourceClient<'_, Value> {
         ResourceClient::new(self, kind, |kind, object: &mut Value| {
             if let Some(fields) = object.as_object_mut() {
@@ -152,17 +145,11 @@ impl Client {
     }
 
     /// Gets a path below `/clusters/<name>` and decodes its JSON response.
-    ///
-    /// # Errors
-    /// See [`ClientError`].
     pub async fn get_json<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
         self.request_json(&ApiRequest::new(Method::GET, path.to_owned(), Bytes::new())).await
     }
 
     /// Posts JSON to a path below `/clusters/<name>` and decodes the JSON response.
-    ///
-    /// # Errors
-    /// See [`ClientError`].
     pub async fn post_json<T: DeserializeOwned>(
         &self,
         path: &str,
@@ -173,9 +160,6 @@ impl Client {
     }
 
     /// Gets a path below `/clusters/<name>` as text, such as a container's log.
-    ///
-    /// # Errors
-    /// See [`ClientError`].
     pub async fn get_text(&self, path: &str) -> Result<String, ClientError> {
         let bytes = self.request_bytes(&ApiRequest::new(Method::GET, path.to_owned(), Bytes::new())).await?;
         Ok(String::from_utf8_lossy(&bytes).into_owned())

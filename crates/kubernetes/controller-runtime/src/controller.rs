@@ -118,7 +118,6 @@ impl<K> fmt::Debug for Controller<K> {
 
 impl<K: Key + fmt::Debug + Send + Sync + 'static> Controller<K> {
     /// Creates a controller that watches nothing yet.
-    #[must_use]
     pub fn new(name: &'static str, options: ControllerOptions) -> Self {
         Self {
             name,
@@ -135,7 +134,6 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Controller<K> {
     }
 
     /// The work queue, for adding keys that do not come from an informer.
-    #[must_use]
     pub fn queue(&self) -> &Queue<K> {
         &self.queue
     }
@@ -143,7 +141,6 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Controller<K> {
     /// Enqueues the keys that `map` returns for each change. Workers wait until the informer has synced.
     ///
     /// `map` delays the changes of all clusters, so it must be fast. To search a cache, use [`Store::select_keys`].
-    #[must_use]
     pub fn watch<O: ApiResource>(
         self,
         informer: &Informer<O>,
@@ -166,7 +163,6 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Controller<K> {
     }
 
     /// Like [`watch`](Self::watch), but enqueues the key of the changed object itself.
-    #[must_use]
     pub fn primary<O: ApiResource>(self, informer: &Informer<O>) -> Self
     where
         K: From<ObjectKey>,
@@ -175,7 +171,6 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Controller<K> {
     }
 
     /// Makes the workers wait until the informer has synced.
-    #[must_use]
     pub fn require<O: ApiResource>(self, informer: &Informer<O>) -> Self {
         self.require_status(&informer.status)
     }
@@ -189,7 +184,6 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Controller<K> {
 
     /// Reconciles the keys of [divided](crate::Partition::is_divided) clusters in every process. The reconciler must do
     /// nothing for an object that is not cached.
-    #[must_use]
     pub fn in_divided_clusters(mut self) -> Self {
         self.handles_divided_clusters = true;
         self
@@ -197,8 +191,6 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Controller<K> {
 
     /// Declares that the watches ignore some of the reconciler's own writes, such as those of a status. A write without a
     /// response may then be applied unnoticed, so a key is reconciled once more, a minute after its successful retry.
-    #[doc(hidden)]
-    #[must_use]
     pub fn ignoring_own_writes(mut self) -> Self {
         self.ignores_own_writes = true;
         self
@@ -242,7 +234,6 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Controller<K> {
 impl Controller<ObjectKey> {
     /// Handles the wildcard keys that [`Store::select_keys`] returns for `store`. A worker replaces such a key with the
     /// keys of all objects in its namespace or cluster. The reconciler never receives it.
-    #[must_use]
     pub fn expand_wildcards<O: ApiResource>(mut self, store: &Store<O>) -> Self {
         let store = store.clone();
         self.expand = Some(Box::new(move |key| store.expand_wildcard(key)));

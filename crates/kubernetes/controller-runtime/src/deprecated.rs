@@ -15,7 +15,6 @@ impl crate::Client {
 
     /// The former name of [`Self::with_limits`].
     #[deprecated(note = "renamed to `with_limits`")]
-    #[must_use]
     pub fn limited(&self, options: crate::ClientOptions) -> Self {
         self.with_limits(options)
     }
@@ -32,7 +31,6 @@ impl<K: ApiResource> Store<K> {
 impl<K: Key> Queue<K> {
     /// The former name of [`Queue::remaining_capacity`].
     #[deprecated(note = "renamed to `remaining_capacity`")]
-    #[must_use]
     pub fn room(&self) -> usize {
         self.remaining_capacity()
     }

@@ -61,7 +61,6 @@ pub struct EventRecorder {
 
 impl EventRecorder {
     /// Starts a background task that writes events to the API server, with `component` as their source.
-    #[must_use]
     pub fn start(client: &Client, component: &str, options: EventOptions, tasks: &mut TaskSet) -> Self {
         let (recorder, receiver) = Self::channel(options.max_pending);
         let writer = Arc::new(Mutex::new(Writer {
@@ -82,7 +81,6 @@ impl EventRecorder {
     }
 
     /// Creates a recorder that sends events to the returned channel, which buffers up to `max_pending`.
-    #[must_use]
     pub fn channel(max_pending: usize) -> (Self, mpsc::Receiver<NewEvent>) {
         let (sender, receiver) = mpsc::channel(max_pending.max(1));
         (Self { sender }, receiver)
@@ -106,7 +104,6 @@ impl EventRecorder {
     }
 
     /// Records an event about the part of `object` that `field_path` names.
-    #[doc(hidden)]
     pub fn record_for_field<K: ApiResource>(
         &self,
         cluster: &Arc<str>,
@@ -146,7 +143,6 @@ impl EventRecorder {
 }
 
 /// Builds the `involvedObject` reference to an object.
-#[must_use]
 pub fn reference<K: ApiResource>(object: &K) -> ObjectReference {
     let metadata = object.metadata();
     ObjectReference {

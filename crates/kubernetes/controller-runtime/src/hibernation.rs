@@ -108,19 +108,16 @@ impl Hibernation {
 
     /// Whether the informers hold all objects of the cluster, provided that they have synced and that it is in their
     /// partition.
-    #[must_use]
     pub fn is_loaded(&self, cluster: &str) -> bool {
         self.phase(cluster) == Phase::Active
     }
 
     /// Whether the cluster is hibernated. A cluster that is being loaded is neither hibernated nor loaded.
-    #[must_use]
     pub fn is_hibernated(&self, cluster: &str) -> bool {
         matches!(self.phase(cluster), Phase::Hibernated { .. })
     }
 
     /// The time at which a hibernated cluster wakes for its next timer, if it has one.
-    #[must_use]
     pub fn wake_time(&self, cluster: &str) -> Option<Timestamp> {
         match self.phase(cluster) {
             Phase::Hibernated { wake_at } => wake_at,

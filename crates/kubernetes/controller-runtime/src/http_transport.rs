@@ -127,9 +127,6 @@ enum Connection {
 
 impl HttpTransport {
     /// Creates a transport, which connects on the first request.
-    ///
-    /// # Errors
-    /// If the address or a credential is invalid.
     pub fn new(options: HttpOptions) -> Result<Self, HttpTransportError> {
         let invalid = || HttpTransportError::Server(options.server.clone());
         let uri: Uri = options.server.parse().map_err(|_| invalid())?;

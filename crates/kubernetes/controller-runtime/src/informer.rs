@@ -84,19 +84,16 @@ impl InformerStatus {
 
 impl<K: ApiResource> Informer<K> {
     /// The cached objects.
-    #[must_use]
     pub fn store(&self) -> &Store<K> {
         &self.store
     }
 
     /// Reports which clusters the cache holds.
-    #[must_use]
     pub fn hibernation(&self) -> &Hibernation {
         &self.status.hibernation
     }
 
     /// Whether the initial list has completed.
-    #[must_use]
     pub fn has_synced(&self) -> bool {
         *self.status.synced.borrow()
     }
@@ -143,7 +140,6 @@ impl std::fmt::Debug for Informers {
 
 impl Informers {
     /// Creates an empty factory. `client` may be for any logical cluster.
-    #[must_use]
     pub fn new(client: &Client, options: InformerOptions) -> Self {
         Self {
             client: client.cluster("*"),
@@ -157,20 +153,17 @@ impl Informers {
 
     /// Creates an empty factory whose informers watch only the logical cluster of `client`. Unlike those of
     /// [`new`](Self::new), they can watch custom resources. They do not support hibernation.
-    #[must_use]
     pub fn for_cluster(client: &Client, options: InformerOptions) -> Self {
         Self { client: client.clone(), ..Self::new(client, options) }
     }
 
     /// Makes the informers omit the clusters that `store` marks as hibernated. Call this before [`of`](Self::of).
-    #[must_use]
     pub fn with_hibernation(mut self, store: Arc<dyn HibernationStore>) -> Self {
         self.hibernation = Hibernation::new(store, self.gate.clone());
         self
     }
 
     /// Hibernates and wakes clusters, and reports which of them the caches hold.
-    #[must_use]
     pub fn hibernation(&self) -> &Hibernation {
         &self.hibernation
     }
@@ -183,7 +176,6 @@ impl Informers {
 
     /// Makes the informers ignore an object unless `filter` accepts its logical cluster and the object itself. The
     /// result for an object must not change during its life.
-    #[must_use]
     pub fn with_filter(self, filter: impl Fn(&str, &dyn Any) -> bool + Send + Sync + 'static) -> Self {
         Self { filter: Some(Arc::new(filter)), ..self }
     }
@@ -191,7 +183,6 @@ impl Informers {
     /// Limits the informers and their controllers to a partition, which can [grow](Self::grow) and
     /// [shrink](Self::shrink) while they run. Only the first call has an effect, and it must precede
     /// [`start`](Self::start).
-    #[must_use]
     pub fn with_partition(self, partition: Arc<dyn Partition>) -> Self {
         self.gate.enable(partition);
         self

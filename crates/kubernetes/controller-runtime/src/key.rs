@@ -17,7 +17,6 @@ const ACCOUNT_ID_DIGITS: usize = 16;
 
 /// The ID of the account that a logical cluster belongs to, which is the last part of its name. `None` for the
 /// operator's clusters. It equals `api::account::owning_account`, whose crate is too large for the node agent.
-#[must_use]
 pub fn owning_account(cluster: &str) -> Option<&str> {
     let last_part = cluster.rsplit_once('-').map_or(cluster, |(_, last_part)| last_part);
     (last_part.len() == ACCOUNT_ID_DIGITS && last_part.bytes().all(|byte| byte.is_ascii_hexdigit()))
@@ -67,7 +66,6 @@ impl ObjectKey {
     }
 
     /// Another object in the same namespace of the same cluster.
-    #[must_use]
     pub fn sibling(&self, name: &str) -> Self {
         Self { cluster: self.cluster.clone(), namespace: self.namespace.clone(), name: name.into() }
     }

@@ -23,7 +23,6 @@ pub struct ApiKind {
 
 impl ApiKind {
     /// The kind of a type.
-    #[must_use]
     pub fn of<K: ApiResource>() -> Self {
         Self {
             group: K::GROUP.into(),
@@ -35,14 +34,12 @@ impl ApiKind {
     }
 
     /// `group/version`, or `version` for the core group, as in `apiVersion`.
-    #[must_use]
     pub fn api_version(&self) -> String {
         if self.group.is_empty() { self.version.to_string() } else { format!("{}/{}", self.group, self.version) }
     }
 
     /// The path of the kind below a cluster's URL prefix, such as `/apis/apps/v1/namespaces/x/deployments`. An empty
     /// namespace means all namespaces.
-    #[must_use]
     pub fn path(&self, namespace: &str) -> String {
         let mut path = if self.group.is_empty() {
             format!("/api/{}", self.version)
@@ -59,7 +56,6 @@ impl ApiKind {
     }
 
     /// The group-qualified resource name, such as `pods` or `deployments.apps`.
-    #[must_use]
     pub fn qualified(&self) -> String {
         if self.group.is_empty() { self.plural.to_string() } else { format!("{}.{}", self.plural, self.group) }
     }
@@ -106,7 +102,6 @@ impl<K> ApiResource for K where
 }
 
 /// Percent-encodes a path segment or query value (RFC 3986).
-#[must_use]
 pub fn encode(text: &str) -> Cow<'_, str> {
     let is_unreserved = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'.' | b'_' | b'~');
     if text.bytes().all(is_unreserved) {

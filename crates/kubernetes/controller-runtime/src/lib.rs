@@ -24,12 +24,10 @@ mod isolation;
 mod key;
 mod kind;
 mod logical_clusters;
-#[doc(hidden)]
 pub mod node_silence;
 mod partition;
 mod queue;
 #[cfg(all(unoptimized, not(test)))]
-#[doc(hidden)]
 pub mod shared_code;
 mod stats;
 mod transport;

@@ -30,7 +30,6 @@ pub struct Arrival {
 
 impl Arrival {
     /// Records a heartbeat that is first observed at `now`.
-    #[must_use]
     pub fn new(lease: Option<&Lease>, now: Instant, load: Load) -> Self {
         let seconds = lease.and_then(|lease| lease.spec.as_ref()?.lease_duration_seconds).unwrap_or_default();
         let declared = Duration::from_secs(u64::try_from(seconds).unwrap_or_default());
@@ -39,13 +38,11 @@ impl Arrival {
     }
 
     /// The time to add to a grace period, because the server has asked the node for fewer heartbeats.
-    #[must_use]
     pub fn extra_grace(&self) -> Duration {
         self.lease_duration - MIN_LEASE_DURATION
     }
 
     /// The time since the heartbeat, without this process's pauses and overload.
-    #[must_use]
     pub fn silence(&self, now: Instant, load: Load) -> Duration {
         let lost_time = load.lost_time.saturating_sub(self.lost_time);
         let excused = lost_time + lost_time.min(MAX_RECONNECT_TIME);
@@ -53,13 +50,11 @@ impl Arrival {
     }
 
     /// Whether the node has missed a heartbeat.
-    #[must_use]
     pub fn is_late(&self, now: Instant, load: Load) -> bool {
         self.silence(now, load) >= self.lease_duration / 2
     }
 
     /// Whether the node still takes part in a mass silence, and is excused by one.
-    #[must_use]
     pub fn is_recent(&self, now: Instant, load: Load) -> bool {
         self.silence(now, load) < MAX_EXCUSED_SILENCE
     }

@@ -112,7 +112,6 @@ impl<K> std::fmt::Debug for Queue<K> {
 
 impl<K: Key> Queue<K> {
     /// An empty queue.
-    #[must_use]
     pub fn new(options: QueueOptions) -> Self {
         let inner = Inner {
             entries: HashMap::new(),
@@ -189,7 +188,6 @@ impl<K: Key> Queue<K> {
     /// Like [`add`](Self::add), but the key may wait for up to `max_delay`, so that a burst of changes causes one
     /// reconcile. It never postpones a key. Returns `false` if there is no room, and reports no overflow: the caller
     /// must then use `add`.
-    #[must_use]
     pub fn add_within(&self, key: K, max_delay: Duration) -> bool {
         let deadline = Instant::now() + max_delay.min(MAX_DELAY);
         let mut guard = self.lock();
@@ -305,7 +303,6 @@ impl<K: Key> Queue<K> {
     }
 
     /// The number of keys that are queued or being processed.
-    #[must_use]
     pub fn len(&self) -> usize {
         self.lock().entries.len()
     }
@@ -317,13 +314,11 @@ impl<K: Key> Queue<K> {
     }
 
     /// Whether no key is queued or being processed.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
     /// How many more keys fit.
-    #[must_use]
     pub fn remaining_capacity(&self) -> usize {
         self.options.max_keys.saturating_sub(self.len())
     }

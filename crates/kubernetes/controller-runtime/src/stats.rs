@@ -11,7 +11,6 @@ static CONTROLLERS: Mutex<Vec<Weak<Recorder>>> = Mutex::new(Vec::new());
 
 /// The state of one controller's work queue, and the totals of its reconciles.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ControllerStats {
     /// The controller's name.
     pub name: &'static str,
@@ -30,7 +29,6 @@ pub struct ControllerStats {
 }
 
 /// Returns the statistics of all running controllers.
-#[must_use]
 pub fn controller_stats() -> Vec<ControllerStats> {
     let recorders: Vec<_> = CONTROLLERS.lock().iter().filter_map(Weak::upgrade).collect();
     recorders.iter().map(|recorder| recorder.read()).collect()

@@ -33,7 +33,6 @@ pub struct Options {
 
 impl Options {
     /// Creates options with the default limits.
-    #[must_use]
     pub fn new(definitions: impl Into<Arc<[ResourceDefinition]>>, root_ca_pem: impl Into<String>) -> Self {
         Self {
             definitions: definitions.into(),
@@ -63,7 +62,6 @@ pub struct Context {
 
 impl Context {
     /// Starts an event recorder for a component.
-    #[must_use]
     pub fn recorder(&self, component: &str, tasks: &mut TaskSet) -> EventRecorder {
         EventRecorder::start(&self.client, component, self.options.events, tasks)
     }

@@ -39,7 +39,6 @@ mod template;
 mod volumes;
 
 pub use context::{Context, Options};
-#[doc(hidden)]
 pub use replicaset::ReadinessGate;
 
 use controller_runtime::{Client, Informers};
@@ -69,7 +68,6 @@ pub fn run_with_sleep(
 }
 
 /// Like [`run_with_sleep`], and adds the readiness gates of `gate` to new Pods.
-#[doc(hidden)]
 pub fn run_with_readiness_gate(
     client: &Client,
     informers: &Arc<Informers>,

@@ -28,7 +28,6 @@ pub struct Daemons(Vec<Arc<Pod>>);
 
 impl Daemons {
     /// Predicts the Pods of `sets` as they will be after admission.
-    #[must_use]
     pub fn new(sets: &[Arc<DaemonSet>], limit_ranges: &[Arc<LimitRange>], pods: &[Arc<Pod>]) -> Self {
         let active = sets.iter().filter(|set| set.metadata.deletion_timestamp.is_none()).take(MAX_DAEMON_SETS);
         Self(active.filter_map(|set| placeholder(set, limit_ranges, pods)).map(Arc::new).collect())
@@ -110,7 +109,6 @@ fn placeholder(set: &DaemonSet, limit_ranges: &[Arc<LimitRange>], pods: &[Arc<Po
 }
 
 /// The tolerations that the DaemonSet controller adds to each Pod.
-#[must_use]
 pub fn tolerations(spec: &PodSpec) -> Vec<Toleration> {
     let tolerate = |key: &str, effect: &str| Toleration {
         key: Some(key.to_owned()),

@@ -21,7 +21,6 @@ mod storage;
 pub mod taints;
 pub mod volumes;
 
-#[doc(hidden)]
 pub use decide::has_claim_conflict;
 pub use decide::{Unschedulable, decide, filter};
 pub use matching::{satisfies_node_affinity, selects, tolerates};

@@ -68,7 +68,6 @@ pub fn satisfies_node_affinity(node: &Node, spec: &PodSpec) -> bool {
 }
 
 /// Whether a toleration matches a taint.
-#[must_use]
 pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
     let effect = toleration.effect.as_deref().unwrap_or_default();
     let key = toleration.key.as_deref().unwrap_or_default();

@@ -22,14 +22,12 @@ pub struct NodePods {
 
 impl NodePods {
     /// Wraps the Pods of a node. Finished Pods are omitted.
-    #[must_use]
     pub fn new(mut pods: Vec<Arc<Pod>>) -> Self {
         pods.retain(|pod| !is_finished(pod));
         Self { pods, cached: Mutex::default() }
     }
 
     /// The Pods, in their original order.
-    #[must_use]
     pub fn as_slice(&self) -> &[Arc<Pod>] {
         &self.pods
     }

@@ -17,7 +17,6 @@ const MAX_CANDIDATES: usize = 2000;
 
 /// A node on which a Pod fits after other Pods have terminated.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Preemption {
     /// The node.
     pub node: String,

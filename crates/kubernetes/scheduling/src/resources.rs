@@ -16,7 +16,6 @@ pub struct Resources(pub BTreeMap<String, i64>);
 
 impl Resources {
     /// Parses a map of quantities. An invalid quantity counts as zero.
-    #[must_use]
     pub fn of(quantities: Option<&BTreeMap<String, Quantity>>) -> Self {
         Self(
             quantities
@@ -31,7 +30,6 @@ impl Resources {
     }
 
     /// The amount of a resource, or zero if it is absent.
-    #[must_use]
     pub fn get(&self, name: &str) -> i64 {
         self.0.get(name).copied().unwrap_or(0)
     }
@@ -58,7 +56,6 @@ impl Resources {
 
 /// The effective requests of a Pod: the sum over containers and sidecars or the peak during initialization, whichever
 /// is larger. Pod-level requests override that value, and the overhead is added.
-#[must_use]
 pub fn requests(spec: &PodSpec) -> Resources {
     effective_requests(spec, |container| parse_requests(container.resources.as_ref()))
 }
@@ -90,7 +87,6 @@ pub(crate) fn enforced_limit(spec: &PodSpec, resource: &str) -> Option<i64> {
 }
 
 /// Like [`requests`], with defaults for containers that request no CPU or memory. Used for scoring.
-#[must_use]
 pub fn requests_with_defaults(spec: &PodSpec) -> Resources {
     effective_requests(spec, |container| {
         let mut amounts = parse_requests(container.resources.as_ref());

@@ -53,7 +53,6 @@ pub struct UsageRecords(BTreeMap<String, UsageRecord>);
 
 impl UsageRecords {
     /// Reads a namespace's [`USAGE_ANNOTATION`]. An invalid value counts as empty.
-    #[must_use]
     pub fn of(namespace: &Namespace) -> Self {
         let text = annotation(&namespace.metadata, USAGE_ANNOTATION).filter(|text| text.len() <= MAX_ANNOTATION_BYTES);
         let records: BTreeMap<String, UsageRecord> =
@@ -62,19 +61,16 @@ impl UsageRecords {
     }
 
     /// Formats the value of the annotation.
-    #[must_use]
     pub fn to_annotation(&self) -> String {
         serde_json::json!(self.0).to_string()
     }
 
     /// Whether no workload has a record.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// The Unix time at which the Pod's workload was last found to need a larger node.
-    #[must_use]
     pub fn recorded_at(&self, pod: &Pod) -> Option<i64> {
         self.0.get(&workload(pod)).map(|record| record.time)
     }
@@ -137,7 +133,6 @@ impl ClusterUsage {
 
 /// Names the Pod's workload, such as `Deployment/web`. The name is the same for the Pod's replacements, for the
 /// revisions of a Deployment, and for the runs of a CronJob.
-#[must_use]
 pub fn workload(pod: &Pod) -> String {
     let (kind, name) = match controller_of(&pod.metadata) {
         Some(owner) => top_owner(pod, &owner.kind, &owner.name).unwrap_or((&owner.kind, &owner.name)),

@@ -101,7 +101,6 @@ pub struct Snapshot {
 
 impl Snapshot {
     /// Creates a snapshot without Pods. Terminating nodes are omitted.
-    #[must_use]
     pub fn new(nodes: impl IntoIterator<Item = Arc<Node>>) -> Self {
         let nodes = nodes.into_iter().filter(|node| node.metadata.deletion_timestamp.is_none());
         let mut snapshot = Self { nodes: nodes.map(NodeState::new).collect(), ..Self::default() };
@@ -132,19 +131,16 @@ impl Snapshot {
     }
 
     /// The memory and disk that a Pod is expected to use.
-    #[must_use]
     pub fn estimate(&self, pod: &Pod) -> Estimate {
         Estimate::of(pod, &Demand::of(pod), self.usage.records_for(pod))
     }
 
     /// Whether a node has room for the [`Estimate`] of a Pod that is not on it.
-    #[must_use]
     pub fn has_room_for(&self, pod: &Pod, node: &str) -> bool {
         self.node(node).and_then(|state| state.shortage(self.estimate(pod))).is_none()
     }
 
     /// The allocatable resources of a node that no Pod has requested.
-    #[must_use]
     pub fn free(&self, node: &str) -> Resources {
         let Some(NodeState { allocatable, pods, .. }) = self.node(node) else { return Resources::default() };
         Resources(

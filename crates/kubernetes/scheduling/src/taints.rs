@@ -25,7 +25,6 @@ pub fn condition<'a>(node: &'a Node, type_: &str) -> Option<&'a str> {
 pub const SUSPENDED_CONDITION: &str = "Suspended";
 
 /// Whether the node is suspended, and so sends neither heartbeats nor metrics.
-#[must_use]
 pub fn is_suspended(node: &Node) -> bool {
     condition(node, SUSPENDED_CONDITION) == Some("True")
 }
@@ -82,7 +81,6 @@ fn derived_taints(node: &Node) -> Vec<(&'static str, &'static str)> {
 }
 
 /// The node's custom taints, plus the taints derived from its current state.
-#[must_use]
 pub fn taints_by_state(node: &Node) -> Vec<Taint> {
     let existing = node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default();
     let derived = derived_taints(node);
@@ -98,7 +96,6 @@ pub fn taints_by_state(node: &Node) -> Vec<Taint> {
 }
 
 /// The new `spec.taints`, with `timeAdded` set, or `None` if the node is up to date.
-#[must_use]
 pub fn taints_to_write(node: &Node, now: jiff::Timestamp) -> Option<Vec<Taint>> {
     let mut taints = taints_by_state(node);
     for taint in &mut taints {

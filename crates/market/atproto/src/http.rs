@@ -74,7 +74,6 @@ impl Error {
 
 /// The cause of an [`Error`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum ErrorKind {
     /// The address guard refused the destination.
     #[error(

@@ -76,7 +76,6 @@ impl<'a, C: DeserializeOwned> Unverified<'a, C> {
     }
 
     /// Whether `key` signed the token with the algorithm that the header names.
-    #[must_use]
     pub fn is_signed_by(&self, key: &PublicKey) -> bool {
         self.header.alg == key.curve().jwt_algorithm()
             && key.verify_malleable(self.signing_input.as_bytes(), &self.signature)

@@ -192,13 +192,11 @@ impl PublicKey {
     }
 
     /// Verifies a signature on content-addressed data, where only the low-S form is valid.
-    #[must_use]
     pub fn verify(&self, message: &[u8], signature: &[u8]) -> bool {
         self.to_low_s(signature).is_none() && self.verify_malleable(message, signature)
     }
 
     /// Verifies a signature in low-S or high-S form. JWT libraries produce both.
-    #[must_use]
     pub fn verify_malleable(&self, message: &[u8], signature: &[u8]) -> bool {
         let low_s = self.to_low_s(signature);
         let bytes = low_s.as_deref().unwrap_or(signature);

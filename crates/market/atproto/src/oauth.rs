@@ -28,7 +28,6 @@ use crate::{Did, ResolveError, xrpc};
 
 /// An OAuth operation failed. No variant contains a token or key.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// The client configuration is invalid.
     #[error("invalid OAuth client configuration: {0}")]

@@ -22,7 +22,6 @@ const MIN_RETRY_DELAY: SignedDuration = SignedDuration::from_secs(1);
 
 /// A number of points per window of time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Limit {
     /// The points that one window allows.
     pub points: u32,

@@ -24,7 +24,6 @@ const RESERVED_NAMES: [&str; 2] = ["socialweb-guest-agent", "dumbpipe"];
 
 /// The reason that a guest tool cannot be pinned or served.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum GuestToolError {
     /// The text of a pin is malformed.
     #[error("{0}")]

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 /// Replaces the defaults of [`bidder::Options`]. A field that is `None` keeps its default.
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct Lifetimes {
     /// The longest contract that a new bid offers. Zero removes the limit.
     pub max_lifetime: Option<Duration>,

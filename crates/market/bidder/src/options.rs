@@ -18,7 +18,6 @@ pub type HostCheck = Box<dyn Fn(Resources) -> Result<(), String> + Send + Sync>;
 
 /// The settings of a [`Bidder`](crate::Bidder).
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Options {
     /// The total resources of all VMs.
     pub capacity: Resources,
@@ -95,7 +94,6 @@ impl Options {
 
 /// The location and the size of the cache of requested guest images.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct ImageCacheOptions {
     /// A directory for the cache alone. The bidder deletes anything else in it.
     pub directory: std::path::PathBuf,

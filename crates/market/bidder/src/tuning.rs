@@ -8,7 +8,6 @@ use std::time::Duration;
 
 /// A field that is `None` has its default.
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct Tuning {
     /// The time between two heartbeats.
     pub heartbeat_interval: Option<Duration>,

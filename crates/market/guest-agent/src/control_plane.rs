@@ -34,7 +34,6 @@ type Result<T> = std::result::Result<T, ControlPlaneError>;
 
 /// A failed request to the bidder.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum ControlPlaneError {
     /// The bidder did not answer.
     #[error("cannot reach the bidder: {0}")]

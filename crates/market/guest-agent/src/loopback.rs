@@ -13,7 +13,6 @@ use tokio::task::JoinSet;
 const BIND_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Running forwarders. Dropping the value closes their ports.
-#[must_use]
 pub struct Forwarders {
     _tasks: JoinSet<()>,
 }

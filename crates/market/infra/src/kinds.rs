@@ -146,7 +146,6 @@ static SCHEMAS: LazyLock<Components> = LazyLock::new(|| {
 });
 
 /// Returns the definitions of this crate's kinds, to register with the API server.
-#[must_use]
 pub fn definitions() -> Vec<ResourceDefinition> {
     static DEFINITIONS: LazyLock<[ResourceDefinition; 4]> = LazyLock::new(|| {
         [
@@ -160,14 +159,12 @@ pub fn definitions() -> Vec<ResourceDefinition> {
 }
 
 /// Returns whether [`definitions`] contains the resource.
-#[must_use]
 pub fn is_own_resource(resource: &GroupResource) -> bool {
     let is_record_kind = crate::records::max_objects_per_account(resource).is_some();
     is_record_kind || (resource.group == api::GROUP && RESOURCES.contains(&resource.resource.as_str()))
 }
 
 /// Returns the number of objects of a resource that the API server must allow an account at most, if there is a limit.
-#[must_use]
 pub fn max_objects_per_account(resource: &GroupResource) -> Option<usize> {
     if resource.group == api::GROUP && resource.resource == "computecontracts" {
         return Some(MAX_COMPUTE_CONTRACTS);
@@ -176,7 +173,6 @@ pub fn max_objects_per_account(resource: &GroupResource) -> Option<usize> {
 }
 
 /// Returns the space-separated OAuth scopes for writing the records.
-#[must_use]
 pub fn scopes() -> String {
     Kind::ALL.map(|kind| format!("repo:{}", kind.collection())).join(" ")
 }

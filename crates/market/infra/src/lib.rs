@@ -39,7 +39,6 @@ pub const IMPORTED_ANNOTATION: &str = "socialweb.computer/imported-record";
 
 /// Settings and limits of the controller.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Options {
     /// The event streams that announce changes to records.
     pub sources: Vec<market::Source>,

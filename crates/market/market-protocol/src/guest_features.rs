@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 /// A feature that only some guest agents have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub enum GuestFeature {
     /// Publishes a port through an ingress relay.
     IngressTunnel,

@@ -21,7 +21,6 @@ pub const FALLBACK_SEALED: &str = "sealed";
 /// The content of [`CONFIG_FILE_NAME`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[non_exhaustive]
 pub struct Config {
     /// The requester's name for the contract.
     pub contract: String,

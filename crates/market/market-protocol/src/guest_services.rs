@@ -23,7 +23,6 @@ const MAX_PATH_BYTES: usize = 255;
 
 /// Enables `agentStart`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct AgentConfig {
     /// The systemd service to start.
     pub unit: String,
@@ -41,7 +40,6 @@ impl AgentConfig {
 /// Enables `requesterDid`, `r2Start` and `r2Release`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct AssociationConfig {
     /// The file that gets `URI#CID` of the owner's association with the nested requester.
     pub ref_file: String,

@@ -15,7 +15,6 @@ const MAX_NAME_BYTES: usize = 63;
 
 /// A tool that the guest downloads from its bidder.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Download {
     /// The name in `/usr/local/bin`.
     pub name: String,

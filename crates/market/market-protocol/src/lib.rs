@@ -31,7 +31,6 @@ pub mod pause;
 pub mod policy;
 mod record;
 pub mod records;
-#[doc(hidden)]
 pub mod released_messages;
 pub mod requester;
 pub mod rkey;

@@ -12,7 +12,6 @@ const CONCURRENT_LOOKUPS: usize = 8;
 
 /// The result of looking up one account.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct AccountName {
     /// The DID, unless the lookup failed.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -12,7 +12,6 @@ const MAX_PROBE_INTERVAL: SignedDuration = SignedDuration::from_mins(15);
 
 /// The kind of a call to the account's PDS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum CallKind {
     /// The call changes the repository.
     Write,

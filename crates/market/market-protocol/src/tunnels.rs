@@ -13,7 +13,6 @@ pub const MAX_TUNNELS: usize = 8;
 
 /// The content of the file. It is public.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Config {
     /// The tunnels.
     #[serde(default)]
@@ -22,7 +21,6 @@ pub struct Config {
 
 /// A tunnel to one port.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Tunnel {
     /// The DNS label of the tunnel's events. It is also the label of its data channels.
     pub tag: String,

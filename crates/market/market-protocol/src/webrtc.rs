@@ -23,7 +23,6 @@ const MAX_CIPHERTEXT_BYTES: usize = 16 << 10;
 
 /// The address of an offering's `webrtc` endpoint.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Address {
     /// The bidder.
     pub did: Did,
@@ -50,7 +49,6 @@ impl Address {
 
 /// Identifies an offer and its answer. The key of each record is its recipient's DID, a dot and a shared TID.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Session {
     /// The address of the [`Offer`].
     pub offer: RecordUri,

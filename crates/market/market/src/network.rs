@@ -87,7 +87,6 @@ impl Network {
     }
 
     /// Returns whether a read of the record gets no response from its PDS.
-    #[doc(hidden)]
     pub async fn is_unreachable(&self, uri: &RecordUri) -> bool {
         Box::pin(self.read_record(uri)).await.is_err_and(|failure| failure.is_unreachable())
     }

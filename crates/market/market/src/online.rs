@@ -19,7 +19,6 @@ const MAX_SIZE_CHARS: usize = 16;
 /// A bidder with a recent heartbeat.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct OnlineBidder {
     /// The bidder's account.
     pub did: Did,

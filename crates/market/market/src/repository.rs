@@ -76,7 +76,6 @@ impl Repository {
     }
 
     /// Runs `guard` before each call. If it returns an error, the call fails with that message and can be retried.
-    #[must_use]
     pub fn with_guard(self, guard: impl Fn() -> Result<(), String> + Send + Sync + 'static) -> Self {
         Self { guard: Some(Guard(Arc::new(guard))), ..self }
     }

@@ -13,7 +13,6 @@ pub const OPTIONAL_TERMINAL_LABEL: &str = "socialweb.computer/optional-terminal"
 /// A request for one VM. Its size, user data, keys, tunnels and policy are published in the owner's repository.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
-#[non_exhaustive]
 pub struct Request {
     /// A DNS label that is unique among the owner's rentals that have not ended. It is not published.
     pub name: String,

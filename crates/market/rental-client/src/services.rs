@@ -13,7 +13,6 @@ const MAX_TOOLS: usize = 16;
 /// A program that runs as root once the owner has started it, and again after each failure.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-#[non_exhaustive]
 pub struct Agent {
     /// A shell command. It is public.
     pub command: String,
@@ -32,7 +31,6 @@ impl Agent {
 /// A service that the owner can start in a VM.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub enum GuestService {
     /// See [`Request::agent`].
     Agent,
@@ -51,7 +49,6 @@ impl fmt::Display for GuestService {
 
 /// The progress of a service's start. The protocol does not report whether the service runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum ServiceState {
     /// The owner has not asked for the start.
     Installed,
@@ -63,7 +60,6 @@ pub enum ServiceState {
 
 /// The status of a [`GuestService`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct ServiceStatus {
     /// The progress of the start.
     pub state: ServiceState,
@@ -73,7 +69,6 @@ pub struct ServiceStatus {
 }
 
 impl ServiceStatus {
-    #[doc(hidden)]
     pub fn new(state: ServiceState, error: Option<String>) -> Self {
         Self { state, error }
     }

@@ -47,15 +47,11 @@ pub fn ticket(rental: &Rental) -> Result<Ticket> {
 }
 
 /// Opens a byte stream to the VM's SSH server. The caller must check the host key.
-///
-/// # Errors
-/// Fails if the VM has no usable address or does not respond.
 pub async fn open_stream(endpoint: &Endpoint, rental: &Rental) -> Result<Stream> {
     Box::pin(open_stream_with_hint(endpoint, rental, "")).await
 }
 
 /// Like [`open_stream`], but appends `forbidden_hint` to the error if the endpoint must not use the VM's addresses.
-#[doc(hidden)]
 pub async fn open_stream_with_hint(endpoint: &Endpoint, rental: &Rental, forbidden_hint: &str) -> Result<Stream> {
     // A busy VM can be silent for seconds, and closing the connection would end the user's command.
     let client = endpoint.client(ticket(rental)?).without_restart_detection();

@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 /// A rented VM, or a request for one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Rental {
     /// The name of the rental's contract. Unlike `name`, it is never reused.
     pub id: String,
@@ -77,7 +76,6 @@ pub enum Phase {
 /// The reason that a rental ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct End {
     /// The outcome of the contract. It is `Complete` if the requester released the VM.
     pub outcome: Outcome,
@@ -92,7 +90,6 @@ pub struct End {
 
 impl Rental {
     /// Returns a rental with the state of its contract. The caller adds the settings that the contract lacks.
-    #[doc(hidden)]
     pub fn from_contract(id: &str, owner: &Did, name: &str, phase: Phase, contract: &Contract) -> Self {
         let winner = contract.winner.as_ref();
         let size = contract.spec.vm.resources().unwrap_or_default();

@@ -22,7 +22,6 @@ pub struct Tunnel {
 /// A TCP port of the VM that only its owner reaches, over WebRTC.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct WebRtcTunnel {
     /// A DNS label of up to 32 characters that names the tunnel.
     pub tag: String,
@@ -39,14 +38,12 @@ impl WebRtcTunnel {
 
 impl Tunnel {
     /// Returns the ingress relay that the tunnel names, if any.
-    #[doc(hidden)]
     pub fn relay(&self) -> Result<Option<RelayUrl>> {
         let relay = self.server.as_deref().map(str::parse).transpose();
         relay.map_err(|error| invalid(format!("the server of the tunnel {} is invalid: {error}", self.tag)))
     }
 
     /// Validates an opentunnel, and returns the origin of its server.
-    #[doc(hidden)]
     pub fn opentunnel_server(&self) -> Result<String> {
         let Self { tag, port, server } = self;
         let server = parse_server(server.as_deref().unwrap_or(DEFAULT_SERVER))
@@ -68,7 +65,6 @@ impl Request {
     }
 
     /// Returns the entries of the WebRTC tunnels in the guest agent's file.
-    #[doc(hidden)]
     pub fn webrtc_entries(&self) -> impl Iterator<Item = tunnels::Tunnel> {
         self.webrtc_tunnels.iter().map(|tunnel| tunnels::Tunnel::new(tunnel.tag.clone(), tunnel.port, None))
     }

@@ -68,7 +68,6 @@ impl Request {
     }
 
     /// Parses the user's own cloud-config.
-    #[doc(hidden)]
     pub fn cloud_config(&self) -> Result<CloudConfig> {
         let Some(text) = &self.user_data else { return Ok(CloudConfig::default()) };
         check_count("bytes of user_data", text.len(), MAX_USER_DATA_BYTES)?;
@@ -76,7 +75,6 @@ impl Request {
     }
 
     /// Returns the authorized keys without their comments, which often name a user and a host and would be published.
-    #[doc(hidden)]
     pub fn public_keys(&self) -> Result<Vec<String>> {
         check_count("authorized keys", self.authorized_keys.len(), MAX_KEYS)?;
         let parse = |(index, text): (usize, &String)| {
@@ -91,7 +89,6 @@ impl Request {
     }
 
     /// Returns the policy with its arguments.
-    #[doc(hidden)]
     pub fn parse_policy(&self) -> Result<Policy> {
         check_count("bytes of policy arguments", json!(self.policy_args).to_string().len(), MAX_MAP_BYTES)?;
         let policy = self.policy.as_deref().map(market_protocol::policy::parse);
@@ -127,7 +124,6 @@ impl Request {
     }
 
     /// Returns the public record of the VM of the contract `id`.
-    #[doc(hidden)]
     pub fn vm(&self, id: &str, user_data: String) -> Vm {
         Vm {
             role: self.vm_name.as_deref().unwrap_or(id).to_owned(),

@@ -22,7 +22,6 @@ mod report;
 mod router;
 mod spec;
 
-#[doc(hidden)]
 pub use node_keys::NodeKeys;
 pub use options::{Agent, Options, Timeouts};
 pub use provider::Requester;

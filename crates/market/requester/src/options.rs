@@ -20,7 +20,6 @@ pub struct Options {
 
 /// A node agent that VMs with an ordinary cloud image download.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Agent {
     /// The architecture of the executable.
     pub architecture: Architecture,

@@ -67,9 +67,6 @@ pub struct Requester {
 impl Requester {
     /// Adopts the stored contracts and starts their tasks. `client` must have access to all clusters and workspaces.
     /// The caller starts the informers afterwards.
-    ///
-    /// # Errors
-    /// If the vault or the contracts cannot be accessed.
     pub async fn start(
         contracts: Contracts,
         client: Client,
@@ -105,14 +102,12 @@ impl Requester {
     }
 
     /// Rents nodes for these agents instead of the one in the [`Options`]. The first has the default architecture.
-    #[must_use]
     pub fn with_agents(self, agents: Vec<Agent>) -> Self {
         if agents.is_empty() { self } else { Self { agents, ..self } }
     }
 
     /// Adds a check of whether nodes can reach this process, besides that of its own link relay. While it returns false,
     /// time counts toward neither the grace period nor the join timeout. It must not block.
-    #[must_use]
     pub fn with_reachability_check(self, check: impl Fn() -> bool + Send + Sync + 'static) -> Self {
         Self { reachability_check: Box::new(check), ..self }
     }

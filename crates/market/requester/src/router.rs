@@ -54,9 +54,6 @@ pub struct ProviderRouter<Local> {
 impl<Local: NodeProvider> ProviderRouter<Local> {
     /// Releases the rented machines that no longer have a NodeClaim. This can happen if the server ran with renting
     /// disabled.
-    ///
-    /// # Errors
-    /// If the claims cannot be read or a release cannot be stored.
     pub async fn release_unclaimed(&self) -> Result<(), BoxError> {
         let Some(market) = &self.market else { return Ok(()) };
         for id in market.unclaimed().await? {

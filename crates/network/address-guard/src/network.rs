@@ -26,7 +26,6 @@ impl Network {
     pub const LOOPBACK: [Self; 2] = [v4([127, 0, 0, 0], 8), Self { bits: 1, prefix: 128 }];
 
     /// Whether the network contains `address`.
-    #[must_use]
     pub fn contains(&self, address: IpAddr) -> bool {
         let bits = match address {
             IpAddr::V4(address) => address.to_ipv6_mapped(),

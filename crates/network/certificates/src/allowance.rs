@@ -22,7 +22,6 @@ const MAX_NEW_CERTIFICATES: usize = 2000;
 
 /// The limits on new certificates in 7 days. Renewals do not count.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct Limits {
     /// The CA's limit per registered domain. A fifth of it is reserved for the operator.
     pub per_domain: usize,
@@ -38,7 +37,6 @@ impl Default for Limits {
 
 impl Limits {
     /// Returns the number of a domain's new certificates from which only the operator gets more.
-    #[must_use]
     pub fn per_domain_for_tenants(&self) -> usize {
         self.per_domain - self.per_domain / 5
     }

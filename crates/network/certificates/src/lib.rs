@@ -38,7 +38,6 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 /// The settings of [`Certificates`].
-#[non_exhaustive]
 pub struct Options {
     /// The URL of the CA's directory. Each directory has its own account, certificates and allowance.
     pub directory: String,
@@ -72,7 +71,6 @@ pub struct Options {
 
 impl Options {
     /// Returns the default settings for the CA with this directory.
-    #[must_use]
     pub fn new(directory: impl Into<String>) -> Self {
         Self {
             directory: directory.into(),
@@ -93,7 +91,6 @@ impl Options {
     }
 
     /// Returns the operator's subjects that need the HTTP-01 challenge, and so a listener on port 80.
-    #[must_use]
     pub fn http_subjects(&self) -> Vec<String> {
         let subjects = subjects::Subjects::new(self);
         subjects.operator().iter().filter(|subject| !subjects.uses_dns(subject)).cloned().collect()
@@ -117,7 +114,6 @@ fn now() -> UnixTime {
 }
 
 /// Formats a time in Unix seconds as RFC 3339.
-#[must_use]
 pub fn format_time(unix_seconds: u64) -> String {
     Timestamp::from_second(unix_seconds.try_into().unwrap_or(i64::MAX)).unwrap_or(Timestamp::MAX).to_string()
 }

@@ -16,7 +16,6 @@ const DEFERRAL_REPORT_SECONDS: u64 = HOUR;
 
 /// The state of all certificates.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Status {
     /// The operator's subjects.
     pub operator: Vec<SubjectStatus>,
@@ -28,7 +27,6 @@ pub struct Status {
 
 /// The state of one host name or wildcard.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct SubjectStatus {
     /// The host name or wildcard.
     pub subject: String,

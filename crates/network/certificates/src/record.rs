@@ -42,7 +42,6 @@ pub enum Cause {
 /// The failure of a subject's last order.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Failure {
     /// The kind of the failure.
     pub cause: Cause,

@@ -29,7 +29,6 @@ pub struct Certificates {
 
 impl Certificates {
     /// Creates the source, without I/O.
-    #[must_use]
     pub fn new(options: Options, vault: Arc<dyn Vault>, metrics: metrics::Certificates) -> Self {
         let subjects = Subjects::new(&options);
         Self {

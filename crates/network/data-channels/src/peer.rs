@@ -114,7 +114,6 @@ impl Offer {
     }
 
     /// Limits the other end's addresses to the internet and the `allowed` networks.
-    #[must_use]
     pub fn guarded(mut self, allowed: Vec<Network>) -> Self {
         self.peer = self.peer.guarded(allowed);
         self
@@ -176,14 +175,12 @@ impl Peer {
     }
 
     /// Limits the other end's addresses to the internet and the `allowed` networks.
-    #[must_use]
     pub fn guarded(mut self, allowed: Vec<Network>) -> Self {
         self.guard = Some(Guard { allowed, verdicts: BTreeMap::new() });
         self
     }
 
     /// Ends the connection when the other end's packets exceed `max_bytes` in total.
-    #[must_use]
     pub fn with_receive_limit(mut self, max_bytes: usize) -> Self {
         self.receive_allowance = Some(max_bytes);
         self

@@ -69,7 +69,6 @@ impl RelayUrl {
     }
 
     /// Returns this URL with another port.
-    #[must_use]
     pub fn with_port(mut self, port: u16) -> Self {
         self.0.set_port(Some(port)).expect("an HTTP URL can have a port");
         self

@@ -22,7 +22,6 @@ const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Configuration of a [`Client`].
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct ClientOptions {
     /// The relay.
     pub relay: RelayUrl,
@@ -87,7 +86,6 @@ impl Client {
     }
 
     /// Returns whether the relay confirmed streams at the last registration. Without them, it carries only text.
-    #[doc(hidden)]
     pub fn has_streams(&self) -> bool {
         self.has_streams.load(Ordering::SeqCst)
     }

@@ -10,7 +10,6 @@
 
 mod client;
 mod frame;
-#[doc(hidden)]
 pub mod fuzzing;
 mod guest;
 mod headers;

@@ -35,7 +35,6 @@ use transport::tls::ReloadingConfig;
 
 /// Configuration of a [`Server`].
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct ServerOptions {
     /// The address to listen on.
     pub listen: SocketAddr,
@@ -69,7 +68,6 @@ pub struct TlsFiles {
 
 /// The limits of a [`Server`].
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Limits {
     /// Open connections, of visitors and subscribers together. Further ones wait in the listener's backlog.
     pub connections: usize,
@@ -107,7 +105,6 @@ impl Default for Limits {
 
 /// The relay cannot start.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum ServerError {
     /// The address cannot be bound.
     #[error("cannot listen on {0}")]

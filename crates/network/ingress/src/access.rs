@@ -31,7 +31,6 @@ const MAX_CACHED_SESSIONS: NonZeroUsize = NonZeroUsize::new(4096).expect("4096 i
 const MAX_SPENT_CODES: NonZeroUsize = NonZeroUsize::new(4096).expect("4096 is not zero");
 
 /// The server's key for tickets, and its knowledge of members.
-#[doc(hidden)]
 #[async_trait]
 pub trait Visitors: Debug + Send + Sync + 'static {
     /// Returns the key, which all replicas share.
@@ -45,7 +44,6 @@ pub trait Visitors: Debug + Send + Sync + 'static {
 }
 
 /// The configuration of share links and of the members' sign-in.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct PrivateSites {
     /// How long the result of a session's check is used, and how often an open stream is checked.
@@ -57,7 +55,6 @@ pub struct PrivateSites {
 
 impl PrivateSites {
     /// `url_pattern` has the scheme and the port at which browsers reach the proxy, as in `https://*.example.com:8443`.
-    #[must_use]
     pub fn new(visitors: Arc<dyn Visitors>, url_pattern: &str) -> Self {
         Self {
             recheck_interval: RECHECK_INTERVAL,

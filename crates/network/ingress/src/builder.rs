@@ -20,7 +20,6 @@ use transport::tcp::Listener;
 
 /// A proxy that has not started yet.
 #[derive(Debug)]
-#[must_use]
 pub struct Builder {
     options: Options,
     certificate_source: Option<Arc<dyn CertificateSource>>,
@@ -76,7 +75,6 @@ impl Builder {
     }
 
     /// Lets private clusters admit share links and members. Header secrets and exempt paths work without this.
-    #[doc(hidden)]
     pub fn private_sites(self, private_sites: PrivateSites) -> Self {
         Self { private_sites: Some(private_sites), ..self }
     }

@@ -46,7 +46,6 @@ const MAX_EVENTS: usize = 256;
 
 /// The settings for tenants' own domains.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct TenantDomains {
     /// The recursive DNS server for the lookups. The default is the host's resolver.
     pub dns_server: Option<SocketAddr>,

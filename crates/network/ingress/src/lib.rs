@@ -45,7 +45,6 @@ mod timeouts;
 mod tls;
 mod warnings;
 
-#[doc(hidden)]
 pub use access::{PrivateSites, Visitors};
 pub use builder::Builder;
 pub use domains::TenantDomains;

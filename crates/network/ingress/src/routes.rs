@@ -24,7 +24,6 @@ const HOST_INDEX: &str = "ingress.host";
 const ANY_HOST: &str = "";
 
 /// The built-in IngressClass, which the API server should serve in every cluster.
-#[must_use]
 pub fn default_class() -> Value {
     json!({
         "apiVersion": "networking.k8s.io/v1",

@@ -32,7 +32,6 @@ const MAX_LABEL_BYTES: usize = 63;
 
 /// The settings for short names.
 #[derive(Clone)]
-#[non_exhaustive]
 pub struct ShortNames {
     /// The store of the reservations.
     pub reservations: Arc<dyn NameReservations>,

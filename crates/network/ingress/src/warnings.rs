@@ -9,7 +9,6 @@ const MAX_LISTED: usize = 8;
 
 /// Returns the warnings about an Ingress, given the IngressClasses of its cluster. An Ingress whose class names another
 /// controller gets none.
-#[must_use]
 pub fn warnings(ingress: &Value, classes: &[Value]) -> Vec<String> {
     let annotations = &ingress["metadata"]["annotations"];
     let class_name = annotations[LEGACY_CLASS_ANNOTATION].as_str().or(ingress["spec"]["ingressClassName"].as_str());

@@ -36,7 +36,6 @@ struct Inner {
 
 /// The state of the gate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Status {
     /// The number of peers that may be connecting at once.
     pub limit: usize,

@@ -148,7 +148,6 @@ impl Client {
     ///
     /// An overloaded peer of an earlier release, or of another program, can be mistaken for a restarted one. Use this for
     /// streams that cannot be resumed. It applies to the connections that this client dials.
-    #[must_use]
     pub fn without_restart_detection(self) -> Self {
         Self { detects_restarts: false, ..self }
     }
@@ -171,7 +170,6 @@ impl Client {
     ///
     /// # Errors
     /// Fails if the peer is unreachable or does not serve pipes. If it does not serve `alpn`, it resets the stream.
-    #[doc(hidden)]
     pub async fn open_on_pipe(&self, alpn: &'static [u8]) -> Result<Option<(Stream, PipeShare)>, Error> {
         let open = async {
             let connection = self.connection(dumbpipe::ALPN).await?;

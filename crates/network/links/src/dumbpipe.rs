@@ -66,7 +66,6 @@ pub async fn proxy(listener: TcpListener, client: Client) {
 }
 
 /// Forwards one connection to the client's peer.
-#[doc(hidden)]
 pub async fn proxy_connection(socket: impl AsyncRead + AsyncWrite, client: Client) {
     match client.open(ALPN).await {
         Ok(stream) => {

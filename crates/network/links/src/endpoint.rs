@@ -53,9 +53,6 @@ struct Inner {
 
 impl Endpoint {
     /// Binds an endpoint whose tasks run on the current runtime. It connects to its relay in the background.
-    ///
-    /// # Errors
-    /// Fails if the UDP address cannot be bound or the CA certificates are invalid.
     pub async fn bind(key: SecretKey, options: Options) -> Result<Self, Error> {
         Self::bind_with_guard(key, Guard::new(&options), options, None, None).await
     }
@@ -64,7 +61,6 @@ impl Endpoint {
     ///
     /// # Errors
     /// As for [`bind`](Self::bind).
-    #[doc(hidden)]
     pub async fn bind_with_secret(key: SecretKey, options: Options, secret: Option<&str>) -> Result<Self, Error> {
         Self::bind_with_guard(key, Guard::new(&options), options, None, secret.map(pass_for)).await
     }
@@ -89,7 +85,6 @@ impl Endpoint {
     ///
     /// # Errors
     /// As for [`bind`](Self::bind), or if the threads cannot be started.
-    #[doc(hidden)]
     pub async fn bind_server(
         key: SecretKey,
         options: Options,
@@ -186,7 +181,6 @@ impl Endpoint {
     }
 
     /// Subjects further incoming connections to `admission`. Only the first call has an effect.
-    #[doc(hidden)]
     pub fn set_admission(&self, admission: Admission) {
         self.0.server.admission.get_or_init(|| admission);
     }

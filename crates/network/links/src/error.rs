@@ -7,7 +7,6 @@ use std::io;
 
 /// A link operation failed. Causes are stored as text, because concurrent callers share the result of one dial.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// The text is not a ticket.
     #[error("not an iroh endpoint ticket: {0}")]

@@ -6,7 +6,6 @@
 //!
 //! Any host that knows a ticket can connect, so each protocol authenticates its callers.
 
-#[doc(hidden)]
 pub mod admission;
 mod client;
 pub mod dumbpipe;
@@ -33,10 +32,8 @@ pub use client::Client;
 pub use endpoint::Endpoint;
 pub use error::Error;
 pub use iroh::{EndpointId, RelayUrl, SecretKey};
-#[doc(hidden)]
 pub use options::is_loopback;
 pub use options::{Limits, Options, Udp};
-#[doc(hidden)]
 pub use pipe_share::PipeShare;
 pub use server::{Handler, Usage};
 pub use stream::Stream;

@@ -27,18 +27,14 @@ pub const KNOWN_OWNER_HEADER: &str = "socialweb-known-owner";
 /// It is well below the time limit of [`http::send`](crate::http::send).
 pub const MAX_WAIT: Duration = Duration::from_secs(15);
 /// With this request header, a server that can observe the owner waits for [`MAX_LONG_WAIT`] instead.
-#[doc(hidden)]
 pub const LONG_WAIT_HEADER: &str = "socialweb-owner-long-wait";
 /// It is below the time that [`http::server`](crate::http::server) gives its service.
-#[doc(hidden)]
 pub const MAX_LONG_WAIT: Duration = Duration::from_secs(90);
 /// The request header with the server's proof that the client's endpoint belongs to the key.
-#[doc(hidden)]
 pub const CREDENTIAL_HEADER: &str = "socialweb-owner-credential";
 
 /// The owner of a key. Its text has one endpoint ID per line, beginning with the owner's.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Assignment {
     /// The endpoint that the client should use.
     pub owner: EndpointId,
@@ -48,7 +44,6 @@ pub struct Assignment {
 
 impl Assignment {
     /// `replicas` may include the owner.
-    #[must_use]
     pub fn new(owner: EndpointId, replicas: Vec<EndpointId>) -> Self {
         Self { owner, replicas }
     }

@@ -21,7 +21,6 @@ impl PipeShare {
     }
 
     /// Reserves `bytes` until the permit is dropped, if the share has room for them.
-    #[must_use]
     pub fn try_reserve(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.0).try_acquire_many_owned(permits_for(bytes)).ok()
     }

@@ -38,7 +38,6 @@ use self::gateways::Gateways;
 use crate::error::describe;
 use crate::{EndpointId, Error, RelayUrl};
 
-#[doc(hidden)]
 pub use self::announcer::{Announcer, Outcome};
 pub use self::clients::OwnEndpoints;
 pub use self::hosted::{HostedOptions, HostedRelay};
@@ -57,7 +56,6 @@ const MIN_HANDSHAKE_LIMIT: usize = 1024;
 
 /// The configuration of a [`Relay`].
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Options {
     /// The TCP address to listen on.
     pub listen: SocketAddr,
@@ -108,9 +106,6 @@ pub struct Relay {
 
 impl Relay {
     /// Starts a relay.
-    ///
-    /// # Errors
-    /// Fails if an address cannot be bound or the certificate cannot be loaded.
     pub async fn start(options: Options) -> Result<Self, Error> {
         let mut encryption = Encryption::None;
         let mut headers = HeaderMap::new();

@@ -59,7 +59,6 @@ pub(crate) enum Protocol {
 
 /// The current use of an endpoint's [`Limits`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Usage {
     /// Incoming connections, including those in their handshake.
     pub connections: usize,

@@ -15,7 +15,6 @@ const OTHER: &str = "(other)";
 
 /// The cost of the clusters with one name in one month.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Cost {
     /// The account ID, or `root` for the operator's clusters.
     pub account: String,
@@ -89,9 +88,6 @@ pub(crate) async fn record(store: &dyn Store, machine: &Machine, now: i64) -> Re
 }
 
 /// Returns the costs of a month, including those of the VMs that still exist.
-///
-/// # Errors
-/// If the store fails.
 pub async fn of_month(store: &dyn Store, month: Month) -> Result<Vec<Cost>, LedgerError> {
     let stored = store.range(&KeyRange::prefix(month_prefix(month)), RangeOptions::default()).await?;
     let mut by_account: BTreeMap<String, Vec<Cost>> = BTreeMap::new();

@@ -36,7 +36,6 @@ pub trait Cloud: Send + Sync + 'static {
 
 /// A request for a VM.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct VmSpec {
     /// The ID of the server that requests it, in lower-case hexadecimal.
     pub server: String,
@@ -61,7 +60,6 @@ impl VmSpec {
 
 /// A VM that the cloud lists.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Vm {
     /// The cloud's ID.
     pub id: String,
@@ -79,7 +77,6 @@ pub struct Vm {
 /// The power state of a VM.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub enum VmState {
     /// It is being created, or is in a state that the driver does not know.
     Starting,
@@ -91,7 +88,6 @@ pub enum VmState {
 
 /// The number of VMs that an account may have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Quota {
     /// The VMs that exist, including those of other programs.
     pub used: u64,
@@ -102,7 +98,6 @@ pub struct Quota {
 /// The cause of a failed call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub enum ErrorKind {
     /// The region has no VM of this type now.
     SoldOut,
@@ -138,7 +133,6 @@ impl ErrorKind {
 /// A failed call.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{}: {message}", kind.summary())]
-#[non_exhaustive]
 pub struct Error {
     /// The cause.
     pub kind: ErrorKind,
@@ -148,7 +142,6 @@ pub struct Error {
 
 impl Error {
     /// Shortens `message`, and removes its control characters.
-    #[must_use]
     pub fn new(kind: ErrorKind, message: impl std::fmt::Display) -> Self {
         let message = message.to_string().replace(char::is_control, " ");
         Self { kind, message: message.trim().chars().take(MAX_MESSAGE_CHARS).collect() }

@@ -20,7 +20,6 @@ const FIREWALL_NAME: &str = "socialweb-computer-nodes";
 
 /// The name of a driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Driver {
     /// Hetzner Cloud.
     Hetzner,
@@ -32,7 +31,6 @@ pub enum Driver {
 
 impl Driver {
     /// The value of `--cloud`.
-    #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Hetzner => "hetzner",
@@ -53,7 +51,6 @@ impl std::str::FromStr for Driver {
 
 /// The settings of a driver.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct DriverOptions {
     /// The driver.
     pub driver: Driver,
@@ -70,7 +67,6 @@ pub struct DriverOptions {
 
 impl DriverOptions {
     /// Selects a driver with its defaults.
-    #[must_use]
     pub fn new(driver: Driver) -> Self {
         Self { driver, region: None, image: None, endpoint: None, program: None }
     }

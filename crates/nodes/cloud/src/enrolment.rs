@@ -44,7 +44,6 @@ impl CloudNodes {
     }
 
     /// Adds the active nodes to `expected`. Another replica's new nodes are missing until the next poll of the VMs.
-    #[doc(hidden)]
     pub fn add_expected_nodes(&self, expected: &mut ExpectedNodes, account_of: fn(&str) -> &str) {
         for machine in self.ledger.cached().machines.values().filter(|machine| machine.is_active()) {
             let account = account_of(&machine.cluster);

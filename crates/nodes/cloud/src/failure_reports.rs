@@ -19,16 +19,11 @@ pub(crate) fn token(enrolment_secret: &str) -> String {
 
 impl CloudNodes {
     /// Returns the route that the gateway serves to anyone.
-    #[doc(hidden)]
     pub fn failure_route(self: &Arc<Self>) -> Router {
         Router::new().route(PATH, post(receive)).with_state(Arc::downgrade(self))
     }
 
     /// Gives up the machine that has `token`, with the end of `log` as the reason. Returns whether there was one.
-    ///
-    /// # Errors
-    /// If the ledger cannot be written.
-    #[doc(hidden)]
     pub async fn report_failure(&self, token: &str, log: &[u8]) -> Result<bool, LedgerError> {
         let digest = enrolment::digest(token);
         // A caller without a token must cause no request to the store.

@@ -13,7 +13,6 @@ const REFUSAL_SECONDS: i64 = 3600;
 
 /// The state of the provider and its cloud.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Health {
     /// The ID with which the VMs are labelled.
     pub server_id: String,
@@ -50,9 +49,6 @@ pub struct Health {
 
 impl CloudNodes {
     /// Checks the token, the types and the quota.
-    ///
-    /// # Errors
-    /// If the ledger cannot be read.
     pub async fn health(&self) -> Result<Health, LedgerError> {
         let now = ledger::now();
         let mut ledger = Ledger::clone(&*self.ledger.load().await?);

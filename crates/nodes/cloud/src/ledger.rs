@@ -20,7 +20,6 @@ pub(crate) const SIGHTING_SECONDS: i64 = 3600;
 
 /// The ledger cannot be read or written.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum LedgerError {
     /// The store has failed.
     #[error("cannot access the records of the cloud VMs: {0}")]
@@ -182,7 +181,6 @@ pub async fn prepare(store: &dyn Store, driver: Driver) -> Result<String, Ledger
 
 /// The VMs of a server that runs without its cloud.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Stranded {
     /// The driver that has created them.
     pub driver: String,
@@ -191,18 +189,12 @@ pub struct Stranded {
 }
 
 /// Whether the ledger has a record of this machine.
-///
-/// # Errors
-/// If the ledger cannot be read.
 pub async fn has_record(store: &dyn Store, id: &MachineId) -> Result<bool, LedgerError> {
     let Some((_, ledger)) = read(store).await? else { return Ok(false) };
     Ok(ledger.machines.contains_key(&id.0))
 }
 
 /// Returns the VMs in the ledger, if there are any.
-///
-/// # Errors
-/// If the ledger cannot be read.
 pub async fn stranded(store: &dyn Store) -> Result<Option<Stranded>, LedgerError> {
     let ledger = read(store).await?.map(|(_, ledger)| ledger).filter(|ledger| !ledger.machines.is_empty());
     Ok(ledger.map(|ledger| Stranded { driver: ledger.driver, count: ledger.machines.len() }))
@@ -234,7 +226,6 @@ pub async fn check_token_change(store: &dyn Store, earlier: &dyn Cloud, new: &dy
 /// The VMs that a cloud lists.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Inventory {
     /// The ID of the server that has made the list, if one has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -245,7 +236,6 @@ pub struct Inventory {
 
 /// A VM, and what the server knows of it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct ListedVm {
     /// The cloud's description.
     #[serde(flatten)]
@@ -259,9 +249,6 @@ pub struct ListedVm {
 }
 
 /// Lists the VMs. With a server's `store`, also describes those that it has a record of.
-///
-/// # Errors
-/// If the cloud or the store fails.
 pub async fn inventory(cloud: &dyn Cloud, store: Option<&dyn Store>) -> Result<Inventory, runtime::BoxError> {
     let vms = cloud.list().await?;
     let ledger = match store {

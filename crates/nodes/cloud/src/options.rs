@@ -13,7 +13,6 @@ pub const BLOCKED_RANGES: [&str; 5] =
 
 /// The caps on the VMs of all clusters together.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct Limits {
     /// The number of VMs.
     pub nodes: u32,
@@ -23,7 +22,6 @@ pub struct Limits {
 
 impl Limits {
     /// Returns `None` unless at least one cap is given.
-    #[must_use]
     pub fn new(nodes: Option<u32>, micros_per_hour: Option<u64>) -> Option<Self> {
         let has_cap = nodes.is_some() || micros_per_hour.is_some();
         has_cap.then_some(Self { nodes: nodes.unwrap_or(MAX_NODES).min(MAX_NODES), micros_per_hour })
@@ -32,7 +30,6 @@ impl Limits {
 
 /// A node agent that VMs download.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Agent {
     pub(crate) architecture: Architecture,
     pub(crate) url: String,
@@ -41,7 +38,6 @@ pub struct Agent {
 
 impl Agent {
     /// Describes an agent. `sha256` is in lower-case hexadecimal.
-    #[must_use]
     pub fn new(architecture: Architecture, url: String, sha256: String) -> Self {
         Self { architecture, url, sha256 }
     }
@@ -49,7 +45,6 @@ impl Agent {
 
 /// The configuration of [`CloudNodes`](crate::CloudNodes).
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Options {
     /// The caps.
     pub limits: Limits,
@@ -73,7 +68,6 @@ pub struct Options {
 
 impl Options {
     /// Returns the defaults. The server must add its ticket and its agents.
-    #[must_use]
     pub fn new(limits: Limits) -> Self {
         Self {
             limits,
@@ -101,7 +95,6 @@ impl Options {
 
 /// Whether a cluster may get a VM.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Permission {
     /// Its account may not use the cloud.
     Denied,

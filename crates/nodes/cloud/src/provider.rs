@@ -67,9 +67,6 @@ pub(crate) fn secrets_path(id: &str) -> String {
 
 impl CloudNodes {
     /// Loads the ledger that [`prepare`](crate::prepare) has created. The caller starts the informers afterwards.
-    ///
-    /// # Errors
-    /// If the ledger cannot be read.
     pub async fn open(
         cloud: Arc<dyn Cloud>,
         store: Arc<dyn Store>,
@@ -96,15 +93,11 @@ impl CloudNodes {
     }
 
     /// Reads the records that other replicas have written. It must precede the reconciles of a new shard.
-    ///
-    /// # Errors
-    /// If the ledger cannot be read.
     pub async fn reload(&self) -> Result<(), LedgerError> {
         self.ledger.load().await.map(drop)
     }
 
     /// Returns the logical cluster of a machine, unless it is lost or released.
-    #[must_use]
     pub fn active_cluster_of(&self, id: &MachineId) -> Option<String> {
         self.machine(id).filter(Machine::is_active).map(|machine| machine.cluster)
     }

@@ -11,7 +11,6 @@ const NANOSECONDS_PER_SECOND: u64 = 1_000_000_000;
 
 /// The bandwidth of each VM, in bytes per second. `None` means no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct BandwidthLimits {
     /// The sum of the reads and writes of all disks.
     pub disk: Option<NonZeroU64>,
@@ -30,7 +29,6 @@ pub struct Throttle {
 
 impl Throttle {
     /// Creates a throttle. Without a rate, it never waits.
-    #[must_use]
     pub fn new(bytes_per_second: Option<NonZeroU64>) -> Self {
         Self { bytes_per_second, created_at: Instant::now(), busy_until: AtomicU64::new(0) }
     }

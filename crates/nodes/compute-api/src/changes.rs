@@ -14,7 +14,6 @@ use std::sync::Arc;
 pub const ALIGNMENT_BYTES: u64 = 16 << 10;
 
 /// Returns a text that changes whenever the file is written, resized or replaced.
-#[must_use]
 pub fn stamp(file: &Metadata) -> String {
     format!("{}-{}-{}.{}", file.ino(), file.len(), file.mtime(), file.mtime_nsec())
 }
@@ -24,9 +23,6 @@ pub fn stamp(file: &Metadata) -> String {
 ///
 /// `fdatasync` does not store the modification time. After a power failure, the file could otherwise have new content
 /// and its old stamp.
-///
-/// # Errors
-/// If the file system fails.
 pub fn advance_stamp(file: &File) -> std::io::Result<()> {
     file.set_modified(std::time::SystemTime::now())?;
     file.sync_all()
@@ -34,7 +30,6 @@ pub fn advance_stamp(file: &File) -> std::io::Result<()> {
 
 /// Asks for the changes of one disk.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct ChangeRequest {
     /// The disk image.
     pub file: PathBuf,
@@ -48,7 +43,6 @@ pub struct ChangeRequest {
 
 impl ChangeRequest {
     /// Creates a request from its fields.
-    #[must_use]
     pub fn new(file: PathBuf, since: Option<String>, next: String, copy: Arc<File>) -> Self {
         Self { file, since, next, copy }
     }
@@ -57,7 +51,6 @@ impl ChangeRequest {
 /// The answer to a [`ChangeRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub enum Changes {
     /// Nothing was written. The mark is still `since`.
     None,
@@ -68,7 +61,6 @@ pub enum Changes {
 }
 
 /// Sorts ranges, and joins those that touch or overlap.
-#[must_use]
 pub fn merge(mut ranges: Vec<Range<u64>>) -> Vec<Range<u64>> {
     ranges.sort_by_key(|range| range.start);
     ranges.dedup_by(|next, previous| {

@@ -16,7 +16,6 @@ pub enum DiskAccess {
 
 /// Why a disk operation failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum DiskError {
     /// Another attachment conflicts with this one.
     #[error("the disk is attached to another node")]

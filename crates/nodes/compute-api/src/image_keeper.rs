@@ -97,17 +97,10 @@ pub trait ImageKeeper: Send + Sync + 'static {
     async fn keep(&self, cluster: &str, images: Vec<RunningImage>) -> Result<(), KeepError>;
 
     /// Releases the images of all revisions except the `needed` ones. Returns whether a later call can release more.
-    ///
-    /// # Errors
-    /// If the cluster's files cannot be read or written.
     async fn release(&self, cluster: &str, needed: BTreeSet<String>) -> io::Result<bool>;
 
     /// Returns those of the revisions for which the host keeps the files of an image, and not only its digest. This
     /// call may overlap with the others.
-    ///
-    /// # Errors
-    /// If the cluster's files cannot be read.
-    #[doc(hidden)]
     async fn find_on_host(&self, _cluster: &str, _revisions: BTreeSet<String>) -> io::Result<BTreeSet<String>> {
         Ok(BTreeSet::new())
     }

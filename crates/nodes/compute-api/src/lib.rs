@@ -9,7 +9,6 @@ pub mod changes;
 pub mod conformance;
 mod disk;
 pub mod disk_conformance;
-#[doc(hidden)]
 pub mod image_keeper;
 mod node_service;
 pub mod pricing;
@@ -43,13 +42,11 @@ pub struct Secret(String);
 
 impl Secret {
     /// Wraps a secret.
-    #[must_use]
     pub fn new(value: impl Into<String>) -> Self {
         Self(value.into())
     }
 
     /// Returns the plaintext. Callers must not log it.
-    #[must_use]
     pub fn expose(&self) -> &str {
         &self.0
     }
@@ -82,7 +79,6 @@ pub struct NodeRequest {
 
 /// Optional properties of a machine, in addition to its [`NodeRequest`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ProvisionOptions {
     /// Size of the node's disk, in MiB. `None` selects the provider's default.
     pub disk_mib: Option<u32>,
@@ -103,7 +99,6 @@ impl ProvisionOptions {
     ///
     /// # Errors
     /// [`ProvisionError::Declined`] if the server is overloaded.
-    #[doc(hidden)]
     pub fn check_server_load(&self) -> Result<(), ProvisionError> {
         if self.is_server_overloaded {
             let reason = "the server is overloaded, and adds no node until it has recovered";

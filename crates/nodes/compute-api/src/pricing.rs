@@ -17,7 +17,6 @@ const DISTRIBUTION_DISK_MIB: u32 = 3 << 10;
 /// The price of a machine type, and the units in which its time is billed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Price {
     /// Millionths of the currency's unit.
     pub micros_per_hour: u64,
@@ -31,21 +30,18 @@ pub struct Price {
 
 impl Price {
     /// Describes a price.
-    #[must_use]
     pub fn new(micros_per_hour: u64, currency: &str, minimum_seconds: u32, increment_seconds: u32) -> Self {
         Self { micros_per_hour, currency: currency.to_owned(), minimum_seconds, increment_seconds }
     }
 }
 
 /// Formats an amount in millionths without trailing zeros, as in `0.0056`.
-#[must_use]
 pub fn format_micros(micros: u64) -> String {
     let text = format!("{}.{:06}", micros / MICROS_PER_UNIT, micros % MICROS_PER_UNIT);
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
 /// Converts an amount to millionths. Returns `None` unless it is from zero to a million.
-#[must_use]
 pub fn to_micros(amount: f64) -> Option<u64> {
     let unit = MICROS_PER_UNIT as f64;
     (0.0..=unit).contains(&amount).then(|| (amount * unit).round() as u64)
@@ -53,7 +49,6 @@ pub fn to_micros(amount: f64) -> Option<u64> {
 
 /// A machine type that a cloud sells in one region.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Offering {
     /// The cloud's name for the type.
     pub name: String,
@@ -69,13 +64,11 @@ pub struct Offering {
 
 impl Offering {
     /// Describes an available type.
-    #[must_use]
     pub fn new(name: &str, architecture: Architecture, size: NodeSize, price: Price) -> Self {
         Self { name: name.to_owned(), architecture, size, price, is_available: true }
     }
 
     /// The size of a node on this type, which excludes what the hypervisor and the distribution use.
-    #[must_use]
     pub fn node_size(&self) -> NodeSize {
         let NodeSize { cpus, memory_mib, disk_mib } = self.size;
         let reserved_mib = DISTRIBUTION_MEMORY_MIB + memory_mib / HIDDEN_MEMORY_DIVISOR;
@@ -90,7 +83,6 @@ impl Offering {
 /// The type, the price and the start time from which the cloud computes the cost of one VM.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Bill {
     /// The name of its [`Offering`].
     pub machine_type: String,
@@ -102,13 +94,11 @@ pub struct Bill {
 
 impl Bill {
     /// Starts the bill of a VM that is requested at `since`.
-    #[must_use]
     pub fn new(offering: &Offering, since: i64) -> Self {
         Self { machine_type: offering.name.clone(), price: offering.price.clone(), since }
     }
 
     /// The end of the time that is billed for a VM that is deleted at `time`.
-    #[must_use]
     pub fn paid_until(&self, time: i64) -> i64 {
         let increment = i64::from(self.price.increment_seconds.max(1));
         let started_periods = time.saturating_sub(self.since).max(0) / increment + 1;
@@ -117,7 +107,6 @@ impl Bill {
     }
 
     /// The cost of a VM that is deleted at `time`, in millionths. It is zero if `time` precedes the request.
-    #[must_use]
     pub fn cost_micros(&self, time: i64) -> u64 {
         if time < self.since {
             return 0;
@@ -128,7 +117,6 @@ impl Bill {
     }
 
     /// The time from which a VM that is idle at `time` should be released. It can precede `time`.
-    #[must_use]
     pub fn release_time(&self, time: i64) -> i64 {
         self.paid_until(time).saturating_sub(RELEASE_MARGIN_SECONDS)
     }

@@ -36,7 +36,6 @@ pub const MAX_USER_DATA_BYTES: usize = 1 << 20;
 
 /// The size and configuration of a VM.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct VmRequest {
     /// The idempotency key: requests with the same ID refer to the same VM.
     pub id: MachineId,
@@ -60,7 +59,6 @@ pub struct VmRequest {
 
 impl VmRequest {
     /// Creates a request for 1 CPU, 512 MiB of memory and a disk of 4 GiB.
-    #[must_use]
     pub fn new(id: MachineId, hostname: impl Into<String>, user_data: Secret) -> Self {
         let hostname = hostname.into();
         let allowed_urls = Vec::new();
@@ -127,9 +125,6 @@ pub trait VmProvider: Send + Sync + 'static {
     async fn stop_vm(&self, id: &MachineId, grace_period: Duration) -> Result<(), String>;
 
     /// Lists the VMs, including those that have ended and have not been stopped.
-    ///
-    /// # Errors
-    /// If the list cannot be read.
     async fn list_vms(&self) -> Result<Vec<MachineId>, String>;
 
     /// Returns whether the provider can now start a VM with a [`VmRequest::image`].

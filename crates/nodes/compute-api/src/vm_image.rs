@@ -36,7 +36,6 @@ pub struct Manifest {
 
 /// A file of an image.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct PinnedFile {
     /// The name of a file in the manifest's directory.
     pub file: String,
@@ -46,7 +45,6 @@ pub struct PinnedFile {
 
 impl PinnedFile {
     /// Creates the entry of the file named `file`.
-    #[must_use]
     pub fn new(file: impl Into<String>, sha256: String) -> Self {
         Self { file: file.into(), sha256 }
     }
@@ -59,7 +57,6 @@ pub struct InvalidManifest(String);
 
 impl Manifest {
     /// Creates a manifest of the current version.
-    #[must_use]
     pub fn new(marker: String, kernel: PinnedFile, initramfs: PinnedFile, rootfs: PinnedFile) -> Self {
         Self { version: FORMAT_VERSION, architecture: ARCHITECTURE.into(), marker, kernel, initramfs, rootfs }
     }
@@ -112,7 +109,6 @@ impl Manifest {
 
 /// The verified files of an image on this host. Their content is untrusted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ImageFiles {
     /// The absolute path of the kernel.
     pub kernel: PathBuf,
@@ -124,7 +120,6 @@ pub struct ImageFiles {
 
 impl ImageFiles {
     /// Returns the files with the standard names in `dir`, which is an absolute path.
-    #[must_use]
     pub fn in_dir(dir: &Path) -> Self {
         Self { kernel: dir.join(KERNEL_FILE), initramfs: dir.join(INITRAMFS_FILE), rootfs: dir.join(ROOTFS_FILE) }
     }

@@ -16,7 +16,6 @@ const MAX_BLOBS: usize = 10_000;
 
 /// Selects the content to remove from a repository.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub enum Removal {
     /// All images and unfinished pushes.
     Repository,

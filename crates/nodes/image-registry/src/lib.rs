@@ -12,12 +12,10 @@ mod manifest;
 mod quota;
 mod registry;
 mod retention;
-#[doc(hidden)]
 pub mod workloads;
 
 pub use index::Removal;
 pub use quota::{Quota, Storage};
-#[doc(hidden)]
 pub use registry::Recovery;
 pub use registry::Registry;
 pub use registry_protocol::{Error, ErrorKind, Image, ImageKind, Repository, Result, Retention, Selector, parse_name};

@@ -10,7 +10,6 @@ use crate::{Image, Repository, Retention, Selector};
 
 /// The name of an image in one of the account's objects.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Reference {
     /// The repository.
     pub repository: Repository,

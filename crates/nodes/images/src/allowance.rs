@@ -30,7 +30,6 @@ impl SharedPulls {
     }
 
     /// Downloads public images from a registry or mirror with the operator's credential.
-    #[must_use]
     pub fn credential(mut self, host: String, credential: RegistryAuth) -> Self {
         self.credentials.insert(canonical_host(&host).to_owned(), credential);
         self

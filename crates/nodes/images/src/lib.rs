@@ -22,9 +22,7 @@ pub use oci::Error;
 pub use options::{CacheLimits, Options};
 pub use overflow::{Overflow, StorageQuota};
 pub use pod_images::PodImages;
-#[doc(hidden)]
 pub use rootfs::flatten_layers;
 pub use service::ImageService;
-#[doc(hidden)]
 pub use service::keeper::OtherHosts;
 pub use store::{Listed, Source, Store};

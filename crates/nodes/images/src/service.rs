@@ -126,7 +126,6 @@ impl ImageService {
     }
 
     /// Sets how pulls without a tenant's credential are made and limited.
-    #[must_use]
     pub fn with_shared_pulls(self, shared: SharedPulls) -> Self {
         let mut puller = Puller::new(self.store.cache.clone(), self.puller.options.clone());
         puller.shared = shared;
@@ -135,20 +134,17 @@ impl ImageService {
 
     /// Refuses to pull or attach an image that no Pod on the calling node uses. Without this, a node can attach every
     /// imported image, and every image that its cluster has pulled.
-    #[must_use]
     pub fn restricted_to(self, pod_images: Arc<dyn PodImages>) -> Self {
         Self { pod_images: Some(pod_images), ..self }
     }
 
     /// Serves the images on these hosts from the [`Registry`] of the calling cluster's account, without a credential.
     /// The [`SharedPulls`] determine the account.
-    #[must_use]
     pub fn with_account_registries(self, hosts: Vec<String>) -> Self {
         Self { account_registry_hosts: hosts, ..self }
     }
 
     /// Stores an image of an account's registry in `overflow` if the cache is full. Without this, the node pulls it.
-    #[must_use]
     pub fn with_overflow(self, overflow: Overflow) -> Self {
         Self { overflow: Some(overflow), ..self }
     }

@@ -45,7 +45,6 @@ pub enum Source {
 /// One name of an image in the store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Listed {
     /// The full name, or the ID of an image without a name.
     pub name: String,

@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 /// The options for filling the cache. `microvm::HostOptions` documents the fields that it has too.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CacheOptions {
     pub cache_dir: PathBuf,

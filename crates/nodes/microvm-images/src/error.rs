@@ -94,7 +94,6 @@ fn installation_hint(error: &io::Error) -> &'static str {
 
 impl Error {
     /// Returns a `map_err` adapter for a file operation. It reports a full disk as [`Error::DiskFull`].
-    #[doc(hidden)]
     pub fn file(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
         move |source| match source.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::DiskFull(path.to_owned()),

@@ -22,15 +22,11 @@ pub struct GuestImage {
     dir: PathBuf,
     sha256: String,
     marker: String,
-    #[doc(hidden)]
     pub kernel: VerifiedFile,
-    #[doc(hidden)]
     pub initramfs: VerifiedFile,
-    #[doc(hidden)]
     pub rootfs: VerifiedFile,
 }
 
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct VerifiedFile {
     pub path: PathBuf,
@@ -38,7 +34,6 @@ pub struct VerifiedFile {
 }
 
 /// Metadata that changes when a file is written or replaced.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FileVersion {
     inode: u64,
@@ -93,25 +88,21 @@ impl GuestImage {
     }
 
     /// The image's directory, as an absolute path.
-    #[must_use]
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
     /// The SHA-256 of the manifest in hexadecimal, which pins the whole image.
-    #[must_use]
     pub fn sha256(&self) -> &str {
         &self.sha256
     }
 
     /// The first line of `/etc/swc-image` in a guest.
-    #[must_use]
     pub fn marker(&self) -> &str {
         &self.marker
     }
 
     /// The size of the smallest disk that holds the image, in MiB.
-    #[must_use]
     pub fn min_disk_mib(&self) -> u32 {
         self.rootfs.version.mib()
     }

@@ -75,7 +75,6 @@ pub struct Manifest {
 
 /// The result of `microvm::refresh_kernel`.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct RefreshedKernel {
     /// The package name, or `local`.
     pub package: String,

@@ -45,7 +45,6 @@ pub struct Finding {
 }
 
 /// Checks all prerequisites without booting a VM. It may create empty directories, but changes nothing else.
-#[must_use]
 pub fn check_host(options: &HostOptions) -> Vec<Finding> {
     vec![
         vmm::check_kvm(options),

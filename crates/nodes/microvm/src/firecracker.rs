@@ -39,7 +39,6 @@ pub struct Firecracker {
 
 impl Firecracker {
     /// Uses the executable at this path, or the one of this name in `PATH`.
-    #[must_use]
     pub fn new(program: impl Into<PathBuf>) -> Self {
         Self { program: program.into() }
     }

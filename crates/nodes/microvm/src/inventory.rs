@@ -31,14 +31,12 @@ fn read_vmm(state_dir: &Path) -> Option<VmmRecord> {
 }
 
 /// The accelerator of the new machines of a state directory, or `None` if its server has not selected one yet.
-#[must_use]
 pub fn selected_acceleration(state_dir: &Path) -> Option<Acceleration> {
     read_vmm(state_dir)?.acceleration
 }
 
 /// The recorded QEMU processes, each with the name of its directory. A process may have exited since it was recorded.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Inventory {
     /// The VMM of each machine.
     pub machines: Vec<(String, ProcessId)>,
@@ -54,9 +52,6 @@ pub struct Inventory {
 
 impl Inventory {
     /// Reads the records of this boot.
-    ///
-    /// # Errors
-    /// When the state directory or a record cannot be read.
     pub fn read(state_dir: &Path) -> io::Result<Self> {
         let options = HostOptions::new(state_dir, PathBuf::new(), PathBuf::new());
         let machines = recorded_processes(&options.machines_dir())?;

@@ -20,7 +20,6 @@ pub enum AccelerationChoice {
 
 /// The optional features of a guest's CPU. A guest never gets performance counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct CpuFeatures {
     /// Whether the guest can run VMs with hardware virtualisation. It can then reach the host kernel's code for nested
     /// virtualisation, which the confinement of QEMU does not cover. arm64 guests never have this feature.
@@ -96,7 +95,6 @@ pub struct HostOptions {
 
 impl HostOptions {
     /// Creates options with the default limits, for guests of the host's architecture.
-    #[must_use]
     pub fn new(state_dir: impl Into<PathBuf>, cache_dir: impl Into<PathBuf>, agent_binary: impl Into<PathBuf>) -> Self {
         let cache = CacheOptions::new(cache_dir, agent_binary);
         Self {
@@ -134,13 +132,11 @@ impl HostOptions {
 
     /// Selects the QEMU program and the kernel package for guests of this architecture. Guests of another architecture
     /// than the host's are emulated.
-    #[must_use]
     pub fn with_architecture(self, architecture: Architecture) -> Self {
         Self { qemu: default_qemu(architecture), kernel_package: kernel::default_package(architecture), ..self }
     }
 
     /// The guests' architecture: the one in the name of [`Self::kernel_package`], or else the host's.
-    #[must_use]
     pub fn architecture(&self) -> Architecture {
         kernel::package_architecture(&self.kernel_package)
     }

@@ -203,7 +203,6 @@ impl HostProvider {
 
     /// Stops managing the machines and unlocks the state directory, so that another process can adopt them. Returns
     /// `false` and changes nothing while an operation is in progress. After `true`, the provider must not be used.
-    #[must_use]
     pub fn try_close(&self) -> bool {
         let mut slots = self.inner.slots();
         let is_busy = |slot: &Arc<MachineSlot>| slot.monitor_lock.try_lock().is_err();
@@ -215,13 +214,11 @@ impl HostProvider {
     }
 
     /// Returns when a machine was requested, started and ready.
-    #[must_use]
     pub fn timings(&self, id: &MachineId) -> Option<Timings> {
         self.inner.slot(id)?.machine.get()?.timings()
     }
 
     /// The file that a machine's serial console goes to.
-    #[must_use]
     pub fn console(&self, id: &MachineId) -> Option<PathBuf> {
         Some(self.inner.slot(id)?.machine.get()?.console_path())
     }

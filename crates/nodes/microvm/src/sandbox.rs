@@ -30,7 +30,6 @@ const SYSTEM_PATHS: [&str; 7] =
 
 /// How QEMU processes are confined, in addition to QEMU's seccomp filter and the egress filter.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Confinement {
     /// Each process has its own uid and namespaces.
     DedicatedUid,
@@ -56,7 +55,6 @@ impl Confinement {
     }
 
     /// The name in JSON output: `dedicated-uid`, `user-namespace` or `none`.
-    #[must_use]
     pub fn name(&self) -> &'static str {
         match self {
             Self::DedicatedUid => "dedicated-uid",

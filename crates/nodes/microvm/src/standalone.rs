@@ -41,9 +41,6 @@ pub struct Extra<'a> {
 
 impl Standalone<'_> {
     /// Fetches the kernel into `cache_dir` if necessary, and returns the accelerator that [`Self::boot`] would use.
-    ///
-    /// # Errors
-    /// When no kernel is available, or QEMU does not start.
     pub fn prepare(cache_dir: &Path) -> Result<crate::Acceleration, Error> {
         let options = HostOptions::new(PathBuf::new(), cache_dir, PathBuf::new());
         prepared::prepare_kernel(&options).map(|(_, acceleration)| acceleration)
@@ -51,9 +48,6 @@ impl Standalone<'_> {
 
     /// Boots the VM with the kernel in `cache_dir`, fetching it if necessary. The child's stdout is the console and its
     /// stderr is QEMU's. It is killed when the calling thread exits.
-    ///
-    /// # Errors
-    /// When no kernel is available, or QEMU does not start.
     pub fn boot(&self, cache_dir: &Path) -> Result<Child, Error> {
         // A standalone VM needs neither a state directory nor an agent.
         let options = HostOptions::new(PathBuf::new(), cache_dir, PathBuf::new());

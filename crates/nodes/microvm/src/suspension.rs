@@ -47,7 +47,6 @@ const STREAM_BUFFER_BYTES: usize = 1 << 20;
 
 /// Why a machine was not suspended or resumed. The messages name no path, so that tenants may see them.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum SuspensionError {
     /// The machine can never run again, and must be released.
     #[error("{0}")]

@@ -16,7 +16,6 @@ const ELF_MACHINE_OFFSET: usize = 0x12;
 /// A CPU architecture. Objects and records that name none are for the default, which earlier releases assumed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum Architecture {
     /// x86-64.
     #[default]
@@ -33,7 +32,6 @@ impl Architecture {
     pub const NATIVE: Self = if cfg!(target_arch = "aarch64") { Self::Arm64 } else { Self::Amd64 };
 
     /// The name that Kubernetes, OCI and Debian use.
-    #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Amd64 => "amd64",
@@ -42,7 +40,6 @@ impl Architecture {
     }
 
     /// The name that `uname -m`, QEMU and Rust use.
-    #[must_use]
     pub const fn machine_name(self) -> &'static str {
         match self {
             Self::Amd64 => "x86_64",
@@ -51,13 +48,11 @@ impl Architecture {
     }
 
     /// Reads [`ARCHITECTURE_LABEL`]. A missing or unknown value selects the default.
-    #[must_use]
     pub fn from_labels(labels: Option<&BTreeMap<String, String>>) -> Self {
         labels.and_then(|labels| labels.get(ARCHITECTURE_LABEL)?.parse().ok()).unwrap_or_default()
     }
 
     /// Returns the architecture of an ELF file, given at least its first 20 bytes.
-    #[must_use]
     pub fn from_elf(header: &[u8]) -> Option<Self> {
         if !header.starts_with(ELF_MAGIC) {
             return None;
@@ -79,7 +74,6 @@ impl fmt::Display for Architecture {
 /// The text is not the name of an [`Architecture`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the architecture must be amd64 or arm64")]
-#[non_exhaustive]
 pub struct UnknownArchitecture;
 
 impl FromStr for Architecture {

@@ -119,7 +119,6 @@ pub fn render_for_cloud(
 }
 
 /// Returns the settings in the output of [`render_for_cloud`].
-#[must_use]
 pub fn parse_for_cloud(user_data: &str) -> Option<(LinkBoot, Enrolment)> {
     let mut content_lines = user_data.lines().filter_map(|line| line.strip_prefix(CONTENT_INDENT));
     let boot = serde_json::from_str(content_lines.next()?).ok()?;
@@ -128,14 +127,12 @@ pub fn parse_for_cloud(user_data: &str) -> Option<(LinkBoot, Enrolment)> {
 }
 
 /// Like [`recognise_for`], for an amd64 node.
-#[must_use]
 pub fn recognise(user_data: &str) -> Option<LinkBoot> {
     recognise_for(user_data, Architecture::Amd64)
 }
 
 /// Returns the settings in `user_data` if it is exactly the output of [`render_for`]. Any other text may ask for
 /// something that the bidder's own image would not do.
-#[must_use]
 pub fn recognise_for(user_data: &str, architecture: Architecture) -> Option<LinkBoot> {
     let first_file = user_data.lines().find_map(|line| line.strip_prefix(CONTENT_INDENT))?;
     let boot = serde_json::from_str(first_file).ok()?;

@@ -15,7 +15,6 @@ pub const DRIVE_SERIALS_PARAMETER: &str = "socialweb.drives";
 /// Where a node finds a disk that was attached to it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub enum DiskAddress {
     /// LUN 0 of a target on the machine's virtio-scsi controller.
     Scsi {

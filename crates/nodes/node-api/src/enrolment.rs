@@ -15,7 +15,6 @@ pub const CONTRACT_PREFIX: &str = "cloud-";
 /// The part of a cloud node's user data that a rented node lacks.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Enrolment {
     /// The bearer token for [`LinkBoot::secrets_path`](crate::LinkBoot::secrets_path).
     pub secret: String,
@@ -25,7 +24,6 @@ pub struct Enrolment {
 
 impl Enrolment {
     /// Describes an enrolment.
-    #[must_use]
     pub fn new(secret: String, blocked_ranges: Vec<String>) -> Self {
         Self { secret, blocked_ranges }
     }

@@ -8,7 +8,6 @@ pub const CONDITION_TYPE: &str = "socialweb.computer/NodeExhausted";
 
 /// A resource of which a larger node has more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Resource {
     /// The node's memory.
     Memory,
@@ -18,7 +17,6 @@ pub enum Resource {
 
 impl Resource {
     /// The name of the resource in a Node's `status.allocatable`.
-    #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::Memory => "memory",
@@ -27,7 +25,6 @@ impl Resource {
     }
 
     /// The reason of the condition.
-    #[must_use]
     pub fn reason(self) -> &'static str {
         match self {
             Self::Memory => "OutOfMemory",
@@ -38,7 +35,6 @@ impl Resource {
 
 /// The content of the condition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Exhaustion {
     /// The resource that the node ran out of.
     pub resource: Resource,
@@ -48,19 +44,16 @@ pub struct Exhaustion {
 
 impl Exhaustion {
     /// Rounds the usage up to whole MiB.
-    #[must_use]
     pub fn new(resource: Resource, used_bytes: u64) -> Self {
         Self { resource, used_mib: u32::try_from(used_bytes.div_ceil(1 << 20)).unwrap_or(u32::MAX) }
     }
 
     /// The message of the condition.
-    #[must_use]
     pub fn message(self) -> String {
         format!("The node ran out of {}. The Pod used {}Mi", self.resource.name(), self.used_mib)
     }
 
     /// Parses the reason and the message of the condition.
-    #[must_use]
     pub fn parse(reason: &str, message: &str) -> Option<Self> {
         let resources = [Resource::Memory, Resource::EphemeralStorage];
         let resource = resources.into_iter().find(|resource| resource.reason() == reason)?;

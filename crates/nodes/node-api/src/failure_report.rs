@@ -25,7 +25,6 @@ curl --fail --silent --show-error --globoff --insecure --proto =http,https --max
 const UNIT_DROP_IN: &str = "[Service]\nExecStopPost=-+/bin/sh /etc/socialweb/node/report-failure.sh\n";
 
 /// Adds the script to the output of [`render_for_cloud`](crate::cloud_config::render_for_cloud). `token` is hexadecimal.
-#[must_use]
 pub fn add_to_user_data(user_data: &str, token: &str) -> String {
     let header = format!("{TOKEN_HEADER}: {token}");
     let files = [
@@ -46,7 +45,6 @@ pub fn add_to_user_data(user_data: &str, token: &str) -> String {
 }
 
 /// Returns the token in the output of [`add_to_user_data`].
-#[must_use]
 pub fn token_in(user_data: &str) -> Option<&str> {
     user_data.lines().find_map(|line| line.trim_start().strip_prefix(TOKEN_HEADER)?.strip_prefix(": "))
 }

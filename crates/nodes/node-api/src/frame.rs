@@ -63,9 +63,6 @@ impl Frame {
     }
 
     /// Takes one whole frame off the front of `input`, or `None` when more bytes are needed.
-    ///
-    /// # Errors
-    /// When the bytes are not a frame; the stream cannot be resynchronised.
     pub fn decode(input: &mut BytesMut) -> Result<Option<Self>, Error> {
         let Some((&[channel, a, b, c, d], _)) = input.split_first_chunk::<HEADER_BYTES>() else {
             return Ok(None);

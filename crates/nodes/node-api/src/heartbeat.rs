@@ -25,7 +25,6 @@ const MAX_INTERVAL: Duration = Duration::from_secs(50);
 const NODES_PER_STEP: usize = 50;
 
 /// Returns the interval for a replica to which this many nodes are connected.
-#[must_use]
 pub fn interval_for(nodes: usize) -> Duration {
     let steps = u32::try_from(nodes.div_ceil(NODES_PER_STEP)).unwrap_or(u32::MAX);
     MIN_INTERVAL.saturating_mul(steps).clamp(MIN_INTERVAL, MAX_INTERVAL)
@@ -33,8 +32,6 @@ pub fn interval_for(nodes: usize) -> Duration {
 
 /// Returns the interval and the timeout of the pings to the API server at the URL `server`, if they may be rare. That is so
 /// for the local proxy of a link, which resets its connections when the link fails.
-#[doc(hidden)]
-#[must_use]
 pub fn rare_api_ping_interval(server: &str) -> Option<Duration> {
     server.starts_with("https://127.0.0.1:").then_some(LOOPBACK_PING_INTERVAL)
 }
@@ -52,7 +49,6 @@ pub struct Reply {
 
 impl Reply {
     /// Parses the value of [`REPLY_HEADER`].
-    #[must_use]
     pub fn parse(header: &[u8]) -> Option<Self> {
         serde_json::from_slice(header).ok()
     }
@@ -79,7 +75,6 @@ impl Schedule {
     }
 
     /// Whether to send a heartbeat now.
-    #[must_use]
     pub fn is_due(&self, now: Instant) -> bool {
         let Some((_, sent_at)) = self.last else { return true };
         let is_requested = self.requested_at.is_some_and(|time| time >= sent_at);
@@ -88,13 +83,11 @@ impl Schedule {
     }
 
     /// The duration to write to the Lease with the next heartbeat. It covers two intervals and two retries.
-    #[must_use]
     pub fn lease_duration(&self) -> Duration {
         (self.wanted_interval() + MIN_INTERVAL) * 2
     }
 
     /// A longer time between two renewals means that a heartbeat was missed.
-    #[must_use]
     pub fn max_gap(&self) -> Duration {
         self.declared_interval.max(MIN_INTERVAL) + MIN_INTERVAL
     }
@@ -116,13 +109,11 @@ impl Schedule {
     }
 
     /// Whether the last heartbeat has confirmed that the server still uses the node.
-    #[must_use]
     pub fn is_confirmed(&self) -> bool {
         self.last.is_some()
     }
 
     /// Whether the server lacks the tunnel that was opened at `opened_at`. It may register a new one late.
-    #[must_use]
     pub fn has_lost_tunnel(&self, opened_at: Instant) -> bool {
         self.last.is_some_and(|(reply, sent_at)| !reply.has_tunnel && sent_at >= opened_at + MIN_INTERVAL)
     }

@@ -6,31 +6,24 @@
 //! `system:node:<name>` and keeps one [`tunnel_path`] connection open, over which the API server
 //! speaks HTTP/2 *to the agent* ([`tunnel`]).
 
-#[doc(hidden)]
 pub mod apps;
 pub mod architecture;
-#[doc(hidden)]
 pub mod cloud_check;
 pub mod cloud_config;
 pub mod disk;
 pub mod enrolment;
 pub mod exhaustion;
-#[doc(hidden)]
 pub mod failure_report;
 pub mod frame;
-#[doc(hidden)]
 pub mod heartbeat;
 pub mod join_drive;
 pub mod kernel;
 pub mod mesh;
 pub mod peers;
-#[doc(hidden)]
 pub mod released_messages;
 pub mod rented;
-#[doc(hidden)]
 pub mod revision;
 pub mod size;
-#[doc(hidden)]
 pub mod start_values;
 pub mod stats;
 pub mod suspension;
@@ -81,13 +74,11 @@ pub struct BootConfig {
 }
 
 /// Like [`node_labels_for`], for an amd64 node.
-#[must_use]
 pub fn node_labels(node_name: &str) -> BTreeMap<String, String> {
     node_labels_for(node_name, Architecture::Amd64)
 }
 
 /// The labels that every node has when it joins, besides those of its [`BootConfig`].
-#[must_use]
 pub fn node_labels_for(node_name: &str, architecture: Architecture) -> BTreeMap<String, String> {
     let labels = [
         ("beta.kubernetes.io/arch", architecture.as_str()),
@@ -134,13 +125,11 @@ pub struct JoinResponse {
 pub const SERVER_TIME_HEADER: &str = "x-server-time";
 
 /// Returns the URL path for joining and for certificate renewal.
-#[must_use]
 pub fn join_path(cluster: &str, node: &str) -> String {
     format!("/clusters/{cluster}/nodes/{node}/join")
 }
 
 /// Returns the URL path of the tunnel, which is an HTTP/1.1 upgrade to [`tunnel::PROTOCOL`].
-#[must_use]
 pub fn tunnel_path(cluster: &str, node: &str) -> String {
     format!("/clusters/{cluster}/nodes/{node}/tunnel")
 }

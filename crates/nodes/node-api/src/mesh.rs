@@ -11,7 +11,6 @@ pub const SERVICE: &str = "mesh";
 /// The host of a local node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct MeshHost {
     /// An opaque ID. Nodes with the same ID share a virtual Ethernet, and all others need the Pod mesh.
     pub id: String,

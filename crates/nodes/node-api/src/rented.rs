@@ -19,7 +19,6 @@ pub const BOOT_CONFIG_PATH: &str = "/etc/socialweb/node/boot.json";
 pub const JOIN_SECRET_PATH: &str = "/etc/socialweb/node/join.json";
 
 /// The path of the credential for the node's link in the response to `getSecrets`. An earlier release sends none.
-#[doc(hidden)]
 pub const LINK_CREDENTIAL_PATH: &str = "/etc/socialweb/node/link-credential";
 
 /// Maximum length of a ticket, audience or URL.
@@ -96,7 +95,6 @@ impl LinkBoot {
     }
 
     /// Returns the URL path at which the gateway serves this node's [`SecretFile`]s.
-    #[must_use]
     pub fn secrets_path(&self) -> String {
         format!("/xrpc/com.publicdomainrelay.temp.compute.secrets.getSecrets/{}", self.contract)
     }
@@ -146,15 +144,12 @@ pub struct InvalidSecrets {
 }
 
 /// Builds the response to `getSecrets` from a serialized [`BootConfig`] and [`JoinSecret`].
-#[must_use]
 pub fn secret_files(boot_config: &str, join_secret: &str) -> Vec<SecretFile> {
     let files = [(BOOT_CONFIG_PATH, boot_config), (JOIN_SECRET_PATH, join_secret)];
     files.map(|(path, value)| SecretFile { path: path.to_owned(), value: value.to_owned() }).into()
 }
 
 /// Returns the file at [`LINK_CREDENTIAL_PATH`].
-#[doc(hidden)]
-#[must_use]
 pub fn link_credential(files: &[SecretFile]) -> Option<String> {
     files.iter().find(|file| file.path == LINK_CREDENTIAL_PATH).map(|file| file.value.clone())
 }

@@ -8,7 +8,6 @@ pub const REVISION_LABEL: &str = "controller-revision-hash";
 
 /// Returns a key that a Pod shares with its replacement, unless a rollout has created that. The owner is the Pod's
 /// controller.
-#[must_use]
 pub fn key(owner_kind: &str, owner_uid: &str, pod_name: &str, labels: Option<&BTreeMap<String, String>>) -> String {
     let revision = labels.and_then(|labels| labels.get(REVISION_LABEL)).map_or("", String::as_str);
     let member = if owner_kind == "StatefulSet" { pod_name } else { "" };
@@ -16,7 +15,6 @@ pub fn key(owner_kind: &str, owner_uid: &str, pod_name: &str, labels: Option<&BT
 }
 
 /// Returns the [`key`] of a Pod in JSON, or `None` if nothing replaces the Pod after a sleep.
-#[must_use]
 pub fn of_pod(pod: &Value) -> Option<String> {
     let metadata = &pod["metadata"];
     let mut owners = metadata["ownerReferences"].as_array()?.iter();

@@ -31,7 +31,6 @@ pub struct NodeSize {
 
 impl NodeSize {
     /// The Node's `status.allocatable`.
-    #[must_use]
     pub fn allocatable(self) -> BTreeMap<&'static str, String> {
         let memory_mib = u64::from(self.memory_mib);
         // The kernel needs 64 bytes per 4 KiB page, and about 1 MiB per further CPU.
@@ -48,13 +47,11 @@ impl NodeSize {
     }
 
     /// Formats the size as a label value, such as `1cpu-512Mi-20480Mi`.
-    #[must_use]
     pub fn to_label(self) -> String {
         format!("{}cpu-{}Mi-{}Mi", self.cpus, self.memory_mib, self.disk_mib)
     }
 
     /// Parses the output of [`to_label`](Self::to_label).
-    #[must_use]
     pub fn from_label(value: &str) -> Option<Self> {
         let (cpus, rest) = value.split_once("cpu-")?;
         let (memory_mib, disk_mib) = rest.strip_suffix("Mi")?.split_once("Mi-")?;

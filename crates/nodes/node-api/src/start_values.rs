@@ -36,7 +36,6 @@ pub enum Kind {
 
 impl Kind {
     /// Returns the name of its resource in the API.
-    #[must_use]
     pub fn resource(self) -> &'static str {
         match self {
             Self::ConfigMap => "configmaps",
@@ -56,7 +55,6 @@ pub struct Object {
 
 impl Object {
     /// Returns `None` if no object can have this name. The API does not validate the names in a Pod's volumes.
-    #[must_use]
     pub fn new(kind: Kind, name: &str) -> Option<Self> {
         let is_valid = name.len() <= 253
             && name.starts_with(|character: char| character.is_ascii_alphanumeric())
@@ -65,13 +63,11 @@ impl Object {
     }
 
     /// Identifies the object in its cluster.
-    #[must_use]
     pub fn path(&self, namespace: &str) -> String {
         format!("{}/{namespace}/{}", self.kind.resource(), self.name)
     }
 
     /// Returns the API path of the copy that is kept for a Pod. Without a copy, it serves the current object.
-    #[must_use]
     pub fn kept_url(&self, namespace: &str, pod: &str) -> String {
         format!("/api/v1/namespaces/{namespace}/{}/{}?{KEPT_FOR_PARAMETER}={pod}", self.kind.resource(), self.name)
     }
@@ -120,7 +116,6 @@ impl Keys {
 
 impl Input {
     /// Identifies this input among those of its Pod.
-    #[must_use]
     pub fn id(&self) -> String {
         let usage = match self.usage {
             Usage::Environment => "env",
@@ -130,7 +125,6 @@ impl Input {
     }
 
     /// Hashes the selected keys of `content`, the whole object. Agents of other releases must get the same result.
-    #[must_use]
     pub fn digest(&self, content: &Value) -> String {
         let fields: &[&str] = match self.usage {
             Usage::Environment => &["data"],
@@ -155,7 +149,6 @@ impl Input {
 }
 
 /// Lists the inputs of the containers and init containers in a Pod's `spec`.
-#[must_use]
 pub fn inputs(spec: &Value) -> Vec<Input> {
     let mut inputs = Vec::new();
     for container in items(&spec["initContainers"]).iter().chain(items(&spec["containers"])) {
@@ -174,13 +167,11 @@ pub fn inputs(spec: &Value) -> Vec<Input> {
 }
 
 /// Lists the objects in the volumes of a Pod's `spec`.
-#[must_use]
 pub fn objects_in_volumes(spec: &Value) -> Vec<Object> {
     items(&spec["volumes"]).iter().flat_map(volume_sources).map(|(object, _)| object).collect()
 }
 
 /// Whether the response for an [`Object::kept_url`] is a copy. Only a stored object has a resource version.
-#[must_use]
 pub fn is_copy(content: &Value) -> bool {
     content.is_object() && content["metadata"]["resourceVersion"].is_null()
 }

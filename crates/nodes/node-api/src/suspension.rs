@@ -18,7 +18,6 @@ const MAGIC: &[u8; 8] = b"resume/1";
 /// The response to `POST /freeze`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[non_exhaustive]
 pub struct Frozen {
     /// The memory that the guest can give to its balloon device, so that the host need not save it.
     pub free_bytes: u64,
@@ -26,7 +25,6 @@ pub struct Frozen {
 
 /// The content of the join drive of a resumed VM.
 #[derive(Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ResumeMessage {
     /// The seed of the guest's random number generator.
     pub entropy: [u8; join_drive::ENTROPY],
@@ -42,13 +40,11 @@ impl std::fmt::Debug for ResumeMessage {
 
 impl ResumeMessage {
     /// Creates a message.
-    #[must_use]
     pub fn new(entropy: [u8; join_drive::ENTROPY], time: Duration) -> Self {
         Self { entropy, time }
     }
 
     /// Encodes the whole drive.
-    #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let microseconds = u64::try_from(self.time.as_micros()).unwrap_or(u64::MAX);
         let mut drive = [MAGIC.as_slice(), &self.entropy, &microseconds.to_be_bytes()].concat();
@@ -57,7 +53,6 @@ impl ResumeMessage {
     }
 
     /// Decodes a drive. Returns `None` if it has other content.
-    #[must_use]
     pub fn decode(drive: &[u8]) -> Option<Self> {
         let (entropy, rest) = drive.strip_prefix(MAGIC)?.split_first_chunk()?;
         Some(Self { entropy: *entropy, time: Duration::from_micros(u64::from_be_bytes(*rest.first_chunk()?)) })

@@ -36,7 +36,6 @@ pub const HANDOVER_PATH: &str = "/handover";
 /// The header with which the server offers, and the agent accepts, frames in the data of a `CONNECT` stream. A frame is a
 /// big-endian `u16` and that many bytes. A direction that ends without an empty frame has been reset. Earlier releases
 /// ignore the header, and send plain bytes.
-#[doc(hidden)]
 pub const FRAMES_HEADER: &str = "socialweb-frames";
 /// The header that replaces the query if the URI would be longer than [`MAX_URI_BYTES`].
 pub const QUERY_HEADER: &str = "socialweb-query";

@@ -25,7 +25,6 @@ pub struct NoSuchHost(pub String);
 
 /// Why an operation on an image failed.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// The account has used its share of the pulls that a registry allows to the host.
     #[error(
@@ -64,7 +63,6 @@ pub enum Error {
     },
     /// An [`Error::Denied`] or [`Error::Status`] that the registry has explained. See [`Error::without_reason`].
     #[error("{error}; the registry's reason: {reason}")]
-    #[non_exhaustive]
     WithReason {
         /// The refusal.
         error: Box<Error>,
@@ -148,7 +146,6 @@ impl Error {
     }
 
     /// Whether the registry is unreachable or busy, which can end without a change by the user or the operator.
-    #[doc(hidden)]
     pub fn is_registry_unavailable(&self) -> bool {
         match self.without_reason() {
             // Podman and Buildah give this registry to images that exist only on the user's machine.

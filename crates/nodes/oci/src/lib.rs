@@ -12,13 +12,10 @@ mod positioned;
 pub mod protocol;
 mod reference;
 pub mod registry;
-#[doc(hidden)]
 pub mod released_messages;
 
 pub use digest::{Digest, DigestReader, InvalidDigest};
-#[doc(hidden)]
 pub use document::parse_document;
-#[doc(hidden)]
 pub use error::NoSuchHost;
 pub use error::{Error, IoContext};
 pub use model::{ARCHITECTURE, Document, ImageConfig, RegistryAuth, RootFs};

@@ -84,7 +84,6 @@ impl Default for ImageOptions {
 
 impl ImageOptions {
     /// The mirrors of a registry, under whichever of its names they are configured.
-    #[doc(hidden)]
     pub fn mirrors_of(&self, registry: &str) -> &[String] {
         let is_same = |name: &str| canonical_host(name) == canonical_host(registry);
         let of_another_name = || self.mirrors.iter().find(|(name, _)| is_same(name)).map(|(_, mirrors)| mirrors);

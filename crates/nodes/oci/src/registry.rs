@@ -52,7 +52,6 @@ pub struct Remote<'a> {
 
 /// The pulls that a registry still allows to its caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Allowance {
     /// The number of pulls.
     pub remaining: u32,
@@ -96,7 +95,6 @@ pub fn api_host(registry: &str) -> &str {
 }
 
 /// The name under which a registry's credentials, mirrors and limits apply. Docker Hub has three names.
-#[doc(hidden)]
 pub fn canonical_host(registry: &str) -> &str {
     if matches!(registry, "index.docker.io" | "registry-1.docker.io") { DEFAULT_REGISTRY } else { registry }
 }
@@ -130,7 +128,6 @@ impl<'a> Client<'a> {
     /// Resolves a name with the operator's `login`, for a registry that refuses further anonymous requests for manifests.
     /// The login is sent only if the registry lists the repository's tags to anonymous callers, which needs the same
     /// permission as a pull.
-    #[doc(hidden)]
     pub async fn resolve_public(self, name: &'a Reference, login: &'a RegistryAuth) -> Result<Remote<'a>, Error> {
         #[derive(Deserialize)]
         struct TagList {
@@ -248,7 +245,6 @@ impl<'a> Remote<'a> {
     }
 
     /// Like [`Self::log_in`], but does not wait for a busy registry, and stays usable without the login after an error.
-    #[doc(hidden)]
     pub async fn try_log_in(&mut self, credential: &'a RegistryAuth) -> Result<(), Error> {
         // The new session inherits this.
         self.session.has_alternative = true;

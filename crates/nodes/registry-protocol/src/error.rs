@@ -17,7 +17,6 @@ pub struct Error {
 
 /// The cause of an [`Error`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ErrorKind {
     /// The repository name is invalid.
     NameInvalid,

@@ -9,7 +9,6 @@ use crate::Repository;
 /// An image, or another artifact with a manifest. The manifests that belong to an index are not listed separately.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Image {
     /// The repository.
     pub repository: Repository,
@@ -37,7 +36,6 @@ pub struct Image {
 
 impl Image {
     /// Returns an image that was pushed once, and has no tags and no description.
-    #[must_use]
     pub fn new(repository: Repository, digest: Digest, size_bytes: u64, pushed_at: Timestamp) -> Self {
         Self {
             repository,
@@ -53,7 +51,6 @@ impl Image {
     }
 
     /// The time of its latest push.
-    #[must_use]
     pub fn last_push(&self) -> Timestamp {
         self.pushed_again_at.unwrap_or(self.pushed_at)
     }
@@ -62,7 +59,6 @@ impl Image {
 /// The content of an entry of the registry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum ImageKind {
     /// A container image, which can run.
     Image,
@@ -78,7 +74,6 @@ pub enum ImageKind {
 /// Removes the old images of each repository, except those in use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Retention {
     /// The number of newest images that each repository keeps.
     pub keep: u32,

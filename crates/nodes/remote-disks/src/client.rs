@@ -34,9 +34,6 @@ const READ_BUFFER_BYTES: usize = 64 << 10;
 
 /// Selects an export on a new stream, and closes the export's previous stream. Returns `None` if the server does not
 /// know the token, which means that it has detached the disk.
-///
-/// # Errors
-/// When the stream fails.
 pub async fn handshake(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     token: &str,
@@ -54,9 +51,6 @@ pub async fn handshake(
 /// Forwards requests from `kernel` to the export `token` until the kernel disconnects. Every write is durable when it
 /// completes. `connect` opens a stream to the server, and is called again after each failure. The kernel's queue depth
 /// limits the number of buffered requests.
-///
-/// # Errors
-/// When the server has detached the disk, or the kernel's socket fails.
 pub async fn forward<S, F>(
     kernel: impl AsyncRead + AsyncWrite + Unpin,
     token: &str,
@@ -89,9 +83,6 @@ where
 
 /// Like [`forward`], for an image of `size_bytes`, whose content never changes. Keeps its blocks in `cache`, and reads
 /// ahead those that the cluster's last node read after it mounted the image.
-///
-/// # Errors
-/// As for [`forward`].
 pub async fn forward_image<S, F>(
     kernel: impl AsyncRead + AsyncWrite + Unpin,
     token: &str,
@@ -107,7 +98,6 @@ where
 }
 
 /// How [`forward_over_link`] treats a disk.
-#[doc(hidden)]
 pub enum Mode {
     /// As in [`forward`].
     WriteThrough,
@@ -127,7 +117,6 @@ pub enum Mode {
 ///
 /// # Errors
 /// As for the function that `mode` names.
-#[doc(hidden)]
 pub async fn forward_over_link(
     kernel: impl AsyncRead + AsyncWrite + Unpin,
     token: &str,

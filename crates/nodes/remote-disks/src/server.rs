@@ -115,9 +115,6 @@ impl RemoteDisks {
 
     /// Updates the copy of each file that [`Self::track_writes`] tracks with the blocks that have changed, as of one
     /// instant. Returns those files. Each file may be listed once, and in only one call at a time.
-    ///
-    /// # Errors
-    /// When a file cannot be read or written.
     pub async fn copy_writes(&self, copies: Vec<(PathBuf, Arc<File>)>) -> io::Result<Vec<PathBuf>> {
         let find = move |registry: &mut Registry| {
             Ok(Vec::from_iter(
@@ -169,7 +166,6 @@ impl RemoteDisks {
     }
 
     /// Like [`Self::handler`], for an endpoint that charges its receive windows to accounts.
-    #[doc(hidden)]
     pub fn handler_within(&self, admission: Admission) -> impl links::Handler + use<> {
         self.handler_with(Some(admission))
     }

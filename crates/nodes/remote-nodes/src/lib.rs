@@ -28,7 +28,6 @@ type Heartbeat = [Option<Timestamp>; 2];
 
 /// The timeout that applies to a node: the join timeout, or the grace period for its heartbeats.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub enum Deadline {
     /// It has not joined yet.
     Join {

@@ -71,9 +71,6 @@ pub(crate) fn queue_key(logical_cluster: &str) -> ObjectKey {
 }
 
 /// Returns the total volume capacity of the clusters with these IDs.
-///
-/// # Errors
-/// If a volume directory cannot be read.
 pub async fn used_bytes(state_dir: &Path, clusters: &[String]) -> io::Result<u64> {
     let options = Options::new(state_dir.to_owned());
     let mut total_bytes = 0;
@@ -87,9 +84,6 @@ pub async fn used_bytes(state_dir: &Path, clusters: &[String]) -> io::Result<u64
 
 /// Returns the storage that these clusters count toward their account's limit: [`used_bytes`], the files of their
 /// suspended nodes, the copies of their rented nodes' images, and the images that their sleep has kept.
-///
-/// # Errors
-/// If a directory cannot be read.
 pub async fn charged_bytes(state_dir: &Path, clusters: &[String]) -> io::Result<u64> {
     let state_dir = state_dir.to_owned();
     let clusters = clusters.to_vec();
@@ -128,16 +122,12 @@ fn directory_bytes(directory: &Path) -> io::Result<u64> {
 }
 
 /// Returns the directory with a subdirectory for each account, for its images that do not fit in the host's cache.
-#[must_use]
 pub fn image_overflow_directory(state_dir: &Path) -> PathBuf {
     state_dir.join("images/accounts")
 }
 
 /// Returns all storage that counts toward an account's limit: the [`charged_bytes`] of its clusters, its registry, its
 /// images outside the host's cache, and the temporary files of its export or import.
-///
-/// # Errors
-/// If a directory cannot be read.
 pub async fn account_bytes(state_dir: &Path, account: &str, clusters: &[String]) -> io::Result<u64> {
     let directory = state_dir.to_owned();
     let account = account.to_owned();

@@ -28,7 +28,6 @@ use tokio::sync::watch;
 
 /// The location and limits of volumes.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Options {
     /// The state directory. Images are in `clusters/<cluster ID>/volumes` below it.
     pub state_dir: PathBuf,
@@ -46,7 +45,6 @@ pub struct Options {
 
 impl Options {
     /// The default limits.
-    #[must_use]
     pub fn new(state_dir: PathBuf) -> Self {
         Self {
             state_dir,
@@ -59,7 +57,6 @@ impl Options {
     }
 
     /// Makes the controller record each image in `records`, for as long as the image must exist.
-    #[must_use]
     pub fn with_inventory(self, records: Inventory) -> Self {
         Self { records, ..self }
     }

@@ -19,7 +19,6 @@ use objects::{API_VERSION, DEFAULT_CLASS, DEFAULT_CLASS_ANNOTATION};
 use serde_json::{Value, json};
 
 /// Returns the CRDs of VolumeSnapshot, VolumeSnapshotContent and VolumeSnapshotClass.
-#[must_use]
 pub fn crds() -> Vec<Value> {
     embedded_specs()
         .into_iter()
@@ -41,13 +40,11 @@ fn embedded_specs() -> Vec<Value> {
 }
 
 /// Returns the kinds that [`crds`] define.
-#[must_use]
 pub fn definitions() -> Vec<ResourceDefinition> {
     crds().iter().flat_map(|crd| crd_versions(crd).versions).map(|version| version.definition).collect()
 }
 
 /// Returns the VolumeSnapshotClass that every cluster starts with.
-#[must_use]
 pub fn default_class() -> Value {
     json!({
         "apiVersion": API_VERSION, "kind": "VolumeSnapshotClass",

@@ -47,34 +47,22 @@ fn path(state_dir: &Path, cluster: &str, machine: &MachineId) -> PathBuf {
 }
 
 /// Charges a node's files to its cluster.
-///
-/// # Errors
-/// If the record cannot be written.
 pub fn charge(state_dir: &Path, cluster: &str, machine: &MachineId, bytes: u64) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(directory(state_dir, cluster))?;
     AtomicFile::new(path(state_dir, cluster, machine)).write_if_changed(bytes.to_string()).map(drop)
 }
 
 /// Ends the charge for a node. Succeeds if there is none.
-///
-/// # Errors
-/// If the record cannot be removed.
 pub fn release(state_dir: &Path, cluster: &str, machine: &MachineId) -> io::Result<()> {
     durable_files::remove_if_exists(&path(state_dir, cluster, machine))
 }
 
 /// Ends the charges for all nodes of a cluster.
-///
-/// # Errors
-/// If a record cannot be removed.
 pub fn release_all(state_dir: &Path, cluster: &str) -> io::Result<()> {
     ignore_not_found(fs::remove_dir_all(directory(state_dir, cluster))).map(drop)
 }
 
 /// Ends the charges for all nodes of a cluster except `machines`.
-///
-/// # Errors
-/// If a record cannot be removed.
 pub fn release_except(state_dir: &Path, cluster: &str, machines: &[MachineId]) -> io::Result<()> {
     let kept: Vec<PathBuf> = machines.iter().map(|machine| path(state_dir, cluster, machine)).collect();
     for entry in ignore_not_found(fs::read_dir(directory(state_dir, cluster)))?.into_iter().flatten() {

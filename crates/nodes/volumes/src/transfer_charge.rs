@@ -18,16 +18,12 @@ pub struct TransferCharge {
 
 impl TransferCharge {
     /// Creates a charge of no bytes, without I/O.
-    #[must_use]
     pub fn new(state_dir: &Path, account: &str) -> Self {
         Self { path: path(state_dir, account), file: None }
     }
 
     /// Changes the charge to `bytes`, even if they exceed the limit, because an account at its limit must be able to
     /// export its data.
-    ///
-    /// # Errors
-    /// If the record cannot be written.
     pub fn set(&mut self, bytes: u64) -> io::Result<()> {
         if self.file.is_none() && bytes > 0 {
             DirBuilder::new().recursive(true).mode(0o700).create(parent_directory(&self.path))?;

@@ -19,7 +19,6 @@ pub(crate) static STORE_SCHEMA: LazyLock<Value> = LazyLock::new(|| load_schema(i
 const MAX_REPORTED_FIELDS: usize = 16;
 
 /// Returns the CRDs of ExternalSecret, SecretStore and ClusterSecretStore.
-#[must_use]
 pub fn crds() -> Vec<Value> {
     let column = |name: &str, path: &str| json!({"name": name, "type": "string", "jsonPath": path});
     let status = column("Status", r#".status.conditions[?(@.type=="Ready")].reason"#);
@@ -41,7 +40,6 @@ pub fn crds() -> Vec<Value> {
 }
 
 /// Returns the kinds that [`crds`] define.
-#[must_use]
 pub fn definitions() -> Vec<ResourceDefinition> {
     crds().iter().flat_map(|crd| crd_versions(crd).versions).map(|version| version.definition).collect()
 }

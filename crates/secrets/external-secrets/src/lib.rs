@@ -29,7 +29,6 @@ use std::time::Duration;
 
 /// Settings and limits of the controllers.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Options {
     /// Private networks that a store's server may be in. Tenants choose the servers, so any tenant can send requests
     /// into these networks.

@@ -113,13 +113,11 @@ impl OpenBao {
     }
 
     /// The settings with which this connection was opened.
-    #[must_use]
     pub fn source(&self) -> &Source {
         &self.0.source
     }
 
     /// Returns the vault below `path` of a KV v2 engine.
-    #[must_use]
     pub fn vault(&self, path: EnginePath) -> KvVault {
         KvVault::new(self.0.client.clone(), path)
     }

@@ -26,7 +26,6 @@ const MAX_REPORTED_FAILURES: usize = 5;
 const HOST_PROCESS_NAME: &str = "openbao";
 
 /// Returns the definition of the kind that describes `source`.
-#[must_use]
 pub fn definition(source: &Source) -> ResourceDefinition {
     match source {
         Source::Server(_) => kinds::server_definition(),
@@ -77,9 +76,6 @@ pub async fn run(backend: OpenBao, vault: KvVault, client: Client, role: &'stati
 }
 
 /// Deletes the HostProcess of a server that this process no longer runs.
-///
-/// # Errors
-/// If the request fails.
 pub async fn delete_host_process(client: &Client) -> Result<(), ClientError> {
     match client.dynamic(host_process_kind()).delete("", HOST_PROCESS_NAME, &DeleteOptions::default()).await {
         Err(error) if error.is_not_found() => Ok(()),

@@ -10,7 +10,6 @@ const MAX_MESSAGE_CHARS: usize = 512;
 
 /// Why an operation on OpenBao failed. Messages contain no credential and no secret value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// The server sent no response.
     #[error("OpenBao is unreachable: {0}")]
@@ -48,7 +47,6 @@ pub enum Error {
 
 impl Error {
     /// Whether the same operation may succeed later, without a change of settings.
-    #[must_use]
     pub fn is_transient(&self) -> bool {
         match self {
             Self::Unreachable(_) | Self::Sealed => true,

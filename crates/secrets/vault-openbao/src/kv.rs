@@ -112,9 +112,6 @@ impl KvVault {
 
     /// Removes the tombstones that are older than `min_age`, and returns their number. Afterwards, only the clock keeps
     /// versions from being reused, so `min_age` must exceed the clock skew between writers.
-    ///
-    /// # Errors
-    /// If a request fails.
     pub async fn purge(&self, min_age: Duration) -> Result<usize, Error> {
         let mut count = 0;
         for path in self.walk("").await? {

@@ -30,7 +30,6 @@ struct Placement {
 }
 
 /// Returns the path of the secrets in a server that this program runs.
-#[must_use]
 pub fn server_kv_path() -> EnginePath {
     EnginePath { mount: sync::KV_MOUNT.to_owned(), path: "vault".to_owned() }
 }
@@ -44,9 +43,6 @@ pub async fn location(store: &dyn Store) -> Result<Option<String>, Error> {
 }
 
 /// Returns whether `vault` holds the secrets of `store`.
-///
-/// # Errors
-/// If the store or OpenBao fails.
 pub async fn holds_secrets(store: &dyn Store, vault: &KvVault) -> Result<bool, Error> {
     let Some(placement) = read(store).await?.0.filter(|placement| placement.complete) else { return Ok(false) };
     Ok(vault.owner().await? == Some(placement.id))
@@ -115,9 +111,6 @@ pub async fn detach(store: &Arc<dyn Store>, source: &KvVault) -> Result<(), Erro
 }
 
 /// Makes the embedded vault the vault of `store`, without copying anything.
-///
-/// # Errors
-/// If the store fails.
 pub async fn abandon(store: &dyn Store) -> Result<(), Error> {
     let ops = vec![Op::Delete { key: PLACEMENT_KEY.into() }];
     Ok(store.commit(Txn { conditions: Vec::new(), ops }).await.map(drop)?)

@@ -13,7 +13,6 @@ const MAX_PATH_BYTES: usize = 256;
 /// An OpenBao server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub enum Source {
     /// A server that this process runs.
     Server(ServerOptions),
@@ -33,7 +32,6 @@ impl fmt::Display for Source {
 /// The settings of a server that this process runs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-#[non_exhaustive]
 pub struct ServerOptions {
     /// The absolute path of the directory for the server's data, certificate, root token and log.
     pub directory: PathBuf,
@@ -47,7 +45,6 @@ pub struct ServerOptions {
 
 impl ServerOptions {
     /// Returns the default settings.
-    #[must_use]
     pub fn new(directory: PathBuf) -> Self {
         Self { directory, executable: None, unseal_key_file: None, port: None }
     }
@@ -56,7 +53,6 @@ impl ServerOptions {
 /// The settings of a server that another party runs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-#[non_exhaustive]
 pub struct RemoteOptions {
     /// The server's URL.
     pub address: String,
@@ -70,7 +66,6 @@ pub struct RemoteOptions {
 
 impl RemoteOptions {
     /// Returns the default settings.
-    #[must_use]
     pub fn new(address: &str, login: Login) -> Self {
         Self { address: address.trim_end_matches('/').to_owned(), login, ca_file: None, allow_http: false }
     }
@@ -95,7 +90,6 @@ impl RemoteOptions {
 /// An authentication method. Its file is read again whenever a new token is needed, so another program may rotate it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", rename_all_fields = "camelCase", deny_unknown_fields)]
-#[non_exhaustive]
 pub enum Login {
     /// An existing token.
     Token {

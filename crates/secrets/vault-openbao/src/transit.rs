@@ -23,7 +23,6 @@ pub struct TransitKey {
 
 impl TransitKey {
     /// Returns the key that a server which this program runs always has.
-    #[must_use]
     pub fn server_default() -> EnginePath {
         EnginePath { mount: sync::TRANSIT_MOUNT.to_owned(), path: sync::TRANSIT_KEY.to_owned() }
     }

@@ -69,7 +69,6 @@ pub struct Change {
 
 /// Why an operation on a cluster's vault failed. No message contains a value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// A path, key or size is invalid.
     #[error("{0}")]
@@ -112,7 +111,6 @@ impl From<crate::Error> for Error {
 
 impl Error {
     /// The error for a secret that does not exist.
-    #[must_use]
     pub fn no_secret(path: &str) -> Self {
         Self::NotFound(format!("secret {path:?} not found"))
     }

@@ -9,7 +9,6 @@ use serde_json::{Map, Value, json};
 pub const MAX_REQUEST_BYTES: usize = 512 << 10;
 
 /// Returns an object with the fields `data` and `binaryData`.
-#[must_use]
 pub fn encode_data(values: &Data) -> Value {
     let mut data = Map::new();
     let mut binary_data = Map::new();

@@ -14,7 +14,6 @@ pub struct Secret(Zeroizing<Vec<u8>>);
 
 impl Secret {
     /// Returns the secret bytes.
-    #[must_use]
     pub fn expose(&self) -> &[u8] {
         &self.0
     }
@@ -54,7 +53,6 @@ pub enum Expected {
 
 /// Why a vault operation failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// The precondition did not hold. Nothing changed.
     #[error("the secret does not have the expected version; read it again and retry")]

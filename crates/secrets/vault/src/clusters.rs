@@ -59,13 +59,11 @@ enum Growth {
 
 impl ClusterVaults {
     /// Keeps the clusters' secrets in `vault`.
-    #[must_use]
     pub fn new(vault: Arc<dyn Vault>) -> Self {
         Self::open(vault, None)
     }
 
     /// Like [`Self::new`]. A new version or an import that exceeds `quota` fails with [`Error::QuotaExceeded`].
-    #[must_use]
     pub fn with_quota(vault: Arc<dyn Vault>, quota: Arc<dyn Quota>) -> Self {
         Self::open(vault, Some(quota::Meter::new(quota)))
     }
@@ -83,7 +81,6 @@ impl ClusterVaults {
 
     /// Subscribes to the changes made through this value and its clones. Changes by other processes need [`Self::notify`].
     /// After [`broadcast::error::RecvError::Lagged`], assume that any secret has changed.
-    #[must_use]
     pub fn subscribe(&self) -> broadcast::Receiver<Change> {
         self.0.changes.subscribe()
     }

@@ -24,7 +24,6 @@ impl Embedded {
     pub const KEY_PREFIX: &str = KeyKind::Vault.prefix();
 
     /// Creates a vault in `store`, which is responsible for encrypting the values under [`Self::KEY_PREFIX`].
-    #[must_use]
     pub fn new(store: Arc<dyn Store>) -> Self {
         Self { store }
     }

@@ -66,7 +66,6 @@ pub struct EncryptedStore {
 
 impl EncryptedStore {
     /// Wraps `inner`.
-    #[must_use]
     pub fn new(inner: Arc<dyn Store>, key: Key, prefixes: Vec<String>) -> Self {
         Self { inner, cipher: Arc::new(Cipher { key, prefixes }) }
     }

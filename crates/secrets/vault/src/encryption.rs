@@ -57,7 +57,6 @@ impl Label {
 
 /// The encryption settings of one embedded store. All methods block on file I/O.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Encryption {
     /// The store's directory.
     pub directory: PathBuf,
@@ -75,7 +74,6 @@ pub struct Encryption {
 
 /// The keys of a store. See [`Encryption::status`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct KeyStatus {
     /// The ID of the store's key, or `None` if the store does not exist or is not encrypted.
     pub store_key: Option<String>,
@@ -85,7 +83,6 @@ pub struct KeyStatus {
 
 impl Encryption {
     /// Returns the default settings for the store in `directory`.
-    #[must_use]
     pub fn new(directory: PathBuf, key_file: PathBuf, prefixes: &[&str]) -> Self {
         let prefixes = prefixes.iter().map(|prefix| (*prefix).to_owned()).collect();
         Self {
@@ -102,9 +99,6 @@ impl Encryption {
     ///
     /// If the disk is too full for that, logs an error and opens the store as it is, because the operator may need it
     /// to free space. The next call tries again.
-    ///
-    /// # Errors
-    /// If the key file is unusable or lacks the store's key, in which case no file is changed, or if the store fails.
     pub fn open(&self) -> Result<Arc<dyn Store>, Error> {
         // Check the key file before locking, which creates the store.
         self.status()?;

@@ -37,7 +37,6 @@ pub(crate) enum DecryptError {
 
 impl Key {
     /// Creates a key from uniformly random bytes.
-    #[must_use]
     pub fn new(bytes: &[u8; KEY_BYTES]) -> Self {
         let digest = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, bytes), b"socialweb-computer key id");
         Self {
@@ -47,13 +46,11 @@ impl Key {
     }
 
     /// Returns the key's ID: a fingerprint of 16 hexadecimal digits that is safe to log.
-    #[must_use]
     pub fn id(&self) -> String {
         hex(&self.id)
     }
 
     /// Derives an HMAC-SHA256 key. The keys of different purposes are independent of each other and of all subkeys.
-    #[must_use]
     pub fn mac_key(&self, purpose: &str) -> hmac::Key {
         // The input of a subkey starts with the envelope's version, which is never 0.
         let info = [b"\0mac ".as_slice(), purpose.as_bytes()];

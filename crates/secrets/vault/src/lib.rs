@@ -24,7 +24,6 @@ pub use encryption::{Encryption, EncryptionError, KeyStatus, SharedEncryption};
 pub use key::{KEY_BYTES, Key};
 pub use key_file::generate_key_file;
 pub use sealing::{read_key_file, read_key_file_with};
-#[doc(hidden)]
 pub use store::keys::KeyKind;
 pub use vault_protocol::{
     Error, Expected, MAX_PATH_BYTES, MAX_VALUE_BYTES, Secret, Versioned, validate_path, validate_value,

@@ -27,13 +27,11 @@ fn read_keys(file: KeyFile<'_>) -> Result<Vec<Key>, EncryptionError> {
 
 impl Key {
     /// Encrypts and authenticates `data`. Returns `None` if the random number generator fails.
-    #[must_use]
     pub fn seal(&self, associated_data: &[u8], data: &[u8]) -> Option<Vec<u8>> {
         self.encrypt(associated_data, data).ok()
     }
 
     /// Reverses [`Self::seal`]. Returns `None` if the key or the associated data differs, or `sealed` was changed.
-    #[must_use]
     pub fn unseal(&self, associated_data: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
         self.decrypt(associated_data, sealed).ok()
     }

@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The reads of a [`TestVault`].
 #[derive(Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Reads {
     /// The number of calls of [`Vault::get`].
     pub gets: usize,
@@ -24,7 +23,6 @@ pub struct TestVault {
 
 impl TestVault {
     /// Wraps `inner`.
-    #[must_use]
     pub fn new(inner: Embedded) -> Self {
         Self { inner, reads: Mutex::default(), is_stalled: AtomicBool::new(false) }
     }

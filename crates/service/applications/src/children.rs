@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 
 /// The desired state of one part of a process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
 pub struct ComponentSpec {
     /// The code that the component runs.
     #[serde(rename = "type")]
@@ -34,7 +33,6 @@ impl ComponentSpec {
 
 /// The code that a component runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
 pub enum ComponentType {
     /// The Kubernetes API server.
     ApiServer,

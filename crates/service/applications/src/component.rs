@@ -30,19 +30,16 @@ pub struct ComponentHandle {
 
 impl ComponentHandle {
     /// Returns the current spec.
-    #[must_use]
     pub fn spec(&self) -> ComponentSpec {
         self.runtime.0.state.borrow().component(&self.name).cloned().expect("the profile is fixed while a process runs")
     }
 
     /// Returns the name of the Component.
-    #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
     /// Returns the current spec if each task that [follows](Self::follow) it has tried to apply it.
-    #[must_use]
     pub fn applied_spec(&self) -> Option<ComponentSpec> {
         let state = self.runtime.0.state.borrow();
         let mut tasks = state.applied.iter().filter(|((name, _), _)| *name == self.name);
@@ -53,14 +50,12 @@ impl ComponentHandle {
     }
 
     /// Whether the root's `spec.components` has an entry for this Component.
-    #[must_use]
     pub fn is_overridden(&self) -> bool {
         let state = self.runtime.0.state.borrow();
         state.applications.iter().any(|application| application.overrides.components.contains_key(self.name()))
     }
 
     /// Returns the name and requested address of each of the component's Exposures that has one.
-    #[must_use]
     pub fn listeners(&self) -> Vec<(String, SocketAddr)> {
         let state = self.runtime.0.state.borrow();
         let exposures = state.applications.iter().flat_map(|application| application.exposures_of(&self.name));
@@ -82,7 +77,6 @@ impl ComponentHandle {
     }
 
     /// Returns the check for calls from this component to `callee`.
-    #[must_use]
     pub fn link_to(&self, callee: &str) -> Link {
         Link { runtime: self.runtime.clone(), spec: LinkSpec::new(&self.name, callee) }
     }
@@ -91,7 +85,6 @@ impl ComponentHandle {
     ///
     /// Calls before [`Runtime::finish_startup`] are exempt. Otherwise a disabled link would keep the process from
     /// starting, and the operator could not enable it again.
-    #[must_use]
     pub fn vault(&self, inner: Arc<dyn Vault>) -> Arc<dyn Vault> {
         Arc::new(LinkedVault { link: self.link_to(names::VAULT), inner })
     }

@@ -21,7 +21,6 @@ const VERSION: &str = "v1alpha1";
 
 /// A kind of the API group. A root precedes the roots that inherit its suspension.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Kind {
     /// The root of `dev up`.
     MarketNetwork,
@@ -44,7 +43,6 @@ pub enum Kind {
 }
 
 /// Returns the definitions to register with the API server.
-#[must_use]
 pub fn definitions() -> Vec<ResourceDefinition> {
     static DEFINITIONS: OnceLock<Vec<ResourceDefinition>> = OnceLock::new();
     let build = || {
@@ -90,7 +88,6 @@ impl Kind {
     ];
 
     /// Returns the names by which a client addresses the kind.
-    #[must_use]
     pub fn api_kind(self) -> ApiKind {
         let kind = self.to_string();
         let plural = format!("{}s", kind.to_lowercase());

@@ -73,7 +73,6 @@ impl Setting {
     const ALL: [Self; 3] = [Self::HEARTBEAT_INTERVAL, Self::MAX_OPEN_BIDS, Self::POLL_INTERVAL];
 
     /// Returns the value in `spec`, or `None` if the default applies.
-    #[must_use]
     pub fn get(&self, spec: &ComponentSpec) -> Option<u64> {
         spec.settings.get(self.name).copied()?.try_into().ok()
     }

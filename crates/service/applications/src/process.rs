@@ -109,13 +109,11 @@ impl Runtime {
     /// Creates a runtime for the roots that the flags define. It performs no I/O.
     ///
     /// With a `parent`, the roots inherit that Component's suspension, and report their health to it.
-    #[must_use]
     pub fn new(declared: Vec<Root>, parent: Option<ComponentHandle>) -> Self {
         Self::from_specs(declared.into_iter().map(RootSpec::from).collect(), parent)
     }
 
     /// Like [`new`](Self::new), for roots of all kinds and with all fields.
-    #[must_use]
     pub fn from_specs(mut declared: Vec<RootSpec>, parent: Option<ComponentHandle>) -> Self {
         declared.sort_by_key(RootSpec::kind);
         // A stored root may be suspended, so the components take no work until it has been read.
@@ -136,15 +134,11 @@ impl Runtime {
 
     /// Passes the settings that [`attach`](Self::attach) will apply to the components, without a write. It replaces
     /// [`observe`](Self::observe) in a process that has no replicas, and needs its settings before it can attach.
-    ///
-    /// # Errors
-    /// If the objects cannot be listed.
     pub async fn load(&self, client: Client) -> Result<(), ClientError> {
         Follower { runtime: self.clone(), client }.load().await
     }
 
     /// Returns the roots with their current settings, sorted by kind.
-    #[must_use]
     pub fn roots(&self) -> Vec<RootSpec> {
         self.0.state.borrow().applications.iter().map(|application| application.root.clone()).collect()
     }
@@ -171,14 +165,12 @@ impl Runtime {
     }
 
     /// Returns the Component with this name, or `None` if the profile omits it.
-    #[must_use]
     pub fn component(&self, name: &str) -> Option<ComponentHandle> {
         let exists = self.0.state.borrow().component(name).is_some();
         exists.then(|| ComponentHandle { runtime: self.clone(), name: name.into() })
     }
 
     /// Returns the Components of all roots.
-    #[must_use]
     pub fn components(&self) -> Vec<ComponentHandle> {
         let state = self.0.state.borrow();
         let names = state.applications.iter().flat_map(|application| application.components.keys());

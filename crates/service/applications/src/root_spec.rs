@@ -12,7 +12,6 @@ use serde_json::{Value, json};
 
 /// The spec of a root of any kind.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum RootSpec {
     /// The development environment of `dev up`.
     Network(MarketNetworkSpec),
@@ -39,7 +38,6 @@ impl From<Root> for RootSpec {
 
 impl RootSpec {
     /// Returns the root's kind.
-    #[must_use]
     pub fn kind(&self) -> Kind {
         match self {
             Self::Network(_) => Kind::MarketNetwork,
@@ -95,7 +93,6 @@ impl RootSpec {
 /// The desired state of the cluster server.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct GatewayRoot {
     /// The suspension, the disabled links and the profile.
     #[serde(flatten)]
@@ -114,7 +111,6 @@ pub struct GatewayRoot {
 /// The desired state of the part of the server that rents nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct RequesterRoot {
     /// The suspension, the disabled links, the timeouts and the profile.
     #[serde(flatten)]
@@ -134,7 +130,6 @@ pub struct RequesterRoot {
 /// The desired state of the part of the server that rents a VM for each SSH session.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct SshGatewayRoot {
     /// Rejects the sessions that need a new VM. Running sessions continue, and named VMs stay reachable.
     #[serde(default)]
@@ -151,7 +146,6 @@ pub struct SshGatewayRoot {
 
 /// Selects the listener of an SSH gateway.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
 pub struct SshProfile {
     /// The address of the SSH server (--ssh-listen).
     pub listen: String,

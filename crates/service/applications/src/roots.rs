@@ -26,7 +26,6 @@ pub enum Root {
 
 impl Root {
     /// Returns the root's kind.
-    #[must_use]
     pub fn kind(&self) -> Kind {
         match self {
             Self::Network(_) => Kind::MarketNetwork,

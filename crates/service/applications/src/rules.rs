@@ -161,7 +161,6 @@ pub fn check_create(object: &Value) -> Result<(), String> {
 
 /// Checks an update by a client other than the controller. Returns an error for each setting that cannot change while
 /// the process runs, and for each list that grows beyond its limit.
-#[must_use]
 pub fn check_edit(old: &Value, new: &Value) -> Vec<FieldError> {
     let mut errors = check_profile(old, new);
     for (path, maximum, _) in LISTS {

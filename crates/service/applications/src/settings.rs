@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 /// The accounts that may use the web console, the gateway's API and SSH.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct SignIn {
     /// Admits every account (--allow-anyone).
     #[serde(default)]
@@ -30,7 +29,6 @@ pub struct SignIn {
 
 /// The default limits of an account. The annotations of its Workspace override them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
 pub struct AccountLimits {
     /// Clusters (--account-max-clusters).
     pub clusters: u64,
@@ -50,7 +48,6 @@ pub struct AccountLimits {
 /// The server's defaults and limits for the nodes of all clusters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Scaling {
     /// How long an unneeded node is kept, unless its Cluster sets a time (--hold).
     pub hold_seconds: u32,
@@ -66,7 +63,6 @@ pub struct Scaling {
 
 /// The servers and accounts through which a requester finds bidders.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
 pub struct MarketSources {
     /// The URLs of the AT Protocol relays that list bidders and stream their records (--market-relay).
     #[serde(default)]
@@ -85,7 +81,6 @@ pub struct MarketSources {
 /// The size and lifetime of the VMs of new SSH sessions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct SshSessions {
     /// The virtual CPUs of each VM (--ssh-vm-cpus). The default is 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -22,13 +22,11 @@ pub(crate) const SLEEP_AFTER_SECONDS: i32 = 15 * 60;
 /// the [`ClusterSettings`](crate::ClusterSettings). Earlier ones ignore them.
 pub const SETTINGS_VERSION: u32 = 1;
 /// That of a server that also knows apps without a URL, health commands, release commands, dependencies and URL variables.
-#[doc(hidden)]
 pub const PROJECTS_VERSION: u32 = 2;
 
 /// The result of a run.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Deployed {
     /// The name of the cluster.
     pub cluster: String,

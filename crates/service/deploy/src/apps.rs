@@ -19,7 +19,6 @@ use std::collections::{BTreeMap, BTreeSet};
 /// An entry of the list of apps.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct App {
     /// The name of the cluster.
     pub cluster: String,
@@ -58,7 +57,6 @@ pub struct App {
 
 /// The apps of several clusters.
 #[derive(Debug, Default, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct AppList {
     /// The apps of the clusters that could be read.
     pub apps: Vec<App>,
@@ -68,7 +66,6 @@ pub struct AppList {
 
 /// An app with its settings and releases.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct AppDetails {
     /// The fields that the list has too.
     #[serde(flatten)]
@@ -106,7 +103,6 @@ pub struct AppDetails {
 /// The result of [`delete_app`].
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct DeletedApp {
     /// The objects whose deletion has begun, as `KIND/NAME`.
     pub deleted: Vec<String>,

@@ -19,7 +19,6 @@ const FORK_OF_ANNOTATION: &str = "socialweb.computer/fork-of";
 /// The settings of a deployment's cluster. Those that are omitted keep their current value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[non_exhaustive]
 pub struct ClusterSettings {
     /// If the cluster is missing, it is created as a fork of this one.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -31,7 +30,6 @@ pub struct ClusterSettings {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sleep_mode: Option<SleepMode>,
     /// The directory of the run, if it deploys one.
-    #[doc(hidden)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub origin: Option<Origin>,
     /// The visitors that the cluster admits. By default, a fork has the access of its source. No run makes an existing

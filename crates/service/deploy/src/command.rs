@@ -309,7 +309,6 @@ pub(crate) fn release_job_name(app: &str, template: &Value) -> String {
 }
 
 /// Whether `id` names a release command or a one-time service of `app`, and not a command of `app run`.
-#[doc(hidden)]
 pub fn belongs_to_release(app: &str, id: &str) -> bool {
     id.strip_prefix(app).is_some_and(|rest| rest.starts_with("-release-"))
 }

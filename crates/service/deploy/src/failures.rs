@@ -20,7 +20,6 @@ const MAX_MESSAGE_CHARS: usize = 1024;
 
 /// A failure and its cause.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Failure {
     /// A name for the kind of failure, such as `CrashLoopBackOff`.
     pub reason: String,

@@ -21,7 +21,6 @@ pub fn is_database_port(port: u16) -> bool {
 /// A command that succeeds while a container is ready. The defaults are Docker's.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[non_exhaustive]
 pub struct HealthCheck {
     /// The program and its arguments.
     pub command: Vec<String>,
@@ -48,7 +47,6 @@ impl HealthCheck {
 /// The instructions of an image from which settings follow.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct ImageDefaults {
     /// The exposed TCP ports.
     pub ports: Vec<u16>,

@@ -4,16 +4,13 @@
 //! `getRollout` otherwise. A client only submits a release, with one write of the app's Deployment, and watches it. The
 //! server's controller records the release, judges it, and returns to the last one that worked.
 
-#[doc(hidden)]
 pub mod access;
 mod apply;
 mod apps;
 mod certificates;
 mod claims;
 mod cluster_settings;
-#[doc(hidden)]
 pub mod command;
-#[doc(hidden)]
 pub mod controller;
 mod domains;
 mod failures;
@@ -23,7 +20,6 @@ mod logs;
 mod objects;
 mod origin;
 mod probe;
-#[doc(hidden)]
 pub mod project;
 mod released_messages;
 mod releases;
@@ -42,7 +38,6 @@ pub use cluster_settings::ClusterSettings;
 pub use failures::{Failure, container_failure, scaling_failure};
 pub use image_defaults::{HealthCheck, ImageDefaults, ImageDocument};
 pub use logs::{LogLine, LogQuery, Logs};
-#[doc(hidden)]
 pub use origin::Origin;
 pub use probe::{probe, probe_url};
 pub use releases::{MAX_TIMEOUT_SECONDS, Outcome, Release, pinned_image};
@@ -62,7 +57,6 @@ const MAX_ATTEMPTS: usize = 8;
 
 /// A deployment or the reading of its rollout has failed.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// A setting is invalid.
     #[error("{0}")]

@@ -18,7 +18,6 @@ const MAX_BYTES_PER_POD: usize = 128 << 10;
 
 /// Selects the lines of each Pod.
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct LogQuery {
     /// The number of last lines, from 1 to 1000. The default is 100, or 1000 with `since`.
     pub lines: Option<u32>,
@@ -28,7 +27,6 @@ pub struct LogQuery {
 
 /// A line that a container has written.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct LogLine {
     /// The time on the Pod's node.
     pub time: Timestamp,
@@ -40,7 +38,6 @@ pub struct LogLine {
 
 /// The log of an app.
 #[derive(Debug, Default, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Logs {
     /// The lines, oldest first.
     pub lines: Vec<LogLine>,

@@ -27,7 +27,6 @@ pub struct Origin {
 
 impl Origin {
     /// Only hashes of `repository` and `directory` leave the host.
-    #[must_use]
     pub fn new(repository: Option<&str>, directory: &str, is_explicit: bool) -> Self {
         let hash = |text: &str| crate::objects::short_hash(text, IDENTITY_BYTES);
         Self { repository: repository.map(hash), directory: hash(directory), is_explicit }

@@ -25,7 +25,6 @@ pub(crate) const HASH_LABEL: &str = "pod-template-hash";
 
 /// The server's judgement of a release.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Outcome {
     /// It has answered and stayed up.
     Worked,
@@ -42,7 +41,6 @@ pub enum Outcome {
 /// One version of an app's image and settings.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Release {
     /// The number of the release. A rollback makes a release with the next number.
     pub revision: u64,

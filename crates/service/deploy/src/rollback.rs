@@ -14,7 +14,6 @@ use std::collections::BTreeSet;
 /// Selects the release of a rollback.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[non_exhaustive]
 pub struct Rollback {
     /// The release to return to. The default is the last other one that has worked.
     #[serde(skip_serializing_if = "Option::is_none")]

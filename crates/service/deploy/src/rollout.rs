@@ -36,7 +36,6 @@ pub const NO_INGRESS: &str = "the server serves no Ingresses, so there is no URL
 
 /// The outcome of a rollout so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Phase {
     /// The new Pods are starting, or the server is returning to an earlier release.
     Progressing,
@@ -48,7 +47,6 @@ pub enum Phase {
 
 /// The steps of a rollout, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Step {
     /// A Pod is being created, or waits for a node.
     Node,
@@ -64,7 +62,6 @@ pub enum Step {
 
 /// The release before one whose Pods are not ready.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum PreviousRelease {
     /// It has ready Pods, which get the traffic.
     Serving,
@@ -77,7 +74,6 @@ pub enum PreviousRelease {
 /// The state of a rollout.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Rollout {
     /// The outcome so far.
     pub phase: Phase,

@@ -27,7 +27,6 @@ const MAX_DOMAINS: usize = 15;
 /// The settings of one run. Those that are omitted come from the release that serves.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[non_exhaustive]
 pub struct Settings {
     /// The name of the Deployment, the Service and the Ingress.
     pub name: String,
@@ -104,7 +103,6 @@ pub struct Settings {
 
 /// A persistent volume and its mount point.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Volume {
     /// The absolute path in the container.
     pub path: String,

@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 /// The copy of one cluster in a backup of the server.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct ClusterBackup {
     /// The backup's ID.
     pub id: String,
@@ -40,7 +39,6 @@ pub struct ClusterBackup {
 
 /// A period whose states a continuous backup lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct BackupGap {
     /// The time of the last state before it.
     pub from: Timestamp,
@@ -50,7 +48,6 @@ pub struct BackupGap {
 
 impl BackupGap {
     /// Returns the gap between two states.
-    #[must_use]
     pub fn new(from: Timestamp, to: Timestamp) -> Self {
         Self { from, to }
     }
@@ -58,7 +55,6 @@ impl BackupGap {
 
 impl ClusterBackup {
     /// Selects the backup for a restore that names none. A repeated restore must not undo the first.
-    #[must_use]
     pub fn default_source(newest_first: Vec<Self>) -> Option<Self> {
         let index = newest_first.iter().position(|backup| !backup.undoes_restore).unwrap_or(0);
         newest_first.into_iter().nth(index)
@@ -68,7 +64,6 @@ impl ClusterBackup {
 /// The result of a restore in place.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct RestoredCluster {
     /// The cluster.
     pub cluster: Cluster,

@@ -4,7 +4,6 @@ mod backups;
 pub mod files;
 pub mod kubeconfig;
 mod registry;
-#[doc(hidden)]
 pub mod released_messages;
 pub mod ssh_keys;
 pub mod tokens;

@@ -9,7 +9,6 @@ const RSA_BITS: RangeInclusive<u32> = 2048..=8192;
 
 /// Why a key was rejected. No message quotes the input, which may be a private key.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// The input is a private key.
     #[error("this is a private key, which must stay secret; use the file that ends in .pub")]

@@ -14,17 +14,14 @@ pub const API_PREFIX: &str = "swt_";
 pub const ACCOUNT_KEY_BYTES: usize = 16;
 
 /// The start of the repositories of `cluster load`. A token with the action `test` may push only to these.
-#[doc(hidden)]
 pub const LOADED_IMAGE_PREFIX: &str = "socialweb-test/";
 
 /// Returns the tag of an image that is loaded into `cluster`. `id` tells the images of one repository apart.
-#[doc(hidden)]
 pub fn loaded_image_tag(cluster: &str, id: &str) -> String {
     format!("{cluster}.{id}")
 }
 
 /// Returns the cluster in a [`loaded_image_tag`].
-#[doc(hidden)]
 pub fn cluster_of_loaded_image(tag: &str) -> Option<&str> {
     tag.split_once('.').map(|(cluster, _)| cluster)
 }

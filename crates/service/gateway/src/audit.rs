@@ -49,7 +49,6 @@ const CHANGE_FIELDS: [&str; 10] = [
 
 /// A request of an account that can change state, opens a shell, exports a cluster or reads Secrets.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Action {
     /// The account.
     pub did: Did,

@@ -11,7 +11,6 @@ use serde_json::{Value, json};
 
 /// The parameters of the restore of one cluster.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct RestoreRequest {
     /// The cluster's name in the backup.
     pub source: String,

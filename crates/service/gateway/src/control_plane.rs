@@ -148,7 +148,6 @@ pub trait ControlPlane: Send + Sync + 'static {
     }
 
     /// Returns the key with which the Ingress proxy recognizes the visitors of private clusters.
-    #[doc(hidden)]
     async fn visitor_key(&self) -> Result<Key> {
         Err(no_private_clusters())
     }

@@ -24,7 +24,6 @@ pub struct Error {
 
 /// The `error` field of an XRPC error response. The variant names are part of the API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ErrorKind {
     /// The input is invalid.
     InvalidRequest,
@@ -114,7 +113,6 @@ impl ErrorKind {
 
 impl Error {
     /// The `reason` of a restore that `allowMissingVolumes` would permit, also in the `details` of an [`ApiError`].
-    #[doc(hidden)]
     pub const MISSING_VOLUMES: &'static str = "MissingVolumes";
 
     /// Logs `cause`, and returns an error that does not reveal it.
@@ -200,7 +198,6 @@ impl IntoResponse for Error {
 
 /// The gateway cannot start.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum StartError {
     /// A certificate or key file is unusable.
     #[error("cannot use {} for TLS: {reason}", path.display())]

@@ -48,7 +48,6 @@ struct Issuer {
 }
 
 /// The result of checking an issuer.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct IssuerReport {
     pub name: String,
@@ -140,13 +139,11 @@ impl Issuers {
     }
 
     /// Returns a name and a checksum for each issuer, on which replicas must agree. The secrets are not part of it.
-    #[doc(hidden)]
     pub fn fingerprints(&self) -> Vec<String> {
         self.0.iter().map(|issuer| issuer.settings.fingerprint()).collect()
     }
 
     /// Contacts each issuer, without signing in.
-    #[doc(hidden)]
     pub async fn check(&self) -> Vec<IssuerReport> {
         let mut checks = Vec::new();
         for issuer in &self.0 {

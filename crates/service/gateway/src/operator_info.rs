@@ -7,7 +7,6 @@ use serde_json::{Value, json};
 
 /// The information that a server publishes about its operator.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct OperatorInfo {
     /// An email address or an HTTP URL, for abuse reports and appeals.
     pub contact: Option<String>,

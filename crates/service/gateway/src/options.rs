@@ -17,7 +17,6 @@ use transport::owners::Owners;
 
 /// The configuration of a gateway.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Options {
     /// The origin at which users reach the gateway: HTTPS, or HTTP on `127.0.0.1` or `[::1]`.
     pub public_url: Url,
@@ -113,7 +112,6 @@ impl Options {
 
 /// Upper bounds on the resources that clients can use. An IPv6 /64 counts as one address.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Limits {
     /// Accounts.
     pub accounts: usize,

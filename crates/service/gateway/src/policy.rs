@@ -44,7 +44,6 @@ pub struct SignInPolicy {
 
 /// The rules for accounts that can change while the gateway runs. The default admits none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct AccessRules {
     /// The accounts that may use the gateway.
     pub policy: SignInPolicy,

@@ -18,14 +18,11 @@ const URL_CHECK_LIFETIME: SignedDuration = SignedDuration::from_mins(1);
 
 impl Admission {
     /// The URL at which the members of private clusters sign in.
-    #[doc(hidden)]
-    #[must_use]
     pub fn visitor_sign_in_url(&self) -> String {
         self.0.site.url(SIGN_IN_PATH).into()
     }
 
     /// Returns the visitor, if the session or pipeline token at `path` has access to a private cluster.
-    #[doc(hidden)]
     pub async fn check_visitor(&self, cluster: &Cluster, path: &str) -> Result<Option<Visitor>> {
         let Some(session) = self.0.sessions.get(path).await? else { return Ok(None) };
         match self.0.admit_visitor(&session, cluster).await {

@@ -37,7 +37,6 @@ pub type SpecFilter = Box<dyn FnOnce(Map<String, Value>) -> Result<Map<String, V
 /// The settings that a new copy has from its first moment.
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[non_exhaustive]
 pub struct CopyOptions {
     /// Whether it has `spec.running: false`.
     pub stopped: bool,

@@ -22,7 +22,6 @@ static ROOTS: LazyLock<RootCertStore> = LazyLock::new(roots::public);
 
 /// A listener of this server's Ingress proxy.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct IngressListener {
     /// The address at which this process reaches it.
     pub address: SocketAddr,
@@ -41,7 +40,6 @@ pub(crate) struct UrlCheck {
 
 impl IngressListener {
     /// Describes the listener that is bound to `address`.
-    #[must_use]
     pub fn new(mut address: SocketAddr) -> Self {
         if address.ip() == Ipv4Addr::UNSPECIFIED {
             address.set_ip(Ipv4Addr::LOCALHOST.into());

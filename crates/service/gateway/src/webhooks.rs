@@ -47,13 +47,11 @@ pub struct WebhookStatus {
 
 impl WebhookStatus {
     /// Describes the webhook at `url`. `last_error` is the cause if the last delivery has failed.
-    #[must_use]
     pub fn new(url: &Url, last_error: Option<String>) -> Self {
         Self { origin: atproto::http::origin(url), last_error, author: None }
     }
 
     /// Adds the user who has set the webhook, if that is known.
-    #[must_use]
     pub fn with_author(self, author: Option<Did>) -> Self {
         Self { author, ..self }
     }

@@ -26,9 +26,6 @@ fn finding(subject: impl ToString, passed: bool, problem: String) -> Finding {
 }
 
 /// Runs all checks. It changes nothing.
-///
-/// # Errors
-/// If the service manager or the state directory cannot be read.
 pub fn audit(installation: &Installation, list_children: ListChildren) -> Result<Vec<Finding>> {
     let state_dir = installation.state_dir();
     let children = list_children(state_dir).path_context("list the VMs in", state_dir)?;

@@ -6,7 +6,6 @@ use supervision::systemd;
 
 /// Why an operation failed.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// The request cannot be carried out. The message names the cause and the fix.
     #[error("{0}")]

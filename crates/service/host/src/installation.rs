@@ -181,37 +181,31 @@ impl Installation {
     }
 
     /// The installation's paths.
-    #[must_use]
     pub fn service(&self) -> &ServiceLayout {
         &self.layout
     }
 
     /// The server's state directory.
-    #[must_use]
     pub fn state_dir(&self) -> &Path {
         &self.record.settings.state_dir
     }
 
     /// The server's cache directory.
-    #[must_use]
     pub fn cache_dir(&self) -> &Path {
         &self.record.settings.cache_dir
     }
 
     /// The release that the server runs.
-    #[must_use]
     pub fn current(&self) -> &Release {
         &self.record.current
     }
 
     /// The release to which a rollback returns.
-    #[must_use]
     pub fn previous(&self) -> Option<&Release> {
         self.record.previous.as_ref()
     }
 
     /// Whether the previous release came with the client's archives, and the current one did not.
-    #[must_use]
     pub fn has_lost_client_downloads(&self) -> bool {
         let has_downloads =
             |release: &Release| crate::downloads::exist(&releases::executable(&self.layout, release.sha256));
@@ -219,21 +213,16 @@ impl Installation {
     }
 
     /// The service manager.
-    #[must_use]
     pub fn manager_kind(&self) -> ManagerKind {
         self.record.settings.manager
     }
 
     /// The server's account.
-    #[must_use]
     pub fn user(&self) -> &str {
         &self.record.settings.user
     }
 
     /// Asks the current release, under the server's account, how it confines VMs. Returns `None` if it does not say.
-    ///
-    /// # Errors
-    /// If the release cannot be run.
     pub fn confinement(&self) -> Result<Option<String>> {
         let report = self.record.settings.run_check(&self.layout, self.current().sha256, &self.layout.config_file())?;
         Ok(report.ok().and_then(|report| report.confinement))

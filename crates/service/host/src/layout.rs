@@ -15,7 +15,6 @@ pub(crate) fn programs_dir(root: &Path) -> PathBuf {
 
 /// The paths of one service. Its methods install, upgrade and remove the service.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct ServiceLayout {
     /// The absolute directory that stands for `/`.
     pub root: PathBuf,
@@ -56,7 +55,6 @@ impl ServiceLayout {
     }
 
     /// The TOML configuration file.
-    #[must_use]
     pub fn config_file(&self) -> PathBuf {
         self.below("etc").with_extension("toml")
     }

@@ -42,7 +42,6 @@ pub type ListChildren = fn(&Path) -> io::Result<Vec<Child>>;
 
 /// One long-lived process.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ServiceProcess {
     /// A name that is unique on the host, such as `gateway-server`.
     pub name: String,
@@ -67,7 +66,6 @@ impl ServiceProcess {
     }
 
     /// Returns the API object.
-    #[must_use]
     pub fn to_object(&self) -> Value {
         let mut report = Report::new(self.kind);
         report.spec.host = host_name();
@@ -122,9 +120,6 @@ impl Processes<'_> {
 }
 
 /// Lists the processes of an installation. It works while the server is down.
-///
-/// # Errors
-/// If the service manager or the state directory cannot be read.
 pub fn list_of_service(installation: &Installation, list_children: ListChildren) -> Result<Vec<ServiceProcess>> {
     let status = installation.manager.status()?;
     let state_dir = installation.state_dir();

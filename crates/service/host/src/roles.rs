@@ -68,7 +68,6 @@ impl Layout {
     }
 
     /// The TOML configuration file.
-    #[must_use]
     pub fn config_file(&self) -> PathBuf {
         self.service().config_file()
     }
@@ -89,7 +88,6 @@ impl Installation {
     ///
     /// # Panics
     /// If the service is a requester or a named bidder. [`Self::service`] covers those.
-    #[must_use]
     pub fn layout(&self) -> &Layout {
         self.role_layout.as_ref().expect("the service has a role")
     }
@@ -135,13 +133,11 @@ pub fn restart(layout: &Layout, timeout: Duration) -> Result<()> {
 }
 
 /// See [`vm_resources::delegated_user_namespace`].
-#[must_use]
 pub fn user_namespace_file(role: Role) -> PathBuf {
     vm_resources::delegated_user_namespace(&role.into())
 }
 
 /// See [`vm_resources::delegated_cgroup`].
-#[must_use]
 pub fn cgroup_dir(role: Role) -> PathBuf {
     vm_resources::delegated_cgroup(&role.into())
 }
@@ -177,7 +173,6 @@ pub struct HostProcess {
 
 impl HostProcess {
     /// Returns the API object.
-    #[must_use]
     pub fn to_object(&self) -> serde_json::Value {
         let Self { name, role, manager, kind, phase, pid, executable } = self.clone();
         ServiceProcess { name, service: role.into(), manager, kind, phase, pid, executable }.to_object()

@@ -10,7 +10,6 @@ const MAX_NAME_BYTES: usize = 15;
 
 /// The server that a service runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum ServerKind {
     /// The control plane, `serve`.
     Gateway,
@@ -25,7 +24,6 @@ impl ServerKind {
     pub const ALL: &[Self] = &[Self::Gateway, Self::Bidder, Self::Requester];
 
     /// The name in commands and paths.
-    #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Gateway => "gateway",
@@ -35,7 +33,6 @@ impl ServerKind {
     }
 
     /// Whether the server starts VMs on this host.
-    #[must_use]
     pub fn runs_vms(self) -> bool {
         self != Self::Requester
     }
@@ -51,21 +48,16 @@ pub struct ServiceId {
 
 impl ServiceId {
     /// The server.
-    #[must_use]
     pub fn kind(&self) -> ServerKind {
         self.kind
     }
 
     /// The name that distinguishes a bidder from the host's other bidders.
-    #[must_use]
     pub fn name(&self) -> Option<&str> {
         self.name.as_deref()
     }
 
     /// Returns the bidder with this name.
-    ///
-    /// # Errors
-    /// If the service is not a bidder or already has a name, or the name is invalid.
     pub fn with_name(&self, name: &str) -> Result<Self> {
         if self.kind != ServerKind::Bidder {
             return Err(Error::Refused(format!("a host has only one {self}; omit the name")));

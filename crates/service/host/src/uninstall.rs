@@ -36,9 +36,6 @@ pub struct Outcome {
 
 impl ServiceLayout {
     /// Uninstalls a service. It succeeds if the service is not installed, so that kept data can be purged later.
-    ///
-    /// # Errors
-    /// If VMs are running, a purge would destroy data that other servers may use, or a file cannot be removed.
     pub fn uninstall(&self, options: Options, list_children: ListChildren) -> Result<Outcome> {
         self.uninstall_after(|_| Ok(()), options, list_children)
     }

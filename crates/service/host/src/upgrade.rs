@@ -22,7 +22,6 @@ const MIN_UNDO_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Gets the state directory of a gateway that is about to lose its support for private clusters. An error is the reason
 /// to refuse the switch, and the fix.
-#[doc(hidden)]
 pub type PrivateClusterCheck<'a> = &'a dyn Fn(&Path) -> std::result::Result<(), String>;
 
 /// The choices of `service upgrade` and `service rollback`.
@@ -55,10 +54,6 @@ impl ServiceLayout {
     }
 
     /// Like [`Self::upgrade`], with a check for private clusters.
-    ///
-    /// # Errors
-    /// See [`Self::upgrade`].
-    #[doc(hidden)]
     pub fn upgrade_with_check(
         &self,
         binary: &Path,
@@ -75,18 +70,11 @@ impl ServiceLayout {
     }
 
     /// Switches to the previous release. A second rollback reverses the first.
-    ///
-    /// # Errors
-    /// See [`Self::upgrade`].
     pub fn rollback(&self, options: Options) -> Result<Outcome> {
         self.rollback_with_check(options, &|_| Ok(()))
     }
 
     /// Like [`Self::rollback`], with a check for private clusters.
-    ///
-    /// # Errors
-    /// See [`Self::upgrade`].
-    #[doc(hidden)]
     pub fn rollback_with_check(&self, options: Options, check: PrivateClusterCheck<'_>) -> Result<Outcome> {
         let (mut installation, _lock) = Installation::open_locked(self)?;
         finish_interrupted(&mut installation, options.timeout)?;

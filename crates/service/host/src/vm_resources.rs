@@ -29,13 +29,11 @@ const FIRST_UID: u32 = 0x7000_0000;
 const NAMED_RANGES: Range<u32> = 3..63;
 
 /// The file on which the user namespace of a service is mounted.
-#[must_use]
 pub fn delegated_user_namespace(id: &ServiceId) -> PathBuf {
     format!("/run/{PROGRAM}/{}.userns", id.label()).into()
 }
 
 /// The directory of the delegated cgroup of a service. It exists only under systemd with cgroup v2.
-#[must_use]
 pub fn delegated_cgroup(id: &ServiceId) -> PathBuf {
     slice_dir(id).join(unit_name(id))
 }

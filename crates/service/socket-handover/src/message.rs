@@ -23,7 +23,6 @@ pub struct Message {
 
 impl Message {
     /// Returns the value of the line `NAME=value`.
-    #[must_use]
     pub fn field(&self, name: &str) -> Option<&str> {
         self.text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='))
     }

@@ -27,7 +27,6 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(20);
 /// A registered key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Key {
     /// The key of the record.
     pub rkey: RecordKey,

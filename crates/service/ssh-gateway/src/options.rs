@@ -8,7 +8,6 @@ use transport::owners::Owners;
 
 /// The settings and limits of the SSH gateway. An IPv6 /64 counts as one address.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Options {
     /// The URL of the web console, where users sign in and add keys. It appears in error messages.
     pub console_url: String,
@@ -112,7 +111,6 @@ impl Options {
 
 /// The settings that can change while the gateway runs. They apply to new sessions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SessionSettings {
     /// Whether the sessions that need a new VM are rejected.
     pub is_suspended: bool,

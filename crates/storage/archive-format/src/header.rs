@@ -29,7 +29,6 @@ impl Kind {
 /// The unencrypted start of an archive.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Header {
     /// The type of the archive's content.
     pub kind: Kind,

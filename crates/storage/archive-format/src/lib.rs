@@ -17,7 +17,6 @@ mod error;
 mod header;
 mod omission;
 mod reader;
-#[doc(hidden)]
 pub mod released_messages;
 pub mod stream;
 

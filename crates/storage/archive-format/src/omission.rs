@@ -6,7 +6,6 @@ use std::fmt;
 
 /// A file or directory that is missing, or could not be copied.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Omission {
     /// The path below the state directory. That of a cluster's file starts with `clusters/` and the logical cluster.
     pub path: String,
@@ -16,13 +15,11 @@ pub struct Omission {
 
 impl Omission {
     /// Returns the omission of `path`.
-    #[must_use]
     pub fn new(path: String, reason: String) -> Self {
         Self { path, reason }
     }
 
     /// Whether the server had lost the file or its end, so that an earlier backup may hold its only copy.
-    #[must_use]
     pub fn is_missing_on_host(&self) -> bool {
         released_messages::loss(&self.reason).is_some()
     }

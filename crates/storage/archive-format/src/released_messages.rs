@@ -3,7 +3,6 @@
 /// The cause for a file that must exist, but does not.
 pub const MISSING: &str = "the file is missing on the host; `admin missing-files` lists all of them";
 /// The cause for a disk image that is shorter than it once was.
-#[doc(hidden)]
 pub const TRUNCATED: &str = "the file is truncated on the host; `admin missing-files` lists all of them";
 /// The cause for the directory `clusters` if it is not mounted.
 pub const NOT_MOUNTED: &str = "it is not the directory to which the server wrote its files; mount their disk there";
@@ -20,7 +19,6 @@ pub enum Loss {
 }
 
 /// Returns the loss that the stored cause of an omission or a delay reports, if any.
-#[must_use]
 pub fn loss(cause: &str) -> Option<Loss> {
     let losses = [(MISSING, Loss::Missing), (TRUNCATED, Loss::Truncated), (NOT_MOUNTED, Loss::NotMounted)];
     losses.into_iter().find(|(text, _)| cause.contains(*text)).map(|(_, loss)| loss)

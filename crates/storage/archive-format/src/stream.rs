@@ -61,7 +61,6 @@ pub struct StreamReader {
 
 impl StreamReader {
     /// Starts a task that polls `stream`. Reading fails if the stream yields nothing for a minute.
-    #[must_use]
     pub fn new(stream: ByteStream) -> Self {
         Self::without_timeout(
             stream::unfold(stream, |mut stream| async move {
@@ -74,7 +73,6 @@ impl StreamReader {
     }
 
     /// Like [`Self::new`], for a peer that is trusted to continue.
-    #[must_use]
     pub fn without_timeout(mut stream: ByteStream) -> Self {
         let (sender, chunks) = mpsc::channel(QUEUED_CHUNKS);
         runtime::spawn(async move {

@@ -57,9 +57,6 @@ fn associated_data(header: &Digest, index: u64) -> Vec<u8> {
 /// A sequence of records, such as an archive or a backup in a repository.
 pub trait RecordSource {
     /// Returns the next record, or `None` after the last one. This function blocks.
-    ///
-    /// # Errors
-    /// If the records are truncated or damaged, or the input fails.
     fn next_record(&mut self) -> Result<Option<Record>>;
 }
 
@@ -161,9 +158,6 @@ impl<W: Write> Writer<W> {
     }
 
     /// Completes the archive.
-    ///
-    /// # Errors
-    /// If the output fails.
     pub fn finish(mut self) -> Result<W> {
         self.block.push(record::END);
         self.write_block()?;
@@ -174,9 +168,6 @@ impl<W: Write> Writer<W> {
     }
 
     /// Ends the archive so that a reader fails with [`Error::Aborted`].
-    ///
-    /// # Errors
-    /// If the output fails.
     pub fn abort(mut self, reason: &str) -> Result<()> {
         self.output.write_all(&[&ABORT_MARKER.to_be_bytes(), &frame(reason.as_bytes())[..]].concat())?;
         Ok(self.output.flush()?)
@@ -251,9 +242,6 @@ impl<R: Read> Reader<R> {
     }
 
     /// Returns the next record, or `None` after the end of the archive has been verified.
-    ///
-    /// # Errors
-    /// If the archive is truncated or damaged, or the input fails.
     pub fn next_record(&mut self) -> Result<Option<Record>> {
         if self.block.is_empty() {
             self.block = self.read_block()?;
@@ -269,9 +257,6 @@ impl<R: Read> Reader<R> {
     }
 
     /// Reads the rest of the archive and verifies only its checksum, which needs no key.
-    ///
-    /// # Errors
-    /// If the archive is truncated or damaged, or the input fails.
     pub fn verify_checksum(self) -> Result<Header> {
         self.blocks.verify_checksum()?;
         Ok(self.header)

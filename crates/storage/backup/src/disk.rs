@@ -71,7 +71,6 @@ impl Disk {
 ///
 /// # Errors
 /// If `path` does not exist, or cannot be reached.
-#[doc(hidden)]
 pub fn file_system_space(path: &Path) -> io::Result<(u64, u64)> {
     let space = rustix::fs::statvfs(path)?;
     Ok((space.f_bavail.saturating_mul(space.f_frsize), space.f_blocks.saturating_mul(space.f_frsize)))

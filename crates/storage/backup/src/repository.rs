@@ -112,33 +112,26 @@ impl Repository {
     }
 
     /// Sets the function that decodes the entry of a Cluster object for the [`BackupInfo::clusters`] of a moment.
-    #[must_use]
     pub fn with_cluster_decoder(self, describe_cluster: fn(&Entry) -> Option<ClusterInfo>) -> Self {
         Self { describe_cluster, ..self }
     }
 
     /// Makes this handle use what `other`, which has the same location, has read of the objects that never change.
-    #[doc(hidden)]
-    #[must_use]
     pub fn with_caches_of(self, other: &Self) -> Self {
         Self { added_packs: other.added_packs.clone(), inspections: other.inspections.clone(), ..self }
     }
 
     /// Returns a handle with other keys.
-    #[doc(hidden)]
-    #[must_use]
     pub fn with_keys(self, keys: Vec<Key>) -> Self {
         Self { keys: keys.into(), ..self }
     }
 
     /// Returns a handle through which every write and deletion fails.
-    #[must_use]
     pub fn read_only(self) -> Self {
         Self { is_read_only: true, ..self }
     }
 
     /// The number of bytes that this handle and its clones have written to the repository.
-    #[must_use]
     pub fn uploaded_bytes(&self) -> u64 {
         self.backend.uploaded_bytes()
     }
@@ -152,9 +145,6 @@ impl Repository {
     }
 
     /// Whether the repository has the manifest of a backup, which may have expired.
-    ///
-    /// # Errors
-    /// As for [`Self::exists`].
     pub async fn contains(&self, id: &str) -> Result<bool> {
         let id = id.to_owned();
         self.run(move |session| Ok(session.backups()?.iter().any(|backup| backup.id == id))).await
@@ -177,17 +167,11 @@ impl Repository {
     }
 
     /// Returns the last known moment of each timeline that has no restorable one, oldest first.
-    ///
-    /// # Errors
-    /// As for [`Self::timelines`].
     pub async fn lost_timelines(&self) -> Result<Vec<UnreadableBackup>> {
         self.run(timeline::lost::find).await
     }
 
     /// Lists the IDs of the moments that can be restored, oldest first.
-    ///
-    /// # Errors
-    /// As for [`Self::timelines`].
     pub async fn moments(&self) -> Result<Vec<String>> {
         let history = self.run(|session| session.history()).await?;
         let readable = history.restorable().filter(|moment| self.keys.iter().any(|key| key.id() == moment.key_id));
@@ -206,34 +190,21 @@ impl Repository {
     ///
     /// # Errors
     /// If the storage or the temporary directory fails. Damage is part of the result.
-    #[doc(hidden)]
     pub async fn survey(&self) -> Result<Survey> {
         self.run(plan::survey).await
     }
 
     /// Returns what a restore of the server gives now.
-    ///
-    /// # Errors
-    /// If nothing can be restored, the repository has unrelated servers, or the storage fails.
-    #[doc(hidden)]
     pub async fn plan_restore(&self) -> Result<RestorePlan> {
         self.survey().await?.plan().cloned()
     }
 
     /// Like [`Self::plan_restore`], for a restore that leaves out damaged files.
-    ///
-    /// # Errors
-    /// As for [`Self::plan_restore`].
-    #[doc(hidden)]
     pub async fn plan_partial_restore(&self) -> Result<RestorePlan> {
         self.run(plan::newest_listed).await
     }
 
     /// Returns the IDs of the last backups and moments that descend from the state `id` of `server`.
-    ///
-    /// # Errors
-    /// If the storage fails.
-    #[doc(hidden)]
     pub async fn last_successors(&self, server: &str, id: &str) -> Result<Vec<String>> {
         let server = server.to_owned();
         let id = id.to_owned();
@@ -241,10 +212,6 @@ impl Repository {
     }
 
     /// Lists the backups from which `server` restores its clusters, oldest first.
-    ///
-    /// # Errors
-    /// As for [`Self::list`].
-    #[doc(hidden)]
     pub async fn own_backups(&self, server: &str) -> Result<Vec<BackupInfo>> {
         let server = server.to_owned();
         let list = move |session: &Session| {
@@ -261,7 +228,6 @@ impl Repository {
     ///
     /// # Errors
     /// [`Error::NoSuchMoment`], or if the storage fails.
-    #[doc(hidden)]
     pub async fn own_moment_at(&self, server: &str, time: jiff::Timestamp) -> Result<String> {
         let server = server.to_owned();
         let find = move |session: &Session| {
@@ -273,10 +239,6 @@ impl Repository {
 
     /// Returns the server that has replaced `server`. The first call with a `predecessor` makes `server` the current one,
     /// unless another server has become that since the restore.
-    ///
-    /// # Errors
-    /// If the storage fails.
-    #[doc(hidden)]
     pub async fn check_lineage(&self, server: &str, predecessor: Option<Predecessor>) -> Result<Option<String>> {
         let server = server.to_owned();
         // An idle server repeats this call, so it checks the format only before it writes.
@@ -286,30 +248,18 @@ impl Repository {
     }
 
     /// Returns the highest generation in the lineage of `server`, for [`Predecessor::known_generation`].
-    ///
-    /// # Errors
-    /// If the storage fails.
-    #[doc(hidden)]
     pub async fn generation(&self, server: &str) -> Result<u32> {
         let server = server.to_owned();
         self.run(move |session| Ok(session.lineages()?.generation(&server))).await
     }
 
     /// Makes a replaced server the current one again, and returns the server that it replaces.
-    ///
-    /// # Errors
-    /// If the storage fails.
-    #[doc(hidden)]
     pub async fn promote(&self, server: &str) -> Result<Option<String>> {
         let server = server.to_owned();
         self.run(move |session| session.promote(&server)).await
     }
 
     /// Lists the servers that another one has replaced.
-    ///
-    /// # Errors
-    /// If the storage fails.
-    #[doc(hidden)]
     pub async fn replaced_servers(&self) -> Result<BTreeSet<String>> {
         self.run(|session| Ok(session.lineages()?.replaced())).await
     }
@@ -328,7 +278,6 @@ impl Repository {
     ///
     /// # Errors
     /// As for [`Self::checkpoint_of`], or [`Error::DamagedBackup`] if one is missing or has another size.
-    #[doc(hidden)]
     pub async fn check_moment(&self, moment: &str) -> Result<(String, u64)> {
         let moment = moment.to_owned();
         self.run(move |session| timeline::presence::check(session, &moment)).await
@@ -383,9 +332,6 @@ impl Repository {
 
     /// Expires the backups of `server` that `retention` does not keep, and deletes what expired before the grace
     /// period. The backups in `damaged` displace no intact one.
-    ///
-    /// # Errors
-    /// If the storage fails.
     pub async fn prune(&self, server: &str, retention: Retention, damaged: BTreeSet<String>) -> Result<Pruned> {
         let server = server.to_owned();
         self.run(move |session| prune::prune(session, &server, retention, &damaged)).await
@@ -396,7 +342,6 @@ impl Repository {
     ///
     /// # Errors
     /// If the storage fails, or another process starts to use the repository meanwhile.
-    #[doc(hidden)]
     pub async fn prune_now(&self, server: &str, retention: Retention, damaged: BTreeSet<String>) -> Result<Pruned> {
         let server = server.to_owned();
         self.run(move |session| prune::prune_now(session, &server, retention, &damaged)).await
@@ -424,7 +369,6 @@ impl Repository {
     ///
     /// # Errors
     /// If it does not exist.
-    #[doc(hidden)]
     pub async fn force_expire(&self, id: &str) -> Result<()> {
         let id = id.to_owned();
         self.run(move |session| prune::expire(session, &id, true)).await

@@ -76,9 +76,6 @@ pub async fn backup_with_vault(
 /// Like [`backup_with_vault`], but continues without a cluster's volume or log that cannot be copied.
 ///
 /// The archive lists these files, and `on_omission` receives each of them before the stream ends.
-///
-/// # Errors
-/// As for [`backup_with_vault`].
 pub async fn backup_with_omissions(
     store: Arc<dyn Store>,
     vault: Option<ExternalVault>,

@@ -22,9 +22,6 @@ pub struct Spool {
 
 impl Spool {
     /// Creates an empty spool in the state directory.
-    ///
-    /// # Errors
-    /// If the random number generator fails.
     pub fn new(disk: &Disk) -> Result<Self> {
         let mut key_bytes = [0; 32];
         SystemRandom::new().fill(&mut key_bytes).map_err(|_| random_failed())?;
@@ -44,15 +41,11 @@ impl Spool {
     }
 
     /// The disk space that the spool takes so far.
-    #[must_use]
     pub fn disk_bytes(&self) -> u64 {
         disk_bytes(self.written_bytes.load(Ordering::Relaxed))
     }
 
     /// Returns the records, and the disk space that they take until they are dropped.
-    ///
-    /// # Errors
-    /// If the disk is full or fails.
     pub fn finish(self) -> Result<(impl RecordSource + Send + use<>, u64)> {
         let mut file = self.writer.finish()?.file;
         file.rewind()?;

@@ -119,17 +119,11 @@ pub struct Snapshot {
 
 impl Snapshot {
     /// Appends the volume to an archive, as `prefix` followed by its file name. This function blocks.
-    ///
-    /// # Errors
-    /// If the copy cannot be read or the archive cannot be written.
     pub fn write(&self, writer: &mut Writer<impl Write>, prefix: &str) -> Result<()> {
         self.write_records(writer, prefix)
     }
 
     /// Returns the disk space of the copy, without its holes.
-    ///
-    /// # Errors
-    /// If the file's metadata cannot be read.
     pub fn disk_bytes(&self) -> io::Result<u64> {
         Ok(std::os::unix::fs::MetadataExt::blocks(&self.file.metadata()?) * 512)
     }
@@ -169,7 +163,6 @@ pub struct Volumes {
 
 impl Volumes {
     /// Creates the handle for a state directory.
-    #[must_use]
     pub fn new(disk: Disk, attachments: Arc<dyn Attachments>) -> Self {
         Self {
             disk,
@@ -182,7 +175,6 @@ impl Volumes {
     }
 
     /// Makes copies and backups report the files that `inventory` requires, but that do not exist.
-    #[must_use]
     pub fn with_inventory(self, inventory: Inventory) -> Self {
         Self { inventory, ..self }
     }
@@ -260,16 +252,12 @@ impl Volumes {
     }
 
     /// Returns the receiver of the volumes that an archive has for the new cluster `target`.
-    #[must_use]
     pub fn importer(&self, target: &str, limits: Limits) -> Importer {
         let directory = directory(&self.disk, target);
         Importer { disk: self.disk.clone(), directory, limits, names: Vec::new(), bytes: 0, current: None }
     }
 
     /// Deletes the files of a cluster that was never published.
-    ///
-    /// # Errors
-    /// If a file cannot be deleted.
     pub async fn delete(&self, cluster: &str) -> Result<()> {
         let directory = ClustersDirectory::new(&self.disk.state_dir).path().join(cluster);
         blocking(move || remove_directory(&directory)).await
@@ -500,9 +488,6 @@ impl Importer {
     }
 
     /// Fsyncs the volumes.
-    ///
-    /// # Errors
-    /// If the disk fails.
     pub fn finish(self) -> Result<()> {
         Ok(self.names.iter().try_for_each(|name| self.disk.sync(&self.directory.join(name)))?)
     }

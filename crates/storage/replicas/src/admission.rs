@@ -68,9 +68,6 @@ impl Admission {
     }
 
     /// Reads the table.
-    ///
-    /// # Errors
-    /// If the store fails.
     pub async fn table(&self) -> Result<Table, Error> {
         Ok(self.read().await?.0)
     }

@@ -2,7 +2,6 @@
 
 /// Why a replica cannot join the others, or cannot continue.
 #[derive(Clone, Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// The store failed.
     #[error(transparent)]

@@ -37,7 +37,6 @@ pub use admission::{Admission, Requirement};
 pub use error::Error;
 pub use machines::Machines;
 pub use options::Options;
-#[doc(hidden)]
 pub use pause::PeerTables;
 pub use replica::Replica;
 pub use shard::{Shard, Shards};

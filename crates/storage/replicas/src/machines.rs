@@ -55,9 +55,6 @@ impl<P: NodeProvider + ?Sized> Machines<P> {
 
     /// Loads this replica's records. `claims` maps the machine of each `NodeClaim` to its logical cluster. It is used
     /// to record the VMs that were started before the server had replicas.
-    ///
-    /// # Errors
-    /// If the store fails or the VMs cannot be listed.
     pub async fn open(local: Arc<P>, replica: Replica, claims: &BTreeMap<MachineId, String>) -> Result<Self, BoxError> {
         let stored = replica.store().range(&KeyRange::prefix(keys::MACHINES_PREFIX), RangeOptions::default()).await?;
         let records = Records { replica, own: Mutex::default() };
@@ -76,9 +73,6 @@ impl<P: NodeProvider + ?Sized> Machines<P> {
     }
 
     /// Destroys the VMs on this host that other replicas have released. Call this periodically.
-    ///
-    /// # Errors
-    /// If the store fails.
     pub async fn release_requested(&self) -> Result<(), BoxError> {
         let Some(records) = &self.records else { return Ok(()) };
         let prefix = keys::release_request(records.name(), "");
@@ -97,9 +91,6 @@ impl<P: NodeProvider + ?Sized> Machines<P> {
     }
 
     /// Returns the name of the replica that runs a VM. It is `None` for a rented machine, and if there are no replicas.
-    ///
-    /// # Errors
-    /// If the store fails.
     pub async fn replica_of(&self, id: &MachineId) -> Result<Option<String>, Error> {
         let Some(records) = &self.records else { return Ok(None) };
         if records.is_own(id) {

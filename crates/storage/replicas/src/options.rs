@@ -11,7 +11,6 @@ const MAX_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The identity and timing of a replica.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Options {
     /// A name that is unique among the replicas and stays the same across restarts. It must not contain `/`.
     pub name: String,

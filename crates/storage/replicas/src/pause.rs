@@ -25,7 +25,6 @@ const QUERY_INTERVAL: Duration = Duration::from_millis(200);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Reads the tables of other replicas without the store.
-#[doc(hidden)]
 #[async_trait]
 pub trait PeerTables: Send + Sync {
     /// Returns the result of [`Replica::lists_process`] on the replica at `address`, or `None` if it does not respond.
@@ -90,15 +89,12 @@ fn pass_deadline(state: &mut State) -> bool {
 
 impl Replica {
     /// Whether the table at the last heartbeat has a replica with this [`Member::process`].
-    #[doc(hidden)]
-    #[must_use]
     pub fn lists_process(&self, process: &str) -> bool {
         self.table().members.values().any(|member| member.process == process)
     }
 
     /// Asks the other replicas during each pause whether they have removed this one, and ends or extends the pause. It
     /// never returns.
-    #[doc(hidden)]
     pub async fn check_pauses(&self, peers: &dyn PeerTables) {
         let mut changes = self.state().subscribe();
         loop {

@@ -55,10 +55,6 @@ impl Replica {
 
     /// Like [`Self::join`], but sends the heartbeats from a thread of their own. `connect` runs on that thread, and opens
     /// a second client of the store, which need not support watches. If that fails, the heartbeats use `store`.
-    ///
-    /// # Errors
-    /// As for [`Self::join`].
-    #[doc(hidden)]
     pub async fn join_isolated<F>(
         store: Arc<dyn Store>,
         options: Options,
@@ -125,27 +121,23 @@ impl Replica {
     }
 
     /// The options that the replica joined with.
-    #[must_use]
     pub fn options(&self) -> &Options {
         &self.0.options
     }
 
     /// The store through which all components must write. It rejects transactions once the replica has been removed.
-    #[must_use]
     pub fn store(&self) -> Arc<dyn Store> {
         self.0.store.clone()
     }
 
     /// Where the requests for a logical cluster go. Every replica serves `root` itself. Returns `None` if the cluster's
     /// shard has no owner, or this replica has no lease.
-    #[must_use]
     pub fn route(&self, logical_cluster: &str) -> Option<Route> {
         let shard = (logical_cluster != api::account::ROOT).then(|| Shard::of(logical_cluster));
         self.0.state.borrow().route(shard)
     }
 
     /// Where the work of a shard goes. Returns `None` if the shard has no owner, or this replica has no lease.
-    #[must_use]
     pub fn shard_route(&self, shard: Shard) -> Option<Route> {
         self.0.state.borrow().route(Some(shard))
     }
@@ -163,7 +155,6 @@ impl Replica {
     }
 
     /// Whether the lease is valid by this host's clock.
-    #[must_use]
     pub fn has_lease(&self) -> bool {
         self.0.state.borrow().has_lease()
     }
@@ -209,13 +200,11 @@ impl Replica {
     }
 
     /// The table at the last heartbeat.
-    #[must_use]
     pub fn table(&self) -> Arc<Table> {
         self.0.state.borrow().table.clone()
     }
 
     /// Records how many nodes this replica's clusters have, which tells what a move of its shards would cost.
-    #[doc(hidden)]
     pub fn set_node_count(&self, count: usize) {
         // No task waits for this value.
         self.0.state.send_if_modified(|state| {
@@ -225,7 +214,6 @@ impl Replica {
     }
 
     /// Whether this replica is draining, drained or about to exit.
-    #[must_use]
     pub fn is_leaving(&self) -> bool {
         self.0.state.borrow().phase == Phase::Leaving
     }

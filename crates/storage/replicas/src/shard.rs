@@ -22,7 +22,6 @@ impl Shard {
     pub const ROOT: Self = Self(0);
 
     /// The shard of a logical cluster. All versions must compute the same result.
-    #[must_use]
     pub fn of(logical_cluster: &str) -> Self {
         if logical_cluster == ROOT {
             return Self::ROOT;
@@ -33,7 +32,6 @@ impl Shard {
 
     /// The shard whose owner reconciles an object. A `Cluster`, `NodeClaim` or `Workspace` belongs to the shard of the
     /// logical cluster that it describes.
-    #[must_use]
     pub fn of_object(logical_cluster: &str, object: &dyn Any) -> Self {
         let described = if logical_cluster != ROOT {
             None
@@ -48,7 +46,6 @@ impl Shard {
     }
 
     /// The shard's number, which is less than [`Self::COUNT`].
-    #[must_use]
     pub fn index(self) -> usize {
         self.0.into()
     }
@@ -80,25 +77,21 @@ impl Shards {
     pub const ALL: Self = Self(u64::MAX);
 
     /// Whether the set contains `shard`.
-    #[must_use]
     pub fn contains(self, shard: Shard) -> bool {
         self.0 & Self::from(shard).0 != 0
     }
 
     /// The set as a bit mask, in which bit `n` stands for shard `n`.
-    #[must_use]
     pub fn mask(self) -> u64 {
         self.0
     }
 
     /// The number of shards in the set.
-    #[must_use]
     pub fn len(self) -> usize {
         self.0.count_ones() as usize
     }
 
     /// Whether the set is empty.
-    #[must_use]
     pub fn is_empty(self) -> bool {
         self == Self::NONE
     }

@@ -9,7 +9,6 @@ use tokio::time::Instant;
 
 /// Where the requests for a shard go.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Route {
     /// Distinguishes this route from all earlier ones in the process.
     pub id: u64,
@@ -30,7 +29,6 @@ pub(crate) struct Fence {
 
 impl Route {
     /// The route of every shard on a server without replicas. It never ends.
-    #[must_use]
     pub fn unshared() -> Self {
         Self { id: 0, remote: None, ended: Shutdown::new() }
     }

@@ -74,9 +74,6 @@ impl std::fmt::Debug for Supervisor {
 
 impl Supervisor {
     /// Announces that the replica is ready for shards, and starts the workload for those that it gets immediately.
-    ///
-    /// # Errors
-    /// If the replica or the workload fails.
     pub async fn start(replica: Replica, workload: Box<dyn Workload>, shutdown: Shutdown) -> Result<Self, BoxError> {
         replica.set_phase(Phase::Ready);
         let options = replica.options();

@@ -36,7 +36,6 @@ pub enum Phase {
 /// A replica in the table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Member {
     /// A random ID of the process.
     pub process: String,
@@ -88,7 +87,6 @@ pub struct Table {
 
 impl Table {
     /// The name and record of a shard's owner.
-    #[must_use]
     pub fn owner(&self, shard: Shard) -> Option<(&str, &Member)> {
         self.members.iter().find(|(_, member)| member.shards.contains(shard)).map(|(name, member)| (&**name, member))
     }

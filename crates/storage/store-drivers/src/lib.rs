@@ -53,7 +53,6 @@ pub async fn open(url: &str, options: Options) -> Result<Arc<dyn Store>, Error> 
 ///
 /// # Errors
 /// If the URL is invalid, no endpoint responds, or the server refuses the connections.
-#[doc(hidden)]
 pub async fn open_without_feed(url: &str) -> Result<Arc<dyn Store>, Error> {
     let options = Options { create: false, ..Options::default() };
     let mut url = parse_url(url)?;

@@ -26,7 +26,6 @@ const BATCH_BYTES: usize = 1 << 20;
 
 /// The amount of data that [`copy`] copied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Summary {
     /// The number of keys.
     pub entries: u64,
@@ -36,9 +35,6 @@ pub struct Summary {
 
 /// Opens the existing store at `url` as a source. Unlike [`open`](crate::open), accepts one that was migrated before,
 /// so that its data can be recovered.
-///
-/// # Errors
-/// If the store does not exist, is the target of an unfinished migration, or cannot be opened.
 pub async fn open_source(url: &str, options: Options) -> Result<Arc<dyn Store>, Error> {
     let options = Options { create: false, ..options };
     let store = Remote::start(connect(url, &options).await?, options).await?;
@@ -48,9 +44,6 @@ pub async fn open_source(url: &str, options: Options) -> Result<Arc<dyn Store>, 
 
 /// Opens the store at `url` as the target for a source whose newest revision is `source_revision`. Discards the data of
 /// an unfinished migration. [`open`](crate::open) rejects the store until [`finish`] is called.
-///
-/// # Errors
-/// If the store has any other data, or cannot be opened.
 pub async fn open_target(url: &str, options: Options, source_revision: Revision) -> Result<Arc<dyn Store>, Error> {
     let backend = connect(url, &options).await?;
     let first = backend.page(&KeyRange::prefix(""), None, 1).await?;
@@ -70,9 +63,6 @@ pub async fn open_target(url: &str, options: Options, source_revision: Revision)
 }
 
 /// Marks the target of a migration as complete.
-///
-/// # Errors
-/// If the store fails.
 pub async fn finish(target: &dyn Store) -> Result<(), Error> {
     let ops = vec![Op::Delete { key: Bytes::from_static(INCOMPLETE_KEY) }];
     target.commit(Txn { conditions: Vec::new(), ops }).await.map(drop)
@@ -80,9 +70,6 @@ pub async fn finish(target: &dyn Store) -> Result<(), Error> {
 
 /// Makes [`open`](crate::open) reject `source`, so that no server continues on its outdated data. The error will
 /// contain `target`.
-///
-/// # Errors
-/// If the store fails.
 pub async fn mark_source(source: &dyn Store, target: &str) -> Result<(), Error> {
     let ops = vec![Op::Put { key: Bytes::from_static(MOVED_KEY), value: target.to_owned().into() }];
     source.commit(Txn { conditions: Vec::new(), ops }).await.map(drop)

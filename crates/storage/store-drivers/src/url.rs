@@ -97,7 +97,6 @@ pub(crate) struct StoreUrl {
 }
 
 /// Describes the store at `url` without its credentials, for logs and messages.
-#[must_use]
 pub fn redact(url: &str) -> String {
     let Ok(url) = StoreUrl::parse(url) else { return "the given URL".to_owned() };
     let endpoints = url.endpoints.iter().map(Endpoint::to_string).collect::<Vec<_>>().join(",");

@@ -23,13 +23,11 @@ enum State {
 
 impl Closable {
     /// Wraps a store. Closing succeeds only if `store` has no other references.
-    #[must_use]
     pub fn new(store: Arc<dyn Store>) -> Self {
         Self(RwLock::new(State::Open(store)))
     }
 
     /// Whether operations are rejected.
-    #[must_use]
     pub fn is_closed(&self) -> bool {
         self.current().is_err()
     }

@@ -330,7 +330,6 @@ const fn split_pattern(pattern: &'static str) -> (&'static str, Option<&'static 
 
 impl KeyKind {
     /// Returns the kind of a key. If several patterns match, the longest applies.
-    #[must_use]
     pub fn of(key: &[u8]) -> Option<Self> {
         if key.starts_with(crate::shards::PREFIX.as_bytes()) {
             return None;
@@ -340,13 +339,11 @@ impl KeyKind {
     }
 
     /// Returns the properties of this kind.
-    #[must_use]
     pub const fn declaration(self) -> Declaration {
         DECLARATIONS[self as usize]
     }
 
     /// Returns the start that all keys of this kind share. If the kind has only one key, this is the key.
-    #[must_use]
     pub const fn prefix(self) -> &'static str {
         self.declaration().prefix
     }
@@ -355,7 +352,6 @@ impl KeyKind {
     ///
     /// # Panics
     /// If the kind is not in the vault.
-    #[must_use]
     pub const fn vault_path(self) -> &'static str {
         let (start, path) = self.prefix().split_at(Self::Vault.prefix().len());
         assert!(matches!(start.as_bytes(), b"vault/"), "the kind is not in the vault");
@@ -363,19 +359,16 @@ impl KeyKind {
     }
 
     /// Whether the keys of this kind name a logical cluster.
-    #[must_use]
     pub const fn has_cluster(self) -> bool {
         self.declaration().suffix.is_some()
     }
 
     /// Returns the pattern with `name` as its logical cluster. If it has none, `name` follows it.
-    #[must_use]
     pub fn key(self, name: &str) -> String {
         [self.prefix(), name, self.declaration().suffix.unwrap_or_default()].concat()
     }
 
     /// Returns the logical cluster that a key of this kind names.
-    #[must_use]
     pub fn cluster_of(self, key: &[u8]) -> Option<&str> {
         let suffix = self.declaration().suffix?;
         let rest = key.strip_prefix(self.prefix().as_bytes())?;
@@ -384,7 +377,6 @@ impl KeyKind {
     }
 
     /// Returns a key of this kind for tests.
-    #[must_use]
     pub fn example(self, cluster: &str) -> String {
         let start = if self.has_cluster() { self.key(cluster) } else { self.prefix().to_owned() };
         if start.ends_with('/') { start + "example" } else { start }

@@ -7,7 +7,6 @@ mod closable;
 pub mod conformance;
 pub mod driver;
 pub mod embedded;
-#[doc(hidden)]
 pub mod keys;
 pub mod memory;
 mod model;
@@ -78,9 +77,6 @@ pub trait Store: Send + Sync + 'static {
 
     /// Like [`Store::watch`], but streams only the changes to shared keys and to the keys of the given [`shards`]. A
     /// driver may then avoid fetching the others, so a wrapper should forward this method.
-    ///
-    /// # Errors
-    /// As for [`Store::watch`].
     async fn watch_shards(&self, range: &KeyRange, after: Revision, shards: ShardMask) -> Result<WatchStream, Error> {
         Ok(shards.filter(self.watch(range, after).await?))
     }

@@ -63,7 +63,6 @@ impl Default for Memory {
 
 impl Memory {
     /// Creates an empty store.
-    #[must_use]
     pub fn new(options: Options) -> Self {
         let hub = Arc::new(Hub::new(options.watch, Revision::default()));
         Self { shared: Arc::new(Shared(Mutex::default())), hub, options }

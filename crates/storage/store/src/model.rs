@@ -38,7 +38,6 @@ pub struct KeyRange {
 
 impl KeyRange {
     /// Every key that starts with `prefix`.
-    #[must_use]
     pub fn prefix(prefix: impl Into<Bytes>) -> Self {
         let start: Bytes = prefix.into();
         let mut end = start.to_vec();
@@ -52,7 +51,6 @@ impl KeyRange {
     }
 
     /// Exactly one key.
-    #[must_use]
     pub fn key(key: impl Into<Bytes>) -> Self {
         let start: Bytes = key.into();
         let mut end = start.to_vec();
@@ -61,13 +59,11 @@ impl KeyRange {
     }
 
     /// Whether no key can lie in the range.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.end.as_ref().is_some_and(|end| *end <= self.start)
     }
 
     /// Whether `key` lies in the range.
-    #[must_use]
     pub fn contains(&self, key: &[u8]) -> bool {
         key >= &self.start[..] && self.end.as_ref().is_none_or(|end| key < &end[..])
     }
@@ -172,7 +168,6 @@ pub enum Change {
 
 impl Change {
     /// The key that changed.
-    #[must_use]
     pub fn key(&self) -> &Bytes {
         match self {
             Self::Put { entry, .. } => &entry.key,
@@ -181,7 +176,6 @@ impl Change {
     }
 
     /// The entry after the change.
-    #[must_use]
     pub fn entry(&self) -> Option<&Entry> {
         match self {
             Self::Put { entry, .. } => Some(entry),
@@ -190,7 +184,6 @@ impl Change {
     }
 
     /// The entry before the change.
-    #[must_use]
     pub fn previous(&self) -> Option<&Entry> {
         match self {
             Self::Put { previous, .. } => previous.as_ref(),
@@ -218,7 +211,6 @@ pub type WatchStream = BoxStream<'static, Result<WatchItem, Error>>;
 
 /// Why a store operation failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// The revision is older than the retained history.
     #[error("revision {requested} has been compacted; the oldest available is {oldest}")]

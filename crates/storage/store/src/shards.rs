@@ -31,7 +31,6 @@ impl ShardMask {
     }
 
     /// Whether `key` is shared or belongs to one of the shards.
-    #[must_use]
     pub fn selects(self, key: &[u8]) -> bool {
         of_key(key).is_none_or(|shard| self.contains(shard))
     }
@@ -60,13 +59,11 @@ impl ShardMask {
 }
 
 /// The shard of a tenant: the low six bits of its CRC-32.
-#[must_use]
 pub fn of_tenant(tenant: &[u8]) -> u8 {
     (crc32fast::hash(tenant) % u32::from(SHARD_COUNT)) as u8
 }
 
 /// The shard of a key, or `None` if the key is shared.
-#[must_use]
 pub fn of_key(key: &[u8]) -> Option<u8> {
     if !key.starts_with(PREFIX.as_bytes()) {
         return None;
@@ -83,7 +80,6 @@ pub fn of_key(key: &[u8]) -> Option<u8> {
 }
 
 /// Whether all keys of `range` belong to one resource of one cluster. They then have the shard of `range.start`.
-#[must_use]
 pub fn is_in_one_cluster(range: &KeyRange) -> bool {
     if !range.start.starts_with(PREFIX.as_bytes()) {
         return false;

@@ -56,7 +56,6 @@ pub struct Event {
 
 impl Event {
     /// Creates the event of a transaction.
-    #[must_use]
     pub fn new(revision: Revision, changes: Vec<Change>) -> Self {
         let bytes = changes.iter().map(change_bytes).sum();
         Self { revision, changes, bytes }

@@ -11,9 +11,6 @@ const CHUNK_BYTES: u64 = 1 << 20;
 static ZEROS: [u8; 4096] = [0; 4096];
 
 /// Returns the space that unprivileged users have on the file system of an open file or directory.
-///
-/// # Errors
-/// If the file system does not respond.
 pub fn free_bytes(file: &File) -> io::Result<u64> {
     let stats = rustix::fs::fstatvfs(file)?;
     Ok(stats.f_bavail.saturating_mul(stats.f_frsize))
@@ -32,9 +29,6 @@ pub fn require_free_space(target: &File, bytes: u64) -> io::Result<()> {
 }
 
 /// Whether the file system reports a hole in the first `size` bytes. CephFS, and NFS before 4.2, never do.
-///
-/// # Errors
-/// If the file system does not respond.
 pub fn has_holes(file: &File, size: u64) -> io::Result<bool> {
     match seek(file, SeekFrom::Hole(0)) {
         // The file is empty.
@@ -44,7 +38,6 @@ pub fn has_holes(file: &File, size: u64) -> io::Result<bool> {
 }
 
 /// Makes the empty file `target` share the blocks of `source`. Returns false if the file system has no reflinks.
-#[must_use]
 pub fn reflink(source: &File, target: &File) -> bool {
     rustix::fs::ioctl_ficlone(target, source).is_ok()
 }

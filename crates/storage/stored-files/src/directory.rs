@@ -27,13 +27,11 @@ impl ClustersDirectory {
     pub const NAME: &str = "clusters";
 
     /// Creates the handle, without I/O.
-    #[must_use]
     pub fn new(state_dir: &Path) -> Self {
         Self { path: state_dir.join(Self::NAME) }
     }
 
     /// Its path.
-    #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -44,9 +42,6 @@ impl ClustersDirectory {
     }
 
     /// Returns its ID. The first call creates the directory and the ID.
-    ///
-    /// # Errors
-    /// If the ID cannot be read or written.
     pub fn ensure_id(&self) -> io::Result<String> {
         if let Some(id) = self.id()? {
             return Ok(id);
@@ -63,9 +58,6 @@ impl ClustersDirectory {
     }
 
     /// Returns the free space of its file system, or of the one on which it would be created.
-    ///
-    /// # Errors
-    /// If the file system does not respond.
     pub fn free_bytes(&self) -> io::Result<u64> {
         let existing = self.path.ancestors().find(|path| path.exists()).unwrap_or(&self.path);
         content::free_bytes(&File::open(existing)?)

@@ -62,7 +62,6 @@ impl fmt::Debug for Inventory {
 
 impl Inventory {
     /// Creates the handle, without I/O.
-    #[must_use]
     pub fn new(store: Arc<dyn Store>, state_dir: &Path, read_index: IndexReader) -> Self {
         let reports = broadcast::Sender::new(MAX_QUEUED_REPORTS);
         Self(Some(Arc::new(Inner { records: Records(store), state_dir: state_dir.to_owned(), read_index, reports })))
@@ -106,9 +105,6 @@ impl Inventory {
     }
 
     /// Records the committed disk images of a cluster that have no record yet, and the lengths of those that have grown.
-    ///
-    /// # Errors
-    /// If the store fails.
     pub async fn record_images(&self, cluster: &str, handles: &[&str]) -> io::Result<()> {
         let Some(inner) = &self.0 else { return Ok(()) };
         let recorded = inner.records.names(Kind::Volumes, cluster).await?;
@@ -119,9 +115,6 @@ impl Inventory {
     }
 
     /// Records the disk images of a cluster that is about to be published.
-    ///
-    /// # Errors
-    /// If the store or the disk fails.
     pub async fn record_staged(&self, cluster: &str) -> io::Result<()> {
         let Some(inner) = &self.0 else { return Ok(()) };
         let names = inner.existing_images(cluster).await?;
@@ -130,54 +123,36 @@ impl Inventory {
     }
 
     /// Records the indexes that exist and have no record yet. An index is deleted only with its owner.
-    ///
-    /// # Errors
-    /// If the store or the disk fails.
     pub async fn record_indexes(&self) -> io::Result<()> {
         let Some(inner) = &self.0 else { return Ok(()) };
         inner.record_indexes().await
     }
 
     /// Removes the record of a disk image. The caller deletes the image afterwards.
-    ///
-    /// # Errors
-    /// If the store fails.
     pub async fn forget_image(&self, cluster: &str, handle: &str) -> io::Result<()> {
         let Some(inner) = &self.0 else { return Ok(()) };
         inner.records.remove(Kind::Volumes, cluster, &crate::image_name(handle)).await
     }
 
     /// Removes all records of a cluster or an account. The caller deletes its directory afterwards.
-    ///
-    /// # Errors
-    /// If the store fails.
     pub async fn forget_owner(&self, logical_cluster: &str) -> io::Result<()> {
         let Some(inner) = &self.0 else { return Ok(()) };
         inner.records.remove_owner(logical_cluster).await
     }
 
     /// Returns each kind and owner that has a record.
-    ///
-    /// # Errors
-    /// If the store fails.
     pub async fn owners(&self) -> io::Result<Vec<(Kind, String)>> {
         let Some(inner) = &self.0 else { return Ok(Vec::new()) };
         Ok(inner.records.all().await?.into_keys().collect())
     }
 
     /// Returns the files of one kind and owner that must exist, relative to [`Kind::path`].
-    ///
-    /// # Errors
-    /// If the store fails, or an index cannot be read.
     pub async fn required(&self, kind: Kind, owner: &str) -> io::Result<BTreeSet<String>> {
         let Some(inner) = &self.0 else { return Ok(BTreeSet::new()) };
         inner.required(kind, owner).await
     }
 
     /// Takes [`Self::required`] files that the caller has not found, and returns those that were not deleted on purpose.
-    ///
-    /// # Errors
-    /// As for [`Self::required`].
     pub async fn confirm_missing(&self, kind: Kind, owner: &str, absent: BTreeSet<String>) -> io::Result<Vec<String>> {
         let Some(inner) = &self.0 else { return Ok(Vec::new()) };
         inner.confirm_missing(kind, owner, absent).await
@@ -191,7 +166,6 @@ impl Inventory {
     }
 
     /// Returns a receiver of the logical clusters in which this process finds a disk image missing.
-    #[must_use]
     pub fn subscribe(&self) -> Option<broadcast::Receiver<String>> {
         self.0.as_ref().map(|inner| inner.reports.subscribe())
     }

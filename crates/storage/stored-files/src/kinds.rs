@@ -127,7 +127,6 @@ macro_rules! kinds {
             pub const ALL: &[Self] = &[$(Self::$kind,)*];
 
             /// Returns the properties of this kind.
-            #[must_use]
             pub const fn declaration(self) -> Declaration {
                 match self {
                     $(Self::$kind => $declaration,)*
@@ -182,12 +181,10 @@ kinds! {
 
 /// The directory of a cluster with the container images that ran when it fell asleep. It has the properties of
 /// [`Kind::RentedImages`], and is no variant because programs match [`Kind`] exhaustively.
-#[doc(hidden)]
 pub const KEPT_IMAGES_DIRECTORY: &str = "kept-images";
 
 impl Owner {
     /// The directory in the state directory that has a subdirectory for each owner of this type.
-    #[must_use]
     pub const fn parent(self) -> &'static str {
         match self {
             Self::Cluster | Self::Account => ClustersDirectory::NAME,
@@ -203,20 +200,17 @@ impl Kind {
     }
 
     /// Returns the path of an owner's files, relative to the state directory. A backup uses the same path.
-    #[must_use]
     pub fn relative_path(self, owner: &str) -> String {
         let declaration = self.declaration();
         format!("{}/{owner}/{}", declaration.owner.parent(), declaration.name)
     }
 
     /// Returns the path of an owner's files.
-    #[must_use]
     pub fn path(self, state_dir: &Path, owner: &str) -> PathBuf {
         state_dir.join(self.relative_path(owner))
     }
 
     /// Splits a path that is relative to the state directory into its kind, its owner and the rest, which can be empty.
-    #[must_use]
     pub fn parse(path: &str) -> Option<(Self, &str, &str)> {
         let mut segments = path.splitn(4, '/');
         let parent = segments.next()?;
@@ -228,13 +222,11 @@ impl Kind {
 }
 
 /// Whether the handle of a volume can be a file name. Tenants can write any text into a PersistentVolume.
-#[must_use]
 pub fn is_valid_handle(handle: &str) -> bool {
     (1..=MAX_HANDLE_LENGTH).contains(&handle.len()) && handle.bytes().all(|c| c.is_ascii_alphanumeric() || c == b'-')
 }
 
 /// Returns the file name of the committed disk image with this handle.
-#[must_use]
 pub fn image_name(handle: &str) -> String {
     format!("{handle}{IMAGE_SUFFIX}")
 }

@@ -53,9 +53,6 @@ struct InProcessServer {
 }
 
 /// Measures each operation after a warm-up request.
-///
-/// # Errors
-/// When a request fails.
 pub(crate) fn measure() -> Result<Vec<Cost>> {
     let directory = tempfile::tempdir()?;
     let server = InProcessServer::open(directory.path())?;

@@ -39,7 +39,6 @@ impl TestCloud {
     }
 
     /// The flags with which `serve` and the `cloud` commands reach this account through `driver`.
-    #[must_use]
     pub fn access_flags(&self, driver: &str) -> Vec<String> {
         let location = match driver {
             "command" => format!("--cloud-command={}", self.command.display()),
@@ -50,7 +49,6 @@ impl TestCloud {
     }
 
     /// Like [`Self::access_flags`], with a cap and short periods for `serve`.
-    #[must_use]
     pub fn serve_flags(&self, driver: &str, max_nodes: u32) -> Vec<String> {
         let mut flags = self.access_flags(driver);
         flags.extend([format!("--cloud-max-nodes={max_nodes}"), "--test-cloud-poll-interval=1s".to_owned()]);

@@ -136,7 +136,6 @@ impl DebianImage {
     }
 
     /// Returns the image without documentation, translations and the JIT compiler of PostgreSQL.
-    #[must_use]
     pub const fn trimmed(self) -> Self {
         Self { is_trimmed: true, ..self }
     }

@@ -25,25 +25,21 @@ pub struct Kubectl {
 
 impl Kubectl {
     /// Creates a kubectl that keeps its caches in `home`.
-    #[must_use]
     pub fn new(program: &Path, home: &Path, kubeconfig: PathBuf) -> Self {
         Self { program: program.to_owned(), home: home.to_owned(), kubeconfig, uses_spdy: false }
     }
 
     /// Returns the same kubectl with another kubeconfig.
-    #[must_use]
     pub fn with_kubeconfig(&self, kubeconfig: PathBuf) -> Self {
         Self { kubeconfig, ..self.clone() }
     }
 
     /// Returns the same kubectl with SPDY instead of WebSockets.
-    #[must_use]
     pub fn with_spdy(&self) -> Self {
         Self { uses_spdy: true, ..self.clone() }
     }
 
     /// The path of the kubeconfig.
-    #[must_use]
     pub fn kubeconfig(&self) -> &Path {
         &self.kubeconfig
     }
@@ -63,7 +59,6 @@ impl Kubectl {
     }
 
     /// The path of the kubectl binary.
-    #[must_use]
     pub fn program(&self) -> &Path {
         &self.program
     }

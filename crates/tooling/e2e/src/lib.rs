@@ -30,7 +30,6 @@ mod script_image;
 mod server;
 pub mod service;
 mod simulated_guests;
-#[doc(hidden)]
 pub mod simulated_images;
 mod simulation;
 pub mod strangers;

@@ -23,21 +23,16 @@ pub struct Machine {
 
 impl Machine {
     /// The VM's ID.
-    #[must_use]
     pub fn id(&self) -> String {
         self.directory.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default()
     }
 
     /// The directory with the VM's files.
-    #[must_use]
     pub fn directory(&self) -> &Path {
         &self.directory
     }
 
     /// Kills QEMU with SIGKILL if it runs, even if it has not been recorded yet.
-    ///
-    /// # Errors
-    /// If the processes cannot be listed.
     pub fn kill_if_running(&self) -> Result<()> {
         if self.simulator.is_some() { self.kill() } else { kill_all(&self.directory) }
     }

@@ -126,7 +126,6 @@ impl OpenBao {
     }
 
     /// A temporary directory in which tests may put their own files.
-    #[must_use]
     pub fn directory(&self) -> &Path {
         self.directory.path()
     }

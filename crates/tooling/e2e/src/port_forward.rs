@@ -23,7 +23,6 @@ impl PortForward {
     }
 
     /// The port on 127.0.0.1.
-    #[must_use]
     pub fn port(&self) -> u16 {
         self.port
     }
@@ -49,9 +48,6 @@ impl PortForward {
     }
 
     /// Fetches `/` over HTTP, headers included.
-    ///
-    /// # Errors
-    /// See [`PortForward::exchange`].
     pub fn page(&self) -> Result<String> {
         Ok(String::from_utf8_lossy(&self.exchange(b"GET / HTTP/1.0\r\n\r\n")?).into_owned())
     }

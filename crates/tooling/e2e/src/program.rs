@@ -38,9 +38,6 @@ impl CommandOutput {
     }
 
     /// Checks that the command failed with `expected` in its stderr, and returns stderr.
-    ///
-    /// # Errors
-    /// If the command succeeded or printed a different error.
     pub fn expect_error(self, expected: &str) -> Result<String> {
         let Self { line: command_line, status, output: stdout, errors: stderr } = self;
         ensure!(

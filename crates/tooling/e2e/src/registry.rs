@@ -79,13 +79,11 @@ impl Registry {
     }
 
     /// `localhost:<port>`.
-    #[must_use]
     pub fn address(&self) -> &str {
         &self.address
     }
 
     /// The flag that makes `serve` trust this registry.
-    #[must_use]
     pub fn serve_flag(&self) -> String {
         match self.directory.path().join("ca.pem") {
             ca if ca.exists() => format!("--registry-ca={}={}", self.address, ca.display()),

@@ -50,13 +50,11 @@ impl S3Server {
     }
 
     /// The endpoint's URL, without a trailing slash.
-    #[must_use]
     pub fn endpoint(&self) -> String {
         format!("http://127.0.0.1:{}", self.ports[0][0])
     }
 
     /// The standard environment variables that configure a client for this server.
-    #[must_use]
     pub fn variables(&self) -> [(&'static str, String); 4] {
         [
             ("AWS_ENDPOINT_URL", self.endpoint()),
@@ -180,7 +178,6 @@ pub struct FuseMount {
 
 impl FuseMount {
     /// The mount point.
-    #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }

@@ -38,7 +38,6 @@ impl Candidate {
     }
 
     /// Returns the command line that upgrades to it.
-    #[must_use]
     pub fn upgrade(&self) -> String {
         format!("upgrade --binary {} --sha256 {}", self.path.display(), self.sha256)
     }
@@ -78,19 +77,16 @@ impl ServiceHost {
     }
 
     /// The program that installs the services.
-    #[must_use]
     pub fn program(&self) -> &Path {
         &self.artifacts.program
     }
 
     /// Returns the location of an absolute path on this host.
-    #[must_use]
     pub fn path(&self, path: &str) -> PathBuf {
         self.root.join(path.trim_start_matches('/'))
     }
 
     /// The default state directory of a role.
-    #[must_use]
     pub fn state(&self, role: &str) -> PathBuf {
         self.path("/var/lib/socialweb-computer").join(role)
     }
@@ -128,7 +124,6 @@ impl ServiceHost {
     }
 
     /// Returns a kubectl for the operator's API of a role.
-    #[must_use]
     pub fn root_kubectl(&self, role: &str) -> Kubectl {
         Kubectl::new(&self.artifacts.kubectl, self.directory.path(), self.state(role).join("admin.kubeconfig"))
     }

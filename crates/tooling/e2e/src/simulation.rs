@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 /// How a test runs a server or a bidder, and its nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Mode {
     /// A child process with VMs, for tests of the guest or the VMM.
     #[default]

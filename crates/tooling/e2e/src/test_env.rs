@@ -33,26 +33,17 @@ pub struct TestEnv {
 
 impl TestEnv {
     /// Starts a server in an empty directory. `flags` are passed to `serve`.
-    ///
-    /// # Errors
-    /// When the server does not start.
     pub fn new(artifacts: Artifacts, flags: &[&str]) -> Result<Self> {
         Self::launched_by(artifacts, &[], flags)
     }
 
     /// Starts a server in this process, with simulated nodes. Prefer it unless the test's subject is the guest, the VMM
     /// or the server's process.
-    ///
-    /// # Errors
-    /// When the server does not start.
     pub fn simulated(flags: &[&str]) -> Result<Self> {
         Self::with_mode(Mode::InProcess, flags)
     }
 
     /// Like [`TestEnv::new`], in any mode, with the artifacts that the environment names.
-    ///
-    /// # Errors
-    /// When the server does not start.
     pub fn with_mode(mode: Mode, flags: &[&str]) -> Result<Self> {
         let mut env = Self::without_server(Artifacts::from_environment()?, flags)?;
         env.set_mode(mode)?;
@@ -61,9 +52,6 @@ impl TestEnv {
     }
 
     /// Like [`TestEnv::new`], but starts `serve` through a command that executes its arguments, such as `prlimit`.
-    ///
-    /// # Errors
-    /// When the server does not start.
     pub fn launched_by(artifacts: Artifacts, launcher: &[&str], flags: &[&str]) -> Result<Self> {
         let mut env = Self::without_server(artifacts, flags)?;
         env.set_launcher(launcher);
@@ -73,9 +61,6 @@ impl TestEnv {
 
     /// Like [`TestEnv::new`], but runs an installed build without `--agent`: the program that
     /// [`INSTALLED_PROGRAM_VARIABLE`] names, or else one from a tarball of the artifacts.
-    ///
-    /// # Errors
-    /// When packaging fails or the server does not start.
     pub fn installed(artifacts: Artifacts, flags: &[&str]) -> Result<Self> {
         match std::env::var_os(INSTALLED_PROGRAM_VARIABLE) {
             Some(program) => Self::without_server(artifacts, flags)?.start_installed(program.into()),
@@ -84,9 +69,6 @@ impl TestEnv {
     }
 
     /// Packs the artifacts, unpacks the package outside the checkout, and runs that program without `--agent`.
-    ///
-    /// # Errors
-    /// When packaging fails or the server does not start.
     pub fn packaged(artifacts: Artifacts, format: PackageFormat, flags: &[&str]) -> Result<Self> {
         let programs = [artifacts.program.clone(), artifacts.program.with_file_name(CLIENT), artifacts.agent.clone()];
         let env = Self::without_server(artifacts, flags)?;
@@ -97,9 +79,6 @@ impl TestEnv {
     }
 
     /// Like [`TestEnv::new`], but leaves the start of the server to [`TestEnv::start`].
-    ///
-    /// # Errors
-    /// When the directory cannot be created.
     pub fn without_server(artifacts: Artifacts, flags: &[&str]) -> Result<Self> {
         let directory = tempfile::Builder::new().prefix("socialweb-computer-").tempdir()?;
         fs::create_dir(server::state(directory.path()))?;
@@ -116,9 +95,6 @@ impl TestEnv {
     }
 
     /// Starts the server on the existing state directory.
-    ///
-    /// # Errors
-    /// When the server does not start.
     pub fn start(&self) -> Result<()> {
         let server = Server::start(&self.artifacts, self.directory(), &self.launch)?;
         *self.server.borrow_mut() = Some(server);
@@ -137,9 +113,6 @@ impl TestEnv {
 
     /// Sets the mode in which [`TestEnv::start`] runs the server. Simulated machines keep running unless it is
     /// [`Mode::Vms`].
-    ///
-    /// # Errors
-    /// When the simulator does not start.
     pub fn set_mode(&mut self, mode: Mode) -> Result<()> {
         self.launch.is_in_process = mode == Mode::InProcess;
         if mode == Mode::Vms {
@@ -187,9 +160,6 @@ impl TestEnv {
     }
 
     /// Kills the server and its machines, without the checks of [`TestEnv::teardown`] and without printing their logs.
-    ///
-    /// # Errors
-    /// When a machine cannot be killed.
     pub fn discard(mut self) -> Result<()> {
         self.torn_down = true;
         self.crash();
@@ -197,13 +167,11 @@ impl TestEnv {
     }
 
     /// The temporary directory. Tests may put their own files in it.
-    #[must_use]
     pub fn directory(&self) -> &Path {
         self.directory.path()
     }
 
     /// The server's executable.
-    #[must_use]
     pub fn program(&self) -> &Path {
         &self.artifacts.program
     }
@@ -230,7 +198,6 @@ impl TestEnv {
     }
 
     /// A kubectl for the server's management API (the root workspace), which holds the Cluster and NodeClaim objects.
-    #[must_use]
     pub fn root_kubectl(&self) -> Kubectl {
         Kubectl::new(
             &self.artifacts.kubectl,
@@ -240,9 +207,6 @@ impl TestEnv {
     }
 
     /// Lists the server's VMs, oldest first.
-    ///
-    /// # Errors
-    /// When the state directory cannot be read.
     pub fn machines(&self) -> Result<Vec<Machine>> {
         match &self.launch.simulated_host {
             Some(host) => host.machines(),

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 /// A type of VM.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct MachineType {
     /// Its name in all APIs.
     pub name: &'static str,
@@ -62,7 +61,6 @@ pub trait Hypervisor: Send + Sync {
 
 /// A kind of call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Operation {
     /// Creates a VM.
     Create,
@@ -74,7 +72,6 @@ pub enum Operation {
 
 /// A fault that the simulator injects into one API call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Fault {
     /// It takes effect, and a proxy responds with 504.
     LostReply,
@@ -94,7 +91,6 @@ pub enum Fault {
 
 /// A VM.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Vm {
     /// The ID in all APIs.
     pub id: u64,

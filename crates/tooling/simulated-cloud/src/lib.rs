@@ -28,7 +28,6 @@ pub const REGION: &str = "sim1";
 
 /// A request that an API has received.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Request {
     /// The HTTP method.
     pub method: String,
@@ -71,15 +70,11 @@ impl SimulatedCloud {
     }
 
     /// The value for `--cloud-endpoint`.
-    #[must_use]
     pub fn url(&self) -> &str {
         &self.url
     }
 
     /// Writes a program for `--cloud-command` to `directory`.
-    ///
-    /// # Errors
-    /// If the file cannot be written.
     pub fn write_command(&self, directory: &Path) -> io::Result<PathBuf> {
         let path = directory.join("simulated-cloud");
         let curl = "curl --disable --noproxy '*' --silent --show-error --fail --data-binary @-";
@@ -89,25 +84,21 @@ impl SimulatedCloud {
     }
 
     /// The VMs that exist.
-    #[must_use]
     pub fn vms(&self) -> Vec<Vm> {
         self.account.lock().vms()
     }
 
     /// All VMs that have ever existed, oldest first.
-    #[must_use]
     pub fn history(&self) -> Vec<Vm> {
         self.account.lock().history.clone()
     }
 
     /// The highest number of VMs that have existed at once.
-    #[must_use]
     pub fn peak_count(&self) -> usize {
         self.account.lock().peak_count
     }
 
     /// The last requests, oldest first.
-    #[must_use]
     pub fn requests(&self) -> Vec<Request> {
         self.account.lock().requests.iter().cloned().collect()
     }
@@ -118,7 +109,6 @@ impl SimulatedCloud {
     }
 
     /// Whether a fault has not found its call yet.
-    #[must_use]
     pub fn has_pending_faults(&self) -> bool {
         !self.account.lock().faults.is_empty()
     }
@@ -154,7 +144,6 @@ impl SimulatedCloud {
     }
 
     /// The names of the registered SSH keys.
-    #[must_use]
     pub fn ssh_keys(&self) -> Vec<String> {
         self.account.lock().ssh_keys.clone()
     }

@@ -77,7 +77,6 @@ impl Boot {
 
 /// The properties of a node.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct NodeOptions {
     /// The name of the Node.
     pub name: String,
@@ -91,7 +90,6 @@ pub struct NodeOptions {
 
 impl NodeOptions {
     /// Creates the options of a node without further labels.
-    #[must_use]
     pub fn new(name: String, pod_cidr: String, size: NodeSize) -> Self {
         Self { name, pod_cidr, size, labels: BTreeMap::new() }
     }
@@ -142,9 +140,6 @@ impl Node {
 
 /// Runs a node that already has a credential, such as one of upstream's kube-apiserver. It opens no tunnel, and has no
 /// persistent volumes. `pod_starts` is as in [`Options`](crate::Options).
-///
-/// # Errors
-/// When the Node cannot be registered.
 pub async fn run_node(
     client: Client,
     options: NodeOptions,

@@ -27,7 +27,6 @@ const MAX_UNSUPPORTED_MESSAGES: usize = 100;
 
 /// A snapshot of a machine that has not been released.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct MachineInfo {
     /// The provider's name for the machine.
     pub id: MachineId,

@@ -37,7 +37,6 @@ const MAX_CONCURRENT_PODS: usize = 10;
 
 /// A Pod that a node has started.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct PodStart {
     /// The Pod's labels.
     pub labels: BTreeMap<String, String>,

@@ -24,7 +24,6 @@ const SCAN_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The options of a [`Simulator`].
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Options {
     /// Receives each Pod whose status Running has been stored. The number of Pods bounds the queue.
     pub pod_starts: Option<mpsc::UnboundedSender<PodStart>>,
@@ -41,9 +40,6 @@ pub struct Simulator {
 
 impl Simulator {
     /// Serves the directory of `--test-simulated-nodes`, and creates it if necessary.
-    ///
-    /// # Errors
-    /// When the directory or its socket cannot be created.
     pub fn start(directory: &Path) -> io::Result<Self> {
         Self::start_with(directory, Options::default())
     }
@@ -84,15 +80,11 @@ impl Simulator {
     }
 
     /// Lists the machines that have not been released, including those that have ended.
-    #[must_use]
     pub fn machines(&self) -> Vec<MachineInfo> {
         self.machines.by_id.lock().iter().map(|(id, machine)| machine.info(id)).collect()
     }
 
     /// Starts a cloud node from its user data.
-    ///
-    /// # Errors
-    /// When the machine's files cannot be written.
     pub fn boot_cloud_node(&self, id: &MachineId, user_data: &str) -> io::Result<()> {
         fs::write(self.machines.directory.request_file(id), user_data)?;
         fs::write(self.machines.directory.machine_file(id), "")?;
@@ -100,9 +92,6 @@ impl Simulator {
     }
 
     /// Stops and forgets a machine of [`Self::boot_cloud_node`].
-    ///
-    /// # Errors
-    /// When the machine's file cannot be deleted.
     pub fn release(&self, id: &MachineId) -> io::Result<()> {
         remove_if_exists(&self.machines.directory.machine_file(id))?;
         self.machines.reconcile(id)
@@ -121,7 +110,6 @@ impl Simulator {
     }
 
     /// Lists the commands and Pod features that were requested but are not simulated. A test should expect none.
-    #[must_use]
     pub fn unsupported(&self) -> Vec<String> {
         self.machines.host.unsupported.lock().iter().cloned().collect()
     }

@@ -35,7 +35,6 @@ const SYNCS_PER_SIZE_CHECK: u64 = 20;
 /// Two machines have therefore both been writers only if the `last_write_started_at` of the one that opened the volume
 /// first is after the `opened_at` of the other.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct OpenVolume {
     /// The logical cluster.
     pub cluster: String,

@@ -31,7 +31,6 @@ pub struct ClientArchive {
 
 impl ClientArchive {
     /// The archive for Linux on `target`.
-    #[must_use]
     pub fn linux(target: Target) -> Self {
         Self { target, system: System::Linux }
     }
@@ -56,7 +55,6 @@ impl ClientArchive {
     }
 
     /// The name under which a gateway serves the archive. It has no version, so that the URL outlasts an upgrade.
-    #[must_use]
     pub fn file_name(self) -> String {
         let suffix = match self.system {
             System::Linux => "linux.tar.gz",
@@ -67,16 +65,12 @@ impl ClientArchive {
     }
 
     /// The file name of the executable.
-    #[must_use]
     pub fn program_name(self) -> &'static str {
         if self.system == System::Windows { "socialweb.exe" } else { CLIENT }
     }
 
     /// Packs `program` into an archive in `directory`, and returns its path. It strips a program for Linux. The others
     /// must be built with `-C strip=symbols`.
-    ///
-    /// # Errors
-    /// When a file cannot be read or written, or a tool fails.
     pub fn pack(self, program: &Path, gzip_level: u8, directory: &Path) -> Result<PathBuf> {
         let work_dir = tempfile::tempdir_in(directory)?;
         let executable = work_dir.path().join(self.program_name());
@@ -109,9 +103,6 @@ impl ClientArchive {
     }
 
     /// Unpacks an archive into `directory`, and returns the path of the executable.
-    ///
-    /// # Errors
-    /// When the archive cannot be unpacked.
     pub fn unpack(self, archive: &Path, directory: &Path) -> Result<PathBuf> {
         fs::create_dir_all(directory)?;
         if self.system == System::Windows {

@@ -13,7 +13,6 @@ pub const MISSED_TARGET_EXIT_CODE: u8 = 3;
 
 /// One measured value.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Figure {
     /// Identifies the figure among those of its benchmark.
     pub key: String,
@@ -38,31 +37,26 @@ pub enum Bound {
 
 impl Figure {
     /// Creates a figure without a peer or a target.
-    #[must_use]
     pub fn new(key: &str, value: f64) -> Self {
         Self { key: key.to_owned(), value, peer: None, target: None }
     }
 
     /// Sets the peer's value.
-    #[must_use]
     pub fn with_peer(self, peer: f64) -> Self {
         Self { peer: Some(peer), ..self }
     }
 
     /// Sets the target.
-    #[must_use]
     pub fn with_target(self, target: Bound) -> Self {
         Self { target: Some(target), ..self }
     }
 
     /// The value divided by the peer's.
-    #[must_use]
     pub fn ratio(&self) -> Option<f64> {
         self.peer.map(|peer| self.value / peer)
     }
 
     /// Whether the figure meets its target, or has none.
-    #[must_use]
     pub fn meets_target(&self) -> bool {
         match self.target {
             None => true,
@@ -73,9 +67,6 @@ impl Figure {
     }
 
     /// Appends the figure to the file in [`FIGURES_VARIABLE`], if that is set.
-    ///
-    /// # Errors
-    /// When the file cannot be written.
     pub fn record(&self) -> Result<()> {
         let Some(path) = std::env::var_os(FIGURES_VARIABLE) else { return Ok(()) };
         let line = serde_json::to_string(self)?;

@@ -82,7 +82,6 @@ impl Artifacts {
     }
 
     /// The client: the executable that [`CLIENT_VARIABLE`] names, or else the `socialweb` beside the program.
-    #[must_use]
     pub fn client(&self) -> PathBuf {
         std::env::var_os(CLIENT_VARIABLE).map_or_else(|| self.program.with_file_name(CLIENT), PathBuf::from)
     }

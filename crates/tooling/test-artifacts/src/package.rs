@@ -30,13 +30,11 @@ pub enum PackageFormat {
 
 impl PackageFormat {
     /// The file name of this release's package for this host.
-    #[must_use]
     pub fn file_name(self) -> String {
         self.file_name_for(Target::NATIVE)
     }
 
     /// The file name of this release's package for `target`.
-    #[must_use]
     pub fn file_name_for(self, target: Target) -> String {
         match self {
             Self::Tarball => format!("{NAME}-{VERSION}-{}-linux.tar.gz", target.machine),
@@ -46,17 +44,11 @@ impl PackageFormat {
 
     /// Packs `programs`, without their debug information, into a package in `directory`, and returns its path. If
     /// the client is among them, the package also has its archive, which a gateway offers for download.
-    ///
-    /// # Errors
-    /// When a file cannot be read or written, or a tool fails.
     pub fn pack(self, programs: &[PathBuf], gzip_level: u8, directory: &Path) -> Result<PathBuf> {
         self.pack_for(Target::NATIVE, programs, gzip_level, directory)
     }
 
     /// Like [`Self::pack`], for programs that were built for `target`.
-    ///
-    /// # Errors
-    /// When a file cannot be read or written, or a tool fails.
     pub fn pack_for(self, target: Target, programs: &[PathBuf], gzip_level: u8, directory: &Path) -> Result<PathBuf> {
         let work_dir = tempfile::tempdir_in(directory)?;
         let (root, temp_package) = (work_dir.path().join("root"), work_dir.path().join("package"));
@@ -98,9 +90,6 @@ impl PackageFormat {
     }
 
     /// Unpacks a package into `directory`, and returns the path of `socialweb-computer`.
-    ///
-    /// # Errors
-    /// When the package cannot be unpacked.
     pub fn unpack(self, package: &Path, directory: &Path) -> Result<PathBuf> {
         fs::create_dir_all(directory)?;
         match self {

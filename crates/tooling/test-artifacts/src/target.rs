@@ -2,7 +2,6 @@
 
 /// An architecture, with its names in the build tools.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Target {
     /// The name in Debian and in OCI images.
     pub architecture: &'static str,
@@ -21,19 +20,16 @@ impl Target {
     pub const NATIVE: Self = if cfg!(target_arch = "aarch64") { Self::ARM64 } else { Self::AMD64 };
 
     /// The other architecture.
-    #[must_use]
     pub fn other(self) -> Self {
         if self == Self::AMD64 { Self::ARM64 } else { Self::AMD64 }
     }
 
     /// The Rust target.
-    #[must_use]
     pub fn triple(self) -> String {
         format!("{}-unknown-linux-gnu", self.machine)
     }
 
     /// The name of a program of the GNU toolchain for this architecture, such as `gcc`.
-    #[must_use]
     pub fn tool(self, name: &str) -> String {
         if self == Self::NATIVE { name.to_owned() } else { format!("{}-linux-gnu-{name}", self.machine) }
     }

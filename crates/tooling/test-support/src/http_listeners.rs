@@ -40,7 +40,6 @@ pub struct HttpListener {
 
 impl HttpListener {
     /// Describes a plain listener with the default limits of 30 seconds and 64 KiB.
-    #[must_use]
     pub fn new(name: &'static str, address: SocketAddr) -> Self {
         let header_timeout = Duration::from_secs(30);
         Self {
@@ -54,13 +53,11 @@ impl HttpListener {
     }
 
     /// Replaces the limits.
-    #[must_use]
     pub fn limits(self, header_timeout_seconds: u64, max_header_bytes: usize) -> Self {
         Self { header_timeout: Duration::from_secs(header_timeout_seconds), max_header_bytes, ..self }
     }
 
     /// Connects with TLS, and names `host` in the handshake and in the requests.
-    #[must_use]
     pub fn tls(self, host: &str, start_tls: StartTls) -> Self {
         Self { host: host.to_owned(), start_tls: Some(start_tls), ..self }
     }

@@ -16,9 +16,6 @@ pub fn from_value<T: DeserializeOwned>(value: Value) -> serde_json::Result<T> {
 }
 
 /// Like `serde_json::to_value`.
-///
-/// # Errors
-/// If serialization fails.
 pub fn to_value<T: Serialize>(object: T) -> serde_json::Result<Value> {
     serde_json::from_slice(&serde_json::to_vec(&object)?)
 }

@@ -3,7 +3,6 @@
 
 mod deprecated;
 mod fuzz;
-#[doc(hidden)]
 pub mod http_listeners;
 mod json;
 mod named;
@@ -43,7 +42,6 @@ impl ProcessGuard {
     ///
     /// # Panics
     /// When it cannot be started.
-    #[must_use]
     pub fn spawn(command: &mut Command) -> Self {
         match command.spawn() {
             Ok(child) => Self(child),
@@ -52,7 +50,6 @@ impl ProcessGuard {
     }
 
     /// The process ID.
-    #[must_use]
     pub fn pid(&self) -> u32 {
         self.0.id()
     }
@@ -86,7 +83,6 @@ impl Drop for ProcessGuard {
 ///
 /// # Panics
 /// When it cannot be created.
-#[must_use]
 pub fn tempdir() -> tempfile::TempDir {
     tempfile::Builder::new().prefix("socialweb-test-").tempdir().expect("a temporary directory can be created")
 }

@@ -70,7 +70,6 @@ impl Named {
     }
 
     /// The address on which it serves UDP and TCP.
-    #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }

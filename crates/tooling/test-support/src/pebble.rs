@@ -82,19 +82,16 @@ impl Pebble {
     }
 
     /// The URL of the ACME directory.
-    #[must_use]
     pub fn directory_url(&self) -> String {
         format!("https://{}/dir", self.address)
     }
 
     /// The PEM file of the CA that certifies [`Self::directory_url`]. It does not certify the issued certificates.
-    #[must_use]
     pub fn ca_file(&self) -> PathBuf {
         self.server_certificates.ca.clone()
     }
 
     /// A PEM file with [`Self::ca_file`] and the roots of all issued certificates. [`Self::restart`] appends to it.
-    #[must_use]
     pub fn roots_file(&self) -> PathBuf {
         self.directory.path().join("roots.pem")
     }

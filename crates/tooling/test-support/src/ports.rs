@@ -16,7 +16,6 @@ static RESERVATIONS: Mutex<Vec<UnixDatagram>> = Mutex::new(Vec::new());
 ///
 /// # Panics
 /// If no such range is free.
-#[must_use]
 pub fn reserve_ports(count: u16) -> u16 {
     // A server can outlive its test for a moment, so each process starts its search elsewhere.
     let offset = u16::try_from(std::process::id() % 1000).expect("the remainder is small") * 20;

@@ -12,7 +12,6 @@ pub fn rounds<T>(few: T, full: T) -> T {
 ///
 /// # Panics
 /// If `PROPTEST_RNG_SEED` is not a number.
-#[must_use]
 pub fn seed() -> u64 {
     let seed = match std::env::var("PROPTEST_RNG_SEED") {
         Ok(text) => text.parse().expect("PROPTEST_RNG_SEED must be a number"),

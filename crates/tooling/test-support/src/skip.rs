@@ -22,7 +22,6 @@ pub trait Skippable: Sized {
     const SKIPPED: Self;
 
     /// Marks the test as skipped.
-    #[must_use]
     fn skip(reason: &str) -> Self {
         report(SKIPPED_TEST_PREFIX, reason);
         Self::SKIPPED

@@ -51,7 +51,6 @@ impl Unbound {
     }
 
     /// The address on which it serves UDP and TCP.
-    #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }

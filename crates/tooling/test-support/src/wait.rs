@@ -23,13 +23,11 @@ pub struct Wait<'a> {
 
 impl<'a> Wait<'a> {
     /// Starts a wait of [`WAIT_TIMEOUT`]. `description` names the awaited condition.
-    #[must_use]
     pub fn new(description: &'a str) -> Self {
         Self { description, started_at: Instant::now(), timeout: WAIT_TIMEOUT }
     }
 
     /// Replaces the timeout.
-    #[must_use]
     pub fn with_timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
     }

@@ -19,7 +19,6 @@ const ID_DIGITS: usize = 12;
 /// The exceptions of a private cluster. No copy of the cluster inherits them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
-#[non_exhaustive]
 pub struct Rules {
     /// The paths that admit all visitors, together with the paths below them.
     pub exempt_paths: Vec<String>,
@@ -32,7 +31,6 @@ pub struct Rules {
 /// The way in which a visitor presents a [`Credential`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum CredentialKind {
     /// A URL that gives a browser a cookie.
     Link,
@@ -42,7 +40,6 @@ pub enum CredentialKind {
 
 impl CredentialKind {
     /// The start of each token of this kind.
-    #[must_use]
     pub fn prefix(self) -> &'static str {
         match self {
             Self::Link => "swl_",
@@ -54,7 +51,6 @@ impl CredentialKind {
 /// A share link or a header secret, without its token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-#[non_exhaustive]
 pub struct Credential {
     /// A random ID.
     pub id: String,
@@ -77,7 +73,6 @@ pub struct Credential {
 
 impl Credential {
     /// Returns a new credential of `cluster` without an expiry, and its token.
-    #[must_use]
     pub fn generate(cluster: &Cluster, kind: CredentialKind, name: &str, now: Timestamp) -> (Self, String) {
         let token = format!("{}{}", kind.prefix(), random_token());
         let credential = Self {
@@ -93,7 +88,6 @@ impl Credential {
     }
 
     /// Whether it has not expired.
-    #[must_use]
     pub fn is_valid_at(&self, now: Timestamp) -> bool {
         self.expires_at.is_none_or(|expires_at| now < expires_at)
     }
@@ -106,7 +100,6 @@ fn hash_for(cluster: &Cluster, token: &str) -> String {
 
 impl Rules {
     /// Returns the valid credential of this kind that has `token`. These must be the rules of `cluster`.
-    #[must_use]
     pub fn find(&self, cluster: &Cluster, kind: CredentialKind, token: &str, now: Timestamp) -> Option<&Credential> {
         let hash = hash_for(cluster, token);
         let found = self.credentials.iter().find(|credential| credential.kind == kind && credential.hash == hash);
@@ -114,7 +107,6 @@ impl Rules {
     }
 
     /// Whether a request for `path` needs no credential. `path` must be as the client sent it.
-    #[must_use]
     pub fn is_exempt(&self, path: &str) -> bool {
         let covers_path = |exempt: &String| {
             let rest = path.strip_prefix(exempt.trim_end_matches('/'));
@@ -124,7 +116,6 @@ impl Rules {
     }
 
     /// Returns the first mistake in the rules, with its fix.
-    #[must_use]
     pub fn mistake(&self) -> Option<String> {
         if self.exempt_paths.len() > MAX_EXEMPT_PATHS {
             return Some(format!("a cluster can have at most {MAX_EXEMPT_PATHS} exempt paths; use a common parent"));

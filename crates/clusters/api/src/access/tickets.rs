@@ -72,7 +72,6 @@ pub enum Subject {
 
 impl Subject {
     /// Reverses `to_string`.
-    #[must_use]
     pub fn parse(claim: &str) -> Option<Self> {
         match claim.split_once(':') {
             Some(("credential", id)) => Some(Self::Credential(id.to_owned())),
@@ -106,13 +105,11 @@ pub struct Key(hmac::Key);
 
 impl Key {
     /// Creates a key from random bytes.
-    #[must_use]
     pub fn new(secret: &[u8]) -> Self {
         Self(hmac::Key::new(hmac::HMAC_SHA256, secret))
     }
 
     /// Returns a ticket.
-    #[must_use]
     pub fn sign(&self, cluster: &Cluster, audience: Audience<'_>, claim: &str, expires_at: Timestamp) -> String {
         let content = format!("{claim}.{}", expires_at.as_second());
         let mac = hmac::sign(&self.0, &message(cluster, audience, &content));
@@ -120,7 +117,6 @@ impl Key {
     }
 
     /// Returns the claim of a valid ticket.
-    #[must_use]
     pub fn verify<'a>(
         &self,
         cluster: &Cluster,
@@ -158,7 +154,6 @@ fn message(cluster: &Cluster, audience: Audience<'_>, content: &str) -> Vec<u8> 
 }
 
 /// Returns 256 random bits in hexadecimal.
-#[must_use]
 pub fn random_token() -> String {
     let mut bytes = [0; 32];
     SystemRandom::new().fill(&mut bytes).expect("getrandom does not fail");
@@ -166,7 +161,6 @@ pub fn random_token() -> String {
 }
 
 /// Returns the SHA-256 of `text` in hexadecimal.
-#[must_use]
 pub fn digest(text: &str) -> String {
     to_hex(ring::digest::digest(&SHA256, text.as_bytes()).as_ref())
 }

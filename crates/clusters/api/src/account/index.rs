@@ -28,7 +28,6 @@ impl WorkspaceIndex {
     }
 
     /// Returns the account's own workspace, followed by its nested workspaces that contain Clusters.
-    #[must_use]
     pub fn workspaces(&self, account: &str) -> Vec<String> {
         let accounts = self.0.lock();
         let nested = accounts.get(account).into_iter().flat_map(BTreeMap::keys).cloned();

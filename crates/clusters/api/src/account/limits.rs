@@ -57,7 +57,6 @@ impl Resources {
     pub const DEFAULT_LIMITS: Self = Self { clusters: 10, nodes: 10, volume_bytes: 100 << 30, stored_bytes: 256 << 20 };
 
     /// Applies the limit annotations of a Workspace to these defaults.
-    #[must_use]
     pub fn with_overrides(self, annotations: &BTreeMap<String, String>) -> Self {
         let limit = |key: &str| parse_limit(annotations.get(key)?);
         Self {
@@ -80,7 +79,6 @@ pub struct AccountUsage {
 
 /// The memory that the server holds for an account, in bytes. It is the `memory` field of the `usage` subresource.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct MemoryUsage {
     /// The account's budget.
     pub limit: u64,
@@ -92,7 +90,6 @@ pub struct MemoryUsage {
 
 impl MemoryUsage {
     /// Describes a budget of `limit` bytes that is divided into `shares`.
-    #[must_use]
     pub fn new(limit: u64, shares: BTreeMap<String, MemoryShare>) -> Self {
         Self { limit, used: shares.values().map(|share| share.used).sum(), shares }
     }
@@ -100,7 +97,6 @@ impl MemoryUsage {
 
 /// The part of an account's memory budget for one purpose.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct MemoryShare {
     /// The size of the share.
     pub limit: u64,
@@ -110,26 +106,22 @@ pub struct MemoryShare {
 
 impl MemoryShare {
     /// Describes a share of `limit` bytes, of which `used` are charged.
-    #[must_use]
     pub fn new(limit: u64, used: u64) -> Self {
         Self { limit, used }
     }
 }
 
 /// The memory budget of an account whose Workspace has these annotations, unless the server's default applies.
-#[must_use]
 pub fn max_memory_bytes(annotations: &BTreeMap<String, String>) -> Option<u64> {
     parse_limit(annotations.get(MAX_MEMORY_BYTES_ANNOTATION)?)
 }
 
 /// The limit on nested workspaces of an account whose Workspace has these annotations.
-#[must_use]
 pub fn max_workspaces(annotations: &BTreeMap<String, String>) -> u64 {
     annotations.get(MAX_WORKSPACES_ANNOTATION).and_then(|text| parse_limit(text)).unwrap_or(DEFAULT_MAX_WORKSPACES)
 }
 
 /// The share of new certificates of an account whose Workspace has these annotations, unless the server's default applies.
-#[must_use]
 pub fn max_certificates(annotations: &BTreeMap<String, String>) -> Option<u64> {
     parse_limit(annotations.get(MAX_CERTIFICATES_ANNOTATION)?)
 }

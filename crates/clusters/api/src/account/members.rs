@@ -8,7 +8,6 @@ pub const GRANTED_BY_ANNOTATION: &str = "socialweb.computer/granted-by";
 /// The rights of a member. Each role includes the ones before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum MemberRole {
     /// Reads objects and logs, but no secrets.
     View,

@@ -17,7 +17,6 @@ const MAX_HOURS: f64 = 1e9;
 /// A quantity that has a monthly limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub enum MonthlyResource {
     /// The time of all nodes, whatever their size.
     NodeSeconds,
@@ -30,7 +29,6 @@ impl MonthlyResource {
     pub const ALL: &[Self] = &[Self::NodeSeconds, Self::TrafficBytes];
 
     /// The Workspace annotation with the [`LimitState`]. It is absent in the state `Normal`.
-    #[must_use]
     pub fn state_annotation(self) -> &'static str {
         match self {
             Self::NodeSeconds => "socialweb.computer/node-hours-state",
@@ -39,7 +37,6 @@ impl MonthlyResource {
     }
 
     /// Returns the state that the annotations of an account's Workspace record.
-    #[must_use]
     pub fn state_in(self, annotations: &BTreeMap<String, String>) -> LimitState {
         match annotations.get(self.state_annotation()).map(String::as_str) {
             Some("Warning") => LimitState::Warning,
@@ -49,7 +46,6 @@ impl MonthlyResource {
     }
 
     /// Explains to the owner why work has stopped.
-    #[must_use]
     pub fn exhausted_message(self) -> &'static str {
         match self {
             Self::NodeSeconds => {
@@ -73,7 +69,6 @@ impl MonthlyResource {
 
 /// How close an account is to a monthly limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum LimitState {
     /// It has used less than 80 %, or has no limit.
     Normal,
@@ -85,7 +80,6 @@ pub enum LimitState {
 
 /// The monthly limits of an account. `None` is no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct MonthlyLimits {
     /// The limit on [`MonthlyResource::NodeSeconds`].
     pub node_seconds: Option<u64>,
@@ -95,7 +89,6 @@ pub struct MonthlyLimits {
 
 impl MonthlyLimits {
     /// Applies the annotations of a Workspace to these defaults.
-    #[must_use]
     pub fn with_overrides(self, annotations: &BTreeMap<String, String>) -> Self {
         let node_seconds = annotations.get(MAX_NODE_HOURS_ANNOTATION).and_then(|text| parse_node_hours(text).ok());
         let traffic_bytes = annotations.get(MAX_TRAFFIC_BYTES_ANNOTATION).and_then(|text| parse_limit(text));
@@ -103,7 +96,6 @@ impl MonthlyLimits {
     }
 
     /// Compares a month's usage with each limit that is set.
-    #[must_use]
     pub fn evaluate(self, usage: &MonthlyUsage) -> Vec<LimitStatus> {
         let mut statuses = Vec::new();
         if let Some(limit) = self.node_seconds {
@@ -120,7 +112,6 @@ impl MonthlyLimits {
 
 /// An account's use of one monthly limit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct LimitStatus {
     /// The limited quantity, which is also the unit of `used` and `limit`.
     pub resource: MonthlyResource,
@@ -160,7 +151,6 @@ impl LimitStatus {
 
 impl Workspace {
     /// Returns the recorded state of one of the account's monthly limits.
-    #[must_use]
     pub fn limit_state(&self, resource: MonthlyResource) -> LimitState {
         self.metadata.annotations.as_ref().map_or(LimitState::Normal, |annotations| resource.state_in(annotations))
     }

@@ -32,31 +32,26 @@ const WORKSPACE_NAME_DIGITS: usize = 32;
 const MAX_LOGICAL_NAME: usize = 49;
 
 /// The name of the Workspace of a DID.
-#[must_use]
 pub fn workspace_name(did: &str) -> String {
     hash(did, WORKSPACE_NAME_DIGITS)
 }
 
 /// Derives the account ID from the UID of a new Workspace.
-#[must_use]
 pub fn new_account_id(uid: &str) -> String {
     hash(uid, ACCOUNT_ID_DIGITS)
 }
 
 /// Whether the name of a logical cluster has the form of an account ID.
-#[must_use]
 pub fn is_account_id(name: &str) -> bool {
     name.len() == ACCOUNT_ID_DIGITS && name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 /// Derives the logical cluster's name for a new Workspace below an account.
-#[must_use]
 pub fn nested_workspace_name(account: &str, uid: &str) -> String {
     format!("{}-{account}", hash(uid, NESTED_DIGITS))
 }
 
 /// Whether the name of a logical cluster has the form of a workspace's: `root`, an account or a nested workspace.
-#[must_use]
 pub fn is_workspace(name: &str) -> bool {
     name == ROOT || is_account_id(name) || is_nested_workspace(name)
 }
@@ -68,13 +63,11 @@ fn is_nested_workspace(name: &str) -> bool {
 }
 
 /// The ID of the account that a workspace or a cluster belongs to. `None` for `root` and its clusters.
-#[must_use]
 pub fn owning_account(logical_cluster: &str) -> Option<&str> {
     if is_account_id(logical_cluster) { Some(logical_cluster) } else { account_of(logical_cluster) }
 }
 
 /// The workspace that holds the Cluster object and the NodeClaims of a Cluster's logical cluster.
-#[must_use]
 pub fn workspace_of(logical_cluster: &str) -> &str {
     let Some(account) = account_of(logical_cluster) else { return ROOT };
     let before_nested = logical_cluster.rmatch_indices('-').nth(1).map(|(offset, _)| &logical_cluster[offset + 1..]);
@@ -83,7 +76,6 @@ pub fn workspace_of(logical_cluster: &str) -> &str {
 
 /// Derives the logical cluster's name for a new Cluster. `account` is the logical cluster of the workspace that holds
 /// the Cluster, or `None` in `root`.
-#[must_use]
 pub fn logical_cluster_name(account: Option<&str>, name: &str, uid: &str) -> String {
     let instance = hash(uid, INSTANCE_DIGITS);
     let suffix = account.map_or_else(|| format!("-{instance}"), |account| format!("-{instance}-{account}"));
@@ -91,7 +83,6 @@ pub fn logical_cluster_name(account: Option<&str>, name: &str, uid: &str) -> Str
 }
 
 /// Whether `name` has the form that [`logical_cluster_name`] returns, on this server or on another one.
-#[must_use]
 pub fn is_logical_cluster_name(name: &str) -> bool {
     let without_account = name.rsplit_once('-').filter(|(_, last)| is_account_id(last)).map_or(name, |(rest, _)| rest);
     without_account.rsplit_once('-').is_some_and(|(_, instance)| {
@@ -101,25 +92,21 @@ pub fn is_logical_cluster_name(name: &str) -> bool {
 
 /// The ID of the account that owns a cluster or a nested workspace. `None` for the account's own workspace, and for
 /// `root` and its clusters.
-#[must_use]
 pub fn account_of(logical_cluster: &str) -> Option<&str> {
     logical_cluster.rsplit_once('-').map(|(_, last)| last).filter(|last| is_account_id(last))
 }
 
 /// The path of a Workspace, which follows `/clusters/` in URLs.
-#[must_use]
 pub fn workspace_path(workspace: &str) -> String {
     format!("{ROOT}:{workspace}")
 }
 
 /// The path of a Cluster in a Workspace, which follows `/clusters/` in URLs.
-#[must_use]
 pub fn cluster_path(workspace: &str, cluster: &str) -> String {
     format!("{ROOT}:{workspace}:{cluster}:clusters")
 }
 
 /// Splits a path into the names of its Workspace and, if it has one, its Cluster.
-#[must_use]
 pub fn parse_path(path: &str) -> Option<(&str, Option<&str>)> {
     let rest = path.strip_prefix(ROOT)?.strip_prefix(':')?;
     match rest.split_once(':') {

@@ -24,19 +24,16 @@ pub struct Month(Date);
 
 impl Month {
     /// Returns the month that contains `time`.
-    #[must_use]
     pub fn of(time: Timestamp) -> Self {
         Self(time.to_zoned(TimeZone::UTC).date().first_of_month())
     }
 
     /// Returns the month before this one.
-    #[must_use]
     pub fn previous(self) -> Self {
         Self(self.0.yesterday().unwrap_or(self.0).first_of_month())
     }
 
     /// Returns the length of the part of `period` that is in this month. Both are in milliseconds of Unix time.
-    #[must_use]
     pub fn millis_of(self, period: &Range<i64>) -> u64 {
         let start = self.0.duration_since(jiff::civil::date(1970, 1, 1)).as_secs() * 1000;
         let end = start + i64::from(self.0.days_in_month()) * 24 * 3600 * 1000;
@@ -76,7 +73,6 @@ impl From<Month> for String {
 /// The nodes of one size that one provider runs for one cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct NodeGroup {
     /// The name of the Cluster object.
     pub cluster: String,
@@ -91,7 +87,6 @@ pub struct NodeGroup {
 
 impl NodeGroup {
     /// Describes a group.
-    #[must_use]
     pub fn new(cluster: &str, provider: &str, cpus: u32, memory_mib: u32) -> Self {
         Self { cluster: cluster.to_owned(), provider: provider.to_owned(), cpus, memory_mib }
     }
@@ -100,7 +95,6 @@ impl NodeGroup {
 /// The time for which the nodes of a group have run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct NodeUsage {
     /// The nodes.
     #[serde(flatten)]
@@ -118,7 +112,6 @@ pub struct NodeUsage {
 
 /// The storage that a cluster occupies at one time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct StorageSize {
     /// The files that count toward the account's limit on volumes.
     #[serde(rename = "volumeMiB")]
@@ -130,7 +123,6 @@ pub struct StorageSize {
 
 impl StorageSize {
     /// Rounds both sizes up.
-    #[must_use]
     pub fn from_bytes(volume_bytes: u64, object_bytes: u64) -> Self {
         Self { volume_mib: volume_bytes.div_ceil(1 << 20), object_kib: object_bytes.div_ceil(1 << 10) }
     }
@@ -139,7 +131,6 @@ impl StorageSize {
 /// The bytes that have passed between the server and a cluster's nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Traffic {
     /// The bytes that the nodes have received, such as requests.
     pub inbound_bytes: u64,
@@ -149,13 +140,11 @@ pub struct Traffic {
 
 impl Traffic {
     /// Describes an amount of traffic.
-    #[must_use]
     pub fn new(inbound_bytes: u64, outbound_bytes: u64) -> Self {
         Self { inbound_bytes, outbound_bytes }
     }
 
     /// Returns the sum of both directions.
-    #[must_use]
     pub fn total_bytes(self) -> u64 {
         self.inbound_bytes.saturating_add(self.outbound_bytes)
     }
@@ -170,7 +159,6 @@ impl AddAssign for Traffic {
 
 /// The storage and the traffic of an account's clusters with one name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct ClusterUsage {
     /// The name of the Cluster object, or [`OUTSIDE_CLUSTERS`].
     pub cluster: String,
@@ -187,7 +175,6 @@ pub struct ClusterUsage {
 
 /// The usage of one account in one month.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct MonthlyUsage {
     /// The account ID.
     pub account: String,
@@ -254,7 +241,6 @@ fn round_to_seconds(millis: u64) -> u64 {
 
 /// The usage of the accounts in one month. It includes deleted clusters and accounts, and the nodes that are running.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct UsageReport {
     /// The month.
     pub month: Month,
@@ -264,7 +250,6 @@ pub struct UsageReport {
 
 impl UsageReport {
     /// Creates a report.
-    #[must_use]
     pub fn new(month: Month, accounts: Vec<MonthlyUsage>) -> Self {
         Self { month, accounts }
     }

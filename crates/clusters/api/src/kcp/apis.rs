@@ -172,13 +172,11 @@ pub struct PermissionClaim {
 
 impl PermissionClaim {
     /// Whether the claim includes a verb.
-    #[must_use]
     pub fn allows(&self, verb: &str) -> bool {
         self.verbs.iter().any(|claimed| claimed == verb || claimed == "*")
     }
 
     /// Whether both claims are for the same resource.
-    #[must_use]
     pub fn has_same_resource(&self, other: &Self) -> bool {
         self.group == other.group && self.resource == other.resource && self.identity_hash == other.identity_hash
     }

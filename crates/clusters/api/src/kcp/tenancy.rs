@@ -59,13 +59,11 @@ pub mod phase {
 }
 
 /// The label that a LogicalCluster has while it waits for `initializer`.
-#[must_use]
 pub fn initializer_label(initializer: &str) -> String {
     format!("initializer.internal.kcp.io/{}", crate::account::hash(initializer, 32))
 }
 
 /// Whether `text` is `root`, or `root` followed by DNS labels that are separated by colons.
-#[must_use]
 pub fn is_path(text: &str) -> bool {
     let mut names = text.split(':');
     names.next() == Some(ROOT) && names.all(|name| apimachinery::validation::dns1123_label(name).is_empty())
@@ -127,7 +125,6 @@ pub struct TypeReference {
 
 impl TypeReference {
     /// Parses `<path>:<name>`.
-    #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         text.rsplit_once(':').map(|(path, name)| Self { name: name.to_owned(), path: path.to_owned() })
     }

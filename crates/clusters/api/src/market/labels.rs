@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 const CONFIRMED_STEP: &str = "Confirmed";
 
 /// The labels of a Node that is rented from the bidder with this DID.
-#[must_use]
 pub fn rented_node_labels(bidder: &str) -> BTreeMap<String, String> {
     [(PROVIDER_LABEL.to_owned(), PROVIDER.to_owned()), (BIDDER_LABEL.to_owned(), label_value(bidder))].into()
 }
@@ -22,7 +21,6 @@ fn label_value(did: &str) -> String {
 impl NodeClaim {
     /// The provider and bidder labels of the claim's Node, which are empty unless the machine is remote. Returns `None`
     /// while the status does not yet show who runs the machine.
-    #[must_use]
     pub fn provider_labels(&self) -> Option<BTreeMap<String, String>> {
         if self.is_for_cloud() {
             return Some([(PROVIDER_LABEL.to_owned(), crate::cloud::PROVIDER.to_owned())].into());

@@ -8,7 +8,6 @@ pub const RESPONSE_PERIOD: SignedDuration = SignedDuration::from_mins(15);
 /// The latest write to a cluster that needs one of its operators: a change to a custom resource from outside the cluster,
 /// or a deletion that waits for a finalizer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct OperatorWork {
     /// The time of the write. It also identifies the write.
     pub written_at: Timestamp,

@@ -44,13 +44,11 @@ impl std::str::FromStr for WakeSchedule {
 
 impl WakeSchedule {
     /// The wake of a cluster that fell asleep at `since`.
-    #[must_use]
     pub fn first_after(&self, since: Timestamp) -> Option<Timestamp> {
         self.schedule.next(since, &self.zone)
     }
 
     /// A scheduled time within `period` before `now`. An interval has none, because it begins with the sleep.
-    #[must_use]
     pub fn recent(&self, now: Timestamp, period: Duration) -> Option<Timestamp> {
         if self.schedule.interval().is_some() {
             return None;

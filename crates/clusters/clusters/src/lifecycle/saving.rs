@@ -16,7 +16,6 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(10);
 const NOTICE_PERIOD: SignedDuration = SignedDuration::from_secs(3);
 
 /// Saves the clusters that are being deleted.
-#[doc(hidden)]
 #[async_trait]
 pub trait ClusterSaver: Send + Sync {
     /// Starts to save a cluster, or returns the progress. It does not wait for the backup, and gives up within a bound.
@@ -24,7 +23,6 @@ pub trait ClusterSaver: Send + Sync {
 }
 
 /// The result of [`ClusterSaver::poll`].
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SaveProgress {
     /// The cluster has no data.

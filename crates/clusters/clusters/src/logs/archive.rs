@@ -43,7 +43,6 @@ pub struct ArchivedLog {
 
 impl LogArchive {
     /// The archive in a state directory, with the default limits. Creates no file.
-    #[must_use]
     pub fn new(state_dir: &Path) -> Self {
         Self {
             clusters_dir: state_dir.join(ClustersDirectory::NAME),

@@ -12,7 +12,6 @@ pub struct Backoff {
 
 impl Backoff {
     /// Records a decline at `now`. The delay starts at `base_seconds` and doubles each time, up to `max_seconds`.
-    #[must_use]
     pub fn after_decline(previous: Option<Self>, now: i64, base_seconds: i64, max_seconds: i64) -> Self {
         let declines = previous.map_or(0, |previous| previous.declines).saturating_add(1);
         let factor = 1_i64 << (declines - 1).min(30);

@@ -19,7 +19,6 @@ impl Baseline {
     }
 
     /// Whether a workload is in the baseline and unchanged.
-    #[must_use]
     pub fn covers(&self, workload: &Workload) -> bool {
         self.0.get(&workload.key) == Some(&workload.spec_hash)
     }

@@ -26,14 +26,12 @@ pub fn waiting(observation: &Observation) -> impl Iterator<Item = &Pod> {
 
 /// The former name of [`max_allocatable`](super::max_allocatable).
 #[deprecated(note = "renamed to `max_allocatable`")]
-#[must_use]
 pub fn most(observation: &Observation, options: &Options) -> Resources {
     super::max_allocatable(observation, options)
 }
 
 /// The former name of [`machine_counts`](super::machine_counts).
 #[deprecated(note = "renamed to `machine_counts`")]
-#[must_use]
 pub fn growth(observation: &Observation, decision: &Decision) -> (usize, usize) {
     super::machine_counts(observation, decision)
 }
@@ -41,14 +39,12 @@ pub fn growth(observation: &Observation, decision: &Decision) -> (usize, usize) 
 impl Resources {
     /// The former name of [`Self::has_room_for`].
     #[deprecated(note = "renamed to `has_room_for`")]
-    #[must_use]
     pub fn holds(&self, used: Self, other: Self) -> bool {
         self.has_room_for(used, other)
     }
 
     /// The former name of [`Self::component_max`].
     #[deprecated(note = "renamed to `component_max`")]
-    #[must_use]
     pub fn larger(self, other: Self) -> Self {
         self.component_max(other)
     }

@@ -17,7 +17,6 @@ pub struct Load {
 }
 
 /// Computes the load of a node. Ignores DaemonSet, static and finished Pods.
-#[must_use]
 pub fn load(observation: &Observation, baseline: &Baseline, node: &str) -> Load {
     let mut load = Load::default();
     for pod in observation.pods.iter().filter(|pod| !pod.is_finished() && !pod.is_daemon_or_static()) {

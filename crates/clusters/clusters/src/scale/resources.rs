@@ -14,14 +14,12 @@ pub struct Resources {
 
 impl Resources {
     /// Whether `used` plus `other` fits within this capacity.
-    #[must_use]
     pub fn has_room_for(&self, used: Self, other: Self) -> bool {
         used.cpu_milli.saturating_add(other.cpu_milli) <= self.cpu_milli
             && used.memory.saturating_add(other.memory) <= self.memory
     }
 
     /// The sum.
-    #[must_use]
     pub fn plus(self, other: Self) -> Self {
         Self {
             cpu_milli: self.cpu_milli.saturating_add(other.cpu_milli),
@@ -30,7 +28,6 @@ impl Resources {
     }
 
     /// The component-wise maximum.
-    #[must_use]
     pub fn component_max(self, other: Self) -> Self {
         Self { cpu_milli: self.cpu_milli.max(other.cpu_milli), memory: self.memory.max(other.memory) }
     }

@@ -21,7 +21,6 @@ pub fn unschedulable_pods(observation: &Observation) -> impl Iterator<Item = &Po
 
 /// The largest request that a node could satisfy. Until a node reports its allocatable resources, this is the machine
 /// size.
-#[must_use]
 pub fn max_allocatable(observation: &Observation, options: &Options) -> Resources {
     let allocatable = observation
         .nodes
@@ -34,7 +33,6 @@ pub fn max_allocatable(observation: &Observation, options: &Options) -> Resource
 }
 
 /// The number of joined machines, and the expected number once the decision takes effect.
-#[must_use]
 pub fn machine_counts(observation: &Observation, decision: &Decision) -> (usize, usize) {
     let count = |state| observation.claims.iter().filter(|claim| claim.state == state).count();
     let requested = if let Action::Provision(requested) = decision.action { requested as usize } else { 0 };

@@ -8,7 +8,6 @@ use scheduling::meta::uid;
 
 /// A node and its machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ClaimedNode {
     /// The name of the Node.
     pub name: String,
@@ -27,7 +26,6 @@ impl ClaimedNode {
 
 /// The disk space of a cluster's suspended nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SavedNodes {
     /// The saved memory.
     pub memory_bytes: u64,
@@ -37,7 +35,6 @@ pub struct SavedNodes {
 
 /// A node that can never run again.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct DiscardedNode {
     /// The name of the Node.
     pub name: String,
@@ -47,7 +44,6 @@ pub struct DiscardedNode {
 
 impl DiscardedNode {
     /// Creates the entry for a node.
-    #[must_use]
     pub fn new(node: &ClaimedNode, reason: &str) -> Self {
         Self { name: node.name.clone(), reason: reason.to_owned() }
     }

@@ -32,7 +32,6 @@ struct Shared {
 }
 
 /// Reads from the Pods of a cluster while they still run.
-#[doc(hidden)]
 #[async_trait]
 pub trait SleepHook: Send + Sync + 'static {
     /// Runs before the status of `cluster` says that it is asleep. It is cancelled after a few seconds.
@@ -69,7 +68,6 @@ impl Traffic {
     /// Records the start of a request or stream, and wakes the cluster if it is asleep.
     ///
     /// Call this before reading the cluster's sleep phase. If the cluster is awake then, its Pods keep running.
-    #[must_use]
     pub fn begin(&self, logical_cluster: &str) -> TrafficGuard {
         let mut is_first = false;
         let new_usage = || {
@@ -89,7 +87,6 @@ impl Traffic {
 
     /// Records that a client reads the output of a Pod from `node`, until the result is dropped. This postpones the
     /// node's release and an idle cluster's sleep, but wakes no cluster.
-    #[must_use]
     pub fn begin_read(&self, logical_cluster: &str, node: &str) -> Box<dyn Send + Sync> {
         Box::new(self.0.readers.begin(logical_cluster, node))
     }
@@ -138,7 +135,6 @@ impl Traffic {
     }
 
     /// Returns the cached `Cluster` object, or `None` if it does not exist or the controllers have not started.
-    #[must_use]
     pub fn cluster(&self, logical_cluster: &str) -> Option<Arc<Cluster>> {
         let controller = self.0.controller.get()?;
         let cluster = controller.clusters.get(&controller.index.get(logical_cluster)?)?;
@@ -146,7 +142,6 @@ impl Traffic {
     }
 
     /// Sets the hook. Only the first call has an effect.
-    #[doc(hidden)]
     pub fn set_sleep_hook(&self, hook: Box<dyn SleepHook>) {
         self.0.hook.get_or_init(|| hook);
     }

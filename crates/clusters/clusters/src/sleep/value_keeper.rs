@@ -23,15 +23,9 @@ pub struct Keepers {
 #[async_trait]
 pub trait ValueKeeper: Send + Sync + 'static {
     /// Asks the node of a Pod. Returns `None` if it does not know, like an agent of an earlier release.
-    ///
-    /// # Errors
-    /// If the node does not respond.
     async fn read_digests(&self, cluster: &str, pod: &Pod) -> Result<Option<Digests>, BoxError>;
 
     /// Makes new Pods of the `revisions` start with `content`, which has the object's `data` and `binaryData`.
-    ///
-    /// # Errors
-    /// If the copy exceeds a limit of the account, or cannot be stored.
     async fn keep(
         &self,
         cluster: &str,
@@ -41,14 +35,8 @@ pub trait ValueKeeper: Send + Sync + 'static {
     ) -> Result<(), BoxError>;
 
     /// Returns the content that is kept for a revision.
-    ///
-    /// # Errors
-    /// If it cannot be read.
     async fn find(&self, cluster: &str, path: &str, revision: &str) -> Result<Option<Value>, BoxError>;
 
     /// Releases the copies of all revisions except the `needed` ones. Returns whether a later call can release more.
-    ///
-    /// # Errors
-    /// If the copies cannot be read or deleted.
     async fn release(&self, cluster: &str, needed: &BTreeSet<String>) -> Result<bool, BoxError>;
 }

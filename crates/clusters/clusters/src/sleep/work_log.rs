@@ -8,9 +8,6 @@ use controller_runtime::BoxError;
 #[async_trait]
 pub trait WorkLog: Send + Sync + 'static {
     /// Returns the latest work of a logical cluster.
-    ///
-    /// # Errors
-    /// If the record cannot be read.
     async fn latest(&self, cluster: &str) -> Result<Option<OperatorWork>, BoxError>;
 
     /// Calls `on_change` with each logical cluster that gets work or an answer, and with `None` if changes may have been

@@ -39,7 +39,6 @@ struct State {
 
 impl Drain {
     /// Registers a connection. Call it directly after accepting, and serve the connection in [`Connection::run`].
-    #[must_use]
     pub fn connection(&self) -> Connection {
         Connection(Arc::new(State {
             drain: self.clone(),
@@ -92,7 +91,6 @@ impl Connection {
 
     /// Registers a request as an [exchange](Drain::exchange) until the body of `response` has been sent. It replaces
     /// the calls of [`Self::begin_request`] and [`Self::finish_response`].
-    #[doc(hidden)]
     pub fn exchange<B, E, F>(
         &self,
         version: Version,

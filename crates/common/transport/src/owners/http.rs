@@ -60,7 +60,6 @@ impl Forwarded {
     }
 
     /// The text that the other replica has passed to [`Upstreams::forward`]. A client cannot set it.
-    #[must_use]
     pub fn note(&self) -> &str {
         &self.note
     }
@@ -115,9 +114,6 @@ impl<B: RequestBody + Unpin> Upstreams<B> {
     }
 
     /// Sends a GET request of this replica's own to the owner of `cluster`. Returns `None` if this replica is the owner.
-    ///
-    /// # Errors
-    /// As for [`Self::forward`].
     pub async fn get(&self, cluster: &str, note: &str, uri: Uri) -> Result<Option<Response<Incoming>>, Error> {
         let (mut head, ()) = Request::new(()).into_parts();
         head.uri = uri;

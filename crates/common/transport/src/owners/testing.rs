@@ -35,14 +35,11 @@ impl std::fmt::Debug for Replicas {
 
 impl Replicas {
     /// Returns replicas whose streams fail if the peer drops its end without a shutdown, as TLS does.
-    #[doc(hidden)]
-    #[must_use]
     pub fn with_resets() -> Self {
         Self(Arc::new(Mutex::new(State { reports_resets: true, ..State::default() })))
     }
 
     /// Returns the handle of the replica whose address is `name`.
-    #[must_use]
     pub fn replica(&self, name: &str) -> Arc<dyn Owners> {
         Arc::new(Replica { name: name.into(), replicas: self.clone() })
     }

@@ -17,7 +17,6 @@ pub struct Directory(PathBuf);
 
 impl Directory {
     /// Does not access the directory.
-    #[must_use]
     pub fn new(path: &Path) -> Self {
         Self(path.to_owned())
     }
@@ -32,19 +31,16 @@ impl Directory {
     }
 
     /// The file with a machine's boot configuration.
-    #[must_use]
     pub fn request_file(&self, id: &MachineId) -> PathBuf {
         self.0.join("requests").join(&id.0)
     }
 
     /// The file that exists until a machine is released.
-    #[must_use]
     pub fn machine_file(&self, id: &MachineId) -> PathBuf {
         self.0.join("machines").join(&id.0)
     }
 
     /// The file that exists while a machine is suspended.
-    #[must_use]
     pub fn suspension_file(&self, id: &MachineId) -> PathBuf {
         self.0.join("suspended").join(&id.0)
     }
@@ -72,7 +68,6 @@ pub struct SocketAddress {
 
 impl SocketAddress {
     /// The path, which is valid as long as `self`.
-    #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }

@@ -13,7 +13,6 @@ const NEEDS_GATEWAY_AND_RELAY: &str = "--cloud needs a gateway, from which VMs d
 
 /// The cloud account, its caps, and who may use it.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct CloudConfig {
     /// The driver.
     pub driver: DriverOptions,
@@ -29,7 +28,6 @@ pub struct CloudConfig {
 
 impl CloudConfig {
     /// Returns a configuration for the operator's clusters, with the token that the vault has.
-    #[must_use]
     pub fn new(driver: DriverOptions, nodes: cloud::Options) -> Self {
         Self { driver, token: None, nodes, accounts: Vec::new(), allows_all_accounts: false }
     }

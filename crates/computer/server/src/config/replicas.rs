@@ -15,7 +15,6 @@ pub struct ReplicaConfig {
 
 /// A check at the start of a replica that the operator can skip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ReplicaCheck {
     /// The replica has the same flags as the running ones. Skipping it also admits later replicas with other flags.
     Flags,

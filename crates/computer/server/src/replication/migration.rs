@@ -15,9 +15,6 @@ const FIRST_REPLICA_KEY: Bytes = Bytes::from_static(KeyKind::FirstReplica.prefix
 
 /// Records in the target of a migration that the server of `state_dir` must start first. The caller must have locked
 /// that directory.
-///
-/// # Errors
-/// If the directory or the store cannot be written.
 pub async fn reserve_first_start(store: &dyn Store, state_dir: &Path) -> Result<()> {
     let op = Op::Put { key: FIRST_REPLICA_KEY, value: identity::name(state_dir)?.into() };
     store.commit(Txn { conditions: Vec::new(), ops: vec![op] }).await.context("cannot record the first replica")?;

@@ -142,7 +142,6 @@ impl VmFlags {
     }
 
     /// Makes the HTTP tunnels use opentunnel, unless the flags name an ingress relay.
-    #[doc(hidden)]
     pub fn default_to_opentunnel(&mut self) {
         if self.ingress_relay.is_some() {
             return;

@@ -22,7 +22,6 @@ pub mod workspace;
 
 pub(super) use backend::Backend;
 pub use backend::connect;
-#[doc(hidden)]
 pub use backend::connect_inside;
 pub(super) use backups::{continuous_backup_start, restore_from_backup};
 pub(super) use target::has_local_server;

@@ -81,7 +81,6 @@ fn add_lineage_error(findings: &mut Vec<Finding>, error: &anyhow::Error) {
 }
 
 /// Reports what a restore gives, without the server. `key_file` is `None` for the default one.
-#[doc(hidden)]
 pub async fn of_stopped_server(config: &BackupConfig, state_dir: &Path, key_file: Option<&Path>) -> Vec<Finding> {
     let mut findings = of_location(config, state_dir).await;
     let key_file = encryption::settings(state_dir, key_file).key_file;

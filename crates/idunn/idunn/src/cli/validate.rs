@@ -49,7 +49,6 @@ pub struct Admitted {
 
 /// Validates files, or the `*.toml` files in directories. Checks recipes against their bindings, and bindings against
 /// each other. Also checks the permissions of files in `bindings_dir`. Opens no other files.
-#[must_use]
 pub fn validate(paths: &[PathBuf], bindings_dir: &Path) -> Report {
     Validator::read(paths, bindings_dir).finish()
 }
@@ -83,13 +82,11 @@ pub(super) fn print_pair(
 
 impl Report {
     /// Returns 0 if all files are valid, and 1 otherwise.
-    #[must_use]
     pub fn exit_code(&self) -> u8 {
         u8::from(!self.valid)
     }
 
     /// Formats the report.
-    #[must_use]
     pub fn text(&self, format: Format) -> String {
         if format == Format::Json {
             return serde_json::to_string_pretty(self).expect("a report is JSON") + "\n";

@@ -72,7 +72,6 @@ pub struct LoadedBindings {
 
 impl Bindings {
     /// Creates a loader for `directory` on the host named `node`.
-    #[must_use]
     pub fn new(directory: PathBuf, node: String) -> Self {
         Self { directory, node }
     }
@@ -176,7 +175,6 @@ pub(crate) fn check_against_running(
 }
 
 /// Returns the host name in lower case.
-#[must_use]
 pub fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().to_ascii_lowercase()
 }

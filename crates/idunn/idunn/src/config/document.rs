@@ -96,7 +96,6 @@ impl Findings {
     }
 
     /// Resolves the field paths to positions in the file.
-    #[must_use]
     pub fn in_file(self, file: &str, text: &str) -> Vec<Problem> {
         let root = DeTable::parse(text).ok();
         let to_located = |(path, message): (Vec<String>, String)| {
@@ -195,13 +194,11 @@ impl<T: Strict> Document<T> {
 
 impl<T> Document<T> {
     /// Returns the file name.
-    #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
     /// Returns the exact source text.
-    #[must_use]
     pub fn text(&self) -> &str {
         &self.text
     }
@@ -234,7 +231,6 @@ pub(crate) fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
 }
 
 /// Returns the JSON Schema of a file format, as committed in `schemas/` for editors.
-#[must_use]
 pub fn json_schema<T: JsonSchema>() -> String {
     let text = serde_json::to_string_pretty(&*structure::schema::<T>()).expect("a schema is JSON");
     format!("{text}\n")

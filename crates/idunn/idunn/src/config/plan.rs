@@ -44,31 +44,26 @@ impl Plan {
     }
 
     /// Returns the digest of both files.
-    #[must_use]
     pub fn id(&self) -> Digest {
         self.id
     }
 
     /// Returns the name of the service or site.
-    #[must_use]
     pub fn target(&self) -> &Name {
         &self.binding.target
     }
 
     /// Returns the recipe.
-    #[must_use]
     pub fn recipe(&self) -> &Document<Recipe> {
         &self.recipe
     }
 
     /// Returns the binding.
-    #[must_use]
     pub fn binding(&self) -> &Document<Binding> {
         &self.binding
     }
 
     /// Returns the file name of the service's executable, or `None` for a static release.
-    #[must_use]
     pub fn executable(&self) -> Option<&str> {
         let service = self.recipe.service.as_ref()?;
         self.recipe.artifact(&service.executable_artifact).map(|artifact| artifact.destination.as_str())
@@ -76,13 +71,11 @@ impl Plan {
 
     /// Whether the data directory is mounted read-only until a process gets the write lease, the exclusive right to
     /// write there.
-    #[must_use]
     pub fn enforces_lease(&self) -> bool {
         self.binding.enforces_lease(&self.recipe)
     }
 
     /// Returns the service's arguments, with placeholders replaced by their values from the binding.
-    #[must_use]
     pub fn arguments(&self) -> Vec<String> {
         let arguments = self.recipe.service.iter().flat_map(|service| &service.arguments);
         let resolve_binding = |name: &Name| match name.as_str() {
@@ -97,7 +90,6 @@ impl Plan {
     }
 
     /// Returns the host path of each of the service's secrets, by variable name.
-    #[must_use]
     pub fn secret_files(&self) -> BTreeMap<EnvironmentName, AbsolutePath> {
         let mut files = self.binding.workload.secret_files.clone();
         if self.recipe.service.is_some() {
@@ -109,7 +101,6 @@ impl Plan {
 
     /// Returns the digest of the recipe's `[state]` table, which describes the service's data files. Releases with the
     /// same digest can use the same data.
-    #[must_use]
     pub fn state_contract(&self) -> Option<Digest> {
         let state = State { migration: None, ..self.recipe.state.clone()? };
         Some(Digest::of(serde_json::to_vec(&state).expect("a state contract is JSON")))

@@ -429,7 +429,6 @@ pub struct Conflict {
 
 impl Argument {
     /// Returns the name of a bound argument, or `None` for a literal.
-    #[must_use]
     pub fn bound(&self) -> Option<&str> {
         match self {
             Self::Literal { .. } => None,
@@ -440,7 +439,6 @@ impl Argument {
 
 impl Recipe {
     /// Whether the service needs a write lease.
-    #[must_use]
     pub fn needs_write_lease(&self) -> bool {
         let slots = self.state.iter().flat_map(|state| &state.slots);
         slots.into_iter().any(|slot| slot.writer == Writer::ProcessBoundSingleWriter)
@@ -453,7 +451,6 @@ impl Recipe {
     }
 
     /// Looks up an artifact by ID.
-    #[must_use]
     pub fn artifact(&self, id: &Name) -> Option<&Artifact> {
         self.artifacts.iter().find(|artifact| artifact.id == *id)
     }
@@ -461,7 +458,6 @@ impl Recipe {
 
 impl Step {
     /// Returns the program to run. Always `Some` in a validated recipe.
-    #[must_use]
     pub fn program(&self) -> Option<Program> {
         self.argv.first()?.as_str().parse().ok()
     }
@@ -469,7 +465,6 @@ impl Step {
 
 impl Dependency {
     /// Returns when the provider must be ready.
-    #[must_use]
     pub fn startup(&self) -> DependencyStartup {
         match self.kind {
             DependencyKind::Bootstrap => DependencyStartup::BeforeStart,

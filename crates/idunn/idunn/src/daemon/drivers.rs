@@ -56,7 +56,6 @@ pub struct Drivers {
 
 impl Drivers {
     /// Creates an empty cache. The drivers store their files under `paths` and start helpers with `helper_path`.
-    #[must_use]
     pub fn new(paths: Paths, helper_path: PathBuf, nginx: NginxOptions) -> Self {
         Self { paths, helper_path, nginx, workloads: Mutex::default(), routes: Mutex::default() }
     }
@@ -66,9 +65,6 @@ impl Drivers {
     }
 
     /// Returns the workload driver of a binding.
-    ///
-    /// # Errors
-    /// Fails if the driver cannot be opened.
     pub fn workload(&self, binding: &Binding) -> Result<Arc<dyn Workload>, workload::Error> {
         let uses_systemd = binding.workload.driver == WorkloadDriver::SystemdTransient;
         let key = if uses_systemd { binding.unit_prefix().to_string() } else { String::new() };
@@ -128,9 +124,6 @@ impl Drivers {
     }
 
     /// Returns the route driver of a binding, if it has a route.
-    ///
-    /// # Errors
-    /// Fails if the driver cannot be opened.
     pub fn route(&self, binding: &Binding) -> Result<Option<Arc<dyn Route>>, route::Error> {
         let Some(route_config) = &binding.route else { return Ok(None) };
         let nginx_kind = match route_config.driver {

@@ -32,7 +32,6 @@ pub struct Waiting {
 
 impl LiveStatus {
     /// Reads the status file. Returns an empty status if it is missing or describes another revision.
-    #[must_use]
     pub fn of(path: &Path, state: &TargetState) -> Self {
         let stored: Option<Self> = fs::read(path).ok().and_then(|text| serde_json::from_slice(&text).ok());
         stored.filter(|status| [0, state.revision].contains(&status.revision)).unwrap_or_default()

@@ -51,7 +51,6 @@ struct Cache {
 
 impl Prober {
     /// Creates a prober that reuses results for `ttl`.
-    #[must_use]
     pub fn new(ttl: Duration) -> Self {
         Self { cache: Mutex::default(), ttl }
     }

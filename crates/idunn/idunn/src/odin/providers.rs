@@ -52,7 +52,6 @@ pub enum UnresolvedReason {
 
 impl UnresolvedReason {
     /// Returns a command that shows more details, if there is one.
-    #[must_use]
     pub fn help(&self) -> Option<String> {
         match self {
             Self::NotReady(provider) => Some(format!("idunn status {provider}")),
@@ -74,7 +73,6 @@ pub(crate) fn satisfies(offered: &Capability, dependency: &Dependency) -> bool {
 }
 
 /// Whether a dependency is not optional.
-#[must_use]
 pub fn is_required(dependency: &Dependency) -> bool {
     dependency.kind != DependencyKind::Optional
 }

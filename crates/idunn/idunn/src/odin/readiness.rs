@@ -28,7 +28,6 @@ const CERTIFICATE_ISSUER_CHECK: &str = "activation-issuer";
 const HEALTH_REPORT_MISSING_CHECK: &str = "signed-presence-missing";
 
 /// Compares the published instances with the probe results. This is a pure function.
-#[must_use]
 pub fn check_readiness(
     instances: &[RegisteredInstance],
     observed: &Observations,
@@ -98,7 +97,6 @@ pub(super) fn check_across_hosts(
 }
 
 /// Returns the capabilities and readiness of the current instances.
-#[must_use]
 pub fn offers<'a>(instances: &'a [RegisteredInstance], statuses: &[InstanceStatus]) -> Vec<Offer<'a>> {
     let deployed = instances.iter().zip(statuses).filter(|(instance, _)| instance.is_current());
     let offer = |(instance, status): (&'a RegisteredInstance, &InstanceStatus)| Offer {
@@ -161,7 +159,6 @@ fn resolve_managed(
 
 impl ResolvedDependency {
     /// Resolves each dependency of the target `consumer`.
-    #[must_use]
     pub fn all(
         consumer: &Name,
         dependencies: &BTreeSet<Dependency>,

@@ -230,9 +230,6 @@ fn list_unsynced(path: &Path, entries: &mut Vec<PathBuf>) -> io::Result<()> {
 }
 
 /// Removes a file or tree if it exists, even if it is read-only.
-///
-/// # Errors
-/// Fails if a file cannot be removed.
 pub fn remove(path: &Path) -> io::Result<()> {
     let ignore_missing = |result: io::Result<()>| match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

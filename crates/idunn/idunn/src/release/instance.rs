@@ -90,7 +90,6 @@ fn rollout_policy(plan: &Plan) -> Result<RolloutPolicy, String> {
 }
 
 /// Returns the private address for a port index.
-#[must_use]
 pub fn address(binding: &Binding, port_index: u8) -> Option<SocketAddr> {
     let route = binding.route.as_ref()?;
     Some((Ipv4Addr::LOCALHOST, route.private_port_start + u16::from(port_index)).into())
@@ -98,20 +97,17 @@ pub fn address(binding: &Binding, port_index: u8) -> Option<SocketAddr> {
 
 /// Returns the probe socket of a service without a route. The path is in its private `/tmp`, so no other process can
 /// bind it.
-#[must_use]
 pub fn probe_socket(instance: &Digest) -> PathBuf {
     format!("/tmp/idunn-{}", &instance.hex()[..16]).into()
 }
 
 /// Returns the port index of a private address.
-#[must_use]
 pub fn port_index(binding: &Binding, address: SocketAddr) -> Option<u8> {
     let route = binding.route.as_ref()?;
     address.port().checked_sub(route.private_port_start).and_then(|index| u8::try_from(index).ok())
 }
 
 /// Returns the route entry that forwards to `backend`, or `None` if the binding has no route.
-#[must_use]
 pub fn route_entry(binding: &Binding, backend: Backend) -> Option<crate::route::RouteEntry> {
     Some(crate::route::RouteEntry {
         route: binding.route_id()?.clone(),
@@ -123,7 +119,6 @@ pub fn route_entry(binding: &Binding, backend: Backend) -> Option<crate::route::
 
 /// Returns the spec of the release's process on a given private port. The process's health reports must match it, and
 /// be signed by the key `signer`. The result is deterministic.
-#[must_use]
 pub fn process_spec(built: &BuiltRelease, port_index: u8, signer: IdentityId) -> ProcessSpec {
     let (plan, binding, recipe) = (&built.plan, built.plan.binding(), built.plan.recipe());
     let service = recipe.service.as_ref();
@@ -167,7 +162,6 @@ pub fn process_spec(built: &BuiltRelease, port_index: u8, signer: IdentityId) ->
 }
 
 /// Returns the capabilities that a release provides.
-#[must_use]
 pub fn capabilities(plan: &Plan) -> BTreeSet<Capability> {
     let provided = plan.recipe().provides.iter().map(|provided| Capability {
         capability: provided.capability.clone(),
@@ -179,7 +173,6 @@ pub fn capabilities(plan: &Plan) -> BTreeSet<Capability> {
 }
 
 /// Returns the dependencies of a release.
-#[must_use]
 pub fn dependencies(plan: &Plan) -> BTreeSet<Dependency> {
     plan.recipe().dependencies.iter().map(|declared| dependency(plan.binding(), declared)).collect()
 }
@@ -302,7 +295,6 @@ pub fn launch(built: &BuiltRelease, config: InstanceConfig<'_>) -> Result<Launch
 }
 
 /// Derives the instance ID of the process that migrates the data for a new instance (the candidate).
-#[must_use]
 pub fn migration_instance_id(candidate: &Digest) -> Digest {
     Digest::of(format!("idunn.migration.v1\0{candidate}"))
 }
@@ -365,7 +357,6 @@ pub fn new_request_id(target: &Name) -> io::Result<Name> {
 }
 
 /// Extracts the target's name from a request ID.
-#[must_use]
 pub fn target_of(request_id: &Name) -> Option<Name> {
     request_id.as_str().rsplit_once('-')?.0.parse().ok()
 }

@@ -96,9 +96,6 @@ impl SymlinkSwitch {
     }
 
     /// Points the symlink to the release and returns the digest of the carried file. The symlink is switched last.
-    ///
-    /// # Errors
-    /// See [`Error`].
     pub fn apply(&self) -> Result<Option<Digest>, Error> {
         let release = self.releases.join(&self.release);
         if !fs::symlink_metadata(&release).is_ok_and(|metadata| metadata.is_dir()) {
@@ -120,7 +117,6 @@ impl SymlinkSwitch {
 
 impl Carry {
     /// Whether a release has the current content of the carried file.
-    #[must_use]
     pub fn is_in(&self, release: &Path) -> bool {
         self.read().is_ok_and(|bytes| fs::read(release.join(&self.destination)).is_ok_and(|carried| carried == bytes))
     }

@@ -87,7 +87,6 @@ fn expect_ok<T, E: std::fmt::Debug>(operation: &str, result: Result<T, E>) -> T 
 ///
 /// # Panics
 /// Panics if no port is free.
-#[must_use]
 pub fn free_address() -> SocketAddr {
     static COUNTER: AtomicU32 = AtomicU32::new(0);
     (0..10_000)

@@ -45,9 +45,6 @@ pub fn check(binding: &Binding) -> Result<(), Error> {
 
 impl Firewall {
     /// Makes `endpoint` the route's only element in the set. `None` removes its elements, and tolerates a missing set.
-    ///
-    /// # Errors
-    /// Fails if the set is missing or cannot be changed.
     pub fn set_allowed(&self, set: &FirewallSet, route: &Name, endpoint: Option<&Endpoint>) -> Result<Changed, Error> {
         // Hold the lock during the change, so that no reader caches stale elements.
         let mut cache = self.cache();
@@ -69,9 +66,6 @@ impl Firewall {
     }
 
     /// Whether `endpoint` is the route's only element in the set. The result may be cached.
-    ///
-    /// # Errors
-    /// Fails if the set cannot be read.
     pub fn is_allowed(&self, set: &FirewallSet, route: &Name, endpoint: &Endpoint) -> Result<bool, Error> {
         let mut cache = self.cache();
         cache.retain(|_, (read_at, _)| read_at.elapsed() < CACHE_TTL);

@@ -86,7 +86,6 @@ pub struct Options {
 
 impl Options {
     /// Returns options with the default limits.
-    #[must_use]
     pub fn new(kind: Kind, state_dir: impl Into<PathBuf>, program: impl Into<PathBuf>) -> Self {
         let timeout = Duration::from_secs(10);
         Self { state: state_dir.into(), program: program.into(), kind, limits: Limits::default(), timeout }
@@ -99,9 +98,6 @@ pub struct L4ProxyDriver(Options);
 
 impl L4ProxyDriver {
     /// Opens the driver, creating its directory if necessary.
-    ///
-    /// # Errors
-    /// Fails if the directory cannot be used.
     pub fn open(options: Options) -> Result<Self, Error> {
         let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&options.state);
         created.with_context(|| format!("create the proxy directory {}", options.state.display()))?;

@@ -58,7 +58,6 @@ pub struct Options {
 
 impl Options {
     /// Returns Debian's defaults, with the fragments in `/etc/nginx/idunn/stream` or `/etc/nginx/idunn/http`.
-    #[must_use]
     pub fn debian(kind: Kind, state_dir: impl Into<PathBuf>) -> Self {
         Self {
             kind,
@@ -82,9 +81,6 @@ pub struct Nginx {
 
 impl Nginx {
     /// Opens the driver, creating its directories if necessary.
-    ///
-    /// # Errors
-    /// Fails if the directories cannot be used.
     pub fn open(options: Options) -> Result<Self, Error> {
         // Unprivileged workers reopen their marker files when logs are rotated.
         for (path, mode) in [(&options.fragments, 0o755), (&options.state, 0o711)] {

@@ -57,7 +57,6 @@ impl cultcache::Record for BrakeRecord {
 }
 
 /// Reads a binding's deployment brakes: the operator's, and the steward's if there is one.
-#[must_use]
 pub fn deployment(binding: &Binding) -> Vec<Brake> {
     let file = |path: &Path| BrakeFile::new(path, Scope::Deployment, binding.runtime_id().clone());
     let operator = file(binding.deployment_brake().as_path()).read_as_operator(&binding.target);
@@ -77,7 +76,6 @@ pub fn deployment(binding: &Binding) -> Vec<Brake> {
 }
 
 /// Reads a binding's lifecycle brake, which pauses automatic restarts.
-#[must_use]
 pub fn lifecycle(binding: &Binding) -> Brake {
     let file = BrakeFile::new(binding.lifecycle_brake().as_path(), Scope::Restart, binding.runtime_id().clone());
     file.read_as_operator(&binding.target)
@@ -120,13 +118,11 @@ pub enum BrakeError {
 
 impl BrakeFile {
     /// Creates a handle without opening the file.
-    #[must_use]
     pub fn new(path: impl Into<PathBuf>, scope: Scope, service_id: Name) -> Self {
         Self { path: path.into(), scope, service_id }
     }
 
     /// Reads the brake. The file must belong to one of `owners`.
-    #[must_use]
     pub fn read(&self, owners: &[u32]) -> BrakeState {
         match self.load(owners) {
             Ok(None) => BrakeState::Absent,
@@ -139,9 +135,6 @@ impl BrakeFile {
     }
 
     /// Engages the brake. It takes effect at the next step that can be paused.
-    ///
-    /// # Errors
-    /// Fails if the file is invalid, belongs to another user, or cannot be written.
     pub fn engage(&self, changed_by: &str, reason: &str) -> Result<(), BrakeError> {
         let owner = self.check_own_directory()?;
         let previous =
@@ -150,9 +143,6 @@ impl BrakeFile {
     }
 
     /// Clears the brake. An invalid file is renamed, and its new path is returned.
-    ///
-    /// # Errors
-    /// Fails if the file is not this user's, or cannot be written.
     pub fn clear(&self, changed_by: &str, reason: &str) -> Result<Option<PathBuf>, BrakeError> {
         let owner = self.check_own_directory()?;
         let (previous, backup) = match self.load(&[owner]) {

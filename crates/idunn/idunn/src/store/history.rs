@@ -39,24 +39,17 @@ pub struct History {
 
 impl History {
     /// Creates a handle that retains `capacity` transactions, without opening the file.
-    #[must_use]
     pub fn new(state_dir: &Path, capacity: usize) -> Self {
         Self { file: File::new(state_dir.join("history.cc"), cultcache::Options::default()), capacity }
     }
 
     /// Lists the entries, oldest first. Skips unreadable ones.
-    ///
-    /// # Errors
-    /// Fails if the file cannot be read.
     pub fn list(&self) -> Result<Vec<HistoryEntry>, StoreError> {
         Ok(self.file.read()?.list::<HistoryEntry>().records.into_values().collect())
     }
 
     /// Adds an entry and evicts the oldest ones beyond the capacity, except each target's last changes of release.
     /// Idempotent.
-    ///
-    /// # Errors
-    /// Fails if the file cannot be written.
     pub fn add(&self, entry: &HistoryEntry) -> Result<(), StoreError> {
         // The key sorts by time, and uses only fields that are fixed once a transaction has finished.
         let key = format!(

@@ -36,7 +36,6 @@ impl IncidentRecord {
     }
 
     /// Describes the incident for an operator.
-    #[must_use]
     pub fn text(&self) -> String {
         let target = &self.target;
         match &self.incident.condition {
@@ -134,15 +133,11 @@ pub struct Incidents {
 
 impl Incidents {
     /// Creates a handle that retains `capacity` closed incidents, without opening the file.
-    #[must_use]
     pub fn new(state_dir: &Path, capacity: usize) -> Self {
         Self { file: File::new(state_dir.join("incidents.cc"), cultcache::Options::default()), capacity }
     }
 
     /// Lists the incidents, oldest first.
-    ///
-    /// # Errors
-    /// Fails if the file cannot be read.
     pub fn list(&self) -> Result<Vec<IncidentRecord>, StoreError> {
         self.records()
     }
@@ -160,9 +155,6 @@ impl Incidents {
     }
 
     /// Synchronizes the log with the targets' states: adds new incidents and closes resolved ones.
-    ///
-    /// # Errors
-    /// Fails if the file cannot be read or written.
     pub fn update<'a>(
         &self,
         states: impl Iterator<Item = &'a TargetState> + Clone,
@@ -194,9 +186,6 @@ impl Incidents {
     }
 
     /// Records that a notification was sent for the incident's current status.
-    ///
-    /// # Errors
-    /// Fails if the file cannot be written.
     pub fn mark_notified(&self, record: &IncidentRecord) -> Result<(), StoreError> {
         self.put(&[IncidentRecord { told: true, ..record.clone() }])
     }

@@ -49,15 +49,11 @@ pub struct ReleaseStore {
 
 impl ReleaseStore {
     /// Creates a handle for the records in the state directory, without opening them.
-    #[must_use]
     pub fn new(state_dir: &Path) -> Self {
         Self { root: state_dir.join("releases"), cache: Mutex::default() }
     }
 
     /// Stores the record of a release. Records are immutable.
-    ///
-    /// # Errors
-    /// Fails if the file cannot be written.
     pub fn put(&self, built: &BuiltRelease) -> Result<(), StoreError> {
         let target = built.plan.target();
         let directory = self.root.join(target.as_str());
@@ -92,9 +88,6 @@ impl ReleaseStore {
     }
 
     /// Lists the recorded releases of a target.
-    ///
-    /// # Errors
-    /// Fails if the directory cannot be listed.
     pub fn list(&self, target: &Name) -> io::Result<Vec<Digest>> {
         let entries = match fs::read_dir(self.root.join(target.as_str())) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -111,18 +104,12 @@ impl ReleaseStore {
     }
 
     /// Returns the summary of a release.
-    ///
-    /// # Errors
-    /// As [`ReleaseStore::get`].
     pub fn summary(&self, target: &Name, release: &Digest) -> Result<Summary, StoreError> {
         let summary = self.file(target, release).read()?.get(RECORD_KEY)?;
         summary.ok_or(StoreError::NoRelease(*release))
     }
 
     /// Removes a target's records, except those in `needed`.
-    ///
-    /// # Errors
-    /// Fails if a file cannot be removed.
     pub fn retain(&self, target: &Name, needed: &[Digest]) -> io::Result<()> {
         let entries = match fs::read_dir(self.root.join(target.as_str())) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),

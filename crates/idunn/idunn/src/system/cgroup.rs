@@ -56,9 +56,6 @@ impl Cgroups {
     }
 
     /// Creates a cgroup with these limits, or reuses an empty one of that name.
-    ///
-    /// # Errors
-    /// Fails if the cgroup cannot be created or configured.
     pub fn create(&self, name: &str, limits: &Limits) -> io::Result<Group> {
         let cgroup = self.0.join(name);
         fs::create_dir_all(&cgroup)?;
@@ -95,9 +92,6 @@ impl Group {
     }
 
     /// Opens `cgroup.procs` for a child that cannot open it itself. The child joins by writing `0`.
-    ///
-    /// # Errors
-    /// Fails if the file cannot be opened.
     pub fn open_procs_file(&self) -> io::Result<fs::File> {
         fs::File::options().write(true).open(self.0.join(PROCS_FILE))
     }

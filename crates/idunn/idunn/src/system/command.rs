@@ -37,7 +37,6 @@ impl CancelToken {
     }
 
     /// Whether this token or its parent was cancelled.
-    #[must_use]
     pub fn is_cancelled(&self) -> bool {
         self.flag.load(Ordering::Relaxed) || self.parent.as_ref().is_some_and(|parent| parent.load(Ordering::Relaxed))
     }
@@ -68,7 +67,6 @@ pub enum Interruption {
 
 impl Deadline {
     /// Sets the deadline to `timeout` from now.
-    #[must_use]
     pub fn new(timeout: Duration, cancel: CancelToken) -> Self {
         Self { expires_at: Instant::now() + timeout, cancel }
     }

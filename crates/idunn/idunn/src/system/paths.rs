@@ -26,7 +26,6 @@ pub struct Paths {
 
 impl Paths {
     /// Returns the default directories below `root`, which is normally `/`.
-    #[must_use]
     pub fn below(root: &Path) -> Self {
         Self {
             configuration: root.join("etc/idunn"),
@@ -42,9 +41,6 @@ impl Paths {
     }
 
     /// Creates the state and runtime directories. Other users can traverse them, but not list them.
-    ///
-    /// # Errors
-    /// Fails if one cannot be created.
     pub fn create_directories(&self) -> io::Result<()> {
         for path in [&self.state, &self.runtime] {
             let created =
@@ -78,61 +74,51 @@ impl Paths {
     }
 
     /// The directory of bindings: the operator's configuration, one file for each target.
-    #[must_use]
     pub fn bindings(&self) -> PathBuf {
         self.configuration.join("bindings")
     }
 
     /// The file that names the target that runs Odin, the discovery service, if the host has one.
-    #[must_use]
     pub fn odin(&self) -> PathBuf {
         self.configuration.join("odin.toml")
     }
 
     /// The key with which the daemon signs the record of each process start.
-    #[must_use]
     pub fn identity(&self) -> PathBuf {
         self.state.join("identity.cc")
     }
 
     /// The registry: the world-readable list of all expected processes.
-    #[must_use]
     pub fn registry(&self) -> PathBuf {
         self.state.join("projection/topology.cc")
     }
 
     /// The parent of a target's instance directories.
-    #[must_use]
     pub fn instances(&self, target: &Name) -> PathBuf {
         self.state.join("instances").join(target.as_str())
     }
 
     /// The directory of the files that tell an instance its identity.
-    #[must_use]
     pub fn instance(&self, target: &Name, instance: &Digest) -> PathBuf {
         self.instances(target).join(instance.hex())
     }
 
     /// The directory of build workspaces, mirrors and logs.
-    #[must_use]
     pub fn builds(&self) -> PathBuf {
         self.state.join("builds")
     }
 
     /// The mirrors of repositories.
-    #[must_use]
     pub fn mirrors(&self) -> PathBuf {
         self.builds().join("mirrors")
     }
 
     /// The logs of builds.
-    #[must_use]
     pub fn build_logs(&self) -> PathBuf {
         self.builds().join("logs")
     }
 
     /// The output of a target's most recently exited processes.
-    #[must_use]
     pub fn exit_log(&self, target: &Name) -> PathBuf {
         self.state.join("last-words").join(format!("{target}.log"))
     }
@@ -143,7 +129,6 @@ impl Paths {
     }
 
     /// The file in which the daemon reports what a target is waiting for.
-    #[must_use]
     pub fn live(&self, target: &Name) -> PathBuf {
         self.runtime.join("live").join(format!("{target}.json"))
     }

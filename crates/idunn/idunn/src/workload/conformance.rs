@@ -42,7 +42,6 @@ pub trait Harness: Sync {
 ///
 /// # Panics
 /// Panics if `/bin/sh` cannot be read.
-#[must_use]
 pub fn script(text: &str) -> Launch {
     static COUNTER: AtomicU64 = AtomicU64::new(0);
     let id = (COUNTER.fetch_add(1, Ordering::Relaxed), std::process::id(), SystemTime::now());

@@ -45,7 +45,6 @@ pub struct Options {
 
 impl Options {
     /// Returns options with the default names and limits.
-    #[must_use]
     pub fn new(state_dir: impl Into<PathBuf>) -> Self {
         Self {
             state: state_dir.into(),
@@ -76,9 +75,6 @@ pub struct SystemdDriver {
 
 impl SystemdDriver {
     /// Opens the driver, creating its directories if necessary.
-    ///
-    /// # Errors
-    /// Fails if the directories cannot be used.
     pub fn open(options: Options) -> Result<Self, Error> {
         for path in [&options.state, &options.secrets] {
             let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(path);

@@ -49,7 +49,6 @@ pub struct BaseParams {
 }
 
 /// Every object of the base layer.
-#[must_use]
 pub fn objects(params: &BaseParams) -> Vec<Value> {
     let mut objects: Vec<Value> = NAMESPACES.iter().map(|name| namespace(name)).collect();
     objects.extend(NAMESPACES.iter().map(|namespace| service_account(namespace)));
@@ -65,7 +64,6 @@ pub fn objects(params: &BaseParams) -> Vec<Value> {
 }
 
 /// The ServiceAccount that every namespace has.
-#[must_use]
 pub fn service_account(namespace: &str) -> Value {
     json!({
         "apiVersion": "v1",
@@ -75,7 +73,6 @@ pub fn service_account(namespace: &str) -> Value {
 }
 
 /// The ConfigMap with the serving CA that every namespace has.
-#[must_use]
 pub fn root_ca(namespace: &str, pem: &str) -> Value {
     json!({
         "apiVersion": "v1",

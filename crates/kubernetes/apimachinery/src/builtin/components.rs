@@ -7,7 +7,6 @@ use k8s_openapi::kube_aggregator::pkg::apis::apiregistration;
 use std::sync::OnceLock;
 
 /// Every type of the built-in kinds by OpenAPI component name, with the type's own description.
-#[must_use]
 pub fn components() -> &'static Components {
     static COMPONENTS: OnceLock<Components> = OnceLock::new();
     COMPONENTS.get_or_init(|| {

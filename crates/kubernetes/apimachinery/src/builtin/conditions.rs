@@ -3,7 +3,6 @@
 use serde_json::{Value, json};
 
 /// Whether the object has the condition with status `True`.
-#[must_use]
 pub fn has_condition(object: &Value, type_: &str) -> bool {
     conditions::find_with_status(conditions::of_status(&object["status"]), type_, "True").is_some()
 }

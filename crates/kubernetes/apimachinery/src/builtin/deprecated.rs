@@ -4,13 +4,11 @@ pub(crate) mod top_level {
     use crate::builtin::*;
     use crate::definition::GroupResource;
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `field_selector_paths`")]
     pub fn selected_from(kind: &GroupResource, field: &str) -> &'static [&'static str] {
         field_selector_paths(kind, field)
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `validates_finalizers`")]
     pub fn knows_finalizers(kind: &GroupResource) -> bool {
         validates_finalizers(kind)
@@ -21,39 +19,32 @@ pub(crate) mod admission {
     use crate::builtin::admission::*;
     use serde_json::Value;
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `taint_new_node`")]
     pub fn taint_new(node: &mut Value) {
         taint_new_node(node)
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `check_node_write`")]
     pub fn check_own(node_name: &str, new: &Value, old: &Value) -> Result<(), String> {
         check_node_write(node_name, new, old)
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `PodAdmissionContext`")]
     pub type Surroundings = PodAdmissionContext;
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `PodDependencies`")]
     pub type Needs<'a> = PodDependencies<'a>;
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `dependencies`")]
     pub fn needs(pod: &Value) -> PodDependencies<'_> {
         dependencies(pod)
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `mutate`")]
     pub fn complete(pod: &mut Value, context: &PodAdmissionContext) -> Result<(), String> {
         mutate(pod, context)
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `mutate_update`")]
     pub fn complete_changed(pod: &mut Value) {
         mutate_update(pod)
@@ -64,36 +55,30 @@ pub(crate) mod classes {
     use crate::builtin::admission::classes::*;
     use serde_json::Value;
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `is_expansion`")]
     pub fn grows(new: &Value, old: &Value) -> bool {
         is_expansion(new, old)
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `check_expansion`")]
     pub fn check_growth(old: &Value, class: Option<&Value>) -> Result<(), String> {
         check_expansion(old, class)
     }
 
-    #[doc(hidden)]
     pub use crate::builtin::admission::classes::KindWithClass as Classified;
 
     impl KindWithClass {
-        #[doc(hidden)]
         #[deprecated(note = "renamed to `needs_default`")]
         pub fn is_open(self, object: &Value) -> bool {
             self.needs_default(object)
         }
 
-        #[doc(hidden)]
         #[deprecated(note = "renamed to `apply_default`")]
         pub fn complete(self, object: &mut Value, classes: &[Value]) {
             self.apply_default(object, classes)
         }
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `claim_class`")]
     pub fn of_claim(claim: &Value) -> Option<&str> {
         claim_class(claim)
@@ -106,25 +91,21 @@ pub(crate) mod quota {
     use serde_json::Value;
     use std::collections::BTreeSet;
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `is_tracked`")]
     pub fn counts(kind: &GroupResource) -> bool {
         is_tracked(kind)
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `update_affects_usage`")]
     pub fn may_differ(kind: &GroupResource, old: &Value, new: &Value) -> bool {
         update_affects_usage(kind, old, new)
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `tracked_kinds`")]
     pub fn counted(quota: &Value) -> BTreeSet<GroupResource> {
         tracked_kinds(quota)
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `UsageCounter`")]
     pub type Count<'a> = UsageCounter<'a>;
 }
@@ -134,39 +115,33 @@ pub(crate) mod security {
     use crate::definition::GroupResource;
     use serde_json::Value;
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `evaluate`")]
     pub fn judge(namespace: &Value, kind: &GroupResource, object: &Value) -> Verdict {
         evaluate(namespace, kind, object)
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `applies_to`")]
     pub fn concerns(kind: &GroupResource) -> bool {
         applies_to(kind)
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `is_significant_update`")]
     pub fn matters(new: &Value, old: &Value) -> bool {
         is_significant_update(new, old)
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `check_existing_pods`")]
     pub fn review(namespace: &Value, pods: &[Value], total: usize) -> Vec<String> {
         check_existing_pods(namespace, pods, total)
     }
 
     impl LevelVersion {
-        #[doc(hidden)]
         #[deprecated(note = "renamed to `is_privileged`")]
         pub fn is_open(self) -> bool {
             self.is_privileged()
         }
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `LevelVersion`")]
     pub type Demand = LevelVersion;
 }
@@ -176,29 +151,24 @@ pub(crate) mod signers {
     use serde_json::Value;
     use std::time::Duration;
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `awaits_signing`")]
     pub fn is_due(request: &Value) -> bool {
         awaits_signing(request)
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `set_certificate`")]
     pub fn answer(request: &mut Value, certificate: &str) {
         set_certificate(request, certificate)
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `RETENTION`")]
     pub const KEPT: Duration = RETENTION;
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `extra_retention`")]
     pub fn kept_longer(request: &Value) -> Option<Duration> {
         extra_retention(request)
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `AltNameCounts`")]
     pub type Alternatives = AltNameCounts;
 }
@@ -207,11 +177,9 @@ pub(crate) mod apiextensions {
     use crate::builtin::apiextensions::*;
     use serde_json::Value;
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `CrdVersions`")]
     pub type Brought = CrdVersions;
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `crd_versions`")]
     pub fn brought(crd: &Value) -> CrdVersions {
         crd_versions(crd)
@@ -223,7 +191,6 @@ pub(crate) mod certificates {
     use crate::builtin::certificates::*;
     use serde_json::Value;
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `set_requester`")]
     pub fn requested_by(request: &mut Value, user: &UserInfo) {
         set_requester(request, user)
@@ -235,7 +202,6 @@ pub(crate) mod policy {
     use crate::status::ApiError;
     use serde_json::Value;
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `charge_eviction`")]
     pub fn take(budget: &mut Value, pod: &str, now: &str) -> Result<(), ApiError> {
         charge_eviction(budget, pod, now)

@@ -50,7 +50,6 @@ fn rule_of(kind: &GroupVersionKind) -> Option<StatusRule> {
 }
 
 /// Whether [`validate_status`] and [`repair_status`] have any effect on this built-in kind.
-#[must_use]
 pub fn has_status_rules(kind: &GroupVersionKind) -> bool {
     rule_of(kind).is_some()
 }
@@ -58,7 +57,6 @@ pub fn has_status_rules(kind: &GroupVersionKind) -> bool {
 /// Validates the status of an object of a built-in kind. `old` is the stored object on update.
 ///
 /// Errors that `old` already has are not reported (ratcheting), so a stored object stays writable.
-#[must_use]
 pub fn validate_status(kind: &GroupVersionKind, new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let is_unchanged = old.is_some_and(|old| old["status"] == new["status"]);
     let Some(rule) = rule_of(kind).filter(|_| !is_unchanged) else { return Vec::new() };

@@ -38,7 +38,6 @@ const DEPRECATED_ANNOTATIONS: [(&str, &str); 3] = [
 ];
 
 /// Returns the warnings for a create or update. Pods and Ingresses are checked only on create.
-#[must_use]
 pub fn warnings(kind: &GroupResource, new: &Value, old: Option<&Value>) -> Vec<String> {
     let workload_spec_changed =
         |old: &Value| kind.resource != "pods" && ["spec", "template"].iter().any(|field| new[field] != old[field]);

@@ -9,7 +9,6 @@ use serde_json::Value;
 const MAX_PATHS: usize = 100;
 
 /// Returns the paths of the first 100 lists and objects in `value` that a merge would replace as a whole.
-#[must_use]
 pub fn atomics(schema: &Schema, value: &Value) -> Vec<String> {
     let mut atomic_paths = Vec::new();
     collect_atomic_paths(Some(schema), value, &mut String::new(), &mut atomic_paths);

@@ -22,7 +22,6 @@ pub struct Comparison {
 
 impl Comparison {
     /// Whether the two states are equal.
-    #[must_use]
     pub fn is_same(&self) -> bool {
         self.added.is_empty() && self.removed.is_empty() && self.modified.is_empty()
     }
@@ -44,7 +43,6 @@ impl Comparison {
 }
 
 /// Compares two states of an object.
-#[must_use]
 pub fn compare(schema: &Schema, old: &Value, new: &Value) -> Comparison {
     compare_values(Some(schema), Some(old), Some(new)).children
 }

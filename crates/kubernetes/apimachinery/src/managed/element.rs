@@ -26,7 +26,6 @@ impl Element {
     }
 
     /// Parses a `fieldsV1` key: `f:<name>`, `k:<json object>`, `v:<json>` or `i:<index>`.
-    #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let (kind, text) = text.split_once(':')?;
         match kind {
@@ -44,7 +43,6 @@ impl Element {
     }
 
     /// Encodes the element as a `fieldsV1` key.
-    #[must_use]
     pub fn encode(&self) -> String {
         match self {
             Self::Field(name) => ["f:", name].concat(),
@@ -75,7 +73,6 @@ impl Display for Element {
 }
 
 /// Formats a path for error messages, such as `.spec.containers[name="web"].image`.
-#[must_use]
 pub fn path_text(path: &[Element]) -> String {
     path.iter().map(ToString::to_string).collect()
 }

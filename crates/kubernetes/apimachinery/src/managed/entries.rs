@@ -45,7 +45,6 @@ impl Manager {
     }
 
     /// Formats the manager for conflict messages.
-    #[must_use]
     pub fn describe(&self) -> String {
         let mut text = format!("{:?}", self.name);
         if !self.subresource.is_empty() {
@@ -75,20 +74,17 @@ pub struct ManagedFields(pub(super) Vec<Entry>);
 
 impl ManagedFields {
     /// Decodes `metadata.managedFields`. An absent value has no entries; a malformed one returns `None`.
-    #[must_use]
     pub fn decode(value: Option<&Value>) -> Option<Self> {
         let Some(value) = value.filter(|value| !value.is_null()) else { return Some(Self::default()) };
         value.as_array()?.iter().map(decode_entry).collect::<Option<_>>().map(Self)
     }
 
     /// Whether `value` is `[{}]`, which clients send to clear all managers.
-    #[must_use]
     pub fn asks_for_reset(value: &Value) -> bool {
         value.as_array().is_some_and(|entries| matches!(&entries[..], [only] if only == &json!({})))
     }
 
     /// Encodes `metadata.managedFields`, or returns `None` if there are no entries.
-    #[must_use]
     pub fn encode(&self) -> Option<Value> {
         let mut entries: Vec<&Entry> = self.0.iter().collect();
         entries.sort_by(|a, b| sort_key(a).cmp(&sort_key(b)));
@@ -96,7 +92,6 @@ impl ManagedFields {
     }
 
     /// Returns one entry per manager.
-    #[must_use]
     pub fn entries(&self) -> &[Entry] {
         &self.0
     }

@@ -11,7 +11,6 @@ const SELF_KEY: &str = ".";
 
 impl FieldSet {
     /// Decodes `fieldsV1`. Returns `None` if it is malformed.
-    #[must_use]
     pub fn from_fields_v1(fields: &Value) -> Option<Self> {
         let mut set = Self::default();
         for (key, children) in fields.as_object()? {
@@ -28,7 +27,6 @@ impl FieldSet {
     }
 
     /// Encodes the set as `fieldsV1`.
-    #[must_use]
     pub fn to_fields_v1(&self) -> Value {
         Value::Object(self.encode_children())
     }

@@ -25,7 +25,6 @@ impl Node {
 
 impl FieldSet {
     /// Whether the set is empty.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -49,13 +48,11 @@ impl FieldSet {
     }
 
     /// Whether the set contains the single-element path `element`.
-    #[must_use]
     pub fn has(&self, element: &Element) -> bool {
         self.0.get(element).is_some_and(|node| node.is_member)
     }
 
     /// Returns the paths under `element`, if any.
-    #[must_use]
     pub fn below(&self, element: &Element) -> Option<&FieldSet> {
         self.0.get(element).map(|node| &node.children).filter(|children| !children.is_empty())
     }
@@ -66,7 +63,6 @@ impl FieldSet {
     }
 
     /// The paths that are in either set.
-    #[must_use]
     pub fn union(mut self, other: FieldSet) -> FieldSet {
         if self.is_empty() {
             return other;
@@ -87,7 +83,6 @@ impl FieldSet {
     }
 
     /// The paths that are in both.
-    #[must_use]
     pub fn intersection(&self, other: &FieldSet) -> FieldSet {
         let nodes = self.0.iter().filter_map(|(element, node)| {
             let other = other.0.get(element)?;
@@ -101,14 +96,12 @@ impl FieldSet {
     }
 
     /// The paths that are not in `other`.
-    #[must_use]
     pub fn difference(mut self, other: &FieldSet) -> FieldSet {
         self.remove(other, false);
         self
     }
 
     /// The paths that are neither in `other` nor below one that is.
-    #[must_use]
     pub fn recursive_difference(mut self, other: &FieldSet) -> FieldSet {
         self.remove(other, true);
         self
@@ -132,7 +125,6 @@ impl FieldSet {
     }
 
     /// Every path, parents before children.
-    #[must_use]
     pub fn paths(&self) -> Vec<Vec<Element>> {
         let mut paths = Vec::new();
         self.collect(&mut Vec::new(), &mut paths);

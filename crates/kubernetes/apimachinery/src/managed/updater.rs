@@ -83,7 +83,6 @@ pub struct Conflicts(Vec<Entry>);
 
 impl Write<'_> {
     /// Returns the field ownership after an update from `old` to `new`.
-    #[must_use]
     pub fn update(&self, old: &Value, new: &Value, mut managed: ManagedFields) -> ManagedFields {
         let Comparison { added, removed, modified } = compare(self.schema, old, new);
         let written = modified.union(added);
@@ -195,7 +194,6 @@ fn prune(
 
 impl Conflicts {
     /// The conflicts that are not in `allowed`.
-    #[must_use]
     pub fn without(self, allowed: &FieldSet) -> Self {
         let remaining = self.0.into_iter().filter_map(|entry| {
             let fields = entry.fields.difference(allowed);
@@ -205,7 +203,6 @@ impl Conflicts {
     }
 
     /// Whether there are no conflicts.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

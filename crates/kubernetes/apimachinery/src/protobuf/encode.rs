@@ -7,7 +7,6 @@ use crate::schema::decode_bytes;
 use serde_json::Value;
 
 /// Whether the kind has a protobuf encoding.
-#[must_use]
 pub fn is_known(api_version: &str, kind: &str) -> bool {
     message_for_kind(api_version, kind).is_ok()
 }
@@ -24,9 +23,6 @@ pub fn encode(object: &Value) -> Result<Vec<u8>, Error> {
 }
 
 /// Encodes a length-prefixed watch event of a type such as `ADDED`.
-///
-/// # Errors
-/// As [`encode`].
 pub fn encode_event(event_type: &str, object: &Value) -> Result<Vec<u8>, Error> {
     let object = encode(object)?;
     let mut frame = vec![0; 4];
@@ -50,9 +46,6 @@ pub struct List<'a> {
 
 impl<'a> List<'a> {
     /// An empty list of a kind such as `PodList`.
-    ///
-    /// # Errors
-    /// As [`encode`].
     pub fn new(api_version: &'a str, kind: &'a str, metadata: &Value) -> Result<Self, Error> {
         let unknown_type_error = || Error::UnknownType(format!("{api_version} {kind}"));
         let item_fields = message_for_kind(api_version, kind.strip_suffix("List").ok_or_else(unknown_type_error)?)?.1;
@@ -63,15 +56,11 @@ impl<'a> List<'a> {
     }
 
     /// Adds an object.
-    ///
-    /// # Errors
-    /// As [`encode`].
     pub fn push(&mut self, object: &Value) -> Result<(), Error> {
         put_nested(&mut self.raw, self.items_number, |out| put_message(out, self.item_fields, object))
     }
 
     /// Returns the encoded list, including the envelope.
-    #[must_use]
     pub fn finish(self) -> Vec<u8> {
         wrap_in_envelope(self.api_version, self.kind, &self.raw)
     }

@@ -9,7 +9,6 @@ const LENIENT: GeneralPurpose =
     GeneralPurpose::new(&alphabet::STANDARD, GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true));
 
 /// Decodes base64, or returns `None` if it is invalid. Line breaks are skipped because YAML block scalars end with one.
-#[must_use]
 pub fn decode_bytes(text: &str) -> Option<Vec<u8>> {
     let encoded: Vec<u8> = text.bytes().filter(|byte| !matches!(byte, b'\r' | b'\n')).collect();
     LENIENT.decode(encoded).ok()

@@ -28,7 +28,6 @@ impl Converter {
     }
 
     /// Converts all added types. Types outside `io.k8s.` are inlined at each use, as in custom resources.
-    #[must_use]
     pub fn finish(mut self) -> Components {
         let definitions = self.generator.take_definitions(false);
         let mut conversion = Conversion { definitions: &definitions, converted: BTreeMap::new() };

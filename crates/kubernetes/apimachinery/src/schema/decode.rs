@@ -9,15 +9,12 @@ impl Schema {
     /// Returns upstream's error for the first type mismatch, such as `Deployment in version "v1" cannot be handled as a
     /// Deployment: json: cannot unmarshal string into ...`. Go type names are derived from component names; named
     /// string types are reported as `string`.
-    #[must_use]
     pub fn decode_error(&self, object: &Value, kind: &str, version: &str) -> Option<String> {
         let message = self.unmarshal_error(object, kind)?;
         Some(format!("{kind} in version {version:?} cannot be handled as a {kind}: {message}"))
     }
 
     /// Like `decode_error`, without the kind and version prefix.
-    #[doc(hidden)]
-    #[must_use]
     pub fn unmarshal_error(&self, value: &Value, struct_name: &str) -> Option<String> {
         self.find_mismatch(value, &mut Location { path: Vec::new(), struct_name })
     }

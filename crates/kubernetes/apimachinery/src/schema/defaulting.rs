@@ -12,7 +12,6 @@ impl Schema {
     ///
     /// Returns `None` as soon as that exceeds `max_bytes`, or the time taken is out of proportion to `max_bytes`. Call
     /// this first if the schema or the object is untrusted: a default is copied into every item of a list.
-    #[must_use]
     pub fn defaults_size(&self, object: &Value, max_bytes: usize) -> Option<usize> {
         let visits_left = max_bytes.saturating_mul(VISITS_PER_BYTE);
         let mut growth = Growth { added: Size::default(), max_bytes, visits_left };

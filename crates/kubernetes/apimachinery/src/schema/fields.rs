@@ -22,7 +22,6 @@ const DEFAULT_EMPTY_LISTS: [(&str, &str); 3] = [
 impl Schema {
     /// Paths of fields that the schema does not know: `spec.template.foo`,
     /// `spec.containers[0].foo`. At most the first 100.
-    #[must_use]
     pub fn unknown_fields(&self, object: &Value) -> Vec<String> {
         let mut unknown_paths = Vec::new();
         self.collect_unknown(object, &mut String::new(), true, &mut unknown_paths);
@@ -30,7 +29,6 @@ impl Schema {
     }
 
     /// Like [`Self::unknown_fields`], for a nested value without implicit `apiVersion`, `kind` and `metadata`.
-    #[must_use]
     pub fn unknown_fields_of_part(&self, part: &Value) -> Vec<String> {
         let mut unknown_paths = Vec::new();
         self.collect_unknown(part, &mut String::new(), false, &mut unknown_paths);

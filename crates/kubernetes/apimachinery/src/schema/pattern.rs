@@ -53,19 +53,16 @@ impl PartialEq for Pattern {
 
 impl Pattern {
     /// Creates a pattern without compiling it.
-    #[must_use]
     pub fn new(source: &str) -> Self {
         Self { source: source.to_owned(), compiled: OnceLock::new() }
     }
 
     /// Returns the source text.
-    #[must_use]
     pub fn as_str(&self) -> &str {
         &self.source
     }
 
     /// Whether the pattern compiles.
-    #[must_use]
     pub fn is_valid(&self) -> bool {
         match self.compiled() {
             Compiled::Deferred => matches!(compile(&self.source).0, Compiled::Valid(_)),
@@ -158,7 +155,6 @@ impl PatternCompiler {
     }
 
     /// The approximate memory of the compiled patterns.
-    #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes
     }

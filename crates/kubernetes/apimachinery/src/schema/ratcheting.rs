@@ -19,7 +19,6 @@ pub enum OldItems<'a> {
 
 impl Schema {
     /// Correlates `items` with the items of the `old` list.
-    #[must_use]
     pub fn old_items<'a>(&'a self, items: &[Value], old: Option<&'a Value>) -> OldItems<'a> {
         let Some(old) = old.and_then(Value::as_array) else { return OldItems::Unknown };
         match self.list_type {
@@ -34,7 +33,6 @@ impl Schema {
 
 impl<'a> OldItems<'a> {
     /// Returns the old value of `item`, which is at `index` in the new list.
-    #[must_use]
     pub fn of(&self, index: usize, item: &Value) -> Option<&'a Value> {
         match self {
             Self::Unknown => None,

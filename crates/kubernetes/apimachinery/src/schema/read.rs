@@ -13,7 +13,6 @@ const PROPERTIES_NODE_BYTES: usize = 384;
 
 impl Schema {
     /// Estimates the memory that [`Self::from_props`] would allocate.
-    #[must_use]
     pub fn estimate_memory(props: &Value) -> usize {
         let (mut bytes, mut has_constraints) = (size_of::<Self>(), false);
         for (keyword, value) in props.as_object().into_iter().flatten() {
@@ -50,7 +49,6 @@ impl Schema {
     }
 
     /// Parses `JSONSchemaProps`, ignoring unknown or mistyped keywords. CRD validation checks the schema separately.
-    #[must_use]
     pub fn from_props(props: &Value) -> Self {
         let string_field = |key: &str| props[key].as_str().unwrap_or_default().to_owned();
         let bool_field = |key: &str| props[key].as_bool().unwrap_or_default();

@@ -33,7 +33,6 @@ impl Rule {
     }
 
     /// Serializes the rule as JSON.
-    #[must_use]
     pub fn to_value(&self) -> Value {
         let mut rule = serde_json::Map::new();
         for (key, text) in [

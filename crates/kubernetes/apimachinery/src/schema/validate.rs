@@ -12,19 +12,16 @@ use std::fmt::Write as _;
 impl Schema {
     /// Every violation of types, formats, required fields, enums and list types (at most 100). An object whose
     /// validation would take too long is invalid.
-    #[must_use]
     pub fn validate(&self, object: &Value) -> Vec<FieldError> {
         self.validate_update(object, None)
     }
 
     /// Like [`Self::validate`], but skips values that are unchanged from `old` (ratcheting).
-    #[must_use]
     pub fn validate_update(&self, object: &Value, old: Option<&Value>) -> Vec<FieldError> {
         self.validate_within(object, old, MAX_STEPS).unwrap_or_else(|| vec![too_complex_error()])
     }
 
     /// Like [`Self::validate_update`], but returns `None` after `max_steps` steps of a few nanoseconds each.
-    #[must_use]
     pub fn validate_within(&self, object: &Value, old: Option<&Value>, max_steps: usize) -> Option<Vec<FieldError>> {
         self.validate_in(object, old, &mut Validation::new(max_steps))
     }

@@ -32,13 +32,11 @@ impl FieldSelector {
     }
 
     /// Whether the selector matches everything.
-    #[must_use]
     pub fn is_everything(&self) -> bool {
         self.requirements.is_empty()
     }
 
     /// The conditions.
-    #[must_use]
     pub fn requirements(&self) -> &[FieldRequirement] {
         &self.requirements
     }
@@ -49,7 +47,6 @@ impl FieldSelector {
     }
 
     /// Returns the value that `path` must equal, if any, for use in index lookups.
-    #[must_use]
     pub fn exact(&self, path: &str) -> Option<&str> {
         self.requirements
             .iter()

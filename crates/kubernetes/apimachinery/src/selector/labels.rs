@@ -68,7 +68,6 @@ pub struct Requirement {
 
 impl Requirement {
     /// Whether `labels` satisfy the requirement.
-    #[must_use]
     pub fn matches<L: Labels + ?Sized>(&self, labels: &L) -> bool {
         self.matches_with(labels, |value| self.values.iter().any(|listed| listed == value))
     }
@@ -99,13 +98,11 @@ pub struct LabelSelector {
 
 impl LabelSelector {
     /// Matches everything.
-    #[must_use]
     pub fn everything() -> Self {
         Self { requirements: Vec::new(), matches_nothing: false }
     }
 
     /// Matches nothing.
-    #[must_use]
     pub fn nothing() -> Self {
         Self { requirements: Vec::new(), matches_nothing: true }
     }
@@ -184,7 +181,6 @@ impl LabelSelector {
 
     /// Reads the selector of a ReplicationController or a Service: a map of labels, where an
     /// absent or empty one matches nothing.
-    #[must_use]
     pub fn from_labels(labels: &Value) -> Self {
         let requirement = |(key, value): (&String, &Value)| Requirement {
             key: key.clone(),
@@ -196,19 +192,16 @@ impl LabelSelector {
     }
 
     /// Whether the selector matches everything.
-    #[must_use]
     pub fn is_everything(&self) -> bool {
         !self.matches_nothing && self.requirements.is_empty()
     }
 
     /// The conditions, sorted by key.
-    #[must_use]
     pub fn requirements(&self) -> &[Requirement] {
         &self.requirements
     }
 
     /// Whether `labels` satisfy every requirement.
-    #[must_use]
     pub fn matches<L: Labels + ?Sized>(&self, labels: &L) -> bool {
         // Unlike a requirement that a caller has built, those of a selector are known to be sorted.
         let matches = |requirement: &Requirement| {

@@ -5,7 +5,6 @@ use k8s_openapi::api::core::v1::{NodeSelector, NodeSelectorRequirement, PodSpec}
 use std::collections::BTreeMap;
 
 /// Whether a Pod's node selector and required node affinity allow a node of that name with these labels.
-#[must_use]
 pub fn allows_node(pod: &PodSpec, node_name: &str, labels: &BTreeMap<String, String>) -> bool {
     let affinity = pod.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref());
     let required = affinity.and_then(|affinity| affinity.required_during_scheduling_ignored_during_execution.as_ref());

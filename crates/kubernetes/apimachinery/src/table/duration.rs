@@ -5,7 +5,6 @@ use serde_json::Value;
 use std::time::Duration;
 
 /// `5m`, `3d4h`: a duration as `kubectl` prints it, two units at most.
-#[must_use]
 pub fn human_duration(duration: Duration) -> String {
     let seconds = duration.as_secs();
     let (minutes, hours) = (seconds / 60, seconds / 3600);
@@ -35,7 +34,6 @@ pub fn human_duration(duration: Duration) -> String {
 }
 
 /// The age of an RFC 3339 timestamp, or `<unknown>` for an absent or malformed one.
-#[must_use]
 pub fn translate_timestamp(timestamp: &Value, now: Timestamp) -> String {
     let Some(time) = timestamp.as_str().and_then(crate::time::timestamp) else {
         return "<unknown>".into();

@@ -52,13 +52,11 @@ impl JsonPath {
     }
 
     /// The first value that the path finds.
-    #[must_use]
     pub fn first<'a>(&self, value: &'a Value) -> Option<&'a Value> {
         self.all(value).into_iter().next()
     }
 
     /// Every value that the path finds.
-    #[must_use]
     pub fn all<'a>(&self, value: &'a Value) -> Vec<&'a Value> {
         let mut matches = vec![value];
         for step in &self.steps {
@@ -69,7 +67,6 @@ impl JsonPath {
 
     /// Returns the field names if the path has no index, wildcard or filter: `.spec.replicas` gives `["spec",
     /// "replicas"]`.
-    #[must_use]
     pub fn fields(&self) -> Option<Vec<&str>> {
         let is_field = |step: &'_ Step| match step {
             Step::Field(_) => true,

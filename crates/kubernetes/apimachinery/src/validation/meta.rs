@@ -14,7 +14,6 @@ const FOREGROUND_FINALIZER: &str = "foregroundDeletion";
 
 /// Validates `metadata`, using `name_rule` for the name. Mistyped fields are treated as absent, because schema
 /// validation reports them.
-#[must_use]
 pub fn validate_object_meta(meta: &Value, namespaced: bool, name_rule: NameRule) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let str_field = |field: &str| meta.get(field).and_then(Value::as_str).unwrap_or_default();
@@ -63,7 +62,6 @@ pub fn validate_object_meta(meta: &Value, namespaced: bool, name_rule: NameRule)
 }
 
 /// Requires newly added finalizers to be standard or domain-qualified, since no controller would remove any other.
-#[must_use]
 pub fn validate_new_finalizers(meta: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let old_finalizers: HashSet<&Value> = old.map(finalizers).unwrap_or_default().iter().collect();
     let added = finalizers(meta).iter().enumerate().filter(|(_, finalizer)| !old_finalizers.contains(*finalizer));
@@ -75,7 +73,6 @@ pub fn validate_new_finalizers(meta: &Value, old: Option<&Value>) -> Vec<FieldEr
 }
 
 /// Returns an error message unless the finalizer is standard or domain-qualified.
-#[must_use]
 pub fn finalizer_name_error(name: &str) -> Option<String> {
     let known = name.contains('/') || matches!(name, "kubernetes" | ORPHAN_FINALIZER | FOREGROUND_FINALIZER);
     (!known).then(|| "name is neither a standard finalizer name nor is it fully qualified".to_owned())

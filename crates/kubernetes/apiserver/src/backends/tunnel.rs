@@ -87,7 +87,6 @@ impl std::fmt::Debug for TunnelHub {
 
 impl TunnelHub {
     /// Creates an empty hub.
-    #[must_use]
     pub fn new(options: StreamOptions) -> Arc<Self> {
         Arc::new(Self {
             options,
@@ -237,9 +236,6 @@ impl TunnelHub {
     }
 
     /// Makes a node write the cached data of its persistent volumes to their disks.
-    ///
-    /// # Errors
-    /// When the node has no tunnel, does not respond, or reports an error.
     pub async fn flush_volumes(&self, cluster: &str, node: &str) -> Result<(), ApiError> {
         self.command(cluster, node, "flush").await.map(drop)
     }
@@ -260,7 +256,6 @@ impl TunnelHub {
     ///
     /// # Errors
     /// If the node has no tunnel, does not respond, or sends an invalid response.
-    #[doc(hidden)]
     pub async fn read_start_digests(
         &self,
         cluster: &str,
@@ -296,10 +291,6 @@ impl TunnelHub {
 
     /// Like [`Self::connect`], for a proxy. Reading fails if the peer resets the connection, and dropping the stream
     /// without a shutdown resets it. An agent of an earlier release turns both into a normal end.
-    ///
-    /// # Errors
-    /// As for [`Self::connect`].
-    #[doc(hidden)]
     pub async fn connect_with_resets(
         &self,
         cluster: &str,

@@ -72,9 +72,6 @@ impl<'a> ProxyTarget<'a> {
 }
 
 /// Proxies an authorized request to the object in its path.
-///
-/// # Errors
-/// If the object does not exist or is unreachable.
 pub(crate) async fn serve(
     registry: &Registry,
     cluster_record: &LogicalClusterRecord,

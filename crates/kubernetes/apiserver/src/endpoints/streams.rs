@@ -18,31 +18,26 @@ use crate::connect::ConnectHandler;
 use std::sync::Arc;
 
 /// The `log` subresource of Pods.
-#[must_use]
 pub fn log(hub: &Arc<TunnelHub>) -> Arc<dyn ConnectHandler> {
     Arc::new(log::Log { hub: hub.clone(), retained: None })
 }
 
 /// Like [`log()`], and serves the logs of finished Pods from `retained` when their node is not available.
-#[must_use]
 pub fn log_with_retained(hub: &Arc<TunnelHub>, retained: Arc<dyn RetainedLogs>) -> Arc<dyn ConnectHandler> {
     Arc::new(log::Log { hub: hub.clone(), retained: Some(retained) })
 }
 
 /// The `exec` subresource of Pods.
-#[must_use]
 pub fn exec(hub: &Arc<TunnelHub>) -> Arc<dyn ConnectHandler> {
     Arc::new(command::RemoteCommand { hub: hub.clone(), verb: command::Verb::Exec })
 }
 
 /// The `attach` subresource of Pods.
-#[must_use]
 pub fn attach(hub: &Arc<TunnelHub>) -> Arc<dyn ConnectHandler> {
     Arc::new(command::RemoteCommand { hub: hub.clone(), verb: command::Verb::Attach })
 }
 
 /// The `portforward` subresource of Pods.
-#[must_use]
 pub fn port_forward(hub: &Arc<TunnelHub>) -> Arc<dyn ConnectHandler> {
     Arc::new(port_forward::PortForward(hub.clone()))
 }

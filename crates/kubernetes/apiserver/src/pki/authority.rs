@@ -63,9 +63,6 @@ pub struct Leaf<'a> {
 
 impl Authority {
     /// Generates a self-signed CA.
-    ///
-    /// # Errors
-    /// If key generation fails or the name cannot be encoded.
     pub fn generate(common_name: &str, organisation: &str, lifetime: Duration) -> Result<Self, Error> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let mut params = authority_params(common_name, organisation);
@@ -81,13 +78,11 @@ impl Authority {
     }
 
     /// The CA certificate.
-    #[must_use]
     pub fn certificate(&self) -> CertificateDer<'static> {
         CertificateDer::from(self.certificate.clone())
     }
 
     /// The CA certificate as PEM.
-    #[must_use]
     pub fn certificate_pem(&self) -> String {
         pem("CERTIFICATE", &self.certificate)
     }

@@ -37,7 +37,6 @@ pub enum Usage {
 
 impl Usage {
     /// Parses an entry of a CSR's `spec.usages`. Returns `None` if the built-in signers do not support it.
-    #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         Some(match text {
             "digital signature" => Self::DigitalSignature,

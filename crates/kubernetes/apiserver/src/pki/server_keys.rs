@@ -96,7 +96,6 @@ impl ServerKeys {
     }
 
     /// The serving CA certificate as PEM, which clients must trust. During a rotation, the new CA's certificate follows.
-    #[must_use]
     pub fn certificate_authority(&self) -> String {
         self.ca_bundle.borrow().clone()
     }
@@ -157,7 +156,6 @@ impl ServerKeys {
     }
 
     /// When the serving certificate is due for renewal, in Unix seconds.
-    #[must_use]
     pub fn renewal_due(&self) -> i64 {
         self.serving_expiry() - seconds(self.options.serving_renewal)
     }

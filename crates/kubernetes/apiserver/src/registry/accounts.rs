@@ -36,9 +36,6 @@ pub(crate) enum Writer {
 
 impl Registry {
     /// Returns the limits and usage of an account ID. The API server does not manage volumes, so their usage is zero.
-    ///
-    /// # Errors
-    /// If the account does not exist or the store fails.
     pub async fn account_usage(&self, account: &str) -> Result<AccountUsage, ApiError> {
         let limits = self.storage().account_limits(account).await?.ok_or_else(|| no_such_cluster(account))?;
         let usage = Resources {
@@ -51,9 +48,6 @@ impl Registry {
     }
 
     /// Returns the memory budget of an account ID and its use in this process.
-    ///
-    /// # Errors
-    /// If the account does not exist or the store fails.
     pub async fn account_memory(&self, account: &str) -> Result<MemoryUsage, ApiError> {
         let (_, budget) = self.storage().read_account(account).await?.ok_or_else(|| no_such_cluster(account))?;
         let cached_bytes = self.storage().footprint(account).await?.cached;
@@ -76,18 +70,12 @@ impl Registry {
     }
 
     /// Returns the share of new certificates that the operator has set for an account ID.
-    ///
-    /// # Errors
-    /// If the store fails.
     pub async fn account_max_certificates(&self, account: &str) -> Result<Option<u64>, ApiError> {
         let record = self.storage().read_account(account).await?;
         Ok(record.and_then(|(record, _)| api::account::max_certificates(&record.annotations)))
     }
 
     /// Lists the logical clusters of an account ID.
-    ///
-    /// # Errors
-    /// If the store fails.
     pub async fn account_clusters(&self, account: &str) -> Result<Vec<String>, ApiError> {
         self.storage().account_clusters(account).await
     }

@@ -89,7 +89,6 @@ pub struct ClusterContent {
 impl ClusterContent {
     /// The UID from which the UIDs of the cluster's default objects are derived. A copy needs the same one, because
     /// stored objects may refer to default objects.
-    #[must_use]
     pub fn base_uid(&self) -> &str {
         &self.base_uid
     }
@@ -118,17 +117,11 @@ fn is_crd(path: &str) -> bool {
 
 impl Registry {
     /// Reads the objects of a logical cluster at one revision.
-    ///
-    /// # Errors
-    /// If the cluster does not exist or is being replaced, its objects exceed 1 GiB, or the store fails.
     pub async fn read_cluster(&self, cluster: &str) -> Result<ClusterContent, ApiError> {
         self.read_cluster_from(&**self.store(), cluster).await
     }
 
     /// Like [`Self::read_cluster`], but reads another store, such as one that holds the entries of a backup.
-    ///
-    /// # Errors
-    /// As for [`Self::read_cluster`].
     pub async fn read_cluster_from(&self, store: &dyn Store, cluster: &str) -> Result<ClusterContent, ApiError> {
         // A read reports the store's current revision, even if another server process wrote it.
         let record_key = KeyRange::key(keys::logical_cluster(cluster));

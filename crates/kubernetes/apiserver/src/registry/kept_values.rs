@@ -28,10 +28,6 @@ fn put_revisions(cluster: &str, path: &str, revisions: &BTreeSet<String>) -> Res
 impl Registry {
     /// Keeps `content` for the Pods of `revisions`. The revisions of an earlier copy with other content lose it. Calls
     /// that change the copies of one cluster must not overlap.
-    ///
-    /// # Errors
-    /// If the copy exceeds the account's limit for stored objects, or the store fails.
-    #[doc(hidden)]
     pub async fn keep_values(
         &self,
         cluster: &str,
@@ -55,10 +51,6 @@ impl Registry {
     }
 
     /// Returns the content that is kept for a revision.
-    ///
-    /// # Errors
-    /// If the store fails.
-    #[doc(hidden)]
     pub async fn find_kept_values(&self, cluster: &str, path: &str, revision: &str) -> Result<Option<Value>, ApiError> {
         if !self.kept_revisions(cluster, path).await?.contains(revision) {
             return Ok(None);
@@ -67,10 +59,6 @@ impl Registry {
     }
 
     /// Releases the copies of all revisions except the `needed` ones. Returns whether any copy remains.
-    ///
-    /// # Errors
-    /// If the store fails.
-    #[doc(hidden)]
     pub async fn release_kept_values(&self, cluster: &str, needed: &BTreeSet<String>) -> Result<bool, ApiError> {
         let prefix = key(cluster, REVISIONS, "");
         let range = KeyRange::prefix(prefix.clone());

@@ -78,23 +78,16 @@ fn add_sizes(usage: &mut MonthlyUsage, sizes: &StorageSizes, millis: u64) {
 
 impl Registry {
     /// Lists the account IDs whose objects this process has read or written in the last two minutes.
-    #[must_use]
     pub fn active_accounts(&self) -> Vec<String> {
         self.storage().metered_accounts()
     }
 
     /// Counts the objects of an account ID unless it is active, so that [`Self::record_storage`] notices expired Events.
-    ///
-    /// # Errors
-    /// If the store fails.
     pub async fn count_objects(&self, account: &str) -> Result<(), ApiError> {
         self.storage().stored_bytes_by_cluster(account).await.map(drop)
     }
 
     /// Returns the names of the Clusters of an account ID, by logical cluster.
-    ///
-    /// # Errors
-    /// If the store fails.
     pub async fn account_cluster_names(&self, account: &str) -> Result<BTreeMap<String, String>, ApiError> {
         self.storage().account_cluster_names(account).await
     }

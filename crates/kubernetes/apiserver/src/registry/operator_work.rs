@@ -208,9 +208,6 @@ fn describe(target: &Target<'_>) -> String {
 
 impl Registry {
     /// Returns the latest write to a logical cluster that needs one of its operators.
-    ///
-    /// # Errors
-    /// If the store fails.
     pub async fn operator_work(&self, cluster: &str) -> Result<Option<OperatorWork>, ApiError> {
         let storage = self.storage();
         let Some(record) = storage.tenancy_record::<WorkRecord>(Key::Work { cluster }).await? else { return Ok(None) };

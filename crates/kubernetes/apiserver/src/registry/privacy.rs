@@ -46,10 +46,6 @@ pub(super) async fn mark_record(
 
 impl Registry {
     /// Returns the DID of the account that owns a logical cluster, if an account does.
-    ///
-    /// # Errors
-    /// If the store fails.
-    #[doc(hidden)]
     pub async fn cluster_owner(&self, cluster: &str) -> Result<Option<String>, ApiError> {
         let Some(account) = account_of(cluster) else { return Ok(None) };
         let record = self.storage().tenancy_record::<Account>(Key::Account { account }).await?;

@@ -170,13 +170,11 @@ impl<'a> WriteContext<'a> {
     }
 
     /// Reads other objects.
-    #[must_use]
     pub fn reader(&self) -> &'a Reader {
         self.registry.reader()
     }
 
     /// Returns a 403 Forbidden error for `object`.
-    #[must_use]
     pub fn forbidden(&self, object: &Value, reason: &str) -> ApiError {
         let GroupResource { group, resource } = self.kind.resource();
         ApiError::forbidden(group, resource, meta::field(object, "name"), reason)
@@ -195,7 +193,6 @@ impl Extensions {
     }
 
     /// Returns the value of type `T`.
-    #[must_use]
     pub fn get<T: Any>(&self) -> Option<&T> {
         self.0.iter().find_map(|value| value.downcast_ref())
     }

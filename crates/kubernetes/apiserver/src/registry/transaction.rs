@@ -70,15 +70,11 @@ impl<'a> Transaction<'a> {
     }
 
     /// Reads other objects. These reads add no conditions to the transaction.
-    #[must_use]
     pub fn reader(&self) -> &'a Reader {
         self.registry.reader()
     }
 
     /// Reads a key, and adds the condition that it is unchanged at commit time.
-    ///
-    /// # Errors
-    /// If the store fails.
     pub async fn read_key(&mut self, key: Bytes) -> Result<Option<Entry>, ApiError> {
         let entry = self.registry.store().get(&key, None).await.map_err(store_error)?;
         let condition = entry.as_ref().map_or(Condition::Absent, |entry| Condition::ModifiedAt(entry.modified));
@@ -106,9 +102,6 @@ impl<'a> Transaction<'a> {
 
     /// Creates a logical cluster (an isolated Kubernetes API) with a new client CA in this transaction. The transaction
     /// conflicts if the name was ever used.
-    ///
-    /// # Errors
-    /// If the name is not a DNS label or the CA cannot be generated.
     pub fn create_logical_cluster(&mut self, name: &str, kind: LogicalClusterKind) -> Result<(), ApiError> {
         check_cluster_name(name)?;
         if !self.dry_run {

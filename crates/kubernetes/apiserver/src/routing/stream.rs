@@ -22,7 +22,6 @@ impl ReplicaStream {
     }
 
     /// The address of the client on whose behalf the stream was opened.
-    #[must_use]
     pub fn client_address(&self) -> Option<IpAddr> {
         self.client_address
     }

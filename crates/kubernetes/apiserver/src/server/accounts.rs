@@ -114,7 +114,6 @@ impl Accounts {
 
     /// A privileged client for a user's Clusters and NodeClaims (requests for a node). It gets 404 if the account is
     /// missing.
-    #[must_use]
     pub fn workspace_client(&self, did: &str) -> Client {
         self.root.cluster(workspace_path(&workspace_name(did)))
     }
@@ -127,7 +126,6 @@ impl Accounts {
     }
 
     /// Like [`Self::call_budget`], for the account that owns a logical cluster.
-    #[doc(hidden)]
     pub async fn call_budget_in(&self, cluster: &str) -> Result<CallBudget, ApiError> {
         let Some(budget) = self.filters.storage().budget(cluster).await? else { return Ok(CallBudget::unlimited()) };
         let account = controller_runtime::owning_account(cluster).unwrap_or_default();
@@ -135,13 +133,11 @@ impl Accounts {
     }
 
     /// A transport that acts as the owner of a cluster.
-    #[must_use]
     pub fn owner_transport(&self, cluster: &str, did: &str) -> OwnerTransport {
         OwnerTransport::new(Arc::clone(&self.filters), cluster, did)
     }
 
     /// A transport that acts as a member of the account that owns a cluster.
-    #[must_use]
     pub fn member_transport(&self, cluster: &str, did: &str, role: MemberRole) -> OwnerTransport {
         self.owner_transport(cluster, did).with_role(role)
     }

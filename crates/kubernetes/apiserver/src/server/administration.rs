@@ -40,9 +40,6 @@ impl Administration {
 
     /// Like [`LogicalClusters::issue_credential`], on behalf of the user of `request`. If that user's credential is an
     /// account's workspace certificate or is derived from one, the new credential is revoked with that certificate.
-    ///
-    /// # Errors
-    /// If the cluster does not exist or the store fails.
     pub async fn issue_derived_credential(
         &self,
         request: &RequestContext,

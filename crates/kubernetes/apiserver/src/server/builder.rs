@@ -92,9 +92,6 @@ impl ServerBuilder {
     ///
     /// `base` receives the serving CA certificate as PEM and returns the default objects that all clusters share. To
     /// add a kind, pass its definition in `definitions` and its write logic in [`registry::Options::strategies`].
-    ///
-    /// # Errors
-    /// If the store fails, stored data is corrupt, or a configuration file is invalid.
     pub async fn open(
         store: Arc<dyn Store>,
         definitions: Vec<ResourceDefinition>,
@@ -176,19 +173,16 @@ impl ServerBuilder {
     }
 
     /// The registry, for use by in-process handlers.
-    #[must_use]
     pub fn registry(&self) -> Registry {
         self.registry.clone()
     }
 
     /// A handle to manage logical clusters and issue credentials.
-    #[must_use]
     pub fn administration(&self) -> Administration {
         Administration::new(self.registry.clone(), Arc::clone(&self.keys), &self.options)
     }
 
     /// Sets the handler of a connect subresource. A subresource without a handler is not served.
-    #[must_use]
     pub fn connect(mut self, resource: GroupResource, subresource: &str, handler: Arc<dyn ConnectHandler>) -> Self {
         self.handlers.insert((resource, subresource.to_owned()), handler);
         self
@@ -196,14 +190,12 @@ impl ServerBuilder {
 
     /// Sets the handler that accepts tunnels: the connections that nodes keep open so that the server can reach them.
     /// The handler receives a null object, and the user `system:node:<name>`.
-    #[must_use]
     pub fn node_tunnel(mut self, handler: Arc<dyn ConnectHandler>) -> Self {
         self.tunnel = Some(handler);
         self
     }
 
     /// Sets the handler of the requests that nodes send outside the Kubernetes API.
-    #[must_use]
     pub fn node_requests(mut self, handler: Arc<dyn NodeRequestHandler>) -> Self {
         self.node_requests = Some(handler);
         self
@@ -211,42 +203,36 @@ impl ServerBuilder {
 
     /// Refuses every node without a live NodeClaim, and the tokens of its Pods. Otherwise, a node needs a live claim only
     /// if it had one when its credential was issued.
-    #[must_use]
     pub fn require_node_claims(self) -> Self {
         self.registry.storage().require_node_claims();
         self
     }
 
     /// Sets the URL under which clients reach the server, for `spec.URL` of Workspaces. Only the first call has an effect.
-    #[must_use]
     pub fn url(self, url: &str) -> Self {
         self.registry.storage().set_server_url(url);
         self
     }
 
     /// Makes the server one of several replicas on its store. With `None`, it serves every cluster itself.
-    #[must_use]
     pub fn router(mut self, router: Option<Arc<dyn Router>>) -> Self {
         self.router = router;
         self
     }
 
     /// Records the metadata of clients' writes in `log`. This replaces the audit log of [`Options::audit`].
-    #[must_use]
     pub fn write_log(mut self, log: audit::WriteLog) -> Self {
         self.auditor = Some(Auditor::of_writes(log));
         self
     }
 
     /// Registers the server's connections and requests in `drain`, and makes `/readyz` fail when it is withdrawn.
-    #[must_use]
     pub fn drain(mut self, drain: Drain) -> Self {
         self.drain = drain;
         self
     }
 
     /// Builds the server.
-    #[must_use]
     pub fn build(self) -> Server {
         let administration = self.administration();
         let Self {

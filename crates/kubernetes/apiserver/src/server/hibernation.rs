@@ -23,7 +23,6 @@ type Visitor<'a> = dyn for<'json> FnMut(&'json [u8]) + Send + 'a;
 
 impl Server {
     /// The store to pass to [`controller_runtime::Informers::with_hibernation`].
-    #[must_use]
     pub fn hibernation_store(&self) -> Arc<dyn HibernationStore> {
         Arc::new(RegistryHibernation(self.registry()))
     }

@@ -28,7 +28,6 @@ impl std::fmt::Debug for KeyUpdates {
 
 impl KeyUpdates {
     /// Subscribes to the CA certificates that clients must trust, as PEM.
-    #[must_use]
     pub fn ca_bundle(&self) -> watch::Receiver<String> {
         self.keys.subscribe()
     }

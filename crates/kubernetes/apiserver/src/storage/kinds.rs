@@ -164,7 +164,6 @@ impl Kind {
     }
 
     /// The group and the plural name.
-    #[must_use]
     pub fn resource(&self) -> &GroupResource {
         &self.resource
     }
@@ -188,20 +187,17 @@ impl Kind {
     }
 
     /// Whether its objects live in namespaces.
-    #[must_use]
     pub fn is_namespaced(&self) -> bool {
         self.definition.scope == Scope::Namespaced
     }
 
     /// Whether this type of cluster serves the kind. Workspaces serve all kinds, and ordinary clusters only those
     /// marked `Audience::Every`.
-    #[must_use]
     pub fn is_served_in(&self, cluster: LogicalClusterKind) -> bool {
         self.definition.audience == Audience::Every || cluster == LogicalClusterKind::Workspace
     }
 
     /// Whether objects are persisted. This is false for create-only kinds such as TokenReview.
-    #[must_use]
     pub fn is_stored(&self) -> bool {
         self.definition.verbs.iter().any(|verb| verb == "get")
     }
@@ -352,7 +348,6 @@ impl Definitions {
     }
 
     /// Finds a resource, preferring its storage version.
-    #[must_use]
     pub fn resource(&self, resource: &GroupResource) -> Option<&Arc<Kind>> {
         self.by_resource.get(resource).and_then(|versions| self.kinds.get(*versions.first()?))
     }
@@ -369,7 +364,6 @@ impl Definitions {
     }
 
     /// Finds a specific version of a resource.
-    #[must_use]
     pub fn find(&self, group: &str, version: &str, resource: &str) -> Option<&Arc<Kind>> {
         let resource = GroupResource { group: group.to_owned(), resource: resource.to_owned() };
         let versions = self.by_resource.get(&resource)?;
@@ -379,7 +373,6 @@ impl Definitions {
 
 /// The part of an object that a write may change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Part {
     /// The main resource, excluding the status if that is a subresource.
     Main,

@@ -31,7 +31,6 @@ pub struct Target<'a> {
 
 impl Target<'_> {
     /// The object's key in the store.
-    #[must_use]
     pub fn key(&self) -> Bytes {
         keys::object(self.kind.storage_resource(), &self.record.name, self.namespace, self.name)
     }

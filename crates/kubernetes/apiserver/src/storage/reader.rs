@@ -43,15 +43,11 @@ impl Reader {
     }
 
     /// The kinds that were registered when the server started. Custom resources are not included.
-    #[must_use]
     pub fn definitions(&self) -> &Definitions {
         self.0.definitions()
     }
 
     /// Returns the record of a logical cluster, or `None` if it does not exist or was purged.
-    ///
-    /// # Errors
-    /// If the store fails.
     pub async fn logical_cluster(&self, name: &str) -> Result<Option<Arc<LogicalClusterRecord>>, ApiError> {
         self.0.logical_cluster(name).await
     }
@@ -95,9 +91,6 @@ impl Reader {
     }
 
     /// Reads one object. Returns `None` if the object or the cluster does not exist.
-    ///
-    /// # Errors
-    /// If the kind is not registered or the store fails.
     pub async fn get(
         &self,
         cluster: &str,
@@ -112,9 +105,6 @@ impl Reader {
     }
 
     /// Lists the objects of a kind, in one namespace or in all.
-    ///
-    /// # Errors
-    /// If the kind is not registered or the store fails.
     pub async fn list(
         &self,
         cluster: &str,
@@ -128,9 +118,6 @@ impl Reader {
 
     /// Like [`Self::get`], for a cluster whose record is already loaded. Returns `None` if `name` is `None` or the kind
     /// is not registered.
-    ///
-    /// # Errors
-    /// If the store fails.
     pub async fn get_in(
         &self,
         cluster_record: &LogicalClusterRecord,
@@ -145,9 +132,6 @@ impl Reader {
     }
 
     /// Like [`Self::get_in`], but also finds a custom resource, if the cluster serves it in `version`.
-    ///
-    /// # Errors
-    /// If the store fails.
     pub async fn get_served(
         &self,
         cluster_record: &LogicalClusterRecord,
@@ -163,9 +147,6 @@ impl Reader {
     }
 
     /// Like [`Self::list`], for a cluster whose record is already loaded. An unregistered kind has no objects.
-    ///
-    /// # Errors
-    /// If the store fails.
     pub async fn list_in(
         &self,
         cluster_record: &LogicalClusterRecord,

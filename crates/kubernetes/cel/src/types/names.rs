@@ -29,7 +29,6 @@ const KEYWORDS: [&str; 21] = [
 const ESCAPES: [(&str, &str); 4] = [("__", "__underscores__"), (".", "__dot__"), ("-", "__dash__"), ("/", "__slash__")];
 
 /// Returns the CEL identifier for a field, or `None` if the name cannot be escaped.
-#[must_use]
 pub fn escape(name: &str) -> Option<String> {
     if KEYWORDS.contains(&name) {
         return Some(format!("__{name}__"));
@@ -55,7 +54,6 @@ pub fn escape(name: &str) -> Option<String> {
 }
 
 /// Returns the field name for a CEL identifier, or `None` if it has an invalid escape.
-#[must_use]
 pub fn unescape(name: &str) -> Option<String> {
     if !name.contains("__") {
         return Some(name.to_owned());

@@ -27,7 +27,6 @@ struct Owned<'a> {
 
 impl<'a> List<'a> {
     /// A list of `items`.
-    #[must_use]
     pub fn new(items: Vec<Value<'a>>) -> Self {
         Self::with_merge(items, Merge::Atomic)
     }
@@ -41,7 +40,6 @@ impl<'a> List<'a> {
     }
 
     /// How many items it has.
-    #[must_use]
     pub fn len(&self) -> usize {
         match &self.0 {
             Repr::Json { items, .. } => items.len(),
@@ -50,7 +48,6 @@ impl<'a> List<'a> {
     }
 
     /// Whether it has no items.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }

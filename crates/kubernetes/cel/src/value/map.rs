@@ -107,7 +107,6 @@ impl<'a> Map<'a> {
     }
 
     /// How many entries it has.
-    #[must_use]
     pub fn len(&self) -> usize {
         match &self.0 {
             Repr::Json { fields, .. } => fields.len(),
@@ -116,7 +115,6 @@ impl<'a> Map<'a> {
     }
 
     /// Whether it has no entries.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }

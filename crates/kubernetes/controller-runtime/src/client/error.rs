@@ -56,7 +56,6 @@ impl ClientError {
     pub const CLUSTER_WAKING: &'static str = "ClusterWaking";
 
     /// The error that the API server returned, if any.
-    #[must_use]
     pub fn api(&self) -> Option<&ApiError> {
         match self {
             Self::Api(error) => Some(error),
@@ -69,62 +68,52 @@ impl ClientError {
     }
 
     /// The object (or its namespace, or its kind) does not exist.
-    #[must_use]
     pub fn is_not_found(&self) -> bool {
         self.api().is_some_and(|error| error.code == 404)
     }
 
     /// The object has changed since it was read, or a precondition failed.
-    #[must_use]
     pub fn is_conflict(&self) -> bool {
         self.has_reason("Conflict")
     }
 
     /// An object of that name exists.
-    #[must_use]
     pub fn is_already_exists(&self) -> bool {
         self.has_reason("AlreadyExists")
     }
 
     /// The object failed validation, so a retry will fail too.
-    #[must_use]
     pub fn is_invalid(&self) -> bool {
         self.has_reason("Invalid")
     }
 
     /// The caller is not authorized, or the namespace is terminating.
-    #[must_use]
     pub fn is_forbidden(&self) -> bool {
         self.has_reason("Forbidden")
     }
 
     /// The resourceVersion or continue token is too old: list again.
-    #[must_use]
     pub fn is_expired(&self) -> bool {
         self.api().is_some_and(|error| error.code == 410)
     }
 
     /// A disruption budget or rate limit rejected the request. A retry may succeed.
-    #[must_use]
     pub fn is_too_many_requests(&self) -> bool {
         self.api().is_some_and(|error| error.code == 429)
     }
 
     /// The object does not exist, or its namespace or cluster is being deleted. A controller should not retry: the
     /// watch delivers any further changes.
-    #[must_use]
     pub fn is_gone(&self) -> bool {
         self.is_not_found() || self.is_namespace_terminating()
     }
 
     /// The request must wait until its cluster is awake.
-    #[must_use]
     pub fn is_deferred(&self) -> bool {
         self.has_reason(Self::CLUSTER_ASLEEP) || self.has_reason(Self::CLUSTER_WAKING)
     }
 
     /// Creation was refused because the namespace is being deleted.
-    #[must_use]
     pub fn is_namespace_terminating(&self) -> bool {
         self.api().is_some_and(|error| {
             error.code == 403

@@ -40,13 +40,11 @@ pub struct ListOptions {
 
 impl ListOptions {
     /// Selects by labels.
-    #[must_use]
     pub fn labels(selector: impl Into<String>) -> Self {
         Self { label_selector: selector.into(), ..Self::default() }
     }
 
     /// Selects by fields.
-    #[must_use]
     pub fn fields(selector: impl Into<String>) -> Self {
         Self { field_selector: selector.into(), ..Self::default() }
     }
@@ -81,34 +79,29 @@ pub struct DeleteOptions {
 
 impl DeleteOptions {
     /// Deletes only the object with that uid.
-    #[must_use]
     pub fn of_uid(uid: impl Into<String>) -> Self {
         Self::default().with_uid(uid)
     }
 
     /// Adds the precondition that the object still has that uid.
-    #[must_use]
     pub fn with_uid(mut self, uid: impl Into<String>) -> Self {
         self.preconditions.get_or_insert_default().uid = Some(uid.into());
         self
     }
 
     /// Adds the precondition that the object is still at that version.
-    #[must_use]
     pub fn with_resource_version(mut self, version: impl Into<String>) -> Self {
         self.preconditions.get_or_insert_default().resource_version = Some(version.into());
         self
     }
 
     /// Sets the propagation policy.
-    #[must_use]
     pub fn with_propagation(mut self, propagation: Propagation) -> Self {
         self.propagation_policy = Some(propagation);
         self
     }
 
     /// Sets the grace period.
-    #[must_use]
     pub fn with_grace_period(mut self, seconds: i64) -> Self {
         self.grace_period_seconds = Some(seconds);
         self

@@ -27,7 +27,6 @@ impl<'a, T: Serialize + DeserializeOwned + Send> ResourceClient<'a, T> {
     }
 
     /// The kind.
-    #[must_use]
     pub fn kind(&self) -> &ApiKind {
         &self.kind
     }
@@ -161,7 +160,6 @@ impl<'a, T: Serialize + DeserializeOwned + Send> ResourceClient<'a, T> {
     }
 
     /// Like [`patch`](Self::patch), but returns the headers of the response instead of the object.
-    #[doc(hidden)]
     pub async fn patch_for_headers(
         &self,
         namespace: &str,

@@ -6,7 +6,6 @@ use serde::de::IgnoredAny;
 /// The identity and deletion state of an object. It can be read even if the rest of the object is malformed or nested
 /// too deeply, and takes little memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ObjectSummary {
     /// The namespace; empty for cluster-scoped kinds.
     pub namespace: String,

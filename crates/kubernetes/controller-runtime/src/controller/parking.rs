@@ -38,7 +38,6 @@ impl<K> Controller<K> {
     /// Declares the logical clusters whose objects the reconcile of a key reads. The default is [`Key::cluster`]. The
     /// key waits while one of them is hibernated, and prevents their hibernation while it is queued. `clusters` must
     /// not use the work queue.
-    #[must_use]
     pub fn reads_clusters(mut self, clusters: impl Fn(&K) -> Vec<Arc<str>> + Send + Sync + 'static) -> Self {
         self.parking.clusters_of_key = Some(Box::new(clusters));
         self
@@ -46,7 +45,6 @@ impl<K> Controller<K> {
 
     /// Reconciles the keys of hibernated clusters too. The reconciler must check [`Hibernation::is_loaded`] before it
     /// reads a cluster from the caches.
-    #[must_use]
     pub fn reconcile_hibernated(mut self) -> Self {
         self.parking.is_enabled = false;
         self
@@ -54,7 +52,6 @@ impl<K> Controller<K> {
 
     /// Declares that the reconciler returns [`Action::After`](crate::Action::After) only to poll. Such a delay neither
     /// prevents hibernation nor wakes a hibernated cluster.
-    #[must_use]
     pub fn without_durable_timers(mut self) -> Self {
         self.parking.has_durable_timers = false;
         self

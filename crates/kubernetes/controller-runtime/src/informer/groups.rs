@@ -35,7 +35,6 @@ impl<K, S> std::fmt::Debug for Groups<K, S> {
 impl<K: ApiResource, S: Send + Sync + 'static> Groups<K, S> {
     /// Groups the objects of `store` by `group_of`, which returns `None` to omit an object. `summarize` receives the
     /// members of one group in the order of their keys. Both functions must be pure, and `group_of` must be fast.
-    #[must_use]
     pub fn new(store: &Store<K>, group_of: fn(&K) -> Option<&str>, summarize: fn(Vec<Arc<K>>) -> S) -> Self {
         let clusters: Arc<Mutex<Clusters<K, S>>> = Arc::default();
         let weak_clusters = Arc::downgrade(&clusters);
@@ -58,7 +57,6 @@ impl<K: ApiResource, S: Send + Sync + 'static> Groups<K, S> {
 
     /// Returns the summaries of a cluster's groups as of one instant, by name. Only the groups that have changed since
     /// the last call are summarized again.
-    #[must_use]
     pub fn summaries(&self, cluster: &str) -> BTreeMap<Arc<str>, Arc<S>> {
         let mut summaries = Vec::new();
         let mut changed = Vec::new();

@@ -39,7 +39,6 @@ impl<K> Change<K> {
     ///
     /// # Panics
     /// If neither `before` nor `after` is set. A store never emits such a change.
-    #[must_use]
     pub fn object(&self) -> &Arc<K> {
         self.after.as_ref().or(self.before.as_ref()).expect("before or after is set")
     }
@@ -99,7 +98,6 @@ fn downcast_entry<K: ApiResource>((key, object): (ObjectKey, Object)) -> (Object
 
 impl<K: ApiResource> Store<K> {
     /// Creates an empty store.
-    #[must_use]
     pub fn new() -> Self {
         Self::from_objects(new_objects())
     }
@@ -146,7 +144,6 @@ impl<K: ApiResource> Store<K> {
     }
 
     /// Whether a [sparse](Self::make_sparse) informer knows an object with this ID. It is false for any other store.
-    #[must_use]
     pub fn has_id(&self, id: &str) -> bool {
         self.objects.sparse.get().is_some_and(|sparse| sparse.contains(id))
     }
@@ -158,13 +155,11 @@ impl<K: ApiResource> Store<K> {
     }
 
     /// Looks up an object.
-    #[must_use]
     pub fn get(&self, key: &ObjectKey) -> Option<Arc<K>> {
         self.objects.get(key).map(downcast)
     }
 
     /// Every object of a namespace.
-    #[must_use]
     pub fn in_namespace(&self, cluster: &str, namespace: &str) -> Vec<Arc<K>> {
         self.range_while(ObjectKey::new(cluster, namespace, ""), &|key| {
             &*key.cluster == cluster && &*key.namespace == namespace
@@ -172,7 +167,6 @@ impl<K: ApiResource> Store<K> {
     }
 
     /// Every object of a logical cluster.
-    #[must_use]
     pub fn in_cluster(&self, cluster: &str) -> Vec<Arc<K>> {
         self.range_while(ObjectKey::new(cluster, "", ""), &|key| &*key.cluster == cluster)
     }
@@ -182,7 +176,6 @@ impl<K: ApiResource> Store<K> {
     /// This is for change handlers, which all clusters share. If there are more than 1,000 objects or the search takes
     /// more than 2 ms, it returns one wildcard key instead, which stands for all of the objects. The controller must
     /// [expand](crate::Controller::expand_wildcards) that key.
-    #[must_use]
     pub fn select_keys(
         &self,
         cluster: &Arc<str>,
@@ -208,7 +201,6 @@ impl<K: ApiResource> Store<K> {
 
     /// Whether the account of a cluster has 1 MiB of JSON in this cache, or an object of 64 KiB. Outside a reconcile,
     /// work on its objects should then go through [`compute`](crate::compute).
-    #[must_use]
     pub fn is_large_for(&self, cluster: &str) -> bool {
         self.objects.is_large(cluster)
     }
@@ -224,19 +216,16 @@ impl<K: ApiResource> Store<K> {
     }
 
     /// Every object of every cluster.
-    #[must_use]
     pub fn all(&self) -> Vec<(ObjectKey, Arc<K>)> {
         self.after(None, usize::MAX)
     }
 
     /// At most `limit` objects after `key`, in the order of keys.
-    #[must_use]
     pub fn after(&self, key: Option<&ObjectKey>, limit: usize) -> Vec<(ObjectKey, Arc<K>)> {
         self.objects.after(key, limit).into_iter().map(downcast_entry).collect()
     }
 
     /// The objects of a cluster that have `value` in an index. The result is empty if the index does not exist.
-    #[must_use]
     pub fn indexed(&self, index: &'static str, cluster: &Arc<str>, value: &str) -> Vec<(ObjectKey, Arc<K>)> {
         self.objects.indexed(index, cluster, value).into_iter().map(downcast_entry).collect()
     }
@@ -244,7 +233,6 @@ impl<K: ApiResource> Store<K> {
     /// The objects of a cluster that have the least frequent of `values` in an index, in the order of their keys. They
     /// include all objects that have every value. Only the first 16 values are compared, and without any the result is
     /// empty.
-    #[must_use]
     pub fn indexed_by_rarest(&self, index: &'static str, cluster: &Arc<str>, values: &[String]) -> Vec<Arc<K>> {
         let compared = &values[..values.len().min(MAX_COMPARED_VALUES)];
         let Some(value) = self.objects.rarest(index, cluster, compared) else { return Vec::new() };
@@ -252,19 +240,16 @@ impl<K: ApiResource> Store<K> {
     }
 
     /// The objects of a cluster that have an owner reference to `uid`.
-    #[must_use]
     pub fn owned_by(&self, cluster: &Arc<str>, uid: &str) -> Vec<(ObjectKey, Arc<K>)> {
         self.indexed(OWNER_INDEX, cluster, uid)
     }
 
     /// The number of cached objects.
-    #[must_use]
     pub fn len(&self) -> usize {
         self.objects.len()
     }
 
     /// Whether the cache is empty.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }

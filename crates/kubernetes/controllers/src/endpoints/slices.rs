@@ -28,7 +28,6 @@ pub struct Plan {
 
 impl Plan {
     /// Whether no change is needed.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.create.is_empty() && self.update.is_empty() && self.delete.is_empty()
     }
@@ -36,7 +35,6 @@ impl Plan {
 
 /// Plans the slices of a Service. `existing` holds all its managed slices, mirrored or not, and `zone` returns a node's
 /// zone. Endpoints stay in their slice, which minimizes writes. A Service without endpoints gets one empty slice.
-#[must_use]
 pub fn plan_slices(
     service: &Service,
     pods: &[impl AsRef<Pod>],

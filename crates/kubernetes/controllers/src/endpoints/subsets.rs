@@ -13,7 +13,6 @@ const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
 const MAX_ADDRESSES: usize = 1000;
 
 /// Builds the desired Endpoints of a Service. The annotations of `existing` are preserved.
-#[must_use]
 pub fn endpoints(service: &Service, pods: &[impl AsRef<Pod>], existing: Option<&Endpoints>) -> Endpoints {
     let empty_spec = ServiceSpec::default();
     let spec = service.spec.as_ref().unwrap_or(&empty_spec);

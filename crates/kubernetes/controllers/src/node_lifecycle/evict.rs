@@ -18,7 +18,6 @@ pub enum Eviction {
 
 /// Decides when to evict a Pod from a node with these taints. `default_toleration` applies to the not-ready and
 /// unreachable taints if the Pod has no toleration for them. A taint without `timeAdded` counts from `now`.
-#[must_use]
 pub fn eviction(pod: &Pod, taints: &[Taint], now: jiff::Timestamp, default_toleration: Duration) -> Eviction {
     if pod.metadata.deletion_timestamp.is_some() {
         return Eviction::Stays;

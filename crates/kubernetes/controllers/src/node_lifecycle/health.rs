@@ -18,7 +18,6 @@ pub struct Health {
 
 /// Sets a node's conditions to Unknown if `last_heartbeat` is older than `grace`, or than `startup_grace` for a node
 /// that has never posted its status.
-#[must_use]
 pub fn health(
     node: &Node,
     last_heartbeat: jiff::Timestamp,

@@ -5,7 +5,6 @@ use k8s_openapi::api::core::v1::PodSpec;
 
 /// The former name of [`requests_with_defaults`].
 #[deprecated(note = "renamed to `requests_with_defaults`")]
-#[must_use]
 pub fn presumed(spec: &PodSpec) -> Resources {
     requests_with_defaults(spec)
 }

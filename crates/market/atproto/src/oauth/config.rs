@@ -67,7 +67,6 @@ impl ClientConfig {
 
     /// Keeps refreshing the sessions that were created with an earlier ID and the same key. The caller still serves the
     /// metadata there, with that ID.
-    #[must_use]
     pub fn with_former_client_id(self, client_id: Url) -> Self {
         Self { former_client_id: Some(client_id.into()), ..self }
     }

@@ -10,7 +10,6 @@ const YEAR_SECS: u64 = 365 * DAY_SECS + DAY_SECS / 4;
 
 /// Whether a client authenticates itself, which determines how long its sessions last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ClientKind {
     /// A client without a key, such as one on loopback.
     Public,
@@ -20,7 +19,6 @@ pub enum ClientKind {
 
 /// The limits that an authorization server puts on a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Lifetimes {
     /// The time from the sign-in to the end of the session. Refreshing does not extend it.
     pub session: Duration,
@@ -52,7 +50,6 @@ impl Lifetimes {
 
 /// The times that determine the upkeep of one session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Schedule {
     /// The kind of the session's client.
     pub kind: ClientKind,

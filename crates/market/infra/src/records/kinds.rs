@@ -39,7 +39,6 @@ pub(crate) fn max_objects_per_account(resource: &GroupResource) -> Option<usize>
 
 /// Returns whether the resource makes statements, such as vouches, in the name of the account's owner. The API server
 /// must let only the workspace's administrators write it.
-#[must_use]
 pub fn publishes_as_owner(resource: &GroupResource) -> bool {
     resource.group == api::GROUP && resource.resource == RecordSpec::PLURAL
 }

@@ -59,7 +59,6 @@ pub(super) fn validate<S: Validate>(new: &Value, old: Option<&Value>) -> Vec<Fie
 }
 
 /// Returns the alternative to an AtprotoRecord, if another part of the server writes the records of this collection.
-#[must_use]
 pub fn reserved_collection_advice(collection: &str) -> Option<&'static str> {
     let has_market_prefix = MARKET_PREFIXES.iter().any(|prefix| collection.starts_with(prefix));
     if collection == KeyBinding::NSID {

@@ -45,7 +45,6 @@ const WEBRTC_SHARE: f64 = 0.125;
 
 /// The write points that the PDS allows the bidder's account.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct WriteLimits {
     /// The points per hour.
     pub per_hour: u32,

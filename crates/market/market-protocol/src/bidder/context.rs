@@ -10,7 +10,6 @@ use node_api::Architecture;
 
 /// The bidder's configuration.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Options {
     /// The total resources of all VMs.
     pub capacity: Resources,

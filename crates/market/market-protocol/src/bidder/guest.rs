@@ -14,7 +14,6 @@ pub const ADDRESS_PATH: &str = "/run/guest-fqdn";
 /// Tells a guest how to reach its bidder. It holds no secret.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[non_exhaustive]
 pub struct BidderConfig {
     /// The URL of the guest control plane, without a trailing slash.
     pub base: String,
@@ -44,7 +43,6 @@ pub struct BidderConfig {
 /// The UDP endpoint at which peers can reach a guest.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[non_exhaustive]
 pub struct WebRtcConfig {
     /// A UDP port that the host forwards to the guest, or 0 if it forwards none.
     pub udp_port: u16,

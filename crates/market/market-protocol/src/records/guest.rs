@@ -176,7 +176,6 @@ impl RecordType for SecretsApplied {
 }
 
 /// A [`SecretsApplied`] with its optional field `revision`, which other guests omit and other bidders may drop.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SecretsReport {
     /// The source of the files.

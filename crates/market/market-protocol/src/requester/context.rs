@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 
 /// The requester's configuration.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Options {
     /// The requester's HTTP server for notifications from bidders, as `DID#service` or a URL. Without one, the
     /// requester relies on event streams and polling.
@@ -56,7 +55,6 @@ impl Default for Options {
 /// The VM to rent and the acceptable bidders.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Spec {
     /// A name that is unique among the account's contracts, such as an object's uid.
     pub name: String,

@@ -28,7 +28,6 @@ const REPLY_PERIOD: SignedDuration = SignedDuration::from_mins(2);
 /// The progress of an event that the requester has sent to its guest.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub enum Delivery {
     /// The records are being written, or the bidder is being called.
     Pending {

@@ -35,7 +35,6 @@ pub(super) struct Shards {
 
 /// The process that runs a state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Location {
     /// This one.
     Here,

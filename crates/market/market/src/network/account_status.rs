@@ -14,7 +14,6 @@ const MAX_RESPONSE_BYTES: usize = 4 << 10;
 
 /// The state of an account, according to the PDS that its current DID document names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum AccountStatus {
     /// The PDS serves the account, or does not implement `getRepoStatus`.
     Active,

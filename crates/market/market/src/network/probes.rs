@@ -16,7 +16,6 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The result of calling one bidder. A bidder writes heartbeats only while it is connected to its link relay.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct BidderProbe {
     /// The bidder's account.
     pub bidder: Did,
@@ -36,7 +35,6 @@ impl Network {
     }
 
     /// Like [`Self::probe_bidders`], with an error for each configured bidder whose records are unreadable.
-    #[doc(hidden)]
     pub async fn try_probe_bidders(&self) -> Vec<Result<BidderProbe>> {
         let configured = self.sources().unwrap_or_default().bidders;
         let mut discovered = self.last_online_bidders();

@@ -37,7 +37,6 @@ pub(super) struct Listing {
 
 impl Network {
     /// Uses `client` for the AT Protocol relay at `url`, and for nothing else. The relay may then be on this host.
-    #[must_use]
     pub fn with_own_relay(self, url: Url, client: HttpClient) -> Self {
         Self { own_relay: Some((url, client).into()), ..self }
     }

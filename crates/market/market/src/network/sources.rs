@@ -8,7 +8,6 @@ use futures_util::stream::FuturesUnordered;
 
 /// The servers and accounts through which a requester finds bidders and their records.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Sources {
     /// The AT Protocol relays on which to search for bidders.
     pub relays: Vec<Url>,
@@ -20,14 +19,12 @@ pub struct Sources {
 
 impl Sources {
     /// Creates a set of sources.
-    #[must_use]
     pub fn new(relays: Vec<Url>, jetstreams: Vec<Url>, bidders: Vec<Did>) -> Self {
         Self { relays, jetstreams, bidders }
     }
 
     /// Returns the event streams on which bidders' records arrive. A Jetstream filters them by type, so it has far less
     /// traffic than a relay's full stream (firehose).
-    #[must_use]
     pub fn streams(&self) -> Vec<Source> {
         if self.jetstreams.is_empty() {
             self.relays.iter().cloned().map(Source::Firehose).collect()

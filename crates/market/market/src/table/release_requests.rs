@@ -23,7 +23,6 @@ const WATCH_BACKOFF: BackoffOptions =
 
 /// The way in which the operator has asked to end a contract.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ReleaseRequest {
     /// `spec.release` is true.
     Release,

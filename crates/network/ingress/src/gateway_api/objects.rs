@@ -38,7 +38,6 @@ pub(super) type UdpRoute = Route<4>;
 
 /// Returns CRDs without schemas for the kinds that the informers watch. The API server must serve them to requests
 /// across all clusters, and must not serve them in a cluster.
-#[must_use]
 pub fn watched_crds() -> Vec<Value> {
     let crd = |kind: &str, plural: &str, scope: &str| {
         let names =

@@ -54,7 +54,6 @@ impl Reservation {
     }
 
     /// The ID of the account that holds the name, or `root`.
-    #[must_use]
     pub fn account(&self) -> &str {
         account_or_root(&self.cluster)
     }

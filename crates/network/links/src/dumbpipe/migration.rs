@@ -64,7 +64,6 @@ impl Forwarder {
     }
 
     /// Whether [`migrate_to`](Self::migrate_to) has anything to do.
-    #[must_use]
     pub fn has_streams(&self) -> bool {
         !self.streams.lock().is_empty()
     }

@@ -76,7 +76,6 @@ impl Follower {
     }
 
     /// Like [`start`](Self::start). The credential is valid only for the client's endpoint, so it is no secret.
-    #[doc(hidden)]
     pub async fn start_with_credential(client: Client, key: String, credential: Option<String>) -> Self {
         let server = client.ticket().id();
         let assignment = Assignment::new(server, Vec::new());

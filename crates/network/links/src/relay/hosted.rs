@@ -15,7 +15,6 @@ use super::{DEFAULT_MAX_CLIENTS, new_service, routes};
 
 /// The configuration of a [`HostedRelay`]. An IPv6 /64 counts as one address.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct HostedOptions {
     /// The relay's host name.
     pub host: String,
@@ -24,10 +23,8 @@ pub struct HostedOptions {
     /// The server's own endpoints, which the limits on the number of endpoints do not count.
     pub own_endpoints: Option<OwnEndpoints>,
     /// The nodes that this expects are admitted even if the relay is full.
-    #[doc(hidden)]
     pub admission: Option<crate::admission::Admission>,
     /// So are the endpoints that this gateway's processes announce.
-    #[doc(hidden)]
     pub gateway: Option<crate::EndpointId>,
     /// The maximum number of connected endpoints.
     pub max_clients: usize,

@@ -24,7 +24,6 @@ pub struct Recovery {
 
 impl Registry {
     /// Selects the references to images that the registry lacks.
-    #[doc(hidden)]
     pub fn unresolved(&self, mut references: Vec<Reference>) -> Result<Vec<Reference>> {
         let index = self.read_index()?;
         references.retain(|reference| reference.resolve(&index).is_none());
@@ -32,7 +31,6 @@ impl Registry {
     }
 
     /// Prepares to recover those of `references` that `saved_index`, the content of an earlier index file, has.
-    #[doc(hidden)]
     #[expect(clippy::disallowed_methods, reason = "the server has written the index, and limits its entries")]
     pub fn recover(&self, saved_index: &[u8], mut references: Vec<Reference>) -> Result<Recovery> {
         let saved: Index = serde_json::from_slice(saved_index).map_err(io::Error::other)?;

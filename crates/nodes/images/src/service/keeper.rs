@@ -35,8 +35,6 @@ pub trait OtherHosts: Send + Sync + 'static {
 
 impl ImageService {
     /// Lets a sleep keep the images that only the cache of another host has.
-    #[doc(hidden)]
-    #[must_use]
     pub fn with_other_hosts(self, other_hosts: Arc<dyn OtherHosts>) -> Self {
         Self { other_hosts: Some(other_hosts), ..self }
     }
@@ -46,7 +44,6 @@ impl ImageService {
     ///
     /// # Errors
     /// If they exceed `max_bytes`, or the copy fails or has not finished.
-    #[doc(hidden)]
     pub async fn stage_for_owner(
         &self,
         cluster: &str,

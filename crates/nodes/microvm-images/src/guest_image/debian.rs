@@ -22,7 +22,6 @@ const MIN_FREE_MIB: u64 = 1024;
 
 /// The options of [`GuestImage::build_debian`].
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct DebianImageOptions {
     /// Mirror URLs or `sources.list` lines from which to build. If empty, mmdebstrap uses Debian's own archives.
     pub mirrors: Vec<String>,
@@ -39,8 +38,6 @@ impl DebianImageOptions {
 
 impl GuestImage {
     /// Returns a warning if an earlier release has built this Debian image, so that it lacks features. It still boots.
-    #[doc(hidden)]
-    #[must_use]
     pub fn outdated_warning(&self) -> Option<&'static str> {
         is_outdated(self.marker()).then_some(
             "the guest image is outdated, so its VMs cannot start systemd user sessions; build it again \

@@ -8,7 +8,6 @@ use std::process::Command;
 
 /// The source of the guest kernel.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum KernelSource {
     /// The host's apt sources if they provide the kernel package, otherwise the default [`KernelMirror`].
     #[default]

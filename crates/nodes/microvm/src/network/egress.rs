@@ -37,7 +37,6 @@ const fn net([a, b, c, d]: [u8; 4], prefix: u8) -> Ipv4Net {
 /// The destinations that machines may reach in addition to the internet, DNS, their API server and their registries,
 /// and the bandwidth that they may use.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct EgressOptions {
     /// TCP ports on the host's loopback interface. Guests reach them at 10.0.2.2.
     pub host_ports: Vec<u16>,

@@ -42,7 +42,6 @@ static IS_AVAILABLE: AtomicBool = AtomicBool::new(false);
 ///
 /// Without this call, a cluster's machines share a hub, on which each receives the traffic of all others, and their
 /// network bandwidth cannot be limited.
-#[must_use]
 pub fn run_switch_if_invoked() -> Option<ExitCode> {
     if std::env::args_os().next().is_none_or(|name| name != PROGRAM_NAME) {
         IS_AVAILABLE.store(true, Ordering::Relaxed);

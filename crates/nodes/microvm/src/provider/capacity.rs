@@ -77,7 +77,6 @@ impl HostProvider {
     }
 
     /// Explains why the host has no room for another machine with this much memory.
-    #[must_use]
     pub fn capacity_obstacle(&self, memory_mib: u32) -> Option<String> {
         self.inner.check_capacity(&self.inner.slots(), &[memory_mib]).err()
     }

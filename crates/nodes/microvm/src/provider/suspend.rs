@@ -25,7 +25,6 @@ impl HostProvider {
     }
 
     /// Whether a machine is saved on disk and has no process.
-    #[must_use]
     pub fn is_suspended(&self, id: &MachineId) -> bool {
         self.inner.slot(id).is_some_and(|slot| slot.is_suspended.load(Ordering::Relaxed))
     }

@@ -8,7 +8,6 @@ static CURRENT: OnceLock<Delegation> = OnceLock::new();
 /// The resources with which a process other than root gives each VM its own uid and cgroup. A resource that is missing,
 /// or that belongs to another account, is ignored.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Delegation {
     /// The file on which a user namespace with a range of uids is mounted.
     pub user_namespace: Option<PathBuf>,

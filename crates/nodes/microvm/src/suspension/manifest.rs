@@ -14,7 +14,6 @@ const FORMAT_VERSION: u64 = 1;
 
 /// The disk space of a suspended machine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct SavedSize {
     /// The saved memory and devices.
     pub memory_bytes: u64,

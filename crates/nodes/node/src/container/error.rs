@@ -6,7 +6,6 @@ use std::path::PathBuf;
 
 /// An error of a [`super::Runtime`] operation.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// No container has this ID.
     #[error("no container {0}")]

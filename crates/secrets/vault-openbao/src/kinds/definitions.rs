@@ -14,7 +14,6 @@ const GROUP: &str = "socialweb.computer";
 const VERSION: &str = "v1alpha1";
 
 /// Returns the definition of OpenBaoServer, to register with the API server.
-#[must_use]
 pub fn server_definition() -> ResourceDefinition {
     let columns = vec![
         column("Address", "string", Cell::Path(".status.address".into())),
@@ -24,7 +23,6 @@ pub fn server_definition() -> ResourceDefinition {
 }
 
 /// Returns the definition of RemoteOpenBao, to register with the API server.
-#[must_use]
 pub fn remote_definition() -> ResourceDefinition {
     let columns = vec![column("Address", "string", Cell::Path(".spec.address".into()))];
     definition::<RemoteOpenBao>(columns, validation::validate_name)

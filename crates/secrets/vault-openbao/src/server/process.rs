@@ -29,9 +29,6 @@ fn config_argument(directory: &Path) -> io::Result<String> {
 }
 
 /// Returns the server process of `directory`, if it is running, and the executable with which it was started.
-///
-/// # Errors
-/// If the directory or the process list cannot be read.
 pub fn find_server(directory: &Path) -> io::Result<Option<(ProcessId, PathBuf)>> {
     let executable = match fs::read_link(directory.join(EXECUTABLE_LINK)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -43,9 +40,6 @@ pub fn find_server(directory: &Path) -> io::Result<Option<(ProcessId, PathBuf)>>
 }
 
 /// Stops the server process of `directory`, if it is running, and waits for its exit.
-///
-/// # Errors
-/// If the process cannot be found or signalled.
 pub fn stop_server(directory: &Path) -> io::Result<()> {
     let process = find_server(directory)?.map(|(id, _)| Process::open(id)).transpose()?.flatten();
     process.as_ref().map_or(Ok(()), stop)

@@ -17,7 +17,6 @@ const CONCURRENT_READS: usize = 8;
 /// A call of one method. In JSON, the field `method` has the method's name.
 #[derive(Deserialize)]
 #[serde(tag = "method", rename_all = "camelCase")]
-#[non_exhaustive]
 pub enum Request {
     /// Lists the secrets with their newest versions, without values.
     ListSecrets(ListInput),
@@ -90,7 +89,6 @@ pub struct VersionsInput {
 
 impl Request {
     /// Returns the method's name and the secret's path. A list has no path.
-    #[must_use]
     pub fn describe(&self) -> (&'static str, Option<&str>) {
         match self {
             Self::ListSecrets(_) => ("listSecrets", None),
@@ -106,7 +104,6 @@ impl Request {
     }
 
     /// Whether the method changes the vault.
-    #[must_use]
     pub fn is_write(&self) -> bool {
         !matches!(self, Self::ListSecrets(_) | Self::GetSecret(_) | Self::GetSecretHistory(_))
     }

@@ -29,7 +29,6 @@ pub struct Allowance {
 
 impl Allowance {
     /// The vaults of the `clusters` of `owner` may hold `max_bytes`, including their old versions.
-    #[must_use]
     pub fn new(owner: String, clusters: Vec<String>, max_bytes: u64) -> Self {
         Self { owner, clusters, max_bytes }
     }

@@ -6,7 +6,6 @@ use std::path::PathBuf;
 
 /// Why a store could not be opened, or its keys could not be changed. Messages never contain key material.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum EncryptionError {
     /// The store is not encrypted yet, and the key file does not exist.
     #[error("the key file {path} does not exist")]
@@ -97,7 +96,6 @@ pub enum EncryptionError {
 
 impl EncryptionError {
     /// Returns whether the cause is a full disk or an exceeded quota.
-    #[must_use]
     pub fn is_out_of_space(&self) -> bool {
         match self {
             Self::Store(error) => *error == store::Error::OutOfSpace,

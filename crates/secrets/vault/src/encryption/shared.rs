@@ -28,7 +28,6 @@ const ROTATION_BYTES: usize = 1 << 20;
 
 /// The encryption settings of a shared store. Every server needs the same keys.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct SharedEncryption {
     /// The key file.
     pub key_file: PathBuf,
@@ -42,7 +41,6 @@ pub struct SharedEncryption {
 
 impl SharedEncryption {
     /// Returns the default settings.
-    #[must_use]
     pub fn new(key_file: PathBuf, prefixes: &[&str]) -> Self {
         Self {
             key_file,

@@ -84,7 +84,6 @@ pub(crate) fn judgement(metadata: &Value) -> (Outcome, Findings) {
 }
 
 /// Returns the image that a rollback to a stored record runs, if its Pods have reported a digest. Its tag may have moved.
-#[doc(hidden)]
 pub fn pinned_image(object: &Value) -> Option<String> {
     let mut template = object.pointer("/data/spec/template")?.clone();
     let (_, findings) = judgement(&object["metadata"]);

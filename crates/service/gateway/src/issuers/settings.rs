@@ -19,7 +19,6 @@ const MAX_GITHUB_GROUPS: usize = 16;
 /// The issuers that need special treatment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum IssuerKind {
     /// Any other OpenID Connect issuer.
     Oidc,
@@ -47,7 +46,6 @@ impl IssuerKind {
 
 /// The settings of an issuer. The defaults admit no person.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct IssuerSettings {
     /// The name in the redirect URI and in the names of its people.
     pub name: String,

@@ -46,7 +46,6 @@ pub fn account_state(workspace: &Workspace) -> &'static str {
 }
 
 /// Returns an account's handle, and its name at its issuer. It has at most one of them, in the same annotation.
-#[doc(hidden)]
 pub fn account_names(workspace: &Workspace) -> (Option<&str>, Option<&str>) {
     let did: Option<Did> = workspace.did().and_then(|did| did.parse().ok());
     if did.is_some_and(|did| did.is_from_issuer()) { (None, workspace.handle()) } else { (workspace.handle(), None) }

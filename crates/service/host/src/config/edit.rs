@@ -15,19 +15,16 @@ pub struct Setting {
 
 impl Setting {
     /// Creates a setting. A switch has no values.
-    #[must_use]
     pub fn new(key: &str, values: Vec<String>) -> Self {
         Self { key: key.to_owned(), values }
     }
 
     /// The name of the flag.
-    #[must_use]
     pub fn key(&self) -> &str {
         &self.key
     }
 
     /// The values of the flag.
-    #[must_use]
     pub fn values(&self) -> &[String] {
         &self.values
     }
@@ -51,7 +48,6 @@ impl Setting {
 }
 
 /// Returns a value of `flag` with its relative path joined to `base`. The name of the value shows whether it has one.
-#[must_use]
 pub fn with_absolute_path(flag: &Arg, value: &str, base: &Path) -> String {
     resolve_path(flag, value, base, |_| false).unwrap_or_else(|| value.to_owned())
 }

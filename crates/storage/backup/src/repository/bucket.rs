@@ -20,7 +20,6 @@ const GOOGLE_GENERAL_CONDITIONS: [&str; 5] = ["Age", "DaysSinceNoncurrentTime", 
 
 /// The settings that determine when the storage frees the data that pruning has deleted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct BucketSettings {
     /// Whether a deletion keeps the object as a noncurrent version.
     pub is_versioned: bool,

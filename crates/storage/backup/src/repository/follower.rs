@@ -64,7 +64,6 @@ pub struct UploadError(pub(super) Arc<Mutex<Option<String>>>);
 
 impl UploadError {
     /// Returns `None` if the last request has succeeded.
-    #[must_use]
     pub fn get(&self) -> Option<String> {
         self.0.lock().clone()
     }
@@ -95,7 +94,6 @@ impl Connection {
 
 /// The result of a round.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Progress {
     /// The ID of the last moment. A round without changes adds none.
     pub moment: String,
@@ -111,7 +109,6 @@ pub struct Progress {
 
 /// The last moment that has a deleted cluster.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct LastMoment {
     /// The cluster.
     pub cluster: ClusterInfo,
@@ -123,7 +120,6 @@ pub struct LastMoment {
 
 /// The failure of a round.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct RoundError {
     /// The cause.
     pub error: Error,
@@ -164,19 +160,12 @@ impl Repository {
     }
 
     /// Starts a timeline with a first checkpoint, which reads all files as a backup does.
-    ///
-    /// # Errors
-    /// As for [`Self::create`].
     pub async fn start_timeline(&self, source: Source, server: &str) -> Result<Follower> {
         let checkpoint = self.create_first_checkpoint(source.clone(), server).await?;
         self.follow_checkpoint(source, checkpoint).await
     }
 
     /// The first step of [`Self::start_timeline`]. Returns the ID of the checkpoint.
-    ///
-    /// # Errors
-    /// As for [`Self::create`].
-    #[doc(hidden)]
     pub async fn create_first_checkpoint(&self, source: Source, server: &str) -> Result<String> {
         let server = server.to_owned();
         self.run(move |session| Ok(upload::create(session, &source, &new_server_id(), Some(server))?.id)).await
@@ -186,7 +175,6 @@ impl Repository {
     ///
     /// # Errors
     /// [`Error::NoSuchBackup`], [`Error::DamagedBackup`], or if the storage fails.
-    #[doc(hidden)]
     pub async fn follow_checkpoint(&self, source: Source, checkpoint: String) -> Result<Follower> {
         let history = self.run(|session| session.history()).await?;
         self.follow(source, history, checkpoint).await
@@ -205,13 +193,11 @@ impl Repository {
 
 impl Follower {
     /// Returns the handle through which a failing upload can be observed while [`Self::advance`] waits for it.
-    #[must_use]
     pub fn upload_error(&self) -> UploadError {
         self.upload_error.clone()
     }
 
     /// Makes the next round a sweep.
-    #[doc(hidden)]
     pub fn request_sweep(&mut self) {
         self.rounds.lock().request_sweep();
     }

@@ -30,7 +30,6 @@ const SERVERS: &str = "servers";
 const SERVER_ID_LENGTH: usize = 8;
 
 /// The server from whose backup another one was restored.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Predecessor {
@@ -189,8 +188,6 @@ impl Ancestry {
 
 impl BackupInfo {
     /// The ID of the server that has written the backup or the moment.
-    #[doc(hidden)]
-    #[must_use]
     pub fn server(&self) -> &str {
         self.moment.as_ref().map_or_else(|| server_of(&self.id), |moment| &moment.server)
     }

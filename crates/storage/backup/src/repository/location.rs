@@ -25,7 +25,6 @@ const DEFAULT_REGION: &str = "us-east-1";
 
 /// The settings of S3-compatible storage. The AWS environment variables supply each one that is `None`.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct S3Options {
     /// The URL of the service. The default is Amazon S3.
     pub endpoint: Option<String>,
@@ -84,7 +83,6 @@ impl Location {
     }
 
     /// The directory, unless the location is a bucket.
-    #[must_use]
     pub fn directory(&self) -> Option<&Path> {
         match &self.0 {
             Storage::Directory(path) => Some(path),

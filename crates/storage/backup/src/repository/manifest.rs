@@ -18,7 +18,6 @@ const TIME_FORMAT: &str = "%Y%m%d-%H%M%S";
 /// The description of a backup, which is the content of its manifest.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct BackupInfo {
     /// `DATE-TIME-MILLISECONDS-SERVER`, in UTC. IDs sort by time, and none is used twice.
     pub id: String,
@@ -52,7 +51,6 @@ pub struct BackupInfo {
 /// The space that some files take in a backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Space {
     /// Their size without holes, before compression.
     pub file_bytes: u64,
@@ -74,7 +72,6 @@ pub struct ClusterInfo {
 
 /// A backup whose manifest cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct UnreadableBackup {
     /// The backup's ID.
     pub id: String,
@@ -84,7 +81,6 @@ pub struct UnreadableBackup {
 
 /// The backups in a repository, oldest first.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Listing {
     /// The backups whose manifests can be read.
     pub backups: Vec<BackupInfo>,
@@ -93,13 +89,11 @@ pub struct Listing {
 }
 
 /// Returns a random ID for a server.
-#[must_use]
 pub fn new_server_id() -> String {
     random_hex::<4>()
 }
 
 /// Returns the ID of the server that took a backup.
-#[must_use]
 pub fn server_of(backup_id: &str) -> &str {
     backup_id.rsplit('-').next().unwrap_or_default()
 }
@@ -118,7 +112,6 @@ pub(super) fn time_of(id: &str) -> Option<Timestamp> {
 }
 
 /// Returns the time in the ID of a backup or a moment, or `None` if `id` is not such an ID.
-#[must_use]
 pub fn exact_time_of(id: &str) -> Option<Timestamp> {
     let milliseconds = id.rsplit('-').nth(1)?.parse().ok()?;
     time_of(id)?.checked_add(jiff::SignedDuration::from_millis(milliseconds)).ok()

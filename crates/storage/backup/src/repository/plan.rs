@@ -24,7 +24,6 @@ const NO_BACKUPS: &str = "the repository has no backups; check that --from is th
 const MAX_CLOCK_ERROR: SignedDuration = SignedDuration::from_mins(10);
 
 /// The states that a restore can give, at one time.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default)]
 pub struct Survey {
     /// The plan of the current server of each lineage whose key is known. `None` if all its states are damaged.
@@ -38,7 +37,6 @@ pub struct Survey {
 }
 
 /// The result of a restore without a named backup or time.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RestorePlan {
     /// The ID of the newest backup or moment that can be restored.
@@ -70,7 +68,6 @@ pub struct RestorePlan {
 }
 
 /// A backup that is neither temporary nor a checkpoint.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ScheduledBackup {
     /// Its ID.
@@ -84,7 +81,6 @@ pub struct ScheduledBackup {
 }
 
 /// The part of a [`Survey`] that `admin backup list` prints.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RestoreSummary {
@@ -121,7 +117,6 @@ impl Survey {
     }
 
     /// Describes the result of [`Self::plan`].
-    #[must_use]
     pub fn summary(&self) -> RestoreSummary {
         let damaged = self.damaged.clone();
         match self.plan() {
@@ -139,20 +134,17 @@ impl Survey {
 
 impl RestorePlan {
     /// Returns the time before which the restore has every write. A file that the host has lost has no later one.
-    #[must_use]
     pub fn complete_until(&self) -> Timestamp {
         let delays = self.delays.iter().filter(|delay| !delay.is_missing_on_host());
         delays.map(|delay| delay.since).fold(self.captured_at, Timestamp::min)
     }
 
     /// Whether the restore gives a moment.
-    #[must_use]
     pub fn is_moment(&self) -> bool {
         self.last_moment.as_ref() == Some(&self.id)
     }
 
     /// Returns `None` if the restore has all files.
-    #[must_use]
     pub fn describe_absent_files(&self) -> Option<String> {
         let first = self.omissions.iter().chain(&self.pending).next()?;
         let count = self.omissions.len() + self.pending.len();

@@ -35,7 +35,6 @@ type NameFilter<'a> = &'a dyn Fn(&str) -> bool;
 
 /// The result of pruning.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Pruned {
     /// The IDs of the backups that have now expired.
     pub expired: Vec<String>,

@@ -78,15 +78,11 @@ impl BackupReader {
     }
 
     /// The backup's description.
-    #[must_use]
     pub fn info(&self) -> &BackupInfo {
         &self.info
     }
 
     /// Reads the rest, and returns the paths of the files that have a missing or damaged chunk. This function blocks.
-    ///
-    /// # Errors
-    /// If a catalog is damaged, or the storage fails.
     pub fn damaged_files(mut self) -> Result<Vec<String>> {
         let mut damaged = Vec::new();
         while let Some(record) = self.next_in_catalogs()? {

@@ -21,7 +21,6 @@ pub(super) const TEMPORARY_SECONDS: i64 = DAY_SECONDS;
 /// newest one with all volumes of each cluster stays. Days, weeks and months are in UTC, and count only if they have a
 /// backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Retention {
     /// The number of newest backups. 0 has the effect of 1.
     pub last: u32,

@@ -48,7 +48,6 @@ const MAX_TIME_AFTER_END: SignedDuration = SignedDuration::from_mins(10);
 /// The moments of one server that can be restored, without a gap in between.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Timeline {
     /// The end of the IDs of its moments.
     pub id: String,
@@ -73,7 +72,6 @@ pub struct Timeline {
 /// The part of a backup's description that only a moment or a checkpoint has.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct MomentInfo {
     /// The ID of the server.
     pub server: String,
@@ -88,7 +86,6 @@ pub struct MomentInfo {
 /// Files that a moment has in an earlier state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Delay {
     /// A file or a directory below the state directory, or `vault` for the secrets in an external vault.
     /// `clusters/NAME/volumes/replaced` means that those volumes do not belong to the objects, so a restore omits them.
@@ -101,7 +98,6 @@ pub struct Delay {
 
 impl Delay {
     /// Whether the server had lost the file or its end. The moment then has its last known content.
-    #[must_use]
     pub fn is_missing_on_host(&self) -> bool {
         matches!(self.reason.as_deref().and_then(released_messages::loss), Some(Loss::Missing | Loss::Truncated))
     }
@@ -123,7 +119,6 @@ impl Delay {
 
 impl ClusterInfo {
     /// Returns the time of which a moment with these `delays` has the cluster's volumes, if they are delayed.
-    #[must_use]
     pub fn delayed_since(&self, delays: &[Delay]) -> Option<Timestamp> {
         let directory = stored_files::Kind::Volumes.relative_path(&self.logical_cluster);
         let is_own = |delay: &&Delay| delay.path.starts_with(&directory) || directory.starts_with(&delay.path);

@@ -42,25 +42,21 @@ pub struct Source {
 
 impl Source {
     /// `vault` is the server's vault, if that is outside the store.
-    #[must_use]
     pub fn new(store: Arc<dyn Store>, vault: Option<ExternalVault>, volumes: Arc<Volumes>) -> Self {
         Self { store, vault, volumes, describe_cluster: |_| None, replaced_cluster: None, account_daily_bytes: None }
     }
 
     /// Applies [`Retention::account_daily_bytes`](super::Retention::account_daily_bytes) to a continuous backup.
-    #[must_use]
     pub fn with_upload_limit(self, account_daily_bytes: Option<NonZeroU64>) -> Self {
         Self { account_daily_bytes, ..self }
     }
 
     /// Makes the backup [temporary](BackupInfo::is_temporary), for the restore that replaces this logical cluster.
-    #[must_use]
     pub fn temporary(self, replaced_cluster: &str) -> Self {
         Self { replaced_cluster: Some(replaced_cluster.to_owned()), ..self }
     }
 
     /// Sets the function that decodes the entry of a Cluster object for [`BackupInfo::clusters`].
-    #[must_use]
     pub fn with_cluster_decoder(self, describe_cluster: fn(&Entry) -> Option<ClusterInfo>) -> Self {
         Self { describe_cluster, ..self }
     }

@@ -17,7 +17,6 @@ const MAX_CONCURRENT_READS: usize = 3;
 /// The result of a verification.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Verification {
     /// The IDs of the backups that can be restored whole.
     pub intact: Vec<String>,
@@ -39,7 +38,6 @@ pub struct Verification {
 
 /// A backup that cannot be restored whole.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct DamagedBackup {
     /// The backup's ID.
     pub id: String,

@@ -19,7 +19,6 @@ pub struct ExternalVault {
 
 impl ExternalVault {
     /// `reference_key` is the store key that records that `vault` holds the secrets. The backup omits it.
-    #[must_use]
     pub fn new(vault: Arc<dyn Vault>, reference_key: &'static str) -> Self {
         Self { vault, reference_key }
     }

@@ -35,7 +35,6 @@ pub struct Summary {
 
 /// A backup's summary, and the files that the backup omits.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Report {
     /// The content.
     pub summary: Summary,
@@ -70,17 +69,11 @@ pub fn verify(reader: Reader<impl Read>) -> Result<Summary> {
 }
 
 /// Like [`verify`], and also returns the files that the backup lacks.
-///
-/// # Errors
-/// As for [`verify`].
 pub fn inspect(mut reader: Reader<impl Read>) -> Result<Report> {
     inspect_from(&mut reader)
 }
 
 /// Like [`inspect`], for any source of records.
-///
-/// # Errors
-/// As for [`verify`].
 pub fn inspect_from(reader: &mut dyn RecordSource) -> Result<Report> {
     let mut report = Report::default();
     while let Some(record) = reader.next_record()? {
@@ -100,9 +93,6 @@ pub fn restore(reader: Reader<impl Read>, store: &dyn Store, disk: &Disk) -> Res
 
 /// Like [`restore`], but skips the entries whose keys start with one of `skipped_prefixes`, and also returns the files
 /// that the backup lacks.
-///
-/// # Errors
-/// As for [`restore`].
 pub fn restore_except(
     mut reader: Reader<impl Read>,
     store: &dyn Store,
@@ -113,9 +103,6 @@ pub fn restore_except(
 }
 
 /// Like [`restore_except`], for any source of records.
-///
-/// # Errors
-/// As for [`restore`].
 pub fn restore_from(
     reader: &mut dyn RecordSource,
     store: &dyn Store,
@@ -165,8 +152,6 @@ pub fn restore_from(
 }
 
 /// Returns the prefixes of the keys with which a restored copy could act as the original toward other servers.
-#[doc(hidden)]
-#[must_use]
 pub fn drill_skipped_prefixes() -> Vec<&'static str> {
     let kinds = KeyKind::ALL.iter().filter(|kind| kind.declaration().backup == Backup::NotInDrill);
     kinds.map(|kind| kind.prefix()).chain([MARKET_OBJECT_PREFIX]).collect()
@@ -194,7 +179,6 @@ pub(crate) fn describes_a_node(key: &[u8]) -> bool {
 /// Returns the revision of an entry whose order relative to other entries has a meaning. A certificate is revoked if
 /// its account's last suspension was written after the certificate was created, so any copy of the store must write
 /// these entries one at a time in their original order.
-#[must_use]
 pub fn significant_revision(entry: &Entry) -> Option<Revision> {
     match declared_backup(&entry.key) {
         Backup::ByCreation => Some(entry.created),

@@ -37,7 +37,6 @@ pub trait Holders: Send + Sync + 'static {
 
 impl Volumes {
     /// Lets `holders` copy the volumes that this replica's nodes do not have.
-    #[must_use]
     pub fn with_holders(self, holders: Arc<dyn Holders>) -> Self {
         Self { holders: Some(holders), ..self }
     }

@@ -57,7 +57,6 @@ pub(super) enum Attach {
 
 impl Hub {
     /// Creates a hub whose first event will follow `revision`.
-    #[must_use]
     pub fn new(options: WatchOptions, revision: Revision) -> Self {
         Self {
             options,

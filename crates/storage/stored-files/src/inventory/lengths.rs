@@ -12,7 +12,6 @@ use store::{Condition, Op, Store, Txn};
 
 /// Returns the value that a restore gives to a store key instead of the saved one. A moment can have an image as it was
 /// before it grew, so [`record_restored_length`] sets the length.
-#[must_use]
 pub fn restored_value(key: &[u8]) -> Option<&'static str> {
     let (kind, ..) = Kind::parse(str::from_utf8(key).ok()?.strip_prefix(super::records::PREFIX)?)?;
     (kind == Kind::Volumes).then_some(NO_LENGTH)
@@ -20,10 +19,6 @@ pub fn restored_value(key: &[u8]) -> Option<&'static str> {
 
 /// Records the length of a restored file, if it is a disk image that has a record. `path` is relative to the state
 /// directory.
-///
-/// # Errors
-/// If the store fails.
-#[doc(hidden)]
 pub async fn record_restored_length(store: &dyn Store, path: &str, length: u64) -> io::Result<()> {
     // An earlier release has backed up empty images, which must still count as truncated.
     if length == 0 || !matches!(Kind::parse(path), Some((Kind::Volumes, ..))) {
@@ -37,9 +32,6 @@ pub async fn record_restored_length(store: &dyn Store, path: &str, length: u64) 
 
 impl Inventory {
     /// Returns the file names of a cluster's disk images that are truncated, and records the lengths of the others.
-    ///
-    /// # Errors
-    /// If the store fails.
     pub async fn truncated_images(&self, cluster: &str) -> io::Result<Vec<String>> {
         let Some(inner) = &self.0 else { return Ok(Vec::new()) };
         Ok(inner.compare_lengths(cluster).await?.into_iter().map(|(record, _)| record.name).collect())

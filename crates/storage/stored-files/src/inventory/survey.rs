@@ -12,7 +12,6 @@ use std::path::Path;
 
 /// The result of a comparison.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Survey {
     /// Whether the directory `clusters` is the one to which the files were written.
     pub is_mounted: bool,
@@ -28,9 +27,6 @@ pub struct Survey {
 
 impl Inventory {
     /// Whether the directory `clusters` is the one to which the recorded files were written.
-    ///
-    /// # Errors
-    /// If the store or the disk fails.
     pub async fn is_mounted(&self) -> io::Result<bool> {
         let Some(inner) = &self.0 else { return Ok(true) };
         inner.is_mounted().await
@@ -79,9 +75,6 @@ impl Inventory {
 
     /// Removes the records of the missing files, which also adopts the current directory `clusters`, and accepts the lengths
     /// of the truncated ones. Returns their paths.
-    ///
-    /// # Errors
-    /// If the store or the disk fails.
     pub async fn forget_missing(&self) -> io::Result<Vec<String>> {
         let Some(inner) = &self.0 else { return Ok(Vec::new()) };
         let mut forgotten = Vec::new();

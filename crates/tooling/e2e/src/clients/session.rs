@@ -35,7 +35,6 @@ struct Step {
 
 impl Session {
     /// Parses a session.
-    #[must_use]
     pub fn parse(text: &str) -> Self {
         let mut entries = Vec::new();
         let mut lines = text.lines().enumerate().peekable();

@@ -28,7 +28,6 @@ impl Tools {
     }
 
     /// The variable that [`Self::from_environment`] reads.
-    #[must_use]
     pub fn variable() -> &'static str {
         CLIENTS_VARIABLE
     }

@@ -63,9 +63,6 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Deploys the example service twice, then kills the daemon and the service. `ledger_binary` is the service's executable. The
 /// host must be disposable, with Idunn and its unit installed.
-///
-/// # Errors
-/// Fails if any step or check fails.
 pub fn run_systemd_scenario(ledger_binary: &Path) -> Result<()> {
     let result = run_steps(ledger_binary);
     if result.is_err() {

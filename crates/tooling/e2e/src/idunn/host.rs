@@ -35,7 +35,6 @@ pub struct Programs(PathBuf);
 
 impl Programs {
     /// Uses the executables in `directory`.
-    #[must_use]
     pub fn in_directory(directory: PathBuf) -> Self {
         Self(directory)
     }
@@ -52,7 +51,6 @@ impl Programs {
     }
 
     /// Returns the name and value of the variable that [`Self::from_environment`] reads.
-    #[must_use]
     pub fn to_variable(&self) -> (&'static str, &Path) {
         (IDUNN_VARIABLE, &self.0)
     }
@@ -100,13 +98,11 @@ impl Host {
     }
 
     /// The temporary directory, which is the root of all Idunn commands.
-    #[must_use]
     pub fn path(&self) -> &Path {
         self.directory.path()
     }
 
     /// The address to which the service's clients connect.
-    #[must_use]
     pub fn service_address(&self) -> SocketAddr {
         ([127, 0, 0, 1], self.first_port).into()
     }
@@ -318,9 +314,6 @@ pub struct InterruptHandler(Termination);
 
 impl InterruptHandler {
     /// Blocks Ctrl-C until it can be handled. Must be called before any thread is spawned.
-    ///
-    /// # Errors
-    /// Fails if the signal cannot be blocked.
     pub fn install() -> Result<Self> {
         Ok(Self(Termination::catch()?))
     }

@@ -26,9 +26,6 @@ const REQUEST_INTERVAL: Duration = Duration::from_millis(10);
 const BUILD_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// Runs the scenario on an empty host.
-///
-/// # Errors
-/// Fails if any step or check fails.
 pub fn run_scenario(host: &Host) -> Result<()> {
     let scenario = Scenario { host, started_at: Instant::now() };
     let result = scenario.run_steps();

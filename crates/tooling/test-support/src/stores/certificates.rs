@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 
 /// The PEM files of a CA and of one certificate that it signed, which both the server and its clients use.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Certificates {
     /// The CA's certificate.
     pub ca: PathBuf,
@@ -22,17 +21,11 @@ pub struct Certificates {
 
 impl Certificates {
     /// Writes a new CA and a certificate for `addresses` into `directory`.
-    ///
-    /// # Errors
-    /// If the files exist or cannot be written.
     pub fn generate(directory: &Path, addresses: &[IpAddr]) -> Result<Self> {
         Self::generate_for_names(directory, &addresses.iter().map(IpAddr::to_string).collect::<Vec<_>>())
     }
 
     /// Like [`Self::generate`], for host names or addresses.
-    ///
-    /// # Errors
-    /// If the files exist or cannot be written.
     pub fn generate_for_names(directory: &Path, names: &[String]) -> Result<Self> {
         let [ca, certificate, key] = ["ca.pem", "certificate.pem", "key.pem"].map(|name| directory.join(name));
         let (ca_key, leaf_key) = (KeyPair::generate()?, KeyPair::generate()?);

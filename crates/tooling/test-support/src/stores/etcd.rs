@@ -51,13 +51,11 @@ impl Etcd {
     }
 
     /// The store URL, with all members.
-    #[must_use]
     pub fn url(&self) -> String {
         self.url_for(&self.addresses(), "socialweb")
     }
 
     /// The URL of the store under `prefix`, at `addresses`, which may be some of the members or proxies for them.
-    #[must_use]
     pub fn url_for(&self, addresses: &[SocketAddr], prefix: &str) -> String {
         let hosts = addresses.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(",");
         match &self.certificates {
@@ -72,13 +70,11 @@ impl Etcd {
     }
 
     /// The client address of each member.
-    #[must_use]
     pub fn addresses(&self) -> Vec<SocketAddr> {
         self.members.iter().map(|member| member.client).collect()
     }
 
     /// The certificates, if the cluster uses TLS.
-    #[must_use]
     pub fn certificates(&self) -> Option<&Certificates> {
         self.certificates.as_ref()
     }

@@ -75,26 +75,22 @@ impl Postgres {
     }
 
     /// The store URL, with the password.
-    #[must_use]
     pub fn url(&self) -> String {
         self.url_for(&[self.address], "socialweb")
     }
 
     /// The URL of the store in `schema`, at `addresses`, which may be proxies for the server.
-    #[must_use]
     pub fn url_for(&self, addresses: &[SocketAddr], schema: &str) -> String {
         let hosts = addresses.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(",");
         format!("postgres://{USER}:{}@{hosts}/postgres?schema={schema}&{}", Self::PASSWORD, self.tls_parameters())
     }
 
     /// The server's address.
-    #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
     /// The certificates, if the server uses TLS.
-    #[must_use]
     pub fn certificates(&self) -> Option<&Certificates> {
         self.certificates.as_ref()
     }

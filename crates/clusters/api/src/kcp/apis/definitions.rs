@@ -10,7 +10,6 @@ use schemars::JsonSchema;
 use std::sync::OnceLock;
 
 /// The kinds of `apis.kcp.io`. Built on first use; cloning shares the schemas.
-#[must_use]
 pub fn definitions() -> Vec<ResourceDefinition> {
     static DEFINITIONS: OnceLock<Vec<ResourceDefinition>> = OnceLock::new();
     DEFINITIONS.get_or_init(build).clone()

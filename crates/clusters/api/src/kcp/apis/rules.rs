@@ -15,7 +15,6 @@ const MAX_SELECTOR_BYTES: usize = 2048;
 const MAX_PATH_BYTES: usize = 1024;
 
 /// Returns the CustomResourceDefinition that an APIResourceSchema describes, without defaults or status.
-#[must_use]
 pub fn to_crd(schema: &Value) -> Value {
     let mut spec = schema["spec"].clone();
     if let Some(fields) = spec.as_object_mut() {
@@ -30,7 +29,6 @@ pub fn to_crd(schema: &Value) -> Value {
 }
 
 /// Makes an error about the result of [`to_crd`] name the field of the APIResourceSchema.
-#[must_use]
 pub fn schema_field(error: FieldError) -> FieldError {
     FieldError { field: error.field.replacen(".schema.openAPIV3Schema", ".schema", 1), ..error }
 }

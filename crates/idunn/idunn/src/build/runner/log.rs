@@ -11,9 +11,6 @@ pub struct Log(File);
 
 impl Log {
     /// Creates a log, replacing any existing one.
-    ///
-    /// # Errors
-    /// Fails if the file cannot be created.
     pub fn create(path: &Path) -> io::Result<Self> {
         // Unlink the old file first, so that its readers are not affected and a symlink is not followed.
         match std::fs::remove_file(path) {
@@ -30,9 +27,6 @@ impl Log {
     }
 
     /// Copies a step's output until EOF. Output beyond `max_bytes` is counted and dropped.
-    ///
-    /// # Errors
-    /// Fails if the output cannot be read.
     pub(super) fn copy_from(&mut self, output: &mut impl Read, max_bytes: u64) -> io::Result<()> {
         let (mut remaining, mut dropped) = (max_bytes, 0);
         let mut buffer = [0; 16 * 1024];

@@ -12,81 +12,68 @@ const BRAKE_DIRECTORY: &str = "/var/lib/gamecult/idunn-authority";
 
 impl Binding {
     /// The directory of installed releases.
-    #[must_use]
     pub fn release_root(&self) -> AbsolutePath {
         self.workload.release_root.clone().unwrap_or_else(|| self.default_path("/srv", "/releases"))
     }
 
     /// The directory of runtime files, such as the write lease.
-    #[must_use]
     pub fn runtime_root(&self) -> AbsolutePath {
         self.workload.runtime_root.clone().unwrap_or_else(|| self.default_path("/srv", "/runtime"))
     }
 
     /// The service's state directory.
-    #[must_use]
     pub fn state_root(&self) -> AbsolutePath {
         self.workload.state_root.clone().unwrap_or_else(|| self.default_path("/srv", "/state"))
     }
 
     /// The symlink to the current static release.
-    #[must_use]
     pub fn current_link(&self) -> AbsolutePath {
         self.workload.current_link.clone().unwrap_or_else(|| self.default_path("/srv", "/current"))
     }
 
     /// The file that names the one process that may write the service's data (the holder of the write lease).
-    #[must_use]
     pub fn write_lease_record(&self) -> AbsolutePath {
         let configured = self.process_write_lease.as_ref().map(|lease| lease.record_path.clone());
         configured.unwrap_or_else(|| self.runtime_root().below("write-lease.cc"))
     }
 
     /// The file with which the operator pauses deployments.
-    #[must_use]
     pub fn deployment_brake(&self) -> AbsolutePath {
         self.brakes.deployment_store.clone().unwrap_or_else(|| self.default_path(BRAKE_DIRECTORY, "-deployment.cc"))
     }
 
     /// The file with which the operator pauses automatic restarts.
-    #[must_use]
     pub fn lifecycle_brake(&self) -> AbsolutePath {
         self.brakes.lifecycle_store.clone().unwrap_or_else(|| self.default_path(BRAKE_DIRECTORY, "-lifecycle.cc"))
     }
 
     /// The public key of the service.
-    #[must_use]
     pub fn trust_anchor(&self) -> AbsolutePath {
         let configured = self.runtime_identity.trust_anchor_store.clone();
         configured.unwrap_or_else(|| self.default_path("/etc/gamecult/idunn/anchors", ".cc"))
     }
 
     /// The signing key of the service, when `secret_files` does not name it.
-    #[must_use]
     pub fn service_key_file(&self) -> AbsolutePath {
         self.default_path("/etc/gamecult", "/presence.cc")
     }
 
     /// The name of the service, unique across hosts.
-    #[must_use]
     pub fn runtime_id(&self) -> &Name {
         self.runtime_identity.runtime_id.as_ref().unwrap_or(&self.target)
     }
 
     /// The prefix of the target's systemd unit names.
-    #[must_use]
     pub fn unit_prefix(&self) -> &Name {
         self.workload.unit_prefix.as_ref().unwrap_or(&self.target)
     }
 
     /// The name of the target's proxy route, if it has one.
-    #[must_use]
     pub fn route_id(&self) -> Option<&Name> {
         self.route.as_ref().map(|route| route.route_id.as_ref().unwrap_or(&self.target))
     }
 
     /// The route's nginx configuration fragment, if it uses nginx.
-    #[must_use]
     pub fn route_config(&self) -> Option<AbsolutePath> {
         let route = self.route.as_ref()?;
         let kind = match route.driver {
@@ -100,7 +87,6 @@ impl Binding {
     }
 
     /// The cache directory of the build sandbox named `runner`.
-    #[must_use]
     pub fn runner_cache(&self, runner: &Name) -> AbsolutePath {
         let configured = self.runners.get(runner).and_then(|runner| runner.cache_root.clone());
         configured.unwrap_or_else(|| self.default_path("/var/cache/idunn", &format!("/{}", file_name(runner))))

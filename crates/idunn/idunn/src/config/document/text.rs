@@ -28,7 +28,6 @@ macro_rules! validated_strings {
 
             impl $name {
                 /// The text.
-                #[must_use]
                 pub fn as_str(&self) -> &str {
                     &self.0
                 }
@@ -155,7 +154,6 @@ impl ScheduleText {
 
 impl UserAndGroup {
     /// User id and group id.
-    #[must_use]
     pub fn ids(&self) -> (u32, u32) {
         parse_user_and_group(&self.0).expect("validated on construction")
     }
@@ -163,7 +161,6 @@ impl UserAndGroup {
 
 impl Endpoint {
     /// Returns whether the scheme is `http`, and the socket address.
-    #[must_use]
     pub fn parts(&self) -> (bool, SocketAddrV4) {
         parse_endpoint(&self.0).expect("validated on construction")
     }
@@ -180,7 +177,6 @@ impl Endpoint {
     }
 
     /// Whether the scheme is `udp` or `rudp`.
-    #[must_use]
     pub fn is_udp(&self) -> bool {
         self.0.starts_with("udp://") || self.is_rudp()
     }
@@ -193,7 +189,6 @@ impl Endpoint {
 
 impl Sha256 {
     /// Converts to a digest.
-    #[must_use]
     pub fn digest(&self) -> idunn_runtime::Digest {
         format!("sha256-{}", self.0).parse().expect("validated on construction")
     }
@@ -201,7 +196,6 @@ impl Sha256 {
 
 impl PublicUrl {
     /// Whether it uses TLS, its host name, and its port.
-    #[must_use]
     pub fn parts(&self) -> (bool, &str, u16) {
         parse_public_url(&self.0).expect("it was validated")
     }
@@ -209,13 +203,11 @@ impl PublicUrl {
 
 impl Origin {
     /// Whether Git reaches it over SSH.
-    #[must_use]
     pub fn is_ssh(&self) -> bool {
         is_ssh(&self.0)
     }
 
     /// Whether it is a local directory.
-    #[must_use]
     pub fn is_local(&self) -> bool {
         self.0.starts_with('/')
     }
@@ -223,13 +215,11 @@ impl Origin {
 
 impl AbsolutePath {
     /// Borrows the value as a [`Path`].
-    #[must_use]
     pub fn as_path(&self) -> &Path {
         Path::new(&self.0)
     }
 
     /// Appends a relative path.
-    #[must_use]
     pub fn below(&self, relative: &str) -> Self {
         Self(format!("{}/{relative}", self.0))
     }

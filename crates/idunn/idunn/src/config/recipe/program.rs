@@ -33,7 +33,6 @@ const DEFAULT_SERVER_ERROR_PERCENT: u32 = 5;
 /// replaced in every command except those of `build`, in `directory` and in the values of variables.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct SupervisedProgram {
     /// The program and its arguments. No shell is involved.
     pub command: Vec<Word>,
@@ -120,7 +119,6 @@ impl SupervisedProgram {
 /// A process that runs beside a supervised program, and is restarted when it exits.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct Worker {
     /// The program and its arguments. No shell is involved.
     pub command: Vec<Word>,
@@ -133,7 +131,6 @@ pub struct Worker {
 /// A command that runs on a schedule beside a supervised program.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct Job {
     /// The program and its arguments. No shell is involved.
     pub command: Vec<Word>,
@@ -171,7 +168,6 @@ impl Document<Recipe> {
 /// The state migration of a supervised program.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct ProgramMigration {
     /// The generations that the script accepts.
     #[schemars(with = "Vec<NameText>")]

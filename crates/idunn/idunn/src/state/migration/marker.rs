@@ -60,9 +60,6 @@ impl GenerationMarker {
     }
 
     /// Writes the marker to a state root, unless it is already current.
-    ///
-    /// # Errors
-    /// Fails if the file cannot be written.
     pub fn write(&self, root: &Path) -> io::Result<()> {
         if Self::read(root).is_ok_and(|existing| existing.as_ref() == Some(self)) {
             return Ok(());

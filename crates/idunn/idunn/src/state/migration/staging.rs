@@ -38,13 +38,11 @@ pub struct StagingDir {
 
 impl StagingDir {
     /// Returns the staging directory of a migration, without creating it.
-    #[must_use]
     pub fn of(root: &Path, migration: &Digest) -> Self {
         Self { root: root.to_owned(), name: format!("{RESERVED_PREFIX}{}", &migration.hex()[..16]) }
     }
 
     /// Returns the path to pass to the migration program.
-    #[must_use]
     pub fn path(&self) -> PathBuf {
         self.root.join(&self.name)
     }
@@ -66,9 +64,6 @@ impl StagingDir {
 
     /// Removes the output of earlier migrations, unless a service has written to it. Must be called before the
     /// new process starts, because it might open those files.
-    ///
-    /// # Errors
-    /// Fails if a file cannot be removed.
     pub fn clear(root: &Path) -> io::Result<()> {
         let root_fd = open_directory(CWD, root)?;
         if !is_unused(&root_fd, root)? {
@@ -83,9 +78,6 @@ impl StagingDir {
 
     /// Creates an empty staging directory with the owner and mode of the state root. Returns false if the root already
     /// contains state.
-    ///
-    /// # Errors
-    /// Fails if the state root cannot be read or written.
     pub fn create(&self) -> io::Result<bool> {
         let root = open_directory(CWD, &self.root)?;
         if GenerationMarker::read(&self.root)?.is_some() || !is_unused(&root, &self.root)? {
@@ -103,9 +95,6 @@ impl StagingDir {
     }
 
     /// Whether the output is complete and only has to be moved.
-    ///
-    /// # Errors
-    /// Fails if the state root cannot be read.
     pub fn is_complete(&self) -> io::Result<bool> {
         match open_directory(open_directory(CWD, &self.root)?, self.complete_name()) {
             Err(Errno::NOENT) => Ok(false),
@@ -115,9 +104,6 @@ impl StagingDir {
 
     /// Durably moves the output into the state root and records its generation. Resumes an interrupted call. Returns
     /// false if an entry of the same name already exists.
-    ///
-    /// # Errors
-    /// Fails if a file cannot be moved.
     pub fn commit(&self, generation: &Name) -> io::Result<bool> {
         let (root, complete_name) = (open_directory(CWD, &self.root)?, self.complete_name());
         let marker = GenerationMarker { generation: generation.clone(), untouched: true };
@@ -153,9 +139,6 @@ impl StagingDir {
     }
 
     /// Removes the output of an unfinished migration.
-    ///
-    /// # Errors
-    /// Fails if a file cannot be removed.
     pub fn remove(&self) -> io::Result<()> {
         [self.path(), self.root.join(self.complete_name())].iter().try_for_each(|path| {
             match os_linux::tree::remove(path) {

@@ -47,7 +47,6 @@ pub struct Options {
 
 impl Options {
     /// Returns options with the default limits.
-    #[must_use]
     pub fn new(state_dir: impl Into<PathBuf>, keeper: impl Into<PathBuf>) -> Self {
         Self {
             state: state_dir.into(),
@@ -73,9 +72,6 @@ pub struct ProcessDriver {
 
 impl ProcessDriver {
     /// Opens the driver, creating its directory if necessary.
-    ///
-    /// # Errors
-    /// Fails if the directory cannot be used.
     pub fn open(options: Options) -> Result<Self, Error> {
         let state_dir = &options.state;
         let prepare = || -> io::Result<()> {

@@ -26,7 +26,6 @@ pub enum KindWithClass {
 
 impl KindWithClass {
     /// Returns the variant for `kind`, if it has classes.
-    #[must_use]
     pub fn of(kind: &GroupResource) -> Option<Self> {
         match (kind.group.as_str(), kind.resource.as_str()) {
             ("", "persistentvolumeclaims") => Some(Self::Claims),
@@ -36,7 +35,6 @@ impl KindWithClass {
     }
 
     /// Returns the resource that holds the classes.
-    #[must_use]
     pub fn classes(self) -> GroupResource {
         let (group, resource) = match self {
             Self::Claims => ("storage.k8s.io", "storageclasses"),
@@ -50,7 +48,6 @@ impl KindWithClass {
     }
 
     /// Whether the object specifies no class, by field or by annotation.
-    #[must_use]
     pub fn needs_default(self, object: &Value) -> bool {
         let annotation = if self == Self::Claims { STORAGE_CLASS_ANNOTATION } else { INGRESS_CLASS_ANNOTATION };
         !is_set(&object["spec"], self.class_field()) && !is_set(&object["metadata"]["annotations"], annotation)
@@ -82,14 +79,12 @@ impl KindWithClass {
 }
 
 /// Returns the name of a claim's StorageClass.
-#[must_use]
 pub fn claim_class(claim: &Value) -> Option<&str> {
     let annotation = claim["metadata"]["annotations"].get(STORAGE_CLASS_ANNOTATION).and_then(Value::as_str);
     annotation.or_else(|| claim["spec"].get("storageClassName").and_then(Value::as_str))
 }
 
 /// Whether an update increases a claim's storage request.
-#[must_use]
 pub fn is_expansion(new: &Value, old: &Value) -> bool {
     let requested_storage = |claim: &Value| resource_quantity(&claim["spec"]["resources"], "requests", "storage");
     requested_storage(new) > requested_storage(old)

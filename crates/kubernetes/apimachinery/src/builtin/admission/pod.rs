@@ -29,7 +29,6 @@ pub struct PodAdmissionContext {
 }
 
 /// Returns the objects that the caller must read to admit `pod`.
-#[must_use]
 pub fn dependencies(pod: &Value) -> PodDependencies<'_> {
     let non_empty_field = |field| Some(str_field(&pod["spec"], field)).filter(|name| !name.is_empty());
     PodDependencies {

@@ -16,13 +16,11 @@ use serde_json::{Map, Value, json};
 pub use crate::builtin::deprecated::quota::*;
 
 /// Whether quotas track this kind. Events are exempt.
-#[must_use]
 pub fn is_tracked(kind: &GroupResource) -> bool {
     !kind.is_events()
 }
 
 /// Whether an update can change the object's quota usage.
-#[must_use]
 pub fn update_affects_usage(kind: &GroupResource, old: &Value, new: &Value) -> bool {
     usage::depends_on_content(kind) && usage_and_scopes(kind, old) != usage_and_scopes(kind, new)
 }
@@ -110,7 +108,6 @@ pub struct UsageCounter<'a> {
 
 impl<'a> UsageCounter<'a> {
     /// Starts with zero usage.
-    #[must_use]
     pub fn new(quota: &'a Value) -> Self {
         let used =
             resource_quantities(&quota["spec"], "hard").map(|(name, _)| (name.to_owned(), Quantity::ZERO)).collect();
@@ -123,7 +120,6 @@ impl<'a> UsageCounter<'a> {
     }
 
     /// The status of the quota.
-    #[must_use]
     pub fn status(self) -> Value {
         let hard = self.quota["spec"].get("hard").cloned().unwrap_or_else(|| json!({}));
         json!({"hard": hard, "used": to_json(self.used)})

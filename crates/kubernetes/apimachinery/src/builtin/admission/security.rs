@@ -75,7 +75,6 @@ pub struct Verdict {
 }
 
 /// Whether the kind is Pod or contains a Pod template.
-#[must_use]
 pub fn applies_to(kind: &GroupResource) -> bool {
     match kind.group.as_str() {
         "" => matches!(kind.resource.as_str(), "pods" | "podtemplates" | "replicationcontrollers"),
@@ -86,7 +85,6 @@ pub fn applies_to(kind: &GroupResource) -> bool {
 }
 
 /// Evaluates an object against its namespace's policy. Only Pods are rejected; workloads get warnings.
-#[must_use]
 pub fn evaluate(namespace: &Value, kind: &GroupResource, object: &Value) -> Verdict {
     let (policy, _) = Policy::of(namespace);
     let is_pod = kind.resource == "pods";
@@ -108,7 +106,6 @@ pub fn evaluate(namespace: &Value, kind: &GroupResource, object: &Value) -> Verd
 }
 
 /// Whether a Pod update needs re-evaluation, because it changes an image or adds a container.
-#[must_use]
 pub fn is_significant_update(new: &Value, old: &Value) -> bool {
     ["initContainers", "containers", "ephemeralContainers"].iter().any(|field| {
         let old_containers = items_by_name(list_field(&old["spec"], field));
@@ -124,14 +121,12 @@ pub fn is_significant_update(new: &Value, old: &Value) -> bool {
 pub const MAX_PODS: usize = 3000;
 
 /// Whether a namespace update may tighten the `enforce` level, so that existing Pods must be checked.
-#[must_use]
 pub fn tightens(new: &Value, old: &Value) -> bool {
     let (new, old) = (Policy::of(new).0.enforce, Policy::of(old).0.enforce);
     new != old && !new.is_privileged() && !(new.version == old.version && new.level <= old.level)
 }
 
 /// Returns warnings for existing Pods that violate the new level. `total_pods` also counts those not in `pods`.
-#[must_use]
 pub fn check_existing_pods(namespace: &Value, pods: &[Value], total_pods: usize) -> Vec<String> {
     let standard = Policy::of(namespace).0.enforce;
     // Maps each set of violations to the first Pod name and the Pod count.

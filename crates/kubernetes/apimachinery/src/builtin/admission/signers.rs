@@ -25,7 +25,6 @@ const PENDING_RETENTION: Duration = Duration::from_secs(24 * 3600);
 const MIN_LIFETIME: Duration = Duration::from_secs(600);
 
 /// Whether objects of a kind are CertificateSigningRequests.
-#[must_use]
 pub fn is_request(kind: &GroupResource) -> bool {
     kind.group == GROUP && kind.resource == REQUESTS
 }
@@ -68,7 +67,6 @@ pub fn check_subject(request: &Value, subject: &Subject) -> Result<(), String> {
 }
 
 /// Whether the request is approved and waiting for a built-in signer.
-#[must_use]
 pub fn awaits_signing(request: &Value) -> bool {
     let status = &request["status"];
     let has_condition =
@@ -156,7 +154,6 @@ fn check_node_usages(usages: &BTreeSet<&str>, required: &str) -> Result<(), Stri
 }
 
 /// Returns the requested certificate lifetime, clamped between ten minutes and `max`.
-#[must_use]
 pub fn lifetime(request: &Value, max: Duration) -> Duration {
     let requested = int_field(&request["spec"], "expirationSeconds").and_then(|seconds| u64::try_from(seconds).ok());
     requested.map_or(max, |seconds| Duration::from_secs(seconds).max(MIN_LIFETIME).min(max))
@@ -185,7 +182,6 @@ pub const RETENTION: Duration = Duration::from_secs(3600);
 
 /// Returns the retention beyond [`RETENTION`] since the last write. Pending requests are retained for a day in total.
 /// `None` retains an approved request until an external signer handles it.
-#[must_use]
 pub fn extra_retention(request: &Value) -> Option<Duration> {
     let status = &request["status"];
     let has_condition =

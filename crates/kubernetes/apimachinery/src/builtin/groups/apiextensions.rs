@@ -54,7 +54,6 @@ pub(super) fn kinds() -> Vec<Kind> {
 }
 
 /// Whether the CRD has the `Established` condition, so its resources are served.
-#[must_use]
 pub fn is_established(crd: &Value) -> bool {
     has_condition(crd, "Established")
 }

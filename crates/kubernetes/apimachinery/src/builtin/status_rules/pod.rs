@@ -147,7 +147,6 @@ fn validate_extended_claim(errors: &mut Errors, spec: &Value, claim: &Value) {
 }
 
 /// Rejects a Pod status in which a terminated container has left that state, although no policy or rule restarts it.
-#[must_use]
 pub fn validate_container_restarts(new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
     let pod_policy = str_field(&old["spec"], "restartPolicy");

@@ -4,7 +4,6 @@ use super::resolve_plain_scalar;
 use serde_json::Value;
 
 /// Serializes `value` in the block style that `kubectl` uses.
-#[must_use]
 pub fn from_json(value: &Value) -> String {
     let mut yaml = String::new();
     write_block(value, 0, &mut yaml);

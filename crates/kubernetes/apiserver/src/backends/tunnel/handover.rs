@@ -42,7 +42,6 @@ impl Method {
 
 impl TunnelHub {
     /// Whether every open stream is certain to continue after [`Self::hand_over`].
-    #[must_use]
     pub fn can_keep_all_streams(&self) -> bool {
         self.tunnels().values().all(|tunnel| matches!(tunnel.handover, Method::SecondTunnel))
     }

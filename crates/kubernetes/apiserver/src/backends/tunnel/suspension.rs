@@ -64,9 +64,6 @@ impl TunnelHub {
     }
 
     /// Makes a node freeze its Pods and flush its disks, so that its VM can be suspended.
-    ///
-    /// # Errors
-    /// When the node has no tunnel, does not respond, or reports an error.
     pub async fn freeze(&self, cluster: &str, node: &str) -> Result<Frozen, ApiError> {
         let body = Limited::new(self.command(cluster, node, "freeze").await?.into_body(), MAX_STATUS_BYTES);
         let body =
@@ -75,9 +72,6 @@ impl TunnelHub {
     }
 
     /// Returns once the Pods of a frozen or resumed node run.
-    ///
-    /// # Errors
-    /// When the node has no tunnel, does not respond, or reports an error.
     pub async fn thaw(&self, cluster: &str, node: &str) -> Result<(), ApiError> {
         self.command(cluster, node, "thaw").await.map(drop)
     }

@@ -52,7 +52,6 @@ impl Counters {
 
 impl TunnelHub {
     /// Returns the traffic of the accounts' logical clusters since the last call.
-    #[must_use]
     pub fn take_traffic(&self) -> Vec<(String, Traffic)> {
         self.traffic.take()
     }

@@ -4,7 +4,6 @@ use std::net::IpAddr;
 
 /// A finished HTTP request to another server, such as the gateway. See [`Server::audit`](crate::Server::audit).
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Action {
     /// The authenticated user.
     pub user: String,
@@ -22,7 +21,6 @@ pub struct Action {
 
 impl Action {
     /// Creates an action without an address or a target.
-    #[must_use]
     pub fn new(user: String, method: http::Method, path: String, code: u16) -> Self {
         Self { user, method, path, address: None, code, target: Vec::new() }
     }

@@ -19,7 +19,6 @@ const OVERFLOW_FILE: &str = "overflow.log";
 
 /// Configuration of the write log.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct WriteLogOptions {
     /// The directory of the log files. It is created if it is missing, and only one server may use it.
     pub directory: PathBuf,
@@ -35,7 +34,6 @@ pub struct WriteLogOptions {
 
 impl WriteLogOptions {
     /// Creates options with the default limits.
-    #[must_use]
     pub fn new(directory: PathBuf) -> Self {
         Self {
             directory,

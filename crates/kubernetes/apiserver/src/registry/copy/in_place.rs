@@ -63,7 +63,6 @@ pub(super) struct StagedPrefix {
 
 /// The result of replacing the vault and the volumes of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum DataReplacement {
     /// The cluster has the staged data.
     Complete,
@@ -79,19 +78,16 @@ impl InPlaceRestore {
     }
 
     /// The logical cluster whose content is replaced.
-    #[must_use]
     pub fn cluster(&self) -> &str {
         &self.cluster
     }
 
     /// The name under which the new content is staged.
-    #[must_use]
     pub fn staged_cluster(&self) -> &str {
         &self.marker.staged_cluster
     }
 
     /// The backup of the replaced content, or `None` if the restore is not committed.
-    #[must_use]
     pub fn saved_backup(&self) -> Option<&str> {
         self.marker.saved_backup.as_deref()
     }
@@ -113,9 +109,6 @@ impl InPlaceRestore {
 
 impl Registry {
     /// Lists the restores in place that are not settled.
-    ///
-    /// # Errors
-    /// If the store fails.
     pub async fn in_place_restores(&self) -> Result<Vec<InPlaceRestore>, ApiError> {
         let range = KeyRange::prefix(KeyKind::RestoreMarker.prefix());
         let found = self.store().range(&range, RangeOptions::default()).await.map_err(store_error)?;
@@ -123,9 +116,6 @@ impl Registry {
     }
 
     /// Returns the unsettled restore whose content is staged under this name.
-    ///
-    /// # Errors
-    /// If the store fails.
     pub async fn in_place_restore(&self, staged_cluster: &str) -> Result<Option<InPlaceRestore>, ApiError> {
         Ok(self.in_place_restores().await?.into_iter().find(|restore| restore.staged_cluster() == staged_cluster))
     }
@@ -140,9 +130,6 @@ impl Registry {
 
     /// Returns a revision that changes whenever a restore replaces the content of a cluster, or `None` if the cluster
     /// does not exist. A copy is of one content if the revisions before and after it are equal.
-    ///
-    /// # Errors
-    /// If the content is being replaced, or the store fails.
     pub async fn content_revision(&self, cluster: &str) -> Result<Option<Revision>, ApiError> {
         self.require_absent(keys::replacing(cluster)).await?;
         let Some(record) = self.logical_cluster(cluster).await? else { return Ok(None) };

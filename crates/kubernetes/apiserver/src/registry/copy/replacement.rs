@@ -62,24 +62,17 @@ impl Registry {
 
 impl Replacement {
     /// The name under which the caller writes the new vault and volumes.
-    #[must_use]
     pub fn staged_cluster(&self) -> &str {
         self.staged.logical_cluster()
     }
 
     /// Writes the staging marker.
-    ///
-    /// # Errors
-    /// If the store fails.
     pub async fn begin(&mut self) -> Result<(), ApiError> {
         self.staged.claim_name().await
     }
 
     /// Stops the cluster, and keeps it stopped until the restore is settled. With `stays_stopped`, a successful restore
     /// does not start it again.
-    ///
-    /// # Errors
-    /// If the cluster is being deleted or restored, or the store fails.
     pub async fn stop_cluster(&self, stays_stopped: bool) -> Result<(), ApiError> {
         let key = keys::restore(&self.cluster);
         let stop = |object: &mut Value| {

@@ -110,9 +110,6 @@ impl Registry {
 
     /// Like [`Self::new_cluster`], but the cluster gets the name, the UID and the logical cluster of a deleted one. Of
     /// its annotations, it keeps only whether it is a copy, and its expiry, which it postpones if that is near or past.
-    ///
-    /// # Errors
-    /// As for [`Self::new_cluster`].
     pub async fn returning_cluster(
         &self,
         workspace: &str,
@@ -179,9 +176,6 @@ impl Registry {
     }
 
     /// Lists the logical clusters that are staged, but neither published nor discarded.
-    ///
-    /// # Errors
-    /// If the store fails.
     pub async fn staged_clusters(&self) -> Result<Vec<String>, ApiError> {
         let range = KeyRange::prefix(KeyKind::StagingMarker.prefix());
         let found = self.store().range(&range, RangeOptions::default()).await.map_err(store_error)?;
@@ -223,13 +217,11 @@ impl Registry {
 
 impl NewCluster {
     /// The name that the cluster has in the store and in the state directory.
-    #[must_use]
     pub fn logical_cluster(&self) -> &str {
         &self.record.name
     }
 
     /// The total size of the paths and objects that [`Self::import`] accepts.
-    #[must_use]
     pub fn max_import_bytes(&self) -> u64 {
         self.max_bytes
     }
@@ -279,9 +271,6 @@ impl NewCluster {
     }
 
     /// Writes the objects to the store, and returns the cluster for [`Self::publish`].
-    ///
-    /// # Errors
-    /// If the objects conflict with each other or exceed the account's limit, or the store fails.
     pub async fn stage(self) -> Result<Self, ApiError> {
         let (mut this, first, rest) = self.take_entries().await?;
         if !this.has_staging_marker {
@@ -314,9 +303,6 @@ impl NewCluster {
     }
 
     /// Makes the staged cluster visible, and returns its Cluster object.
-    ///
-    /// # Errors
-    /// If the Cluster can no longer be created, or the store fails.
     pub async fn publish(self) -> Result<Value, ApiError> {
         self.create(false).await
     }

@@ -114,7 +114,6 @@ impl Accounts {
     }
 
     /// Like [`Self::certificates`], and includes the expired ones that still have a record.
-    #[doc(hidden)]
     pub async fn certificate_records(&self, cluster: &str) -> Result<Vec<CertificateRecord>, ApiError> {
         self.filters.storage().certificates(cluster).await
     }

@@ -17,7 +17,6 @@ pub struct AccountStream(Connection);
 
 /// An event of a stream. It is not verified.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct StreamEvent {
     /// The position from which a later connection can continue.
     pub cursor: u64,

@@ -172,7 +172,6 @@ pub(super) fn check_required_resources(quota: &Value, kind: &GroupResource, obje
 }
 
 /// The kinds whose objects must be counted for a quota.
-#[must_use]
 pub fn tracked_kinds(quota: &Value) -> BTreeSet<GroupResource> {
     let kind = |group: &str, resource: &str| GroupResource { group: group.to_owned(), resource: resource.to_owned() };
     let core = |resource: &str| kind("", resource);

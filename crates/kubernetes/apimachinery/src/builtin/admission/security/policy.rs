@@ -29,7 +29,6 @@ pub enum Version {
 
 impl Version {
     /// Returns the minor version, or `u32::MAX` for `Latest`.
-    #[must_use]
     pub fn minor(self) -> u32 {
         match self {
             Self::Latest => u32::MAX,
@@ -58,7 +57,6 @@ pub struct LevelVersion {
 
 impl LevelVersion {
     /// Whether the level allows every Pod.
-    #[must_use]
     pub fn is_privileged(self) -> bool {
         self.level == Level::Privileged
     }
@@ -92,7 +90,6 @@ pub struct Policy {
 impl Policy {
     /// Returns a namespace's policy and any label errors. An invalid level falls back to `restricted` for `enforce` and
     /// to `privileged` for the other modes.
-    #[must_use]
     pub fn of(namespace: &Value) -> (Self, Vec<FieldError>) {
         let labels = &namespace["metadata"]["labels"];
         let mut errors = Vec::new();

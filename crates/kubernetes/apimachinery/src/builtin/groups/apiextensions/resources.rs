@@ -44,7 +44,6 @@ pub enum Conversion {
 }
 
 /// Returns the versions of an established CRD.
-#[must_use]
 pub fn crd_versions(crd: &Value) -> CrdVersions {
     let spec = &crd["spec"];
     let mut versions: Vec<Version> =

@@ -3,7 +3,6 @@
 use std::cmp::Reverse;
 
 /// Returns a sort key that puts the preferred version first.
-#[must_use]
 pub fn version_priority(version: &str) -> impl Ord + use<> {
     // Yields `(stability, major, minor)`, where stability is 3 for GA, 2 for beta and 1 for alpha.
     let parse = || {

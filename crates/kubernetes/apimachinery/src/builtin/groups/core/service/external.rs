@@ -24,7 +24,6 @@ pub(super) fn is_externally_accessible(spec: &Value) -> bool {
 }
 
 /// Whether each port of a Service gets a node port.
-#[must_use]
 pub fn has_node_ports(spec: &Value) -> bool {
     let allocation_disabled =
         is_set(spec, "allocateLoadBalancerNodePorts") && !bool_field(spec, "allocateLoadBalancerNodePorts");
@@ -32,7 +31,6 @@ pub fn has_node_ports(spec: &Value) -> bool {
 }
 
 /// Whether the Service needs a `healthCheckNodePort`.
-#[must_use]
 pub fn has_health_port(spec: &Value) -> bool {
     is_load_balancer(spec) && str_field(spec, "externalTrafficPolicy") == "Local"
 }
