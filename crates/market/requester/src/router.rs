@@ -157,11 +157,11 @@ impl<Local: NodeProvider> NodeProvider for ProviderRouter<Local> {
     }
 
     async fn cloud_offerings(&self) -> Option<Vec<compute_api::pricing::Offering>> {
-        None
+        self.local.cloud_offerings().await
     }
 
-    fn bill(&self, _: &MachineId) -> Option<compute_api::pricing::Bill> {
-        None
+    fn bill(&self, id: &MachineId) -> Option<compute_api::pricing::Bill> {
+        self.local.bill(id)
     }
 }
 

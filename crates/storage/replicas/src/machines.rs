@@ -255,16 +255,16 @@ impl<P: NodeProvider + ?Sized> NodeProvider for Machines<P> {
         self.local.list().await
     }
 
-    fn is_rented(&self, _: &MachineId) -> bool {
-        false
+    fn is_rented(&self, id: &MachineId) -> bool {
+        self.local.is_rented(id)
     }
 
     async fn cloud_offerings(&self) -> Option<Vec<compute_api::pricing::Offering>> {
-        None
+        self.local.cloud_offerings().await
     }
 
-    fn bill(&self, _: &MachineId) -> Option<compute_api::pricing::Bill> {
-        None
+    fn bill(&self, id: &MachineId) -> Option<compute_api::pricing::Bill> {
+        self.local.bill(id)
     }
 }
 
