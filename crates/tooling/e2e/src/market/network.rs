@@ -13,6 +13,7 @@ use atproto::{Did, HttpClient, HttpOptions, Secret, Url};
 use atproto_server::{Listener, Listeners, LocalNetwork, submit_sign_in_form};
 use serde_json::{Value, json};
 use std::net::Ipv4Addr;
+use std::path::Path;
 use std::sync::Arc;
 use tokio::net::TcpListener;
 
@@ -43,6 +44,20 @@ impl Network {
 
     /// Like [`Self::local_on`], with changed options. Their HTTP options also apply to [`Self::http`].
     pub fn local_with(ip: Ipv4Addr, configure: impl FnOnce(&mut atproto_server::Options)) -> Result<Self> {
+        Self::on_store(Arc::new(store::Memory::new(Default::default())), ip, configure)
+    }
+
+    /// Starts the servers on free ports, with the accounts and records in `directory`.
+    pub fn stored(directory: &Path) -> Result<Self> {
+        let store = block_on(server::encryption::open_store(directory, None))?;
+        Self::on_store(store, Ipv4Addr::LOCALHOST, |_| ())
+    }
+
+    fn on_store(
+        store: Arc<dyn store::Store>,
+        ip: Ipv4Addr,
+        configure: impl FnOnce(&mut atproto_server::Options),
+    ) -> Result<Self> {
         let mut http = HttpOptions { timeout: WAIT_TIMEOUT, ..HttpOptions::loopback() };
         http.allowed_networks.push(format!("{ip}/32").parse()?);
         let mut options = atproto_server::Options { http, ..atproto_server::Options::for_tests() };
@@ -50,7 +65,6 @@ impl Network {
         let http = options.http.clone();
         let bind = || block_on(async { Listener::new(TcpListener::bind((ip, 0)).await?) });
         let listeners = Listeners { plc: bind()?, pds: bind()?, relay: bind()? };
-        let store = Arc::new(store::Memory::new(Default::default()));
         let local = block_on(LocalNetwork::start(store, listeners, options))?;
         Ok(Self { local, reference: None, http: HttpClient::new(http), ip })
     }

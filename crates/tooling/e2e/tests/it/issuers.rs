@@ -84,7 +84,7 @@ fn try_sign_in(gateway: &GatewayEnv, issuer: &str, login: &str) -> Result<Respon
     follow(gateway, &browser, &callback)
 }
 
-fn sign_in(gateway: &GatewayEnv, issuer: &str, login: &str) -> Result<Credential> {
+pub(crate) fn sign_in(gateway: &GatewayEnv, issuer: &str, login: &str) -> Result<Credential> {
     cookie(&try_sign_in(gateway, issuer, login)?).with_context(|| format!("{login} cannot sign in at {issuer}"))
 }
 

@@ -4,7 +4,7 @@ mod apps;
 mod issuer;
 mod members;
 mod permissions;
-mod projects;
+pub(crate) mod projects;
 mod registry;
 mod release_model;
 mod releases;

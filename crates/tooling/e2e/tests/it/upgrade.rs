@@ -4,6 +4,7 @@
 mod backups_47379f5f;
 mod d549371;
 mod recorded;
+mod workloads;
 
 use anyhow::{Context, Result, ensure};
 use e2e::{Artifacts, TestEnv, WAIT_TIMEOUT, until};
@@ -24,6 +25,11 @@ fn has_recorded_fields(actual: &Value, recorded: &Value) -> bool {
         }
         _ => actual == recorded,
     }
+}
+
+fn expect_fields(actual: &Value, expected: &Value) -> Result<()> {
+    ensure!(has_recorded_fields(actual, expected), "expected: {expected}\nactual:   {actual}");
+    Ok(())
 }
 
 fn check_recorded_objects(env: &TestEnv) -> Result<()> {

@@ -25,7 +25,7 @@ pub(super) fn service(version: &str, script: &str) -> Value {
 }
 
 /// Returns a database, a migration, a web app and a worker, each of which depends on the one before it.
-pub(super) fn shop(version: &str) -> Value {
+pub(crate) fn shop(version: &str) -> Value {
     let mut db = service(version, "echo $V >> /data/starts; sleep 1; httpd -f -p 5432");
     db["ports"] = json!(["5432:5432"]);
     db["x-socialweb"]["image_volumes"] = json!(["/data"]);
@@ -45,13 +45,13 @@ pub(super) fn shop(version: &str) -> Value {
     json!({"name": "shop", "services": {"db": db, "migrate": migrate, "web": web, "worker": worker}, "volumes": {"schema": {}}})
 }
 
-pub(super) fn write_project(directory: &Path, file: &Value, page: &str) -> Result<()> {
+pub(crate) fn write_project(directory: &Path, file: &Value, page: &str) -> Result<()> {
     std::fs::create_dir_all(directory)?;
     std::fs::write(directory.join("page"), page)?;
     Ok(std::fs::write(directory.join("compose.yaml"), file.to_string())?)
 }
 
-pub(super) fn set_version(file: &mut Value, services: &[&str], version: &str) {
+pub(crate) fn set_version(file: &mut Value, services: &[&str], version: &str) {
     for name in services {
         file["services"][*name]["environment"]["V"] = version.into();
     }

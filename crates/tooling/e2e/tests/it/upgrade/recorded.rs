@@ -4,6 +4,7 @@ mod accounts;
 
 use super::backups_47379f5f::{check_cluster, read_volume_file};
 use accounts::Recording;
+pub(super) use accounts::launcher_at;
 use anyhow::{Context, Result, ensure};
 use e2e::{Artifacts, Mode, TestEnv};
 use serde_json::json;
@@ -36,8 +37,13 @@ fn check_and_delete(env: &TestEnv, name: &str) -> Result<()> {
 /// Unpacks an archive into the directory of a new environment.
 fn unpack(archive: &Path) -> Result<TestEnv> {
     let env = stopped_env()?;
-    ensure!(Command::new("tar").arg("-xof").arg(archive).arg("-C").arg(env.directory()).status()?.success());
+    unpack_into(archive, env.directory())?;
     Ok(env)
+}
+
+pub(super) fn unpack_into(archive: &Path, directory: &Path) -> Result<()> {
+    ensure!(Command::new("tar").arg("-xof").arg(archive).arg("-C").arg(directory).status()?.success());
+    Ok(())
 }
 
 /// Restores a backup of an unpacked archive into a new environment. `source` has the arguments that select it.
@@ -106,21 +112,21 @@ fn check_moment(archive: &Path) -> Result<bool> {
     Ok(true)
 }
 
-fn archives() -> Result<Vec<PathBuf>> {
+pub(super) fn archives(directory: &str) -> Result<Vec<PathBuf>> {
     let mut archives = Vec::new();
-    for entry in fs::read_dir(FIXTURES)? {
+    for entry in fs::read_dir(directory)? {
         let path = entry?.path();
         if path.extension().is_some_and(|extension| extension == "xz") {
             archives.push(path);
         }
     }
-    ensure!(!archives.is_empty(), "{FIXTURES} has no release");
+    ensure!(!archives.is_empty(), "{directory} has no release");
     Ok(archives)
 }
 
 #[test]
 fn the_state_the_backups_and_the_export_of_each_release_open() -> Result<()> {
-    for archive in archives()? {
+    for archive in archives(FIXTURES)? {
         check_release(&archive).with_context(|| archive.display().to_string())?;
     }
     Ok(())
@@ -129,7 +135,7 @@ fn the_state_the_backups_and_the_export_of_each_release_open() -> Result<()> {
 #[test]
 fn a_moment_of_each_release_has_the_writes_after_its_full_backup() -> Result<()> {
     let mut has_checked = false;
-    for archive in archives()? {
+    for archive in archives(FIXTURES)? {
         has_checked |= check_moment(&archive).with_context(|| archive.display().to_string())?;
     }
     ensure!(has_checked, "{FIXTURES} has no release with a continuous backup");

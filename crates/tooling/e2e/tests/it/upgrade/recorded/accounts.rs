@@ -1,7 +1,7 @@
 //! Checks the accounts, the credentials, the registry, the app and the usage that `record.sh` has written.
 
 use crate::copies::restores::run_json;
-use crate::upgrade::has_recorded_fields;
+use crate::upgrade::expect_fields;
 use anyhow::{Context, Result, bail, ensure};
 use atproto::http::Request;
 use atproto_server::{Listeners, LocalNetwork, Options, submit_sign_in_form};
@@ -41,13 +41,8 @@ pub(super) struct Recording {
     network: LocalNetwork,
 }
 
-fn expect_fields(actual: &Value, expected: &Value) -> Result<()> {
-    ensure!(has_recorded_fields(actual, expected), "expected: {expected}\nactual:   {actual}");
-    Ok(())
-}
-
 /// Returns the command that runs its arguments with a clock that starts shortly after `time`.
-fn launcher_at(time: Timestamp) -> Result<[String; 5]> {
+pub(in crate::upgrade) fn launcher_at(time: Timestamp) -> Result<[String; 5]> {
     let library = format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", std::env::consts::ARCH);
     // The dynamic linker would only warn.
     ensure!(Path::new(&library).exists(), "{library} is missing; install the package libfaketime");

@@ -1,0 +1,164 @@
+//! The state of a server and of a bidder that have run nodes opens, for each release in `fixtures/workloads`.
+
+mod extended;
+
+use super::expect_fields;
+use super::recorded::{archives, launcher_at, unpack_into};
+use crate::copies::restores::run_json;
+use crate::issuers::IssuersFile;
+use anyhow::{Context, Result, ensure};
+use e2e::gateway::{Credential, GatewayEnv, PASSWORD, string};
+use e2e::ingress::{LISTEN_FLAG, Site};
+use e2e::market::{Bidder, Launch, LinkRelay, Network};
+use e2e::{Artifacts, Mode, TestEnv, WAIT_TIMEOUT, until};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::fs;
+use std::net::Ipv4Addr;
+use std::path::Path;
+
+const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/fixtures/workloads");
+const BIDDER: &str = "bidder1.test";
+
+/// The content of `recorded.json`.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Recorded {
+    /// The time at which the servers were killed.
+    time: Timestamp,
+    /// The output of `app get web`.
+    app: Value,
+    /// The header secret of the private cluster `shop`.
+    header_secret: String,
+    /// The content of `--issuers-file`.
+    issuers: String,
+    issuer_session: String,
+    issuer_did: String,
+    tenant_session: String,
+    /// The field `status.rentals` of the cluster `rented`.
+    rentals: Value,
+    /// The contracts in the output of `bidder status`.
+    contracts: Value,
+    /// The output of `admin backup list`.
+    backups: Value,
+}
+
+fn backup_flags(directory: &Path) -> [String; 2] {
+    [format!("--backup-to={}", directory.join("repository").display()), "--backup-interval=0".to_owned()]
+}
+
+fn as_strs(words: &[String]) -> Vec<&str> {
+    words.iter().map(String::as_str).collect()
+}
+
+fn site(env: &TestEnv, cluster: &str) -> Result<Site> {
+    Site::of_cluster(&env.root_kubectl().get(&format!("cluster/{cluster}"))?)
+}
+
+/// Checks what expires, with the clock of the recording. No simulator runs, so the recorded machines stay as they were.
+fn check_sessions_and_contract(mut env: TestEnv, recorded: &Recorded) -> Result<TestEnv> {
+    let artifacts = Artifacts::from_environment()?;
+    let directory = env.directory().to_owned();
+    let network = Network::stored(&directory.join("atproto"))?;
+    let relay = LinkRelay::start(&artifacts, Ipv4Addr::LOCALHOST.into(), &Launch::default())?;
+    let launcher = launcher_at(recorded.time)?;
+    let mut shared_flags = network.flags();
+    shared_flags.push(format!("--link-relay={}", relay.url));
+
+    fs::write(directory.join("password"), PASSWORD)?;
+    let bidder_flags = vec![
+        format!("--account={BIDDER}"),
+        format!("--password-file={}", directory.join("password").display()),
+        format!("--test-simulated-nodes={}", directory.join("bidder-machines").display()),
+    ];
+    let launch = Launch { launcher: launcher.to_vec(), flags: bidder_flags }.with_defaults(&shared_flags);
+    let bidder = Bidder::new(&artifacts, network.account(BIDDER)?, &launch)?;
+    fs::rename(directory.join("bidder"), bidder.state())?;
+    bidder.start()?;
+    expect_fields(&bidder.status()?["contracts"], &recorded.contracts)?;
+
+    let issuers = IssuersFile::new(&recorded.issuers)?;
+    let mut flags = shared_flags;
+    flags.extend(["--gateway-listen=127.0.0.1:0", "--allow-anyone", "--no-prepare"].map(String::from));
+    flags.push(issuers.flag());
+    flags.push(format!("--test-simulated-nodes={}", directory.join("simulated").display()));
+    env.set_flags(&as_strs(&flags));
+    env.set_launcher(&as_strs(&launcher));
+    env.start()?;
+    let gateway = GatewayEnv::connect(env)?;
+
+    let person = Credential::Bearer(recorded.issuer_session.clone());
+    let session = gateway.call(&person, "getSession", &json!({}))?;
+    expect_fields(&session, &json!({"did": recorded.issuer_did, "handle": "corp:ann"}))?;
+    gateway.call(&person, "getCluster", &json!({"name": "team"}))?;
+    let tenant = Credential::Bearer(recorded.tenant_session.clone());
+    let rented = gateway.call(&tenant, "getCluster", &json!({"name": "rented"}))?;
+    expect_fields(&rented["cluster"]["status"]["rentals"], &recorded.rentals)?;
+    for (cluster, mode) in [("shop", Value::Null), ("notes", json!("suspend"))] {
+        let object = gateway.env.root_kubectl().get(&format!("cluster/{cluster}"))?;
+        expect_fields(&object, &json!({"spec": {"sleep": {"mode": mode}}, "status": {"sleep": {"phase": "Asleep"}}}))?;
+    }
+
+    let env = gateway.env;
+    env.stop()?;
+    bidder.stop()?;
+    relay.teardown()?;
+    Ok(env)
+}
+
+/// Wakes the sleeping clusters, and returns the project to its first release.
+fn check_workloads(env: &TestEnv, recorded: &Recorded) -> Result<()> {
+    let app = run_json(env, &["app", "get", "web", "--cluster=shop"])?;
+    expect_fields(&app["releases"], &recorded.app["releases"])?;
+    let shop = site(env, "shop")?;
+    shop.expect("/", 401, "")?;
+    shop.expect_with_secret(&recorded.header_secret, "V=2")?;
+    assert_eq!(env.run(&["app", "exec", "db", "--cluster=shop", "--", "cat", "/data/row"])?, "kept\n");
+    env.run(&["app", "rollback", "web", "--cluster=shop", "--with-secrets"])?;
+    until("the first release", WAIT_TIMEOUT, || Ok(shop.expect_with_secret(&recorded.header_secret, "V=1").is_ok()))?;
+
+    // The memory of a simulated node is not stored, so this wake starts the Pod again.
+    site(env, "notes")?.wait_for("/row", 200, "kept")
+}
+
+fn check_lineage(env: &TestEnv, recorded: &Recorded) -> Result<()> {
+    let listing = run_json(env, &["admin", "backup", "list"])?;
+    for field in ["server", "replacedServers"] {
+        assert_eq!(listing[field], recorded.backups[field], "{field}");
+    }
+    ensure!(listing["replacedServers"][0].is_string(), "{listing}");
+    let predecessor_backup = string(&recorded.backups["backups"][0]["id"])?;
+    env.run(&["cluster", "restore", "origin", "--as=copy", "--backup", &predecessor_backup])?;
+    env.kubectl("copy")?.get("configmap/before-the-move")?;
+    env.run(&["admin", "backup", "create"]).map(drop)
+}
+
+fn check_release(archive: &Path) -> Result<()> {
+    let open = || -> Result<(TestEnv, Recorded)> {
+        let env = TestEnv::without_server(Artifacts::from_environment()?, &[])?;
+        unpack_into(archive, env.directory())?;
+        let recorded = serde_json::from_slice(&fs::read(env.directory().join("recorded.json"))?)?;
+        Ok((env, recorded))
+    };
+    let (env, recorded) = open()?;
+    check_sessions_and_contract(env, &recorded)?.discard()?;
+
+    let (mut env, recorded) = open()?;
+    let mut flags = backup_flags(env.directory()).to_vec();
+    flags.push(LISTEN_FLAG.to_owned());
+    env.set_flags(&as_strs(&flags));
+    env.set_mode(Mode::InProcess)?;
+    env.start()?;
+    check_workloads(&env, &recorded)?;
+    check_lineage(&env, &recorded)?;
+    env.discard()
+}
+
+#[test]
+fn the_projects_sleeping_clusters_and_contracts_of_each_release_open() -> Result<()> {
+    for archive in archives(FIXTURES)? {
+        check_release(&archive).with_context(|| archive.display().to_string())?;
+    }
+    Ok(())
+}
