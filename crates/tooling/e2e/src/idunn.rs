@@ -13,6 +13,3 @@ mod scenario;
 pub use debian::run_systemd_scenario;
 pub use host::{Host, InterruptHandler, Programs};
 pub use scenario::run_scenario;
-
-#[allow(deprecated)]
-pub use crate::deprecated::{Interruption, promotion, story};

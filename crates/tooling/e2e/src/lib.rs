@@ -8,7 +8,6 @@ mod cli;
 mod clients;
 pub mod cloud;
 mod debian_images;
-mod deprecated;
 pub mod gateway;
 pub mod hosts;
 pub mod idunn;
@@ -56,6 +55,3 @@ pub use test_env::TestEnv;
 pub use test_support::{Named, Pebble, PebbleOptions, Unbound, stores};
 pub use vm_slots::acquire_vm_slot;
 pub use wait::{WAIT_TIMEOUT, until};
-
-#[allow(deprecated)]
-pub use deprecated::{PATIENCE, Said, Stage};

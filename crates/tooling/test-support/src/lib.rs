@@ -1,7 +1,6 @@
 //! Shared test helpers: polling with a timeout, skipping, child process guards, temporary directories, ports, real
 //! database, DNS and ACME servers, and a fuzzer.
 
-mod deprecated;
 mod fuzz;
 pub mod http_listeners;
 mod json;
@@ -18,8 +17,6 @@ mod tests;
 mod unbound;
 mod wait;
 
-#[allow(deprecated)]
-pub use deprecated::PATIENCE;
 pub use fuzz::{fuzz, fuzz_bytes};
 pub use json::{from_value, to_value};
 pub use named::Named;
