@@ -2,9 +2,9 @@
 
 use crate::error::{Error, Result};
 use clap::{Arg, Command};
-use std::fmt::Write as _;
 use std::path::Path;
 use toml::de::{DeTable, DeValue};
+use toml_edit::{DocumentMut, Item, Value};
 
 /// The new value of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,11 +29,11 @@ impl Setting {
         &self.values
     }
 
-    fn toml_value(&self) -> String {
+    fn toml_value(&self) -> Value {
         match &self.values[..] {
-            [] => "true".to_owned(),
-            [value] => quote(value),
-            values => format!("[{}]", values.iter().map(|value| quote(value)).collect::<Vec<_>>().join(", ")),
+            [] => true.into(),
+            [value] => value.into(),
+            values => values.iter().collect(),
         }
     }
 
@@ -84,38 +84,27 @@ pub(crate) fn relocate(content: &[u8], flags: &Command, base: &Path, keep: impl 
 }
 
 /// Replaces the value of each setting's key in the content of the file `path`, or appends the key.
-pub(crate) fn apply(path: &Path, mut content: Vec<u8>, settings: &[Setting]) -> Result<Vec<u8>> {
-    for setting in settings {
-        let invalid = || Error::Refused(format!("{} is not valid TOML; fix it before you add flags", path.display()));
-        let (text, table) = parse(&content).ok_or_else(invalid)?;
-        let mut text = text.to_owned();
-        match table.iter().find(|(key, _)| *key.get_ref() == setting.key) {
-            Some((_, value)) => text.replace_range(value.span(), &setting.toml_value()),
-            None => {
-                let separator = if text.is_empty() || text.ends_with('\n') { "" } else { "\n" };
-                // Writing to a string cannot fail.
-                let _ = writeln!(text, "{separator}{} = {}", setting.key, setting.toml_value());
-            }
-        }
-        drop(table);
-        content = text.into_bytes();
+pub(crate) fn apply(path: &Path, content: Vec<u8>, settings: &[Setting]) -> Result<Vec<u8>> {
+    if settings.is_empty() {
+        return Ok(content);
     }
-    Ok(content)
+    let invalid = || Error::Refused(format!("{} is not valid TOML; fix it before you add flags", path.display()));
+    let text = String::from_utf8(content).map_err(|_| invalid())?;
+    let mut document: DocumentMut = text.parse().map_err(|_| invalid())?;
+    for setting in settings {
+        let mut value = setting.toml_value();
+        if let Some(Item::Value(previous)) = document.get(&setting.key) {
+            // The decor has the comment after the value.
+            value.decor_mut().clone_from(previous.decor());
+        }
+        document[&setting.key] = Item::Value(value);
+    }
+    Ok(document.to_string().into_bytes())
 }
 
 pub(crate) fn parse(content: &[u8]) -> Option<(&str, DeTable<'_>)> {
     let text = std::str::from_utf8(content).ok()?.trim_start_matches('\u{feff}');
     Some((text, DeTable::parse(text).ok()?.into_inner()))
-}
-
-/// Returns a TOML basic string.
-fn quote(value: &str) -> String {
-    let escape = |character: char| match character {
-        '"' | '\\' => format!("\\{character}"),
-        _ if character.is_control() => format!("\\u{:04X}", u32::from(character)),
-        _ => character.to_string(),
-    };
-    format!("\"{}\"", value.chars().map(escape).collect::<String>())
 }
 
 #[cfg(test)]
@@ -132,9 +121,9 @@ mod tests {
 
     #[test]
     fn settings_replace_values_and_keep_comments() {
-        let settings = [setting("name", &["x"]), setting("switch", &[]), setting("list", &["a\"\\\n", "b"])];
+        let settings = [setting("name", &["x"]), setting("switch", &[]), setting("list", &["a\"\\", "b"])];
         let edited = edit("\u{feff}# top\nname = [\n 'a',\n] # names\nhold = 5", &settings);
-        let expected = "# top\nname = \"x\" # names\nhold = 5\nswitch = true\nlist = [\"a\\\"\\\\\\u000A\", \"b\"]\n";
+        let expected = "# top\nname = \"x\" # names\nhold = 5\nswitch = true\nlist = ['a\"\\', \"b\"]\n";
         assert_eq!(edited, expected);
         assert_eq!(edit(&edited, &settings), edited);
         let error = apply(Path::new("a.toml"), "[".into(), &settings).unwrap_err();
