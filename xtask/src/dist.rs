@@ -97,7 +97,7 @@ fn build_client(triple: &str) -> Result<PathBuf> {
         return build(CLIENT, Target::NATIVE.other(), &[]);
     }
     let mut build = user_cargo(&["build", "--release", "--locked", "--package", CLIENT, "--target", triple]);
-    build.env("RUSTC", cross::cross_rustc()).env("CARGO_PROFILE_RELEASE_STRIP", "symbols");
+    build.env("RUSTC", cross::cross_rustc());
     build.env("CARGO_TARGET_X86_64_PC_WINDOWS_GNU_RUSTFLAGS", crate::platforms::MINGW_FLAG);
     let hint = format!("This needs `rustup target add {triple}` and a C toolchain for it. See also --prebuilt.");
     run_step(&format!("building {CLIENT} for {triple}"), &mut build, &hint)?;

@@ -2,7 +2,7 @@
 //! one package, with one set of compiler flags.
 //!
 //! `SOCIALWEB_EMBED_AGENT` is `build`, `off`, or the absolute path of a prebuilt agent. The default is `build` for the
-//! release profile and for `cargo install --git`, and `off` otherwise.
+//! release profile, and `off` otherwise.
 //!
 //! `SOCIALWEB_EMBED_FOREIGN_AGENT` is the absolute path of a prebuilt agent for the other architecture.
 
@@ -33,9 +33,10 @@ fn main() -> ExitCode {
 
 fn embed_agents() -> Result<(), String> {
     let out_dir = PathBuf::from(env::var_os("OUT_DIR").ok_or("OUT_DIR is not set")?);
+    let is_release = env::var("PROFILE").is_ok_and(|profile| profile == "release");
     let agent = match read_setting(EMBED_AGENT_VARIABLE)?.as_str() {
         "off" => Vec::new(),
-        "" if !embeds_by_default() => Vec::new(),
+        "" if !is_release => Vec::new(),
         "" | "build" => read_file(&build_agent(&out_dir.join("target"))?)?,
         path => read_prebuilt(path)?,
     };
@@ -69,12 +70,6 @@ fn read_prebuilt(path: &str) -> Result<Vec<u8>, String> {
     println!("cargo::rerun-if-changed={path}");
     let agent = read_file(Path::new(path))?;
     if agent.starts_with(b"\x7fELF") { Ok(agent) } else { Err(format!("{path} is not an executable")) }
-}
-
-fn embeds_by_default() -> bool {
-    // Cargo creates `.cargo-ok` in its own git checkouts, which identifies `cargo install --debug --git`.
-    env::var("PROFILE").is_ok_and(|profile| profile == "release")
-        || Path::new(WORKSPACE_ROOT).join(".cargo-ok").exists()
 }
 
 /// Builds the static agent with a nested cargo. It needs its own target directory, because the outer cargo has locked

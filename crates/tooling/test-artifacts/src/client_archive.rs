@@ -69,16 +69,11 @@ impl ClientArchive {
         if self.system == System::Windows { "socialweb.exe" } else { CLIENT }
     }
 
-    /// Packs `program` into an archive in `directory`, and returns its path. It strips a program for Linux. The others
-    /// must be built with `-C strip=symbols`.
+    /// Packs `program` into an archive in `directory`, and returns its path.
     pub fn pack(self, program: &Path, gzip_level: u8, directory: &Path) -> Result<PathBuf> {
         let work_dir = tempfile::tempdir_in(directory)?;
         let executable = work_dir.path().join(self.program_name());
-        if self.system == System::Linux {
-            run_tool(Command::new(self.target.tool("strip")).arg("-o").arg(&executable).arg(program))?;
-        } else {
-            fs::copy(program, &executable)?;
-        }
+        fs::copy(program, &executable)?;
         fs::set_permissions(&executable, Permissions::from_mode(0o755))?;
         let license = work_dir.path().join(LICENSE_FILE);
         fs::write(&license, LICENSE)?;

@@ -118,12 +118,7 @@ fn copy_contents(prefix: &Path, programs: &[PathBuf], target: Target) -> Result<
     let mut total_bytes = 0;
     for program in programs {
         let destination = bin_dir.join(program.file_name().context("a program has no file name")?);
-        if program.ends_with("socialweb-node") {
-            // The agent is already stripped. It must stay identical, because guest images are cached by its hash.
-            fs::copy(program, &destination)?;
-        } else {
-            run_tool(Command::new(target.tool("strip")).args(["--strip-debug", "-o"]).args([&destination, program]))?;
-        }
+        fs::copy(program, &destination)?;
         fs::set_permissions(&destination, Permissions::from_mode(0o755))?;
         total_bytes += fs::metadata(&destination)?.len();
     }
