@@ -103,10 +103,8 @@ async fn provision_is_idempotent_and_survives_restarts<H: Harness>(harness: &H) 
     let (provider, id) = (harness.open().await, machine_id("survivor"));
     let request = harness.request(&id);
     // Concurrent and repeated requests create one machine.
-    let (first, second) = tokio::join!(
-        provider.provision(&request, &Default::default()),
-        provider.provision(&request, &Default::default())
-    );
+    let options = ProvisionOptions::default();
+    let (first, second) = tokio::join!(provider.provision(&request, &options), provider.provision(&request, &options));
     assert_accepted(first);
     assert_accepted(second);
     assert_accepted(provider.provision(&request, &Default::default()).await);
