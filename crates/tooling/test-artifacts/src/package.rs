@@ -53,7 +53,7 @@ impl PackageFormat {
         let work_dir = tempfile::tempdir_in(directory)?;
         let (root, temp_package) = (work_dir.path().join("root"), work_dir.path().join("package"));
         let prefix = root.join(self.prefix());
-        let mut installed_bytes = copy_contents(&prefix, programs, target)?;
+        let mut installed_bytes = copy_contents(&prefix, programs)?;
         if let Some(client) = programs.iter().find(|program| program.ends_with(CLIENT)) {
             let downloads = prefix.join(DOWNLOADS_DIR);
             fs::create_dir_all(&downloads)?;
@@ -108,7 +108,7 @@ impl PackageFormat {
 }
 
 /// Copies the programs and documents below `prefix`, and returns the size of the programs.
-fn copy_contents(prefix: &Path, programs: &[PathBuf], target: Target) -> Result<u64> {
+fn copy_contents(prefix: &Path, programs: &[PathBuf]) -> Result<u64> {
     let (bin_dir, doc_dir) = (prefix.join("bin"), prefix.join("share/doc").join(NAME));
     fs::create_dir_all(&bin_dir)?;
     fs::create_dir_all(&doc_dir)?;
