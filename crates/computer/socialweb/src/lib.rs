@@ -1,7 +1,7 @@
 //! The client for gateways, which builds on Linux, macOS and Windows. A gateway is the public API of a server.
 //!
-//! `socialweb-computer` runs the same commands, also against the server of its host. The hidden modules exist for that
-//! program alone, and can change in any release.
+//! `socialweb-computer` runs the same commands, also against the server of its host. The public modules exist for that
+//! program alone.
 
 pub mod account_names;
 pub mod arguments;

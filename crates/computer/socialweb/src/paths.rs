@@ -21,7 +21,7 @@ pub struct Paths {
 impl Paths {
     /// The state directory.
     pub fn state(&self) -> Result<PathBuf> {
-        resolve(self.state.as_deref(), "XDG_STATE_HOME", ".local/state", "--state")
+        resolve(self.state.as_deref(), BaseDirectory::State, "--state")
     }
 
     /// The value of `--state` or `SOCIALWEB_STATE`.
@@ -51,7 +51,7 @@ impl Paths {
 
     /// The cache directory.
     pub fn cache(&self) -> Result<PathBuf> {
-        resolve(self.cache.as_deref(), "XDG_CACHE_HOME", ".cache", "--cache")
+        resolve(self.cache.as_deref(), BaseDirectory::Cache, "--cache")
     }
 
     /// The default directory of the image that plain VMs boot.
@@ -96,16 +96,20 @@ pub(crate) fn expand_home(path: PathBuf) -> Result<PathBuf> {
     }
 }
 
-/// Returns `explicit`, or else this program's directory in the XDG base directory that `variable` names.
-pub fn resolve(explicit: Option<&Path>, variable: &str, below_home: &str, flag: &str) -> Result<PathBuf> {
+/// A kind of the user's base directories.
+#[derive(Clone, Copy)]
+pub(crate) enum BaseDirectory {
+    Cache,
+    Config,
+    State,
+}
+
+/// Returns `explicit`, or else this program's directory in one of the user's base directories.
+pub(crate) fn resolve(explicit: Option<&Path>, kind: BaseDirectory, flag: &str) -> Result<PathBuf> {
     if let Some(explicit) = explicit {
         let explicit = expand_home(explicit.to_owned())?;
         return std::path::absolute(&explicit).with_context(|| format!("{}", explicit.display()));
     }
-    let base = std::env::var_os(variable)
-        .map(PathBuf::from)
-        .filter(|path| path.is_absolute())
-        .or_else(|| platform::base_directory(below_home))
-        .with_context(|| format!("neither {variable} nor {HOME_VARIABLE} is set; pass {flag}"))?;
+    let base = platform::base_directory(kind).with_context(|| format!("{HOME_VARIABLE} is not set; pass {flag}"))?;
     Ok(base.join("socialweb-computer"))
 }

@@ -15,9 +15,7 @@ pub trait LocalServer: Sync {
     fn state_hint(&self, paths: &Paths) -> String;
 
     /// Describes the process that holds the state directory, with advice for the case that it does not respond.
-    fn state_holder(&self, _paths: &Paths) -> Option<String> {
-        None
-    }
+    fn state_holder(&self, paths: &Paths) -> Option<String>;
 
     /// Imports an archive with a tag that follows from its content, and returns the image's reference.
     fn import_image(

@@ -13,19 +13,7 @@ use jiff::Timestamp;
 
 #[async_trait]
 impl gateway::Transfers for Transfers {
-    async fn fork(&self, source: &Cluster, name: &str, stopped: bool) -> Result<Cluster> {
-        let mut options = CopyOptions::default();
-        options.stopped = stopped;
-        self.fork_with_options(source, name, options).await
-    }
-
-    async fn fork_with_expiry(&self, source: &Cluster, name: &str, expires_at: Timestamp) -> Result<Cluster> {
-        let mut options = CopyOptions::default();
-        options.expires_at = Some(expires_at);
-        self.fork_with_options(source, name, options).await
-    }
-
-    async fn fork_with_options(&self, source: &Cluster, name: &str, options: CopyOptions) -> Result<Cluster> {
+    async fn fork(&self, source: &Cluster, name: &str, options: CopyOptions) -> Result<Cluster> {
         Ok(Transfers::fork(self, source, name, options).await?)
     }
 
@@ -34,19 +22,6 @@ impl gateway::Transfers for Transfers {
     }
 
     async fn import(
-        &self,
-        account: &Account,
-        name: &str,
-        stopped: bool,
-        filter: SpecFilter,
-        archive: Archive,
-    ) -> Result<Cluster> {
-        let mut options = CopyOptions::default();
-        options.stopped = stopped;
-        self.import_with_options(account, name, options, filter, archive).await
-    }
-
-    async fn import_with_options(
         &self,
         account: &Account,
         name: &str,

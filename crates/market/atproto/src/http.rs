@@ -132,6 +132,11 @@ pub struct Request {
 }
 
 impl Request {
+    /// Returns the HTTP method.
+    pub fn method(&self) -> &Method {
+        &self.method
+    }
+
     /// Creates a request without a body.
     pub fn new(method: Method, url: Url) -> Self {
         Self { method, url, headers: Vec::new(), body: None, follow_redirects: false, max_response_bytes: None }

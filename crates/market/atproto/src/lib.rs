@@ -14,9 +14,9 @@ pub mod jwt;
 pub mod keys;
 pub mod oauth;
 pub mod rate_limit;
-mod released_messages;
 mod secret;
 pub mod service_auth;
+mod stored_messages;
 mod syntax;
 pub mod xrpc;
 

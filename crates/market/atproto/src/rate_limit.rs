@@ -7,7 +7,7 @@
 use crate::http::Response;
 use jiff::{SignedDuration, Timestamp};
 
-pub use crate::released_messages::{retry_time, with_retry_time};
+pub use crate::stored_messages::{retry_time, with_retry_time};
 
 /// The points that creating a record costs.
 pub const CREATE_POINTS: u32 = 3;

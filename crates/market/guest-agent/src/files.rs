@@ -59,8 +59,7 @@ impl FileWatch {
     pub(crate) fn new(path: PathBuf) -> io::Result<Self> {
         let inotify = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?;
         inotify::add_watch(&inotify, parent(&path)?, WatchFlags::CLOSE_WRITE | WatchFlags::MOVED_TO)?;
-        // The constructor is deprecated because some types can change their descriptor, which an `OwnedFd` cannot.
-        #[allow(deprecated)]
+        #[expect(deprecated, reason = "the replacement is unsafe, and an `OwnedFd` cannot change its descriptor")]
         let inotify = AsyncFd::with_interest(inotify, Interest::READABLE)?;
         Ok(Self { path, inotify, last_content: Vec::new() })
     }

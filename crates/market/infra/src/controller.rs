@@ -70,13 +70,9 @@ impl Handle {
     }
 }
 
-/// Starts the controller, which runs until `tasks` shuts down. Stopping it releases no VM.
-pub fn start(dependencies: Dependencies<'_>, options: Options, tasks: &mut TaskSet) -> Handle {
-    start_with_vaults(dependencies, None, options, tasks)
-}
-
-/// Like [`start`]. With `vaults`, a VM can also take its secrets from the vault of one of its owner's clusters.
-pub fn start_with_vaults(
+/// Starts the controller, which runs until `tasks` shuts down. Stopping it releases no VM. With `vaults`, a VM can also take
+/// its secrets from the vault of one of its owner's clusters.
+pub fn start(
     dependencies: Dependencies<'_>,
     vaults: Option<ClusterVaults>,
     options: Options,

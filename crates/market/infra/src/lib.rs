@@ -27,7 +27,7 @@ mod status;
 mod sync;
 mod unsupported;
 
-pub use controller::{Dependencies, Handle, start, start_with_vaults};
+pub use controller::{Dependencies, Handle, start};
 pub use kinds::{definitions, is_own_resource, max_objects_per_account, scopes};
 pub use records::{publishes_as_owner, reserved_collection_advice};
 
@@ -67,7 +67,7 @@ impl Options {
 
 /// Returns the first `digits` hexadecimal digits of the SHA-256 hash of `text`.
 fn hash(text: &str, digits: usize) -> String {
-    atproto::sha256(text).iter().take(digits / 2).map(|byte| format!("{byte:02x}")).collect()
+    data_encoding::HEXLOWER.encode(&atproto::sha256(text)[..digits / 2])
 }
 
 /// Shortens a DNS label as far as necessary to append a hash of `seed`.

@@ -1,6 +1,6 @@
 //! The protocol's errors and their XRPC form.
 
-use crate::released_messages;
+use crate::wire_messages;
 use serde::{Deserialize, Serialize};
 
 /// Messages can quote a peer's input and are stored, so they are truncated.
@@ -60,12 +60,12 @@ pub struct Error {
 impl Error {
     /// Creates the retryable error of a call that failed on the caller's side, for example at its own PDS.
     pub fn unsent(cause: impl std::fmt::Display) -> Self {
-        ErrorKind::Unavailable.error(released_messages::unsent(cause))
+        ErrorKind::Unavailable.error(wire_messages::unsent(cause))
     }
 
     /// Returns whether a call failed on the caller's side, so that the peer is not at fault.
     pub fn is_unsent(&self) -> bool {
-        self.is_retryable() && released_messages::is_unsent(&self.message)
+        self.is_retryable() && wire_messages::is_unsent(&self.message)
     }
 
     /// Returns whether the same operation may succeed later.

@@ -52,13 +52,10 @@ impl RecordType for BidConfig {
 pub(crate) fn check(config: Option<&BidConfig>, required: &[GuestFeature]) -> Result<()> {
     let served: &[GuestFeature] = match config {
         Some(BidConfig { guest_features: Some(features), .. }) => features,
-        // Only earlier releases of this bidder have such an issuer.
-        Some(config) if config.identity.issuer_uri.starts_with("iroh://") => {
-            &[GuestFeature::IngressTunnel, GuestFeature::Terminal]
-        }
-        // The other implementation's agent would take an ingress tunnel for a WebRTC tunnel.
-        Some(_) => &[GuestFeature::WebrtcTunnel],
-        None => &[],
+        // The other implementation lists no features, and has no issuer on a link. Its agent would take an ingress tunnel for
+        // a WebRTC tunnel.
+        Some(config) if !config.identity.issuer_uri.starts_with("iroh://") => &[GuestFeature::WebrtcTunnel],
+        _ => &[],
     };
     for feature in required {
         ensure!(served.contains(feature), Unservable, "this bidder cannot serve {}", feature.description());

@@ -31,13 +31,13 @@ pub mod pause;
 pub mod policy;
 mod record;
 pub mod records;
-pub mod released_messages;
 pub mod requester;
 pub mod rkey;
 pub mod sealing;
 pub mod terminal;
 pub mod tunnels;
 pub mod webrtc;
+pub mod wire_messages;
 
 pub use attestation::Signer;
 pub use error::{Error, ErrorKind, Result};

@@ -1,7 +1,7 @@
 //! Stops an account's calls to its PDS while they cannot succeed: until a rate limit resets, or while the account is
 //! deactivated or taken down.
 
-use crate::{Error, ErrorKind, Result, released_messages};
+use crate::{Error, ErrorKind, Result, wire_messages};
 use atproto::rate_limit::{self, MAX_RETRY_DELAY};
 use atproto::xrpc;
 use jiff::{SignedDuration, Timestamp};
@@ -38,7 +38,7 @@ impl Pause {
         if let Some(previous) = previous.filter(|previous| previous.check(kind, now).is_err()) {
             return Some(previous.clone());
         }
-        if released_messages::is_inactive_account(error) {
+        if wire_messages::is_inactive_account(error) {
             let last_interval = previous.and_then(|previous| previous.probe_interval);
             let interval = last_interval.map_or(MIN_PROBE_INTERVAL, |last| MAX_PROBE_INTERVAL.min(last * 2));
             let ends_at = now + interval;
@@ -70,7 +70,7 @@ pub fn retry_time(error: &Error, now: Timestamp) -> Option<Timestamp> {
 pub fn pds_error(error: &xrpc::Error) -> Option<Error> {
     let message = match error.retry_time() {
         Some(time) => rate_limit::with_retry_time("the account's PDS has reached a rate limit (HTTP 429)", time),
-        None => released_messages::inactive_account(error.name()?)?,
+        None => wire_messages::inactive_account(error.name()?)?,
     };
     Some(ErrorKind::Unavailable.error(message))
 }

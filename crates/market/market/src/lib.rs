@@ -59,5 +59,5 @@ fn unavailable(error: impl std::error::Error + 'static) -> Error {
 
 /// Returns a hash of `text` that is valid in an object name.
 fn name_hash(text: &str) -> String {
-    atproto::sha256(text)[..12].iter().map(|byte| format!("{byte:02x}")).collect()
+    data_encoding::HEXLOWER.encode(&atproto::sha256(text)[..12])
 }

@@ -1,8 +1,8 @@
 //! Explains to the user why a rental ended.
 
 use market_protocol::records::TerminationReason;
-use market_protocol::released_messages::lacks_vouch;
 use market_protocol::requester::{Contract, Outcome};
+use market_protocol::wire_messages::lacks_vouch;
 
 /// The number of bidders whose responses are quoted.
 const MAX_RESPONSES: usize = 3;

@@ -109,7 +109,7 @@ pub(crate) fn configure(
     Ok(())
 }
 
-/// Adds the units that the bidder's guest agent runs on `r2Start` and `r2Release`. Earlier releases decline them.
+/// Adds the units that the bidder's guest agent runs on `r2Start` and `r2Release`.
 fn add_requester(config: &mut CloudConfig) {
     let settings = json!(AssociationConfig::default()).to_string();
     config.add_file(&format!("{CONFIG_DIRECTORY}/{ASSOCIATION_FILE_NAME}"), 0o644, settings);

@@ -114,7 +114,6 @@ mod tests {
         let spec = crate::spec::build(&request, "vm-1", config.render()).unwrap();
         assert_eq!(spec.address_tags, ["web"]);
         assert!(spec.guest_features.is_empty());
-        // Earlier releases reject stored settings with an unknown field.
         assert!(!json!(crate::stored::annotations(&request)).to_string().contains("opentunnels"));
     }
 }

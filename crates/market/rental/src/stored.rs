@@ -33,15 +33,14 @@ pub(crate) fn vault_path(id: &str, entry: &str) -> String {
 /// Returns the annotations of a new rental.
 pub(crate) fn annotations(request: &Request) -> BTreeMap<String, String> {
     let mut settings = request.clone();
-    // The contract has the architecture. Release 0.1.1 cannot read settings with that field.
+    // The contract has the architecture.
     settings.architecture = None;
-    // Earlier releases cannot read this field either, and only the user data needs it.
+    // The other fields that are cleared are in the contract, in its user data or in their own annotations.
     settings.opentunnels.clear();
     settings.user_data = None;
     settings.authorized_keys.clear();
     settings.policy = None;
     settings.expires_at = None;
-    // Earlier releases reject these fields too.
     settings.nested_requester = false;
     settings.associate = None;
     settings.agent = None;

@@ -19,8 +19,6 @@ use market_protocol::terminal::{
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-pub use rental_client::OPTIONAL_TERMINAL_LABEL as OPTIONAL_LABEL;
-
 const RELAY_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Enables the guest agent's terminal if the request asks for one.
@@ -35,7 +33,7 @@ pub(crate) fn expect_reports(request: &Request, spec: &mut Spec) {
     if request.terminal {
         spec.address_tags.push(TAG.into());
         spec.guest_topics.push(Topic::public_key(TAG));
-        if !request.labels.contains_key(OPTIONAL_LABEL) {
+        if !request.labels.contains_key(rental_client::OPTIONAL_TERMINAL_LABEL) {
             spec.guest_features.push(GuestFeature::Terminal);
         }
     }

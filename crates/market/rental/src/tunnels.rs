@@ -96,7 +96,7 @@ mod tests {
             let (mut config, mut request) = (CloudConfig::default(), Request::new("vm"));
             request.tunnels.push(Tunnel { tag: "web".into(), port: 80, server: server.map(String::from) });
             configure(&mut config, &request, default.as_ref())?;
-            // The guest agents of earlier releases read the file with this type.
+            // The guest agent reads the file with this type.
             let file: GuestTunnels = serde_json::from_str(config.file(PATH).unwrap()).unwrap();
             Ok(file.tunnels.iter().map(|tunnel| tunnel.server.to_string()).collect())
         };
@@ -124,7 +124,7 @@ mod tests {
             (json!({"tunnels": tunnels}), vec![GuestFeature::IngressTunnel]),
             (json!({"webrtcTunnels": tunnels}), vec![GuestFeature::WebrtcTunnel]),
             (json!({"terminal": true}), vec![GuestFeature::Terminal]),
-            (json!({"terminal": true, "labels": {crate::terminal::OPTIONAL_LABEL: ""}}), vec![]),
+            (json!({"terminal": true, "labels": {rental_client::OPTIONAL_TERMINAL_LABEL: ""}}), vec![]),
         ] {
             let request: Request = serde_json::from_value(fields).unwrap();
             assert_eq!(crate::spec::build(&request, "vm-1", String::new()).unwrap().guest_features, expected);

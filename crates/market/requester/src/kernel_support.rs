@@ -4,7 +4,7 @@
 //! A bid does not describe the guest kernel, so the cluster learns this from the bidder's first node. The fact is kept
 //! in the Cluster's status, as the message of the winning bid.
 
-use crate::released_messages;
+use crate::stored_messages;
 use api::market::Rental;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Node, Pod, PodSpec};
@@ -28,11 +28,11 @@ fn has_condition(node: &Node, type_: &str) -> bool {
 }
 
 pub(crate) fn lacks_images(rental: &Rental) -> bool {
-    rental.bids.first().is_some_and(|bid| bid.result == "Won" && released_messages::lacks_images(bid))
+    rental.bids.first().is_some_and(|bid| bid.result == "Won" && stored_messages::lacks_images(bid))
 }
 
 fn lacks_volumes(rental: &Rental) -> bool {
-    rental.bids.first().is_some_and(|bid| bid.result == "Won" && released_messages::lacks_volumes(bid))
+    rental.bids.first().is_some_and(|bid| bid.result == "Won" && stored_messages::lacks_volumes(bid))
 }
 
 /// Lists the bidders whose current or recent nodes could not attach volumes.
@@ -70,7 +70,7 @@ fn has_claim(spec: &PodSpec) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::released_messages::{NO_IMAGES, NO_VOLUMES};
+    use crate::stored_messages::{NO_IMAGES, NO_VOLUMES};
     use serde_json::json;
 
     #[test]

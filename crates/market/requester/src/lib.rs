@@ -16,11 +16,11 @@ mod node_contract;
 mod node_keys;
 mod options;
 mod provider;
-mod released_messages;
 mod rental;
 mod report;
 mod router;
 mod spec;
+mod stored_messages;
 
 pub use node_keys::NodeKeys;
 pub use options::{Agent, Options, Timeouts};

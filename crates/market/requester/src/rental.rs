@@ -4,13 +4,13 @@
 mod tests;
 
 use crate::node_contract::{JOINED_AT, NodeContract};
-use crate::{kernel_support, released_messages};
+use crate::{kernel_support, stored_messages};
 use api::market::{Rental, RentalBid, RentalStep};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use market_protocol::ErrorKind;
-use market_protocol::released_messages::lacks_vouch;
 use market_protocol::requester::{Candidate, Contract, Outcome, Step};
+use market_protocol::wire_messages::lacks_vouch;
 use std::collections::BTreeSet;
 
 /// The outcome of a rental that the cluster ended because it no longer needed the node.
@@ -38,7 +38,7 @@ pub(crate) fn summarize(contract: &NodeContract) -> Rental {
     let mut bids = bids(contract.state());
     if let Some(winning_bid) = bids.first_mut().filter(|_| contract.lacks_images()) {
         let limitation =
-            if contract.lacks_volumes() { released_messages::NO_VOLUMES } else { released_messages::NO_IMAGES };
+            if contract.lacks_volumes() { stored_messages::NO_VOLUMES } else { stored_messages::NO_IMAGES };
         winning_bid.message = Some(limitation.to_owned());
     }
     Rental {

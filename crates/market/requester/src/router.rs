@@ -25,13 +25,11 @@ pub trait RevocableDisks: DiskAttacher {
     /// Like [`attach`](DiskAttacher::attach), for a machine of the logical cluster `cluster`.
     async fn attach_in_cluster(
         &self,
-        _cluster: &str,
+        cluster: &str,
         machine: &MachineId,
         file: &Path,
         access: DiskAccess,
-    ) -> Result<DiskAddress, DiskError> {
-        self.attach(machine, file, access).await
-    }
+    ) -> Result<DiskAddress, DiskError>;
 
     /// Detaches all of the machine's disks and refuses new attachments, so that it can no longer write.
     async fn revoke(&self, machine: &MachineId) -> std::io::Result<()>;

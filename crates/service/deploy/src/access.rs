@@ -5,10 +5,10 @@ use crate::cluster_settings::is_preview;
 use crate::{Error, MAX_ATTEMPTS, name_of};
 use api::Cluster;
 use api::access::{AccessMode, Credential, CredentialKind, LINK_PATH, MODE_ANNOTATION, RULES_ANNOTATION, Rules};
-use controller_runtime::{ApiKind, Client, Patch};
+use controller_runtime::{Client, Patch};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::json;
 
 const DEFAULT_LINK_LIFETIME_SECONDS: u32 = 7 * 86_400;
 const MAX_LIFETIME_SECONDS: u32 = 366 * 86_400;
@@ -95,18 +95,6 @@ pub fn link_url(site_url: &str, token: &str) -> Result<String, Error> {
         link.query_pairs_mut().append_pair("path", path);
     }
     Ok(link.into())
-}
-
-/// Fails unless the local server enforces private clusters. An earlier release accepts the annotation, and ignores it.
-pub async fn require_support(workspace: &Client) -> Result<(), Error> {
-    let metadata = json!({"generateName": "access-check-", "annotations": {MODE_ANNOTATION: AccessMode::Private}});
-    let cluster = json!({"apiVersion": api::API_VERSION, "kind": "Cluster", "metadata": metadata});
-    let path = format!("{}?dryRun=All", ApiKind::of::<Cluster>().path(""));
-    let created: Value = workspace.post_json(&path, &cluster).await?;
-    if created["metadata"]["annotations"][RULES_ANNOTATION].is_string() {
-        return Ok(());
-    }
-    Err(Error::Invalid("the running server is too old for private clusters; upgrade and restart it".to_owned()))
 }
 
 /// Applies a change, and returns the updated cluster.

@@ -18,11 +18,8 @@ use serde_json::Value;
 use std::sync::OnceLock;
 
 pub(crate) const SLEEP_AFTER_SECONDS: i32 = 15 * 60;
-/// The [`Deployed::settings_version`] of a server that applies the memory, the CPU, the health path, the short name and
-/// the [`ClusterSettings`](crate::ClusterSettings). Earlier ones ignore them.
-pub const SETTINGS_VERSION: u32 = 1;
-/// That of a server that also knows apps without a URL, health commands, release commands, dependencies and URL variables.
-pub const PROJECTS_VERSION: u32 = 2;
+/// Clients of version 0.1.4 refuse some settings unless a run reports this number.
+const SETTINGS_VERSION: u32 = 2;
 
 /// The result of a run.
 #[derive(Serialize, Deserialize)]
@@ -52,9 +49,7 @@ pub struct Deployed {
     /// The time at which the cluster is deleted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<Timestamp>,
-    /// Tells a client which settings the server knows.
-    #[serde(default)]
-    pub settings_version: u32,
+    settings_version: u32,
     /// Whether the run has made no release, because the app has no URL and already runs with these settings.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unchanged: bool,
@@ -79,7 +74,7 @@ impl Deployed {
             warnings,
             changed_secrets: Vec::new(),
             expires_at: cluster.expires_at(),
-            settings_version: PROJECTS_VERSION,
+            settings_version: SETTINGS_VERSION,
             unchanged: false,
             cluster_created: false,
             name: settings.name.clone(),

@@ -1,6 +1,6 @@
 //! Finds the host names of an Ingress that wait for a certificate, or whose last order has failed.
 
-use crate::{NAMESPACE, elements, released_messages, text};
+use crate::{NAMESPACE, elements, stored_messages, text};
 use api::certificate_events::{FAILED, ISSUED, ORDERED, field_path};
 use controller_runtime::{Client, ClientError, encode};
 use jiff::{SignedDuration, Timestamp};
@@ -50,7 +50,7 @@ fn parse<'a>(event: &'a Value, host: &str) -> Option<(Timestamp, State<'a>)> {
     };
     let is_about_host = match event["involvedObject"]["fieldPath"].as_str() {
         Some(path) => Some(path == field_path(host)),
-        None => released_messages::certificate_host(message).map(|named| named == host),
+        None => stored_messages::certificate_host(message).map(|named| named == host),
     };
     let time = text(&event["lastTimestamp"]).parse().unwrap_or(Timestamp::UNIX_EPOCH);
     match is_about_host {

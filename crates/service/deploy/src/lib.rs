@@ -21,18 +21,16 @@ mod objects;
 mod origin;
 mod probe;
 pub mod project;
-mod released_messages;
 mod releases;
 mod rollback;
 mod rollout;
 mod secrets;
 mod settings;
 mod short_names;
+mod stored_messages;
 mod urls;
 
-pub use apply::{
-    Deployed, PROJECTS_VERSION, SETTINGS_VERSION, deploy, new_cluster, preview_in_fork, preview_in_new_cluster,
-};
+pub use apply::{Deployed, deploy, new_cluster, preview_in_fork, preview_in_new_cluster};
 pub use apps::{App, AppDetails, AppList, DeletedApp, delete_app};
 pub use cluster_settings::ClusterSettings;
 pub use failures::{Failure, container_failure, scaling_failure};

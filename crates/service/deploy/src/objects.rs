@@ -31,7 +31,7 @@ pub(crate) const MANAGER: &str = "socialweb-computer";
 /// Changes the Pod template at each run, so that the Pods also get new secret values and a tag's new image.
 pub(crate) const DEPLOYED_AT_ANNOTATION: &str = "socialweb.computer/deployed-at";
 /// On a Deployment, lists the earlier releases whose rollouts have finished, newest first and separated by commas.
-/// The first records of an app take their outcomes from it, and clients of version 0.1.4 read it.
+/// The first records of an app take their outcomes from it.
 const COMPLETE_RELEASES_ANNOTATION: &str = "socialweb.computer/complete-releases";
 /// A Deployment keeps this many earlier releases by default.
 const MAX_COMPLETE_RELEASES: usize = 10;

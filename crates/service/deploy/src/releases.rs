@@ -48,10 +48,9 @@ pub struct Release {
     pub image: String,
     /// The time of the run that made the release. An edit with kubectl keeps that of the release before it.
     pub deployed_at: String,
-    /// Servers before 0.1.5 report none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub outcome: Option<Outcome>,
-    /// Whether it counts as [`Outcome::Worked`] only because its rollout has finished, as before version 0.1.5.
+    /// The judgement of the controller.
+    pub outcome: Outcome,
+    /// Whether it counts as [`Outcome::Worked`] only because its rollout has finished, because the app had no records then.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub assumed: bool,
     /// The cause of its failure.
@@ -81,7 +80,7 @@ impl Release {
             revision: record.number,
             image: text(&find_container(&record.template["spec"]["containers"])["image"]).to_owned(),
             deployed_at: record.deployed_at().to_owned(),
-            outcome: Some(record.outcome),
+            outcome: record.outcome,
             assumed: record.findings.is_assumed,
             cause: record.findings.cause.clone(),
             author: record.description.author.clone(),

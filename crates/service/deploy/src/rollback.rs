@@ -34,23 +34,15 @@ pub struct Rollback {
 
 impl Rollback {
     /// Submits a release that repeats an earlier one of the app `name`, and does not wait for its rollout. The volumes stay
-    /// mounted. Returns the earlier release, with the [`Release::deployed_at`] of the new one.
-    pub async fn run(&self, client: &Client, name: &str) -> Result<Release, Error> {
-        self.submit(client, None, name).await
-    }
-
-    /// Like [`Self::run`]. If `cluster` is a preview, it also warns of a release that comes from its source.
-    pub async fn run_in(&self, client: &Client, cluster: &Cluster, name: &str) -> Result<Release, Error> {
-        self.submit(client, Some(cluster), name).await
-    }
-
-    async fn submit(&self, client: &Client, cluster: Option<&Cluster>, name: &str) -> Result<Release, Error> {
+    /// mounted. Returns the earlier release, with the [`Release::deployed_at`] of the new one. If `cluster` is a preview, it
+    /// warns of a release that comes from its source.
+    pub async fn run(&self, client: &Client, cluster: &Cluster, name: &str) -> Result<Release, Error> {
         check_name(name)?;
         check_timeout(self.timeout_seconds)?;
         crate::retry_conflicts(|| self.attempt(client, cluster, name)).await
     }
 
-    async fn attempt(&self, client: &Client, cluster: Option<&Cluster>, name: &str) -> Result<Release, Error> {
+    async fn attempt(&self, client: &Client, cluster: &Cluster, name: &str) -> Result<Release, Error> {
         let deployments = client.dynamic(Kind::Deployment.api_kind());
         let mut deployment = deployments.get(NAMESPACE, name).await?.ok_or_else(|| Error::NotFound(name.to_owned()))?;
         objects::check_editable(Kind::Deployment, name, &deployment)?;
@@ -109,7 +101,7 @@ impl Rollback {
         if let Some(cause) = &target.findings.cause {
             release.warnings.push(format!("release {} has failed before: {cause}", target.number));
         }
-        if cluster.is_some_and(|cluster| is_from_source(target, &history, cluster)) {
+        if is_from_source(target, &history, cluster) {
             release.warnings.push(format!(
                 "release {} comes from the cluster that this preview was forked from, and lacks the preview's changes; \
                  `app get` lists the other releases",
@@ -132,7 +124,7 @@ impl Rollback {
 
     fn select<'a>(&self, name: &str, history: &'a History) -> Result<&'a Record, Error> {
         let Some(number) = self.revision else {
-            // After a failed run without a volume, clients before 0.1.5 advise a rollback to the release that still serves.
+            // A caller without a timeout does not watch the judgement, so it cannot know that a failed run is undone already.
             let newest = history.newest_run();
             let is_undone = newest.outcome == Outcome::Failed && !objects::has_claims(&newest.template["spec"]);
             if let Some(serving) = history.last_working().filter(|_| is_undone && self.timeout_seconds.is_none()) {

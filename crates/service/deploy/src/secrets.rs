@@ -53,7 +53,7 @@ impl Secrets {
     /// The values from which a run starts. `release` is the one that was read.
     pub(crate) fn current_values(&self, release: Option<&Record>) -> Option<Values> {
         let Some(mut values) = self.shared_values() else { return self.release_values().cloned() };
-        // A server before 0.1.5 stores no record, and does not update the shared Secret.
+        // The controller updates the shared Secret only after it has stored the record.
         if release.is_some_and(|record| record.object_name.is_none()) {
             values.extend(self.release_values().cloned().unwrap_or_default());
         }

@@ -139,7 +139,7 @@ async fn wait_for_answer(
             return Ok(Some(cause));
         }
     }
-    Ok(Some(format!("the server has not assigned {host} within {ANSWER_TIMEOUT:?}; it may be too old for short names")))
+    Ok(Some(format!("the server has not assigned {host} within {ANSWER_TIMEOUT:?}")))
 }
 
 /// Explains why the server has refused a short name to a cluster, if it has.

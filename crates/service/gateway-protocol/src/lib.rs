@@ -4,10 +4,10 @@ mod backups;
 pub mod files;
 pub mod kubeconfig;
 mod registry;
-pub mod released_messages;
 pub mod ssh_keys;
 pub mod tokens;
 pub mod version;
+pub mod wire_messages;
 
 pub use backups::{BackupGap, ClusterBackup, RestoredCluster};
 pub use registry::registry_hosts;

@@ -11,6 +11,7 @@
 
 mod person;
 
+use crate::control_plane::AccountDirectory;
 use crate::members::rights::{self, Reach};
 use crate::members::{Member, selection};
 use crate::permissions::Permissions;
@@ -208,7 +209,7 @@ async fn admit_member(
         }
     }
     let needed = rights::check_route(&membership, reach)?;
-    Ok((account, Member { account: own_account, membership, needed, access: gateway.member_access()? }))
+    Ok((account, Member { account: own_account, membership, needed, access: gateway.control_plane.member_access() }))
 }
 
 /// Verifies the request's credential. Returns the user's DID, and the session unless it is a service token.
@@ -295,7 +296,10 @@ pub(crate) async fn authorize(
 }
 
 /// Whether a session that is no longer valid tells its user that the account is suspended. A new sign-in would fail.
-pub(crate) async fn reports_suspension(gateway: &Gateway, session: &Session) -> Result<bool> {
+pub(crate) async fn reports_suspension<C: AccountDirectory + ?Sized>(
+    gateway: &Gateway<C>,
+    session: &Session,
+) -> Result<bool> {
     if !session.is_sign_in() || session.expires_at <= jiff::Timestamp::now() {
         return Ok(false);
     }
@@ -305,10 +309,8 @@ pub(crate) async fn reports_suspension(gateway: &Gateway, session: &Session) -> 
 /// Returns the error for a suspended account. It has the operator's reason, so the caller must be authenticated.
 #[expect(clippy::disallowed_methods, reason = "only the operator writes this Workspace")]
 async fn suspended(gateway: &Gateway, did: &Did) -> Result<Error> {
-    let workspace: Option<Workspace> = match gateway.control_plane.root_client() {
-        Some(root) => root.get("", &workspace_name(did.as_str())).await?,
-        None => None,
-    };
+    let workspace: Option<Workspace> =
+        gateway.control_plane.root_client().get("", &workspace_name(did.as_str())).await?;
     let mut message = "this account is suspended".to_owned();
     if let Some(reason) = workspace.as_ref().and_then(Workspace::suspension_reason) {
         message = format!("{message}: {reason}");

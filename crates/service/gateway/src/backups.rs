@@ -28,10 +28,6 @@ pub struct RestoreRequest {
     pub suspend_cron_jobs: bool,
 }
 
-pub(crate) fn not_enabled() -> Error {
-    ErrorKind::Forbidden.with("this gateway has no scheduled backups")
-}
-
 /// `listBackups`.
 pub(crate) async fn list(Call { caller, input }: Call) -> Result<Value> {
     #[derive(Deserialize)]

@@ -145,13 +145,8 @@ impl Caller {
         Ok(clusters)
     }
 
-    /// Returns the cluster. If it is missing, creates it with the given `spec.running`.
-    pub(crate) async fn ensure_cluster(&self, name: &str, running: bool) -> Result<Cluster> {
-        self.ensure_cluster_with_access(name, running, None).await
-    }
-
-    /// Like [`Self::ensure_cluster`]. `access` applies only if this call creates the cluster.
-    pub(crate) async fn ensure_cluster_with_access(
+    /// Returns the cluster. If it is missing, creates it with the given `spec.running` and `access`.
+    pub(crate) async fn ensure_cluster(
         &self,
         name: &str,
         running: bool,

@@ -4,7 +4,7 @@
 //! and a user name (handle). To *deny* an account is to block it. The `Denial` records the cause: the user revoked
 //! their own access, the operator suspended the account, or the DID was deleted.
 
-use crate::{ErrorKind, Result};
+use crate::Result;
 use api::Cluster;
 use api::access::tickets::Key;
 use api::account::{
@@ -12,53 +12,56 @@ use api::account::{
 };
 use async_trait::async_trait;
 use atproto::{Did, Handle, Secret};
-use controller_runtime::{CallBudget, Client, ListOptions, Transport};
+use controller_runtime::{CallBudget, Client, Transport};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Stores accounts and issues their credentials. Every change is durable when its method returns.
+/// Reads accounts and their clusters. The periodic work on sessions and tokens needs no more of the control plane.
 #[async_trait]
-pub trait ControlPlane: Send + Sync + 'static {
+pub trait AccountDirectory: Send + Sync + 'static {
     /// Returns the account of a DID, if it has one.
     async fn account(&self, did: &Did) -> Result<Option<Account>>;
 
+    /// Lists the DIDs of this replica's accounts, for periodic work. The result may come from a cache and may include
+    /// other accounts, because the gateway checks the ownership before each change.
+    async fn owned_account_dids(&self) -> Result<Vec<Did>>;
+
+    /// Returns the reason that a DID is denied, if it is.
+    async fn denial(&self, did: &Did) -> Result<Option<Denial>>;
+
+    /// Returns a privileged client for the account's Cluster objects and NodeClaims (requests for node VMs).
+    fn workspace_client(&self, account: &Account) -> Client;
+
+    /// Lists the Clusters in all of the account's workspaces.
+    async fn all_clusters(&self, account: &Account) -> Result<Vec<Cluster>>;
+
+    /// Returns a privileged client for the root workspace.
+    fn root_client(&self) -> Client;
+}
+
+/// Stores accounts and issues their credentials. Every change is durable when its method returns.
+#[async_trait]
+pub trait ControlPlane: AccountDirectory {
     /// Creates the account if it is missing, and records its current handle.
     async fn ensure_account(&self, did: &Did, handle: Option<&Handle>) -> Result<Account>;
 
     /// Lists the DIDs of all accounts.
     async fn account_dids(&self) -> Result<Vec<Did>>;
 
-    /// Lists the DIDs of this replica's accounts, for periodic work. The result may come from a cache and may include
-    /// other accounts, because the gateway checks the ownership before each change. The default lists all accounts.
-    async fn owned_account_dids(&self) -> Result<Vec<Did>> {
-        self.account_dids().await
-    }
-
     /// Returns an account's limits and usage.
     async fn usage(&self, account: &Account) -> Result<AccountUsage>;
 
-    /// Returns an account's memory budget and its use, if the control plane has such budgets.
-    async fn memory(&self, _account: &Account) -> Result<Option<MemoryUsage>> {
-        Ok(None)
-    }
+    /// Returns an account's memory budget and its use, unless the account is gone.
+    async fn memory(&self, account: &Account) -> Result<Option<MemoryUsage>>;
 
     /// Returns an account's node time, storage and traffic in a month.
-    async fn monthly_usage(&self, _account: &Account, _month: Month) -> Result<MonthlyUsage> {
-        Err(ErrorKind::MethodNotImplemented.with("this gateway records no usage"))
-    }
+    async fn monthly_usage(&self, account: &Account, month: Month) -> Result<MonthlyUsage>;
 
     /// Compares the current month of an account with each monthly limit that it has.
-    async fn monthly_limits(&self, _account: &Account) -> Result<Vec<LimitStatus>> {
-        Ok(Vec::new())
-    }
+    async fn monthly_limits(&self, account: &Account) -> Result<Vec<LimitStatus>>;
 
-    /// Returns the budget that pays for the memory of one call of an account. The default is unlimited.
-    async fn call_budget(&self, _account: &Account) -> Result<CallBudget> {
-        Ok(CallBudget::unlimited())
-    }
-
-    /// Returns the reason that a DID is denied, if it is.
-    async fn denial(&self, did: &Did) -> Result<Option<Denial>>;
+    /// Returns the budget that pays for the memory of one call of an account.
+    async fn call_budget(&self, account: &Account) -> Result<CallBudget>;
 
     /// Atomically denies the account and revokes its certificates. [`Denial::User`] never replaces another reason.
     async fn deny(&self, did: &Did, reason: Denial) -> Result<()>;
@@ -66,33 +69,14 @@ pub trait ControlPlane: Send + Sync + 'static {
     /// Removes the deny record if its reason is [`Denial::User`]. Certificates stay revoked.
     async fn lift_user_denial(&self, did: &Did) -> Result<()>;
 
-    /// Returns a privileged client for the account's Cluster objects and NodeClaims (requests for node VMs).
-    fn workspace_client(&self, account: &Account) -> Client;
-
-    /// Lists the Clusters in all of the account's workspaces. The default is for a control plane without nested ones.
-    #[expect(clippy::disallowed_methods, reason = "the default serves control planes without budgets")]
-    async fn all_clusters(&self, account: &Account) -> Result<Vec<Cluster>> {
-        Ok(self.workspace_client(account).list("", &ListOptions::default()).await?)
-    }
-
     /// Returns a client that acts as the owner, and is confined to `cluster`.
     fn owner_client(&self, account: &Account, cluster: &Cluster) -> Client;
 
-    /// Returns the transport of [`Self::owner_client`], if it runs in this process and can upgrade a request's
-    /// connection. Without it, `execPod` fails.
-    fn owner_transport(&self, _account: &Account, _cluster: &Cluster) -> Option<Arc<dyn Transport>> {
-        None
-    }
+    /// Returns the transport of [`Self::owner_client`], which can upgrade a request's connection.
+    fn owner_transport(&self, account: &Account, cluster: &Cluster) -> Arc<dyn Transport>;
 
-    /// Returns the component that lets members use clusters. Without it, no account can be shared.
-    fn member_access(&self) -> Option<Arc<dyn crate::MemberAccess>> {
-        None
-    }
-
-    /// Returns a privileged client for the root workspace. Without it, the methods for operators fail.
-    fn root_client(&self) -> Option<Client> {
-        None
-    }
+    /// Returns the component that lets members use clusters.
+    fn member_access(&self) -> Arc<dyn crate::MemberAccess>;
 
     /// Returns the public URL of a cluster's Kubernetes API.
     fn server_url(&self, account: &Account, cluster_name: &str) -> String;
@@ -109,32 +93,20 @@ pub trait ControlPlane: Send + Sync + 'static {
     /// Issues a recorded certificate for the account's workspace and those below it, and returns its kubeconfig.
     async fn issue_workspace_kubeconfig(
         &self,
-        _account: &Account,
-        _lifetime: Duration,
-        _issued_by: &str,
-    ) -> Result<(Secret, CertificateRecord)> {
-        Err(ErrorKind::MethodNotImplemented.with("this gateway does not issue kubeconfigs for workspaces"))
-    }
+        account: &Account,
+        lifetime: Duration,
+        issued_by: &str,
+    ) -> Result<(Secret, CertificateRecord)>;
 
     /// Revokes the valid workspace certificates that `issued_by` requested, and returns their number.
-    async fn revoke_workspace_kubeconfigs(&self, _account: &Account, _issued_by: &str) -> Result<usize> {
-        Ok(0)
-    }
+    async fn revoke_workspace_kubeconfigs(&self, account: &Account, issued_by: &str) -> Result<usize>;
 
     /// Lists a cluster's unexpired certificates, including revoked ones.
     async fn certificates(&self, cluster: &Cluster) -> Result<Vec<CertificateRecord>>;
 
     /// Lists the certificates of a cluster, or else of the account's workspace, including expired ones.
-    async fn certificate_records(
-        &self,
-        _account: &Account,
-        cluster: Option<&Cluster>,
-    ) -> Result<Vec<CertificateRecord>> {
-        match cluster {
-            Some(cluster) => self.certificates(cluster).await,
-            None => Ok(Vec::new()),
-        }
-    }
+    async fn certificate_records(&self, account: &Account, cluster: Option<&Cluster>)
+    -> Result<Vec<CertificateRecord>>;
 
     /// Revokes a certificate and ends its open requests. Returns whether the cluster has this serial number.
     async fn revoke_certificate(&self, cluster: &Cluster, serial: &str) -> Result<bool>;
@@ -142,32 +114,20 @@ pub trait ControlPlane: Send + Sync + 'static {
     /// Returns a cluster's node count over time.
     async fn node_history(&self, cluster: &Cluster) -> Result<NodeHistory>;
 
-    /// Returns the owner of a logical cluster, in any workspace. Without it, no member can visit a private cluster.
-    async fn cluster_owner(&self, _logical_cluster: &str) -> Result<Option<Did>> {
-        Ok(None)
-    }
+    /// Returns the owner of a logical cluster, in any workspace.
+    async fn cluster_owner(&self, logical_cluster: &str) -> Result<Option<Did>>;
 
     /// Returns the key with which the Ingress proxy recognizes the visitors of private clusters.
-    async fn visitor_key(&self) -> Result<Key> {
-        Err(no_private_clusters())
-    }
+    async fn visitor_key(&self) -> Result<Key>;
 
     /// Whether an account's forks, and its clusters with an expiry, must be private.
-    async fn requires_private_previews(&self, _account: &Account) -> Result<bool> {
-        Ok(false)
-    }
+    async fn requires_private_previews(&self, account: &Account) -> Result<bool>;
 
     /// Sets the result of [`Self::requires_private_previews`].
-    async fn require_private_previews(&self, _account: &Account, _is_required: bool) -> Result<()> {
-        Err(no_private_clusters())
-    }
+    async fn require_private_previews(&self, account: &Account, is_required: bool) -> Result<()>;
 
-    /// Adds an account's request to the audit log. It must not block. The default keeps no log.
-    fn audit(&self, _action: crate::Action) {}
-}
-
-fn no_private_clusters() -> crate::Error {
-    ErrorKind::MethodNotImplemented.with("this gateway has no private clusters")
+    /// Adds an account's request to the audit log. It must not block.
+    fn audit(&self, action: crate::Action);
 }
 
 /// An account in the control plane.

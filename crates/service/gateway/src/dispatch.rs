@@ -19,7 +19,7 @@ use axum::Json;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::{IntoResponse, Redirect, Response};
-use gateway_protocol::version;
+use gateway_protocol::{version, wire_messages};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use std::net::IpAddr;
@@ -95,7 +95,7 @@ async fn route(gateway: Arc<Gateway>, address: IpAddr, request: Request) -> Resu
         gateway.site.check_host(&parts.headers)?;
     }
     if route.nsid().is_none() && parts.uri.path().starts_with("/xrpc/") {
-        return Err(ErrorKind::MethodNotImplemented.with(version::NO_SUCH_METHOD));
+        return Err(ErrorKind::MethodNotImplemented.with(wire_messages::NO_SUCH_METHOD));
     }
     if route.nsid().is_some() {
         check_client_version(&gateway, &parts.headers)?;
@@ -171,7 +171,7 @@ fn check_client_version(gateway: &Gateway, headers: &HeaderMap) -> Result<()> {
 }
 
 fn not_found() -> Error {
-    ErrorKind::NotFound.with(version::NO_SUCH_PATH)
+    ErrorKind::NotFound.with(wire_messages::NO_SUCH_PATH)
 }
 
 fn serve_asset(gateway: &Gateway, parts: &Parts) -> Result<Response> {

@@ -135,7 +135,7 @@ impl Error {
             429 => ErrorKind::RateLimitExceeded,
             400..500 => ErrorKind::InvalidRequest,
             // Kubernetes reports an applied object that violates its schema as a server error.
-            500 if gateway_protocol::released_messages::is_schema_violation(message) => ErrorKind::InvalidRequest,
+            500 if gateway_protocol::wire_messages::is_schema_violation(message) => ErrorKind::InvalidRequest,
             _ => ErrorKind::ClusterUnavailable,
         };
         kind.with(message)

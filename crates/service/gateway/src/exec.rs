@@ -102,11 +102,9 @@ fn exec_path(target: &Target, parameters: &[(String, String)]) -> Result<String>
 impl Session {
     async fn run(&self, socket: &mut WebSocket) -> Result<()> {
         let transport = match &self.caller.member {
-            Some(member) => Some(member.transport(&self.cluster)),
+            Some(member) => member.transport(&self.cluster),
             None => self.caller.gateway.control_plane.owner_transport(&self.caller.account, &self.cluster),
         };
-        let transport = transport
-            .ok_or_else(|| ErrorKind::MethodNotImplemented.with("this gateway cannot run commands in Pods"))?;
         let mut request = format!("ws://localhost{}", self.path).into_client_request().map_err(Error::invalid)?;
         request.headers_mut().insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(PROTOCOL));
         match tokio_tungstenite::client_async(request, connect(transport)).await {

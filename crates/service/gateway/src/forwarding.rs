@@ -5,6 +5,7 @@
 //! accounts, so that their limit is exact.
 
 use crate::auth::{Access, Caller};
+use crate::control_plane::AccountDirectory;
 use crate::issuers::CALLBACK_PREFIX;
 use crate::limits::address_key;
 use crate::listener::ConnectionPermit;
@@ -173,7 +174,7 @@ async fn forward(gateway: &Gateway, upstreams: &Upstreams<Body>, cluster: &str, 
     Ok(ControlFlow::Break(response.map(Body::new)))
 }
 
-impl Gateway {
+impl<C: AccountDirectory + ?Sized> Gateway<C> {
     /// Whether this replica is responsible for the account of a DID. The leader is, if there is no such account.
     pub(crate) async fn owns(&self, did: &Did) -> Result<bool> {
         self.owns_workspace(&workspace_name(did.as_str())).await
@@ -193,7 +194,7 @@ impl Gateway {
     /// Returns the logical cluster of an account's Workspace.
     #[expect(clippy::disallowed_methods, reason = "only the operator writes this Workspace")]
     async fn account_id(&self, workspace: &str) -> Result<Option<String>> {
-        let Some(root) = self.control_plane.root_client() else { return Ok(None) };
+        let root = self.control_plane.root_client();
         let workspace: Option<Workspace> = root.get("", workspace).await?;
         Ok(workspace.and_then(|workspace| workspace.spec.cluster))
     }

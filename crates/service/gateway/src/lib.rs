@@ -56,7 +56,7 @@ mod websocket;
 
 pub use audit::Action;
 pub use backups::RestoreRequest;
-pub use control_plane::{Account, ControlPlane};
+pub use control_plane::{Account, AccountDirectory, ControlPlane};
 pub use error::{Error, ErrorKind, Result, StartError};
 pub use gateway_protocol::{
     BackupGap, ClusterBackup, RestoredCluster, registry_hosts, select_account, selected_account, token_account,
@@ -71,7 +71,7 @@ pub use registry::Registries;
 pub use renting::{AGENT_PATH, Renting, oauth_client};
 pub use routes::{ROUTES, Route};
 pub use secrets::Secrets;
-pub use service::{start, start_on, start_with_admission};
+pub use service::start;
 pub use ssh::{Admission, SshGateway};
 pub use tls::TlsFiles;
 pub use transfers::{Archive, CopyOptions, SpecFilter, Transfers};

@@ -7,6 +7,7 @@ pub(crate) mod rights;
 pub(crate) mod selection;
 
 use crate::cluster::name_of;
+use crate::control_plane::AccountDirectory;
 use crate::issuers::AccessLevel;
 use crate::service::Gateway;
 use crate::{Account, Error, ErrorKind, Result};
@@ -203,12 +204,13 @@ pub(crate) fn issuer_prefix(member: &Did) -> String {
     format!("{}{member} ", CertificateRecord::MEMBER_PREFIX)
 }
 
-impl Gateway {
-    pub(crate) fn member_access(&self) -> Result<Arc<dyn MemberAccess>> {
-        let missing = || ErrorKind::MethodNotImplemented.with("this gateway cannot share accounts");
-        self.control_plane.member_access().ok_or_else(missing)
+impl<C: AccountDirectory + ?Sized> Gateway<C> {
+    pub(crate) async fn clusters_of(&self, account: &Account) -> Result<Vec<Cluster>> {
+        Ok(self.control_plane.workspace_client(account).list("", &Default::default()).await?)
     }
+}
 
+impl Gateway {
     /// Returns the owner's account and a membership in it. The error tells a stranger nothing about that account.
     pub(crate) async fn membership(&self, owner: &Did, member: &Did) -> Result<(Account, Membership)> {
         let not_a_member = || {
@@ -237,9 +239,6 @@ impl Gateway {
         clippy::disallowed_methods,
         reason = "a full budget must not block a revocation; an account has few clusters"
     )]
-    pub(crate) async fn clusters_of(&self, account: &Account) -> Result<Vec<Cluster>> {
-        Ok(self.control_plane.workspace_client(account).list("", &Default::default()).await?)
-    }
 
     /// Revokes the valid certificates of a cluster whose `issued_by` starts with `prefix`. Returns their number.
     pub(crate) async fn revoke_issued(&self, cluster: &Cluster, prefix: &str) -> Result<usize> {

@@ -52,9 +52,7 @@ pub trait Registries: Send + Sync + 'static {
     async fn open(&self, account: &Account) -> Result<Registry>;
 
     /// Lists the images of the account's registry that the workloads in any of its clusters name, also in stopped ones.
-    async fn images_in_use(&self, _account: &Account) -> Result<Vec<Reference>> {
-        Err(ErrorKind::MethodNotImplemented.with("this gateway cannot tell which images are in use"))
-    }
+    async fn images_in_use(&self, account: &Account) -> Result<Vec<Reference>>;
 }
 
 impl std::fmt::Debug for dyn Registries {

@@ -3,6 +3,7 @@
 //! Renting uses the OAuth tokens of the cluster's owner. The gateway therefore requests extra scopes at sign-in. After
 //! a sign-out, it keeps the tokens for as long as the owner's clusters need them. A `Did` is the owner's account ID.
 
+use crate::control_plane::AccountDirectory;
 use crate::routes::MAX_BODY_BYTES;
 use crate::service::Gateway;
 use crate::sessions::Sessions;
@@ -47,27 +48,19 @@ pub trait Renting: Send + Sync + 'static {
 
     /// Like [`has_contracts`](Self::has_contracts), for the contracts that other replicas run. An account has those
     /// only after it has been deleted.
-    async fn has_contracts_elsewhere(&self, _account: &Did) -> market::Result<bool> {
-        Ok(false)
-    }
+    async fn has_contracts_elsewhere(&self, account: &Did) -> market::Result<bool>;
 
     /// Returns whether the gateway syncs the account's Infra records, which needs its tokens at any time.
-    fn syncs_records(&self, _account: &Did) -> bool {
-        false
-    }
+    fn syncs_records(&self, account: &Did) -> bool;
 
     /// Deletes the account's market signing key. A later rental creates a new one.
     async fn forget_account(&self, account: &Did) -> Result<(), String>;
 
     /// Lists the bidders that an auction of the account would find.
-    async fn online_bidders(&self, _account: &Did) -> market::Result<Vec<market::OnlineBidder>> {
-        Ok(Vec::new())
-    }
+    async fn online_bidders(&self, account: &Did) -> market::Result<Vec<market::OnlineBidder>>;
 
     /// The service that rents plain VMs, if there is one.
-    fn rentals(&self) -> Option<rental::Rentals> {
-        None
-    }
+    fn rentals(&self) -> Option<rental::Rentals>;
 
     /// Serves a bidder's call, a VM's call or a download of the agent. The gateway has not authenticated the request.
     async fn serve(&self, request: Request) -> Response;
@@ -128,22 +121,7 @@ pub(crate) async fn serve(gateway: &Gateway, renting: &dyn Renting, parts: Parts
     Ok(renting.serve(Request::from_parts(parts, bytes.into())).await)
 }
 
-impl Gateway {
-    /// Returns the `market` field of `getSession`.
-    pub(crate) async fn describe_renting(&self, did: &Did) -> Option<Value> {
-        if did.is_from_issuer() {
-            return None;
-        }
-        let renting = self.options.renting.as_ref()?;
-        let is_required = renting.needs_sign_in(did).await;
-        let mut market = json!({"defaultProvider": renting.default_source(), "signInRequired": is_required});
-        if !is_required && let Some((time, is_soon)) = self.sign_in_expiry(did).await {
-            market["signInExpiresAt"] = json!(crate::methods::datetime(time));
-            market["signInExpiresSoon"] = is_soon.into();
-        }
-        Some(market)
-    }
-
+impl<C: AccountDirectory + ?Sized> Gateway<C> {
     /// Revokes the OAuth tokens of an account that has no session, unless it needs them to rent or release VMs.
     pub(crate) async fn revoke_tokens_unless_needed(&self, did: &Did) -> Result<()> {
         if did.is_from_issuer() {
@@ -192,6 +170,23 @@ impl Gateway {
         let clusters = self.control_plane.all_clusters(&account).await?;
         let source = |cluster: &Cluster| cluster.spec.nodes.provider.unwrap_or(renting.default_source());
         Ok(clusters.iter().any(|cluster| cluster.is_running() && source(cluster) != NodeSource::Local))
+    }
+}
+
+impl Gateway {
+    /// Returns the `market` field of `getSession`.
+    pub(crate) async fn describe_renting(&self, did: &Did) -> Option<Value> {
+        if did.is_from_issuer() {
+            return None;
+        }
+        let renting = self.options.renting.as_ref()?;
+        let is_required = renting.needs_sign_in(did).await;
+        let mut market = json!({"defaultProvider": renting.default_source(), "signInRequired": is_required});
+        if !is_required && let Some((time, is_soon)) = self.sign_in_expiry(did).await {
+            market["signInExpiresAt"] = json!(crate::methods::datetime(time));
+            market["signInExpiresSoon"] = is_soon.into();
+        }
+        Some(market)
     }
 
     /// Validates the settings for renting in a merge patch of a Cluster's `spec`, and returns the remaining settings.

@@ -12,7 +12,9 @@ use crate::policy::PolicyChecker;
 use crate::sessions::Sessions;
 use crate::sign_in::PendingSignIn;
 use crate::site::Site;
-use crate::{Account, ControlPlane, ErrorKind, Options, Result, StartError, TlsFiles, listener, sweep};
+use crate::{
+    Account, AccountDirectory, ControlPlane, ErrorKind, Options, Result, StartError, TlsFiles, listener, sweep,
+};
 use api::account::Denial;
 use atproto::service_auth::{Verifier, VerifierOptions};
 use atproto::{Did, Handle, HttpClient, Resolver, oauth};
@@ -21,7 +23,6 @@ use std::net::IpAddr;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::net::TcpListener;
 use tokio::sync::{Mutex, Notify};
 use transport::tcp::Listener;
 use vault::Vault;
@@ -33,10 +34,11 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
 /// At the account limit, the accounts are counted again at most this often.
 const RECOUNT_INTERVAL: Duration = Duration::from_secs(10);
 
-pub(crate) struct Gateway {
+/// Code that only reads accounts is generic over `C`, so that its tests need no whole [`ControlPlane`].
+pub(crate) struct Gateway<C: ?Sized = dyn ControlPlane> {
     pub(crate) options: Options,
     pub(crate) site: Site,
-    pub(crate) control_plane: Arc<dyn ControlPlane>,
+    pub(crate) control_plane: Arc<C>,
     pub(crate) shutdown: Shutdown,
     pub(crate) resolver: Resolver,
     pub(crate) verifier: Verifier,
@@ -74,30 +76,9 @@ pub(crate) struct Gateway {
     account_count: Mutex<Option<(usize, Instant)>>,
 }
 
-/// Starts a gateway on `listener`. It stops when `tasks` shuts down.
+/// Starts a gateway, which stops when `tasks` shuts down. Returns a handle with which other components apply its rules for
+/// accounts.
 pub async fn start(
-    listener: TcpListener,
-    control_plane: Arc<dyn ControlPlane>,
-    vault: Arc<dyn Vault>,
-    options: Options,
-    tasks: &mut TaskSet,
-) -> Result<(), StartError> {
-    start_with_admission(listener, control_plane, vault, options, tasks).await.map(drop)
-}
-
-/// Like [`start`], and returns a handle with which other components apply the gateway's rules for accounts.
-pub async fn start_with_admission(
-    listener: TcpListener,
-    control_plane: Arc<dyn ControlPlane>,
-    vault: Arc<dyn Vault>,
-    options: Options,
-    tasks: &mut TaskSet,
-) -> Result<crate::Admission, StartError> {
-    start_on(listener.into(), control_plane, vault, options, tasks).await
-}
-
-/// Like [`start_with_admission`], for a listener that may be a part of a shared socket.
-pub async fn start_on(
     listener: Listener,
     control_plane: Arc<dyn ControlPlane>,
     vault: Arc<dyn Vault>,
@@ -160,9 +141,9 @@ async fn expire_periodically(gateway: Arc<Gateway>) {
     }
 }
 
-impl Gateway {
+impl<C: AccountDirectory + ?Sized> Gateway<C> {
     pub(crate) async fn new(
-        control_plane: Arc<dyn ControlPlane>,
+        control_plane: Arc<C>,
         vault: Arc<dyn Vault>,
         options: Options,
         shutdown: Shutdown,
@@ -212,6 +193,18 @@ impl Gateway {
         self.account_locks.lock(did.clone()).await
     }
 
+    /// Ends the streams of deleted sessions. Revokes the OAuth tokens unless the account has another session, or needs
+    /// them to rent or release nodes on other hosts.
+    pub(crate) async fn finish_sign_out(&self, did: &Did) -> Result<()> {
+        self.sign_outs.acquire(did.clone()).value().notify_waiters();
+        if self.sessions.list(did).await?.is_empty() {
+            self.revoke_tokens_unless_needed(did).await?;
+        }
+        Ok(())
+    }
+}
+
+impl Gateway {
     /// Whether the configuration names this account as an operator. `handle` is the one from its last sign-in.
     pub(crate) async fn is_operator(&self, did: &Did, handle: Option<&Handle>) -> bool {
         self.policy.is_operator(did, handle).await.unwrap_or(false)
@@ -254,15 +247,5 @@ impl Gateway {
         self.sessions.delete_invitations(did).await?;
         self.revoke_shared_kubeconfigs(did, None).await?;
         self.finish_sign_out(did).await
-    }
-
-    /// Ends the streams of deleted sessions. Revokes the OAuth tokens unless the account has another session, or needs
-    /// them to rent or release nodes on other hosts.
-    pub(crate) async fn finish_sign_out(&self, did: &Did) -> Result<()> {
-        self.sign_outs.acquire(did.clone()).value().notify_waiters();
-        if self.sessions.list(did).await?.is_empty() {
-            self.revoke_tokens_unless_needed(did).await?;
-        }
-        Ok(())
     }
 }

@@ -5,6 +5,7 @@
 //! [`Admission`] to apply this server's rules for accounts. A `Did` is an account's ID.
 
 use crate::auth::{Access, Caller, check_not_deleting, denied};
+use crate::control_plane::AccountDirectory;
 use crate::methods::Input;
 use crate::methods::trust::market_error;
 use crate::routes::MAX_BODY_BYTES;
@@ -76,7 +77,7 @@ impl Admission {
     }
 }
 
-impl Gateway {
+impl<C: AccountDirectory + ?Sized> Gateway<C> {
     /// Returns whether the account can rent over SSH, for which it needs its OAuth tokens. An outage counts as yes.
     pub(crate) async fn has_ssh_keys(&self, did: &Did) -> bool {
         let Some(ssh) = &self.options.ssh else { return false };

@@ -5,6 +5,7 @@
 
 use crate::Result;
 use crate::cluster::name_of;
+use crate::control_plane::AccountDirectory;
 use crate::service::Gateway;
 use crate::sessions::account_key;
 use api::market::NodeSource;
@@ -36,7 +37,7 @@ pub(crate) async fn refresh_periodically(gateway: Arc<Gateway>) {
 }
 
 /// Refreshes the tokens of this replica's accounts that are due.
-pub(crate) async fn refresh_owned(gateway: &Arc<Gateway>) -> Result<()> {
+pub(crate) async fn refresh_owned<C: AccountDirectory + ?Sized>(gateway: &Arc<Gateway<C>>) -> Result<()> {
     let dids = gateway.control_plane.owned_account_dids().await?;
     let refreshes = futures_util::stream::iter(dids).map(|did| refresh_if_due(gateway.clone(), did));
     let mut results = refreshes.buffer_unordered(CONCURRENT_REFRESHES);
@@ -54,7 +55,7 @@ pub(crate) async fn refresh_owned(gateway: &Arc<Gateway>) -> Result<()> {
     Ok(())
 }
 
-async fn refresh_if_due(gateway: Arc<Gateway>, did: Did) -> Result<()> {
+async fn refresh_if_due<C: AccountDirectory + ?Sized>(gateway: Arc<Gateway<C>>, did: Did) -> Result<()> {
     let Some(tokens) = gateway.sessions.oauth_tokens(&account_key(&did)).await? else { return Ok(()) };
     let is_due = jwt::now() >= gateway.schedule_of(&tokens).next_refresh();
     if !is_due || !gateway.owns(&did).await? {
@@ -69,13 +70,15 @@ async fn refresh_if_due(gateway: Arc<Gateway>, did: Did) -> Result<()> {
     Ok(())
 }
 
-impl Gateway {
+impl<C: AccountDirectory + ?Sized> Gateway<C> {
     fn schedule_of(&self, tokens: &oauth::Session) -> Schedule {
         let mut schedule = tokens.schedule();
         schedule.refresh_interval = self.options.limits.token_refresh_interval.unwrap_or(schedule.refresh_interval);
         schedule
     }
+}
 
+impl Gateway {
     /// Returns the expected end of the account's OAuth session, and whether that is soon.
     pub(crate) async fn sign_in_expiry(&self, did: &Did) -> Option<(jiff::Timestamp, bool)> {
         let schedule = self.oauth.stored_session(did).await.ok()??.schedule();

@@ -8,7 +8,7 @@ use crate::cluster::{ClusterName, Phase, check_not_draining};
 use crate::methods::clusters::{check_spec, public_object};
 use crate::methods::{Call, Input};
 use crate::service::Gateway;
-use crate::{Account, ClusterBackup, Error, ErrorKind, RestoreRequest, RestoredCluster, Result, backups};
+use crate::{Account, ClusterBackup, Error, ErrorKind, RestoreRequest, RestoredCluster, Result};
 use api::Cluster;
 use api::access::AccessMode;
 use async_trait::async_trait;
@@ -49,37 +49,12 @@ pub struct CopyOptions {
     pub suspend_cron_jobs: bool,
 }
 
-impl CopyOptions {
-    /// Fails if the methods of [`Transfers`] that take no options would ignore one.
-    fn require_basic(&self) -> Result<()> {
-        if self.access == Some(AccessMode::Private) || self.suspend_cron_jobs {
-            return Err(ErrorKind::MethodNotImplemented.with("this gateway makes no private or suspended copies"));
-        }
-        Ok(())
-    }
-}
-
 /// The component that copies clusters. It applies the account's limits, and finishes or undoes a copy even if the
-/// caller drops the future. With `stopped`, the new cluster has `spec.running: false`.
+/// caller drops the future.
 #[async_trait]
 pub trait Transfers: Send + Sync + 'static {
     /// Creates the cluster `name` as a copy of one of the account's clusters.
-    async fn fork(&self, source: &Cluster, name: &str, stopped: bool) -> Result<Cluster>;
-
-    /// Like [`Self::fork`], and the new cluster has an expiry from its first moment. The default leaves that to the caller.
-    async fn fork_with_expiry(&self, source: &Cluster, name: &str, _expires_at: jiff::Timestamp) -> Result<Cluster> {
-        self.fork(source, name, false).await
-    }
-
-    /// Like [`Self::fork`], with all options. The default refuses a private copy, and suspended CronJobs.
-    async fn fork_with_options(&self, source: &Cluster, name: &str, options: CopyOptions) -> Result<Cluster> {
-        let access = options.access.unwrap_or(source.access_mode());
-        CopyOptions { access: Some(access), ..options }.require_basic()?;
-        match options.expires_at {
-            Some(time) => self.fork_with_expiry(source, name, time).await,
-            None => self.fork(source, name, options.stopped).await,
-        }
-    }
+    async fn fork(&self, source: &Cluster, name: &str, options: CopyOptions) -> Result<Cluster>;
 
     /// Returns the archive of a cluster.
     async fn export(&self, cluster: &Cluster) -> Result<Archive>;
@@ -89,55 +64,32 @@ pub trait Transfers: Send + Sync + 'static {
         &self,
         account: &Account,
         name: &str,
-        stopped: bool,
+        options: CopyOptions,
         filter: SpecFilter,
         archive: Archive,
     ) -> Result<Cluster>;
 
-    /// Like [`Self::import`], with all options. The default refuses a private copy, and suspended CronJobs.
-    async fn import_with_options(
-        &self,
-        account: &Account,
-        name: &str,
-        options: CopyOptions,
-        filter: SpecFilter,
-        archive: Archive,
-    ) -> Result<Cluster> {
-        options.require_basic()?;
-        self.import(account, name, options.stopped, filter, archive).await
-    }
-
     /// Whether the server takes scheduled backups.
-    fn has_backups(&self) -> bool {
-        false
-    }
+    fn has_backups(&self) -> bool;
 
     /// Lists the backups of one of the account's present or deleted clusters, newest first. Without `cluster`, lists
     /// the newest backup of each cluster, by name.
-    async fn list_backups(&self, _account: &Account, _cluster: Option<&str>) -> Result<Vec<ClusterBackup>> {
-        Err(backups::not_enabled())
-    }
+    async fn list_backups(&self, account: &Account, cluster: Option<&str>) -> Result<Vec<ClusterBackup>>;
 
     /// Returns the last moment of the continuous backup that has one of the account's clusters and no write after `time`.
-    async fn find_moment(&self, _account: &Account, _cluster: &str, _time: jiff::Timestamp) -> Result<ClusterBackup> {
-        Err(backups::not_enabled())
-    }
+    async fn find_moment(&self, account: &Account, cluster: &str, time: jiff::Timestamp) -> Result<ClusterBackup>;
 
     /// Creates a cluster from a backup of one of the account's clusters.
-    async fn restore(&self, _account: &Account, _request: RestoreRequest, _filter: SpecFilter) -> Result<Cluster> {
-        Err(backups::not_enabled())
-    }
+    async fn restore(&self, account: &Account, request: RestoreRequest, filter: SpecFilter) -> Result<Cluster>;
 
     /// Replaces the content of one of the account's clusters with a backup of it, or creates a deleted cluster again
     /// with its former URLs. `filter` applies only to a deleted cluster, because any other keeps its settings.
     async fn restore_in_place(
         &self,
-        _account: &Account,
-        _request: RestoreRequest,
-        _filter: SpecFilter,
-    ) -> Result<RestoredCluster> {
-        Err(backups::not_enabled())
-    }
+        account: &Account,
+        request: RestoreRequest,
+        filter: SpecFilter,
+    ) -> Result<RestoredCluster>;
 }
 
 impl std::fmt::Debug for dyn Transfers {
@@ -167,7 +119,7 @@ pub(crate) async fn fork(Call { caller, input }: Call) -> Result<Value> {
     let workspace = caller.workspace();
     // A separate task marks the fork even if the client disconnects.
     let task = runtime::spawn(async move {
-        let fork = transfers.fork_with_options(&source, &name, options).await?;
+        let fork = transfers.fork(&source, &name, options).await?;
         let annotations = json!({FORK_SOURCE_ANNOTATION: source.metadata.name});
         let patch = Patch::Merge(json!({"metadata": {"uid": fork.metadata.uid, "annotations": annotations}}));
         let marked = workspace.patch::<Cluster>("", &name, &patch).await.map_err(Error::from);
@@ -203,7 +155,7 @@ pub(crate) async fn import(gateway: &Arc<Gateway>, parts: &Parts, nsid: Option<&
     let options: CopyOptions = Input::query(parts).parse()?;
     let filter = spec_filter(&caller, default_settings, "archive", "import");
     let archive = until_access_ends(body.into_data_stream().map_err(io::Error::other).boxed(), caller.clone());
-    let cluster = transfers(gateway)?.import_with_options(&caller.account, &name, options, filter, archive).await?;
+    let cluster = transfers(gateway)?.import(&caller.account, &name, options, filter, archive).await?;
     Ok(Json(output(&caller, cluster)).into_response())
 }
 

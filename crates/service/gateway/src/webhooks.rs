@@ -20,12 +20,8 @@ pub trait Webhooks: Send + Sync + 'static {
     async fn get(&self, account: &Account) -> Result<Option<WebhookStatus>>;
 
     /// Sends a test notification to `url`, and makes that the account's webhook if it accepts the notification.
-    async fn put(&self, account: &Account, url: &Url) -> Result<()>;
-
-    /// Like [`Self::put`], and records the user who sets the webhook. The default records none.
-    async fn put_with_author(&self, account: &Account, url: &Url, _author: &Did) -> Result<()> {
-        self.put(account, url).await
-    }
+    /// `author` is the user who sets it.
+    async fn put(&self, account: &Account, url: &Url, author: &Did) -> Result<()>;
 
     /// Removes the account's webhook, and returns whether it had one.
     async fn delete(&self, account: &Account) -> Result<bool>;
@@ -85,7 +81,7 @@ pub(crate) async fn put(Call { caller, input }: Call) -> Result<Value> {
         url: String,
     }
     let url = parse_url(&input.parse::<Input>()?.url)?;
-    webhooks(&caller)?.put_with_author(&caller.account, &url, caller.user()).await?;
+    webhooks(&caller)?.put(&caller.account, &url, caller.user()).await?;
     Ok(WebhookStatus::new(&url, None).to_json())
 }
 

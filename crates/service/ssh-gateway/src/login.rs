@@ -30,14 +30,10 @@ pub trait Accounts: Send + Sync + 'static {
 
     /// Returns the logical cluster whose [owner](crate::Options::owners) serves the account. With `None`, this replica
     /// does.
-    async fn logical_cluster(&self, _account: &Did) -> Result<Option<String>> {
-        Ok(None)
-    }
+    async fn logical_cluster(&self, account: &Did) -> Result<Option<String>>;
 
     /// Returns the budget that pays for the queued input of one connection. With `None`, nothing is charged.
-    async fn budget(&self, _account: &Did) -> Result<Option<CallBudget>> {
-        Ok(None)
-    }
+    async fn budget(&self, account: &Did) -> Result<Option<CallBudget>>;
 }
 
 /// The account of a connection, or the explanation of why it has none.

@@ -13,10 +13,8 @@ pub trait GuestConnection: Send + Sync {
     /// Opens a session channel.
     async fn open_session(&self) -> Result<Channel<client::Msg>, russh::Error>;
 
-    /// Opens a channel to a TCP port, to which the VM's SSH server connects. By default, it is refused.
-    async fn open_tcp(&self, _host: &str, _port: u16) -> Result<Channel<client::Msg>, russh::Error> {
-        Err(russh::Error::ChannelOpenFailure(russh::ChannelOpenFailure::AdministrativelyProhibited))
-    }
+    /// Opens a channel to a TCP port, to which the VM's SSH server connects.
+    async fn open_tcp(&self, host: &str, port: u16) -> Result<Channel<client::Msg>, russh::Error>;
 }
 
 #[async_trait]
@@ -39,10 +37,8 @@ pub trait Vms: Send + Sync + 'static {
     /// Returns the owner's newest rental of this name.
     fn get(&self, owner: &Did, name: &str) -> Option<Rental>;
 
-    /// Returns the owner's rentals. Without them, a client that forwards ports without a session must name the VM.
-    fn list(&self, _owner: &Did) -> Vec<Rental> {
-        Vec::new()
-    }
+    /// Returns the owner's rentals.
+    fn list(&self, owner: &Did) -> Vec<Rental>;
 
     /// Waits until the rental differs from `known`. Returns `None` if it no longer exists.
     async fn changed(&self, known: &Rental) -> Option<Rental>;

@@ -125,7 +125,7 @@ pub struct WaitFlags {
 }
 
 impl WaitFlags {
-    /// The timeout within the server's limits. Earlier versions accept any.
+    /// The timeout within the server's limits.
     pub(crate) fn release_timeout(&self) -> u32 {
         self.timeout.clamp(1, deploy::MAX_TIMEOUT_SECONDS)
     }

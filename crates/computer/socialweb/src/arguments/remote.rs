@@ -4,6 +4,7 @@
 //! permanent ID (DID).
 
 use super::existing_file;
+use crate::paths::{self, BaseDirectory};
 use crate::remote::{GatewayUrl, LoginStore};
 use anyhow::{Context, Result};
 use atproto::{AtIdentifier, Url};
@@ -19,7 +20,7 @@ pub struct ConfigFlag {
 
 impl ConfigFlag {
     pub fn login_store(&self) -> Result<LoginStore> {
-        crate::paths::resolve(self.config.as_deref(), "XDG_CONFIG_HOME", ".config", "--config").map(LoginStore::new)
+        paths::resolve(self.config.as_deref(), BaseDirectory::Config, "--config").map(LoginStore::new)
     }
 }
 

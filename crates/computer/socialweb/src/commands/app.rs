@@ -199,7 +199,7 @@ fn release_row(release: &Release) -> Vec<String> {
     let note = if release.assumed { " (assumed)" } else { "" };
     vec![
         format!("{}{}", release.revision, if release.current { " (current)" } else { "" }),
-        or_dash(release.outcome.map(|outcome| format!("{outcome:?}{note}")).unwrap_or_default()),
+        format!("{:?}{note}", release.outcome),
         or_dash(time.unwrap_or_default()),
         or_dash(release.author.clone().unwrap_or_default()),
         or_dash(release.changes.join(", ")),
@@ -214,11 +214,6 @@ async fn roll_back(
     rollback: &Rollback,
     wait: Option<&WaitFlags>,
 ) -> Result<()> {
-    if rollback.with_secrets {
-        let releases = target.find_app(name).await?.into_iter().flat_map(|app| app.releases);
-        let outcomes: Vec<_> = releases.map(|release| release.outcome).collect();
-        ensure!(!outcomes.contains(&None), "the gateway is too old for --with-secrets; ask its operator to upgrade it");
-    }
     let release = target.roll_back(name, rollback).await?;
     release.warnings.iter().for_each(|warning| eprintln!("warning: {}", printable(warning)));
     let mut state = "is returning to";

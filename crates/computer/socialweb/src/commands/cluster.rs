@@ -81,13 +81,12 @@ pub(crate) async fn run(paths: &Paths, output: Format, mut options: ClusterOptio
             rentals::warn_about_missing_cloud(client).await;
         }
     }
-    let copy = copy_flags(&options.command);
-    access::require_support(backend, copy).await?;
     match options.command {
         ClusterCommand::Create { name, expires_after, nodes } => {
             create(backend, paths, output, &name, &nodes, expires_after, &target_flag).await?
         }
         ClusterCommand::Run { options, nodes } => {
+            let copy = CopyFlags { access: nodes.access, suspend_cron_jobs: options.suspend_cron_jobs };
             return Box::pin(run::run(backend, paths, options, requested_cluster(&nodes), copy)).await;
         }
         ClusterCommand::Load { name, images } => load::run(backend, paths, output, &name, &images).await?,
@@ -131,22 +130,6 @@ pub(crate) async fn run(paths: &Paths, output: Format, mut options: ClusterOptio
         }
     }
     Ok(ExitCode::SUCCESS)
-}
-
-/// Returns the values of `--access` and `--suspend-cronjobs`.
-fn copy_flags(command: &ClusterCommand) -> CopyFlags {
-    match command {
-        ClusterCommand::Create { nodes, .. } | ClusterCommand::Update { nodes, .. } => {
-            CopyFlags::with_access(nodes.access)
-        }
-        ClusterCommand::Run { options, nodes } => {
-            CopyFlags { access: nodes.access, suspend_cron_jobs: options.suspend_cron_jobs }
-        }
-        ClusterCommand::Fork(options) => options.copy,
-        ClusterCommand::Import(options) => options.copy,
-        ClusterCommand::Restore(options) => options.copy,
-        _ => CopyFlags::default(),
-    }
 }
 
 async fn select_backend(paths: &Paths, options: &ClusterOptions) -> Result<Backend> {
@@ -303,10 +286,7 @@ async fn stop(backend: &Backend, output: Format, name: &str, no_wait: bool) -> R
             }
             _ => progress.update(&format!("stopping {name}")),
         }
-        ensure!(
-            !cluster.is_running(),
-            "cluster {name:?} is still running: another client started it, or the server needs an upgrade"
-        );
+        ensure!(!cluster.is_running(), "cluster {name:?} is still running: another client started it");
         ensure!(
             started.elapsed() < RELEASE_TIMEOUT,
             "cluster {name:?} still has nodes after {RELEASE_TIMEOUT:?}; {}",
@@ -377,7 +357,6 @@ async fn update(backend: &Backend, output: Format, name: &str, flags: &NodeFlags
         patch[section][field] = serde_json::Value::Null;
     }
     let before = backend.get(name).await?;
-    // An earlier gateway refuses the field, so the patch has it only if the cluster does.
     let changes_provider = patch["nodes"].get("provider").is_some();
     if changes_provider && before.uses_cloud() && !requested.uses_cloud() {
         patch["nodes"]["cloud"] = serde_json::Value::Null;

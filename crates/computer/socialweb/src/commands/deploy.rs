@@ -15,8 +15,7 @@ pub(super) use command_output::CommandOutput;
 pub(super) use target::{Target, list_cluster_apps};
 pub(super) use wait::{OUTAGE_TIMEOUT, Wait, is_outage};
 
-use super::cluster::{Backend, access, connect_to_target};
-use crate::arguments::access::CopyFlags;
+use super::cluster::{access, connect_to_target};
 use crate::arguments::deploy::DeployOptions;
 use crate::output::Format;
 use crate::paths::Paths;
@@ -46,7 +45,7 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DeployOptions) -
     }
     let mut settings = settings(&options, &source)?;
     let cluster = options.cluster.clone().unwrap_or_else(|| settings.name.clone());
-    let backend = connect(paths, &options).await?;
+    let backend = connect_to_target(paths, options.local, &options.remote, None).await?;
     settings.image = source.preview_reference(&backend, &settings.name);
     settings.validate()?;
     check_cluster_name(&cluster)?;
@@ -62,19 +61,19 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DeployOptions) -
         if source.is_uploaded() {
             eprintln!("note: a dry run uploads no image, so the manifests have a placeholder for its version");
         }
-        let deployed = deploy_checked(&target, paths, Run { dry_run: true, ..run }).await?;
+        let deployed = target.deploy(paths, Run { dry_run: true, ..run }).await?;
         report_warnings(&deployed);
         let manifests = to_yaml(&deployed.objects);
         output.print(&json!({"apiVersion": "v1", "kind": "List", "items": deployed.objects}), || manifests)?;
         return Ok(ExitCode::SUCCESS);
     }
-    // A mistake in the settings should not cost an upload, and an older gateway must not apply only some of them.
-    if source.is_uploaded() || has_newer_settings(run) || has_project_settings(&settings) {
-        deploy_checked(&target, paths, Run { dry_run: true, ..run }).await?;
+    // A mistake in the settings should not cost an upload.
+    if source.is_uploaded() {
+        target.deploy(paths, Run { dry_run: true, ..run }).await?;
     }
     settings.image = source.upload(paths, &target.backend, &settings.name, options.architecture).await?;
     let run = Run { settings: &settings, cluster_settings: &cluster_settings, dry_run: false };
-    let deployed = deploy_checked(&target, paths, run).await?;
+    let deployed = target.deploy(paths, run).await?;
     report_cluster(&target.cluster, deployed.cluster_created, options.fork_of.as_deref(), deployed.expires_at);
     report_objects(&deployed);
     report_warnings(&deployed);
@@ -97,14 +96,6 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DeployOptions) -
     output
         .print(&result, || printable(&url.clone().unwrap_or_else(|| format!("deployment {name} is in {cluster}"))))?;
     Ok(ExitCode::SUCCESS)
-}
-
-/// Connects to the local server or to a gateway, and checks that it has private clusters if the run needs them.
-async fn connect(paths: &Paths, options: &DeployOptions) -> Result<Backend> {
-    let backend = connect_to_target(paths, options.local, &options.remote, None).await?;
-    let flags = CopyFlags { access: options.access, suspend_cron_jobs: options.suspend_cron_jobs };
-    access::require_support(&backend, flags).await?;
-    Ok(backend)
 }
 
 /// Checks that the release which the run has kept is ready, unless its cluster sleeps.
@@ -183,49 +174,6 @@ fn cluster_settings(options: &DeployOptions) -> ClusterSettings {
     settings.access = options.access;
     settings.suspend_cron_jobs = options.suspend_cron_jobs;
     settings
-}
-
-/// Runs a deployment. A gateway older than 0.1.4 ignores the settings that it does not know, which the result shows.
-async fn deploy_checked(target: &Target, paths: &Paths, run: Run<'_>) -> Result<Deployed> {
-    let mut deployed = target.deploy(paths, run).await?;
-    ensure!(
-        deployed.settings_version >= deploy::PROJECTS_VERSION || !has_project_settings(run.settings),
-        "the gateway is too old for --no-url, --health-command, --release-command, --depends-on and --url-env; ask its \
-         operator to upgrade it to 0.1.5"
-    );
-    if deployed.settings_version >= deploy::SETTINGS_VERSION {
-        return Ok(deployed);
-    }
-    ensure!(
-        !has_newer_settings(run),
-        "the gateway is too old for --memory, --cpu, --health-path, --short-name, --fork-of, --expires-after and \
-         --sleep-mode; ask its operator to upgrade it to 0.1.4"
-    );
-    for path in run.settings.image_defaults.iter().flat_map(|defaults| &defaults.volumes) {
-        deployed.warnings.push(format!(
-            "the image keeps data in {path}, and the gateway is too old to check that it has a volume; pass --volume \
-             {path} unless it has one"
-        ));
-    }
-    Ok(deployed)
-}
-
-fn has_project_settings(settings: &Settings) -> bool {
-    settings.has_url == Some(false)
-        || settings.health_check.is_some()
-        || settings.release_command.is_some()
-        || settings.depends_on.is_some()
-        || !settings.url_variables.is_empty()
-}
-
-fn has_newer_settings(Run { settings, cluster_settings, .. }: Run<'_>) -> bool {
-    settings.memory_mib.is_some()
-        || settings.cpu_millis.is_some()
-        || settings.health_path.is_some()
-        || settings.short_name.is_some()
-        || cluster_settings.fork_of.is_some()
-        || cluster_settings.expires_after_seconds.is_some()
-        || cluster_settings.sleep_mode.is_some()
 }
 
 /// Parses `KEY=VALUE` and `KEY`. No error contains an argument, which may be a secret's value without its key.

@@ -15,7 +15,7 @@ use crate::output::Format;
 use crate::paths::Paths;
 use crate::program::PROGRAM;
 use crate::remote::{Connection, GatewayUrl, Login, LoginStore, Session, error_name, gateway_nsid, printable};
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use atproto::xrpc::Call;
 use atproto::{AtIdentifier, Did, Handle, Secret, Url};
 use gateway_protocol::version::Version;
@@ -107,12 +107,7 @@ pub async fn ensure_login(
 
     let connection = Connection::new(&gateway, ca_pem.as_deref())?;
     let start = Call::procedure(&gateway_nsid("startDeviceLogin")).json(&json!({"handle": account}));
-    let pending: PendingLogin = match connection.call(&start).await {
-        Err(error) if account.is_none() && error_name(&error) == Some("InvalidRequest") => {
-            bail!("this gateway's release needs your handle; run `{PROGRAM} login HANDLE --gateway {gateway}`")
-        }
-        started => started?,
-    };
+    let pending: PendingLogin = connection.call(&start).await?;
     request_approval(&pending).await?;
     let poll = Call::procedure(&gateway_nsid("pollDeviceLogin")).json(&json!({"deviceCode": pending.device_code}));
     let deadline = Instant::now() + Duration::from_secs(pending.expires_in.min(MAX_APPROVAL_TIME_SECS));
@@ -188,12 +183,7 @@ async fn end_other_sessions(output: Format, session: &Session, revoke_registry_t
     let response: Value = session.call(&Call::procedure(&gateway_nsid("deleteOtherSessions")).json(&input)).await?;
     let kubeconfigs = response["revokedKubeconfigs"].as_u64().unwrap_or(0);
     let tokens = response["revokedRegistryTokens"].as_u64();
-    anyhow::ensure!(
-        tokens.is_some() || !revoke_registry_tokens,
-        "the other sessions have ended, but this gateway is too old to revoke the registry tokens with them; revoke \
-         each with `registry token revoke`"
-    );
-    // An older gateway has no such tokens.
+    // The sessions have ended, so a failed request only omits the note.
     let listed = session.call::<Value>(&Call::query(&gateway_nsid("listTokens"))).await.unwrap_or_default();
     if listed["tokens"][0].is_object() {
         eprintln!("note: the tokens of pipelines stay valid; check them with `token list`");
@@ -214,8 +204,9 @@ async fn end_other_sessions(output: Format, session: &Session, revoke_registry_t
 pub(crate) async fn whoami(output: Format, flags: RemoteFlags) -> Result<ExitCode> {
     let session = Session::new(flags.config.login_store()?.select(flags.selected_gateway()?.as_ref())?)?;
     let (mut account, gateway_version) = session.describe().await?;
+    let gateway_version = gateway_version.map(|version| version.to_string());
     account["clientVersion"] = json!(Version::current().to_string());
-    account["gatewayVersion"] = json!(gateway_version.stated().map(|version| version.to_string()));
+    account["gatewayVersion"] = json!(gateway_version);
     account["gateway"] = json!(session.login.gateway);
     if let Some(owner) = session.login.owner() {
         account["selectedAccount"] = json!(owner);
@@ -235,7 +226,7 @@ pub(crate) async fn whoami(output: Format, flags: RemoteFlags) -> Result<ExitCod
             format!("{label:14}{}", text(label.trim_end_matches(':'))),
             format!("did:          {}", text("did")),
             format!("gateway:      {}", text("gateway")),
-            format!("versions:     client {}, gateway {gateway_version}", Version::current()),
+            format!("versions:     client {}, gateway {}", Version::current(), text("gatewayVersion")),
             format!("expires:      {}", text("expiresAt")),
         ];
         if session.login.owner().is_none() {
@@ -260,8 +251,8 @@ pub(crate) async fn whoami(output: Format, flags: RemoteFlags) -> Result<ExitCod
 async fn get_usage(session: &Session) -> Option<Value> {
     match session.call::<Value>(&Call::query(&gateway_nsid("getUsage"))).await {
         Ok(usage) => Some(usage),
-        // An older gateway records no usage. A pipeline's token and a member of single clusters cannot read it.
-        Err(error) if matches!(error_name(&error), Some("MethodNotImplemented" | "Forbidden")) => None,
+        // A pipeline's token and a member of single clusters cannot read it.
+        Err(error) if error_name(&error) == Some("Forbidden") => None,
         Err(error) => {
             eprintln!("warning: cannot read this month's usage: {error:#}");
             None

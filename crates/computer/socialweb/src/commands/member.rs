@@ -50,7 +50,7 @@ struct Addition {
 struct Removal {
     remaining_access: Vec<RemainingAccess>,
     unchecked: Vec<String>,
-    /// Set after `--revoke`, unless the gateway ignores that field, and if invitations have ended with the role.
+    /// Set after `--revoke`, and if invitations have ended with the role.
     #[serde(skip_serializing_if = "Option::is_none")]
     revoked: Option<Vec<RemainingAccess>>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -126,7 +126,6 @@ pub(crate) async fn run(output: Format, MemberOptions { remote, command }: Membe
 }
 
 fn check_revoked(removal: &Removal) -> Result<()> {
-    ensure!(removal.revoked.is_some(), "the gateway is too old for --revoke, and has only removed the member");
     ensure!(
         removal.remaining_access.is_empty() && removal.unchecked.is_empty(),
         "the member is removed, but some access may remain; the output lists it, and the clusters to check"
@@ -144,7 +143,7 @@ async fn memberships(session: &Session) -> Result<Vec<Membership>> {
 
 /// Tells a user who lists their own clusters that other accounts share theirs.
 pub(super) async fn print_shared_notice(session: &Session) {
-    // An older gateway has no members, and a pipeline's token cannot list them.
+    // A pipeline's token cannot list them.
     if session.login.owner().is_none() && memberships(session).await.is_ok_and(|list| !list.is_empty()) {
         eprintln!("note: other accounts share clusters with you; see `{PROGRAM} member accounts`");
     }

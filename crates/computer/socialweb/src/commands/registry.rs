@@ -14,8 +14,7 @@ use crate::program::PROGRAM;
 use crate::remote::{GatewayUrl, Session, gateway_nsid, printable};
 use anyhow::{Context, Result, bail};
 use atproto::xrpc::{self, Call};
-use gateway_protocol::released_messages::is_image_in_use;
-use gateway_protocol::version::Version;
+use gateway_protocol::wire_messages::is_image_in_use;
 use registry_protocol::{Image, ImageKind, Retention};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -57,10 +56,6 @@ pub(crate) async fn run(output: Format, RegistryOptions { remote, command }: Reg
             request["unlessInUse"] = (!force).into();
             let call = Call::procedure(&gateway_nsid("deleteImage")).json(&request);
             let session = Session::new(login)?;
-            if !force {
-                let feature = "the check that no workload uses the image, which --force skips";
-                session.require_version(Version::new(0, 1, 4), feature).await?;
-            }
             match session.call::<Value>(&call).await {
                 Err(error) if error.downcast_ref::<xrpc::Error>().is_some_and(is_image_in_use) => {
                     bail!("{error}; deploy another image first, or pass --force")

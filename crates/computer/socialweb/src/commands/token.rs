@@ -35,7 +35,7 @@ struct Token {
     oidc: Option<Rule>,
     #[serde(skip_serializing_if = "Option::is_none")]
     audience: Option<String>,
-    /// Only a listed token has it, and only from a gateway after 0.1.4.
+    /// Only a listed token has it.
     #[serde(skip_serializing_if = "Option::is_none")]
     author: Option<Author>,
     /// Only a new rule has them.

@@ -7,7 +7,7 @@ use crate::arguments::access::CopyFlags;
 use crate::kubeconfig::Access;
 use crate::output::StatusLine;
 use crate::paths::Paths;
-use crate::remote::{Login, gateway_nsid, gateway_version, printable};
+use crate::remote::{Login, Session, gateway_nsid, gateway_version, printable};
 use anyhow::{Context, Result, bail, ensure};
 use api::Cluster;
 use archive_format::Omission;
@@ -60,7 +60,9 @@ impl TransferClient {
     }
 
     /// Creates a client that acts as the account of a saved login.
-    pub fn gateway(login: &Login) -> Result<Self> {
+    pub async fn gateway(session: &Session) -> Result<Self> {
+        session.require_supported().await?;
+        let login = &session.login;
         let http = gateway_http_client(login)?;
         Ok(Self { http, url: login.gateway.as_url().clone(), token: Some(login.token.clone()) })
     }
@@ -179,12 +181,7 @@ impl TransferClient {
     }
 
     async fn omissions(&self, id: &str) -> Result<Vec<Omission>> {
-        let response = self.request(Method::GET, "omissions", &[("id", id)]).send().await?;
-        // A server without this route omits nothing.
-        if response.status() == http::StatusCode::NOT_FOUND {
-            return Ok(Vec::new());
-        }
-        let output = read_json(response.error_for_status()?).await?;
+        let output = self.call(Method::GET, "omissions", &[("id", id)]).await?;
         Ok(serde_json::from_value(output["omissions"].clone())?)
     }
 
@@ -235,13 +232,13 @@ async fn send(request: RequestBuilder) -> Result<Response> {
     if status.is_success() {
         return Ok(response);
     }
-    let gateway = gateway_version(response.headers());
+    let stated = gateway_version(response.headers());
     let origin = atproto::http::origin(response.url());
     let body = read_json(response).await.unwrap_or_default();
     let message = printable(body["message"].as_str().with_context(|| format!("the server responded with {status}"))?);
     let name = body["error"].as_str().unwrap_or_default().to_owned();
     let error = xrpc::Error::Status { status, error: name, message: message.clone() };
-    match version::explain(&error, Version::current(), gateway, &origin) {
+    match stated.and_then(|gateway| version::explain(&error, Version::current(), gateway, &origin)) {
         Some(explanation) => bail!("{explanation}: {message}"),
         None => bail!("{message}"),
     }

@@ -16,17 +16,13 @@ pub(super) fn summarize_quota(quota: &Value) -> Vec<String> {
         let [used, limit] = ["usage", "limits"].map(|part| quota[part][field].as_u64().unwrap_or(0).div_ceil(unit));
         format!("{used} of {limit}")
     };
-    let mut lines = vec![
+    vec![
         format!("clusters:     {}", usage("clusters", 1)),
         format!("nodes:        {}", usage("nodes", 1)),
         format!("volumes:      {} MiB", usage("volumeBytes", 1 << 20)),
         format!("API objects:  {} MiB", usage("apiBytes", 1 << 20)),
-    ];
-    // An older gateway has no memory budget.
-    if quota["limits"]["memoryBytes"].is_u64() {
-        lines.push(format!("memory:       {} MiB", usage("memoryBytes", 1 << 20)));
-    }
-    lines
+        format!("memory:       {} MiB", usage("memoryBytes", 1 << 20)),
+    ]
 }
 
 /// Returns the lines of `whoami` for the output of `getUsage`, or none if the gateway records no usage.

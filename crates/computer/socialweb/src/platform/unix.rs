@@ -1,5 +1,7 @@
 //! Linux and macOS.
 
+use crate::paths::BaseDirectory;
+use etcetera::base_strategy::{BaseStrategy, Xdg};
 use std::fs::{File, Metadata};
 use std::io::{self, IsTerminal};
 use std::os::unix::fs::{MetadataExt, lchown};
@@ -9,9 +11,14 @@ pub(crate) const HOME_VARIABLE: &str = "HOME";
 pub(crate) const TEMP_VARIABLE: &str = "TMPDIR";
 pub(crate) const END_OF_INPUT_KEYS: &str = "Ctrl-D";
 
-/// Returns the default of an XDG base directory.
-pub(crate) fn base_directory(below_home: &str) -> Option<PathBuf> {
-    Some(crate::paths::home()?.join(below_home))
+/// Returns an XDG base directory, also on macOS.
+pub(crate) fn base_directory(kind: BaseDirectory) -> Option<PathBuf> {
+    let xdg = Xdg::new().ok()?;
+    match kind {
+        BaseDirectory::Cache => Some(xdg.cache_dir()),
+        BaseDirectory::Config => Some(xdg.config_dir()),
+        BaseDirectory::State => xdg.state_dir(),
+    }
 }
 
 /// Waits for an exclusive lock on a directory. Closing the file releases it.

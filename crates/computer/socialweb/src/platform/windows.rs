@@ -1,5 +1,7 @@
 //! Windows.
 
+use crate::paths::BaseDirectory;
+use etcetera::base_strategy::{BaseStrategy, Windows};
 use std::env;
 use std::fs::{File, Metadata};
 use std::io::{self, IsTerminal};
@@ -11,11 +13,18 @@ pub(crate) const TEMP_VARIABLE: &str = "TMP";
 pub(crate) const END_OF_INPUT_KEYS: &str = "Ctrl-Z and Enter";
 pub(crate) const ENABLE_VIRTUAL_TERMINAL_PROCESSING: u32 = 0x4;
 
-/// Returns the directory of local application data. A roaming profile would copy tokens and keys to other hosts.
-pub(crate) fn base_directory(_below_home: &str) -> Option<PathBuf> {
-    match env::var_os("LOCALAPPDATA").map(PathBuf::from) {
+/// Returns the value of the XDG variable, or else the directory of local application data. A roaming profile would copy
+/// tokens and keys to other hosts.
+pub(crate) fn base_directory(kind: BaseDirectory) -> Option<PathBuf> {
+    let variable = match kind {
+        BaseDirectory::Cache => "XDG_CACHE_HOME",
+        BaseDirectory::Config => "XDG_CONFIG_HOME",
+        BaseDirectory::State => "XDG_STATE_HOME",
+    };
+    match env::var_os(variable).map(PathBuf::from) {
         Some(directory) if directory.is_absolute() => Some(directory),
-        _ => Some(crate::paths::home()?.join(r"AppData\Local")),
+        // This is %LOCALAPPDATA%, whereas `config_dir` is in the roaming profile.
+        _ => Some(Windows::new().ok()?.cache_dir()),
     }
 }
 

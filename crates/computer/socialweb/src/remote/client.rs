@@ -4,15 +4,16 @@
 //! each method has a reverse-DNS name (NSID).
 
 use super::{GatewayUrl, Login};
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 use atproto::http::{Request, Response, append_path};
 use atproto::xrpc::{self, Call};
 use atproto::{HttpClient, HttpOptions, Secret};
-use gateway_protocol::version::{self, GatewayVersion, Version};
-use http::{HeaderMap, Method, header};
+use gateway_protocol::version::{self, Version};
+use http::{HeaderMap, Method, StatusCode, header};
 use runtime::{Attempts, BackoffOptions};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 const RATE_LIMIT_RETRIES: u32 = 5;
@@ -33,9 +34,9 @@ pub fn error_name(error: &anyhow::Error) -> Option<&str> {
     error.downcast_ref::<xrpc::Error>()?.name()
 }
 
-/// Reads the gateway's version from the headers of its response.
-pub(crate) fn gateway_version(headers: &HeaderMap) -> GatewayVersion {
-    GatewayVersion::from_header(headers.get(version::HEADER).and_then(|value| value.to_str().ok()))
+/// Reads the gateway's version from the headers of its response. A response from a proxy has none.
+pub(crate) fn gateway_version(headers: &HeaderMap) -> Option<Version> {
+    Version::parse(headers.get(version::HEADER)?.to_str().ok()?)
 }
 
 /// A client for one gateway.
@@ -43,6 +44,8 @@ pub struct Connection {
     gateway: GatewayUrl,
     http: HttpClient,
     token: Option<Secret>,
+    /// Whether a response has shown that the gateway is not too old.
+    is_supported: AtomicBool,
 }
 
 impl Connection {
@@ -60,11 +63,12 @@ impl Connection {
             let roots = transport::tls::certificates(pem.as_bytes()).ok().filter(|roots| !roots.is_empty());
             options.extra_roots = roots.context("--certificate-authority must contain PEM certificates")?;
         }
-        Ok(Self { gateway: gateway.clone(), http: HttpClient::new(options), token: None })
-    }
-
-    pub fn with_token(&self, token: Secret) -> Self {
-        Self { gateway: self.gateway.clone(), http: self.http.clone(), token: Some(token) }
+        Ok(Self {
+            gateway: gateway.clone(),
+            http: HttpClient::new(options),
+            token: None,
+            is_supported: AtomicBool::new(false),
+        })
     }
 
     /// Calls a method, and retries while the gateway responds with 429.
@@ -72,17 +76,64 @@ impl Connection {
         Ok(self.call_with_version(call).await?.0)
     }
 
-    async fn call_with_version<T: DeserializeOwned>(&self, call: &Call) -> Result<(T, GatewayVersion)> {
+    async fn call_with_version<T: DeserializeOwned>(&self, call: &Call) -> Result<(T, Option<Version>)> {
         let response = self.send(call.to_request(self.gateway.as_url())).await?;
         let output = call.parse_output(&response).map_err(|error| self.explain(error, &response))?;
         Ok((output, gateway_version(&response.headers)))
     }
 
-    /// Repeats a request while the gateway responds with 429, and returns the last response.
-    async fn send(&self, mut request: Request) -> Result<Response> {
-        if let Some(token) = &self.token {
-            request = request.header(header::AUTHORIZATION, format!("Bearer {}", token.expose()));
+    /// Sends a request, and fails if the gateway is too old. A write waits for that check. A read goes first, because the
+    /// version in its response usually makes the probe unnecessary.
+    async fn send(&self, request: Request) -> Result<Response> {
+        if request.method() != Method::GET {
+            self.require_supported().await?;
         }
+        let response = self.send_with_retries(self.authenticate(request)).await?;
+        if version::needs_probe(gateway_version(&response.headers)) {
+            self.require_supported().await?;
+        } else {
+            self.is_supported.store(true, Ordering::Relaxed);
+        }
+        Ok(response)
+    }
+
+    /// Probes the gateway, unless it is known to be supported.
+    async fn require_supported(&self) -> Result<()> {
+        if self.is_supported.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let probe = Call::query(&gateway_nsid(version::PROBE_QUERY));
+        let request = probe.to_request(self.gateway.as_url());
+        let sent = self.http.send(self.authenticate(request.clone())).await;
+        let mut response = sent.map_err(|error| explain_failure(error.into()))?;
+        // An account that is at its limit must still be able to revoke its credentials.
+        if response.status == StatusCode::TOO_MANY_REQUESTS {
+            response = self.send_with_retries(request).await?;
+        }
+        let stated = gateway_version(&response.headers);
+        // A gateway checks the credential only after it has found the method.
+        let is_denied = matches!(response.status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
+        match probe.parse_output::<Value>(&response) {
+            Ok(_) => {}
+            Err(_) if !version::needs_probe(stated) || (is_denied && stated.is_some()) => {}
+            Err(error) if error.name() == Some("MethodNotImplemented") => {
+                bail!(version::server_too_old(Version::current()))
+            }
+            Err(error) => return Err(explain_failure(error)),
+        }
+        self.is_supported.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn authenticate(&self, request: Request) -> Request {
+        match &self.token {
+            Some(token) => request.header(header::AUTHORIZATION, format!("Bearer {}", token.expose())),
+            None => request,
+        }
+    }
+
+    /// Repeats a request while the gateway responds with 429, and returns the last response.
+    async fn send_with_retries(&self, request: Request) -> Result<Response> {
         let attempt = || async {
             match self.http.send(request.clone()).await {
                 Ok(response) if response.status == 429 => Err(response),
@@ -98,7 +149,8 @@ impl Connection {
 
     fn explain(&self, error: xrpc::Error, response: &Response) -> anyhow::Error {
         let origin = self.gateway.to_string();
-        match version::explain(&error, Version::current(), gateway_version(&response.headers), &origin) {
+        let stated = gateway_version(&response.headers);
+        match stated.and_then(|gateway| version::explain(&error, Version::current(), gateway, &origin)) {
             Some(explanation) => anyhow::Error::from(error).context(explanation),
             None => explain_failure(error),
         }
@@ -139,8 +191,9 @@ impl Session {
     /// Creates a client whose requests may take up to `timeout`.
     pub fn with_timeout(login: Login, timeout: Duration) -> Result<Self> {
         let options = HttpOptions { timeout, ..HttpOptions::loopback() };
-        let connection = Connection::with_options(&login.gateway, login.certificate_authority.as_deref(), options)?;
-        Ok(Self { connection: connection.with_token(login.token.clone()), login })
+        let mut connection = Connection::with_options(&login.gateway, login.certificate_authority.as_deref(), options)?;
+        connection.token = Some(login.token.clone());
+        Ok(Self { connection, login })
     }
 
     pub async fn call<T: DeserializeOwned>(&self, call: &Call) -> Result<T> {
@@ -148,30 +201,15 @@ impl Session {
     }
 
     /// Returns the output of `getSession`, and the version of the replica that serves the account.
-    pub(crate) async fn describe(&self) -> Result<(Value, GatewayVersion)> {
+    pub(crate) async fn describe(&self) -> Result<(Value, Option<Version>)> {
         let result = self.connection.call_with_version(&Call::query(&gateway_nsid("getSession"))).await;
         let (fields, gateway) = result.map_err(|error| self.explain(error))?;
         Ok((Value::Object(fields), gateway))
     }
 
-    /// Fails unless the gateway has the `required` version. It must precede a call with a field that an older gateway
-    /// would ignore. A new method needs no such check.
-    pub(crate) async fn require_version(&self, required: Version, feature: &str) -> Result<()> {
-        let (_, gateway) = self.describe().await?;
-        ensure!(gateway.is_at_least(required), version::gateway_too_old(gateway, feature, required));
-        Ok(())
-    }
-
-    /// Like [`Self::require_version`], for the fields `access` and `suspendCronJobs`.
-    pub(crate) async fn require_private_clusters(&self) -> Result<()> {
-        match self.call::<Value>(&Call::query(&gateway_nsid(version::PRIVATE_CLUSTERS_QUERY))).await {
-            Err(error) if error_name(&error) == Some("MethodNotImplemented") => {
-                let (_, gateway) = self.describe().await?;
-                let feature = "--access private and --suspend-cronjobs";
-                bail!(version::gateway_too_old(gateway, feature, version::PRIVATE_CLUSTERS))
-            }
-            result => result.map(drop),
-        }
+    /// Fails if the gateway is too old. Only a request that does not go through this session needs to call it.
+    pub(crate) async fn require_supported(&self) -> Result<()> {
+        self.connection.require_supported().await.map_err(|error| self.explain(error))
     }
 
     /// Calls a JSON route that is not an XRPC method, but reports errors like one.

@@ -84,7 +84,6 @@ impl MarketRelay {
     }
 
     /// Gives the requests in flight five seconds to finish. Call it after dropping the future of [`Self::serve`].
-    #[doc(hidden)]
     pub async fn drain(&self) {
         self.1.complete().await;
     }

@@ -48,8 +48,7 @@ impl Pty {
         modes.input_modes |= termios::InputModes::IUTF8;
         termios::tcsetattr(&slave, termios::OptionalActions::Now, &modes)?;
         rustix::fs::fcntl_setfl(&master, OFlags::NONBLOCK)?;
-        // The constructor is deprecated because some types can change their descriptor, which an `OwnedFd` cannot.
-        #[allow(deprecated)]
+        #[expect(deprecated, reason = "the replacement is unsafe, and an `OwnedFd` cannot change its descriptor")]
         let pty = Self(AsyncFd::new(master)?);
         pty.resize(size)?;
         // `setsid -c` makes stdin the controlling terminal, which would need unsafe code in this process.

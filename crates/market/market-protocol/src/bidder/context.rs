@@ -135,7 +135,7 @@ impl Context<'_> {
     /// Calls `check_vm`, and reports a refusal as an error of this kind.
     pub(super) fn check_host(&self, vm: &Vm, kind: ErrorKind) -> Result<()> {
         let classify = |reason: &str| {
-            if crate::released_messages::is_check_pending(reason) { ErrorKind::Unavailable } else { kind }
+            if crate::wire_messages::is_check_pending(reason) { ErrorKind::Unavailable } else { kind }
         };
         (self.check_vm)(vm).map_err(|reason| classify(&reason).error(reason))
     }

@@ -72,7 +72,7 @@ impl Action {
         };
         match (self, request.terms) {
             (Self::Open, _) | (Self::BidPayload | Self::MaxCpus, None) => Ok(None),
-            (Self::Vouch, _) => require(crate::released_messages::MISSING_VOUCH, has_vouched),
+            (Self::Vouch, _) => require(crate::wire_messages::MISSING_VOUCH, has_vouched),
             (Self::OnlyMe, _) => require("does not share an operator with", |_, _, _| Ok(false)),
             (Self::Mutuals, _) => require("is not a mutual follower of", |facts, own, peer| {
                 Ok(facts.follows(own, peer)? && facts.follows(peer, own)?)

@@ -6,7 +6,7 @@
 use super::auction::MAX_BIDDERS;
 use super::{Context, Contract};
 use crate::outbox::{Action, Call};
-use crate::released_messages::is_temporary_refusal;
+use crate::wire_messages::is_temporary_refusal;
 use crate::{Message, Result};
 use atproto::Did;
 use jiff::{SignedDuration, Timestamp};

@@ -29,13 +29,9 @@ pub struct BidderProbe {
 
 impl Network {
     /// Calls the configured bidders, and a few that the last search has found, within 16 seconds. The result lacks the
-    /// bidders that are offline, have withdrawn their offering or have no link, and those whose records are unreadable.
-    pub async fn probe_bidders(&self) -> Vec<BidderProbe> {
-        self.try_probe_bidders().await.into_iter().filter_map(Result::ok).collect()
-    }
-
-    /// Like [`Self::probe_bidders`], with an error for each configured bidder whose records are unreadable.
-    pub async fn try_probe_bidders(&self) -> Vec<Result<BidderProbe>> {
+    /// bidders that are offline, have withdrawn their offering or have no link. It has an error for each configured bidder
+    /// whose records are unreadable.
+    pub async fn probe_bidders(&self) -> Vec<Result<BidderProbe>> {
         let configured = self.sources().unwrap_or_default().bidders;
         let mut discovered = self.last_online_bidders();
         discovered.retain(|bidder| !configured.contains(bidder));

@@ -108,9 +108,7 @@ impl Base {
             ..Submission::default()
         };
         let mut deployment = desired.get(&deployment_key).cloned().unwrap_or_default();
-        // A server before 0.1.5 stores no record, and would never apply the number.
-        let is_judged = self.history.as_ref().is_some_and(History::has_stored_record);
-        if is_judged && self.has_working_release() && !submission.replaces_source {
+        if self.has_working_release() && !submission.replaces_source {
             submission.defer_scale_down(&mut deployment);
         }
         Draft { deployment, values, submission }

@@ -46,7 +46,7 @@ pub(super) struct Observation<'a> {
     pub(super) deferred_replicas: Option<u64>,
     pub(super) submitted_at: Option<Timestamp>,
     pub(super) timeout: SignedDuration,
-    /// Clients before 0.1.5 do not send their timeout.
+    /// An edit with kubectl has no timeout, and a call of the API may have none.
     pub(super) has_chosen_timeout: bool,
 }
 

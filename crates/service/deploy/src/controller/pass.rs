@@ -47,7 +47,7 @@ pub(super) async fn run(
         return Ok(Action::Done);
     }
     let is_paused = pause::is_paused(&deployment);
-    // kubectl, or a client before 0.1.5, has replaced the paused release.
+    // An edit with kubectl has replaced the paused release.
     if is_paused && history.trial().is_none() {
         pass.edit_deployment(pause::resume).await?;
         return Ok(Action::Done);

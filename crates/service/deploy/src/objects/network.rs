@@ -167,7 +167,7 @@ pub(crate) fn remove_ingress_port(service: &mut Value, template: &Value) {
     });
 }
 
-/// `kubectl port-forward`, and nodes of an earlier version, reach only the listed ports.
+/// `kubectl port-forward` reaches only the listed ports.
 fn list_main_port(ports: &mut Vec<Value>, template: &Value) {
     let number = main_port(find_container(&template["spec"]["containers"])).unwrap_or(PLACEHOLDER_PORT);
     if !ports.iter().any(|port| port["port"] == number) {

@@ -8,15 +8,12 @@ use crate::controller::STABLE_PERIOD;
 use crate::objects::has_claims;
 use crate::releases::{History, Origin, Record};
 use crate::{Outcome, command, text};
-use jiff::{SignedDuration, Timestamp};
-
-/// A server that has stored no record of an app this long after a run does not judge releases.
-const RECORD_TIMEOUT: SignedDuration = SignedDuration::from_secs(30);
 
 pub(super) fn report(history: &History, snapshot: &Snapshot<'_>) -> Rollout {
     let live = snapshot.assess();
     let current = history.current();
-    if !is_judged(history, snapshot.now) || snapshot.is_held() {
+    let is_judged = history.has_stored_record() || history.trial().is_some();
+    if !is_judged || snapshot.is_held() {
         return live;
     }
     let newest = history.newest_run();
@@ -45,11 +42,6 @@ pub(super) fn report(history: &History, snapshot: &Snapshot<'_>) -> Rollout {
         outcome: Some(release.outcome),
         ..rollout
     }
-}
-
-fn is_judged(history: &History, now: Timestamp) -> bool {
-    let submitted_at = history.trial().and_then(|trial| trial.deployed_at.parse::<Timestamp>().ok());
-    history.has_stored_record() || submitted_at.is_some_and(|time| now.duration_since(time) < RECORD_TIMEOUT)
 }
 
 fn waiting(live: Rollout, message: String) -> Rollout {

@@ -193,7 +193,7 @@ async fn finish(gateway: &Gateway, parts: &Parts, person: &Person, return_url: &
 /// The operator's commands and reports show this annotation beside the DID.
 #[expect(clippy::disallowed_methods, reason = "only the server and the operator write this Workspace")]
 async fn record_name(gateway: &Gateway, person: &Person) -> Result<()> {
-    let Some(root) = gateway.control_plane.root_client() else { return Ok(()) };
+    let root = gateway.control_plane.root_client();
     let patch = Patch::Merge(json!({"metadata": {"annotations": {HANDLE_ANNOTATION: person.name}}}));
     root.patch::<Workspace>("", &workspace_name(person.did.as_str()), &patch).await?;
     Ok(())

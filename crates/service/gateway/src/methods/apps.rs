@@ -83,7 +83,7 @@ pub(crate) async fn rollback(Call { caller, input }: Call) -> Result<Value> {
     let mut rollback: Rollback = input.parse()?;
     rollback.author = Some(author(&caller));
     let cluster = caller.ready_cluster(&cluster).await?;
-    Ok(json!(rollback.run_in(&caller.client_of(&cluster), &cluster, &name).await?))
+    Ok(json!(rollback.run(&caller.client_of(&cluster), &cluster, &name).await?))
 }
 
 /// `deleteApp`.

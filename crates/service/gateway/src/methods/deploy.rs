@@ -205,7 +205,7 @@ impl<W: Work> Run<'_, W> {
                     access: settings.access,
                     suspend_cron_jobs: settings.suspend_cron_jobs,
                 };
-                transfers(&caller.gateway)?.fork_with_options(source, cluster_name, options).await?
+                transfers(&caller.gateway)?.fork(source, cluster_name, options).await?
             }
             None => match caller.workspace().create(&settings.new_cluster(cluster_name)).await {
                 // A concurrent call has created it.

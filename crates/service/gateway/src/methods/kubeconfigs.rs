@@ -57,7 +57,7 @@ pub(crate) async fn issue(Call { caller, input }: Call) -> Result<Value> {
     let request: KubeconfigRequest = input.parse()?;
     let (gateway, name, lifetime) = (&caller.gateway, &*request.name, request.lifetime()?);
     if caller.token().is_none() {
-        caller.ensure_cluster(name, false).await?;
+        caller.ensure_cluster(name, false, None).await?;
     }
     caller.ready_cluster(name).await?;
     let _lock = gateway.lock_account(&caller.account.did).await;
@@ -91,7 +91,7 @@ async fn issue_for_token(
     let ends_at = cluster.expires_at().unwrap_or_default().min(token.expires_at);
     let time_left = Duration::try_from(Timestamp::now().duration_until(ends_at)).unwrap_or_default();
     let issued_by = token.issuer_prefix() + token.id();
-    let access = caller.gateway.member_access()?;
+    let access = caller.gateway.control_plane.member_access();
     access.issue_kubeconfig(cluster, &caller.account.did, MemberRole::Admin, lifetime.min(time_left), &issued_by).await
 }
 

@@ -28,7 +28,6 @@ pub(crate) async fn add(Call { caller, input }: Call) -> Result<Value> {
     }
     let Request { member, role, cluster } = input.parse()?;
     let gateway = &caller.gateway;
-    gateway.member_access()?;
     let cluster = match cluster {
         Some(name) => Some(caller.cluster(&name).await?),
         None => None,

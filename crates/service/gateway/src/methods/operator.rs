@@ -66,7 +66,7 @@ pub(crate) async fn list_accounts(Call { caller, input }: Call) -> Result<Value>
     if !(1..=MAX_PAGE_SIZE).contains(&limit) {
         return Err(Error::invalid(format!("limit must be from 1 to {MAX_PAGE_SIZE}")));
     }
-    let (root, search) = (root_client(&caller.gateway)?, search.trim().trim_start_matches('@').to_lowercase());
+    let (root, search) = (root_client(&caller.gateway), search.trim().trim_start_matches('@').to_lowercase());
     let workspaces: Vec<Workspace> = root.list("", &ListOptions::default()).await?;
     // The key orders the accounts by handle, and serves as the cursor. A mount is not an account.
     let with_key = |workspace: Workspace| {
@@ -110,7 +110,7 @@ pub(crate) async fn get_account(Call { caller, input }: Call) -> Result<Value> {
     struct Query {
         subject: Did,
     }
-    let (Query { subject }, root) = (input.parse()?, root_client(&caller.gateway)?);
+    let (Query { subject }, root) = (input.parse()?, root_client(&caller.gateway));
     let mut account = describe_with_clusters(&root, &find_workspace(&root, &subject).await?).await?;
     if let Some(person) = caller.gateway.policy.people.get(&subject).await? {
         let level = caller.gateway.options.issuers.access_level(&person, Timestamp::now());
@@ -133,7 +133,7 @@ struct Update {
 
 /// `updateAccount`.
 pub(crate) async fn update_account(Call { caller, input }: Call) -> Result<Value> {
-    let (update, root): (Update, _) = (input.parse()?, root_client(&caller.gateway)?);
+    let (update, root): (Update, _) = (input.parse()?, root_client(&caller.gateway));
     let workspace = find_workspace(&root, &update.subject).await?;
     let handle = workspace.handle().and_then(|handle| handle.parse().ok());
     if update.suspended == Some(true) && caller.gateway.is_operator(&update.subject, handle.as_ref()).await {
@@ -148,7 +148,7 @@ pub(crate) async fn update_account(Call { caller, input }: Call) -> Result<Value
 
 /// `getDoctorReport`.
 pub(crate) async fn doctor_report(Call { caller, .. }: Call) -> Result<Value> {
-    Ok(root_client(&caller.gateway)?.get_json("/doctor").await?)
+    Ok(root_client(&caller.gateway).get_json("/doctor").await?)
 }
 
 fn annotation_patch(update: &Update, denial: Option<Denial>, now: Timestamp) -> Result<Map<String, Value>> {
@@ -196,9 +196,8 @@ fn annotation_patch(update: &Update, denial: Option<Denial>, now: Timestamp) -> 
 }
 
 #[expect(clippy::disallowed_methods, reason = "the operator has no budget")]
-pub(super) fn root_client(gateway: &Gateway) -> Result<Client> {
-    let client = gateway.control_plane.root_client();
-    client.ok_or_else(|| ErrorKind::MethodNotImplemented.with("this gateway has no methods for operators"))
+pub(super) fn root_client(gateway: &Gateway) -> Client {
+    gateway.control_plane.root_client()
 }
 
 pub(super) async fn find_workspace(root: &Client, did: &Did) -> Result<Workspace> {

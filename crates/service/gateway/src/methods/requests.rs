@@ -32,7 +32,7 @@ pub(crate) async fn get_for_operator(Call { caller, input }: Call) -> Result<Val
         subject: Did,
     }
     let Owner { subject } = input.parse()?;
-    let root = root_client(&caller.gateway)?;
+    let root = root_client(&caller.gateway);
     find_workspace(&root, &subject).await?;
     read(&root.cluster(workspace_path(&workspace_name(subject.as_str()))), input.parse()?).await
 }

@@ -114,7 +114,7 @@ pub(crate) async fn ensure_cluster(caller: &Caller, input: &Input) -> Result<Clu
         access: Option<AccessMode>,
     }
     let Request { name, access: requested } = input.parse()?;
-    let cluster = caller.ensure_cluster_with_access(&name, true, requested).await?;
+    let cluster = caller.ensure_cluster(&name, true, requested).await?;
     let Some(mode) = requested else { return Ok(cluster) };
     caller.check_access_change(&cluster, requested).await?;
     Ok(access::set_mode(&caller.workspace(), cluster, mode).await?)

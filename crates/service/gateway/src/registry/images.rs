@@ -45,7 +45,7 @@ pub(crate) async fn delete(Call { caller, input }: Call) -> Result<Value> {
             let users: Vec<&str> = broken.iter().take(MAX_LISTED_USERS).map(|reference| &*reference.user).collect();
             let more = if broken.len() > users.len() { " and others" } else { "" };
             let users = format!("{}{more}", users.join(", "));
-            return Err(ErrorKind::Conflict.with(gateway_protocol::released_messages::image_in_use(&name, &users)));
+            return Err(ErrorKind::Conflict.with(gateway_protocol::wire_messages::image_in_use(&name, &users)));
         }
     }
     with_index(caller.registry().await?, move |registry| registry.remove(&repository, &removal)).await?;

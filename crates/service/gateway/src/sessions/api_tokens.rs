@@ -32,8 +32,8 @@ pub(crate) struct Scope {
     pub(crate) cleanup_only_from: Option<Timestamp>,
 }
 
-/// Release 0.1.4 cannot list an account's tokens if one has an unknown action. It reads a token with the action `test`
-/// as one without rights.
+/// The stored form of a [`Scope`]. The permissions of a token with the action `test` have their own field, where replicas
+/// of version 0.1.4 also store them.
 #[derive(Serialize, Deserialize)]
 struct StoredScope {
     name: String,
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn an_earlier_release_reads_a_test_token_as_one_without_rights() {
+    fn a_test_token_stores_its_permissions_in_their_own_field() {
         let no_rights = json!(Permissions::default());
         let scope_with_test = scope(&["deploy", "test"]);
         let stored = json!(scope_with_test);
@@ -179,9 +179,9 @@ mod tests {
 
         let deployer = scope(&["deploy"]);
         let permissions = &deployer.permissions;
-        let released =
+        let expected =
             json!({"name": "ci", "permissions": permissions, "oidc": null, "rule_id": null, "created_by": null});
-        assert_eq!(json!(deployer), released);
+        assert_eq!(json!(deployer), expected);
     }
 
     #[tokio::test]

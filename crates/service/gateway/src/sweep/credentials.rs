@@ -4,9 +4,9 @@
 //! the paths of all entries, one page at a time.
 
 use super::isolate;
-use crate::Result;
 use crate::service::Gateway;
 use crate::sessions::account_key;
+use crate::{AccountDirectory, Result};
 use atproto::Did;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,7 +19,10 @@ const MAX_PAGE_ACCOUNTS: usize = 8192;
 const MAX_PREFIX_DIGITS: usize = 3;
 
 /// Runs one sweep. `signed_out` holds the accounts in which the previous sweep found OAuth tokens but no session.
-pub(super) async fn sweep(gateway: &Gateway, signed_out: &mut BTreeSet<Did>) -> Result<()> {
+pub(super) async fn sweep<C: AccountDirectory + ?Sized>(
+    gateway: &Gateway<C>,
+    signed_out: &mut BTreeSet<Did>,
+) -> Result<()> {
     let previously_signed_out = std::mem::take(signed_out);
     let mut sweep = Sweep { gateway, previously_signed_out, signed_out };
     let owned_keys: BTreeSet<String> =
@@ -58,13 +61,13 @@ pub(super) fn page_prefixes(max_accounts: usize) -> Vec<String> {
     (0..page_count).map(|page| format!("{page:0digits$x}")).collect()
 }
 
-struct Sweep<'a> {
-    gateway: &'a Gateway,
+struct Sweep<'a, C: ?Sized> {
+    gateway: &'a Gateway<C>,
     previously_signed_out: BTreeSet<Did>,
     signed_out: &'a mut BTreeSet<Did>,
 }
 
-impl Sweep<'_> {
+impl<C: AccountDirectory + ?Sized> Sweep<'_, C> {
     async fn visit_if_owned(&mut self, account_key: &str) -> Result<()> {
         if self.gateway.owns_workspace(account_key).await? {
             self.visit(account_key).await?;
@@ -105,7 +108,7 @@ impl Sweep<'_> {
 }
 
 /// Deletes a session that has expired or whose account was deleted.
-async fn delete_if_stale(gateway: &Gateway, path: &str) -> Result<()> {
+async fn delete_if_stale<C: AccountDirectory + ?Sized>(gateway: &Gateway<C>, path: &str) -> Result<()> {
     let Some(session) = gateway.sessions.get(path).await? else { return Ok(()) };
     let account = gateway.control_plane.account(&session.did).await?;
     if !account.is_some_and(|account| session.is_valid_for(&account)) && gateway.owns(&session.did).await? {
@@ -121,7 +124,7 @@ async fn delete_if_stale(gateway: &Gateway, path: &str) -> Result<()> {
 }
 
 /// Deletes a membership whose owner's account was deleted or blocked, or whose clusters were all deleted.
-async fn delete_if_ended(gateway: &Gateway, path: &str) -> Result<()> {
+async fn delete_if_ended<C: AccountDirectory + ?Sized>(gateway: &Gateway<C>, path: &str) -> Result<()> {
     let Some(found) = gateway.sessions.membership_at(path).await? else { return Ok(()) };
     if !gateway.owns(&found.owner).await? {
         return Ok(());

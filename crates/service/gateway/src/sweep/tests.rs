@@ -1,15 +1,15 @@
 //! Runs the periodic work of two replicas on one vault, and counts their reads.
 
-use super::{credentials, revoke_removed};
+use super::credentials;
 use crate::members::{Grant, Membership};
 use crate::service::Gateway;
 use crate::sessions::{SessionKind, Sessions, account_key};
-use crate::{Account, ControlPlane, Limits, Options, Result, tokens};
-use api::account::{AccountUsage, CertificateRecord, Denial, MemberRole, NodeHistory, ROOT};
+use crate::{Account, AccountDirectory, Limits, Options, Result, tokens};
+use api::account::{Denial, MemberRole, ROOT};
 use api::{Cluster, Workspace};
 use async_trait::async_trait;
 use atproto::oauth::SessionStore as _;
-use atproto::{Curve, Did, Handle, HandleResolution, ResolverOptions, Secret, SigningKey, Url};
+use atproto::{Curve, Did, HandleResolution, ResolverOptions, SigningKey, Url};
 use controller_runtime::{Client, FakeApi};
 use runtime::Shutdown;
 use serde_json::json;
@@ -22,23 +22,19 @@ use vault::testing::{Reads, TestVault};
 
 const LEADER: &str = "leader";
 const FOLLOWER: &str = "follower";
-/// The tests make no request: their DIDs are not in the PLC directory, and their tokens are not due.
+/// The tests make no request: their tokens are not due.
 const UNUSED_URL: &str = "https://gateway.test";
 
-struct FakeControlPlane {
+struct FakeDirectory {
     root: Client,
     cached_dids: Vec<Did>,
 }
 
 #[async_trait]
-impl ControlPlane for FakeControlPlane {
+impl AccountDirectory for FakeDirectory {
     async fn account(&self, did: &Did) -> Result<Option<Account>> {
         let workspace: Option<Workspace> = self.root.get("", &account_key(did)).await?;
         Ok(workspace.map(|_| account(did)))
-    }
-
-    async fn account_dids(&self) -> Result<Vec<Did>> {
-        panic!("periodic work must not list all accounts")
     }
 
     async fn owned_account_dids(&self) -> Result<Vec<Did>> {
@@ -49,58 +45,16 @@ impl ControlPlane for FakeControlPlane {
         Ok(None)
     }
 
-    fn root_client(&self) -> Option<Client> {
-        Some(self.root.clone())
+    fn root_client(&self) -> Client {
+        self.root.clone()
     }
 
     fn workspace_client(&self, account: &Account) -> Client {
         self.root.cluster(account_key(&account.did))
     }
 
-    async fn ensure_account(&self, _: &Did, _: Option<&Handle>) -> Result<Account> {
-        unreachable!()
-    }
-
-    async fn usage(&self, _: &Account) -> Result<AccountUsage> {
-        unreachable!()
-    }
-
-    async fn deny(&self, _: &Did, _: Denial) -> Result<()> {
-        unreachable!()
-    }
-
-    async fn lift_user_denial(&self, _: &Did) -> Result<()> {
-        unreachable!()
-    }
-
-    fn owner_client(&self, _: &Account, _: &Cluster) -> Client {
-        unreachable!()
-    }
-
-    fn server_url(&self, _: &Account, _: &str) -> String {
-        unreachable!()
-    }
-
-    async fn issue_kubeconfig(
-        &self,
-        _: &Account,
-        _: &Cluster,
-        _: Option<Duration>,
-        _: &str,
-    ) -> Result<(Secret, CertificateRecord)> {
-        unreachable!()
-    }
-
-    async fn certificates(&self, _: &Cluster) -> Result<Vec<CertificateRecord>> {
-        unreachable!()
-    }
-
-    async fn revoke_certificate(&self, _: &Cluster, _: &str) -> Result<bool> {
-        unreachable!()
-    }
-
-    async fn node_history(&self, _: &Cluster) -> Result<NodeHistory> {
-        unreachable!()
+    async fn all_clusters(&self, _: &Account) -> Result<Vec<Cluster>> {
+        Ok(Vec::new())
     }
 }
 
@@ -129,12 +83,12 @@ impl Fixture {
         Self { root, replicas, sessions: Sessions::new(vault.clone()), vault }
     }
 
-    async fn gateway(&self, replica: &str, cached_dids: Vec<Did>) -> Arc<Gateway> {
+    async fn gateway(&self, replica: &str, cached_dids: Vec<Did>) -> Arc<Gateway<FakeDirectory>> {
         let url: Url = UNUSED_URL.parse().unwrap();
         let mut options = Options::new(url.clone(), ResolverOptions::new(url.clone(), HandleResolution::Service(url)));
         options.owners = Some(self.replicas.replica(replica));
-        let control_plane = Arc::new(FakeControlPlane { root: self.root.clone(), cached_dids });
-        Arc::new(Gateway::new(control_plane, self.vault.clone(), options, Shutdown::new()).await.unwrap())
+        let directory = Arc::new(FakeDirectory { root: self.root.clone(), cached_dids });
+        Arc::new(Gateway::new(directory, self.vault.clone(), options, Shutdown::new()).await.unwrap())
     }
 
     /// Creates an account with a valid session, a member and OAuth tokens. Its ID is its key.
@@ -190,10 +144,9 @@ impl Fixture {
         self.sessions.save(&serde_json::from_value(tokens).unwrap()).await.unwrap();
     }
 
-    /// Runs each periodic task once, and returns the reads of the vault.
-    async fn run(&self, gateway: &Arc<Gateway>) -> Reads {
+    /// Runs each periodic task that uses the vault once, and returns the reads of the vault.
+    async fn run(&self, gateway: &Arc<Gateway<FakeDirectory>>) -> Reads {
         self.vault.take_reads();
-        revoke_removed(gateway, &mut BTreeSet::new()).await.unwrap();
         credentials::sweep(gateway, &mut BTreeSet::new()).await.unwrap();
         tokens::refresh_owned(gateway).await.unwrap();
         self.vault.take_reads()

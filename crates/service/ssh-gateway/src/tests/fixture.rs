@@ -186,6 +186,10 @@ impl Accounts for TestAccounts {
         self.refusal.lock().clone().map_or(Ok(()), Err)
     }
 
+    async fn budget(&self, _: &Did) -> Result<Option<controller_runtime::CallBudget>> {
+        Ok(None)
+    }
+
     async fn logical_cluster(&self, _: &Did) -> Result<Option<String>> {
         Ok(Some(ACCOUNT_ID.to_owned()))
     }

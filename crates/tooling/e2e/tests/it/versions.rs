@@ -3,13 +3,14 @@
 use crate::remote_cli::Fixture;
 use anyhow::{Result, ensure};
 use axum::Json;
-use axum::response::{AppendHeaders, IntoResponse};
+use axum::response::IntoResponse;
 use e2e::gateway::{block_on, outcome, send, string, xrpc_request};
 use e2e::{Artifacts, Cli, Mode};
 use http::{StatusCode, Uri, header};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
@@ -19,19 +20,21 @@ struct StubGateway {
     url: String,
     /// The short names of the methods that were called.
     calls: Arc<Mutex<Vec<String>>>,
+    has_private_clusters: Arc<AtomicBool>,
 }
 
 impl StubGateway {
     #[expect(clippy::disallowed_methods, reason = "a peer of the code under test")]
-    fn start(version: Option<&'static str>) -> Result<Self> {
+    fn start(version: &'static str) -> Result<Self> {
+        let has_private_clusters = Arc::new(AtomicBool::new(true));
+        let setting = has_private_clusters.clone();
         let calls = Arc::<Mutex<Vec<String>>>::default();
         let recorded = calls.clone();
         let router = axum::Router::new().fallback(move |uri: Uri, _input: String| async move {
             let method = uri.path().rsplit('.').next().unwrap_or_default();
             recorded.lock().push(method.to_owned());
-            let (status, output) = stub_response(method);
-            let headers = AppendHeaders(version.map(|version| ("socialweb-version", version)));
-            (status, headers, Json(output)).into_response()
+            let (status, output) = stub_response(method, setting.load(Ordering::SeqCst));
+            (status, [("socialweb-version", version)], Json(output)).into_response()
         });
         let listener = block_on(tokio::net::TcpListener::bind("127.0.0.1:0"))?;
         let url = format!("http://{}", listener.local_addr()?);
@@ -40,7 +43,7 @@ impl StubGateway {
         });
         let cli = Cli::new(Artifacts::from_environment()?)?;
         cli.output(&format!("login first.test --gateway {url}"))?;
-        Ok(Self { cli, url, calls })
+        Ok(Self { cli, url, calls, has_private_clusters })
     }
 
     fn take_calls(&self) -> Vec<String> {
@@ -48,13 +51,14 @@ impl StubGateway {
     }
 }
 
-fn stub_response(method: &str) -> (StatusCode, Value) {
+fn stub_response(method: &str, has_private_clusters: bool) -> (StatusCode, Value) {
     let output = match method {
         "startDeviceLogin" => json!({
             "userCode": "a", "deviceCode": "b", "verificationUrl": "http://127.0.0.1", "expiresIn": 60, "interval": 1,
         }),
         "pollDeviceLogin" => json!({"status": "approved", "token": "c", "did": "did:web:first.test"}),
-        "getSession" | "deleteImage" | "deleteOtherSessions" => json!({}),
+        "getSession" | "deleteImage" => json!({}),
+        "getAccessPolicy" if has_private_clusters => json!({}),
         _ => {
             let error = json!({"error": "MethodNotImplemented", "message": "the gateway has no such method"});
             return (StatusCode::NOT_IMPLEMENTED, error);
@@ -71,10 +75,10 @@ fn a_gateway_states_its_version_and_refuses_only_clients_that_are_too_old() -> R
 
     let (_, request) = xrpc_request(&gateway.url, "describeGateway", &json!({}))?;
     let call_as = |user_agent: &str| send(request.clone().header(header::USER_AGENT, user_agent));
-    for user_agent in ["socialweb-computer/0.1.0", "curl/0.0.1"] {
+    for user_agent in ["socialweb-computer/0.1.4", "curl/0.0.1"] {
         assert_eq!(outcome(&call_as(user_agent)?), "200");
     }
-    let refused = call_as("socialweb-computer/0.0.1")?;
+    let refused = call_as("socialweb-computer/0.1.0")?;
     assert_eq!(outcome(&refused), "400 ClientTooOld");
     assert_eq!(refused.header("socialweb-version"), Some(VERSION));
     let message = string(&refused.json::<Value>().unwrap_or_default()["message"])?;
@@ -83,43 +87,32 @@ fn a_gateway_states_its_version_and_refuses_only_clients_that_are_too_old() -> R
 }
 
 #[test]
-fn a_client_relies_on_no_field_that_an_old_gateway_ignores() -> Result<()> {
-    let stub = StubGateway::start(None)?;
-    let too_old = "the gateway (0.1.3 or older) is too old";
-    ensure!(stub.cli.output("whoami")?.contains(&format!("client {VERSION}, gateway 0.1.3 or older")));
-    for command in ["token list", "cluster backups"] {
-        stub.cli.run(command)?.expect_error(too_old)?;
-    }
-    stub.cli.run("logout --others --registry-tokens")?.expect_error("too old to revoke the registry tokens")?;
-
+fn a_client_writes_to_a_gateway_of_0_1_4_only_if_it_has_private_clusters() -> Result<()> {
+    let stub = StubGateway::start("0.1.4")?;
     stub.take_calls();
-    for command in
-        ["registry remove web:1", "cluster restore a --in-place", "cluster restore a --at 2026-01-01T00:00:00Z"]
-    {
-        stub.cli.run(command)?.expect_error(too_old)?;
-        assert_eq!(stub.take_calls(), ["getSession"], "{command}");
-    }
+    stub.cli.output("registry remove web:1")?;
+    assert_eq!(stub.take_calls(), ["getAccessPolicy", "deleteImage"]);
+
+    stub.has_private_clusters.store(false, Ordering::SeqCst);
     for command in [
+        "whoami",
+        "registry remove web:1",
         "deploy web:1 --from registry --access private",
-        "deploy web:1 --from registry --cluster a --fork-of b --suspend-cronjobs",
         "cluster create a --access private",
-        "cluster update a --access private",
         "cluster fork a b --access private",
-        "cluster import a.cluster b --suspend-cronjobs",
+        "cluster import a.cluster b --access private",
         "cluster restore a --access private",
-        "cluster run --access private -- true",
     ] {
-        stub.cli.run(command)?.expect_error("is too old for --access private")?;
-        assert_eq!(stub.take_calls(), ["getAccessPolicy", "getSession"], "{command}");
+        stub.cli.run(command)?.expect_error("the server is too old for this client")?;
+        let calls = stub.take_calls();
+        ensure!(calls.iter().all(|method| method.starts_with("get")), "{command}: {calls:?}");
     }
-    stub.cli.output("registry remove web:1 --force")?;
-    assert_eq!(stub.take_calls(), ["deleteImage"]);
     Ok(())
 }
 
 #[test]
 fn a_client_names_the_download_of_a_newer_gateway() -> Result<()> {
-    let stub = StubGateway::start(Some("99.0.0"))?;
+    let stub = StubGateway::start("99.0.0")?;
     stub.cli.output("registry remove web:1")?;
     let expected = format!("too old for the gateway (99.0.0); get a newer one from {}/download", stub.url);
     stub.cli.run("token list")?.expect_error(&expected).map(drop)

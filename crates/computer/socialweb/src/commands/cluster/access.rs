@@ -63,17 +63,6 @@ pub(super) async fn run(backend: &Backend, output: Format, command: AccessComman
     }
 }
 
-/// Fails if the server is of an earlier release, and would ignore the flags. All clusters of such a server are public.
-pub(crate) async fn require_support(backend: &Backend, flags: CopyFlags) -> Result<()> {
-    if flags.access != Some(AccessMode::Private) && !flags.suspend_cron_jobs {
-        return Ok(());
-    }
-    match backend {
-        Backend::Local(root) => Ok(deploy::access::require_support(root).await?),
-        Backend::Gateway(session) => session.require_private_clusters().await,
-    }
-}
-
 /// Gives an existing cluster this mode, and returns the updated cluster.
 pub(super) async fn set_mode(backend: &Backend, name: &str, cluster: Cluster, mode: AccessMode) -> Result<Cluster> {
     if cluster.access_mode() == mode {

@@ -13,10 +13,11 @@ use crate::paths::Paths;
 use crate::program::PROGRAM;
 use crate::remote::{Session, cluster_nsid, error_name, gateway_nsid};
 use anyhow::{Context, Result, bail, ensure};
-use api::access::AccessMode;
+use api::access::{AccessMode, MODE_ANNOTATION};
 use api::{API_VERSION, Cluster};
 use atproto::xrpc::Call;
 use controller_runtime::{ApiKind, Client, ClientError, DeleteOptions, HttpOptions, HttpTransport, ListOptions, Patch};
+use gateway_protocol::version::{self, Version};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::{Deserialize, Serialize};
@@ -270,7 +271,10 @@ pub async fn connect(paths: &Paths) -> Result<Client> {
             Err(error) => Err(error),
         };
         let cause = match response {
-            Ok(client) => return Ok(client),
+            Ok(client) => {
+                require_supported(&client).await?;
+                return Ok(client);
+            }
             Err(cause) => cause,
         };
         if started.elapsed() >= LAUNCH_TIMEOUT {
@@ -284,6 +288,26 @@ pub async fn connect(paths: &Paths) -> Result<Client> {
         }
         progress.update("waiting for the control plane");
         tokio::time::sleep(super::POLL_INTERVAL).await;
+    }
+}
+
+/// Fails if the local server is too old.
+async fn require_supported(root: &Client) -> Result<()> {
+    let info: Value = root.get_json("/version").await?;
+    let git_version = info["gitVersion"].as_str().unwrap_or_default();
+    let stated = git_version.split_once("+socialweb-computer.").and_then(|(_, release)| Version::parse(release));
+    if !version::needs_probe(stated) {
+        return Ok(());
+    }
+    // Only a server with private clusters validates their mode.
+    let metadata = json!({"generateName": "version-check-", "annotations": {MODE_ANNOTATION: "invalid"}});
+    let cluster = json!({"apiVersion": API_VERSION, "kind": "Cluster", "metadata": metadata});
+    let path = format!("{}?dryRun=All", ApiKind::of::<Cluster>().path(""));
+    let created: Result<Value, ClientError> = root.post_json(&path, &cluster).await;
+    match created {
+        Ok(_) => bail!(version::server_too_old(Version::current())),
+        Err(error) if error.is_invalid() => Ok(()),
+        Err(error) => Err(error.into()),
     }
 }
 

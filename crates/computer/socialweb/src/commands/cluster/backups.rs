@@ -15,7 +15,6 @@ use api::Workspace;
 use api::account::{owning_account, workspace_path};
 use atproto::AtIdentifier;
 use controller_runtime::{Client, ListOptions};
-use gateway_protocol::version::Version;
 use gateway_protocol::{ClusterBackup, RestoredCluster};
 use jiff::SignedDuration;
 use serde_json::json;
@@ -63,7 +62,7 @@ pub(super) async fn list(
         workspaces = operator(backend, "--all")?.list::<Workspace>("", &ListOptions::default()).await?;
         parameters.push(("all", "true"));
     }
-    let backups = client(backend, paths)?.cluster_backups(&parameters).await?;
+    let backups = client(backend, paths).await?.cluster_backups(&parameters).await?;
     output.print(&backups, || {
         if backups.is_empty() {
             return "no backups".to_owned();
@@ -89,7 +88,7 @@ pub(crate) async fn continuous_backup_start(
     paths: &Paths,
     cluster: &str,
 ) -> Result<Option<jiff::Timestamp>> {
-    let backups = client(backend, paths)?.cluster_backups(&[("cluster", cluster)]).await?;
+    let backups = client(backend, paths).await?.cluster_backups(&[("cluster", cluster)]).await?;
     Ok(backups.iter().filter_map(|backup| backup.continuous_since).min())
 }
 
@@ -145,11 +144,6 @@ pub(crate) async fn restore_from_backup(
     paths: &Paths,
     options: ClusterRestoreOptions,
 ) -> Result<(RestoredCluster, String)> {
-    if let Backend::Gateway(session) = backend
-        && (options.in_place || options.at.is_some())
-    {
-        session.require_version(Version::new(0, 1, 4), "a restore in place or with --at").await?;
-    }
     let account = find_account(backend, options.account.as_ref()).await?;
     let target = account.as_ref().map_or(backend, |account| &account.backend);
     let name = options.new_name.as_deref().unwrap_or(&options.name);
@@ -166,7 +160,7 @@ pub(crate) async fn restore_from_backup(
         operator(backend, "--from")?;
     }
     let workspace = account.as_ref().map(|account| account.id.as_str());
-    let client = client(backend, paths)?;
+    let client = client(backend, paths).await?;
     let source = options.name.as_str();
     // The request names the backup, so that the audit log and the output can show it.
     let mut as_of = String::new();
@@ -180,8 +174,6 @@ pub(crate) async fn restore_from_backup(
             let newest = ClusterBackup::default_source(client.cluster_backups(&parameters).await?);
             let missing = || format!("no backup has a cluster {source:?}; `{PROGRAM} cluster backups` lists them");
             let newest = newest.with_context(missing)?;
-            // A local server older than 0.1.4 ignores the parameter.
-            ensure!(options.at.is_none_or(|time| newest.created_at <= time), "the server has no continuous backup");
             if options.at.is_some() || newest.continuous_since.is_some() {
                 as_of = format!(" of {:.0}", newest.created_at);
             } else {

@@ -14,10 +14,10 @@ use api::Cluster;
 use serde_json::json;
 use std::time::Instant;
 
-pub(super) fn client(backend: &Backend, paths: &Paths) -> Result<TransferClient> {
+pub(super) async fn client(backend: &Backend, paths: &Paths) -> Result<TransferClient> {
     match backend {
         Backend::Local(_) => TransferClient::local(paths),
-        Backend::Gateway(session) => TransferClient::gateway(&session.login),
+        Backend::Gateway(session) => TransferClient::gateway(session).await,
     }
 }
 
@@ -36,7 +36,7 @@ pub(super) async fn fork(backend: &Backend, paths: &Paths, output: Format, optio
     }
     // This request has better errors for a missing cluster and an ended login.
     backend.get(&options.source).await?;
-    let client = client(backend, paths)?;
+    let client = client(backend, paths).await?;
     let started = Instant::now();
     let cluster = client.fork(&options.source, &options.name, options.stopped, options.copy).await?;
     report(backend, output, &options.name, cluster, options.copy, started).await
@@ -45,7 +45,7 @@ pub(super) async fn fork(backend: &Backend, paths: &Paths, output: Format, optio
 pub(super) async fn export(backend: &Backend, paths: &Paths, output: Format, options: ExportOptions) -> Result<()> {
     let ExportOptions { name, file } = options;
     backend.get(&name).await?;
-    let saved = client(backend, paths)?.export(&name, &file).await?;
+    let saved = client(backend, paths).await?.export(&name, &file).await?;
     output.print(&json!({"cluster": name, "file": file, "bytes": saved.bytes}), || {
         format!(
             "wrote {} ({} KiB) and verified its checksum\n\
@@ -59,7 +59,7 @@ pub(super) async fn export(backend: &Backend, paths: &Paths, output: Format, opt
 pub(super) async fn import(backend: &Backend, paths: &Paths, output: Format, options: ImportOptions) -> Result<()> {
     let ImportOptions { file, name, stopped, default_settings, copy } = options;
     anyhow::ensure!(backend.find(&name).await?.is_none(), "clusters.{} {name:?} already exists", api::GROUP);
-    let client = client(backend, paths)?;
+    let client = client(backend, paths).await?;
     let started = Instant::now();
     let cluster = client.import(&file, &name, stopped, default_settings, copy).await;
     let cluster = cluster.with_context(|| format!("cannot import {}", file.display()))?;

@@ -90,11 +90,7 @@ async fn list_snapshots(client: &Client) -> Option<Vec<Value>> {
         plural: "volumesnapshotcontents".into(),
         namespaced: false,
     };
-    match client.dynamic(kind).list("", &ListOptions::default()).await {
-        // A server of an earlier release has no snapshot API.
-        Err(error) if error.is_not_found() => Some(Vec::new()),
-        result => result.ok(),
-    }
+    client.dynamic(kind).list("", &ListOptions::default()).await.ok()
 }
 
 fn question(name: &str, volumes: Option<&[String]>) -> Option<String> {

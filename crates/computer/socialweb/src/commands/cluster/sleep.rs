@@ -69,10 +69,7 @@ async fn request_sleep(backend: &Backend, name: &str) -> Result<Cluster> {
         if !cluster.metadata.annotations.iter().any(|annotations| annotations.contains_key(SLEEP_ANNOTATION)) {
             return Ok(cluster);
         }
-        ensure!(
-            started.elapsed() < READY_TIMEOUT,
-            "the server has not processed the request after {READY_TIMEOUT:?}; it may need an upgrade"
-        );
+        ensure!(started.elapsed() < READY_TIMEOUT, "the server has not processed the request after {READY_TIMEOUT:?}");
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

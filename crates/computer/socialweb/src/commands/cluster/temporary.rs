@@ -6,13 +6,11 @@ use crate::commands::transfer::TransferClient;
 use crate::output::StatusLine;
 use crate::paths::Paths;
 use crate::remote::{Session, error_name, gateway_nsid};
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use api::Cluster;
 use api::expiry::EXPIRES_AT_ANNOTATION;
 use atproto::xrpc::Call;
-use controller_runtime::Client;
 use data_encoding::HEXLOWER;
-use gateway_protocol::version::{GatewayVersion, Version};
 use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -22,8 +20,6 @@ use std::time::{Duration, Instant};
 const FORK_TIMEOUT: Duration = Duration::from_secs(3600);
 /// An account copies one cluster at a time, so the jobs of a pipeline wait for each other.
 const FORK_QUEUE_TIMEOUT: Duration = Duration::from_secs(600);
-/// An earlier server stores an expiry, but never deletes the cluster.
-const FIRST_WITH_EXPIRY: Version = Version::new(0, 1, 4);
 
 #[derive(Default)]
 pub(super) struct TemporaryCluster<'a> {
@@ -43,10 +39,7 @@ impl TemporaryCluster<'_> {
     pub(super) async fn create(self, backend: &Backend, paths: &Paths) -> Result<Cluster> {
         match backend {
             Backend::Gateway(session) => self.create_on_gateway(session).await,
-            Backend::Local(root) => {
-                require_expiry(root).await?;
-                self.create_locally(backend, paths).await
-            }
+            Backend::Local(_) => self.create_locally(backend, paths).await,
         }
     }
 
@@ -58,7 +51,6 @@ impl TemporaryCluster<'_> {
         spec
     }
 
-    /// An older gateway refuses the method, whereas it would ignore a new field of `createCluster`.
     async fn create_on_gateway(&self, session: &Session) -> Result<Cluster> {
         #[derive(Deserialize)]
         struct Output {
@@ -106,34 +98,9 @@ impl TemporaryCluster<'_> {
     }
 }
 
-async fn require_expiry(root: &Client) -> Result<()> {
-    let version: Value = root.get_json("/version").await?;
-    ensure!(
-        deletes_expired_clusters(version["gitVersion"].as_str().unwrap_or_default()),
-        "the running server is too old to delete a cluster that expires; restart it with {FIRST_WITH_EXPIRY} or later"
-    );
-    Ok(())
-}
-
-fn deletes_expired_clusters(git_version: &str) -> bool {
-    let release = git_version.split_once("+socialweb-computer.").map(|(_, release)| release);
-    GatewayVersion::from_header(release).is_at_least(FIRST_WITH_EXPIRY)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_local_server_must_state_a_release_with_expiry() {
-        for (git_version, expected) in [
-            ("v1.36.0+socialweb-computer.0.1.4", true),
-            ("v1.36.0+socialweb-computer.0.1.0", false),
-            ("v1.36.0+socialweb-computer", false),
-        ] {
-            assert_eq!(deletes_expired_clusters(git_version), expected, "{git_version}");
-        }
-    }
 
     #[test]
     fn a_fork_for_tests_sleeps_only_if_a_flag_says_so() {

@@ -97,7 +97,7 @@ impl Target {
             Backend::Gateway(session) => self.procedure(session, "rollbackApp", name, rollback).await,
             Backend::Local(_) => {
                 let (client, cluster) = self.open_local().await?;
-                Ok(rollback.run_in(&client, &cluster, name).await?)
+                Ok(rollback.run(&client, &cluster, name).await?)
             }
         }
     }

@@ -208,9 +208,6 @@ impl RegistryClient<'_> {
         let body = read_json(response).await.unwrap_or_default();
         match body["errors"][0]["message"].as_str() {
             Some(message) => bail!("{}", printable(message)),
-            None if matches!(status, StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED) => {
-                bail!("the gateway is too old to have a registry; ask its operator to upgrade it")
-            }
             None => bail!("the gateway responded with {status}"),
         }
     }

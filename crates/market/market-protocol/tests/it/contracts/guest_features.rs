@@ -20,14 +20,12 @@ fn bid_without_features(fixture: &mut Fixture, base_url: &str) -> Option<String>
 
 #[test]
 fn a_bidder_that_lacks_a_requested_feature_does_not_win() {
-    let (other_implementation, earlier_release) = ("https://other.test", "iroh://key");
+    let other_implementation = "https://other.test";
     for (base_url, feature, denial) in [
         (other_implementation, IngressTunnel, Some("a tunnel through an ingress relay")),
         (other_implementation, Terminal, Some("a terminal")),
         (other_implementation, WebrtcTunnel, None),
-        (earlier_release, IngressTunnel, None),
-        (earlier_release, Terminal, None),
-        (earlier_release, WebrtcTunnel, Some("a WebRTC tunnel")),
+        ("iroh://key", WebrtcTunnel, Some("a WebRTC tunnel")),
     ] {
         let mut fixture = Fixture::requested();
         fixture.contract.spec.guest_features = vec![feature];

@@ -79,7 +79,7 @@ pub(crate) async fn create(Call { caller, input }: Call) -> Result<Value> {
         Some(source) => {
             check_not_draining(source)?;
             let options = CopyOptions { stopped: false, expires_at: Some(expires_at), access, suspend_cron_jobs };
-            transfers(&caller.gateway)?.fork_with_options(source, &name, options).await?
+            transfers(&caller.gateway)?.fork(source, &name, options).await?
         }
         None => {
             let mut cluster = Cluster { api_version: API_VERSION.into(), kind: "Cluster".into(), ..Cluster::default() };

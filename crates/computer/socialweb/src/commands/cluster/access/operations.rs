@@ -28,10 +28,7 @@ pub(crate) struct VisitToken {
 
 pub(super) async fn update(backend: &Backend, cluster: &Cluster, change: &Change) -> Result<Summary> {
     match backend {
-        Backend::Local(root) => {
-            deploy::access::require_support(root).await?;
-            Ok(Summary::of(&deploy::access::update(root, cluster, change).await?)?)
-        }
+        Backend::Local(root) => Ok(Summary::of(&deploy::access::update(root, cluster, change).await?)?),
         Backend::Gateway(session) => procedure(session, "updateClusterAccess", cluster, json!(change)).await,
     }
 }

@@ -1,4 +1,4 @@
-//! The message texts of errors that programs read. Released clients and gateways rely on them, so they must not change.
+//! The message texts of errors that programs read. Clients and gateways of other versions rely on them, so they must not change.
 
 use atproto::xrpc;
 

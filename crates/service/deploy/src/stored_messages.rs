@@ -1,4 +1,4 @@
-//! Reads the message texts of Events that released versions have stored.
+//! Reads the message texts of Events that earlier versions have stored.
 
 /// Returns the host name of a certificate's Event. Up to version 0.1.4, only the message has it.
 pub(crate) fn certificate_host(message: &str) -> Option<&str> {

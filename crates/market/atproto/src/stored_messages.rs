@@ -1,4 +1,4 @@
-//! The part of an error message that programs read. Released versions have stored it, so it must not change.
+//! The part of an error message that programs read. It is stored, so it must not change.
 
 use jiff::Timestamp;
 

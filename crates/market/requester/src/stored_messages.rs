@@ -1,5 +1,4 @@
-//! The message text in a Cluster's rentals that the requester reads back. Released versions have stored it, so it must not
-//! change.
+//! The message text in a Cluster's rentals that the requester reads back. It is stored, so it must not change.
 
 use api::market::RentalBid;
 

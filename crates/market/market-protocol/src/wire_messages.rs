@@ -1,5 +1,5 @@
-//! The message texts that programs read. An [`Error`] has only a kind and a message, and released versions send and store
-//! it, so these texts must not change.
+//! The message texts that programs read. An [`Error`] has only a kind and a message, and peers send and store it,
+//! so these texts must not change.
 
 use crate::bidder::Context;
 use crate::{Error, ErrorKind};
@@ -37,7 +37,7 @@ pub(crate) fn is_temporary_refusal(error: &Error) -> bool {
     !error.is_retryable() && error.message.contains("try again")
 }
 
-/// Returns whether `check_vm`, whose released signature has only a text as its error, has postponed its decision.
+/// Returns whether `check_vm`, whose error is the text for the requester, has postponed its decision.
 pub(crate) fn is_check_pending(message: &str) -> bool {
     message == Context::CHECK_PENDING
 }
