@@ -26,7 +26,7 @@ pub enum Directory<'a> {
 
 impl Directory<'_> {
     /// Returns the DID of each account. A DID needs no lookup.
-    pub async fn to_dids(&self, accounts: &[AtIdentifier]) -> Result<Vec<Did>> {
+    pub(crate) async fn to_dids(&self, accounts: &[AtIdentifier]) -> Result<Vec<Did>> {
         let to_did = async |account: &AtIdentifier| {
             if let AtIdentifier::Did(did) = account {
                 return Ok(did.clone());
@@ -40,24 +40,24 @@ impl Directory<'_> {
     }
 
     /// Fails if an account is both an allowed and a denied bidder. The lists contain DIDs.
-    pub async fn check_bidder_lists<T: Display + PartialEq>(&self, allowed: &[T], denied: &[T]) -> Result<()> {
+    pub(crate) async fn check_bidder_lists<T: Display + PartialEq>(&self, allowed: &[T], denied: &[T]) -> Result<()> {
         let Some(did) = allowed.iter().find(|did| denied.contains(did)) else { return Ok(()) };
         let account = self.annotate(&did.to_string()).await;
         bail!("{account} is in both --bidder and --deny-bidder; remove it from one of them")
     }
 
     /// Looks up the handles of the DIDs in `text`, and writes each after its DID.
-    pub async fn annotate(&self, text: &str) -> String {
+    pub(crate) async fn annotate(&self, text: &str) -> String {
         self.handles_in(text).await.annotate(text)
     }
 
     /// Like [`Self::handles_in`], but looks up nothing for JSON output, which has no handles.
-    pub async fn handles_for(&self, output: Format, text: &str) -> Handles {
+    pub(crate) async fn handles_for(&self, output: Format, text: &str) -> Handles {
         if matches!(output, Format::Json) { Handles::default() } else { self.handles_in(text).await }
     }
 
     /// Looks up the handles of the DIDs in `text`. Those that fail are left out.
-    pub async fn handles_in(&self, text: &str) -> Handles {
+    pub(crate) async fn handles_in(&self, text: &str) -> Handles {
         let dids: BTreeSet<Did> = words(text).filter_map(did_of).collect();
         let accounts: Vec<_> = dids.into_iter().take(names::MAX_ACCOUNTS).map(AtIdentifier::from).collect();
         if accounts.is_empty() {
@@ -86,11 +86,11 @@ impl Directory<'_> {
 
 /// The known handles of some accounts.
 #[derive(Debug, Default)]
-pub struct Handles(BTreeMap<Did, Handle>);
+pub(crate) struct Handles(BTreeMap<Did, Handle>);
 
 impl Handles {
     /// Writes each known handle after its DID, in parentheses.
-    pub fn annotate(&self, text: &str) -> String {
+    pub(crate) fn annotate(&self, text: &str) -> String {
         let annotate_word = |word: &str| match did_of(word).and_then(|did| self.0.get_key_value(&did)) {
             Some((did, handle)) => word.replacen(did.as_str(), &format!("{did} ({handle})"), 1),
             None => word.to_owned(),

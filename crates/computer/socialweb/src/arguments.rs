@@ -1,23 +1,23 @@
 //! The arguments of the commands that both programs have.
 
-pub mod access;
+pub(crate) mod access;
 pub mod access_log;
-pub mod app;
+pub(crate) mod app;
 pub mod cluster;
-pub mod deploy;
+pub(crate) mod deploy;
 pub mod help;
-pub mod invitation;
+pub(crate) mod invitation;
 pub mod link;
-pub mod member;
-pub mod registry;
+pub(crate) mod member;
+pub(crate) mod registry;
 pub mod remote;
 pub mod renting;
-pub mod secret;
-pub mod ssh_key;
-pub mod token;
+pub(crate) mod secret;
+pub(crate) mod ssh_key;
+pub(crate) mod token;
 pub mod units;
 pub mod vm;
-pub mod webhook;
+pub(crate) mod webhook;
 pub mod workspace;
 
 pub(crate) use cluster::{

@@ -47,7 +47,7 @@ pub fn save(engine: Engine, image: &str, archive: &File) -> Result<()> {
 }
 
 /// Returns the CPU architecture of an image. Fails if the engine does not have the image.
-pub fn architecture(engine: Engine, image: &str) -> Result<String> {
+pub(crate) fn architecture(engine: Engine, image: &str) -> Result<String> {
     inspect(engine, image, "{{.Architecture}}")
 }
 
@@ -59,7 +59,7 @@ pub(crate) fn identify(engine: Engine, image: &str) -> Result<(String, String)> 
 }
 
 /// Returns a configuration document with only the defaults that an image gives to containers.
-pub fn configuration(engine: Engine, image: &str) -> Result<String> {
+pub(crate) fn configuration(engine: Engine, image: &str) -> Result<String> {
     let mut document: Value = serde_json::from_str(&inspect(engine, image, r#"{"config": {{json .Config}} }"#)?)?;
     // Podman reports the health check outside the configuration.
     if engine == Engine::Podman

@@ -85,7 +85,7 @@ impl Progress {
     }
 
     /// Like [`Self::update`]. Only a terminal shows `detail`, which may change often.
-    pub fn update_with_detail(&mut self, text: &str, detail: &str) {
+    pub(crate) fn update_with_detail(&mut self, text: &str, detail: &str) {
         let separator = if detail.is_empty() { "" } else { ": " };
         self.status_line.set(&format!("{text}{separator}{detail}"));
         if !self.status_line.is_visible() && text != self.last_message {

@@ -43,7 +43,7 @@ pub(crate) fn is_client() -> bool {
 }
 
 /// Returns the name of the program.
-pub fn name() -> &'static str {
+pub(crate) fn name() -> &'static str {
     if is_client() { "socialweb" } else { "socialweb-computer" }
 }
 

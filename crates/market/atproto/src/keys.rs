@@ -38,7 +38,7 @@ pub enum Curve {
 
 impl Curve {
     /// The value of the JWT `alg` header.
-    pub fn jwt_algorithm(self) -> &'static str {
+    pub(crate) fn jwt_algorithm(self) -> &'static str {
         match self {
             Self::K256 => "ES256K",
             Self::P256 => "ES256",
@@ -138,7 +138,7 @@ string_conversions!(PublicKey);
 
 impl PublicKey {
     /// Reads a compressed or uncompressed SEC 1 point.
-    pub fn from_sec1(curve: Curve, point: &[u8]) -> Result<Self, InvalidKey> {
+    pub(crate) fn from_sec1(curve: Curve, point: &[u8]) -> Result<Self, InvalidKey> {
         let key = match curve {
             Curve::K256 => k256::ecdsa::VerifyingKey::from_sec1_bytes(point).map(ByCurve::K256),
             Curve::P256 => p256::ecdsa::VerifyingKey::from_sec1_bytes(point).map(ByCurve::P256),
@@ -147,7 +147,7 @@ impl PublicKey {
     }
 
     /// Reads a multikey, which is a `did:key` without that prefix.
-    pub fn from_multikey(text: &str) -> Result<Self, InvalidKey> {
+    pub(crate) fn from_multikey(text: &str) -> Result<Self, InvalidKey> {
         match decode_multibase(text)?.split_first_chunk() {
             Some((&K256_PUBLIC, point)) => Self::from_sec1(Curve::K256, point),
             Some((&P256_PUBLIC, point)) => Self::from_sec1(Curve::P256, point),
@@ -184,7 +184,7 @@ impl PublicKey {
     }
 
     /// Returns the key's curve.
-    pub fn curve(&self) -> Curve {
+    pub(crate) fn curve(&self) -> Curve {
         match self.0 {
             ByCurve::K256(_) => Curve::K256,
             ByCurve::P256(_) => Curve::P256,

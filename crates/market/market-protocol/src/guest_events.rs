@@ -172,7 +172,7 @@ impl GuestEvent {
     }
 
     /// Returns the event's topic.
-    pub fn topic(&self) -> Topic {
+    pub(crate) fn topic(&self) -> Topic {
         Topic::of_fields(&self.uri.collection, &self.record)
     }
 }

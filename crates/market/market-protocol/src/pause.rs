@@ -62,7 +62,7 @@ impl Pause {
 }
 
 /// Returns the time after `now` before which the failed call must not be repeated. It is at most a day away.
-pub fn retry_time(error: &Error, now: Timestamp) -> Option<Timestamp> {
+pub(crate) fn retry_time(error: &Error, now: Timestamp) -> Option<Timestamp> {
     rate_limit::retry_time(&error.message).filter(|time| *time > now).map(|time| time.min(now + MAX_RETRY_DELAY))
 }
 

@@ -42,7 +42,7 @@ pub fn bid_payload(bidder: &Did, rfp: &StrongRef) -> RecordKey {
 }
 
 /// Returns the key of a bid's workload identity.
-pub fn bid_config(bidder: &Did, rfp: &StrongRef) -> RecordKey {
+pub(crate) fn bid_config(bidder: &Did, rfp: &StrongRef) -> RecordKey {
     key(&format!("{}-config", bid(bidder, rfp)))
 }
 
@@ -88,7 +88,7 @@ pub fn delete(receipt: &RecordUri) -> EventKeys {
 }
 
 /// Returns the keys of the event that reports the VM's network address. `tag` names an additional address.
-pub fn on_network(receipt: &RecordUri, tag: Option<&str>) -> EventKeys {
+pub(crate) fn on_network(receipt: &RecordUri, tag: Option<&str>) -> EventKeys {
     let suffix = tag.map(|tag| format!(":{tag}")).unwrap_or_default();
     bidder_event("onnetwork", &format!("onNetwork{suffix}:{receipt}"))
 }

@@ -65,7 +65,7 @@ pub async fn vouch(repository: &Repository, subject: &Did) -> Result<()> {
 }
 
 /// Withdraws a vouch, if it exists. Keeps a statement of distrust, which other applications store at the same address.
-pub async fn remove_vouch(repository: &Repository, subject: &Did) -> Result<()> {
+pub(crate) async fn remove_vouch(repository: &Repository, subject: &Did) -> Result<()> {
     let uri = RecordUri::new::<Vouch>(repository.did(), key_for(subject)?);
     match repository.call(&get_record_call(&uri)).await {
         Ok(existing) if existing["value"]["kind"] == "denounce" => Ok(()),
@@ -80,12 +80,12 @@ pub(crate) async fn has_vouched(network: &Network, account: &Did, subject: &Did)
 }
 
 /// Lists the accounts that `account` vouches for.
-pub async fn vouches(network: &Network, account: &Did) -> Result<Vec<Did>> {
+pub(crate) async fn vouches(network: &Network, account: &Did) -> Result<Vec<Did>> {
     list_subjects(network, account, |vouch: Vouch| vouch.kind != "denounce").await
 }
 
 /// Confirms that `agent` acts for the operator.
-pub async fn associate(operator: &Repository, agent: &Did) -> Result<()> {
+pub(crate) async fn associate(operator: &Repository, agent: &Did) -> Result<()> {
     operator.put(&record_about(operator, agent, &Endorsement { agent: agent.clone() })?).await?;
     let association = Association { agent: agent.clone(), expires_at: None, contract: None };
     operator.put(&record_about(operator, agent, &association)?).await
@@ -110,12 +110,12 @@ pub async fn dissociate(operator: &Repository, agent: &Did) -> Result<()> {
 }
 
 /// Lists the accounts that `operator` names as its agents, whether or not they agree.
-pub async fn agents(network: &Network, operator: &Did) -> Result<Vec<Did>> {
+pub(crate) async fn agents(network: &Network, operator: &Did) -> Result<Vec<Did>> {
     list_subjects(network, operator, |_: Association| true).await
 }
 
 /// Lists the accounts that an agent's DID document names as its operators, whether or not they agree.
-pub fn claimed_operators(document: &DidDocument) -> Vec<Did> {
+pub(crate) fn claimed_operators(document: &DidDocument) -> Vec<Did> {
     document.also_known_as.iter().filter_map(|alias| alias.strip_prefix(AGENT_OF_PREFIX)?.parse().ok()).collect()
 }
 

@@ -11,7 +11,8 @@ mod status;
 mod tunnels;
 mod validation;
 
-pub use market_protocol::{Error, ErrorKind, Result};
+pub use market_protocol::{ErrorKind, Result};
+pub(crate) use market_protocol::{Error};
 pub use request::{Image, OPTIONAL_TERMINAL_LABEL, Request};
 pub use secrets::SecretFile;
 pub use services::{Agent, GuestService, ServiceState, ServiceStatus};

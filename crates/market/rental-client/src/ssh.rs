@@ -18,7 +18,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{Error, ErrorKind, Rental, Result};
-pub use progress::{Progress, describe_end, progress_lines};
+pub use progress::{Progress, describe_end};
+pub(crate) use progress::{progress_lines};
 
 /// The account that a rental's keys log in to.
 pub const USER: &str = "root";
@@ -38,7 +39,7 @@ pub type Connection = Handle<HostKeyCheck>;
 ///
 /// # Errors
 /// Fails if the VM has not reported a valid address.
-pub fn ticket(rental: &Rental) -> Result<Ticket> {
+pub(crate) fn ticket(rental: &Rental) -> Result<Ticket> {
     let name = &rental.name;
     let address = rental.address(None);
     let address =
@@ -47,7 +48,7 @@ pub fn ticket(rental: &Rental) -> Result<Ticket> {
 }
 
 /// Opens a byte stream to the VM's SSH server. The caller must check the host key.
-pub async fn open_stream(endpoint: &Endpoint, rental: &Rental) -> Result<Stream> {
+pub(crate) async fn open_stream(endpoint: &Endpoint, rental: &Rental) -> Result<Stream> {
     Box::pin(open_stream_with_hint(endpoint, rental, "")).await
 }
 

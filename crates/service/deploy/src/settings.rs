@@ -135,7 +135,7 @@ pub fn default_name(image: &str) -> Option<String> {
 }
 
 /// Checks that `name` is valid for all objects of a deployment.
-pub fn check_name(name: &str) -> Result<(), Error> {
+pub(crate) fn check_name(name: &str) -> Result<(), Error> {
     require(name.len() <= MAX_NAME_BYTES && dns1035_label(name).is_empty(), || {
         format!(
             "the name must have 1 to {MAX_NAME_BYTES} lowercase letters, digits or hyphens, start with a letter, and \

@@ -159,7 +159,7 @@ pub async fn remove(resolver: &Resolver, repository: &Repository, rkey: &str) ->
 ///
 /// # Errors
 /// Fails unless the gateway accepts the key. The message does not quote the input, which may be a private key.
-pub fn parse(text: &str) -> Result<PublicKey> {
+pub(crate) fn parse(text: &str) -> Result<PublicKey> {
     gateway_protocol::ssh_keys::parse(text).map_err(invalid)
 }
 

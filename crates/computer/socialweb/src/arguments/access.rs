@@ -45,7 +45,7 @@ impl CopyFlags {
 }
 
 #[derive(Subcommand, Debug)]
-pub enum AccessCommand {
+pub(crate) enum AccessCommand {
     /// Show a cluster's access, with its exempt paths, share links and header secrets
     Get {
         /// The cluster's name
@@ -107,7 +107,7 @@ pub enum AccessCommand {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum LoadBalancers {
+pub(crate) enum LoadBalancers {
     Open,
     Closed,
 }

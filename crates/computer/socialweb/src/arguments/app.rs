@@ -20,7 +20,7 @@ pub struct AppOptions {
 }
 
 #[derive(Subcommand, Debug)]
-pub enum AppCommand {
+pub(crate) enum AppCommand {
     /// List the apps with their URLs
     List,
     /// Show an app's state, settings and releases
@@ -99,7 +99,7 @@ pub enum AppCommand {
 
 #[derive(Args, Debug)]
 #[command(next_help_heading = "Backup", group(ArgGroup::new("moment").args(["backup", "at"]).required(true)))]
-pub struct AppRestoreOptions {
+pub(crate) struct AppRestoreOptions {
     /// The app's name
     #[arg(help_heading = None)]
     pub(crate) name: String,

@@ -27,7 +27,7 @@ pub struct ClusterOptions {
 }
 
 #[derive(Subcommand, Debug)]
-pub enum ClusterCommand {
+pub(crate) enum ClusterCommand {
     /// Create a cluster and wait until it is Ready
     Create {
         /// The cluster's name
@@ -155,7 +155,7 @@ pub enum ClusterCommand {
 }
 
 #[derive(Args, Debug)]
-pub struct RunOptions {
+pub(crate) struct RunOptions {
     /// Start with a copy of this cluster, with its data and secrets
     #[arg(long, value_name = "CLUSTER", help_heading = "Cluster")]
     pub(crate) fork_of: Option<String>,
@@ -174,7 +174,7 @@ pub struct RunOptions {
 }
 
 #[derive(Args, Debug)]
-pub struct ForkOptions {
+pub(crate) struct ForkOptions {
     /// The cluster to copy. It keeps running
     pub(crate) source: String,
     /// The new cluster's name
@@ -191,7 +191,7 @@ pub struct ForkOptions {
 }
 
 #[derive(Args, Debug)]
-pub struct ExportOptions {
+pub(crate) struct ExportOptions {
     /// The cluster's name
     pub(crate) name: String,
     /// The file to create. It must not exist
@@ -199,7 +199,7 @@ pub struct ExportOptions {
 }
 
 #[derive(Args, Debug)]
-pub struct ImportOptions {
+pub(crate) struct ImportOptions {
     /// The archive
     pub(crate) file: PathBuf,
     /// The new cluster's name
@@ -215,7 +215,7 @@ pub struct ImportOptions {
 }
 
 #[derive(Args, Debug)]
-pub struct ClusterBackupsOptions {
+pub(crate) struct ClusterBackupsOptions {
     /// The cluster's name. It may have been deleted
     pub(crate) name: Option<String>,
     /// List the clusters of this account, given as a DID or handle
@@ -227,7 +227,7 @@ pub struct ClusterBackupsOptions {
 }
 
 #[derive(Args, Debug, Default)]
-pub struct ClusterRestoreOptions {
+pub(crate) struct ClusterRestoreOptions {
     /// The cluster's name in the backup
     pub(crate) name: String,
     /// The backup, as `cluster backups NAME` lists it [default: the newest]
@@ -264,7 +264,7 @@ pub struct ClusterRestoreOptions {
 }
 
 #[derive(Args, Debug)]
-pub struct KubeconfigOptions {
+pub(crate) struct KubeconfigOptions {
     /// The cluster's name
     pub(crate) name: String,
     /// Merge it into this file (mode 0600) as the current context, instead of printing it
@@ -283,7 +283,7 @@ pub struct KubeconfigOptions {
 
 /// Users' kubeconfigs contain these arguments, so they must stay compatible.
 #[derive(Args, Debug)]
-pub struct CredentialOptions {
+pub(crate) struct CredentialOptions {
     /// The cluster's name
     pub(crate) name: String,
     /// The lifetime of a new certificate
@@ -300,7 +300,7 @@ pub struct CredentialOptions {
 /// The settings of a cluster.
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Settings")]
-pub struct NodeFlags {
+pub(crate) struct NodeFlags {
     /// `private` admits only members, share links and header secrets to the URLs; or `public` [default: public, or as
     /// the source of a copy]
     #[arg(long, value_name = "MODE")]
@@ -353,7 +353,7 @@ pub struct NodeFlags {
 
 /// Names one flag of [`NodeFlags`], for `--reset`.
 #[derive(Clone, Copy, Debug, ValueEnum)]
-pub enum Setting {
+pub(crate) enum Setting {
     NodeProvider,
     MarketPolicy,
     Bidder,

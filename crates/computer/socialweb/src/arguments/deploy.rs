@@ -115,7 +115,7 @@ pub struct DeployOptions {
 }
 
 #[derive(Args, Debug)]
-pub struct WaitFlags {
+pub(crate) struct WaitFlags {
     /// The time in which the release must work, or else it fails
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = units::seconds, help_heading = "Rollout")]
     pub(crate) timeout: u32,
@@ -133,7 +133,7 @@ impl WaitFlags {
 
 /// The origin of an image that is not a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum ImageSource {
+pub(crate) enum ImageSource {
     Docker,
     Podman,
     Registry,

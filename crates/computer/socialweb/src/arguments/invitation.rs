@@ -5,7 +5,7 @@ use super::units;
 use clap::Subcommand;
 
 #[derive(Subcommand, Debug)]
-pub enum InvitationCommand {
+pub(crate) enum InvitationCommand {
     /// Print a link that gives a role to the first person who signs in and accepts it
     Create {
         /// The new member's role

@@ -14,7 +14,7 @@ pub struct MemberOptions {
 }
 
 #[derive(Subcommand, Debug)]
-pub enum MemberCommand {
+pub(crate) enum MemberCommand {
     /// Give another account a role, or change it
     Add {
         /// The member's atproto handle or DID
@@ -57,7 +57,7 @@ pub enum MemberCommand {
 
 #[derive(Clone, Copy, Debug, Serialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
-pub enum Role {
+pub(crate) enum Role {
     /// Read objects and logs, but no secrets
     View,
     /// Also deploy, change workloads, run commands and read secrets

@@ -14,7 +14,7 @@ pub struct RegistryOptions {
 }
 
 #[derive(Subcommand, Debug)]
-pub enum RegistryCommand {
+pub(crate) enum RegistryCommand {
     /// Let Docker, Podman and skopeo use your login for the registry
     InstallHelper {
         /// A directory in PATH for the program docker-credential-socialweb [default: ~/.local/bin]
@@ -57,7 +57,7 @@ pub enum RegistryCommand {
 
 #[derive(Args, Debug)]
 #[command(next_help_heading = "Rule")]
-pub struct RetentionOptions {
+pub(crate) struct RetentionOptions {
     /// Keep this many of the newest images in each repository
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) keep: Option<u32>,
@@ -73,7 +73,7 @@ pub struct RetentionOptions {
 }
 
 #[derive(Subcommand, Debug)]
-pub enum TokenCommand {
+pub(crate) enum TokenCommand {
     /// Create a token and print it. It is the password for `docker login`, with any user name
     Create {
         /// A label, such as the name of the CI system
@@ -96,7 +96,7 @@ pub enum TokenCommand {
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
-pub enum HelperOperation {
+pub(crate) enum HelperOperation {
     Get,
     List,
     Store,

@@ -8,7 +8,7 @@ use clap::Args;
 /// The flags of `cluster create` and `cluster update`.
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Compute market")]
-pub struct ClusterMarketFlags {
+pub(crate) struct ClusterMarketFlags {
     /// Where new nodes run: local, market, local-first or cloud [default: `serve --default-node-provider`]
     #[arg(long, value_name = "PROVIDER")]
     pub(crate) node_provider: Option<NodeProvider>,
@@ -25,7 +25,7 @@ pub struct ClusterMarketFlags {
 
 /// A value of `--node-provider`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NodeProvider {
+pub(crate) enum NodeProvider {
     Source(NodeSource),
     Cloud,
 }
@@ -80,7 +80,7 @@ pub fn parse_timeout(text: &str) -> Result<u32, String> {
 }
 
 /// Returns the name of a built-in policy, or the content of a valid workflow file.
-pub fn parse_policy(argument: &str) -> Result<String, String> {
+pub(crate) fn parse_policy(argument: &str) -> Result<String, String> {
     let policy = market_protocol::policy::load(argument).map_err(|error| error.message)?;
     let is_built_in = market_protocol::records::Policy::named(argument).is_ok();
     Ok(if is_built_in { argument } else { policy.workflow.as_str().unwrap_or_default() }.to_owned())

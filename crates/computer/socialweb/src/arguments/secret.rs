@@ -18,7 +18,7 @@ pub struct SecretOptions {
 }
 
 #[derive(Subcommand, Debug)]
-pub enum SecretCommand {
+pub(crate) enum SecretCommand {
     /// Create a secret, or add a version to it
     Put {
         #[command(flatten)]
@@ -84,7 +84,7 @@ pub enum SecretCommand {
 }
 
 #[derive(Args, Debug)]
-pub struct SecretName {
+pub(crate) struct SecretName {
     /// The cluster's name
     pub(crate) cluster: String,
     /// The secret's path, such as `apps/web/database`
@@ -92,7 +92,7 @@ pub struct SecretName {
 }
 
 #[derive(Args, Debug)]
-pub struct VersionSelection {
+pub(crate) struct VersionSelection {
     #[command(flatten)]
     pub(crate) secret: SecretName,
     /// The versions to change [default: the newest]
@@ -103,7 +103,7 @@ pub struct VersionSelection {
 #[derive(Args, Debug)]
 #[command(next_help_heading = "Values")]
 #[group(required = true, multiple = true)]
-pub struct ValueSources {
+pub(crate) struct ValueSources {
     /// Use a file's content as a value. The key defaults to the file's name. `KEY=-` reads standard input
     #[arg(long, value_name = "[KEY=]FILE")]
     pub(crate) from_file: Vec<String>,

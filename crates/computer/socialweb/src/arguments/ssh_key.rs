@@ -14,7 +14,7 @@ pub struct SshKeyOptions {
 }
 
 #[derive(Subcommand, Debug)]
-pub enum SshKeyCommand {
+pub(crate) enum SshKeyCommand {
     /// Let an SSH key rent VMs in your name. The key and its name become public
     Add {
         /// The public key, such as `~/.ssh/id_ed25519.pub`, or - for standard input

@@ -14,7 +14,7 @@ pub struct TokenOptions {
 }
 
 #[derive(Subcommand, Debug)]
-pub enum TokenCommand {
+pub(crate) enum TokenCommand {
     /// Create a token for `SOCIALWEB_TOKEN` and print it, or a rule for the OIDC tokens of a pipeline
     Create(Box<CreateOptions>),
     /// List your tokens and rules
@@ -29,7 +29,7 @@ pub enum TokenCommand {
 }
 
 #[derive(Args, Debug)]
-pub struct CreateOptions {
+pub(crate) struct CreateOptions {
     /// A label, such as the name of the pipeline
     pub(crate) name: String,
     /// The changes that it may make. Without any, it can only read
@@ -58,7 +58,7 @@ pub struct CreateOptions {
 
 #[derive(Clone, Copy, Debug, Serialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
-pub enum Action {
+pub(crate) enum Action {
     /// Deploy and roll back apps, and create their clusters
     Deploy,
     /// Delete apps and clusters

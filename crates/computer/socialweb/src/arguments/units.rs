@@ -13,7 +13,7 @@ pub fn mebibytes(text: &str) -> Result<u32, String> {
 
 /// Parses the size of a rented VM, and writes it as market records do: a whole number of `M` or `G`, which are binary
 /// there.
-pub fn vm_size(text: &str) -> Result<String, String> {
+pub(crate) fn vm_size(text: &str) -> Result<String, String> {
     match parse_size(text, BINARY_BASE)? {
         0 => Err("the minimum is 1Mi".to_owned()),
         mib if mib % 1024 == 0 => Ok(format!("{}G", mib / 1024)),

@@ -12,7 +12,7 @@ pub struct WebhookOptions {
 }
 
 #[derive(Subcommand, Debug)]
-pub enum WebhookCommand {
+pub(crate) enum WebhookCommand {
     /// Send a test notification to a URL, and make it your account's webhook
     Set {
         /// An HTTPS URL, or - to read it from standard input, which keeps it out of the shell's history

@@ -9,7 +9,7 @@ use std::process::{Child, ExitCode};
 use tokio::sync::Mutex;
 
 /// Shells report a process that a signal ended with this number plus the signal's.
-pub const SIGNAL_EXIT_BASE: u8 = 128;
+pub(crate) const SIGNAL_EXIT_BASE: u8 = 128;
 
 /// SIGINT, SIGTERM and SIGHUP, or the equivalent console events of Windows.
 pub struct Signals(Mutex<system::Listener>);

@@ -9,14 +9,14 @@ mod system;
 #[cfg(any(windows, test))]
 mod utf8;
 
-pub use system::RawMode;
+pub(crate) use system::{RawMode};
 
 use bytes::Bytes;
 use std::io;
 use system::Writer;
 use tokio::sync::{mpsc, oneshot};
 
-pub const CHUNK_BYTES: usize = 32 << 10;
+pub(crate) const CHUNK_BYTES: usize = 32 << 10;
 const QUEUED_CHUNKS: usize = 8;
 const DEFAULT_WINDOW_SIZE: (u32, u32) = (80, 24);
 
@@ -26,7 +26,7 @@ pub fn note(line: &str) {
 }
 
 /// Starts reading standard input. The channel closes at its end or at an error.
-pub fn read_input() -> mpsc::Receiver<Bytes> {
+pub(crate) fn read_input() -> mpsc::Receiver<Bytes> {
     let (sender, receiver) = mpsc::channel(QUEUED_CHUNKS);
     std::thread::spawn(move || {
         let mut buffer = vec![0; CHUNK_BYTES];
@@ -79,6 +79,6 @@ impl Output {
 }
 
 /// Returns the terminal's columns and rows.
-pub fn window_size() -> (u32, u32) {
+pub(crate) fn window_size() -> (u32, u32) {
     system::window_size().unwrap_or(DEFAULT_WINDOW_SIZE)
 }

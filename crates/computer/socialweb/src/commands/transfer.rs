@@ -86,7 +86,7 @@ impl TransferClient {
     }
 
     /// Like [`Self::fork`] on the local server, for a cluster that may have an expiry.
-    pub async fn fork_locally(
+    pub(crate) async fn fork_locally(
         &self,
         source: &str,
         name: &str,
@@ -133,7 +133,7 @@ impl TransferClient {
     }
 
     /// Lists the scheduled backups of clusters.
-    pub async fn cluster_backups(&self, parameters: &[(&str, &str)]) -> Result<Vec<ClusterBackup>> {
+    pub(crate) async fn cluster_backups(&self, parameters: &[(&str, &str)]) -> Result<Vec<ClusterBackup>> {
         let request = match self.token {
             None => self.request(Method::GET, "cluster-backups", parameters),
             Some(_) => self.request_to(Method::GET, &format!("/xrpc/{}", gateway_nsid("listBackups")), parameters),
@@ -209,7 +209,7 @@ fn flag(value: bool) -> &'static str {
 }
 
 /// Creates a client that trusts the CAs of a saved login.
-pub fn gateway_http_client(login: &Login) -> Result<reqwest::Client> {
+pub(crate) fn gateway_http_client(login: &Login) -> Result<reqwest::Client> {
     let is_https = login.gateway.as_url().scheme() == "https";
     let mut trusted = if is_https { roots::public() } else { rustls::RootCertStore::empty() };
     let ca_pem = login.certificate_authority.as_deref().unwrap_or_default();
@@ -244,7 +244,7 @@ async fn send(request: RequestBuilder) -> Result<Response> {
     }
 }
 
-pub async fn read_json(mut response: Response) -> Result<Value> {
+pub(crate) async fn read_json(mut response: Response) -> Result<Value> {
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await? {
         body.extend_from_slice(&chunk);

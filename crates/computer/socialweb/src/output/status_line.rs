@@ -50,7 +50,7 @@ impl StatusLine {
     }
 
     /// Returns a function that adds to the amount of data that the line shows.
-    pub fn byte_counter(&self) -> impl Fn(usize) + Send + Sync + use<> {
+    pub(crate) fn byte_counter(&self) -> impl Fn(usize) + Send + Sync + use<> {
         let total = self.transferred_bytes.clone();
         move |bytes| {
             total.fetch_add(bytes as u64, Ordering::Relaxed);

@@ -20,7 +20,7 @@ const RATE_LIMIT_RETRIES: u32 = 5;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The full name of a cluster method.
-pub fn cluster_nsid(method: &str) -> String {
+pub(crate) fn cluster_nsid(method: &str) -> String {
     format!("com.publicdomainrelay.temp.cluster.{method}")
 }
 
@@ -30,7 +30,7 @@ pub fn gateway_nsid(method: &str) -> String {
 }
 
 /// The XRPC error name, if the gateway returned the error.
-pub fn error_name(error: &anyhow::Error) -> Option<&str> {
+pub(crate) fn error_name(error: &anyhow::Error) -> Option<&str> {
     error.downcast_ref::<xrpc::Error>()?.name()
 }
 
@@ -40,7 +40,7 @@ pub(crate) fn gateway_version(headers: &HeaderMap) -> Option<Version> {
 }
 
 /// A client for one gateway.
-pub struct Connection {
+pub(crate) struct Connection {
     gateway: GatewayUrl,
     http: HttpClient,
     token: Option<Secret>,
@@ -50,7 +50,7 @@ pub struct Connection {
 
 impl Connection {
     /// Creates an unauthenticated client that also trusts the CAs in `ca_pem`.
-    pub fn new(gateway: &GatewayUrl, ca_pem: Option<&str>) -> Result<Self> {
+    pub(crate) fn new(gateway: &GatewayUrl, ca_pem: Option<&str>) -> Result<Self> {
         Self::with_options(gateway, ca_pem, HttpOptions::loopback())
     }
 
@@ -72,7 +72,7 @@ impl Connection {
     }
 
     /// Calls a method, and retries while the gateway responds with 429.
-    pub async fn call<T: DeserializeOwned>(&self, call: &Call) -> Result<T> {
+    pub(crate) async fn call<T: DeserializeOwned>(&self, call: &Call) -> Result<T> {
         Ok(self.call_with_version(call).await?.0)
     }
 

@@ -45,7 +45,7 @@ impl Login {
     }
 
     /// The handle or the DID of the account that commands use.
-    pub fn selected_account(&self) -> String {
+    pub(crate) fn selected_account(&self) -> String {
         match self.owner() {
             Some(owner) => self.owner_handle.as_ref().map_or_else(|| owner.to_string(), Handle::to_string),
             None => self.account().to_owned(),
@@ -62,7 +62,7 @@ impl Login {
     }
 
     /// Tells the user what to do if the gateway does not accept the token.
-    pub fn unauthorized_message(&self) -> String {
+    pub(crate) fn unauthorized_message(&self) -> String {
         if gateway_protocol::token_account(self.token.expose()).is_some() {
             return format!("{} does not accept {TOKEN_VARIABLE}; create another with `token create`", self.gateway);
         }
@@ -71,7 +71,7 @@ impl Login {
 }
 
 /// The token of a pipeline, which takes precedence over a saved login.
-pub fn environment_token() -> Option<Secret> {
+pub(crate) fn environment_token() -> Option<Secret> {
     let token = std::env::var_os(TOKEN_VARIABLE).filter(|token| !token.is_empty())?;
     Some(Secret::new(token.to_string_lossy().trim()))
 }
@@ -86,7 +86,7 @@ impl LoginStore {
         Self { config_directory }
     }
 
-    pub fn config_directory(&self) -> &Path {
+    pub(crate) fn config_directory(&self) -> &Path {
         &self.config_directory
     }
 

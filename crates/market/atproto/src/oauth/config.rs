@@ -72,7 +72,7 @@ impl ClientConfig {
     }
 
     /// Whether `client_id` is this client's present or former ID.
-    pub fn has_client_id(&self, client_id: &str) -> bool {
+    pub(crate) fn has_client_id(&self, client_id: &str) -> bool {
         client_id == self.client_id || Some(client_id) == self.former_client_id.as_deref()
     }
 

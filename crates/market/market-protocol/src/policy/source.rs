@@ -4,7 +4,7 @@ use crate::records::Policy;
 use crate::{ErrorKind, Result};
 
 /// The size limit of a workflow. It leaves room for JSON escapes in the record that publishes the workflow.
-pub const MAX_WORKFLOW_BYTES: usize = 16 << 10;
+pub(crate) const MAX_WORKFLOW_BYTES: usize = 16 << 10;
 
 /// Parses either the name of a built-in policy or the text of a workflow.
 pub fn parse(text: &str) -> Result<Policy> {
@@ -25,7 +25,7 @@ pub fn from_workflow(name: &str, yaml: &str) -> Result<Policy> {
 }
 
 /// Fails if a workflow of this length exceeds [`MAX_WORKFLOW_BYTES`].
-pub fn check_size(bytes: usize) -> Result<()> {
+pub(crate) fn check_size(bytes: usize) -> Result<()> {
     if bytes > MAX_WORKFLOW_BYTES {
         return Err(
             ErrorKind::InvalidRequest.error(format!("a workflow must be at most {} KiB", MAX_WORKFLOW_BYTES >> 10))

@@ -98,7 +98,7 @@ pub struct Resources {
 
 impl Resources {
     /// Returns whether no resource exceeds `limit`.
-    pub fn fits_in(self, limit: Self) -> bool {
+    pub(crate) fn fits_in(self, limit: Self) -> bool {
         self.cpus <= limit.cpus && self.memory_mib <= limit.memory_mib && self.disk_mib <= limit.disk_mib
     }
 

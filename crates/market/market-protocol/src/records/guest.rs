@@ -37,7 +37,7 @@ pub struct PublicKey {
 
 impl PublicKey {
     /// The only defined algorithm.
-    pub const AGE_X25519: &str = "age-x25519";
+    pub(crate) const AGE_X25519: &str = "age-x25519";
 
     /// Returns the record that publishes the public half of `identity`.
     pub fn new(tag: impl Into<String>, identity: &sealing::Identity) -> Self {

@@ -50,7 +50,7 @@ fn shard_in(annotations: &BTreeMap<String, String>) -> Option<u8> {
 
 impl<R: Role> Driver<R> {
     /// Whether other processes run some of the stored states.
-    pub fn is_sharded(&self) -> bool {
+    pub(crate) fn is_sharded(&self) -> bool {
         self.0.shards.is_some()
     }
 

@@ -6,7 +6,7 @@ use market_protocol::requester::{Step, Transition};
 use crate::Rental;
 
 /// Returns one line for each of the rental's steps, with the time since the request.
-pub fn progress_lines(rental: &Rental) -> Vec<String> {
+pub(crate) fn progress_lines(rental: &Rental) -> Vec<String> {
     Progress::default().update(rental)
 }
 

@@ -61,13 +61,13 @@ pub(super) fn window_size() -> Option<(u32, u32)> {
 }
 
 /// Passes every key, including Ctrl-C, to the process until it is dropped.
-pub struct RawMode {
+pub(crate) struct RawMode {
     original: Termios,
 }
 
 impl RawMode {
     /// Returns `None` if standard input is not a terminal.
-    pub fn enter() -> Option<Self> {
+    pub(crate) fn enter() -> Option<Self> {
         let original = tcgetattr(stdin()).ok()?;
         let mut raw = original.clone();
         raw.make_raw();

@@ -61,7 +61,7 @@ pub(super) fn window_size() -> Option<(u32, u32)> {
 }
 
 /// Passes every key, including Ctrl-C, to the process until it is dropped.
-pub struct RawMode {
+pub(crate) struct RawMode {
     original_input: u32,
     /// `None` if standard output is not a console.
     original_output: Option<u32>,
@@ -69,7 +69,7 @@ pub struct RawMode {
 
 impl RawMode {
     /// Returns `None` if standard input is not a console.
-    pub fn enter() -> Option<Self> {
+    pub(crate) fn enter() -> Option<Self> {
         let original_input = console::mode(HandleRef::stdin()).ok()?;
         let raw = original_input & !(ENABLE_PROCESSED_INPUT | ENABLE_LINE_INPUT | ENABLE_ECHO_INPUT);
         console::set_mode(HandleRef::stdin(), raw | ENABLE_VIRTUAL_TERMINAL_INPUT).ok()?;
