@@ -36,9 +36,6 @@ const MAX_MISSED_KEEPALIVES: usize = 3;
 pub type Connection = Handle<HostKeyCheck>;
 
 /// Returns the ticket of the VM's SSH server.
-///
-/// # Errors
-/// Fails if the VM has not reported a valid address.
 pub(crate) fn ticket(rental: &Rental) -> Result<Ticket> {
     let name = &rental.name;
     let address = rental.address(None);
@@ -107,9 +104,6 @@ where
 }
 
 /// Returns the rental's host keys in the format of OpenSSH's `known_hosts` file, for the host name `host`.
-///
-/// # Errors
-/// Fails if the VM has not reported a usable host key.
 pub fn known_hosts(rental: &Rental, host: &str) -> Result<String> {
     // Encoding the parsed keys keeps the bidder's text out of the file.
     let keys = HostKeyCheck::new(rental)?.keys;

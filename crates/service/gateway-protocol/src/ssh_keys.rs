@@ -25,9 +25,6 @@ pub enum Error {
 }
 
 /// Parses one line of the form `ALGORITHM BASE64 [COMMENT]`.
-///
-/// # Errors
-/// Fails unless the gateway accepts the key.
 pub fn parse(text: &str) -> Result<PublicKey, Error> {
     let text = text.trim_start_matches('\u{feff}').trim();
     if text.contains("PRIVATE KEY") || text.starts_with("PuTTY-User-Key-File") {

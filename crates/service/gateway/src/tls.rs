@@ -18,9 +18,6 @@ pub struct TlsFiles {
 
 impl TlsFiles {
     /// Reads the files.
-    ///
-    /// # Errors
-    /// If the gateway could not start with them.
     pub fn check(&self) -> Result<(), StartError> {
         self.load().map(drop)
     }

@@ -14,9 +14,6 @@ pub struct HostKey(pub(crate) PrivateKey);
 
 impl HostKey {
     /// Reads the key from the vault, and generates it on first use.
-    ///
-    /// # Errors
-    /// Fails if the vault is unavailable or its entry has an unknown format.
     pub async fn load(vault: &dyn Vault) -> Result<Self> {
         let unavailable = |error| ErrorKind::Unavailable.error(runtime::error_chain(&error));
         loop {
