@@ -3,7 +3,7 @@
 mod merge;
 mod remove;
 
+pub(crate) use gateway_protocol::kubeconfig::render_with_user;
 pub use gateway_protocol::kubeconfig::{Access, check_permission, client, render};
-pub(crate) use gateway_protocol::kubeconfig::{render_with_user};
 pub(crate) use merge::merge_into_file;
 pub(crate) use remove::{ClusterIdentity, default_files, remove_from_file};

@@ -7,10 +7,10 @@ mod logins;
 mod url;
 
 pub(crate) use client::gateway_version;
-pub use client::{Session, gateway_nsid};
 pub(crate) use client::{Connection, cluster_nsid, error_name};
+pub use client::{Session, gateway_nsid};
+pub(crate) use logins::environment_token;
 pub use logins::{Login, LoginStore};
-pub(crate) use logins::{environment_token};
 pub use url::GatewayUrl;
 
 /// Removes control characters other than newlines, so that a gateway's text cannot control the terminal.

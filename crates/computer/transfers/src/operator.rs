@@ -79,14 +79,16 @@ impl ConnectHandler for Transfers {
                 if workspace != ROOT && !is_account_id(&workspace) {
                     return Err(ApiError::bad_request("workspace must be root or the ID of an account"));
                 }
-                let mut request = RestoreRequest::default();
-                request.source = required("source")?.to_owned();
-                (request.backup, request.name) = (optional("backup"), optional("name"));
                 let options = copy_options(info)?;
-                request.stopped = options.stopped;
-                request.access = options.access;
-                request.suspend_cron_jobs = options.suspend_cron_jobs;
-                request.allow_missing_volumes = is_set("allowMissingVolumes");
+                let request = RestoreRequest {
+                    source: required("source")?.to_owned(),
+                    backup: optional("backup"),
+                    name: optional("name"),
+                    stopped: options.stopped,
+                    access: options.access,
+                    suspend_cron_jobs: options.suspend_cron_jobs,
+                    allow_missing_volumes: is_set("allowMissingVolumes"),
+                };
                 let source_workspace = optional("sourceWorkspace").unwrap_or_else(|| workspace.clone());
                 let filter = spec_filter(is_set("defaultSettings"));
                 let restore = Restore { requester: Requester::Operator, source_workspace, workspace, request, filter };
@@ -119,11 +121,12 @@ impl Transfers {
 
 fn copy_options(info: &RequestInfo) -> Result<CopyOptions, ApiError> {
     let access = info.query("access").map(str::parse::<AccessMode>).transpose();
-    let mut options = CopyOptions::default();
-    options.access = access.map_err(|detail| ApiError::bad_request(format!("access {detail}")))?;
-    options.stopped = info.query("stopped") == Some("true");
-    options.suspend_cron_jobs = info.query("suspendCronJobs") == Some("true");
-    Ok(options)
+    Ok(CopyOptions {
+        access: access.map_err(|detail| ApiError::bad_request(format!("access {detail}")))?,
+        stopped: info.query("stopped") == Some("true"),
+        suspend_cron_jobs: info.query("suspendCronJobs") == Some("true"),
+        ..CopyOptions::default()
+    })
 }
 
 /// Keeps or drops the settings of a copy. The operator may choose any.

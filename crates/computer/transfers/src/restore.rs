@@ -79,10 +79,12 @@ pub(super) struct Restore {
 impl Restore {
     fn destination(&self) -> Destination {
         let request = &self.request;
-        let mut options = CopyOptions::default();
-        options.stopped = request.stopped;
-        options.access = request.access;
-        options.suspend_cron_jobs = request.suspend_cron_jobs;
+        let options = CopyOptions {
+            stopped: request.stopped,
+            access: request.access,
+            suspend_cron_jobs: request.suspend_cron_jobs,
+            ..CopyOptions::default()
+        };
         let name = request.name.clone().unwrap_or_else(|| request.source.clone());
         Destination { workspace: self.workspace.clone(), name, options }
     }

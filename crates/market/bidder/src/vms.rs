@@ -229,8 +229,7 @@ impl Vms {
             boot_config: json!(boot).to_string(),
             join_secret: Secret::new(json!(JoinSecret { token: guest.bind_secret.expose().into() }).to_string()),
         };
-        let mut options = ProvisionOptions::default();
-        options.disk_mib = Some(bid.resources.disk_mib);
+        let options = ProvisionOptions { disk_mib: Some(bid.resources.disk_mib), ..ProvisionOptions::default() };
         self.provider.provision(&request, &options).await.map(drop).map_err(|error| error.to_string())
     }
 
@@ -241,14 +240,16 @@ impl Vms {
         user_data: UserData,
         image: Option<ImageFiles>,
     ) -> Result<(), String> {
-        let mut config = BidderConfig::default();
-        config.base.clone_from(&self.guest_url);
-        config.audience = format!("{EVENTS_AUDIENCE_PREFIX}{}", guest.role);
-        config.role = guest.role;
-        config.tools = user_data.downloads(&self.tools).map_err(|error| error.to_string())?;
-        config.link_relays = self.relay_urls();
-        config.link_relay_ca_pem.clone_from(&self.relay_ca_pem);
-        config.link_discovery.clone_from(&self.link_discovery);
+        let config = BidderConfig {
+            base: self.guest_url.clone(),
+            audience: format!("{EVENTS_AUDIENCE_PREFIX}{}", guest.role),
+            role: guest.role,
+            tools: user_data.downloads(&self.tools).map_err(|error| error.to_string())?,
+            link_relays: self.relay_urls(),
+            link_relay_ca_pem: self.relay_ca_pem.clone(),
+            link_discovery: self.link_discovery.clone(),
+            ..BidderConfig::default()
+        };
         let additions = Additions {
             config,
             bind_secret: &guest.bind_secret,

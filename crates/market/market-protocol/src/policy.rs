@@ -11,8 +11,8 @@ mod workflow;
 mod yaml;
 
 pub use file::load;
-pub use source::{from_workflow, parse};
 pub(crate) use source::{MAX_WORKFLOW_BYTES, check_size};
+pub use source::{from_workflow, parse};
 
 use crate::records::Policy;
 use crate::{ErrorKind, Facts, Result, StrongRef};

@@ -11,8 +11,8 @@ mod status;
 mod tunnels;
 mod validation;
 
+pub(crate) use market_protocol::Error;
 pub use market_protocol::{ErrorKind, Result};
-pub(crate) use market_protocol::{Error};
 pub use request::{Image, OPTIONAL_TERMINAL_LABEL, Request};
 pub use secrets::SecretFile;
 pub use services::{Agent, GuestService, ServiceState, ServiceStatus};

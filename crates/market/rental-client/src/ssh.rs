@@ -19,7 +19,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::{Error, ErrorKind, Rental, Result};
 pub use progress::{Progress, describe_end};
-pub(crate) use progress::{progress_lines};
 
 /// The account that a rental's keys log in to.
 pub const USER: &str = "root";
@@ -166,11 +165,9 @@ impl HostKeyCheck {
                 (known, offered) => known == **offered,
             })
         };
-        let mut config = Config {
-            keepalive_interval: Some(KEEPALIVE_INTERVAL),
-            keepalive_max: MAX_MISSED_KEEPALIVES,
-            ..Config::default()
-        };
+        let mut config = Config::default();
+        config.keepalive_interval = Some(KEEPALIVE_INTERVAL);
+        config.keepalive_max = MAX_MISSED_KEEPALIVES;
         config.preferred.key = config.preferred.key.iter().filter(is_known).cloned().collect();
         config
     }

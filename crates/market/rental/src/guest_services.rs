@@ -49,8 +49,7 @@ pub(crate) fn configure(request: &Request, config: &mut CloudConfig) {
     );
     config.add_file(&format!("/etc/systemd/system/{AGENT_UNIT}"), 0o644, unit);
     config.add_file(AGENT_SCRIPT_PATH, 0o644, format!("{}\n", agent.command));
-    let mut settings = AgentConfig::default();
-    settings.unit = AGENT_UNIT.into();
+    let settings = AgentConfig { unit: AGENT_UNIT.into() };
     config.add_file(&format!("{CONFIG_DIRECTORY}/{AGENT_FILE_NAME}"), 0o644, json!(settings).to_string());
 }
 

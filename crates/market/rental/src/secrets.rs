@@ -65,14 +65,15 @@ impl Delivery {
     }
 
     fn new(options: &Options, owner: &Did, id: &str, request: &Request) -> Result<Self> {
-        let mut config = Config::default();
-        config.contract = id.into();
-        config.audience = token_audience(owner, id, request);
-        config.ticket.clone_from(&options.ticket);
-        config.relay_ca_pem.clone_from(&options.relay_ca_pem);
-        config.url =
-            options.public_url.as_ref().map(|url| append_path(url, &format!("{GET_SECRETS_PATH}/{id}")).into());
-        config.sealed_fallback = request.sealed_secrets;
+        let mut config = Config {
+            contract: id.into(),
+            audience: token_audience(owner, id, request),
+            ticket: options.ticket.clone(),
+            relay_ca_pem: options.relay_ca_pem.clone(),
+            url: options.public_url.as_ref().map(|url| append_path(url, &format!("{GET_SECRETS_PATH}/{id}")).into()),
+            sealed_fallback: request.sealed_secrets,
+            ..Config::default()
+        };
         // A ticket without a link relay holds an IP address instead, which must not be published.
         config.ticket.take_if(|ticket| !ticket.parse().is_ok_and(|ticket: links::Ticket| ticket.relays().count() > 0));
         if config.ticket.is_none() && !config.sealed_fallback {
@@ -145,8 +146,7 @@ mod tests {
             (None, true, json!(["sealed", false])),
         ] {
             let options = Options { ticket: ticket.cloned(), ..Options::default() };
-            let mut request = Request::default();
-            request.sealed_secrets = sealed_secrets;
+            let request = Request { sealed_secrets, ..Request::default() };
             let mut user_data = CloudConfig::default();
             let delivery = Delivery::new(&options, &"did:plc:a".parse().unwrap(), "vm-1", &request).unwrap();
             delivery.extend_user_data(&request, Mutability::Fixed, &mut user_data);
@@ -162,8 +162,7 @@ mod tests {
         let ticket = links::Ticket::new(links::SecretKey::generate().public(), []).to_string();
         let (options, owner) = (Options { ticket: Some(ticket), ..Options::default() }, "did:plc:a".parse().unwrap());
         let plan = |sealed_secrets| {
-            let mut request = Request::default();
-            request.sealed_secrets = sealed_secrets;
+            let request = Request { sealed_secrets, ..Request::default() };
             Delivery::new(&options, &owner, "vm-1", &request).map(|plan| plan.0)
         };
         assert!(plan(false).unwrap_err().message.contains("no link relay"));

@@ -153,9 +153,7 @@ mod tests {
 
     #[test]
     fn the_stored_settings_omit_the_architecture() {
-        let mut request = Request::default();
-        request.architecture = Some(Architecture::Arm64);
-        request.cpus = Some(2);
+        let request = Request { architecture: Some(Architecture::Arm64), cpus: Some(2), ..Request::default() };
         let settings = &annotations(&request)[REQUEST];
         assert!(settings.contains("cpus") && !settings.contains("architecture"), "{settings}");
     }

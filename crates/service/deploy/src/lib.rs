@@ -41,8 +41,8 @@ pub use probe::{probe, probe_url};
 pub use releases::{MAX_TIMEOUT_SECONDS, Outcome, Release, pinned_image};
 pub use rollback::Rollback;
 pub use rollout::{NO_INGRESS, Phase, PreviousRelease, Rollout, Step};
+pub(crate) use settings::check_name;
 pub use settings::{Settings, Volume, default_name};
-pub(crate) use settings::{check_name};
 pub use short_names::claim_short_name;
 
 use controller_runtime::ClientError;

@@ -3,7 +3,7 @@
 use ssh_key::public::KeyData;
 use std::ops::RangeInclusive;
 
-pub(crate) use ssh_key::{PublicKey};
+pub(crate) use ssh_key::PublicKey;
 
 const RSA_BITS: RangeInclusive<u32> = 2048..=8192;
 

@@ -80,7 +80,8 @@ pub(crate) async fn connect(
     let opened = owners::open(&**owners, SERVICE, &cluster, account.as_str(), address).await;
     let Some(stream) = opened.map_err(|error| error.to_string())? else { return Ok(None) };
     let handler = OwnerHandler { state: state.clone(), _session: state.running_sessions.subscribe() };
-    let config = client::Config { keepalive_interval: Some(gateway.options.keepalive_interval), ..Default::default() };
+    let mut config = client::Config::default();
+    config.keepalive_interval = Some(gateway.options.keepalive_interval);
     match log_in(config, stream, handler, account).await {
         Ok(connection) => Ok(Some(Arc::new(connection))),
         Err(error) => {

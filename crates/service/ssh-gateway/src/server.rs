@@ -109,22 +109,20 @@ pub fn start(
 }
 
 fn config(host_key: HostKey) -> Config {
-    let mut config = Config {
-        server_id: SshId::Standard("SSH-2.0-socialweb".into()),
-        methods: MethodSet::from(&[MethodKind::PublicKey][..]),
-        // Clients begin with the `none` method, whose rejection counts too.
-        max_auth_attempts: MAX_KEY_ATTEMPTS + 1,
-        // The keys are public, so the timing of a rejection reveals nothing.
-        auth_rejection_time: Duration::ZERO,
-        keys: vec![host_key.0],
-        window_size: WINDOW_BYTES,
-        event_buffer_size: 64,
-        // `enforce_time_limits` replaces russh's timers.
-        inactivity_timeout: None,
-        keepalive_interval: None,
-        nodelay: true,
-        ..Config::default()
-    };
+    let mut config = Config::default();
+    config.server_id = SshId::Standard("SSH-2.0-socialweb".into());
+    config.methods = MethodSet::from(&[MethodKind::PublicKey][..]);
+    // Clients begin with the `none` method, whose rejection counts too.
+    config.max_auth_attempts = MAX_KEY_ATTEMPTS + 1;
+    // The keys are public, so the timing of a rejection reveals nothing.
+    config.auth_rejection_time = Duration::ZERO;
+    config.keys = vec![host_key.0];
+    config.window_size = WINDOW_BYTES;
+    config.event_buffer_size = 64;
+    // `enforce_time_limits` replaces russh's timers.
+    config.inactivity_timeout = None;
+    config.keepalive_interval = None;
+    config.nodelay = true;
     // This list is also announced as the accepted algorithms of user keys.
     let algorithms = config.preferred.key.to_mut();
     algorithms.retain(|algorithm| *algorithm != Algorithm::Rsa { hash: None });

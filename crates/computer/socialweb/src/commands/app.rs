@@ -63,11 +63,13 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: AppOptions) -> R
             restore::run(&Target::new(backend, cluster_of(&options.name)), paths, output, options).await?
         }
         AppCommand::Rollback { name, to, with_secrets, no_wait, wait } => {
-            let mut rollback = Rollback::default();
-            rollback.revision = *to;
-            rollback.with_secrets = *with_secrets;
-            rollback.timeout_seconds = Some(wait.release_timeout());
-            rollback.author = local_user();
+            let rollback = Rollback {
+                revision: *to,
+                with_secrets: *with_secrets,
+                timeout_seconds: Some(wait.release_timeout()),
+                author: local_user(),
+                ..Rollback::default()
+            };
             let wait = if *no_wait { None } else { Some(wait) };
             roll_back(&Target::new(backend, cluster_of(name)), output, name, &rollback, wait).await?
         }

@@ -167,13 +167,14 @@ fn shell_command(script: &str) -> Vec<String> {
 }
 
 fn cluster_settings(options: &DeployOptions) -> ClusterSettings {
-    let mut settings = ClusterSettings::default();
-    settings.fork_of.clone_from(&options.fork_of);
-    settings.expires_after_seconds = options.expires_after;
-    settings.sleep_mode = options.sleep_mode;
-    settings.access = options.access;
-    settings.suspend_cron_jobs = options.suspend_cron_jobs;
-    settings
+    ClusterSettings {
+        fork_of: options.fork_of.clone(),
+        expires_after_seconds: options.expires_after,
+        sleep_mode: options.sleep_mode,
+        access: options.access,
+        suspend_cron_jobs: options.suspend_cron_jobs,
+        ..ClusterSettings::default()
+    }
 }
 
 /// Parses `KEY=VALUE` and `KEY`. No error contains an argument, which may be a secret's value without its key.

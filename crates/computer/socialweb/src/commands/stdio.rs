@@ -9,7 +9,7 @@ mod system;
 #[cfg(any(windows, test))]
 mod utf8;
 
-pub(crate) use system::{RawMode};
+pub(crate) use system::RawMode;
 
 use bytes::Bytes;
 use std::io;

@@ -51,8 +51,7 @@ pub(super) fn translate(
     let is_valid = !image.name.starts_with('-') && Reference::parse(&image.name, DEFAULT_REGISTRY).is_ok();
     ensure!(is_valid, "`image` must be a reference such as nginx:1.27");
     if !declared_volumes.is_null() {
-        let mut defaults = ImageDefaults::default();
-        defaults.volumes = strings(declared_volumes);
+        let defaults = ImageDefaults { volumes: strings(declared_volumes), ..ImageDefaults::default() };
         let are_absolute = defaults.volumes.iter().all(|path| path.starts_with('/'));
         ensure!(are_absolute, "x-socialweb.image_volumes must be a list of absolute paths");
         image.reference.clone_from(&image.name);

@@ -136,8 +136,7 @@ mod tests {
             (Public, Private, None, Some(409)),
             (Public, Private, Some(Public), None),
         ] {
-            let mut request = RestoreRequest::default();
-            request.access = requested;
+            let request = RestoreRequest { access: requested, ..RestoreRequest::default() };
             let result = check_options_in_place(&cluster(existing), &request)
                 .and_then(|()| check_content_in_place(&cluster(existing), &cluster(saved), &request));
             assert_eq!(result.err().map(|error| error.code), refusal, "{existing:?} {saved:?} {requested:?}");

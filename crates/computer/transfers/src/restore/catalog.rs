@@ -89,12 +89,13 @@ pub(super) fn lacks_volumes(backup: &BackupInfo, cluster: &ClusterInfo) -> bool 
 }
 
 pub(super) fn describe(cluster: &ClusterInfo, id: &str, time: Timestamp, selection: Selection<'_>) -> ClusterBackup {
-    let mut described = ClusterBackup::default();
-    described.id = id.to_owned();
-    described.created_at = time;
-    described.cluster.clone_from(&cluster.name);
-    described.workspace = selection.workspace.is_none().then(|| cluster.workspace.clone());
-    described
+    ClusterBackup {
+        id: id.to_owned(),
+        created_at: time,
+        cluster: cluster.name.clone(),
+        workspace: selection.workspace.is_none().then(|| cluster.workspace.clone()),
+        ..ClusterBackup::default()
+    }
 }
 
 /// Lists the backups and `moments` of the selected name, newest first. Without a name, lists the newest of each cluster.

@@ -35,7 +35,12 @@ pub struct Claims {
 }
 
 /// Adds a proof to a request, and the access token if there is one.
-pub(crate) fn sign_request(request: Request, key: &SigningKey, nonce: Option<String>, token: Option<&Secret>) -> Request {
+pub(crate) fn sign_request(
+    request: Request,
+    key: &SigningKey,
+    nonce: Option<String>,
+    token: Option<&Secret>,
+) -> Request {
     let claims = Claims {
         jti: crate::random_token(),
         htm: request.method.to_string(),

@@ -21,8 +21,7 @@ fn render(user_data: &str) -> CloudConfig {
     let identity = Record::new(&did, rkey::singleton(), &WorkloadIdentity::new(&did, "iroh://host"), now).unwrap();
     let vm = Record::new(&did, rkey::singleton(), &request(user_data), now).unwrap();
     let accept = StrongRef { uri: RecordUri::new::<Accept>(&did, rkey::singleton()), cid: vm.cid.clone() };
-    let mut config = BidderConfig::default();
-    config.base = "http://10.0.2.2:1234".into();
+    let config = BidderConfig { base: "http://10.0.2.2:1234".into(), ..BidderConfig::default() };
     let bind_secret = &Secret::new("secret");
     let (rfp, bid) = (&vm.reference(), &identity.reference());
     let additions = Additions { config, bind_secret, rfp, bid, accept: &accept, identity: &identity, vm };

@@ -25,8 +25,7 @@ pub(crate) async fn follow_without_config(agent: Agent) -> Result<(), BoxError> 
     if has_config || !agent.path(SCRIPT_PATH).try_exists()? {
         return Ok(());
     }
-    let mut config = Config::default();
-    config.get_secrets = true;
+    let config = Config { get_secrets: true, ..Config::default() };
     follow(&agent, &config).await
 }
 

@@ -5,11 +5,6 @@ use market_protocol::requester::{Step, Transition};
 
 use crate::Rental;
 
-/// Returns one line for each of the rental's steps, with the time since the request.
-pub(crate) fn progress_lines(rental: &Rental) -> Vec<String> {
-    Progress::default().update(rental)
-}
-
 /// Tracks which steps of one rental have been shown.
 #[derive(Clone, Debug, Default)]
 pub struct Progress {

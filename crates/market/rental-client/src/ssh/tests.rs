@@ -140,7 +140,7 @@ fn shows_each_step_once() {
             "[ 12.3s] VM box is ready"
         ]
     );
-    assert_eq!(progress_lines(&rental).len(), 5);
+    assert_eq!(Progress::default().update(&rental).len(), 5);
 }
 
 #[test]

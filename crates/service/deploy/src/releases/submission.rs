@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 /// The annotation of a Pod template that holds its [`Submission`] as JSON.
 pub(crate) const SUBMISSION_ANNOTATION: &str = "socialweb.computer/submission";
 pub(crate) const DEFAULT_TIMEOUT: SignedDuration = SignedDuration::from_mins(10);
+/// The longest time in which a release or a command may be required to work.
 pub const MAX_TIMEOUT_SECONDS: u32 = 86_400;
 /// Keeps an old Pod until the controller has judged the new one. Conditions have times in whole seconds.
 const MIN_READY_SECONDS: i64 = crate::controller::STABLE_PERIOD.as_secs() + 1;

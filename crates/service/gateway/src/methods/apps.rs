@@ -70,9 +70,7 @@ pub(crate) async fn logs(Call { caller, input }: Call) -> Result<Value> {
     }
     let Target { cluster, name } = input.parse()?;
     let selection: Selection = input.parse()?;
-    let mut query = LogQuery::default();
-    query.lines = selection.lines;
-    query.since = selection.since;
+    let query = LogQuery { lines: selection.lines, since: selection.since };
     let cluster = caller.ready_cluster(&cluster).await?;
     Ok(json!(query.read(&caller.client_of(&cluster), &cluster, &name).await?))
 }

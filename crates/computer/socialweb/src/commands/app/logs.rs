@@ -15,8 +15,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const OVERLAP: SignedDuration = SignedDuration::from_secs(2);
 
 pub(super) async fn run(target: &Target, output: Format, name: &str, lines: u32, follow: bool) -> Result<()> {
-    let mut query = LogQuery::default();
-    query.lines = Some(lines);
+    let mut query = LogQuery { lines: Some(lines), ..LogQuery::default() };
     let mut cursor = Cursor::default();
     let mut previous_warnings = Vec::new();
     loop {

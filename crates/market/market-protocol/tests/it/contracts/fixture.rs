@@ -68,8 +68,8 @@ impl Fixture {
         let offering = bidder_options().offering(Vec::new(), START);
         let offering = network.put(Record::new(&bidder.did, rkey::singleton(), &offering, START).unwrap()).uri;
         network.put(Record::new(&bidder.did, rkey::singleton(), &Heartbeat { offering }, START).unwrap());
-        let mut requester_options = requester::Options::default();
-        requester_options.callback = Some("https://requester.test".into());
+        let requester_options =
+            requester::Options { callback: Some("https://requester.test".into()), ..requester::Options::default() };
         let env = Environment {
             network,
             now: START,

@@ -38,8 +38,7 @@ impl Renter {
         let account = Account::new(internet, &role.name(), ClientKind::Confidential, disabled);
         internet.network.vouch(&role.did(), &did("bidder"));
         internet.network.vouch(&did("bidder"), &role.did());
-        let mut options = Options::default();
-        options.held_poll_interval = SLOW_INTERVAL;
+        let mut options = Options { held_poll_interval: SLOW_INTERVAL, ..Options::default() };
         if disabled == Some(Rule::Expiry) {
             options.lifetime = days(1000);
         }
