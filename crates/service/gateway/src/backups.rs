@@ -3,7 +3,7 @@
 use crate::cluster::ClusterName;
 use crate::methods::Call;
 use crate::transfers::{CopyOptions, output, spec_filter, transfers};
-use crate::{Error, ErrorKind, Result};
+use crate::{ErrorKind, Result};
 use api::access::AccessMode;
 use jiff::Timestamp;
 use serde::Deserialize;

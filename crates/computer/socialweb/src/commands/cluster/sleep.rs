@@ -3,7 +3,6 @@
 use super::backend::Backend;
 use super::wake::get_running;
 use super::{POLL_INTERVAL, READY_TIMEOUT, RELEASE_TIMEOUT, condition, release_hint};
-use crate::arguments::NodeFlags;
 use crate::output::{Format, Progress};
 use crate::remote::{gateway_nsid, printable};
 use anyhow::{Result, bail, ensure};
