@@ -3,6 +3,8 @@
 //! `socialweb-computer` runs the same commands, also against the server of its host. The public modules exist for that
 //! program alone.
 
+#![expect(missing_docs, reason = "the crate is not an API, and clap would show many doc comments as help")]
+
 pub mod account_names;
 pub mod arguments;
 mod command_line;

@@ -39,7 +39,7 @@ const MIN_FREE_BYTES: u64 = 1 << 30;
 /// The reason that an image cannot be booted. The requester sees the message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ImageError {
-    #[error("{}", market_protocol::bidder::Context::CHECK_PENDING)]
+    #[error("the image is still being checked")]
     Pending,
     #[error("cannot use the requested image: {0}")]
     Refused(String),

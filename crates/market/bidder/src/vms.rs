@@ -6,7 +6,7 @@
 
 use crate::guest_api::EVENTS_AUDIENCE_PREFIX;
 use crate::guests::{Guest, Guests};
-use crate::images::{ImageCache, Source};
+use crate::images::{ImageCache, ImageError, Source};
 use crate::user_data::{self, Additions, PublicIssuer, UserData};
 use crate::{GeneralVms, HostCheck, Options, VmKind, unavailable};
 use async_trait::async_trait;
@@ -16,9 +16,9 @@ use compute_api::{
 };
 use links::{RelayUrl, Ticket};
 use market::VmHost;
-use market_protocol::bidder::Bid;
 use market_protocol::bidder::guest::BidderConfig;
-use market_protocol::records::{TerminationReason, Vm};
+use market_protocol::bidder::{Bid, HostRefusal};
+use market_protocol::records::{Resources, TerminationReason, Vm};
 use market_protocol::{ErrorKind, Result};
 use node_api::{Architecture, GuestBoot, JoinSecret, LinkBoot, cloud_config};
 use serde_json::json;
@@ -65,27 +65,13 @@ enum Workload {
 
 #[async_trait]
 impl VmHost for Vms {
-    fn check(&self, vm: &Vm) -> Result<(), String> {
-        let check_host = match parse_request(vm, &self.link_relays)? {
-            Workload::Node(_) => &self.check_host,
-            // The guest agent of a plain VM is this program.
-            Workload::Plain(_) if self.provider.architectures()[0] != Architecture::NATIVE => {
-                return Err("this bidder emulates its VMs' architecture, so it runs only nodes".into());
-            }
-            Workload::Plain(user_data) => {
-                user_data.downloads(&self.tools).map_err(|error| error.to_string())?;
-                let check_host = &self.plain_vms()?.check_host;
-                user_data.check_issuer(&self.issuer)?;
-                if user_data.needs_link_discovery() && self.link_discovery.is_none() {
-                    return Err(NO_LINK_DISCOVERY.into());
-                }
-                check_host
-            }
-        };
-        let size = vm.resources().map_err(|error| error.to_string())?;
-        check_host(size)?;
-        let Some((images, source)) = self.requested_image(vm)? else { return Ok(()) };
-        images.check(&source, size.disk_mib).map_err(|error| error.to_string())
+    fn check(&self, vm: &Vm) -> Result<(), HostRefusal> {
+        let size = self.check_workload(vm).map_err(HostRefusal::Declined)?;
+        let Some((images, source)) = self.requested_image(vm).map_err(HostRefusal::Declined)? else { return Ok(()) };
+        images.check(&source, size.disk_mib).map_err(|error| match error {
+            ImageError::Pending => HostRefusal::Pending,
+            refused => HostRefusal::Declined(refused.to_string()),
+        })
     }
 
     async fn start(&self, id: &str, bid: &Bid) -> Result<()> {
@@ -151,6 +137,29 @@ impl Vms {
         if let (Some(images), Ok(Some(source))) = (&self.images, Source::of(vm)) {
             images.claim(id, &source);
         }
+    }
+
+    /// Checks everything about a VM but its image, and returns its size.
+    fn check_workload(&self, vm: &Vm) -> Result<Resources, String> {
+        let check_host = match parse_request(vm, &self.link_relays)? {
+            Workload::Node(_) => &self.check_host,
+            // The guest agent of a plain VM is this program.
+            Workload::Plain(_) if self.provider.architectures()[0] != Architecture::NATIVE => {
+                return Err("this bidder emulates its VMs' architecture, so it runs only nodes".into());
+            }
+            Workload::Plain(user_data) => {
+                user_data.downloads(&self.tools).map_err(|error| error.to_string())?;
+                let check_host = &self.plain_vms()?.check_host;
+                user_data.check_issuer(&self.issuer)?;
+                if user_data.needs_link_discovery() && self.link_discovery.is_none() {
+                    return Err(NO_LINK_DISCOVERY.into());
+                }
+                check_host
+            }
+        };
+        let size = vm.resources().map_err(|error| error.to_string())?;
+        check_host(size)?;
+        Ok(size)
     }
 
     /// Returns the image that a request names, and the cache for it.

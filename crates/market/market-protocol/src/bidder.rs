@@ -9,7 +9,7 @@ mod lifetime;
 mod retention;
 
 pub use budget::{Commitments, WriteBudget, WriteLimits};
-pub use context::{Context, Options, Usage};
+pub use context::{Context, HostRefusal, Options, Usage};
 pub use retention::Retention;
 
 use crate::association::{self, ContractLink};

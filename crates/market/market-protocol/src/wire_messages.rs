@@ -1,7 +1,6 @@
 //! The message texts that programs read. An [`Error`] has only a kind and a message, and peers send and store it,
 //! so these texts must not change.
 
-use crate::bidder::Context;
 use crate::{Error, ErrorKind};
 
 const UNSENT_PREFIX: &str = "not sent: ";
@@ -35,11 +34,6 @@ pub(crate) fn is_inactive_account(error: &Error) -> bool {
 /// Returns whether a bidder has declined, and has asked to be called again. The protocol has no field for that.
 pub(crate) fn is_temporary_refusal(error: &Error) -> bool {
     !error.is_retryable() && error.message.contains("try again")
-}
-
-/// Returns whether `check_vm`, whose error is the text for the requester, has postponed its decision.
-pub(crate) fn is_check_pending(message: &str) -> bool {
-    message == Context::CHECK_PENDING
 }
 
 /// Returns whether a policy has denied a contract for lack of a vouch. Other implementations use other words around it.

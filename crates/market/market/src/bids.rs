@@ -4,7 +4,7 @@ use crate::{Driver, ErrorKind, Inputs, Kind, Object, Repository, Result, Role, s
 use async_trait::async_trait;
 use atproto::Did;
 use jiff::Timestamp;
-use market_protocol::bidder::{self, Bid, Context, Options, Usage};
+use market_protocol::bidder::{self, Bid, Context, HostRefusal, Options, Usage};
 use market_protocol::outbox::{Action, Outbox};
 use market_protocol::records::{KeyBinding, TerminationReason, Vm};
 use market_protocol::{Message, MessageKind, Signer, StrongRef, rkey};
@@ -18,8 +18,8 @@ pub type Bids = Driver<Bidder>;
 /// Runs the VMs on a bidder's host. A call may be repeated after a crash.
 #[async_trait]
 pub trait VmHost: Send + Sync + 'static {
-    /// Checks that the host can run a VM. The error is sent to the requester.
-    fn check(&self, vm: &Vm) -> Result<(), String>;
+    /// Checks that the host can run a VM.
+    fn check(&self, vm: &Vm) -> Result<(), HostRefusal>;
 
     /// Starts a VM, unless one with this ID exists or has exited. Any error but `Unavailable` ends the contract.
     async fn start(&self, id: &str, bid: &Bid) -> Result<()>;

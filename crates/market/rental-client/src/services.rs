@@ -69,6 +69,7 @@ pub struct ServiceStatus {
 }
 
 impl ServiceStatus {
+    /// Creates a status. `error` is the cause of a failure.
     pub fn new(state: ServiceState, error: Option<String>) -> Self {
         Self { state, error }
     }

@@ -43,13 +43,9 @@ pub(crate) fn ticket(rental: &Rental) -> Result<Ticket> {
     address.parse().map_err(|error| ErrorKind::InvalidRequest.error(format!("VM {name} has a bad address: {error}")))
 }
 
-/// Opens a byte stream to the VM's SSH server. The caller must check the host key.
-pub(crate) async fn open_stream(endpoint: &Endpoint, rental: &Rental) -> Result<Stream> {
-    Box::pin(open_stream_with_hint(endpoint, rental, "")).await
-}
-
-/// Like [`open_stream`], but appends `forbidden_hint` to the error if the endpoint must not use the VM's addresses.
-pub async fn open_stream_with_hint(endpoint: &Endpoint, rental: &Rental, forbidden_hint: &str) -> Result<Stream> {
+/// Opens a byte stream to the VM's SSH server. The caller must check the host key. `forbidden_hint` is appended to the error
+/// if the endpoint must not use the VM's addresses.
+pub async fn open_stream(endpoint: &Endpoint, rental: &Rental, forbidden_hint: &str) -> Result<Stream> {
     // A busy VM can be silent for seconds, and closing the connection would end the user's command.
     let client = endpoint.client(ticket(rental)?).without_restart_detection();
     client.open(links::dumbpipe::ALPN).await.map_err(|error| dial_error(&rental.name, &error, forbidden_hint))
@@ -75,7 +71,7 @@ fn dial_error(vm: &str, error: &links::Error, forbidden_hint: &str) -> Error {
 /// `private_key`. Fails with `Unavailable` if the server stays unreachable.
 pub async fn connect(endpoint: &Endpoint, rental: &Rental, private_key: &str) -> Result<Connection> {
     ticket(rental)?;
-    connect_over(rental, private_key, || open_stream(endpoint, rental)).await
+    connect_over(rental, private_key, || open_stream(endpoint, rental, "")).await
 }
 
 /// Like [`connect`], over another transport. `open` opens a byte stream to the SSH server for each attempt.

@@ -137,6 +137,5 @@ async fn send(rentals: &Rentals, id: &str, service: GuestService) -> Result<()> 
             let order = R2Start { name: NESTED_VM_NAME.into(), agent: Some(false), hold: Some(true) };
             contracts.send_guest_event(id, &order).await
         }
-        _ => Err(invalid(format!("this requester cannot start the {service}"))),
     }
 }

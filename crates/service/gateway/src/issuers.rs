@@ -50,11 +50,13 @@ struct Issuer {
 /// The result of checking an issuer.
 #[derive(Debug)]
 pub struct IssuerReport {
+    /// The name of the issuer in the configuration.
     pub name: String,
     /// The observed state.
     pub message: String,
     /// The action for the operator, if the check failed.
     pub fix: Option<&'static str>,
+    /// Whether the configuration has rules that admit people of this issuer.
     pub has_rules: bool,
 }
 

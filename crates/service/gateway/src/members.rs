@@ -205,6 +205,11 @@ pub(crate) fn issuer_prefix(member: &Did) -> String {
 }
 
 impl<C: AccountDirectory + ?Sized> Gateway<C> {
+    /// Lists all clusters that the gateway serves for an account, whatever the caller's role.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a full budget must not block a revocation; an account has few clusters"
+    )]
     pub(crate) async fn clusters_of(&self, account: &Account) -> Result<Vec<Cluster>> {
         Ok(self.control_plane.workspace_client(account).list("", &Default::default()).await?)
     }
@@ -233,12 +238,6 @@ impl Gateway {
         self.policy.check_level(owner, account.handle.as_ref(), AccessLevel::Members).await?;
         Ok((account, membership))
     }
-
-    /// Lists all clusters that the gateway serves for an account, whatever the caller's role.
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "a full budget must not block a revocation; an account has few clusters"
-    )]
 
     /// Revokes the valid certificates of a cluster whose `issued_by` starts with `prefix`. Returns their number.
     pub(crate) async fn revoke_issued(&self, cluster: &Cluster, prefix: &str) -> Result<usize> {

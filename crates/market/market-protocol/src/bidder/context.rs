@@ -102,15 +102,23 @@ pub struct Context<'a> {
     /// The current totals. The driver must handle accepts one at a time, so that these stay accurate.
     pub usage: Usage,
     /// Checks that the bidder supports a VM's user data, image and location. The error is sent to the requester.
-    pub check_vm: &'a dyn Fn(&Vm) -> Result<(), String>,
+    pub check_vm: &'a dyn Fn(&Vm) -> Result<(), HostRefusal>,
     /// The current time.
     pub now: Timestamp,
 }
 
-impl Context<'_> {
-    /// The error with which `check_vm` postpones its decision. The driver then handles the message again.
-    pub const CHECK_PENDING: &'static str = "the bidder is still checking the request";
+/// The reason why a host does not accept a VM. The requester gets its message.
+#[derive(Debug, thiserror::Error)]
+pub enum HostRefusal {
+    /// The host has not decided yet. The driver handles the message again.
+    #[error("the bidder is still checking the request")]
+    Pending,
+    /// The host cannot run the VM.
+    #[error("{0}")]
+    Declined(String),
+}
 
+impl Context<'_> {
     /// Checks that the bidder can bid on `vm`, and returns its size.
     pub(super) fn admit(&self, vm: &Vm) -> Result<Resources> {
         let resources = vm.resources()?;
@@ -134,10 +142,10 @@ impl Context<'_> {
 
     /// Calls `check_vm`, and reports a refusal as an error of this kind.
     pub(super) fn check_host(&self, vm: &Vm, kind: ErrorKind) -> Result<()> {
-        let classify = |reason: &str| {
-            if crate::wire_messages::is_check_pending(reason) { ErrorKind::Unavailable } else { kind }
-        };
-        (self.check_vm)(vm).map_err(|reason| classify(&reason).error(reason))
+        (self.check_vm)(vm).map_err(|refusal| match refusal {
+            HostRefusal::Pending => ErrorKind::Unavailable.error(refusal),
+            HostRefusal::Declined(reason) => kind.error(reason),
+        })
     }
 
     pub(super) fn check_capacity(&self, resources: Resources) -> Result<()> {

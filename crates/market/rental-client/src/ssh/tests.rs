@@ -107,7 +107,7 @@ async fn logs_in_to_openssh_only_with_the_right_keys() {
     }
 
     let mut banner = [0; 15];
-    open_stream(&client, &with_key(&host_key)).await.unwrap().read_exact(&mut banner).await.unwrap();
+    open_stream(&client, &with_key(&host_key), "").await.unwrap().read_exact(&mut banner).await.unwrap();
     assert_eq!(&banner, b"SSH-2.0-OpenSSH");
 
     let without_keys = rental(json!({"addresses": addresses}));

@@ -27,9 +27,7 @@ impl Dialer {
 
     pub(super) async fn open(&self, rental: &Rental) -> rental_client::Result<Stream> {
         Ok(match self {
-            Self::Link(endpoint) => {
-                Box::new(rental_client::ssh::open_stream_with_hint(endpoint, rental, RELAY_HINT).await?)
-            }
+            Self::Link(endpoint) => Box::new(rental_client::ssh::open_stream(endpoint, rental, RELAY_HINT).await?),
             Self::WebRtc(tunnel) => Box::new(tunnel.open().await?),
         })
     }

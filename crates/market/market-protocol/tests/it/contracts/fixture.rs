@@ -39,9 +39,15 @@ impl Environment {
             options: &self.bidder_options,
             usage: self.usage,
             check_vm: if self.is_host_full {
-                &|_| Err("too little free memory".into())
+                &|_| Err(market_protocol::bidder::HostRefusal::Declined("too little free memory".into()))
             } else {
-                &|vm| if vm.image.is_some() { Err("no custom images".into()) } else { Ok(()) }
+                &|vm| {
+                    if vm.image.is_some() {
+                        Err(market_protocol::bidder::HostRefusal::Declined("no custom images".into()))
+                    } else {
+                        Ok(())
+                    }
+                }
             },
             now: self.now,
         }

@@ -95,9 +95,9 @@ impl World {
             network.vouch(bidder, &did("requester"));
             network.vouch(&did("requester"), bidder);
         }
-        let mut requester_options = requester::Options::default();
         // With every fourth seed, the bidders cannot call the requester, which then depends on polling.
-        requester_options.callback = (scenario.seed % 4 != 3).then(|| "https://requester.test".into());
+        let callback = (scenario.seed % 4 != 3).then(|| "https://requester.test".into());
+        let requester_options = requester::Options { callback, ..requester::Options::default() };
         let mut world = Self {
             scenario,
             now: START,
