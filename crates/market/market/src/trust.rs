@@ -1,6 +1,6 @@
 //! Publishes vouches and associations.
 //!
-//! An association needs both sides: the operator calls [`associate`], and the agent calls [`set_agent_of`].
+//! An association needs both sides: the operator applies [`Change::Associate`], and the agent calls [`set_agent_of`].
 
 mod summary;
 
@@ -25,9 +25,9 @@ use std::ops::ControlFlow;
 pub enum Change {
     /// See [`vouch`].
     Vouch,
-    /// See [`remove_vouch`].
+    /// Withdraws a vouch, if it exists.
     RemoveVouch,
-    /// See [`associate`].
+    /// Confirms that the other account is an agent of the user.
     Associate,
     /// See [`dissociate`].
     Dissociate,
@@ -91,7 +91,7 @@ pub(crate) async fn associate(operator: &Repository, agent: &Did) -> Result<()> 
     operator.put(&record_about(operator, agent, &association)?).await
 }
 
-/// Like [`associate`], but only until `expires_at` or the end of the contract whose accept is `contract`.
+/// Like [`Change::Associate`], but only until `expires_at` or the end of the contract whose accept is `contract`.
 pub async fn associate_for_contract(
     operator: &Repository,
     agent: &Did,
@@ -103,7 +103,7 @@ pub async fn associate_for_contract(
     operator.put(&record_about(operator, agent, &association)?).await
 }
 
-/// Withdraws the confirmation of [`associate`], if it exists.
+/// Withdraws the confirmation of [`Change::Associate`], if it exists.
 pub async fn dissociate(operator: &Repository, agent: &Did) -> Result<()> {
     operator.delete(&RecordUri::new::<Association>(operator.did(), key_for(agent)?)).await?;
     operator.delete(&RecordUri::new::<Endorsement>(operator.did(), key_for(agent)?)).await

@@ -27,7 +27,7 @@ fn check_tag(tag: &str) -> Result<()> {
 /// A key to which the other side seals its messages. It replaces the sender's earlier keys with the same tag.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PublicKey {
-    /// The algorithm, which must be [`Self::AGE_X25519`].
+    /// The algorithm, which must be `age-x25519`.
     pub kind: String,
     /// The purpose of the key, such as the tag of a WebRTC address.
     pub tag: String,
