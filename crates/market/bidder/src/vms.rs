@@ -6,7 +6,7 @@
 
 use crate::guest_api::EVENTS_AUDIENCE_PREFIX;
 use crate::guests::{Guest, Guests};
-use crate::images::{ImageCache, Source};
+use crate::images::{ImageCache, ImageError, Source};
 use crate::user_data::{self, Additions, PublicIssuer, UserData};
 use crate::{GeneralVms, HostCheck, Options, VmKind, unavailable};
 use async_trait::async_trait;
@@ -16,9 +16,9 @@ use compute_api::{
 };
 use links::{RelayUrl, Ticket};
 use market::VmHost;
-use market_protocol::bidder::Bid;
 use market_protocol::bidder::guest::BidderConfig;
-use market_protocol::records::{TerminationReason, Vm};
+use market_protocol::bidder::{Bid, HostRefusal};
+use market_protocol::records::{Resources, TerminationReason, Vm};
 use market_protocol::{ErrorKind, Result};
 use node_api::{Architecture, GuestBoot, JoinSecret, LinkBoot, cloud_config};
 use serde_json::json;
@@ -65,27 +65,13 @@ enum Workload {
 
 #[async_trait]
 impl VmHost for Vms {
-    fn check(&self, vm: &Vm) -> Result<(), String> {
-        let check_host = match parse_request(vm, &self.link_relays)? {
-            Workload::Node(_) => &self.check_host,
-            // The guest agent of a plain VM is this program.
-            Workload::Plain(_) if self.provider.architectures()[0] != Architecture::NATIVE => {
-                return Err("this bidder emulates its VMs' architecture, so it runs only nodes".into());
-            }
-            Workload::Plain(user_data) => {
-                user_data.downloads(&self.tools).map_err(|error| error.to_string())?;
-                let check_host = &self.plain_vms()?.check_host;
-                user_data.check_issuer(&self.issuer)?;
-                if user_data.needs_link_discovery() && self.link_discovery.is_none() {
-                    return Err(NO_LINK_DISCOVERY.into());
-                }
-                check_host
-            }
-        };
-        let size = vm.resources().map_err(|error| error.to_string())?;
-        check_host(size)?;
-        let Some((images, source)) = self.requested_image(vm)? else { return Ok(()) };
-        images.check(&source, size.disk_mib).map_err(|error| error.to_string())
+    fn check(&self, vm: &Vm) -> Result<(), HostRefusal> {
+        let size = self.check_workload(vm).map_err(HostRefusal::Declined)?;
+        let Some((images, source)) = self.requested_image(vm).map_err(HostRefusal::Declined)? else { return Ok(()) };
+        images.check(&source, size.disk_mib).map_err(|error| match error {
+            ImageError::Pending => HostRefusal::Pending,
+            refused => HostRefusal::Declined(refused.to_string()),
+        })
     }
 
     async fn start(&self, id: &str, bid: &Bid) -> Result<()> {
@@ -151,6 +137,29 @@ impl Vms {
         if let (Some(images), Ok(Some(source))) = (&self.images, Source::of(vm)) {
             images.claim(id, &source);
         }
+    }
+
+    /// Checks everything about a VM but its image, and returns its size.
+    fn check_workload(&self, vm: &Vm) -> Result<Resources, String> {
+        let check_host = match parse_request(vm, &self.link_relays)? {
+            Workload::Node(_) => &self.check_host,
+            // The guest agent of a plain VM is this program.
+            Workload::Plain(_) if self.provider.architectures()[0] != Architecture::NATIVE => {
+                return Err("this bidder emulates its VMs' architecture, so it runs only nodes".into());
+            }
+            Workload::Plain(user_data) => {
+                user_data.downloads(&self.tools).map_err(|error| error.to_string())?;
+                let check_host = &self.plain_vms()?.check_host;
+                user_data.check_issuer(&self.issuer)?;
+                if user_data.needs_link_discovery() && self.link_discovery.is_none() {
+                    return Err(NO_LINK_DISCOVERY.into());
+                }
+                check_host
+            }
+        };
+        let size = vm.resources().map_err(|error| error.to_string())?;
+        check_host(size)?;
+        Ok(size)
     }
 
     /// Returns the image that a request names, and the cache for it.
@@ -229,8 +238,7 @@ impl Vms {
             boot_config: json!(boot).to_string(),
             join_secret: Secret::new(json!(JoinSecret { token: guest.bind_secret.expose().into() }).to_string()),
         };
-        let mut options = ProvisionOptions::default();
-        options.disk_mib = Some(bid.resources.disk_mib);
+        let options = ProvisionOptions { disk_mib: Some(bid.resources.disk_mib), ..ProvisionOptions::default() };
         self.provider.provision(&request, &options).await.map(drop).map_err(|error| error.to_string())
     }
 
@@ -241,14 +249,16 @@ impl Vms {
         user_data: UserData,
         image: Option<ImageFiles>,
     ) -> Result<(), String> {
-        let mut config = BidderConfig::default();
-        config.base.clone_from(&self.guest_url);
-        config.audience = format!("{EVENTS_AUDIENCE_PREFIX}{}", guest.role);
-        config.role = guest.role;
-        config.tools = user_data.downloads(&self.tools).map_err(|error| error.to_string())?;
-        config.link_relays = self.relay_urls();
-        config.link_relay_ca_pem.clone_from(&self.relay_ca_pem);
-        config.link_discovery.clone_from(&self.link_discovery);
+        let config = BidderConfig {
+            base: self.guest_url.clone(),
+            audience: format!("{EVENTS_AUDIENCE_PREFIX}{}", guest.role),
+            role: guest.role,
+            tools: user_data.downloads(&self.tools).map_err(|error| error.to_string())?,
+            link_relays: self.relay_urls(),
+            link_relay_ca_pem: self.relay_ca_pem.clone(),
+            link_discovery: self.link_discovery.clone(),
+            ..BidderConfig::default()
+        };
         let additions = Additions {
             config,
             bind_secret: &guest.bind_secret,

@@ -1,6 +1,6 @@
 //! Publishes vouches and associations.
 //!
-//! An association needs both sides: the operator calls [`associate`], and the agent calls [`set_agent_of`].
+//! An association needs both sides: the operator applies [`Change::Associate`], and the agent calls [`set_agent_of`].
 
 mod summary;
 
@@ -25,9 +25,9 @@ use std::ops::ControlFlow;
 pub enum Change {
     /// See [`vouch`].
     Vouch,
-    /// See [`remove_vouch`].
+    /// Withdraws a vouch, if it exists.
     RemoveVouch,
-    /// See [`associate`].
+    /// Confirms that the other account is an agent of the user.
     Associate,
     /// See [`dissociate`].
     Dissociate,
@@ -65,7 +65,7 @@ pub async fn vouch(repository: &Repository, subject: &Did) -> Result<()> {
 }
 
 /// Withdraws a vouch, if it exists. Keeps a statement of distrust, which other applications store at the same address.
-pub async fn remove_vouch(repository: &Repository, subject: &Did) -> Result<()> {
+pub(crate) async fn remove_vouch(repository: &Repository, subject: &Did) -> Result<()> {
     let uri = RecordUri::new::<Vouch>(repository.did(), key_for(subject)?);
     match repository.call(&get_record_call(&uri)).await {
         Ok(existing) if existing["value"]["kind"] == "denounce" => Ok(()),
@@ -80,18 +80,18 @@ pub(crate) async fn has_vouched(network: &Network, account: &Did, subject: &Did)
 }
 
 /// Lists the accounts that `account` vouches for.
-pub async fn vouches(network: &Network, account: &Did) -> Result<Vec<Did>> {
+pub(crate) async fn vouches(network: &Network, account: &Did) -> Result<Vec<Did>> {
     list_subjects(network, account, |vouch: Vouch| vouch.kind != "denounce").await
 }
 
 /// Confirms that `agent` acts for the operator.
-pub async fn associate(operator: &Repository, agent: &Did) -> Result<()> {
+pub(crate) async fn associate(operator: &Repository, agent: &Did) -> Result<()> {
     operator.put(&record_about(operator, agent, &Endorsement { agent: agent.clone() })?).await?;
     let association = Association { agent: agent.clone(), expires_at: None, contract: None };
     operator.put(&record_about(operator, agent, &association)?).await
 }
 
-/// Like [`associate`], but only until `expires_at` or the end of the contract whose accept is `contract`.
+/// Like [`Change::Associate`], but only until `expires_at` or the end of the contract whose accept is `contract`.
 pub async fn associate_for_contract(
     operator: &Repository,
     agent: &Did,
@@ -103,19 +103,19 @@ pub async fn associate_for_contract(
     operator.put(&record_about(operator, agent, &association)?).await
 }
 
-/// Withdraws the confirmation of [`associate`], if it exists.
+/// Withdraws the confirmation of [`Change::Associate`], if it exists.
 pub async fn dissociate(operator: &Repository, agent: &Did) -> Result<()> {
     operator.delete(&RecordUri::new::<Association>(operator.did(), key_for(agent)?)).await?;
     operator.delete(&RecordUri::new::<Endorsement>(operator.did(), key_for(agent)?)).await
 }
 
 /// Lists the accounts that `operator` names as its agents, whether or not they agree.
-pub async fn agents(network: &Network, operator: &Did) -> Result<Vec<Did>> {
+pub(crate) async fn agents(network: &Network, operator: &Did) -> Result<Vec<Did>> {
     list_subjects(network, operator, |_: Association| true).await
 }
 
 /// Lists the accounts that an agent's DID document names as its operators, whether or not they agree.
-pub fn claimed_operators(document: &DidDocument) -> Vec<Did> {
+pub(crate) fn claimed_operators(document: &DidDocument) -> Vec<Did> {
     document.also_known_as.iter().filter_map(|alias| alias.strip_prefix(AGENT_OF_PREFIX)?.parse().ok()).collect()
 }
 

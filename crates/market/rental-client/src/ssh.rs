@@ -18,7 +18,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{Error, ErrorKind, Rental, Result};
-pub use progress::{Progress, describe_end, progress_lines};
+pub use progress::{Progress, describe_end};
 
 /// The account that a rental's keys log in to.
 pub const USER: &str = "root";
@@ -35,10 +35,7 @@ const MAX_MISSED_KEEPALIVES: usize = 3;
 pub type Connection = Handle<HostKeyCheck>;
 
 /// Returns the ticket of the VM's SSH server.
-///
-/// # Errors
-/// Fails if the VM has not reported a valid address.
-pub fn ticket(rental: &Rental) -> Result<Ticket> {
+pub(crate) fn ticket(rental: &Rental) -> Result<Ticket> {
     let name = &rental.name;
     let address = rental.address(None);
     let address =
@@ -46,13 +43,9 @@ pub fn ticket(rental: &Rental) -> Result<Ticket> {
     address.parse().map_err(|error| ErrorKind::InvalidRequest.error(format!("VM {name} has a bad address: {error}")))
 }
 
-/// Opens a byte stream to the VM's SSH server. The caller must check the host key.
-pub async fn open_stream(endpoint: &Endpoint, rental: &Rental) -> Result<Stream> {
-    Box::pin(open_stream_with_hint(endpoint, rental, "")).await
-}
-
-/// Like [`open_stream`], but appends `forbidden_hint` to the error if the endpoint must not use the VM's addresses.
-pub async fn open_stream_with_hint(endpoint: &Endpoint, rental: &Rental, forbidden_hint: &str) -> Result<Stream> {
+/// Opens a byte stream to the VM's SSH server. The caller must check the host key. `forbidden_hint` is appended to the error
+/// if the endpoint must not use the VM's addresses.
+pub async fn open_stream(endpoint: &Endpoint, rental: &Rental, forbidden_hint: &str) -> Result<Stream> {
     // A busy VM can be silent for seconds, and closing the connection would end the user's command.
     let client = endpoint.client(ticket(rental)?).without_restart_detection();
     client.open(links::dumbpipe::ALPN).await.map_err(|error| dial_error(&rental.name, &error, forbidden_hint))
@@ -78,7 +71,7 @@ fn dial_error(vm: &str, error: &links::Error, forbidden_hint: &str) -> Error {
 /// `private_key`. Fails with `Unavailable` if the server stays unreachable.
 pub async fn connect(endpoint: &Endpoint, rental: &Rental, private_key: &str) -> Result<Connection> {
     ticket(rental)?;
-    connect_over(rental, private_key, || open_stream(endpoint, rental)).await
+    connect_over(rental, private_key, || open_stream(endpoint, rental, "")).await
 }
 
 /// Like [`connect`], over another transport. `open` opens a byte stream to the SSH server for each attempt.
@@ -106,9 +99,6 @@ where
 }
 
 /// Returns the rental's host keys in the format of OpenSSH's `known_hosts` file, for the host name `host`.
-///
-/// # Errors
-/// Fails if the VM has not reported a usable host key.
 pub fn known_hosts(rental: &Rental, host: &str) -> Result<String> {
     // Encoding the parsed keys keeps the bidder's text out of the file.
     let keys = HostKeyCheck::new(rental)?.keys;
@@ -171,11 +161,9 @@ impl HostKeyCheck {
                 (known, offered) => known == **offered,
             })
         };
-        let mut config = Config {
-            keepalive_interval: Some(KEEPALIVE_INTERVAL),
-            keepalive_max: MAX_MISSED_KEEPALIVES,
-            ..Config::default()
-        };
+        let mut config = Config::default();
+        config.keepalive_interval = Some(KEEPALIVE_INTERVAL);
+        config.keepalive_max = MAX_MISSED_KEEPALIVES;
         config.preferred.key = config.preferred.key.iter().filter(is_known).cloned().collect();
         config
     }

@@ -49,8 +49,7 @@ pub(crate) fn configure(request: &Request, config: &mut CloudConfig) {
     );
     config.add_file(&format!("/etc/systemd/system/{AGENT_UNIT}"), 0o644, unit);
     config.add_file(AGENT_SCRIPT_PATH, 0o644, format!("{}\n", agent.command));
-    let mut settings = AgentConfig::default();
-    settings.unit = AGENT_UNIT.into();
+    let settings = AgentConfig { unit: AGENT_UNIT.into() };
     config.add_file(&format!("{CONFIG_DIRECTORY}/{AGENT_FILE_NAME}"), 0o644, json!(settings).to_string());
 }
 
@@ -138,6 +137,5 @@ async fn send(rentals: &Rentals, id: &str, service: GuestService) -> Result<()> 
             let order = R2Start { name: NESTED_VM_NAME.into(), agent: Some(false), hold: Some(true) };
             contracts.send_guest_event(id, &order).await
         }
-        _ => Err(invalid(format!("this requester cannot start the {service}"))),
     }
 }

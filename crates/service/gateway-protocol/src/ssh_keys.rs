@@ -3,7 +3,7 @@
 use ssh_key::public::KeyData;
 use std::ops::RangeInclusive;
 
-pub use ssh_key::PublicKey;
+pub(crate) use ssh_key::PublicKey;
 
 const RSA_BITS: RangeInclusive<u32> = 2048..=8192;
 
@@ -25,9 +25,6 @@ pub enum Error {
 }
 
 /// Parses one line of the form `ALGORITHM BASE64 [COMMENT]`.
-///
-/// # Errors
-/// Fails unless the gateway accepts the key.
 pub fn parse(text: &str) -> Result<PublicKey, Error> {
     let text = text.trim_start_matches('\u{feff}').trim();
     if text.contains("PRIVATE KEY") || text.starts_with("PuTTY-User-Key-File") {

@@ -3,7 +3,7 @@
 use crate::cluster::ClusterName;
 use crate::methods::Call;
 use crate::transfers::{CopyOptions, output, spec_filter, transfers};
-use crate::{Error, ErrorKind, Result};
+use crate::{ErrorKind, Result};
 use api::access::AccessMode;
 use jiff::Timestamp;
 use serde::Deserialize;
@@ -26,10 +26,6 @@ pub struct RestoreRequest {
     pub access: Option<AccessMode>,
     /// Whether the new cluster's CronJobs have `spec.suspend: true`.
     pub suspend_cron_jobs: bool,
-}
-
-pub(crate) fn not_enabled() -> Error {
-    ErrorKind::Forbidden.with("this gateway has no scheduled backups")
 }
 
 /// `listBackups`.

@@ -56,11 +56,9 @@ mod websocket;
 
 pub use audit::Action;
 pub use backups::RestoreRequest;
-pub use control_plane::{Account, ControlPlane};
+pub use control_plane::{Account, AccountDirectory, ControlPlane};
 pub use error::{Error, ErrorKind, Result, StartError};
-pub use gateway_protocol::{
-    BackupGap, ClusterBackup, RestoredCluster, registry_hosts, select_account, selected_account, token_account,
-};
+pub use gateway_protocol::{BackupGap, ClusterBackup, RestoredCluster, registry_hosts, select_account};
 pub use issuers::{InvalidIssuer, IssuerKind, IssuerReport, IssuerSettings, Issuers};
 pub use members::MemberAccess;
 pub use methods::operator::{account_names, account_state};
@@ -71,7 +69,7 @@ pub use registry::Registries;
 pub use renting::{AGENT_PATH, Renting, oauth_client};
 pub use routes::{ROUTES, Route};
 pub use secrets::Secrets;
-pub use service::{start, start_on, start_with_admission};
+pub use service::start;
 pub use ssh::{Admission, SshGateway};
 pub use tls::TlsFiles;
 pub use transfers::{Archive, CopyOptions, SpecFilter, Transfers};

@@ -63,11 +63,13 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: AppOptions) -> R
             restore::run(&Target::new(backend, cluster_of(&options.name)), paths, output, options).await?
         }
         AppCommand::Rollback { name, to, with_secrets, no_wait, wait } => {
-            let mut rollback = Rollback::default();
-            rollback.revision = *to;
-            rollback.with_secrets = *with_secrets;
-            rollback.timeout_seconds = Some(wait.release_timeout());
-            rollback.author = local_user();
+            let rollback = Rollback {
+                revision: *to,
+                with_secrets: *with_secrets,
+                timeout_seconds: Some(wait.release_timeout()),
+                author: local_user(),
+                ..Rollback::default()
+            };
             let wait = if *no_wait { None } else { Some(wait) };
             roll_back(&Target::new(backend, cluster_of(name)), output, name, &rollback, wait).await?
         }
@@ -199,7 +201,7 @@ fn release_row(release: &Release) -> Vec<String> {
     let note = if release.assumed { " (assumed)" } else { "" };
     vec![
         format!("{}{}", release.revision, if release.current { " (current)" } else { "" }),
-        or_dash(release.outcome.map(|outcome| format!("{outcome:?}{note}")).unwrap_or_default()),
+        format!("{:?}{note}", release.outcome),
         or_dash(time.unwrap_or_default()),
         or_dash(release.author.clone().unwrap_or_default()),
         or_dash(release.changes.join(", ")),
@@ -214,11 +216,6 @@ async fn roll_back(
     rollback: &Rollback,
     wait: Option<&WaitFlags>,
 ) -> Result<()> {
-    if rollback.with_secrets {
-        let releases = target.find_app(name).await?.into_iter().flat_map(|app| app.releases);
-        let outcomes: Vec<_> = releases.map(|release| release.outcome).collect();
-        ensure!(!outcomes.contains(&None), "the gateway is too old for --with-secrets; ask its operator to upgrade it");
-    }
     let release = target.roll_back(name, rollback).await?;
     release.warnings.iter().for_each(|warning| eprintln!("warning: {}", printable(warning)));
     let mut state = "is returning to";

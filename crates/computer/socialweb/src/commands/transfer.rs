@@ -7,7 +7,7 @@ use crate::arguments::access::CopyFlags;
 use crate::kubeconfig::Access;
 use crate::output::StatusLine;
 use crate::paths::Paths;
-use crate::remote::{Login, gateway_nsid, gateway_version, printable};
+use crate::remote::{Login, Session, gateway_nsid, gateway_version, printable};
 use anyhow::{Context, Result, bail, ensure};
 use api::Cluster;
 use archive_format::Omission;
@@ -60,7 +60,9 @@ impl TransferClient {
     }
 
     /// Creates a client that acts as the account of a saved login.
-    pub fn gateway(login: &Login) -> Result<Self> {
+    pub async fn gateway(session: &Session) -> Result<Self> {
+        session.require_supported().await?;
+        let login = &session.login;
         let http = gateway_http_client(login)?;
         Ok(Self { http, url: login.gateway.as_url().clone(), token: Some(login.token.clone()) })
     }
@@ -84,7 +86,7 @@ impl TransferClient {
     }
 
     /// Like [`Self::fork`] on the local server, for a cluster that may have an expiry.
-    pub async fn fork_locally(
+    pub(crate) async fn fork_locally(
         &self,
         source: &str,
         name: &str,
@@ -131,7 +133,7 @@ impl TransferClient {
     }
 
     /// Lists the scheduled backups of clusters.
-    pub async fn cluster_backups(&self, parameters: &[(&str, &str)]) -> Result<Vec<ClusterBackup>> {
+    pub(crate) async fn cluster_backups(&self, parameters: &[(&str, &str)]) -> Result<Vec<ClusterBackup>> {
         let request = match self.token {
             None => self.request(Method::GET, "cluster-backups", parameters),
             Some(_) => self.request_to(Method::GET, &format!("/xrpc/{}", gateway_nsid("listBackups")), parameters),
@@ -179,12 +181,7 @@ impl TransferClient {
     }
 
     async fn omissions(&self, id: &str) -> Result<Vec<Omission>> {
-        let response = self.request(Method::GET, "omissions", &[("id", id)]).send().await?;
-        // A server without this route omits nothing.
-        if response.status() == http::StatusCode::NOT_FOUND {
-            return Ok(Vec::new());
-        }
-        let output = read_json(response.error_for_status()?).await?;
+        let output = self.call(Method::GET, "omissions", &[("id", id)]).await?;
         Ok(serde_json::from_value(output["omissions"].clone())?)
     }
 
@@ -212,7 +209,7 @@ fn flag(value: bool) -> &'static str {
 }
 
 /// Creates a client that trusts the CAs of a saved login.
-pub fn gateway_http_client(login: &Login) -> Result<reqwest::Client> {
+pub(crate) fn gateway_http_client(login: &Login) -> Result<reqwest::Client> {
     let is_https = login.gateway.as_url().scheme() == "https";
     let mut trusted = if is_https { roots::public() } else { rustls::RootCertStore::empty() };
     let ca_pem = login.certificate_authority.as_deref().unwrap_or_default();
@@ -235,19 +232,19 @@ async fn send(request: RequestBuilder) -> Result<Response> {
     if status.is_success() {
         return Ok(response);
     }
-    let gateway = gateway_version(response.headers());
+    let stated = gateway_version(response.headers());
     let origin = atproto::http::origin(response.url());
     let body = read_json(response).await.unwrap_or_default();
     let message = printable(body["message"].as_str().with_context(|| format!("the server responded with {status}"))?);
     let name = body["error"].as_str().unwrap_or_default().to_owned();
     let error = xrpc::Error::Status { status, error: name, message: message.clone() };
-    match version::explain(&error, Version::current(), gateway, &origin) {
+    match stated.and_then(|gateway| version::explain(&error, Version::current(), gateway, &origin)) {
         Some(explanation) => bail!("{explanation}: {message}"),
         None => bail!("{message}"),
     }
 }
 
-pub async fn read_json(mut response: Response) -> Result<Value> {
+pub(crate) async fn read_json(mut response: Response) -> Result<Value> {
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await? {
         body.extend_from_slice(&chunk);

@@ -3,7 +3,6 @@
 use super::backend::Backend;
 use super::wake::get_running;
 use super::{POLL_INTERVAL, READY_TIMEOUT, RELEASE_TIMEOUT, condition, release_hint};
-use crate::arguments::NodeFlags;
 use crate::output::{Format, Progress};
 use crate::remote::{gateway_nsid, printable};
 use anyhow::{Result, bail, ensure};
@@ -69,10 +68,7 @@ async fn request_sleep(backend: &Backend, name: &str) -> Result<Cluster> {
         if !cluster.metadata.annotations.iter().any(|annotations| annotations.contains_key(SLEEP_ANNOTATION)) {
             return Ok(cluster);
         }
-        ensure!(
-            started.elapsed() < READY_TIMEOUT,
-            "the server has not processed the request after {READY_TIMEOUT:?}; it may need an upgrade"
-        );
+        ensure!(started.elapsed() < READY_TIMEOUT, "the server has not processed the request after {READY_TIMEOUT:?}");
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

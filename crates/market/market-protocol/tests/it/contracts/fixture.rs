@@ -39,9 +39,15 @@ impl Environment {
             options: &self.bidder_options,
             usage: self.usage,
             check_vm: if self.is_host_full {
-                &|_| Err("too little free memory".into())
+                &|_| Err(market_protocol::bidder::HostRefusal::Declined("too little free memory".into()))
             } else {
-                &|vm| if vm.image.is_some() { Err("no custom images".into()) } else { Ok(()) }
+                &|vm| {
+                    if vm.image.is_some() {
+                        Err(market_protocol::bidder::HostRefusal::Declined("no custom images".into()))
+                    } else {
+                        Ok(())
+                    }
+                }
             },
             now: self.now,
         }
@@ -68,8 +74,8 @@ impl Fixture {
         let offering = bidder_options().offering(Vec::new(), START);
         let offering = network.put(Record::new(&bidder.did, rkey::singleton(), &offering, START).unwrap()).uri;
         network.put(Record::new(&bidder.did, rkey::singleton(), &Heartbeat { offering }, START).unwrap());
-        let mut requester_options = requester::Options::default();
-        requester_options.callback = Some("https://requester.test".into());
+        let requester_options =
+            requester::Options { callback: Some("https://requester.test".into()), ..requester::Options::default() };
         let env = Environment {
             network,
             now: START,
