@@ -57,12 +57,8 @@ pub struct Socket {
 
 impl Socket {
     /// Binds a port on all interfaces. With the `HOST:PORT` of a STUN server, it also learns its public address.
-    pub async fn bind(stun_server: Option<&str>) -> Result<Self> {
-        Self::bind_to(None, stun_server).await
-    }
-
-    /// Like [`Self::bind`]. With `ip`, it binds only that address, and offers it to the other end.
-    pub async fn bind_to(ip: Option<Ipv4Addr>, stun_server: Option<&str>) -> Result<Self> {
+    /// With `ip`, it binds only that address, and offers it to the other end.
+    pub async fn bind(ip: Option<Ipv4Addr>, stun_server: Option<&str>) -> Result<Self> {
         let udp = UdpSocket::bind((ip.unwrap_or(Ipv4Addr::UNSPECIFIED), 0)).await?;
         let mut public = None;
         if let Some(server) = stun_server {

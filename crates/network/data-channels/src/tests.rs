@@ -23,7 +23,7 @@ async fn loopback_socket() -> Socket {
 
 /// Returns the offering peer, which hides its address, and the answering one.
 async fn negotiate(allowed: &[Network]) -> (Peer, Peer) {
-    let (offer, sdp) = Offer::new(Socket::bind(None).await.unwrap(), "web").unwrap();
+    let (offer, sdp) = Offer::new(Socket::bind(None, None).await.unwrap(), "web").unwrap();
     assert!(!sdp.contains("a=candidate"), "{sdp}");
     let (server, answer) = Peer::answer(&sdp, generate_certificate().unwrap(), loopback_socket().await, None).unwrap();
     (offer.guarded(allowed.into()).accept(&answer).unwrap(), server)
@@ -86,8 +86,8 @@ async fn forwarded_port() -> ForwardedPort {
 
 #[tokio::test]
 async fn both_ends_take_turns_through_a_forwarded_port() {
-    let (offer, sdp) = Offer::new(Socket::bind(None).await.unwrap(), "ssh").unwrap();
-    let socket = Socket::bind(None).await.unwrap();
+    let (offer, sdp) = Offer::new(Socket::bind(None, None).await.unwrap(), "ssh").unwrap();
+    let socket = Socket::bind(None, None).await.unwrap();
     let port = Some(forwarded_port().await);
     let (server, answer) = Peer::answer(&sdp, generate_certificate().unwrap(), socket, port).unwrap();
     let server = server.into_streams("ssh", WAIT_TIMEOUT);
@@ -193,8 +193,8 @@ async fn a_stun_server_adds_the_public_address_to_the_answer() {
             server.send_to(&[&[1, 1, 0, 12], &request[4..], &attribute].concat(), client).await.unwrap();
         }
     });
-    let (_, offer) = Offer::new(Socket::bind(Some(&server_address)).await.unwrap(), "terminal").unwrap();
-    let socket = Socket::bind(Some(&server_address)).await.unwrap();
+    let (_, offer) = Offer::new(Socket::bind(None, Some(&server_address)).await.unwrap(), "terminal").unwrap();
+    let socket = Socket::bind(None, Some(&server_address)).await.unwrap();
     let (_, answer) = Peer::answer(&offer, generate_certificate().unwrap(), socket, None).unwrap();
     for description in [offer, answer] {
         let candidates: Vec<_> = description.lines().filter(|line| line.starts_with("a=candidate")).collect();

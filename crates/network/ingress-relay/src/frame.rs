@@ -33,7 +33,7 @@ pub(crate) enum Frame {
         /// The `did:web` of the subdomain.
         #[serde(default)]
         ingress_ref: String,
-        /// Whether the relay will use streams. Other implementations and releases up to 0.1.4 omit it.
+        /// Whether the relay will use streams. Other implementations omit it.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         streams: bool,
     },

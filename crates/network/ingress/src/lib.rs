@@ -60,11 +60,9 @@ pub use warnings::warnings;
 
 use api::Cluster;
 use async_trait::async_trait;
-use controller_runtime::{Client, Informers};
-use runtime::{BoxError, TaskSet};
+use runtime::BoxError;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use tokio::net::TcpListener;
 
 /// The proxy's access to the clusters that it serves.
 #[async_trait]
@@ -76,25 +74,9 @@ pub trait Clusters: Send + Sync + 'static {
     fn keep_awake(&self, cluster: &str) -> Box<dyn Send + Sync>;
 
     /// Returns the text for clients if the cluster's account has reached a limit, and must get no traffic.
-    fn limit_reached(&self, _cluster: &str) -> Option<&'static str> {
-        None
-    }
+    fn limit_reached(&self, cluster: &str) -> Option<&'static str>;
 
     /// Opens a TCP connection from a node of the cluster, within a time limit. The tenant controls `node` and
     /// `address`, so an implementation must never connect to `address` from the host.
     async fn connect(&self, cluster: &str, node: &str, address: SocketAddr) -> Result<Box<dyn Stream>, BoxError>;
-}
-
-/// Starts the controllers, and serves HTTP and HTTPS on each listener. The caller starts the informers afterwards.
-/// [`Builder`] has further features.
-pub fn start(
-    listeners: Vec<TcpListener>,
-    clusters: Arc<dyn Clusters>,
-    client: &Client,
-    informers: &Informers,
-    options: Options,
-    tasks: &mut TaskSet,
-) {
-    let listeners = listeners.into_iter().map(Into::into).collect();
-    Builder::new(options).start(listeners, clusters, client, informers, tasks);
 }

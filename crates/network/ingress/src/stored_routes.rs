@@ -89,6 +89,10 @@ mod tests {
             None
         }
 
+        fn limit_reached(&self, _: &str) -> Option<&'static str> {
+            None
+        }
+
         fn keep_awake(&self, _: &str) -> Box<dyn Send + Sync> {
             Box::new(())
         }

@@ -146,7 +146,7 @@ impl Client {
 
     /// Keeps an unresponsive connection until QUIC's idle timeout, even if the peer accepts a new one.
     ///
-    /// An overloaded peer of an earlier release, or of another program, can be mistaken for a restarted one. Use this for
+    /// An overloaded peer of another program can be mistaken for a restarted one. Use this for
     /// streams that cannot be resumed. It applies to the connections that this client dials.
     pub fn without_restart_detection(self) -> Self {
         Self { detects_restarts: false, ..self }
@@ -173,7 +173,7 @@ impl Client {
     pub async fn open_on_pipe(&self, alpn: &'static [u8]) -> Result<Option<(Stream, PipeShare)>, Error> {
         let open = async {
             let connection = self.connection(dumbpipe::ALPN).await?;
-            if !connection.carries_named_streams() {
+            if !connection.is_shared_pipe() {
                 return Ok(None);
             }
             let share = connection.share.clone();
@@ -342,7 +342,7 @@ impl Pool {
     pub(crate) fn shared_pipe(&self, peer: &Ticket) -> Option<Arc<SharedConnection>> {
         let dial = self.dials.lock().get(&(peer.clone(), dumbpipe::ALPN))?.clone();
         let connection = dial.now_or_never()?.ok()?.ok()?.upgrade()?;
-        (connection.carries_http() && is_reusable(&connection.quic)).then_some(connection)
+        (connection.is_shared_pipe() && is_reusable(&connection.quic)).then_some(connection)
     }
 
     /// Returns the dial for `key`, and whether this call started it.
@@ -488,9 +488,7 @@ impl Pool {
         let mut options = ConnectOptions::new();
         let mut additional_alpns = Vec::new();
         if alpn == dumbpipe::ALPN {
-            additional_alpns.push(dumbpipe::NAMED_STREAMS_ALPN.to_vec());
             additional_alpns.push(dumbpipe::SHARED_ALPN.to_vec());
-            additional_alpns.push(dumbpipe::MULTIPLEXED_ALPN.to_vec());
         }
         match purpose {
             Purpose::Traffic(PingRate::High) => options = options.with_transport_config(self.high_ping_rate.clone()),

@@ -25,14 +25,10 @@ pub const ALPN: &[u8] = b"DUMBPIPEV0";
 
 /// The same protocol with any number of streams per connection, where dumbpipe accepts one. Endpoints offer it along
 /// with [`ALPN`] and prefer it.
-pub(crate) const MULTIPLEXED_ALPN: &[u8] = b"socialweb/pipe/1";
-
-/// Like [`MULTIPLEXED_ALPN`], and also carries the streams of [`http::ALPN`](crate::http::ALPN). QUIC pings each connection
-/// every few seconds, so this saves an idle node a third of its packets.
-pub(crate) const SHARED_ALPN: &[u8] = b"socialweb/pipe/2";
-
-/// Like [`SHARED_ALPN`], and also carries streams that name any other protocol, such as that of a node's quiet disks.
-pub(crate) const NAMED_STREAMS_ALPN: &[u8] = b"socialweb/pipe/3";
+///
+/// It also carries the streams of [`http::ALPN`](crate::http::ALPN), and streams that name any other protocol, such as
+/// that of a node's quiet disks. QUIC pings each connection every few seconds, so an idle node should have only one.
+pub(crate) const SHARED_ALPN: &[u8] = b"socialweb/pipe/3";
 
 /// The time that the client may keep its direction open after the server has closed the other one.
 const HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -65,23 +65,9 @@ impl Endpoint {
         Self::bind_with_guard(key, Guard::new(&options), options, None, secret.map(pass_for)).await
     }
 
-    /// Like [`bind`](Self::bind), but reaches the relay named `host` at `address`, because many hosts cannot connect to
-    /// their own public address. This needs [`Options::guard`].
-    ///
-    /// # Errors
-    /// As for [`bind`](Self::bind).
-    pub async fn bind_with_local_relay(
-        key: SecretKey,
-        options: Options,
-        host: &str,
-        address: IpAddr,
-    ) -> Result<Self, Error> {
-        let guard = Guard::new(&options).map(|guard| guard.with_local_relay(host, address));
-        Self::bind_with_guard(key, guard, options, None, None).await
-    }
-
     /// Binds an endpoint for many peers, whose packets are processed on threads of their own. Handlers run on the current
-    /// runtime. `local_relay` has the arguments of [`bind_with_local_relay`](Self::bind_with_local_relay).
+    /// runtime. With `local_relay`, it reaches the relay of that name at that address, because many hosts cannot connect
+    /// to their own public address. That needs [`Options::guard`].
     ///
     /// # Errors
     /// As for [`bind`](Self::bind), or if the threads cannot be started.

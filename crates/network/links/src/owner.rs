@@ -2,7 +2,7 @@
 //!
 //! A server with replicas has one ticket, and each replica also has an endpoint of its own on that ticket's relays. All of
 //! these endpoints respond to [`PATH`] on [`http::ALPN`](crate::http::ALPN) with an [`Assignment`]. A server without
-//! replicas, or of an earlier release, responds with 404. So does any server to a client that it does not recognize, which
+//! replicas responds with 404. So does any server to a client that it does not recognize, which
 //! then uses the ticket.
 //!
 //! An assignment only shortens the path: every endpoint must serve or forward the streams of every client.

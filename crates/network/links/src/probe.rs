@@ -5,7 +5,7 @@
 
 use iroh::endpoint::Connection;
 
-/// A client offers it together with the protocol of the earlier connection, which a peer of an earlier release selects.
+/// A client offers it together with the protocol of the earlier connection, which a peer of another program selects.
 pub(crate) const ALPN: &[u8] = b"socialweb/probe/1";
 
 const EXPORTER_LABEL: &[u8] = b"EXPORTER-socialweb-connection-name";

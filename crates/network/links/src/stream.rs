@@ -33,8 +33,7 @@ pub(crate) enum Kind {
     Native,
     /// HTTP, on a connection of [`SHARED_ALPN`](crate::dumbpipe::SHARED_ALPN).
     Http,
-    /// The one whose ALPN follows the handshake, on a connection of
-    /// [`NAMED_STREAMS_ALPN`](crate::dumbpipe::NAMED_STREAMS_ALPN).
+    /// The one whose ALPN follows the handshake, on such a connection.
     Named,
 }
 
@@ -83,14 +82,9 @@ impl SharedConnection {
         })
     }
 
-    /// Whether the connection accepts streams of [`Kind::Http`].
-    pub(crate) fn carries_http(&self) -> bool {
-        self.quic.alpn() == crate::dumbpipe::SHARED_ALPN || self.carries_named_streams()
-    }
-
-    /// Whether the connection accepts streams of [`Kind::Named`].
-    pub(crate) fn carries_named_streams(&self) -> bool {
-        self.quic.alpn() == crate::dumbpipe::NAMED_STREAMS_ALPN
+    /// Whether the connection accepts streams of [`Kind::Http`] and [`Kind::Named`].
+    pub(crate) fn is_shared_pipe(&self) -> bool {
+        self.quic.alpn() == crate::dumbpipe::SHARED_ALPN
     }
 
     /// Whether the caller holds the only reference, and no stream has been open for `duration`.
@@ -163,8 +157,8 @@ impl Stream {
         receive.read_exact(&mut handshake).await.ok()?;
         let kind = match handshake {
             HANDSHAKE => Kind::Native,
-            HTTP_HANDSHAKE if connection.carries_http() => Kind::Http,
-            NAMED_HANDSHAKE if connection.carries_named_streams() => Kind::Named,
+            HTTP_HANDSHAKE if connection.is_shared_pipe() => Kind::Http,
+            NAMED_HANDSHAKE if connection.is_shared_pipe() => Kind::Named,
             _ => return None,
         };
         Some((Self { send, receive, connection, kind }, kind))

@@ -120,15 +120,11 @@ pub trait Environment: Send + Sync + 'static {
     async fn confirm_lease(&self) -> Result<(), BoxError>;
 
     /// Fails if a restored server is known to have replaced this one. The provider then creates and deletes no VM.
-    async fn check_not_replaced(&self) -> Result<(), BoxError> {
-        Ok(())
-    }
+    async fn check_not_replaced(&self) -> Result<(), BoxError>;
 
     /// Like [`Self::check_not_replaced`], and also fails if that cannot be determined now. It precedes the deletion of VMs
     /// without a record, which may be those of a restored server.
-    async fn confirm_not_replaced(&self) -> Result<(), BoxError> {
-        self.check_not_replaced().await
-    }
+    async fn confirm_not_replaced(&self) -> Result<(), BoxError>;
 
     /// Whether this replica reconciles the cluster.
     fn owns(&self, cluster: &str) -> bool;

@@ -41,13 +41,6 @@ pub struct ChangeRequest {
     pub copy: Arc<File>,
 }
 
-impl ChangeRequest {
-    /// Creates a request from its fields.
-    pub fn new(file: PathBuf, since: Option<String>, next: String, copy: Arc<File>) -> Self {
-        Self { file, since, next, copy }
-    }
-}
-
 /// The answer to a [`ChangeRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "camelCase")]

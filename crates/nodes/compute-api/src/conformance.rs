@@ -41,13 +41,6 @@ pub trait Harness: Sync {
 
     /// The timeout for a machine to start, or to be reported lost.
     fn state_timeout(&self) -> Duration {
-        #[expect(deprecated, reason = "an earlier harness implements only that method")]
-        self.patience()
-    }
-
-    /// The earlier name of [`state_timeout`](Self::state_timeout).
-    #[deprecated(note = "renamed to `state_timeout`")]
-    fn patience(&self) -> Duration {
         Duration::from_secs(60)
     }
 }

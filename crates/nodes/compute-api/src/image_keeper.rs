@@ -101,7 +101,5 @@ pub trait ImageKeeper: Send + Sync + 'static {
 
     /// Returns those of the revisions for which the host keeps the files of an image, and not only its digest. This
     /// call may overlap with the others.
-    async fn find_on_host(&self, _cluster: &str, _revisions: BTreeSet<String>) -> io::Result<BTreeSet<String>> {
-        Ok(BTreeSet::new())
-    }
+    async fn find_on_host(&self, cluster: &str, revisions: BTreeSet<String>) -> io::Result<BTreeSet<String>>;
 }

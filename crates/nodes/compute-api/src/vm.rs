@@ -128,7 +128,5 @@ pub trait VmProvider: Send + Sync + 'static {
     async fn list_vms(&self) -> Result<Vec<MachineId>, String>;
 
     /// Returns whether the provider can now start a VM with a [`VmRequest::image`].
-    fn boots_other_images(&self) -> bool {
-        false
-    }
+    fn boots_other_images(&self) -> bool;
 }

@@ -43,13 +43,6 @@ pub struct PinnedFile {
     pub sha256: String,
 }
 
-impl PinnedFile {
-    /// Creates the entry of the file named `file`.
-    pub fn new(file: impl Into<String>, sha256: String) -> Self {
-        Self { file: file.into(), sha256 }
-    }
-}
-
 /// The reason that a manifest is unusable.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]

@@ -18,13 +18,11 @@ pub trait PodImages: Send + Sync + 'static {
     /// Becomes the response to the node's request.
     async fn on_node(&self, node: &CallingNode) -> Result<Vec<String>, ApiError>;
 
-    /// The architecture for which `node` needs images. The default is the host's.
+    /// The architecture for which `node` needs images.
     ///
     /// # Errors
     /// Becomes the response to the node's request.
-    async fn architecture(&self, _node: &CallingNode) -> Result<Architecture, ApiError> {
-        Ok(Architecture::NATIVE)
-    }
+    async fn architecture(&self, node: &CallingNode) -> Result<Architecture, ApiError>;
 }
 
 /// Returns the full names of the `pod_images` that the full name `name` can stand for: itself, those that resolved to it

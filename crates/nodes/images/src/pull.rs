@@ -83,7 +83,7 @@ impl Puller {
         if is_shared {
             self.count_shared_pull(cluster, &remote)?;
         }
-        let Contents { id, document, layers } = remote.contents_for(architecture).await?;
+        let Contents { id, document, layers } = remote.contents(architecture).await?;
         let layer_key = |layer: &Layer| cache_key([&name.registry, layer.digest.as_str(), &layer.size.to_string()]);
         let layers: Vec<_> = layers.into_iter().map(|layer| (layer_key(&layer), layer)).collect();
         let rootfs_key = cache_key(layers.iter().flat_map(|(key, layer)| [key.as_str(), layer.diff_id.as_str()]));

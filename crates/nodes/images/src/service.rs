@@ -18,9 +18,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use compute_api::{Architecture, CallingNode, DiskAccess, DiskAttacher, NodeService};
 use image_registry::Registry;
-use oci::protocol::{
-    Attached, DirectPull, KeptRequest, MAX_CREDENTIALS, Pull, PullStatus, Request, TEMPORARY_FAILURE_PREFIX,
-};
+use oci::protocol::{Attached, DirectPull, KeptRequest, MAX_CREDENTIALS, Pull, PullStatus, Request};
+use oci::wire_messages::TEMPORARY_FAILURE_PREFIX;
 use oci::{DEFAULT_REGISTRY, Digest, Error, IoContext, Reference, blocking};
 use runtime::{KeyedGuard, KeyedMutex, KeyedSemaphore, error_chain};
 use tokio::sync::{Notify, watch};

@@ -1,6 +1,7 @@
 //! File helpers: atomic writes, locks, hashes and free space checks.
 
 use crate::Error;
+use data_encoding::HEXLOWER;
 use durable_files::{AtomicFile, Durability, ignore_not_found};
 use ring::digest;
 use rustix::fs::FlockOperation;
@@ -165,7 +166,7 @@ pub(crate) fn sha256_file(path: &Path) -> Result<String, Error> {
     let mut buffer = vec![0; 256 * 1024];
     loop {
         match file.read(&mut buffer).map_err(Error::file("read", path))? {
-            0 => return Ok(to_hex(hash.finish().as_ref())),
+            0 => return Ok(HEXLOWER.encode(hash.finish().as_ref())),
             count => hash.update(&buffer[..count]),
         }
     }
@@ -173,15 +174,7 @@ pub(crate) fn sha256_file(path: &Path) -> Result<String, Error> {
 
 /// SHA-256 of bytes, in hexadecimal.
 pub fn sha256(data: &[u8]) -> String {
-    to_hex(digest::digest(&digest::SHA256, data).as_ref())
-}
-
-fn to_hex(bytes: &[u8]) -> String {
-    use std::fmt::Write;
-    bytes.iter().fold(String::with_capacity(bytes.len() * 2), |mut text, byte| {
-        write!(text, "{byte:02x}").expect("writing to a String cannot fail");
-        text
-    })
+    HEXLOWER.encode(digest::digest(&digest::SHA256, data).as_ref())
 }
 
 /// Reads the last `max_bytes` bytes of a file as lossy UTF-8.

@@ -4,6 +4,7 @@
 mod archive;
 mod bzimage;
 mod deb;
+mod download;
 mod image_file;
 mod kmod_index;
 mod mirror;

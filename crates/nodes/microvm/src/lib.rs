@@ -51,7 +51,7 @@ pub use network::egress::EgressOptions;
 pub use network::switch::run_switch_if_invoked;
 pub use node_api::Architecture;
 pub use options::{AccelerationChoice, CpuFeatures, HostOptions};
-pub use prepared::{prepare_host as prepare, prepare_with, refresh_kernel};
+pub use prepared::{prepare_host, refresh_kernel};
 pub use provider::HostProvider;
 pub use record::Timings;
 pub use sandbox::{Confinement, Delegation};

@@ -27,6 +27,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 const NETWORK_EXITED: &str = "the network process of its cluster has exited";
+const UNSUPPORTED_NETWORK: &str = "release 0.1.0 started it, and this release cannot connect it to other nodes";
 const START_INTERRUPTED: &str = "the machine's start was interrupted";
 const MAX_ID_BYTES: usize = 64;
 const MAX_LOG_EXCERPT_BYTES: u64 = 1000;
@@ -244,6 +245,7 @@ impl Machine {
             Recovery::Lost(reason) => VmmState::Lost(reason),
             Recovery::Unknown(reason) => VmmState::Unknown(reason),
             Recovery::Adopt(id) => match Process::open(id) {
+                Ok(Some(_)) if uses_multicast_network(id) => VmmState::Lost(UNSUPPORTED_NETWORK.to_owned()),
                 Ok(Some(process)) => VmmState::Open(process),
                 Ok(None) => VmmState::Lost(self.exit_reason(state, None)),
                 Err(error) => VmmState::Unknown(format!("process {} cannot be examined: {error}", id.pid)),
@@ -473,9 +475,24 @@ impl Machine {
     }
 }
 
+/// Whether a VMM is one of release 0.1.0. Such a node has no volumes, so its cluster can replace it.
+fn uses_multicast_network(process: ProcessId) -> bool {
+    fs::read(format!("/proc/{}/cmdline", process.pid)).is_ok_and(|command_line| has_multicast_netdev(&command_line))
+}
+
+fn has_multicast_netdev(command_line: &[u8]) -> bool {
+    command_line.split(|byte| *byte == 0).any(|argument| argument.starts_with(b"socket,id=n1,mcast="))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_multicast_netdev_marks_an_unsupported_machine() {
+        assert!(has_multicast_netdev(b"qemu\0-netdev\0socket,id=n1,mcast=239.1.2.3:61000,localaddr=127.0.0.1\0"));
+        assert!(!has_multicast_netdev(b"qemu\0-netdev\0socket,id=n1,fd=4\0"));
+    }
 
     #[test]
     fn ids_are_safe_names() {

@@ -10,11 +10,10 @@
 //!            `------- hub --- eth1 of the machines that are not connected to the switch
 //! ```
 //!
-//! The NAT and the hub are in the network process. The hub serves the machines of earlier releases, and those of a
+//! The NAT and the hub are in the network process. The hub serves the machines without a Pod range, and those of a
 //! program that cannot run the switch. With a bandwidth limit, `eth0` also passes through the switch.
 
 pub(crate) mod egress;
-mod legacy;
 mod nat;
 mod process;
 pub(crate) mod switch;
@@ -145,7 +144,7 @@ pub(crate) fn connect(
     let _lock = NetworkLock::acquire(&dir);
     files::create_dir(&dir.join(MEMBERS_DIR))?;
     files::create(&dir.join(MEMBERS_DIR).join(machine_id), 0o600)?;
-    let network_process = nat::ensure_running(&dir, cluster, options)?;
+    let network_process = nat::ensure_running(&dir, options)?;
     let pod_cidr = read_pod_cidr(&options.machines_dir().join(machine_id))?.filter(|_| switch::is_available());
     let bytes_per_second = options.egress.bandwidth.network;
     if pod_cidr.is_none() && bytes_per_second.is_none() {

@@ -48,6 +48,8 @@ pub struct HostOptions {
     pub default_disk_mib: u32,
     /// Whether machines use KVM or emulation.
     pub acceleration: AccelerationChoice,
+    /// The CPU features of new machines. Adopted machines keep theirs.
+    pub cpu_features: CpuFeatures,
     /// The QEMU program.
     pub qemu: PathBuf,
     /// The Debian package, or meta package, that the kernel comes from. Its name determines the guests'
@@ -65,6 +67,9 @@ pub struct HostOptions {
     pub memory_overhead_mib: u64,
     /// Memory that machines must leave to the host, in MiB.
     pub memory_reserve_mib: u64,
+    /// The ratio of the memory that machines may be promised to the memory that the host has for them. The minimum is 1.
+    /// With a higher ratio, the kernel kills a machine if the guests use their memory.
+    pub memory_overcommit: f64,
     /// Free space that the state directory's disk must have for one more machine, in MiB.
     pub min_free_state_mib: u64,
     /// Free space that the cache directory's disk must have before a kernel is fetched, in MiB.
@@ -106,6 +111,7 @@ impl HostOptions {
             egress: EgressOptions::default(),
             default_disk_mib: 20 << 10,
             acceleration: AccelerationChoice::Probe,
+            cpu_features: CpuFeatures::default(),
             qemu: default_qemu(Architecture::NATIVE),
             kernel_package: cache.kernel_package,
             kernel_source: cache.kernel_source,
@@ -114,6 +120,7 @@ impl HostOptions {
             min_memory_mib: 96,
             memory_overhead_mib: 128,
             memory_reserve_mib: 256,
+            memory_overcommit: 1.0,
             min_free_state_mib: 64,
             min_free_cache_mib: cache.min_free_cache_mib,
             max_log_bytes: 1 << 20,

@@ -4,8 +4,8 @@
 
 use crate::guest::Hardware;
 use crate::{
-    Acceleration, Confinement, CpuFeatures, Error, HostOptions, RefreshedKernel, Severity, Size, acceleration, check,
-    initramfs, kernel, template,
+    Acceleration, Confinement, Error, HostOptions, RefreshedKernel, Severity, Size, acceleration, check, initramfs,
+    kernel, template,
 };
 use std::fs;
 use std::path::PathBuf;
@@ -45,21 +45,13 @@ pub(crate) fn prepare(options: &HostOptions, should_continue: &dyn Fn() -> bool)
 /// # Errors
 /// When this host cannot start machines.
 pub fn prepare_host(options: &HostOptions, size: Size) -> Result<Option<Error>, Error> {
-    prepare_with(options, size, CpuFeatures::default())
-}
-
-/// Like [`prepare`](crate::prepare), for machines with these CPU features.
-///
-/// # Errors
-/// When this host cannot start machines.
-pub fn prepare_with(options: &HostOptions, size: Size, cpu_features: CpuFeatures) -> Result<Option<Error>, Error> {
     // Without a test boot, a failed snapshot would be the only sign of a wrong QEMU.
     let qemu = check::check_qemu(options);
     if qemu.severity == Severity::Error {
         return Err(Error::ProgramFailed { program: "QEMU".to_owned(), detail: qemu.detail });
     }
     let boot_files = prepare(options, &|| true)?;
-    let hardware = Hardware { size, disk_mib: options.default_disk_mib, cpu_features };
+    let hardware = Hardware { size, disk_mib: options.default_disk_mib, cpu_features: options.cpu_features };
     Ok(template::ensure(options, &boot_files, hardware, &|| true).err())
 }
 

@@ -18,8 +18,8 @@ use crate::record::Timings;
 use crate::template::{self, Template};
 use crate::vm::SharedDrives;
 use crate::{
-    Acceleration, AccelerationChoice, Architecture, CpuFeatures, Error, Firecracker, HostOptions, Size, changed_blocks,
-    files, inventory,
+    Acceleration, AccelerationChoice, Architecture, Error, Firecracker, HostOptions, Size, changed_blocks, files,
+    inventory,
 };
 use async_trait::async_trait;
 use capacity::Promise;
@@ -52,11 +52,9 @@ pub struct HostProvider {
 #[derive(Debug)]
 struct Inner {
     options: Arc<HostOptions>,
-    cpu_features: CpuFeatures,
     /// The VMM of new machines, if it is not QEMU.
     firecracker: OnceLock<Firecracker>,
     slots: Mutex<BTreeMap<MachineId, Arc<MachineSlot>>>,
-    memory_overcommit: Mutex<f64>,
     boot_files: OnceCell<BootFiles>,
     /// Set if the probe has selected emulation.
     kvm_retry: OnceLock<KvmRetry>,
@@ -117,14 +115,6 @@ impl HostProvider {
     /// # Errors
     /// When the directory is inaccessible or locked by another process.
     pub async fn open(options: HostOptions) -> Result<Self, Error> {
-        Self::open_with(options, CpuFeatures::default()).await
-    }
-
-    /// Like [`Self::open`], with the CPU features of new machines. Adopted machines keep theirs.
-    ///
-    /// # Errors
-    /// When the directory is inaccessible or locked by another process.
-    pub async fn open_with(options: HostOptions, cpu_features: CpuFeatures) -> Result<Self, Error> {
         let OpenedStateDir { options, lock, machines } = run_blocking(move || open_state_dir(options)).await??;
         let options = Arc::new(options);
         let slots = machines.into_iter().map(|(id, machine)| {
@@ -136,10 +126,8 @@ impl HostProvider {
         Ok(Self {
             inner: Arc::new(Inner {
                 options,
-                cpu_features,
                 firecracker: OnceLock::new(),
                 slots,
-                memory_overcommit: Mutex::new(1.0),
                 boot_files: OnceCell::new(),
                 kvm_retry: OnceLock::new(),
                 snapshots_disabled: AtomicBool::new(false),
@@ -156,8 +144,11 @@ impl HostProvider {
     /// When this host cannot start machines.
     pub async fn prepare(&self, size: Size) -> Result<(), Error> {
         let boot_files = self.inner.ensure_boot_files().await?;
-        let hardware =
-            Hardware { size, disk_mib: self.inner.options.default_disk_mib, cpu_features: self.inner.cpu_features };
+        let hardware = Hardware {
+            size,
+            disk_mib: self.inner.options.default_disk_mib,
+            cpu_features: self.inner.options.cpu_features,
+        };
         self.inner.ensure_template(&boot_files, hardware).await.map(drop)
     }
 
@@ -350,7 +341,7 @@ impl Inner {
     async fn start(&self, request: &NodeRequest, disk_mib: u32, requested_ms: u64) -> Result<Machine, ProvisionError> {
         let boot_files = self.ensure_boot_files().await.map_err(|error| provision_failed(&error))?;
         let size = Size { cpus: request.cpus, memory_mib: request.memory_mib };
-        let hardware = Hardware { size, disk_mib, cpu_features: self.cpu_features };
+        let hardware = Hardware { size, disk_mib, cpu_features: self.options.cpu_features };
         let template = self.ensure_template(&boot_files, hardware).await.map_err(|error| provision_failed(&error))?;
         let start = |template: Option<Template>| {
             let (request, boot_files, options) = (request.clone(), boot_files.clone(), self.options.clone());

@@ -232,11 +232,9 @@ pub(crate) fn find_processes(name: &str) -> io::Result<Vec<Process>> {
 
 /// Resolves a program name through `PATH` and symbolic links.
 pub(crate) fn resolve_program(name: &Path) -> PathBuf {
-    let search_path = if name.components().count() == 1 { std::env::var_os("PATH") } else { None };
-    std::env::split_paths(&search_path.unwrap_or_default())
-        .filter_map(|dir| dir.join(name).canonicalize().ok())
-        .find(|path| path.is_file())
-        .unwrap_or_else(|| name.to_owned())
+    let is_bare_name = name.components().count() == 1;
+    let found = if is_bare_name { which::which(name).ok() } else { Some(name.to_owned()) };
+    found.and_then(|path| path.canonicalize().ok()).unwrap_or_else(|| name.to_owned())
 }
 
 /// Builds an option that contains a path. Commas in the path are doubled, which is how QEMU escapes them.

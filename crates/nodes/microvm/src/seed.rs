@@ -107,7 +107,7 @@ fn build_image(request: &NodeRequest, header: &str, config: &impl Serialize) -> 
     if user_data.len() > MAX_CONFIG_BYTES {
         return Err(Error::Request(format!("the boot configuration is over {MAX_CONFIG_BYTES} bytes")));
     }
-    // The user data cannot state the MTU, because older agents reject its unknown fields.
+    // The MTU is in the metadata, because an agent rejects unknown fields in the user data.
     let (id, name, mtu) = (&request.id, &request.node_name, network::CLUSTER_MTU);
     let meta_data = format!("instance-id: {id}\nlocal-hostname: {name}\ncluster-mtu: {mtu}\n");
     let files = [

@@ -68,19 +68,11 @@ const COMMANDS: &str = "runcmd:
   - [systemctl, enable, --now, --no-block, socialweb-node.service]
 ";
 
-/// Like [`render_for`], for an amd64 node.
-///
-/// # Errors
-/// When a field of `boot` is invalid.
-pub fn render(boot: &LinkBoot) -> Result<String, InvalidLinkBoot> {
-    render_for(boot, Architecture::Amd64)
-}
-
 /// Returns the cloud-config for a node. `boot` must name an agent of this architecture.
 ///
 /// # Errors
 /// When a field of `boot` is invalid.
-pub fn render_for(boot: &LinkBoot, architecture: Architecture) -> Result<String, InvalidLinkBoot> {
+pub fn render(boot: &LinkBoot, architecture: Architecture) -> Result<String, InvalidLinkBoot> {
     boot.validate()?;
     let install_script = INSTALL_SCRIPT.replace("MACHINE", architecture.machine_name());
     let boot_json = serde_json::to_string(boot).expect("strings and integers always serialize");
@@ -102,7 +94,7 @@ pub fn render_for(boot: &LinkBoot, architecture: Architecture) -> Result<String,
     Ok(text + COMMANDS)
 }
 
-/// Like [`render_for`], for a VM in the operator's cloud account. The result contains a secret.
+/// Like [`render`], for a VM in the operator's cloud account. The result contains a secret.
 ///
 /// # Errors
 /// When a field of `boot` is invalid.
@@ -111,7 +103,7 @@ pub fn render_for_cloud(
     architecture: Architecture,
     enrolment: &Enrolment,
 ) -> Result<String, InvalidLinkBoot> {
-    let public_text = render_for(boot, architecture)?;
+    let public_text = render(boot, architecture)?;
     let files = public_text.strip_suffix(COMMANDS).expect("the commands come last");
     let json = serde_json::to_string(enrolment).expect("strings always serialize");
     let path = enrolment::FILE_PATH;
@@ -126,15 +118,10 @@ pub fn parse_for_cloud(user_data: &str) -> Option<(LinkBoot, Enrolment)> {
     Some((boot, enrolment))
 }
 
-/// Like [`recognise_for`], for an amd64 node.
-pub fn recognise(user_data: &str) -> Option<LinkBoot> {
-    recognise_for(user_data, Architecture::Amd64)
-}
-
-/// Returns the settings in `user_data` if it is exactly the output of [`render_for`]. Any other text may ask for
+/// Returns the settings in `user_data` if it is exactly the output of [`render`]. Any other text may ask for
 /// something that the bidder's own image would not do.
-pub fn recognise_for(user_data: &str, architecture: Architecture) -> Option<LinkBoot> {
+pub fn recognise(user_data: &str, architecture: Architecture) -> Option<LinkBoot> {
     let first_file = user_data.lines().find_map(|line| line.strip_prefix(CONTENT_INDENT))?;
     let boot = serde_json::from_str(first_file).ok()?;
-    (render_for(&boot, architecture).ok()? == user_data).then_some(boot)
+    (render(&boot, architecture).ok()? == user_data).then_some(boot)
 }

@@ -1,7 +1,7 @@
 //! The interval of a node's heartbeat, which is the renewal of its Lease.
 //!
-//! The server adds a [`Reply`] to its response. An agent that gets none, as from an earlier release, keeps
-//! [`MIN_INTERVAL`]. An agent declares its interval through the Lease's duration before it uses it, so the Lease is
+//! The server adds a [`Reply`] to its response. An agent that gets none keeps [`MIN_INTERVAL`].
+//! An agent declares its interval through the Lease's duration before it uses it, so the Lease is
 //! right for every reader, and the server's grace periods follow it.
 
 use serde::{Deserialize, Serialize};
@@ -155,12 +155,12 @@ mod tests {
     }
 
     #[test]
-    fn a_server_of_an_earlier_release_gets_the_shortest_interval() {
+    fn the_interval_is_the_shortest_without_a_reply() {
         let unchanged: Vec<(u64, u64)> = (0..=120).step_by(10).map(|second| (second, 40)).collect();
         assert_eq!(heartbeats(|_| None), unchanged);
         assert_eq!(heartbeats(|_| reply(10)), unchanged);
-        let downgraded = heartbeats(|second| reply(50).filter(|_| second < 60));
-        assert_eq!(downgraded[..5], [(0, 40), (10, 120), (60, 120), (70, 40), (80, 40)]);
+        let replies_end = heartbeats(|second| reply(50).filter(|_| second < 60));
+        assert_eq!(replies_end[..5], [(0, 40), (10, 120), (60, 120), (70, 40), (80, 40)]);
     }
 
     #[test]

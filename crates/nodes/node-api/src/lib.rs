@@ -20,7 +20,6 @@ pub mod join_drive;
 pub mod kernel;
 pub mod mesh;
 pub mod peers;
-pub mod released_messages;
 pub mod rented;
 pub mod revision;
 pub mod size;
@@ -29,6 +28,7 @@ pub mod stats;
 pub mod suspension;
 pub mod tunnel;
 pub mod volume;
+pub mod wire_messages;
 
 pub use architecture::Architecture;
 pub use rented::{GuestBoot, LinkBoot};
@@ -73,13 +73,8 @@ pub struct BootConfig {
     pub registry_mirrors: BTreeMap<String, String>,
 }
 
-/// Like [`node_labels_for`], for an amd64 node.
-pub fn node_labels(node_name: &str) -> BTreeMap<String, String> {
-    node_labels_for(node_name, Architecture::Amd64)
-}
-
 /// The labels that every node has when it joins, besides those of its [`BootConfig`].
-pub fn node_labels_for(node_name: &str, architecture: Architecture) -> BTreeMap<String, String> {
+pub fn node_labels(node_name: &str, architecture: Architecture) -> BTreeMap<String, String> {
     let labels = [
         ("beta.kubernetes.io/arch", architecture.as_str()),
         ("beta.kubernetes.io/os", "linux"),

@@ -18,7 +18,7 @@ pub const BOOT_CONFIG_PATH: &str = "/etc/socialweb/node/boot.json";
 /// The path of the [`JoinSecret`] in the response to `getSecrets`.
 pub const JOIN_SECRET_PATH: &str = "/etc/socialweb/node/join.json";
 
-/// The path of the credential for the node's link in the response to `getSecrets`. An earlier release sends none.
+/// The path of the credential for the node's link in the response to `getSecrets`.
 pub const LINK_CREDENTIAL_PATH: &str = "/etc/socialweb/node/link-credential";
 
 /// Maximum length of a ticket, audience or URL.

@@ -13,7 +13,7 @@ use std::fmt;
 pub const RELOAD_ON_WAKE_ANNOTATION: &str = "socialweb.computer/reload-on-wake";
 
 /// The query parameter with which a node names the Pod for which it gets an object. If a sleep has kept a copy for that
-/// Pod, the server responds with the copy. Servers of earlier releases ignore it.
+/// Pod, the server responds with the copy.
 pub const KEPT_FOR_PARAMETER: &str = "keptFor";
 
 /// Every Pod mounts this ConfigMap, which the server maintains.
@@ -143,8 +143,7 @@ impl Input {
                 }
             }
         }
-        let bytes: Vec<String> = context.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
-        bytes.concat()
+        data_encoding::HEXLOWER.encode(context.finish().as_ref())
     }
 }
 

@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 /// The tunnel path that answers `GET` with a [`Summary`] in JSON. The response can take a second, if the node has no
-/// recent sample to compare with. Agents that predate this path answer 404.
+/// recent sample to compare with.
 pub const PATH: &str = "/stats";
 
 /// The port on which a node serves the kubelet's metrics and stats to its cluster's Pods. The API server sends requests

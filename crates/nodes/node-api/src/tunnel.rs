@@ -28,18 +28,17 @@ use serde::{Deserialize, Serialize};
 pub const PROTOCOL: &str = "socialweb-node-tunnel/1";
 /// The header of the upgrade request with which the agent of a local node offers [`HANDOVER_PATH`].
 pub const HANDOVER_HEADER: &str = "socialweb-tunnel-handover";
-/// The same for a remote node, whose tunnel outlasts a handover only if the server migrates its link stream. Servers of
-/// earlier releases do not, and ignore this header.
+/// The same for a remote node, whose tunnel outlasts a handover only if the server migrates its link stream.
 pub const LINK_HANDOVER_HEADER: &str = "socialweb-link-handover";
 /// The request with which a server process that is being replaced sends the agent to its successor.
 pub const HANDOVER_PATH: &str = "/handover";
 /// The header with which the server offers, and the agent accepts, frames in the data of a `CONNECT` stream. A frame is a
-/// big-endian `u16` and that many bytes. A direction that ends without an empty frame has been reset. Earlier releases
-/// ignore the header, and send plain bytes.
+/// big-endian `u16` and that many bytes. A direction that ends without an empty frame has been reset. Without the header,
+/// the stream has plain bytes.
 pub const FRAMES_HEADER: &str = "socialweb-frames";
 /// The header that replaces the query if the URI would be longer than [`MAX_URI_BYTES`].
 pub const QUERY_HEADER: &str = "socialweb-query";
-/// The longest URI of a request. Agents of earlier releases, which ignore [`QUERY_HEADER`], reject headers of this size.
+/// The longest URI of a request.
 pub const MAX_URI_BYTES: usize = 16 << 10;
 /// The agent's limit on the headers of a request. The API server accepts 64 KiB, which the encoding of [`ExecOptions`]
 /// can make six times as long.

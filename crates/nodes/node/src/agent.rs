@@ -14,12 +14,13 @@ use crate::container::Runtime;
 use crate::container::memory::PodMemory;
 use crate::events::{EventOptions, recorder};
 use crate::identity::NodeTransport;
-use crate::net::address::Cidr;
+use crate::net::address::{nth_address, parse_range};
 use crate::node_object::{self, MachineInfo, NodeOptions};
 use crate::pod::pressure::MemoryMonitor;
 use bootstrap::Bootstrap;
 use controller_runtime::{Client, ClientOptions};
 use futures_util::FutureExt;
+use ipnet::Ipv4Net;
 use node_api::BootConfig;
 use runtime::BoxError;
 use std::convert::Infallible;
@@ -35,12 +36,12 @@ struct JoinedNode {
     client: Client,
     machine: MachineInfo,
     ip: Ipv4Addr,
-    pod_cidr: Cidr,
-    cluster_cidr: Cidr,
+    pod_cidr: Ipv4Net,
+    cluster_cidr: Ipv4Net,
     /// The MTU between local nodes, if it is larger than the uplink's.
     cluster_mtu: Option<u32>,
     /// The ranges that Pods must not reach outside their cluster.
-    blocked_ranges: Vec<Cidr>,
+    blocked_ranges: Vec<Ipv4Net>,
 }
 
 /// The agent's long-running tasks.
@@ -86,10 +87,10 @@ async fn run_tasks(platform: Platform) -> Result<Infallible, BoxError> {
     let Bootstrap { config, secret, cluster_mtu, blocked_ranges, images, runtime_options } =
         bootstrap::run(platform).await?;
     rustix::system::sethostname(config.node_name.as_bytes())?;
-    let pod_cidr: Cidr = config.pod_cidr.parse()?;
+    let pod_cidr = parse_range(&config.pod_cidr)?;
     // VMs behind QEMU's NAT all have the same `eth0` address, so the node advertises the gateway address of its Pods.
-    let node_ip = pod_cidr.nth(1).ok_or("the Pod range has no gateway")?;
-    let cluster_cidr: Cidr = config.cluster_cidr.parse()?;
+    let node_ip = nth_address(pod_cidr, 1).ok_or("the Pod range has no gateway")?;
+    let cluster_cidr = parse_range(&config.cluster_cidr)?;
     network::join_cluster_network(cluster_cidr, node_ip, cluster_mtu)
         .map_err(|error| format!("cannot join the cluster's network: {error}"))?;
     let log_root = runtime_options.log_root.clone();

@@ -7,10 +7,10 @@ mod free_memory;
 
 use crate::boot::{clock, drives, init, modprobe};
 use crate::identity::NodeTransport;
-use crate::net::address::Cidr;
 use crate::suspension;
 use cgroups::Cgroups;
 use connections::ExternalConnections;
+use ipnet::Ipv4Net;
 use node_api::join_drive;
 use node_api::suspension::{Frozen, ResumeMessage};
 use runtime::BoxError;
@@ -44,7 +44,7 @@ impl Freezer {
     /// Returns the handle and the task. `root_cgroup` is the mount point of the cgroup hierarchy.
     pub(crate) fn new(
         root_cgroup: PathBuf,
-        cluster_cidr: Cidr,
+        cluster_cidr: Ipv4Net,
         transport: Arc<NodeTransport>,
     ) -> (Self, impl Future<Output = ()>) {
         let (sender, commands) = mpsc::channel(1);
@@ -75,7 +75,7 @@ impl Freezer {
 
 struct Task {
     cgroups: Cgroups,
-    cluster_cidr: Cidr,
+    cluster_cidr: Ipv4Net,
     transport: Arc<NodeTransport>,
     /// Present while the containers are frozen.
     drive: Option<ResumeDrive>,

@@ -7,7 +7,6 @@ mod boot;
 mod cloud_check;
 pub mod container;
 mod control_plane;
-mod deprecated;
 mod events;
 mod freezer;
 mod identity;

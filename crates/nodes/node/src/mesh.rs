@@ -99,11 +99,7 @@ impl Controller {
         let local_nodes = self.members.other_local_nodes(&self.own);
         if self.host.is_none() && !local_nodes.is_subset(&self.checked_nodes) {
             let control_plane = ControlPlane::new(self.client.clone(), &self.own.name);
-            self.host = match control_plane.call(node_api::mesh::SERVICE, &()).await {
-                // An earlier release lacks the service.
-                Err(error) if error.is_not_found() => None,
-                host => host?,
-            };
+            self.host = control_plane.call(node_api::mesh::SERVICE, &()).await?;
             self.own.host = self.host.as_ref().map(|host| host.id.clone());
             self.checked_nodes = local_nodes;
         }

@@ -26,7 +26,7 @@ mod tests;
 
 pub(crate) use os_linux::netlink;
 
-use address::Cidr;
+use ipnet::Ipv4Net;
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 
 /// The names and addresses that are fixed for the lifetime of a node.
@@ -34,10 +34,10 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 pub(crate) struct NetworkConfig {
     pub(crate) node_name: String,
     /// The range of this node's Pods.
-    pub(crate) pod_cidr: Cidr,
+    pub(crate) pod_cidr: Ipv4Net,
     /// The range of all nodes' Pods.
-    pub(crate) cluster_cidr: Cidr,
-    pub(crate) service_cidr: Cidr,
+    pub(crate) cluster_cidr: Ipv4Net,
+    pub(crate) service_cidr: Ipv4Net,
     pub(crate) cluster_domain: String,
     /// The Service address on which the node itself serves DNS.
     pub(crate) cluster_dns: Ipv4Addr,
@@ -46,7 +46,7 @@ pub(crate) struct NetworkConfig {
     /// Image registries on the VM's host, which the node may reach and its Pods may not.
     pub(crate) host_registries: Vec<SocketAddrV4>,
     /// The ranges that Pods must not reach outside their cluster, such as that of a cloud's metadata service.
-    pub(crate) blocked_ranges: Vec<Cidr>,
+    pub(crate) blocked_ranges: Vec<Ipv4Net>,
     /// The node's DNS servers. Pods may query them even in a blocked range.
     pub(crate) nameservers: Vec<IpAddr>,
 }
@@ -54,6 +54,6 @@ pub(crate) struct NetworkConfig {
 impl NetworkConfig {
     /// The node's `InternalIP`, which is also the gateway of its Pods.
     fn node_ip(&self) -> Ipv4Addr {
-        self.pod_cidr.nth(1).unwrap_or(self.pod_cidr.base)
+        address::nth_address(self.pod_cidr, 1).unwrap_or(self.pod_cidr.network())
     }
 }

@@ -86,7 +86,7 @@ impl Default for NodeOptions {
 
 /// Builds the Node to register.
 pub(crate) fn build_node(config: &BootConfig, machine: &MachineInfo, options: &NodeOptions, now: &str) -> Value {
-    let mut labels = node_api::node_labels_for(&config.node_name, Architecture::NATIVE);
+    let mut labels = node_api::node_labels(&config.node_name, Architecture::NATIVE);
     labels.extend(config.labels.clone());
     json!({
         "apiVersion": "v1", "kind": "Node",
@@ -183,7 +183,7 @@ pub(crate) fn now_rfc3339() -> String {
 pub(crate) fn is_rejected(error: &ClientError) -> bool {
     error.is_forbidden()
         || error.is_invalid()
-        || error.api().is_some_and(|status| node_api::released_messages::is_from_webhook(&status.message))
+        || error.api().is_some_and(|status| node_api::wire_messages::is_from_webhook(&status.message))
 }
 
 /// Number of status writes after missed heartbeats. The control plane may mark the node unreachable even shortly after

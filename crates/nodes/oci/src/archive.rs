@@ -94,14 +94,9 @@ impl Archive {
         Self::open(make_seekable().context("decompress the archive")?, options)
     }
 
-    /// Like [`Self::images_for`], for this machine's architecture.
-    pub fn images(&self, options: &ImageOptions) -> Result<Vec<ArchivedImage>, Error> {
-        self.images_for(Architecture::NATIVE, options)
-    }
-
     /// Lists the images without reading or verifying their layers. `architecture` selects the manifest of a
     /// multi-platform image.
-    pub fn images_for(&self, architecture: Architecture, options: &ImageOptions) -> Result<Vec<ArchivedImage>, Error> {
+    pub fn images(&self, architecture: Architecture, options: &ImageOptions) -> Result<Vec<ArchivedImage>, Error> {
         let images = if self.entries.contains_key(Path::new("manifest.json")) {
             self.with_architecture(self.docker_save_images(options)?, architecture, options)?
         } else if self.entries.contains_key(Path::new("index.json")) {
@@ -382,7 +377,7 @@ mod tests {
         use Architecture::{Amd64, Arm64};
         for (has_amd64_layer, wanted, expected) in [(true, Amd64, Amd64), (true, Arm64, Arm64), (false, Amd64, Arm64)] {
             let archive = saved_on_arm(has_amd64_layer);
-            let images = archive.images_for(wanted, &ImageOptions::default()).unwrap();
+            let images = archive.images(wanted, &ImageOptions::default()).unwrap();
             assert_eq!(images.len(), 1);
             assert_eq!(archive.architecture(&images[0]).unwrap(), Some(expected));
             assert!(images[0].names[0].ends_with("/shop:1"), "{:?}", images[0].names);

@@ -47,12 +47,7 @@ impl Digest {
     }
 
     fn finish(context: Context) -> Self {
-        use fmt::Write;
-        let mut text = String::from("sha256:");
-        for byte in context.finish().as_ref() {
-            let _ = write!(text, "{byte:02x}");
-        }
-        Self(text)
+        Self(format!("sha256:{}", data_encoding::HEXLOWER.encode(context.finish().as_ref())))
     }
 }
 

@@ -12,7 +12,7 @@ mod positioned;
 pub mod protocol;
 mod reference;
 pub mod registry;
-pub mod released_messages;
+pub mod wire_messages;
 
 pub use digest::{Digest, DigestReader, InvalidDigest};
 pub use document::parse_document;

@@ -12,8 +12,6 @@ use serde::{Deserialize, Serialize};
 use crate::registry::Proxy;
 use crate::{Digest, ImageConfig, RegistryAuth};
 
-pub use crate::released_messages::TEMPORARY_FAILURE_PREFIX;
-
 /// The last segment of the URL path to which nodes post these requests.
 pub const SERVICE: &str = "images";
 
@@ -37,7 +35,7 @@ pub enum Request {
 }
 
 /// Asks which image a Pod's predecessor ran before its cluster slept. The response is an optional `name@digest` or image
-/// ID, which the node can attach, or else pull. A host of an earlier release responds with status 400.
+/// ID, which the node can attach, or else pull.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct KeptRequest {

@@ -278,14 +278,9 @@ impl<'a> Remote<'a> {
         format!("{}@{}", self.session.name.name(), self.digest)
     }
 
-    /// Like [`Self::contents_for`], for this machine's architecture.
-    pub async fn contents(&mut self) -> Result<Contents, Error> {
-        self.contents_for(Architecture::NATIVE).await
-    }
-
     /// Fetches and verifies the manifest and the configuration. `architecture` selects the manifest from an index,
     /// which may be nested.
-    pub async fn contents_for(&mut self, architecture: Architecture) -> Result<Contents, Error> {
+    pub async fn contents(&mut self, architecture: Architecture) -> Result<Contents, Error> {
         let mut manifest: ManifestOrIndex = match self.manifest.take() {
             Some(bytes) => parse_document(&bytes)?,
             None => self.fetch_manifest(&self.digest.clone()).await?,

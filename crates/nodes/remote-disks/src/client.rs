@@ -48,62 +48,14 @@ pub async fn handshake(
     Ok(Some(ExportInfo { size_bytes: stream.read_u64().await?, read_only }))
 }
 
-/// Forwards requests from `kernel` to the export `token` until the kernel disconnects. Every write is durable when it
-/// completes. `connect` opens a stream to the server, and is called again after each failure. The kernel's queue depth
-/// limits the number of buffered requests.
-pub async fn forward<S, F>(
-    kernel: impl AsyncRead + AsyncWrite + Unpin,
-    token: &str,
-    connect: impl FnMut() -> F,
-) -> io::Result<()>
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-    F: Future<Output = io::Result<S>>,
-{
-    Forwarder::new(kernel, Queue::new(CacheMode::WriteThrough)).run(token, connect).await
-}
-
-/// Like [`forward`], for a writable disk that has a write cache: a write completes without a round trip, and is durable
-/// after the next flush. The kernel must send flushes, including one before it disconnects.
-///
-/// # Errors
-/// Also when the server cannot store a cached write, or the kernel disconnects while the cache has writes. The kernel's
-/// socket is closed then, so that all further I/O fails.
-pub async fn forward_with_write_cache<S, F>(
-    kernel: impl AsyncRead + AsyncWrite + Unpin,
-    token: &str,
-    connect: impl FnMut() -> F,
-) -> io::Result<()>
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-    F: Future<Output = io::Result<S>>,
-{
-    Forwarder::new(kernel, Queue::new(CacheMode::WriteBack)).run(token, connect).await
-}
-
-/// Like [`forward`], for an image of `size_bytes`, whose content never changes. Keeps its blocks in `cache`, and reads
-/// ahead those that the cluster's last node read after it mounted the image.
-pub async fn forward_image<S, F>(
-    kernel: impl AsyncRead + AsyncWrite + Unpin,
-    token: &str,
-    size_bytes: u64,
-    cache: BlockCache,
-    connect: impl FnMut() -> F,
-) -> io::Result<()>
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-    F: Future<Output = io::Result<S>>,
-{
-    Forwarder::new(kernel, ImageReader::new(size_bytes, cache)).run(token, connect).await
-}
-
-/// How [`forward_over_link`] treats a disk.
+/// How a disk is forwarded.
 pub enum Mode {
-    /// As in [`forward`].
+    /// Every write is durable when it completes.
     WriteThrough,
-    /// As in [`forward_with_write_cache`].
+    /// A write completes without a round trip, and is durable after the next flush. The kernel must send flushes,
+    /// including one before it disconnects.
     WriteBack,
-    /// As in [`forward_image`].
+    /// The content never changes. The blocks that the cluster's last node read after it mounted the image are read ahead.
     Image {
         /// The size of the image.
         size_bytes: u64,
@@ -112,29 +64,59 @@ pub enum Mode {
     },
 }
 
-/// Forwards requests from `kernel` to the export `token` of `server`, which must also serve pipes. While the disk is
-/// quiet, it uses the connection of the pipes.
+/// Forwards requests from `kernel` to the export `token` until the kernel disconnects. `connect` opens a stream to the
+/// server, and is called again after each failure. The kernel's queue depth limits the number of buffered requests.
 ///
 /// # Errors
-/// As for the function that `mode` names.
+/// Also when the server cannot store a cached write, or the kernel disconnects while the cache has writes. The kernel's
+/// socket is closed then, so that all further I/O fails.
+pub async fn forward<S, F>(
+    kernel: impl AsyncRead + AsyncWrite + Unpin,
+    token: &str,
+    mode: Mode,
+    connect: impl FnMut() -> F,
+) -> io::Result<()>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+    F: Future<Output = io::Result<S>>,
+{
+    run_forwarder(kernel, token, mode, Placement::new(None), connect).await
+}
+
+/// Like [`forward`], to a `server` that also serves pipes. While the disk is quiet, it uses the connection of the pipes.
 pub async fn forward_over_link(
     kernel: impl AsyncRead + AsyncWrite + Unpin,
     token: &str,
     mode: Mode,
     server: &links::Client,
 ) -> io::Result<()> {
-    let connect = || open_stream(server.clone());
+    let mut placement = Placement::new(Some(server.clone()));
+    if matches!(mode, Mode::Image { .. }) {
+        // A move would delay the read-ahead.
+        placement.start_busy();
+    }
+    run_forwarder(kernel, token, mode, placement, || open_stream(server.clone())).await
+}
+
+async fn run_forwarder<S, F>(
+    kernel: impl AsyncRead + AsyncWrite + Unpin,
+    token: &str,
+    mode: Mode,
+    placement: Placement,
+    connect: impl FnMut() -> F,
+) -> io::Result<()>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+    F: Future<Output = io::Result<S>>,
+{
     let cache_mode = match mode {
         Mode::WriteThrough => CacheMode::WriteThrough,
         Mode::WriteBack => CacheMode::WriteBack,
         Mode::Image { size_bytes, cache } => {
-            let mut forwarder = Forwarder::new(kernel, ImageReader::new(size_bytes, cache)).with_pipe_of(server);
-            // A move would delay the read-ahead.
-            forwarder.placement.start_busy();
-            return forwarder.run(token, connect).await;
+            return Forwarder::new(kernel, ImageReader::new(size_bytes, cache), placement).run(token, connect).await;
         }
     };
-    Forwarder::new(kernel, Queue::new(cache_mode)).with_pipe_of(server).run(token, connect).await
+    Forwarder::new(kernel, Queue::new(cache_mode), placement).run(token, connect).await
 }
 
 async fn open_stream(server: links::Client) -> io::Result<links::Stream> {
@@ -188,12 +170,8 @@ struct Forwarder<K, P> {
 }
 
 impl<K: AsyncRead + AsyncWrite + Unpin, P: Pipeline> Forwarder<K, P> {
-    fn new(kernel: K, pipeline: P) -> Self {
-        Self { kernel, from_kernel: BytesMut::new(), pipeline, placement: Placement::new(None) }
-    }
-
-    fn with_pipe_of(self, server: &links::Client) -> Self {
-        Self { placement: Placement::new(Some(server.clone())), ..self }
+    fn new(kernel: K, pipeline: P, placement: Placement) -> Self {
+        Self { kernel, from_kernel: BytesMut::new(), pipeline, placement }
     }
 
     async fn run<S, F>(mut self, token: &str, mut connect: impl FnMut() -> F) -> io::Result<()>

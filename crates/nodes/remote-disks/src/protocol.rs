@@ -4,11 +4,11 @@
 //! transmission phase of the NBD protocol with simple replies. The server replies in request order.
 //!
 //! The reply to a flush or to a write means that the server has fsynced that request and all earlier ones. The
-//! exception is a write with the *deferred sync* flag, an extension to NBD. A server that does not know the flag ignores
-//! it, and a client that does not know it never needs to flush, so the flag needs no negotiation.
+//! exception is a write with the *deferred sync* flag, an extension to NBD.
 //!
 //! A read or a write at [`PROFILE_OFFSET`] loads or saves the *start profile* of an image, which lists the blocks to read
-//! ahead. A server without profiles rejects it like any request beyond the end of the file, and continues the session.
+//! ahead. For an attachment without a cluster, the server rejects it like any request beyond the end of the file, and
+//! continues the session.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use std::io;

@@ -52,19 +52,11 @@ pub struct RemoteDisks {
 
 impl RemoteDisks {
     /// Loads the attachments in `state_dir` and locks their files. Call this before starting any component that attaches
-    /// or deletes those files.
+    /// or deletes those files. The disk limit applies to the sum of each machine's disks.
     ///
     /// # Errors
     /// When an attachment cannot be read, or another process has locked its file.
-    pub async fn open(state_dir: impl AsRef<Path>) -> io::Result<Self> {
-        Self::open_with(state_dir, BandwidthLimits::default()).await
-    }
-
-    /// Like [`Self::open`], and applies the disk limit to the sum of each machine's disks.
-    ///
-    /// # Errors
-    /// When an attachment cannot be read, or another process has locked its file.
-    pub async fn open_with(state_dir: impl AsRef<Path>, limits: BandwidthLimits) -> io::Result<Self> {
+    pub async fn open(state_dir: impl AsRef<Path>, limits: BandwidthLimits) -> io::Result<Self> {
         let state_dir = state_dir.as_ref().to_owned();
         let profiles = Profiles::new();
         let registry = blocking(move || Registry::open(&state_dir, limits, profiles)).await?;
@@ -160,17 +152,9 @@ impl RemoteDisks {
         .await
     }
 
-    /// Returns the handler for the streams of the protocol [`crate::ALPN`].
-    pub fn handler(&self) -> impl links::Handler + use<> {
-        self.handler_with(None)
-    }
-
-    /// Like [`Self::handler`], for an endpoint that charges its receive windows to accounts.
-    pub fn handler_within(&self, admission: Admission) -> impl links::Handler + use<> {
-        self.handler_with(Some(admission))
-    }
-
-    fn handler_with(&self, admission: Option<Admission>) -> impl links::Handler + use<> {
+    /// Returns the handler for the streams of the protocol [`crate::ALPN`]. With `admission`, the receive windows are
+    /// charged to accounts.
+    pub fn handler(&self, admission: Option<Admission>) -> impl links::Handler + use<> {
         let disks = self.clone();
         move |stream: links::Stream| {
             let (disks, admission) = (disks.clone(), admission.clone());

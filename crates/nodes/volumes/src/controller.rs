@@ -73,8 +73,8 @@ pub(crate) struct Provisioner {
     pub volumes: Store<PersistentVolume>,
     pub snapshots: Store<VolumeSnapshot>,
     pub contents: Store<Content>,
-    /// The queue of the controller that copies images, if there is one.
-    pub copies: Option<Queue<ObjectKey>>,
+    /// The queue of the controller that copies images.
+    pub copies: Queue<ObjectKey>,
     pub limits: StorageLimits,
     pub suspended_clusters: SuspendedClusters,
     pub accounts: Accounts,
@@ -306,9 +306,6 @@ impl Provisioner {
         source: &str,
         bytes: u64,
     ) -> Result<(), BoxError> {
-        if self.copies.is_none() {
-            return Err("this server cannot copy volumes; remove dataSource and dataSourceRef".into());
-        }
         let handle = match owner {
             Owner::Claim(claim) => objects::handle_for(claim),
             Owner::Content(content) => content.handle(),
@@ -323,9 +320,7 @@ impl Provisioner {
     }
 
     fn start_copy(&self, client: &Client, handle: &str) {
-        if let Some(queue) = &self.copies {
-            queue.add(ObjectKey::new(client.cluster_name().clone(), "", handle));
-        }
+        self.copies.add(ObjectKey::new(client.cluster_name().clone(), "", handle));
     }
 
     async fn provision(

@@ -88,14 +88,14 @@ impl Copies {
 
     /// Reports a failure on the claim or the VolumeSnapshotContent that waits for the image.
     async fn report(&self, cluster: &Arc<str>, handle: &str, cause: &str) -> Result<(), BoxError> {
-        let message = crate::released_messages::copy_failure(cause);
+        let message = crate::stored_messages::copy_failure(cause);
         if let Some(claim) = self.claims.in_cluster(cluster).iter().find(|claim| handle_for(claim) == handle) {
             self.events.warning(cluster, &**claim, PROVISIONING_FAILED, message);
         } else if let Some(content) =
             self.contents.in_cluster(cluster).iter().find(|content| content.handle() == handle)
         {
             // Each new message restarts the copy without a backoff, so only the first is stored.
-            if content.error_message().is_none_or(|old| !crate::released_messages::is_copy_failure(old)) {
+            if content.error_message().is_none_or(|old| !crate::stored_messages::is_copy_failure(old)) {
                 report_content_error(&self.client.cluster(cluster.clone()), content, &message).await?;
             }
         }

@@ -14,13 +14,13 @@ mod files;
 mod objects;
 mod patches;
 mod plan;
-mod released_messages;
 mod service;
 pub mod snapshots;
+mod stored_messages;
 pub mod suspended_nodes;
 mod transfer_charge;
 
 pub use accounts::{account_bytes, charged_bytes, image_overflow_directory, used_bytes};
 pub use copies::VolumeCopier;
-pub use service::{Options, start, start_with_copier, start_with_limits};
+pub use service::{Options, start};
 pub use transfer_charge::TransferCharge;

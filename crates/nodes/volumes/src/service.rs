@@ -37,10 +37,8 @@ pub struct Options {
     pub max_cluster_volumes: usize,
     /// Free space that the host's disk must have to create or expand a volume.
     pub min_free_bytes: u64,
-    /// The default limits of an account.
-    pub account_limits: Resources,
     /// The records of the images that must exist.
-    pub(crate) records: Inventory,
+    pub records: Inventory,
 }
 
 impl Options {
@@ -51,49 +49,19 @@ impl Options {
             max_cluster_bytes: 100 << 30,
             max_cluster_volumes: 128,
             min_free_bytes: 128 << 20,
-            account_limits: Resources::DEFAULT_LIMITS,
             records: Inventory::default(),
         }
-    }
-
-    /// Makes the controller record each image in `records`, for as long as the image must exist.
-    pub fn with_inventory(self, records: Inventory) -> Self {
-        Self { records, ..self }
     }
 }
 
 /// Starts the tasks and returns the handler for the requests that nodes send to [`node_api::volume::SERVICE`]. The
-/// caller starts the informers. Clones and snapshots need [`start_with_copier`] instead.
+/// caller starts the informers. The API server must serve the [snapshot API](crate::snapshots). `account_limits` has the
+/// default limits of an account.
 pub fn start(
     client: &Client,
     informers: &Informers,
     attacher: Arc<dyn DiskAttacher>,
-    options: Options,
-    tasks: &mut TaskSet,
-) -> Arc<dyn NodeService> {
-    let (_, account_limits) = watch::channel(options.account_limits);
-    start_with_limits(client, informers, attacher, None, options, account_limits, tasks)
-}
-
-/// Like [`start`], with clones and snapshots. The API server must serve the [snapshot API](crate::snapshots).
-pub fn start_with_copier(
-    client: &Client,
-    informers: &Informers,
-    attacher: Arc<dyn DiskAttacher>,
     copier: Arc<dyn VolumeCopier>,
-    options: Options,
-    tasks: &mut TaskSet,
-) -> Arc<dyn NodeService> {
-    let (_, account_limits) = watch::channel(options.account_limits);
-    start_with_limits(client, informers, attacher, Some(copier), options, account_limits, tasks)
-}
-
-/// Like [`start_with_copier`], with default limits of accounts that replace those in `options`, and can change.
-pub fn start_with_limits(
-    client: &Client,
-    informers: &Informers,
-    attacher: Arc<dyn DiskAttacher>,
-    copier: Option<Arc<dyn VolumeCopier>>,
     options: Options,
     account_limits: watch::Receiver<Resources>,
     tasks: &mut TaskSet,
@@ -103,13 +71,18 @@ pub fn start_with_limits(
     disk_pressure::start(options.state_dir.clone(), informers, events.clone(), tasks);
     let (limits, suspended_clusters) = (StorageLimits::default(), SuspendedClusters::default());
     let accounts = Accounts::new(informers, account_limits.clone());
-    let mut provisioner = Provisioner {
+    let snapshots = informers.of::<VolumeSnapshot>();
+    let contents = informers.of::<Content>();
+    let controller = Controller::new("volume-provisioner", ControllerOptions::default());
+    let queue = controller.queue().clone();
+    let copies = copies::start(client, informers, copier, queue, events.clone(), options.clone(), tasks);
+    let provisioner = Provisioner {
         client: client.clone(),
         claims: claims.store().clone(),
         volumes: volumes.store().clone(),
-        snapshots: Store::new(),
-        contents: Store::new(),
-        copies: None,
+        snapshots: snapshots.store().clone(),
+        contents: contents.store().clone(),
+        copies,
         limits: limits.clone(),
         suspended_clusters: suspended_clusters.clone(),
         accounts: accounts.clone(),
@@ -117,17 +90,7 @@ pub fn start_with_limits(
         events: events.clone(),
         options: options.clone(),
     };
-    let mut controller = Controller::new("volume-provisioner", ControllerOptions::default());
-    if let Some(copier) = copier {
-        let (snapshots, contents) = (informers.of::<VolumeSnapshot>(), informers.of::<Content>());
-        let queue = controller.queue().clone();
-        provisioner.snapshots = snapshots.store().clone();
-        provisioner.contents = contents.store().clone();
-        provisioner.copies =
-            Some(copies::start(client, informers, copier, queue, events.clone(), options.clone(), tasks));
-        controller = controller.watch(&snapshots, cluster_key).watch(&contents, cluster_key);
-        binder::start(client, informers, events.clone(), tasks);
-    }
+    binder::start(client, informers, events.clone(), tasks);
     requeue_on_change(account_limits, claims.store().clone(), controller.queue().clone(), tasks);
     requeue_on_missing_image(options.records.clone(), controller.queue().clone(), tasks);
     // The provisioner skips a cluster until it is loaded, so reconcile it again afterwards.
@@ -151,6 +114,8 @@ pub fn start_with_limits(
                 vec![key.cluster.clone()]
             }
         })
+        .watch(&snapshots, cluster_key)
+        .watch(&contents, cluster_key)
         .watch(&claims, cluster_key)
         .watch(&volumes, cluster_key)
         .watch(&informers.of::<Cluster>(), move |change| limits.apply(change).into_iter().collect())

@@ -201,6 +201,10 @@ impl ingress::Clusters for FakeClusters {
         self.objects.get(&ObjectKey::new("root", "", cluster))
     }
 
+    fn limit_reached(&self, _: &str) -> Option<&'static str> {
+        None
+    }
+
     fn keep_awake(&self, _cluster: &str) -> Box<dyn Send + Sync> {
         self.wake_count.fetch_add(1, Ordering::Relaxed);
         Box::new(self.awake_token.clone())

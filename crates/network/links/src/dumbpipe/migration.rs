@@ -5,7 +5,7 @@
 //! 3. The server finishes its direction of the old stream, and writes to the replacement.
 //! 4. When the client has read the old stream to its end, it does the same.
 //!
-//! Each side reads all of the old stream first, so no byte is sent twice. A client of an earlier release ignores the notice.
+//! Each side reads all of the old stream first, so no byte is sent twice.
 
 use std::collections::HashMap;
 use std::io;

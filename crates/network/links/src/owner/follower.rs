@@ -33,7 +33,7 @@ use crate::{Client, EndpointId, Error, Ticket, liveness};
 const HANDOVER_GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// A request fails if its dial takes this long. The dial continues, so the next request can use it.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(4);
-/// The time limit for a response, in addition to a long wait. A server of an earlier release can take 28 seconds.
+/// The time limit for a response, in addition to a long wait.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// While the owner is busy, the other replicas are asked after this time. They may be just as busy.
 const MAX_DELAY_WITH_BUSY_OWNER: Duration = Duration::from_secs(30);
@@ -70,13 +70,8 @@ pub struct Follower {
 
 impl Follower {
     /// Asks the server once for the owner of `key`. If that fails, `client` keeps the server's ticket until
-    /// [`run`](Self::run) finds the owner.
-    pub async fn start(client: Client, key: String) -> Self {
-        Self::start_with_credential(client, key, None).await
-    }
-
-    /// Like [`start`](Self::start). The credential is valid only for the client's endpoint, so it is no secret.
-    pub async fn start_with_credential(client: Client, key: String, credential: Option<String>) -> Self {
+    /// [`run`](Self::run) finds the owner. The credential is valid only for the client's endpoint, so it is no secret.
+    pub async fn start(client: Client, key: String, credential: Option<String>) -> Self {
         let server = client.ticket().id();
         let assignment = Assignment::new(server, Vec::new());
         let suspicion = Backoff::new(SUSPICION_BACKOFF);
@@ -257,7 +252,7 @@ impl Follower {
             // If this replica is the owner, the client needs that connection anyway, which saves a handshake.
             if self.has_shared_pipe.load(Ordering::Relaxed) {
                 let connection = dial(&client, crate::dumbpipe::ALPN).await?;
-                if connection.carries_http() {
+                if connection.is_shared_pipe() {
                     return Ok((connection, Kind::Http));
                 }
             }

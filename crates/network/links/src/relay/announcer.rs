@@ -33,7 +33,7 @@ pub enum Outcome {
     Accepted,
     /// The gateway is not in the relay's [`admitted`](super::Options::admitted).
     UnknownGateway,
-    /// The relay is another program or of an earlier release, or a proxy does not pass the request.
+    /// The relay is another program, or a proxy does not pass the request.
     Unsupported,
     /// The cause of any other failure.
     Failed(String),

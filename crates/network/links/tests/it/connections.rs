@@ -153,13 +153,3 @@ async fn a_stream_on_the_connection_of_the_pipes_reaches_the_protocol_that_it_na
     ping(&mut stream).await.unwrap();
     assert_eq!(server.usage().connections, 1);
 }
-
-#[tokio::test]
-async fn the_pipes_of_earlier_releases_carry_no_named_streams() {
-    for alpn in [b"socialweb/pipe/1", b"socialweb/pipe/2"] {
-        let server = bind(links::testing::options()).await;
-        server.serve(alpn, echo);
-        let client = links::testing::endpoint().await.client(server.ticket());
-        assert!(client.open_on_pipe(ECHO).await.unwrap().is_none());
-    }
-}

@@ -56,7 +56,7 @@ async fn start_task(configure: impl FnOnce(&mut HostedOptions)) -> (SocketAddr, 
 }
 
 async fn bind_locally(key: SecretKey, options: &Options) -> Endpoint {
-    Endpoint::bind_with_local_relay(key, options.clone(), HOST, Ipv4Addr::LOCALHOST.into()).await.unwrap()
+    Endpoint::bind_server(key, options.clone(), Some((HOST, Ipv4Addr::LOCALHOST.into()))).await.unwrap()
 }
 
 #[tokio::test]

@@ -52,7 +52,7 @@ impl Fixture {
             serve_assignments(endpoint, assignment.subscribe());
         }
         let client = bind(options()).await.client(server.ticket());
-        tokio::spawn(Follower::start(client.clone(), "cluster".to_owned()).await.run());
+        tokio::spawn(Follower::start(client.clone(), "cluster".to_owned(), None).await.run());
         Self { relay, server, replicas, first_key, is_first_replica_failing, assignment, client }
     }
 
@@ -155,7 +155,7 @@ async fn a_client_stays_with_a_server_that_has_no_replicas() {
     let server = bind(links::testing::options()).await;
     server.serve(links::http::ALPN, links::http::server(Router::new()));
     let client = links::testing::endpoint().await.client(server.ticket());
-    Follower::start(client.clone(), "cluster".to_owned()).await;
+    Follower::start(client.clone(), "cluster".to_owned(), None).await;
     assert_eq!(open_echo(&client).await.unwrap().peer(), server.id());
 }
 
@@ -184,7 +184,7 @@ async fn a_request_for_the_owner_uses_the_connection_of_the_pipes() {
     let client = bind(relay_only(relay.url())).await.client(server.ticket());
     let mut pipe = client.open(links::dumbpipe::ALPN).await.unwrap();
 
-    Follower::start(client.clone(), "cluster".to_owned()).await;
+    Follower::start(client.clone(), "cluster".to_owned(), None).await;
     assert_eq!(server.usage().connections, 1);
     assert_eq!(open_echo(&client).await.unwrap().peer(), replicas[0].id());
     ping(&mut pipe).await.unwrap();

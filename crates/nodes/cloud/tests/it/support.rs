@@ -160,6 +160,10 @@ impl Environment for Server {
         if *self.is_replaced.lock() { Err("it is replaced".into()) } else { Ok(()) }
     }
 
+    async fn confirm_not_replaced(&self) -> Result<(), BoxError> {
+        self.check_not_replaced().await
+    }
+
     fn owns(&self, _: &str) -> bool {
         true
     }

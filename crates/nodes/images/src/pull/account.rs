@@ -56,7 +56,7 @@ impl Puller {
             error => error,
         })?;
         let repo_digest = remote.repo_digest();
-        let Contents { id, document, layers } = remote.contents_for(architecture).await?;
+        let Contents { id, document, layers } = remote.contents(architecture).await?;
         let layer_digests = layers.iter().flat_map(|layer| [layer.digest.as_str(), layer.diff_id.as_str()]);
         let rootfs_key = cache_key(std::iter::once("account").chain(layer_digests));
         let (registry, configuration) = (registry.clone(), id.clone());

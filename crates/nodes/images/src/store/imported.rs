@@ -221,7 +221,7 @@ fn list_platform(
     name: Option<&Reference>,
     options: &ImageOptions,
 ) -> Result<Vec<ArchivedImage>, Error> {
-    let mut images = archive.images_for(architecture, options)?;
+    let mut images = archive.images(architecture, options)?;
     match (images.as_mut_slice(), name) {
         ([], _) => return Err(Error::malformed("the archive contains no image")),
         ([image], Some(name)) => image.names = vec![name.to_string()],

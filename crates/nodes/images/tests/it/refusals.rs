@@ -1,6 +1,6 @@
 //! Tests that a failed pull shows the registry's own reason.
 
-use oci::protocol::TEMPORARY_FAILURE_PREFIX;
+use oci::wire_messages::TEMPORARY_FAILURE_PREFIX;
 
 use crate::fixtures::layer;
 use crate::host::{TestHost, assert_fails};

@@ -117,7 +117,8 @@ fn write_image(dir: &Path, parts: Parts) -> Result<(), Error> {
     fs::rename(&parts.rootfs, &rootfs)
         .and_then(|()| durable_files::sync(&rootfs))
         .map_err(Error::file("write", &rootfs))?;
-    let pin = |name: &str| Ok::<_, Error>(PinnedFile::new(name, files::sha256_file(&dir.join(name))?));
+    let pin =
+        |name: &str| Ok::<_, Error>(PinnedFile { file: name.to_owned(), sha256: files::sha256_file(&dir.join(name))? });
     let manifest = Manifest::new(parts.marker, pin(KERNEL_FILE)?, pin(INITRAMFS_FILE)?, pin(ROOTFS_FILE)?);
     let json = serde_json::to_vec_pretty(&manifest).expect("a manifest is valid JSON");
     files::write_atomically(&dir.join(MANIFEST_FILE), &[&json, b"\n"])?;

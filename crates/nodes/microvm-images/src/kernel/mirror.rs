@@ -3,9 +3,9 @@
 //! The chain of trust is apt's: the keyring verifies `InRelease`, which has the SHA-256 of the package index, which has
 //! the SHA-256 of the package. No file is decompressed or parsed before it is verified.
 
-use super::KernelMirror;
 use super::archive::{self, KernelPackages, Package, field};
 use super::signature::Keyring;
+use super::{KernelMirror, download};
 use crate::{CacheOptions, Error, files, program};
 use jiff::Timestamp;
 use std::fs;
@@ -56,24 +56,18 @@ impl MirrorClient<'_> {
         verify_sha256(&file, &index_path, sha256)?;
         let compressed = self.work_dir.join("Packages.xz");
         fs::rename(&file, &compressed).map_err(Error::file("rename", &file))?;
-        self.run(Command::new("xz").arg("-d").arg(&compressed))?;
+        program::run(Command::new("xz").arg("-d").arg(&compressed), self.work_dir, self.options.fetch_timeout)?;
         let file = compressed.with_extension("");
         fs::read_to_string(&file).map_err(Error::file("read", &file))
     }
 
     fn download(&self, path: &str, max_bytes: u64) -> Result<PathBuf, Error> {
-        let (url, file) =
-            (format!("{}/{path}", self.mirror.url.trim_end_matches('/')), files::temp_path(self.work_dir));
-        let mut curl = Command::new("curl");
-        curl.args(["--disable", "--fail", "--silent", "--show-error", "--location", "--globoff", "--retry", "2"]);
-        curl.args(["--proto", "=http,https", "--max-filesize", &max_bytes.to_string(), "--url", &url]);
-        self.run(curl.arg("--output").arg(&file))
-            .map_err(|error| Error::Kernel(format!("cannot download {path} from the mirror: {error}")))?;
+        let url = format!("{}/{path}", self.mirror.url.trim_end_matches('/'));
+        let file = files::temp_path(self.work_dir);
+        download::to_file(download::client(), &url, &file, max_bytes, self.options.fetch_timeout).map_err(|error| {
+            Error::Kernel(format!("cannot download {path} from the mirror: {}", runtime::error_chain(&error)))
+        })?;
         Ok(file)
-    }
-
-    fn run(&self, command: &mut Command) -> Result<String, Error> {
-        program::run(command, self.work_dir, self.options.fetch_timeout)
     }
 }
 

@@ -67,7 +67,7 @@ pub fn check_source(options: &CacheOptions, work_dir: &Path) -> Result<Option<St
         }
         KernelSource::Local(path) => Ok(Some(format!("it will be read from {}", path.display()))),
         KernelSource::Mirror(mirror) => {
-            for tool in ["curl", "gpgv", "tar", "xz"] {
+            for tool in ["gpgv", "tar", "xz"] {
                 check_tool(tool)?;
             }
             Keyring::find(&mirror)?;
@@ -78,5 +78,5 @@ pub fn check_source(options: &CacheOptions, work_dir: &Path) -> Result<Option<St
 
 /// The fix for an error of [`check_source`].
 pub fn install_hint() -> &'static str {
-    "install curl, gpgv, tar and xz-utils (on Fedora: curl, gnupg2, tar and xz), or pass --kernel"
+    "install gpgv, tar and xz-utils (on Fedora: gnupg2, tar and xz), or pass --kernel"
 }

@@ -197,7 +197,12 @@ mod tests {
                 monitor.execute("human-monitor-command", &arguments, None).unwrap();
             }
             let copy = Arc::new(tempfile::tempfile().unwrap());
-            let request = ChangeRequest::new(path.clone(), Some(since.to_owned()), next.to_owned(), copy.clone());
+            let request = ChangeRequest {
+                file: path.clone(),
+                since: Some(since.to_owned()),
+                next: next.to_owned(),
+                copy: copy.clone(),
+            };
             let (_, changes) = take(&mut monitor, directory.path(), &[request], max_bytes).unwrap().remove(0);
             if let Changes::Copied(ranges) = &changes {
                 let disk = std::fs::read(&path).unwrap();

@@ -1,7 +1,7 @@
 //! The *network process* of a cluster: a QEMU without a guest, which has a NAT for each machine and one hub.
 
 use super::process::Helper;
-use super::{legacy, switch};
+use super::switch;
 use crate::guest::QEMU_LOG_FILE;
 use crate::monitor::Monitor;
 use crate::sandbox::{self, cgroup};
@@ -27,7 +27,7 @@ pub(super) fn helper(dir: &Path) -> Helper {
 }
 
 /// Returns the ID of the network process for `dir`, and starts the process if it is not running.
-pub(super) fn ensure_running(dir: &Path, cluster: &str, options: &HostOptions) -> Result<ProcessId, Error> {
+pub(super) fn ensure_running(dir: &Path, options: &HostOptions) -> Result<ProcessId, Error> {
     let helper = helper(dir);
     helper.ensure_running(options, || {
         // The switch of an earlier network process may not have exited yet.
@@ -38,12 +38,6 @@ pub(super) fn ensure_running(dir: &Path, cluster: &str, options: &HostOptions) -
         command.args(qemu::COMMON_ARGUMENTS);
         command.args(qemu::monitor_arguments(listener.as_raw_fd(), qemu::FirstClient::AtStartup));
         command.args(["-netdev", &format!("hubport,id=sink,hubid={CLUSTER_HUB_ID}")]);
-        // VMs started by release 0.1.0 communicate over a multicast group. Join it if the cluster still has any.
-        let legacy_netdev = legacy::MulticastGroup::new(&options.state_dir, cluster).netdev_argument();
-        if legacy::is_in_use(options, &legacy_netdev) {
-            let hub_port = format!("hubport,id=legacy,hubid={CLUSTER_HUB_ID},netdev=n1");
-            command.args(["-netdev", &legacy_netdev, "-netdev", &hub_port]);
-        }
         helper.spawn(command, jail(options), vec![listener], options)
     })
 }

@@ -70,12 +70,6 @@ struct Usage {
 }
 
 impl HostProvider {
-    /// Lets the machines together be promised `ratio` times the memory that the host has for them. The default and the
-    /// minimum is 1. With a higher ratio, the kernel kills a machine if the guests use their memory.
-    pub fn set_memory_overcommit(&self, ratio: f64) {
-        *self.inner.memory_overcommit.lock() = ratio.max(1.0);
-    }
-
     /// Explains why the host has no room for another machine with this much memory.
     pub fn capacity_obstacle(&self, memory_mib: u32) -> Option<String> {
         self.inner.check_capacity(&self.inner.slots(), &[memory_mib]).err()
@@ -98,7 +92,7 @@ impl Inner {
         let needed_mib = machines_mib + options.memory_reserve_mib;
         // Read the machines first. A page that a guest takes meanwhile then counts twice, and not never.
         let usages: Vec<Usage> = slots.values().filter_map(|slot| slot.current_promise().usage()).collect();
-        let promised_mib = unused_mib(&usages, options.memory_overhead_mib, *self.memory_overcommit.lock());
+        let promised_mib = unused_mib(&usages, options.memory_overhead_mib, options.memory_overcommit.max(1.0));
         let available_mib = check::available_memory_mib().into_iter().chain(cgroup::available_memory_mib()).min();
         match available_mib.filter(|available_mib| *available_mib < promised_mib + needed_mib) {
             Some(available_mib) => Err(format!(

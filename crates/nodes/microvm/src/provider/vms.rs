@@ -42,7 +42,7 @@ impl Inner {
             let start = async {
                 vm::validate(&request, &drives.image)?;
                 let (acceleration, options) = (self.ensure_boot_files().await?.acceleration, self.options.clone());
-                let (cpu_features, firecracker) = (self.cpu_features, self.firecracker.get().cloned());
+                let (cpu_features, firecracker) = (self.options.cpu_features, self.firecracker.get().cloned());
                 run_blocking(move || {
                     let spec = VmSpec { request: &request, drives: &drives, acceleration, cpu_features, requested_ms };
                     Machine::start(&request.id, options, |dir, log_writers, options| match firecracker {

@@ -51,15 +51,16 @@ mod long {
         assert_eq!(host::vmm_pids(&state_dir), pids, "the process should be unchanged");
         let admission = || provider.capacity_obstacle(u32::MAX).unwrap();
         assert!(!admission().contains("may take 0 MiB"), "the unused memory should be reserved: {}", admission());
-        provider.set_memory_overcommit(100.0);
-        assert!(admission().contains("may take 0 MiB"), "{}", admission());
         let timings = provider.timings(&machine).unwrap();
         assert!(timings.started_ms.unwrap() >= timings.requested_ms);
         assert!(timings.ready_ms.unwrap() >= timings.started_ms.unwrap());
 
         drop(provider);
-        let provider = HostProvider::open(host::emulated_options(&state_dir)).await.unwrap();
+        let options = microvm::HostOptions { memory_overcommit: 100.0, ..host::emulated_options(&state_dir) };
+        let provider = HostProvider::open(options).await.unwrap();
         assert_eq!(provider.observe(&machine).await, MachineState::Running);
+        let obstacle = provider.capacity_obstacle(u32::MAX).unwrap();
+        assert!(obstacle.contains("may take 0 MiB"), "{obstacle}");
         assert_eq!(provider.timings(&machine), Some(timings), "timings should be persisted");
 
         // Simulate a crash between starting QEMU and recording its PID.

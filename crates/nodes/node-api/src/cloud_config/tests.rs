@@ -29,7 +29,7 @@ fn link_boot(agent_url: &str) -> LinkBoot {
 
 /// Parses the cloud-config as YAML, and returns the path and content of each file.
 fn written_files(boot: &LinkBoot) -> Vec<(String, String)> {
-    let document: serde_json::Value = serde_yaml_ng::from_str(&render(boot).unwrap()).unwrap();
+    let document: serde_json::Value = serde_yaml_ng::from_str(&render(boot, Architecture::Amd64).unwrap()).unwrap();
     let text = |value: &serde_json::Value| value.as_str().unwrap().to_owned();
     let files = document["write_files"].as_array().unwrap();
     files.iter().map(|file| (text(&file["path"]), text(&file["content"]))).collect()
@@ -70,12 +70,12 @@ fn values_survive_yaml_parsing_and_recognition() {
     assert_eq!(files[1].1.trim_end(), boot.agent_url);
     assert_eq!(files[3].1, INSTALL_SCRIPT.replace("MACHINE", "x86_64"));
     assert_eq!(files[4].1, UNIT);
-    assert_eq!(recognise(&render(&boot).unwrap()), Some(boot));
+    assert_eq!(recognise(&render(&boot, Architecture::Amd64).unwrap(), Architecture::Amd64), Some(boot));
 }
 
 #[test]
 fn modified_user_data_is_not_recognised() {
-    let text = render(&link_boot("https://gateway.test/agent")).unwrap();
+    let text = render(&link_boot("https://gateway.test/agent"), Architecture::Amd64).unwrap();
     let modified = [
         String::new(),
         format!("{text}  - [reboot]\n"),
@@ -87,7 +87,7 @@ fn modified_user_data_is_not_recognised() {
         text[..text.len() - 1].to_owned(),
     ];
     for user_data in modified {
-        assert_eq!(recognise(&user_data), None, "{user_data}");
+        assert_eq!(recognise(&user_data, Architecture::Amd64), None, "{user_data}");
     }
 }
 
@@ -109,7 +109,7 @@ fn invalid_fields_are_named() {
     for (field, value) in cases {
         let mut boot = valid.clone();
         boot[field] = value.into();
-        assert_eq!(render(&serde_json::from_value(boot).unwrap()).unwrap_err().field, field);
+        assert_eq!(render(&serde_json::from_value(boot).unwrap(), Architecture::Amd64).unwrap_err().field, field);
     }
 }
 
@@ -137,10 +137,10 @@ fn script_rejects_a_wrong_digest_and_another_architecture() {
 #[test]
 fn a_cloud_config_is_recognised_only_for_its_architecture() {
     let boot = link_boot("https://gateway.test/agent");
-    let arm64 = render_for(&boot, Architecture::Arm64).unwrap();
-    assert_eq!(arm64, render(&boot).unwrap().replace("x86_64", "aarch64"));
-    assert_eq!(recognise_for(&arm64, Architecture::Arm64), Some(boot));
-    assert_eq!(recognise(&arm64), None);
+    let arm64 = render(&boot, Architecture::Arm64).unwrap();
+    assert_eq!(arm64, render(&boot, Architecture::Amd64).unwrap().replace("x86_64", "aarch64"));
+    assert_eq!(recognise(&arm64, Architecture::Arm64), Some(boot));
+    assert_eq!(recognise(&arm64, Architecture::Amd64), None);
 }
 
 #[test]

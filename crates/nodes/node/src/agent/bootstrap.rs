@@ -9,8 +9,9 @@ use crate::boot::{init, limits, machine_id, modprobe, service, template};
 use crate::container::{RuntimeOptions, logs};
 use crate::image::{ImageOptions, Images};
 use crate::link::{self, Bidder};
-use crate::net::address::Cidr;
+use crate::net::address::parse_range;
 use crate::net::link::{UplinkConfig, set_up_uplink};
+use ipnet::Ipv4Net;
 use node_api::{BootConfig, JoinSecret};
 use runtime::BoxError;
 use rustix::mount::{MountPropagationFlags, mount_change};
@@ -39,7 +40,7 @@ pub(super) struct Bootstrap {
     /// The MTU between local nodes, if it is larger than the uplink's.
     pub(super) cluster_mtu: Option<u32>,
     /// The ranges that Pods must not reach outside their cluster.
-    pub(super) blocked_ranges: Vec<Cidr>,
+    pub(super) blocked_ranges: Vec<Ipv4Net>,
     pub(super) images: LocalImages,
     pub(super) runtime_options: RuntimeOptions,
 }
@@ -134,7 +135,7 @@ async fn under_systemd() -> Result<Bootstrap, BoxError> {
     let enrolment = service::read_enrolment()?;
     let mut blocked_ranges = Vec::new();
     for range in enrolment.iter().flat_map(|enrolment| &enrolment.blocked_ranges) {
-        blocked_ranges.push(range.parse()?);
+        blocked_ranges.push(parse_range(range)?);
     }
     let (config, secret) = match &enrolment {
         Some(enrolment) => link::enrol(&link_boot, &enrolment.secret).await?,

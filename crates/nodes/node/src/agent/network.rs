@@ -2,19 +2,20 @@
 
 use super::{JoinedNode, Tasks};
 use crate::boot::resolver;
-use crate::net::address::Cidr;
+use crate::net::address::parse_range;
 use crate::net::controller::NetworkController;
 use crate::net::dns_server::{self, DnsOptions, SharedZone};
 use crate::net::dns_upstream::Resolvers;
 use crate::net::pods::PodNetworks;
 use crate::net::{NetworkConfig, cluster, link};
+use ipnet::Ipv4Net;
 use node_api::BootConfig;
 use runtime::BoxError;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 /// Assigns the node's address, and keeps traffic for other nodes' Pods off the uplink.
-pub(super) fn join_cluster_network(cluster_cidr: Cidr, node_ip: Ipv4Addr, mtu: Option<u32>) -> io::Result<()> {
+pub(super) fn join_cluster_network(cluster_cidr: Ipv4Net, node_ip: Ipv4Addr, mtu: Option<u32>) -> io::Result<()> {
     if !crate::link::is_rented() {
         return cluster::join(cluster_cidr, node_ip, mtu);
     }
@@ -35,7 +36,7 @@ pub(super) async fn start(node: &JoinedNode, tasks: &mut Tasks) -> Result<(Netwo
         node_name: config.node_name.clone(),
         pod_cidr: node.pod_cidr,
         cluster_cidr: node.cluster_cidr,
-        service_cidr: config.service_cidr.parse()?,
+        service_cidr: parse_range(&config.service_cidr)?,
         cluster_domain: config.cluster_domain.clone(),
         cluster_dns,
         api_server: host_endpoints.next(),

@@ -388,13 +388,9 @@ fn split_layer_paths(paths: &[PathBuf]) -> Result<(PathBuf, Vec<String>), Error>
 }
 
 fn new_id() -> Result<String, Error> {
-    use std::fmt::Write;
     let mut bytes = [0; 32];
     ring::rand::SecureRandom::fill(&ring::rand::SystemRandom::new(), &mut bytes)
         .map_err(|_| io::Error::other("the random number generator failed"))
         .path_context("read", "random numbers")?;
-    Ok(bytes.iter().fold(String::new(), |mut id, byte| {
-        let _ = write!(id, "{byte:02x}");
-        id
-    }))
+    Ok(data_encoding::HEXLOWER.encode(&bytes))
 }

@@ -6,9 +6,9 @@
 
 use super::cgroups::unless_gone;
 use crate::boot::modules::Modules;
-use crate::net::address::Cidr;
 use crate::net::conntrack::{self, Flow, Tuple};
 use crate::net::link::UplinkConfig;
+use ipnet::Ipv4Net;
 use runtime::{BoxError, IoContext};
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::io::Errno;
@@ -33,7 +33,7 @@ pub(super) struct ExternalConnections {
 
 impl ExternalConnections {
     /// Searches all processes, which must be frozen. This is slow, so it is not left to the resume. Blocks.
-    pub(super) fn find(cluster_cidr: Cidr) -> Result<Self, BoxError> {
+    pub(super) fn find(cluster_cidr: Ipv4Net) -> Result<Self, BoxError> {
         Modules::system().load("conntrack")?;
         let pids = other_processes()?;
         let uplink = UplinkConfig::default().address;
@@ -64,10 +64,15 @@ impl ExternalConnections {
 
 /// Returns the connections that leave the cluster, with their addresses before each translation. `nested_flows` are those
 /// of all network namespaces except the node's.
-fn external_tuples(node_flows: &[Flow], nested_flows: &[Flow], uplink: Ipv4Addr, cluster_cidr: Cidr) -> HashSet<Tuple> {
+fn external_tuples(
+    node_flows: &[Flow],
+    nested_flows: &[Flow],
+    uplink: Ipv4Addr,
+    cluster_cidr: Ipv4Net,
+) -> HashSet<Tuple> {
     let uses_uplink = |flow: &&Flow| {
         let destination = *flow.translated.destination.ip();
-        let is_internal = destination == uplink || destination.is_loopback() || cluster_cidr.contains(destination);
+        let is_internal = destination == uplink || destination.is_loopback() || cluster_cidr.contains(&destination);
         *flow.translated.source.ip() == uplink && !is_internal
     };
     let mut tuples: HashSet<_> = node_flows.iter().filter(uses_uplink).map(|flow| flow.original).collect();

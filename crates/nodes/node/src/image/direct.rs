@@ -11,7 +11,7 @@ use oci::ImageOptions;
 use oci::protocol::DirectPull;
 use oci::registry::canonical_host;
 
-use crate::net::address::Cidr;
+use ipnet::Ipv4Net;
 
 /// The address at which a node reaches its host's loopback interface.
 const HOST_IP: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 2);
@@ -22,9 +22,7 @@ pub(super) fn is_in_cluster(config: &BootConfig, registry: &str) -> bool {
     let Ok(address) = host.parse::<Ipv4Addr>() else { return host.ends_with(&format!(".{}", config.cluster_domain)) };
     let ranges = [&config.cluster_cidr, &config.service_cidr];
     address == HOST_IP
-        || ranges.iter().any(|range| {
-            range.parse::<Cidr>().is_ok_and(|range| address.to_bits() & range.mask() == range.base.to_bits())
-        })
+        || ranges.iter().any(|range| range.parse::<Ipv4Net>().is_ok_and(|range| range.contains(&address)))
 }
 
 /// Combines the boot configuration with the settings that the host sent for a pull from `registry`.

@@ -83,8 +83,8 @@ impl ImageManager {
         } else {
             match retry_lost_requests(call).await {
                 Ok(reference) => reference,
-                // The host has no image service, or one of an earlier release.
-                Err(error) if error.api().is_some_and(|status| matches!(status.code, 400 | 404)) => None,
+                // The host has no image service.
+                Err(error) if error.is_not_found() => None,
                 Err(error) => return Err(error.into()),
             }
         };

@@ -1,7 +1,7 @@
 //! The failure to get the image of a container.
 
 use controller_runtime::ClientError;
-use oci::released_messages;
+use oci::wire_messages;
 use runtime::{BoxError, error_chain};
 
 /// An image cannot be found or pulled.
@@ -18,7 +18,7 @@ pub(crate) enum PullError {
 impl PullError {
     /// Converts the message of a pull that has failed on the host.
     pub(super) fn from_host(message: &str) -> Self {
-        match released_messages::temporary_cause(message) {
+        match wire_messages::temporary_cause(message) {
             Some(cause) => Self::Temporary(cause.to_owned()),
             None => Self::Other(message.to_owned()),
         }

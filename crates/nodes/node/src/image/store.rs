@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use node_api::Architecture;
 use oci::archive::{Archive, ArchivedImage};
 use oci::registry::{Client, Contents, Warn};
 use oci::{Digest, Document, Error, ImageOptions, IoContext, Reference, RegistryAuth, blocking};
@@ -93,7 +94,7 @@ impl Images {
         blocking(move || {
             let archive = Archive::open(file, &images.inner.options)?;
             let mut imported = BTreeSet::new();
-            for image in archive.images(&images.inner.options)? {
+            for image in archive.images(Architecture::NATIVE, &images.inner.options)? {
                 imported.insert(image.id.clone());
                 images.import(&archive, image)?;
             }
@@ -207,7 +208,7 @@ impl Images {
             self.index().names.insert(name.to_string(), image.id.clone().try_into()?);
             return Ok(image);
         }
-        let Contents { id, document, layers } = remote.contents().await?;
+        let Contents { id, document, layers } = remote.contents(Architecture::NATIVE).await?;
         let mut chain_ids: Vec<Digest> = Vec::new();
         for layer in layers {
             let layer_chain_id = chain_id(chain_ids.last(), &layer.diff_id);

@@ -5,12 +5,12 @@
 
 use super::access::{AccessControl, Decision};
 use super::{Endpoint, Kubelet};
-use crate::net::address::Cidr;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::Full;
+use ipnet::Ipv4Net;
 use node_api::stats::KUBELET_PORT;
 use runtime::{BoxError, KeyedRefs, RefCounts, error_chain};
 use rustls::ServerConfig;
@@ -43,13 +43,13 @@ pub(super) type Render = Box<dyn Fn(Endpoint) -> BoxFuture<'static, Result<Strin
 pub(super) struct Server {
     pub(super) node_name: String,
     /// The addresses from which connections are accepted.
-    pub(super) clients: Cidr,
+    pub(super) clients: Ipv4Net,
     pub(super) access: AccessControl,
     pub(super) render: Render,
 }
 
 /// Serves the kubelet port until cancelled. A failure is logged, because Pods run without the port.
-pub(crate) async fn run(kubelet: Arc<Kubelet>, node_ip: Ipv4Addr, cluster_cidr: Cidr) {
+pub(crate) async fn run(kubelet: Arc<Kubelet>, node_ip: Ipv4Addr, cluster_cidr: Ipv4Net) {
     let node_name = kubelet.context.node_name.clone();
     let access = AccessControl::new(kubelet.context.client.clone(), node_name.clone());
     let render: Render = Box::new(move |endpoint| kubelet.clone().render(endpoint).boxed());
@@ -68,7 +68,7 @@ impl Server {
         loop {
             let (stream, peer) = Acceptor::new(&listener, "the kubelet port").accept().await;
             // Linux accepts packets for the node's address on every interface, including the uplink.
-            let is_in_cluster = matches!(peer.ip(), IpAddr::V4(address) if self.clients.contains(address));
+            let is_in_cluster = matches!(peer.ip(), IpAddr::V4(address) if self.clients.contains(&address));
             let Some(permit) = is_in_cluster.then(|| connections.try_acquire(peer.ip(), has_capacity)).flatten() else {
                 continue;
             };

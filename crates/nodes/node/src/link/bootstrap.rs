@@ -72,8 +72,7 @@ async fn use_api_proxy(
     gateway: links::Client,
 ) -> Result<(BootConfig, JoinSecret), BoxError> {
     let (mut config, secret) = parse_secret_files(files)?;
-    let follower =
-        Follower::start_with_credential(gateway.clone(), config.cluster.clone(), link_credential(files)).await;
+    let follower = Follower::start(gateway.clone(), config.cluster.clone(), link_credential(files)).await;
     link.runtime.spawn(follower.run());
     // TLS runs through the proxy, and the API server's certificate is valid for 127.0.0.1.
     config.server = format!("https://{}", link.runtime.spawn(start_api_proxy(gateway)).await??);

@@ -2,7 +2,6 @@
 
 use crate::boot::modules::Modules;
 use crate::link::NodeLink;
-use crate::net::address::Cidr;
 use crate::net::link::{self as netlink, Links};
 use links::mesh::{Ipv4Net, MTU, Mesh, Peers};
 use std::collections::BTreeSet;
@@ -53,14 +52,13 @@ impl Interface {
         let desired: BTreeSet<_> = peers.keys().copied().collect();
         let _runtime_context = self.runtime.enter();
         self.mesh.set_peers(peers);
-        let to_cidr = |network: Ipv4Net| Cidr { base: network.network(), prefix: network.prefix_len() };
         for added in &desired - &self.routes {
-            self.netlink.add_link_route(self.index, to_cidr(added))?;
+            self.netlink.add_link_route(self.index, added)?;
             self.routes.insert(added);
         }
         for removed in &self.routes - &desired {
             self.routes.remove(&removed);
-            self.netlink.remove_link_route(self.index, to_cidr(removed))?;
+            self.netlink.remove_link_route(self.index, removed)?;
         }
         Ok(())
     }

@@ -172,8 +172,8 @@ mod tests {
             node
         };
         let mut members = Members::default();
-        let of_older_agent = node(3, "local", "10.244.3.0/24");
-        members.apply(Change::Listed(vec![on_host(1, "first"), on_host(2, "second"), of_older_agent]));
+        let without_host = node(3, "local", "10.244.3.0/24");
+        members.apply(Change::Listed(vec![on_host(1, "first"), on_host(2, "second"), without_host]));
         assert_eq!(peers(&members, "local"), [ticket(2)]);
     }
 

@@ -3,10 +3,10 @@
 //! The kernel drops the first packet of a connection if the table is full, even if it is the agent's. The rules are in
 //! an nftables table of their own, so a kernel that rejects them still gets those for Services and NetworkPolicies.
 
-use super::address::Cidr;
 use super::conntrack;
 use super::nft::Field::Source;
 use super::nft::{Chain, ChainKind, Hook, Rule, Statement, Table};
+use ipnet::Ipv4Net;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::Ipv4Addr;
@@ -63,19 +63,19 @@ impl Limit {
 
 /// Returns the Pods, of any node, that have at least half as many entries as the client with the most. `sources` has the
 /// client of each entry.
-fn select_pods(sources: &[Ipv4Addr], cluster_cidr: Cidr, capacity: u64) -> Vec<Ipv4Addr> {
+fn select_pods(sources: &[Ipv4Addr], cluster_cidr: Ipv4Net, capacity: u64) -> Vec<Ipv4Addr> {
     let mut counts: BTreeMap<Ipv4Addr, u64> = BTreeMap::new();
     for source in sources {
         *counts.entry(*source).or_default() += 1;
     }
     let highest_count = counts.values().copied().max().unwrap_or(0);
     let threshold = (highest_count / 2).max(capacity / MIN_SHARE_DIVISOR);
-    counts.retain(|source, count| *count >= threshold && cluster_cidr.contains(*source));
+    counts.retain(|source, count| *count >= threshold && cluster_cidr.contains(source));
     counts.into_keys().collect()
 }
 
 /// Replaces the rules in the calling thread's network namespace, and returns the Pods that they limit. Blocks.
-pub(super) fn apply(limit: Limit, cluster_cidr: Cidr, capacity: u64) -> io::Result<Vec<Ipv4Addr>> {
+pub(super) fn apply(limit: Limit, cluster_cidr: Ipv4Net, capacity: u64) -> io::Result<Vec<Ipv4Addr>> {
     let pods = match limit {
         Limit::Unlimited => Vec::new(),
         Limit::PerSecond(_) | Limit::Blocked => select_pods(&conntrack::sources()?, cluster_cidr, capacity),
@@ -87,7 +87,7 @@ pub(super) fn apply(limit: Limit, cluster_cidr: Cidr, capacity: u64) -> io::Resu
 }
 
 /// Adapts the rules to the usage of the table. Runs until cancelled.
-pub(super) async fn run(cluster_cidr: Cidr) {
+pub(super) async fn run(cluster_cidr: Ipv4Net) {
     let mut limit = Limit::Unlimited;
     // `None` after a failed write, which may have been applied.
     let mut applied = Some(limit);

@@ -1,9 +1,9 @@
 //! The records of the cluster's DNS domain and of its reverse zones. Does no I/O.
 
-use super::address::Cidr;
 use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::rdata::{A, CNAME, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
+use ipnet::Ipv4Net;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -18,7 +18,7 @@ const MAX_ALIASES: usize = 8;
 pub(crate) struct Zone {
     domain: Name,
     /// The ranges whose reverse lookups are never forwarded.
-    reverse_ranges: Vec<Cidr>,
+    reverse_ranges: Vec<Ipv4Net>,
     /// Also has an empty entry for each ancestor of a name.
     records: BTreeMap<String, BTreeSet<Entry>>,
     /// Addresses for names that have no other record. Their ancestors get no entry: with `api.example.com`, an empty
@@ -45,7 +45,7 @@ enum Lookup {
 }
 
 impl Zone {
-    pub(super) fn new(domain: &str, reverse_ranges: Vec<Cidr>) -> Self {
+    pub(super) fn new(domain: &str, reverse_ranges: Vec<Ipv4Net>) -> Self {
         Self { domain: absolute_name(domain).unwrap_or_default(), reverse_ranges, ..Self::default() }
     }
 
@@ -144,7 +144,7 @@ impl Zone {
             Some(hosts) => {
                 Lookup::Found(hosts.iter().filter_map(|host| self.qualify(host)).map(PTR).map(RData::PTR).collect())
             }
-            None if self.reverse_ranges.iter().any(|range| range.contains(address)) => Lookup::NoSuchName,
+            None if self.reverse_ranges.iter().any(|range| range.contains(&address)) => Lookup::NoSuchName,
             None => Lookup::OutsideZone,
         }
     }

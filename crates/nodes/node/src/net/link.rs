@@ -1,7 +1,8 @@
 //! Configures links, addresses and routes through rtnetlink.
 
-use super::address::Cidr;
+use super::address::ALL_ADDRESSES;
 use super::netlink::{Connection, Message, flag};
+use ipnet::Ipv4Net;
 use rustix::net::{AddressFamily, SocketType, netdevice, socket};
 use std::io;
 use std::net::Ipv4Addr;
@@ -116,16 +117,16 @@ impl Links {
 
     /// Adds the default route.
     pub(crate) fn add_default_route(&mut self, gateway: Ipv4Addr) -> io::Result<()> {
-        self.add_gateway_route(Cidr::ALL, gateway, None)
+        self.add_gateway_route(ALL_ADDRESSES, gateway, None)
     }
 
     /// Routes a range through a gateway. Without an `mtu`, the link's applies.
-    pub(crate) fn add_gateway_route(&mut self, range: Cidr, gateway: Ipv4Addr, mtu: Option<u32>) -> io::Result<()> {
+    pub(crate) fn add_gateway_route(&mut self, range: Ipv4Net, gateway: Ipv4Addr, mtu: Option<u32>) -> io::Result<()> {
         let mut message = Message::new(RTM_NEWROUTE, flag::CREATE | flag::EXCLUSIVE);
         // `struct rtmsg`: family, two prefix lengths, TOS, table, protocol, scope, route type and flags.
         message
-            .raw(&[AF_INET, range.prefix, 0, 0, RT_TABLE_MAIN, RTPROT_BOOT, 0, RTN_UNICAST, 0, 0, 0, 0])
-            .attribute(RTA_DST, &range.base.octets())
+            .raw(&[AF_INET, range.prefix_len(), 0, 0, RT_TABLE_MAIN, RTPROT_BOOT, 0, RTN_UNICAST, 0, 0, 0, 0])
+            .attribute(RTA_DST, &range.network().octets())
             .attribute(RTA_GATEWAY, &gateway.octets());
         if let Some(mtu) = mtu {
             message.nested(RTA_METRICS, |metrics| {
@@ -136,29 +137,42 @@ impl Links {
     }
 
     /// Routes a range to a link, without a gateway.
-    pub(crate) fn add_link_route(&mut self, link_index: u32, range: Cidr) -> io::Result<()> {
+    pub(crate) fn add_link_route(&mut self, link_index: u32, range: Ipv4Net) -> io::Result<()> {
         self.change_link_route(Message::new(RTM_NEWROUTE, flag::CREATE | flag::EXCLUSIVE), link_index, range)
     }
 
     /// Removes a route that [`Self::add_link_route`] added.
-    pub(crate) fn remove_link_route(&mut self, link_index: u32, range: Cidr) -> io::Result<()> {
+    pub(crate) fn remove_link_route(&mut self, link_index: u32, range: Ipv4Net) -> io::Result<()> {
         self.change_link_route(Message::new(RTM_DELROUTE, 0), link_index, range)
     }
 
-    fn change_link_route(&mut self, mut message: Message, link_index: u32, range: Cidr) -> io::Result<()> {
+    fn change_link_route(&mut self, mut message: Message, link_index: u32, range: Ipv4Net) -> io::Result<()> {
         message
-            .raw(&[AF_INET, range.prefix, 0, 0, RT_TABLE_MAIN, RTPROT_BOOT, RT_SCOPE_LINK, RTN_UNICAST, 0, 0, 0, 0])
-            .attribute(RTA_DST, &range.base.octets())
+            .raw(&[
+                AF_INET,
+                range.prefix_len(),
+                0,
+                0,
+                RT_TABLE_MAIN,
+                RTPROT_BOOT,
+                RT_SCOPE_LINK,
+                RTN_UNICAST,
+                0,
+                0,
+                0,
+                0,
+            ])
+            .attribute(RTA_DST, &range.network().octets())
             .native_u32(RTA_OIF, link_index);
         self.0.request(message)
     }
 
     /// Adds an `unreachable` route. More specific routes take precedence.
-    pub(crate) fn add_unreachable_route(&mut self, range: Cidr) -> io::Result<()> {
+    pub(crate) fn add_unreachable_route(&mut self, range: Ipv4Net) -> io::Result<()> {
         let mut message = Message::new(RTM_NEWROUTE, flag::CREATE | flag::EXCLUSIVE);
         message
-            .raw(&[AF_INET, range.prefix, 0, 0, RT_TABLE_MAIN, RTPROT_BOOT, 0, RTN_UNREACHABLE, 0, 0, 0, 0])
-            .attribute(RTA_DST, &range.base.octets());
+            .raw(&[AF_INET, range.prefix_len(), 0, 0, RT_TABLE_MAIN, RTPROT_BOOT, 0, RTN_UNREACHABLE, 0, 0, 0, 0])
+            .attribute(RTA_DST, &range.network().octets());
         self.0.request(message)
     }
 }

@@ -6,8 +6,9 @@ mod constants;
 mod expressions;
 
 use self::constants::*;
-use super::address::{Cidr, Protocol};
+use super::address::Protocol;
 use super::netlink::{Connection, Message, NETLINK_NETFILTER, flag};
+use ipnet::Ipv4Net;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -67,8 +68,8 @@ pub(super) enum Set {
 /// A condition or an action.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Statement {
-    In(Field, Cidr),
-    NotIn(Field, Cidr),
+    In(Field, Ipv4Net),
+    NotIn(Field, Ipv4Net),
     InSet(Field, Set),
     NotInSet(Field, Set),
     /// Matches the client's packets of a connection that had this destination before NAT.

@@ -3,9 +3,10 @@
 //! Pods are routed, not bridged, so that the node's firewall also sees the traffic between its own Pods.
 
 use super::NetworkConfig;
-use super::address::{AddressPool, Cidr};
+use super::address::{ALL_ADDRESSES, AddressPool};
 use super::link::{self, Links};
 use crate::boot::modules::Modules;
+use ipnet::Ipv4Net;
 use os_linux::namespace::{Namespace, within_new};
 use parking_lot::Mutex;
 use rustix::mount::{UnmountFlags, mount_bind, unmount};
@@ -34,7 +35,7 @@ pub(crate) struct PodNetworks {
     /// The MTU of the cluster network, if it is larger than the uplink's.
     cluster_mtu: Option<u32>,
     /// The Pod and Service ranges, to which `cluster_mtu` applies.
-    cluster_ranges: [Cidr; 2],
+    cluster_ranges: [Ipv4Net; 2],
     namespace_dir: PathBuf,
     state: Mutex<State>,
 }
@@ -123,7 +124,7 @@ impl PodNetworks {
                 pod_links.add_gateway_route(range, gateway, None)?;
             }
             // Otherwise the first large datagram to each outside address would be lost to path MTU discovery.
-            pod_links.add_gateway_route(Cidr::ALL, gateway, Some(UPLINK_MTU))
+            pod_links.add_gateway_route(ALL_ADDRESSES, gateway, Some(UPLINK_MTU))
         })
     }
 }

@@ -5,11 +5,12 @@
 //! and a *peer* is the other end of a connection.
 
 use super::NetworkConfig;
-use super::address::{Cidr, Protocol};
+use super::address::{Protocol, subtract};
 use super::nft::Field::{self, Destination, Source};
 use super::nft::{Rule, Set, Statement};
 use super::ruleset::match_destination;
 use crate::selectors::{Labels, selects};
+use ipnet::Ipv4Net;
 use k8s_openapi::api::networking::v1::{IPBlock, NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -76,7 +77,7 @@ impl PolicyCompiler<'_> {
             let namespace = policy.metadata.namespace.as_deref().unwrap_or_default();
             let selector = policy.spec.as_ref().and_then(|spec| spec.pod_selector.as_ref());
             let mut subjects = self.select_pods(selector, |candidate| candidate == namespace);
-            subjects.retain(|address| self.config.pod_cidr.contains(*address));
+            subjects.retain(|address| self.config.pod_cidr.contains(address));
             let Some(allow_rules) = allow_rules(policy, direction).filter(|_| !subjects.is_empty()) else { continue };
             isolated.extend(subjects.iter().copied());
             let is_subject = Statement::InSet(subject_field, Set::Fixed(subjects.clone()));
@@ -189,7 +190,7 @@ impl PolicyCompiler<'_> {
     fn matches_api_service(&self, conditions: &Rule) -> bool {
         self.api_addresses.iter().any(|address| {
             conditions.iter().all(|condition| match condition {
-                Statement::In(_, range) => range.contains(*address.ip()),
+                Statement::In(_, range) => range.contains(address.ip()),
                 Statement::Ports(Protocol::Tcp, ports) => ports.contains(&address.port()),
                 _ => false,
             })
@@ -217,10 +218,10 @@ fn allow_rules(policy: &NetworkPolicy, direction: Direction) -> Option<Vec<Allow
 /// Returns alternatives that together match the block, or none for an IPv6 block. The exceptions are subtracted here,
 /// because the kernel limits the number of conditions in one rule.
 fn match_ip_block(block: &IPBlock, field: Field) -> Vec<Rule> {
-    let mut ranges: Vec<Cidr> = block.cidr.parse().into_iter().collect();
+    let mut ranges: Vec<Ipv4Net> = block.cidr.parse().into_iter().collect();
     for exception in block.except.iter().flatten() {
         let Ok(exception) = exception.parse() else { return Vec::new() };
-        ranges = ranges.into_iter().flat_map(|range| range.without(exception)).collect();
+        ranges = ranges.into_iter().flat_map(|range| subtract(range, exception)).collect();
     }
     ranges.into_iter().map(|range| vec![Statement::In(field, range)]).collect()
 }

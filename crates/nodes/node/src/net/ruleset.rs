@@ -3,16 +3,17 @@
 //! The rules match addresses, so they work over any interface that connects the nodes.
 
 use super::NetworkConfig;
-use super::address::{Cidr, Protocol};
+use super::address::Protocol;
 use super::nft::Field::{Destination, Source};
 use super::nft::Statement::{self, In, InSet, Jump, NotIn, Ports};
 use super::nft::{Chain, ChainKind, Hook, Rule, Set};
 use super::policy::PolicyRules;
+use ipnet::Ipv4Net;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
-const LOOPBACK: Cidr = Cidr { base: Ipv4Addr::new(127, 0, 0, 0), prefix: 8 };
+const LOOPBACK: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(127, 0, 0, 0), 8);
 const DNS_PORT: u16 = 53;
 
 // The standard priorities of netfilter.
@@ -27,7 +28,7 @@ pub(super) struct Forward {
     pub(super) protocol: Protocol,
     pub(super) frontend: SocketAddrV4,
     /// Restricts the forward to clients in this range.
-    pub(super) clients: Option<Cidr>,
+    pub(super) clients: Option<Ipv4Net>,
     /// If there are none, connections are refused.
     pub(super) endpoints: Vec<SocketAddrV4>,
     pub(super) affinity: Option<Affinity>,
@@ -187,7 +188,7 @@ pub(super) fn match_destination(protocol: Protocol, destination: SocketAddrV4) -
 
 /// Rejects packets that still have a Service's address after destination NAT.
 fn reject_rules(config: &NetworkConfig, forwards: &[Forward]) -> Vec<Rule> {
-    let external = forwards.iter().filter(|forward| !config.service_cidr.contains(*forward.frontend.ip()));
+    let external = forwards.iter().filter(|forward| !config.service_cidr.contains(forward.frontend.ip()));
     let without_endpoints = external.filter(|forward| forward.endpoints.is_empty());
     let rules = without_endpoints.map(|forward| forward.rule([Statement::Reject]));
     rules.chain([vec![In(Destination, config.service_cidr), Statement::Reject]]).collect()

@@ -126,7 +126,7 @@ impl ServiceEndpoints<'_> {
         let is_local = self.spec.internal_traffic_policy.as_deref() == Some("Local");
         let range = if is_local { config.pod_cidr } else { config.cluster_cidr };
         let endpoints = self.slices.iter().copied().flat_map(addresses);
-        Some((cluster_ip, select_serving(endpoints.filter(|(_, address)| range.contains(*address)))))
+        Some((cluster_ip, select_serving(endpoints.filter(|(_, address)| range.contains(address)))))
     }
 
     /// Returns the forwards of the Service's ClusterIP, node ports and external IPs.
@@ -149,7 +149,7 @@ impl ServiceEndpoints<'_> {
                 });
             };
             let cluster_wide = self.cluster_wide_endpoints(config, port);
-            let local = self.serving_endpoints(port, |address| config.pod_cidr.contains(address));
+            let local = self.serving_endpoints(port, |address| config.pod_cidr.contains(&address));
             let internal = if is_local(&self.spec.internal_traffic_policy) { &local } else { &cluster_wide };
             add(SocketAddrV4::new(cluster_ip, port_number), None, internal);
 
@@ -185,7 +185,7 @@ impl ServiceEndpoints<'_> {
         }
         // A loopback endpoint would expose the node's private listeners.
         let mut endpoints = self.serving_endpoints(port, |address| !address.is_loopback());
-        let is_local = |endpoint: &SocketAddrV4| config.pod_cidr.contains(*endpoint.ip());
+        let is_local = |endpoint: &SocketAddrV4| config.pod_cidr.contains(endpoint.ip());
         if self.spec.traffic_distribution.as_deref() == Some("PreferSameNode") && endpoints.iter().any(is_local) {
             endpoints.retain(is_local);
         }

@@ -132,7 +132,7 @@ impl NetworkState {
         // A user's rule for the API server's address would cut the agent off, and could then never be removed.
         forwards.retain(|forward| Some(forward.frontend) != config.api_server);
         // For local addresses, the node's own records are newer than the API server's.
-        let remote_pods = self.peers.values().filter(|peer| !config.pod_cidr.contains(peer.address));
+        let remote_pods = self.peers.values().filter(|peer| !config.pod_cidr.contains(&peer.address));
         let dns = dns_peer(config);
         let namespaces = self.namespaces.objects.iter();
         let api_service = self.services().find(ServiceEndpoints::is_api_server);

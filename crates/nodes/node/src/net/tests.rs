@@ -1,9 +1,10 @@
 //! Tests of address allocation, netlink encoding and the selection of Service endpoints.
 
-use super::address::{AddressPool, Cidr};
+use super::address::{AddressPool, parse_range, subtract};
 use super::state::NetworkState;
 use super::{NetworkConfig, netlink};
 use crate::watch::Change;
+use ipnet::Ipv4Net;
 use serde_json::{Value, json};
 use std::net::Ipv4Addr;
 use test_support::from_value;
@@ -42,10 +43,9 @@ pub(super) fn annotate_service(state: &mut NetworkState, name: &str, key: &str, 
 
 #[test]
 fn cidrs_are_parsed_and_address_reuse_is_delayed() {
-    let range: Cidr = "10.244.3.9/29".parse().unwrap();
-    assert_eq!(range, Cidr { base: Ipv4Addr::new(10, 244, 3, 8), prefix: 29 });
+    let range = parse_range("10.244.3.9/29").unwrap();
     for bad in ["10.0.0.0", "10.0.0.0/33", "a/8", "::/8"] {
-        assert!(bad.parse::<Cidr>().unwrap_err().contains("is not an IPv4 range"), "{bad}");
+        assert!(parse_range(bad).unwrap_err().to_string().contains("is not an IPv4 range"), "{bad}");
     }
     let mut pool = AddressPool::new(range);
     assert_eq!(pool.gateway(), Some(Ipv4Addr::new(10, 244, 3, 9)));
@@ -97,12 +97,12 @@ fn netlink_acks_match_by_sequence_number() {
 
 #[test]
 fn subtracting_a_range_leaves_exactly_the_other_addresses() {
-    let range: Cidr = "10.0.0.64/26".parse().unwrap();
+    let range: Ipv4Net = "10.0.0.64/26".parse().unwrap();
     for excluded in ["10.0.0.77/32", "10.0.0.96/28", "10.0.0.64/26", "0.0.0.0/0", "10.0.0.128/25"] {
-        let excluded: Cidr = excluded.parse().unwrap();
+        let excluded: Ipv4Net = excluded.parse().unwrap();
         for address in (0..=255).map(|last_octet| Ipv4Addr::new(10, 0, 0, last_octet)) {
-            let remains = range.without(excluded).iter().any(|part| part.contains(address));
-            assert_eq!(remains, range.contains(address) && !excluded.contains(address), "{address} {excluded:?}");
+            let remains = subtract(range, excluded).iter().any(|part| part.contains(&address));
+            assert_eq!(remains, range.contains(&address) && !excluded.contains(&address), "{address} {excluded:?}");
         }
     }
 }

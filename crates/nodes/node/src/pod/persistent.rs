@@ -30,7 +30,7 @@ use std::time::Duration;
 const MOUNT_ROOT: &str = "/run/volumes";
 /// How often requested size checks run, and failed detachments are retried.
 const SYNC_INTERVAL: Duration = Duration::from_secs(3);
-/// Sizes are also checked without a request, because a server of an earlier release sends none.
+/// Sizes are also checked without a request, because a request is lost while the tunnel is down.
 const SYNCS_PER_SIZE_CHECK: u64 = 20;
 
 static IS_SIZE_CHECK_REQUESTED: AtomicBool = AtomicBool::new(false);

@@ -160,7 +160,7 @@ mod tests {
     #[test]
     fn the_server_recognises_each_invalid_value() {
         for error in [ValueError::Nul, ValueError::TooLarge, ValueError::TotalTooLarge] {
-            assert!(node_api::released_messages::is_invalid_configuration(&error.to_string()), "{error}");
+            assert!(node_api::wire_messages::is_invalid_configuration(&error.to_string()), "{error}");
         }
     }
 

@@ -113,7 +113,6 @@ impl Placement {
             self.lane = Lane::Opening;
             return Ok(None);
         }
-        // A server of an earlier release serves disks only on their own connection.
         let Some((stream, share)) = server.open_on_pipe(ALPN).await? else { return Ok(None) };
         self.lane = Lane::Pipe(PipeLane::new(share));
         Ok(Some(stream))

@@ -71,7 +71,8 @@ impl Mount {
         let counter = received_bytes.clone();
         let disks = fixture.disks.clone();
         let connect = move || std::future::ready(Ok(connect_with_delay(disks.clone(), counter.clone())));
-        tokio::spawn(async move { client::forward_image(client_end, &token, IMAGE_BYTES, cache, connect).await });
+        let mode = client::Mode::Image { size_bytes: IMAGE_BYTES, cache };
+        tokio::spawn(async move { client::forward(client_end, &token, mode, connect).await });
         sleep(ROUND_TRIP).await;
         Self { kernel, received_bytes }
     }
@@ -151,9 +152,8 @@ async fn isolation_a_profile_has_a_fixed_size_stays_in_its_cluster_and_is_delete
     assert_eq!(read(&mut own, PROFILE_OFFSET, PROFILE_BYTES).await.unwrap_err().kind(), io::ErrorKind::NotFound);
 }
 
-/// An attachment without a cluster rejects the profile's offset with the same check as an earlier release.
 #[tokio::test(start_paused = true)]
-async fn a_server_without_profiles_serves_the_image() {
+async fn an_attachment_without_a_cluster_serves_the_image_without_a_profile() {
     let fixture = image_server().await;
     let mut mount = Mount::new(&fixture, fixture.attach("a", ReadOnly).await.unwrap(), BlockCache::default()).await;
     // The node tries to save its profile during these reads. A reconnect would take more round trips.
@@ -198,7 +198,8 @@ async fn unaligned_reads_survive_reconnects_and_errors_are_not_cached() {
     let (mut kernel, client_end) = duplex(STREAM_BUFFER_BYTES);
     let connect = move || std::future::ready(Ok(connect_with_byte_limit(disks.clone(), 100_000)));
     let cache = BlockCache::default();
-    tokio::spawn(async move { client::forward_image(client_end, &token, IMAGE_BYTES, cache, connect).await });
+    let mode = client::Mode::Image { size_bytes: IMAGE_BYTES, cache };
+    tokio::spawn(async move { client::forward(client_end, &token, mode, connect).await });
     for (offset, length) in [(50_000, 1), (512, MAX_PAYLOAD_BYTES), (IMAGE_BYTES - 5000, 5000), (0, 0)] {
         assert!(read(&mut kernel, offset, length).await.unwrap() == content(offset, length), "{offset}");
     }

@@ -34,13 +34,18 @@ impl Fixture {
         let state_dir = tempfile::tempdir().expect("create a directory");
         let volume = state_dir.path().join("volume.img");
         File::create(&volume).and_then(|file| file.set_len(DISK_BYTES)).expect("create the volume");
-        let disks = RemoteDisks::open(state_dir.path()).await.expect("open the server");
+        let disks = RemoteDisks::open(state_dir.path(), BandwidthLimits::default()).await.expect("open the server");
         Self { state_dir, volume, disks }
     }
 
     async fn restart(self) -> Self {
         drop(self.disks);
-        Self { disks: RemoteDisks::open(self.state_dir.path()).await.expect("reopen the server"), ..self }
+        Self {
+            disks: RemoteDisks::open(self.state_dir.path(), BandwidthLimits::default())
+                .await
+                .expect("reopen the server"),
+            ..self
+        }
     }
 
     /// Attaches the volume, and returns the export's token.
@@ -213,7 +218,8 @@ async fn the_client_resends_requests_when_the_connection_breaks_within_a_message
     let (mut kernel, client_end) = duplex(STREAM_BUFFER_BYTES);
     // Each connection breaks in the middle of its fourth block.
     let connect = move || std::future::ready(Ok(connect_with_byte_limit(disks.clone(), 35_000)));
-    let forwarder = tokio::spawn(async move { client::forward(client_end, &token, connect).await });
+    let forwarder =
+        tokio::spawn(async move { client::forward(client_end, &token, client::Mode::WriteThrough, connect).await });
     let offset = |block: u8| u64::from(block) * BLOCK_BYTES as u64;
     for block in 1..=8 {
         write(&mut kernel, offset(block), &[block; BLOCK_BYTES]).await.unwrap();
@@ -232,7 +238,7 @@ async fn the_disks_of_a_machine_share_its_bandwidth_limit() {
     let Fixture { state_dir, volume, .. } = Fixture::new().await;
     let mut limits = BandwidthLimits::default();
     limits.disk = std::num::NonZero::new(DISK_BYTES);
-    let fixture = Fixture { disks: RemoteDisks::open_with(state_dir.path(), limits).await.unwrap(), state_dir, volume };
+    let fixture = Fixture { disks: RemoteDisks::open(state_dir.path(), limits).await.unwrap(), state_dir, volume };
     let other_volume = fixture.volume.with_extension("other");
     fs::copy(&fixture.volume, &other_volume).unwrap();
     for (other_machine, expected_seconds) in [("a", 1.9), ("b", 0.9)] {
@@ -257,7 +263,7 @@ async fn a_record_of_a_newer_release_is_refused_untouched() {
     let fixture = Fixture::new().await;
     let record = fixture.state_dir.path().join("remote-disks/record");
     fs::write(&record, r#"{"version":2}"#).unwrap();
-    let error = RemoteDisks::open(fixture.state_dir.path()).await.err().unwrap();
+    let error = RemoteDisks::open(fixture.state_dir.path(), BandwidthLimits::default()).await.err().unwrap();
     assert!(error.to_string().ends_with("format version 2 needs a newer release"), "{error}");
     assert_eq!(fs::read_to_string(record).unwrap(), r#"{"version":2}"#);
 }

@@ -19,18 +19,17 @@ struct LinkedDisk {
 }
 
 impl LinkedDisk {
-    /// `pipe_alpn` selects the version of the server's pipe protocol.
-    async fn new(pipe_alpn: &'static [u8]) -> Self {
-        Self::with_server(testing::endpoint().await, pipe_alpn).await
+    async fn new() -> Self {
+        Self::with_server(testing::endpoint().await).await
     }
 
-    async fn with_server(server: Endpoint, pipe_alpn: &'static [u8]) -> Self {
+    async fn with_server(server: Endpoint) -> Self {
         let fixture = Fixture::new().await;
         let token = fixture.attach("a", ReadWrite).await.expect("attach the volume");
-        server.serve(pipe_alpn, |_: links::Stream| std::future::ready(()));
+        server.serve(links::dumbpipe::ALPN, |_: links::Stream| std::future::ready(()));
         let sessions = Arc::new(AtomicUsize::new(0));
         let counter = Arc::clone(&sessions);
-        let handler = fixture.disks.handler();
+        let handler = fixture.disks.handler(None);
         server.serve(remote_disks::ALPN, move |stream: links::Stream| {
             counter.fetch_add(1, Ordering::Relaxed);
             handler.handle(stream)
@@ -61,7 +60,7 @@ impl LinkedDisk {
 
 #[tokio::test]
 async fn a_disk_uses_the_pipe_connection_until_it_has_bulk_data() {
-    let mut disk = LinkedDisk::new(links::dumbpipe::ALPN).await;
+    let mut disk = LinkedDisk::new().await;
     disk.write_durably(0, b"small").await;
     assert_eq!(disk.connections(), 1);
 
@@ -76,7 +75,7 @@ async fn a_busy_disk_keeps_working_while_its_connection_is_refused() {
     let mut options = testing::options();
     options.limits.connections = 1;
     let server = Endpoint::bind(links::SecretKey::generate(), options).await.unwrap();
-    let mut disk = LinkedDisk::with_server(server, links::dumbpipe::ALPN).await;
+    let mut disk = LinkedDisk::with_server(server).await;
     let writes = async {
         for value in 1..=4 {
             disk.write_durably(0, &vec![value; MAX_PAYLOAD_BYTES]).await;
@@ -88,7 +87,7 @@ async fn a_busy_disk_keeps_working_while_its_connection_is_refused() {
 
 #[tokio::test]
 async fn a_disk_with_many_small_requests_leaves_the_pipe_connection() {
-    let mut disk = LinkedDisk::new(links::dumbpipe::ALPN).await;
+    let mut disk = LinkedDisk::new().await;
     let give_up_at = tokio::time::Instant::now() + WAIT_TIMEOUT;
     // The second stream only opens the connection.
     while disk.sessions.load(Ordering::Relaxed) < 3 {
@@ -100,18 +99,11 @@ async fn a_disk_with_many_small_requests_leaves_the_pipe_connection() {
 
 #[tokio::test]
 async fn a_disk_on_the_pipe_connection_is_fenced() {
-    let mut disk = LinkedDisk::new(links::dumbpipe::ALPN).await;
+    let mut disk = LinkedDisk::new().await;
     disk.write_durably(0, b"small").await;
     disk.fixture.disks.revoke(&MachineId("a".into())).await.unwrap();
     let error = tokio::time::timeout(WAIT_TIMEOUT, &mut disk.forwarder).await.unwrap().unwrap().unwrap_err();
     assert!(error.to_string().contains("detached"), "{error}");
-}
-
-#[tokio::test]
-async fn a_server_of_an_earlier_release_gets_a_connection_for_the_disks() {
-    let mut disk = LinkedDisk::new(b"socialweb/pipe/1").await;
-    disk.write_durably(0, b"small").await;
-    assert_eq!(disk.connections(), 2);
 }
 
 mod long {
@@ -119,7 +111,7 @@ mod long {
 
     #[tokio::test]
     async fn a_quiet_disk_gives_up_its_connection_and_stays_attached() {
-        let mut disk = LinkedDisk::new(links::dumbpipe::ALPN).await;
+        let mut disk = LinkedDisk::new().await;
         disk.write_durably(0, &vec![7; MAX_PAYLOAD_BYTES]).await;
         disk.wait_for_connections(2).await;
         disk.wait_for_connections(1).await;

@@ -98,7 +98,7 @@ impl Site {
         let state_dir = self.root.path().join(name);
         fs::create_dir_all(state_dir.join("images")).expect("create the state directory");
         symlink(self.root.path().join("clusters"), state_dir.join("clusters")).expect("link the shared directory");
-        let disks = RemoteDisks::open(&state_dir).await.expect("open the server");
+        let disks = RemoteDisks::open(&state_dir, BandwidthLimits::default()).await.expect("open the server");
         Host { name, state_dir, store: self.store.clone(), disks }
     }
 
@@ -124,7 +124,7 @@ impl Host {
     async fn restart(&mut self) {
         *self.store.owner.lock() = None;
         self.disks.close().await.expect("close the server");
-        self.disks = RemoteDisks::open(&self.state_dir).await.expect("open the server");
+        self.disks = RemoteDisks::open(&self.state_dir, BandwidthLimits::default()).await.expect("open the server");
     }
 
     fn local_record_count(&self) -> usize {

@@ -51,7 +51,8 @@ impl CachedDisk {
             std::future::ready(Ok(client_end))
         };
         let (mut kernel, client_end) = duplex(STREAM_BUFFER_BYTES);
-        let forward = async move { client::forward_with_write_cache(client_end, &token, connect_through_proxy).await };
+        let forward =
+            async move { client::forward(client_end, &token, client::Mode::WriteBack, connect_through_proxy).await };
         let forwarder = tokio::spawn(forward);
         read(&mut kernel, 0, 1).await.expect("wait for the connection");
         Self { fixture, host, kernel, forwarder }
@@ -196,7 +197,7 @@ async fn short_lived_streams_empty_the_cache() {
     let (token, disks) = (fixture.attach("a", ReadWrite).await.unwrap(), fixture.disks.clone());
     let (mut kernel, client_end) = duplex(STREAM_BUFFER_BYTES);
     let connect = move || std::future::ready(Ok(connect_with_byte_limit(disks.clone(), 20 * BLOCK_BYTES as u64)));
-    tokio::spawn(async move { client::forward_with_write_cache(client_end, &token, connect).await });
+    tokio::spawn(async move { client::forward(client_end, &token, client::Mode::WriteBack, connect).await });
     for block in 0..40 {
         write(&mut kernel, block * BLOCK_BYTES as u64, &[1; BLOCK_BYTES]).await.unwrap();
     }

@@ -7,7 +7,7 @@ mod tests;
 use super::objects::{API_VERSION, Class, Content, DEFAULT_CLASS, VolumeSnapshot, error_status, text};
 use crate::objects::{FINALIZER, are_bound, quantity, volume_handle, volume_mode, volume_name};
 use crate::patches::{self, ignore_conflict};
-use crate::released_messages;
+use crate::stored_messages;
 use async_trait::async_trait;
 use controller_runtime::{
     Action, ApiKind, ApiResource, BoxError, Change, Client, Controller, ControllerOptions, DeleteOptions,
@@ -157,10 +157,10 @@ impl Binder {
     }
 
     async fn fail(&self, client: &Client, snapshot: &VolumeSnapshot, reason: &str) -> Result<(), BoxError> {
-        let message = released_messages::own_error(reason);
+        let message = stored_messages::own_error(reason);
         // The error of another controller stays. Otherwise the two would replace each other's message for ever.
         let is_reported =
-            snapshot.error_message().is_some_and(|old| old == message || !released_messages::is_own_error(old));
+            snapshot.error_message().is_some_and(|old| old == message || !stored_messages::is_own_error(old));
         let is_stale_ready = snapshot.is_ready() && snapshot.error_message() != Some(message.as_str());
         if (!is_reported || is_stale_ready) && patches::merge_status(client, snapshot, error_status(&message)).await? {
             self.events.warning(client.cluster_name(), snapshot, "SnapshotFailed", reason);

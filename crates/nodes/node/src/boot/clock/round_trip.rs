@@ -70,9 +70,7 @@ async fn correct(
     let mut last_error: BoxError = "the server's responses take too long for a precise time".into();
     for _ in 0..MAX_ATTEMPTS {
         match tokio::time::timeout(REQUEST_TIMEOUT, measure(transport, path)).await {
-            // A server of an earlier release sends no time.
-            Ok(Ok(None)) => return Ok(()),
-            Ok(Ok(Some(sample))) => {
+            Ok(Ok(sample)) => {
                 step(sample.correction())?;
                 if sample.is_precise() {
                     return Ok(());
@@ -86,7 +84,7 @@ async fn correct(
     Err(last_error)
 }
 
-async fn measure(transport: &dyn Transport, path: &str) -> Result<Option<Sample>, BoxError> {
+async fn measure(transport: &dyn Transport, path: &str) -> Result<Sample, BoxError> {
     let request = http::Request::get(path).body(bytes::Bytes::new())?;
     let sent_at = Timestamp::now();
     let response = transport.send(request).await?;
@@ -97,9 +95,9 @@ async fn measure(transport: &dyn Transport, path: &str) -> Result<Option<Sample>
     if !head.status.is_success() {
         return Err(format!("the server responded with {}", head.status).into());
     }
-    let Some(header) = head.headers.get(node_api::SERVER_TIME_HEADER) else { return Ok(None) };
+    let header = head.headers.get(node_api::SERVER_TIME_HEADER).ok_or("the response lacks the server's time")?;
     let server_time = Timestamp::from_millisecond(header.to_str()?.parse()?)?;
-    Ok(Some(Sample { sent_at, server_time, received_at }))
+    Ok(Sample { sent_at, server_time, received_at })
 }
 
 fn step_clock(correction: SignedDuration) -> Result<(), BoxError> {

@@ -2,8 +2,8 @@
 
 use super::constants::*;
 use super::{Field, Rule, SetNames, Statement};
-use crate::net::address::Cidr;
 use crate::net::netlink::Message;
+use ipnet::Ipv4Net;
 use std::net::Ipv4Addr;
 
 /// The offset of the destination port in a TCP, UDP or SCTP header.
@@ -157,12 +157,12 @@ fn match_original_tuple(list: &mut Message, key: u32, value: &[u8]) {
     compare(list, NFT_CMP_EQ, value);
 }
 
-fn match_cidr(list: &mut Message, field: Field, operator: u32, range: Cidr) {
+fn match_cidr(list: &mut Message, field: Field, operator: u32, range: Ipv4Net) {
     load_address(list, field);
-    if range.prefix < 32 {
-        apply_mask(list, range.mask().to_be_bytes());
+    if range.prefix_len() < 32 {
+        apply_mask(list, range.netmask().octets());
     }
-    compare(list, operator, &range.base.octets());
+    compare(list, operator, &range.network().octets());
 }
 
 fn load_address(list: &mut Message, field: Field) {

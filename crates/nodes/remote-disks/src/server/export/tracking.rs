@@ -214,7 +214,8 @@ mod tests {
         Export::copy_writes(&[(&export, &tempfile::tempfile().unwrap())]).unwrap();
         let take = |since: &str, next: &str, max_bytes| {
             let copy = Arc::new(tempfile::tempfile().unwrap());
-            let request = ChangeRequest::new("disk".into(), Some(since.to_owned()), next.to_owned(), copy);
+            let request =
+                ChangeRequest { file: "disk".into(), since: Some(since.to_owned()), next: next.to_owned(), copy };
             Export::take_changes(&[(&export, &request)], max_bytes).unwrap().remove(0)
         };
         assert_eq!(take(&first_mark, "a", u64::MAX), Some(Changes::Copied(std::iter::once(0..bytes).collect())));

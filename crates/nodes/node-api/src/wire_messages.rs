@@ -1,5 +1,5 @@
-//! Reads the message texts that servers and node agents exchange. Released versions send and read them, and Kubernetes
-//! defines no finer reasons for these failures, so the texts must not change.
+//! Reads the message texts that servers and node agents exchange. The two can be of different releases, and
+//! Kubernetes defines no finer reasons for these failures, so the texts must not change.
 
 /// A failure of a pull that no retry can fix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_messages_of_released_agents_are_recognised() {
+    fn the_messages_of_agents_are_recognised() {
         let never = "Container image \"app:1\" is not present with pull policy of Never";
         assert_eq!(image_failure(never), Some(ImageFailure::NotPresent));
         assert_eq!(image_failure("temporary failure: cannot talk to r.test"), None);
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn the_webhook_errors_of_released_servers_are_recognised() {
+    fn the_webhook_errors_of_servers_are_recognised() {
         let failed = "Internal error occurred: failed calling webhook \"w.test\": failed to call webhook";
         let denied = "admission webhook \"w.test\" denied the request";
         assert!(is_from_webhook(failed) && is_failed_webhook_call(failed));

@@ -1,5 +1,5 @@
-//! The message texts in the errors of snapshots that the controllers read back. These errors have no reason, and released
-//! versions have stored them, so the texts must not change.
+//! The message texts in the errors of snapshots that the controllers read back. These errors have no reason, and are
+//! stored, so the texts must not change.
 
 use node_api::volume::DRIVER;
 

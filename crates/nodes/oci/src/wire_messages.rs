@@ -1,8 +1,7 @@
-//! The message texts of the image service that node agents read. Released versions send and read them, so they must not
-//! change.
+//! The message texts of the image service that node agents read. An agent can be of another release than its server,
+//! so the texts must not change.
 
-/// Starts the message of a failed pull that can succeed later without any change. It is part of the message, because
-/// released agents cannot decode another [`crate::protocol::PullStatus`].
+/// Starts the message of a failed pull that can succeed later without any change.
 pub const TEMPORARY_FAILURE_PREFIX: &str = "temporary failure: ";
 
 /// Returns the cause in the message of a failed pull, if the failure is temporary.
@@ -14,7 +13,7 @@ pub fn temporary_cause(message: &str) -> Option<&str> {
 mod tests {
     use super::*;
     use crate::Error;
-    use node_api::released_messages::{ImageFailure, image_failure};
+    use node_api::wire_messages::{ImageFailure, image_failure};
 
     #[test]
     fn a_temporary_failure_keeps_its_prefix() {
