@@ -12,7 +12,7 @@ use std::process::Command;
 pub(super) const MODULE_SETS: &[(&str, &[&str])] = &[
     ("base", &["virtio_pci", "virtio_blk", "virtio_net", "overlay"]),
     ("pod", &["veth", "bridge"]),
-    // Only agents of earlier releases use `nft_numgen`.
+    // The agent does not use `nft_numgen`, but any change to these sets makes every host download its kernel again.
     (
         "nft",
         &["crc32c_generic", "nf_tables", "nft_chain_nat", "nft_nat", "nft_masq", "nft_redir", "nft_ct", "nft_numgen"],
