@@ -40,9 +40,6 @@ pub struct SubjectStatus {
 
 impl Certificates {
     /// Reads the state of all certificates from the vault.
-    ///
-    /// # Errors
-    /// Fails if the vault does.
     pub async fn status(&self) -> Result<Status, vault::Error> {
         let mut status = Status { tenants: self.tenant_status().await?, ..Status::default() };
         for subject in self.subjects.operator() {

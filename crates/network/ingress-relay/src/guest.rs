@@ -12,7 +12,7 @@ pub struct GuestTunnels {
 
 impl GuestTunnels {
     /// The name of the file.
-    pub const FILE_NAME: &str = "tunnels.json";
+    pub(crate) const FILE_NAME: &str = "tunnels.json";
 }
 
 /// One published port of a VM.

@@ -24,6 +24,6 @@ mod websocket;
 
 pub use client::{Client, ClientOptions, Status};
 pub use guest::{GuestTunnel, GuestTunnels};
-pub use ingress_relay_url::{InvalidRelayUrl, RelayUrl};
+pub use ingress_relay_url::RelayUrl;
 pub use server::{Limits, Owners, Server, ServerError, ServerOptions, TlsFiles};
 pub use visitor::Visitor;

@@ -58,9 +58,6 @@ impl Endpoint {
     }
 
     /// Like [`bind`](Self::bind). A server that expects the holder of `secret` admits this endpoint before strangers.
-    ///
-    /// # Errors
-    /// As for [`bind`](Self::bind).
     pub async fn bind_with_secret(key: SecretKey, options: Options, secret: Option<&str>) -> Result<Self, Error> {
         Self::bind_with_guard(key, Guard::new(&options), options, None, secret.map(pass_for)).await
     }
@@ -68,9 +65,6 @@ impl Endpoint {
     /// Binds an endpoint for many peers, whose packets are processed on threads of their own. Handlers run on the current
     /// runtime. With `local_relay`, it reaches the relay of that name at that address, because many hosts cannot connect
     /// to their own public address. That needs [`Options::guard`].
-    ///
-    /// # Errors
-    /// As for [`bind`](Self::bind), or if the threads cannot be started.
     pub async fn bind_server(
         key: SecretKey,
         options: Options,

@@ -100,9 +100,6 @@ impl DriverOptions {
     }
 
     /// Creates the driver, without calling the cloud.
-    ///
-    /// # Errors
-    /// If the settings are invalid, or the driver needs a token.
     pub fn open(&self, token: Option<Secret>) -> Result<Arc<dyn Cloud>, String> {
         self.validate()?;
         if let Some(program) = &self.program {

@@ -29,5 +29,5 @@ pub use health::Health;
 pub use ledger::{
     Inventory, LedgerError, ListedVm, Stranded, check_token_change, has_record, inventory, prepare, stranded,
 };
-pub use options::{Agent, BLOCKED_RANGES, Environment, Limits, MAX_NODES, Options, Permission};
+pub use options::{Agent, Environment, Limits, MAX_NODES, Options, Permission};
 pub use provider::CloudNodes;

@@ -8,8 +8,7 @@ use std::time::Duration;
 /// The maximum number of VMs. The ledger is one value of the store.
 pub const MAX_NODES: u32 = 500;
 /// The link-local, private and shared ranges, which hold metadata services and the operator's other machines.
-pub const BLOCKED_RANGES: [&str; 5] =
-    ["169.254.0.0/16", "10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10"];
+const BLOCKED_RANGES: [&str; 5] = ["169.254.0.0/16", "10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10"];
 
 /// The caps on the VMs of all clusters together.
 #[derive(Clone, Copy, Debug)]

@@ -41,6 +41,3 @@ pub trait DiskAttacher: Send + Sync + 'static {
     /// Detaches a file. Succeeds if the file is not attached.
     async fn detach(&self, machine: &MachineId, file: &Path) -> Result<(), DiskError>;
 }
-
-/// The directory in `clusters/<cluster>` with the copies of the images that replicas serve to the cluster's rented nodes.
-pub const RENTED_IMAGES_DIRECTORY: &str = "rented-images";

@@ -18,5 +18,6 @@ pub use index::Removal;
 pub use quota::{Quota, Storage};
 pub use registry::Recovery;
 pub use registry::Registry;
-pub use registry_protocol::{Error, ErrorKind, Image, ImageKind, Repository, Result, Retention, Selector, parse_name};
+pub(crate) use registry_protocol::ImageKind;
+pub use registry_protocol::{Error, ErrorKind, Image, Repository, Result, Retention, Selector, parse_name};
 pub use retention::Reference;

@@ -246,7 +246,7 @@ fn check_memory(options: &HostOptions) -> Finding {
 }
 
 /// Reads `MemAvailable` from `/proc/meminfo`.
-pub fn available_memory_mib() -> Option<u64> {
+pub(crate) fn available_memory_mib() -> Option<u64> {
     let text = std::fs::read_to_string("/proc/meminfo").ok()?;
     let line = text.lines().find_map(|line| line.strip_prefix("MemAvailable:"))?;
     Some(line.split_whitespace().next()?.parse::<u64>().ok()? >> 10)

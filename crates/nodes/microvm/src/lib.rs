@@ -41,7 +41,7 @@ mod vmm;
 use microvm_images::{files, initramfs, kernel, program, tools_drive};
 
 pub use acceleration::Acceleration;
-pub use check::{Finding, Severity, available_memory_mib, check_host};
+pub use check::{Finding, Severity, check_host};
 pub use firecracker::Firecracker;
 pub use guest::Size;
 pub use inventory::{Inventory, selected_acceleration};

@@ -41,9 +41,6 @@ pub(crate) fn prepare(options: &HostOptions, should_continue: &dyn Fn() -> bool)
 
 /// Fills the cache for machines of this size, without a state directory. Blocks. Returns `Ok(Some(error))` if only the
 /// snapshot failed, in which case machines boot normally.
-///
-/// # Errors
-/// When this host cannot start machines.
 pub fn prepare_host(options: &HostOptions, size: Size) -> Result<Option<Error>, Error> {
     // Without a test boot, a failed snapshot would be the only sign of a wrong QEMU.
     let qemu = check::check_qemu(options);

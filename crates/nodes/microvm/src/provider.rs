@@ -139,9 +139,6 @@ impl HostProvider {
 
     /// Fetches the kernel, builds the initramfs, probes KVM and creates a snapshot for machines of this size. Optional:
     /// otherwise the first provision does this.
-    ///
-    /// # Errors
-    /// When this host cannot start machines.
     pub async fn prepare(&self, size: Size) -> Result<(), Error> {
         let boot_files = self.inner.ensure_boot_files().await?;
         let hardware = Hardware {
@@ -163,9 +160,6 @@ impl HostProvider {
 
     /// Updates the copy of each file that [`Self::track_writes`] tracks with the blocks that have changed, as of one
     /// instant. Returns those files. The caller fsyncs a copy that it keeps.
-    ///
-    /// # Errors
-    /// When QEMU does not respond or the disk is full.
     pub async fn copy_writes(
         &self,
         id: &MachineId,

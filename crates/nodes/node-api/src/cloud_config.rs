@@ -69,9 +69,6 @@ const COMMANDS: &str = "runcmd:
 ";
 
 /// Returns the cloud-config for a node. `boot` must name an agent of this architecture.
-///
-/// # Errors
-/// When a field of `boot` is invalid.
 pub fn render(boot: &LinkBoot, architecture: Architecture) -> Result<String, InvalidLinkBoot> {
     boot.validate()?;
     let install_script = INSTALL_SCRIPT.replace("MACHINE", architecture.machine_name());
@@ -95,9 +92,6 @@ pub fn render(boot: &LinkBoot, architecture: Architecture) -> Result<String, Inv
 }
 
 /// Like [`render`], for a VM in the operator's cloud account. The result contains a secret.
-///
-/// # Errors
-/// When a field of `boot` is invalid.
 pub fn render_for_cloud(
     boot: &LinkBoot,
     architecture: Architecture,

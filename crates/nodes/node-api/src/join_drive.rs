@@ -32,9 +32,6 @@ pub fn write(entropy: &[u8; ENTROPY], secret: &JoinSecret) -> Result<Vec<u8>, No
 }
 
 /// Decodes the drive. Returns `None` if it is all zeros.
-///
-/// # Errors
-/// When the content was not produced by [`write()`].
 pub fn read(drive: &[u8]) -> Result<Option<([u8; ENTROPY], JoinSecret)>, NoSecret> {
     let (entropy, rest) = drive.split_first_chunk().ok_or(NoSecret)?;
     if drive.iter().all(|byte| *byte == 0) {

@@ -16,7 +16,7 @@ pub const GUEST_USER_DATA_HEADER: &str = "#socialweb-guest";
 pub const BOOT_CONFIG_PATH: &str = "/etc/socialweb/node/boot.json";
 
 /// The path of the [`JoinSecret`] in the response to `getSecrets`.
-pub const JOIN_SECRET_PATH: &str = "/etc/socialweb/node/join.json";
+pub(crate) const JOIN_SECRET_PATH: &str = "/etc/socialweb/node/join.json";
 
 /// The path of the credential for the node's link in the response to `getSecrets`.
 pub const LINK_CREDENTIAL_PATH: &str = "/etc/socialweb/node/link-credential";
@@ -155,9 +155,6 @@ pub fn link_credential(files: &[SecretFile]) -> Option<String> {
 }
 
 /// Parses the response to `getSecrets`. Ignores unknown files.
-///
-/// # Errors
-/// When a file is missing or malformed.
 pub fn parse_secret_files(files: &[SecretFile]) -> Result<(BootConfig, JoinSecret), InvalidSecrets> {
     fn parse<T: DeserializeOwned>(files: &[SecretFile], path: &'static str) -> Result<T, InvalidSecrets> {
         let file = files.iter().find(|file| file.path == path);

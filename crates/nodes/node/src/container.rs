@@ -17,7 +17,7 @@ mod plan;
 mod process;
 mod pty;
 mod runtime;
-pub mod seccomp;
+pub(crate) mod seccomp;
 mod session;
 mod shim;
 mod spec;
@@ -27,14 +27,13 @@ mod user;
 #[cfg(test)]
 mod tests;
 
-pub use cgroup::Usage;
+pub(crate) use cgroup::Usage;
 pub use error::Error;
 pub use options::RuntimeOptions;
 pub use pause::pause_container;
 pub use runtime::Runtime;
 pub use session::{Control, Reader, Session, Writer};
 pub use shim::{SHIM_COMMAND, shim_main};
-pub use spec::{
-    BindMount, ContainerSpec, ExecSpec, ExitStatus, NODE_NAMESPACES, Resources, Seccomp, Security, Started, UserSpec,
-};
+pub(crate) use spec::NODE_NAMESPACES;
+pub use spec::{BindMount, ContainerSpec, ExecSpec, ExitStatus, Resources, Seccomp, Security, Started, UserSpec};
 pub(crate) use spec::{Invocation, PodSettings, Propagation};

@@ -15,7 +15,9 @@ mod volumes;
 mod tests;
 
 pub(crate) use manager::{ImageManager, KeptImage};
-pub use model::{ImageSummary, PreparedImage, PullPolicy};
-pub use oci::{DEFAULT_REGISTRY, Digest, Error, ImageConfig, ImageOptions, InvalidDigest, Reference, RegistryAuth};
+pub(crate) use model::PullPolicy;
+pub use model::{ImageSummary, PreparedImage};
+pub(crate) use oci::{DEFAULT_REGISTRY, ImageConfig, InvalidDigest, Reference, RegistryAuth};
+pub use oci::{Digest, Error, ImageOptions};
 pub(crate) use pull_error::PullError;
 pub use store::Images;

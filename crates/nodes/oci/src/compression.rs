@@ -29,7 +29,7 @@ impl Compression {
     }
 
     /// Returns a reader of the uncompressed data.
-    pub fn decoder<'a>(self, input: &'a mut dyn BufRead) -> Box<dyn Read + 'a> {
+    pub(crate) fn decoder<'a>(self, input: &'a mut dyn BufRead) -> Box<dyn Read + 'a> {
         match self {
             Self::None => Box::new(input),
             Self::Gzip => Box::new(MultiGzDecoder::new(input)),

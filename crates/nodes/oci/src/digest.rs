@@ -88,7 +88,7 @@ impl<R: Read> DigestReader<R> {
     }
 
     /// The number of bytes that may still be read.
-    pub fn remaining(&self) -> u64 {
+    pub(crate) fn remaining(&self) -> u64 {
         self.remaining_bytes
     }
 

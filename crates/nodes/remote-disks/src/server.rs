@@ -78,9 +78,6 @@ impl RemoteDisks {
     }
 
     /// Ends all sessions and unlocks the files, so that another process can open the attachments.
-    ///
-    /// # Errors
-    /// When the runtime is shutting down.
     pub async fn close(&self) -> io::Result<()> {
         let close = |registry: &mut Registry| {
             registry.close();
@@ -90,9 +87,6 @@ impl RemoteDisks {
     }
 
     /// Starts to track the writes to those of `files` that a machine has attached.
-    ///
-    /// # Errors
-    /// When the runtime is shutting down.
     pub async fn track_writes(&self, files: Vec<PathBuf>) -> io::Result<()> {
         let find = move |registry: &mut Registry| {
             Ok(Vec::from_iter(files.iter().filter_map(|file| registry.find_writer(file))))

@@ -71,7 +71,7 @@ pub(crate) fn queue_key(logical_cluster: &str) -> ObjectKey {
 }
 
 /// Returns the total volume capacity of the clusters with these IDs.
-pub async fn used_bytes(state_dir: &Path, clusters: &[String]) -> io::Result<u64> {
+pub(crate) async fn used_bytes(state_dir: &Path, clusters: &[String]) -> io::Result<u64> {
     let options = Options::new(state_dir.to_owned());
     let mut total_bytes = 0;
     for cluster in clusters {
@@ -82,7 +82,7 @@ pub async fn used_bytes(state_dir: &Path, clusters: &[String]) -> io::Result<u64
     Ok(total_bytes)
 }
 
-/// Returns the storage that these clusters count toward their account's limit: [`used_bytes`], the files of their
+/// Returns the storage that these clusters count toward their account's limit: `used_bytes`, the files of their
 /// suspended nodes, the copies of their rented nodes' images, and the images that their sleep has kept.
 pub async fn charged_bytes(state_dir: &Path, clusters: &[String]) -> io::Result<u64> {
     let state_dir = state_dir.to_owned();

@@ -20,7 +20,7 @@ mod stored_messages;
 pub mod suspended_nodes;
 mod transfer_charge;
 
-pub use accounts::{account_bytes, charged_bytes, image_overflow_directory, used_bytes};
+pub use accounts::{account_bytes, charged_bytes, image_overflow_directory};
 pub use copies::VolumeCopier;
 pub use service::{Options, start};
 pub use transfer_charge::TransferCharge;

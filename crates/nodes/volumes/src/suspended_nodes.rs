@@ -58,7 +58,7 @@ pub fn release(state_dir: &Path, cluster: &str, machine: &MachineId) -> io::Resu
 }
 
 /// Ends the charges for all nodes of a cluster.
-pub fn release_all(state_dir: &Path, cluster: &str) -> io::Result<()> {
+pub(crate) fn release_all(state_dir: &Path, cluster: &str) -> io::Result<()> {
     ignore_not_found(fs::remove_dir_all(directory(state_dir, cluster))).map(drop)
 }
 

@@ -15,9 +15,6 @@ impl HostProvider {
     }
 
     /// Boots a guest with KVM, which can hang although `/dev/kvm` opens.
-    ///
-    /// # Errors
-    /// When the guest does not boot.
     pub async fn test_kvm_for_firecracker(&self) -> Result<(), Error> {
         let (options, boot_files) = (self.inner.options.clone(), self.inner.ensure_boot_files().await?);
         let failure = run_blocking(move || acceleration::test_kvm(&options, &boot_files.kernel)).await??;

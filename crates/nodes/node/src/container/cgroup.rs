@@ -104,7 +104,7 @@ pub(super) fn find_process_cgroup(container_cgroup: &Path, pid: i32) -> Option<P
 
 /// The resource usage of a container.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Usage {
+pub(crate) struct Usage {
     /// Memory usage excluding inactive file pages, in bytes.
     pub memory_working_set: u64,
     /// Total memory usage, in bytes.

@@ -12,17 +12,18 @@ mod tests;
 use std::path::{Path, PathBuf};
 
 pub use format::Stream;
-pub use reader::{LogOptions, LogStream, read};
+pub(crate) use reader::read;
+pub use reader::{LogOptions, LogStream};
 pub(crate) use retention::{PodLogs, link_directory};
 pub(super) use writer::LogWriter;
 
 /// Returns the log path of a container. `attempt` is the container's restart count.
-pub fn path(log_root: &Path, namespace: &str, pod: &str, uid: &str, container: &str, attempt: u32) -> PathBuf {
+pub(crate) fn path(log_root: &Path, namespace: &str, pod: &str, uid: &str, container: &str, attempt: u32) -> PathBuf {
     pod_directory(log_root, namespace, pod, uid).join(container).join(format!("{attempt}.log"))
 }
 
 /// Returns the directory that holds all logs of a Pod.
-pub fn pod_directory(log_root: &Path, namespace: &str, pod: &str, uid: &str) -> PathBuf {
+pub(crate) fn pod_directory(log_root: &Path, namespace: &str, pod: &str, uid: &str) -> PathBuf {
     log_root.join(format!("{namespace}_{pod}_{uid}"))
 }
 

@@ -159,7 +159,7 @@ impl Runtime {
     }
 
     /// Returns the exit status, or `None` if the container is running.
-    pub fn exit_status(&self, id: &str) -> Result<Option<ExitStatus>, Error> {
+    pub(crate) fn exit_status(&self, id: &str) -> Result<Option<ExitStatus>, Error> {
         Ok(self.get(id)?.exit.borrow().clone())
     }
 
@@ -169,7 +169,7 @@ impl Runtime {
     }
 
     /// Sends the image's stop signal to the init process. Succeeds if it has already exited.
-    pub fn stop(&self, id: &str) -> Result<(), Error> {
+    pub(crate) fn stop(&self, id: &str) -> Result<(), Error> {
         self.signal(id, self.get(id)?.stop_signal)
     }
 
@@ -254,7 +254,7 @@ impl Runtime {
     }
 
     /// Returns the container's current resource usage.
-    pub fn usage(&self, id: &str) -> Result<Usage, Error> {
+    pub(crate) fn usage(&self, id: &str) -> Result<Usage, Error> {
         Ok(cgroup::read_usage(&self.get(id)?.cgroup))
     }
 

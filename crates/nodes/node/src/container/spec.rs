@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::image::PreparedImage;
 
 /// The directory in which the shim finds the node's namespaces.
-pub const NODE_NAMESPACES: &str = "/proc/self/ns";
+pub(crate) const NODE_NAMESPACES: &str = "/proc/self/ns";
 
 /// Everything needed to create and start one container.
 #[derive(Debug, Clone)]

@@ -32,7 +32,7 @@ pub struct ImageSummary {
 
 /// When to pull an image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum PullPolicy {
+pub(crate) enum PullPolicy {
     /// Pull on every container start.
     Always,
     /// Pull only if the image is not in the store.

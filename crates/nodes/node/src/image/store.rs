@@ -83,7 +83,7 @@ impl Images {
     }
 
     /// Returns a handle to the same store that pulls with different registry options.
-    pub fn with_registry_options(self, options: ImageOptions) -> Result<Self, Error> {
+    pub(crate) fn with_registry_options(self, options: ImageOptions) -> Result<Self, Error> {
         Ok(Self { http: Arc::new(HttpTransport::new(options)?), ..self })
     }
 
@@ -105,7 +105,7 @@ impl Images {
     }
 
     /// Returns an image, pulling it if the policy requires.
-    pub async fn ensure(
+    pub(crate) async fn ensure(
         &self,
         reference: &str,
         policy: PullPolicy,
@@ -141,7 +141,7 @@ impl Images {
     }
 
     /// Lists the images in the store.
-    pub fn images(&self) -> Vec<ImageSummary> {
+    pub(crate) fn images(&self) -> Vec<ImageSummary> {
         let index = self.index();
         index.images.keys().filter_map(|id| index.summary(id)).collect()
     }

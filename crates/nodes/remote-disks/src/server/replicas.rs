@@ -132,9 +132,6 @@ impl RemoteDisks {
 
     /// Ends the sessions and unlocks the files of the clusters that are not in `owned`. Their records remain for the next
     /// owner. It has no effect without [`share`](Self::share).
-    ///
-    /// # Errors
-    /// When the runtime is shutting down.
     pub async fn shrink(&self, owned: OwnedClusters) -> io::Result<()> {
         if self.shared.get().is_none() {
             return Ok(());

@@ -49,7 +49,7 @@ const MAX_BUFFERED_CHUNKS: usize = 4;
 const CHUNK_BYTES: usize = 32 << 10;
 
 /// Opens a log. `log_complete` must become true after the container has exited and its last line is written.
-pub async fn read(
+pub(crate) async fn read(
     path: &Path,
     options: LogOptions,
     log_complete: watch::Receiver<bool>,
