@@ -11,7 +11,6 @@
 mod client;
 mod frame;
 pub mod fuzzing;
-mod guest;
 mod headers;
 mod registration;
 mod server;
@@ -23,7 +22,6 @@ mod visitor;
 mod websocket;
 
 pub use client::{Client, ClientOptions, Status};
-pub use guest::{GuestTunnel, GuestTunnels};
 pub use ingress_relay_url::RelayUrl;
 pub use server::{Limits, Owners, Server, ServerError, ServerOptions, TlsFiles};
 pub use visitor::Visitor;

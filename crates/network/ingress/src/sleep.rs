@@ -50,9 +50,11 @@ mod tests {
 
     #[test]
     fn paths_match_by_segment_and_user_agents_in_any_case() {
-        let mut settings = SleepSpec::default();
-        settings.exempt_paths = vec!["/healthz".into(), "/.well-known/".into()];
-        settings.exempt_user_agents = vec!["UptimeRobot".into()];
+        let settings = SleepSpec {
+            exempt_paths: vec!["/healthz".into(), "/.well-known/".into()],
+            exempt_user_agents: vec!["UptimeRobot".into()],
+            ..SleepSpec::default()
+        };
         for (uri, user_agent, expected) in [
             ("/healthz", "curl", true),
             ("/healthz/db?verbose", "curl", true),

@@ -212,8 +212,8 @@ async fn verified_hosts_yield_to_the_operator_and_need_the_option() {
 #[tokio::test]
 async fn a_host_becomes_pending_if_the_cluster_arrives_after_its_ingress() {
     let silent_dns = tokio::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-    let mut tenant_domains = TenantDomains::default();
-    tenant_domains.dns_server = Some(silent_dns.local_addr().unwrap());
+    let tenant_domains =
+        TenantDomains { dns_server: Some(silent_dns.local_addr().unwrap()), ..TenantDomains::default() };
     let proxy = Proxy::start_with(Options::default(), |builder| builder.tenant_domains(Some(tenant_domains))).await;
     proxy.create::<Ingress>("fork", "web", json!({"spec": {"rules": [{"host": "shop.example"}]}})).await;
     proxy.create_cluster("fork").await;

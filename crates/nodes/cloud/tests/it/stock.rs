@@ -36,8 +36,10 @@ async fn no_fallback_exceeds_the_cap_on_cost_or_on_size() {
     assert!(error.to_string().contains("type cpx22 for 20.24 EUR per hour would exceed"), "{error}");
 
     setup.simulator.set_sold_out(&["cpx12"]);
-    let mut options = ProvisionOptions::default();
-    options.size_limit = Some(NodeSize { cpus: 1, memory_mib: 2048, disk_mib: 0 });
+    let options = ProvisionOptions {
+        size_limit: Some(NodeSize { cpus: 1, memory_mib: 2048, disk_mib: 0 }),
+        ..ProvisionOptions::default()
+    };
     let error = running.nodes.provision(&request("small"), &options).await.unwrap_err();
     assert!(error.to_string().contains("are sold out: cpx12 ("), "{error}");
     assert!(setup.simulator.history().is_empty());

@@ -236,8 +236,7 @@ async fn the_client_resends_requests_when_the_connection_breaks_within_a_message
 #[tokio::test(start_paused = true)]
 async fn the_disks_of_a_machine_share_its_bandwidth_limit() {
     let Fixture { state_dir, volume, .. } = Fixture::new().await;
-    let mut limits = BandwidthLimits::default();
-    limits.disk = std::num::NonZero::new(DISK_BYTES);
+    let limits = BandwidthLimits { disk: std::num::NonZero::new(DISK_BYTES), ..BandwidthLimits::default() };
     let fixture = Fixture { disks: RemoteDisks::open(state_dir.path(), limits).await.unwrap(), state_dir, volume };
     let other_volume = fixture.volume.with_extension("other");
     fs::copy(&fixture.volume, &other_volume).unwrap();
