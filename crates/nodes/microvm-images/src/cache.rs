@@ -5,15 +5,22 @@ use std::fs::File;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The options for filling the cache. `microvm::HostOptions` documents the fields that it has too.
+/// The options for filling the cache.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CacheOptions {
+    /// The directory of kernels and initramfs images.
     pub cache_dir: PathBuf,
+    /// The node agent, which becomes PID 1 of each machine.
     pub agent_binary: PathBuf,
+    /// The Debian package that the kernel comes from.
     pub kernel_package: String,
+    /// The source of the kernel.
     pub kernel_source: KernelSource,
+    /// Free space that the disk must have before a kernel is fetched.
     pub min_free_cache_mib: u64,
+    /// Maximum number of cached initramfs images.
     pub max_initramfs: usize,
+    /// How long one step of fetching the kernel may take.
     pub fetch_timeout: Duration,
     /// How long another process may hold the lock for its test boots, with KVM and with emulation.
     pub probe_timeout: Duration,

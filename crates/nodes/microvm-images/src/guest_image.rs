@@ -22,13 +22,18 @@ pub struct GuestImage {
     dir: PathBuf,
     sha256: String,
     marker: String,
+    /// The kernel.
     pub kernel: VerifiedFile,
+    /// The initramfs, which mounts the drives and configures the network.
     pub initramfs: VerifiedFile,
+    /// A raw ext4 file system.
     pub rootfs: VerifiedFile,
 }
 
+/// A file that matched its digest in the manifest.
 #[derive(Clone, Debug)]
 pub struct VerifiedFile {
+    /// The path of the file.
     pub path: PathBuf,
     version: FileVersion,
 }
@@ -37,6 +42,7 @@ pub struct VerifiedFile {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FileVersion {
     inode: u64,
+    /// The length of the file.
     pub bytes: u64,
     modified: SystemTime,
 }

@@ -98,6 +98,7 @@ pub struct CpioArchive {
 }
 
 impl CpioArchive {
+    /// Appends an entry. `mode` includes the file type.
     pub fn add(&mut self, name: &str, mode: u32, content: &[u8]) {
         self.entry_count += 1;
         self.write_entry(name, self.entry_count, mode, content);
@@ -122,6 +123,7 @@ impl CpioArchive {
         self.bytes.resize(self.bytes.len().next_multiple_of(4), 0);
     }
 
+    /// Appends the trailer, and returns the archive.
     pub fn finish(mut self) -> Vec<u8> {
         self.write_entry("TRAILER!!!", 0, 0, b"");
         self.bytes.resize(self.bytes.len().next_multiple_of(512), 0);

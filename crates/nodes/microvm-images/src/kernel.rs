@@ -43,7 +43,9 @@ const MODULE_DRIVE_FILE: &str = "modules.ext4";
 pub struct Kernel {
     /// The kernel image.
     pub image: PathBuf,
+    /// The directory of the modules for the initramfs.
     pub modules_dir: PathBuf,
+    /// The description of the cache entry.
     pub manifest: Manifest,
 }
 

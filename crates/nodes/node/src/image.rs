@@ -17,7 +17,7 @@ mod tests;
 pub(crate) use manager::{ImageManager, KeptImage};
 pub(crate) use model::PullPolicy;
 pub use model::{ImageSummary, PreparedImage};
-pub(crate) use oci::{DEFAULT_REGISTRY, ImageConfig, InvalidDigest, Reference, RegistryAuth};
+pub(crate) use oci::{DEFAULT_REGISTRY, Reference, RegistryAuth};
 pub use oci::{Digest, Error, ImageOptions};
 pub(crate) use pull_error::PullError;
 pub use store::Images;

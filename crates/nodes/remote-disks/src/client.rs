@@ -291,7 +291,8 @@ mod tests {
             attempts.push(started_at.elapsed().as_secs());
             std::future::ready(Ok(tokio::io::empty()))
         };
-        tokio::time::timeout(Duration::from_secs(600), forward(client_end, "token", connect)).await.unwrap_err();
+        let forwarder = forward(client_end, "token", Mode::WriteThrough, connect);
+        tokio::time::timeout(Duration::from_secs(600), forwarder).await.unwrap_err();
         assert!(attempts.iter().filter(|seconds| **seconds < 5).count() >= 8, "{attempts:?}");
         assert!(attempts.len() < 120, "{attempts:?}");
     }

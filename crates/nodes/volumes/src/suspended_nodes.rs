@@ -57,11 +57,6 @@ pub fn release(state_dir: &Path, cluster: &str, machine: &MachineId) -> io::Resu
     durable_files::remove_if_exists(&path(state_dir, cluster, machine))
 }
 
-/// Ends the charges for all nodes of a cluster.
-pub(crate) fn release_all(state_dir: &Path, cluster: &str) -> io::Result<()> {
-    ignore_not_found(fs::remove_dir_all(directory(state_dir, cluster))).map(drop)
-}
-
 /// Ends the charges for all nodes of a cluster except `machines`.
 pub fn release_except(state_dir: &Path, cluster: &str, machines: &[MachineId]) -> io::Result<()> {
     let kept: Vec<PathBuf> = machines.iter().map(|machine| path(state_dir, cluster, machine)).collect();

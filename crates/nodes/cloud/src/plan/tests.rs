@@ -167,7 +167,8 @@ fn a_list_proves_a_loss_only_if_it_cannot_be_stale() {
 
 #[test]
 fn only_this_servers_vms_without_a_record_are_strays() {
-    let mut ledger = Ledger { server_id: "ours".to_owned(), ..Ledger::default() };
+    let mut ledger = Ledger::default();
+    ledger.server_id = "ours".to_owned();
     ledger.machines.extend([("known".to_owned(), created(1, 0)), ("pending".to_owned(), machine(1, 0))]);
     let listed = [
         ("1", "ours", "renamed"),

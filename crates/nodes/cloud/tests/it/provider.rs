@@ -246,7 +246,8 @@ async fn late_failures_end_their_claims_but_not_all_attempts() {
     }
     assert_eq!(running.nodes.health().await.unwrap().failed_boots, None);
     let next = request("d");
-    eventually("the next VM", || running.provision(&next, &Default::default())).await;
+    let options = ProvisionOptions::default();
+    eventually("the next VM", || running.provision(&next, &options)).await;
     assert_eq!(running.settled_state(&next.id).await, MachineState::Running);
 }
 

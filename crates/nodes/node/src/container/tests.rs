@@ -22,7 +22,8 @@ use super::{
     BindMount, ContainerSpec, Error, Invocation, PodSettings, Resources, RuntimeOptions, Seccomp, Security, UserSpec,
     seccomp,
 };
-use crate::image::{ImageConfig, PreparedImage};
+use crate::image::PreparedImage;
+use oci::ImageConfig;
 
 fn base_spec() -> ContainerSpec {
     let words = |text: &str| text.split(' ').map(str::to_owned).collect::<Vec<_>>();

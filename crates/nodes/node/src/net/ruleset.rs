@@ -209,7 +209,7 @@ fn source_nat_rules(config: &NetworkConfig, forwards: &[Forward], address_forwar
     // Hairpin traffic: a Pod that reaches itself through a Service or a host port.
     let endpoints = forwards.iter().flat_map(|forward| &forward.endpoints).map(|endpoint| *endpoint.ip());
     let endpoints = endpoints.chain(address_forwards.values().flatten().copied());
-    for address in endpoints.filter(|address| local.contains(*address)).collect::<BTreeSet<_>>() {
+    for address in endpoints.filter(|address| local.contains(address)).collect::<BTreeSet<_>>() {
         rules.push(vec![In(Source, address.into()), In(Destination, address.into()), use_node_ip()]);
     }
     rules
