@@ -158,11 +158,6 @@ impl Runtime {
         status.ok_or_else(|| Error::NotFound(id.to_owned()))
     }
 
-    /// Returns the exit status, or `None` if the container is running.
-    pub(crate) fn exit_status(&self, id: &str) -> Result<Option<ExitStatus>, Error> {
-        Ok(self.get(id)?.exit.borrow().clone())
-    }
-
     /// Signals the container's init process. Succeeds if it has already exited.
     pub fn signal(&self, id: &str, signal: Signal) -> Result<(), Error> {
         super::session::send_signal(&self.get(id)?.pidfd, signal)

@@ -18,7 +18,9 @@ use oci::registry::{Client, Contents, Warn};
 use oci::{Digest, Document, Error, ImageOptions, IoContext, Reference, RegistryAuth, blocking};
 
 use super::layer;
-use super::model::{ImageSummary, PreparedImage, PullPolicy};
+#[cfg(test)]
+use super::model::PullPolicy;
+use super::model::{ImageSummary, PreparedImage};
 use super::registry::HttpTransport;
 
 /// The image store. Clones are cheap and share state.
@@ -105,7 +107,8 @@ impl Images {
     }
 
     /// Returns an image, pulling it if the policy requires.
-    pub(crate) async fn ensure(
+    #[cfg(test)]
+    pub(super) async fn ensure(
         &self,
         reference: &str,
         policy: PullPolicy,
@@ -141,7 +144,8 @@ impl Images {
     }
 
     /// Lists the images in the store.
-    pub(crate) fn images(&self) -> Vec<ImageSummary> {
+    #[cfg(test)]
+    pub(super) fn images(&self) -> Vec<ImageSummary> {
         let index = self.index();
         index.images.keys().filter_map(|id| index.summary(id)).collect()
     }
