@@ -8,8 +8,7 @@ use std::time::Duration;
 /// The maximum number of VMs. The ledger is one value of the store.
 pub const MAX_NODES: u32 = 500;
 /// The link-local, private and shared ranges, which hold metadata services and the operator's other machines.
-pub const BLOCKED_RANGES: [&str; 5] =
-    ["169.254.0.0/16", "10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10"];
+const BLOCKED_RANGES: [&str; 5] = ["169.254.0.0/16", "10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10"];
 
 /// The caps on the VMs of all clusters together.
 #[derive(Clone, Copy, Debug)]
@@ -120,15 +119,11 @@ pub trait Environment: Send + Sync + 'static {
     async fn confirm_lease(&self) -> Result<(), BoxError>;
 
     /// Fails if a restored server is known to have replaced this one. The provider then creates and deletes no VM.
-    async fn check_not_replaced(&self) -> Result<(), BoxError> {
-        Ok(())
-    }
+    async fn check_not_replaced(&self) -> Result<(), BoxError>;
 
     /// Like [`Self::check_not_replaced`], and also fails if that cannot be determined now. It precedes the deletion of VMs
     /// without a record, which may be those of a restored server.
-    async fn confirm_not_replaced(&self) -> Result<(), BoxError> {
-        self.check_not_replaced().await
-    }
+    async fn confirm_not_replaced(&self) -> Result<(), BoxError>;
 
     /// Whether this replica reconciles the cluster.
     fn owns(&self, cluster: &str) -> bool;

@@ -4,6 +4,7 @@
 mod archive;
 mod bzimage;
 mod deb;
+mod download;
 mod image_file;
 mod kmod_index;
 mod mirror;
@@ -42,7 +43,9 @@ const MODULE_DRIVE_FILE: &str = "modules.ext4";
 pub struct Kernel {
     /// The kernel image.
     pub image: PathBuf,
+    /// The directory of the modules for the initramfs.
     pub modules_dir: PathBuf,
+    /// The description of the cache entry.
     pub manifest: Manifest,
 }
 

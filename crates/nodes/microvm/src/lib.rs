@@ -41,7 +41,7 @@ mod vmm;
 use microvm_images::{files, initramfs, kernel, program, tools_drive};
 
 pub use acceleration::Acceleration;
-pub use check::{Finding, Severity, available_memory_mib, check_host};
+pub use check::{Finding, Severity, check_host};
 pub use firecracker::Firecracker;
 pub use guest::Size;
 pub use inventory::{Inventory, selected_acceleration};
@@ -51,7 +51,7 @@ pub use network::egress::EgressOptions;
 pub use network::switch::run_switch_if_invoked;
 pub use node_api::Architecture;
 pub use options::{AccelerationChoice, CpuFeatures, HostOptions};
-pub use prepared::{prepare_host as prepare, prepare_with, refresh_kernel};
+pub use prepared::{prepare_host, refresh_kernel};
 pub use provider::HostProvider;
 pub use record::Timings;
 pub use sandbox::{Confinement, Delegation};

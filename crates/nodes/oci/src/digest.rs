@@ -47,12 +47,7 @@ impl Digest {
     }
 
     fn finish(context: Context) -> Self {
-        use fmt::Write;
-        let mut text = String::from("sha256:");
-        for byte in context.finish().as_ref() {
-            let _ = write!(text, "{byte:02x}");
-        }
-        Self(text)
+        Self(format!("sha256:{}", data_encoding::HEXLOWER.encode(context.finish().as_ref())))
     }
 }
 
@@ -93,7 +88,7 @@ impl<R: Read> DigestReader<R> {
     }
 
     /// The number of bytes that may still be read.
-    pub fn remaining(&self) -> u64 {
+    pub(crate) fn remaining(&self) -> u64 {
         self.remaining_bytes
     }
 

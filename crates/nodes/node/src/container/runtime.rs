@@ -158,18 +158,13 @@ impl Runtime {
         status.ok_or_else(|| Error::NotFound(id.to_owned()))
     }
 
-    /// Returns the exit status, or `None` if the container is running.
-    pub fn exit_status(&self, id: &str) -> Result<Option<ExitStatus>, Error> {
-        Ok(self.get(id)?.exit.borrow().clone())
-    }
-
     /// Signals the container's init process. Succeeds if it has already exited.
     pub fn signal(&self, id: &str, signal: Signal) -> Result<(), Error> {
         super::session::send_signal(&self.get(id)?.pidfd, signal)
     }
 
     /// Sends the image's stop signal to the init process. Succeeds if it has already exited.
-    pub fn stop(&self, id: &str) -> Result<(), Error> {
+    pub(crate) fn stop(&self, id: &str) -> Result<(), Error> {
         self.signal(id, self.get(id)?.stop_signal)
     }
 
@@ -254,7 +249,7 @@ impl Runtime {
     }
 
     /// Returns the container's current resource usage.
-    pub fn usage(&self, id: &str) -> Result<Usage, Error> {
+    pub(crate) fn usage(&self, id: &str) -> Result<Usage, Error> {
         Ok(cgroup::read_usage(&self.get(id)?.cgroup))
     }
 
@@ -388,13 +383,9 @@ fn split_layer_paths(paths: &[PathBuf]) -> Result<(PathBuf, Vec<String>), Error>
 }
 
 fn new_id() -> Result<String, Error> {
-    use std::fmt::Write;
     let mut bytes = [0; 32];
     ring::rand::SecureRandom::fill(&ring::rand::SystemRandom::new(), &mut bytes)
         .map_err(|_| io::Error::other("the random number generator failed"))
         .path_context("read", "random numbers")?;
-    Ok(bytes.iter().fold(String::new(), |mut id, byte| {
-        let _ = write!(id, "{byte:02x}");
-        id
-    }))
+    Ok(data_encoding::HEXLOWER.encode(&bytes))
 }

@@ -12,12 +12,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use node_api::Architecture;
 use oci::archive::{Archive, ArchivedImage};
 use oci::registry::{Client, Contents, Warn};
 use oci::{Digest, Document, Error, ImageOptions, IoContext, Reference, RegistryAuth, blocking};
 
 use super::layer;
-use super::model::{ImageSummary, PreparedImage, PullPolicy};
+#[cfg(test)]
+use super::model::PullPolicy;
+use super::model::{ImageSummary, PreparedImage};
 use super::registry::HttpTransport;
 
 /// The image store. Clones are cheap and share state.
@@ -82,7 +85,7 @@ impl Images {
     }
 
     /// Returns a handle to the same store that pulls with different registry options.
-    pub fn with_registry_options(self, options: ImageOptions) -> Result<Self, Error> {
+    pub(crate) fn with_registry_options(self, options: ImageOptions) -> Result<Self, Error> {
         Ok(Self { http: Arc::new(HttpTransport::new(options)?), ..self })
     }
 
@@ -93,7 +96,7 @@ impl Images {
         blocking(move || {
             let archive = Archive::open(file, &images.inner.options)?;
             let mut imported = BTreeSet::new();
-            for image in archive.images(&images.inner.options)? {
+            for image in archive.images(Architecture::NATIVE, &images.inner.options)? {
                 imported.insert(image.id.clone());
                 images.import(&archive, image)?;
             }
@@ -104,7 +107,8 @@ impl Images {
     }
 
     /// Returns an image, pulling it if the policy requires.
-    pub async fn ensure(
+    #[cfg(test)]
+    pub(super) async fn ensure(
         &self,
         reference: &str,
         policy: PullPolicy,
@@ -140,7 +144,8 @@ impl Images {
     }
 
     /// Lists the images in the store.
-    pub fn images(&self) -> Vec<ImageSummary> {
+    #[cfg(test)]
+    pub(super) fn images(&self) -> Vec<ImageSummary> {
         let index = self.index();
         index.images.keys().filter_map(|id| index.summary(id)).collect()
     }
@@ -207,7 +212,7 @@ impl Images {
             self.index().names.insert(name.to_string(), image.id.clone().try_into()?);
             return Ok(image);
         }
-        let Contents { id, document, layers } = remote.contents().await?;
+        let Contents { id, document, layers } = remote.contents(Architecture::NATIVE).await?;
         let mut chain_ids: Vec<Digest> = Vec::new();
         for layer in layers {
             let layer_chain_id = chain_id(chain_ids.last(), &layer.diff_id);
