@@ -146,7 +146,8 @@ impl NodeClaimReconciler {
         options.is_for_cloud = claim.is_for_cloud();
         options.is_server_overloaded = load.is_overloaded();
         if account_of(&spec.logical_cluster).is_some() || claim.is_for_cloud() {
-            let limit = NodeSize { cpus: limits.max_node_cpus, memory_mib: limits.max_node_memory_mib, ..size };
+            let limit =
+                NodeSize { cpus: limits.scaling.max_node_cpus, memory_mib: limits.scaling.max_node_memory_mib, ..size };
             options.size_limit = Some(limit);
         }
         match self.provider.provision(&request, &options).await {

@@ -1,53 +1,32 @@
-//! The part of the [`Options`] that can change while the controllers run.
+//! The settings that can change while the controllers run.
 
 use crate::Options;
 use api::Cluster;
 use api::account::Resources;
+use api::scaling::Scaling;
 use controller_runtime::{ObjectKey, Queue, Store};
 use runtime::{BackoffOptions, TaskPolicy, TaskSet};
 use tokio::sync::watch;
 
-/// The server's defaults and limits for all clusters. The fields replace those of [`Options`].
+/// The server's defaults and limits for all clusters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Defaults {
-    /// How long an empty node is kept if the `Cluster` sets no time.
-    pub hold_seconds: i64,
-    /// Maximum virtual CPUs of an automatically sized node.
-    pub max_node_cpus: u32,
-    /// Maximum memory of an automatically sized node, MiB.
-    pub max_node_memory_mib: u32,
-    /// Maximum disk of any node, MiB.
-    pub max_node_disk_mib: u32,
+    /// The settings of nodes. They replace [`Options::scaling`].
+    pub scaling: Scaling,
     /// The default limits of an account. They must equal those of the API server.
     pub account_limits: Resources,
 }
 
 impl Defaults {
-    /// Returns the values in `options`.
-    pub fn of(options: &Options) -> Self {
-        Self {
-            hold_seconds: options.scale.hold,
-            max_node_cpus: options.max_node_cpus,
-            max_node_memory_mib: options.max_node_memory_mib,
-            max_node_disk_mib: options.max_node_disk_mib,
-            account_limits: options.account_limits,
-        }
-    }
-
-    /// Returns a receiver of the values in `options`, which never change.
+    /// Returns a receiver of values that never change.
+    #[cfg(test)]
     pub(crate) fn fixed(options: &Options) -> watch::Receiver<Self> {
-        watch::channel(Self::of(options)).1
+        watch::channel(Self { scaling: options.scaling, account_limits: Resources::DEFAULT_LIMITS }).1
     }
 
     /// Returns `options` with these values.
     pub(crate) fn apply_to(self, options: &Options) -> Options {
-        let mut options = options.clone();
-        options.scale.hold = self.hold_seconds;
-        options.max_node_cpus = self.max_node_cpus;
-        options.max_node_memory_mib = self.max_node_memory_mib;
-        options.max_node_disk_mib = self.max_node_disk_mib;
-        options.account_limits = self.account_limits;
-        options
+        Options { scaling: self.scaling, ..options.clone() }
     }
 }
 

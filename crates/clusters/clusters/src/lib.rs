@@ -8,11 +8,10 @@
 //! - The sleep controller stops or suspends the nodes of clusters without traffic, and wakes the clusters on demand.
 //! - The hibernation controller removes idle clusters from the informer caches.
 //! - The log collector archives the logs of finished Pods.
-//!
-//! The [`scale`] module is a legacy API that is kept for compatibility.
 
 mod accounts;
 mod bills;
+mod claim_summary;
 mod claims;
 mod cluster_index;
 mod conditions;
@@ -27,13 +26,13 @@ mod machine_type;
 mod observe;
 mod options;
 mod references;
-pub mod scale;
 mod scaler;
 mod service;
 mod settings;
 mod shutdown;
 mod sleep;
 mod takedowns;
+mod teardown;
 mod update;
 mod workspaces;
 

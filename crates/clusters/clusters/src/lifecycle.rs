@@ -14,8 +14,8 @@ use crate::accounts::Accounts;
 use crate::defaults::Defaults;
 use crate::observe::{CLUSTER_LABEL, observe};
 use crate::options::Options;
-use crate::scale::{check_teardown, earliest_expiry};
 use crate::shutdown::{self, Step};
+use crate::teardown::{check_teardown, earliest_expiry};
 use crate::update::update_object;
 use crate::{bills, conditions};
 use api::account::MonthlyResource;
@@ -117,7 +117,7 @@ impl LifecycleReconciler {
         }
         status.url = Some(format!("{}/clusters/{logical_cluster}", self.options.url));
         status.ingress_url = self.options.ingress_url.as_ref().map(|url| url.replace('*', logical_cluster));
-        let max_disk_mib = self.defaults.borrow().max_node_disk_mib;
+        let max_disk_mib = self.defaults.borrow().scaling.max_node_disk_mib;
         if let Some(requested_mib) =
             cluster.spec.nodes.disk_mi_b.filter(|requested_mib| requested_mib.unsigned_abs() > max_disk_mib)
         {

@@ -3,8 +3,8 @@
 //! These controllers start and remove the nodes of tenants' clusters. For each node, they create a *claim* (a NodeClaim
 //! object), and a *provider* starts a machine (a VM) for it.
 
-use crate::{LogArchive, scale};
-use api::account::Resources;
+use crate::LogArchive;
+use api::scaling::Scaling;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -14,22 +14,14 @@ pub(crate) const POD_CIDR: &str = "10.244.0.0/16";
 /// Defaults of clusters and limits of their controllers.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Default scaling settings.
-    pub scale: scale::Options,
+    /// The settings that the operator can change while the controllers run. See [`Defaults`](crate::Defaults).
+    pub scaling: Scaling,
     /// Virtual CPUs of a node if the `Cluster` sets none.
     pub node_cpus: u32,
     /// Memory of a node if the `Cluster` sets none, MiB.
     pub node_memory_mib: u32,
     /// Disk of a node if the `Cluster` sets none, MiB.
     pub node_disk_mib: u32,
-    /// Maximum virtual CPUs of an automatically sized node.
-    pub max_node_cpus: u32,
-    /// Maximum memory of an automatically sized node, MiB.
-    pub max_node_memory_mib: u32,
-    /// Maximum disk of any node, MiB.
-    pub max_node_disk_mib: u32,
-    /// Ignored: [`node_api::size::NodeSize::allocatable`] determines the memory that is not offered to Pods.
-    pub node_reserved_mib: u32,
     /// The API server as clients reach it, `https://host:port`.
     pub url: String,
     /// The API server as nodes reach it, `https://host:port`.
@@ -72,21 +64,15 @@ pub struct Options {
     pub workers: usize,
     /// Where the logs of finished Pods are kept. Without an archive they are lost with the node.
     pub logs: Option<LogArchive>,
-    /// The default limits of an account. They must equal those of the API server.
-    pub account_limits: Resources,
 }
 
 impl Default for Options {
     fn default() -> Self {
         Self {
-            scale: scale::Options::default(),
+            scaling: Scaling::default(),
             node_cpus: 1,
             node_memory_mib: 512,
             node_disk_mib: 20 << 10,
-            max_node_cpus: 4,
-            max_node_memory_mib: 8 << 10,
-            max_node_disk_mib: 200 << 10,
-            node_reserved_mib: 96,
             url: String::new(),
             node_url: String::new(),
             ingress_url: None,
@@ -107,7 +93,6 @@ impl Default for Options {
             gate_interval: Duration::from_secs(10),
             workers: 16,
             logs: None,
-            account_limits: Resources::DEFAULT_LIMITS,
         }
     }
 }

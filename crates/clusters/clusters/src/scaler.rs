@@ -10,6 +10,7 @@
 //! A reconcile first decides from the informers' caches. Only if that decision would write something does it list the
 //! cluster at one revision and decide again.
 
+mod backoff;
 mod consolidation;
 mod decide;
 mod execute;

@@ -41,55 +41,24 @@ pub struct Clusters {
     pub logical_clusters: Arc<dyn LogicalClusters>,
     /// The provider of machines.
     pub provider: Arc<dyn NodeProvider>,
-    /// Defaults and limits.
+    /// Saves and resumes the nodes of clusters with the sleep mode `suspend`.
+    pub suspender: Arc<dyn NodeSuspender>,
+    /// The work of operators, which wakes their clusters.
+    pub work_log: Arc<dyn WorkLog>,
+    /// Lets a backup save a cluster before its deletion. `None` without continuous backups.
+    pub saver: Option<Arc<dyn ClusterSaver>>,
+    /// Keep the images and values that ran before a sleep, for the wake.
+    pub keepers: Keepers,
+    /// The settings that can change while the controllers run.
+    pub defaults: watch::Receiver<Defaults>,
+    /// The other settings.
     pub options: Options,
 }
 
 impl Clusters {
     /// Starts the controllers in `tasks`; the caller starts the informers afterwards.
     pub fn spawn(self, tasks: &mut TaskSet) {
-        let defaults = Defaults::fixed(&self.options);
-        self.spawn_with_defaults(None, defaults, tasks);
-    }
-
-    /// Like [`Self::spawn`], with support for the sleep mode `suspend`.
-    pub fn spawn_with_suspender(self, suspender: Arc<dyn NodeSuspender>, tasks: &mut TaskSet) {
-        let defaults = Defaults::fixed(&self.options);
-        self.spawn_with_defaults(Some(suspender), defaults, tasks);
-    }
-
-    /// Like [`Self::spawn_with_suspender`], with defaults that can change while the controllers run.
-    pub fn spawn_with_defaults(
-        self,
-        suspender: Option<Arc<dyn NodeSuspender>>,
-        defaults: watch::Receiver<Defaults>,
-        tasks: &mut TaskSet,
-    ) {
-        self.spawn_with_work_log(suspender, None, defaults, tasks);
-    }
-
-    /// Like [`Self::spawn_with_defaults`]. With a `work_log`, the work of an operator wakes its cluster.
-    pub fn spawn_with_work_log(
-        self,
-        suspender: Option<Arc<dyn NodeSuspender>>,
-        work_log: Option<Arc<dyn WorkLog>>,
-        defaults: watch::Receiver<Defaults>,
-        tasks: &mut TaskSet,
-    ) {
-        self.spawn_with_saver(suspender, work_log, None, Keepers::default(), defaults, tasks);
-    }
-
-    /// Like [`Self::spawn_with_work_log`]. With a `saver`, a deletion first lets a backup save the cluster. With
-    /// `keepers`, a wake starts the images and values that ran before the sleep.
-    pub fn spawn_with_saver(
-        self,
-        suspender: Option<Arc<dyn NodeSuspender>>,
-        work_log: Option<Arc<dyn WorkLog>>,
-        saver: Option<Arc<dyn ClusterSaver>>,
-        keepers: Keepers,
-        defaults: watch::Receiver<Defaults>,
-        tasks: &mut TaskSet,
-    ) {
+        let defaults = self.defaults;
         let options = Arc::new(self.options);
         let clusters = self.informers.of::<Cluster>();
         let claims = self.informers.of::<NodeClaim>();
@@ -142,7 +111,7 @@ impl Clusters {
                     claims: claims.store().clone(),
                     accounts: accounts.clone(),
                     logical_clusters: self.logical_clusters.clone(),
-                    saver,
+                    saver: self.saver,
                     options: options.clone(),
                     defaults: defaults.clone(),
                 }),
@@ -167,7 +136,7 @@ impl Clusters {
                     claims: claims.clone(),
                     nodes: nodes.clone(),
                     clusters: clusters.store().clone(),
-                    suspender: suspender.clone(),
+                    suspender: Some(self.suspender.clone()),
                     logical_clusters: self.logical_clusters,
                     provider: self.provider.clone(),
                     events: events.clone(),
@@ -191,10 +160,10 @@ impl Clusters {
             cluster_index.clone(),
             options.clone(),
             events.clone(),
-            suspender,
-            work_log,
+            Some(self.suspender),
+            Some(self.work_log),
         )
-        .with_keepers(keepers.clone())
+        .with_keepers(self.keepers.clone())
         .spawn(controller_options, tasks);
         Hibernator::new(self.client.clone(), &self.informers, cluster_index.clone(), options.hibernate_after).spawn(
             &self.informers,
@@ -237,7 +206,7 @@ impl Clusters {
                 tasks,
                 Arc::new(
                     Scaler::new(self.client, &self.informers, accounts, options, defaults, self.provider, events)
-                        .with_image_keeper(keepers.images),
+                        .with_image_keeper(self.keepers.images),
                 ),
             );
     }

@@ -16,6 +16,12 @@ use std::collections::BTreeMap;
 const MIN_HOLD_SECONDS: i64 = 2;
 /// Each node takes one of the 256 /24 subnets of the cluster's Pod CIDR.
 const MAX_NODES: usize = 256;
+const DEFAULT_MAX_NODES: u32 = 10;
+const DEFAULT_PODS_PER_NODE: u32 = 8;
+const LOSS_GRACE_SECONDS: i64 = 60;
+/// The backoff after the first decline. It doubles with each further decline.
+const BACKOFF_BASE_SECONDS: i64 = 15;
+const BACKOFF_CAP_SECONDS: i64 = 300;
 
 /// The effective scaling settings of one cluster. Durations are in seconds.
 #[derive(Clone, Debug)]
@@ -45,15 +51,15 @@ pub(crate) struct Settings {
 
 impl Settings {
     pub(crate) fn new(options: &Options, spec: &ClusterSpec) -> Self {
-        let defaults = &options.scale;
+        let hold_seconds = spec.nodes.hold_seconds.map_or(options.scaling.hold_seconds.into(), i64::from);
         Self {
-            max_nodes: (positive(spec.nodes.max).unwrap_or(defaults.max_nodes) as usize).clamp(1, MAX_NODES),
-            pods_per_node: positive(spec.nodes.pods_per_node).unwrap_or(defaults.pods_per_node).max(1),
-            hold_seconds: spec.nodes.hold_seconds.map_or(defaults.hold, i64::from).max(MIN_HOLD_SECONDS),
-            loss_grace_seconds: defaults.loss_grace,
+            max_nodes: (positive(spec.nodes.max).unwrap_or(DEFAULT_MAX_NODES) as usize).clamp(1, MAX_NODES),
+            pods_per_node: positive(spec.nodes.pods_per_node).unwrap_or(DEFAULT_PODS_PER_NODE),
+            hold_seconds: hold_seconds.max(MIN_HOLD_SECONDS),
+            loss_grace_seconds: LOSS_GRACE_SECONDS,
             is_server_recovering: false,
-            backoff_base: defaults.backoff_base,
-            backoff_cap: defaults.backoff_cap,
+            backoff_base: BACKOFF_BASE_SECONDS,
+            backoff_cap: BACKOFF_CAP_SECONDS,
             sizes: sizes(options, spec),
             architectures: vec![Architecture::default()],
             uses_cloud: false,
@@ -76,13 +82,14 @@ impl Settings {
     pub(crate) fn use_offerings(&mut self, offerings: &[Offering], options: &Options, spec: &ClusterSpec) {
         let min_cpus = positive(spec.nodes.cpus).unwrap_or(0);
         let min_memory_mib = positive(spec.nodes.memory_mi_b).unwrap_or(0);
-        let min_disk_mib = positive(spec.nodes.disk_mi_b).unwrap_or(0).min(options.max_node_disk_mib);
+        let min_disk_mib = positive(spec.nodes.disk_mi_b).unwrap_or(0).min(options.scaling.max_node_disk_mib);
         let is_large_enough = |offering: &&Offering| {
             let NodeSize { cpus, memory_mib, disk_mib } = offering.size;
             cpus >= min_cpus && memory_mib >= min_memory_mib && disk_mib >= min_disk_mib
         };
         let is_within_limits = |offering: &&Offering| {
-            offering.size.cpus <= options.max_node_cpus && offering.size.memory_mib <= options.max_node_memory_mib
+            offering.size.cpus <= options.scaling.max_node_cpus
+                && offering.size.memory_mib <= options.scaling.max_node_memory_mib
         };
         let mut allowed: Vec<_> = offerings.iter().filter(is_large_enough).filter(is_within_limits).collect();
         // Only the operator may exceed the limits, and then gets the cheapest type of each architecture.
@@ -97,7 +104,7 @@ impl Settings {
         }
         for offering in allowed {
             let mut size = offering.node_size();
-            size.disk_mib = size.disk_mib.min(options.max_node_disk_mib);
+            size.disk_mib = size.disk_mib.min(options.scaling.max_node_disk_mib);
             let machine_type = MachineType { size, architecture: offering.architecture };
             if !self.cloud_types.contains(&machine_type) {
                 self.cloud_types.push(machine_type);
@@ -129,8 +136,8 @@ impl Settings {
     pub(crate) fn limit_to_account(&mut self, options: &Options, budget: NodeBudget) {
         self.account_budget = Some(budget);
         for size in &mut self.sizes {
-            size.cpus = size.cpus.min(options.max_node_cpus);
-            size.memory_mib = size.memory_mib.min(options.max_node_memory_mib);
+            size.cpus = size.cpus.min(options.scaling.max_node_cpus);
+            size.memory_mib = size.memory_mib.min(options.scaling.max_node_memory_mib);
         }
     }
 }
@@ -147,12 +154,12 @@ fn sizes(options: &Options, spec: &ClusterSpec) -> Vec<NodeSize> {
     let doubled = |base: u32, times: u32, max: u32| base.saturating_mul(1 << times).min(max);
     let mut sizes = Vec::new();
     for step in 0..u32::BITS {
-        let cpus = doubled(options.node_cpus, step.saturating_sub(1), options.max_node_cpus);
-        let memory_mib = doubled(options.node_memory_mib, step, options.max_node_memory_mib);
-        sizes.extend([options.node_disk_mib, options.max_node_disk_mib].map(|disk_mib| NodeSize {
+        let cpus = doubled(options.node_cpus, step.saturating_sub(1), options.scaling.max_node_cpus);
+        let memory_mib = doubled(options.node_memory_mib, step, options.scaling.max_node_memory_mib);
+        sizes.extend([options.node_disk_mib, options.scaling.max_node_disk_mib].map(|disk_mib| NodeSize {
             cpus: positive(spec.nodes.cpus).unwrap_or(cpus),
             memory_mib: positive(spec.nodes.memory_mi_b).unwrap_or(memory_mib),
-            disk_mib: positive(spec.nodes.disk_mi_b).unwrap_or(disk_mib).min(options.max_node_disk_mib),
+            disk_mib: positive(spec.nodes.disk_mi_b).unwrap_or(disk_mib).min(options.scaling.max_node_disk_mib),
         }));
     }
     sizes.sort_unstable();

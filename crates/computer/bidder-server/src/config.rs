@@ -49,16 +49,11 @@ pub struct Config {
     pub guest_image: Option<GuestImageConfig>,
     /// The address of this host on which the bidder and its VMs get UDP ports for WebRTC.
     pub webrtc_address: Option<Ipv4Addr>,
-}
-
-/// The optional settings of a bidder, in addition to its [`Config`].
-#[derive(Clone, Debug, Default)]
-pub struct Options {
     /// The bidder's public URL. Without one, the bidder declines the requesters that cannot call it over a link.
     pub public: Option<PublicConfig>,
     /// The key of an [`AdmissionToken`](crate::AdmissionToken) for [`PublicConfig::Relay`]. The default is in the vault.
     pub ingress_key: Option<atproto::SigningKey>,
-    /// The image of plain VMs, if the bidder downloads it. It replaces [`Config::guest_image`].
+    /// The image of plain VMs, if the bidder downloads it. It replaces [`Self::guest_image`].
     pub remote_image: Option<bidder::RemoteImage>,
     /// The size of the cache of the guest images that requesters name, in MiB. The default is 16 GiB.
     pub image_cache_mib: Option<u32>,
@@ -74,52 +69,42 @@ pub struct Options {
     pub stun_server: Option<String>,
     /// The Firecracker that runs new VMs. Without one, QEMU does.
     pub firecracker: Option<Firecracker>,
-    /// The directory through which another program simulates the machines. They then get no VM.
-    pub simulated_nodes: Option<PathBuf>,
-}
-
-impl Options {
-    /// Checks the settings against `config`, without the network.
-    pub fn validate(&self, config: &Config) -> Result<()> {
-        if let Some(public) = &self.public {
-            public.validate(&config.identity.resolver.plc_url)?;
-        }
-        bidder::GuestTools::verify(&self.guest_tools).context("invalid --guest-tool")?;
-        if let Some(firecracker) = &self.firecracker {
-            ensure!(
-                config.machines.acceleration != AccelerationChoice::Fixed(Acceleration::Tcg),
-                "Firecracker needs KVM; omit --acceleration emulation or --vmm firecracker"
-            );
-            ensure!(
-                config.machines.architecture == Architecture::Amd64,
-                "Firecracker runs only amd64 guests; omit --vmm firecracker"
-            );
-            firecracker.check_program().context("cannot use the Firecracker in PATH or in --firecracker")?;
-        }
-        Ok(())
-    }
+    /// The replacement for the VMs, in tests.
+    pub providers: Providers,
 }
 
 impl Config {
     /// Makes the checks that need no network, except that of the guest image. It writes no file, so it can run beside
     /// a bidder that uses the same state directory.
     pub fn validate(&self) -> Result<()> {
-        self.validate_for(&Providers::default())
-    }
-
-    pub(crate) fn validate_for(&self, providers: &Providers) -> Result<()> {
         self.log.validate()?;
         if let Some(address) = self.webrtc_address {
             UdpSocket::bind((address, 0)).context("--webrtc-address must be an address of this host")?;
         }
         self.validate_capacity()?;
         self.machines.validate()?;
-        if providers.nodes().is_none() && !self.machines.allow_unconfined {
+        if self.providers.nodes.is_none() && !self.machines.allow_unconfined {
             require_confinement("bidder", "")?;
         }
         Ports::check_owner(&self.state_dir)?;
         self.vault_selection().validate()?;
-        self.identity.validate()
+        self.identity.validate()?;
+        if let Some(public) = &self.public {
+            public.validate(&self.identity.resolver.plc_url)?;
+        }
+        bidder::GuestTools::verify(&self.guest_tools).context("invalid --guest-tool")?;
+        if let Some(firecracker) = &self.firecracker {
+            ensure!(
+                self.machines.acceleration != AccelerationChoice::Fixed(Acceleration::Tcg),
+                "Firecracker needs KVM; omit --acceleration emulation or --vmm firecracker"
+            );
+            ensure!(
+                self.machines.architecture == Architecture::Amd64,
+                "Firecracker runs only amd64 guests; omit --vmm firecracker"
+            );
+            firecracker.check_program().context("cannot use the Firecracker in PATH or in --firecracker")?;
+        }
+        Ok(())
     }
 
     fn validate_capacity(&self) -> Result<()> {

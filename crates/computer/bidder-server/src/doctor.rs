@@ -1,35 +1,35 @@
 //! The checks of `doctor bidder`.
 
-use crate::{Account, Config, LocalRepositoryConfig, Options, PublicConfig};
+use crate::{Account, Config, LocalRepositoryConfig, PublicConfig};
 use atproto::{HttpClient, Resolver};
 use bidder::{Bidder, Phase, Status};
 use server_base::findings::{Checks, Finding};
 
 /// Makes the checks that need no running bidder.
-pub async fn check_offline(config: &Config, options: &Options) -> Vec<Finding> {
-    let mut findings = vec![Finding::of_configuration(config.validate().and_then(|()| options.validate(config)))];
-    findings.extend(server_checks(config, options).run().await);
+pub async fn check_offline(config: &Config) -> Vec<Finding> {
+    let mut findings = vec![Finding::of_configuration(config.validate())];
+    findings.extend(server_checks(config).run().await);
     findings
 }
 
 /// Returns the checks of a running bidder.
-pub(crate) fn checks(config: &Config, options: &Options, bidder: &Bidder) -> Checks {
-    let checks = server_checks(config, options);
+pub(crate) fn checks(config: &Config, bidder: &Bidder) -> Checks {
+    let checks = server_checks(config);
     let status = bidder.watch_status();
     checks.register("offering", move || std::future::ready(vec![judge_offering(&status.borrow())]));
     checks
 }
 
-fn server_checks(config: &Config, options: &Options) -> Checks {
+fn server_checks(config: &Config) -> Checks {
     let checks = Checks::default();
     checks.register_links(&config.link);
-    if let Some(PublicConfig::Relay(relay)) = &options.public {
+    if let Some(PublicConfig::Relay(relay)) = &config.public {
         checks.register_ingress_relay("ingress-relay", relay);
     }
     if let Account::Local(LocalRepositoryConfig { relay: Some(relay), .. }) = &config.identity.account {
         checks.register_ingress_relay("local-repository-relay", relay);
     }
-    if let Some(server) = &options.stun_server {
+    if let Some(server) = &config.stun_server {
         checks.register_stun(server);
     }
     let resolver = Resolver::new(HttpClient::new(config.identity.http.clone()), config.identity.resolver.clone());

@@ -2,8 +2,8 @@
 //!
 //! A *bidder* rents out this host's VMs. A bid that the renter accepts becomes a *contract*.
 
+use super::Config;
 use super::guest_image::CurrentImage;
-use super::{Config, Options};
 use anyhow::{Context, Result};
 use api::MIN_NODE_DISK_MIB;
 use bidder::{GeneralVms, HostCheck};
@@ -11,7 +11,6 @@ use compute_api::NodeProvider;
 use market_protocol::records::Resources;
 use microvm::{AccelerationChoice, Firecracker, HostOptions, HostProvider};
 use runtime::TaskSet;
-use server_base::Providers;
 use server_base::machines::default_node_size;
 use std::path::Path;
 use std::sync::Arc;
@@ -26,25 +25,21 @@ pub(super) struct Host {
 
 impl Host {
     /// Adopts the existing VMs and prepares the images.
-    pub(super) async fn open(
-        config: &Config,
-        options: &Options,
-        providers: &Providers,
-        tasks: &mut TaskSet,
-    ) -> Result<Self> {
-        if let Some(provider) = providers.nodes() {
+    pub(super) async fn open(config: &Config, tasks: &mut TaskSet) -> Result<Self> {
+        if let Some(provider) = config.providers.nodes.clone() {
             let has_vms = !provider.list().await.map_err(anyhow::Error::msg)?.is_empty();
-            let general_vms = providers.vms().map(|provider| GeneralVms { provider, check_host: Box::new(|_| Ok(())) });
+            let general_vms =
+                config.providers.vms.clone().map(|provider| GeneralVms { provider, check_host: Box::new(|_| Ok(())) });
             return Ok(Self { provider, check_host: Box::new(|_| Ok(())), general_vms, has_vms });
         }
         let mut vm_options = config.machines.host_options(&config.state_dir, &config.cache_dir)?;
         // The capacity limits the VMs, and the operator can raise it while the bidder runs. Every VM has at least one CPU.
         vm_options.max_machines = applications::MAX_BIDDER_CPUS.try_into()?;
-        if options.firecracker.is_some() {
+        if config.firecracker.is_some() {
             Firecracker::restrict(&mut vm_options);
         }
         let provider = config.machines.open_provider(vm_options.clone()).await?;
-        if let Some(firecracker) = &options.firecracker {
+        if let Some(firecracker) = &config.firecracker {
             provider.use_firecracker(firecracker.clone());
         }
         let has_vms = !provider.list().await.map_err(anyhow::Error::msg)?.is_empty();
@@ -56,14 +51,14 @@ impl Host {
                 "--memory exceeds the memory that this host has for VMs; lower it, or set --memory-overcommit"
             );
         }
-        let image = match &options.remote_image {
+        let image = match &config.remote_image {
             Some(remote) => CurrentImage::open_remote(remote.clone(), config, &provider, tasks).await,
             None => CurrentImage::open(config.guest_image.as_ref(), &provider, has_vms, tasks).await?,
         };
         let mut can_start_vms = true;
         if config.machines.prepare {
             tracing::info!("preparing the guest image");
-            match prepare(&provider, config, options).await {
+            match prepare(&provider, config).await {
                 // Keep running, so that the VMs that are already rented can still be released.
                 Err(error) if has_vms => {
                     tracing::error!(error = format!("{error:#}"), "declining all requests until the next start");
@@ -83,9 +78,9 @@ impl Host {
     }
 }
 
-async fn prepare(provider: &HostProvider, config: &Config, options: &Options) -> Result<()> {
+async fn prepare(provider: &HostProvider, config: &Config) -> Result<()> {
     let prepared = provider.prepare(default_node_size()).await;
-    if options.firecracker.is_none() {
+    if config.firecracker.is_none() {
         return prepared.context("this host cannot start VMs; run `socialweb-computer host check`");
     }
     let context = "this host cannot start VMs with --vmm firecracker";

@@ -5,8 +5,6 @@
 //!
 //! A *bidder* answers renters' requests for VMs. It publishes its bids in a *repository*, the public records of its AT
 //! Protocol account. With [`Account::Local`], this process also hosts that repository.
-//!
-//! This crate is internal. The module `server::bidder` re-exports the items that other programs may rely on.
 
 mod admission_token;
 mod api_profile;
@@ -28,7 +26,7 @@ mod trust;
 
 pub use admission_token::AdmissionToken;
 pub use api_profile::definitions;
-pub use config::{Config, Options};
+pub use config::Config;
 pub use control_plane::OperatorAction;
 pub use doctor::check_offline;
 pub use guest_image::{GuestImageConfig, manifest_version};
@@ -53,8 +51,7 @@ use server_base::addresses::address_from_guest;
 use server_base::files::{self, private_directory, tolerate_full_disk};
 use server_base::stores::OpenState;
 use server_base::tasks::SHUTDOWN_TIMEOUT;
-use server_base::{Providers, link_key};
-use server_base::{encryption, stores};
+use server_base::{encryption, link_key, stores};
 use shutdown::Lifecycle;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -70,18 +67,11 @@ const OPERATION_TIMEOUT: Duration = Duration::from_secs(1);
 ///
 /// `parent` is the Component that represents the bidder in a MarketNetwork.
 pub async fn run(config: &Config, parent: Option<ComponentHandle>) -> Result<()> {
-    run_with(config, &Options::default(), parent).await
-}
-
-/// Like [`run`], with optional settings.
-pub async fn run_with(config: &Config, options: &Options, parent: Option<ComponentHandle>) -> Result<()> {
-    let providers = Providers::default().or_simulated(options.simulated_nodes.as_deref());
-    config.validate_for(&providers)?;
-    options.validate(config)?;
+    config.validate()?;
     let lifecycle = Lifecycle::default();
     lifecycle.handle_signals().context("cannot handle signals")?;
     let _stop_signal_task = lifecycle.interrupt.trigger_on_drop();
-    let Some(mut started) = Started::new(config, options, &providers, parent, lifecycle).await? else { return Ok(()) };
+    let Some(mut started) = Started::new(config, parent, lifecycle).await? else { return Ok(()) };
     socket_handover::notify_ready();
     server_base::tasks::spawn_heap_trimming(&mut started.tasks);
     started.join().await
@@ -90,12 +80,10 @@ pub async fn run_with(config: &Config, options: &Options, parent: Option<Compone
 /// Starts a bidder on the current runtime, and returns once its components run.
 ///
 /// Unlike [`run`], this handles no signal. Dropping the future stops the components that have started.
-pub async fn start(config: &Config, options: &Options, providers: Providers) -> Result<Handle> {
-    let providers = providers.or_simulated(options.simulated_nodes.as_deref());
-    config.validate_for(&providers)?;
-    options.validate(config)?;
+pub async fn start(config: &Config) -> Result<Handle> {
+    config.validate()?;
     let lifecycle = Lifecycle::default();
-    let started = Started::new(config, options, &providers, None, lifecycle.clone()).await?;
+    let started = Started::new(config, None, lifecycle.clone()).await?;
     let started = started.context("the bidder stopped while it was starting")?;
     Ok(Handle { lifecycle, task: runtime::spawn(started.join()) })
 }
@@ -109,25 +97,11 @@ struct Started {
 
 impl Started {
     /// Returns `None` if the bidder is stopped during the start.
-    async fn new(
-        config: &Config,
-        options: &Options,
-        providers: &Providers,
-        parent: Option<ComponentHandle>,
-        lifecycle: Lifecycle,
-    ) -> Result<Option<Self>> {
+    async fn new(config: &Config, parent: Option<ComponentHandle>, lifecycle: Lifecycle) -> Result<Option<Self>> {
         let shutdown = lifecycle.interrupt.child();
         let mut tasks = TaskSet::new(shutdown.clone());
         let mut connections = Connections::new();
-        let starting = Box::pin(start_components(
-            config,
-            options,
-            providers,
-            parent,
-            &lifecycle.drain,
-            &mut connections,
-            &mut tasks,
-        ));
+        let starting = Box::pin(start_components(config, parent, &lifecycle.drain, &mut connections, &mut tasks));
         let starting = lifecycle.terminate.unless_triggered(starting);
         let outcome = shutdown.unless_triggered(starting).await.flatten();
         match outcome.transpose() {
@@ -190,8 +164,6 @@ impl Connections {
 
 async fn start_components(
     config: &Config,
-    options: &Options,
-    providers: &Providers,
     parent: Option<ComponentHandle>,
     drain: &Drain,
     connections: &mut Connections,
@@ -212,7 +184,7 @@ async fn start_components(
     if let Account::Local(LocalRepositoryConfig { relay: Some(relay), .. }) = &config.identity.account {
         application.add_relay_exposure(names::REPOSITORY_PUBLIC, names::REPOSITORY, relay);
     }
-    if let Some(PublicConfig::Relay(relay)) = &options.public {
+    if let Some(PublicConfig::Relay(relay)) = &config.public {
         application.add_relay_exposure(public::EXPOSURE, names::BIDDER, relay);
     }
     application.attach(client.clone(), tasks).await;
@@ -221,17 +193,17 @@ async fn start_components(
     vaults.report_health(&application, tasks);
     vaults.spawn_controller(&client, "bidder", tasks);
 
-    let mut public = match &options.public {
-        Some(public) => Some(Public::open(public, options.ingress_key.clone(), &*vault, &mut ports.public).await?),
+    let mut public = match &config.public {
+        Some(public) => Some(Public::open(public, config.ingress_key.clone(), &*vault, &mut ports.public).await?),
         None => None,
     };
     let public_url = public.as_ref().map(|public| &public.url);
     let Identity { resolver, repository, handle, sign_in, local_repository, relay_client } =
         Identity::open(&config.identity, public_url, &client, store, &vault, &mut ports.repository).await?;
-    let Host { provider, check_host, general_vms, has_vms } = Host::open(config, options, providers, tasks).await?;
+    let Host { provider, check_host, general_vms, has_vms } = Host::open(config, tasks).await?;
     let guest_listener = ports.bind_guest_port(has_vms)?;
     let api_listener = ports.bind_api_port()?;
-    let status_listener = ports.bind_status_port(options.status_port)?;
+    let status_listener = ports.bind_status_port(config.status_port)?;
     ports.save(state_dir)?;
     let status_url = format!("http://{}/\n", status_listener.local_addr()?);
     tolerate_full_disk(AtomicFile::new(state_dir.join(files::STATUS_URL)).write_if_changed(status_url))?;
@@ -252,19 +224,19 @@ async fn start_components(
     let guest_url = format!("http://{}", address_from_guest(guest_listener.local_addr()?));
     let mut bidder_options = component::options(&component.spec(), guest_url)?;
     bidder_options.handle = handle;
-    let pins = options.guest_tools.clone();
+    let pins = config.guest_tools.clone();
     bidder_options.guest_tools = runtime::spawn_blocking(move || bidder::GuestTools::verify(&pins)).await??;
     bidder_options.drain = drain.clone();
-    let image_cache_bytes = u64::from(options.image_cache_mib.unwrap_or(ImageCacheOptions::DEFAULT_MIB)) << 20;
+    let image_cache_bytes = u64::from(config.image_cache_mib.unwrap_or(ImageCacheOptions::DEFAULT_MIB)) << 20;
     bidder_options.image_cache = Some(ImageCacheOptions::new(state_dir.join("requested-images"), image_cache_bytes));
     bidder_options.public_url = public.as_ref().map(|public| public.url.clone());
     bidder_options.public_relay_status = public_relay_status;
     let is_local = matches!(config.identity.account, Account::Local(_));
     let default_write_limits = if is_local { WriteLimits::UNLIMITED } else { WriteLimits::REFERENCE };
-    bidder_options.write_limits = options.write_limits.unwrap_or(default_write_limits);
-    bidder_options.lifetimes = options.lifetimes;
+    bidder_options.write_limits = config.write_limits.unwrap_or(default_write_limits);
+    bidder_options.lifetimes = config.lifetimes;
     bidder_options.webrtc_address = config.webrtc_address;
-    bidder_options.stun_server.clone_from(&options.stun_server);
+    bidder_options.stun_server.clone_from(&config.stun_server);
     bidder_options.relays.clone_from(&config.relays);
     bidder_options.jetstreams.clone_from(&config.jetstreams);
     bidder_options.full_firehose = config.full_firehose;
@@ -300,7 +272,7 @@ async fn start_components(
     bidder.serve_status_page(status_listener, tasks);
     component::connect(&component, &bidder, tasks);
     application.finish_startup();
-    control_plane.serve_checks(&doctor::checks(config, options, &bidder), tasks);
+    control_plane.serve_checks(&doctor::checks(config, &bidder), tasks);
     control_plane.serve(api_listener, bidder, application, tasks);
     Ok(())
 }

@@ -2,9 +2,6 @@
 //!
 //! It adds an API server on loopback and the `infra` controllers to the [embedded requester](embedded_requester).
 //! The account has a workspace, as on a gateway, but no clusters.
-//!
-//! This crate is internal. The modules `server::requester_server` and `server::embedded_requester` re-export the items
-//! that other programs may rely on.
 
 mod account;
 mod calls;
@@ -153,7 +150,7 @@ async fn start(config: Config, tasks: &mut TaskSet) -> Result<()> {
     let handler = Arc::new(CallHandler::default());
     let server = profile::open(store, address, handler.clone()).await?;
     let workspace = server.accounts().ensure(account.did().as_str(), None).await?;
-    let application = Runtime::from_specs(vec![root::declare(&config, &bidders)?], None);
+    let application = Runtime::new(vec![root::declare(&config, &bidders)?], None);
     application.attach(root_client(&server), tasks).await;
     let component = root::component(&application)?;
     let checks = doctor::checks(&config, resolver.clone(), account.clone(), component.clone());

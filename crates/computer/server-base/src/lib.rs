@@ -1,7 +1,5 @@
 //! The parts that the control plane, the bidder and the embedded requester share: their state directory, store, vault
 //! and VMs.
-//!
-//! This crate is internal. The crate `server` re-exports the items that other programs may rely on.
 
 pub mod accounts;
 pub mod addresses;
@@ -25,6 +23,7 @@ pub mod providers;
 pub mod record_rules;
 pub mod relay_exposure;
 pub mod requester_root;
+#[cfg(feature = "test-util")]
 pub mod simulated_nodes;
 pub mod stores;
 pub mod tasks;

@@ -1,61 +1,20 @@
 //! The providers of a server's machines. By default they are the microVMs of this host.
 
-use crate::simulated_nodes::SimulatedNodes;
-use crate::simulated_nodes::plain_vms::SimulatedVms;
 use async_trait::async_trait;
 use compute_api::changes::{ChangeRequest, Changes};
 use compute_api::{DiskAttacher, DiskError, MachineId, NodeProvider, VmProvider};
 use microvm::{HostProvider, SavedSize, SuspensionError};
 use std::fs::File;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 /// Replaces the microVMs of a server or a bidder. The default replaces nothing.
 #[derive(Clone, Default)]
 pub struct Providers {
-    nodes: Option<Arc<dyn NodeHost>>,
-    vms: Option<Arc<dyn VmProvider>>,
-}
-
-impl Providers {
-    /// Returns the providers of the machines that another program simulates through `directory`.
-    pub fn simulated(directory: &Path) -> Self {
-        let providers = Self::default().with_nodes(Arc::new(SimulatedNodes::new(directory)));
-        match SimulatedVms::open(directory) {
-            Some(vms) => providers.with_vms(Arc::new(vms)),
-            None => providers,
-        }
-    }
-
-    /// Runs the nodes of this host on `nodes`. The server then starts no microVM.
-    pub fn with_nodes(mut self, nodes: Arc<dyn NodeHost>) -> Self {
-        self.nodes = Some(nodes);
-        self
-    }
-
-    /// Runs a bidder's plain VMs on `vms`. It applies only together with [`Self::with_nodes`].
-    pub fn with_vms(mut self, vms: Arc<dyn VmProvider>) -> Self {
-        self.vms = Some(vms);
-        self
-    }
-
-    /// The provider of [`Self::with_nodes`].
-    pub fn nodes(&self) -> Option<Arc<dyn NodeHost>> {
-        self.nodes.clone()
-    }
-
-    /// The provider of [`Self::with_vms`].
-    pub fn vms(&self) -> Option<Arc<dyn VmProvider>> {
-        self.vms.clone()
-    }
-
-    /// Returns [`Self::simulated`] if there is a directory, and these providers replace nothing.
-    pub fn or_simulated(self, directory: Option<&Path>) -> Self {
-        match directory {
-            Some(directory) if self.nodes.is_none() => Self::simulated(directory),
-            _ => self,
-        }
-    }
+    /// Runs the nodes of this host. The server then starts no microVM.
+    pub nodes: Option<Arc<dyn NodeHost>>,
+    /// Runs a bidder's plain VMs. It applies only together with `nodes`.
+    pub vms: Option<Arc<dyn VmProvider>>,
 }
 
 /// Runs the nodes of one host, and gives access to their disks and their memory. The methods of [`HostProvider`] with the
@@ -86,9 +45,7 @@ pub trait NodeHost: NodeProvider + DiskAttacher {
     async fn suspend(&self, id: &MachineId, free_bytes: u64) -> Result<SavedSize, SuspensionError>;
 
     /// Returns the disk space that a suspended machine keeps after its resume, or `None` if that is unknown.
-    async fn retained_bytes(&self, _id: &MachineId) -> Option<u64> {
-        Some(0)
-    }
+    async fn retained_bytes(&self, id: &MachineId) -> Option<u64>;
 
     /// Checks that all of these suspended machines can resume.
     async fn check_resume(&self, ids: &[MachineId]) -> Result<(), SuspensionError>;

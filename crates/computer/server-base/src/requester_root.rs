@@ -1,6 +1,6 @@
 //! Passes the live fields of the MarketRequester to the components that both a gateway and a requester run.
 
-use applications::{RequesterRoot, RootSpec, Runtime, Setting, names};
+use applications::{MarketRequesterSpec, Root, Runtime, Setting, names};
 use atproto::{AtIdentifier, Did};
 use market::{Network, Sources};
 use runtime::{BoxError, TaskSet, error_chain};
@@ -10,9 +10,9 @@ use std::time::Duration;
 use tokio::sync::{Mutex, watch};
 
 /// Returns the MarketRequester with its current settings.
-pub fn current_root(application: &Runtime) -> RequesterRoot {
+pub fn current_root(application: &Runtime) -> MarketRequesterSpec {
     let mut roots = application.roots().into_iter();
-    roots.find_map(|root| if let RootSpec::Requester(root) = root { Some(root) } else { None }).unwrap_or_default()
+    roots.find_map(|root| if let Root::Requester(root) = root { Some(root) } else { None }).unwrap_or_default()
 }
 
 /// Passes `spec.sources` to `network` now, and after each change until `tasks` shuts down. The result has the cause while

@@ -10,20 +10,21 @@
 //! | `control.sock` | The simulator's socket, for disks and suspension. A simulator without it must poll the files |
 //! | `vms/<ID>` | The user data of a running plain VM. A bidder offers plain VMs only if `vms` exists at its start |
 
-pub(crate) mod plain_vms;
+mod plain_vms;
 pub mod protocol;
 
-use crate::providers::NodeHost;
+use crate::providers::{NodeHost, Providers};
 use async_trait::async_trait;
 use compute_api::changes::{ChangeRequest, Changes};
 use compute_api::{
     Accepted, DiskAccess, DiskAttacher, DiskError, MachineId, MachineState, NodeExpiry, NodeProvider, NodeRequest,
-    ProvisionError,
+    ProvisionError, VmProvider,
 };
 use durable_files::{AtomicFile, Durability, ignore_not_found, remove_if_exists};
 use microvm::{SavedSize, SuspensionError};
 use node_api::disk::DiskAddress;
 use parking_lot::Mutex;
+use plain_vms::SimulatedVms;
 use protocol::{Directory, Failure, Operation, Request, Writes};
 use serde::de::DeserializeOwned;
 use std::fs::{self, File};
@@ -36,6 +37,14 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Returns the providers of the machines that another program simulates through `directory`.
+pub fn providers(directory: &Path) -> Providers {
+    Providers {
+        nodes: Some(Arc::new(SimulatedNodes::new(directory))),
+        vms: SimulatedVms::open(directory).map(|vms| Arc::new(vms) as Arc<dyn VmProvider>),
+    }
+}
 
 /// Its files are small and never fsynced, so it accesses them without a blocking task.
 pub struct SimulatedNodes {
@@ -227,6 +236,10 @@ impl NodeHost for SimulatedNodes {
     async fn suspend(&self, id: &MachineId, _: u64) -> Result<SavedSize, SuspensionError> {
         self.call::<()>(id, Operation::Suspend).await.map_err(suspension_error)?;
         Ok(SavedSize::default())
+    }
+
+    async fn retained_bytes(&self, _: &MachineId) -> Option<u64> {
+        Some(0)
     }
 
     async fn check_resume(&self, ids: &[MachineId]) -> Result<(), SuspensionError> {

@@ -125,7 +125,7 @@ impl Handler {
             store,
             ingress_relay: config.relays.ingress.clone(),
             link_relays: config.link.iter().flat_map(|link| &link.relays).map(|url| Url::clone(url)).collect(),
-            market_relays: config.renting.relays.clone(),
+            market_relays: config.renting.sources.relays.clone(),
         })
     }
 

@@ -3,8 +3,10 @@
 //! These *root* objects are built from the configuration and stored in the operator's workspace. Each owns Component objects,
 //! one per part of the server.
 
-use crate::{Config, settings};
-use applications::{ComponentHandle, GatewayProfile, GatewayRoot, RequesterRoot, RootSpec};
+use crate::Config;
+use applications::{
+    ComponentHandle, GatewayProfile, GatewaySpec, MarketRequesterSpec, Root, SignIn, SshGatewaySpec, SshProfile,
+};
 use async_trait::async_trait;
 use compute_api::pricing::{Bill, Offering};
 use compute_api::{
@@ -17,25 +19,45 @@ const NODES_SUSPENDED: &str =
 
 impl Config {
     /// Returns the root objects that describe this server.
-    pub fn roots(&self) -> Vec<RootSpec> {
+    pub fn roots(&self) -> Vec<Root> {
         let profile = GatewayProfile {
             listen: self.api.listen.map(|address| address.to_string()),
             gateway_listen: self.gateway.as_ref().map(|gateway| gateway.listen.to_string()),
             ingress_listen: self.ingress.iter().flat_map(|ingress| &ingress.listen).map(ToString::to_string).collect(),
             link: self.link.is_some(),
         };
-        let mut gateway = GatewayRoot::default();
-        gateway.base.profile = profile;
-        settings::declare(self, &mut gateway);
-        let mut roots = vec![RootSpec::Gateway(gateway)];
+        let sign_in = self.gateway.as_ref().map(|gateway| SignIn {
+            anyone: gateway.policy.anyone,
+            accounts: gateway.policy.accounts.clone(),
+            vouched_by: gateway.policy.vouchers.clone(),
+            operators: gateway.operators.clone(),
+            // The integers of an API object are signed.
+            max_accounts: (gateway.limits.accounts as u64).min(i64::MAX.cast_unsigned()),
+        });
+        let mut roots = vec![Root::Gateway(GatewaySpec {
+            profile,
+            sign_in,
+            account_limits: Some(self.api.account_limits),
+            scaling: Some(self.clusters.scaling),
+            ..GatewaySpec::default()
+        })];
         if self.renting.is_enabled() {
-            let mut requester = RequesterRoot::default();
-            requester.base.settings = self.renting.settings;
-            requester.base.profile = self.renting.profile.clone();
-            settings::renting::declare(&self.renting, &mut requester);
-            roots.push(RootSpec::Requester(requester));
+            roots.push(Root::Requester(MarketRequesterSpec {
+                settings: self.renting.settings,
+                profile: self.renting.profile.clone(),
+                sources: Some(self.renting.sources.clone()),
+                default_node_provider: Some(self.renting.default_node_source),
+                max_vms_per_account: Some(self.renting.max_vms_per_account.try_into().unwrap_or(u32::MAX)),
+                ..MarketRequesterSpec::default()
+            }));
         }
-        roots.extend(self.ssh.as_ref().map(|ssh| RootSpec::Ssh(settings::ssh::declare(ssh))));
+        if let Some(ssh) = &self.ssh {
+            roots.push(Root::Ssh(SshGatewaySpec {
+                sessions: Some(ssh.sessions),
+                profile: SshProfile { listen: ssh.listen.to_string() },
+                ..SshGatewaySpec::default()
+            }));
+        }
         roots
     }
 }

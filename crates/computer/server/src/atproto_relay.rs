@@ -3,7 +3,7 @@
 //! Any PDS can make the relay write, so its index, cursors and events are in a separate store on the leader's disk. The
 //! relay can rebuild them from the list of hosts, which is in the server's store and therefore in its backups.
 
-use crate::config::{Config, GatewayConfig, Options};
+use crate::config::{Config, GatewayConfig};
 use crate::link_endpoint::local_address;
 use atproto::{HttpClient, HttpOptions, Resolver, Url};
 use atproto_server::{MarketRelay, RelayOptions};
@@ -36,11 +36,11 @@ pub(crate) struct AtprotoRelay {
 
 impl AtprotoRelay {
     /// Returns `None` if the server runs no such relay. Otherwise, registers its check.
-    pub(crate) fn new(config: &Config, settings: &Options, checks: &Checks) -> Option<Self> {
+    pub(crate) fn new(config: &Config, checks: &Checks) -> Option<Self> {
         let gateway = config.gateway.as_ref()?;
         let url = config.own_atproto_relay()?.clone();
         let mut options = RelayOptions::default();
-        options.allowed_hosts.clone_from(&settings.atproto_relay_hosts);
+        options.allowed_hosts.clone_from(&config.atproto_relay_hosts);
         options.max_log_bytes = MAX_LOG_BYTES;
         options.host_bytes_per_second = HOST_BYTES_PER_SECOND;
         options.max_subscribers = options.max_subscribers.min(server_base::file_limit::soft_limit() / 32);

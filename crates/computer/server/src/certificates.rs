@@ -3,7 +3,7 @@
 mod findings;
 mod replicas;
 
-use crate::config::{Config, Options};
+use crate::config::Config;
 use anyhow::{Context, Result};
 use apiserver::registry::Registry;
 use certificates::{Certificates, DnsProvider, Shares};
@@ -23,7 +23,7 @@ pub(crate) struct AutomaticCertificates(Option<Arc<Certificates>>);
 impl AutomaticCertificates {
     /// Creates the component, and registers its check. Every replica reads certificates from the vault.
     pub(crate) fn new(
-        (config, server_options): (&Config, &Options),
+        config: &Config,
         vault: Arc<dyn Vault>,
         server: &apiserver::Server,
         checks: &Checks,
@@ -31,12 +31,12 @@ impl AutomaticCertificates {
         let Some(settings) = &config.certificates else { return Ok(Self(None)) };
         let mut options = settings.options(config)?;
         options.shares = Some(Arc::new(AccountShares(server.registry())));
-        if !server_options.acme_dns_listen.is_empty() {
+        if !config.acme_dns_listen.is_empty() {
             let ingress_domain = options.wildcard_domains.last();
             let host = config.domain.as_ref().map(|domain| &domain.name).or(ingress_domain);
             let host =
                 host.context("--acme-dns-listen needs a domain for the wildcard: pass --domain or --ingress-domain")?;
-            options.dns = Some(DnsProvider::name_server(host, server_options.acme_dns_listen.clone())?);
+            options.dns = Some(DnsProvider::name_server(host, config.acme_dns_listen.clone())?);
         }
         let (limits, directory) = (options.limits, options.directory.clone());
         let certificates = Arc::new(Certificates::new(options, vault, server.metrics().certificates.clone()));

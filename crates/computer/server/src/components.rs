@@ -4,7 +4,7 @@ use crate::api_server::Api;
 use crate::atproto_relay::AtprotoRelay;
 use crate::certificates::AutomaticCertificates;
 use crate::cloud_account::CloudAccount;
-use crate::config::{Config, UsageConfig};
+use crate::config::Config;
 use crate::link_endpoint::LinkHandover;
 use crate::listen::SharedPorts;
 use applications::Runtime;
@@ -25,11 +25,6 @@ use transport::certificates::CertificateSource;
 #[derive(Clone)]
 pub(crate) struct Core {
     pub(crate) config: Arc<Config>,
-    pub(crate) operator_info: ::gateway::OperatorInfo,
-    pub(crate) issuers: ::gateway::Issuers,
-    pub(crate) no_short_names: bool,
-    pub(crate) default_to_opentunnel: bool,
-    pub(crate) record_collections: Vec<atproto::Nsid>,
     pub(crate) application: Runtime,
     pub(crate) storage: Storage,
     pub(crate) ports: SharedPorts,
@@ -43,7 +38,6 @@ pub(crate) struct Core {
     pub(crate) transfers: Transfers,
     pub(crate) checks: Checks,
     pub(crate) phases: Phases,
-    pub(crate) usage: UsageConfig,
     /// The source of automatic certificates, if they are enabled.
     pub(crate) certificates: Option<Arc<dyn CertificateSource>>,
     pub(crate) acme: AutomaticCertificates,

@@ -35,6 +35,7 @@ pub use server_base::stores::StorageConfig;
 pub use server_base::vaults::{PreviousVault, VaultConfig};
 pub use transfers::backups::BackupConfig;
 
+use server_base::Providers;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -68,8 +69,8 @@ pub struct Config {
     pub machines: MachineConfig,
     /// The maximum number of nodes on this host.
     pub max_local_nodes: usize,
-    /// The directory through which another program simulates the nodes of this host. They then get no VM.
-    pub simulated_nodes: Option<PathBuf>,
+    /// The replacement for the VMs on this host, in tests.
+    pub providers: Providers,
     /// Container images.
     pub images: ImageConfig,
     /// Persistent volumes.
@@ -90,11 +91,6 @@ pub struct Config {
     pub renting: RentingConfig,
     /// The SSH gateway.
     pub ssh: Option<SshConfig>,
-}
-
-/// The settings that [`Config`] lacks. Programs build that with a literal, so it cannot get another field.
-#[derive(Clone, Default)]
-pub struct Options {
     /// The receiver of the errors that the checks of `doctor` find.
     pub notifications: Option<NotificationConfig>,
     /// The measurement of the accounts' usage, and their monthly limits.

@@ -5,19 +5,14 @@ mod relays;
 mod sign_in;
 mod subjects;
 
-pub use bidder_server::check_offline as check_bidder_offline;
+pub use checks::check_offline;
 pub(crate) use checks::start;
-pub use checks::{check_offline, check_offline_with};
-pub use requester_server::check_offline as check_requester_offline;
-
-pub(crate) use server_base::findings::Checks;
-pub use server_base::findings::{Finding, Report, Severity};
 
 use crate::config::Config;
-use server_base::findings::probe;
+use server_base::findings::{Checks, Finding, Severity, probe};
 use std::sync::Arc;
 
-/// The path in the root workspace at which the server responds with a [`Report`].
+/// The path in the root workspace at which the server responds with a [`Report`](server_base::findings::Report).
 pub const PATH: &str = "/doctor";
 
 fn client_tls(config: &Config) -> Arc<rustls::ClientConfig> {

@@ -107,7 +107,7 @@ impl BoundGateway {
         let Self { listener, terminates_tls, ssh, mut options, api_url } = self;
         let (server, state_dir) = (&core.api.server, &core.config.state_dir);
         let Some(component) = core.application.component(names::GATEWAY) else { return Ok(None) };
-        if core.config.gateway.as_ref().is_some_and(GatewayConfig::admits_nobody) && !core.issuers.has_rules() {
+        if core.config.gateway.as_ref().is_some_and(GatewayConfig::admits_nobody) && !core.config.issuers.has_rules() {
             tracing::warn!(
                 "no account can sign in unless spec.signIn of the Gateway admits it; pass --allow-account, \
                  --allow-vouched-by, --allow-anyone or --issuers-file"
@@ -132,8 +132,8 @@ impl BoundGateway {
         };
         // `gateway::Options` is non-exhaustive, so its services cannot be set in a struct expression.
         options.certificates = core.certificates.clone().filter(|_| terminates_tls);
-        options.issuers = core.issuers.clone();
-        options.operator_info = core.operator_info.clone();
+        options.issuers = core.config.issuers.clone();
+        options.operator_info = core.config.operator_info.clone();
         options.atproto_relay = core.atproto_relay.as_ref().map(|relay| relay.router.subscribe());
         options.download_dirs = download_dirs(state_dir);
         options.owners = core.peers.owners();

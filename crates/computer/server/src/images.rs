@@ -1,6 +1,6 @@
 //! Sets up the container image store and the image service.
 
-pub use crate::config::ImageConfig;
+use crate::config::ImageConfig;
 
 use super::pod_images::PodImageLister;
 use crate::accounts::ImageQuota;

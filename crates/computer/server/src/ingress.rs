@@ -116,11 +116,11 @@ pub(super) fn start(core: &Core, informers: &Informers, tasks: &mut TaskSet) -> 
         core.checks.register(DOMAINS_CHECK, move || check_resolver(tenant_domains.clone(), domain.clone()));
     }
     let mut short_names = ingress::ShortNames::new(Arc::new(StoredNames(core.storage.store.clone())));
-    short_names.allows_new = !core.no_short_names;
+    short_names.allows_new = !core.config.no_short_names;
     let mut builder = ingress::Builder::new(options)
         .short_names(short_names)
         .gateway_api()
-        .takedowns(takedowns, crate::takedowns::offline_page(&core.operator_info))
+        .takedowns(takedowns, crate::takedowns::offline_page(&core.config.operator_info))
         .private_sites(ingress::PrivateSites::new(visitors.clone(), &url))
         .request_log(core.api.request_logs.clone())
         .drain(core.ports.drain.clone())

@@ -4,7 +4,7 @@
 //! The server has one *ticket* (public key and relay servers), which is published as a ClusterLink object. With several
 //! replicas, the leader binds that key, and every replica binds a key of its own. A node dials the ticket, and then moves
 //! to the endpoint of its cluster's owner. Every endpoint forwards the streams of the other replicas' clusters, so a node
-//! of an earlier release can stay at the ticket.
+//! works before it has moved.
 
 mod announcements;
 mod bidder_keys;
@@ -12,12 +12,10 @@ mod credentials;
 pub(crate) mod expected_nodes;
 mod mesh_keys;
 mod owners;
-mod published_keys;
 mod reachability;
 mod usage;
 
 use self::credentials::Credentials;
-use self::published_keys::PublishedKeys;
 use self::reachability::Reachability;
 use self::usage::Role;
 use crate::components::Core;
@@ -166,7 +164,7 @@ fn serve_protocols(core: &Core, link: &Link, endpoint: &Endpoint, guest_routes: 
     core.link_handover.serve(endpoint.clone(), api_address, tasks);
     let Some(routes) = guest_routes else { return };
     core.api.tunnels.expect_reconnects(RECONNECT_PERIOD);
-    let credentials = Credentials::new(&link.server_key, link.admission.clone(), PublishedKeys::of_server(core));
+    let credentials = Credentials::new(&link.server_key, link.admission.clone());
     let routes = credentials.issue_with_secrets(routes);
     let replica = core.ownership.replica().cloned();
     let routes = owners::add_route(routes, credentials, replica, link.server_key.clone(), tasks.shutdown().clone());

@@ -3,7 +3,6 @@
 use crate::config::Config;
 use anyhow::Result;
 use runtime::TaskSet;
-use server_base::Providers;
 use server_base::machines::{default_node_size, require_confinement};
 use server_base::providers::NodeHost;
 use server_base::tasks::spawn_until_shutdown;
@@ -27,14 +26,14 @@ pub(crate) struct LocalHost {
 }
 
 /// Adopts the running VMs, and prepares the guest image in the background.
-pub(crate) async fn start(config: &Config, providers: &Providers, tasks: &mut TaskSet) -> Result<LocalHost> {
+pub(crate) async fn start(config: &Config, tasks: &mut TaskSet) -> Result<LocalHost> {
     let mut options = config.machines.host_options(&config.state_dir, &config.cache_dir)?;
     options.egress.relays = config.link.iter().flat_map(|link| &link.relays).map(ToString::to_string).collect();
     options.egress.public_endpoints.extend(crate::ingress::public_endpoints(config));
     options.insecure_registries.clone_from(&config.images.options.registries.insecure_registries);
     options.max_machines = config.max_local_nodes;
     let agent = options.agent_binary.clone();
-    if let Some(provider) = providers.nodes() {
+    if let Some(provider) = config.providers.nodes.clone() {
         return Ok(LocalHost { provider, agent });
     }
     let provider = config.machines.open_provider(options).await?;

@@ -201,7 +201,6 @@ impl OtherHosts for ImageHosts {
             match response {
                 Ok(Some(outcome)) => call.max_bytes = call.max_bytes.saturating_sub(outcome?),
                 Ok(None) => {}
-                // A replica of an earlier release lacks the service.
                 Err(error) => {
                     let error = error_chain(&*error);
                     tracing::warn!(cluster, host, error, "cannot keep the images of another host; the wake pulls them");

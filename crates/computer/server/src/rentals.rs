@@ -40,7 +40,7 @@ pub(super) async fn start(
         bidders: Vec::new(),
     });
     options.ingress_relay.clone_from(&config.ingress_relay);
-    options.default_to_opentunnel = core.default_to_opentunnel;
+    options.default_to_opentunnel = core.config.default_to_opentunnel;
     options.stun_server.clone_from(&config.stun_server);
     options.admission = Some(Arc::new(AccountAdmission(accounts)));
     Rentals::start(contracts, vault, options, tasks).await.context("cannot start renting VMs")

@@ -92,7 +92,8 @@ pub(super) async fn start(
     let session_vault = gateway_component.vault(core.storage.vault.clone());
     let agents = downloads.agents();
     let resolver = Resolver::new(HttpClient::new(gateway.http.clone()), gateway.resolver.clone());
-    let scopes = format!("{} {}", market::scopes::requester(), server_base::infra::scopes(&core.record_collections)?);
+    let scopes =
+        format!("{} {}", market::scopes::requester(), server_base::infra::scopes(&core.config.record_collections)?);
     let oauth = gateway::oauth_client(gateway, resolver.clone(), session_vault, &scopes).await?;
     let role = market::Requester {
         accounts: Arc::new(LinkedAccounts {

@@ -11,15 +11,12 @@ mod locks;
 mod membership;
 mod migration;
 mod pauses;
-mod private_clusters;
 
-pub(crate) use self::flags::ACCEPTS_LINKS;
 pub(crate) use self::identity::shared_secret;
 pub(crate) use self::membership::Membership;
 pub use self::migration::reserve_first_start;
-pub(crate) use self::private_clusters::PrivateClusterGuard;
 
-use crate::config::{Config, Options};
+use crate::config::Config;
 use anyhow::{Context, Result, anyhow};
 use api::NodeClaim;
 use apiserver::routing::{Route, Router, StreamHandler};
@@ -84,7 +81,6 @@ impl Replication {
     /// Joins the replicas. Returns `None` with the embedded store, which only one process can open.
     pub(super) async fn join(
         config: &Config,
-        server_options: &Options,
         store: &Arc<dyn Store>,
         vaults: &Vaults,
         address: SocketAddr,
@@ -99,7 +95,7 @@ impl Replication {
         let address = config.replicas.address.clone().unwrap_or_else(|| identity::default_address(address));
         let mut options = replicas::Options::new(identity::name(state_dir)?, address);
         options.lease_duration = config.replicas.lease_duration;
-        options.shared_flags = flags::shared(config, server_options);
+        options.shared_flags = flags::shared(config);
         if config.volumes.max_cluster_bytes > 0 {
             options.shared_settings.insert(SHARED_VOLUMES.to_owned(), identity::volume_directory_id(state_dir)?);
         }
@@ -112,13 +108,13 @@ impl Replication {
         if config.renting.is_enabled() {
             options.shared_settings.insert(SAME_RENTING.to_owned(), String::new());
         }
-        let has_remote_nodes = config.renting.is_enabled() || server_options.cloud.is_some();
+        let has_remote_nodes = config.renting.is_enabled() || config.cloud.is_some();
         if has_remote_nodes && config.volumes.max_cluster_bytes == 0 {
             options.shared_settings.insert(SHARED_DISKS.to_owned(), identity::volume_directory_id(state_dir)?);
         }
 
         let secret = identity::shared_secret(&*vaults.vault(store)).await?.into();
-        let membership = Membership::join(config, server_options, store, options).await?;
+        let membership = Membership::join(config, store, options).await?;
         Ok(Some((Self { replica: membership.replica.clone(), services: Services::default(), secret }, membership)))
     }
 

@@ -2,14 +2,16 @@
 //! committed files are up to date.
 
 mod render;
-mod revisions;
 
 use apimachinery::builtin::{self, apiextensions};
 use apimachinery::definition::ResourceDefinition;
+use apimachinery::parse::yaml;
 use apiserver::ServerBuilder;
-use revisions::Directory;
+use data_encoding::HEXLOWER;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use std::fs;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../schemas");
@@ -20,21 +22,48 @@ const FOREIGN_DOMAINS: [&str; 3] = ["external-secrets.io", "k8s.io", "kcp.io"];
 #[tokio::test]
 async fn api_schemas_are_up_to_date() {
     let specs: Vec<Value> = own_definitions().iter().map(render::spec).collect();
-    // This comes first, because a locked revision cannot be corrected.
     assert_accepted_as_crds(&specs).await;
-    let mut directory = Directory::open(DIRECTORY.as_ref()).unwrap_or_else(|error| panic!("{error:#}"));
-    let mut stale = Vec::new();
-    for spec in &specs {
-        if directory.is_current(spec) {
-            continue;
+    let expected: BTreeMap<PathBuf, String> = specs.iter().map(schema_file).collect();
+    if std::env::var_os("UPDATE_SCHEMAS").is_some() {
+        for path in read_schema_files().keys() {
+            fs::remove_file(path).unwrap();
         }
-        if std::env::var_os("UPDATE_SCHEMAS").is_some() {
-            directory.append(spec).unwrap();
-        } else {
-            stale.push(spec["names"]["kind"].as_str().unwrap());
+        for (path, content) in &expected {
+            fs::write(path, content).unwrap();
         }
     }
-    assert!(stale.is_empty(), "schemas/ lacks the current schema of {}; run `{UPDATE_COMMAND}`", stale.join(", "));
+    let committed = read_schema_files();
+    for path in expected.keys().chain(committed.keys()) {
+        assert!(committed.get(path) == expected.get(path), "{} is stale; run `{UPDATE_COMMAND}`", path.display());
+    }
+}
+
+/// Returns the path and the content of a kind's file.
+fn schema_file(spec: &Value) -> (PathBuf, String) {
+    let text = |pointer: &str| spec.pointer(pointer).and_then(Value::as_str).unwrap();
+    let resource = format!("{}.{}", text("/names/plural"), text("/group"));
+    // The spec of an APIResourceSchema is immutable, so its name must change with it.
+    let mut sorted = spec.clone();
+    sorted.sort_all_objects();
+    let digest = ring::digest::digest(&ring::digest::SHA256, sorted.to_string().as_bytes());
+    let name = format!("{}-{}.{resource}", text("/versions/0/name"), HEXLOWER.encode(&digest.as_ref()[..4]));
+    let manifest = json!({
+        "apiVersion": "apis.kcp.io/v1alpha1", "kind": "APIResourceSchema", "metadata": {"name": name}, "spec": spec,
+    });
+    let content = format!("# Generated. See README.md.\n{}", yaml::from_json(&manifest));
+    (PathBuf::from(format!("{DIRECTORY}/{resource}.yaml")), content)
+}
+
+fn read_schema_files() -> BTreeMap<PathBuf, String> {
+    let mut files = BTreeMap::new();
+    for entry in fs::read_dir(DIRECTORY).unwrap() {
+        let path = entry.unwrap().path();
+        if path.extension().is_some_and(|extension| extension == "yaml") {
+            let content = fs::read_to_string(&path).unwrap();
+            files.insert(path, content);
+        }
+    }
+    files
 }
 
 /// Returns this project's kinds among those that the server and the bidder serve.

@@ -7,12 +7,11 @@ use crate::listen::SharedPorts;
 use crate::replication::{Membership, Replication};
 use crate::shutdown::{Lifecycle, Resources};
 use crate::wiring::ShardWorkload;
-use crate::{Config, Options, doctor, renting};
+use crate::{Config, doctor, renting};
 use anyhow::{Context, Result};
 use durable_files::AtomicFile;
 use replicas::Shards;
 use runtime::TaskSet;
-use server_base::Providers;
 use server_base::credential::{self, AdminKubeconfigIssuer};
 use server_base::files::{self, tolerate_full_disk};
 use server_base::stores::Storage;
@@ -42,16 +41,11 @@ pub(crate) struct Started {
 /// Starts a control plane whose configuration is valid. Returns `None` if it is stopped before its store is open.
 pub(crate) async fn start(
     config: Config,
-    options: Options,
     application: applications::Runtime,
-    providers: Providers,
     lifecycle: Arc<Lifecycle>,
     scope: Scope,
 ) -> Result<Option<Started>> {
     let started = Instant::now();
-    if let Some(cloud) = &options.cloud {
-        cloud.validate(&config)?;
-    }
     let state_dir = config.state_dir.clone();
     files::private_directory(&state_dir)?;
     let shutdown = lifecycle.shutdown.clone();
@@ -80,7 +74,7 @@ pub(crate) async fn start(
         }
     }
     let gateway = BoundGateway::bind(&config, &ports, kubeconfig_address)?;
-    let (replication, mut membership) = Replication::join(&config, &options, &store, &vaults, address).await?.unzip();
+    let (replication, mut membership) = Replication::join(&config, &store, &vaults, address).await?.unzip();
     if replication.is_some() {
         // A load balancer checks `/readyz` for all ports, and the API is the first to open.
         lifecycle.drain.withdraw();
@@ -89,18 +83,14 @@ pub(crate) async fn start(
 
     let listener = Listener { socket: listener, public_host: gateway.as_ref().map(BoundGateway::api_host) };
     let storage = Storage::new(store, vaults);
-    let settings = (config, &options);
-    let core =
-        Core::start(settings, &providers, application, storage, (ports, listener), replication.as_ref(), &mut tasks)
-            .await?
-            .with_usage(options.usage);
+    let core = Core::start(config, application, storage, ports, listener, replication.as_ref(), &mut tasks).await?;
     if let Some(replication) = &replication {
         replication.check_pauses(&core.peers, &mut tasks);
     }
     if let Some(membership) = &mut membership {
         membership.finish_start(&core.config, &core.peers, &tasks).await?;
     }
-    doctor::start(&core, options.notifications, &mut tasks);
+    doctor::start(&core, &mut tasks);
     let admin_issuer = AdminKubeconfigIssuer::new(&core.api.server, address);
     match &replication {
         Some(replication) => {

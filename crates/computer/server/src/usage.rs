@@ -50,7 +50,7 @@ pub(crate) fn start(core: &Core, informers: &Informers, webhooks: Option<Arc<Own
         registry,
         root: core.api.client.cluster(ROOT),
         state_dir: core.config.state_dir.clone(),
-        interval: core.usage.interval,
+        interval: core.config.usage.interval,
         schedule: Schedule::new(informers),
         webhooks,
     });

@@ -1,33 +1,27 @@
 //! Checks a configuration as a whole.
 
 use crate::config::{Config, Domain};
-use crate::{listen, local_host, renting, settings};
+use crate::{listen, local_host, renting};
 use anyhow::{Context, Result, ensure};
-use server_base::{Providers, files};
+use server_base::files;
 
 impl Config {
     /// Makes every check that needs neither the network nor a port. It reads the files that the configuration names,
     /// and writes none, so it can run beside a server that uses the same state directory.
     pub fn validate(&self) -> Result<()> {
-        self.validate_for(&self.complete(Providers::default()))
-    }
-
-    /// Adds the providers that the configuration selects to those of the caller.
-    pub(crate) fn complete(&self, providers: Providers) -> Providers {
-        providers.or_simulated(self.simulated_nodes.as_deref())
-    }
-
-    pub(crate) fn validate_for(&self, providers: &Providers) -> Result<()> {
         self.log.validate()?;
         self.domain.as_ref().map_or(Ok(()), Domain::validate)?;
         self.renting.validate()?;
         self.validate_dependencies()?;
+        if let Some(cloud) = &self.cloud {
+            cloud.validate(self)?;
+        }
         if let Some(ssh) = &self.ssh {
-            settings::ssh::sessions(ssh).check_vm_size().context("--ssh-vm-cpus or --ssh-vm-memory is invalid")?;
+            ssh.sessions.check_vm_size().context("--ssh-vm-cpus or --ssh-vm-memory is invalid")?;
         }
         self.machines.validate()?;
         renting::check_foreign_agent(self)?;
-        if providers.nodes().is_none() {
+        if self.providers.nodes.is_none() {
             local_host::check_confinement(self)?;
         }
         self.storage.validate(&self.state_dir)?;

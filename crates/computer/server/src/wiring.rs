@@ -19,7 +19,6 @@ use crate::atproto_relay::AtprotoRelay;
 use crate::certificates::AutomaticCertificates;
 use crate::cloud_nodes::{self, CloudRouter};
 use crate::components::{Core, NodeResources};
-use crate::config::UsageConfig;
 use crate::gateway::BoundGateway;
 use crate::ingress::Ingress;
 use crate::link_endpoint::LinkHandover;
@@ -33,7 +32,7 @@ use crate::renting::disks::{self, RentedDisks};
 use crate::renting::{self, Market};
 use crate::replication::Replication;
 use crate::volume_flush::TunnelFlusher;
-use crate::{Config, Options, link, monitoring};
+use crate::{Config, link, monitoring};
 use anyhow::{Context, Result};
 use api::NodeClaim;
 use api::account::ROOT;
@@ -48,7 +47,6 @@ use remote_disks::RemoteDisks;
 use replicas::{Machines, Shards};
 use requester::ProviderRouter;
 use runtime::TaskSet;
-use server_base::Providers;
 use server_base::addresses::{address_from_guest, local_url};
 use server_base::findings::Checks;
 use server_base::kinds;
@@ -114,11 +112,11 @@ async fn release_unclaimed(provider: &ProviderRouter<Machines<dyn NodeHost>>) {
 impl Core {
     /// The first phase.
     pub(crate) async fn start(
-        (config, options): (Config, &Options),
-        providers: &Providers,
+        config: Config,
         application: Runtime,
         storage: Storage,
-        (ports, listener): (SharedPorts, Listener),
+        ports: SharedPorts,
+        listener: Listener,
         replication: Option<&Replication>,
         tasks: &mut TaskSet,
     ) -> Result<Self> {
@@ -128,7 +126,7 @@ impl Core {
             .context("cannot open the disks of rented nodes")?;
         let images = crate::images::prepare_store(&config).await?;
         let checks = Checks::default();
-        let api = Api::start(&config, options, &application, &storage, listener, replication, tasks).await?;
+        let api = Api::start(&config, &application, &storage, listener, replication, tasks).await?;
         if config.link.is_some() {
             // Requests arrive before the link is open. The period begins again once remote nodes can connect.
             api.tunnels.expect_reconnects(link::RECONNECT_PERIOD);
@@ -139,7 +137,7 @@ impl Core {
         let peers = Peers { server: api.server.clone(), ownership: ownership.clone(), services };
         crate::settings::replicas::serve(&application, &peers, tasks);
         disks::share(&rented_disks, &config.state_dir, &storage, &api.client, &peers, tasks).await?;
-        let LocalHost { provider, agent } = local_host::start(&config, providers, tasks).await?;
+        let LocalHost { provider, agent } = local_host::start(&config, tasks).await?;
         let node_disks = NodeDisks {
             registry: api.server.registry(),
             local: provider.clone(),
@@ -161,19 +159,15 @@ impl Core {
         };
         let has_volumes = config.volumes.max_cluster_bytes > 0;
         let cloud =
-            crate::cloud_account::open(options.cloud.as_ref(), has_volumes, &storage, &api.server, &checks).await?;
+            crate::cloud_account::open(config.cloud.as_ref(), has_volumes, &storage, &api.server, &checks).await?;
         let nodes = NodeResources { host: provider, machines, images, rented_disks, agent };
-        let acme = AutomaticCertificates::new((&config, options), storage.vault.clone(), &api.server, &checks)?;
+        let acme = AutomaticCertificates::new(&config, storage.vault.clone(), &api.server, &checks)?;
+        api.server.registry().set_monthly_limits(config.usage.limits);
         let config = Arc::new(config);
         Ok(Self {
             link_handover: LinkHandover::new(config.clone()),
-            atproto_relay: AtprotoRelay::new(&config, options, &checks),
+            atproto_relay: AtprotoRelay::new(&config, &checks),
             config,
-            operator_info: options.operator_info.clone(),
-            issuers: options.issuers.clone(),
-            no_short_names: options.no_short_names,
-            default_to_opentunnel: options.default_to_opentunnel,
-            record_collections: options.record_collections.clone(),
             application,
             storage,
             ports,
@@ -185,16 +179,9 @@ impl Core {
             transfers,
             checks,
             phases: Phases::default(),
-            usage: UsageConfig::default(),
             certificates: acme.source(),
             acme,
         })
-    }
-
-    /// Applies the settings for usage. It must precede the second phase.
-    pub(crate) fn with_usage(self, usage: UsageConfig) -> Self {
-        self.api.server.registry().set_monthly_limits(usage.limits);
-        Self { usage, ..self }
     }
 
     /// The second phase, which begins with the clusters in `shards`.
@@ -463,16 +450,14 @@ impl Core {
             informers: informers.clone(),
             logical_clusters: api.logical_clusters.clone(),
             provider: Arc::new(SuspendableNodes { inner: provider, component }),
+            suspender: Arc::new(suspender),
+            work_log: Arc::new(RecordedWork(api.server.registry())),
+            saver: self.transfers.cluster_saver(),
+            keepers: clusters::Keepers { images: Some(image_keeper), values: Some(Arc::new(value_keeper)) },
+            defaults: api.settings.cluster_defaults(),
             options,
         }
-        .spawn_with_saver(
-            Some(Arc::new(suspender)),
-            Some(Arc::new(RecordedWork(api.server.registry()))),
-            self.transfers.cluster_saver(),
-            clusters::Keepers { images: Some(image_keeper), values: Some(Arc::new(value_keeper)) },
-            api.settings.cluster_defaults(),
-            tasks,
-        );
+        .spawn(tasks);
     }
 }
 

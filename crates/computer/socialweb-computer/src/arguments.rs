@@ -7,7 +7,6 @@ pub(crate) mod abuse;
 pub(crate) mod account;
 mod accounts;
 pub(crate) mod admitted_bidders;
-mod aliases;
 pub(crate) mod atproto_relay;
 pub(crate) mod backup;
 pub(crate) mod bidder;
@@ -23,9 +22,9 @@ mod help;
 pub(crate) mod images;
 pub(crate) mod ingress;
 pub(crate) mod ingress_relay;
+mod internal;
 pub(crate) mod link;
 mod logging;
-mod node_limits;
 mod notifications;
 pub(crate) mod pki;
 pub(crate) mod preset;
@@ -35,6 +34,7 @@ pub(crate) mod relay;
 pub(crate) mod renting;
 pub(crate) mod replicas;
 pub(crate) mod requester;
+mod scaling;
 pub(crate) mod serve;
 mod server_settings;
 pub(crate) mod service;
@@ -52,8 +52,8 @@ pub(crate) use socialweb::arguments::{ClientCommand, remote, units};
 use crate::commands::refresh_kernel::KernelFlags;
 use crate::output::Format;
 use crate::paths::Paths;
-use aliases::Alias;
 use clap::{Args, FromArgMatches, Subcommand};
+use internal::InternalCommand;
 use socialweb::arguments::existing_file;
 use std::ffi::OsString;
 use std::net::{IpAddr, SocketAddr};
@@ -69,20 +69,25 @@ pub(crate) struct GlobalFlags {
     pub(crate) output: Format,
 }
 
-/// Returns the command tree without the aliases.
+/// Returns the command tree without the internal commands.
 pub(crate) fn command_tree() -> clap::Command {
     let root = Command::augment_subcommands(GlobalFlags::augment_args(clap::Command::new("socialweb-computer")))
         .about("Virtual Kubernetes clusters whose nodes scale to zero");
     help::arrange(root, &help::COMMAND_GROUPS)
 }
 
-/// Parses a command line, whose first word is the program, and resolves an alias to its command.
+fn full_command_tree() -> clap::Command {
+    let internal = InternalCommand::augment_subcommands(clap::Command::default());
+    command_tree().subcommands(internal.get_subcommands().cloned())
+}
+
+/// Parses a command line, whose first word is the program.
 pub(crate) fn parse(words: impl IntoIterator<Item = OsString>) -> Result<(GlobalFlags, Command), clap::Error> {
-    let words = Vec::from_iter(words);
-    let matches = serve::match_words(|| aliases::add_to(command_tree()), &words)
-        .map_err(|error| aliases::suggest_commands(error, &words))?;
+    let mut words = Vec::from_iter(words);
+    internal::replace_stored_spelling(&mut words);
+    let matches = serve::match_words(full_command_tree, &words)?;
     let mut command = match matches.subcommand_name() {
-        Some(name) if !Command::has_subcommand(name) => Alias::from_arg_matches(&matches)?.resolve()?,
+        Some(name) if InternalCommand::has_subcommand(name) => InternalCommand::from_arg_matches(&matches)?.into(),
         _ => Command::from_arg_matches(&matches)?,
     };
     if let Command::Serve(command) = &mut command {
@@ -182,7 +187,6 @@ pub(crate) enum HostCommand {
     RefreshKernel(KernelFlags),
 }
 
-// Each of these is also a top-level alias, unless `Command` has its name.
 #[derive(Subcommand, Debug)]
 pub(crate) enum AdminCommand {
     /// List, limit, suspend and delete the accounts of the gateway
@@ -231,9 +235,6 @@ pub(crate) struct MachineOptions {
     pub(crate) agent: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) kernel: KernelFlags,
-    /// Image archives (OCI layout or `docker save`, as tar) that `serve` imports for every cluster
-    #[arg(long = "image", value_name = "FILE", value_parser = existing_file, help_heading = "Images")]
-    pub(crate) images: Vec<PathBuf>,
     #[command(flatten)]
     pub(crate) egress: egress::EgressFlags,
     #[command(flatten)]
@@ -280,6 +281,9 @@ pub(crate) struct ServeOptions {
     pub(crate) drain_timeout: u32,
     #[command(flatten)]
     pub(crate) machines: MachineOptions,
+    /// Image archives (OCI layout or `docker save`, as tar) that `serve` imports for every cluster
+    #[arg(long = "image", value_name = "FILE", value_parser = existing_file, help_heading = "Images")]
+    pub(crate) images: Vec<PathBuf>,
     /// Run a gateway's local nodes even if this host cannot confine QEMU. An exploit of QEMU can then read the keys
     #[arg(long, help_heading = "VMs")]
     pub(crate) allow_unconfined_vms: bool,
@@ -291,11 +295,8 @@ pub(crate) struct ServeOptions {
     pub(crate) insecure_registries: Vec<String>,
     #[command(flatten)]
     pub(crate) image_flags: images::ImageFlags,
-    /// How long an unneeded node is kept, in clusters that do not set --hold
-    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = units::seconds, help_heading = "Clusters")]
-    pub(crate) hold: u32,
     #[command(flatten)]
-    pub(crate) node_limits: node_limits::NodeLimits,
+    pub(crate) scaling: scaling::ScalingFlags,
     /// Idle time after which a cluster without nodes leaves the server's memory until its next write or timer; 0
     /// disables hibernation
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = units::seconds, help_heading = "Clusters")]
@@ -313,9 +314,11 @@ pub(crate) struct ServeOptions {
     #[arg(long, value_name = "FILE", help_heading = "Access")]
     pub(crate) authentication_config: Option<PathBuf>,
     /// Shortens the lifetime of node certificates and ServiceAccount tokens, for tests
+    #[cfg(feature = "test-util")]
     #[arg(long, hide = true, value_name = "DURATION", value_parser = units::seconds, help_heading = "Access")]
     pub(crate) test_credential_lifetime: Option<u32>,
     /// Starts no VM, and leaves each node to the simulator that serves this directory, for tests
+    #[cfg(feature = "test-util")]
     #[arg(long, hide = true, value_name = "DIR", help_heading = "Clusters")]
     pub(crate) test_simulated_nodes: Option<PathBuf>,
     /// Private network that webhook URLs may point to, such as 10.0.0.0/8. Any cluster's administrator can then send

@@ -1,5 +1,5 @@
 //! Converts the flags of the commands that run a server to its configuration, for [`server::start`] and
-//! [`server::bidder::start`].
+//! [`bidder_server::start`].
 
 use crate::arguments::bidder::{BidderArguments, BidderCommand};
 use crate::arguments::{self, Command, GlobalFlags};
@@ -19,23 +19,13 @@ pub fn server_config(flags: &[impl AsRef<str>]) -> Result<server::Config> {
     serve::server_config(&paths.to_absolute()?, command.options)
 }
 
-/// Returns the settings of `serve` that [`server_config`] does not cover.
-pub fn server_options(flags: &[impl AsRef<str>]) -> Result<server::Options> {
-    let (_, Command::Serve(command)) = parse(&["serve"], flags)? else {
-        bail!("these are not the flags of `serve`");
-    };
-    serve::server_options(&command.options)
-}
-
 /// Returns the configuration of `bidder run` with these flags. It is not validated yet.
-pub fn bidder_config(flags: &[impl AsRef<str>]) -> Result<(server::bidder::Config, server::bidder::Options)> {
+pub fn bidder_config(flags: &[impl AsRef<str>]) -> Result<bidder_server::Config> {
     let (GlobalFlags { paths, .. }, command) = parse(&["bidder", "run"], flags)?;
     let Command::Bidder(BidderArguments { command: BidderCommand::Run(flags), .. }) = command else {
         bail!("these are not the flags of `bidder run`");
     };
-    let options = serve::bidder::optional_settings(&flags);
-    let config = serve::bidder::bidder_config(&flags.state_dir.apply(&paths)?, *flags)?;
-    Ok((config, options))
+    serve::bidder::bidder_config(&flags.state_dir.apply(&paths)?, *flags)
 }
 
 fn parse(command: &[&str], flags: &[impl AsRef<str>]) -> Result<(GlobalFlags, Command)> {

@@ -7,7 +7,7 @@ mod executor;
 mod local_server;
 mod serve;
 
-pub use command_line::{bidder_config, server_config, server_options};
+pub use command_line::{bidder_config, server_config};
 
 use arguments::bidder::{BidderArguments, BidderCommand};
 use arguments::{AdminCommand, Command, GlobalFlags, HostCommand, MarketCommand, RelayCommand};

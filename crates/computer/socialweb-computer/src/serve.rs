@@ -1,4 +1,4 @@
-//! The commands that run a server. They convert their flags to a configuration of the `server` crate.
+//! The commands that run a server. They convert their flags to its configuration.
 
 pub(crate) mod bidder;
 mod config;
@@ -12,8 +12,7 @@ mod setup;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use config::{server_config, server_options};
-pub(crate) use server::default_node_size;
+pub(crate) use config::server_config;
 pub(crate) use setup::Setup;
 
 use crate::arguments::serve::ServeCommand;
@@ -31,37 +30,28 @@ pub(crate) async fn run(paths: &Paths, command: ServeCommand) -> Result<ExitCode
     // A configuration file changes the working directory.
     let paths = &paths.to_absolute()?;
     let flags = config_file::resolve(command)?;
-    let options = server_options(&flags)?;
     let config = server_config(paths, flags)?;
-    if let Some(setup) = Setup::new(&config, &options, &server::public_addresses()) {
+    if let Some(setup) = Setup::new(&config, &server_base::addresses::public_addresses()) {
         config.validate()?;
         crate::output::write_line(&setup.to_string())?;
     }
-    let application = applications::Runtime::from_specs(config.roots(), None);
-    server::run_with(config, options, application).await?;
+    let application = applications::Runtime::new(config.roots(), None);
+    server::run(config, application).await?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// Returns the configuration in a gateway's file with the options that its checks need, and changes to the file's
-/// directory.
-pub(crate) fn read_config(paths: &Paths, file: &Path) -> Result<(server::Config, server::Options)> {
-    let (paths, flags) = read_flags(paths, file)?;
-    let mut options = server::Options::default();
-    options.acme_dns_listen.clone_from(&flags.certificates.acme_dns_listen);
-    options.issuers = issuers::load(flags.gateway.issuers_file.as_deref())?;
-    Ok((server_config(&paths, flags)?, options))
+/// Returns the configuration in a gateway's file, and changes to the file's directory.
+pub(crate) fn read_config(paths: &Paths, file: &Path) -> Result<server::Config> {
+    let paths = paths.to_absolute()?;
+    let file = std::path::absolute(file)?;
+    let matches = config_file::load(&file, &config_file::read(&file, ServerKind::Gateway)?, &[])?;
+    server_config(&paths, ServeOptions::from_arg_matches(&matches)?)
 }
 
 /// Like [`read_config`], and returns the steps that remain for the operator.
 pub(crate) fn read_setup(paths: &Paths, file: &Path) -> Result<Option<Setup>> {
-    let (config, options) = read_config(paths, file)?;
-    Ok(Setup::new(&config, &options, &server::public_addresses()))
-}
-
-fn read_flags(paths: &Paths, file: &Path) -> Result<(Paths, ServeOptions)> {
-    let (paths, file) = (paths.to_absolute()?, std::path::absolute(file)?);
-    let matches = config_file::load(&file, &config_file::read(&file, ServerKind::Gateway)?, &[])?;
-    Ok((paths, ServeOptions::from_arg_matches(&matches)?))
+    let config = read_config(paths, file)?;
+    Ok(Setup::new(&config, &server_base::addresses::public_addresses()))
 }
 
 /// Keeps the capability to bind ports below 1024, which a service manager grants, from passing to VMs and helpers.

@@ -8,7 +8,7 @@ use crate::links::LinkDenied;
 use crate::objects::{self, Key, Objects, ROOT_LABEL, root_key};
 use crate::overrides::StoredSpec;
 use crate::render::{Application, Child};
-use crate::{Kind, RootSpec, Runtime, flags, status};
+use crate::{Kind, Root, Runtime, flags, status};
 use controller_runtime::{Client, ClientError, EventOptions, EventRecorder, EventType, NewEvent};
 use futures_util::future::join_all;
 use jiff::Timestamp;
@@ -115,7 +115,7 @@ impl Controller {
     }
 
     /// Returns the spec that a root must have, and its annotation. The flags are merged until it has been stored once.
-    fn desired_root(&self, declared: &RootSpec, current: &StoredSpec, stored: Option<&Value>) -> (Value, String) {
+    fn desired_root(&self, declared: &Root, current: &StoredSpec, stored: Option<&Value>) -> (Value, String) {
         let (kind, from_flags) = (declared.kind(), declared.to_json());
         let own_annotation = || flags::annotation(&from_flags, stored.unwrap_or(&Value::Null));
         let applied_annotation = self.annotations.get(&kind).cloned();
@@ -143,7 +143,7 @@ impl Controller {
     }
 
     /// Stores the roots, and returns them.
-    async fn apply_roots(&mut self, declared: &[RootSpec], stored: &mut Objects) -> Result<Vec<StoredSpec>, BoxError> {
+    async fn apply_roots(&mut self, declared: &[Root], stored: &mut Objects) -> Result<Vec<StoredSpec>, BoxError> {
         let (mut roots, mut writes) = (Vec::new(), Vec::new());
         for (root, current) in declared.iter().zip(self.runtime.stored_specs()) {
             let key = root_key(root.kind());

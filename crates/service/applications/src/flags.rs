@@ -4,6 +4,7 @@
 //! Server-side apply cannot express this, because it either always or never overrides another manager's value.
 
 use crate::overrides;
+use data_encoding::HEXLOWER;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 
@@ -52,9 +53,8 @@ fn fingerprint(flag: &Value) -> Value {
     if items.len() <= MAX_LITERAL_ITEMS {
         return Value::Array(items);
     }
-    let digest: String =
-        atproto::sha256(Value::Array(items).to_string()).iter().map(|byte| format!("{byte:02x}")).collect();
-    json!(format!("sha256:{digest}"))
+    let digest = atproto::sha256(Value::Array(items).to_string());
+    json!(format!("sha256:{}", HEXLOWER.encode(&digest)))
 }
 
 pub(crate) fn stored_annotation(stored: &Value) -> Option<&str> {

@@ -8,7 +8,7 @@ use crate::children::LinkSpec;
 use crate::objects::{self, Objects, ROOT_LABEL, root_key};
 use crate::overrides::StoredSpec;
 use crate::render::Application;
-use crate::{Kind, RootSpec, Runtime, flags};
+use crate::{Kind, Root, Runtime, flags};
 use controller_runtime::{Client, ClientError};
 use futures_util::future::join_all;
 use runtime::{BackoffOptions, BoxError, TaskPolicy, TaskSet, error_chain};
@@ -31,7 +31,7 @@ impl Follower {
     pub(crate) async fn start(self, tasks: &mut TaskSet) -> Result<(), ClientError> {
         let stored = objects::list(&self.client, &self.kinds()).await?;
         self.runtime.0.state.send_modify(|state| {
-            for kind in self.runtime.0.declared.iter().map(RootSpec::kind) {
+            for kind in self.runtime.0.declared.iter().map(Root::kind) {
                 let annotation = stored.get(&root_key(kind)).and_then(flags::stored_annotation);
                 state.known_flags.insert(kind, annotation.map(str::to_owned));
                 state.initial_specs.extend(stored.get(&root_key(kind)).map(|root| (kind, root["spec"].clone())));
@@ -56,7 +56,7 @@ impl Follower {
     }
 
     fn kinds(&self) -> Vec<Kind> {
-        self.runtime.0.declared.iter().map(RootSpec::kind).chain([Kind::ComponentLink]).collect()
+        self.runtime.0.declared.iter().map(Root::kind).chain([Kind::ComponentLink]).collect()
     }
 
     /// Follows the objects whenever the process has no controller.

@@ -2,7 +2,7 @@
 
 use crate::children::{ComponentSpec, ExposureSpec, LinkSpec, ServiceSpec};
 use crate::overrides::Overrides;
-use crate::root_spec::{GatewayRoot, RequesterRoot, SshGatewayRoot};
+use crate::roots::{GatewaySpec, MarketRequesterSpec, SshGatewaySpec};
 use crate::roots::{MarketBidderSpec, MarketNetworkSpec};
 use crate::rules;
 use crate::status::{ComponentStatus, ExposureStatus, LinkStatus, RootStatus, ServiceStatus};
@@ -48,9 +48,9 @@ pub fn definitions() -> Vec<ResourceDefinition> {
     let build = || {
         let mut converter = Converter::default();
         converter.add::<MarketNetworkSpec>();
-        converter.add::<GatewayRoot>();
-        converter.add::<RequesterRoot>();
-        converter.add::<SshGatewayRoot>();
+        converter.add::<GatewaySpec>();
+        converter.add::<MarketRequesterSpec>();
+        converter.add::<SshGatewaySpec>();
         converter.add::<MarketBidderSpec>();
         converter.add::<Overrides>();
         converter.add::<RootStatus>();
@@ -164,10 +164,10 @@ impl Kind {
     fn schema(self, schemas: &Components) -> Schema {
         let (spec, status, description) = match self {
             Self::MarketNetwork => ("MarketNetworkSpec", "RootStatus", "A local compute market for development."),
-            Self::Gateway => ("GatewayRoot", "RootStatus", "The server that hosts the clusters."),
-            Self::MarketRequester => ("RequesterRoot", "RootStatus", "Rents nodes from the compute market."),
+            Self::Gateway => ("GatewaySpec", "RootStatus", "The server that hosts the clusters."),
+            Self::MarketRequester => ("MarketRequesterSpec", "RootStatus", "Rents nodes from the compute market."),
             Self::MarketBidder => ("MarketBidderSpec", "RootStatus", "Rents out this host's VMs."),
-            Self::SshGateway => ("SshGatewayRoot", "RootStatus", "Rents a VM for each SSH session."),
+            Self::SshGateway => ("SshGatewaySpec", "RootStatus", "Rents a VM for each SSH session."),
             Self::Component => ("ComponentSpec", "ComponentStatus", "A part of the server. Its root reverts edits."),
             Self::Service => ("ServiceSpec", "ServiceStatus", "An API of a Component. Its root reverts edits."),
             Self::Exposure => ("ExposureSpec", "ExposureStatus", "A listener for a Service. Its root reverts edits."),

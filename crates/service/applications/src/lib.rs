@@ -1,7 +1,7 @@
 //! Describes the servers of this project as API objects, and runs them from those objects.
 //!
 //! Each role of a process has one *root* object: a Gateway, MarketRequester, SshGateway, MarketBidder or MarketNetwork.
-//! A command builds its [`RootSpec`]s from its flags and passes them to a [`Runtime`]. The runtime's controller stores
+//! A command builds its [`Root`]s from its flags and passes them to a [`Runtime`]. The runtime's controller stores
 //! the roots and renders each into *children*:
 //!
 //! - A Component is a part of the process. The command starts it through a [`ComponentHandle`].
@@ -24,7 +24,7 @@ mod objects;
 mod overrides;
 mod process;
 mod render;
-mod root_spec;
+mod root;
 mod roots;
 mod rules;
 mod settings;
@@ -36,11 +36,11 @@ pub use kinds::{GROUP, Kind, definitions};
 pub use links::{Link, LinkDenied};
 pub use overrides::Setting;
 pub use process::Runtime;
-pub use root_spec::{GatewayRoot, RequesterRoot, RootSpec, SshGatewayRoot, SshProfile};
+pub use root::Root;
 pub use roots::{
     BidderIdentity, BidderProfile, BidderSettings, Capacity, GatewayProfile, GatewaySpec, MAX_BIDDER_CPUS,
     MarketBidderSpec, MarketNetworkSpec, MarketRequesterSpec, NetworkProfile, PolicySource, RequesterProfile,
-    RequesterSettings, Root,
+    RequesterSettings, SshGatewaySpec, SshProfile,
 };
 pub use rules::{check_create, check_edit};
-pub use settings::{AccountLimits, MarketSources, Scaling, SignIn, SshSessions};
+pub use settings::{AccountLimits, MarketSources, SignIn, SshSessions};

@@ -3,7 +3,7 @@
 use crate::children::{ComponentSpec, ComponentType};
 use crate::render::{Parent, render};
 use crate::rules::invalid;
-use crate::{Kind, RootSpec};
+use crate::{Kind, Root};
 use apimachinery::status::FieldError;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -32,15 +32,15 @@ pub(crate) struct ComponentOverride {
     pub(crate) settings: BTreeMap<String, i64>,
 }
 
-/// The spec of a stored root. [`RootSpec`] cannot hold the overrides, because some of its structs are exhaustive.
+/// The spec of a stored root, with the overrides that every kind has.
 pub(crate) struct StoredSpec {
-    pub(crate) root: RootSpec,
+    pub(crate) root: Root,
     pub(crate) overrides: Overrides,
 }
 
 impl StoredSpec {
     pub(crate) fn from_json(kind: Kind, spec: &Value) -> serde_json::Result<Self> {
-        Ok(Self { root: RootSpec::from_json(kind, spec)?, overrides: Overrides::deserialize(spec)? })
+        Ok(Self { root: Root::from_json(kind, spec)?, overrides: Overrides::deserialize(spec)? })
     }
 
     pub(crate) fn to_json(&self) -> Value {
@@ -125,11 +125,11 @@ fn check_settings(component: &str, type_: ComponentType, entry: &ComponentOverri
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{RequesterRoot, names};
+    use crate::{MarketRequesterSpec, names};
 
     fn requester(components: Value) -> StoredSpec {
         let overrides = Overrides::deserialize(json!({"components": components})).unwrap();
-        StoredSpec { root: RootSpec::Requester(RequesterRoot::default()), overrides }
+        StoredSpec { root: Root::Requester(MarketRequesterSpec::default()), overrides }
     }
 
     #[test]

@@ -7,7 +7,7 @@ use crate::follower::Follower;
 use crate::objects::Objects;
 use crate::overrides::{self, StoredSpec};
 use crate::render::{Application, Parent, add_exposures, render_all};
-use crate::{Kind, Root, RootSpec};
+use crate::{Kind, Root};
 use controller_runtime::{Client, ClientError, Patch};
 use runtime::{BoxError, TaskSet};
 use serde_json::json;
@@ -29,7 +29,7 @@ pub struct Runtime(pub(crate) Arc<Shared>);
 
 pub(crate) struct Shared {
     /// The roots as the flags define them, sorted by kind.
-    pub(crate) declared: Vec<RootSpec>,
+    pub(crate) declared: Vec<Root>,
     /// The Component that represents this runtime's root in a MarketNetwork.
     pub(crate) parent: Option<ComponentHandle>,
     pub(crate) state: watch::Sender<State>,
@@ -109,13 +109,8 @@ impl Runtime {
     /// Creates a runtime for the roots that the flags define. It performs no I/O.
     ///
     /// With a `parent`, the roots inherit that Component's suspension, and report their health to it.
-    pub fn new(declared: Vec<Root>, parent: Option<ComponentHandle>) -> Self {
-        Self::from_specs(declared.into_iter().map(RootSpec::from).collect(), parent)
-    }
-
-    /// Like [`new`](Self::new), for roots of all kinds and with all fields.
-    pub fn from_specs(mut declared: Vec<RootSpec>, parent: Option<ComponentHandle>) -> Self {
-        declared.sort_by_key(RootSpec::kind);
+    pub fn new(mut declared: Vec<Root>, parent: Option<ComponentHandle>) -> Self {
+        declared.sort_by_key(Root::kind);
         // A stored root may be suspended, so the components take no work until it has been read.
         let applications = render_all(&declared, Parent::Suspended);
         let links = applications.iter().flat_map(|application| application.links.clone()).collect();
@@ -139,7 +134,7 @@ impl Runtime {
     }
 
     /// Returns the roots with their current settings, sorted by kind.
-    pub fn roots(&self) -> Vec<RootSpec> {
+    pub fn roots(&self) -> Vec<Root> {
         self.0.state.borrow().applications.iter().map(|application| application.root.clone()).collect()
     }
 
@@ -233,7 +228,7 @@ impl Runtime {
     pub(crate) fn render(&self, specs: &[StoredSpec]) -> Vec<Application> {
         let is_parent_suspended = self.0.parent.as_ref().is_some_and(|parent| parent.spec().suspend);
         let parent = if is_parent_suspended { Parent::Suspended } else { Parent::Active };
-        let roots: Vec<RootSpec> = specs.iter().map(|spec| spec.root.clone()).collect();
+        let roots: Vec<Root> = specs.iter().map(|spec| spec.root.clone()).collect();
         let mut applications = render_all(&roots, parent);
         for (application, spec) in applications.iter_mut().zip(specs) {
             application.apply_overrides(&spec.overrides);

@@ -3,14 +3,14 @@
 use crate::children::{ComponentSpec, ComponentType, ExposureSpec, LinkSpec, ServiceSpec, Transport};
 use crate::overrides::Overrides;
 use crate::roots::{BidderIdentity, GatewayProfile, MarketBidderSpec};
-use crate::{Kind, RootSpec, names};
+use crate::{Kind, Root, names};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 /// One root and its children.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Application {
-    pub(crate) root: RootSpec,
+    pub(crate) root: Root,
     pub(crate) overrides: Overrides,
     /// Whether the root that this one belongs to is suspended.
     pub(crate) is_parent_suspended: bool,
@@ -46,7 +46,7 @@ struct Service<'a> {
 
 /// Renders roots that are sorted by kind. Each one inherits the suspension of those before it: a MarketNetwork contains
 /// the Gateway, which contains the MarketRequester, which contains the SshGateway.
-pub(crate) fn render_all(roots: &[RootSpec], mut parent: Parent) -> Vec<Application> {
+pub(crate) fn render_all(roots: &[Root], mut parent: Parent) -> Vec<Application> {
     let mut applications = Vec::new();
     for root in roots {
         let application = render(root, parent);
@@ -68,7 +68,7 @@ pub(crate) fn add_exposures(applications: &mut [Application], exposures: &BTreeM
 }
 
 /// Computes the children of one root.
-pub(crate) fn render(root: &RootSpec, parent: Parent) -> Application {
+pub(crate) fn render(root: &Root, parent: Parent) -> Application {
     let mut application = Application {
         root: root.clone(),
         overrides: Overrides::default(),
@@ -79,15 +79,15 @@ pub(crate) fn render(root: &RootSpec, parent: Parent) -> Application {
         links: Vec::new(),
     };
     match root {
-        RootSpec::Network(spec) => application.add_network(&spec.profile.bidders),
-        RootSpec::Gateway(spec) => application.add_gateway(&spec.base.profile),
-        RootSpec::Requester(spec) => {
+        Root::Network(spec) => application.add_network(&spec.profile.bidders),
+        Root::Gateway(spec) => application.add_gateway(&spec.profile),
+        Root::Requester(spec) => {
             let component = application.add_party(names::REQUESTER, ComponentType::Requester);
-            component.requester = Some(spec.base.settings);
+            component.requester = Some(spec.settings);
             application.add_suspendable(names::INFRA, ComponentType::Infra);
         }
-        RootSpec::Bidder(spec) => application.add_bidder(spec),
-        RootSpec::Ssh(spec) => application.add_ssh_gateway(&spec.profile.listen),
+        Root::Bidder(spec) => application.add_bidder(spec),
+        Root::Ssh(spec) => application.add_ssh_gateway(&spec.profile.listen),
     }
     application
 }
@@ -240,8 +240,8 @@ fn iroh_exposure(service: &str) -> ExposureSpec {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::SshGatewaySpec;
     use crate::roots::{GatewaySpec, MarketNetworkSpec, MarketRequesterSpec, NetworkProfile};
-    use crate::{Root, SshGatewayRoot};
     use std::collections::BTreeSet;
 
     fn public_gateway() -> GatewaySpec {
@@ -255,15 +255,14 @@ mod tests {
         GatewaySpec { profile, ..GatewaySpec::default() }
     }
 
-    fn dev_roots(suspended: Kind) -> [RootSpec; 4] {
+    fn dev_roots(suspended: Kind) -> [Root; 4] {
         let profile = NetworkProfile { bidders: vec!["bidder1.test".into()] };
-        let [network, gateway, requester] = [
+        [
             Root::Network(MarketNetworkSpec { suspend: suspended == Kind::MarketNetwork, profile }),
             Root::Gateway(GatewaySpec { suspend: suspended == Kind::Gateway, ..public_gateway() }),
             Root::Requester(MarketRequesterSpec { suspend: suspended == Kind::MarketRequester, ..Default::default() }),
-        ];
-        let ssh = RootSpec::Ssh(SshGatewayRoot { suspend: suspended == Kind::SshGateway, ..Default::default() });
-        [network.into(), gateway.into(), requester.into(), ssh]
+            Root::Ssh(SshGatewaySpec { suspend: suspended == Kind::SshGateway, ..Default::default() }),
+        ]
     }
 
     #[test]
@@ -303,10 +302,8 @@ mod tests {
     #[test]
     fn a_disabled_link_is_omitted() {
         let root = Root::Gateway(GatewaySpec { disabled_links: vec!["gateway-to-vault".into()], ..public_gateway() });
-        let links = render(&root.into(), Parent::Active)
-            .children()
-            .into_iter()
-            .filter(|child| child.kind == Kind::ComponentLink);
+        let links =
+            render(&root, Parent::Active).children().into_iter().filter(|child| child.kind == Kind::ComponentLink);
         assert_eq!(links.map(|link| link.name).collect::<Vec<_>>(), ["ingress-to-nodes"]);
     }
 }

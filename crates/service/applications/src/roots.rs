@@ -3,38 +3,15 @@
 //! `profile` holds the settings that are fixed when the process starts. Every other field takes effect when it is
 //! edited.
 
-use crate::Kind;
+use crate::settings::{AccountLimits, MarketSources, SignIn, SshSessions};
+use api::market::NodeSource;
+use api::scaling::Scaling;
 use market_protocol::records::{Policy, Resources};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The maximum of a bidder's `capacity.cpus`.
 pub const MAX_BIDDER_CPUS: u32 = 4096;
-
-/// The basic spec of a root. It converts to a [`RootSpec`](crate::RootSpec), which has further kinds and fields.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Root {
-    /// The development environment of `dev up`.
-    Network(MarketNetworkSpec),
-    /// The cluster server of `serve`.
-    Gateway(GatewaySpec),
-    /// The part of `serve` that rents nodes.
-    Requester(MarketRequesterSpec),
-    /// The server of `bidder run`.
-    Bidder(MarketBidderSpec),
-}
-
-impl Root {
-    /// Returns the root's kind.
-    pub fn kind(&self) -> Kind {
-        match self {
-            Self::Network(_) => Kind::MarketNetwork,
-            Self::Gateway(_) => Kind::Gateway,
-            Self::Requester(_) => Kind::MarketRequester,
-            Self::Bidder(_) => Kind::MarketBidder,
-        }
-    }
-}
 
 /// The desired state of the cluster server.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -48,6 +25,15 @@ pub struct GatewaySpec {
     pub disabled_links: Vec<String>,
     /// The settings that only the flags can change.
     pub profile: GatewayProfile,
+    /// The accounts that may use the web console, the gateway's API and SSH. Removing it restores the flags.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sign_in: Option<SignIn>,
+    /// The default limits of an account. Lowering one removes nothing. Removing the field restores the flags.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub account_limits: Option<AccountLimits>,
+    /// The defaults and limits for the nodes of all clusters. Removing it restores the flags.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scaling: Option<Scaling>,
 }
 
 /// Selects the components of a Gateway.
@@ -83,6 +69,16 @@ pub struct MarketRequesterSpec {
     pub settings: RequesterSettings,
     /// The settings that only the flags can change.
     pub profile: RequesterProfile,
+    /// The servers and accounts through which new auctions find bidders. Removing it restores the flags.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sources: Option<MarketSources>,
+    /// The provider for accounts' clusters that choose none: local, market or local-first (--default-node-provider).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    pub default_node_provider: Option<NodeSource>,
+    /// The maximum number of plain VMs that one account rents at a time (--account-max-vms).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_vms_per_account: Option<u32>,
 }
 
 /// The settings of a requester that can change while it runs.
@@ -103,6 +99,30 @@ pub struct RequesterProfile {
     pub bid_window_seconds: u32,
     /// How long a rented VM may take to join its cluster (--market-join-timeout).
     pub join_timeout_seconds: u32,
+}
+
+/// The desired state of the part of the server that rents a VM for each SSH session.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct SshGatewaySpec {
+    /// Rejects the sessions that need a new VM. Running sessions continue, and named VMs stay reachable.
+    #[serde(default)]
+    pub suspend: bool,
+    /// The names of ComponentLinks to omit, such as ssh-to-gateway.
+    #[serde(default)]
+    pub disabled_links: Vec<String>,
+    /// The size and lifetime of the VMs of new sessions. Removing it restores the flags.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sessions: Option<SshSessions>,
+    /// The settings that only the flags can change.
+    pub profile: SshProfile,
+}
+
+/// Selects the listener of an SSH gateway.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SshProfile {
+    /// The address of the SSH server (--ssh-listen).
+    pub listen: String,
 }
 
 /// The desired state of a server that rents out this host's VMs.

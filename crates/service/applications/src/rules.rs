@@ -3,7 +3,7 @@
 use crate::overrides::{self, StoredSpec};
 use crate::render::{Parent, render};
 use crate::roots::{MAX_BIDDER_CPUS, PolicySource};
-use crate::{Kind, RootSpec, SshSessions};
+use crate::{Kind, Root, SshSessions};
 use api::market::NodeSource;
 use apimachinery::definition::Rules;
 use apimachinery::status::{FieldError, FieldErrorKind};
@@ -130,7 +130,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 
 /// Rejects a misspelled name, which would leave the link in place. Entries of `old` remain valid, because a restart
 /// with other flags may have removed their link.
-fn check_disabled_links(root: &RootSpec, old: Option<&Value>) -> Option<FieldError> {
+fn check_disabled_links(root: &Root, old: Option<&Value>) -> Option<FieldError> {
     const MAX_ENTRIES: usize = 16;
     let (path, disabled) = ("spec.disabledLinks", root.disabled_links());
     if disabled.len() > MAX_ENTRIES {

@@ -1,5 +1,6 @@
 //! The groups of fields in a root that take effect while the server runs. Each field has a flag.
 
+use api::account::Resources;
 use atproto::{AtIdentifier, Url};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -45,20 +46,16 @@ pub struct AccountLimits {
     pub memory_mib: u32,
 }
 
-/// The server's defaults and limits for the nodes of all clusters.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct Scaling {
-    /// How long an unneeded node is kept, unless its Cluster sets a time (--hold).
-    pub hold_seconds: u32,
-    /// The maximum virtual CPUs of a new node (--max-node-cpus).
-    pub max_node_cpus: u32,
-    /// The maximum memory of a new node in MiB (--max-node-memory).
-    #[serde(rename = "maxNodeMemoryMiB")]
-    pub max_node_memory_mib: u32,
-    /// The maximum disk of a new node in MiB (--max-node-disk).
-    #[serde(rename = "maxNodeDiskMiB")]
-    pub max_node_disk_mib: u32,
+impl AccountLimits {
+    /// Returns the limits other than that on memory.
+    pub fn resources(self) -> Resources {
+        Resources {
+            clusters: self.clusters,
+            nodes: self.nodes,
+            volume_bytes: u64::from(self.volume_mib) << 20,
+            stored_bytes: u64::from(self.stored_mib) << 20,
+        }
+    }
 }
 
 /// The servers and accounts through which a requester finds bidders.

@@ -4,7 +4,7 @@ use crate::config;
 use crate::error::{Error, Result};
 use crate::installation::Installation;
 use crate::layout::ServiceLayout;
-use crate::service_id::ServerKind;
+use crate::service_id::{ServerKind, ServiceId};
 use std::path::{Path, PathBuf};
 
 /// Opens the other installations. The gateway and the bidder without a name are exempt from each other, because the
@@ -12,12 +12,16 @@ use std::path::{Path, PathBuf};
 fn other_installations(layout: &ServiceLayout) -> Result<Vec<Installation>> {
     let mut installations = Vec::new();
     for other in ServiceLayout::list(&layout.root)? {
-        let is_exempt = layout.id.role().is_some() && other.id.role().is_some();
+        let is_exempt = is_gateway_or_default_bidder(&layout.id) && is_gateway_or_default_bidder(&other.id);
         if other.id != layout.id && !is_exempt {
             installations.extend(other.open()?);
         }
     }
     Ok(installations)
+}
+
+fn is_gateway_or_default_bidder(id: &ServiceId) -> bool {
+    id.kind() != ServerKind::Requester && id.name().is_none()
 }
 
 /// Fails if `directory` contains the state directory of another service, or is inside it. A server would otherwise

@@ -16,8 +16,6 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-pub use crate::roles::{install, install_with};
-
 /// The configuration of a gateway that is installed without one.
 const DEFAULT_GATEWAY_CONFIG: &str = r#"# Each key is a flag of `socialweb-computer serve`, without the leading dashes.
 # Apply changes with `socialweb-computer service restart gateway`.

@@ -5,7 +5,6 @@ use crate::files;
 use crate::layout::{PROGRAM, ServiceLayout, programs_dir};
 use crate::manager::{self, ManagerKind, ServiceManager, ServiceSpec};
 use crate::releases::{self, BuildInfo, Release, Sha256};
-use crate::roles::Layout;
 use crate::supervisor::launcher;
 use runtime::IoContext;
 use serde::{Deserialize, Serialize};
@@ -41,12 +40,12 @@ pub(crate) struct Settings {
     pub(crate) cache_dir: PathBuf,
 }
 
-/// The output of `run service --check`.
+/// The output of `service run --check`.
 #[derive(Deserialize)]
 struct CheckReport {
     #[serde(flatten)]
     build: BuildInfo,
-    /// Earlier releases do not report it.
+    /// It is absent if the release cannot probe this host.
     confinement: Option<String>,
     #[serde(default, rename = "privateClusters")]
     opens_private_clusters: bool,
@@ -55,7 +54,7 @@ struct CheckReport {
 impl Settings {
     /// Returns the command that runs `program` as the server.
     fn spec(&self, layout: &ServiceLayout, program: PathBuf, config_file: &Path) -> ServiceSpec {
-        let mut arguments = vec!["run".to_owned(), "service".to_owned(), layout.id.to_string()];
+        let mut arguments = vec!["service".to_owned(), "run".to_owned(), layout.id.to_string()];
         for (flag, path) in [("--config-file", config_file), ("--state", &self.state_dir), ("--cache", &self.cache_dir)]
         {
             arguments.extend([flag.to_owned(), path.display().to_string()]);
@@ -97,14 +96,10 @@ impl Settings {
         Ok(match report {
             Some(report) if status.success() => Ok(report),
             _ if status.success() => Err(format!("it is not a build of {PROGRAM}")),
-            _ if status.code() == Some(2) && layout.id.role().is_none() => {
-                Err(format!("it is not {PROGRAM}, or it is a release that cannot run the {} yet", layout.id))
+            // The argument parser exits with this code.
+            _ if status.code() == Some(2) => {
+                Err(format!("it is not {PROGRAM}, or it is a release that is too old to run the {}", layout.id))
             }
-            // The argument parser of a build that predates `run service` exits with this code.
-            _ if status.code() == Some(2) => Err(format!(
-                "it has no `run service` command, so it is not {PROGRAM}, or it is a build such as 0.1.0 that can \
-                 neither run as a service nor open an encrypted store"
-            )),
             _ if output.trim().is_empty() => Err(format!("it failed with {status}")),
             _ => Err(output.trim().trim_start_matches("error: ").to_owned()),
         })
@@ -144,8 +139,6 @@ impl ServiceLayout {
 /// An installed server.
 pub struct Installation {
     pub(crate) layout: ServiceLayout,
-    /// The result of [`Self::layout`].
-    pub(crate) role_layout: Option<Layout>,
     pub(crate) record: Record,
     pub(crate) manager: Box<dyn ServiceManager>,
 }
@@ -164,12 +157,7 @@ fn not_installed(layout: &ServiceLayout) -> Error {
 
 impl Installation {
     pub(crate) fn new(layout: ServiceLayout, record: Record) -> Self {
-        Self {
-            manager: manager::open(record.settings.manager, &layout),
-            role_layout: Layout::of(&layout),
-            layout,
-            record,
-        }
+        Self { manager: manager::open(record.settings.manager, &layout), layout, record }
     }
 
     /// Opens an installation for a command that changes it. The file holds the lock.
@@ -222,16 +210,16 @@ impl Installation {
         &self.record.settings.user
     }
 
-    /// Asks the current release, under the server's account, how it confines VMs. Returns `None` if it does not say.
+    /// Asks the current release, under the server's account, how it confines VMs. Returns `None` if its check or its probe fails.
     pub fn confinement(&self) -> Result<Option<String>> {
         let report = self.record.settings.run_check(&self.layout, self.current().sha256, &self.layout.config_file())?;
         Ok(report.ok().and_then(|report| report.confinement))
     }
 
-    /// Asks a release whether it can open private clusters. Returns `None` if its check fails.
-    pub(crate) fn opens_private_clusters(&self, digest: Sha256) -> Result<Option<bool>> {
+    /// Asks a release whether it can open private clusters.
+    pub(crate) fn opens_private_clusters(&self, digest: Sha256) -> Result<bool> {
         let report = self.record.settings.run_check(&self.layout, digest, &self.layout.config_file())?;
-        Ok(report.ok().map(|report| report.opens_private_clusters))
+        Ok(report.is_ok_and(|report| report.opens_private_clusters))
     }
 
     pub(crate) fn spec(&self) -> ServiceSpec {

@@ -16,7 +16,6 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-pub use crate::roles::run;
 pub use api::host_process::definition;
 
 /// How often the processes are compared with their objects.
@@ -33,7 +32,7 @@ const REPLICA_ANNOTATION: &str = "host.socialweb.computer/replica";
 /// API, and may fail while the server is starting.
 ///
 /// When the server's own object is deleted, the calling process gets SIGTERM, and its service manager starts it again.
-pub async fn run_for_service(
+pub async fn run(
     id: ServiceId,
     state_dir: PathBuf,
     list_children: ListChildren,

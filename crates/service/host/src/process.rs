@@ -14,7 +14,6 @@ use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-pub use crate::roles::{HostProcess, list};
 pub use api::host_process::ProcessType;
 
 /// A process that the server has started and recorded, and that outlives it.
@@ -120,7 +119,7 @@ impl Processes<'_> {
 }
 
 /// Lists the processes of an installation. It works while the server is down.
-pub fn list_of_service(installation: &Installation, list_children: ListChildren) -> Result<Vec<ServiceProcess>> {
+pub fn list(installation: &Installation, list_children: ListChildren) -> Result<Vec<ServiceProcess>> {
     let status = installation.manager.status()?;
     let state_dir = installation.state_dir();
     let processes = Processes {

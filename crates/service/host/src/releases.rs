@@ -56,7 +56,7 @@ impl fmt::Display for Sha256 {
     }
 }
 
-/// The description that an executable prints for `run service --check`.
+/// The description that an executable prints for `service run --check`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BuildInfo {

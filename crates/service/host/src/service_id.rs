@@ -138,7 +138,6 @@ impl From<ServiceId> for String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Role;
     use serde_json::json;
 
     #[test]
@@ -166,9 +165,8 @@ mod tests {
     }
 
     #[test]
-    fn a_supervisor_of_an_earlier_release_can_read_the_id_of_its_service() {
-        for role in Role::ALL {
-            assert_eq!(json!(ServiceId::from(role)), json!(role));
-        }
+    fn a_supervisor_gets_the_id_of_its_service_as_a_string() {
+        assert_eq!(json!(ServiceId::from(ServerKind::Gateway)), "gateway");
+        assert_eq!(json!(ServiceId::from(ServerKind::Bidder)), "bidder");
     }
 }

@@ -13,8 +13,6 @@ use runtime::IoContext;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 
-pub use crate::roles::uninstall;
-
 /// The choices of `service uninstall`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Options {
@@ -36,13 +34,10 @@ pub struct Outcome {
 
 impl ServiceLayout {
     /// Uninstalls a service. It succeeds if the service is not installed, so that kept data can be purged later.
-    pub fn uninstall(&self, options: Options, list_children: ListChildren) -> Result<Outcome> {
-        self.uninstall_after(|_| Ok(()), options, list_children)
-    }
-
-    /// Like [`uninstall`](Self::uninstall). Calls `prepare` with the state directory of an installed service, after the
-    /// checks of the caller's privileges and of `--purge`.
-    pub fn uninstall_after(
+    ///
+    /// Calls `prepare` with the state directory of an installed service, after the checks of the caller's privileges
+    /// and of `--purge`.
+    pub fn uninstall(
         &self,
         prepare: impl FnOnce(&Path) -> Result<()>,
         options: Options,

@@ -15,14 +15,8 @@ use std::cmp::Ordering;
 use std::path::Path;
 use std::time::Duration;
 
-pub use crate::roles::{restart, rollback, upgrade};
-
 /// The minimum time that the old release gets to become ready again, however short the timeout of the new one was.
 const MIN_UNDO_TIMEOUT: Duration = Duration::from_secs(120);
-
-/// Gets the state directory of a gateway that is about to lose its support for private clusters. An error is the reason
-/// to refuse the switch, and the fix.
-pub type PrivateClusterCheck<'a> = &'a dyn Fn(&Path) -> std::result::Result<(), String>;
 
 /// The choices of `service upgrade` and `service rollback`.
 #[derive(Clone, Copy, Debug)]
@@ -50,32 +44,16 @@ impl ServiceLayout {
     /// # Errors
     /// If the executable is refused, in which case the server is not restarted, or if it does not become ready.
     pub fn upgrade(&self, binary: &Path, sha256: Sha256, options: Options) -> Result<Outcome> {
-        self.upgrade_with_check(binary, sha256, options, &|_| Ok(()))
-    }
-
-    /// Like [`Self::upgrade`], with a check for private clusters.
-    pub fn upgrade_with_check(
-        &self,
-        binary: &Path,
-        sha256: Sha256,
-        options: Options,
-        check: PrivateClusterCheck<'_>,
-    ) -> Result<Outcome> {
         let (mut installation, _lock) = Installation::open_locked(self)?;
         finish_interrupted(&mut installation, options.timeout)?;
         releases::add(self, binary, Some(sha256))?;
         let changed = sha256 != installation.current().sha256;
-        let result = if changed { check_and_switch(&mut installation, sha256, options, check) } else { Ok(()) };
+        let result = if changed { check_and_switch(&mut installation, sha256, options) } else { Ok(()) };
         result.and(installation.prune()).map(|()| outcome(installation, changed))
     }
 
     /// Switches to the previous release. A second rollback reverses the first.
     pub fn rollback(&self, options: Options) -> Result<Outcome> {
-        self.rollback_with_check(options, &|_| Ok(()))
-    }
-
-    /// Like [`Self::rollback`], with a check for private clusters.
-    pub fn rollback_with_check(&self, options: Options, check: PrivateClusterCheck<'_>) -> Result<Outcome> {
         let (mut installation, _lock) = Installation::open_locked(self)?;
         finish_interrupted(&mut installation, options.timeout)?;
         let fix = format!("run `{PROGRAM} service upgrade` with the executable that you want");
@@ -87,7 +65,7 @@ impl ServiceLayout {
                 "the file of the previous release {previous} is missing or changed; {fix}"
             )));
         }
-        check_and_switch(&mut installation, previous.sha256, options, check)?;
+        check_and_switch(&mut installation, previous.sha256, options)?;
         Ok(outcome(installation, true))
     }
 
@@ -126,12 +104,7 @@ fn outcome(installation: Installation, changed: bool) -> Outcome {
     Outcome { changed, current: installation.record.current, previous: installation.record.previous }
 }
 
-fn check_and_switch(
-    installation: &mut Installation,
-    digest: Sha256,
-    options: Options,
-    check: PrivateClusterCheck<'_>,
-) -> Result<()> {
+fn check_and_switch(installation: &mut Installation, digest: Sha256, options: Options) -> Result<()> {
     let id = &installation.layout.id;
     let state_dir = installation.state_dir();
     let current = installation.current();
@@ -161,11 +134,9 @@ fn check_and_switch(
             return Err(refuse(reason, "Take a backup, and repeat this command with --allow-format-change"));
         }
     }
-    if id.kind() == ServerKind::Gateway
-        && installation.opens_private_clusters(digest)? != Some(true)
-        && installation.opens_private_clusters(current.sha256)? != Some(false)
-    {
-        check(state_dir).map_err(|reason| refuse("it cannot open private clusters".to_owned(), &reason))?;
+    // Such a release cannot revoke the kubeconfigs of a private cluster.
+    if id.kind() == ServerKind::Gateway && !installation.opens_private_clusters(digest)? {
+        return Err(refuse("it is too old, because it cannot open private clusters".to_owned(), "Use a newer release"));
     }
     installation.manager.update(&installation.spec())?;
     switch(installation, release, options.timeout)

@@ -20,8 +20,6 @@ use runtime::IoContext;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-pub use crate::roles::{cgroup_dir, user_namespace_file};
-
 /// The start of a range that neither systemd nor the default `/etc/subuid` allocation uses. A server that runs as root
 /// takes its first [`ID_COUNT`] uids.
 const FIRST_UID: u32 = 0x7000_0000;

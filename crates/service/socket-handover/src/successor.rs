@@ -21,7 +21,7 @@ const PLACEHOLDER_SCRIPT: &str = "sleep 2 >/dev/null 2>&1 & echo $!";
 
 static RELEASED: LazyLock<Shutdown> = LazyLock::new(Shutdown::new);
 
-/// Whether a process handles [`SIGNAL`], which would kill a bidder or an earlier release.
+/// Whether a process handles [`SIGNAL`], which would kill a bidder.
 pub fn is_supported_by(pid: u32) -> bool {
     std::fs::read_to_string(format!("/proc/{pid}/status")).is_ok_and(|status| handles_signal(&status))
 }

@@ -5,8 +5,8 @@
 //! its node never joined, and the autoscaler then backs off. It is `Failed` if a working machine was lost, which is
 //! replaced without a delay.
 
+use crate::claim_summary::{Claim, ClaimState};
 use crate::machine_type::MachineType;
-use crate::scale::{self, ClaimState};
 use api::{NodeClaim, NodeClaimPhase};
 use compute_api::NodeExpiry;
 use k8s_openapi::api::core::v1::Pod;
@@ -21,13 +21,16 @@ pub(crate) fn machine_type(claim: &NodeClaim, options: &crate::Options) -> Machi
     let size = NodeSize {
         cpus: spec.cpus.unsigned_abs(),
         memory_mib: spec.memory_mi_b.unsigned_abs(),
-        disk_mib: spec.disk_mi_b.map_or(options.node_disk_mib, i32::unsigned_abs).min(options.max_node_disk_mib),
+        disk_mib: spec
+            .disk_mi_b
+            .map_or(options.node_disk_mib, i32::unsigned_abs)
+            .min(options.scaling.max_node_disk_mib),
     };
     MachineType { size, architecture: Architecture::from_labels(claim.metadata.labels.as_ref()) }
 }
 
 /// Reduces a NodeClaim to the fields that scaling decisions use.
-pub(crate) fn summarize_claim(claim: &NodeClaim) -> scale::Claim {
+pub(crate) fn summarize_claim(claim: &NodeClaim) -> Claim {
     let state = match claim.status.phase {
         _ if claim.metadata.deletion_timestamp.is_some() => ClaimState::Releasing,
         NodeClaimPhase::Pending | NodeClaimPhase::Provisioning => ClaimState::Coming,
@@ -36,7 +39,7 @@ pub(crate) fn summarize_claim(claim: &NodeClaim) -> scale::Claim {
         NodeClaimPhase::Failed => ClaimState::Failed,
         NodeClaimPhase::Releasing => ClaimState::Releasing,
     };
-    scale::Claim {
+    Claim {
         name: name(&claim.metadata).to_owned(),
         node: claim.spec.node_name.clone(),
         // The third octet of `10.244.N.0/24`.

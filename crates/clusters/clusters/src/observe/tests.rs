@@ -4,7 +4,7 @@
 //! retried with a backoff) from one that was lost later (`Failed`). `pod_range` is the third octet of the Pod CIDR.
 
 use super::convert;
-use crate::scale::ClaimState;
+use crate::claim_summary::ClaimState;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 

@@ -4,8 +4,8 @@
 //! The claim is `Coming` while the VM starts, and `Joined` once its Node has become Ready.
 
 use super::pods::Pods;
+use crate::claim_summary::{Claim, ClaimState};
 use crate::machine_type::MachineType;
-use crate::scale::{Claim, ClaimState};
 use compute_api::pricing::Bill;
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{LimitRange, Namespace, Node, Pod};

@@ -7,6 +7,7 @@
 //! long an unneeded node is kept. The *Pod limit* is a soft maximum of Pods per node, which the scheduler reads from a
 //! node label. A *blocked* Pod is a pending Pod for which no node can be started, and its `Obstacle` is the reason.
 
+use super::backoff::Backoff;
 use super::consolidation::{self, is_protected, pods_to_move};
 use super::exhaustion::{self, Response};
 use super::explain::Obstacle;
@@ -16,9 +17,9 @@ use super::scale_out::{self, ScaleOut};
 use super::simulation::{
     PRESSURE_WINDOW_SECONDS, TERMINATION_WINDOW_SECONDS, has_scheduler, memory_pressure_since, termination_deadline,
 };
+use crate::claim_summary::{Claim, ClaimState};
 use crate::machine_type::MachineType;
 use crate::observe::{Machine, View};
-use crate::scale::{Backoff, Claim, ClaimState};
 use crate::settings::Settings;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use scheduling::SCALE_IN_ANNOTATION;

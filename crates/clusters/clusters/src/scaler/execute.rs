@@ -6,9 +6,9 @@
 
 use super::decide::{Step, keeps_node_in_use};
 use super::plan;
+use crate::claim_summary::Claim;
 use crate::machine_type::MachineType;
 use crate::observe::View;
-use crate::scale::Claim;
 use crate::settings::Settings;
 use api::market::{PROVIDER_LABEL, REPLACES_ANNOTATION};
 use api::{Cluster, NodeClaim};

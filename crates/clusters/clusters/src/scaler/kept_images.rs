@@ -2,8 +2,8 @@
 //!
 //! A rented node whose kernel lacks NBD or EROFS pulls images itself. That is sufficient unless the pull fails.
 
+use super::backoff::Backoff;
 use crate::observe::View;
-use crate::scale::Backoff;
 use crate::sleep::revision_of;
 use compute_api::image_keeper::ImageKeeper;
 use k8s_openapi::api::core::v1::{Node, Pod};

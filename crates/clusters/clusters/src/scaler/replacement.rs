@@ -13,10 +13,10 @@
 use super::consolidation::{budget_allows_eviction, is_protected, pods_to_move, replicas_are_available};
 use super::decide::{State, Step, keeps_node_in_use};
 use super::kept_images::{UnsuitableNodes, cannot_mount_images, lacks_images};
+use crate::claim_summary::{Claim, ClaimState};
 use crate::eviction::{controller_uid, is_available, may_be_disrupted, needs_replacement};
 use crate::machine_type::MachineType;
 use crate::observe::{Machine, View, is_ready};
-use crate::scale::{Claim, ClaimState};
 use crate::settings::Settings;
 use compute_api::NodeExpiry;
 use k8s_openapi::api::core::v1::{Node, Pod};

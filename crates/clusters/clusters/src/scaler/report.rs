@@ -7,8 +7,8 @@
 use super::decide::{Decision, Status, Step};
 use crate::conditions;
 use crate::observe::View;
-use crate::scale::earliest_expiry;
 use crate::settings::Settings;
+use crate::teardown::earliest_expiry;
 use api::Cluster;
 use compute_api::NodeExpiry;
 use controller_runtime::{BoxError, Client, EventRecorder, Store};

@@ -4,9 +4,9 @@
 //! and its machines (the VMs that were requested for nodes). `Snapshot` is the scheduler's model of the nodes, and
 //! `Daemons` reserves room on them for DaemonSet Pods that do not exist yet.
 
+use crate::claim_summary::ClaimState;
 use crate::machine_type::MachineType;
 use crate::observe::{View, is_ready};
-use crate::scale::ClaimState;
 use crate::settings::Settings;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeStatus, Pod};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;

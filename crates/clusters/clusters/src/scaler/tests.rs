@@ -4,9 +4,9 @@
 //! argument of `build_claims` holds the labels of the nodes.
 
 use super::{StateMap, plan};
+use crate::claim_summary::{Claim, ClaimState};
 use crate::machine_type::MachineType;
 use crate::observe::{Machine, View};
-use crate::scale::{Claim, ClaimState, State};
 use api::Cluster;
 use controller_runtime::ObjectKey;
 use std::collections::BTreeMap;
@@ -62,12 +62,12 @@ fn no_claim_without_a_free_range_or_an_identity() {
 
 #[test]
 fn idle_clusters_release_memory() {
-    let states = StateMap::default();
+    let states = StateMap::<Option<i64>>::default();
     let key = |number: u32| ObjectKey::new("root", "", format!("cluster-{number}"));
-    let holding = State { idle_since: Some(1), ..State::default() };
-    (0..5000).for_each(|number| states.set(&key(number), holding.clone()));
+    let holding = Some(1);
+    (0..5000).for_each(|number| states.set(&key(number), holding));
     assert_eq!(states.get(&key(7)), holding);
-    (0..5000).for_each(|number| states.set(&key(number), State::default()));
+    (0..5000).for_each(|number| states.set(&key(number), None));
     let map = states.0.lock();
     assert!(map.is_empty() && map.capacity() < 100, "{}", map.capacity());
 }

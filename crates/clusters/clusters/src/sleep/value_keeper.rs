@@ -22,7 +22,7 @@ pub struct Keepers {
 /// A `path` is an [`Object::path`](node_api::start_values::Object::path). Calls that change one cluster must not overlap.
 #[async_trait]
 pub trait ValueKeeper: Send + Sync + 'static {
-    /// Asks the node of a Pod. Returns `None` if it does not know, like an agent of an earlier release.
+    /// Asks the node of a Pod. Returns `None` if it does not know.
     async fn read_digests(&self, cluster: &str, pod: &Pod) -> Result<Option<Digests>, BoxError>;
 
     /// Makes new Pods of the `revisions` start with `content`, which has the object's `data` and `binaryData`.

@@ -9,11 +9,11 @@ use crate::claim_warnings::ClaimWarnings;
 use crate::cloud_warnings::CloudWarnings;
 use crate::cluster_files::ClusterFileCleanup;
 use crate::cluster_secrets::{AccountQuota, Announcements, ClusterSecrets};
+use crate::config::Config;
 use crate::config::api::ApiConfig;
-use crate::config::{Config, Options};
 use crate::ingress_warnings::{GatewayWarnings, IngressWarnings};
 use crate::node_services::{self, NodeServicePublisher};
-use crate::replication::{PrivateClusterGuard, Replication};
+use crate::replication::Replication;
 use crate::retained_logs::ArchiveReader;
 use crate::settings::LiveSettings;
 use crate::sleep_warnings::SleepWarnings;
@@ -71,7 +71,6 @@ impl Api {
     /// Opens the server, and accepts connections until `tasks` shuts down.
     pub(crate) async fn start(
         config: &Config,
-        options: &Options,
         application: &applications::Runtime,
         storage: &Storage,
         listener: Listener,
@@ -86,11 +85,8 @@ impl Api {
         profile.base_objects = base_objects(config, advertised);
         profile.options = server_options(&config.api, address, advertised, listener.public_host);
         profile.registry = registry_options(config, tunnels.clone());
-        if options.cloud.is_none() {
+        if config.cloud.is_none() {
             profile.registry.strategies.push(Arc::new(CloudWarnings));
-        }
-        if let Some(replication) = replication {
-            profile.registry.strategies.push(Arc::new(PrivateClusterGuard(replication.replica.clone())));
         }
         let default_crds = [external_secrets::crds(), volumes::snapshots::crds()].concat();
         let mut builder = profile.open(storage.store.clone()).await?.default_crds(default_crds).await?;
@@ -105,7 +101,7 @@ impl Api {
 
         let url = local_url(advertised);
         let logs = LogArchive::new(state_dir);
-        let request_logs = RequestLogs::start(state_dir, registry.clone(), options.no_access_log, tasks);
+        let request_logs = RequestLogs::start(state_dir, registry.clone(), config.no_access_log, tasks);
         let usage = Arc::new(UsageReader { registry: registry.clone(), state_dir: state_dir.clone() });
         let kubeconfigs =
             Arc::new(KubeconfigHandler { logical_clusters: Arc::new(builder.administration()), url: url.clone() });
@@ -204,7 +200,7 @@ fn registry_options(config: &Config, tunnels: Arc<TunnelHub>) -> registry::Optio
         nodes: Some(tunnels),
         resource_metrics: true,
         webhook_networks: config.api.webhook_networks.clone(),
-        account_limits: config.api.account_limits,
+        account_limits: config.api.account_limits.resources(),
         strategies,
         ..registry::Options::default()
     }

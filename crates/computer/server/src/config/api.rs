@@ -2,8 +2,8 @@
 
 use super::AuditConfig;
 use anyhow::{Context, Result};
-use api::account::Resources;
 use apiserver::{Network, ServerBuilder};
+use applications::AccountLimits;
 use std::net::SocketAddr;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::PathBuf;
@@ -27,9 +27,7 @@ pub struct ApiConfig {
     /// The private networks that webhook URLs may point to.
     pub webhook_networks: Vec<Network>,
     /// The default limits of an account.
-    pub account_limits: Resources,
-    /// The maximum memory that the server holds for an account.
-    pub account_memory_bytes: u64,
+    pub account_limits: AccountLimits,
     /// Replaces the lifetime of node certificates and the maximum lifetime of ServiceAccount tokens.
     pub credential_lifetime: Option<Duration>,
 }

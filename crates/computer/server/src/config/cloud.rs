@@ -27,16 +27,8 @@ pub struct CloudConfig {
 }
 
 impl CloudConfig {
-    /// Returns a configuration for the operator's clusters, with the token that the vault has.
-    pub fn new(driver: DriverOptions, nodes: cloud::Options) -> Self {
-        Self { driver, token: None, nodes, accounts: Vec::new(), allows_all_accounts: false }
-    }
-
     /// Checks the settings, and that a VM could reach this server.
-    ///
-    /// # Errors
-    /// With a message that names the flag.
-    pub fn validate(&self, config: &Config) -> Result<()> {
+    pub(crate) fn validate(&self, config: &Config) -> Result<()> {
         self.driver.validate().map_err(|error| anyhow!(error))?;
         let name = self.driver.driver.as_str();
         let is_command = self.driver.program.is_some();

@@ -35,6 +35,6 @@ impl Config {
     /// Returns the gateway's URL if that is among the market's relays. The server then runs that relay itself.
     pub(crate) fn own_atproto_relay(&self) -> Option<&atproto::Url> {
         self.domain.as_ref()?;
-        self.gateway.as_ref()?.public_url.as_ref().filter(|url| self.renting.relays.contains(url))
+        self.gateway.as_ref()?.public_url.as_ref().filter(|url| self.renting.sources.relays.contains(url))
     }
 }

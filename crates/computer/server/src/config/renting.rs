@@ -2,22 +2,18 @@
 
 use anyhow::{Result, ensure};
 use api::market::NodeSource;
-use applications::{RequesterProfile, RequesterSettings};
+use applications::{MarketSources, RequesterProfile, RequesterSettings};
+use atproto::Url;
 use atproto::http::origin;
-use atproto::{AtIdentifier, Url};
 use jiff::SignedDuration;
 use std::path::PathBuf;
 use std::time::Duration;
 
 /// The configuration of renting. It is enabled if there is a relay or a bidder.
 pub struct RentingConfig {
-    /// The AT Protocol relays that list bidders and stream their records. With a domain, the gateway's public URL stands
-    /// for a relay that the server runs itself.
-    pub relays: Vec<Url>,
-    /// The Jetstream servers to stream records from, instead of the relays.
-    pub jetstreams: Vec<Url>,
-    /// The bidders to invite even if no relay lists them.
-    pub bidders: Vec<AtIdentifier>,
+    /// The servers and accounts through which auctions find bidders. With a domain, the gateway's public URL stands for
+    /// a relay that the server runs itself.
+    pub sources: MarketSources,
     /// The source of nodes for accounts' clusters that choose none.
     pub default_node_source: NodeSource,
     /// The timeouts that the operator can change while the server runs.
@@ -46,7 +42,7 @@ pub struct RentingConfig {
 
 impl RentingConfig {
     pub(crate) fn is_enabled(&self) -> bool {
-        !self.relays.is_empty() || !self.bidders.is_empty()
+        !self.sources.relays.is_empty() || !self.sources.bidders.is_empty()
     }
 
     pub(crate) fn validate(&self) -> Result<()> {

@@ -4,7 +4,6 @@ use anyhow::{Result, ensure};
 use api::account::MonthlyLimits;
 use std::time::Duration;
 
-const DEFAULT_INTERVAL: Duration = Duration::from_secs(30);
 /// An account is measured while it is active, which it stays for two minutes after its last write.
 const MAX_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -21,11 +20,5 @@ impl UsageConfig {
     pub fn new(limits: MonthlyLimits, interval: Duration) -> Result<Self> {
         ensure!(!interval.is_zero() && interval <= MAX_INTERVAL, "--usage-interval must be from 1s to 1m");
         Ok(Self { limits, interval })
-    }
-}
-
-impl Default for UsageConfig {
-    fn default() -> Self {
-        Self { limits: MonthlyLimits::default(), interval: DEFAULT_INTERVAL }
     }
 }

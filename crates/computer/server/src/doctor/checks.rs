@@ -3,10 +3,9 @@
 use super::relays::Scope;
 use super::{Checks, Finding, Severity, relays, sign_in, subjects};
 use crate::components::Core;
-use crate::config::{Config, NotificationConfig, Options};
+use crate::config::Config;
 use doctor::notifications::Notifier;
 use doctor::{bucket, certificate_files, dns, headroom, host, issuers, nfs, phases, ports};
-use gateway::Issuers;
 use replicas::Replica;
 use runtime::TaskSet;
 use server_base::tasks::spawn_until_shutdown;
@@ -38,13 +37,13 @@ fn add_blocking(checks: &Checks, name: &'static str, config: &Arc<Config>, check
 }
 
 /// Adds the checks that also work while the server is down.
-fn add_offline(checks: &Checks, config: &Arc<Config>, issuers: &Issuers) {
+fn add_offline(checks: &Checks, config: &Arc<Config>) {
     add(checks, "dns", config, |config| async move { dns::check(subjects::dns_names(&config)).await });
     add_blocking(checks, "certificate-files", config, check_certificate_files);
-    checks.register_with("oauth-settings", (config.clone(), issuers.clone()), |(config, issuers)| {
-        std::future::ready(sign_in::check_settings(&config, &issuers))
+    add(checks, "oauth-settings", config, |config| {
+        std::future::ready(sign_in::check_settings(&config, &config.issuers))
     });
-    checks.register_with(issuers::CHECK, issuers.clone(), issuers::check);
+    checks.register_with(issuers::CHECK, config.issuers.clone(), issuers::check);
     add(checks, "market-relay", config, |config| async move { relays::check_market(&config).await });
     add(checks, "link-discovery", config, |config| async move { relays::check_link_discovery(&config).await });
     add(checks, "stun-server", config, |config| async move { relays::check_stun(&config).await });
@@ -103,14 +102,9 @@ fn check_drain(replica: &Replica) -> Vec<Finding> {
 
 /// Makes the checks that need no running server.
 pub async fn check_offline(config: Config) -> Vec<Finding> {
-    check_offline_with(config, Options::default()).await
-}
-
-/// Like [`check_offline`], with further settings.
-pub async fn check_offline_with(config: Config, options: Options) -> Vec<Finding> {
     let (config, checks) = (Arc::new(config), Checks::default());
     add_blocking(&checks, "configuration", &config, |config| vec![Finding::of_configuration(config.validate())]);
-    add_offline(&checks, &config, &options.issuers);
+    add_offline(&checks, &config);
     add(&checks, "backups", &config, |config| async move {
         let Some(backups) = &config.backups else { return Vec::new() };
         transfers::backups::check_offline(backups, &config.state_dir, config.storage.key_file.as_deref()).await
@@ -128,8 +122,8 @@ pub async fn check_offline_with(config: Config, options: Options) -> Vec<Finding
 }
 
 /// Logs the mistakes in the configuration that break sign-in or HTTPS, although the server can start.
-fn warn_about_settings(config: &Config, issuers: &Issuers) {
-    for finding in check_certificate_files(config).into_iter().chain(sign_in::check_port(config, issuers)) {
+fn warn_about_settings(config: &Config) {
+    for finding in check_certificate_files(config).into_iter().chain(sign_in::check_port(config, &config.issuers)) {
         if finding.severity != Severity::Ok {
             tracing::warn!("{}; {}", finding.message, finding.fix.unwrap_or_default());
         }
@@ -137,18 +131,16 @@ fn warn_about_settings(config: &Config, issuers: &Issuers) {
 }
 
 /// Adds the general checks, serves `/doctor`, sends notifications, and exports the expiry of the certificate files as a metric.
-pub(crate) fn start(core: &Core, notifications: Option<NotificationConfig>, tasks: &mut TaskSet) {
+pub(crate) fn start(core: &Core, tasks: &mut TaskSet) {
     let Core { config, checks, api, .. } = core;
-    warn_about_settings(config, &core.issuers);
-    add_offline(checks, config, &core.issuers);
+    warn_about_settings(config);
+    add_offline(checks, config);
     let (ports_config, api_port, api_ca) = (config.clone(), api.address.port(), api.server.key_updates().ca_bundle());
     checks.register("ports", move || {
         let (config, ca_pem) = (ports_config.clone(), api_ca.borrow().clone());
         async move { ports::check(subjects::ports(&config, api_port), &ca_pem).await }
     });
-    checks.register_with("oauth", (config.clone(), core.issuers.clone()), |(config, issuers)| async move {
-        sign_in::check_metadata(&config, &issuers).await
-    });
+    add(checks, "oauth", config, |config| async move { sign_in::check_metadata(&config, &config.issuers).await });
     add(checks, "relay-urls", config, |config| async move { relays::check(&config, Scope::All).await });
     add_blocking(checks, "host", config, check_machines);
     checks.register_with(phases::CHECK, core.phases.clone(), |phases| std::future::ready(phases.check()));
@@ -156,7 +148,7 @@ pub(crate) fn start(core: &Core, notifications: Option<NotificationConfig>, task
         checks.register("replica", move || std::future::ready(check_drain(&replica)));
     }
     headroom::start(checks, &api.server, core.ownership.replica(), &core.peers, tasks);
-    if let Some(settings) = notifications {
+    if let Some(settings) = config.notifications.clone() {
         let private_ca = config.link.as_ref().and_then(|link| link.relay_ca_pem.as_deref()).unwrap_or_default();
         let notifier = Notifier::new(settings, config.state_dir.clone(), private_ca, checks, core.phases.clone());
         let checks = checks.clone();

@@ -43,9 +43,9 @@ pub(super) async fn check(config: &Config, scope: Scope) -> Vec<Finding> {
 pub(super) async fn check_market(config: &Config) -> Vec<Finding> {
     let Some(gateway) = &config.gateway else { return Vec::new() };
     let resolver = Resolver::new(HttpClient::new(gateway.http.clone()), gateway.resolver.clone());
-    let mut relays = config.renting.relays.clone();
+    let mut relays = config.renting.sources.relays.clone();
     relays.retain(|url| Some(url) != config.own_atproto_relay());
-    servers::check_sources(resolver, &relays, &config.renting.jetstreams).await
+    servers::check_sources(resolver, &relays, &config.renting.sources.jetstreams).await
 }
 
 pub(super) async fn check_link_discovery(config: &Config) -> Vec<Finding> {

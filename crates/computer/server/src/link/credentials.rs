@@ -1,11 +1,10 @@
 //! Proves that the key of a link belongs to a node of a cluster, and charges the link to that cluster's account.
 //!
 //! A node gets a *credential* with its secrets: a MAC of its key and its cluster, which every replica can verify without
-//! the store. The agent of an earlier release ignores it, but publishes its key on its Node after it has joined.
+//! the store.
 //!
 //! A credential outlives its node. It therefore gives no precedence over the [expected nodes](super::expected_nodes).
 
-use super::published_keys::PublishedKeys;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
@@ -18,27 +17,21 @@ use links::http::Peer;
 use links::{EndpointId, SecretKey};
 use node_api::rented::{LINK_CREDENTIAL_PATH, SecretFile, parse_secret_files};
 use ring::hmac;
-use runtime::BoxError;
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::time::timeout;
 
 /// The path of `getSecrets`, up to the contract's name.
 const SECRETS_PATH_PREFIX: &str = "/xrpc/com.publicdomainrelay.temp.compute.secrets.getSecrets/";
 /// An agent accepts no more.
 const MAX_SECRETS_BYTES: usize = 1 << 20;
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
-const MAX_CLUSTER_NAME_BYTES: usize = 253;
 
 pub(super) struct Credentials {
     signer: Signer,
     admission: Admission,
-    published_keys: PublishedKeys,
 }
 
 impl Credentials {
-    pub(super) fn new(server_key: &SecretKey, admission: Admission, published_keys: PublishedKeys) -> Arc<Self> {
-        Arc::new(Self { signer: Signer::new(server_key), admission, published_keys })
+    pub(super) fn new(server_key: &SecretKey, admission: Admission) -> Arc<Self> {
+        Arc::new(Self { signer: Signer::new(server_key), admission })
     }
 
     /// Adds a credential to the secrets that `guest_routes` return to a node.
@@ -47,27 +40,16 @@ impl Credentials {
     }
 
     /// Returns whether `peer` is a node of the account of `cluster`, and charges its links if so.
-    pub(super) async fn authenticate(
-        &self,
-        peer: EndpointId,
-        cluster: &str,
-        credential: Option<&str>,
-    ) -> Result<bool, BoxError> {
+    pub(super) fn authenticate(&self, peer: EndpointId, cluster: &str, credential: Option<&str>) -> bool {
         let account = account_of(cluster);
         if self.admission.account_of(peer).as_deref() == Some(account) {
-            return Ok(true);
+            return true;
         }
-        let is_node = match credential {
-            Some(credential) => self.signer.verify(peer, cluster, credential),
-            None if is_cluster_name(cluster) => {
-                timeout(LOOKUP_TIMEOUT, self.published_keys.contains(cluster, peer)).await??
-            }
-            None => false,
-        };
+        let is_node = credential.is_some_and(|credential| self.signer.verify(peer, cluster, credential));
         if is_node {
             self.admission.charge(peer, account);
         }
-        Ok(is_node)
+        is_node
     }
 }
 
@@ -102,13 +84,6 @@ pub(super) fn account_of(cluster: &str) -> &str {
     owning_account(cluster).unwrap_or(cluster)
 }
 
-/// Excludes the wildcard, and anything that would change the path of a request.
-fn is_cluster_name(name: &str) -> bool {
-    name.len() <= MAX_CLUSTER_NAME_BYTES
-        && name.starts_with(|first: char| first.is_ascii_alphanumeric())
-        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte))
-}
-
 struct Signer(hmac::Key);
 
 impl Signer {
@@ -141,12 +116,12 @@ mod tests {
     use super::*;
     use crate::link::owners;
     use bytes::Bytes;
-    use futures_util::FutureExt;
     use links::owner::{CREDENTIAL_HEADER, KEY_HEADER, PATH};
     use node_api::rented::{link_credential, secret_files};
     use runtime::Shutdown;
     use serde_json::json;
     use std::num::NonZeroUsize;
+    use std::time::Duration;
 
     fn secrets_of_node_in_shop() -> Vec<SecretFile> {
         let config = json!({
@@ -156,11 +131,10 @@ mod tests {
         secret_files(&config.to_string(), r#"{"token":"t"}"#)
     }
 
-    /// Starts a server without replicas, whose store fails.
+    /// Starts a server without replicas.
     async fn start_server(key: &SecretKey) -> (links::Endpoint, Admission) {
         let admission = Admission::new(NonZeroUsize::MIN, || Duration::ZERO);
-        let keys = PublishedKeys::new(|_| std::future::ready(Err(BoxError::from("the store has failed"))).boxed());
-        let credentials = Credentials::new(key, admission.clone(), keys);
+        let credentials = Credentials::new(key, admission.clone());
         let guest_routes = Router::new().fallback(|| async { Json(secrets_of_node_in_shop()) });
         let routes = credentials.issue_with_secrets(guest_routes);
         let routes = owners::add_route(routes, credentials, None, key.clone(), Shutdown::new());
@@ -222,10 +196,5 @@ mod tests {
             assert_eq!(asks_for_secrets_of_node(&format!("{SECRETS_PATH_PREFIX}{contract}")), expected, "{contract}");
         }
         assert!(!asks_for_secrets_of_node("/contracts/node-1"));
-    }
-
-    #[test]
-    fn only_one_cluster_can_be_looked_up() {
-        assert_eq!(["shop-0123abcd", "*", "a/b", ""].map(is_cluster_name), [true, false, false, false]);
     }
 }

@@ -4,17 +4,19 @@
 //! a machine.
 
 use super::credentials::account_of;
-use super::published_keys::{published_key, published_ticket};
 use api::NodeClaim;
 use clusters::MachineIndex;
 use controller_runtime::{Change, Informers, ObjectKey};
 use k8s_openapi::api::core::v1::Node;
-use links::EndpointId;
 use links::admission::ExpectedNodes;
+use links::{EndpointId, Ticket};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::Notify;
+
+/// The Node annotation in which an agent publishes its ticket for the Pod mesh.
+const TICKET_ANNOTATION: &str = "socialweb.computer/mesh-ticket";
 
 #[derive(Clone)]
 pub(super) struct MeshKeys {
@@ -64,11 +66,19 @@ impl MeshKeys {
     }
 }
 
+fn published_ticket(node: &Node) -> Option<&String> {
+    node.metadata.annotations.as_ref()?.get(TICKET_ANNOTATION)
+}
+
+fn published_key(node: &Node) -> Option<EndpointId> {
+    Some(published_ticket(node)?.parse::<Ticket>().ok()?.id())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use controller_runtime::{Client, FakeApi, InformerOptions};
-    use links::{SecretKey, Ticket};
+    use links::SecretKey;
     use serde_json::{from_value, json};
 
     #[tokio::test]

@@ -2,7 +2,6 @@
 
 use super::credentials::Credentials;
 use super::replica_key;
-use crate::replication::ACCEPTS_LINKS;
 use axum::extract::State;
 use axum::routing::get;
 use axum::{Extension, Router};
@@ -13,8 +12,8 @@ use links::owner::{
 };
 use links::{EndpointId, SecretKey};
 use parking_lot::Mutex;
-use replicas::{Member, Replica, Shard, Table};
-use runtime::{Shutdown, error_chain};
+use replicas::{Replica, Shard, Table};
+use runtime::Shutdown;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,15 +59,8 @@ async fn respond(
 ) -> Result<String, StatusCode> {
     let text_of = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
     let cluster = text_of(KEY_HEADER).ok_or(StatusCode::BAD_REQUEST)?;
-    let is_node = match route.credentials.authenticate(peer, cluster, text_of(CREDENTIAL_HEADER)).await {
-        Ok(is_node) => is_node,
-        Err(error) => {
-            tracing::debug!(error = error_chain(&*error), "cannot look up the key of a node");
-            // An agent repeats a failed request every second, which is of no use without replicas.
-            return Err(if route.owners.is_some() { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::NOT_FOUND });
-        }
-    };
-    // After a 404, an agent uses the ticket and asks again in a minute. One of an earlier release has joined by then.
+    let is_node = route.credentials.authenticate(peer, cluster, text_of(CREDENTIAL_HEADER));
+    // After a 404, an agent uses the ticket and asks again in a minute.
     let owners = route.owners.filter(|_| is_node).ok_or(StatusCode::NOT_FOUND)?;
     let shard = Shard::of(cluster);
     if let Some(known_owner) = text_of(KNOWN_OWNER_HEADER) {
@@ -135,21 +127,17 @@ impl EndpointIds {
         Self { server_key, by_replica: HashMap::new() }
     }
 
-    /// The leader's endpoint stands in for an owner that accepts no nodes.
     fn assignment(&mut self, table: &Table, shard: Shard) -> Option<Assignment> {
         self.by_replica.retain(|name, _| table.members.contains_key(name));
-        let (name, member) = table.owner(shard)?;
-        let owner = self.of_replica(name, member).unwrap_or_else(|| self.server_key.public());
-        let replicas = table.members.iter().filter_map(|(name, member)| self.of_replica(name, member));
+        let (name, _) = table.owner(shard)?;
+        let owner = self.of_replica(name);
+        let replicas = table.members.keys().map(|name| self.of_replica(name));
         Some(Assignment::new(owner, replicas.collect()))
     }
 
-    fn of_replica(&mut self, name: &str, member: &Member) -> Option<EndpointId> {
-        if !member.shared_flags.contains_key(ACCEPTS_LINKS) {
-            return None;
-        }
+    fn of_replica(&mut self, name: &str) -> EndpointId {
         let entry = self.by_replica.entry(name.to_owned());
-        Some(*entry.or_insert_with(|| replica_key(&self.server_key, name).public()))
+        *entry.or_insert_with(|| replica_key(&self.server_key, name).public())
     }
 }
 
@@ -159,20 +147,20 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn the_nodes_of_an_earlier_releases_replica_use_the_servers_ticket() {
-        let member = |shard: u8, flags| {
+    fn an_assignment_has_the_endpoints_of_the_owner_and_of_all_replicas() {
+        let member = |shard: u8| {
             json!({
                 "process": "", "address": "", "leaseMillis": 1, "phase": "Ready", "shards": [shard],
-                "sharedSettings": {}, "sharedFlags": flags,
+                "sharedSettings": {}, "sharedFlags": {},
             })
         };
-        let members = json!({"new": member(0, json!({ACCEPTS_LINKS: ""})), "old": member(1, json!({}))});
+        let members = json!({"a": member(0), "b": member(1)});
         let table = serde_json::from_value(json!({"format": "V1", "members": members})).unwrap();
         let key = SecretKey::generate();
-        let new = replica_key(&key, "new").public();
+        let [a, b] = ["a", "b"].map(|name| replica_key(&key, name).public());
         let assignment_of = |shard: u8| EndpointIds::new(key.clone()).assignment(&table, shard.try_into().unwrap());
-        assert_eq!(assignment_of(0), Some(Assignment::new(new, vec![new])));
-        assert_eq!(assignment_of(1), Some(Assignment::new(key.public(), vec![new])));
+        assert_eq!(assignment_of(0), Some(Assignment::new(a, vec![a, b])));
+        assert_eq!(assignment_of(1), Some(Assignment::new(b, vec![a, b])));
         assert_eq!(assignment_of(2), None);
     }
 }

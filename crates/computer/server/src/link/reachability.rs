@@ -1,6 +1,6 @@
 //! Tells each replica whether rented nodes can reach it.
 //!
-//! New nodes, and those of earlier releases, reach it through the link relay and the leader. A replica that lacks either
+//! New nodes reach it through the link relay and the leader. A replica that lacks either
 //! would otherwise take them for lost, and release them.
 
 use futures_util::future::join_all;

@@ -81,7 +81,7 @@ impl LinkHandover {
         self.announce(endpoint);
         timeout_at(deadline, endpoint.online()).await.context("the link relay is unreachable or full")?;
         let migrated = timeout_at(deadline, self.forwarder.migrate_to(endpoint)).await;
-        migrated.context("a node does not respond, or has the agent of an earlier release")
+        migrated.context("a node does not respond")
     }
 
     /// Lets `endpoint` connect to a relay that is full.

@@ -1,6 +1,5 @@
 //! Tests that the other replicas reach a starting replica at its address, before it receives shards.
 
-use super::flags::HAS_CHECKS;
 use anyhow::{Result, bail};
 use async_trait::async_trait;
 use replicas::{Admission, Member, Phase, Requirement};
@@ -87,8 +86,7 @@ impl Reachable<'_> {
 #[async_trait]
 impl Requirement for Reachable<'_> {
     async fn violation(&self, name: &str, member: &Member) -> Option<String> {
-        let can_call = member.phase == Phase::Ready && member.shared_flags.contains_key(HAS_CHECKS);
-        if !can_call || self.is_confirmed.load(Ordering::Relaxed) {
+        if member.phase != Phase::Ready || self.is_confirmed.load(Ordering::Relaxed) {
             return None;
         }
         let other = Target { name: name.to_owned(), address: member.address.clone() };

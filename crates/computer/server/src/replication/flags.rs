@@ -1,18 +1,15 @@
 //! Lists the flags on which replicas must agree, and compares them.
 
-use crate::config::{Config, Options, ReplicaCheck};
-use applications::RootSpec;
+use crate::config::{Config, ReplicaCheck};
+use applications::Root;
 use async_trait::async_trait;
 use replicas::{Member, Requirement};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// The key that is present for a replica whose release has the checks of the start.
-pub(super) const HAS_CHECKS: &str = "start-checks";
-/// The key that is present for a replica whose own endpoint accepts nodes. Those of earlier releases only dial.
-pub(crate) const ACCEPTS_LINKS: &str = "accepts-links";
-/// The key that is present for a replica that enforces the access settings of clusters.
-pub(super) const HAS_PRIVATE_CLUSTERS: &str = "private-clusters";
+/// The keys from which a replica of release 0.1.4 learns that this one has the checks of the start, accepts nodes at its
+/// own endpoint, and enforces the access settings of clusters. Every supported release has all of them.
+const CAPABILITIES: [&str; 3] = ["start-checks", "accepts-links", "private-clusters"];
 /// The key that names a replica's release. Defaults can differ between releases, so only replicas with
 /// the same key are compared.
 const RELEASE: &str = concat!("release-", env!("CARGO_PKG_VERSION"));
@@ -25,7 +22,7 @@ const MAX_VALUE_BYTES: usize = 200;
 const UNSET: &str = "unset";
 
 /// Returns this replica's [`Member::shared_flags`].
-pub(super) fn shared(config: &Config, options: &Options) -> BTreeMap<String, String> {
+pub(super) fn shared(config: &Config) -> BTreeMap<String, String> {
     let mut flags = BTreeMap::new();
     let mut add = |flag: &str, value: Option<String>| {
         flags.insert(flag.to_owned(), value.unwrap_or_else(|| UNSET.to_owned()));
@@ -35,8 +32,8 @@ pub(super) fn shared(config: &Config, options: &Options) -> BTreeMap<String, Str
     add("--backup-to", config.backups.as_ref().map(|backups| backups.location.to_string()));
     let window = config.backups.as_ref().and_then(|backups| backups.retention.window);
     add("--backup-continuous --backup-window", window.map(|window| format!("{}s", window.as_secs())));
-    add("--cloud", options.cloud.as_ref().map(|cloud| cloud.driver.driver.as_str().to_owned()));
-    if let Some(cloud) = &options.cloud {
+    add("--cloud", config.cloud.as_ref().map(|cloud| cloud.driver.driver.as_str().to_owned()));
+    if let Some(cloud) = &config.cloud {
         add("--cloud-region", cloud.driver.region.clone());
         add("--cloud-max-nodes", Some(cloud.nodes.limits.nodes.to_string()));
         add("--cloud-max-hourly-cost", cloud.nodes.limits.micros_per_hour.map(compute_api::pricing::format_micros));
@@ -48,10 +45,10 @@ pub(super) fn shared(config: &Config, options: &Options) -> BTreeMap<String, Str
     if let Some(gateway) = &config.gateway {
         add("--public-url", gateway.public_url.as_ref().map(ToString::to_string));
         add("--public-api-url", gateway.public_api_url.as_ref().map(ToString::to_string));
-        add("--issuers-file", Some(describe(&json!(options.issuers.fingerprints()))));
-        let collections = options.record_collections.iter().map(ToString::to_string);
+        add("--issuers-file", Some(describe(&json!(config.issuers.fingerprints()))));
+        let collections = config.record_collections.iter().map(ToString::to_string);
         add("--record-collection", Some(describe(&collections.collect())));
-        add("--atproto-relay-allow-pds", Some(describe(&json!(options.atproto_relay_hosts))));
+        add("--atproto-relay-allow-pds", Some(describe(&json!(config.atproto_relay_hosts))));
     }
     if let Some(ingress) = &config.ingress {
         add("--ingress-domain", ingress.domain.clone());
@@ -59,19 +56,19 @@ pub(super) fn shared(config: &Config, options: &Options) -> BTreeMap<String, Str
     for root in config.roots() {
         add_fields(&root, &mut flags);
     }
-    flags.extend([HAS_CHECKS, RELEASE, ACCEPTS_LINKS, HAS_PRIVATE_CLUSTERS].map(|key| (key.to_owned(), String::new())));
-    if options.skipped_replica_checks.contains(&ReplicaCheck::Flags) {
+    flags.extend(CAPABILITIES.into_iter().chain([RELEASE]).map(|key| (key.to_owned(), String::new())));
+    if config.skipped_replica_checks.contains(&ReplicaCheck::Flags) {
         flags.insert(ACCEPTS_OTHER_FLAGS.to_owned(), String::new());
     }
     flags
 }
 
 /// Adds the flags that the leader writes to a root object. A leader with other values would replace the operator's edits.
-fn add_fields(root: &RootSpec, flags: &mut BTreeMap<String, String>) {
+fn add_fields(root: &Root, flags: &mut BTreeMap<String, String>) {
     let spec = match root {
-        RootSpec::Gateway(spec) => json!(spec),
-        RootSpec::Requester(spec) => json!(spec),
-        RootSpec::Ssh(spec) => json!(spec),
+        Root::Gateway(spec) => json!(spec),
+        Root::Requester(spec) => json!(spec),
+        Root::Ssh(spec) => json!(spec),
         _ => return,
     };
     let fields = spec.as_object().into_iter().flatten().filter(|(field, _)| !LOCAL_FIELDS.contains(&field.as_str()));
@@ -99,6 +96,19 @@ fn describe(value: &Value) -> String {
         format!("{} values with the checksum {:08x}", items.len(), crc32fast::hash(text.as_bytes()))
     } else {
         text
+    }
+}
+
+/// Requires that the other replicas have all [`CAPABILITIES`].
+pub(super) struct SupportedRelease;
+
+#[async_trait]
+impl Requirement for SupportedRelease {
+    async fn violation(&self, _: &str, member: &Member) -> Option<String> {
+        if CAPABILITIES.iter().all(|key| member.shared_flags.contains_key(*key)) {
+            return None;
+        }
+        Some("its release is too old to run beside this one. Stop all replicas of that release first".to_owned())
     }
 }
 
@@ -157,6 +167,18 @@ mod tests {
             (flags("a", &[RELEASE]), flags("b", &["release-0.0.1"]), false),
         ] {
             assert_eq!(SameFlags(own.clone()).compare(&other).is_some(), is_refused, "{own:?} {other:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_replica_without_private_clusters_is_too_old() {
+        for (keys, is_refused) in [(&CAPABILITIES[..], false), (&CAPABILITIES[..2], true)] {
+            let member = json!({
+                "process": "", "address": "", "leaseMillis": 1, "phase": "Ready", "shards": [0],
+                "sharedSettings": {}, "sharedFlags": flags("a", keys),
+            });
+            let member = serde_json::from_value(member).unwrap();
+            assert_eq!(SupportedRelease.violation("other", &member).await.is_some(), is_refused, "{keys:?}");
         }
     }
 

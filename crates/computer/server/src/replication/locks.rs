@@ -13,8 +13,7 @@ use std::time::Duration;
 use stored_files::ClustersDirectory;
 use tokio::task::AbortHandle;
 
-/// The key in [`Member::shared_flags`] of a replica that holds its lock. Earlier releases hold none. They also rewrite
-/// the table without the fields that they do not know, so this cannot be a field.
+/// The key in [`Member::shared_flags`] of a replica that holds its lock. One that has started on a full disk holds none.
 pub(super) const HOLDS_LOCK: &str = "holds-lock";
 /// An NFS client does not recover the locks that it has lost in a partition, so the replica takes its lock again.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);

@@ -1,10 +1,10 @@
 //! Joins the replicas, with the checks that can refuse a start.
 
 use super::address::{self, Target};
-use super::flags::SameFlags;
+use super::flags::{SameFlags, SupportedRelease};
 use super::locks::{self, ExclusiveLocks, OwnLock};
 use super::migration;
-use crate::config::{Config, Options, ReplicaCheck};
+use crate::config::{Config, ReplicaCheck};
 use anyhow::{Context, Result};
 use replicas::{Admission, Phase, Replica};
 use runtime::TaskSet;
@@ -33,13 +33,8 @@ impl Drop for Membership {
 
 impl Membership {
     /// Makes the checks that need no API server, and joins.
-    pub(super) async fn join(
-        config: &Config,
-        options: &Options,
-        store: &Arc<dyn Store>,
-        mut own: replicas::Options,
-    ) -> Result<Self> {
-        let is_skipped = |check| options.skipped_replica_checks.contains(&check);
+    pub(super) async fn join(config: &Config, store: &Arc<dyn Store>, mut own: replicas::Options) -> Result<Self> {
+        let is_skipped = |check| config.skipped_replica_checks.contains(&check);
         let first_replica = migration::first_replica(&**store).await?;
         if !is_skipped(ReplicaCheck::Migration) {
             migration::require_first(first_replica.as_deref(), &own.name).context(CANNOT_JOIN)?;
@@ -47,7 +42,7 @@ impl Membership {
 
         let mut exclusive_locks = None;
         let mut lock = None;
-        if config.volumes.max_cluster_bytes > 0 || config.renting.is_enabled() || options.cloud.is_some() {
+        if config.volumes.max_cluster_bytes > 0 || config.renting.is_enabled() || config.cloud.is_some() {
             let directory = ClustersDirectory::new(&config.state_dir);
             lock = OwnLock::take(&directory, &own.name).await?;
             exclusive_locks = Some(ExclusiveLocks { directory, shared_settings: own.shared_settings.clone() });
@@ -104,6 +99,7 @@ impl Membership {
 }
 
 async fn compare(admission: &mut Admission, locks: Option<&ExclusiveLocks>, flags: &SameFlags) -> Result<()> {
+    admission.require(&SupportedRelease).await.context(CANNOT_JOIN)?;
     if let Some(locks) = locks {
         admission.require(locks).await.context(CANNOT_JOIN)?;
     }

@@ -15,7 +15,6 @@ struct RemoteTables(Peers);
 #[async_trait]
 impl PeerTables for RemoteTables {
     async fn lists_process(&self, address: &str, process: &str) -> Option<bool> {
-        // A replica of an earlier release refuses the service, and so counts as unreachable.
         let response = self.0.call(address, SERVICE, process.as_bytes()).await.ok()?;
         response.first().map(|byte| *byte == 1)
     }

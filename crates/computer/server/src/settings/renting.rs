@@ -1,22 +1,11 @@
 //! Passes the defaults of the MarketRequester to the components that rent.
 
-use crate::config::RentingConfig;
-use applications::{MarketSources, RequesterRoot, Runtime, names};
+use applications::{Runtime, names};
 use rental::Rentals;
 use requester::Requester;
 use runtime::TaskSet;
 use server_base::requester_root::current_root;
 use std::sync::Arc;
-
-/// Sets the live fields of a MarketRequester to the values of the flags.
-pub(crate) fn declare(config: &RentingConfig, root: &mut RequesterRoot) {
-    let sources = root.sources.insert(MarketSources::default());
-    sources.relays.clone_from(&config.relays);
-    sources.jetstreams.clone_from(&config.jetstreams);
-    sources.bidders.clone_from(&config.bidders);
-    root.default_node_provider = Some(config.default_node_source);
-    root.max_vms_per_account = Some(config.max_vms_per_account.try_into().unwrap_or(u32::MAX));
-}
 
 /// Applies the default provider and the limit on plain VMs now, and after each change until `tasks` shuts down.
 pub(crate) fn follow_defaults(application: &Runtime, requester: Arc<Requester>, rentals: Rentals, tasks: &mut TaskSet) {

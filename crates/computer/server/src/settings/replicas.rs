@@ -35,7 +35,7 @@ pub(crate) fn await_confirmations(application: &Runtime, peers: &Peers, tasks: &
 }
 
 async fn confirm(component: ComponentHandle, spec: ComponentSpec, peers: Peers) -> Result<(), BoxError> {
-    // Replicas of an earlier release lack the service, and must not degrade the Components that have no entry.
+    // An unreachable replica must not degrade the Components that have no entry.
     if !component.is_overridden() {
         return Ok(());
     }

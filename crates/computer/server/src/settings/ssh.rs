@@ -1,32 +1,11 @@
 //! Passes the settings of the SshGateway to the SSH server.
 
 use super::send_if_changed;
-use crate::config::SshConfig;
-use applications::{ComponentHandle, RootSpec, Runtime, SshGatewayRoot, SshSessions};
+use applications::{ComponentHandle, Root, Runtime};
 use runtime::TaskSet;
 use ssh_gateway::SessionSettings;
 use std::time::Duration;
 use tokio::sync::watch;
-
-/// Returns the settings of the sessions as the flags define them.
-pub(crate) fn sessions(config: &SshConfig) -> SshSessions {
-    let seconds = |duration: Duration| duration.as_secs().try_into().unwrap_or(u32::MAX);
-    let mut sessions = SshSessions::default();
-    sessions.vm_cpus = config.vm_cpus;
-    sessions.vm_memory_mib = config.vm_memory_mib;
-    sessions.limit_seconds = seconds(config.session_lifetime);
-    sessions.idle_timeout_seconds = seconds(config.idle_timeout);
-    sessions.keep_limit_seconds = seconds(config.keep_duration);
-    sessions
-}
-
-/// Returns the SshGateway as the flags define it.
-pub(crate) fn declare(config: &SshConfig) -> SshGatewayRoot {
-    let mut root = SshGatewayRoot::default();
-    root.sessions = Some(sessions(config));
-    root.profile.listen = config.listen.to_string();
-    root
-}
 
 /// Returns the settings of new sessions, which follow the object until `tasks` shuts down.
 pub(crate) fn follow(
@@ -47,7 +26,7 @@ fn current_settings(application: &Runtime, is_suspended: bool) -> SessionSetting
     let mut settings = SessionSettings::default();
     settings.is_suspended = is_suspended;
     let mut roots = application.roots().into_iter();
-    if let Some(sessions) = roots.find_map(|root| if let RootSpec::Ssh(root) = root { root.sessions } else { None }) {
+    if let Some(sessions) = roots.find_map(|root| if let Root::Ssh(root) = root { root.sessions } else { None }) {
         settings.vm_cpus = sessions.vm_cpus;
         settings.vm_memory_mib = sessions.vm_memory_mib;
         settings.session_lifetime = Duration::from_secs(sessions.limit_seconds.into());

@@ -62,15 +62,16 @@ pub(crate) struct AbuseFlags {
     privacy_url: Option<Url>,
     /// Only count the requests to clusters, and do not log their addresses and paths
     #[arg(long)]
-    no_access_log: bool,
+    pub(crate) no_access_log: bool,
 }
 
 impl AbuseFlags {
-    pub(crate) fn apply(&self, options: &mut server::Options) {
-        options.operator_info.contact.clone_from(&self.contact);
-        options.operator_info.terms_url.clone_from(&self.terms_url);
-        options.operator_info.privacy_url.clone_from(&self.privacy_url);
-        options.no_access_log = self.no_access_log;
+    pub(crate) fn operator_info(&self) -> gateway::OperatorInfo {
+        gateway::OperatorInfo {
+            contact: self.contact.clone(),
+            terms_url: self.terms_url.clone(),
+            privacy_url: self.privacy_url.clone(),
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::units;
 use api::account::{MonthlyLimits, Resources, parse_node_hours};
+use applications::AccountLimits;
 use clap::Args;
 use server::config::UsageConfig;
 use std::time::Duration;
@@ -36,10 +37,6 @@ pub(crate) struct AccountLimitFlags {
 }
 
 impl AccountLimitFlags {
-    pub(crate) fn memory_bytes(&self) -> u64 {
-        u64::from(self.account_max_memory) << 20
-    }
-
     pub(crate) fn usage_config(&self) -> anyhow::Result<UsageConfig> {
         let mut limits = MonthlyLimits::default();
         // The parser has converted the hours.
@@ -48,12 +45,15 @@ impl AccountLimitFlags {
         UsageConfig::new(limits, Duration::from_secs(self.usage_interval.into()))
     }
 
-    pub(crate) fn limits(&self) -> Resources {
-        Resources {
-            clusters: self.account_max_clusters,
-            nodes: self.account_max_nodes,
-            volume_bytes: u64::from(self.account_max_volume_size) << 20,
-            stored_bytes: u64::from(self.account_max_stored_size) << 20,
+    pub(crate) fn limits(&self) -> AccountLimits {
+        // The integers of an API object are signed.
+        let max_count = i64::MAX.cast_unsigned();
+        AccountLimits {
+            clusters: self.account_max_clusters.min(max_count),
+            nodes: self.account_max_nodes.min(max_count),
+            volume_mib: self.account_max_volume_size,
+            stored_mib: self.account_max_stored_size,
+            memory_mib: self.account_max_memory,
         }
     }
 }

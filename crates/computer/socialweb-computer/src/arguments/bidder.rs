@@ -122,6 +122,7 @@ pub(crate) struct BidderOptions {
     #[arg(long, help_heading = "VMs")]
     pub(crate) no_prepare: bool,
     /// Starts no VM, and leaves each machine to the simulator that serves this directory, for tests
+    #[cfg(feature = "test-util")]
     #[arg(long, hide = true, value_name = "DIR", help_heading = "VMs")]
     pub(crate) test_simulated_nodes: Option<PathBuf>,
     #[command(flatten)]
@@ -178,7 +179,7 @@ impl BidderOptions {
 
     pub(crate) fn machines(&self) -> MachineOptions {
         let Self { agent, kernel, egress, cpu, vmm, .. } = self.clone();
-        MachineOptions { agent, kernel, egress, cpu, vmm, images: Vec::new() }
+        MachineOptions { agent, kernel, egress, cpu, vmm }
     }
 }
 
@@ -188,7 +189,7 @@ pub(crate) struct PublicFlags {
     /// Use a gateway's relays and get a public URL there, with a token from its `admin bidder admit`
     #[arg(long, value_name = "TOKEN", env = "SOCIALWEB_JOIN", hide_env_values = true)]
     #[arg(conflicts_with_all = ["ingress_relay", "public_listen", "public_url"])]
-    pub(crate) join: Option<server::bidder::AdmissionToken>,
+    pub(crate) join: Option<bidder_server::AdmissionToken>,
     /// Get a public URL from this ingress relay. Other implementations need one for their secrets and nodes
     #[arg(long, value_name = "URL", conflicts_with_all = ["public_listen", "public_url"])]
     pub(crate) ingress_relay: Option<ingress_relay::RelayUrl>,

@@ -117,6 +117,7 @@ pub(crate) struct CloudFlags {
     #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = super::renting::parse_timeout)]
     cloud_grace_period: u32,
     /// For tests: the time between two lists of the VMs, of which the provider's other periods are multiples
+    #[cfg(feature = "test-util")]
     #[arg(long, hide = true, value_name = "DURATION", value_parser = units::seconds)]
     test_cloud_poll_interval: Option<u32>,
 }
@@ -138,14 +139,17 @@ impl CloudFlags {
         nodes.blocked_ranges.extend(self.cloud_blocked_ranges.iter().cloned());
         nodes.join_timeout = Duration::from_secs(self.cloud_join_timeout.into());
         nodes.grace_period = Duration::from_secs(self.cloud_grace_period.into());
+        #[cfg(feature = "test-util")]
         if let Some(seconds) = self.test_cloud_poll_interval {
             nodes.poll_interval = Duration::from_secs(seconds.max(1).into());
         }
-        let mut config = CloudConfig::new(driver, nodes);
-        config.token = self.access.token()?;
-        config.accounts.clone_from(&self.cloud_accounts);
-        config.allows_all_accounts = self.cloud_all_accounts;
-        Ok(Some(config))
+        Ok(Some(CloudConfig {
+            driver,
+            token: self.access.token()?,
+            nodes,
+            accounts: self.cloud_accounts.clone(),
+            allows_all_accounts: self.cloud_all_accounts,
+        }))
     }
 }
 

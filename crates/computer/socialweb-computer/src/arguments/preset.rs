@@ -197,7 +197,7 @@ mod tests {
             let command = crate::serve::service::flags(host::ServerKind::Gateway);
             let matches = command.try_get_matches_from(line.split_whitespace()).unwrap();
             let options = ServeOptions::from_arg_matches(&matches).unwrap();
-            assert_eq!(crate::serve::server_options(&options).unwrap().default_to_opentunnel, expected, "{flags}");
+            assert_eq!(options.defaults_to_opentunnel(), expected, "{flags}");
         }
     }
 

@@ -1,6 +1,5 @@
 //! Generates `docs/reference/cli.md` from the clap definitions, and tests that the committed file is up to date.
 
-use super::aliases::ALIASES;
 use super::command_tree;
 use super::help::COMMAND_GROUPS;
 use super::tests::{UPDATE_COMMAND, assert_snapshot};
@@ -20,11 +19,6 @@ fn cli_reference_is_up_to_date() {
         page.push_str(&format!("| {heading} | {} |\n", links.join(", ")));
     }
     render_command(&mut root, &[], &mut page);
-    page.push_str(
-        "\n## Aliases\n\nThese earlier spellings accept the same subcommands and flags as their commands. The help and \
-         the completion scripts omit them.\n\n| Alias | Command |\n| --- | --- |\n",
-    );
-    page.extend(ALIASES.iter().map(|(alias, command)| format!("| `{alias}` | `{command}` |\n")));
     assert_snapshot("../../../docs/reference/cli.md", &page);
 }
 

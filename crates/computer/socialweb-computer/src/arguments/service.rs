@@ -161,7 +161,7 @@ pub(crate) enum UnitsCommand {
     },
 }
 
-/// The arguments of `service run`. Every later release must accept them, because installed units contain them.
+/// The arguments of `service run`. Installed units contain them, and a switch passes them to another release.
 #[derive(Args, Debug)]
 pub(crate) struct RunServiceOptions {
     #[command(flatten)]

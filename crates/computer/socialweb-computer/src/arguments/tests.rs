@@ -1,10 +1,9 @@
-//! Tests of the help, and of the command lines that earlier releases accepted.
+//! Tests of the help, and of the command lines that are stored in files.
 
-use super::aliases::ALIASES;
 use super::help::COMMAND_GROUPS;
-use super::{Command, aliases, command_tree, parse};
+use super::{Command, command_tree, full_command_tree, parse};
+use clap::Arg;
 use clap::error::ErrorKind;
-use clap::{Arg, ArgAction};
 use std::fs;
 use std::path::Path;
 
@@ -64,7 +63,7 @@ fn the_short_help_of_serve_fits_in_60_lines_and_the_long_help_has_every_flag() {
 
 #[test]
 fn every_flag_has_a_heading() {
-    let mut root = aliases::add_to(command_tree());
+    let mut root = full_command_tree();
     root.build();
     let mut pending = vec![&root];
     while let Some(command) = pending.pop() {
@@ -76,74 +75,21 @@ fn every_flag_has_a_heading() {
     }
 }
 
-/// Returns the command line in its current spelling.
-fn respell(line: &str) -> String {
-    let line = format!("{} ", line.split_whitespace().collect::<Vec<_>>().join(" "));
-    let find_alias =
-        |(alias, command): &(&str, &'static str)| Some((*command, line.strip_prefix(&format!("{alias} "))?));
-    let Some((command, rest)) = ALIASES.iter().find_map(find_alias) else { return line };
-    // The flags in `command` are the defaults of the alias, which the line may override.
-    let is_overridden = |word: &&str| word.split_once('=').is_some_and(|(flag, _)| rest.contains(&format!("{flag}=")));
-    command.split(' ').filter(|word| !is_overridden(word)).chain([rest]).collect::<Vec<_>>().join(" ")
-}
-
-fn has_same_words(first: &str, second: &str) -> bool {
-    first.split_whitespace().eq(second.split_whitespace())
-}
-
-/// Checks the properties that the fixture states for the first flag in `words`.
-fn assert_properties(root: &clap::Command, command_line: &str, words: &str, properties: &str) {
-    let path = command_line.split(' ').filter(|word| *word != "{}");
-    let command = path.fold(root, |command, word| command.find_subcommand(word).unwrap_or(command));
-    let long = words.strip_prefix("--").and_then(|flag| flag.split(['=', ' ']).next());
-    let argument = command.get_arguments().find(|argument| argument.get_long() == long).unwrap();
-    for property in properties.split(' ') {
-        let holds = match property.split_once('=') {
-            Some(("default", value)) => argument.get_default_values().iter().eq([value]),
-            Some(("env", name)) => argument.get_env().is_some_and(|variable| variable == name),
-            _ => property == "repeatable" && matches!(argument.get_action(), ArgAction::Append),
-        };
-        assert!(holds, "{argument} of `{command_line}` has lost the property {property}");
-    }
-}
-
 #[test]
-fn released_command_lines_parse_to_the_same_command_as_their_current_spelling() {
-    let mut root = aliases::add_to(command_tree());
-    root.build();
+fn stored_command_lines_parse() {
     let parsed = |line: &str| format!("{:?}", parse_line(line).unwrap_or_else(|error| panic!("`{line}`: {error}")));
-    let mut command_line = "";
-    // Like the files that it names, its path starts at this package.
-    let fixture = fs::read_to_string("src/arguments/tests/released.txt").unwrap();
-    for (index, line) in fixture.lines().filter(|line| !line.starts_with('#')).enumerate() {
-        let mut words = "";
-        match line.strip_prefix("  ").map(|case| case.split_once(" # ").unwrap_or((case, ""))) {
-            None => command_line = line,
-            Some((case, "")) => words = case,
-            Some((case, properties)) => {
-                assert_properties(&root, command_line, case, properties);
-                words = case;
-            }
-        }
-        // Each parse builds the whole command tree, so the short run takes a sample.
-        if index % test_support::rounds(10, 1) != 0 {
-            continue;
-        }
-        // A flag that the command requires is already in its line.
-        if command_line.split(' ').any(|word| word == words) {
-            continue;
-        }
-        let flags_last = format!("{} {words}", command_line.replace("{}", ""));
-        let current_spelling = respell(&flags_last);
-        let expected = parsed(&current_spelling);
-        if !has_same_words(&flags_last, &current_spelling) {
-            assert_eq!(parsed(&flags_last), expected, "`{flags_last}`");
-        }
-        let flags_first = command_line.replace("{}", words);
-        if command_line.contains("{}") && !has_same_words(&flags_first, &flags_last) {
-            assert_eq!(parsed(&flags_first), expected, "`{flags_first}`");
-        }
+    for (stored, current, rest) in [
+        ("run service", "service run", "gateway --config-file /c --state /s --cache /k --check"),
+        ("run request proxy", "vm proxy", "web --transport=webrtc"),
+    ] {
+        assert_eq!(parsed(&format!("{stored} {rest}")), parsed(&format!("{current} {rest}")));
     }
+    assert_eq!(parsed("run guest-account --release"), "GuestAccount { release: true }");
+    assert_eq!(
+        parsed("supervise grant-vm-resources gateway u"),
+        r#"Supervise(["grant-vm-resources", "gateway", "u"])"#
+    );
+    assert_eq!(parse_line("run request list").unwrap_err().kind(), ErrorKind::InvalidSubcommand);
 }
 
 #[test]
@@ -153,13 +99,6 @@ fn the_version_flag_prints_the_version() {
         assert_eq!(output.exit_code(), 0);
         assert_eq!(output.to_string(), concat!("socialweb-computer ", env!("CARGO_PKG_VERSION"), "\n"));
     }
-}
-
-#[test]
-fn run_request_rejects_the_flags_of_a_new_vm_before_a_subcommand() {
-    let error = parse_line("run request --cpus=2 list").unwrap_err();
-    assert_eq!(error.exit_code(), 2);
-    assert_eq!(error.to_string(), "error: the flags for a new VM cannot be combined with a subcommand\n");
 }
 
 #[test]
@@ -176,25 +115,4 @@ fn a_bidder_may_be_written_with_an_at_sign_and_capitals() {
 fn only_a_short_lifetime_has_a_warning() {
     let has_warning = |seconds| super::renting::lifetime_warning("--max-lifetime", seconds).is_some();
     assert_eq!([0, 1, 299, 300].map(has_warning), [false, true, true, false]);
-}
-
-#[test]
-fn released_examples_are_unchanged() {
-    let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
-    for line in fs::read_to_string(workspace.join("examples/released/SHA256SUMS")).unwrap().lines() {
-        let (expected, path) = line.split_once("  ").unwrap();
-        let digest = ring::digest::digest(&ring::digest::SHA256, &fs::read(workspace.join(path)).unwrap());
-        let digest = data_encoding::HEXLOWER.encode(digest.as_ref());
-        assert_eq!(digest, expected, "{path} is released; see examples/released/README.md");
-    }
-}
-
-#[test]
-fn a_mistyped_alias_suggests_its_command() {
-    let error = |words: &str| {
-        parse(format!("socialweb-computer {words}").split(' ').map(Into::into)).err().unwrap().to_string()
-    };
-    assert!(error("backp").contains("'admin backup'"), "{}", error("backp"));
-    assert!(error("check").contains("'host check'"), "{}", error("check"));
-    assert!(error("bidder stauts").contains("'status'"), "{}", error("bidder stauts"));
 }

@@ -144,7 +144,7 @@ fn keep_latest(report: &mut RequestReport, count: usize) {
 }
 
 /// Returns all Clusters, and the workspace of each.
-pub(super) async fn list_clusters(root: &Client) -> Result<(Vec<Cluster>, Vec<Client>)> {
+async fn list_clusters(root: &Client) -> Result<(Vec<Cluster>, Vec<Client>)> {
     let mut clusters: Vec<Cluster> = Vec::new();
     let mut workspaces = Vec::new();
     for workspace in workspace_clients(root).await? {

@@ -235,7 +235,7 @@ pub(super) async fn workspace_clients(root: &Client) -> Result<Vec<Client>> {
     let (mut clients, mut visited) = (vec![root.clone()], 0);
     while let Some(parent) = clients.get(visited) {
         let children: Vec<Workspace> = match parent.list("", &ListOptions::default()).await {
-            // A server of release 0.1.0 has no accounts, and a workspace can be deleted at any time.
+            // A workspace can be deleted at any time.
             Err(error) if error.is_not_found() || visited > 0 && error.api().is_some_and(|error| error.code == 403) => {
                 Vec::new()
             }

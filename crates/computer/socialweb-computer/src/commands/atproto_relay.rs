@@ -21,7 +21,7 @@ pub(crate) async fn run(paths: &Paths, output: Format, flags: AtprotoRelayOption
         flags.logging.log_format.parse()?,
         &runtime::logging::filter_from_env(flags.logging.log.as_deref()),
     )?;
-    server::file_limit::raise();
+    server_base::file_limit::raise();
     let options = flags.relay_options();
     let mut tls = None;
     if let Some((chain, key)) = flags.tls_cert.zip(flags.tls_key) {

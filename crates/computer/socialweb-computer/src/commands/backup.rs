@@ -18,7 +18,7 @@ use backup::repository::{BackupInfo, Delay, LATEST, MomentInfo, Repository, Rest
 use backup::server::{Omission, Report, Summary};
 use bidders::Origin;
 use serde_json::json;
-use server::encryption;
+use server_base::encryption;
 use std::fs::{self, File};
 use std::io::{BufReader, ErrorKind};
 use std::path::Path;
@@ -296,7 +296,7 @@ async fn restore_into(
     }
     private_directory(state_dir)?;
     // This directory excludes a server, and a second `admin restore`.
-    let partial = state_dir.join(server::stores::PARTIAL_RESTORE_DIRECTORY);
+    let partial = state_dir.join(server_base::stores::PARTIAL_RESTORE_DIRECTORY);
     fs::create_dir(&partial).with_context(|| format!("cannot create {}", partial.display()))?;
     let result = match extract(&partial, key_file, records, purpose, origin).await {
         Ok(report) => move_into_place(&partial, state_dir).map(|()| report),
@@ -324,7 +324,7 @@ async fn extract(
     let skipped_prefixes = match purpose {
         Purpose::Replacement { .. } => Vec::new(),
         Purpose::Drill => {
-            server::backups::mark_as_drill(&*store).await?;
+            transfers::backups::mark_as_drill(&*store).await?;
             backup::server::drill_skipped_prefixes()
         }
     };
@@ -333,7 +333,7 @@ async fn extract(
     let restore = move || backup::server::restore_from(&mut *records, &*target, &disk, &skipped_prefixes);
     let report = runtime::spawn_blocking(restore).await??;
     if let Purpose::Replacement { server, generation, created_at } = purpose {
-        server::backups::record_predecessor(&*store, server, generation, created_at).await?;
+        transfers::backups::record_predecessor(&*store, server, generation, created_at).await?;
     }
     let warnings = bidders::repeat_removals(&*store, origin).await?;
     Ok((report, warnings))

@@ -12,6 +12,7 @@ use crate::paths::Paths;
 use anyhow::{Context, Result, bail, ensure};
 use atproto::{AtIdentifier, Did};
 use bidder::{IDENTITY_NAME, Phase, Status, VmStatus};
+use bidder_server::OperatorAction;
 use controller_runtime::Client;
 use jiff::Timestamp;
 use market::trust::Change;
@@ -20,7 +21,6 @@ use market_protocol::bidder::{Bid, Usage};
 use market_protocol::records::Resources;
 use serde::Serialize;
 use serde_json::json;
-use server::bidder::OperatorAction;
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -66,8 +66,8 @@ pub(crate) async fn run(paths: &Paths, output: Format, command: ControlCommand) 
         }
     }
     let mut report = Report::read(&client).await?;
-    // An older bidder has no status page.
-    let status_url = std::fs::read_to_string(paths.state()?.join(server::files::STATUS_URL));
+    // A bidder that starts on a full disk cannot write this file.
+    let status_url = std::fs::read_to_string(paths.state()?.join(server_base::files::STATUS_URL));
     report.status_url = status_url.ok().map(|url| url.trim().to_owned());
     output.print(&report, || report.describe())?;
     Ok(ExitCode::SUCCESS)
@@ -92,7 +92,7 @@ pub(super) async fn read_status(client: &Client) -> Result<Status> {
 
 /// Changes the bidder's vouch for `subject`. Returns the subject's DID, and a message for the operator.
 pub(super) async fn change_trust(client: &Client, change: Change, subject: &AtIdentifier) -> Result<(Did, String)> {
-    let result = server::bidder::change_trust(client, change, subject).await;
+    let result = bidder_server::change_trust(client, change, subject).await;
     if result.is_err()
         && let Ok((Status { phase: Phase::SignInRequired, sign_in_url: Some(_), .. }, _)) =
             sign_in::read_started(client).await

@@ -7,7 +7,8 @@ use crate::paths::Paths;
 use crate::{kubeconfig, serve};
 use anyhow::{Context, Result, anyhow, ensure};
 use host::{Installation, ServiceId, ServiceLayout};
-use server::doctor::{self, Finding, Report, Severity};
+use server::doctor;
+use server_base::findings::{Finding, Report, Severity};
 use std::path::{Path, PathBuf, absolute};
 use std::process::ExitCode;
 
@@ -59,11 +60,6 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DoctorOptions) -
     let subject = format!("the server of {}", state_dir.display());
     let (server, others) = match ask_server(&kubeconfig_file).await? {
         Answer::Findings(findings) => (Finding::ok(SERVER_CHECK, format!("{subject} is running")), findings),
-        Answer::NoChecks => {
-            let message = format!("{subject} is running, but its release has no checks");
-            let fix = "upgrade it; until then, only its configuration is checked";
-            (Finding::unknown(SERVER_CHECK, message, fix), check_configuration(&target).await)
-        }
         Answer::NotReady(reason) => {
             let message = format!("{subject} is running, but responds with an error: {reason}");
             (Finding::error(SERVER_CHECK, message, "check its log and its store"), check_configuration(&target).await)
@@ -93,8 +89,6 @@ fn explain_silence(target: &Target, state_dir: &Path, subject: &str, reason: &st
 
 enum Answer {
     Findings(Vec<Finding>),
-    /// The server is a release without the route.
-    NoChecks,
     NotReady(String),
     Down(String),
 }
@@ -105,7 +99,6 @@ async fn ask_server(kubeconfig_file: &Path) -> Result<Answer> {
     }
     Ok(match kubeconfig::client(kubeconfig_file)?.get_text(doctor::PATH).await {
         Ok(json) => Answer::Findings(serde_json::from_str::<Report>(&json).context("invalid response")?.findings),
-        Err(error) if error.is_not_found() => Answer::NoChecks,
         Err(error) if error.api().is_some() => Answer::NotReady(runtime::error_chain(&error)),
         Err(error) => Answer::Down(runtime::error_chain(&error)),
     })
@@ -115,17 +108,11 @@ async fn check_configuration(target: &Target) -> Vec<Finding> {
     let Some(file) = &target.config_file else { return Vec::new() };
     let check = async {
         anyhow::Ok(match target.role {
-            Role::Gateway => {
-                let (config, options) = serve::read_config(&target.paths, file)?;
-                doctor::check_offline_with(config, options).await
-            }
-            Role::Bidder => {
-                let (config, options) = serve::bidder::read_config(&target.paths, file)?;
-                doctor::check_bidder_offline(&config, &options).await
-            }
+            Role::Gateway => doctor::check_offline(serve::read_config(&target.paths, file)?).await,
+            Role::Bidder => bidder_server::check_offline(&serve::bidder::read_config(&target.paths, file)?).await,
             Role::Requester => {
                 let config = serve::requester::read_config(&target.paths, file)?;
-                doctor::check_requester_offline(&config).await
+                requester_server::check_offline(&config).await
             }
         })
     };

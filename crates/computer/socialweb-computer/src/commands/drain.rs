@@ -23,7 +23,7 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DrainOptions) ->
     let state_dir = paths.state()?;
     probe.await.with_context(|| format!("no server is running on {}; check --state", state_dir.display()))?;
     check_successor(&read_replicas(paths)?)?;
-    let request = state_dir.join(server::files::DRAIN_REQUEST);
+    let request = state_dir.join(server_base::files::DRAIN_REQUEST);
     std::fs::write(&request, "").with_context(|| format!("cannot create {}", request.display()))?;
     let deadline = Instant::now() + Duration::from_secs(options.timeout.into());
     while request.exists() {

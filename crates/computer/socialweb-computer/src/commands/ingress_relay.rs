@@ -18,7 +18,7 @@ pub(crate) async fn run(output: Format, options: IngressRelayOptions) -> Result<
         options.logging.log_format.parse()?,
         &runtime::logging::filter_from_env(options.logging.log.as_deref()),
     )?;
-    server::file_limit::raise();
+    server_base::file_limit::raise();
     let shutdown = Shutdown::new();
     shutdown.trigger_on_signals().context("cannot handle signals")?;
     let relay = Server::start(options.server_options()).await.context("cannot start the ingress relay")?;
@@ -36,7 +36,7 @@ pub(crate) async fn run(output: Format, options: IngressRelayOptions) -> Result<
 /// The command fails if the first registration does, because the flags are the likely cause. Later it reconnects.
 pub(crate) async fn expose(output: Format, options: ExposeOptions) -> Result<ExitCode> {
     let ExposeOptions { target, ingress_relay, key_file } = options;
-    server::file_limit::raise();
+    server_base::file_limit::raise();
     let shutdown = Shutdown::new();
     shutdown.trigger_on_signals().context("cannot handle signals")?;
     let key = key_file.as_deref().map_or_else(|| Ok(SigningKey::generate(Curve::K256)), load_or_create_key)?;

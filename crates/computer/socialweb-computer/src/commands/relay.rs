@@ -12,7 +12,7 @@ use std::process::ExitCode;
 pub(crate) async fn run(output: Format, options: RelayOptions) -> Result<ExitCode> {
     let filter = runtime::logging::filter_from_env(options.logging.log.as_deref());
     runtime::logging::init(options.logging.log_format.parse()?, &without_client_errors(&filter))?;
-    server::file_limit::raise();
+    server_base::file_limit::raise();
     let shutdown = Shutdown::new();
     shutdown.trigger_on_signals().context("cannot handle signals")?;
     let relay = Relay::start(options.server_options()).await.context("cannot start the relay")?;

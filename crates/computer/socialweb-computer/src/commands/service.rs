@@ -2,7 +2,6 @@
 
 mod bidder_guide;
 mod capacity;
-mod private_clusters;
 
 use crate::arguments::service::{
     InstallOptions, OptionalRole, RootFlag, ServiceCommand, SwitchFlags, UninstallOptions, UnitsCommand,
@@ -24,10 +23,10 @@ pub(crate) fn run(paths: &Paths, output: Format, command: ServiceCommand) -> Res
     match command {
         ServiceCommand::Install(options) => install(paths, output, options)?,
         ServiceCommand::Uninstall(options) => uninstall(output, &options)?,
-        ServiceCommand::Upgrade(options) => switch(paths, output, &options.switch, |layout, switch_options, check| {
-            layout.upgrade_with_check(&options.binary, options.sha256, switch_options, check)
+        ServiceCommand::Upgrade(options) => switch(output, &options.switch, |layout, switch_options| {
+            layout.upgrade(&options.binary, options.sha256, switch_options)
         })?,
-        ServiceCommand::Rollback(flags) => switch(paths, output, &flags, ServiceLayout::rollback_with_check)?,
+        ServiceCommand::Rollback(flags) => switch(output, &flags, ServiceLayout::rollback)?,
         ServiceCommand::Units(command) => return units(output, command),
         ServiceCommand::Run(options) => return crate::serve::service::run(paths, &options),
     }
@@ -165,7 +164,7 @@ fn describe_confinement(name: Option<&str>) -> &str {
         Some("user-namespace") => "each VM has its own namespaces, and the uid of the service",
         Some("none") => "NONE: a guest that exploits QEMU can read the server's keys; see `host check`",
         Some(other) => other,
-        None => "unknown, because the installed release does not report it; run `service upgrade`",
+        None => "unknown; see `host check`",
     }
 }
 
@@ -179,7 +178,7 @@ fn uninstall(output: Format, options: &UninstallOptions) -> Result<()> {
         let result = crate::block_on(super::requester::prepare_uninstall(state_dir, choices));
         result.map_err(|error| host::Error::Refused(format!("{error:#}")))
     };
-    let outcome = layout.uninstall_after(release_rentals, choices, list_children)?;
+    let outcome = layout.uninstall(release_rentals, choices, list_children)?;
     output.print(&outcome, || {
         let kept: String = outcome.kept.iter().map(|path| format!("\nkept {}", path.display())).collect();
         format!("the {} {}{kept}", layout.id, if outcome.was_installed { "is uninstalled" } else { "is not installed" })
@@ -187,23 +186,15 @@ fn uninstall(output: Format, options: &UninstallOptions) -> Result<()> {
 }
 
 fn switch(
-    paths: &Paths,
     output: Format,
     flags: &SwitchFlags,
-    operation: impl FnOnce(
-        &ServiceLayout,
-        upgrade::Options,
-        upgrade::PrivateClusterCheck<'_>,
-    ) -> Result<upgrade::Outcome, host::Error>,
+    operation: impl FnOnce(&ServiceLayout, upgrade::Options) -> Result<upgrade::Outcome, host::Error>,
 ) -> Result<()> {
     let layout = select(&flags.root, &flags.service)?;
     // A lost SSH connection must not prevent the undo. The handler stays installed after its runtime has ended.
     crate::block_on(async { Ok(signal(SignalKind::hangup()).map(drop)?) })?;
     let options = upgrade::Options { timeout: flags.timeout.get(), allow_format_change: flags.allow_format_change };
-    let check = |state_dir: &Path| {
-        private_clusters::require_none(&paths.with_state(state_dir.to_owned()), flags.allow_format_change)
-    };
-    let outcome = operation(&layout, options, &check)?;
+    let outcome = operation(&layout, options)?;
     if layout.id.kind() == ServerKind::Gateway
         && let Ok(Some(installation)) = layout.open()
         && installation.has_lost_client_downloads()
@@ -251,7 +242,7 @@ fn units(output: Format, command: UnitsCommand) -> Result<ExitCode> {
 fn list(output: Format, installations: &[Installation]) -> Result<()> {
     let mut processes = Vec::new();
     for installation in installations {
-        processes.extend(host::process::list_of_service(installation, list_children)?);
+        processes.extend(host::process::list(installation, list_children)?);
     }
     let objects: Vec<Value> = processes.iter().map(ServiceProcess::to_object).collect();
     let services: Vec<Value> = installations.iter().map(to_json).collect();

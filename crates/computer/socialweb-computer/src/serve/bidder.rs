@@ -6,53 +6,29 @@ use crate::arguments::bidder::{BidderOptions, IdentityFlags};
 use crate::paths::Paths;
 use anyhow::{Context, Result};
 use atproto::HttpOptions;
+use bidder_server::{Account, Config, GuestImageConfig, IdentityConfig, LocalRepositoryConfig, PublicConfig};
 use clap::FromArgMatches;
-use server::bidder::{Account, Config, GuestImageConfig, IdentityConfig, LocalRepositoryConfig, Options, PublicConfig};
 use server::config::MachineConfig;
 use std::path::Path;
 use std::process::ExitCode;
+use std::time::Duration;
 
 /// Runs the bidder until SIGINT or SIGTERM.
 pub(crate) async fn run(paths: &Paths, options: BidderOptions) -> Result<ExitCode> {
-    let settings = optional_settings(&options);
     let config = bidder_config(&options.state_dir.apply(paths)?, options)?;
     config.log.init()?;
-    server::file_limit::raise();
-    server::bidder::run_with(&config, &settings, None).await?;
+    server_base::file_limit::raise();
+    bidder_server::run(&config, None).await?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Returns the configuration in a bidder's file, and changes to the file's directory.
-pub(crate) fn read_config(paths: &Paths, file: &Path) -> Result<(Config, Options)> {
+pub(crate) fn read_config(paths: &Paths, file: &Path) -> Result<Config> {
     let paths = paths.to_absolute()?;
     let file = std::path::absolute(file)?;
     let keys = config_file::read(&file, host::ServerKind::Bidder)?;
     let flags = BidderOptions::from_arg_matches(&config_file::load(&file, &keys, &[])?)?;
-    let options = optional_settings(&flags);
-    Ok((bidder_config(&paths, flags)?, options))
-}
-
-/// Returns the settings that are not part of [`bidder_config`]. They are not validated yet.
-pub(crate) fn optional_settings(flags: &BidderOptions) -> Options {
-    let flags = flags.clone().with_preset().with_joined_relays();
-    let mut options = Options::default();
-    // `bidder_config` reports an invalid URL.
-    options.remote_image = flags.image.remote_image().unwrap_or_default();
-    options.image_cache_mib = flags.image.image_cache_size;
-    let listen = |address| PublicConfig::Listen { address, url: flags.public.public_url.clone() };
-    let relay = flags.public.ingress_relay.clone().map(PublicConfig::Relay);
-    let duration = |seconds: u32| Some(std::time::Duration::from_secs(seconds.into()));
-    options.lifetimes.max_lifetime = duration(flags.max_lifetime);
-    options.lifetimes.inactive_renter_timeout = duration(flags.inactive_renter_timeout);
-    options.firecracker = flags.firecracker();
-    options.simulated_nodes.clone_from(&flags.test_simulated_nodes);
-    options.ingress_key = flags.public.join.as_ref().map(|token| token.key.clone());
-    options.guest_tools.clone_from(&flags.guest_tools);
-    options.status_port = flags.status_port;
-    options.stun_server.clone_from(&flags.stun_server);
-    options.write_limits = flags.pds_write_limits;
-    options.public = relay.or(flags.public.public_listen.map(listen));
-    options
+    bidder_config(&paths, flags)
 }
 
 /// Returns the configuration of the bidder whose state is in `paths`. It is not validated yet.
@@ -60,8 +36,18 @@ pub(crate) fn bidder_config(paths: &Paths, flags: BidderOptions) -> Result<Confi
     let flags = flags.with_preset().with_joined_relays();
     let state_dir = paths.state()?;
     flags.print_warnings();
-    let image_directory = if flags.image.remote_image()?.is_some() { None } else { flags.image.guest_image.clone() };
+    let remote_image = flags.image.remote_image()?;
+    let image_directory = if remote_image.is_some() { None } else { flags.image.guest_image.clone() };
+    let listen = |address| PublicConfig::Listen { address, url: flags.public.public_url.clone() };
+    let relay = flags.public.ingress_relay.clone().map(PublicConfig::Relay);
     Ok(Config {
+        public: relay.or(flags.public.public_listen.map(listen)),
+        ingress_key: flags.public.join.as_ref().map(|token| token.key.clone()),
+        firecracker: flags.firecracker(),
+        #[cfg(feature = "test-util")]
+        providers: flags.test_simulated_nodes.as_deref().map_or_default(server_base::simulated_nodes::providers),
+        #[cfg(not(feature = "test-util"))]
+        providers: server_base::Providers::default(),
         log: log(&flags.logging.log_format, flags.logging.log.as_deref())?,
         policy: market::policy::load(&flags.policy).context("invalid --policy")?,
         link: flags.link.options(&flags.identity.atproto_networks)?,
@@ -82,6 +68,16 @@ pub(crate) fn bidder_config(paths: &Paths, flags: BidderOptions) -> Result<Confi
             sha256: flags.image.guest_image_sha256,
             reload: false,
         }),
+        remote_image,
+        image_cache_mib: flags.image.image_cache_size,
+        lifetimes: bidder::Lifetimes {
+            max_lifetime: Some(Duration::from_secs(flags.max_lifetime.into())),
+            inactive_renter_timeout: Some(Duration::from_secs(flags.inactive_renter_timeout.into())),
+        },
+        guest_tools: flags.guest_tools,
+        write_limits: flags.pds_write_limits,
+        status_port: flags.status_port,
+        stun_server: flags.stun_server,
         webrtc_address: flags.webrtc_address,
         state_dir,
         cache_dir: paths.cache()?,

@@ -4,17 +4,16 @@ use crate::arguments::gateway::GatewayFlags;
 use crate::arguments::images::{ImageFlags, PullMode};
 use crate::arguments::ingress::IngressFlags;
 use crate::arguments::renting::RentingFlags;
-use crate::arguments::ssh_gateway::SshFlags;
 use crate::arguments::vault::VaultFlags;
 use crate::arguments::{MachineOptions, ServeOptions};
 use crate::paths::Paths;
 use anyhow::{Context, Result};
-use applications::{RequesterProfile, RequesterSettings};
+use applications::{MarketSources, RequesterProfile, RequesterSettings};
 use atproto::{HandleResolution, HttpOptions, ResolverOptions, Url};
 use gateway::{SignInPolicy, TlsFiles};
 use server::config::{
     AgentConfig, ApiConfig, AuditConfig, Config, EmbeddedAgent, GatewayConfig, ImageConfig, IngressConfig, LogConfig,
-    MachineConfig, PreviousVault, RentingConfig, ReplicaConfig, SshConfig, StorageConfig, VaultConfig,
+    MachineConfig, PreviousVault, RentingConfig, ReplicaConfig, StorageConfig, VaultConfig,
 };
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -28,25 +27,9 @@ static EMBEDDED_AGENTS: [EmbeddedAgent; 2] = [
     },
 ];
 
-/// Returns the settings that [`server_config`] does not cover.
-pub(crate) fn server_options(flags: &ServeOptions) -> Result<server::Options> {
-    let mut options = server::Options::default();
-    flags.abuse.apply(&mut options);
-    options.skipped_replica_checks = flags.replicas.skipped_checks();
-    options.record_collections.clone_from(&flags.renting.record_collections);
-    options.notifications = flags.notifications.config()?;
-    options.acme_dns_listen.clone_from(&flags.certificates.acme_dns_listen);
-    options.atproto_relay_hosts.clone_from(&flags.domain.atproto_relay_allow_pds);
-    options.no_short_names = flags.ingress.no_short_names;
-    options.default_to_opentunnel = flags.defaults_to_opentunnel();
-    options.cloud = flags.cloud_nodes.config()?;
-    options.usage = flags.account_limits.usage_config()?;
-    options.issuers = super::issuers::load(flags.gateway.issuers_file.as_deref())?;
-    Ok(options)
-}
-
 /// Returns the configuration that `flags` describe. It is not validated yet.
 pub(crate) fn server_config(paths: &Paths, mut flags: ServeOptions) -> Result<Config> {
+    let default_to_opentunnel = flags.defaults_to_opentunnel();
     flags.apply_preset();
     let domain = flags.domain.get();
     let relays = match &domain {
@@ -56,7 +39,7 @@ pub(crate) fn server_config(paths: &Paths, mut flags: ServeOptions) -> Result<Co
     let state_dir = paths.state()?;
     let mut volumes = volumes::Options::new(state_dir.clone());
     volumes.max_cluster_bytes = bytes(flags.max_cluster_storage);
-    volumes.account_limits = flags.account_limits.limits();
+    volumes.account_limits = flags.account_limits.limits().resources();
     let mut external_secrets = external_secrets::Options::default();
     external_secrets.allowed_networks.clone_from(&flags.secret_store_networks);
     let clusters = clusters(&flags);
@@ -66,6 +49,22 @@ pub(crate) fn server_config(paths: &Paths, mut flags: ServeOptions) -> Result<Co
         certificates: flags.certificates.config(domain.as_ref()),
         domain,
         api: api(&flags),
+        #[cfg(feature = "test-util")]
+        providers: flags.test_simulated_nodes.as_deref().map_or_default(server_base::simulated_nodes::providers),
+        #[cfg(not(feature = "test-util"))]
+        providers: server_base::Providers::default(),
+        usage: flags.account_limits.usage_config()?,
+        notifications: flags.notifications.config()?,
+        cloud: flags.cloud_nodes.config()?,
+        issuers: super::issuers::load(flags.gateway.issuers_file.as_deref())?,
+        operator_info: flags.abuse.operator_info(),
+        no_access_log: flags.abuse.no_access_log,
+        skipped_replica_checks: flags.replicas.skipped_checks(),
+        record_collections: flags.renting.record_collections.clone(),
+        acme_dns_listen: flags.certificates.acme_dns_listen.clone(),
+        atproto_relay_hosts: flags.domain.atproto_relay_allow_pds.clone(),
+        no_short_names: flags.ingress.no_short_names,
+        default_to_opentunnel,
         backups: flags.backups.config()?,
         storage: StorageConfig {
             url: flags.store.url,
@@ -83,8 +82,7 @@ pub(crate) fn server_config(paths: &Paths, mut flags: ServeOptions) -> Result<Co
             ..machines(&flags.machines)
         },
         max_local_nodes: flags.renting.max_local_nodes,
-        simulated_nodes: flags.test_simulated_nodes,
-        images: images(flags.image_flags, flags.insecure_registries, flags.machines.images),
+        images: images(flags.image_flags, flags.insecure_registries, flags.images),
         link: crate::arguments::link::server_options(
             &flags.link,
             &flags.gateway.atproto_networks,
@@ -94,7 +92,7 @@ pub(crate) fn server_config(paths: &Paths, mut flags: ServeOptions) -> Result<Co
         ingress: ingress(flags.ingress),
         gateway: gateway(flags.gateway, &clusters),
         renting: renting(flags.renting),
-        ssh: ssh(flags.ssh),
+        ssh: flags.ssh.config(),
         volumes,
         clusters,
         external_secrets,
@@ -122,8 +120,10 @@ fn api(flags: &ServeOptions) -> ApiConfig {
         },
         webhook_networks: flags.webhook_networks.clone(),
         account_limits: flags.account_limits.limits(),
-        account_memory_bytes: flags.account_limits.memory_bytes(),
+        #[cfg(feature = "test-util")]
         credential_lifetime: flags.test_credential_lifetime.map(seconds),
+        #[cfg(not(feature = "test-util"))]
+        credential_lifetime: None,
     }
 }
 
@@ -186,16 +186,11 @@ fn images(flags: ImageFlags, insecure_registries: Vec<String>, archives: Vec<Pat
 }
 
 fn clusters(flags: &ServeOptions) -> clusters::Options {
-    let defaults = clusters::Options::default();
     clusters::Options {
-        scale: clusters::scale::Options { hold: flags.hold.into(), ..defaults.scale.clone() },
+        scaling: flags.scaling.get(),
         hibernate_after: (flags.hibernate_after > 0).then(|| seconds(flags.hibernate_after)),
         wake_timeout: seconds(flags.ingress.wake_timeout),
-        max_node_cpus: flags.node_limits.max_node_cpus,
-        max_node_memory_mib: flags.node_limits.max_node_memory,
-        max_node_disk_mib: flags.node_limits.max_node_disk,
-        account_limits: flags.account_limits.limits(),
-        ..defaults
+        ..clusters::Options::default()
     }
 }
 
@@ -218,8 +213,8 @@ fn gateway(flags: GatewayFlags, clusters: &clusters::Options) -> Option<GatewayC
     limits.accounts = flags.max_accounts;
     limits.requests_per_second = flags.gateway_rate_limit;
     limits.token_refresh_interval = flags.token_refresh_interval.map(seconds);
-    limits.node_cpus = clusters.max_node_cpus;
-    limits.node_memory_mib = clusters.max_node_memory_mib;
+    limits.node_cpus = clusters.scaling.max_node_cpus;
+    limits.node_memory_mib = clusters.scaling.max_node_memory_mib;
     Some(GatewayConfig {
         listen: flags.gateway_listen?,
         public_url: flags.public_url,
@@ -245,9 +240,11 @@ fn renting(flags: RentingFlags) -> RentingConfig {
         eprintln!("warning: {warning}");
     }
     RentingConfig {
-        relays: flags.market_relays,
-        jetstreams: flags.market_jetstreams,
-        bidders: flags.market_bidders,
+        sources: MarketSources {
+            relays: flags.market_relays,
+            jetstreams: flags.market_jetstreams,
+            bidders: flags.market_bidders,
+        },
         default_node_source: flags.default_node_provider,
         settings: RequesterSettings {
             grace_period_seconds: flags.market_grace_period,
@@ -267,19 +264,6 @@ fn renting(flags: RentingFlags) -> RentingConfig {
         max_vms_per_account: flags.account_max_vms,
         release_unknown_vms: flags.release_unknown_vms,
     }
-}
-
-fn ssh(flags: SshFlags) -> Option<SshConfig> {
-    Some(SshConfig {
-        listen: flags.ssh_listen?,
-        public_host: flags.ssh_public_host,
-        public_port: flags.ssh_public_port,
-        vm_cpus: flags.ssh_vm_cpus,
-        vm_memory_mib: flags.ssh_vm_memory,
-        session_lifetime: seconds(flags.ssh_session_limit),
-        idle_timeout: seconds(flags.ssh_idle_timeout),
-        keep_duration: seconds(flags.ssh_keep_limit),
-    })
 }
 
 fn tls_files(certificate: Option<PathBuf>, key: Option<PathBuf>) -> Option<TlsFiles> {

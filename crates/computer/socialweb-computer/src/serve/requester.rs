@@ -6,7 +6,7 @@ use crate::arguments::requester::RequesterOptions;
 use crate::paths::Paths;
 use anyhow::Result;
 use clap::FromArgMatches;
-use server::requester_server::{self, Config, Servers};
+use requester_server::{Config, Servers};
 use socialweb::commands::vm::files;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

@@ -12,7 +12,7 @@ use anyhow::{Context, Result};
 use clap::{Args, FromArgMatches};
 use host::process::{Child, ProcessType};
 use host::{BuildInfo, ServerKind, ServiceId, vm_resources};
-use server::encryption;
+use server_base::encryption;
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -40,12 +40,8 @@ pub(crate) fn run(paths: &Paths, options: &RunServiceOptions) -> Result<ExitCode
         ServerKind::Gateway => {
             let flags = ServeOptions::from_arg_matches(&config_file::load(&file, &keys, &[])?)?;
             if options.check {
-                let server_options = super::server_options(&flags)?;
                 let config = server_config(&paths, flags)?;
                 config.validate()?;
-                if let Some(cloud) = &server_options.cloud {
-                    cloud.validate(&config)?;
-                }
                 // The server checks the format of an external store when it starts.
                 if config.storage.url.is_some() {
                     return print_build();
@@ -60,10 +56,8 @@ pub(crate) fn run(paths: &Paths, options: &RunServiceOptions) -> Result<ExitCode
             let state_flag = format!("--state-dir={}", paths.state()?.display());
             let flags = BidderOptions::from_arg_matches(&config_file::load(&file, &keys, &[state_flag])?)?;
             if options.check {
-                let settings = bidder::optional_settings(&flags);
                 let config = bidder::bidder_config(&paths, flags)?;
                 config.validate()?;
-                settings.validate(&config)?;
                 return check(&paths, config.key_file.as_deref());
             }
             crate::block_on(with_mirror(&paths, id, bidder::run(&paths, flags)))
@@ -130,6 +124,7 @@ fn print_build() -> Result<ExitCode> {
     let build = BuildInfo { version: env!("CARGO_PKG_VERSION").to_owned(), state_format: STATE_FORMAT };
     let mut report = serde_json::to_value(build)?;
     report["confinement"] = microvm::Confinement::probe().ok().map(microvm::Confinement::name).into();
+    // `service upgrade` and `service rollback` refuse a gateway without this field.
     report["privateClusters"] = true.into();
     output::write_line(&report.to_string())?;
     Ok(ExitCode::SUCCESS)
@@ -144,7 +139,7 @@ async fn with_mirror(
     let admin_kubeconfig = paths.admin_kubeconfig()?;
     let connect = move || Ok(kubeconfig::client(&admin_kubeconfig)?);
     // The vault's controller publishes the OpenBao process, also for a server that is not installed.
-    let mirror = host::mirror::run_for_service(id.clone(), paths.state()?, list_qemu_processes, connect);
+    let mirror = host::mirror::run(id.clone(), paths.state()?, list_qemu_processes, connect);
     let mirror = runtime::spawn(async move {
         tokio::select! {
             _ = mirror => {}

@@ -38,7 +38,7 @@ struct NameServerRecord {
 
 impl Setup {
     /// Returns `None` without `--domain`. `host_addresses` are the public addresses of this host.
-    pub(crate) fn new(config: &Config, options: &server::Options, host_addresses: &[IpAddr]) -> Option<Self> {
+    pub(crate) fn new(config: &Config, host_addresses: &[IpAddr]) -> Option<Self> {
         let (domain, gateway, ingress) = (config.domain.as_ref()?, config.gateway.as_ref()?, config.ingress.as_ref()?);
         let url = gateway.public_url.as_ref()?;
         let listening = gateway.listen.ip();
@@ -58,7 +58,7 @@ impl Setup {
 
         let other_listeners = [Some(gateway.listen), config.api.listen, config.ssh.as_ref().map(|ssh| ssh.listen)];
         let listeners = ingress.listen.iter().copied().chain(other_listeners.into_iter().flatten());
-        let dns_listeners = if config.certificates.is_some() { options.acme_dns_listen.as_slice() } else { &[] };
+        let dns_listeners = if config.certificates.is_some() { config.acme_dns_listen.as_slice() } else { &[] };
         let dns_ports: BTreeSet<u16> = dns_listeners.iter().map(|address| address.port()).collect();
         let listeners = listeners.chain(dns_listeners.iter().copied());
         let ports: BTreeSet<u16> = listeners.map(|address| address.port()).filter(|port| *port != 0).collect();
@@ -66,7 +66,7 @@ impl Setup {
         tcp_ports.extend(ingress.load_balancer_ports.iter().map(|range| format!("{}-{}", range.start(), range.end())));
 
         let mut advice = Vec::new();
-        if gateway.admits_nobody() && !options.issuers.has_rules() {
+        if gateway.admits_nobody() && !config.issuers.has_rules() {
             advice.push("No account can sign in yet. Add --allow-account with your handle.".to_owned());
         }
         if pages.is_none() && (gateway.policy.anyone || !gateway.policy.vouchers.is_empty()) {

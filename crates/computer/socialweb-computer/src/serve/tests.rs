@@ -41,7 +41,7 @@ impl Directory {
         server_config(&paths, ServeOptions::from_arg_matches(&matches)?)
     }
 
-    fn bidder(&self) -> Result<server::bidder::Config> {
+    fn bidder(&self) -> Result<bidder_server::Config> {
         let matches = read(&self.path("config.toml"), ServerKind::Bidder)?.matches(&[])?;
         bidder_config(&self.parse(&[])?.0, BidderOptions::from_arg_matches(&matches)?)
     }
@@ -132,9 +132,8 @@ fn the_check_rejects_what_the_bidder_would_reject() {
 fn the_check_rejects_an_unusable_firecracker() {
     let check = |keys: &str| {
         let base = "cpus = 1\nmemory = '1Gi'\ndisk = '20Gi'\nlink-relay = 'https://link.test'\naccount = 'bidder.test'";
-        let directory = Directory::with_file(&format!("{base}\nfirecracker = '/bin/echo'\n{keys}"));
-        let matches = read(&directory.path("config.toml"), ServerKind::Bidder)?.matches(&[])?;
-        super::bidder::optional_settings(&BidderOptions::from_arg_matches(&matches)?).validate(&directory.bidder()?)
+        let keys = format!("{base}\nallow-unconfined-vms = true\nfirecracker = '/bin/echo'\n{keys}");
+        Directory::with_file(&keys).bidder()?.validate()
     };
     check("vmm = 'qemu'").unwrap();
     assert_error(check("vmm = 'firecracker'"), "/bin/echo is not Firecracker");
@@ -149,7 +148,7 @@ fn flags_replace_the_keys_of_the_file() {
     // `--allow-anyone` requires `--gateway-listen`, which only the file has.
     let flags = ["--allow-anyone", "--hold=1m", "--name=c", "--name=d", "--encryption-key-file=key"];
     let config = directory.serve(&flags).unwrap();
-    assert_eq!(config.clusters.scale.hold, 60);
+    assert_eq!(config.clusters.scaling.hold_seconds, 60);
     assert_eq!(config.api.event_lifetime.as_secs(), 7);
     assert_eq!(config.api.names, ["c", "d"]);
     assert!(config.gateway.unwrap().policy.anyone);

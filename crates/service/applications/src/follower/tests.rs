@@ -1,4 +1,4 @@
-use crate::{GatewayRoot, Kind, RootSpec, Runtime, SignIn, names};
+use crate::{GatewaySpec, Kind, Root, Runtime, SignIn, names};
 use controller_runtime::{Client, DeleteOptions, FakeApi, Patch};
 use runtime::{Shutdown, TaskSet};
 use serde_json::{Value, json};
@@ -15,9 +15,9 @@ struct Replica {
 impl Replica {
     fn declare(client: &Client, account: &str) -> Self {
         let sign_in = SignIn { accounts: vec![account.parse().unwrap()], ..SignIn::default() };
-        let mut root = GatewayRoot { sign_in: Some(sign_in), ..GatewayRoot::default() };
-        root.base.profile.gateway_listen = Some("127.0.0.1:0".into());
-        let runtime = Runtime::from_specs(vec![RootSpec::Gateway(root)], None);
+        let mut root = GatewaySpec { sign_in: Some(sign_in), ..GatewaySpec::default() };
+        root.profile.gateway_listen = Some("127.0.0.1:0".into());
+        let runtime = Runtime::new(vec![Root::Gateway(root)], None);
         Self { runtime, client: client.clone(), tasks: TaskSet::new(Shutdown::new()) }
     }
 

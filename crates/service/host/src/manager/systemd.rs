@@ -107,7 +107,13 @@ impl Systemd {
 
 impl ServiceManager for Systemd {
     fn is_registered(&self, spec: &ServiceSpec) -> Result<bool> {
-        Ok(self.has_current_files(spec)? && self.layout.unit_link().exists())
+        for (file, expected) in self.unit_files(spec) {
+            let installed = files::read(&file)?.unwrap_or_default();
+            if units::with_current_commands(&String::from_utf8_lossy(&installed)) != expected {
+                return Ok(false);
+            }
+        }
+        Ok(self.layout.unit_link().exists())
     }
 
     fn register(&self, spec: &ServiceSpec) -> Result<()> {

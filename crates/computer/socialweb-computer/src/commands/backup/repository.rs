@@ -24,7 +24,7 @@ pub(super) fn open(flags: &RepositoryFlags) -> Result<Option<Repository>> {
     let key_file =
         key_file.context("--from needs a copy of the server's key file; pass it with --encryption-key-file")?;
     let scratch = Disk { state_dir: std::env::temp_dir(), min_free_bytes: 0, shutdown: runtime::Shutdown::new() };
-    let keys = server::encryption::read_keys(key_file)?;
+    let keys = server_base::encryption::read_keys(key_file)?;
     scratch.shutdown.trigger_on_signals().context("cannot handle signals")?;
     Ok(Some(Repository::open(&location, keys, scratch)?.read_only()))
 }

@@ -33,19 +33,17 @@ pub(super) async fn run(paths: &Paths, output: Format, host_name: Option<String>
     list_through_server(&client).await?;
     let settings: serde_json::Value = client.get_json(&format!("{REPORT_PATH}?settings")).await?;
     let host_name = host_name.or_else(|| gateway_host_name(paths));
-    // An earlier server has neither this field nor the Pod's image.
-    let steps = settings["hasVolumes"].as_bool().map(|writes_volume| pod::Steps { writes_volume, host_name });
+    let writes_volume = settings["hasVolumes"].as_bool().context("the running server is too old; upgrade it")?;
+    let steps = pod::Steps { writes_volume, host_name };
     let name = format!("cloud-check-{:x}", Timestamp::now().as_millisecond());
     let mut progress = Progress::new();
     progress.update("requesting a VM, and waiting until its node is Ready");
     let signals = Signals::new()?;
     let check = async {
         let joined = join_node(&client, &name).await?;
-        if let Some(steps) = &steps {
-            progress.update("running a Pod on the node");
-            let cluster = connect_inside(&client, &name).await?;
-            pod::run(&client, &cluster, &name, steps).await?;
-        }
+        progress.update("running a Pod on the node");
+        let cluster = connect_inside(&client, &name).await?;
+        pod::run(&client, &cluster, &name, &steps).await?;
         anyhow::Ok(joined)
     };
     let joined = match signals.unless_received(check).await {
@@ -73,13 +71,10 @@ pub(super) async fn run(paths: &Paths, output: Format, host_name: Option<String>
     let seconds = join_time.as_secs_f64();
     let result = json!({
         "type": machine_type, "joinSeconds": seconds, "hourlyPrice": hourly_price, "cost": cost, "currency": currency,
-        "wroteVolume": steps.as_ref().is_some_and(|steps| steps.writes_volume),
-        "resolved": steps.as_ref().and_then(|steps| steps.host_name.as_deref()),
+        "wroteVolume": steps.writes_volume,
+        "resolved": steps.host_name,
     });
-    let pod_line = match &steps {
-        Some(steps) => steps.describe(),
-        None => "it ran no Pod, because the running server is of an earlier release".to_owned(),
-    };
+    let pod_line = steps.describe();
     output.print(&result, || {
         format!(
             "a node of type {machine_type} was Ready after {seconds:.1} s, and its VM is deleted\n\

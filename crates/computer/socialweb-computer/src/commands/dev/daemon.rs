@@ -10,7 +10,7 @@ use crate::arguments::ServeOptions;
 use crate::paths::private_directory;
 use crate::serve;
 use anyhow::{Context, Result};
-use applications::{MarketNetworkSpec, NetworkProfile, RootSpec, Runtime, names};
+use applications::{MarketNetworkSpec, NetworkProfile, Root, Runtime, names};
 use atproto::Url;
 use atproto_server::{Listener, Listeners, LocalNetwork};
 use clap::Parser;
@@ -63,7 +63,6 @@ pub(super) async fn run(
     environment.write_record(&record)?;
 
     let flags = parse_serve_flags(&[record.network_flags(), record.serve_flags.clone()].concat())?;
-    let options = serve::server_options(&flags)?;
     let mut config = serve::server_config(&environment.server_paths, flags)?;
     config.renting.ingress_relay.get_or_insert_with(|| ingress_relay.url().clone());
     // Unless the flags set a sign-in policy, allow the local network's accounts.
@@ -77,7 +76,7 @@ pub(super) async fn run(
     let [first_bidder, second_bidder] = market::BIDDER_HANDLES.map(|handle| {
         Box::pin(market::run_bidder(environment, &record, handle, config.machines.clone(), &application))
     });
-    let server = Box::pin(server::run_with(config, options, application.clone()));
+    let server = Box::pin(server::run(config, application.clone()));
     let result = tokio::try_join!(server, first_bidder, second_bidder);
     ingress_relay.shutdown().await;
     link_relay.shutdown().await;
@@ -89,8 +88,8 @@ pub(super) async fn run(
 fn declare_network(config: &server::Config, record: &Record) -> Runtime {
     let profile = NetworkProfile { bidders: market::BIDDER_HANDLES.map(String::from).into() };
     let mut roots = config.roots();
-    roots.push(RootSpec::Network(MarketNetworkSpec { suspend: false, profile }));
-    let application = Runtime::from_specs(roots, None);
+    roots.push(Root::Network(MarketNetworkSpec { suspend: false, profile }));
+    let application = Runtime::new(roots, None);
     for (exposure, url) in [
         (names::PLC, &record.network.plc),
         (names::PDS, &record.network.pds),
@@ -121,7 +120,7 @@ fn new_password() -> String {
 async fn start_network(environment: &Environment, record: &mut Record) -> Result<LocalNetwork> {
     let directory = environment.directory.join("atproto");
     private_directory(&directory)?;
-    let store = server::encryption::open_store(&directory, None).await?;
+    let store = server_base::encryption::open_store(&directory, None).await?;
     let urls = &mut record.network;
     let listeners = Listeners {
         plc: bind(&mut urls.plc).await?,

@@ -13,11 +13,11 @@ use crate::serve;
 use anyhow::{Context, Result, ensure};
 use atproto::{Secret, Url};
 use atproto_server::{Account, LocalNetwork};
+use bidder_server::{GuestImageConfig, manifest_version};
 use clap::Parser;
 use durable_files::AtomicFile;
 use links::relay::{self, Relay};
 use market::{Repository, trust};
-use server::bidder::{GuestImageConfig, manifest_version};
 use server::config::MachineConfig;
 use std::ffi::OsString;
 use std::net::Ipv4Addr;
@@ -93,7 +93,7 @@ pub(super) async fn run_bidder(
     for url in [&record.network.plc, &record.network.pds, &record.network.relay] {
         machines.egress.host_ports.push(Url::parse(url)?.port().with_context(|| format!("{url} has no port"))?);
     }
-    let config = server::bidder::Config {
+    let config = bidder_server::Config {
         // The sample accounts are the developer's own.
         machines: MachineConfig { allow_unconfined: true, prepare: false, ..machines },
         guest_image: record.guest_image.clone().map(|directory| GuestImageConfig {
@@ -105,7 +105,7 @@ pub(super) async fn run_bidder(
         ..serve::bidder::bidder_config(&paths, flags)?
     };
     let member = network.component(handle).with_context(|| format!("the MarketNetwork has no Component {handle}"))?;
-    server::bidder::run(&config, Some(member)).await.with_context(|| format!("the bidder {handle} failed"))
+    bidder_server::run(&config, Some(member)).await.with_context(|| format!("the bidder {handle} failed"))
 }
 
 /// Returns the absolute path of the directory of a guest image. `path` is that directory or its manifest.
@@ -120,7 +120,7 @@ pub(super) fn find_guest_image(path: &Path) -> Result<PathBuf> {
     Ok(directory.into())
 }
 
-/// Fails while a bidder is starting. A daemon of an older version has no bidders.
+/// Fails while a bidder is starting.
 pub(super) async fn check_bidders(environment: &Environment) -> Result<()> {
     for Account { handle, .. } in environment.read_record()?.unwrap_or_default().bidders {
         let status = read_status(&connect(&bidder_paths(environment, handle.as_str())).await?).await?;

@@ -6,7 +6,7 @@ use crate::output::Format;
 use crate::paths::Paths;
 use anyhow::{Context, Result};
 use serde_json::json;
-use server::encryption::{KEY_WRAPPER, settings, with_hint};
+use server_base::encryption::{KEY_WRAPPER, settings, with_hint};
 use std::path::{Path, PathBuf};
 use vault::WrappedKeys;
 use vault_openbao::Source;

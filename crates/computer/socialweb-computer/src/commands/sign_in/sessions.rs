@@ -142,7 +142,7 @@ impl Sessions {
         });
         let server = PageServer { page, server, relay_client };
         if let Some(relay_client) = &server.relay_client {
-            server::relay_exposure::first_registration(relay_client).await?;
+            server_base::relay_exposure::first_registration(relay_client).await?;
         }
         Ok(server)
     }

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use atproto::Secret;
 use jiff::Timestamp;
 use rental::{Rental, Request, SecretFile};
-use server::requester_server::{Call, Connection, Servers};
+use requester_server::{Call, Connection, Servers};
 use socialweb::commands::vm::backend::{Backend, not_found, refused};
 use socialweb::commands::vm::link_settings::LinkSettings;
 use socialweb::commands::vm::webrtc::TunnelOffer;

@@ -100,7 +100,7 @@ fn the_check_rejects_unusable_names_and_addresses() {
 fn the_instructions_name_the_records_the_ports_and_the_url() {
     let addresses = ["203.0.113.5", "203.0.113.6", "2001:db8::1"].map(|address| address.parse().unwrap());
     let print = |flags: &str, addresses| {
-        let text = Setup::new(&config(flags), &server::Options::default(), addresses).unwrap().to_string();
+        let text = Setup::new(&config(flags), addresses).unwrap().to_string();
         text.split_whitespace().collect::<Vec<_>>().join(" ")
     };
     assert_eq!(
@@ -126,9 +126,9 @@ fn the_instructions_name_the_records_the_ports_and_the_url() {
     }
     assert!(!print("--allow-anyone --pages-domain pages.test", &addresses[..]).contains("Add --"));
 
-    let mut options = server::Options::default();
-    options.acme_dns_listen = vec!["203.0.113.5:53".parse().unwrap()];
-    let text = Setup::new(&config("--pages-domain pages.test"), &options, &addresses).unwrap().to_string();
+    let mut with_name_server = config("--pages-domain pages.test");
+    with_name_server.acme_dns_listen = vec!["203.0.113.5:53".parse().unwrap()];
+    let text = Setup::new(&with_name_server, &addresses).unwrap().to_string();
     let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
     let expected = "_acme-challenge.pages.test NS k8s.example.test. Open these TCP ports: 53, 80, 443 Open these UDP";
     assert!(text.contains(expected) && !text.contains("--acme-dns-listen"), "{text}");

@@ -21,7 +21,7 @@ pub(super) fn server_unit(id: &ServiceId, spec: &ServiceSpec) -> String {
         );
     }
     format!(
-        "# Written by `socialweb-computer install {id}`. To change it, use `systemctl edit`.
+        "# Written by `socialweb-computer service install {id}`. To change it, use `systemctl edit`.
 [Unit]
 Description=socialweb-computer {id}
 Wants={dependencies}
@@ -58,7 +58,7 @@ pub(super) fn vm_unit(id: &ServiceId, spec: &ServiceSpec) -> String {
     let user = &spec.user;
     let slice = vm_resources::slice_name(id);
     format!(
-        "# Written by `socialweb-computer install {id}`. To change it, use `systemctl edit`.
+        "# Written by `socialweb-computer service install {id}`. To change it, use `systemctl edit`.
 [Unit]
 Description=VMs of the socialweb-computer {id}
 # systemd cannot start this unit again while a VM runs in it.
@@ -77,6 +77,13 @@ OOMPolicy=continue
 TasksMax=infinity
 "
     )
+}
+
+/// Returns an installed unit with the current names of the commands. Release 0.1.4 writes other names, also when it
+/// upgrades to this one. They work until the next switch rewrites the file.
+pub(super) fn with_current_commands(unit: &str) -> String {
+    unit.replace("`socialweb-computer install ", "`socialweb-computer service install ")
+        .replace(" run service ", " service run ")
 }
 
 /// Quotes a word of `ExecStart`, so that systemd neither splits nor expands it.
@@ -98,6 +105,17 @@ mod tests {
         let spec = ServiceSpec { program, arguments, user, home: "/".into(), vm_resources: None };
         let expected = r#"ExecStart=/opt/server --state "/srv/50%% of \"$$HOME\"\\x""#;
         assert!(server_unit(&"gateway".parse().unwrap(), &spec).lines().any(|line| line == expected));
+    }
+
+    #[test]
+    fn a_unit_of_release_0_1_4_has_the_same_definition() {
+        let arguments = ["service", "run", "gateway", "--config-file", "/c"].map(String::from).into();
+        let spec =
+            ServiceSpec { program: "/p".into(), arguments, user: "u".into(), home: "/".into(), vm_resources: None };
+        let unit = server_unit(&"gateway".parse().unwrap(), &spec);
+        let stored = unit.replace("service install", "install").replace("/p service run", "/p run service");
+        assert_ne!(stored, unit);
+        assert_eq!(with_current_commands(&stored), unit);
     }
 
     #[test]

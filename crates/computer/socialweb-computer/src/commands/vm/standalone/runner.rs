@@ -5,8 +5,8 @@ use super::slot::{Lock, Settings, Slot, Status};
 use anyhow::{Result, ensure};
 use market::Repository;
 use rental::{Phase, Rental, Rentals, Request, SecretFile};
+use requester_server::embedded_requester::{self, EmbeddedRequester};
 use runtime::{BackoffOptions, Shutdown, TaskError, TaskPolicy, TaskSet};
-use server::embedded_requester::{self, EmbeddedRequester};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
