@@ -173,7 +173,7 @@ async fn start_components(
     private_directory(state_dir)?;
     let mut ports = Ports::load_or_create(state_dir)?;
     selection.wait_for_key(state_dir, key_file).await?;
-    let store = encryption::open_store_with(state_dir, key_file, stores::small_store_options()).await?;
+    let store = encryption::open_store(state_dir, key_file, stores::small_store_options()).await?;
     let state = connections.state.insert(OpenState::new(store));
     let store = state.store();
     let vaults = state.open_vaults(&selection).await?;

@@ -55,7 +55,7 @@ impl EmbeddedRequester {
         tasks: &mut TaskSet,
     ) -> Result<Self> {
         private_directory(directory)?;
-        let store = encryption::open_store_with(directory, None, stores::small_store_options()).await?;
+        let store = encryption::open_store(directory, None, stores::small_store_options()).await?;
         let vault: Arc<dyn Vault> = Arc::new(vault::Embedded::new(store.clone()));
         let client = api_profile::root_client(
             &Profile::new([apimachinery::builtin::definitions(), market::definitions()].concat())

@@ -71,31 +71,6 @@ pub struct Config {
 }
 
 impl Config {
-    /// Returns a configuration that knows no bidder yet.
-    pub fn new(
-        state_dir: PathBuf,
-        log: LogConfig,
-        account: AtIdentifier,
-        servers: Servers,
-        links: links::Options,
-    ) -> Self {
-        Self {
-            state_dir,
-            log,
-            key_file: None,
-            account,
-            password: None,
-            sign_in_relay: None,
-            record_collections: Vec::new(),
-            servers,
-            relays: Vec::new(),
-            jetstreams: Vec::new(),
-            bidders: Vec::new(),
-            links,
-            rentals: rental::Options::default(),
-        }
-    }
-
     /// Makes the checks that need no network. It writes no file.
     pub fn validate(&self) -> Result<()> {
         self.log.validate()?;
@@ -134,8 +109,7 @@ async fn start(config: Config, tasks: &mut TaskSet) -> Result<()> {
     let mut state = StateFile::read(state_dir)?;
     // The file must precede the store, which would otherwise look like that of another server.
     state.save(state_dir)?;
-    let store =
-        encryption::open_store_with(state_dir, config.key_file.as_deref(), stores::small_store_options()).await?;
+    let store = encryption::open_store(state_dir, config.key_file.as_deref(), stores::small_store_options()).await?;
     let vault: Arc<dyn Vault> = Arc::new(vault::Embedded::new(store.clone()));
     let resolver = config.servers.resolver()?;
     let account = Account::open(&config, &mut state, &resolver, &vault, tasks).await?;

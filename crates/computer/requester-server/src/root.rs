@@ -5,7 +5,9 @@ use anyhow::{Context, Result};
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
 use apiserver::registry::{Strategy, WriteContext};
-use applications::{ComponentHandle, MarketRequesterSpec, MarketSources, Root, Runtime, names};
+use applications::{
+    ComponentHandle, MarketRequesterSpec, MarketSources, RequesterProfile, RequesterSettings, Root, Runtime, names,
+};
 use async_trait::async_trait;
 use atproto::Did;
 use rental::Rentals;
@@ -18,17 +20,20 @@ const GATEWAY_FIELDS: [&str; 4] = ["gracePeriodSeconds", "bidderCooldownSeconds"
 
 /// Returns the root as the flags define it. `bidders` are the DIDs of the configured bidders.
 pub(super) fn declare(config: &Config, bidders: &[Did]) -> Result<Root> {
-    let mut root = MarketRequesterSpec::default();
-    let sources = root.sources.insert(MarketSources::default());
-    sources.relays.clone_from(&config.relays);
-    sources.jetstreams.clone_from(&config.jetstreams);
-    sources.bidders = bidders.iter().cloned().map(Into::into).collect();
-    root.max_vms_per_account = Some(config.rentals.max_per_account.try_into().unwrap_or(u32::MAX));
     let bid_window = market_protocol::requester::Options::default().bid_window;
-    root.profile.bid_window_seconds = bid_window.as_secs().try_into().context("invalid bid window")?;
-    // The kind requires a positive value, although no node uses it.
-    root.settings.grace_period_seconds = 1;
-    Ok(Root::Requester(root))
+    let bid_window_seconds = bid_window.as_secs().try_into().context("invalid bid window")?;
+    Ok(Root::Requester(MarketRequesterSpec {
+        sources: Some(MarketSources {
+            relays: config.relays.clone(),
+            jetstreams: config.jetstreams.clone(),
+            bidders: bidders.iter().cloned().map(Into::into).collect(),
+        }),
+        max_vms_per_account: Some(config.rentals.max_per_account.try_into().unwrap_or(u32::MAX)),
+        profile: RequesterProfile { bid_window_seconds, ..RequesterProfile::default() },
+        // The kind requires a positive value, although no node uses it.
+        settings: RequesterSettings { grace_period_seconds: 1, ..RequesterSettings::default() },
+        ..MarketRequesterSpec::default()
+    }))
 }
 
 pub(super) fn component(application: &Runtime) -> Result<ComponentHandle> {

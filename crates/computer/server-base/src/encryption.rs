@@ -35,12 +35,7 @@ pub async fn prefetch_key(state_dir: &Path, key_file: Option<&Path>, timeout: Du
 }
 
 /// Opens or creates the store in `state_dir`. Without `key_file`, the key is kept in `state_dir` too.
-pub async fn open_store(state_dir: &Path, key_file: Option<&Path>) -> Result<Arc<dyn Store>> {
-    open_store_with(state_dir, key_file, store::embedded::Options::default()).await
-}
-
-/// Like [`open_store`], with other limits.
-pub async fn open_store_with(
+pub async fn open_store(
     state_dir: &Path,
     key_file: Option<&Path>,
     options: store::embedded::Options,
@@ -147,7 +142,7 @@ mod tests {
     #[tokio::test]
     async fn each_kind_of_key_is_encrypted_as_declared() {
         let state = tempfile::tempdir().unwrap();
-        let store = open_store(state.path(), None).await.unwrap();
+        let store = open_store(state.path(), None, store::embedded::Options::default()).await.unwrap();
         let value = |kind: &KeyKind| format!("<value of {kind:?}>");
         let put = |kind: &KeyKind| Op::Put { key: kind.example("a").into(), value: value(kind).into() };
         store.commit(Txn { conditions: Vec::new(), ops: KeyKind::ALL.iter().map(put).collect() }).await.unwrap();

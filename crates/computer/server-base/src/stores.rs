@@ -58,7 +58,9 @@ impl StorageConfig {
                 state.lock = Some(lock);
                 state
             }
-            None => OpenState::new(encryption::open_store(state_dir, key_file).await?),
+            None => {
+                OpenState::new(encryption::open_store(state_dir, key_file, store::embedded::Options::default()).await?)
+            }
         };
         let vaults = state.open_vaults(&self.selection()).await?;
         Ok((vaults, state))

@@ -95,9 +95,6 @@ pub struct SshSessions {
 
 impl SshSessions {
     /// Checks the size of the VMs against the limits of the market.
-    ///
-    /// # Errors
-    /// If no request could have this size.
     pub fn check_vm_size(&self) -> market::Result<()> {
         let mut request = rental::Request::new("ssh");
         request.cpus = self.vm_cpus;

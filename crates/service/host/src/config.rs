@@ -96,9 +96,6 @@ impl Config {
     }
 
     /// Validates the values, and the rules between keys. `extra_arguments` are parsed with them.
-    ///
-    /// # Errors
-    /// If the flags' definitions reject them.
     pub fn matches(&self, extra_arguments: &[String]) -> Result<ArgMatches> {
         let matches = self.flags.clone().try_get_matches_from(self.arguments.iter().chain(extra_arguments));
         matches.map_err(|error| Error::Refused(self.describe(&error)))

@@ -29,9 +29,6 @@ impl ServiceLayout {
     }
 
     /// Lists the services whose installation has begun, in the order of their IDs.
-    ///
-    /// # Errors
-    /// If the directory of the programs is unreadable.
     pub fn list(root: &Path) -> Result<Vec<Self>> {
         let directory = programs_dir(root);
         let entries =

@@ -29,9 +29,6 @@ impl Message {
 }
 
 /// Sends a message on a connected socket.
-///
-/// # Errors
-/// When `sendmsg` fails.
 pub fn send(socket: BorrowedFd<'_>, text: &str, descriptor: Option<BorrowedFd<'_>>) -> io::Result<()> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = SendAncillaryBuffer::new(&mut space);
@@ -44,9 +41,6 @@ pub fn send(socket: BorrowedFd<'_>, text: &str, descriptor: Option<BorrowedFd<'_
 }
 
 /// Receives a message. Its descriptor gets the lowest free number, and is close-on-exec.
-///
-/// # Errors
-/// When `recvmsg` fails.
 pub fn receive(socket: BorrowedFd<'_>) -> io::Result<Message> {
     let mut text = [0; MAX_TEXT_BYTES];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1), ScmCredentials(1))];

@@ -74,8 +74,5 @@ pub trait NodeSuspender: Send + Sync + 'static {
     async fn resume(&self, cluster: &str, nodes: &[ClaimedNode]) -> Result<Vec<DiscardedNode>, String>;
 
     /// Ends the charge for the files of a machine that has been released.
-    ///
-    /// # Errors
-    /// If the charge may remain.
     async fn forget(&self, cluster: &str, machine: &MachineId) -> Result<(), BoxError>;
 }

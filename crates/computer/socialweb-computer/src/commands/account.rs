@@ -175,9 +175,9 @@ async fn print_accounts(client: &Client, output: Format) -> Result<()> {
 async fn print_account(client: &Client, output: Format, workspace: &Workspace) -> Result<()> {
     let name = name_of(workspace);
     let report: Value = client.get_json(&format!("{}/{name}/usage", ApiKind::of::<Workspace>().path(""))).await?;
-    // An older server has no memory budget.
-    let memory: Option<MemoryUsage> = serde_json::from_value(report["memory"].clone())?;
-    let monthly_limits: Option<Vec<LimitStatus>> = serde_json::from_value(report["monthlyLimits"].clone())?;
+    let too_old = "the running server is too old; upgrade it";
+    let memory: MemoryUsage = serde_json::from_value(report["memory"].clone()).context(too_old)?;
+    let monthly_limits: Vec<LimitStatus> = serde_json::from_value(report["monthlyLimits"].clone()).context(too_old)?;
     let AccountUsage { limits, usage } = serde_json::from_value(report)?;
     let clusters: Vec<Cluster> = client.cluster(workspace_path(name)).list("", &ListOptions::default()).await?;
     let phases =
@@ -209,18 +209,15 @@ async fn print_account(client: &Client, output: Format, workspace: &Workspace) -
         if let Some(reason) = workspace.suspension_reason() {
             lines.insert(3, format!("reason:        {reason}"));
         }
-        if let Some(memory) = &memory {
-            lines.push(format!("memory:        {} of {}", format_size(memory.used), format_size(memory.limit)));
-            let in_use = memory.shares.iter().filter(|(_, share)| share.used > 0);
-            lines.extend(in_use.map(|(purpose, share)| {
-                format!("  {purpose}: {} of {}", format_size(share.used), format_size(share.limit))
-            }));
-        }
+        lines.push(format!("memory:        {} of {}", format_size(memory.used), format_size(memory.limit)));
+        let in_use = memory.shares.iter().filter(|(_, share)| share.used > 0);
+        lines.extend(in_use.map(|(purpose, share)| {
+            format!("  {purpose}: {} of {}", format_size(share.used), format_size(share.limit))
+        }));
         for (label, resource) in
             [("node-hours:", MonthlyResource::NodeSeconds), ("traffic:", MonthlyResource::TrafficBytes)]
         {
-            let message =
-                socialweb::commands::usage::limit_message(monthly_limits.as_deref().unwrap_or_default(), resource);
+            let message = socialweb::commands::usage::limit_message(&monthly_limits, resource);
             lines.extend(message.map(|message| format!("{label:15}{message}")));
         }
         lines.extend(max_certificates.map(|count| format!("certificates:  up to {count} new ones in 7 days")));

@@ -319,7 +319,7 @@ async fn extract(
 ) -> Result<(Report, Vec<String>)> {
     let shutdown = runtime::Shutdown::new();
     shutdown.trigger_on_signals().context("cannot handle signals")?;
-    let store = encryption::open_store(directory, Some(key_file)).await?;
+    let store = encryption::open_store(directory, Some(key_file), store::embedded::Options::default()).await?;
     let disk = Disk { state_dir: directory.to_owned(), min_free_bytes: 0, shutdown };
     let skipped_prefixes = match purpose {
         Purpose::Replacement { .. } => Vec::new(),

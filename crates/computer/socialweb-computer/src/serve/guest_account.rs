@@ -70,7 +70,7 @@ pub(crate) async fn run(release: bool) -> Result<ExitCode> {
         guest::allowed_network(&config).map(str::parse).into_iter().collect::<Result<_, _>>()?;
     let directory = Path::new(guest::STATE_DIRECTORY).join("account");
     private_directory(&directory)?;
-    let store = encryption::open_store(&directory, None).await?;
+    let store = encryption::open_store(&directory, None, store::embedded::Options::default()).await?;
     let vault = vault::Embedded::new(store.clone());
     let local = LocalRepository::start(&addresses, &allowed_networks, HANDLE, store, &vault, &mut 0).await?;
     let http = HttpClient::new(HttpOptions { allowed_networks, ..HttpOptions::default() });

@@ -39,25 +39,26 @@ pub(crate) fn config(state_dir: PathBuf, mut flags: RequesterOptions) -> Result<
     let links = flags.link.options(&flags.allowed_networks)?;
     let mut servers = Servers::new(flags.plc_url, flags.handle_resolver, &links);
     servers.stun_server.clone_from(&flags.stun_server);
-    let mut config = Config::new(
+    let log = log(&flags.logging.log_format, flags.logging.log.as_deref())?;
+    let read_password = |file| files::read("--password-file", file, files::parse_password);
+    let mut rentals = rental::Options::default();
+    rentals.default_to_opentunnel = default_to_opentunnel;
+    rentals.ingress_relay = flags.ingress_relay;
+    rentals.stun_server = flags.stun_server;
+    rentals.max_per_account = flags.account_max_vms;
+    Ok(Config {
         state_dir,
-        log(&flags.logging.log_format, flags.logging.log.as_deref())?,
-        flags.account,
+        log,
+        key_file: flags.encryption.encryption_key_file,
+        account: flags.account,
+        password: flags.password_file.as_deref().map(read_password).transpose()?,
+        sign_in_relay: flags.sign_in_relay,
+        record_collections: flags.record_collections,
         servers,
+        relays: flags.relays,
+        jetstreams: flags.jetstreams,
+        bidders: flags.bidders,
         links,
-    );
-    if let Some(file) = &flags.password_file {
-        config.password = Some(files::read("--password-file", file, files::parse_password)?);
-    }
-    config.key_file = flags.encryption.encryption_key_file;
-    config.sign_in_relay = flags.sign_in_relay;
-    config.record_collections = flags.record_collections;
-    config.relays = flags.relays;
-    config.jetstreams = flags.jetstreams;
-    config.bidders = flags.bidders;
-    config.rentals.default_to_opentunnel = default_to_opentunnel;
-    config.rentals.ingress_relay = flags.ingress_relay;
-    config.rentals.stun_server = flags.stun_server;
-    config.rentals.max_per_account = flags.account_max_vms;
-    Ok(config)
+        rentals,
+    })
 }

@@ -178,9 +178,8 @@ fn describe_restore(restore: &RestoreSummary) -> String {
     text
 }
 
-/// A server of an earlier release lists no timelines.
 pub(super) fn take_timelines(response: &mut Value) -> Result<Vec<Timeline>> {
-    Ok(from_value::<Option<_>>(response["timelines"].take())?.unwrap_or_default())
+    from_value(response["timelines"].take()).context("the running server is too old; upgrade it")
 }
 
 fn timeline_row(timeline: &Timeline, server_note: Option<&str>) -> Vec<String> {

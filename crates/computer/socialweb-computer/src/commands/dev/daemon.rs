@@ -120,7 +120,7 @@ fn new_password() -> String {
 async fn start_network(environment: &Environment, record: &mut Record) -> Result<LocalNetwork> {
     let directory = environment.directory.join("atproto");
     private_directory(&directory)?;
-    let store = server_base::encryption::open_store(&directory, None).await?;
+    let store = server_base::encryption::open_store(&directory, None, store::embedded::Options::default()).await?;
     let urls = &mut record.network;
     let listeners = Listeners {
         plc: bind(&mut urls.plc).await?,

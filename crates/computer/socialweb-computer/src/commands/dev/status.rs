@@ -30,7 +30,7 @@ pub(super) struct Status {
     state: PathBuf,
     log: PathBuf,
     pub(super) gateway: GatewayUrl,
-    /// Absent for a daemon of an older version.
+    /// Absent if the server has not published its SSH endpoint.
     ssh: Option<SshEndpoint>,
     #[serde(flatten)]
     pub(super) record: Record,

@@ -149,13 +149,11 @@ fn a_port_that_pods_reach_trusts_no_proxy_on_this_host() {
 #[test]
 fn install_takes_the_flags_of_serve_and_checks_their_values() {
     let parse = |flags: &str| crate::arguments::parse(format!("socialweb-computer {flags}").split(' ').map(Into::into));
-    for command in ["install", "service install"] {
-        // `--allow-account` requires a key that the installed file may have.
-        let (_, parsed) = parse(&format!("{command} gateway --allow-account a.test,b.test --no-prepare")).unwrap();
-        let Command::Service(ServiceCommand::Install(options)) = parsed else { panic!("{parsed:?}") };
-        let accounts = Setting::new("allow-account", vec!["a.test".to_owned(), "b.test".to_owned()]);
-        assert_eq!(options.settings.0, [Setting::new("no-prepare", Vec::new()), accounts]);
-        let error = parse(&format!("{command} gateway --domain https://a.test")).err().unwrap().to_string();
-        assert!(error.contains("'--domain <NAME>'") && error.contains("without a scheme"), "{error}");
-    }
+    // `--allow-account` requires a key that the installed file may have.
+    let (_, parsed) = parse("service install gateway --allow-account a.test,b.test --no-prepare").unwrap();
+    let Command::Service(ServiceCommand::Install(options)) = parsed else { panic!("{parsed:?}") };
+    let accounts = Setting::new("allow-account", vec!["a.test".to_owned(), "b.test".to_owned()]);
+    assert_eq!(options.settings.0, [Setting::new("no-prepare", Vec::new()), accounts]);
+    let error = parse("service install gateway --domain https://a.test").err().unwrap().to_string();
+    assert!(error.contains("'--domain <NAME>'") && error.contains("without a scheme"), "{error}");
 }
