@@ -14,11 +14,6 @@ pub struct Handle {
 }
 
 impl Handle {
-    /// Whether the bidder has stopped by itself. [`Self::stop`] then returns the cause.
-    pub fn has_stopped(&self) -> bool {
-        self.task.is_finished()
-    }
-
     /// Drains and stops the bidder, as SIGTERM does. After it has succeeded, another bidder can start on the
     /// state directory.
     ///

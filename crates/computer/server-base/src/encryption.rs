@@ -26,7 +26,7 @@ pub fn read_keys(key_file: &Path) -> Result<Vec<vault::Key>, EncryptionError> {
 }
 
 /// If the key file is wrapped, waits up to `timeout` for OpenBao to decrypt it. Later reads then need no request.
-pub async fn prefetch_key(state_dir: &Path, key_file: Option<&Path>, timeout: Duration) -> Result<()> {
+pub(crate) async fn prefetch_key(state_dir: &Path, key_file: Option<&Path>, timeout: Duration) -> Result<()> {
     let path = settings(state_dir, key_file).key_file;
     // Opening the store reports an unusable file.
     let Ok(Some(wrapped)) = WrappedKeys::read(&path) else { return Ok(()) };

@@ -5,7 +5,7 @@
 
 use crate::Config;
 use applications::{
-    ComponentHandle, GatewayProfile, GatewaySpec, MarketRequesterSpec, Root, SignIn, SshGatewaySpec, SshProfile,
+    ComponentHandle, GatewayProfile, GatewaySpec, MarketRequesterSpec, Root, SshGatewaySpec, SshProfile,
 };
 use async_trait::async_trait;
 use compute_api::pricing::{Bill, Offering};
@@ -26,17 +26,9 @@ impl Config {
             ingress_listen: self.ingress.iter().flat_map(|ingress| &ingress.listen).map(ToString::to_string).collect(),
             link: self.link.is_some(),
         };
-        let sign_in = self.gateway.as_ref().map(|gateway| SignIn {
-            anyone: gateway.policy.anyone,
-            accounts: gateway.policy.accounts.clone(),
-            vouched_by: gateway.policy.vouchers.clone(),
-            operators: gateway.operators.clone(),
-            // The integers of an API object are signed.
-            max_accounts: (gateway.limits.accounts as u64).min(i64::MAX.cast_unsigned()),
-        });
         let mut roots = vec![Root::Gateway(GatewaySpec {
             profile,
-            sign_in,
+            sign_in: self.gateway.as_ref().map(|gateway| gateway.sign_in.clone()),
             account_limits: Some(self.api.account_limits),
             scaling: Some(self.clusters.scaling),
             ..GatewaySpec::default()

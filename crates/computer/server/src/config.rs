@@ -27,18 +27,16 @@ pub use self::renting::RentingConfig;
 pub use self::replicas::{ReplicaCheck, ReplicaConfig};
 pub use self::ssh::SshConfig;
 pub use self::usage::UsageConfig;
-pub use doctor::{NotificationConfig, NotificationTarget};
-pub use server_base::agent::{AgentConfig, EmbeddedAgent};
-pub use server_base::log::LogConfig;
-pub use server_base::machines::MachineConfig;
-pub use server_base::stores::StorageConfig;
-pub use server_base::vaults::{PreviousVault, VaultConfig};
-pub use transfers::backups::BackupConfig;
 
+use doctor::NotificationConfig;
 use server_base::Providers;
+use server_base::log::LogConfig;
+use server_base::machines::MachineConfig;
+use server_base::stores::StorageConfig;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
+use transfers::backups::BackupConfig;
 
 /// The configuration of the control plane. A component whose part is `None` does not run.
 ///

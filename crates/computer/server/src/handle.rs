@@ -39,11 +39,6 @@ impl Handle {
         self.address
     }
 
-    /// Whether the server has stopped by itself. [`Self::stop`] then returns the cause.
-    pub fn has_stopped(&self) -> bool {
-        self.task.is_finished()
-    }
-
     /// Lets open requests finish, as SIGTERM does, and stops the server. After it has succeeded, another server can start
     /// on the state directory.
     ///

@@ -41,7 +41,7 @@ mod node_hosts;
 mod node_services;
 mod node_suspension;
 mod pod_images;
-pub mod registries;
+mod registries;
 mod relays;
 mod releases;
 mod rentals;

@@ -16,8 +16,6 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-pub use api::host_process::definition;
-
 /// How often the processes are compared with their objects.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval until the objects have been published once. Those of the previous run are wrong.

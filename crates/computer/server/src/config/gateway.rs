@@ -2,8 +2,9 @@
 
 use super::Config;
 use anyhow::{Context, Result, ensure};
-use atproto::{AtIdentifier, HttpOptions, ResolverOptions, Url};
-use gateway::{Limits, SignInPolicy, TlsFiles};
+use applications::SignIn;
+use atproto::{HttpOptions, ResolverOptions, Url};
+use gateway::{Limits, TlsFiles};
 use server_base::addresses::local_url;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -23,9 +24,7 @@ pub struct GatewayConfig {
     /// The audiences of service tokens to accept besides the gateway's own DID.
     pub audiences: Vec<String>,
     /// The accounts that may sign in.
-    pub policy: SignInPolicy,
-    /// The accounts that may sign in and manage all accounts.
-    pub operators: Vec<AtIdentifier>,
+    pub sign_in: SignIn,
     /// The client for AT Protocol servers.
     pub http: HttpOptions,
     /// The resolution of handles and DIDs.
@@ -57,12 +56,12 @@ impl GatewayConfig {
 
     /// Whether the policy admits no account.
     pub fn admits_nobody(&self) -> bool {
-        !self.has_sign_in_policy() && self.operators.is_empty()
+        !self.has_sign_in_policy() && self.sign_in.operators.is_empty()
     }
 
     /// Whether the policy admits accounts other than the operators.
     pub fn has_sign_in_policy(&self) -> bool {
-        self.policy.anyone || !self.policy.accounts.is_empty() || !self.policy.vouchers.is_empty()
+        self.sign_in.anyone || !self.sign_in.accounts.is_empty() || !self.sign_in.vouched_by.is_empty()
     }
 }
 

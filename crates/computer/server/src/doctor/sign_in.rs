@@ -10,7 +10,7 @@ use gateway::Issuers;
 fn https_url<'a>(config: &'a Config, issuers: &Issuers) -> Option<&'a Url> {
     let gateway = config.gateway.as_ref()?;
     let is_from_issuer = |account: &AtIdentifier| matches!(account, AtIdentifier::Did(did) if did.is_from_issuer());
-    if issuers.has_rules() && !gateway.has_sign_in_policy() && gateway.operators.iter().all(is_from_issuer) {
+    if issuers.has_rules() && !gateway.has_sign_in_policy() && gateway.sign_in.operators.iter().all(is_from_issuer) {
         return None;
     }
     gateway.public_url.as_ref().filter(|url| url.scheme() == "https")

@@ -23,15 +23,16 @@ pub(crate) fn follow(
 }
 
 fn current_settings(application: &Runtime, is_suspended: bool) -> SessionSettings {
-    let mut settings = SessionSettings::default();
-    settings.is_suspended = is_suspended;
     let mut roots = application.roots().into_iter();
-    if let Some(sessions) = roots.find_map(|root| if let Root::Ssh(root) = root { root.sessions } else { None }) {
-        settings.vm_cpus = sessions.vm_cpus;
-        settings.vm_memory_mib = sessions.vm_memory_mib;
-        settings.session_lifetime = Duration::from_secs(sessions.limit_seconds.into());
-        settings.idle_timeout = Duration::from_secs(sessions.idle_timeout_seconds.into());
-        settings.keep_duration = Duration::from_secs(sessions.keep_limit_seconds.into());
+    let Some(sessions) = roots.find_map(|root| if let Root::Ssh(root) = root { root.sessions } else { None }) else {
+        return SessionSettings { is_suspended, ..SessionSettings::default() };
+    };
+    SessionSettings {
+        is_suspended,
+        vm_cpus: sessions.vm_cpus,
+        vm_memory_mib: sessions.vm_memory_mib,
+        session_lifetime: Duration::from_secs(sessions.limit_seconds.into()),
+        idle_timeout: Duration::from_secs(sessions.idle_timeout_seconds.into()),
+        keep_duration: Duration::from_secs(sessions.keep_limit_seconds.into()),
     }
-    settings
 }

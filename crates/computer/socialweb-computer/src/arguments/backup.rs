@@ -4,10 +4,10 @@ use super::units;
 use anyhow::{Context, Result, ensure};
 use backup::repository::{Location, Retention, S3Options};
 use clap::{Args, Subcommand};
-use server::config::BackupConfig;
 use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::time::Duration;
+use transfers::backups::BackupConfig;
 
 const MIN_WINDOW_SECONDS: u32 = 10;
 const MAX_WINDOW_SECONDS: u32 = 35 * 86_400;

@@ -3,7 +3,7 @@
 use super::{existing_file, units};
 use anyhow::{Context, Result};
 use clap::Args;
-use server::config::{NotificationConfig, NotificationTarget};
+use doctor::{NotificationConfig, NotificationTarget};
 use std::path::{PathBuf, absolute};
 use std::time::Duration;
 

@@ -10,7 +10,7 @@ pub(super) use socialweb::commands::account::find_workspace;
 use crate::arguments::account::{AccountCommand, Limit, LimitOverrides};
 use crate::output::{Format, Progress, table};
 use crate::paths::Paths;
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use api::account::{
     self, AccountUsage, DENIED_ANNOTATION, Denial, LimitStatus, MemoryUsage, MonthlyResource, SUSPENDED_AT_ANNOTATION,
     SUSPENSION_REASON_ANNOTATION, workspace_path,

@@ -7,7 +7,6 @@ use crate::paths::Paths;
 use crate::{kubeconfig, serve};
 use anyhow::{Context, Result, anyhow, ensure};
 use host::{Installation, ServiceId, ServiceLayout};
-use server::doctor;
 use server_base::findings::{Finding, Report, Severity};
 use std::path::{Path, PathBuf, absolute};
 use std::process::ExitCode;
@@ -97,7 +96,7 @@ async fn ask_server(kubeconfig_file: &Path) -> Result<Answer> {
     if !kubeconfig_file.exists() {
         return Ok(Answer::Down("it has never started".to_owned()));
     }
-    Ok(match kubeconfig::client(kubeconfig_file)?.get_text(doctor::PATH).await {
+    Ok(match kubeconfig::client(kubeconfig_file)?.get_text(server::doctor::PATH).await {
         Ok(json) => Answer::Findings(serde_json::from_str::<Report>(&json).context("invalid response")?.findings),
         Err(error) if error.api().is_some() => Answer::NotReady(runtime::error_chain(&error)),
         Err(error) => Answer::Down(runtime::error_chain(&error)),
@@ -108,7 +107,7 @@ async fn check_configuration(target: &Target) -> Vec<Finding> {
     let Some(file) = &target.config_file else { return Vec::new() };
     let check = async {
         anyhow::Ok(match target.role {
-            Role::Gateway => doctor::check_offline(serve::read_config(&target.paths, file)?).await,
+            Role::Gateway => server::doctor::check_offline(serve::read_config(&target.paths, file)?).await,
             Role::Bidder => bidder_server::check_offline(&serve::bidder::read_config(&target.paths, file)?).await,
             Role::Requester => {
                 let config = serve::requester::read_config(&target.paths, file)?;

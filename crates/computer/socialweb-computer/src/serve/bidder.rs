@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use atproto::HttpOptions;
 use bidder_server::{Account, Config, GuestImageConfig, IdentityConfig, LocalRepositoryConfig, PublicConfig};
 use clap::FromArgMatches;
-use server::config::MachineConfig;
+use server_base::machines::MachineConfig;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;

@@ -8,13 +8,17 @@ use crate::arguments::vault::VaultFlags;
 use crate::arguments::{MachineOptions, ServeOptions};
 use crate::paths::Paths;
 use anyhow::{Context, Result};
-use applications::{MarketSources, RequesterProfile, RequesterSettings};
+use applications::{MarketSources, RequesterProfile, RequesterSettings, SignIn};
 use atproto::{HandleResolution, HttpOptions, ResolverOptions, Url};
-use gateway::{SignInPolicy, TlsFiles};
+use gateway::TlsFiles;
 use server::config::{
-    AgentConfig, ApiConfig, AuditConfig, Config, EmbeddedAgent, GatewayConfig, ImageConfig, IngressConfig, LogConfig,
-    MachineConfig, PreviousVault, RentingConfig, ReplicaConfig, StorageConfig, VaultConfig,
+    ApiConfig, AuditConfig, Config, GatewayConfig, ImageConfig, IngressConfig, RentingConfig, ReplicaConfig,
 };
+use server_base::agent::{AgentConfig, EmbeddedAgent};
+use server_base::log::LogConfig;
+use server_base::machines::MachineConfig;
+use server_base::stores::StorageConfig;
+use server_base::vaults::{PreviousVault, VaultConfig};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -90,7 +94,7 @@ pub(crate) fn server_config(paths: &Paths, mut flags: ServeOptions) -> Result<Co
         )?,
         relays,
         ingress: ingress(flags.ingress),
-        gateway: gateway(flags.gateway, &clusters),
+        gateway: gateway(flags.gateway),
         renting: renting(flags.renting),
         ssh: flags.ssh.config(),
         volumes,
@@ -208,13 +212,7 @@ fn ingress(flags: IngressFlags) -> Option<IngressConfig> {
     })
 }
 
-fn gateway(flags: GatewayFlags, clusters: &clusters::Options) -> Option<GatewayConfig> {
-    let mut limits = gateway::Limits::default();
-    limits.accounts = flags.max_accounts;
-    limits.requests_per_second = flags.gateway_rate_limit;
-    limits.token_refresh_interval = flags.token_refresh_interval.map(seconds);
-    limits.node_cpus = clusters.scaling.max_node_cpus;
-    limits.node_memory_mib = clusters.scaling.max_node_memory_mib;
+fn gateway(flags: GatewayFlags) -> Option<GatewayConfig> {
     Some(GatewayConfig {
         listen: flags.gateway_listen?,
         public_url: flags.public_url,
@@ -222,12 +220,22 @@ fn gateway(flags: GatewayFlags, clusters: &clusters::Options) -> Option<GatewayC
         tls: tls_files(flags.gateway_tls_cert, flags.gateway_tls_key),
         trusted_proxies: flags.trusted_proxies,
         audiences: flags.audiences,
-        policy: SignInPolicy { anyone: flags.allow_anyone, accounts: flags.allowed_accounts, vouchers: flags.vouchers },
-        operators: flags.operator_accounts,
+        sign_in: SignIn {
+            anyone: flags.allow_anyone,
+            accounts: flags.allowed_accounts,
+            vouched_by: flags.vouchers,
+            operators: flags.operator_accounts,
+            // The integers of an API object are signed.
+            max_accounts: (flags.max_accounts as u64).min(i64::MAX.cast_unsigned()),
+        },
         http: HttpOptions { allowed_networks: flags.atproto_networks, ..HttpOptions::default() },
         resolver: resolver(flags.plc_url, flags.handle_resolver),
         sweep_interval: seconds(flags.tombstone_sweep_interval),
-        limits,
+        limits: gateway::Limits {
+            requests_per_second: flags.gateway_rate_limit,
+            token_refresh_interval: flags.token_refresh_interval.map(seconds),
+            ..gateway::Limits::default()
+        },
     })
 }
 

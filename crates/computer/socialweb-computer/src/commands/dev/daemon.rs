@@ -69,7 +69,7 @@ pub(super) async fn run(
     if let Some(gateway) = &mut config.gateway
         && !gateway.has_sign_in_policy()
     {
-        gateway.policy.accounts = record.accounts.iter().map(|account| account.did.clone().into()).collect();
+        gateway.sign_in.accounts = record.accounts.iter().map(|account| account.did.clone().into()).collect();
     }
     let application = declare_network(&config, &record);
     application.report_address(names::INGRESS_RELAY, ingress_relay.local_addr());

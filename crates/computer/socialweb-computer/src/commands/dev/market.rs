@@ -18,7 +18,7 @@ use clap::Parser;
 use durable_files::AtomicFile;
 use links::relay::{self, Relay};
 use market::{Repository, trust};
-use server::config::MachineConfig;
+use server_base::machines::MachineConfig;
 use std::ffi::OsString;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};

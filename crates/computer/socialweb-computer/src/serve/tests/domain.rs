@@ -73,7 +73,7 @@ fn explicit_flags_replace_derived_values() {
 #[test]
 fn the_domain_satisfies_the_flags_that_need_a_listener_or_a_relay() {
     let flags = "--allow-anyone --market-relay https://relay.test --load-balancer-ports 20000-20009 --link-udp :4000";
-    assert!(config(flags).gateway.unwrap().policy.anyone);
+    assert!(config(flags).gateway.unwrap().sign_in.anyone);
     let words = format!("socialweb-computer serve --domain a.test {flags}");
     crate::arguments::parse(words.split(' ').map(Into::into)).map(drop).unwrap();
 }
