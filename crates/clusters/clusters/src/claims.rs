@@ -139,12 +139,14 @@ impl NodeClaimReconciler {
             boot_config: serde_json::to_string(&boot_config)?,
             join_secret: Secret::new(serde_json::to_string(&JoinSecret { token })?),
         };
-        let mut options = ProvisionOptions::default();
-        options.disk_mib = Some(size.disk_mib);
-        options.architecture = Some(architecture);
-        options.cluster_name = Some(spec.cluster_name.clone());
-        options.is_for_cloud = claim.is_for_cloud();
-        options.is_server_overloaded = load.is_overloaded();
+        let mut options = ProvisionOptions {
+            disk_mib: Some(size.disk_mib),
+            architecture: Some(architecture),
+            cluster_name: Some(spec.cluster_name.clone()),
+            is_for_cloud: claim.is_for_cloud(),
+            is_server_overloaded: load.is_overloaded(),
+            ..ProvisionOptions::default()
+        };
         if account_of(&spec.logical_cluster).is_some() || claim.is_for_cloud() {
             let limit =
                 NodeSize { cpus: limits.scaling.max_node_cpus, memory_mib: limits.scaling.max_node_memory_mib, ..size };

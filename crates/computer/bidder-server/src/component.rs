@@ -48,10 +48,10 @@ fn settings(spec: &ComponentSpec) -> Result<(Resources, Policy)> {
 }
 
 fn tuning(spec: &ComponentSpec) -> Tuning {
-    let mut tuning = Tuning::default();
-    tuning.heartbeat_interval = Setting::HEARTBEAT_INTERVAL.get(spec).map(Duration::from_secs);
-    tuning.max_open_bids = Setting::MAX_OPEN_BIDS.get(spec).and_then(|count| count.try_into().ok());
-    tuning
+    Tuning {
+        heartbeat_interval: Setting::HEARTBEAT_INTERVAL.get(spec).map(Duration::from_secs),
+        max_open_bids: Setting::MAX_OPEN_BIDS.get(spec).and_then(|count| count.try_into().ok()),
+    }
 }
 
 /// Applies each change of the Component to the bidder, and reports the bidder's health.

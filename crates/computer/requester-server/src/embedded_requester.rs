@@ -78,10 +78,12 @@ impl EmbeddedRequester {
         let endpoint = link_key::bind(&*vault, links).await?;
 
         let sources = market::Sources::new(relays.clone(), jetstreams, Vec::new()).streams();
-        let mut options = market_protocol::requester::Options::default();
-        options.receipt_timeout = RECEIPT_TIMEOUT;
-        options.poll_interval = POLL_INTERVAL;
-        options.held_poll_interval = HELD_POLL_INTERVAL;
+        let options = market_protocol::requester::Options {
+            receipt_timeout: RECEIPT_TIMEOUT,
+            poll_interval: POLL_INTERVAL,
+            held_poll_interval: HELD_POLL_INTERVAL,
+            ..market_protocol::requester::Options::default()
+        };
         let role = market::Requester { accounts: Arc::new(repository), vault: vault.clone(), options, relays, bidders };
         let network = Network::new(resolver, Some(endpoint.clone()));
         let contracts = Contracts::open(role, network, client, DriverOptions { sources, public_url: None }).await;

@@ -1,7 +1,5 @@
 //! Sets up the container image store and the image service.
 
-use crate::config::ImageConfig;
-
 use super::pod_images::PodImageLister;
 use crate::accounts::ImageQuota;
 use crate::config::Config;

@@ -264,12 +264,12 @@ impl NodeService for MeshService {
         let replica = self.machines.replica_of(&node.machine).await;
         let replica = replica.map_err(|error| ApiError::unavailable(error_chain(&error)))?;
         let host = replica.zip(self.link.as_ref()).map(|(replica, link)| {
-            let mut host = MeshHost::default();
-            // A replica's name contains that of its host, which tenants need not learn.
-            host.id = HEXLOWER.encode(&atproto::sha256(replica)[..HOST_ID_BYTES]);
-            host.relays = link.relays.iter().map(ToString::to_string).collect();
-            host.relay_ca_pem.clone_from(&link.relay_ca_pem);
-            host
+            MeshHost {
+                // A replica's name contains that of its host, which tenants need not learn.
+                id: HEXLOWER.encode(&atproto::sha256(replica)[..HOST_ID_BYTES]),
+                relays: link.relays.iter().map(ToString::to_string).collect(),
+                relay_ca_pem: link.relay_ca_pem.clone(),
+            }
         });
         serde_json::to_vec(&host).map(Bytes::from).map_err(ApiError::internal)
     }

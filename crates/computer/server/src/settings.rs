@@ -103,11 +103,11 @@ fn send_if_changed<T: Clone + PartialEq>(sender: &watch::Sender<T>, value: T) {
 }
 
 fn access_rules(sign_in: SignIn, defaults: clusters::Defaults) -> AccessRules {
-    let mut rules = AccessRules::default();
-    rules.policy = SignInPolicy { anyone: sign_in.anyone, accounts: sign_in.accounts, vouchers: sign_in.vouched_by };
-    rules.operators = sign_in.operators;
-    rules.max_accounts = sign_in.max_accounts.try_into().unwrap_or(usize::MAX);
-    rules.max_node_cpus = defaults.scaling.max_node_cpus;
-    rules.max_node_memory_mib = defaults.scaling.max_node_memory_mib;
-    rules
+    AccessRules {
+        policy: SignInPolicy { anyone: sign_in.anyone, accounts: sign_in.accounts, vouchers: sign_in.vouched_by },
+        operators: sign_in.operators,
+        max_accounts: sign_in.max_accounts.try_into().unwrap_or(usize::MAX),
+        max_node_cpus: defaults.scaling.max_node_cpus,
+        max_node_memory_mib: defaults.scaling.max_node_memory_mib,
+    }
 }

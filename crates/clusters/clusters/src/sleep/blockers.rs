@@ -264,8 +264,7 @@ mod tests {
 
     #[test]
     fn the_setting_discards_only_empty_dirs() {
-        let mut settings = SleepSpec::default();
-        settings.discard_empty_dirs = Some(true);
+        let settings = SleepSpec { discard_empty_dirs: Some(true), ..SleepSpec::default() };
         let blocker = |volumes| {
             find(
                 &settings,

@@ -70,12 +70,13 @@ impl RentingConfig {
     }
 
     pub(crate) fn auction_options(&self, callback: Option<&Url>) -> market_protocol::requester::Options {
-        let mut options = market_protocol::requester::Options::default();
-        options.callback = callback.map(origin);
-        options.bid_window = SignedDuration::from_secs(self.profile.bid_window_seconds.into());
-        options.receipt_timeout = SignedDuration::from_secs(self.receipt_timeout_seconds.into());
-        options.release_timeout = SignedDuration::from_secs(self.release_timeout_seconds.into());
-        options.lifetime = SignedDuration::from_secs(self.lifetime_seconds.into());
-        options
+        market_protocol::requester::Options {
+            callback: callback.map(origin),
+            bid_window: SignedDuration::from_secs(self.profile.bid_window_seconds.into()),
+            receipt_timeout: SignedDuration::from_secs(self.receipt_timeout_seconds.into()),
+            release_timeout: SignedDuration::from_secs(self.release_timeout_seconds.into()),
+            lifetime: SignedDuration::from_secs(self.lifetime_seconds.into()),
+            ..market_protocol::requester::Options::default()
+        }
     }
 }

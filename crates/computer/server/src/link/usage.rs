@@ -103,9 +103,7 @@ mod tests {
         for (connections, streams, expected) in
             [(74, 299, vec![]), (75, 0, vec![Severity::Warning]), (100, 360, vec![Severity::Error, Severity::Warning])]
         {
-            let mut usage = Usage::default();
-            usage.connections = connections;
-            usage.streams = streams;
+            let usage = Usage { connections, streams };
             let severities: Vec<_> = findings(usage, limits).iter().map(|finding| finding.severity).collect();
             assert_eq!(severities, expected);
         }

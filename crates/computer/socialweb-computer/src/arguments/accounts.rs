@@ -38,10 +38,11 @@ pub(crate) struct AccountLimitFlags {
 
 impl AccountLimitFlags {
     pub(crate) fn usage_config(&self) -> anyhow::Result<UsageConfig> {
-        let mut limits = MonthlyLimits::default();
-        // The parser has converted the hours.
-        limits.node_seconds = self.account_max_node_hours;
-        limits.traffic_bytes = self.account_max_traffic.map(|mib| u64::from(mib) << 20);
+        let limits = MonthlyLimits {
+            // The parser has converted the hours.
+            node_seconds: self.account_max_node_hours,
+            traffic_bytes: self.account_max_traffic.map(|mib| u64::from(mib) << 20),
+        };
         UsageConfig::new(limits, Duration::from_secs(self.usage_interval.into()))
     }
 

@@ -62,9 +62,8 @@ pub(crate) struct IngressFlags {
 
 impl IngressFlags {
     pub(crate) fn tenant_domains(&self) -> Option<TenantDomains> {
-        let mut options = TenantDomains::default();
-        options.dns_server = self.tenant_domain_dns_server;
-        options.max_per_tenant = self.account_max_domains;
+        let options =
+            TenantDomains { dns_server: self.tenant_domain_dns_server, max_per_tenant: self.account_max_domains };
         self.allow_tenant_domains.then_some(options)
     }
 }

@@ -46,10 +46,11 @@ pub(crate) fn run(paths: &Paths, output: Format, command: GuestImageCommand) -> 
     let or_default = |dir: Option<PathBuf>| dir.map_or_else(|| paths.guest_image(), Ok);
     let image = match command {
         GuestImageCommand::Build { dir, mirrors, packages, replace } => {
-            let mut options = DebianImageOptions::default();
-            options.mirrors = if mirrors.is_empty() { host_sources() } else { mirrors };
-            options.packages = packages;
-            options.replace = replace;
+            let options = DebianImageOptions {
+                mirrors: if mirrors.is_empty() { host_sources() } else { mirrors },
+                packages,
+                replace,
+            };
             GuestImage::build_debian(&or_default(dir)?, &options)?
         }
         GuestImageCommand::Verify { dir, sha256 } => GuestImage::load(&or_default(dir)?, sha256.as_deref())?,
@@ -70,9 +71,7 @@ pub(super) fn warn_if_outdated(image: &GuestImage) {
 
 /// Builds the image that `bidder image build` does without flags, in place of an earlier one.
 pub(super) fn build_default(dir: &std::path::Path) -> Result<GuestImage> {
-    let mut options = DebianImageOptions::default();
-    options.mirrors = host_sources();
-    options.replace = true;
+    let options = DebianImageOptions { mirrors: host_sources(), replace: true, ..DebianImageOptions::default() };
     Ok(GuestImage::build_debian(dir, &options)?)
 }
 

@@ -165,8 +165,7 @@ mod tests {
 
     #[test]
     fn a_row_has_a_value_for_each_column() {
-        let mut usage = MonthlyUsage::default();
-        usage.account = "a1".to_owned();
+        let mut usage = MonthlyUsage { account: "a1".to_owned(), ..MonthlyUsage::default() };
         usage.add_node_time(&NodeGroup::new("shop", "market", 2, 512), 5_400_000);
         usage.add_storage("shop", StorageSize::from_bytes(10 << 30, 256 << 20), 7_200_000);
         usage.add_traffic("shop", Traffic::new(1 << 29, 3 << 30));

@@ -25,9 +25,10 @@ const STATE_FORMAT: u32 = 2;
 pub(crate) fn run(paths: &Paths, options: &RunServiceOptions) -> Result<ExitCode> {
     super::withhold_capabilities_from_children();
     let id = &options.service.id()?;
-    let mut delegation = microvm::Delegation::default();
-    delegation.user_namespace = Some(vm_resources::delegated_user_namespace(id));
-    delegation.cgroup = Some(vm_resources::delegated_cgroup(id));
+    let delegation = microvm::Delegation {
+        user_namespace: Some(vm_resources::delegated_user_namespace(id)),
+        cgroup: Some(vm_resources::delegated_cgroup(id)),
+    };
     delegation.apply();
     let has_explicit_state = paths.explicit_state().is_some();
     // The default state directory may belong to `serve`, which says nothing about a bidder's file.
