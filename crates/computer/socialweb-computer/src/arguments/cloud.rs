@@ -1,6 +1,6 @@
 //! The `--cloud*` flags of `serve`, and the `cloud` commands.
 
-use super::{existing_file, units};
+use super::existing_file;
 use anyhow::{Context, Result, anyhow};
 use atproto::{Did, Url};
 use clap::{Args, Subcommand};
@@ -118,7 +118,7 @@ pub(crate) struct CloudFlags {
     cloud_grace_period: u32,
     /// For tests: the time between two lists of the VMs, of which the provider's other periods are multiples
     #[cfg(feature = "test-util")]
-    #[arg(long, hide = true, value_name = "DURATION", value_parser = units::seconds)]
+    #[arg(long, hide = true, value_name = "DURATION", value_parser = super::units::seconds)]
     test_cloud_poll_interval: Option<u32>,
 }
 

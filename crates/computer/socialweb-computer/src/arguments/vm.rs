@@ -10,7 +10,7 @@ use socialweb::arguments::remote::{RemoteFlags, parse_origin};
 use socialweb::arguments::vm::DialFlags;
 use std::path::PathBuf;
 
-pub(crate) use socialweb::arguments::vm::{ExistingVmCommand, NewVmOptions, QuietFlag, VmCommand, VmFlags};
+pub(crate) use socialweb::arguments::vm::{QuietFlag, VmCommand, VmFlags};
 
 #[derive(Args, Debug)]
 pub(crate) struct VmOptions {

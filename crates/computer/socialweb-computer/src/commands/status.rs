@@ -7,7 +7,7 @@ use crate::paths::Paths;
 use anyhow::{Context, Result};
 use api::{Cluster, NodeClaim};
 use controller_runtime::ListOptions;
-use host::{Installation, Layout, Role};
+use host::{ServerKind, ServiceLayout};
 use microvm::Acceleration;
 use replicas::Shard;
 use serde_json::json;
@@ -138,7 +138,7 @@ pub(crate) async fn run(paths: &Paths, output: Format) -> Result<ExitCode> {
 pub(crate) fn state_hint(paths: &Paths) -> String {
     let development = super::dev::existing_state_dir(paths)
         .map(|state_dir| format!("\nFor the server of `dev up`, pass --state {}", state_dir.display()));
-    let service = Installation::open(&Layout { root: "/".into(), role: Role::Gateway }).ok().flatten();
+    let service = ServiceLayout::new("/", ServerKind::Gateway).open().ok().flatten();
     let installed = service.filter(|service| paths.explicit_state() != Some(service.state_dir())).map(|service| {
         let (user, state_dir) = (service.user(), service.state_dir().display());
         format!("\nFor the installed gateway, run `sudo -u {user} socialweb-computer --state {state_dir} COMMAND`")

@@ -73,7 +73,6 @@ pub(crate) fn run(paths: &Paths, options: &RunServiceOptions) -> Result<ExitCode
             }
             crate::block_on(with_mirror(&paths, id, requester::run(config)))
         }
-        other => unreachable!("{other:?} has no server"),
     }
 }
 
@@ -83,7 +82,6 @@ pub(crate) fn flags(kind: ServerKind) -> clap::Command {
         ServerKind::Gateway => ServeOptions::augment_args(clap::Command::new("serve")),
         ServerKind::Bidder => BidderOptions::augment_args(clap::Command::new("bidder run")),
         ServerKind::Requester => RequesterOptions::augment_args(clap::Command::new("requester run")),
-        other => unreachable!("{other:?} has no flags"),
     }
 }
 
