@@ -55,7 +55,7 @@ impl EmbeddedRequester {
         tasks: &mut TaskSet,
     ) -> Result<Self> {
         private_directory(directory)?;
-        let store = encryption::open_store_with(directory, None, stores::small_store_options()).await?;
+        let store = encryption::open_store(directory, None, stores::small_store_options()).await?;
         let vault: Arc<dyn Vault> = Arc::new(vault::Embedded::new(store.clone()));
         let client = api_profile::root_client(
             &Profile::new([apimachinery::builtin::definitions(), market::definitions()].concat())
@@ -78,10 +78,12 @@ impl EmbeddedRequester {
         let endpoint = link_key::bind(&*vault, links).await?;
 
         let sources = market::Sources::new(relays.clone(), jetstreams, Vec::new()).streams();
-        let mut options = market_protocol::requester::Options::default();
-        options.receipt_timeout = RECEIPT_TIMEOUT;
-        options.poll_interval = POLL_INTERVAL;
-        options.held_poll_interval = HELD_POLL_INTERVAL;
+        let options = market_protocol::requester::Options {
+            receipt_timeout: RECEIPT_TIMEOUT,
+            poll_interval: POLL_INTERVAL,
+            held_poll_interval: HELD_POLL_INTERVAL,
+            ..market_protocol::requester::Options::default()
+        };
         let role = market::Requester { accounts: Arc::new(repository), vault: vault.clone(), options, relays, bidders };
         let network = Network::new(resolver, Some(endpoint.clone()));
         let contracts = Contracts::open(role, network, client, DriverOptions { sources, public_url: None }).await;

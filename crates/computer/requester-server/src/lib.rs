@@ -2,9 +2,6 @@
 //!
 //! It adds an API server on loopback and the `infra` controllers to the [embedded requester](embedded_requester).
 //! The account has a workspace, as on a gateway, but no clusters.
-//!
-//! This crate is internal. The modules `server::requester_server` and `server::embedded_requester` re-export the items
-//! that other programs may rely on.
 
 mod account;
 mod calls;
@@ -74,31 +71,6 @@ pub struct Config {
 }
 
 impl Config {
-    /// Returns a configuration that knows no bidder yet.
-    pub fn new(
-        state_dir: PathBuf,
-        log: LogConfig,
-        account: AtIdentifier,
-        servers: Servers,
-        links: links::Options,
-    ) -> Self {
-        Self {
-            state_dir,
-            log,
-            key_file: None,
-            account,
-            password: None,
-            sign_in_relay: None,
-            record_collections: Vec::new(),
-            servers,
-            relays: Vec::new(),
-            jetstreams: Vec::new(),
-            bidders: Vec::new(),
-            links,
-            rentals: rental::Options::default(),
-        }
-    }
-
     /// Makes the checks that need no network. It writes no file.
     pub fn validate(&self) -> Result<()> {
         self.log.validate()?;
@@ -137,8 +109,7 @@ async fn start(config: Config, tasks: &mut TaskSet) -> Result<()> {
     let mut state = StateFile::read(state_dir)?;
     // The file must precede the store, which would otherwise look like that of another server.
     state.save(state_dir)?;
-    let store =
-        encryption::open_store_with(state_dir, config.key_file.as_deref(), stores::small_store_options()).await?;
+    let store = encryption::open_store(state_dir, config.key_file.as_deref(), stores::small_store_options()).await?;
     let vault: Arc<dyn Vault> = Arc::new(vault::Embedded::new(store.clone()));
     let resolver = config.servers.resolver()?;
     let account = Account::open(&config, &mut state, &resolver, &vault, tasks).await?;
@@ -153,7 +124,7 @@ async fn start(config: Config, tasks: &mut TaskSet) -> Result<()> {
     let handler = Arc::new(CallHandler::default());
     let server = profile::open(store, address, handler.clone()).await?;
     let workspace = server.accounts().ensure(account.did().as_str(), None).await?;
-    let application = Runtime::from_specs(vec![root::declare(&config, &bidders)?], None);
+    let application = Runtime::new(vec![root::declare(&config, &bidders)?], None);
     application.attach(root_client(&server), tasks).await;
     let component = root::component(&application)?;
     let checks = doctor::checks(&config, resolver.clone(), account.clone(), component.clone());

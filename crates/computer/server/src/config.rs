@@ -27,17 +27,16 @@ pub use self::renting::RentingConfig;
 pub use self::replicas::{ReplicaCheck, ReplicaConfig};
 pub use self::ssh::SshConfig;
 pub use self::usage::UsageConfig;
-pub use doctor::{NotificationConfig, NotificationTarget};
-pub use server_base::agent::{AgentConfig, EmbeddedAgent};
-pub use server_base::log::LogConfig;
-pub use server_base::machines::MachineConfig;
-pub use server_base::stores::StorageConfig;
-pub use server_base::vaults::{PreviousVault, VaultConfig};
-pub use transfers::backups::BackupConfig;
 
+use doctor::NotificationConfig;
+use server_base::Providers;
+use server_base::log::LogConfig;
+use server_base::machines::MachineConfig;
+use server_base::stores::StorageConfig;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
+use transfers::backups::BackupConfig;
 
 /// The configuration of the control plane. A component whose part is `None` does not run.
 ///
@@ -68,8 +67,8 @@ pub struct Config {
     pub machines: MachineConfig,
     /// The maximum number of nodes on this host.
     pub max_local_nodes: usize,
-    /// The directory through which another program simulates the nodes of this host. They then get no VM.
-    pub simulated_nodes: Option<PathBuf>,
+    /// The replacement for the VMs on this host, in tests.
+    pub providers: Providers,
     /// Container images.
     pub images: ImageConfig,
     /// Persistent volumes.
@@ -90,11 +89,6 @@ pub struct Config {
     pub renting: RentingConfig,
     /// The SSH gateway.
     pub ssh: Option<SshConfig>,
-}
-
-/// The settings that [`Config`] lacks. Programs build that with a literal, so it cannot get another field.
-#[derive(Clone, Default)]
-pub struct Options {
     /// The receiver of the errors that the checks of `doctor` find.
     pub notifications: Option<NotificationConfig>,
     /// The measurement of the accounts' usage, and their monthly limits.

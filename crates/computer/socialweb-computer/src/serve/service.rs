@@ -12,7 +12,7 @@ use anyhow::{Context, Result};
 use clap::{Args, FromArgMatches};
 use host::process::{Child, ProcessType};
 use host::{BuildInfo, ServerKind, ServiceId, vm_resources};
-use server::encryption;
+use server_base::encryption;
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -25,9 +25,10 @@ const STATE_FORMAT: u32 = 2;
 pub(crate) fn run(paths: &Paths, options: &RunServiceOptions) -> Result<ExitCode> {
     super::withhold_capabilities_from_children();
     let id = &options.service.id()?;
-    let mut delegation = microvm::Delegation::default();
-    delegation.user_namespace = Some(vm_resources::delegated_user_namespace(id));
-    delegation.cgroup = Some(vm_resources::delegated_cgroup(id));
+    let delegation = microvm::Delegation {
+        user_namespace: Some(vm_resources::delegated_user_namespace(id)),
+        cgroup: Some(vm_resources::delegated_cgroup(id)),
+    };
     delegation.apply();
     let has_explicit_state = paths.explicit_state().is_some();
     // The default state directory may belong to `serve`, which says nothing about a bidder's file.
@@ -40,12 +41,8 @@ pub(crate) fn run(paths: &Paths, options: &RunServiceOptions) -> Result<ExitCode
         ServerKind::Gateway => {
             let flags = ServeOptions::from_arg_matches(&config_file::load(&file, &keys, &[])?)?;
             if options.check {
-                let server_options = super::server_options(&flags)?;
                 let config = server_config(&paths, flags)?;
                 config.validate()?;
-                if let Some(cloud) = &server_options.cloud {
-                    cloud.validate(&config)?;
-                }
                 // The server checks the format of an external store when it starts.
                 if config.storage.url.is_some() {
                     return print_build();
@@ -60,10 +57,8 @@ pub(crate) fn run(paths: &Paths, options: &RunServiceOptions) -> Result<ExitCode
             let state_flag = format!("--state-dir={}", paths.state()?.display());
             let flags = BidderOptions::from_arg_matches(&config_file::load(&file, &keys, &[state_flag])?)?;
             if options.check {
-                let settings = bidder::optional_settings(&flags);
                 let config = bidder::bidder_config(&paths, flags)?;
                 config.validate()?;
-                settings.validate(&config)?;
                 return check(&paths, config.key_file.as_deref());
             }
             crate::block_on(with_mirror(&paths, id, bidder::run(&paths, flags)))
@@ -78,7 +73,6 @@ pub(crate) fn run(paths: &Paths, options: &RunServiceOptions) -> Result<ExitCode
             }
             crate::block_on(with_mirror(&paths, id, requester::run(config)))
         }
-        other => unreachable!("{other:?} has no server"),
     }
 }
 
@@ -88,7 +82,6 @@ pub(crate) fn flags(kind: ServerKind) -> clap::Command {
         ServerKind::Gateway => ServeOptions::augment_args(clap::Command::new("serve")),
         ServerKind::Bidder => BidderOptions::augment_args(clap::Command::new("bidder run")),
         ServerKind::Requester => RequesterOptions::augment_args(clap::Command::new("requester run")),
-        other => unreachable!("{other:?} has no flags"),
     }
 }
 
@@ -130,6 +123,7 @@ fn print_build() -> Result<ExitCode> {
     let build = BuildInfo { version: env!("CARGO_PKG_VERSION").to_owned(), state_format: STATE_FORMAT };
     let mut report = serde_json::to_value(build)?;
     report["confinement"] = microvm::Confinement::probe().ok().map(microvm::Confinement::name).into();
+    // `service upgrade` and `service rollback` refuse a gateway without this field.
     report["privateClusters"] = true.into();
     output::write_line(&report.to_string())?;
     Ok(ExitCode::SUCCESS)
@@ -144,7 +138,7 @@ async fn with_mirror(
     let admin_kubeconfig = paths.admin_kubeconfig()?;
     let connect = move || Ok(kubeconfig::client(&admin_kubeconfig)?);
     // The vault's controller publishes the OpenBao process, also for a server that is not installed.
-    let mirror = host::mirror::run_for_service(id.clone(), paths.state()?, list_qemu_processes, connect);
+    let mirror = host::mirror::run(id.clone(), paths.state()?, list_qemu_processes, connect);
     let mirror = runtime::spawn(async move {
         tokio::select! {
             _ = mirror => {}

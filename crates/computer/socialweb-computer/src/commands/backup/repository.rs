@@ -24,7 +24,7 @@ pub(super) fn open(flags: &RepositoryFlags) -> Result<Option<Repository>> {
     let key_file =
         key_file.context("--from needs a copy of the server's key file; pass it with --encryption-key-file")?;
     let scratch = Disk { state_dir: std::env::temp_dir(), min_free_bytes: 0, shutdown: runtime::Shutdown::new() };
-    let keys = server::encryption::read_keys(key_file)?;
+    let keys = server_base::encryption::read_keys(key_file)?;
     scratch.shutdown.trigger_on_signals().context("cannot handle signals")?;
     Ok(Some(Repository::open(&location, keys, scratch)?.read_only()))
 }
@@ -178,9 +178,8 @@ fn describe_restore(restore: &RestoreSummary) -> String {
     text
 }
 
-/// A server of an earlier release lists no timelines.
 pub(super) fn take_timelines(response: &mut Value) -> Result<Vec<Timeline>> {
-    Ok(from_value::<Option<_>>(response["timelines"].take())?.unwrap_or_default())
+    from_value(response["timelines"].take()).context("the running server is too old; upgrade it")
 }
 
 fn timeline_row(timeline: &Timeline, server_note: Option<&str>) -> Vec<String> {

@@ -10,10 +10,10 @@ use super::process;
 use crate::output::Format;
 use crate::remote::GatewayUrl;
 use anyhow::{Context, Result};
+use bidder_server::manifest_version;
 use serde::Serialize;
 use serde_json::json;
 use server::SshEndpoint;
-use server::bidder::manifest_version;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -30,7 +30,7 @@ pub(super) struct Status {
     state: PathBuf,
     log: PathBuf,
     pub(super) gateway: GatewayUrl,
-    /// Absent for a daemon of an older version.
+    /// Absent if the server has not published its SSH endpoint.
     ssh: Option<SshEndpoint>,
     #[serde(flatten)]
     pub(super) record: Record,

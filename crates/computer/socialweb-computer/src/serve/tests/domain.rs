@@ -73,7 +73,7 @@ fn explicit_flags_replace_derived_values() {
 #[test]
 fn the_domain_satisfies_the_flags_that_need_a_listener_or_a_relay() {
     let flags = "--allow-anyone --market-relay https://relay.test --load-balancer-ports 20000-20009 --link-udp :4000";
-    assert!(config(flags).gateway.unwrap().policy.anyone);
+    assert!(config(flags).gateway.unwrap().sign_in.anyone);
     let words = format!("socialweb-computer serve --domain a.test {flags}");
     crate::arguments::parse(words.split(' ').map(Into::into)).map(drop).unwrap();
 }
@@ -100,7 +100,7 @@ fn the_check_rejects_unusable_names_and_addresses() {
 fn the_instructions_name_the_records_the_ports_and_the_url() {
     let addresses = ["203.0.113.5", "203.0.113.6", "2001:db8::1"].map(|address| address.parse().unwrap());
     let print = |flags: &str, addresses| {
-        let text = Setup::new(&config(flags), &server::Options::default(), addresses).unwrap().to_string();
+        let text = Setup::new(&config(flags), addresses).unwrap().to_string();
         text.split_whitespace().collect::<Vec<_>>().join(" ")
     };
     assert_eq!(
@@ -126,9 +126,9 @@ fn the_instructions_name_the_records_the_ports_and_the_url() {
     }
     assert!(!print("--allow-anyone --pages-domain pages.test", &addresses[..]).contains("Add --"));
 
-    let mut options = server::Options::default();
-    options.acme_dns_listen = vec!["203.0.113.5:53".parse().unwrap()];
-    let text = Setup::new(&config("--pages-domain pages.test"), &options, &addresses).unwrap().to_string();
+    let mut with_name_server = config("--pages-domain pages.test");
+    with_name_server.acme_dns_listen = vec!["203.0.113.5:53".parse().unwrap()];
+    let text = Setup::new(&with_name_server, &addresses).unwrap().to_string();
     let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
     let expected = "_acme-challenge.pages.test NS k8s.example.test. Open these TCP ports: 53, 80, 443 Open these UDP";
     assert!(text.contains(expected) && !text.contains("--acme-dns-listen"), "{text}");
@@ -149,13 +149,11 @@ fn a_port_that_pods_reach_trusts_no_proxy_on_this_host() {
 #[test]
 fn install_takes_the_flags_of_serve_and_checks_their_values() {
     let parse = |flags: &str| crate::arguments::parse(format!("socialweb-computer {flags}").split(' ').map(Into::into));
-    for command in ["install", "service install"] {
-        // `--allow-account` requires a key that the installed file may have.
-        let (_, parsed) = parse(&format!("{command} gateway --allow-account a.test,b.test --no-prepare")).unwrap();
-        let Command::Service(ServiceCommand::Install(options)) = parsed else { panic!("{parsed:?}") };
-        let accounts = Setting::new("allow-account", vec!["a.test".to_owned(), "b.test".to_owned()]);
-        assert_eq!(options.settings.0, [Setting::new("no-prepare", Vec::new()), accounts]);
-        let error = parse(&format!("{command} gateway --domain https://a.test")).err().unwrap().to_string();
-        assert!(error.contains("'--domain <NAME>'") && error.contains("without a scheme"), "{error}");
-    }
+    // `--allow-account` requires a key that the installed file may have.
+    let (_, parsed) = parse("service install gateway --allow-account a.test,b.test --no-prepare").unwrap();
+    let Command::Service(ServiceCommand::Install(options)) = parsed else { panic!("{parsed:?}") };
+    let accounts = Setting::new("allow-account", vec!["a.test".to_owned(), "b.test".to_owned()]);
+    assert_eq!(options.settings.0, [Setting::new("no-prepare", Vec::new()), accounts]);
+    let error = parse("service install gateway --domain https://a.test").err().unwrap().to_string();
+    assert!(error.contains("'--domain <NAME>'") && error.contains("without a scheme"), "{error}");
 }
