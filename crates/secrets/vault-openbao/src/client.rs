@@ -1,4 +1,4 @@
-//! An HTTP client for one OpenBao server, built on `vaultrs`. It adds limits, and logs in when it needs a token.
+//! An HTTP client for one OpenBao server. It adds limits, and logs in when it needs a token.
 
 mod session;
 
@@ -7,22 +7,20 @@ pub(crate) use session::read_credential;
 use crate::kv::RecentWrites;
 use crate::options::is_api_path;
 use crate::{Error, Login, RemoteOptions};
-use rustify::enums::{RequestMethod, RequestType, ResponseType};
-use rustify::errors::ClientError as HttpError;
+use reqwest::Method;
+use reqwest::header::HeaderValue;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, Semaphore};
-use tracing::Dispatch;
-use tracing::instrument::WithSubscriber as _;
 use transport::{http_client, roots, tls};
 use url::Url;
-use vaultrs::api::EndpointMiddleware;
-use vaultrs::client::{VaultClient, VaultClientSettings};
-use vaultrs::error::ClientError;
+use zeroize::Zeroizing;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
@@ -30,8 +28,28 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_CONCURRENT_CALLS: usize = 32;
 
-/// A `vaultrs` client with a fixed token.
-pub(crate) type Api = Arc<VaultClient>;
+/// A token, as the value of its header. Each login creates another `Arc`, even for the same token.
+type Token = Arc<HeaderValue>;
+
+/// The body of a successful response.
+pub(crate) struct Response(Zeroizing<Vec<u8>>);
+
+impl Response {
+    /// Parses the whole body.
+    pub(crate) fn parse<T: DeserializeOwned>(&self) -> Result<T, Error> {
+        // The parser's message could quote a secret.
+        serde_json::from_slice(&self.0).map_err(|_| Error::unexpected_response(200))
+    }
+
+    /// Parses the field `data`, in which most paths return their result.
+    pub(crate) fn data<T: DeserializeOwned>(&self) -> Result<T, Error> {
+        #[derive(Deserialize)]
+        struct Envelope<T> {
+            data: Option<T>,
+        }
+        self.parse::<Envelope<T>>()?.data.ok_or_else(|| Error::unexpected_response(200))
+    }
+}
 
 pub(crate) struct Client {
     url: Url,
@@ -61,86 +79,80 @@ impl Client {
         Ok(Self { url, http, login, session: Mutex::default(), permits, recent_writes })
     }
 
-    /// Returns a client that sends `token`, or no token if it is empty. The `vaultrs` constructor is not used, because
-    /// it reads `VAULT_SKIP_VERIFY` and other environment variables.
-    pub(crate) fn api(&self, token: &str) -> Api {
-        Arc::new(VaultClient {
-            http: rustify::clients::reqwest::Client::new(self.url.as_str(), self.http.clone()),
-            middle: EndpointMiddleware { token: token.to_owned(), version: "v1".into(), wrap: None, namespace: None },
-            settings: VaultClientSettings {
-                address: self.url.clone(),
-                ca_certs: Vec::new(),
-                identity: None,
-                timeout: None,
-                token: String::new(),
-                verify: true,
-                version: 1,
-                wrapping: false,
-                namespace: None,
-                proxy: None,
-            },
-        })
+    /// Returns the `data` of any path.
+    pub(crate) async fn read(&self, path: &str) -> Result<Value, Error> {
+        self.call(Method::GET, path, None).await?.data()
     }
 
-    /// Runs an authenticated `vaultrs` operation. If the token has expired, logs in and runs it once more.
-    pub(crate) async fn call<T, F>(&self, operation: impl Fn(Api) -> F) -> Result<T, Error>
-    where
-        F: Future<Output = Result<T, ClientError>>,
-    {
+    /// Returns the names directly below `path`.
+    pub(crate) async fn list(&self, path: &str) -> Result<Vec<String>, Error> {
+        #[derive(Deserialize)]
+        struct Listing {
+            keys: Vec<String>,
+        }
+        let method = Method::from_bytes(b"LIST").expect("the name is a valid method");
+        Ok(self.call(method, path, None).await?.data::<Listing>()?.keys)
+    }
+
+    pub(crate) async fn write(&self, path: &str, body: &Value) -> Result<Response, Error> {
+        self.call(Method::POST, path, Some(body)).await
+    }
+
+    pub(crate) async fn delete(&self, path: &str) -> Result<(), Error> {
+        self.call(Method::DELETE, path, None).await.map(drop)
+    }
+
+    /// Returns the response of `sys/seal-status`, which needs no token.
+    pub(crate) async fn seal_status(&self) -> Result<Value, Error> {
+        self.send(None, Method::GET, "sys/seal-status", None).await?.parse()
+    }
+
+    /// Writes to a path that needs no token, such as that of a login.
+    pub(crate) async fn write_anonymously(&self, path: &str, body: &Value) -> Result<Response, Error> {
+        self.send(None, Method::POST, path, Some(body)).await
+    }
+
+    /// Sends an authenticated request. If the token has expired, logs in and sends it once more.
+    pub(crate) async fn call(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Response, Error> {
         let call = async {
             let _permit = self.permits.acquire().await;
-            let api = self.authenticated().await?;
-            match send(operation(api.clone())).await {
-                Err(error) if error.has_status(403) && self.discard_if_expired(&api).await? => {
-                    send(operation(self.authenticated().await?)).await
+            let token = self.token().await?;
+            match self.send(Some(&token), method.clone(), path, body).await {
+                Err(error) if error.has_status(403) && self.discard_if_expired(&token).await? => {
+                    self.send(Some(&self.token().await?), method, path, body).await
                 }
                 result => result,
             }
         };
         let timed_out = |_| Error::Unreachable(format!("no response within {CALL_TIMEOUT:?}"));
-        tokio::time::timeout(CALL_TIMEOUT, call).await.map_err(timed_out)?
+        tokio::time::timeout(CALL_TIMEOUT, Box::pin(call)).await.map_err(timed_out)?
     }
 
-    /// Returns the response of `sys/seal-status`, which needs no token.
-    pub(crate) async fn seal_status(&self) -> Result<Value, Error> {
-        let request = Request { method: RequestMethod::GET, path: "sys/seal-status", body: None };
-        send(vaultrs::api::exec_with_no_result(&*self.api(""), request)).await
+    async fn send(
+        &self,
+        token: Option<&Token>,
+        method: Method,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<Response, Error> {
+        let mut url = self.url.clone();
+        url.path_segments_mut().expect("the address is an HTTP origin").push("v1").extend(path.split('/'));
+        // An OpenBao agent or proxy may require this header.
+        let mut request = self.http.request(method, url).header("X-Vault-Request", "true");
+        if let Some(token) = token {
+            request = request.header("X-Vault-Token", &**token);
+        }
+        if let Some(body) = body {
+            request = request.body(body.to_string());
+        }
+        let response = request.send().await.map_err(|error| Error::from_transport(&error))?;
+        let status = response.status();
+        let body = response.bytes().await.map_err(|error| Error::from_transport(&error))?;
+        if !status.is_success() {
+            return Err(Error::from_response(status.as_u16(), &body));
+        }
+        Ok(Response(Zeroizing::new(body.into())))
     }
-
-    /// Returns the `data` of any path.
-    pub(crate) async fn read(&self, path: &str) -> Result<Value, Error> {
-        self.query(RequestMethod::GET, path, None).await
-    }
-
-    /// Sends a request to any path, and returns the `data` of the response.
-    pub(crate) async fn query(&self, method: RequestMethod, path: &str, body: Option<&Value>) -> Result<Value, Error> {
-        self.call(|api| {
-            let request = Request { method: method.clone(), path, body };
-            async move { vaultrs::api::exec_with_result(&*api, request).await }
-        })
-        .await
-    }
-
-    pub(crate) async fn write(&self, path: &str, body: &Value) -> Result<(), Error> {
-        self.execute(RequestMethod::POST, path, Some(body)).await
-    }
-
-    pub(crate) async fn delete(&self, path: &str) -> Result<(), Error> {
-        self.execute(RequestMethod::DELETE, path, None).await
-    }
-
-    async fn execute(&self, method: RequestMethod, path: &str, body: Option<&Value>) -> Result<(), Error> {
-        self.call(|api| {
-            let request = Request { method: method.clone(), path, body };
-            async move { vaultrs::api::exec_with_empty(&*api, request).await }
-        })
-        .await
-    }
-}
-
-/// Runs a `vaultrs` operation without its logging, which reports every missing secret as an error.
-pub(crate) async fn send<T>(operation: impl Future<Output = Result<T, ClientError>>) -> Result<T, Error> {
-    Box::pin(operation).with_subscriber(Dispatch::none()).await.map_err(Error::from_client)
 }
 
 fn trusted_roots(ca_file: Option<&Path>) -> Result<rustls::RootCertStore, Error> {
@@ -151,29 +163,4 @@ fn trusted_roots(ca_file: Option<&Path>) -> Result<rustls::RootCertStore, Error>
         return Err(Error::Invalid(format!("{} contains no certificate in PEM format", path.display())));
     }
     Ok(roots)
-}
-
-/// A request to a path for which `vaultrs` has no function, such as one that the operator declares.
-struct Request<'a> {
-    method: RequestMethod,
-    path: &'a str,
-    body: Option<&'a Value>,
-}
-
-impl rustify::endpoint::Endpoint for Request<'_> {
-    type Response = Value;
-    const REQUEST_BODY_TYPE: RequestType = RequestType::JSON;
-    const RESPONSE_BODY_TYPE: ResponseType = ResponseType::JSON;
-
-    fn path(&self) -> String {
-        self.path.to_owned()
-    }
-
-    fn method(&self) -> RequestMethod {
-        self.method.clone()
-    }
-
-    fn body(&self) -> Result<Option<Vec<u8>>, HttpError> {
-        Ok(self.body.map(|body| body.to_string().into_bytes()))
-    }
 }

@@ -1,9 +1,8 @@
-//! The errors of this crate, and their derivation from the client library's errors.
+//! The errors of this crate, and their derivation from HTTP responses.
 
-use rustify::errors::ClientError as HttpError;
+use serde::Deserialize;
 use std::io;
 use std::path::Path;
-use vaultrs::error::ClientError;
 
 /// Longer messages from the server are truncated.
 const MAX_MESSAGE_CHARS: usize = 512;
@@ -47,7 +46,7 @@ pub enum Error {
 
 impl Error {
     /// Whether the same operation may succeed later, without a change of settings.
-    pub fn is_transient(&self) -> bool {
+    pub(crate) fn is_transient(&self) -> bool {
         match self {
             Self::Unreachable(_) | Self::Sealed => true,
             // A KV v2 engine reports an upgrade for a moment after it is mounted.
@@ -69,34 +68,38 @@ impl Error {
         move |cause| Self::Invalid(format!("cannot {action} {}: {cause}", path.display()))
     }
 
-    pub(crate) fn from_client(error: ClientError) -> Self {
-        let unexpected = |code| Self::Api { code, message: "the response is not in OpenBao's format".to_owned() };
-        match error {
-            ClientError::APIError { code: 503, errors } if errors.iter().any(|error| error.contains("sealed")) => {
-                Self::Sealed
-            }
-            ClientError::APIError { code, errors } => {
-                let message = errors.iter().flat_map(|error| error.split_whitespace()).collect::<Vec<_>>().join(" ");
-                let message = message.trim_start_matches("1 error occurred: * ");
-                Self::Api { code, message: message.chars().take(MAX_MESSAGE_CHARS).collect() }
-            }
-            ClientError::RestClientError { source } => match source {
-                HttpError::RequestError { source, .. } | HttpError::ResponseError { source } => {
-                    match source.root_cause().to_string() {
-                        cause if cause.contains("invalid peer certificate") => Self::Untrusted(cause),
-                        cause => Self::Unreachable(cause),
-                    }
-                }
-                HttpError::ServerResponseError { code: 404, content: Some(body) } if body.contains("deletion_time") => {
-                    Self::VersionDeleted
-                }
-                HttpError::ServerResponseError { code, .. } => unexpected(code),
-                // The parser's message could quote a secret.
-                HttpError::ResponseParseError { .. } => unexpected(200),
-                other => Self::Invalid(other.to_string()),
-            },
-            _ => unexpected(200),
+    pub(crate) fn unexpected_response(code: u16) -> Self {
+        Self::Api { code, message: "the response is not in OpenBao's format".to_owned() }
+    }
+
+    /// Classifies a request that got no complete response.
+    pub(crate) fn from_transport(error: &dyn std::error::Error) -> Self {
+        let mut cause = error;
+        while let Some(source) = cause.source() {
+            cause = source;
         }
+        let cause = cause.to_string();
+        if cause.contains("invalid peer certificate") { Self::Untrusted(cause) } else { Self::Unreachable(cause) }
+    }
+
+    /// Classifies a response with an error status. One from a proxy never counts as [absent](Self::is_absent).
+    pub(crate) fn from_response(code: u16, body: &[u8]) -> Self {
+        #[derive(Deserialize)]
+        struct Failure {
+            errors: Vec<String>,
+        }
+        let Ok(Failure { errors }) = serde_json::from_slice(body) else {
+            if code == 404 && String::from_utf8_lossy(body).contains("deletion_time") {
+                return Self::VersionDeleted;
+            }
+            return Self::unexpected_response(code);
+        };
+        if code == 503 && errors.iter().any(|error| error.contains("sealed")) {
+            return Self::Sealed;
+        }
+        let message = errors.iter().flat_map(|error| error.split_whitespace()).collect::<Vec<_>>().join(" ");
+        let message = message.trim_start_matches("1 error occurred: * ");
+        Self::Api { code, message: message.chars().take(MAX_MESSAGE_CHARS).collect() }
     }
 }
 
@@ -114,5 +117,30 @@ pub(crate) fn optional<T>(result: Result<T, Error>) -> Result<Option<T>, Error> 
     match result {
         Err(error) if error.is_absent() => Ok(None),
         result => result.map(Some),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_empty_list_of_errors_means_that_a_path_is_absent() {
+        assert!(Error::from_response(404, br#"{"errors":[]}"#).is_absent());
+        let api = |code, message: &str| Error::Api { code, message: message.to_owned() };
+        for (code, body, expected) in [
+            (404, r#"{"errors":["no handler for route"]}"#, api(404, "no handler for route")),
+            (404, r#"{"data":{"data":null,"metadata":{"deletion_time":"2026"}}}"#, Error::VersionDeleted),
+            (404, "", Error::unexpected_response(404)),
+            (404, "{}", Error::unexpected_response(404)),
+            (502, "<html>", Error::unexpected_response(502)),
+            (503, r#"{"errors":["Vault is sealed"]}"#, Error::Sealed),
+            (503, r#"{"errors":[]}"#, api(503, "")),
+            (403, r#"{"errors":["1 error occurred:\n\t* permission denied\n\n"]}"#, api(403, "permission denied")),
+        ] {
+            let error = Error::from_response(code, body.as_bytes());
+            assert_eq!(error, expected, "{body}");
+            assert!(!error.is_absent(), "{body}");
+        }
     }
 }

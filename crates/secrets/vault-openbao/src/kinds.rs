@@ -13,12 +13,12 @@ use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 
 /// The name of the only object of either kind.
-pub const OBJECT_NAME: &str = "default";
+pub(crate) const OBJECT_NAME: &str = "default";
 
 /// The OpenBao server that this process runs. Its spec declares the server's configuration.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub struct OpenBaoServer {
+pub(crate) struct OpenBaoServer {
     /// `socialweb.computer/v1alpha1`.
     pub api_version: String,
     /// `OpenBaoServer`.
@@ -36,7 +36,7 @@ pub struct OpenBaoServer {
 /// The declared configuration of a server. Items that were never declared are left unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-pub struct OpenBaoServerSpec {
+pub(crate) struct OpenBaoServerSpec {
     /// Secrets engines. Removing one from this list leaves it mounted, with its data.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub mounts: Vec<Mount>,
@@ -51,7 +51,7 @@ pub struct OpenBaoServerSpec {
 /// A secrets engine or an auth method.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub struct Mount {
+pub(crate) struct Mount {
     /// The path at which it is enabled.
     pub path: String,
     /// The plugin, such as `kv-v2`, `pki`, `transit`, `approle` or `jwt`.
@@ -80,7 +80,7 @@ pub struct Mount {
 
 /// The content of one readable API path below a mount.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub struct Setting {
+pub(crate) struct Setting {
     /// The path relative to the mount, such as `config` or `roles/web`.
     pub path: String,
     /// The parameters, as for `bao write`. They are not encrypted, so they must not contain secrets.
@@ -95,7 +95,7 @@ fn free_form_object(_: &mut SchemaGenerator) -> Schema {
 
 /// An ACL policy.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub struct Policy {
+pub(crate) struct Policy {
     /// Its name.
     pub name: String,
     /// Its rules, in HCL.
@@ -105,7 +105,7 @@ pub struct Policy {
 /// The observed state of a server that this process runs. It holds no secret.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-pub struct OpenBaoServerStatus {
+pub(crate) struct OpenBaoServerStatus {
     /// The server's URL.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub address: String,
@@ -124,7 +124,7 @@ pub struct OpenBaoServerStatus {
 /// its flags, and reverts changes to it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub struct RemoteOpenBao {
+pub(crate) struct RemoteOpenBao {
     /// `socialweb.computer/v1alpha1`.
     pub api_version: String,
     /// `RemoteOpenBao`.
@@ -141,7 +141,7 @@ pub struct RemoteOpenBao {
 /// The settings of the connection to a remote server.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub struct RemoteOpenBaoSpec {
+pub(crate) struct RemoteOpenBaoSpec {
     /// The server's URL.
     pub address: String,
     /// `Token`, `AppRole` or `JWT`.
@@ -153,7 +153,7 @@ pub struct RemoteOpenBaoSpec {
 /// The observed state of a remote server. It holds no secret.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-pub struct RemoteOpenBaoStatus {
+pub(crate) struct RemoteOpenBaoStatus {
     /// OpenBao's version.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub version: String,

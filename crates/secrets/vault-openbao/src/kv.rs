@@ -17,13 +17,12 @@ use crate::{EnginePath, Error};
 use async_trait::async_trait;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use record::{Record, State};
-use rustify::enums::RequestMethod;
+use reqwest::Method;
+use serde::Deserialize;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 use vault::{Expected, Vault, Versioned, validate_path, validate_value};
-use vaultrs::api::kv2::requests::{ReadSecretRequest, SetSecretRequestOptions};
-use vaultrs::kv2;
 
 /// Maximum number of CAS attempts of one write.
 const MAX_ATTEMPTS: usize = 64;
@@ -52,6 +51,19 @@ pub struct KvVault {
 struct Entry {
     record: Record,
     engine_version: u64,
+}
+
+/// The result of a read.
+#[derive(Deserialize)]
+struct Document {
+    data: Value,
+    metadata: Metadata,
+}
+
+/// The result of a write.
+#[derive(Deserialize)]
+struct Metadata {
+    version: u64,
 }
 
 impl KvVault {
@@ -96,7 +108,7 @@ impl KvVault {
             [("data", &["create", "read", "update"]), ("metadata", &["list", "delete"]), ("destroy", &["update"])];
         let probe = |api: &str| format!("{mount}/{api}/{path}/secrets/probe");
         let body = json!({"paths": required.map(|(api, _)| probe(api))});
-        let granted = self.client.query(RequestMethod::POST, "sys/capabilities-self", Some(&body)).await?;
+        let granted: Value = self.client.write("sys/capabilities-self", &body).await?.data()?;
         for (api, needed) in required {
             let has = |name: &str| granted[probe(api)].as_array().is_some_and(|names| names.contains(&name.into()));
             if !has("root") && !needed.iter().all(|name| has(name)) {
@@ -146,31 +158,31 @@ impl KvVault {
         format!("{}/owner", self.root.path)
     }
 
+    /// Returns the path of `key` in one part of the engine's API, such as `data` or `metadata`.
+    fn api_path(&self, api: &str, key: &str) -> String {
+        format!("{}/{api}/{key}", self.root.mount)
+    }
+
     async fn read_document(&self, key: &str) -> Result<Option<(Value, u64)>, Error> {
-        let response = self.client.call(|api| {
-            let request = ReadSecretRequest { mount: self.root.mount.clone(), path: key.to_owned(), version: None };
-            async move { vaultrs::api::exec_with_result(&*api, request).await }
-        });
-        Ok(optional(response.await)?.map(|response| (response.data, response.metadata.version)))
+        let response = self.client.call(Method::GET, &self.api_path("data", key), None).await;
+        let Some(response) = optional(response)? else { return Ok(None) };
+        let document: Document = response.data()?;
+        Ok(Some((document.data, document.metadata.version)))
     }
 
     /// Returns `false` if the engine's version is not `cas`, where 0 stands for a missing entry.
     async fn write_document(&self, key: &str, document: &Value, cas: u64) -> Result<bool, Error> {
-        let cas = u32::try_from(cas).map_err(|_| Error::Invalid(format!("{key} has too many versions")))?;
-        let mount = self.root.mount.as_str();
-        let write = self.client.call(|api| async move {
-            kv2::set_with_options(&*api, mount, key, document, SetSecretRequestOptions { cas }).await
-        });
-        match write.await {
+        let body = json!({"data": document, "options": {"cas": cas}});
+        match self.client.write(&self.api_path("data", key), &body).await {
             Err(Error::Api { code: 400, message }) if message.contains("check-and-set parameter") => Ok(false),
-            result => result.map(|_| true),
+            // Only a response with a version shows that the engine has stored the document.
+            result => result?.data::<Metadata>().map(|_| true),
         }
     }
 
     async fn remove(&self, key: &str) -> Result<(), Error> {
-        let mount = self.root.mount.as_str();
         self.client.recent_writes.forget(&self.mounted(key));
-        self.client.call(|api| async move { kv2::delete_metadata(&*api, mount, key).await }).await
+        self.client.delete(&self.api_path("metadata", key)).await
     }
 
     /// Returns a key that is unique among the engines of the server.
@@ -219,12 +231,9 @@ impl KvVault {
 
     /// Destroys the values up to the engine's version `newest`.
     async fn destroy(&self, key: &str, newest: u64) -> Result<(), Error> {
-        let (mount, oldest) = (self.root.mount.as_str(), newest.saturating_sub(MAX_DESTROYED_VERSIONS) + 1);
-        let destroy = self.client.call(|api| {
-            let versions: Vec<u64> = (oldest..=newest).collect();
-            async move { kv2::destroy_versions(&*api, mount, key, versions).await }
-        });
-        destroy.await
+        let oldest = newest.saturating_sub(MAX_DESTROYED_VERSIONS) + 1;
+        let versions: Vec<u64> = (oldest..=newest).collect();
+        self.client.write(&self.api_path("destroy", key), &json!({"versions": versions})).await.map(drop)
     }
 
     /// Returns the paths of all entries, including tombstones, that start with `prefix`.
@@ -235,11 +244,8 @@ impl KvVault {
         }
         let (mut directories, mut paths) = (vec![start.to_owned()], Vec::new());
         while let Some(directory) = directories.pop() {
-            let key = self.key(&directory);
-            let (mount, key) = (self.root.mount.as_str(), key.as_str());
-            let Some(names) =
-                optional(self.client.call(|api| async move { kv2::list(&*api, mount, key).await }).await)?
-            else {
+            let listing = self.client.list(&self.api_path("metadata", &self.key(&directory))).await;
+            let Some(names) = optional(listing)? else {
                 self.check_owner().await?;
                 continue;
             };

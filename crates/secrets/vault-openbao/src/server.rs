@@ -6,11 +6,13 @@
 mod files;
 pub(crate) mod process;
 
-use crate::client::{Client, read_credential, send};
+use crate::client::{Client, read_credential};
 use crate::{Error, Login, RemoteOptions, ServerOptions};
 use files::{CERTIFICATE_FILE, DATA_DIRECTORY, INITIALIZING_FILE, ROOT_TOKEN_FILE, UNSEAL_KEY_FILE};
 use os_linux::process::Process;
 use parking_lot::{Mutex, MutexGuard};
+use serde::Deserialize;
+use serde_json::json;
 use std::fs::{self, File, TryLockError};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -25,6 +27,17 @@ pub(crate) struct Server {
     pub(crate) executable: PathBuf,
     address: SocketAddr,
     state: Mutex<State>,
+}
+
+#[derive(Deserialize)]
+struct InitialKeys {
+    keys_base64: Vec<String>,
+    root_token: String,
+}
+
+#[derive(Deserialize)]
+struct SealStatus {
+    sealed: bool,
 }
 
 struct State {
@@ -136,7 +149,8 @@ impl Server {
         }
         let marker = self.directory.join(INITIALIZING_FILE);
         files::write_text(&marker, "")?;
-        let keys = send(vaultrs::sys::start_initialization(&*client.api(""), 1, 1, None)).await?;
+        let body = json!({"secret_shares": 1, "secret_threshold": 1});
+        let keys: InitialKeys = client.write_anonymously("sys/init", &body).await?.parse()?;
         files::write_text(&self.directory.join(ROOT_TOKEN_FILE), &keys.root_token)?;
         files::write_text(&self.unseal_key_file, &keys.keys_base64.concat())?;
         tracing::info!(unseal_key = %self.unseal_key_file.display(), "initialized OpenBao");
@@ -151,8 +165,8 @@ impl Server {
             Error::Invalid(format!("cannot unseal OpenBao: {error}. Restore {}", self.unseal_key_file.display()))
         };
         let key = read_credential(&self.unseal_key_file).map_err(failed)?;
-        let status = send(vaultrs::sys::unseal(&*client.api(""), Some(key.to_string()), None, None)).await;
-        if status.map_err(failed)?.sealed {
+        let response = client.write_anonymously("sys/unseal", &json!({"key": *key})).await.map_err(failed)?;
+        if response.parse::<SealStatus>().map_err(failed)?.sealed {
             return Err(Error::Invalid("OpenBao needs several unseal keys; rekey it with one share".to_owned()));
         }
         tracing::info!("unsealed OpenBao");

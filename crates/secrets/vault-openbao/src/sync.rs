@@ -4,7 +4,6 @@ use crate::Error;
 use crate::client::Client;
 use crate::error::optional;
 use crate::kinds::{Mount, OpenBaoServerSpec, Policy, Setting};
-use rustify::enums::RequestMethod;
 use serde_json::{Map, Value, json};
 use std::collections::HashMap;
 
@@ -166,13 +165,12 @@ fn plan_mount(mount: &Mount, current: &Value) -> Result<Option<(&'static str, Va
 
 async fn ensure_root_ca(client: &Client, mount: &Mount) -> Result<(), Error> {
     let issuers = format!("{}/issuers", mount.path);
-    if mount.root_common_name.is_empty() || optional(client.query(RequestMethod::LIST, &issuers, None).await)?.is_some()
-    {
+    if mount.root_common_name.is_empty() || optional(client.list(&issuers).await)?.is_some() {
         return Ok(());
     }
     let ttl = mount.max_lease_seconds.map(|seconds| format!("{seconds}s"));
     let body = json!({"common_name": mount.root_common_name, "key_type": "ec", "ttl": ttl.unwrap_or_default()});
-    client.write(&format!("{}/root/generate/internal", mount.path), &body).await
+    client.write(&format!("{}/root/generate/internal", mount.path), &body).await.map(drop)
 }
 
 async fn apply_policy(client: &Client, policy: &Policy) -> Result<(), Error> {
@@ -180,7 +178,7 @@ async fn apply_policy(client: &Client, policy: &Policy) -> Result<(), Error> {
     if optional(client.read(&path).await)?.is_some_and(|current| current["policy"] == policy.rules) {
         return Ok(());
     }
-    client.write(&path, &json!({"policy": policy.rules})).await
+    client.write(&path, &json!({"policy": policy.rules})).await.map(drop)
 }
 
 fn policy_path(policy: &Policy) -> String {

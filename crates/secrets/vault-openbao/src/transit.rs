@@ -5,10 +5,9 @@ use crate::{EnginePath, Error, OpenBao, Source, sync};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::time::Duration;
 use vault::{KeyWrapper, Secret, WrappedKeys};
-use vaultrs::transit::data;
 use zeroize::Zeroizing;
 
 /// Locates a transit key. A wrapped key file records these settings.
@@ -21,6 +20,16 @@ pub struct TransitKey {
     pub transit_key: EnginePath,
 }
 
+#[derive(Deserialize)]
+struct Encrypted {
+    ciphertext: String,
+}
+
+#[derive(Deserialize)]
+struct Decrypted {
+    plaintext: String,
+}
+
 impl TransitKey {
     /// Returns the key that a server which this program runs always has.
     pub fn server_default() -> EnginePath {
@@ -28,9 +37,6 @@ impl TransitKey {
     }
 
     /// Parses the settings in a wrapped key file.
-    ///
-    /// # Errors
-    /// If they are malformed.
     pub fn from_settings(settings: &Value) -> Result<Self, Error> {
         Self::deserialize(settings).map_err(|error| Error::Invalid(format!("its `wrapper` field is invalid: {error}")))
     }
@@ -47,11 +53,10 @@ impl TransitKey {
             Err(error) if !error.has_status(403) => return Err(error),
             _ => {}
         }
-        let encoded = Zeroizing::new(BASE64_STANDARD.encode(plaintext));
-        let encoded = encoded.as_str();
-        let encrypt =
-            backend.client().call(|api| async move { data::encrypt(&*api, mount, name, encoded, None).await });
-        Ok(encrypt.await.map_err(|error| self.explain("encrypt", error))?.ciphertext)
+        let body = json!({"plaintext": BASE64_STANDARD.encode(plaintext)});
+        let response = backend.client().write(&format!("{mount}/encrypt/{name}"), &body).await;
+        let encrypted: Encrypted = response.map_err(|error| self.explain("encrypt", error))?.data()?;
+        Ok(encrypted.ciphertext)
     }
 
     async fn decrypt(&self, ciphertext: &str, timeout: Duration) -> Result<Secret, Error> {
@@ -65,9 +70,10 @@ impl TransitKey {
         }
         let backend = OpenBao::connect(&self.openbao, timeout).await?;
         let (mount, name) = (self.transit_key.mount.as_str(), self.transit_key.path.as_str());
-        let decrypt =
-            backend.client().call(|api| async move { data::decrypt(&*api, mount, name, ciphertext, None).await });
-        let encoded = Zeroizing::new(decrypt.await.map_err(|error| self.explain("decrypt", error))?.plaintext);
+        let body = json!({"ciphertext": ciphertext});
+        let response = backend.client().write(&format!("{mount}/decrypt/{name}"), &body).await;
+        let decrypted: Decrypted = response.map_err(|error| self.explain("decrypt", error))?.data()?;
+        let encoded = Zeroizing::new(decrypted.plaintext);
         let plaintext = BASE64_STANDARD.decode(encoded.as_bytes());
         Ok(plaintext.map_err(|_| Error::Invalid("the decrypted data is not base64".to_owned()))?.into())
     }

@@ -2,7 +2,9 @@
 
 mod changes;
 mod client;
+mod connection;
 mod layout;
+mod messages;
 mod txn;
 
 use crate::Options;
@@ -11,9 +13,9 @@ use crate::failover::{Failover, Failure, Kind};
 use crate::url::StoreUrl;
 use async_trait::async_trait;
 use client::{EtcdConnector, classify, is_out_of_range};
-use etcd_client::{Compare, CompareOp, DeleteOptions, GetOptions, GetResponse, ResponseHeader, TxnOp};
 use futures_util::stream::BoxStream;
 use layout::Layout;
+use messages::{Compare, RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use store::driver::Chunk;
@@ -33,32 +35,34 @@ impl Etcd {
         let (key, create) = (&marker_key, options.create);
         let response = failover.call(Kind::Idempotent, |session| {
             Box::pin(async move {
-                let mut kv = session.connection.kv.clone();
-                let found = kv.get(key.clone(), None).await.map_err(classify)?;
-                if !found.kvs().is_empty() || !create {
+                let connection = &session.connection;
+                let found = connection.range(RangeRequest::key(key.clone())).await.map_err(classify)?;
+                if !found.kvs.is_empty() || !create {
                     return Ok(found);
                 }
-                let txn = etcd_client::Txn::new()
-                    .when([Compare::create_revision(key.clone(), CompareOp::Equal, 0)])
-                    .and_then([TxnOp::put(key.clone(), layout::encode_marker(Revision(0)), None)]);
-                kv.txn(txn).await.map_err(classify)?;
-                kv.get(key.clone(), None).await.map_err(classify)
+                let txn = TxnRequest {
+                    compare: vec![Compare::absent(key.clone())],
+                    success: vec![RequestOp::put(key.clone(), layout::encode_marker(Revision(0)))],
+                    failure: Vec::new(),
+                };
+                connection.txn(txn).await.map_err(classify)?;
+                connection.range(RangeRequest::key(key.clone())).await.map_err(classify)
             })
         });
         let response = response.await?;
         failover
-            .call(Kind::Idempotent, |session| Box::pin(async move { session.connection.check_access().await }))
+            .call(Kind::Idempotent, |session| Box::pin(async move { client::check_access(&session.connection).await }))
             .await?;
-        let marker = response.kvs().first().ok_or_else(not_initialized)?;
-        let layout = Layout::new(&url.namespace, marker.value(), marker.mod_revision())?;
+        let marker = response.kvs.first().ok_or_else(not_initialized)?;
+        let layout = Layout::new(&url.namespace, &marker.value, marker.mod_revision)?;
         Ok(Self { failover, compacted: AtomicU64::new(layout.first_revision.0), layout })
     }
 
-    /// Sends a range request. Returns `None` if etcd cannot serve the revision that `options` selects.
-    async fn try_get(&self, kind: Kind, key: &[u8], options: &GetOptions) -> Result<Option<GetResponse>, Error> {
+    /// Sends a range request. Returns `None` if etcd cannot serve the revision that it selects.
+    async fn try_get(&self, kind: Kind, request: &RangeRequest) -> Result<Option<RangeResponse>, Error> {
         let response = self.failover.call(kind, |session| {
             Box::pin(async move {
-                match session.connection.kv.clone().get(key, Some(options.clone())).await {
+                match session.connection.range(request.clone()).await {
                     Err(error) if is_out_of_range(&error) => Ok(None),
                     result => result.map(Some).map_err(classify),
                 }
@@ -67,33 +71,37 @@ impl Etcd {
         response.await
     }
 
-    async fn get(&self, range: &KeyRange, at: Option<Revision>, options: GetOptions) -> Result<GetResponse, Error> {
-        let (start, end) = self.layout.range(range);
-        let options = options.with_range(end);
+    async fn get(
+        &self,
+        range: &KeyRange,
+        at: Option<Revision>,
+        mut request: RangeRequest,
+    ) -> Result<RangeResponse, Error> {
+        (request.key, request.range_end) = self.layout.range(range);
         let Some(at) = at else {
-            return self.try_get(Kind::Idempotent, &start, &options).await?.ok_or_else(no_revision);
+            return self.try_get(Kind::Idempotent, &request).await?.ok_or_else(no_revision);
         };
-        let options = options.with_revision(self.layout.etcd_revision(at));
+        request.revision = self.layout.etcd_revision(at);
         if at >= self.layout.first_revision
-            && let Some(response) = self.try_get(Kind::Idempotent, &start, &options).await?
+            && let Some(response) = self.try_get(Kind::Idempotent, &request).await?
         {
             return Ok(response);
         }
         self.status().await?.resolve(Some(at))?;
         // The store reached the revision after the first request.
-        self.try_get(Kind::Idempotent, &start, &options).await?.ok_or_else(no_revision)
+        self.try_get(Kind::Idempotent, &request).await?.ok_or_else(no_revision)
     }
 
     /// Returns the current revision, or `None` if etcd cannot serve a read `at`.
     async fn probe(&self, at: Option<Revision>) -> Result<Option<Revision>, Error> {
-        let options =
-            GetOptions::new().with_count_only().with_revision(at.map_or(0, |at| self.layout.etcd_revision(at)));
-        let response = self.try_get(Kind::HealthCheck, &self.layout.marker_key, &options).await?;
-        Ok(response.map(|response| self.header_revision(response.header())))
+        let revision = at.map_or(0, |at| self.layout.etcd_revision(at));
+        let request = RangeRequest { revision, count_only: true, ..RangeRequest::key(self.layout.marker_key.clone()) };
+        let response = self.try_get(Kind::HealthCheck, &request).await?;
+        Ok(response.map(|response| self.header_revision(response.header.as_ref())))
     }
 
     fn header_revision(&self, header: Option<&ResponseHeader>) -> Revision {
-        self.layout.revision(header.map_or(0, ResponseHeader::revision))
+        self.layout.revision(header.map_or(0, |header| header.revision))
     }
 }
 
@@ -123,28 +131,30 @@ impl Backend for Etcd {
     }
 
     async fn page(&self, range: &KeyRange, at: Option<Revision>, limit: usize) -> Result<RangeResult, Error> {
-        let response = self.get(range, at, GetOptions::new().with_limit(limit.try_into().unwrap_or(i64::MAX))).await?;
+        let request = RangeRequest { limit: limit.try_into().unwrap_or(i64::MAX), ..RangeRequest::default() };
+        let response = self.get(range, at, request).await?;
         Ok(RangeResult {
-            entries: response.kvs().iter().filter_map(|found| self.layout.entry(found)).collect(),
-            revision: at.unwrap_or_else(|| self.header_revision(response.header())),
-            more: response.more(),
+            entries: response.kvs.iter().filter_map(|found| self.layout.entry(found)).collect(),
+            revision: at.unwrap_or_else(|| self.header_revision(response.header.as_ref())),
+            more: response.more,
         })
     }
 
     async fn count(&self, range: &KeyRange, at: Option<Revision>) -> Result<usize, Error> {
-        Ok(self.get(range, at, GetOptions::new().with_count_only()).await?.count().try_into().unwrap_or_default())
+        let request = RangeRequest { count_only: true, ..RangeRequest::default() };
+        Ok(self.get(range, at, request).await?.count.try_into().unwrap_or_default())
     }
 
     async fn commit(&self, txn: Txn, bytes: usize) -> Result<Commit, Error> {
         let response = self.failover.call(Kind::Commit, |session| {
             let request = txn::encode(&self.layout, &txn);
             Box::pin(async move {
-                session.connection.kv.clone().txn(request).await.map_err(|error| client::classify_commit(error, bytes))
+                session.connection.txn(request).await.map_err(|error| client::classify_commit(error, bytes))
             })
         });
         let response = response.await?;
-        if response.succeeded() {
-            Ok(Commit::Done { revision: self.header_revision(response.header()) })
+        if response.succeeded {
+            Ok(Commit::Done { revision: self.header_revision(response.header.as_ref()) })
         } else {
             txn::conflict(&self.layout, &txn, &response)
         }
@@ -154,10 +164,10 @@ impl Backend for Etcd {
         let etcd_revision = self.layout.etcd_revision(revision);
         let response = self.failover.call(Kind::Idempotent, |session| {
             Box::pin(async move {
-                match session.connection.kv.clone().compact(etcd_revision, None).await {
+                match session.connection.compact(etcd_revision).await {
                     // Another process has compacted at least as far.
                     Err(error) if is_out_of_range(&error) => Ok(()),
-                    result => result.map(drop).map_err(classify),
+                    result => result.map_err(classify),
                 }
             })
         });
@@ -173,12 +183,15 @@ impl Backend for Etcd {
     async fn reset(&self, revision: Revision) -> Result<(), Error> {
         let response = self.failover.call(Kind::Commit, |session| {
             let (start, end) = self.layout.range(&KeyRange::prefix(""));
-            let request = etcd_client::Txn::new().and_then([
-                TxnOp::delete(start, Some(DeleteOptions::new().with_range(end))),
-                TxnOp::put(self.layout.marker_key.clone(), layout::encode_marker(revision), None),
-            ]);
+            let request = TxnRequest {
+                success: vec![
+                    RequestOp::delete_range(start, end),
+                    RequestOp::put(self.layout.marker_key.clone(), layout::encode_marker(revision)),
+                ],
+                ..TxnRequest::default()
+            };
             Box::pin(async move {
-                session.connection.kv.clone().txn(request).await.map_err(classify)?;
+                session.connection.txn(request).await.map_err(classify)?;
                 Ok::<_, Failure>(())
             })
         });

@@ -9,7 +9,6 @@
 
 mod backend;
 mod demand;
-#[cfg(feature = "etcd")]
 mod etcd;
 mod failover;
 mod follower;
@@ -81,13 +80,7 @@ async fn connect(url: &str, options: &Options) -> Result<Arc<dyn Backend>, Error
 
 async fn connect_to(url: &StoreUrl, options: &Options) -> Result<Arc<dyn Backend>, Error> {
     Ok(match url.driver {
-        #[cfg(feature = "etcd")]
         Driver::Etcd => Arc::new(etcd::Etcd::connect(url, options).await?),
-        #[cfg(not(feature = "etcd"))]
-        Driver::Etcd => {
-            let message = "this build has no etcd driver; install `protoc`, and build with the cargo feature `etcd`";
-            return Err(Error::Failed(message.to_owned()));
-        }
         Driver::Postgres => Arc::new(postgres::Postgres::connect(url, options).await?),
     })
 }

@@ -9,6 +9,7 @@ use rustls::{ClientConfig, ConfigBuilder, RootCertStore};
 use std::fmt::Display;
 use std::path::Path;
 use store::Error;
+use tonic::transport::{ClientTlsConfig, Identity};
 use transport::{roots, tls};
 
 /// Returns the configuration for PostgreSQL.
@@ -37,15 +38,14 @@ pub(crate) fn unused_config() -> Result<ClientConfig, Error> {
 }
 
 /// Returns the configuration for etcd.
-#[cfg(feature = "etcd")]
-pub(crate) fn etcd_config(files: &TlsFiles) -> Result<etcd_client::TlsOptions, Error> {
+pub(crate) fn etcd_config(files: &TlsFiles) -> Result<ClientTlsConfig, Error> {
     let roots = roots(files)?;
     // Unlike tonic's errors, these name the file.
     build_config(roots.clone(), files)?;
-    let config = etcd_client::TlsOptions::new().trust_anchors(roots.roots);
+    let config = ClientTlsConfig::new().trust_anchors(roots.roots);
     let (Some(certificate), Some(key)) = (&files.certificate, &files.key) else { return Ok(config) };
     let read = |path: &Path| std::fs::read(path).map_err(|cause| unusable(path, cause));
-    Ok(config.identity(etcd_client::Identity::from_pem(read(certificate)?, read(key)?)))
+    Ok(config.identity(Identity::from_pem(read(certificate)?, read(key)?)))
 }
 
 fn build_config(roots: RootCertStore, files: &TlsFiles) -> Result<ClientConfig, Error> {

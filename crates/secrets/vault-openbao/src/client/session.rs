@@ -1,15 +1,19 @@
 //! Obtains the client's token, renews it, and replaces it when it expires.
 
-use super::{Api, Client, send};
+use super::{Client, Response, Token};
 use crate::{Error, Login};
+use reqwest::Method;
+use reqwest::header::HeaderValue;
+use serde::Deserialize;
+use serde_json::json;
 use std::fs::File;
 use std::io::Read as _;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use vaultrs::{auth, token};
 use zeroize::Zeroizing;
 
+const LOOKUP_PATH: &str = "auth/token/lookup-self";
 const MAX_CREDENTIAL_BYTES: usize = 64 << 10;
 /// The delays before a rejected credential is sent again. By default, OpenBao locks an AppRole after five failures,
 /// unless 15 minutes pass between two of them. A new credential is sent immediately.
@@ -17,7 +21,7 @@ const LOGIN_RETRY_DELAYS: [Duration; 3] = [Duration::from_secs(10), Duration::fr
 
 #[derive(Default)]
 pub(super) struct Session {
-    api: Option<Api>,
+    token: Option<Token>,
     rejection: Option<Rejection>,
 }
 
@@ -36,17 +40,43 @@ impl Rejection {
     }
 }
 
+/// The result of a login or a renewal.
+#[derive(Deserialize)]
+struct Auth {
+    client_token: String,
+    lease_duration: u64,
+}
+
+impl Response {
+    fn auth(&self) -> Result<Auth, Error> {
+        #[derive(Deserialize)]
+        struct Envelope {
+            auth: Auth,
+        }
+        Ok(self.parse::<Envelope>()?.auth)
+    }
+}
+
+/// The result of a token's lookup. Durations are in seconds.
+#[derive(Deserialize)]
+struct TokenInfo {
+    creation_ttl: u64,
+    ttl: u64,
+    expire_time: Option<String>,
+    renewable: Option<bool>,
+}
+
 impl Client {
-    /// Returns a client with the current token. Logs in if there is none.
-    pub(super) async fn authenticated(&self) -> Result<Api, Error> {
+    /// Returns the current token. Logs in if there is none.
+    pub(super) async fn token(&self) -> Result<Token, Error> {
         let mut session = self.session.lock().await;
-        match &session.api {
-            Some(api) => Ok(api.clone()),
+        match &session.token {
+            Some(token) => Ok(token.clone()),
             None => self.log_in(&mut session).await,
         }
     }
 
-    async fn log_in(&self, session: &mut Session) -> Result<Api, Error> {
+    async fn log_in(&self, session: &mut Session) -> Result<Token, Error> {
         let (Login::Token { file } | Login::AppRole { file, .. } | Login::Jwt { file, .. }) = &self.login;
         let credential = read_credential(file)?;
         let previous = session.rejection.as_ref().filter(|rejection| rejection.credential == credential);
@@ -54,20 +84,16 @@ impl Client {
             return Err(rejection.error.clone());
         }
         let retries = previous.map_or(0, |rejection| rejection.retries + 1);
-        let anonymous = self.api("");
-        let response = match &self.login {
-            Login::Token { .. } => return Ok(session.api.insert(self.api(&credential)).clone()),
-            Login::AppRole { mount, role_id, .. } => {
-                send(auth::approle::login(&*anonymous, mount, role_id, &credential)).await
-            }
-            Login::Jwt { mount, role, .. } => {
-                send(auth::oidc::login(&*anonymous, mount, &credential, Some(role.clone()))).await
-            }
+        let (mount, body) = match &self.login {
+            Login::Token { .. } => return Ok(session.token.insert(header_value(&credential)).clone()),
+            Login::AppRole { mount, role_id, .. } => (mount, json!({"role_id": role_id, "secret_id": *credential})),
+            Login::Jwt { mount, role, .. } => (mount, json!({"role": role, "jwt": *credential})),
         };
-        match response {
-            Ok(response) if is_credential(&response.client_token) => {
+        let response = self.write_anonymously(&format!("auth/{mount}/login"), &body).await;
+        match response.and_then(|response| response.auth()) {
+            Ok(auth) if is_credential(&auth.client_token) => {
                 session.rejection = None;
-                Ok(session.api.insert(self.api(&response.client_token)).clone())
+                Ok(session.token.insert(header_value(&auth.client_token)).clone())
             }
             Ok(_) => Err(Error::Unauthenticated("the server returned a malformed token".to_owned())),
             Err(error) if error.is_transient() => Err(error),
@@ -79,12 +105,12 @@ impl Client {
         }
     }
 
-    /// Distinguishes an invalid token from a missing permission, which both have status 403. If the token of `api` is
+    /// Distinguishes an invalid token from a missing permission, which both have status 403. If `token` is
     /// invalid, discards it and returns `true`.
-    pub(super) async fn discard_if_expired(&self, api: &Api) -> Result<bool, Error> {
-        match send(token::lookup_self(&**api)).await {
+    pub(super) async fn discard_if_expired(&self, token: &Token) -> Result<bool, Error> {
+        match self.send(Some(token), Method::GET, LOOKUP_PATH, None).await {
             Err(error) if error.has_status(403) => {
-                self.session.lock().await.api.take_if(|current| Arc::ptr_eq(current, api));
+                self.session.lock().await.token.take_if(|current| Arc::ptr_eq(current, token));
                 Ok(true)
             }
             result => result.map(|_| false),
@@ -99,12 +125,12 @@ impl Client {
             // Another program may have replaced the token file.
             self.log_in(&mut *self.session.lock().await).await?;
         }
-        let token = match self.call(|api| async move { token::lookup_self(&*api).await }).await {
+        let token: TokenInfo = match self.call(Method::GET, LOOKUP_PATH, None).await {
             Err(error) if error.has_status(403) => {
                 let reason = "the token is invalid or expired, or lacks the `default` policy; provide another";
                 return Err(Error::Unauthenticated(reason.to_owned()));
             }
-            result => result?,
+            result => result?.data()?,
         };
         if token.expire_time.is_none() {
             return Ok(None);
@@ -112,10 +138,8 @@ impl Client {
         let is_due = |remaining_seconds: u64| remaining_seconds <= token.creation_ttl / 2;
         let mut remaining_seconds = token.ttl;
         if is_due(remaining_seconds) && token.renewable == Some(true) {
-            let increment = format!("{}s", token.creation_ttl);
-            let increment = Some(increment.as_str());
-            let renewed = self.call(|api| async move { token::renew_self(&*api, increment).await }).await?;
-            remaining_seconds = renewed.lease_duration;
+            let body = json!({"increment": format!("{}s", token.creation_ttl)});
+            remaining_seconds = self.write("auth/token/renew-self", &body).await?.auth()?.lease_duration;
         }
         // Renewal cannot extend a token beyond its maximum lifetime.
         if is_due(remaining_seconds) && !is_static {
@@ -137,7 +161,13 @@ pub(crate) fn read_credential(path: &Path) -> Result<Zeroizing<String>, Error> {
     }
 }
 
-/// `vaultrs` panics on a token that is not valid in a header.
+fn header_value(credential: &str) -> Token {
+    let mut value = HeaderValue::from_str(credential).expect("a credential has only visible ASCII characters");
+    value.set_sensitive(true);
+    Arc::new(value)
+}
+
+/// Whether `text` can be the value of a header.
 fn is_credential(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic())
 }

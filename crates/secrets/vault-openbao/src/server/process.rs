@@ -91,11 +91,10 @@ pub(super) fn startup_error(directory: &Path) -> Error {
 
 /// Returns the absolute path of the executable.
 pub(super) fn locate(executable: Option<&Path>) -> Result<PathBuf, Error> {
-    let in_path = || {
-        let directories = std::env::var_os("PATH")?;
-        std::env::split_paths(&directories).map(|directory| directory.join("bao")).find(|path| path.is_file())
+    let missing = |_| Error::Invalid("`bao` is not in PATH; install OpenBao, or pass --openbao-executable".to_owned());
+    let path = match executable {
+        Some(path) => path.to_owned(),
+        None => which::which("bao").map_err(missing)?,
     };
-    let missing = || Error::Invalid("`bao` is not in PATH; install OpenBao, or pass --openbao-executable".to_owned());
-    let path = executable.map(Path::to_owned).or_else(in_path).ok_or_else(missing)?;
     path.canonicalize().map_err(Error::io("find OpenBao's executable", &path))
 }

@@ -4,11 +4,12 @@
 //! a gap and needs no progress notifications, which can overtake events in etcd 3.4.
 
 use super::Etcd;
-use super::client::{Connection, classify};
+use super::client::classify;
+use super::connection::{Connection, Watch};
 use super::layout::Layout;
+use super::messages::{ALL_KEYS, EventType, WatchCreateRequest, WatchEvent};
 use crate::backend::Backend as _;
 use crate::failover::{Kind, Session};
-use etcd_client::{EventType, KeyValue, WatchOptions, WatchStream};
 use futures_util::stream::{self, BoxStream};
 use std::sync::Arc;
 use store::driver::{Chunk, Event};
@@ -17,7 +18,7 @@ use store::{Change, Error, Revision};
 struct Feed {
     etcd: Arc<Etcd>,
     after: Revision,
-    watch: Option<(Arc<Session<Connection>>, WatchStream)>,
+    watch: Option<(Arc<Session<Connection>>, Watch)>,
 }
 
 pub(super) fn stream(etcd: Arc<Etcd>, after: Revision) -> BoxStream<'static, Result<Chunk, Error>> {
@@ -36,21 +37,21 @@ impl Feed {
             empty => empty.insert(open(&self.etcd, self.after).await?),
         };
         let chunk = loop {
-            let response = match session.discarded.unless_triggered(watch.message()).await {
+            let response = match session.discarded.unless_triggered(watch.responses.message()).await {
                 Some(Ok(Some(response))) => response,
                 Some(Err(error)) => return Err(Error::Unavailable(format!("the etcd watch failed: {error}"))),
                 Some(Ok(None)) | None => return Err(Error::Unavailable("the etcd watch was closed".to_owned())),
             };
-            if response.canceled() && response.compact_revision() == 0 {
+            if response.canceled && response.compact_revision == 0 {
                 // The usual cause is an expired token, which a new session replaces.
                 session.discarded.trigger();
-                return Err(Error::Failed(format!("etcd cancelled the watch: {}", response.cancel_reason())));
+                return Err(Error::Failed(format!("etcd cancelled the watch: {}", response.cancel_reason)));
             }
-            if response.canceled() {
+            if response.canceled {
                 break None;
             }
-            if !response.events().is_empty() {
-                break decode(&self.etcd.layout, self.after, response.events());
+            if !response.events.is_empty() {
+                break decode(&self.etcd.layout, self.after, &response.events);
             }
         };
         // etcd accepts a watch that starts exactly at the compacted revision, but omits that revision's deletions.
@@ -61,12 +62,17 @@ impl Feed {
     }
 }
 
-async fn open(etcd: &Etcd, after: Revision) -> Result<(Arc<Session<Connection>>, WatchStream), Error> {
-    let start = etcd.layout.etcd_revision(after) + 1;
+async fn open(etcd: &Etcd, after: Revision) -> Result<(Arc<Session<Connection>>, Watch), Error> {
+    let start_revision = etcd.layout.etcd_revision(after) + 1;
     let opened = etcd.failover.call(Kind::Idempotent, |session| {
         Box::pin(async move {
-            let options = WatchOptions::new().with_all_keys().with_prev_key().with_start_revision(start);
-            let watch = session.connection.watch.clone().watch("", Some(options)).await.map_err(classify)?;
+            let request = WatchCreateRequest {
+                key: ALL_KEYS.to_vec(),
+                range_end: ALL_KEYS.to_vec(),
+                start_revision,
+                prev_kv: true,
+            };
+            let watch = session.connection.watch(request).await.map_err(classify)?;
             Ok((session, watch))
         })
     });
@@ -75,8 +81,8 @@ async fn open(etcd: &Etcd, after: Revision) -> Result<(Arc<Session<Connection>>,
 
 /// Groups the events of one response by revision; etcd never splits a revision across responses. Returns `None` if a
 /// revision or a previous value is missing, which a concurrent compaction causes.
-fn decode(layout: &Layout, after: Revision, events: &[etcd_client::Event]) -> Option<Chunk> {
-    let etcd_revision = |event: &etcd_client::Event| event.kv().map(KeyValue::mod_revision);
+fn decode(layout: &Layout, after: Revision, events: &[WatchEvent]) -> Option<Chunk> {
+    let etcd_revision = |event: &WatchEvent| event.kv.as_ref().map(|kv| kv.mod_revision);
     let mut chunk = Chunk { events: Vec::new(), through: after };
     for group in events.chunk_by(|a, b| etcd_revision(a) == etcd_revision(b)) {
         chunk.through.0 += 1;
@@ -85,8 +91,8 @@ fn decode(layout: &Layout, after: Revision, events: &[etcd_client::Event]) -> Op
         }
         let mut changes = Vec::with_capacity(group.len());
         for event in group {
-            let Some(entry) = layout.entry(event.kv()?) else { continue };
-            let previous = event.prev_kv().and_then(|previous| layout.entry(previous));
+            let Some(entry) = layout.entry(event.kv.as_ref()?) else { continue };
+            let previous = event.prev_kv.as_ref().and_then(|previous| layout.entry(previous));
             changes.push(match event.event_type() {
                 EventType::Put if entry.created == entry.modified => Change::Put { entry, previous: None },
                 EventType::Put => Change::Put { entry, previous: Some(previous?) },

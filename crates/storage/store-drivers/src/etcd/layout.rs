@@ -8,9 +8,9 @@
 //! etcd's revision cannot be set, so the two differ by a constant: the store's first revision corresponds to the etcd
 //! revision at which the marker was written. A new store thus starts at zero, and a migrated one above its source.
 
+use super::messages::KeyValue;
 use crate::backend::{FORMAT, unknown_format};
 use bytes::Bytes;
-use etcd_client::KeyValue;
 use store::{Entry, Error, KeyRange, Revision};
 
 pub(super) struct Layout {
@@ -25,8 +25,8 @@ pub(super) fn marker_key(prefix: &str) -> Vec<u8> {
     format!("/{prefix}/format").into()
 }
 
-pub(super) fn encode_marker(first_revision: Revision) -> String {
-    format!("{FORMAT} {first_revision}")
+pub(super) fn encode_marker(first_revision: Revision) -> Vec<u8> {
+    format!("{FORMAT} {first_revision}").into()
 }
 
 impl Layout {
@@ -63,10 +63,10 @@ impl Layout {
     /// Converts a key-value pair, or returns `None` if it is not part of the store's data.
     pub(super) fn entry(&self, found: &KeyValue) -> Option<Entry> {
         Some(Entry {
-            key: Bytes::copy_from_slice(found.key().strip_prefix(&self.data_prefix[..])?),
-            value: Bytes::copy_from_slice(found.value()),
-            created: self.revision(found.create_revision()),
-            modified: self.revision(found.mod_revision()),
+            key: Bytes::copy_from_slice(found.key.strip_prefix(&self.data_prefix[..])?),
+            value: Bytes::copy_from_slice(&found.value),
+            created: self.revision(found.create_revision),
+            modified: self.revision(found.mod_revision),
         })
     }
 
@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn revisions_are_offset_by_the_marker() {
-        let layout = Layout::new("p", encode_marker(Revision(100)).as_bytes(), 7).unwrap();
+        let layout = Layout::new("p", &encode_marker(Revision(100)), 7).unwrap();
         assert_eq!([7, 9].map(|revision| layout.revision(revision).0), [100, 102]);
         assert_eq!(
             [99, 100, 102, u64::MAX].map(|revision| layout.etcd_revision(Revision(revision))),

@@ -1,41 +1,38 @@
 //! Translates transactions to etcd's, and failed ones back to conflicts.
 
 use super::layout::Layout;
-use etcd_client::{Compare, CompareOp, DeleteOptions, TxnOp, TxnOpResponse, TxnResponse};
+use super::messages::{Compare, RequestOp, TxnRequest, TxnResponse};
 use store::{Commit, Condition, Entry, Error, Op, Txn};
 
 /// The default of etcd's `--max-txn-ops`.
 const MAX_TXN_OPS: usize = 128;
 
 /// If a condition fails, the request reads all keys with conditions instead.
-pub(super) fn encode(layout: &Layout, txn: &Txn) -> etcd_client::Txn {
+pub(super) fn encode(layout: &Layout, txn: &Txn) -> TxnRequest {
     let compares = txn.conditions.iter().map(|(key, condition)| {
         let key = layout.key(key);
         match condition {
-            Condition::Absent => Compare::create_revision(key, CompareOp::Equal, 0),
-            Condition::Present => Compare::create_revision(key, CompareOp::Greater, 0),
-            Condition::ModifiedAt(at) => Compare::mod_revision(key, CompareOp::Equal, layout.etcd_revision(*at)),
+            Condition::Absent => Compare::absent(key),
+            Condition::Present => Compare::present(key),
+            Condition::ModifiedAt(at) => Compare::modified_at(key, layout.etcd_revision(*at)),
         }
     });
-    let reads = txn.conditions.iter().map(|(key, _)| TxnOp::get(layout.key(key), None));
+    let reads = txn.conditions.iter().map(|(key, _)| RequestOp::get(layout.key(key)));
     let ops = match group_size(txn.conditions.len(), txn.ops.len()) {
         None => encode_ops(layout, &txn.ops),
-        Some(size) => {
-            let nest = |group| TxnOp::txn(etcd_client::Txn::new().and_then(encode_ops(layout, group)));
-            txn.ops.chunks(size).map(nest).collect()
-        }
+        Some(size) => txn.ops.chunks(size).map(|group| RequestOp::nested(encode_ops(layout, group))).collect(),
     };
-    etcd_client::Txn::new().when(compares.collect::<Vec<_>>()).and_then(ops).or_else(reads.collect::<Vec<_>>())
+    TxnRequest { compare: compares.collect(), success: ops, failure: reads.collect() }
 }
 
-fn encode_ops(layout: &Layout, ops: &[Op]) -> Vec<TxnOp> {
+fn encode_ops(layout: &Layout, ops: &[Op]) -> Vec<RequestOp> {
     let encode_op = |op: &Op| match op {
-        Op::Put { key, value } => Some(TxnOp::put(layout.key(key), &value[..], None)),
-        Op::Delete { key } => Some(TxnOp::delete(layout.key(key), None)),
+        Op::Put { key, value } => Some(RequestOp::put(layout.key(key), value.to_vec())),
+        Op::Delete { key } => Some(RequestOp::delete(layout.key(key))),
         Op::DeleteRange { range } if range.is_empty() => None,
         Op::DeleteRange { range } => {
             let (start, end) = layout.range(range);
-            Some(TxnOp::delete(start, Some(DeleteOptions::new().with_range(end))))
+            Some(RequestOp::delete_range(start, end))
         }
     };
     ops.iter().filter_map(encode_op).collect()
@@ -53,9 +50,9 @@ fn group_size(conditions: usize, ops: usize) -> Option<usize> {
 
 /// Finds the first condition that failed.
 pub(super) fn conflict(layout: &Layout, txn: &Txn, response: &TxnResponse) -> Result<Commit, Error> {
-    for ((key, condition), response) in txn.conditions.iter().zip(response.op_responses()) {
-        let TxnOpResponse::Get(response) = response else { break };
-        let current = response.kvs().first().and_then(|found| layout.entry(found));
+    for ((key, condition), response) in txn.conditions.iter().zip(&response.responses) {
+        let Some(response) = &response.range else { break };
+        let current = response.kvs.first().and_then(|found| layout.entry(found));
         if !holds(*condition, current.as_ref()) {
             return Ok(Commit::Conflict { key: key.clone(), current });
         }

@@ -3,6 +3,7 @@
 //! PostgreSQL 15 has no CRC-32. However, each bit of a CRC is the parity of a fixed subset of the input's bits, counted
 //! from its end, XOR that bit of the CRC of as many zero bytes.
 
+use data_encoding::HEXLOWER;
 use store::shards::{MAX_CLUSTER_BYTES, PREFIX, of_tenant};
 
 const SHARD_BITS: u8 = 6;
@@ -13,8 +14,9 @@ pub(super) const IS_SUPPORTED: &str = "SELECT EXISTS (SELECT FROM pg_catalog.pg_
 /// Returns an expression for the shard of the column `key`. It is null for a shared key.
 pub(super) fn expression() -> String {
     let zeros = [0; MAX_CLUSTER_BYTES];
-    let shards_of_zeros = hex((0..=MAX_CLUSTER_BYTES).map(|length| of_tenant(&zeros[..length])));
-    let parity = |bit| format!("((bit_count(bits & X'{}')::int & 1) << {bit})", hex(input_mask(bit)));
+    let shards_of_zeros: Vec<u8> = (0..=MAX_CLUSTER_BYTES).map(|length| of_tenant(&zeros[..length])).collect();
+    let shards_of_zeros = HEXLOWER.encode(&shards_of_zeros);
+    let parity = |bit| format!("((bit_count(bits & X'{}')::int & 1) << {bit})", HEXLOWER.encode(&input_mask(bit)));
     let parities = (0..SHARD_BITS).map(parity).collect::<Vec<_>>().join(" # ");
     let digits = 2 * MAX_CLUSTER_BYTES;
     // `OFFSET 0` keeps the planner from copying a subquery's expression to each of its uses.
@@ -48,8 +50,4 @@ fn input_mask(shard_bit: u8) -> [u8; MAX_CLUSTER_BYTES] {
         }
     }
     mask
-}
-
-fn hex(bytes: impl IntoIterator<Item = u8>) -> String {
-    bytes.into_iter().map(|byte| format!("{byte:02x}")).collect()
 }

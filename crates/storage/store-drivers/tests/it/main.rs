@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod conformance;
+mod etcd_admin;
 mod faults;
 mod fixture;
 mod migration;

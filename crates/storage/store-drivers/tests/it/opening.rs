@@ -1,7 +1,7 @@
 //! Credentials, certificates and format markers.
 
+use crate::etcd_admin::{Access, EtcdAdmin};
 use crate::fixture::{all_keys, next_changes, open, options, put};
-use etcd_client::Permission;
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 use store_drivers::Options;
@@ -36,21 +36,17 @@ async fn etcd_checks_certificates_passwords_and_the_format() {
     let mut etcd = Etcd::start(1).unwrap();
     expect_error(&etcd.url(), Options { create: false, ..options() }, "there is no store").await;
     let address = etcd.addresses()[0];
-    let mut client = etcd_client::Client::connect([address.to_string()], None).await.unwrap();
-    client.put("/newer/format", "2 0", None).await.unwrap();
+    let mut admin = EtcdAdmin::connect(address).await;
+    admin.put("/newer/format", "2 0").await;
     expect_error(&etcd.url_for(&[address], "newer"), options(), "has format 2").await;
 
-    client.user_add("root", Postgres::PASSWORD, None).await.unwrap();
-    client.role_add("root").await.unwrap();
-    client.user_grant_role("root", "root").await.unwrap();
+    admin.add_user("root", Postgres::PASSWORD).await;
     for name in ["prefix", "reader"] {
-        client.user_add(name, Postgres::PASSWORD, None).await.unwrap();
-        client.role_add(name).await.unwrap();
-        client.user_grant_role(name, name).await.unwrap();
-        client.role_grant_permission(name, Permission::read_write("/socialweb/").with_prefix()).await.unwrap();
+        admin.add_user(name, Postgres::PASSWORD).await;
+        admin.grant(name, Access::ReadWrite, "/socialweb/", "/socialweb0").await;
     }
-    client.role_grant_permission("reader", Permission::read("").with_all_keys()).await.unwrap();
-    client.auth_enable().await.unwrap();
+    admin.grant("reader", Access::Read, "\0", "\0").await;
+    admin.enable_authentication().await;
     expect_error(&etcd.url(), options(), "etcd rejected").await;
     expect_error(&format!("etcd://root:{}x@{address}", Postgres::PASSWORD), options(), "authentication failed").await;
     expect_error(&format!("etcd://prefix:{}@{address}", Postgres::PASSWORD), options(), "read all keys").await;
