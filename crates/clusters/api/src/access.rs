@@ -7,10 +7,7 @@ mod rules;
 pub mod tickets;
 pub(crate) mod validation;
 
-pub use rules::{
-    Credential, CredentialKind, MAX_CREDENTIAL_NAME_CHARS, MAX_CREDENTIALS, MAX_EXEMPT_PATH_BYTES, MAX_EXEMPT_PATHS,
-    Rules,
-};
+pub use rules::{Credential, CredentialKind, Rules};
 
 use crate::Cluster;
 use serde::{Deserialize, Serialize};

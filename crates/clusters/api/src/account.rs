@@ -15,10 +15,9 @@ mod usage;
 pub use history::{NodeHistory, NodeSample};
 pub use index::WorkspaceIndex;
 pub use limits::{
-    AccountUsage, DEFAULT_MAX_MEMORY_BYTES, DEFAULT_MAX_WORKSPACES, MAX_CERTIFICATES_ANNOTATION,
-    MAX_CLUSTERS_ANNOTATION, MAX_MEMORY_BYTES_ANNOTATION, MAX_NODES_ANNOTATION, MAX_STORED_BYTES_ANNOTATION,
-    MAX_VOLUME_BYTES_ANNOTATION, MAX_WORKSPACES_ANNOTATION, MemoryShare, MemoryUsage, Resources, max_certificates,
-    max_memory_bytes, max_workspaces,
+    AccountUsage, DEFAULT_MAX_MEMORY_BYTES, MAX_CERTIFICATES_ANNOTATION, MAX_CLUSTERS_ANNOTATION,
+    MAX_MEMORY_BYTES_ANNOTATION, MAX_NODES_ANNOTATION, MAX_STORED_BYTES_ANNOTATION, MAX_VOLUME_BYTES_ANNOTATION,
+    MAX_WORKSPACES_ANNOTATION, MemoryShare, MemoryUsage, Resources, max_certificates, max_memory_bytes, max_workspaces,
 };
 pub(crate) use limits::{LIMIT_ANNOTATIONS, parse_limit};
 pub use members::{GRANTED_BY_ANNOTATION, MemberRole};
@@ -29,7 +28,7 @@ pub use monthly_limits::{
 pub(crate) use names::hash;
 pub use names::{
     ROOT, account_of, cluster_path, is_account_id, is_logical_cluster_name, is_workspace, logical_cluster_name,
-    nested_workspace_name, new_account_id, owning_account, parse_path, workspace_name, workspace_of, workspace_path,
+    nested_workspace_name, new_account_id, owning_account, workspace_name, workspace_of, workspace_path,
 };
 pub use usage::{
     ClusterUsage, Month, MonthlyUsage, NodeGroup, NodeUsage, OUTSIDE_CLUSTERS, StorageSize, Traffic, USAGE_PATH,

@@ -16,13 +16,13 @@ pub mod host_process;
 pub mod ingress;
 pub mod kcp;
 pub mod market;
-pub mod released_messages;
 pub mod requests;
 mod resource;
 mod rules;
 pub mod short_names;
 pub mod site;
 pub mod sleep;
+pub mod stored_messages;
 pub mod suspension;
 pub mod takedown;
 mod workspace;
@@ -55,9 +55,6 @@ pub const OFFLINE: &str = "Offline";
 pub const SAVING_CONDITION: &str = "Saving";
 /// The reason of that condition if the deletion continues although the backup lacks the last writes.
 pub const NOT_SAVED: &str = "NotSaved";
-
-/// Maximum length of a `Cluster` name, which must be a DNS label.
-pub const MAX_CLUSTER_NAME: usize = 63;
 
 /// Minimum memory of a node, MiB.
 pub const MIN_NODE_MEMORY_MIB: u32 = 128;

@@ -21,11 +21,11 @@ pub const PROVIDER_LABEL: &str = "socialweb.computer/provider";
 /// The label of a rented Node that identifies its bidder.
 pub const BIDDER_LABEL: &str = "socialweb.computer/bidder";
 /// An annotation of a `Cluster`. Each new value ends the backoff after failed attempts to get a node.
-pub const RETRY_ANNOTATION: &str = "socialweb.computer/retry-nodes";
+pub(crate) const RETRY_ANNOTATION: &str = "socialweb.computer/retry-nodes";
 /// Maximum length of each list of bidders.
-pub const MAX_LISTED_BIDDERS: usize = 32;
+pub(crate) const MAX_LISTED_BIDDERS: usize = 32;
 /// Maximum size of a policy (the rules for which bidders may win), which must fit in one AT Protocol record.
-pub const MAX_POLICY_BYTES: usize = 16 << 10;
+pub(crate) const MAX_POLICY_BYTES: usize = 16 << 10;
 
 /// Returns a JSON merge patch that makes a `Cluster` try to get its missing nodes now.
 pub fn retry_patch() -> serde_json::Value {

@@ -89,9 +89,6 @@ impl Refusal {
 }
 
 /// Checks that tenants may choose `label`.
-///
-/// # Errors
-/// The rule that it breaks.
 pub fn check_label(label: &str) -> Result<(), &'static str> {
     if !dns1123_label(label).is_empty() || label.contains("--") {
         return Err("a short name must have 1 to 63 lowercase letters, digits or single hyphens, no hyphen at either \

@@ -36,9 +36,9 @@ pub const SLEEP_REFUSED: &str = "SleepRefused";
 /// The type of the `Cluster` condition that is true while a wake defers Pods until their admission webhooks respond.
 pub const WEBHOOKS_CONDITION: &str = "WaitingForWebhooks";
 /// Maximum number of exempt paths, and of exempt user agents.
-pub const MAX_EXEMPTIONS: usize = 32;
+pub(crate) const MAX_EXEMPTIONS: usize = 32;
 /// Maximum length of an exempt path or user agent.
-pub const MAX_EXEMPTION_BYTES: usize = 256;
+pub(crate) const MAX_EXEMPTION_BYTES: usize = 256;
 
 /// The sleep settings of a cluster.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema, PartialEq)]

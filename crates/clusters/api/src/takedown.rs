@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 /// The type of the condition that a Cluster has while it or one of its host names is offline.
 pub const CONDITION: &str = "Offline";
 /// The maximum length of the operator's reason for a takedown or a suspension, in characters.
-pub const MAX_REASON_CHARS: usize = 500;
+pub(crate) const MAX_REASON_CHARS: usize = 500;
 
 const CLUSTER_OFFLINE: &str = "ClusterOffline";
 const SITES_OFFLINE: &str = "SitesOffline";

@@ -99,9 +99,6 @@ pub struct AccountKey(PrivatePkcs8KeyDer<'static>);
 
 impl AccountKey {
     /// Generates a P-256 key.
-    ///
-    /// # Errors
-    /// Fails if the system has no source of randomness.
     pub fn generate() -> Result<Self, Error> {
         let (_, der) = Key::generate_pkcs8().map_err(Error::invalid)?;
         Ok(Self(der))

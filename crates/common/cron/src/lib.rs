@@ -43,9 +43,6 @@ impl Schedule {
 
     /// Parses a schedule as crontab(5) does: Sunday is 0 or 7, a field that begins with `*` counts as unrestricted, and
     /// a list has no empty item. `@every` also accepts days, as in `2d`, and refuses less than a second.
-    ///
-    /// # Errors
-    /// Returns the reason why the schedule is invalid.
     pub fn parse_crontab(text: &str) -> Result<Self, String> {
         Self::parse_dialect(text, Dialect::Crontab)
     }

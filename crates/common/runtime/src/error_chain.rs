@@ -6,7 +6,7 @@ use std::fmt;
 /// Displays an error followed by its sources, separated by `: `.
 ///
 /// A source is skipped if the previous message already ends with its text, because some libraries repeat it.
-pub struct ErrorChain<'a>(pub &'a (dyn Error + 'a));
+pub(crate) struct ErrorChain<'a>(pub &'a (dyn Error + 'a));
 
 impl fmt::Display for ErrorChain<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -24,7 +24,7 @@ mod tasks;
 
 pub use backoff::{Backoff, BackoffOptions};
 pub use clock::{Clock, ManualClock, SystemClock};
-pub use error_chain::{ErrorChain, error_chain};
+pub use error_chain::error_chain;
 pub use io_context::{IoContext, IoError, PathError};
 pub use keyed::{KeyedGuard, KeyedMutex, KeyedRef, KeyedRefs, KeyedSemaphore, RefCounts};
 pub use rate_limit::{Rate, RateLimiter, TokenBucket, address_key};

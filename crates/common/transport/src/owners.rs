@@ -25,7 +25,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// How long work waits for an owner. It covers a failover with the default lease duration.
-pub const OWNER_TIMEOUT: Duration = Duration::from_secs(15);
+pub(crate) const OWNER_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A boxed future.

@@ -8,8 +8,8 @@ mod resetting;
 mod tests;
 
 pub use close_notify::OptionalCloseNotify;
+pub use copying::copy_until_idle;
 pub use copying::{copy_until_backend_ends, copy_with_resets};
-pub use copying::{copy_until_closed, copy_until_idle};
 pub use framed::FramedStream;
 pub use resetting::{ResetSwitch, ResettingSocket};
 

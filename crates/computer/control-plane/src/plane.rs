@@ -90,7 +90,7 @@ impl ControlPlane {
 
     /// Accepts connections until shutdown.
     pub(crate) fn serve(&mut self, listener: TcpListener) {
-        self.server.spawn_listener(listener, &mut self.tasks);
+        self.server.spawn(listener.into(), &mut self.tasks);
     }
 
     /// Returns an in-process client with all permissions. It needs no listener, and its writes pass the same admission
@@ -99,7 +99,7 @@ impl ControlPlane {
     pub fn client(&self) -> Client {
         let server = self.server.local(administrator("system:control-plane:program", GROUP_AUTHENTICATED));
         let options = ClientOptions { user_agent: "control-plane", ..ClientOptions::default() };
-        Client::with_options(Arc::new(ProgramTransport { server, store: self.store.clone() }), ROOT_CLUSTER, options)
+        Client::new(Arc::new(ProgramTransport { server, store: self.store.clone() }), ROOT_CLUSTER).with_limits(options)
     }
 
     /// The address of the listener, if there is one.

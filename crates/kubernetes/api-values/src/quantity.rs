@@ -61,10 +61,6 @@ impl Quantity {
     pub const ZERO: Self = Self { nanos: 0, format: Format::DecimalSi };
 
     /// Parses `100m`, `1.5Gi`, `2e3`.
-    ///
-    /// # Errors
-    ///
-    /// See [`ParseError`].
     pub fn parse(text: &str) -> Result<Self, ParseError> {
         let (negative, rest) = match text.as_bytes().first() {
             Some(b'-') => (true, &text[1..]),

@@ -14,24 +14,17 @@ pub mod conditions;
 
 mod common;
 mod components;
-mod deprecated;
 mod groups;
 mod kind;
 mod status_rules;
 mod warnings;
 
 pub use components::components;
-pub use groups::batch::job::{CONTROLLER_UID_LABEL, JOB_NAME_LABEL};
-pub use groups::core::namespace::{NAMESPACE_FINALIZER, NAMESPACE_NAME_LABEL};
-pub use groups::core::pod::qos_class;
+pub(crate) use groups::core::namespace::{NAMESPACE_FINALIZER, NAMESPACE_NAME_LABEL};
 pub use groups::core::service::{has_health_port, has_node_ports};
 pub use groups::{apiextensions, certificates, policy};
 pub use status_rules::{has_status_rules, repair_status, validate_container_restarts, validate_status};
 pub use warnings::warnings;
-
-// Former module paths.
-pub use crate::schema::convert as schemas;
-pub use groups::{apiextensions as custom, policy as disruption};
 
 #[cfg(test)]
 mod printer_tests;
@@ -43,8 +36,6 @@ mod tests;
 use crate::definition::{GroupResource, ResourceDefinition};
 use crate::validation::{self, NameRule};
 use std::sync::OnceLock;
-
-pub use crate::builtin::deprecated::top_level::*;
 
 /// Every built-in kind. Built on first use; cloning shares the schemas.
 pub fn definitions() -> Vec<ResourceDefinition> {

@@ -6,8 +6,6 @@
 use crate::schema::Schema;
 use std::sync::Arc;
 
-pub use crate::deprecated::definition::*;
-
 /// Group, version and kind of an object.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct GroupVersionKind {
@@ -214,7 +212,7 @@ pub struct StorageConversion {
 
 impl std::fmt::Debug for StorageConversion {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("KeptAs").field("gvk", &self.gvk).finish_non_exhaustive()
+        f.debug_struct("StorageConversion").field("gvk", &self.gvk).finish_non_exhaustive()
     }
 }
 

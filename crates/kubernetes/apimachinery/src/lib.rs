@@ -6,9 +6,7 @@
 pub mod admission_rules;
 pub mod auth;
 pub mod builtin;
-pub mod cron;
 pub mod definition;
-mod deprecated;
 pub mod managed;
 pub mod openapi;
 pub mod parse;

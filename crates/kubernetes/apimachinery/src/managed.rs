@@ -15,7 +15,7 @@ mod updater;
 
 pub use atomics::atomics;
 pub use compare::{Comparison, compare};
-pub use element::{Element, path_text};
+pub use element::Element;
 pub use entries::{Entry, ManagedFields, Manager, Operation};
 pub use fields::fields_of;
 pub use merge::merge;

@@ -71,17 +71,9 @@ pub struct OpenApi {
 }
 
 impl OpenApi {
-    /// Documents for `definitions`; nothing is generated yet.
-    pub fn new(definitions: Vec<Arc<ResourceDefinition>>) -> Self {
-        Self::with_components(definitions, BTreeMap::new())
-    }
-
-    /// Like [`Self::new`], with explicit shared types keyed by name, such as `io.k8s.api.core.v1.PodSpec`. Other types
-    /// are collected from `definitions`.
-    pub fn with_components(
-        definitions: Vec<Arc<ResourceDefinition>>,
-        components: BTreeMap<String, Arc<Schema>>,
-    ) -> Self {
+    /// Documents for `definitions`; nothing is generated yet. `components` are shared types keyed by name, such as
+    /// `io.k8s.api.core.v1.PodSpec`. Other types are collected from `definitions`.
+    pub fn new(definitions: Vec<Arc<ResourceDefinition>>, components: BTreeMap<String, Arc<Schema>>) -> Self {
         Self::from_parts(definitions, Arc::new(components), None)
     }
 

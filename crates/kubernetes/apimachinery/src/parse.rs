@@ -8,8 +8,6 @@ use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visi
 use serde_json::{Map, Number, Value};
 use std::fmt::{self, Write as _};
 
-pub use crate::deprecated::parse::*;
-
 /// Maximum nesting depth of a parsed or patched object.
 pub const MAX_DEPTH: usize = 128;
 /// Maximum strict decoding errors reported per body, as upstream.

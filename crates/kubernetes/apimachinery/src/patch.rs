@@ -15,8 +15,6 @@ use crate::schema::describe_go_value;
 use crate::status::ApiError;
 use serde_json::{Value, json};
 
-pub use crate::deprecated::patch::*;
-
 /// Returns upstream's generic 422 error with `message` as its cause.
 fn unprocessable(message: impl Into<String>) -> ApiError {
     ApiError::new(422, "Invalid", "the server rejected our request due to an error in our request").with_details(

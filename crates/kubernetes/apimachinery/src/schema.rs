@@ -155,6 +155,3 @@ impl Schema {
             && (self.preserve_unknown_fields || self.type_.is_empty())
     }
 }
-
-// Former name.
-pub use OldItems as ItemsBefore;

@@ -62,7 +62,7 @@ impl AddAssign for Size {
 }
 
 /// Whether `value` is longer than about `max_bytes` as JSON. Takes time in proportion to `max_bytes` at most.
-pub fn exceeds(value: &Value, max_bytes: usize) -> bool {
+pub(crate) fn exceeds(value: &Value, max_bytes: usize) -> bool {
     bytes_left_after(value, max_bytes).is_none()
 }
 

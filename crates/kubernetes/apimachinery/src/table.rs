@@ -5,7 +5,8 @@ mod path;
 #[cfg(test)]
 mod tests;
 
-pub use duration::{human_duration, translate_timestamp};
+pub use duration::human_duration;
+pub(crate) use duration::translate_timestamp;
 pub use path::JsonPath;
 
 use crate::definition::{Cell, PrinterColumn, ResourceDefinition};

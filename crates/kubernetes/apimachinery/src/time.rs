@@ -8,7 +8,7 @@ use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 
 /// Parses `text` as a UTC date and time.
-pub fn utc(text: &str) -> Option<DateTime> {
+pub(crate) fn utc(text: &str) -> Option<DateTime> {
     match text.parse::<Timestamp>() {
         Ok(time) => Some(TimeZone::UTC.to_datetime(time)),
         Err(_) => text.strip_suffix('Z').filter(|text| text.contains('T'))?.parse().ok(),

@@ -6,12 +6,10 @@ mod meta;
 #[cfg(test)]
 mod tests;
 
-pub use api_values::names::{
-    dns1035_label, dns1123_label, dns1123_subdomain, label_value, path_segment, qualified_name,
-};
-pub use meta::{finalizer_name_error, validate_new_finalizers, validate_object_meta};
-
-pub use crate::deprecated::validation::*;
+pub(crate) use api_values::names::path_segment;
+pub use api_values::names::{dns1035_label, dns1123_label, dns1123_subdomain, label_value, qualified_name};
+pub(crate) use meta::finalizer_name_error;
+pub use meta::{validate_new_finalizers, validate_object_meta};
 
 /// Validates a name and returns the error messages, if any.
 pub type NameRule = fn(&str) -> Vec<String>;

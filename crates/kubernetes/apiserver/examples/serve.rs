@@ -57,7 +57,7 @@ async fn main() -> Result<(), BoxError> {
     println!("serving on https://{address}; kubeconfig: {kubeconfig_path}");
     let shutdown = Shutdown::new();
     shutdown.trigger_on_signals()?;
-    server.serve(listener, shutdown).await?;
+    server.serve(listener.into(), shutdown).await;
     Ok(())
 }
 

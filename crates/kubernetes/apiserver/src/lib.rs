@@ -44,7 +44,6 @@ mod cache;
 mod codec;
 mod concurrency;
 pub mod connect;
-mod deprecated;
 mod endpoints;
 mod expressions;
 mod filters;
@@ -58,8 +57,7 @@ mod server;
 mod storage;
 
 pub use auth::authentication::oidc::Error as IssuerError;
-pub use backends::webhook::{Network, ParseNetworkError};
-pub use deprecated::NotANetwork;
+pub use backends::webhook::Network;
 pub use endpoints::streams;
 pub use filters::audit;
 pub use options::Options;

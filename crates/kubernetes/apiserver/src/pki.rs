@@ -6,7 +6,6 @@
 mod authority;
 mod binding;
 mod certificate;
-mod deprecated;
 mod der;
 mod key_set;
 mod request;
@@ -17,15 +16,13 @@ mod tests;
 pub use authority::{Authority, Leaf};
 pub(crate) use binding::Binding;
 pub(crate) use certificate::BACKDATE;
-pub use certificate::{SubjectAltName, Usage};
-#[allow(deprecated)]
-pub use deprecated::{Alternative, Requested, RequestedKey, requested, requested_key};
+pub(crate) use certificate::{SubjectAltName, Usage};
 pub(crate) use key_set::{KeySet, SigningKey};
-pub use request::{CsrPublicKey, ParsedCsr, parse_csr, parse_csr_public_key};
+pub(crate) use request::{ParsedCsr, parse_csr, parse_csr_public_key};
 pub use server_keys::{DEFAULT_SERVING_NAMES, ServerKeys};
 
 /// The organization in the subject of every client CA. The common name is the logical cluster.
-pub const CLIENT_AUTHORITY_ORGANISATION: &str = "socialweb-computer client CA";
+pub(crate) const CLIENT_AUTHORITY_ORGANISATION: &str = "socialweb-computer client CA";
 
 /// A key or certificate error.
 #[derive(Debug, thiserror::Error)]

@@ -33,7 +33,7 @@ pub(crate) mod view;
 pub(crate) mod watch;
 
 pub use crate::storage::{
-    CLUSTER_ANNOTATION, Definitions, Kind, LogicalClusterKind, LogicalClusterRecord, OpenError, Part, Reader, Target,
+    Definitions, Kind, LogicalClusterKind, LogicalClusterRecord, OpenError, Part, Reader, Target,
 };
 pub use copy::{ClusterContent, DataReplacement, InPlaceRestore, NewCluster, Replacement, decode_stored};
 pub use options::Options;

@@ -74,7 +74,7 @@ pub struct ResourceRequest {
 
 impl ResourceRequest {
     /// Group and plural.
-    pub fn group_resource(&self) -> GroupResource {
+    pub(crate) fn group_resource(&self) -> GroupResource {
         GroupResource { group: self.group.clone(), resource: self.resource.clone() }
     }
 }

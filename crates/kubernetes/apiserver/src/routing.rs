@@ -24,7 +24,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 /// The ALPN name of connections between replicas. After the TLS handshake, the client sends a [`Hello`], the server
 /// responds with one byte, and HTTP follows unless the `Hello` names a service.
 pub(crate) const ALPN: &[u8] = b"socialweb-replica/1";
-/// The responses to a [`Hello`]. An earlier release responds to every one with `HTTP_ACCEPTED`.
+/// The responses to a [`Hello`].
 const SERVICE_REFUSED: u8 = 0;
 const HTTP_ACCEPTED: u8 = 1;
 const SERVICE_ACCEPTED: u8 = 2;
@@ -42,9 +42,7 @@ pub trait Router: Send + Sync + 'static {
 
     /// Returns the handler for a stream from [`Server::open_replica_stream`](crate::Server::open_replica_stream), or
     /// `None` to refuse it. Such streams do not count toward the server's connection limits.
-    fn stream_handler(&self, _service: &str) -> Option<StreamHandler> {
-        None
-    }
+    fn stream_handler(&self, service: &str) -> Option<StreamHandler>;
 }
 
 /// Where the requests for a logical cluster go.

@@ -37,7 +37,7 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 use transport::tcp::{CountedStream, Listener};
@@ -130,15 +130,7 @@ impl Server {
     }
 
     /// Serves connections until `shutdown`, then waits up to [`Options::shutdown_grace`] for requests in flight.
-    ///
-    /// # Errors
-    /// None at present.
-    pub async fn serve(&self, listener: TcpListener, shutdown: Shutdown) -> Result<(), rustls::Error> {
-        self.serve_on(listener.into(), shutdown).await;
-        Ok(())
-    }
-
-    async fn serve_on(&self, listener: Listener, shutdown: Shutdown) {
+    pub async fn serve(&self, listener: Listener, shutdown: Shutdown) {
         let mut config = tls::config(Arc::clone(&self.keys));
         let mut connections: JoinSet<()> = JoinSet::new();
         if self.filters.forwarder.is_some() {

@@ -41,7 +41,6 @@ mod tests;
 pub(crate) mod usage;
 pub(crate) mod workspaces;
 
-pub use encoding::CLUSTER_ANNOTATION;
 pub use kinds::{Definitions, Kind, Part};
 pub use logical_clusters::{LogicalClusterKind, LogicalClusterRecord};
 pub use objects::Target;

@@ -11,7 +11,7 @@ pub struct Bounds {
 
 impl Bounds {
     /// The unbounded range.
-    pub const UNKNOWN: Self = Self { min: 0, max: u64::MAX };
+    pub(crate) const UNKNOWN: Self = Self { min: 0, max: u64::MAX };
     pub(crate) const ONE: Self = Self::exactly(1);
 
     pub(crate) const fn exactly(value: u64) -> Self {

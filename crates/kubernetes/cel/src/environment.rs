@@ -34,10 +34,6 @@ impl Environment {
     }
 
     /// Parses and checks `source`.
-    ///
-    /// # Errors
-    ///
-    /// Returns the syntax or type errors.
     pub fn compile(&self, source: &str) -> Result<Program, Vec<Issue>> {
         check::check(self, source, &syntax::parse(source)?)
     }
@@ -52,7 +48,7 @@ impl Environment {
         let mut type_ = self.objects.get(segments.next()?)?.clone();
         for segment in segments {
             // `made` returns the type of the object literals that the field accepts.
-            type_ = type_.fields()?.made(&crate::unescape(segment)?)?.innermost().clone();
+            type_ = type_.fields()?.made(&crate::types::unescape(segment)?)?.innermost().clone();
         }
         type_.fields().is_some().then_some(type_)
     }

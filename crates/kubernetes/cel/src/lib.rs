@@ -29,5 +29,5 @@ pub use issue::Issue;
 pub use library::authorizer::{Authorizer, Check, Decision};
 pub use library::time::parse_duration;
 pub use program::Program;
-pub use types::{Fields, Merge, Type, escape, request, unescape};
+pub use types::{Fields, Merge, Type, request};
 pub use value::{List, Map, Object, Opaque, Text, Value};

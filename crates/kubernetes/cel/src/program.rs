@@ -43,10 +43,6 @@ impl Program {
     }
 
     /// Evaluates the expression and charges its cost to `budget`.
-    ///
-    /// # Errors
-    ///
-    /// See [`Error`].
     pub fn evaluate<'v>(&self, variables: &dyn Variables<'v>, budget: &mut Budget) -> Result<Value<'v>, Error> {
         budget.run_evaluation(|budget| Evaluator::new(&self.variables, variables, budget).evaluate(&self.node))
     }

@@ -10,7 +10,7 @@ mod signature;
 mod tests;
 
 pub(crate) use assign::{Substitution, common_type};
-pub use names::{escape, unescape};
+pub(crate) use names::unescape;
 pub(crate) use signature::Signature;
 
 use crate::bounds::Bounds;
@@ -120,7 +120,7 @@ impl Type {
     /// A signed integer.
     pub const INT: Self = Self::new(Kind::Int);
     /// An unsigned integer.
-    pub const UINT: Self = Self::new(Kind::Uint);
+    pub(crate) const UINT: Self = Self::new(Kind::Uint);
     /// A floating-point number.
     pub const DOUBLE: Self = Self::new(Kind::Double);
     /// Text.
@@ -132,9 +132,9 @@ impl Type {
     /// A duration; a string such as `1h30m` in JSON.
     pub const DURATION: Self = Self::new(Kind::Duration);
     /// The result type of `type(x)`.
-    pub const TYPE: Self = Self::new(Kind::Type);
+    pub(crate) const TYPE: Self = Self::new(Kind::Type);
     /// A resource quantity.
-    pub const QUANTITY: Self = Self::new(Kind::Opaque(Opaque::Quantity));
+    pub(crate) const QUANTITY: Self = Self::new(Kind::Opaque(Opaque::Quantity));
     /// The type of `authorizer`; see [`crate::Authorizer`].
     pub const AUTHORIZER: Self = Self::new(Kind::Opaque(Opaque::Authorizer));
     /// The type of `authorizer.requestResource`; see [`crate::Value::resource_check`].

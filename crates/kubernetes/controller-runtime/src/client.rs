@@ -66,12 +66,7 @@ const CLUSTER_OF_CREDENTIAL: &str = "(cluster of the credential)";
 impl Client {
     /// Creates a client for a logical cluster.
     pub fn new(transport: Arc<dyn Transport>, cluster: impl Into<Arc<str>>) -> Self {
-        Self::with_options(transport, cluster, ClientOptions::default())
-    }
-
-    /// Like [`Client::new`], with custom options.
-    pub fn with_options(transport: Arc<dyn Transport>, cluster: impl Into<Arc<str>>, options: ClientOptions) -> Self {
-        Self { transport, cluster: cluster.into(), options, decoded: None }
+        Self { transport, cluster: cluster.into(), options: ClientOptions::default(), decoded: None }
     }
 
     /// Creates a wildcard client, which lists and watches across all logical clusters.
@@ -131,9 +126,6 @@ impl Client {
     }
 
     /// Sends a request to a path below `/clusters/<name>` and returns the response, regardless of its status.
-    ///
-    /// # Errors
-    /// If the transport fails or the request times out.
     pub async fn raw(
         &self,
         method: Method,

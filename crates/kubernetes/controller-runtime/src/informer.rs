@@ -14,7 +14,7 @@ mod store;
 pub use groups::Groups;
 pub(crate) use objects::{Object, Objects};
 pub(crate) use reflector::Reflector;
-pub use store::{Change, Indexer, OWNER_INDEX, Store};
+pub use store::{Change, Indexer, Store};
 
 use crate::client::decode;
 use crate::partition::Gate;

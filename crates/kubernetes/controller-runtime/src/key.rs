@@ -9,7 +9,7 @@ use std::hash::Hash;
 use std::sync::Arc;
 
 /// The annotation that holds an object's logical cluster in wildcard lists and watches.
-pub const CLUSTER_ANNOTATION: &str = "kcp.io/cluster";
+pub(crate) const CLUSTER_ANNOTATION: &str = "kcp.io/cluster";
 
 /// The name in a wildcard key. No object has it, because names cannot contain a slash.
 pub(crate) const WILDCARD: &str = "*/*";

@@ -13,7 +13,6 @@
 mod budget;
 mod client;
 mod controller;
-mod deprecated;
 mod events;
 #[cfg(feature = "test-util")]
 mod fake;
@@ -32,25 +31,25 @@ pub mod shared_code;
 mod stats;
 mod transport;
 
-pub use self::transport::{Body, BoxError, Transport};
+pub use self::transport::{Body, Transport};
 pub use budget::{CallBudget, Meter, Reservation};
 pub use client::{
     Client, ClientError, ClientOptions, DeleteOptions, ListOptions, ObjectSummary, Patch, Preconditions, Propagation,
     ResourceClient,
 };
 pub use controller::{Action, Controller, ControllerOptions, Reconciler};
-#[allow(deprecated)]
-pub use deprecated::Note;
 pub use events::{EventOptions, EventRecorder, EventType, NewEvent, reference};
 #[cfg(feature = "test-util")]
 pub use fake::FakeApi;
 pub use hibernation::{ClusterSpan, Hibernation, HibernationStore, ListScope, Marker, MarkerChange, MarkerSnapshot};
 pub use http_transport::{HttpOptions, HttpTransport, HttpTransportError};
-pub use informer::{Change, Groups, Indexer, Informer, InformerOptions, Informers, OWNER_INDEX, Store};
+pub use informer::{Change, Groups, Indexer, Informer, InformerOptions, Informers, Store};
 pub use isolation::{compute, run as run_isolated};
-pub use key::{CLUSTER_ANNOTATION, Key, ObjectKey, owning_account};
+pub(crate) use key::CLUSTER_ANNOTATION;
+pub use key::{Key, ObjectKey, owning_account};
 pub use kind::{ApiKind, ApiResource, ScopeOf, encode};
 pub use logical_clusters::{ClientCredential, LogicalClusterError, LogicalClusters};
 pub use partition::Partition;
 pub use queue::{Outcome, Queue, QueueOptions};
+pub use runtime::BoxError;
 pub use stats::{ControllerStats, controller_stats};

@@ -28,9 +28,7 @@ pub trait Partition: Send + Sync + 'static {
 
     /// A bit mask of the store's shards that have the partition's clusters. The informers' watches then omit the other
     /// shards, but never `root`. With `None`, they receive all clusters.
-    fn shard_mask(&self) -> Option<u64> {
-        None
-    }
+    fn shard_mask(&self) -> Option<u64>;
 }
 
 /// Decides which keys may be reconciled. Clones share the state. It admits every key until it is enabled.

@@ -2,7 +2,7 @@
 //!
 //! One worker processes a key at a time. A key that is added during processing is requeued afterwards. Accounts take
 //! turns, and concurrency per account and per cluster is limited, because a tenant can block workers. When the queue or
-//! an account's share of it is full, it drops new keys and reports an [overflow](Queue::take_overflow), after which the
+//! an account's share of it is full, it drops new keys and reports an [overflow](Queue::take_overflowed_accounts), after which the
 //! producer must add all keys again.
 
 mod inspect;
@@ -292,11 +292,6 @@ impl<K: Key> Queue<K> {
         self.changed.notify_one();
     }
 
-    /// Whether a key was dropped since the last call because there was no room for it.
-    pub fn take_overflow(&self) -> bool {
-        !self.take_overflowed_accounts().is_empty()
-    }
-
     /// The accounts that have lost a key since the last call.
     pub(crate) fn take_overflowed_accounts(&self) -> BTreeSet<Arc<str>> {
         std::mem::take(&mut self.lock().overflowed)
@@ -316,11 +311,6 @@ impl<K: Key> Queue<K> {
     /// Whether no key is queued or being processed.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
-    }
-
-    /// How many more keys fit.
-    pub fn remaining_capacity(&self) -> usize {
-        self.options.max_keys.saturating_sub(self.len())
     }
 
     /// Closes the queue. Pending and future calls to [`next`](Self::next) return `None`.

@@ -3,9 +3,7 @@
 use async_trait::async_trait;
 use bytes::Bytes;
 use http_body_util::combinators::UnsyncBoxBody;
-
-/// A type-erased error.
-pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
+use runtime::BoxError;
 
 /// A response body, either buffered or streamed.
 pub type Body = UnsyncBoxBody<Bytes, BoxError>;

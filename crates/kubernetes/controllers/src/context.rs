@@ -2,9 +2,33 @@
 
 use apimachinery::definition::ResourceDefinition;
 use controller_runtime::{Client, ControllerOptions, EventOptions, EventRecorder, Informers};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use runtime::TaskSet;
 use std::sync::Arc;
 use std::time::Duration;
+
+type GateFunction = dyn Fn(&Arc<str>, &ObjectMeta) -> Option<&'static str> + Send + Sync;
+
+/// Selects a readiness gate that a ReplicaSet's new Pod gets although its template lacks it.
+#[derive(Clone)]
+pub struct ReadinessGate(Arc<GateFunction>);
+
+impl ReadinessGate {
+    /// `select` receives the logical cluster and the Pod's metadata, and returns the gate's condition type.
+    pub fn new(select: impl Fn(&Arc<str>, &ObjectMeta) -> Option<&'static str> + Send + Sync + 'static) -> Self {
+        Self(Arc::new(select))
+    }
+
+    pub(crate) fn condition_type(&self, cluster: &Arc<str>, pod: &ObjectMeta) -> Option<&'static str> {
+        (self.0)(cluster, pod)
+    }
+}
+
+impl std::fmt::Debug for ReadinessGate {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ReadinessGate").finish_non_exhaustive()
+    }
+}
 
 /// Settings and limits of the controllers.
 #[derive(Clone, Debug)]
@@ -15,6 +39,11 @@ pub struct Options {
     pub root_ca_pem: String,
     /// If set, it takes precedence over `root_ca_pem`, and each change is published to all namespaces.
     pub root_ca_updates: Option<tokio::sync::watch::Receiver<String>>,
+    /// Set it if the server has `Cluster`s that can sleep. A new Job then waits this long at most for the workloads of a
+    /// waking cluster, and a StatefulSet restores the members that it had before the sleep.
+    pub wake_timeout: Option<Duration>,
+    /// Adds readiness gates to the new Pods of ReplicaSets.
+    pub readiness_gate: Option<ReadinessGate>,
     /// Limits of each controller.
     pub controller: ControllerOptions,
     /// Limits of each event recorder.
@@ -38,6 +67,8 @@ impl Options {
             definitions: definitions.into(),
             root_ca_pem: root_ca_pem.into(),
             root_ca_updates: None,
+            wake_timeout: None,
+            readiness_gate: None,
             controller: ControllerOptions::default(),
             events: EventOptions::default(),
             max_pods_per_step: 500,
@@ -51,7 +82,7 @@ impl Options {
 
 /// The dependencies of a controller.
 #[derive(Clone, Debug)]
-pub struct Context {
+pub(crate) struct Context {
     /// A client with access to all tenant clusters on the API server.
     pub client: Client,
     /// Shared by all controllers.
@@ -62,7 +93,7 @@ pub struct Context {
 
 impl Context {
     /// Starts an event recorder for a component.
-    pub fn recorder(&self, component: &str, tasks: &mut TaskSet) -> EventRecorder {
+    pub(crate) fn recorder(&self, component: &str, tasks: &mut TaskSet) -> EventRecorder {
         EventRecorder::start(&self.client, component, self.options.events, tasks)
     }
 }

@@ -7,10 +7,8 @@ mod slices;
 mod subsets;
 mod trigger;
 
-pub use controller::{Options, spawn};
-pub use mirror::mirror;
-pub use slices::{Plan, plan_slices};
-pub use subsets::endpoints;
+pub(crate) use controller::Options;
+pub(crate) use controller::spawn;
 
 #[cfg(test)]
 mod tests;

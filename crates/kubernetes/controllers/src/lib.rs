@@ -15,7 +15,7 @@ mod deferrals;
 mod deletion;
 mod deployment;
 mod disruption;
-pub mod endpoints;
+mod endpoints;
 mod event;
 mod garbage;
 mod history;
@@ -23,70 +23,39 @@ mod job;
 mod label_index;
 mod meta;
 mod namespaces;
-pub mod node_lifecycle;
+mod node_lifecycle;
 mod pod_control;
 mod pods;
 mod quotas;
-mod released_messages;
 mod replicaset;
 mod scale;
-pub mod scheduler;
+mod scheduler;
 mod secrets;
 mod service_accounts;
 mod sleep;
 mod statefulset;
+mod stored_messages;
 mod template;
 mod volumes;
 
-pub use context::{Context, Options};
-pub use replicaset::ReadinessGate;
+pub use context::{Options, ReadinessGate};
+
+use context::Context;
 
 use controller_runtime::{Client, Informers};
 use runtime::TaskSet;
 use sleep::SleepingClusters;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// Starts all controllers. They stop when `tasks` shuts down.
 ///
 /// `client` must be allowed to list, watch and write in every logical cluster. The caller starts `informers` after all
 /// components have registered theirs.
 pub fn run(client: &Client, informers: &Arc<Informers>, options: Options, tasks: &mut TaskSet) {
-    start(client, informers, options, &SleepingClusters::default(), None, tasks);
-}
-
-/// Like [`run`], for a server whose `Cluster`s can sleep. A new Job waits up to `wake_timeout` for the workloads of a
-/// waking cluster, and a StatefulSet restores the members that it had before the sleep.
-pub fn run_with_sleep(
-    client: &Client,
-    informers: &Arc<Informers>,
-    options: Options,
-    wake_timeout: Duration,
-    tasks: &mut TaskSet,
-) {
-    start(client, informers, options, &SleepingClusters::new(informers.of(), wake_timeout), None, tasks);
-}
-
-/// Like [`run_with_sleep`], and adds the readiness gates of `gate` to new Pods.
-pub fn run_with_readiness_gate(
-    client: &Client,
-    informers: &Arc<Informers>,
-    options: Options,
-    wake_timeout: Duration,
-    gate: ReadinessGate,
-    tasks: &mut TaskSet,
-) {
-    start(client, informers, options, &SleepingClusters::new(informers.of(), wake_timeout), Some(gate), tasks);
-}
-
-fn start(
-    client: &Client,
-    informers: &Arc<Informers>,
-    options: Options,
-    sleeping: &SleepingClusters,
-    gate: Option<ReadinessGate>,
-    tasks: &mut TaskSet,
-) {
+    let sleeping = match options.wake_timeout {
+        Some(wake_timeout) => SleepingClusters::new(informers.of(), wake_timeout),
+        None => SleepingClusters::default(),
+    };
     let context = Context { client: client.clone(), informers: informers.clone(), options };
     // Start the garbage collector first, because it configures which fields the shared informer caches drop.
     garbage::start(&context, tasks);
@@ -96,18 +65,18 @@ fn start(
     secrets::start(&context, tasks);
     cluster_roles::start(&context, tasks);
     quotas::start(&context, tasks);
-    replicaset::start(&context, gate, tasks);
+    replicaset::start(&context, tasks);
     deployment::start(&context, tasks);
     daemonset::start(&context, tasks);
-    statefulset::start(&context, sleeping, tasks);
-    job::start(&context, sleeping, tasks);
+    statefulset::start(&context, &sleeping, tasks);
+    job::start(&context, &sleeping, tasks);
     cronjob::start(&context, tasks);
     disruption::start(&context, tasks);
     volumes::start(&context, tasks);
     autoscaler::start(&context, tasks);
     let (informers, options) = (&context.informers, &context.options);
     let recorder = context.recorder("default-scheduler", tasks);
-    scheduler::spawn_with_sleep(&context.client, informers, recorder, options.scheduler, sleeping, tasks);
+    scheduler::spawn(&context.client, informers, recorder, options.scheduler, &sleeping, tasks);
     let recorder = context.recorder("node-controller", tasks);
     node_lifecycle::spawn(&context.client, informers, recorder, options.node_lifecycle, tasks);
     endpoints::spawn(&context.client, informers, options.endpoints, tasks);

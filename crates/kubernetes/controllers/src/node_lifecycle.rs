@@ -7,11 +7,9 @@ mod evict;
 mod health;
 mod heartbeats;
 
-pub use controller::{Options, spawn};
-pub use evict::{Eviction, eviction};
-pub use health::{Health, health};
+pub(crate) use controller::Options;
+pub(crate) use controller::spawn;
 pub(crate) use scheduling::taints::condition;
-pub use scheduling::taints::{NOT_READY, UNREACHABLE, UNSCHEDULABLE, taints_by_state, taints_to_write};
 
 #[cfg(test)]
 mod tests;

@@ -5,6 +5,7 @@ mod replicated;
 
 use crate::compact::unpacked;
 use crate::context::Context;
+use crate::context::ReadinessGate;
 use crate::deferrals::Deferrals;
 use crate::meta::{classify_ownership, controller_keys, selector, uid};
 use crate::pod_control::{PodControl, adopt, release, write_status};
@@ -14,7 +15,6 @@ use controller_runtime::{Action, BoxError, Client, Controller, ObjectKey, Reconc
 use decide::{StatusUpdate, Step, affects_owner, decide, is_partial_progress, status};
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::{Pod, PodReadinessGate, PodTemplateSpec, ReplicationController};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use replicated::Replicated;
 use runtime::TaskSet;
 use std::sync::Arc;
@@ -23,12 +23,8 @@ use std::time::Duration;
 /// How long a status may omit partial progress. Each write of it also causes one of the Deployment's status.
 const PROGRESS_DELAY: Duration = Duration::from_millis(500);
 
-/// Returns the condition type of a readiness gate that a ReplicaSet's new Pod gets although its template lacks it. The
-/// arguments are the logical cluster and the Pod's metadata.
-pub type ReadinessGate = Arc<dyn Fn(&Arc<str>, &ObjectMeta) -> Option<&'static str> + Send + Sync>;
-
-pub(crate) fn start(context: &Context, gate: Option<ReadinessGate>, tasks: &mut TaskSet) {
-    start_kind::<ReplicaSet>(context, gate, tasks);
+pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
+    start_kind::<ReplicaSet>(context, context.options.readiness_gate.clone(), tasks);
     start_kind::<ReplicationController>(context, None, tasks);
 }
 
@@ -85,7 +81,7 @@ struct ReplicaReconciler<K> {
 }
 
 fn with_gate(mut pod: Pod, cluster: &Arc<str>, gate: Option<&ReadinessGate>) -> Pod {
-    if let Some(condition_type) = gate.and_then(|gate| gate(cluster, &pod.metadata))
+    if let Some(condition_type) = gate.and_then(|gate| gate.condition_type(cluster, &pod.metadata))
         && let Some(spec) = &mut pod.spec
     {
         let gates = spec.readiness_gates.get_or_insert_default();

@@ -7,15 +7,11 @@
 
 mod bound;
 mod controller;
-mod deprecated;
 mod preempt;
 mod prepare;
 
-pub(crate) use controller::spawn_with_sleep;
-pub use controller::{Options, spawn};
-#[allow(deprecated)]
-pub use deprecated::presumed;
-pub use scheduling::{Resources, Snapshot, Unschedulable, decide, requests, requests_with_defaults, tolerates};
+pub(crate) use controller::Options;
+pub(crate) use controller::spawn;
 
 #[cfg(test)]
 mod tests;

@@ -48,7 +48,7 @@ pub fn custom_scheduler(pod: &Pod) -> Option<&str> {
 }
 
 /// The Pod's priority, which defaults to zero.
-pub fn priority(pod: &Pod) -> i32 {
+pub(crate) fn priority(pod: &Pod) -> i32 {
     pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0)
 }
 

@@ -167,7 +167,7 @@ impl Snapshot {
     }
 
     /// Records the labels of a namespace.
-    pub fn add_namespace(&mut self, name: &str, labels: BTreeMap<String, String>) {
+    pub(crate) fn add_namespace(&mut self, name: &str, labels: BTreeMap<String, String>) {
         self.namespaces.insert(name.to_owned(), labels);
     }
 

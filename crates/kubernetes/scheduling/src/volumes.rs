@@ -66,7 +66,7 @@ fn storage_quantity(amounts: Option<&BTreeMap<String, resource::Quantity>>) -> Q
 }
 
 /// The claim's storage request.
-pub fn size_of(claim: &PersistentVolumeClaim) -> Quantity {
+pub(crate) fn size_of(claim: &PersistentVolumeClaim) -> Quantity {
     let resources = claim.spec.as_ref().and_then(|spec| spec.resources.as_ref());
     storage_quantity(resources.and_then(|resources| resources.requests.as_ref()))
 }

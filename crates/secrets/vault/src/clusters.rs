@@ -10,9 +10,9 @@ mod quota;
 mod record;
 
 pub use quota::{Allowance, Quota};
+pub(crate) use vault_protocol::clusters::{Change, MAX_VERSIONS, VersionInfo, validate_data};
 pub use vault_protocol::clusters::{
-    Change, Data, Error, MAX_KEY_BYTES, MAX_KEYS, MAX_PATH_BYTES, MAX_SECRET_BYTES, MAX_SECRETS, MAX_VERSIONS,
-    SecretVersion, VersionInfo, VersionState, validate_data, validate_path,
+    Data, Error, MAX_KEYS, MAX_SECRET_BYTES, MAX_SECRETS, SecretVersion, VersionState, validate_path,
 };
 
 use crate::{Expected, Secret, Vault};
@@ -24,7 +24,7 @@ use store::keys::KeyKind;
 use tokio::sync::{Mutex, MutexGuard, Semaphore, broadcast};
 
 /// The prefix of all clusters' entries in the driver. No other component may use it.
-pub const PATH_PREFIX: &str = KeyKind::ClusterSecret.vault_path();
+pub(crate) const PATH_PREFIX: &str = KeyKind::ClusterSecret.vault_path();
 /// How many changes a subscriber may fall behind.
 const CHANGE_BUFFER: usize = 1024;
 /// How often a write is attempted while other writers change the same secret.

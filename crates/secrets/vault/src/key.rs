@@ -4,6 +4,7 @@
 //! encrypted with its own subkey, which HKDF-SHA256 derives from the key and those first three fields. The limit of
 //! 2^32 random nonces per GCM key therefore does not apply, and no counter has to survive a crash or a restore.
 
+use data_encoding::HEXLOWER;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, MAX_TAG_LEN, NONCE_LEN, Nonce};
 use ring::error::Unspecified;
 use ring::rand::{SecureRandom, SystemRandom};
@@ -47,7 +48,7 @@ impl Key {
 
     /// Returns the key's ID: a fingerprint of 16 hexadecimal digits that is safe to log.
     pub fn id(&self) -> String {
-        hex(&self.id)
+        HEXLOWER.encode(&self.id)
     }
 
     /// Derives an HMAC-SHA256 key. The keys of different purposes are independent of each other and of all subkeys.
@@ -79,7 +80,7 @@ impl Key {
         };
         let id = &header[1..=ID_BYTES];
         if id != self.id {
-            return Err(DecryptError::OtherKey(hex(id)));
+            return Err(DecryptError::OtherKey(HEXLOWER.encode(id)));
         }
         let mut value = body.to_vec();
         let length = self
@@ -103,10 +104,6 @@ impl fmt::Debug for Key {
     }
 }
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -124,7 +121,9 @@ mod tests {
 
     #[test]
     fn a_mac_key_depends_on_the_key_and_the_purpose() {
-        let tag = |byte, purpose| hex(hmac::sign(&Key::new(&[byte; KEY_BYTES]).mac_key(purpose), b"data").as_ref());
+        let tag = |byte, purpose| {
+            HEXLOWER.encode(hmac::sign(&Key::new(&[byte; KEY_BYTES]).mac_key(purpose), b"data").as_ref())
+        };
         assert_eq!(tag(1, "a"), "3b7782a89665cf0d6f6f9166d26fd0981b520b38b89383914706fedbe22a8fc5");
         assert_ne!(tag(1, "a"), tag(1, "b"));
         assert_ne!(tag(1, "a"), tag(2, "a"));
@@ -148,7 +147,7 @@ mod tests {
             changed[index] ^= 1;
             let expected = match index {
                 0 => DecryptError::UnknownFormat,
-                1..=ID_BYTES => DecryptError::OtherKey(hex(&changed[1..=ID_BYTES])),
+                1..=ID_BYTES => DecryptError::OtherKey(HEXLOWER.encode(&changed[1..=ID_BYTES])),
                 _ => DecryptError::Damaged,
             };
             assert_eq!(key.decrypt(b"a", &changed), Err(expected));

@@ -23,11 +23,10 @@ pub use encrypted_store::EncryptedStore;
 pub use encryption::{Encryption, EncryptionError, KeyStatus, SharedEncryption};
 pub use key::{KEY_BYTES, Key};
 pub use key_file::generate_key_file;
-pub use sealing::{read_key_file, read_key_file_with};
+pub use sealing::read_key_file;
 pub use store::keys::KeyKind;
-pub use vault_protocol::{
-    Error, Expected, MAX_PATH_BYTES, MAX_VALUE_BYTES, Secret, Versioned, validate_path, validate_value,
-};
+pub(crate) use vault_protocol::MAX_PATH_BYTES;
+pub use vault_protocol::{Error, Expected, MAX_VALUE_BYTES, Secret, Versioned, validate_path, validate_value};
 pub use wrapping::{KeyWrapper, WrappedKeys, export_key_file, rewrap_key_file};
 
 use async_trait::async_trait;
@@ -62,8 +61,5 @@ pub trait Vault: Send + Sync + 'static {
     async fn delete(&self, path: &str, expected: Expected) -> Result<bool, Error>;
 
     /// Returns the full paths that start with `prefix`, at any depth, in ascending order.
-    ///
-    /// # Errors
-    /// [`Error::Failed`] if the driver fails.
     async fn list(&self, prefix: &str) -> Result<Vec<String>, Error>;
 }

@@ -7,21 +7,9 @@ use std::path::Path;
 /// Reads the keys of a key file. The last one is the primary key.
 ///
 /// # Errors
-/// If the file is missing, unusable or wrapped.
-pub fn read_key_file(path: &Path) -> Result<Vec<Key>, EncryptionError> {
-    read_keys(KeyFile { path, wrapper: None })
-}
-
-/// Like [`read_key_file`], but also reads a wrapped file.
-///
-/// # Errors
-/// If the file is missing or unusable, or `wrapper` fails.
-pub fn read_key_file_with(path: &Path, wrapper: &dyn KeyWrapper) -> Result<Vec<Key>, EncryptionError> {
-    read_keys(KeyFile { path, wrapper: Some(wrapper) })
-}
-
-fn read_keys(file: KeyFile<'_>) -> Result<Vec<Key>, EncryptionError> {
-    let keyring = key_file::read_existing(file)?;
+/// If the file is missing or unusable, or if it is wrapped and `wrapper` is `None` or fails.
+pub fn read_key_file(path: &Path, wrapper: Option<&dyn KeyWrapper>) -> Result<Vec<Key>, EncryptionError> {
+    let keyring = key_file::read_existing(KeyFile { path, wrapper })?;
     Ok(keyring.ids().iter().filter_map(|id| keyring.get(id).cloned()).collect())
 }
 

@@ -34,9 +34,6 @@ pub struct WrappedKeys {
 
 impl WrappedKeys {
     /// Reads a key file without decrypting it. Returns `None` if it is missing or not wrapped.
-    ///
-    /// # Errors
-    /// If the file is unusable.
     pub fn read(path: &Path) -> Result<Option<Self>, Error> {
         key_file::read_bytes(path)?.map_or(Ok(None), |bytes| Self::parse(path, &bytes))
     }

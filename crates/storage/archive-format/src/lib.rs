@@ -17,14 +17,14 @@ mod error;
 mod header;
 mod omission;
 mod reader;
-pub mod released_messages;
+pub mod stored_messages;
 pub mod stream;
 
 pub use error::{Error, Result};
 pub use header::{Header, Kind};
 pub use omission::Omission;
 pub use reader::Reader;
-pub use released_messages::{MISSING, NOT_MOUNTED, TRUNCATED};
+pub use stored_messages::{MISSING, NOT_MOUNTED, TRUNCATED};
 
 /// The media type of an archive.
 pub const MEDIA_TYPE: &str = "application/octet-stream";

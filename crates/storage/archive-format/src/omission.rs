@@ -1,6 +1,6 @@
 //! The files that a backup lacks. The archive has one `Manifest` record for each.
 
-use crate::released_messages;
+use crate::stored_messages;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -21,7 +21,7 @@ impl Omission {
 
     /// Whether the server had lost the file or its end, so that an earlier backup may hold its only copy.
     pub fn is_missing_on_host(&self) -> bool {
-        released_messages::loss(&self.reason).is_some()
+        stored_messages::loss(&self.reason).is_some()
     }
 }
 

@@ -110,17 +110,11 @@ pub struct Writer<W> {
 
 impl<W: Write> Writer<W> {
     /// Writes the header. With a `key`, everything after it is encrypted.
-    ///
-    /// # Errors
-    /// If `output` fails.
     pub fn new(output: W, kind: Kind, key: Option<Key>) -> Result<Self> {
         Self::with_revision(output, kind, key, None)
     }
 
     /// Writes the header of a private cluster's export.
-    ///
-    /// # Errors
-    /// If `output` fails.
     pub fn for_private_cluster(output: W) -> Result<Self> {
         Self::start(output, PRIVATE_FORMAT_VERSION, Kind::Cluster, None, None)
     }

@@ -166,11 +166,6 @@ impl Repository {
         self.run(|session| session.timelines()).await
     }
 
-    /// Returns the last known moment of each timeline that has no restorable one, oldest first.
-    pub async fn lost_timelines(&self) -> Result<Vec<UnreadableBackup>> {
-        self.run(timeline::lost::find).await
-    }
-
     /// Lists the IDs of the moments that can be restored, oldest first.
     pub async fn moments(&self) -> Result<Vec<String>> {
         let history = self.run(|session| session.history()).await?;
@@ -264,20 +259,12 @@ impl Repository {
         self.run(|session| Ok(session.lineages()?.replaced())).await
     }
 
-    /// Returns the ID of the checkpoint from which a moment is replayed, and the number of the moments in between.
+    /// Returns the ID of the checkpoint from which a moment is replayed, and the number of the moments in between. It looks
+    /// in listings for all objects that the moment needs.
     ///
     /// # Errors
-    /// [`Error::NoSuchBackup`] if the moment cannot be restored, or if the storage fails.
-    pub async fn checkpoint_of(&self, moment: &str) -> Result<(String, u64)> {
-        let history = self.run(|session| session.history()).await?;
-        let (checkpoint, moments) = history.path_to(moment)?;
-        Ok((checkpoint.id.clone(), moments.len() as u64))
-    }
-
-    /// Like [`Self::checkpoint_of`], and looks in listings for all objects that the moment needs.
-    ///
-    /// # Errors
-    /// As for [`Self::checkpoint_of`], or [`Error::DamagedBackup`] if one is missing or has another size.
+    /// [`Error::NoSuchBackup`] if the moment cannot be restored, [`Error::DamagedBackup`] if an object is missing or has
+    /// another size, or if the storage fails.
     pub async fn check_moment(&self, moment: &str) -> Result<(String, u64)> {
         let moment = moment.to_owned();
         self.run(move |session| timeline::presence::check(session, &moment)).await

@@ -16,10 +16,7 @@ pub(crate) use archive_format::{MISSING, NOT_MOUNTED, TRUNCATED};
 pub use external_vault::ExternalVault;
 pub(crate) use files::FileWriter;
 pub(crate) use restore::describes_a_node;
-pub use restore::{
-    Report, Summary, drill_skipped_prefixes, inspect, inspect_from, restore, restore_except, restore_from,
-    significant_revision, verify,
-};
+pub use restore::{Report, Summary, drill_skipped_prefixes, inspect, restore, significant_revision};
 pub(crate) use scan::all_keys;
 
 use crate::archive::{Kind, Record, Writer};
@@ -43,50 +40,22 @@ const MAX_SCAN_ATTEMPTS: usize = 3;
 const RESERVATION_BYTES: usize = 1 << 20;
 /// The prefix of the keys of Cluster objects.
 pub(crate) const CLUSTER_OBJECT_PREFIX: &[u8] = b"r/socialweb.computer/clusters/";
-/// The prefix of the store keys that describe a server's own backups. No backup includes them, so a restored server
-/// does not take the original's place in a repository. The exception is `backups/deleted/`.
-pub const STATUS_PREFIX: &str = KeyKind::BackupState.prefix();
 
-type OmissionHandler = Box<dyn FnMut(Omission) + Send>;
+/// Receives each file that a backup omits.
+pub type OmissionHandler = Box<dyn FnMut(Omission) + Send>;
 
-/// Reads the store, and returns a backup that is encrypted with `key`.
+/// Reads the store, and returns a backup that is encrypted with `key`. It includes the secrets of a `vault` outside the
+/// store.
 ///
 /// The store's entries are first written to a temporary file, so that a slow consumer of the stream does not prolong
 /// the watch of the store.
 ///
-/// # Errors
-/// If the store fails or the disk is full. A later failure is reported within the archive.
-pub async fn backup(store: Arc<dyn Store>, volumes: Arc<Volumes>, key: Key) -> Result<ByteStream> {
-    backup_with_vault(store, None, volumes, key).await
-}
-
-/// Like [`backup`], and also includes the secrets of a vault outside the store.
+/// With `on_omission`, the backup continues without a cluster's volume or log that cannot be copied. The archive lists
+/// these files, and the handler receives each of them before the stream ends.
 ///
 /// # Errors
-/// As for [`backup`], or if the vault fails.
-pub async fn backup_with_vault(
-    store: Arc<dyn Store>,
-    vault: Option<ExternalVault>,
-    volumes: Arc<Volumes>,
-    key: Key,
-) -> Result<ByteStream> {
-    start(store, vault, volumes, key, None).await
-}
-
-/// Like [`backup_with_vault`], but continues without a cluster's volume or log that cannot be copied.
-///
-/// The archive lists these files, and `on_omission` receives each of them before the stream ends.
-pub async fn backup_with_omissions(
-    store: Arc<dyn Store>,
-    vault: Option<ExternalVault>,
-    volumes: Arc<Volumes>,
-    key: Key,
-    on_omission: impl FnMut(Omission) + Send + 'static,
-) -> Result<ByteStream> {
-    start(store, vault, volumes, key, Some(Box::new(on_omission))).await
-}
-
-async fn start(
+/// If the store or the vault fails, or the disk is full. A later failure is reported within the archive.
+pub async fn backup(
     store: Arc<dyn Store>,
     vault: Option<ExternalVault>,
     volumes: Arc<Volumes>,

@@ -2,7 +2,8 @@
 
 use crate::Result;
 
-pub use archive_format::stream::{ByteStream, StreamReader, StreamWriter};
+pub(crate) use archive_format::stream::StreamWriter;
+pub use archive_format::stream::{ByteStream, StreamReader};
 
 /// Runs `write` on a blocking thread, and returns what it writes. If it fails, the stream ends with its error.
 pub fn produce(write: impl FnOnce(StreamWriter) -> Result<()> + Send + 'static) -> ByteStream {

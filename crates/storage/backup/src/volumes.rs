@@ -17,6 +17,7 @@ mod in_place;
 pub(crate) mod tests;
 
 pub use changes::Marks;
+pub use compute_api::changes::{ChangeRequest, Changes};
 pub use holders::Holders;
 pub(crate) use in_place::{ImageSink, stamp_unless_attached};
 
@@ -25,7 +26,6 @@ use crate::disk::{self, Extraction};
 use crate::error::blocking;
 use crate::{Disk, Error, Result};
 use async_trait::async_trait;
-use compute_api::changes::{ChangeRequest, Changes};
 use runtime::{KeyedGuard, KeyedMutex};
 use std::fs::{File, TryLockError};
 use std::io::{self, ErrorKind, Write};
@@ -55,19 +55,15 @@ pub trait Attachments: Send + Sync + 'static {
     async fn copy_writes(&self, cluster: &str, copies: &[(PathBuf, Arc<File>)]) -> io::Result<Vec<PathBuf>>;
 
     /// Lists the clusters that have a node on any replica. A continuous backup checks their volumes in each round.
-    async fn clusters_with_nodes(&self) -> io::Result<Vec<String>> {
-        Ok(Vec::new())
-    }
+    async fn clusters_with_nodes(&self) -> io::Result<Vec<String>>;
 
     /// Answers those `requests` whose image a node of `cluster` has. The copies have about `max_bytes` at most.
     async fn take_changes(
         &self,
-        _cluster: &str,
-        _requests: &[ChangeRequest],
-        _max_bytes: u64,
-    ) -> io::Result<Vec<(PathBuf, Changes)>> {
-        Ok(Vec::new())
-    }
+        cluster: &str,
+        requests: &[ChangeRequest],
+        max_bytes: u64,
+    ) -> io::Result<Vec<(PathBuf, Changes)>>;
 }
 
 /// Limits on the volumes of a new cluster.

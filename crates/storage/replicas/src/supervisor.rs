@@ -3,7 +3,6 @@
 //! The controllers follow the replica's shards, and outlast a [pause](crate::pause). If the replica gives up its shards
 //! instead, they start again with empty caches. As after a restart of the process, they adopt what is running.
 
-use crate::state::State;
 use crate::{Phase, Replica, Shards};
 use async_trait::async_trait;
 use runtime::{BoxError, Shutdown, TaskError, TaskSet, error_chain};
@@ -20,39 +19,28 @@ const OVERLOAD_STEP_DELAY: Duration = Duration::from_secs(2);
 /// The tasks that only the owner of a shard may run.
 #[async_trait]
 pub trait Workload: Send + 'static {
-    /// Starts the tasks for `shards`, which is empty only if the workload [follows shards](Self::follows_shards). Those
-    /// of the previous call have stopped.
+    /// Starts the tasks for `shards`, which may be empty. Those of the previous call have stopped.
     ///
     /// # Errors
     /// The supervisor stops the tasks that were spawned, and retries.
     async fn start(&mut self, shards: Shards, tasks: &mut TaskSet) -> Result<(), BoxError>;
-
-    /// Whether the workload implements [`shrink`](Self::shrink) and [`grow`](Self::grow). Otherwise, the supervisor
-    /// restarts it whenever the shards change.
-    fn follows_shards(&self) -> bool {
-        false
-    }
 
     /// Stops all work outside of `shards`, a subset of the current ones. The other shards are handed over when it
     /// returns.
     ///
     /// # Errors
     /// The supervisor restarts the workload.
-    async fn shrink(&mut self, _shards: Shards) -> Result<(), BoxError> {
-        Err("the workload cannot give up shards while it runs".into())
-    }
+    async fn shrink(&mut self, shards: Shards) -> Result<(), BoxError>;
 
     /// Extends the work to `shards`, a superset of the current ones. The future is dropped if the replica loses them.
     ///
     /// # Errors
     /// The supervisor restarts the workload.
-    async fn grow(&mut self, _shards: Shards) -> Result<(), BoxError> {
-        Err("the workload cannot take over shards while it runs".into())
-    }
+    async fn grow(&mut self, shards: Shards) -> Result<(), BoxError>;
 
     /// Frees the resources of all shards. The supervisor calls it after the tasks have stopped, even if
     /// [`start`](Self::start) has not finished.
-    async fn stop(&mut self) {}
+    async fn stop(&mut self);
 }
 
 /// Starts and stops a [`Workload`].
@@ -121,9 +109,6 @@ impl Supervisor {
             state.running = shards;
         });
         log_shards(&self.replica, shards);
-        if shards.is_empty() && !self.workload.follows_shards() {
-            return Ok(());
-        }
         let Some(lease_ended) = lease_ended else { return Ok(()) };
         self.lease_ended = Some(lease_ended.clone());
         // The start may be blocked on a store that this replica can no longer reach.
@@ -166,17 +151,12 @@ async fn follow(
     workload: &mut dyn Workload,
     lease_ended: Option<Shutdown>,
 ) -> Result<(), crate::Error> {
-    let follows_shards = workload.follows_shards();
     let Some(lease_ended) = lease_ended else {
-        let can_start = |state: &State| state.lease_ended().is_some() && (follows_shards || !state.assigned.is_empty());
-        return replica.wait_until(can_start).await;
+        return replica.wait_until(|state| state.lease_ended().is_some()).await;
     };
     let follow_shards = async {
         loop {
             replica.wait_until(|state| state.has_lease() && state.assigned != state.running).await?;
-            if !follows_shards {
-                return Ok(());
-            }
             if let Err(error) = move_shards(replica, workload).await {
                 tracing::warn!(error = error_chain(&*error), "cannot move shards; restarting the controllers");
                 return Ok(());

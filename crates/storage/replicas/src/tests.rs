@@ -84,7 +84,6 @@ type Writes = Arc<Mutex<Vec<(Revision, String, Shards)>>>;
 struct Writer {
     replica: Replica,
     writes: Writes,
-    follows_shards: bool,
     /// Locked during each write.
     shards: Arc<tokio::sync::Mutex<Shards>>,
     starts: Arc<Mutex<usize>>,
@@ -114,14 +113,12 @@ impl Workload for Writer {
         Ok(())
     }
 
-    fn follows_shards(&self) -> bool {
-        self.follows_shards
-    }
-
     async fn shrink(&mut self, shards: Shards) -> Result<(), BoxError> {
         *self.shards.lock().await = shards;
         Ok(())
     }
+
+    async fn stop(&mut self) {}
 
     async fn grow(&mut self, shards: Shards) -> Result<(), BoxError> {
         self.growth.lock().push(shards);
@@ -144,8 +141,6 @@ impl PeerTables for Peers {
 #[derive(Default)]
 struct Network {
     peers: Arc<Peers>,
-    /// Whether the workloads are restarted when their shards change.
-    restarts_workloads: bool,
     store: Arc<store::Memory>,
     writes: Writes,
 }
@@ -177,7 +172,6 @@ impl Network {
         let writer = Box::new(Writer {
             replica: replica.clone(),
             writes: self.writes.clone(),
-            follows_shards: !self.restarts_workloads,
             shards: Arc::default(),
             starts: starts.clone(),
             growth: growth.clone(),

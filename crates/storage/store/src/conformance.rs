@@ -21,10 +21,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// A watch that falls this many transactions behind must fail with [`Error::WatchLagged`].
-pub const LAG_TRANSACTIONS: usize = 2000;
+pub(crate) const LAG_TRANSACTIONS: usize = 2000;
 
 /// A value of this size must be rejected.
-pub const OVERSIZE_BYTES: usize = 16 << 20;
+pub(crate) const OVERSIZE_BYTES: usize = 16 << 20;
 
 /// Maximum wait for the next item of a watch.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(60);

@@ -129,17 +129,11 @@ impl Embedded {
     }
 
     /// Returns the disk space allocated to the data file, in bytes.
-    ///
-    /// # Errors
-    /// [`Error::Failed`] when the file cannot be examined.
     pub fn disk_bytes(&self) -> Result<u64, Error> {
         self.shared.file()?.disk_bytes()
     }
 
     /// Returns the size of the live data and of the retained history.
-    ///
-    /// # Errors
-    /// [`Error::Failed`] when the file cannot be read.
     pub async fn content_bytes(&self) -> Result<ContentBytes, Error> {
         self.shared.wait_for_flush().await;
         let state = self.shared.read(|snapshot| Ok(snapshot.state)).await?;

@@ -44,9 +44,6 @@ pub fn reflink(source: &File, target: &File) -> bool {
 
 /// Copies `size` bytes into the empty file `target`, and keeps it sparse. `before_write` gets the length of each write,
 /// and can stop the copy.
-///
-/// # Errors
-/// If reading or writing fails, or `before_write` does.
 pub fn copy(source: &File, target: &File, size: u64, before_write: impl Fn(u64) -> io::Result<()>) -> io::Result<()> {
     target.set_len(size)?;
     // If no hole is reported, only a read can tell which parts are unused.
@@ -67,9 +64,6 @@ pub fn copy(source: &File, target: &File, size: u64, before_write: impl Fn(u64) 
 }
 
 /// Visits the parts of a file that are neither holes nor all zero, up to `size`.
-///
-/// # Errors
-/// If reading fails, or `visit` does.
 pub fn for_each_chunk<E: From<io::Error>>(
     file: &File,
     size: u64,

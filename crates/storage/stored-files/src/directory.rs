@@ -96,9 +96,6 @@ impl ClustersDirectory {
     }
 
     /// Whether the lock of [`Self::lock_replica`] excludes this process.
-    ///
-    /// # Errors
-    /// As for that function.
     pub fn is_replica_locked(&self, replica: &str) -> io::Result<bool> {
         match self.open_replica_lock(replica)?.try_lock() {
             Ok(()) => Ok(false),

@@ -30,7 +30,7 @@ use store::keys::KeyKind;
 use tokio::sync::broadcast;
 
 /// The store key with the ID of the directory `clusters`. No backup includes it, because a restore creates a new directory.
-pub const DIRECTORY_ID_KEY: &str = KeyKind::DirectoryId.prefix();
+pub(crate) const DIRECTORY_ID_KEY: &str = KeyKind::DirectoryId.prefix();
 /// An ID that no directory has.
 const UNKNOWN_DIRECTORY_ID: &str = "unknown";
 const INITIALIZED_KEY: &str = KeyKind::FilesInitialized.prefix();

@@ -15,7 +15,7 @@ mod inventory;
 mod kinds;
 
 pub use directory::ClustersDirectory;
-pub use inventory::{DIRECTORY_ID_KEY, IndexReader, Inventory, Survey, record_restored_length, restored_value};
+pub use inventory::{IndexReader, Inventory, Survey, record_restored_length, restored_value};
 pub use kinds::KEPT_IMAGES_DIRECTORY;
 pub use kinds::{
     Backup, Charge, Declaration, Deletion, Failover, Fork, INDEX_FILE, Kind, Owner, Proof, image_name, is_valid_handle,

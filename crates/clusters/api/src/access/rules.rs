@@ -6,13 +6,13 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 /// The maximum number of share links and header secrets of one cluster.
-pub const MAX_CREDENTIALS: usize = 32;
+pub(crate) const MAX_CREDENTIALS: usize = 32;
 /// The maximum length of the name of a share link or a header secret.
-pub const MAX_CREDENTIAL_NAME_CHARS: usize = 63;
+pub(crate) const MAX_CREDENTIAL_NAME_CHARS: usize = 63;
 /// The maximum number of exempt paths of one cluster.
-pub const MAX_EXEMPT_PATHS: usize = 16;
+pub(crate) const MAX_EXEMPT_PATHS: usize = 16;
 /// The maximum length of an exempt path.
-pub const MAX_EXEMPT_PATH_BYTES: usize = 256;
+pub(crate) const MAX_EXEMPT_PATH_BYTES: usize = 256;
 
 const ID_DIGITS: usize = 12;
 

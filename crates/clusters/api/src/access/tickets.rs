@@ -8,8 +8,9 @@
 //! 3. The proxy checks that the browser has the nonce, and exchanges the code for the host's cookie.
 
 use crate::Cluster;
+use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use jiff::Timestamp;
-use ring::digest::{SHA256, SHA256_OUTPUT_LEN};
+use ring::digest::SHA256;
 use ring::hmac;
 use ring::rand::{SecureRandom as _, SystemRandom};
 use serde::{Deserialize, Serialize};
@@ -19,8 +20,6 @@ use std::fmt;
 pub const SIGN_IN_PATH: &str = "/access/authorize";
 /// The path on each host name that receives a `Callback`.
 pub const CALLBACK_PATH: &str = "/.well-known/socialweb-computer/signed-in";
-
-const HEX_DIGITS: &[u8; 16] = b"0123456789abcdef";
 
 /// The query with which the proxy sends a visitor to the gateway.
 #[derive(Debug, Serialize, Deserialize)]
@@ -113,7 +112,7 @@ impl Key {
     pub fn sign(&self, cluster: &Cluster, audience: Audience<'_>, claim: &str, expires_at: Timestamp) -> String {
         let content = format!("{claim}.{}", expires_at.as_second());
         let mac = hmac::sign(&self.0, &message(cluster, audience, &content));
-        format!("{content}.{}", to_hex(mac.as_ref()))
+        format!("{content}.{}", HEXLOWER.encode(mac.as_ref()))
     }
 
     /// Returns the claim of a valid ticket.
@@ -129,7 +128,8 @@ impl Key {
         if expiry.parse::<i64>().ok()? <= now.as_second() {
             return None;
         }
-        hmac::verify(&self.0, &message(cluster, audience, content), &parse_mac(mac)?).ok()?;
+        let mac = HEXLOWER_PERMISSIVE.decode(mac.as_bytes()).ok()?;
+        hmac::verify(&self.0, &message(cluster, audience, content), &mac).ok()?;
         Some(claim)
     }
 }
@@ -157,29 +157,12 @@ fn message(cluster: &Cluster, audience: Audience<'_>, content: &str) -> Vec<u8> 
 pub fn random_token() -> String {
     let mut bytes = [0; 32];
     SystemRandom::new().fill(&mut bytes).expect("getrandom does not fail");
-    to_hex(&bytes)
+    HEXLOWER.encode(&bytes)
 }
 
 /// Returns the SHA-256 of `text` in hexadecimal.
 pub fn digest(text: &str) -> String {
-    to_hex(ring::digest::digest(&SHA256, text.as_bytes()).as_ref())
-}
-
-fn to_hex(bytes: &[u8]) -> String {
-    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
-    digits.map(|digit| char::from(HEX_DIGITS[usize::from(digit)])).collect()
-}
-
-fn parse_mac(hex: &str) -> Option<[u8; SHA256_OUTPUT_LEN]> {
-    let mut mac = [0_u8; SHA256_OUTPUT_LEN];
-    if hex.len() != 2 * mac.len() {
-        return None;
-    }
-    for (index, digit) in hex.bytes().enumerate() {
-        let value = char::from(digit).to_digit(16)? as u8;
-        mac[index / 2] = (mac[index / 2] << 4) | value;
-    }
-    Some(mac)
+    HEXLOWER.encode(ring::digest::digest(&SHA256, text.as_bytes()).as_ref())
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ pub const DEFAULT_MAX_MEMORY_BYTES: u64 = 512 << 20;
 /// Overrides [`DEFAULT_MAX_WORKSPACES`].
 pub const MAX_WORKSPACES_ANNOTATION: &str = "socialweb.computer/max-workspaces";
 /// The number of Workspaces that an account may have below its own, at all depths together.
-pub const DEFAULT_MAX_WORKSPACES: u64 = 100;
+pub(crate) const DEFAULT_MAX_WORKSPACES: u64 = 100;
 
 /// Overrides the number of new certificates that an account gets in 7 days.
 pub const MAX_CERTIFICATES_ANNOTATION: &str = "socialweb.computer/max-certificates";

@@ -17,8 +17,6 @@
 //! | Nested workspace | `<12 digits>-<account>` |
 //! | Cluster | `<name>-<8 digits>`, followed by `-<workspace>` unless the workspace is `root` |
 
-use std::fmt::Write as _;
-
 /// The logical cluster that contains the Workspaces.
 pub const ROOT: &str = "root";
 
@@ -106,23 +104,10 @@ pub fn cluster_path(workspace: &str, cluster: &str) -> String {
     format!("{ROOT}:{workspace}:{cluster}:clusters")
 }
 
-/// Splits a path into the names of its Workspace and, if it has one, its Cluster.
-pub fn parse_path(path: &str) -> Option<(&str, Option<&str>)> {
-    let rest = path.strip_prefix(ROOT)?.strip_prefix(':')?;
-    match rest.split_once(':') {
-        None => Some((rest, None)),
-        Some((workspace, rest)) => Some((workspace, Some(rest.strip_suffix(":clusters")?))),
-    }
-}
-
 /// The first hexadecimal digits of a SHA-256 hash.
 pub(crate) fn hash(text: &str, digits: usize) -> String {
     let digest = ring::digest::digest(&ring::digest::SHA256, text.as_bytes());
-    digest.as_ref().iter().take(digits / 2).fold(String::new(), |mut hex, byte| {
-        // Writing to a String cannot fail.
-        let _ = write!(hex, "{byte:02x}");
-        hex
-    })
+    data_encoding::HEXLOWER.encode(&digest.as_ref()[..digits / 2])
 }
 
 #[cfg(test)]
@@ -157,15 +142,6 @@ mod tests {
                 assert_eq!((workspace_of(&logical), account_of(&logical)), (workspace, owning_account(workspace)));
                 assert!(logical.len() <= MAX_LOGICAL_NAME && !is_workspace(&logical), "{logical}");
             }
-        }
-    }
-
-    #[test]
-    fn paths_round_trip() {
-        assert_eq!(parse_path(&workspace_path("a")), Some(("a", None)));
-        assert_eq!(parse_path(&cluster_path("a", "clusters")), Some(("a", Some("clusters"))));
-        for other in ["root", "root-0123abcd", "root:a:ci", "other:a"] {
-            assert_eq!(parse_path(other), None, "{other}");
         }
     }
 }

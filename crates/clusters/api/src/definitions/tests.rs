@@ -2,7 +2,6 @@
 //! for a node's machine). `logicalCluster` is the unique name under which the server stores a cluster's objects.
 
 use super::*;
-use crate::MAX_CLUSTER_NAME;
 use apimachinery::table::{IncludeObject, render};
 use serde_json::{Value, json};
 
@@ -65,12 +64,12 @@ fn invalid_clusters_are_rejected() {
         (cluster("demo", json!({"diskMiB": 255})), "spec.nodes.diskMiB"),
         (cluster("demo", json!({"diskMiB": 1_u64 << 31})), "spec.nodes.diskMiB"),
         (cluster("a.b", json!({})), "metadata.name"),
-        (cluster(&"x".repeat(MAX_CLUSTER_NAME + 1), json!({})), "metadata.name"),
+        (cluster(&"x".repeat(64), json!({})), "metadata.name"),
     ] {
         let errors = create(&definition, object).unwrap_err();
         assert!(errors.len() == 1 && errors[0].starts_with(&format!("{field}: ")), "{field}: {errors:?}");
     }
-    let at_limits = cluster(&"x".repeat(MAX_CLUSTER_NAME), json!({"max": 1, "holdSeconds": 0, "memoryMiB": 128}));
+    let at_limits = cluster(&"x".repeat(63), json!({"max": 1, "holdSeconds": 0, "memoryMiB": 128}));
     create(&definition, at_limits).unwrap();
 }
 

@@ -30,14 +30,14 @@ pub const API_VERSION: &str = "apis.kcp.io/v1alpha2";
 /// The verbs that a permission claim can name, apart from `*`.
 pub const VERBS: [&str; 8] = ["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
 /// Maximum number of resources in one APIExport.
-pub const MAX_RESOURCES: usize = 50;
+pub(crate) const MAX_RESOURCES: usize = 50;
 /// Maximum number of permission claims in one APIExport or APIBinding.
-pub const MAX_CLAIMS: usize = 40;
+pub(crate) const MAX_CLAIMS: usize = 40;
 
 /// One immutable revision of a resource's definition. Its name is `<revision>.<plural>.<group>`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema, PartialEq)]
 #[serde(rename_all = "camelCase")]
-pub struct APIResourceSchema {
+pub(crate) struct APIResourceSchema {
     /// `apis.kcp.io/v1alpha1`.
     pub api_version: String,
     /// `APIResourceSchema`.
@@ -51,7 +51,7 @@ pub struct APIResourceSchema {
 /// The definition of a resource, with the fields of a CustomResourceDefinition.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema, PartialEq)]
 #[serde(rename_all = "camelCase")]
-pub struct APIResourceSchemaSpec {
+pub(crate) struct APIResourceSchemaSpec {
     /// API group of the resource.
     pub group: String,
     /// Names of the resource and its kind.
@@ -71,7 +71,7 @@ pub struct APIResourceSchemaSpec {
 /// One version of a resource.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema, PartialEq)]
 #[serde(rename_all = "camelCase")]
-pub struct APIResourceVersion {
+pub(crate) struct APIResourceVersion {
     /// Version name, such as `v1`.
     pub name: String,
     /// Whether the API serves this version.
@@ -101,7 +101,7 @@ pub struct APIResourceVersion {
 /// A set of resources that other logical clusters can bind.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema, PartialEq)]
 #[serde(rename_all = "camelCase")]
-pub struct APIExport {
+pub(crate) struct APIExport {
     /// `apis.kcp.io/v1alpha2`.
     pub api_version: String,
     /// `APIExport`.
@@ -200,7 +200,7 @@ pub struct PermissionClaimSelector {
 /// The observed state of an export. The API server sets all fields.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema, PartialEq)]
 #[serde(rename_all = "camelCase")]
-pub struct APIExportStatus {
+pub(crate) struct APIExportStatus {
     /// Distinguishes the export's resources from those of other exports with the same names.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub identity_hash: String,
@@ -214,7 +214,7 @@ pub struct APIExportStatus {
 
 /// The address of a virtual workspace.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema, PartialEq, Eq)]
-pub struct Endpoint {
+pub(crate) struct Endpoint {
     /// Clients append `/clusters/*`, or `/clusters/<name>` for one consumer.
     pub url: String,
 }
@@ -222,7 +222,7 @@ pub struct Endpoint {
 /// Serves the resources of an APIExport in this logical cluster.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema, PartialEq)]
 #[serde(rename_all = "camelCase")]
-pub struct APIBinding {
+pub(crate) struct APIBinding {
     /// `apis.kcp.io/v1alpha2`.
     pub api_version: String,
     /// `APIBinding`.
@@ -349,7 +349,7 @@ pub struct BoundAPIResourceSchema {
 /// Publishes the URL of an export's virtual workspace, for controller frameworks that read it from this kind.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema, PartialEq)]
 #[serde(rename_all = "camelCase")]
-pub struct APIExportEndpointSlice {
+pub(crate) struct APIExportEndpointSlice {
     /// `apis.kcp.io/v1alpha1`.
     pub api_version: String,
     /// `APIExportEndpointSlice`.
@@ -372,7 +372,7 @@ pub struct APIExportEndpointSliceSpec {
 
 /// The observed state of an endpoint slice. The API server sets it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema, PartialEq, Eq)]
-pub struct APIExportEndpointSliceStatus {
+pub(crate) struct APIExportEndpointSliceStatus {
     /// The URL of the virtual workspace.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub endpoints: Vec<Endpoint>,

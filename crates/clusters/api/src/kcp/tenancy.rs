@@ -177,7 +177,7 @@ pub struct WorkspaceStatus {
 /// Describes the workspace that contains it. Each workspace has one, named `cluster`, which the API server maintains.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema, PartialEq)]
 #[serde(rename_all = "camelCase")]
-pub struct LogicalCluster {
+pub(crate) struct LogicalCluster {
     /// `core.kcp.io/v1alpha1`.
     pub api_version: String,
     /// `LogicalCluster`.
@@ -194,7 +194,7 @@ pub struct LogicalCluster {
 
 /// The origin of a workspace.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema, PartialEq)]
-pub struct LogicalClusterSpec {
+pub(crate) struct LogicalClusterSpec {
     /// The Workspace object. Absent in `root`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<LogicalClusterOwner>,
@@ -206,7 +206,7 @@ pub struct LogicalClusterSpec {
 /// Identifies the Workspace object of a logical cluster.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema, PartialEq)]
 #[serde(rename_all = "camelCase")]
-pub struct LogicalClusterOwner {
+pub(crate) struct LogicalClusterOwner {
     /// `tenancy.kcp.io/v1alpha1`.
     pub api_version: String,
     /// `workspaces`.
@@ -221,7 +221,7 @@ pub struct LogicalClusterOwner {
 
 /// The observed state of a logical cluster.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema, PartialEq)]
-pub struct LogicalClusterStatus {
+pub(crate) struct LogicalClusterStatus {
     /// The URL of the workspace.
     #[serde(default, rename = "URL", skip_serializing_if = "Option::is_none")]
     pub url: Option<String>,

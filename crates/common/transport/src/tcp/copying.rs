@@ -24,11 +24,6 @@ pub async fn copy_until_idle(client: impl Stream, backend: impl Stream, idle_tim
     copy_both_ways(client, backend, idle_timeout, None, BUFFER_BYTES, OnReadError::Close).await
 }
 
-/// Like [`copy_until_idle`], for borrowed connections that may be idle for any time.
-pub async fn copy_until_closed(client: &mut impl Stream, backend: &mut impl Stream) -> io::Result<()> {
-    copy_both_ways(client, backend, Duration::MAX, None, BUFFER_BYTES, OnReadError::Close).await
-}
-
 /// Like [`copy_until_idle`], but shuts a direction down only if its source has ended normally. If a read fails, it returns
 /// at once. Dropping the other connection then reports the failure to its peer, if it is a
 /// [`ResettingSocket`](super::ResettingSocket), a [`FramedStream`](super::FramedStream) or TLS.

@@ -23,11 +23,8 @@ pub use pod::{PodAdmissionContext, PodDependencies, check, dependencies, mutate,
 pub use priority::check_default;
 pub(super) use resources::{is_pod_level_resource, is_sidecar, pod_totals};
 pub(super) use service_account::MIRROR_ANNOTATION;
-pub use service_account::TOKEN_PATH;
 
 use serde_json::{Value, json};
-
-pub use crate::builtin::deprecated::admission::*;
 
 /// Appends `item` to a list field, creating the list if needed.
 fn append_to_list(value: &mut Value, key: &str, item: Value) {

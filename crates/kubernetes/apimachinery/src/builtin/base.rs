@@ -23,13 +23,13 @@ use serde_json::{Value, json};
 use std::net::{Ipv4Addr, SocketAddr};
 
 /// The namespaces that every cluster has.
-pub const NAMESPACES: [&str; 4] = ["default", "kube-node-lease", "kube-public", "kube-system"];
+pub(crate) const NAMESPACES: [&str; 4] = ["default", "kube-node-lease", "kube-public", "kube-system"];
 /// Name of the ServiceAccount that every namespace has.
-pub const DEFAULT_SERVICE_ACCOUNT: &str = "default";
+pub(crate) const DEFAULT_SERVICE_ACCOUNT: &str = "default";
 /// Name of the ConfigMap with the serving CA that every namespace has.
-pub const ROOT_CA_CONFIG_MAP: &str = "kube-root-ca.crt";
+pub(crate) const ROOT_CA_CONFIG_MAP: &str = "kube-root-ca.crt";
 /// Name of the StorageClass that every cluster has. It is the default unless the cluster marks another class.
-pub const DEFAULT_STORAGE_CLASS: &str = "standard";
+pub(crate) const DEFAULT_STORAGE_CLASS: &str = "standard";
 /// Provisioner of [`DEFAULT_STORAGE_CLASS`].
 pub const DISK_PROVISIONER: &str = "disk.socialweb.computer";
 
@@ -64,7 +64,7 @@ pub fn objects(params: &BaseParams) -> Vec<Value> {
 }
 
 /// The ServiceAccount that every namespace has.
-pub fn service_account(namespace: &str) -> Value {
+pub(crate) fn service_account(namespace: &str) -> Value {
     json!({
         "apiVersion": "v1",
         "kind": "ServiceAccount",
@@ -73,7 +73,7 @@ pub fn service_account(namespace: &str) -> Value {
 }
 
 /// The ConfigMap with the serving CA that every namespace has.
-pub fn root_ca(namespace: &str, pem: &str) -> Value {
+pub(crate) fn root_ca(namespace: &str, pem: &str) -> Value {
     json!({
         "apiVersion": "v1",
         "kind": "ConfigMap",

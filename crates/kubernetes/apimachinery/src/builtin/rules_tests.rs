@@ -9,6 +9,7 @@ mod services;
 mod versions;
 mod workloads;
 
+use super::groups::batch::job::{CONTROLLER_UID_LABEL, JOB_NAME_LABEL};
 use super::printer_tests::{cells, table_row};
 use super::*;
 use crate::definition::ResourceDefinition;

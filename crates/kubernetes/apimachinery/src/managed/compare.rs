@@ -22,7 +22,7 @@ pub struct Comparison {
 
 impl Comparison {
     /// Whether the two states are equal.
-    pub fn is_same(&self) -> bool {
+    pub(crate) fn is_same(&self) -> bool {
         self.added.is_empty() && self.removed.is_empty() && self.modified.is_empty()
     }
 

@@ -73,6 +73,6 @@ impl Display for Element {
 }
 
 /// Formats a path for error messages, such as `.spec.containers[name="web"].image`.
-pub fn path_text(path: &[Element]) -> String {
+pub(crate) fn path_text(path: &[Element]) -> String {
     path.iter().map(ToString::to_string).collect()
 }

@@ -11,7 +11,7 @@ const SELF_KEY: &str = ".";
 
 impl FieldSet {
     /// Decodes `fieldsV1`. Returns `None` if it is malformed.
-    pub fn from_fields_v1(fields: &Value) -> Option<Self> {
+    pub(crate) fn from_fields_v1(fields: &Value) -> Option<Self> {
         let mut set = Self::default();
         for (key, children) in fields.as_object()? {
             if key == SELF_KEY {
@@ -27,7 +27,7 @@ impl FieldSet {
     }
 
     /// Encodes the set as `fieldsV1`.
-    pub fn to_fields_v1(&self) -> Value {
+    pub(crate) fn to_fields_v1(&self) -> Value {
         Value::Object(self.encode_children())
     }
 

@@ -102,7 +102,7 @@ impl FieldSet {
     }
 
     /// The paths that are neither in `other` nor below one that is.
-    pub fn recursive_difference(mut self, other: &FieldSet) -> FieldSet {
+    pub(crate) fn recursive_difference(mut self, other: &FieldSet) -> FieldSet {
         self.remove(other, true);
         self
     }

@@ -1,5 +1,6 @@
 //! Examples and property tests for server-side apply.
 
+use super::element::path_text;
 use super::*;
 use crate::schema::{ListType, Schema};
 use crate::status::ApiError;

@@ -103,7 +103,7 @@ fn documents() -> OpenApi {
     let widget = object_schema(None, "A widget.", vec![("metadata", name_only_metadata), ("spec", string_schema())]);
     let mut custom = definition(gvk("example.com", "v1", "Widget"), "widgets", widget);
     custom.scope = Scope::Cluster;
-    OpenApi::new(vec![Arc::new(pods), Arc::new(replica_sets), Arc::new(custom)])
+    OpenApi::new(vec![Arc::new(pods), Arc::new(replica_sets), Arc::new(custom)], BTreeMap::new())
 }
 
 fn v3_document(path: &str) -> Value {
@@ -256,10 +256,8 @@ fn explicit_components_take_precedence() {
     );
     let explicit =
         BTreeMap::from([("x.Spec".to_owned(), Arc::new(object_schema(Some("x.Spec"), "what the type is", vec![])))]);
-    let document: Value = serde_json::from_slice(
-        &OpenApi::with_components(vec![Arc::new(definition)], explicit).v3("api/v1").unwrap().json,
-    )
-    .unwrap();
+    let document: Value =
+        serde_json::from_slice(&OpenApi::new(vec![Arc::new(definition)], explicit).v3("api/v1").unwrap().json).unwrap();
     let schemas = &document["components"]["schemas"];
     assert_eq!(schemas["x.Spec"]["description"], "what the type is");
     assert_eq!(schemas["io.k8s.api.core.v1.Pod"]["properties"]["spec"]["description"], "how a field is used");
@@ -268,7 +266,7 @@ fn explicit_components_take_precedence() {
 #[test]
 fn built_in_references_resolve_and_operation_ids_are_unique() {
     let definitions: Vec<_> = crate::builtin::definitions().into_iter().map(Arc::new).collect();
-    let documents = OpenApi::with_components(definitions, crate::builtin::components().clone());
+    let documents = OpenApi::new(definitions, crate::builtin::components().clone());
     let mut ids = std::collections::BTreeSet::new();
     let index: Value = serde_json::from_slice(&documents.v3_index("")).unwrap();
     for path in index["paths"].as_object().unwrap().keys() {
@@ -318,7 +316,7 @@ fn map_entry(map: &[u8], entry_field: u32, name: &str) -> Vec<u8> {
 #[test]
 fn v2_protobuf_matches_json() {
     let definitions: Vec<_> = crate::builtin::definitions().into_iter().map(Arc::new).collect();
-    let documents = OpenApi::with_components(definitions, crate::builtin::components().clone());
+    let documents = OpenApi::new(definitions, crate::builtin::components().clone());
     let json: Value = serde_json::from_slice(&documents.v2().json).unwrap();
     // The field numbers below are those in the tables of `gnostic.rs`.
     let document = documents.v2_protobuf();

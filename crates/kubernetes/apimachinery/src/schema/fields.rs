@@ -29,7 +29,7 @@ impl Schema {
     }
 
     /// Like [`Self::unknown_fields`], for a nested value without implicit `apiVersion`, `kind` and `metadata`.
-    pub fn unknown_fields_of_part(&self, part: &Value) -> Vec<String> {
+    pub(crate) fn unknown_fields_of_part(&self, part: &Value) -> Vec<String> {
         let mut unknown_paths = Vec::new();
         self.collect_unknown(part, &mut String::new(), false, &mut unknown_paths);
         unknown_paths

@@ -34,7 +34,7 @@ pub fn human_duration(duration: Duration) -> String {
 }
 
 /// The age of an RFC 3339 timestamp, or `<unknown>` for an absent or malformed one.
-pub fn translate_timestamp(timestamp: &Value, now: Timestamp) -> String {
+pub(crate) fn translate_timestamp(timestamp: &Value, now: Timestamp) -> String {
     let Some(time) = timestamp.as_str().and_then(crate::time::timestamp) else {
         return "<unknown>".into();
     };

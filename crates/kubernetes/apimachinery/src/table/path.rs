@@ -35,10 +35,6 @@ enum Comparison {
 
 impl JsonPath {
     /// Parses a path.
-    ///
-    /// # Errors
-    ///
-    /// Fails on invalid or unsupported syntax.
     pub fn parse(text: &str) -> Result<Self, String> {
         let inner = text.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')).unwrap_or(text);
         let inner = inner.strip_prefix('$').unwrap_or(inner);

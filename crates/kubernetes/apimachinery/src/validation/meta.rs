@@ -73,7 +73,7 @@ pub fn validate_new_finalizers(meta: &Value, old: Option<&Value>) -> Vec<FieldEr
 }
 
 /// Returns an error message unless the finalizer is standard or domain-qualified.
-pub fn finalizer_name_error(name: &str) -> Option<String> {
+pub(crate) fn finalizer_name_error(name: &str) -> Option<String> {
     let known = name.contains('/') || matches!(name, "kubernetes" | ORPHAN_FINALIZER | FOREGROUND_FINALIZER);
     (!known).then(|| "name is neither a standard finalizer name nor is it fully qualified".to_owned())
 }

@@ -241,7 +241,7 @@ impl TunnelHub {
     }
 
     /// Makes the connected nodes of a cluster compare their file systems with the sizes of their volumes. It does not wait
-    /// for them. An agent of an earlier release rejects the request, and polls instead.
+    /// for them.
     pub fn request_size_checks(&self, cluster: &str) {
         for (_, tunnel) in self.tunnels().iter().filter(|((owner, _), _)| owner == cluster) {
             let request = Request::post("http://node/check-sizes").body(empty()).expect("the URL is valid");
@@ -252,7 +252,7 @@ impl TunnelHub {
     }
 
     /// Asks a node with which values the containers of a Pod have started. `pod_path` is `namespace/name/uid`. Returns
-    /// `None` if the node does not have the Pod, or runs an agent of an earlier release.
+    /// `None` if the node does not have the Pod.
     ///
     /// # Errors
     /// If the node has no tunnel, does not respond, or sends an invalid response.
@@ -290,7 +290,7 @@ impl TunnelHub {
     }
 
     /// Like [`Self::connect`], for a proxy. Reading fails if the peer resets the connection, and dropping the stream
-    /// without a shutdown resets it. An agent of an earlier release turns both into a normal end.
+    /// without a shutdown resets it. An agent that does not confirm [`FRAMES_HEADER`] turns both into a normal end.
     pub async fn connect_with_resets(
         &self,
         cluster: &str,

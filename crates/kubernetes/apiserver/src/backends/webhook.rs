@@ -12,7 +12,7 @@ mod tests;
 mod trust;
 pub(crate) mod wake;
 
-pub use address_guard::{Network, ParseNetworkError};
+pub use address_guard::Network;
 pub(crate) use pool::Pool;
 pub(crate) use resolver::Resolver;
 

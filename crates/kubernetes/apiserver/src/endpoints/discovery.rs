@@ -103,7 +103,7 @@ impl ApiDocuments {
         let components = apimachinery::builtin::components();
         let components: BTreeMap<_, _> =
             components.iter().map(|(name, schema)| (name.clone(), Arc::clone(schema))).collect();
-        let openapi = OpenApi::with_components(definitions.clone(), components).with_default_kinds(default_kinds);
+        let openapi = OpenApi::new(definitions.clone(), components).with_default_kinds(default_kinds);
         Self::from_parts(definitions, custom, openapi)
     }
 

@@ -97,7 +97,7 @@ impl NodeJoinHandler {
         let groups = [GROUP_NODES.to_owned()];
         let leaf =
             Leaf { common_name: &user, organisations: &groups, names: &[], addresses: &[], lifetime: self.lifetime };
-        let certificate = cluster_record.authority.sign_bound(&leaf, &key, &binding).map_err(ApiError::internal)?;
+        let certificate = cluster_record.authority.sign(&leaf, &key, &binding).map_err(ApiError::internal)?;
         let response = JoinResponse { certificate: pki::certificate_pem(&certificate) };
         let mut response = respond::json(StatusCode::CREATED, &response);
         response.headers_mut().insert(node_api::SERVER_TIME_HEADER, jiff::Timestamp::now().as_millisecond().into());

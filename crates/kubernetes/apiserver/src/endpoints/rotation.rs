@@ -198,7 +198,7 @@ async fn replace_client_ca(
 }
 
 fn fingerprint(certificate: &[u8]) -> String {
-    ring::digest::digest(&ring::digest::SHA256, certificate).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+    data_encoding::HEXLOWER.encode(ring::digest::digest(&ring::digest::SHA256, certificate).as_ref())
 }
 
 fn conflict(message: String) -> ApiError {

@@ -17,14 +17,9 @@ pub use node_api::tunnel::LogOptions;
 use crate::connect::ConnectHandler;
 use std::sync::Arc;
 
-/// The `log` subresource of Pods.
-pub fn log(hub: &Arc<TunnelHub>) -> Arc<dyn ConnectHandler> {
-    Arc::new(log::Log { hub: hub.clone(), retained: None })
-}
-
-/// Like [`log()`], and serves the logs of finished Pods from `retained` when their node is not available.
-pub fn log_with_retained(hub: &Arc<TunnelHub>, retained: Arc<dyn RetainedLogs>) -> Arc<dyn ConnectHandler> {
-    Arc::new(log::Log { hub: hub.clone(), retained: Some(retained) })
+/// The `log` subresource of Pods. It serves the log of a finished Pod from `retained` if its node is not available.
+pub fn log(hub: &Arc<TunnelHub>, retained: Arc<dyn RetainedLogs>) -> Arc<dyn ConnectHandler> {
+    Arc::new(log::Log { hub: hub.clone(), retained })
 }
 
 /// The `exec` subresource of Pods.

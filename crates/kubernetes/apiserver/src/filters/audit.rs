@@ -8,8 +8,6 @@ mod log;
 mod policy;
 mod write_log;
 
-#[allow(deprecated)]
-pub use crate::deprecated::Notes;
 pub use crate::options::AuditOptions as Options;
 pub use crate::request::AuditAnnotations;
 pub use action::Action;

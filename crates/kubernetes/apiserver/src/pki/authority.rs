@@ -83,7 +83,7 @@ impl Authority {
     }
 
     /// The CA certificate as PEM.
-    pub fn certificate_pem(&self) -> String {
+    pub(crate) fn certificate_pem(&self) -> String {
         pem("CERTIFICATE", &self.certificate)
     }
 
@@ -112,15 +112,7 @@ impl Authority {
     }
 
     /// Issues a certificate for a public key.
-    ///
-    /// # Errors
-    /// If the CA's key is corrupt.
-    pub fn sign(&self, leaf: &Leaf<'_>, key: &impl PublicKeyData) -> Result<CertificateDer<'static>, Error> {
-        self.sign_bound(leaf, key, &Binding::default())
-    }
-
-    /// Like [`Self::sign`], for a certificate with a binding.
-    pub(crate) fn sign_bound(
+    pub(crate) fn sign(
         &self,
         leaf: &Leaf<'_>,
         key: &impl PublicKeyData,
@@ -139,20 +131,7 @@ impl Authority {
     }
 
     /// Issues a certificate with the subject, alternative names and key of a certificate request.
-    ///
-    /// # Errors
-    /// If the CA's key is corrupt.
-    pub fn sign_csr(
-        &self,
-        csr: &ParsedCsr,
-        usages: &[Usage],
-        lifetime: Duration,
-    ) -> Result<CertificateDer<'static>, Error> {
-        self.sign_bound_csr(csr, usages, lifetime, &Binding::default())
-    }
-
-    /// Like [`Self::sign_csr`], for a certificate with a binding.
-    pub(crate) fn sign_bound_csr(
+    pub(crate) fn sign_csr(
         &self,
         csr: &ParsedCsr,
         usages: &[Usage],
@@ -178,9 +157,6 @@ impl Authority {
     }
 
     /// Generates a key pair and issues a certificate for it. Returns the certificate and the PKCS #8 key, both DER.
-    ///
-    /// # Errors
-    /// If key generation fails or the CA's key is corrupt.
     pub fn issue(&self, leaf: &Leaf<'_>) -> Result<(CertificateDer<'static>, Vec<u8>), Error> {
         self.issue_bound(leaf, &Binding::default())
     }
@@ -192,7 +168,7 @@ impl Authority {
         binding: &Binding,
     ) -> Result<(CertificateDer<'static>, Vec<u8>), Error> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-        Ok((self.sign_bound(leaf, &key, binding)?, key.serialize_der()))
+        Ok((self.sign(leaf, &key, binding)?, key.serialize_der()))
     }
 }
 

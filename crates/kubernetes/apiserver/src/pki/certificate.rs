@@ -24,7 +24,7 @@ const OID_ECDSA_WITH_SHA256: [u8; 8] = [0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, 2];
 
 /// A key usage or extended key usage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Usage {
+pub(crate) enum Usage {
     /// Signatures.
     DigitalSignature,
     /// Encryption of other keys.
@@ -37,7 +37,7 @@ pub enum Usage {
 
 impl Usage {
     /// Parses an entry of a CSR's `spec.usages`. Returns `None` if the built-in signers do not support it.
-    pub fn parse(text: &str) -> Option<Self> {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
         Some(match text {
             "digital signature" => Self::DigitalSignature,
             "key encipherment" => Self::KeyEncipherment,
@@ -50,7 +50,7 @@ impl Usage {
 
 /// A subject alternative name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SubjectAltName {
+pub(crate) enum SubjectAltName {
     /// Email address.
     Email(String),
     /// Host name.

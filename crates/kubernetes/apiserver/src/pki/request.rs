@@ -14,7 +14,7 @@ use x509_parser::x509::AttributeTypeAndValue;
 
 /// The P-256 public key of a request whose signature has been verified.
 #[derive(Clone, Debug)]
-pub struct CsrPublicKey {
+pub(crate) struct CsrPublicKey {
     point: Vec<u8>,
 }
 
@@ -30,7 +30,7 @@ impl PublicKeyData for CsrPublicKey {
 
 /// A parsed certificate request.
 #[derive(Clone, Debug)]
-pub struct ParsedCsr {
+pub(crate) struct ParsedCsr {
     /// The subject, in the form that the signers' rules check.
     pub subject: Subject,
     /// Whether `subject` is unambiguous: there is at most one common name, and all names are strings.
@@ -67,7 +67,7 @@ fn parse(der: &[u8]) -> Result<X509CertificationRequest<'_>, Error> {
 ///
 /// # Errors
 /// [`Error::Request`] when it is malformed, of another key type, or not signed by its own key.
-pub fn parse_csr_public_key(pem: &str) -> Result<CsrPublicKey, Error> {
+pub(crate) fn parse_csr_public_key(pem: &str) -> Result<CsrPublicKey, Error> {
     let der = decode_pem(pem)?;
     let request = parse(&der)?;
     request.verify_signature().map_err(|_| invalid("its signature does not verify"))?;
@@ -83,7 +83,7 @@ pub fn parse_csr_public_key(pem: &str) -> Result<CsrPublicKey, Error> {
 ///
 /// # Errors
 /// [`Error::Request`] when it is malformed.
-pub fn parse_csr(pem: &str) -> Result<ParsedCsr, Error> {
+pub(crate) fn parse_csr(pem: &str) -> Result<ParsedCsr, Error> {
     let der = decode_pem(pem)?;
     let request = parse(&der)?;
     let is_signed = match request.verify_signature() {

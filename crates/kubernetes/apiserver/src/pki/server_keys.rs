@@ -79,9 +79,6 @@ struct ServingCertificate {
 
 impl ServerKeys {
     /// Loads the keys, and generates those that are missing.
-    ///
-    /// # Errors
-    /// If the store fails or stored key material is corrupt.
     pub async fn open(store: Arc<dyn Store>, options: &Options) -> Result<Self, Error> {
         KeySet::create_missing(&*store).await?;
         let keys = Arc::new(KeySet::load(&*store).await?);
@@ -156,7 +153,7 @@ impl ServerKeys {
     }
 
     /// When the serving certificate is due for renewal, in Unix seconds.
-    pub fn renewal_due(&self) -> i64 {
+    pub(crate) fn renewal_due(&self) -> i64 {
         self.serving_expiry() - seconds(self.options.serving_renewal)
     }
 

@@ -79,7 +79,7 @@ fn signing_a_csr_copies_names_and_key_but_not_ca_constraints() {
 
     let authority = new_client_authority("a").unwrap();
     let usages = [Usage::DigitalSignature, Usage::KeyEncipherment, Usage::ServerAuth];
-    let der = authority.sign_csr(&csr, &usages, Duration::from_secs(60)).unwrap();
+    let der = authority.sign_csr(&csr, &usages, Duration::from_secs(60), &Binding::default()).unwrap();
     let (_, certificate) = X509Certificate::from_der(&der).unwrap();
     let issuer = authority.certificate();
     let (_, issuer) = X509Certificate::from_der(&issuer).unwrap();

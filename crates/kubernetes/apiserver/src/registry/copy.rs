@@ -104,9 +104,6 @@ impl ClusterContent {
 }
 
 /// Parses the value that the store has at an object's key. Returns `None` for a default object that was deleted.
-///
-/// # Errors
-/// If the value is corrupt.
 pub fn decode_stored(value: &Bytes) -> Result<Option<Value>, ApiError> {
     Stored::decode(value)?.object().map(|object| object.parse()).transpose()
 }

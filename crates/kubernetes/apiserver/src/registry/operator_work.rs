@@ -211,12 +211,12 @@ impl Registry {
     pub async fn operator_work(&self, cluster: &str) -> Result<Option<OperatorWork>, ApiError> {
         let storage = self.storage();
         let Some(record) = storage.tenancy_record::<WorkRecord>(Key::Work { cluster }).await? else { return Ok(None) };
-        let mut work = OperatorWork::default();
-        work.is_answered = is_answered(storage, cluster, &record).await?;
-        work.last_response = storage.tenancy_record(Key::LastResponse { cluster }).await?;
-        work.written_at = record.written_at;
-        work.object = record.object;
-        Ok(Some(work))
+        Ok(Some(OperatorWork {
+            is_answered: is_answered(storage, cluster, &record).await?,
+            last_response: storage.tenancy_record(Key::LastResponse { cluster }).await?,
+            written_at: record.written_at,
+            object: record.object,
+        }))
     }
 
     /// Calls `on_change` with each logical cluster that gets [work](Self::operator_work) or an answer, and with `None`

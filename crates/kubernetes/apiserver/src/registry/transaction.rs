@@ -75,7 +75,7 @@ impl<'a> Transaction<'a> {
     }
 
     /// Reads a key, and adds the condition that it is unchanged at commit time.
-    pub async fn read_key(&mut self, key: Bytes) -> Result<Option<Entry>, ApiError> {
+    pub(crate) async fn read_key(&mut self, key: Bytes) -> Result<Option<Entry>, ApiError> {
         let entry = self.registry.store().get(&key, None).await.map_err(store_error)?;
         let condition = entry.as_ref().map_or(Condition::Absent, |entry| Condition::ModifiedAt(entry.modified));
         self.txn.conditions.push((key, condition));
@@ -96,7 +96,7 @@ impl<'a> Transaction<'a> {
     }
 
     /// Fails the request with `error`, instead of retrying it, if the condition on `key` does not hold.
-    pub fn fail_on_conflict(&mut self, key: Bytes, error: ApiError) {
+    pub(crate) fn fail_on_conflict(&mut self, key: Bytes, error: ApiError) {
         self.conflict_errors.push((key, error));
     }
 

@@ -2,22 +2,16 @@
 
 use super::Server;
 use runtime::{BackoffOptions, TaskPolicy, TaskSet};
-use tokio::net::TcpListener;
 use transport::tcp::Listener;
 
 impl Server {
     /// Runs [`serve`](Self::serve) as one of `tasks`. Its failure shuts all of them down.
-    pub fn spawn_listener(&self, listener: TcpListener, tasks: &mut TaskSet) {
-        self.spawn_on(listener.into(), tasks);
-    }
-
-    /// Like [`spawn_listener`](Self::spawn_listener), for a listener that may be a part of a shared socket.
-    pub fn spawn_on(&self, listener: Listener, tasks: &mut TaskSet) {
+    pub fn spawn(&self, listener: Listener, tasks: &mut TaskSet) {
         let mut first_run = Some((self.clone(), listener, tasks.shutdown().clone()));
         tasks.spawn("api server", TaskPolicy::Fail, move || {
             let (server, listener, shutdown) = first_run.take().expect("this task is never restarted");
             async move {
-                server.serve_on(listener, shutdown).await;
+                server.serve(listener, shutdown).await;
                 Ok(())
             }
         });

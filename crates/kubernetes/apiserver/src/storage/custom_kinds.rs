@@ -13,7 +13,6 @@ use apimachinery::builtin::apiextensions::{self, is_established};
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
 use serde_json::{Value, json};
-use std::fmt::Write as _;
 use std::sync::Arc;
 use store::{KeyRange, RangeOptions};
 
@@ -32,12 +31,7 @@ pub(crate) fn digest(definition: &Value) -> String {
     let terminating = meta::is_deleting(definition);
     let content = json!([definition["spec"], definition["status"]["acceptedNames"], terminating]).to_string();
     let digest = ring::digest::digest(&ring::digest::SHA256, content.as_bytes());
-    let mut hex = String::with_capacity(32);
-    for byte in digest.as_ref().iter().take(16) {
-        // Writing to a String cannot fail.
-        let _ = write!(hex, "{byte:02x}");
-    }
-    hex
+    data_encoding::HEXLOWER.encode(&digest.as_ref()[..16])
 }
 
 impl Storage {

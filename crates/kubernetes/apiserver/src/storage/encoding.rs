@@ -20,7 +20,7 @@ use std::io::Write as _;
 use store::{Entry, Revision};
 
 /// The annotation that names an object's cluster in lists and watches across all clusters that the server hosts.
-pub const CLUSTER_ANNOTATION: &str = "kcp.io/cluster";
+pub(crate) const CLUSTER_ANNOTATION: &str = "kcp.io/cluster";
 
 const TOMBSTONE: u8 = 0;
 const OBJECT: u8 = 1;

@@ -187,18 +187,18 @@ impl Kind {
     }
 
     /// Whether its objects live in namespaces.
-    pub fn is_namespaced(&self) -> bool {
+    pub(crate) fn is_namespaced(&self) -> bool {
         self.definition.scope == Scope::Namespaced
     }
 
     /// Whether this type of cluster serves the kind. Workspaces serve all kinds, and ordinary clusters only those
     /// marked `Audience::Every`.
-    pub fn is_served_in(&self, cluster: LogicalClusterKind) -> bool {
+    pub(crate) fn is_served_in(&self, cluster: LogicalClusterKind) -> bool {
         self.definition.audience == Audience::Every || cluster == LogicalClusterKind::Workspace
     }
 
     /// Whether objects are persisted. This is false for create-only kinds such as TokenReview.
-    pub fn is_stored(&self) -> bool {
+    pub(crate) fn is_stored(&self) -> bool {
         self.definition.verbs.iter().any(|verb| verb == "get")
     }
 
@@ -343,7 +343,7 @@ impl Definitions {
     }
 
     /// The kinds that one type of logical cluster serves, in discovery order.
-    pub fn served_in(&self, cluster: LogicalClusterKind) -> impl Iterator<Item = &Arc<Kind>> {
+    pub(crate) fn served_in(&self, cluster: LogicalClusterKind) -> impl Iterator<Item = &Arc<Kind>> {
         self.kinds.iter().filter(move |kind| kind.is_served_in(cluster))
     }
 

@@ -118,7 +118,7 @@ impl Reader {
 
     /// Like [`Self::get`], for a cluster whose record is already loaded. Returns `None` if `name` is `None` or the kind
     /// is not registered.
-    pub async fn get_in(
+    pub(crate) async fn get_in(
         &self,
         cluster_record: &LogicalClusterRecord,
         resource: &GroupResource,

@@ -1,7 +1,7 @@
 //! Tests of requests that are forwarded while their cluster moves between two replicas.
 
 use crate::support::{TestServer, builder_on, post, start_with};
-use apiserver::routing::{Route, Router};
+use apiserver::routing::{Route, Router, StreamHandler};
 use apiserver::{Options, registry};
 use parking_lot::Mutex;
 use runtime::Shutdown;
@@ -31,6 +31,10 @@ impl Router for ManualRouter {
 
     fn secret(&self) -> &str {
         "secret"
+    }
+
+    fn stream_handler(&self, _: &str) -> Option<StreamHandler> {
+        None
     }
 }
 

@@ -91,7 +91,7 @@ pub(crate) async fn start_with(builder: ServerBuilder) -> TestServer {
     let shutdown = Shutdown::new();
     let task = tokio::spawn({
         let (server, shutdown) = (server.clone(), shutdown.clone());
-        async move { server.serve(listener, shutdown).await.unwrap() }
+        async move { server.serve(listener.into(), shutdown).await }
     });
     TestServer { server, address, shutdown, task }
 }

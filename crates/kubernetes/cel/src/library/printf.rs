@@ -162,7 +162,7 @@ fn format_hex(value: &Value<'_>, budget: &mut Budget) -> Result<String, Error> {
         }
     };
     budget.charge_bytes(2 * bytes.len())?;
-    Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
+    Ok(data_encoding::HEXLOWER.encode(bytes))
 }
 
 /// Accepts a double or the strings `NaN`, `Infinity` and `-Infinity`.

@@ -38,10 +38,6 @@ fn parse_magnitude(text: &str) -> Option<u64> {
 }
 
 /// Reads a string or bytes literal with its prefix and quotes.
-///
-/// # Errors
-///
-/// Fails on an invalid escape sequence.
 pub(super) fn parse_string(token: &str) -> Result<Literal, &'static str> {
     let (prefix, quoted) = token.split_at(token.find(['\'', '"']).unwrap_or_default());
     let is_bytes = prefix.contains(['b', 'B']);

@@ -1,4 +1,4 @@
-//! Escapes JSON field names that are not valid CEL identifiers.
+//! The escapes of JSON field names that are not valid CEL identifiers.
 //!
 //! Source: the Kubernetes documentation of validation rules, "Field path determination".
 
@@ -29,7 +29,8 @@ const KEYWORDS: [&str; 21] = [
 const ESCAPES: [(&str, &str); 4] = [("__", "__underscores__"), (".", "__dot__"), ("-", "__dash__"), ("/", "__slash__")];
 
 /// Returns the CEL identifier for a field, or `None` if the name cannot be escaped.
-pub fn escape(name: &str) -> Option<String> {
+#[cfg(test)]
+pub(super) fn escape(name: &str) -> Option<String> {
     if KEYWORDS.contains(&name) {
         return Some(format!("__{name}__"));
     }
@@ -54,7 +55,7 @@ pub fn escape(name: &str) -> Option<String> {
 }
 
 /// Returns the field name for a CEL identifier, or `None` if it has an invalid escape.
-pub fn unescape(name: &str) -> Option<String> {
+pub(crate) fn unescape(name: &str) -> Option<String> {
     if !name.contains("__") {
         return Some(name.to_owned());
     }

@@ -1,6 +1,7 @@
 //! Tests of `types`.
 #![allow(clippy::unwrap_used)]
 
+use super::names::escape;
 use super::*;
 use crate::testing::TestFields;
 use proptest::prelude::*;

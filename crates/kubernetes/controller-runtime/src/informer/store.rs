@@ -21,7 +21,7 @@ const MIN_SEARCHED_OBJECTS: usize = 4;
 const MAX_COMPARED_VALUES: usize = 16;
 
 /// The name of the built-in index by owner uid.
-pub const OWNER_INDEX: &str = "owner";
+pub(crate) const OWNER_INDEX: &str = "owner";
 
 /// A change to a cached object. At least one of `before` and `after` is set.
 #[derive(Clone, Debug)]

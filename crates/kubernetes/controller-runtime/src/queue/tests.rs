@@ -114,9 +114,8 @@ async fn overflow_is_reported() {
     assert!((0..3).all(|key| queue.add(key)));
     assert!(!queue.add(3) && !queue.add_after(4, Duration::ZERO));
     assert!(queue.add(2), "already queued");
-    assert_eq!(queue.remaining_capacity(), 0);
-    assert!(queue.take_overflow());
-    assert!(!queue.take_overflow());
+    assert!(!queue.take_overflowed_accounts().is_empty());
+    assert!(queue.take_overflowed_accounts().is_empty());
 }
 
 #[tokio::test(start_paused = true)]
@@ -205,7 +204,7 @@ fn an_account_leaves_room_for_others() {
     let admitted = |account| (0..1000).filter(|name| queue.add(key_of(account, name % 100, *name))).count();
     assert_eq!([1, 2, 3].map(admitted), [200, 160, 128]);
     assert_eq!(queue.take_overflowed_accounts().len(), 3);
-    assert!(queue.add(key_of(4, 0, 0)) && !queue.take_overflow());
+    assert!(queue.add(key_of(4, 0, 0)) && queue.take_overflowed_accounts().is_empty());
 }
 
 #[derive(Clone, Copy, Debug)]

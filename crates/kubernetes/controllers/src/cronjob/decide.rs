@@ -4,7 +4,7 @@
 
 use crate::event::PlannedEvent;
 use crate::meta::{controller_reference, name, uid};
-use apimachinery::cron::{MAX_MISSED_RUNS, PastRuns, Schedule};
+use cron::{MAX_MISSED_RUNS, PastRuns, Schedule};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::Resource;

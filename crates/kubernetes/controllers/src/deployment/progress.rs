@@ -4,7 +4,7 @@ use super::history::is_reused;
 use super::rollout::{
     available_replicas, current_set, desired_replicas, is_complete, replicas, rollout_limits, status_replicas,
 };
-use crate::released_messages::is_progress_of;
+use crate::stored_messages::is_progress_of;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentCondition, DeploymentSpec, DeploymentStatus, ReplicaSet};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;

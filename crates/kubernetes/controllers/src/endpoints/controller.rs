@@ -43,7 +43,7 @@ impl Default for Options {
 }
 
 /// Starts the controller.
-pub fn spawn(client: &Client, informers: &Informers, options: Options, tasks: &mut TaskSet) {
+pub(crate) fn spawn(client: &Client, informers: &Informers, options: Options, tasks: &mut TaskSet) {
     let (services, pods, nodes) = (informers.of::<Service>(), informers.of::<Pod>(), informers.of::<Node>());
     let (endpoints_informer, slices) = (informers.of::<Endpoints>(), informers.of::<EndpointSlice>());
     slices.store().add_index(BY_SERVICE, |slice| service_key(slice).into_iter().collect());

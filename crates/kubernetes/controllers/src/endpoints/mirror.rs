@@ -25,7 +25,7 @@ const ENTRY_OVERHEAD_BYTES: usize = 128;
 
 /// Plans the slices of a Service without a selector. `existing` holds all its managed slices, mirrored or not. An
 /// `ExternalName` Service that still has a selector keeps its slices.
-pub fn mirror(service: &Service, endpoints: Option<&Endpoints>, existing: &[impl AsRef<EndpointSlice>]) -> Plan {
+pub(crate) fn mirror(service: &Service, endpoints: Option<&Endpoints>, existing: &[impl AsRef<EndpointSlice>]) -> Plan {
     let mut plan = Plan::default();
     if service.spec.as_ref().and_then(|spec| spec.selector.as_ref()).is_some_and(|selector| !selector.is_empty()) {
         return plan;

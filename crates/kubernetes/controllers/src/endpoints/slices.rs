@@ -17,7 +17,7 @@ pub(super) const MANAGED_BY: &str = "endpointslice-controller.k8s.io";
 
 /// Changes to EndpointSlices. Updates carry the resource version that they are based on.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Plan {
+pub(crate) struct Plan {
     /// Slices to create; the server names them.
     pub create: Vec<EndpointSlice>,
     /// Slices to update.
@@ -26,16 +26,17 @@ pub struct Plan {
     pub delete: Vec<EndpointSlice>,
 }
 
+#[cfg(test)]
 impl Plan {
     /// Whether no change is needed.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.create.is_empty() && self.update.is_empty() && self.delete.is_empty()
     }
 }
 
 /// Plans the slices of a Service. `existing` holds all its managed slices, mirrored or not, and `zone` returns a node's
 /// zone. Endpoints stay in their slice, which minimizes writes. A Service without endpoints gets one empty slice.
-pub fn plan_slices(
+pub(crate) fn plan_slices(
     service: &Service,
     pods: &[impl AsRef<Pod>],
     zone: impl Fn(&str) -> Option<String>,

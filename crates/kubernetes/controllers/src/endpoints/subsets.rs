@@ -13,7 +13,7 @@ const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
 const MAX_ADDRESSES: usize = 1000;
 
 /// Builds the desired Endpoints of a Service. The annotations of `existing` are preserved.
-pub fn endpoints(service: &Service, pods: &[impl AsRef<Pod>], existing: Option<&Endpoints>) -> Endpoints {
+pub(crate) fn endpoints(service: &Service, pods: &[impl AsRef<Pod>], existing: Option<&Endpoints>) -> Endpoints {
     let empty_spec = ServiceSpec::default();
     let spec = service.spec.as_ref().unwrap_or(&empty_spec);
     let publish_not_ready = spec.publish_not_ready_addresses == Some(true);

@@ -1,5 +1,8 @@
 //! Table and property tests for Endpoints and EndpointSlices.
 
+use super::mirror::mirror;
+use super::slices::{Plan, plan_slices};
+use super::subsets::endpoints;
 use super::*;
 use k8s_openapi::api::core::v1::{Endpoints, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;

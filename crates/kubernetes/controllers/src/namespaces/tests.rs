@@ -30,10 +30,8 @@ fn objects_with_gc_finalizers_are_deleted_again() {
 }
 
 fn summary(is_terminating: bool, finalizers: &[&str]) -> ObjectSummary {
-    let mut summary = ObjectSummary::default();
-    summary.is_terminating = is_terminating;
-    summary.finalizers = finalizers.iter().map(|finalizer| (*finalizer).to_owned()).collect();
-    summary
+    let finalizers = finalizers.iter().map(|finalizer| (*finalizer).to_owned()).collect();
+    ObjectSummary { is_terminating, finalizers, ..ObjectSummary::default() }
 }
 
 /// Fails each list until the corrupt object `n/bad` is deleted.

@@ -5,7 +5,6 @@ use super::condition;
 use super::evict::{Eviction, eviction};
 use super::health::{Health, health};
 use super::heartbeats::Heartbeats;
-use super::taints_to_write;
 use async_trait::async_trait;
 use controller_runtime::{
     Action, Change, Client, ClientError, Controller, ControllerOptions, DeleteOptions, EventRecorder, Informers,
@@ -18,6 +17,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use parking_lot::Mutex;
 use runtime::{BoxError, TaskSet};
 use scheduling::taints::is_suspended;
+use scheduling::taints::taints_to_write;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -64,7 +64,13 @@ impl Default for Options {
 }
 
 /// Starts the controller.
-pub fn spawn(client: &Client, informers: &Informers, recorder: EventRecorder, options: Options, tasks: &mut TaskSet) {
+pub(crate) fn spawn(
+    client: &Client,
+    informers: &Informers,
+    recorder: EventRecorder,
+    options: Options,
+    tasks: &mut TaskSet,
+) {
     let (nodes, pods, leases) = (informers.of::<Node>(), informers.of::<Pod>(), informers.of::<Lease>());
     pods.store().add_index(BY_NODE, |pod| vec![node_of(pod).to_owned()]);
     let reconciler = NodeReconciler {

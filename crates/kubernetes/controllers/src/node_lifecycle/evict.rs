@@ -1,13 +1,13 @@
 //! Decides when `NoExecute` taints evict a Pod.
 
-use super::{NOT_READY, UNREACHABLE};
-use crate::scheduler::tolerates;
 use k8s_openapi::api::core::v1::{Pod, Taint, Toleration};
+use scheduling::taints::{NOT_READY, UNREACHABLE};
+use scheduling::tolerates;
 use std::time::Duration;
 
 /// Whether and when to evict a Pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Eviction {
+pub(crate) enum Eviction {
     /// Do not evict the Pod.
     Stays,
     /// Evict the Pod after this delay, unless the taints change.
@@ -18,7 +18,7 @@ pub enum Eviction {
 
 /// Decides when to evict a Pod from a node with these taints. `default_toleration` applies to the not-ready and
 /// unreachable taints if the Pod has no toleration for them. A taint without `timeAdded` counts from `now`.
-pub fn eviction(pod: &Pod, taints: &[Taint], now: jiff::Timestamp, default_toleration: Duration) -> Eviction {
+pub(crate) fn eviction(pod: &Pod, taints: &[Taint], now: jiff::Timestamp, default_toleration: Duration) -> Eviction {
     if pod.metadata.deletion_timestamp.is_some() {
         return Eviction::Stays;
     }

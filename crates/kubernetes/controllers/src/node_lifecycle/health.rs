@@ -9,7 +9,7 @@ const NODE_REPORTED_CONDITIONS: [&str; 4] = ["Ready", "MemoryPressure", "DiskPre
 
 /// The result of a node health check.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Health {
+pub(crate) struct Health {
     /// The conditions to write. Empty if they are up to date.
     pub conditions: Vec<NodeCondition>,
     /// The time left in the grace period, or `None` if it has expired.
@@ -18,7 +18,7 @@ pub struct Health {
 
 /// Sets a node's conditions to Unknown if `last_heartbeat` is older than `grace`, or than `startup_grace` for a node
 /// that has never posted its status.
-pub fn health(
+pub(crate) fn health(
     node: &Node,
     last_heartbeat: jiff::Timestamp,
     now: jiff::Timestamp,

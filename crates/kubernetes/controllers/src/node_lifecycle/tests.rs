@@ -3,10 +3,13 @@
 //! `Health::look_again` is the time left until a node's heartbeat is overdue. The "quarantine" is the time for which a
 //! Pod is kept while the node that it is bound to has not registered.
 
+use super::evict::{Eviction, eviction};
+use super::health::{Health, health};
 use super::*;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod, Taint};
 use proptest::prelude::*;
+use scheduling::taints::{NOT_READY, UNREACHABLE, UNSCHEDULABLE, taints_by_state, taints_to_write};
 use serde_json::{Value, json};
 use std::time::Duration;
 

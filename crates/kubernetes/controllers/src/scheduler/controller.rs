@@ -9,7 +9,6 @@ use super::preempt::Preemptions;
 use super::prepare::VolumePreparer;
 use crate::compact::unpacked;
 use crate::deferrals::Deferrals;
-use crate::node_lifecycle::taints_by_state;
 use crate::sleep::{SleepingClusters, is_exempt};
 use crate::volumes::claims_of;
 use async_trait::async_trait;
@@ -32,6 +31,7 @@ use scheduling::daemons::{Daemons, MAX_DAEMON_SETS};
 use scheduling::meta::{annotation, controller_of};
 use scheduling::pods::{custom_scheduler, is_daemon, is_finished, is_pending, nominated_node, queue_key};
 use scheduling::sizing::USAGE_ANNOTATION;
+use scheduling::taints::taints_by_state;
 use scheduling::{BindingState, Preparation, Snapshot, Storage};
 use serde_json::json;
 use std::collections::{BTreeSet, HashMap};
@@ -79,13 +79,8 @@ impl Default for Options {
     }
 }
 
-/// Starts the scheduler.
-pub fn spawn(client: &Client, informers: &Informers, recorder: EventRecorder, options: Options, tasks: &mut TaskSet) {
-    spawn_with_sleep(client, informers, recorder, options, &SleepingClusters::default(), tasks);
-}
-
-/// Like [`spawn`], but the Pods of Jobs wait for the workloads of a waking cluster.
-pub(crate) fn spawn_with_sleep(
+/// Starts the scheduler. The Pods of Jobs wait for the workloads of a waking cluster.
+pub(crate) fn spawn(
     client: &Client,
     informers: &Informers,
     recorder: EventRecorder,

@@ -1,10 +1,10 @@
 //! The scheduler's queue and triggers.
 
-use super::Snapshot;
 use super::bound::BoundPods;
 use super::controller::{needs_scheduling, node_affects_scheduling, pod_affects_scheduling, sort_queue};
 use controller_runtime::{Change, ObjectKey, Store};
 use k8s_openapi::api::core::v1::{Node, Pod};
+use scheduling::Snapshot;
 use serde_json::{Value, json};
 use std::sync::Arc;
 

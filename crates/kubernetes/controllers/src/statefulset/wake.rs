@@ -7,7 +7,7 @@ use super::decide::{
     Plan, Revisions, is_healthy, is_ordered, is_terminating, pods_by_ordinal, revision_for, start_ordinal,
 };
 use crate::pods::{is_active, is_finished};
-use crate::released_messages;
+use crate::stored_messages;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetCondition, StatefulSetSpec};
 use k8s_openapi::api::core::v1::Pod;
@@ -26,7 +26,7 @@ fn stored_conditions(set: &StatefulSet) -> &[StatefulSetCondition] {
 
 fn stored_count(set: &StatefulSet) -> Option<i32> {
     let condition = stored_conditions(set).iter().find(|condition| condition.type_ == CONDITION)?;
-    released_messages::restore_count(condition.message.as_deref()?)
+    stored_messages::restore_count(condition.message.as_deref()?)
 }
 
 /// The ordinals of the first `count` members, as far as the spec still has them.
@@ -74,7 +74,7 @@ pub(super) fn conditions_with_count(
             type_: CONDITION.to_owned(),
             status: "True".to_owned(),
             reason: Some("ClusterSlept".to_owned()),
-            message: Some(released_messages::restore_message(count)),
+            message: Some(stored_messages::restore_message(count)),
             last_transition_time: Some(Time(now)),
         });
     }

@@ -9,7 +9,8 @@ use jiff::Timestamp;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-pub use vault_protocol::encoding::{MAX_REQUEST_BYTES, decode_data, encode_data};
+pub use vault_protocol::encoding::MAX_REQUEST_BYTES;
+pub(crate) use vault_protocol::encoding::{decode_data, encode_data};
 
 /// How many secrets a list reads at the same time.
 const CONCURRENT_READS: usize = 8;

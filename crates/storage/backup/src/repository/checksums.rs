@@ -16,6 +16,7 @@ use object_store::{
     CopyOptions, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore, PutMultipartOptions,
     PutOptions, PutPayload, PutResult, Result,
 };
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::{Method, StatusCode};
 use ring::digest::{SHA256, digest};
 use runtime::BoxError;
@@ -137,15 +138,8 @@ impl ChecksumOnDemand {
 
 /// Encodes the key of an object as a signature needs it.
 fn url_path(key: &str) -> String {
-    let mut path = "/".to_owned();
-    for byte in key.trim_start_matches('/').bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~/".contains(&byte) {
-            path.push(char::from(byte));
-        } else {
-            path.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    path
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
+    format!("/{}", utf8_percent_encode(key.trim_start_matches('/'), ESCAPED))
 }
 
 fn asks_for_checksum(error: &object_store::Error) -> bool {

@@ -62,7 +62,7 @@ pub(super) struct Candidate {
 
 impl Retention {
     /// The default of [`Self::window`] for a continuous backup. It also applies to the moments of a former one.
-    pub const DEFAULT_WINDOW: Duration = Duration::from_secs(DAY_SECONDS as u64);
+    pub(crate) const DEFAULT_WINDOW: Duration = Duration::from_secs(DAY_SECONDS as u64);
 
     /// Returns the indices of the backups that expire. `backups` are ordered oldest first.
     pub(super) fn expired(&self, backups: &[Candidate], now: Timestamp) -> Vec<usize> {

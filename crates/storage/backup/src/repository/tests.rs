@@ -72,7 +72,7 @@ impl Server {
         let mut reader = self.repository.read(id, |_| true).await.unwrap();
         let target = tempfile::tempdir().unwrap();
         let disk = disk(target.path());
-        blocking(move || crate::server::restore_from(&mut reader, &Memory::default(), &disk, &[])).await.unwrap();
+        blocking(move || crate::server::restore(&mut reader, &Memory::default(), &disk, &[])).await.unwrap();
         fs::read(target.path().join(VOLUME)).unwrap()
     }
 }

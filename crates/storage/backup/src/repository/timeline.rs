@@ -32,7 +32,7 @@ use super::lineage::Ancestry;
 use super::manifest::{Backup, ClusterInfo, exact_time_of, server_of};
 use super::{KEY_ID_LENGTH, Session, is_hex};
 use crate::{Error, Result};
-use archive_format::released_messages::{self, Loss};
+use archive_format::stored_messages::{self, Loss};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -99,7 +99,7 @@ pub struct Delay {
 impl Delay {
     /// Whether the server had lost the file or its end. The moment then has its last known content.
     pub fn is_missing_on_host(&self) -> bool {
-        matches!(self.reason.as_deref().and_then(released_messages::loss), Some(Loss::Missing | Loss::Truncated))
+        matches!(self.reason.as_deref().and_then(stored_messages::loss), Some(Loss::Missing | Loss::Truncated))
     }
 
     /// Describes the volumes of a logical cluster that a restore has separated from its objects after `since`.

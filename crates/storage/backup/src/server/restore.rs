@@ -3,12 +3,12 @@
 //! The nodes of the original server are not restored, so the restored server starts new ones for its Pods.
 
 use super::{CLUSTER_OBJECT_PREFIX, Omission, declared_backup};
-use crate::archive::{Reader, Record, RecordSource};
+use crate::archive::{Record, RecordSource};
 use crate::disk::Extraction;
 use crate::{Disk, Error, Result};
 use serde::{Deserialize, Serialize};
 use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::path::{Component, Path};
 use store::keys::{Backup, KeyKind};
 use store::{Entry, Op, Revision, Store, Txn};
@@ -64,17 +64,7 @@ impl Report {
 ///
 /// # Errors
 /// If the backup is truncated or damaged.
-pub fn verify(reader: Reader<impl Read>) -> Result<Summary> {
-    inspect(reader).map(|report| report.summary)
-}
-
-/// Like [`verify`], and also returns the files that the backup lacks.
-pub fn inspect(mut reader: Reader<impl Read>) -> Result<Report> {
-    inspect_from(&mut reader)
-}
-
-/// Like [`inspect`], for any source of records.
-pub fn inspect_from(reader: &mut dyn RecordSource) -> Result<Report> {
+pub fn inspect(reader: &mut dyn RecordSource) -> Result<Report> {
     let mut report = Report::default();
     while let Some(record) = reader.next_record()? {
         report.add(&record)?;
@@ -83,27 +73,11 @@ pub fn inspect_from(reader: &mut dyn RecordSource) -> Result<Report> {
 }
 
 /// Writes a backup's entries to `store`, and its files to the state directory of `disk`. It must run on a blocking
-/// thread of a tokio runtime.
+/// thread of a tokio runtime. It skips the entries whose keys start with one of `skipped_prefixes`.
 ///
 /// # Errors
 /// If the backup is truncated or damaged, or the disk is full. The caller then deletes the store and the files.
-pub fn restore(reader: Reader<impl Read>, store: &dyn Store, disk: &Disk) -> Result<Summary> {
-    restore_except(reader, store, disk, &[]).map(|report| report.summary)
-}
-
-/// Like [`restore`], but skips the entries whose keys start with one of `skipped_prefixes`, and also returns the files
-/// that the backup lacks.
-pub fn restore_except(
-    mut reader: Reader<impl Read>,
-    store: &dyn Store,
-    disk: &Disk,
-    skipped_prefixes: &[&str],
-) -> Result<Report> {
-    restore_from(&mut reader, store, disk, skipped_prefixes)
-}
-
-/// Like [`restore_except`], for any source of records.
-pub fn restore_from(
+pub fn restore(
     reader: &mut dyn RecordSource,
     store: &dyn Store,
     disk: &Disk,

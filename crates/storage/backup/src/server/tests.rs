@@ -17,7 +17,7 @@ async fn restore_records(records: Vec<Record>) -> Result<Vec<Entry>> {
     let mut writer = Writer::new(Vec::new(), Kind::Server, None)?;
     records.iter().try_for_each(|record| writer.write(record))?;
     let (archive, target) = (writer.finish()?, store.clone());
-    blocking(move || restore(Reader::open(archive.as_slice())?, &*target, &disk)).await?;
+    blocking(move || restore(&mut Reader::open(archive.as_slice())?, &*target, &disk, &[])).await?;
     Ok(store.range(&all_keys(), RangeOptions::default()).await?.entries)
 }
 
@@ -134,7 +134,8 @@ async fn assert_backup_is_of_one_revision(inner: Arc<dyn Store>) -> Revision {
 
     let (state, key) = (tempfile::tempdir().unwrap(), Key::new(&[7; 32]));
     let store = Arc::new(BusyStore { inner, reads: AtomicUsize::new(0) });
-    let mut reader = download(backup(store, Arc::new(volumes(state.path(), 0)), key.clone()).await, &key).await;
+    let mut reader =
+        download(backup(store, None, Arc::new(volumes(state.path(), 0)), key.clone(), None).await, &key).await;
     assert_eq!(reader.header().revision, Some(expected.revision.0));
     let mut entries = Vec::new();
     while let Some(Record::Entry(entry)) = reader.next_record().unwrap() {
@@ -188,10 +189,10 @@ async fn a_backup_continues_past_busy_and_unreadable_volumes_and_lists_them() {
         let reported = reported.clone();
         move |omission| reported.lock().push(omission)
     };
-    let stream = backup_with_omissions(store.clone(), None, volumes.clone(), key.clone(), on_omission).await;
-    let (reader, target) = (download(stream, &key).await, tempfile::tempdir().unwrap());
+    let stream = backup(store.clone(), None, volumes.clone(), key.clone(), Some(Box::new(on_omission))).await;
+    let (mut reader, target) = (download(stream, &key).await, tempfile::tempdir().unwrap());
     let disk = Disk { state_dir: target.path().to_owned(), min_free_bytes: 0, shutdown: runtime::Shutdown::new() };
-    let report = blocking(move || restore_except(reader, &Memory::default(), &disk, &[])).await.unwrap();
+    let report = blocking(move || restore(&mut reader, &Memory::default(), &disk, &[])).await.unwrap();
 
     let paths: Vec<_> = report.omissions.iter().map(|omission| omission.path.as_str()).collect();
     assert_eq!(paths, ["clusters/a/volumes/loop.img", "clusters/a/volumes/busy.img", "clusters/b/volumes"]);
@@ -204,6 +205,6 @@ async fn a_backup_continues_past_busy_and_unreadable_volumes_and_lists_them() {
 
     // A caller that cannot report omissions gets an error instead of an incomplete backup.
     drop(attached);
-    let reader = download(backup(store, volumes, key.clone()).await, &key).await;
-    assert!(matches!(verify(reader), Err(Error::Aborted(_))));
+    let mut reader = download(backup(store, None, volumes, key.clone(), None).await, &key).await;
+    assert!(matches!(inspect(&mut reader), Err(Error::Aborted(_))));
 }

@@ -26,13 +26,11 @@ pub trait Holders: Send + Sync + 'static {
     /// Calls [`Volumes::send_changes`] on a replica. The stream must fail if that replica does.
     async fn request_changes(
         &self,
-        _replica: &str,
-        _cluster: &str,
-        _marks: &[Marks],
-        _max_bytes: u64,
-    ) -> io::Result<ByteStream> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
+        replica: &str,
+        cluster: &str,
+        marks: &[Marks],
+        max_bytes: u64,
+    ) -> io::Result<ByteStream>;
 }
 
 impl Volumes {

@@ -16,6 +16,14 @@ impl Attachments for NoNodes {
     async fn copy_writes(&self, _: &str, _: &[(PathBuf, Arc<File>)]) -> io::Result<Vec<PathBuf>> {
         Ok(Vec::new())
     }
+
+    async fn clusters_with_nodes(&self) -> io::Result<Vec<String>> {
+        Ok(Vec::new())
+    }
+
+    async fn take_changes(&self, _: &str, _: &[ChangeRequest], _: u64) -> io::Result<Vec<(PathBuf, Changes)>> {
+        Ok(Vec::new())
+    }
 }
 
 pub(crate) fn volumes(state_dir: &Path, min_free_bytes: u64) -> Volumes {
@@ -79,6 +87,14 @@ async fn two_replicas_never_track_the_writes_of_one_cluster_at_once() {
             self.0.lock().await.push("copy");
             Ok(copies.iter().map(|(path, _)| path.clone()).collect())
         }
+
+        async fn clusters_with_nodes(&self) -> io::Result<Vec<String>> {
+            Ok(Vec::new())
+        }
+
+        async fn take_changes(&self, _: &str, _: &[ChangeRequest], _: u64) -> io::Result<Vec<(PathBuf, Changes)>> {
+            Ok(Vec::new())
+        }
     }
 
     let (state, node) = (tempfile::tempdir().unwrap(), Arc::new(Node::default()));
@@ -105,6 +121,14 @@ async fn a_volume_that_another_replica_has_attached_is_copied_by_that_replica() 
         async fn copy_writes(&self, _: &str, copies: &[(PathBuf, Arc<File>)]) -> io::Result<Vec<PathBuf>> {
             copies.iter().map(|(path, copy)| copy.write_all_at(b"new", 0).map(|()| path.clone())).collect()
         }
+
+        async fn clusters_with_nodes(&self) -> io::Result<Vec<String>> {
+            Ok(Vec::new())
+        }
+
+        async fn take_changes(&self, _: &str, _: &[ChangeRequest], _: u64) -> io::Result<Vec<(PathBuf, Changes)>> {
+            Ok(Vec::new())
+        }
     }
 
     struct OtherHost(Volumes);
@@ -122,6 +146,16 @@ async fn a_volume_that_another_replica_has_attached_is_copied_by_that_replica() 
             names: &[String],
         ) -> io::Result<crate::stream::ByteStream> {
             Ok(self.0.send_copies(cluster, names).await)
+        }
+
+        async fn request_changes(
+            &self,
+            _: &str,
+            _: &str,
+            _: &[Marks],
+            _: u64,
+        ) -> io::Result<crate::stream::ByteStream> {
+            Err(io::ErrorKind::Unsupported.into())
         }
     }
 

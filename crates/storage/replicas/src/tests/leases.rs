@@ -74,7 +74,7 @@ async fn a_replica_that_stalls_for_less_than_its_lease_keeps_its_shards() {
 #[tokio::test(start_paused = true)]
 async fn no_controller_commits_outside_its_shards_under_random_partitions() {
     for seed in 0..test_support::rounds(2, 8) {
-        let network = Network { restarts_workloads: seed % 2 == 1, ..Network::default() };
+        let network = Network::default();
         let processes = [network.start("a").await, network.start("b").await, network.start("c").await];
         for step in 0..30 {
             let random = crc32fast::hash(format!("{seed}/{step}").as_bytes());

@@ -161,9 +161,6 @@ impl Journal {
 
     /// Returns all valid records, oldest first, each as its preceding revision and its transactions. Records from
     /// before the last checkpoint may be included and may have gaps.
-    ///
-    /// # Errors
-    /// If the file cannot be read or is corrupt.
     pub(super) fn read(&self) -> io::Result<Vec<(u64, Vec<Txn>)>> {
         let mut bytes = vec![0; usize::try_from(self.file.metadata()?.len()).map_err(io::Error::other)?];
         self.file.read_exact_at(&mut bytes, 0)?;

@@ -43,9 +43,6 @@ impl Offline {
     }
 
     /// Opens the store without releasing the lock.
-    ///
-    /// # Errors
-    /// [`Error::Failed`] if recovery fails.
     pub fn open(self) -> Result<Embedded, Error> {
         Embedded::open_locked(self.directory, self.options)
     }

@@ -8,8 +8,6 @@ use crate::definition::GroupResource;
 use serde_json::Value;
 use std::cmp::Reverse;
 
-pub use crate::builtin::deprecated::classes::*;
-
 /// Legacy annotation for `spec.storageClassName`.
 pub(crate) const STORAGE_CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 /// Legacy annotation for `spec.ingressClassName`.

@@ -13,8 +13,6 @@ use crate::definition::GroupResource;
 use crate::quantity::Quantity;
 use serde_json::{Map, Value, json};
 
-pub use crate::builtin::deprecated::quota::*;
-
 /// Whether quotas track this kind. Events are exempt.
 pub fn is_tracked(kind: &GroupResource) -> bool {
     !kind.is_events()

@@ -14,8 +14,6 @@ use serde_json::Value;
 use spec::{Violation, pod_metadata_and_spec};
 use std::collections::BTreeMap;
 
-pub use crate::builtin::deprecated::security::*;
-
 /// One control of the standards, for a range of versions.
 struct Rule {
     /// Identifier; violations are reported in this order.

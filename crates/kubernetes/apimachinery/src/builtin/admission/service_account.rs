@@ -8,7 +8,7 @@ use crate::builtin::common::value::{
 use serde_json::{Value, json};
 
 /// Where containers find the token of their ServiceAccount.
-pub const TOKEN_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+pub(crate) const TOKEN_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 /// Annotation that marks the mirror of a static Pod.
 pub(crate) const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
 /// The extra 7 seconds distinguish this default from an explicit request for one hour.

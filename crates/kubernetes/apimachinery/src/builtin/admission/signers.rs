@@ -8,8 +8,6 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-pub use crate::builtin::deprecated::signers::*;
-
 /// API group of CertificateSigningRequest.
 pub const GROUP: &str = "certificates.k8s.io";
 /// Resource name of CertificateSigningRequest.

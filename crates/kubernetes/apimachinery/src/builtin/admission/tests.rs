@@ -1,5 +1,6 @@
 //! Tests of the built-in admission plugins for Pods, Nodes and default classes.
 
+use super::service_account::TOKEN_PATH;
 use super::*;
 use crate::builtin::common::value::{list_field, str_field};
 

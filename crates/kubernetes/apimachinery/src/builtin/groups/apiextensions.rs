@@ -27,8 +27,6 @@ use crate::definition::Rules;
 use crate::definition::Scope::Cluster;
 use serde_json::{Map, Value, json};
 
-pub use crate::builtin::deprecated::apiextensions::*;
-
 /// API group of the kind.
 pub const GROUP: &str = "apiextensions.k8s.io";
 /// Plural of the kind.

@@ -19,8 +19,6 @@ use serde_json::{Value, json};
 use std::collections::HashSet;
 use std::time::Duration;
 
-pub use crate::builtin::deprecated::certificates::*;
-
 const CSR_RULES: Rules = Rules { default: None, prepare: Some(prepare), validate: Some(validate) };
 
 /// The `approval` subresource, which updates only `status.conditions`.

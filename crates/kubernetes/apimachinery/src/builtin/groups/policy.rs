@@ -11,8 +11,6 @@ use crate::selector::LabelSelector;
 use crate::status::{ApiError, FieldError};
 use serde_json::{Value, json};
 
-pub use crate::builtin::deprecated::policy::*;
-
 const BUDGET: Rules = Rules { default: None, prepare: Some(prepare), validate: Some(validate) };
 
 /// Maximum entries in `status.disruptedPods` awaiting the controller.

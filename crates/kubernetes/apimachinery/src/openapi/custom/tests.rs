@@ -18,7 +18,7 @@ fn documents(schema: &Value) -> OpenApi {
         "status": {"acceptedNames": {"plural": "widgets", "kind": "Widget"}},
     });
     let definition = Arc::new(crd_versions(&crd).versions.remove(0).definition);
-    OpenApi::with_components(vec![definition], crate::builtin::components().clone())
+    OpenApi::new(vec![definition], crate::builtin::components().clone())
 }
 
 fn v2_types(documents: &OpenApi) -> Value {

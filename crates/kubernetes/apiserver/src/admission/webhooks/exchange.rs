@@ -41,9 +41,6 @@ pub(super) fn review_request(
 }
 
 /// Parses the response of the webhook `name` to the request `uid`. Only a mutating webhook may return a patch.
-///
-/// # Errors
-/// If the response is malformed.
 pub(super) fn parse_response(
     name: &str,
     version: &str,

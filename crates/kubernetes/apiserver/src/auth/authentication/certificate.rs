@@ -9,7 +9,6 @@ use crate::auth::members;
 use crate::pki::{BACKDATE, Binding, CLIENT_AUTHORITY_ORGANISATION};
 use apimachinery::auth::{GROUP_AUTHENTICATED, GROUP_MASTERS, UserInfo};
 use jiff::Timestamp;
-use std::fmt::Write as _;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer as _;
 use x509_parser::time::ASN1Time;
@@ -48,11 +47,7 @@ pub(crate) fn verify(der: &[u8], authority: &[u8], now: i64) -> Option<UserInfo>
     groups.push(GROUP_AUTHENTICATED.to_owned());
     groups.dedup();
     let digest = ring::digest::digest(&ring::digest::SHA256, der);
-    let credential_id = digest.as_ref().iter().fold("X509SHA256=".to_owned(), |mut credential_id, byte| {
-        // Writing to a String cannot fail.
-        let _ = write!(credential_id, "{byte:02x}");
-        credential_id
-    });
+    let credential_id = format!("X509SHA256={}", data_encoding::HEXLOWER.encode(digest.as_ref()));
     let extra = [(CREDENTIAL_ID_KEY.to_owned(), vec![credential_id])].into();
     Some(UserInfo { name, groups, extra, ..UserInfo::default() })
 }

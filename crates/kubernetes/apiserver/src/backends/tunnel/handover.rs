@@ -41,15 +41,9 @@ impl Method {
 }
 
 impl TunnelHub {
-    /// Whether every open stream is certain to continue after [`Self::hand_over`].
+    /// Whether every open stream is certain to continue after [`Self::begin_handover`].
     pub fn can_keep_all_streams(&self) -> bool {
         self.tunnels().values().all(|tunnel| matches!(tunnel.handover, Method::SecondTunnel))
-    }
-
-    /// Makes every node open a new tunnel. Call it after this process has stopped accepting connections. It does not
-    /// wait for the nodes.
-    pub fn hand_over(&self) {
-        drop(self.begin_handover());
     }
 
     /// Makes requests wait until `period` from now for a node that has no tunnel, also those that are waiting already. After
@@ -58,7 +52,8 @@ impl TunnelHub {
         *self.reconnect_deadline.lock() = Instant::now() + period;
     }
 
-    /// Like [`Self::hand_over`]. The returned future completes when each remote node has responded or lost its tunnel.
+    /// Makes every node open a new tunnel. Call it after this process has stopped accepting connections. The returned
+    /// future completes when each remote node has responded or lost its tunnel.
     pub fn begin_handover(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut responses = Vec::new();
         for tunnel in self.tunnels().values() {

@@ -18,15 +18,11 @@ pub trait SuspendedClusters: Send + Sync + 'static {
     async fn wake(&self, cluster: &str) -> Box<dyn Send + Sync>;
 
     /// Whether a logical cluster is asleep, in any mode.
-    fn is_asleep(&self, cluster: &str) -> bool {
-        self.is_suspended(cluster)
-    }
+    fn is_asleep(&self, cluster: &str) -> bool;
 
     /// Like [`Self::wake`], for a cluster whose Pods the sleep has stopped. Returns `None` at once if the cluster is
     /// awake, or if writes must not wake it.
-    async fn wake_for_write(&self, _cluster: &str) -> Option<Box<dyn Send + Sync>> {
-        None
-    }
+    async fn wake_for_write(&self, cluster: &str) -> Option<Box<dyn Send + Sync>>;
 }
 
 impl TunnelHub {

@@ -5,6 +5,7 @@ use apimachinery::auth::UserInfo;
 use apimachinery::schema::decode_bytes;
 use apimachinery::status::ApiError;
 use http::{HeaderMap, HeaderName, HeaderValue};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
 const REMOTE_USER: HeaderName = HeaderName::from_static("x-remote-user");
@@ -102,17 +103,22 @@ pub(super) fn set_identity_headers(headers: &mut HeaderMap, user: &UserInfo) -> 
 
 /// Percent-encodes the characters that are not allowed in a header name.
 fn escape(key: &str) -> String {
-    use std::fmt::Write as _;
-    let mut out = String::with_capacity(key.len());
-    for byte in key.bytes() {
-        if byte.is_ascii_alphanumeric() || b"!#$&'*+-.^_`|~".contains(&byte) {
-            out.push(char::from(byte));
-        } else {
-            // Writing to a String cannot fail.
-            let _ = write!(out, "%{byte:02X}");
-        }
-    }
-    out
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'!')
+        .remove(b'#')
+        .remove(b'$')
+        .remove(b'&')
+        .remove(b'\'')
+        .remove(b'*')
+        .remove(b'+')
+        .remove(b'-')
+        .remove(b'.')
+        .remove(b'^')
+        .remove(b'_')
+        .remove(b'`')
+        .remove(b'|')
+        .remove(b'~');
+    utf8_percent_encode(key, ESCAPED).to_string()
 }
 
 #[cfg(test)]

@@ -63,7 +63,7 @@ impl RetainedLog {
 pub(super) struct Log {
     /// The connections through which the server reaches nodes.
     pub(super) hub: Arc<TunnelHub>,
-    pub(super) retained: Option<Arc<dyn RetainedLogs>>,
+    pub(super) retained: Arc<dyn RetainedLogs>,
 }
 
 #[async_trait]
@@ -103,8 +103,10 @@ impl Log {
             text_response(hold_until_end(node_response.into_body(), (stream_guard, read_guard)))
         };
         let is_finished = matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
-        let Some(retained) = self.retained.as_ref().filter(|_| is_finished) else { return from_node.await };
-        let from_retained = retained.read(target.cluster, target.uid, &container, &options);
+        if !is_finished {
+            return from_node.await;
+        }
+        let from_retained = self.retained.read(target.cluster, target.uid, &container, &options);
         // The node is preferred, because the copy may be truncated.
         if self.hub.is_connected(target.cluster, node) {
             let mut from_node = std::pin::pin!(from_node);

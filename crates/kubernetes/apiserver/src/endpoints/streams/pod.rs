@@ -96,22 +96,8 @@ impl<'a> Target<'a> {
             path.push('/');
             path.push_str(container);
         }
-        format!("{path}?options={}", percent_encode(&json))
+        format!("{path}?options={}", controller_runtime::encode(&json))
     }
-}
-
-/// Percent-encodes everything but unreserved characters (RFC 3986).
-fn percent_encode(text: &str) -> String {
-    use std::fmt::Write;
-    let mut encoded = String::with_capacity(text.len() * 2);
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~') {
-            encoded.push(char::from(byte));
-        } else {
-            let _ = write!(encoded, "%{byte:02X}");
-        }
-    }
-    encoded
 }
 
 /// Parses a boolean query parameter as Kubernetes does. An absent parameter is false, and one without a value is true.

@@ -16,9 +16,6 @@ use store::{Entry, KeyRange, RangeOptions, Revision};
 
 impl Registry {
     /// Returns the usage of one account ID, or of all accounts, from one snapshot of the store.
-    ///
-    /// # Errors
-    /// If the store fails, or a record is corrupt.
     pub async fn usage_report(&self, month: Month, account: Option<&str>) -> Result<UsageReport, ApiError> {
         // All account IDs have the same length, so none is a prefix of another.
         let account = account.unwrap_or_default();
@@ -46,9 +43,6 @@ impl Registry {
     }
 
     /// Compares the current month of an account ID with each monthly limit that it has.
-    ///
-    /// # Errors
-    /// If the store fails, or a record is corrupt.
     pub async fn monthly_limits(&self, account: &str) -> Result<Vec<LimitStatus>, ApiError> {
         let Some(record) = self.storage().tenancy_record::<Account>(Key::Account { account }).await? else {
             return Ok(Vec::new());

@@ -130,7 +130,7 @@ fn sign(context: &WriteContext<'_>, request: &Value, max_lifetime: Duration) -> 
     let usages: Vec<Usage> = usages.filter_map(Usage::parse).collect();
     let lifetime = signers::lifetime(request, max_lifetime);
     let binding = derived::binding_for(context.user, &context.record.name);
-    let certificate = context.record.authority.sign_bound_csr(&csr, &usages, lifetime, &binding);
+    let certificate = context.record.authority.sign_csr(&csr, &usages, lifetime, &binding);
     let certificate = certificate.map_err(|error| error.to_string())?;
     Ok(STANDARD.encode(pki::certificate_pem(&certificate)))
 }

@@ -9,7 +9,7 @@ use crate::nodes::{generate_csr, join};
 use crate::support::{CREDENTIAL_LIFETIME, get};
 use api::market::{BIDDER_LABEL, PROVIDER_LABEL};
 use apimachinery::auth::GROUP_NODES;
-use apiserver::routing::{Route, Router};
+use apiserver::routing::{Route, Router, StreamHandler};
 use apiserver::streams::{StreamOptions, TunnelHub};
 use controller_runtime::{Body, ClientCredential, LogicalClusters as _};
 use hyper_util::rt::TokioIo;
@@ -30,6 +30,10 @@ impl Router for LocalRouter {
 
     fn secret(&self) -> &str {
         "secret"
+    }
+
+    fn stream_handler(&self, _: &str) -> Option<StreamHandler> {
+        None
     }
 }
 

@@ -103,6 +103,10 @@ impl Attachments for SharedNode {
     async fn take_changes(&self, _: &str, requests: &[ChangeRequest], _: u64) -> io::Result<Vec<(PathBuf, Changes)>> {
         Ok(requests.iter().map(|request| (request.file.clone(), Changes::Unknown)).collect())
     }
+
+    async fn clusters_with_nodes(&self) -> io::Result<Vec<String>> {
+        Ok(Vec::new())
+    }
 }
 
 #[tokio::test]

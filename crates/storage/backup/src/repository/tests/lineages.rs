@@ -180,7 +180,7 @@ async fn a_restored_server_has_the_list_of_deleted_clusters_but_not_the_status()
     let target_disk = disk(target.path());
     let restored = Arc::new(Memory::default());
     let store = restored.clone();
-    blocking(move || crate::server::restore_from(&mut reader, &*store, &target_disk, &[])).await.unwrap();
+    blocking(move || crate::server::restore(&mut reader, &*store, &target_disk, &[])).await.unwrap();
     assert!(restored.get(keys[0].as_bytes(), None).await.unwrap().is_some());
     assert!(restored.get(keys[1].as_bytes(), None).await.unwrap().is_none());
 }

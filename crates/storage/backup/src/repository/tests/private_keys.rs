@@ -46,7 +46,7 @@ async fn restored(server: &Server, id: &str, skipped_prefixes: Vec<&'static str>
     let disk = disk(state.path());
     let store = Arc::new(Memory::default());
     let target = store.clone();
-    blocking(move || crate::server::restore_from(&mut reader, &*target, &disk, &skipped_prefixes)).await.unwrap();
+    blocking(move || crate::server::restore(&mut reader, &*target, &disk, &skipped_prefixes)).await.unwrap();
     let mut kinds = Vec::new();
     for kind in KeyKind::ALL {
         if store.get(kind.example(CLUSTER).as_bytes(), None).await.unwrap().is_some() {

@@ -53,7 +53,7 @@ async fn a_restored_volume_that_is_cut_before_the_first_start_is_truncated() {
     let target_disk = disk(target.path());
     let restored = Arc::new(Memory::default());
     let store = restored.clone();
-    blocking(move || crate::server::restore_from(&mut reader, &*store, &target_disk, &[])).await.unwrap();
+    blocking(move || crate::server::restore(&mut reader, &*store, &target_disk, &[])).await.unwrap();
     let inventory = Inventory::new(restored, target.path(), |_, _| Ok(Vec::new()));
     fs::write(target.path().join(VOLUME), "all").unwrap();
     assert_eq!(inventory.truncated_images("a").await.unwrap(), ["v.img"]);
@@ -87,6 +87,10 @@ impl Attachments for BusyNode {
         request.copy.write_all_at(b"end", 400 * ALIGNMENT_BYTES)?;
         let ranges = vec![0..2 * ALIGNMENT_BYTES, 400 * ALIGNMENT_BYTES..400 * ALIGNMENT_BYTES + 3];
         Ok(vec![(request.file.clone(), Changes::Copied(ranges))])
+    }
+
+    async fn clusters_with_nodes(&self) -> io::Result<Vec<String>> {
+        Ok(Vec::new())
     }
 }
 

@@ -57,7 +57,7 @@ pub struct LevelVersion {
 
 impl LevelVersion {
     /// Whether the level allows every Pod.
-    pub fn is_privileged(self) -> bool {
+    pub(crate) fn is_privileged(self) -> bool {
         self.level == Level::Privileged
     }
 }

@@ -7,9 +7,9 @@ use crate::builtin::common::value::{
 };
 use crate::builtin::groups::apps::clear_status;
 use crate::builtin::groups::core::pod::defaults;
-use crate::cron::Schedule;
 use crate::definition::Rules;
 use crate::status::FieldError;
+use cron::Schedule;
 use jiff::tz::TimeZone;
 use serde_json::{Value, json};
 

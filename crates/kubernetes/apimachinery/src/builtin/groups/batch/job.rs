@@ -18,9 +18,9 @@ use serde_json::{Value, json};
 pub(crate) const JOB: Rules = Rules { default: Some(default_job), prepare: Some(prepare), validate: Some(validate) };
 
 /// Label with the Job's uid, by which it selects its Pods.
-pub const CONTROLLER_UID_LABEL: &str = "batch.kubernetes.io/controller-uid";
+pub(crate) const CONTROLLER_UID_LABEL: &str = "batch.kubernetes.io/controller-uid";
 /// Label with the Job's name.
-pub const JOB_NAME_LABEL: &str = "batch.kubernetes.io/job-name";
+pub(crate) const JOB_NAME_LABEL: &str = "batch.kubernetes.io/job-name";
 /// The labels' older names.
 const LEGACY_CONTROLLER_UID_LABEL: &str = "controller-uid";
 const LEGACY_JOB_NAME_LABEL: &str = "job-name";

@@ -13,10 +13,10 @@ pub(crate) const NAMESPACE: Rules =
     Rules { default: Some(default_namespace), prepare: Some(prepare_namespace), validate: Some(validate_namespace) };
 
 /// Label with a Namespace's own name, for selectors.
-pub const NAMESPACE_NAME_LABEL: &str = "kubernetes.io/metadata.name";
+pub(crate) const NAMESPACE_NAME_LABEL: &str = "kubernetes.io/metadata.name";
 
 /// Finalizer in a Namespace's spec that the namespace controller removes.
-pub const NAMESPACE_FINALIZER: &str = "kubernetes";
+pub(crate) const NAMESPACE_FINALIZER: &str = "kubernetes";
 
 fn default_namespace(namespace: &mut Value) {
     let name = str_field(&namespace["metadata"], "name").to_owned();

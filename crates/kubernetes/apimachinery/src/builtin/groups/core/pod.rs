@@ -104,7 +104,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 
 /// Returns `Guaranteed`, `Burstable` or `BestEffort`, based on Pod-level CPU and memory if set and otherwise on the
 /// containers.
-pub fn qos_class(spec: &Value) -> &'static str {
+pub(crate) fn qos_class(spec: &Value) -> &'static str {
     let mut has_resources = false;
     let mut is_guaranteed = true;
     let has_pod_level_resources = is_set(spec, "resources");

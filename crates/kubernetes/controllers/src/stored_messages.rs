@@ -1,5 +1,4 @@
-//! The message texts of conditions that the controllers read back. Released versions have stored them, so they must not
-//! change.
+//! The message texts of conditions that the controllers read back. They are stored, so they must not change.
 
 const RESTORE_PREFIX: &str = "Pods to restore: ";
 

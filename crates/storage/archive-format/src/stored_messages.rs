@@ -1,4 +1,4 @@
-//! The message texts in backups that programs read. Released versions store and read them, so they must not change.
+//! The message texts in backups that programs read. They are stored, so they must not change.
 
 /// The cause for a file that must exist, but does not.
 pub const MISSING: &str = "the file is missing on the host; `admin missing-files` lists all of them";

@@ -1,4 +1,4 @@
-//! The message texts in a Cluster's status that programs read. Released versions have stored them, so they must not change.
+//! The message texts in a Cluster's status that programs read. They are stored, so they must not change.
 
 /// Returns the start of a message of the `Scaling` condition that concerns one Pod. A space or a colon must follow.
 pub fn pod_subject(namespace: &str, name: &str) -> String {
