@@ -9,9 +9,6 @@ use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-#[allow(deprecated)]
-pub use crate::deprecated::forget;
-
 /// Resource limits of a child process. Its descendants inherit them.
 #[derive(Debug, Default)]
 pub struct ChildLimits {

@@ -17,9 +17,6 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
-#[allow(deprecated)]
-pub use crate::deprecated::{give_up_privileges, show_instead};
-
 /// Which side of a [`fork`] this is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fork {

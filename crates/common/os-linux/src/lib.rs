@@ -1,7 +1,6 @@
 //! Linux calls that the safe wrappers leave out. Only this crate and `allocator` have `unsafe`.
 
 pub mod child;
-mod deprecated;
 pub mod ext4;
 pub mod isolation;
 pub mod jail;
@@ -19,5 +18,3 @@ pub mod termination;
 pub mod tree;
 pub mod tun;
 pub mod user_namespace;
-
-pub use deprecated::{passed, turns};

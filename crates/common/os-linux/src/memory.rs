@@ -1,8 +1,5 @@
 //! Limits the free memory that glibc's allocator retains. Has no effect with other C libraries.
 
-#[allow(deprecated)]
-pub use crate::deprecated::give_back;
-
 /// Limits the number of malloc arenas, so that threads reuse each other's freed memory. Call it before spawning
 /// threads.
 pub fn limit_heaps(max_arenas: usize) {

@@ -11,7 +11,6 @@
 //! Records that this program cannot decode are preserved when other records change.
 
 mod change;
-mod deprecated;
 mod file;
 mod format;
 mod lock;

@@ -11,9 +11,9 @@ pub struct Brake {
     /// Its owner according to the operator's configuration. The owner named in the record is not trusted.
     pub owner: BrakeOwner,
     /// Its state.
-    pub reading: BrakeState,
+    pub state: BrakeState,
     /// The command line that clears it.
-    pub clear: String,
+    pub clear_command: String,
 }
 
 /// The owner of a brake.
@@ -46,7 +46,7 @@ pub enum BrakeState {
 impl Brake {
     /// Returns whether work may proceed. An unreadable brake fails closed.
     pub fn is_clear(&self) -> bool {
-        matches!(self.reading, BrakeState::Absent | BrakeState::Clear)
+        matches!(self.state, BrakeState::Absent | BrakeState::Clear)
     }
 }
 
@@ -56,7 +56,7 @@ impl fmt::Display for Brake {
             BrakeOwner::Operator => f.write_str("the operator's stop ")?,
             BrakeOwner::Steward(login) => write!(f, "the stop of steward {login} ")?,
         }
-        match &self.reading {
+        match &self.state {
             BrakeState::Absent => f.write_str("is absent"),
             BrakeState::Clear => f.write_str("is clear"),
             BrakeState::Engaged { by, reason } => write!(f, "was engaged by {by:?}: {reason}"),

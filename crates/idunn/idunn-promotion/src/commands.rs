@@ -88,10 +88,10 @@ impl TargetState {
         let is_idle = self.is_idle();
         match request.kind {
             Operation::Remove => self.check_removal()?,
-            Operation::Rollback if self.site.is_none() && self.current().is_none() => {
+            Operation::Rollback if self.site.is_none() && self.current.is_none() => {
                 return Err(CommandRejected::NotStatic(target()));
             }
-            Operation::Down | Operation::Restart if is_idle && self.current().is_none() => {
+            Operation::Down | Operation::Restart if is_idle && self.current.is_none() => {
                 return Err(CommandRejected::NothingRuns(target()));
             }
             Operation::Down | Operation::Restart if is_idle && self.is_down() => {
@@ -113,7 +113,7 @@ impl TargetState {
     /// # Errors
     /// If its service is not down or a command is pending.
     pub fn check_removal(&self) -> Result<(), CommandRejected> {
-        let is_serving = self.current().is_some() && !self.is_down();
+        let is_serving = self.current.is_some() && !self.is_down();
         if self.is_idle() && !is_serving { Ok(()) } else { Err(CommandRejected::Up(self.target.clone())) }
     }
 
@@ -134,12 +134,12 @@ impl TargetState {
         if tx.kind == Operation::Remove {
             // Some resources may not be deleted yet. A target that is down and has no release counts as removed, so
             // clear `down`.
-            return Ok(Self { down: None, ..self.force_complete(operator, now) });
+            return Ok(Self { down_since: None, ..self.force_complete(operator, now) });
         }
         if tx.has_taken_over() && tx.kind != Operation::Down {
             return Err(CommandRejected::Taken(id.clone()));
         }
-        let is_static_site = tx.release().is_some_and(|release| release.is_site());
+        let is_static_site = tx.release.is_some_and(|release| release.is_site());
         if is_static_site && (tx.kind == Operation::Rollback || tx.phase > Phase::Preparing) {
             return Err(CommandRejected::Flipping(id.clone()));
         }
@@ -162,7 +162,7 @@ impl TargetState {
         if !tx.has_taken_over() {
             return Err(CommandRejected::NotTaken(id.clone()));
         }
-        if tx.may_have_written() && writes == Writes::Refuse {
+        if tx.may_have_written && writes == Writes::Refuse {
             return Err(CommandRejected::MayHaveWritten(id.clone()));
         }
         Ok(self.abort_deployment(operator, now))

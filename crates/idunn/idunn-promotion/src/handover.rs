@@ -132,7 +132,7 @@ fn needs_restore(state: &TargetState, handover: &Handover) -> bool {
 /// Returns whether the candidate can do work for clients in this phase. Without a route, it can do so as soon as
 /// it has the lease and has finished preparing.
 fn may_serve(tx: &Transaction, handover: &Handover) -> bool {
-    let has_route = tx.release().is_some_and(|release| release.policy().has_route());
+    let has_route = tx.release.is_some_and(|release| release.policy.has_route);
     tx.phase >= if has_route || handover.is_preparing { Phase::Routing } else { Phase::Leasing }
 }
 
@@ -176,7 +176,7 @@ pub(super) fn check_snapshot(view: &View<'_>, tx: &Transaction) -> Result<(), St
 /// Postpones the takeover for a limited time while the old process, which keeps serving, has slow work in flight.
 pub(super) fn check_quiet(view: &View<'_>, tx: &Transaction, policy: RolloutPolicy) -> Result<(), Step> {
     let timeout = QUIET_TIMEOUT.min(policy.deadlines.warming / 2);
-    if view.handover.is_some_and(|handover| handover.is_busy) && view.now.since(&tx.phase_started_at()) < timeout {
+    if view.handover.is_some_and(|handover| handover.is_busy) && view.now.since(&tx.phase_started_at) < timeout {
         return Err(Wait::on(WaitReason::Draining, QUIET_POLL_INTERVAL));
     }
     Ok(())

@@ -22,7 +22,7 @@ pub(super) fn reconcile(view: &View<'_>) -> Option<Step> {
     if let Some(resolved_index) = resolved_index {
         return Some(view.write_state(|state| {
             if state.incidents.remove(resolved_index).condition == Condition::CrashLoop {
-                state.restarts.recent_times_mut().clear();
+                state.restarts.recent_times.clear();
             }
         }));
     }
@@ -38,7 +38,7 @@ pub(super) fn reconcile(view: &View<'_>) -> Option<Step> {
 }
 
 fn is_crash_looping(view: &View<'_>) -> bool {
-    let restart_times = view.state.restarts.recent_times();
+    let restart_times = &view.state.restarts.recent_times;
     let is_new_release = view.state.restart.is_some() && view.handover.is_some_and(|handover| handover.is_new_release);
     let threshold = if is_new_release { NEW_RELEASE_CRASH_LOOP_THRESHOLD } else { recovery::CRASH_LOOP_THRESHOLD };
     restart_times.len() >= threshold && view.now.since(&restart_times[0]) < CRASH_LOOP_WINDOW
@@ -50,10 +50,10 @@ fn is_crash_looping(view: &View<'_>) -> bool {
 /// A transaction that has not yet taken over from the old process aborts itself on timeout, so it counts as stuck only
 /// if that abort is overdue.
 fn needs_operator(view: &View<'_>, tx: &Transaction) -> bool {
-    let (Some(taken_over_at), Some(release)) = (tx.took_over_at(), tx.release()) else {
+    let (Some(taken_over_at), Some(release)) = (tx.took_over_at, tx.release) else {
         return tx.phase == Phase::Aborting && is_overdue(view, tx);
     };
-    let timeouts = release.policy().deadlines;
+    let timeouts = release.policy.deadlines;
     let total_timeout = timeouts.starting + timeouts.warming + timeouts.fencing + timeouts.ready + timeouts.routing;
     match tx.phase {
         Phase::Aborting | Phase::Stopping | Phase::Removing => is_overdue(view, tx),
@@ -81,7 +81,7 @@ fn stable_uptime(view: &View<'_>) -> Option<Duration> {
     if view.state.transactions().any(is_restarting) {
         return Some(Duration::ZERO);
     }
-    Some(view.now.since(&view.state.serving()?.serving_since()))
+    Some(view.now.since(&view.state.serving()?.serving_since))
 }
 
 /// Schedules a wakeup for when an incident will close automatically.

@@ -19,10 +19,8 @@
 //! - A *brake* is a switch with which a person pauses deployments or restarts.
 //! - The *registry* is the list of processes that Idunn publishes for Odin, the discovery service.
 
-mod accessors;
 mod brakes;
 mod commands;
-mod deprecated;
 pub mod handover;
 mod incidents;
 mod observed;
@@ -44,7 +42,6 @@ mod tests;
 
 pub use brakes::{Brake, BrakeOwner, BrakeState};
 pub use commands::{CommandRejected, Writes};
-pub use deprecated::root::*;
 pub use observed::{
     Attempts, Build, BuildProgress, Health, Migration, Observation, Observed, Preflight, ProbeResult, Process,
     ReportedStatus, UnmetDependency, Verdict, Versioned, Via, WriteLease,

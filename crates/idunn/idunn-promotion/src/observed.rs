@@ -19,7 +19,7 @@ pub struct Versioned<T> {
     /// The state revision when the observation began.
     pub revision: u64,
     /// The observed value.
-    pub fact: T,
+    pub value: T,
 }
 
 /// All observations of one target. Any of them may be missing, late or repeated.
@@ -41,28 +41,28 @@ pub struct Observed {
     /// The status of the candidate's data migration.
     pub migration: Observation<Migration>,
     /// Whether the candidate writes to a migrated copy of the data, leaving the old process's data untouched.
-    pub apart: Observation<bool>,
+    pub writes_to_copy: Observation<bool>,
     /// The transactions that have a source tree or staged files.
     pub workspaces: Observation<Vec<Name>>,
     /// The list of expected processes that was last published for Odin.
-    pub projection: Observation<Vec<super::RegistryEntry>>,
+    pub registry: Observation<Vec<super::RegistryEntry>>,
     /// The draining process, once all of its clients have disconnected.
-    pub left: Observation<Digest>,
+    pub drained_instance: Observation<Digest>,
     /// The latest probe result per process and path. Results for running processes survive state changes, so that
     /// consecutive failures can be counted.
-    pub answers: Vec<Versioned<ProbeResult>>,
+    pub probe_results: Vec<Versioned<ProbeResult>>,
     /// The latest route preflight per process.
     pub preflights: Vec<Versioned<Preflight>>,
     /// The switches with which a person can block deployments of this target.
-    pub stops: Observation<Vec<Brake>>,
+    pub deployment_brakes: Observation<Vec<Brake>>,
     /// The switch with which an operator can block automatic restarts.
-    pub lifecycle: Observation<Brake>,
+    pub lifecycle_brake: Observation<Brake>,
     /// The new release's unmet dependencies on other targets.
-    pub missing: Observation<Vec<UnmetDependency>>,
+    pub unmet_dependencies: Observation<Vec<UnmetDependency>>,
     /// Odin's verdict on the candidate. `None` if the deployment does not need one.
     pub odin: Option<Versioned<Verdict>>,
     /// The effects attempted since the last state change.
-    pub tried: Vec<Versioned<Attempts>>,
+    pub attempts: Vec<Versioned<Attempts>>,
 }
 
 /// Odin's assessment of a candidate.
@@ -84,7 +84,7 @@ pub struct Process {
     /// Its instance ID, which is never reused.
     pub instance: Digest,
     /// Whether it is running. A process that is being stopped counts as running.
-    pub runs: bool,
+    pub is_running: bool,
 }
 
 /// The observed write lease, which consists of a record and a lock held by the writer.
@@ -104,7 +104,7 @@ pub enum Migration {
     /// The data is in the format that the candidate expects.
     Done,
     /// The data must be migrated first.
-    Wanted,
+    Pending,
     /// The migration failed with this message.
     Failed(String),
 }
@@ -126,7 +126,7 @@ pub enum BuildProgress {
     /// The build failed with this message.
     Failed(String),
     /// The build produced this immutable release.
-    Sealed(ReleaseSpec),
+    Built(ReleaseSpec),
 }
 
 /// The result of a probe, after verification of signatures and nonce.
@@ -137,19 +137,25 @@ pub struct ProbeResult {
     /// The path over which the probe was sent.
     pub via: Via,
     /// When the probe was sent.
-    pub asked: Time,
+    pub sent_at: Time,
     /// The process's response, or the reason that there was no valid one.
-    pub said: Result<ReportedStatus, String>,
+    pub response: Result<ReportedStatus, String>,
     /// Consecutive probes, including this one, that got no response or a `Failed` one.
-    pub in_vain: u32,
+    pub consecutive_failures: u32,
 }
 
 impl ProbeResult {
     /// Continues the consecutive failure count of the previous result.
     pub fn with_previous_failures(self, previous: Option<&Self>) -> Self {
-        let previous = previous
-            .filter(|previous| self.in_vain > 0 && previous.instance == self.instance && previous.via == self.via);
-        Self { in_vain: self.in_vain.saturating_add(previous.map_or(0, |previous| previous.in_vain)), ..self }
+        let previous = previous.filter(|previous| {
+            self.consecutive_failures > 0 && previous.instance == self.instance && previous.via == self.via
+        });
+        Self {
+            consecutive_failures: self
+                .consecutive_failures
+                .saturating_add(previous.map_or(0, |previous| previous.consecutive_failures)),
+            ..self
+        }
     }
 }
 
@@ -168,7 +174,7 @@ pub struct ReportedStatus {
     /// Its health.
     pub health: Health,
     /// The sequence number of the write lease that it holds.
-    pub epoch: Option<u64>,
+    pub lease_epoch: Option<u64>,
 }
 
 /// The health of a process.
@@ -192,7 +198,7 @@ pub struct UnmetDependency {
     /// Whether the dependency must be met before the process starts.
     pub before_start: bool,
     /// A sentence that describes the problem.
-    pub why: String,
+    pub reason: String,
     /// A command that fixes it, if there is one.
     pub help: Option<String>,
 }
@@ -201,9 +207,9 @@ pub struct UnmetDependency {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Preflight {
     /// The proposed backend.
-    pub member: Backend,
+    pub backend: Backend,
     /// The reason that the route would be rejected, if any.
-    pub refused: Option<String>,
+    pub rejection: Option<String>,
 }
 
 /// An attempted effect. If the same effect is needed again, the attempt failed or has not taken effect.
@@ -212,9 +218,9 @@ pub struct Attempts {
     /// The effect.
     pub effect: Effect,
     /// The number of attempts.
-    pub times: u32,
+    pub count: u32,
     /// The time of the last attempt.
-    pub last: Time,
+    pub last_attempt_at: Time,
     /// The last attempt's error, if any.
     pub error: Option<String>,
 }

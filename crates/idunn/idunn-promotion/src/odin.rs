@@ -43,9 +43,9 @@ pub(super) fn check_verdict(view: &View<'_>, tx: &Transaction) -> Result<(), Ste
                 return Err(extend_deadline(view, tx, Wait::on(wait_reason, RETRY_INTERVAL)));
             }
             if can_abort_safely(view, tx)
-                && (is_overdue(view, tx) || view.now.since(&tx.phase_started_at()) >= OUTAGE_TIMEOUT)
+                && (is_overdue(view, tx) || view.now.since(&tx.phase_started_at) >= OUTAGE_TIMEOUT)
             {
-                return Err(abort(outage.reason()));
+                return Err(abort(&outage.reason));
             }
             wait_reason
         }

@@ -14,8 +14,7 @@ use idunn_runtime::Digest;
 /// Returns whether a process may run: it is in service, is a candidate, or was just replaced and is draining.
 pub(super) fn may_run(state: &TargetState, instance: Digest) -> bool {
     let is_serving = || {
-        state.current().is_some_and(|current| current.backend().instance == instance)
-            && !current_process_must_stop(state)
+        state.current.is_some_and(|current| current.backend.instance == instance) && !current_process_must_stop(state)
     };
     let is_used_by_transaction = || {
         state.transactions().any(|tx| match &tx.outcome {
@@ -32,13 +31,13 @@ fn current_process_must_stop(state: &TargetState) -> bool {
     if state.is_down() && state.transactions().all(|tx| tx.phase != Phase::Draining) {
         return true;
     }
-    let Some((tx, current)) = state.controlling_transaction().zip(state.current()) else { return false };
-    let rollout = tx.release().map(|release| release.policy().strategy());
+    let Some((tx, current)) = state.controlling_transaction().zip(state.current) else { return false };
+    let rollout = tx.release.map(|release| release.policy.strategy);
     match rollout {
         _ if tx.kind == Operation::Restart => true,
         Some(Rollout::Overlap) => false,
         // This strategy only has to stop the old process's writes. If it uses a lease, revoking that is enough.
-        Some(Rollout::Fenced) => !current.release().policy().needs_lease(),
+        Some(Rollout::Fenced) => !current.release.policy.needs_lease,
         Some(Rollout::StopFirst) | None => true,
     }
 }
@@ -46,12 +45,12 @@ fn current_process_must_stop(state: &TargetState) -> bool {
 /// Stops processes that may not run, and cleans up after those that have exited.
 pub(super) fn clean_up_processes(view: &View<'_>) -> Option<Step> {
     let processes = view.if_fresh(&view.observed.processes)?;
-    let current = view.state.current().map(|current| current.backend().instance);
+    let current = view.state.current.map(|current| current.backend.instance);
     // The daemon needs a process's records on disk to find the route to it, so keep them until the route points
     // elsewhere.
     let routed = view.if_fresh(&view.observed.route).copied().flatten().map(|backend| backend.instance);
     let must_keep_records = |instance: Digest| Some(instance) == current || Some(instance) == routed;
-    let cleanup_effect = |process: &super::Process| match process.is_running() {
+    let cleanup_effect = |process: &super::Process| match process.is_running {
         true => Effect::Stop(process.instance),
         false => Effect::Remove(process.instance),
     };
@@ -59,7 +58,7 @@ pub(super) fn clean_up_processes(view: &View<'_>) -> Option<Step> {
     let unwanted = processes
         .iter()
         .filter(|process| {
-            !may_run(view.state, process.instance) && (process.is_running() || !must_keep_records(process.instance))
+            !may_run(view.state, process.instance) && (process.is_running || !must_keep_records(process.instance))
         })
         .map(cleanup_effect);
     first_runnable(view, unwanted)
@@ -80,8 +79,8 @@ pub(super) fn first_runnable(view: &View<'_>, effects: impl Iterator<Item = Effe
 /// Returns whether the service needs a write lease or has ever had one. The lease's `epoch` counts the grants.
 pub(super) fn has_lease(state: &TargetState) -> bool {
     let mut releases =
-        state.transactions().filter_map(|tx| tx.release()).chain(state.current().map(|current| current.release()));
-    state.lease.epoch > 0 || releases.any(|release| release.policy().needs_lease())
+        state.transactions().filter_map(|tx| tx.release).chain(state.current.map(|current| current.release));
+    state.lease.epoch > 0 || releases.any(|release| release.policy.needs_lease)
 }
 
 /// Grants or revokes the write lease to match the durable state.
@@ -104,9 +103,8 @@ pub(super) fn sync_lease(view: &View<'_>) -> Option<Step> {
 /// Waits for the lock of a revoked lease to be released, and stops its possible holders after a timeout.
 fn await_lock_release(view: &View<'_>) -> Step {
     let state = view.state;
-    let release =
-        state.current().map(|current| current.release()).or_else(|| state.controlling_transaction()?.release());
-    let timeout = release.map_or(POLL_INTERVAL, |release| release.policy().deadlines.lease_release());
+    let release = state.current.map(|current| current.release).or_else(|| state.controlling_transaction()?.release);
+    let timeout = release.map_or(POLL_INTERVAL, |release| release.policy.deadlines.lease_release);
     let remaining = timeout.saturating_sub(view.now.since(&state.lease.since));
     if !remaining.is_zero() {
         return Wait::on(WaitReason::LeaseStillLocked, remaining);
@@ -115,7 +113,7 @@ fn await_lock_release(view: &View<'_>) -> Step {
     let is_candidate = |instance| state.transactions().any(|tx| tx.phase.is_advancing() && tx.instance == instance);
     let holders = view.if_fresh(&view.observed.processes).into_iter().flatten();
     let stop_effects = holders
-        .filter(|process| process.is_running() && !is_candidate(process.instance))
+        .filter(|process| process.is_running && !is_candidate(process.instance))
         .map(|process| Effect::Stop(process.instance));
     first_runnable(view, stop_effects).unwrap_or_else(|| Wait::on(WaitReason::LeaseStillLocked, POLL_INTERVAL))
 }
@@ -123,8 +121,8 @@ fn await_lock_release(view: &View<'_>) -> Step {
 /// Returns the lease to the current process after an aborted transaction revoked it.
 pub(super) fn return_lease_to_current_process(view: &View<'_>) -> Option<Step> {
     let state = view.state;
-    let current = state.current().filter(|current| current.release().policy().needs_lease())?;
-    let instance = current.backend().instance;
+    let current = state.current.filter(|current| current.release.policy.needs_lease)?;
+    let instance = current.backend.instance;
     if state.controlling_transaction().is_some()
         || state.lease.holder == Some(instance)
         || !may_run(state, instance)
@@ -142,11 +140,11 @@ pub(super) fn return_lease_to_current_process(view: &View<'_>) -> Option<Step> {
 /// Points the proxy at the process that should receive traffic.
 pub(super) fn sync_route(view: &View<'_>) -> Option<Step> {
     let state = view.state;
-    let current = state.serving().filter(|current| current.release().policy().has_route());
-    let current = current.map(|current| current.backend());
+    let current = state.serving().filter(|current| current.release.policy.has_route);
+    let current = current.map(|current| current.backend);
     let promoting = state.controlling_transaction().filter(|tx| matches!(tx.phase, Phase::Routing | Phase::Committing));
     let desired = match promoting {
-        Some(tx) => tx.candidate_backend().filter(|_| tx.release().is_some_and(|release| release.policy().has_route())),
+        Some(tx) => tx.candidate_backend().filter(|_| tx.release.is_some_and(|release| release.policy.has_route)),
         None => current.filter(|backend| view.is_running(backend.instance) && may_run(state, backend.instance)),
     };
     match (*view.if_fresh(&view.observed.route)?, desired) {
@@ -170,17 +168,16 @@ pub(super) fn find_free_port(view: &View<'_>, port_count: u8) -> Result<u8, Step
     let routed = *view.if_fresh(&view.observed.route).ok_or_else(|| unknown("the route"))?;
     let state = view.state;
     let is_in_use = |port_index| {
-        let listens_on_port =
-            |backend: Backend| backend.port_index() == port_index && view.is_running(backend.instance);
-        state.current().is_some_and(|current| listens_on_port(current.backend()))
+        let listens_on_port = |backend: Backend| backend.port_index == port_index && view.is_running(backend.instance);
+        state.current.is_some_and(|current| listens_on_port(current.backend))
             || state
                 .transactions()
-                .any(|tx| tx.replaced.is_some_and(listens_on_port) || tx.port_index() == Some(port_index))
+                .any(|tx| tx.replaced.is_some_and(listens_on_port) || tx.port_index == Some(port_index))
     };
-    let is_routed = |port_index| routed.is_some_and(|backend| backend.port_index() == port_index);
+    let is_routed = |port_index| routed.is_some_and(|backend| backend.port_index == port_index);
     match (0..port_count).find(|&port_index| !is_in_use(port_index) && !is_routed(port_index)) {
         Some(port_index) => Ok(port_index),
-        None if routed.is_some_and(|backend| !is_in_use(backend.port_index())) => Err(Step::Do(Effect::RemoveRoute)),
+        None if routed.is_some_and(|backend| !is_in_use(backend.port_index)) => Err(Step::Do(Effect::RemoveRoute)),
         None => Err(Wait::on(WaitReason::NoFreePort, POLL_INTERVAL)),
     }
 }
@@ -193,22 +190,22 @@ pub fn registry_entries(state: &TargetState) -> Vec<RegistryEntry> {
 fn desired_entries(state: &TargetState) -> impl Iterator<Item = RegistryEntry> {
     let entry_for = |release, instance, has_started| {
         let epoch = state.lease.grant().filter(|grant| grant.instance == instance).map(|grant| grant.epoch);
-        RegistryEntry { release, instance, activated: has_started, epoch }
+        RegistryEntry { release, instance, has_started, epoch }
     };
     let current = state.serving();
-    let current = current.map(|current| entry_for(current.release().id(), current.backend().instance, true));
+    let current = current.map(|current| entry_for(current.release.id, current.backend.instance, true));
     let candidates = state
         .transactions()
-        .filter(|tx| tx.phase.is_advancing() && tx.phase >= Phase::Starting && tx.port_index().is_some())
-        .filter_map(|tx| tx.release().map(|release_spec| (tx, release_spec)))
+        .filter(|tx| tx.phase.is_advancing() && tx.phase >= Phase::Starting && tx.port_index.is_some())
+        .filter_map(|tx| tx.release.map(|release_spec| (tx, release_spec)))
         .filter(|(_, release_spec)| release_spec.is_service())
-        .map(move |(tx, release_spec)| entry_for(release_spec.id(), tx.instance, tx.phase > Phase::Starting));
+        .map(move |(tx, release_spec)| entry_for(release_spec.id, tx.instance, tx.phase > Phase::Starting));
     current.into_iter().chain(candidates)
 }
 
 /// Returns whether the published registry is up to date, or `None` if that is unknown.
 pub(super) fn is_published(view: &View<'_>) -> Option<bool> {
-    Some(view.if_fresh(view.observed.registry())?.iter().copied().eq(desired_entries(view.state)))
+    Some(view.if_fresh(&view.observed.registry)?.iter().copied().eq(desired_entries(view.state)))
 }
 
 /// Publishes the registry if it is out of date.

@@ -34,13 +34,13 @@ const PROBE_FAILURE_THRESHOLD: u32 = 5;
 /// being replaced, or if an operator took the service down.
 pub(super) fn begin_restart(view: &View<'_>) -> Option<Step> {
     let state = view.state;
-    let current = state.current()?;
+    let current = state.current?;
     if state.controlling_transaction().is_some() || state.restart.is_some() || state.is_down() {
         return None;
     }
-    let still_running = view.status(current.backend().instance)? == Status::Running;
+    let still_running = view.status(current.backend.instance)? == Status::Running;
     if still_running {
-        match check_liveness(view, current.backend()) {
+        match check_liveness(view, current.backend) {
             Liveness::Healthy => return None,
             Liveness::Undecided(step) => return Some(step),
             Liveness::Failed => {
@@ -54,11 +54,11 @@ pub(super) fn begin_restart(view: &View<'_>) -> Option<Step> {
     // marks a deployment that was aborted after it began to displace this process.
     let was_aborted = |tx: &Transaction| matches!(tx.outcome, Some(Outcome::FailedAfterFencing(_)));
     let skip_backoff =
-        current.serving_since().boot != view.now.boot || state.deployment.as_ref().is_some_and(was_aborted);
+        current.serving_since.boot != view.now.boot || state.deployment.as_ref().is_some_and(was_aborted);
     Some(view.write_state(|state| {
         // Revisions are never reused, so this ID is unique within the service.
         let id = format!("restart-{}", state.revision).parse().expect("`restart-<number>` is a valid name");
-        if view.now.since(&current.serving_since()) >= STABLE_UPTIME {
+        if view.now.since(&current.serving_since) >= STABLE_UPTIME {
             state.restarts.streak = 0;
         }
         if still_running && !state.incidents.iter().any(|incident| incident.condition == Condition::Unresponsive) {
@@ -68,10 +68,10 @@ pub(super) fn begin_restart(view: &View<'_>) -> Option<Step> {
         state.clear_lease_holder(view.now);
         let mut tx = Transaction::new(state, id, Operation::Restart, String::new(), view.now);
         tx.phase = Phase::Starting;
-        tx.set_release(Some(current.release()));
-        tx.set_took_over_at(Some(view.now));
+        tx.release = Some(current.release);
+        tx.took_over_at = Some(view.now);
         if !skip_backoff {
-            tx.set_start_delay(record_restart(&mut state.restarts, view.now));
+            tx.start_delay = record_restart(&mut state.restarts, view.now);
         }
         state.restart = Some(tx);
     }))
@@ -80,14 +80,14 @@ pub(super) fn begin_restart(view: &View<'_>) -> Option<Step> {
 /// Returns whether the candidate of a restart or a backup may try a change of the configuration. The attempt after a
 /// failed change has no backoff, so it must use the admitted configuration, even if the files have changed again.
 pub fn may_try_change(tx: &Transaction) -> bool {
-    tx.attempt == 1 || !tx.start_delay().is_zero()
+    tx.attempt == 1 || !tx.start_delay.is_zero()
 }
 
 /// Returns whether a transaction gives up its candidate, between two consecutive states, because that did not become
 /// healthy. A reboot, a cancellation or a failed snapshot says nothing about the candidate's configuration.
 pub fn has_candidate_failed(before: &Transaction, after: &Transaction) -> bool {
     if before.instance != after.instance {
-        return before.phase_started_at().boot == after.phase_started_at().boot;
+        return before.phase_started_at.boot == after.phase_started_at.boot;
     }
     let Some(Outcome::FailedBeforeFencing(failure) | Outcome::FailedAfterFencing(failure)) = &after.outcome else {
         return false;
@@ -112,11 +112,11 @@ enum Liveness {
 /// cannot cause a restart.
 fn check_liveness(view: &View<'_>, backend: Backend) -> Liveness {
     let send_probe = Liveness::Undecided(Step::Do(Effect::probe(backend, Via::Private)));
-    let mut probes = view.observed.probe_results().iter().map(|probe| probe.value());
+    let mut probes = view.observed.probe_results.iter().map(|probe| &probe.value);
     let last_probe = probes.find(|probe| probe.instance == backend.instance && probe.via == Via::Private);
     let Some(last_probe) = last_probe else { return send_probe };
-    let age = view.now.since(&last_probe.sent_at());
-    let failures = last_probe.consecutive_failures();
+    let age = view.now.since(&last_probe.sent_at);
+    let failures = last_probe.consecutive_failures;
     let period = if failures == 0 { PROBE_PERIOD } else { PROBE_RETRY_PERIOD };
     if failures >= PROBE_FAILURE_THRESHOLD && age < PROBE_PERIOD {
         Liveness::Failed
@@ -133,16 +133,16 @@ fn check_liveness(view: &View<'_>, backend: Backend) -> Liveness {
 pub(super) fn record_restart(restarts: &mut Restarts, now: Time) -> Duration {
     let backoff = INITIAL_RESTART_BACKOFF.saturating_mul(1 << restarts.streak.min(10)).min(MAX_RESTART_BACKOFF);
     restarts.streak = restarts.streak.saturating_add(1);
-    if restarts.recent_times().len() >= CRASH_LOOP_THRESHOLD {
-        restarts.recent_times_mut().remove(0);
+    if restarts.recent_times.len() >= CRASH_LOOP_THRESHOLD {
+        restarts.recent_times.remove(0);
     }
-    restarts.recent_times_mut().push(now);
+    restarts.recent_times.push(now);
     backoff
 }
 
 /// Blocks a restart while the lifecycle brake is engaged or unreadable.
 pub(super) fn check_brake(view: &View<'_>) -> Result<(), Step> {
-    match view.if_fresh(view.observed.lifecycle_brake()) {
+    match view.if_fresh(&view.observed.lifecycle_brake) {
         None => Err(Wait::on(WaitReason::Unknown("the lifecycle brake"), POLL_INTERVAL)),
         Some(brake) if !brake.is_clear() => Err(Wait::on(WaitReason::Braked(brake.clone()), POLL_INTERVAL)),
         Some(_) => Ok(()),

@@ -27,15 +27,15 @@ fn prune_old_releases(view: &View<'_>) -> Option<Step> {
     let state = view.state;
     let releases_in_use = || {
         // A static site needs its current release and the previous one, for rollback.
-        let site = state.site.into_iter().flat_map(|site| [Some(site.current()), site.previous()]).flatten();
-        let transactions = state.transactions().filter_map(|tx| tx.release());
-        transactions.chain(state.current().map(|current| current.release())).chain(site)
+        let site = state.site.into_iter().flat_map(|site| [Some(site.current), site.previous]).flatten();
+        let transactions = state.transactions().filter_map(|tx| tx.release);
+        transactions.chain(state.current.map(|current| current.release)).chain(site)
     };
     let retained_count = releases_in_use()
-        .map(|release_spec| release_spec.policy().retained_releases())
+        .map(|release_spec| release_spec.policy.retained_releases)
         .max()
         .unwrap_or(DEFAULT_RETAINED_RELEASES);
     let prunable = view.if_fresh(&view.observed.releases)?.iter().skip(usize::from(retained_count));
-    let prunable = prunable.filter(|release| !releases_in_use().any(|release_spec| release_spec.id() == **release));
+    let prunable = prunable.filter(|release| !releases_in_use().any(|release_spec| release_spec.id == **release));
     first_runnable(view, prunable.copied().map(Effect::Prune))
 }

@@ -13,8 +13,8 @@ use idunn_runtime::Digest;
 
 /// Begins a rollback to the previous release.
 pub(super) fn begin_rollback(state: &TargetState, tx: &mut Transaction) {
-    tx.set_release(state.site.and_then(|site| site.previous()));
-    if tx.release().is_none() {
+    tx.release = state.site.and_then(|site| site.previous);
+    if tx.release.is_none() {
         let reason = "there is nothing to roll back to: no earlier release of a static target is known".to_owned();
         tx.phase = Phase::Complete;
         tx.outcome = Some(Outcome::FailedBeforeFencing(Failure::Rollback(reason)));
@@ -31,13 +31,13 @@ pub(super) fn check_rollback(
     let reject = |reason: &str| {
         Err(abort_step(view, tx, Failure::Rollback(format!("there is nothing to roll back to: {reason}"))))
     };
-    if !releases.contains(&release.id()) {
+    if !releases.contains(&release.id) {
         return reject("the earlier release is missing or has been modified");
     }
     let Some(linked_release) = view.if_fresh(&view.observed.link) else {
         return Err(enforce_deadline(view, tx, Wait::on(WaitReason::Unknown("the link"), POLL_INTERVAL))?);
     };
-    if *linked_release != view.state.site.map(|site| site.current().id()) {
+    if *linked_release != view.state.site.map(|site| site.current.id) {
         return reject("the symlink does not point to the last deployed release");
     }
     Ok(())
@@ -47,8 +47,8 @@ pub(super) fn check_rollback(
 pub(super) fn switch_symlink(view: &View<'_>, tx: &Transaction, release: ReleaseSpec) -> Result<Step, Step> {
     match view.if_fresh(&view.observed.link) {
         None => enforce_deadline(view, tx, Wait::on(WaitReason::Unknown("the link"), POLL_INTERVAL)),
-        Some(linked_release) if *linked_release == Some(release.id()) => Ok(commit(view, tx, release)),
-        Some(_) => enforce_deadline(view, tx, Step::Do(Effect::switch_symlink(release.id()))),
+        Some(linked_release) if *linked_release == Some(release.id) => Ok(commit(view, tx, release)),
+        Some(_) => enforce_deadline(view, tx, Step::Do(Effect::switch_symlink(release.id))),
     }
 }
 
@@ -56,7 +56,7 @@ pub(super) fn switch_symlink(view: &View<'_>, tx: &Transaction, release: Release
 pub(super) fn advance_aborting(view: &View<'_>, tx: &Transaction, release: ReleaseSpec) -> Result<Step, Step> {
     match view.if_fresh(&view.observed.link) {
         None => Ok(Wait::on(WaitReason::Unknown("the link"), POLL_INTERVAL)),
-        Some(linked_release) if *linked_release == Some(release.id()) => Ok(commit(view, tx, release)),
+        Some(linked_release) if *linked_release == Some(release.id) => Ok(commit(view, tx, release)),
         Some(_) => Ok(view.write_transaction(tx, |_, tx| tx.enter_phase(Phase::Complete, view.now))),
     }
 }
@@ -67,12 +67,12 @@ fn commit(view: &View<'_>, tx: &Transaction, release: ReleaseSpec) -> Step {
     view.write_transaction(tx, |state, tx| {
         tx.enter_phase(Phase::Complete, view.now);
         tx.outcome = Some(Outcome::Succeeded);
-        let replaced = state.site.filter(|site| site.current().id() != release.id());
-        let previous = replaced.map(|replaced| replaced.current()).or(state.site.and_then(|site| site.previous()));
-        state.site = Some(Site::new(release, previous, view.now));
+        let replaced = state.site.filter(|site| site.current.id != release.id);
+        let previous = replaced.map(|replaced| replaced.current).or(state.site.and_then(|site| site.previous));
+        state.site = Some(Site { current: release, previous, since: view.now });
         // If a long-running service was deployed under this name before, retire that service.
-        state.set_current(None);
-        state.set_down_since(None);
+        state.current = None;
+        state.down_since = None;
         take_over_target(view, state, tx);
     })
 }

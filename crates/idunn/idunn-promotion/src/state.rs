@@ -31,9 +31,11 @@ pub struct TargetState {
     /// The automatic restart in progress.
     pub restart: Option<Transaction>,
     /// The process in service and its release. The daemon restarts that release if the process exits.
-    pub admitted: Option<DeployedInstance>,
+    #[serde(rename = "admitted")]
+    pub current: Option<DeployedInstance>,
     /// When an operator took the target down. While this is set, the service is not restarted.
-    pub down: Option<Time>,
+    #[serde(rename = "down")]
+    pub down_since: Option<Time>,
     /// The current release of a static target.
     pub site: Option<Site>,
     /// The write lease.
@@ -58,8 +60,8 @@ impl TargetState {
             queue: Vec::new(),
             deployment: None,
             restart: None,
-            admitted: None,
-            down: None,
+            current: None,
+            down_since: None,
             site: None,
             lease: Lease { epoch: 0, holder: None, since: now },
             restarts: Restarts::default(),
@@ -70,29 +72,29 @@ impl TargetState {
     /// Returns the transaction that has taken over the target and so controls its lease and route. There is at most
     /// one.
     pub fn controlling_transaction(&self) -> Option<&Transaction> {
-        self.transactions().find(|tx| tx.taken.is_some() && tx.phase.is_advancing())
+        self.transactions().find(|tx| tx.took_over_at.is_some() && tx.phase.is_advancing())
     }
 
     /// Returns the process in service and its release, unless the target is down.
     pub fn serving(&self) -> Option<DeployedInstance> {
-        self.admitted.filter(|_| self.down.is_none())
+        self.current.filter(|_| self.down_since.is_none())
     }
 
     /// Returns the deployed release of the service or static site, even if the service is down.
     pub fn current_release(&self) -> Option<ReleaseSpec> {
-        self.current().map(|current| current.release()).or(self.site.map(|site| site.current()))
+        self.current.map(|current| current.release).or(self.site.map(|site| site.current))
     }
 
     /// Returns whether an operator has taken the target down.
     pub fn is_down(&self) -> bool {
-        self.down.is_some()
+        self.down_since.is_some()
     }
 
     /// Returns the process that is draining its connections.
     pub fn draining(&self) -> Option<Backend> {
         self.transactions().find_map(|tx| match tx.phase {
-            Phase::Draining => self.admitted.map(|current| current.member),
-            Phase::Complete => tx.replaced.filter(|_| tx.outcome == Some(Outcome::Admitted)),
+            Phase::Draining => self.current.map(|current| current.backend),
+            Phase::Complete => tx.replaced.filter(|_| tx.outcome == Some(Outcome::Succeeded)),
             _ => None,
         })
     }
@@ -101,8 +103,8 @@ impl TargetState {
     ///
     /// This state stays on disk after a removal, so that instance IDs and lease epochs are never reused.
     pub fn is_removed(&self) -> bool {
-        let has_no_release = self.admitted.is_none() && self.site.is_none();
-        self.down.is_some() && has_no_release && self.deployment.is_none() && self.queue.is_empty()
+        let has_no_release = self.current.is_none() && self.site.is_none();
+        self.down_since.is_some() && has_no_release && self.deployment.is_none() && self.queue.is_empty()
     }
 
     /// Returns the transactions in progress.
@@ -143,7 +145,8 @@ pub struct Request {
     /// The operation.
     pub kind: Operation,
     /// The user who submitted it.
-    pub by: String,
+    #[serde(rename = "by")]
+    pub requested_by: String,
     /// The submission time.
     pub at: Time,
 }
@@ -171,7 +174,8 @@ pub enum Operation {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Phase {
     /// The release is built and installed.
-    Sealing,
+    #[serde(rename = "Sealing")]
+    Preparing,
     /// The candidate starts on a private address. For a static target, the symlink is switched.
     Starting,
     /// The candidate must answer a probe with a signed response, which proves that it is the expected process.
@@ -189,7 +193,8 @@ pub enum Phase {
     /// A service being taken down finishes its requests and receives no new ones.
     Draining,
     /// The service stops and releases the write lease.
-    Ending,
+    #[serde(rename = "Ending")]
+    Stopping,
     /// The target's remaining resources are deleted.
     Removing,
     /// The transaction's changes are undone.
@@ -213,25 +218,32 @@ pub struct Transaction {
     /// The operation.
     pub kind: Operation,
     /// The user who submitted it.
-    pub by: String,
+    #[serde(rename = "by")]
+    pub requested_by: String,
     /// The current phase.
     pub phase: Phase,
     /// The time from which the phase's deadline is measured.
-    pub since: Time,
+    #[serde(rename = "since")]
+    pub phase_started_at: Time,
     /// The release being deployed, once it is built.
-    pub sealed: Option<ReleaseSpec>,
+    #[serde(rename = "sealed")]
+    pub release: Option<ReleaseSpec>,
     /// The number of the current start attempt, from 1.
     pub attempt: u32,
     /// The candidate's instance ID, which identifies one process and is never reused.
     pub instance: Digest,
     /// The index of the candidate's private address.
-    pub slot: Option<u8>,
+    #[serde(rename = "slot")]
+    pub port_index: Option<u8>,
     /// The restart backoff: how long after the start of the phase the candidate may start.
-    pub pause: Duration,
+    #[serde(rename = "pause")]
+    pub start_delay: Duration,
     /// When the transaction took over the target. While this is `None`, the old process is unaffected.
-    pub taken: Option<Time>,
+    #[serde(rename = "taken")]
+    pub took_over_at: Option<Time>,
     /// Whether the candidate of any attempt was assigned the write lease, and so may have written data.
-    pub leased: bool,
+    #[serde(rename = "leased")]
+    pub may_have_written: bool,
     /// The replaced process, which is allowed to drain.
     pub replaced: Option<Backend>,
     /// The result, set on completion or when an abort begins.
@@ -245,15 +257,15 @@ impl Transaction {
             instance: Self::next_instance(state, &id),
             id,
             kind,
-            by: requested_by,
-            phase: Phase::Sealing,
-            since: now,
-            sealed: None,
+            requested_by,
+            phase: Phase::Preparing,
+            phase_started_at: now,
+            release: None,
             attempt: 1,
-            slot: None,
-            pause: Duration::ZERO,
-            taken: None,
-            leased: false,
+            port_index: None,
+            start_delay: Duration::ZERO,
+            took_over_at: None,
+            may_have_written: false,
             replaced: None,
             outcome: None,
         }
@@ -262,12 +274,12 @@ impl Transaction {
     /// Moves to `phase` and starts its timeout.
     pub(super) fn enter_phase(&mut self, phase: Phase, now: Time) {
         self.phase = phase;
-        self.since = now;
+        self.phase_started_at = now;
     }
 
     /// Returns whether the transaction has taken over from the old process, which is unaffected until then.
     pub fn has_taken_over(&self) -> bool {
-        self.taken.is_some()
+        self.took_over_at.is_some()
     }
 
     /// Derives the instance ID for the next attempt. It is unique because revisions are never reused.
@@ -277,19 +289,22 @@ impl Transaction {
 
     /// Returns the candidate as a route backend, once it has an address.
     pub fn candidate_backend(&self) -> Option<Backend> {
-        self.slot.map(|port_index| Backend::new(self.instance, port_index))
+        self.port_index.map(|port_index| Backend { instance: self.instance, port_index })
     }
 
     /// Whether this deployment is being retried because its candidate exited after it was granted the write lease.
     pub fn crashed_with_lease(&self) -> bool {
         // `pause` is the restart backoff, which is zero when the retry follows a reboot or a rejected change.
-        self.kind != Operation::Restart && self.leased && self.phase.is_advancing() && !self.pause.is_zero()
+        self.kind != Operation::Restart
+            && self.may_have_written
+            && self.phase.is_advancing()
+            && !self.start_delay.is_zero()
     }
 
     /// Returns whether the transaction can be undone safely, because no candidate has had the write lease. An automatic
     /// restart cannot be undone, because there is no working process to return to.
     pub fn is_reversible(&self) -> bool {
-        self.kind != Operation::Restart && !self.leased
+        self.kind != Operation::Restart && !self.may_have_written
     }
 }
 
@@ -297,22 +312,24 @@ impl Transaction {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReleaseSpec {
     /// The digest of the release.
-    pub release: Digest,
+    #[serde(rename = "release")]
+    pub id: Digest,
     /// The digest of the deployment plan, which describes how to build and run the release.
     pub plan: Digest,
     /// The plan's rollout parameters.
-    pub terms: RolloutPolicy,
+    #[serde(rename = "terms")]
+    pub policy: RolloutPolicy,
 }
 
 impl ReleaseSpec {
     /// Returns whether this is a release of a static site.
     pub fn is_site(&self) -> bool {
-        self.terms.product == TargetType::Site
+        self.policy.target_type == TargetType::Site
     }
 
     /// Returns whether this is a release of a long-running service.
     pub fn is_service(&self) -> bool {
-        self.terms.product == TargetType::Service
+        self.policy.target_type == TargetType::Service
     }
 }
 
@@ -320,21 +337,28 @@ impl ReleaseSpec {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RolloutPolicy {
     /// The type of target.
-    pub product: TargetType,
+    #[serde(rename = "product")]
+    pub target_type: TargetType,
     /// Whether the service has a stable endpoint.
-    pub routed: bool,
+    #[serde(rename = "routed")]
+    pub has_route: bool,
     /// Whether the service writes data and therefore needs the write lease.
-    pub leased: bool,
+    #[serde(rename = "leased")]
+    pub needs_lease: bool,
     /// When the old process must stop.
-    pub rollout: Rollout,
+    #[serde(rename = "rollout")]
+    pub strategy: Rollout,
     /// The number of private addresses available.
-    pub slots: u8,
+    #[serde(rename = "slots")]
+    pub port_count: u8,
     /// The number of releases to retain. Releases in use are always retained.
-    pub retain: u8,
+    #[serde(rename = "retain")]
+    pub retained_releases: u8,
     /// How long each phase may take.
     pub deadlines: Deadlines,
     /// How long a replaced process may drain.
-    pub drain: Duration,
+    #[serde(rename = "drain")]
+    pub drain_timeout: Duration,
 }
 
 /// The type of a target.
@@ -367,7 +391,8 @@ pub struct Deadlines {
     /// Timeout for the candidate to prove its identity.
     pub warming: Duration,
     /// Timeout for a process to release a revoked lease before it is stopped.
-    pub letting_go: Duration,
+    #[serde(rename = "letting_go")]
+    pub lease_release: Duration,
     /// Timeout for the write lease to become free.
     pub fencing: Duration,
     /// Timeout for the candidate to become ready.
@@ -385,7 +410,7 @@ impl Default for Deadlines {
             installing: seconds(300),
             starting: seconds(120),
             warming: seconds(300),
-            letting_go: seconds(10),
+            lease_release: seconds(10),
             fencing: seconds(120),
             ready: seconds(300),
             routing: seconds(120),
@@ -398,20 +423,25 @@ impl Default for Deadlines {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeployedInstance {
     /// Its process and address.
-    pub member: Backend,
+    #[serde(rename = "member")]
+    pub backend: Backend,
     /// Its release.
-    pub sealed: ReleaseSpec,
+    #[serde(rename = "sealed")]
+    pub release: ReleaseSpec,
     /// When this process was deployed.
-    pub since: Time,
+    #[serde(rename = "since")]
+    pub serving_since: Time,
 }
 
 /// The current and previous releases of a static target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Site {
     /// The release that the symlink should point to.
-    pub shown: ReleaseSpec,
+    #[serde(rename = "shown")]
+    pub current: ReleaseSpec,
     /// The previous release.
-    pub before: Option<ReleaseSpec>,
+    #[serde(rename = "before")]
+    pub previous: Option<ReleaseSpec>,
     /// When the switch was observed.
     pub since: Time,
 }
@@ -422,7 +452,8 @@ pub struct Backend {
     /// The process's instance ID.
     pub instance: Digest,
     /// The index of its private address.
-    pub slot: u8,
+    #[serde(rename = "slot")]
+    pub port_index: u8,
 }
 
 /// The desired state of the write lease. The holder is recorded before a grant and cleared before a revocation.
@@ -458,7 +489,8 @@ pub struct Restarts {
     /// The number of consecutive restarts without a stable period between them.
     pub streak: u32,
     /// The times of the latest restarts, oldest first. Only as many are kept as crash loop detection needs.
-    pub charged: Vec<Time>,
+    #[serde(rename = "charged")]
+    pub recent_times: Vec<Time>,
 }
 
 /// A problem that needs an operator's attention.
@@ -474,7 +506,8 @@ pub struct Incident {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Condition {
     /// The service is in a crash loop. Restarts continue.
-    ContinuityExhausted,
+    #[serde(rename = "ContinuityExhausted")]
+    CrashLoop,
     /// This transaction is stuck and cannot be aborted automatically.
     OperatorRequired(Name),
     /// The process failed its liveness probes and was restarted.
@@ -485,7 +518,8 @@ pub enum Condition {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
     /// It succeeded: the release is deployed, or the target is down or removed.
-    Admitted,
+    #[serde(rename = "Admitted")]
+    Succeeded,
     /// The target was already in the requested state.
     Unchanged,
     /// It was aborted before taking over the target, so the old process was unaffected.
@@ -526,20 +560,23 @@ pub enum Failure {
     Migration(String),
     /// A deployment superseded the restart.
     #[error("it was superseded by a deployment")]
-    Yielded,
+    #[serde(rename = "Yielded")]
+    Superseded,
     /// The target cannot be removed because it is not down.
     #[error("the service is not down")]
-    Up,
+    #[serde(rename = "Up")]
+    StillRunning,
     /// The target has no deployed service.
     #[error("no service is admitted, so there is nothing to take down or restart")]
-    NothingRuns,
+    #[serde(rename = "NothingRuns")]
+    NotDeployed,
 }
 
 impl Phase {
     /// Describes the phase, as a clause to follow "while".
     pub fn activity(self) -> &'static str {
         match self {
-            Self::Sealing => "preparing the release",
+            Self::Preparing => "preparing the release",
             Self::Starting => "starting",
             Self::Warming => "warming up",
             Self::Fencing => "fencing the old process",
@@ -548,7 +585,7 @@ impl Phase {
             Self::Routing => "moving the stable endpoint",
             Self::Committing => "committing",
             Self::Draining => "draining",
-            Self::Ending => "stopping",
+            Self::Stopping => "stopping",
             Self::Removing => "removing the target",
             Self::Aborting => "aborting",
             Self::Complete => "completing",

@@ -35,7 +35,7 @@ pub enum Effect {
     /// Start a process on a private address. An instance that has exited is never started again.
     Start {
         /// The instance ID and address.
-        member: Backend,
+        backend: Backend,
         /// The release to run.
         release: Digest,
     },
@@ -44,16 +44,16 @@ pub enum Effect {
     /// Clean up after a process that has exited.
     Remove(Digest),
     /// Probe a process for its signed status.
-    Challenge {
+    Probe {
         /// The process.
-        member: Backend,
+        backend: Backend,
         /// The network path to use.
         via: Via,
     },
     /// Migrate the current release's data for this candidate. No process can write during the migration.
     Migrate(Digest),
     /// Remove the record of the write lease.
-    Revoke,
+    RevokeLease,
     /// Write the record of the write lease.
     Grant(Grant),
     /// Check whether the proxy would accept a backend, as a dry run.
@@ -61,20 +61,20 @@ pub enum Effect {
     /// Point the stable endpoint at a process.
     Route(Backend),
     /// Remove the stable endpoint's backend.
-    Withdraw,
+    RemoveRoute,
     /// Switch a static site's symlink to this release, after copying any operator-supplied file next to it.
-    Flip(Digest),
+    SwitchSymlink(Digest),
     /// Replace the registry published for Odin, the discovery service.
     Publish(Vec<RegistryEntry>),
 }
 
 impl Effect {
     pub(super) fn switch_symlink(release: Digest) -> Self {
-        Self::Flip(release)
+        Self::SwitchSymlink(release)
     }
 
     pub(super) fn probe(backend: Backend, via: Via) -> Self {
-        Self::Challenge { member: backend, via }
+        Self::Probe { member: backend, via }
     }
 }
 
@@ -87,7 +87,7 @@ pub struct RegistryEntry {
     /// Its process.
     pub instance: Digest,
     /// Whether the process has been seen running. The signed record of its start is published only after that.
-    pub activated: bool,
+    pub has_started: bool,
     /// The sequence number of its write lease, if it holds one.
     pub epoch: Option<u64>,
 }
@@ -96,14 +96,14 @@ pub struct RegistryEntry {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Wait {
     /// The delay before reevaluating if no event arrives. `None` means no timer.
-    pub wake: Option<Duration>,
+    pub requeue_after: Option<Duration>,
     /// The reasons for waiting, as shown by `idunn status`.
-    pub on: Vec<WaitReason>,
+    pub reasons: Vec<WaitReason>,
 }
 
 impl Wait {
     pub(super) fn new(recheck_after: Duration, reasons: Vec<WaitReason>) -> Self {
-        Self { wake: Some(recheck_after), on: reasons }
+        Self { requeue_after: Some(recheck_after), reasons }
     }
 
     /// Returns a step that waits for one reason.
@@ -112,8 +112,8 @@ impl Wait {
     }
 
     pub(super) fn add(&mut self, other: Self) {
-        self.wake = self.wake.into_iter().chain(other.wake).min();
-        self.on.extend(other.on);
+        self.requeue_after = self.requeue_after.into_iter().chain(other.requeue_after).min();
+        self.reasons.extend(other.reasons);
     }
 }
 
@@ -125,7 +125,7 @@ pub enum WaitReason {
     /// An effect failed or has not taken effect yet, and will be retried.
     Tried(Effect, Option<String>),
     /// The candidate is not yet in the published registry.
-    Projection,
+    NotRegistered,
     /// The release is being built.
     Building,
     /// The phase is in progress.
@@ -133,7 +133,7 @@ pub enum WaitReason {
     /// The phase is blocked because the process gave no valid response.
     Unproven(Operation, Phase, String),
     /// A process must exit first.
-    Ending,
+    ProcessStopping,
     /// A person has engaged this switch to block deployments.
     Stopped(Brake),
     /// An operator has engaged this switch to block automatic restarts.
@@ -141,15 +141,15 @@ pub enum WaitReason {
     /// The release has an unmet dependency.
     Missing(UnmetDependency),
     /// A restart is about to finish.
-    Restart,
+    RestartCommitting,
     /// The service exited and will be restarted after this backoff.
     Pause(Duration),
     /// The service is running but failed a liveness probe.
-    Silent,
+    LivenessProbeFailed,
     /// Every private address is taken.
-    Addresses,
+    NoFreePort,
     /// A process still holds the lock of a revoked write lease.
-    Locked,
+    LeaseStillLocked,
     /// The replaced process is draining.
     Draining,
     /// The candidate is stuck and may have written, so only an operator can roll back.
@@ -160,7 +160,7 @@ impl WaitReason {
     /// Returns a command that resolves the wait, if there is one.
     pub fn command(&self) -> Option<String> {
         match self {
-            Self::Stopped(brake) | Self::Braked(brake) => Some(brake.clear_command().to_owned()),
+            Self::Stopped(brake) | Self::Braked(brake) => Some(brake.clear_command.to_owned()),
             Self::Missing(missing) => missing.help.clone(),
             Self::Operator(id) => Some(format!("idunn expire {id} --accept-writes")),
             _ => None,
@@ -174,19 +174,19 @@ impl fmt::Display for WaitReason {
             Self::Unknown(subject) => write!(f, "{subject} cannot be observed"),
             Self::Tried(effect, Some(error)) => write!(f, "{effect} failed and will be retried: {error}"),
             Self::Tried(effect, None) => write!(f, "{effect} has not taken effect yet and will be retried"),
-            Self::Projection => f.write_str("waiting for the candidate to be published in the projection"),
+            Self::NotRegistered => f.write_str("waiting for the candidate to be published in the projection"),
             Self::Building => f.write_str("the release is being built"),
             Self::Phase(Operation::Restart, phase) => write!(f, "the service is restarted, {}", phase.status_text()),
             Self::Phase(_, phase) => f.write_str(phase.status_text()),
             Self::Unproven(kind, phase, reason) => write!(f, "{}: {reason}", Self::Phase(*kind, *phase)),
-            Self::Ending => f.write_str("waiting for an old process to exit"),
+            Self::ProcessStopping => f.write_str("waiting for an old process to exit"),
             Self::Stopped(brake) | Self::Braked(brake) => brake.fmt(f),
-            Self::Missing(missing) => f.write_str(missing.reason()),
-            Self::Restart => f.write_str("a restart is about to be admitted"),
+            Self::Missing(missing) => f.write_str(&missing.reason),
+            Self::RestartCommitting => f.write_str("a restart is about to be admitted"),
             Self::Pause(backoff) => write!(f, "the service restarts {} s after it exited", backoff.as_secs()),
-            Self::Silent => f.write_str("the service failed a liveness probe; retrying"),
-            Self::Addresses => f.write_str("every private address is taken; the binding's port range is too small"),
-            Self::Locked => f.write_str("the write lease was revoked, but its lock is still held"),
+            Self::LivenessProbeFailed => f.write_str("the service failed a liveness probe; retrying"),
+            Self::NoFreePort => f.write_str("every private address is taken; the binding's port range is too small"),
+            Self::LeaseStillLocked => f.write_str("the write lease was revoked, but its lock is still held"),
             Self::Draining => f.write_str("the replaced process is draining"),
             Self::Operator(_) => f.write_str(
                 "the candidate has held the write lease and may have written, so only an operator can roll back",
@@ -226,14 +226,14 @@ impl fmt::Display for Effect {
             Self::Start { .. } => "starting the process",
             Self::Stop(_) => "stopping a process",
             Self::Remove(_) => "cleaning up an exited process",
-            Self::Challenge { .. } => "probing the process",
+            Self::Probe { .. } => "probing the process",
             Self::Migrate(_) => "migrating the state",
-            Self::Revoke => "revoking the write lease",
+            Self::RevokeLease => "revoking the write lease",
             Self::Grant(_) => "granting the write lease",
             Self::Preflight(_) => "validating the route",
             Self::Route(_) => "moving the stable endpoint",
-            Self::Withdraw => "withdrawing the stable endpoint",
-            Self::Flip(_) => "moving the link",
+            Self::RemoveRoute => "withdrawing the stable endpoint",
+            Self::SwitchSymlink(_) => "moving the link",
             Self::Publish(_) => "publishing the projection",
         })
     }

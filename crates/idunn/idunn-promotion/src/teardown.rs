@@ -17,14 +17,14 @@ pub(super) fn begin_down(view: &View<'_>, state: &mut TargetState, tx: &mut Tran
     // Earlier commands in the queue may have changed the state since this one was submitted.
     if state.serving().is_none() {
         tx.phase = Phase::Complete;
-        tx.outcome = Some(match state.current() {
+        tx.outcome = Some(match state.current {
             Some(_) => Outcome::Unchanged,
             None => Outcome::FailedBeforeFencing(Failure::NotDeployed),
         });
         return;
     }
-    state.set_down_since(Some(view.now));
-    tx.set_release(state.current().map(|current| current.release()));
+    state.down_since = Some(view.now);
+    tx.release = state.current.map(|current| current.release);
     tx.phase = Phase::Draining;
 }
 
@@ -33,7 +33,7 @@ pub(super) fn advance_draining(view: &View<'_>, tx: &Transaction) -> Step {
     let may_be_running = |instance: &Digest| !matches!(view.status(*instance), Some(Status::Absent | Status::Exited));
     let is_route_removed = view.if_fresh(&view.observed.route).is_some_and(Option::is_none);
     let awaits_route_withdrawal = !is_route_removed && !is_overdue(view, tx);
-    if let Some(instance) = view.state.current().map(|current| current.backend().instance).filter(may_be_running) {
+    if let Some(instance) = view.state.current.map(|current| current.backend.instance).filter(may_be_running) {
         let poll_delay = view.drain_poll_delay(tx, instance);
         if poll_delay.is_some() || awaits_route_withdrawal {
             return Wait::on(WaitReason::Phase(tx.kind, tx.phase), poll_delay.unwrap_or(POLL_INTERVAL));
@@ -57,19 +57,19 @@ pub(super) fn advance_stopping(view: &View<'_>, tx: &Transaction) -> Step {
 
 /// Begins removing a target by clearing its deployed release.
 pub(super) fn begin_removal(view: &View<'_>, state: &mut TargetState, tx: &mut Transaction) {
-    if state.current().is_some() && !state.is_down() {
+    if state.current.is_some() && !state.is_down() {
         // The service was deployed again after the removal was requested.
         tx.phase = Phase::Complete;
         tx.outcome = Some(Outcome::FailedBeforeFencing(Failure::StillRunning));
         return;
     }
     // Keep the release's description in the transaction: the daemon needs it to find the processes, lease and route.
-    tx.set_release(state.current_release());
+    tx.release = state.current_release();
     tx.phase = Phase::Removing;
     take_over_target(view, state, tx);
-    state.set_current(None);
+    state.current = None;
     state.site = None;
-    state.set_down_since(Some(view.now));
+    state.down_since = Some(view.now);
     state.restarts = Restarts::default();
 }
 
@@ -80,7 +80,7 @@ pub(super) fn advance_removing(view: &View<'_>, tx: &Transaction) -> Step {
         && view.if_fresh(&observed.lease) == Some(&WriteLease::Free)
         && view.if_fresh(&observed.route) == Some(&None)
         && view.if_fresh(&observed.workspaces).is_some_and(Vec::is_empty)
-        && view.if_fresh(observed.registry()).is_some_and(Vec::is_empty);
+        && view.if_fresh(&observed.registry).is_some_and(Vec::is_empty);
     if all_removed { finish(view, tx) } else { Wait::on(WaitReason::Phase(tx.kind, tx.phase), POLL_INTERVAL) }
 }
 

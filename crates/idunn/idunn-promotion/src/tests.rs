@@ -20,7 +20,7 @@ fn name(text: &str) -> Name {
 }
 
 fn request(id: &str, kind: Operation) -> Request {
-    Request { id: name(id), kind, by: "ann".to_owned(), at: timestamp("a", 0, 0) }
+    Request { id: name(id), kind, requested_by: "ann".to_owned(), at: timestamp("a", 0, 0) }
 }
 
 /// Returns the state after the state machine's next step, which must be a state change.
@@ -51,7 +51,7 @@ fn restarts_wait_five_seconds_doubling_to_five_minutes() {
     let backoff_seconds: Vec<_> =
         (0..9).map(|_| recovery::record_restart(&mut restarts, timestamp("a", 0, 0)).as_secs()).collect();
     assert_eq!(backoff_seconds, [5, 10, 20, 40, 80, 160, 300, 300, 300]);
-    assert_eq!(restarts.recent_times().len(), recovery::CRASH_LOOP_THRESHOLD);
+    assert_eq!(restarts.recent_times.len(), recovery::CRASH_LOOP_THRESHOLD);
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn brake_blocks_unless_absent_or_clear() {
         (BrakeState::Engaged { by: empty(), reason: empty() }, false),
         (BrakeState::Unreadable(empty()), false),
     ] {
-        let brake = Brake { owner: BrakeOwner::Steward("ann".to_owned()), reading: brake_state, clear: empty() };
+        let brake = Brake { owner: BrakeOwner::Steward("ann".to_owned()), state: brake_state, clear_command: empty() };
         assert_eq!(brake.is_clear(), expected, "{brake}");
     }
 }
@@ -86,8 +86,8 @@ fn invalid_commands_are_rejected_with_a_suggested_fix() {
     // Simulate a takeover (also called fencing), after which the new process may have written data.
     let tx = started.deployment.as_mut().unwrap();
     tx.phase = Phase::AwaitingReady;
-    tx.set_took_over_at(Some(now));
-    tx.set_may_have_written(true);
+    tx.took_over_at = Some(now);
+    tx.may_have_written = true;
     assert_eq!(started.cancel(&name("up-1"), "ann", now), Err(CommandRejected::Taken(name("up-1"))));
     let error = started.expire(&name("up-1"), "ann", Writes::Refuse, now).unwrap_err();
     assert!(error.to_string().contains("`idunn expire up-1 --accept-writes`"), "{error}");
@@ -101,22 +101,22 @@ fn invalid_commands_are_rejected_with_a_suggested_fix() {
 /// Returns the state of a target with a deployed service or site.
 fn deployed(product: TargetType, now: Time) -> TargetState {
     let policy = RolloutPolicy {
-        product,
-        routed: false,
-        leased: false,
-        rollout: Rollout::StopFirst,
-        slots: 1,
-        retain: 1,
+        target_type: product,
+        has_route: false,
+        needs_lease: false,
+        strategy: Rollout::StopFirst,
+        port_count: 1,
+        retained_releases: 1,
         deadlines: Deadlines::default(),
-        drain: Duration::ZERO,
+        drain_timeout: Duration::ZERO,
     };
-    let release = ReleaseSpec::new(Digest::of("release"), Digest::of("plan"), policy);
-    let backend = Backend::new(Digest::of("process"), 0);
+    let release = ReleaseSpec { id: Digest::of("release"), plan: Digest::of("plan"), policy };
+    let backend = Backend { instance: Digest::of("process"), port_index: 0 };
     let is_service = product == TargetType::Service;
     TargetState {
         // The process in service.
-        admitted: is_service.then_some(DeployedInstance::new(backend, release, now)),
-        site: (!is_service).then_some(Site::new(release, None, now)),
+        current: is_service.then_some(DeployedInstance { backend, release, serving_since: now }),
+        site: (!is_service).then_some(Site { current: release, previous: None, since: now }),
         ..TargetState::new(name("lantern"), now)
     }
 }
@@ -133,18 +133,18 @@ fn down_is_revalidated_when_it_starts() {
     };
     let site = start_down(&deployed(TargetType::Site, now));
     let failed = Outcome::FailedBeforeFencing(Failure::NotDeployed);
-    assert_eq!((site.down_since(), site.deployment.unwrap().outcome), (None, Some(failed)));
+    assert_eq!((site.down_since, site.deployment.unwrap().outcome), (None, Some(failed)));
 
     let going_down = start_down(&deployed(TargetType::Service, now));
     let cancelled = going_down.cancel(&name("down-2"), "ann", now).unwrap();
-    assert_eq!((going_down.down_since(), cancelled.down_since()), (Some(now), None));
+    assert_eq!((going_down.down_since, cancelled.down_since), (Some(now), None));
 
     let later = timestamp("a", 1, 1);
-    let already_down = start_down(&TargetState { down: Some(later), ..deployed(TargetType::Service, now) });
+    let already_down = start_down(&TargetState { down_since: Some(later), ..deployed(TargetType::Service, now) });
     // `Over` means that the command has already completed.
     assert_eq!(already_down.cancel(&name("down-2"), "ann", now), Err(CommandRejected::Over(name("down-2"))));
     assert_eq!(
-        (already_down.down_since(), already_down.deployment.unwrap().outcome),
+        (already_down.down_since, already_down.deployment.unwrap().outcome),
         (Some(later), Some(Outcome::Unchanged))
     );
 }
@@ -152,7 +152,7 @@ fn down_is_revalidated_when_it_starts() {
 #[test]
 fn cancelled_removal_does_not_mark_the_target_removed() {
     let now = timestamp("a", 0, 0);
-    let down = TargetState { down: Some(now), ..deployed(TargetType::Service, now) };
+    let down = TargetState { down_since: Some(now), ..deployed(TargetType::Service, now) };
     let queued = down.submit(request("remove-1", Operation::Remove), 1).unwrap();
     let started = after_next_step(&queued, now);
     let is_removed = |state: TargetState| {
@@ -172,22 +172,31 @@ fn a_restart_replaces_an_unhealthy_process_at_once_only_if_that_tries_a_change()
     let mut state = deployed(TargetType::Service, start);
     let mut tx = Transaction::new(&state, name("restart-1"), Operation::Restart, String::new(), start);
     tx.phase = Phase::AwaitingReady;
-    tx.set_release(state.current_release());
-    tx.set_took_over_at(Some(start));
-    tx.set_port_index(Some(0));
+    tx.release = state.current_release();
+    tx.took_over_at = Some(start);
+    tx.port_index = Some(0);
     state.set_lease_holder(tx.instance, start);
     state.restart = Some(tx.clone());
     // Storing the transaction is a write, and the next instance is named after the revision.
     state.revision += 1;
     let decide = |state: &TargetState, trying_changes: Vec<Digest>, health: Health, now: Time| {
-        let probe = ProbeResult::new(tx.instance, Via::Private, now, Ok(ReportedStatus { health, epoch: None }), 0);
+        let probe = ProbeResult {
+            instance: tx.instance,
+            via: Via::Private,
+            sent_at: now,
+            response: Ok(ReportedStatus { health, lease_epoch: None }),
+            consecutive_failures: 0,
+        };
         let observed = Observed {
-            processes: Some(Versioned::new(state.revision, vec![Process { instance: tx.instance, runs: true }])),
-            answers: vec![Versioned::new(state.revision, probe)],
+            processes: Some(Versioned {
+                revision: state.revision,
+                value: vec![Process { instance: tx.instance, is_running: true }],
+            }),
+            probe_results: vec![Versioned { revision: state.revision, value: probe }],
             ..Observed::default()
         };
         let handover = handover::Handover { trying_changes, ..handover::Handover::default() };
-        match handover::decide(state, &observed, &Some(Versioned::new(state.revision, handover)), now) {
+        match handover::decide(state, &observed, &Some(Versioned { revision: state.revision, value: handover }), now) {
             handover::Decision::Step(step) => step,
             action => panic!("a restart has no snapshot: {action:?}"),
         }
@@ -203,7 +212,7 @@ fn a_restart_replaces_an_unhealthy_process_at_once_only_if_that_tries_a_change()
         let Step::Write(replaced) = decide(&state, vec![tx.instance], health, now) else { panic!("{health:?}") };
         let retry = replaced.restart.as_ref().unwrap();
         assert!(recovery::has_candidate_failed(&tx, retry) && !recovery::may_try_change(retry));
-        assert_eq!((retry.start_delay(), replaced.lease.holder), (Duration::ZERO, None));
+        assert_eq!((retry.start_delay, replaced.lease.holder), (Duration::ZERO, None));
         assert_eq!(decide(&replaced, Vec::new(), health, now), Step::Do(Effect::Stop(tx.instance)));
     }
     let Step::Write(rebooted) = decide(&state, vec![tx.instance], Health::Failed, timestamp("b", 0, 0)) else {

@@ -36,14 +36,14 @@ pub(super) fn begin(view: &View<'_>) -> Option<Step> {
     let request = state.queue.first()?.clone();
     Some(view.write_state(|state| {
         state.queue.remove(0);
-        let mut tx = Transaction::new(state, request.id, request.kind, request.by, view.now);
+        let mut tx = Transaction::new(state, request.id, request.kind, request.requested_by, view.now);
         match tx.kind {
-            Operation::Rollback if state.current().is_none() => site::begin_rollback(state, &mut tx),
+            Operation::Rollback if state.current.is_none() => site::begin_rollback(state, &mut tx),
             Operation::Restart => {
                 // An operator's restart runs as a deployment of the current release.
                 tx.kind = Operation::Redeploy;
-                tx.set_release(state.serving().map(|current| current.release()));
-                if tx.release().is_none() {
+                tx.release = state.serving().map(|current| current.release);
+                if tx.release.is_none() {
                     tx.phase = Phase::Complete;
                     tx.outcome = Some(Outcome::FailedBeforeFencing(Failure::NotDeployed));
                 }
@@ -51,7 +51,7 @@ pub(super) fn begin(view: &View<'_>) -> Option<Step> {
             Operation::Down => teardown::begin_down(view, state, &mut tx),
             Operation::Remove => teardown::begin_removal(view, state, &mut tx),
             // Deploying to a removed target re-creates it.
-            _ if state.current().is_none() => state.set_down_since(None),
+            _ if state.current.is_none() => state.down_since = None,
             _ => {}
         }
         state.deployment = Some(tx);
@@ -65,11 +65,11 @@ pub(super) fn advance(view: &View<'_>, tx: &Transaction) -> Step {
     {
         return view.write_state(|state| {
             let mut converted = Transaction { kind: Operation::Redeploy, ..tx.clone() };
-            converted.set_release(state.current().map(|current| current.release()));
+            converted.release = state.current.map(|current| current.release);
             state.deployment = Some(converted);
         });
     }
-    let step = match (tx.phase, tx.release()) {
+    let step = match (tx.phase, tx.release) {
         (Phase::Aborting, _) => advance_aborting(view, tx),
         (Phase::Complete, _) => advance_complete(view, tx),
         (Phase::Draining, _) => Ok(teardown::advance_draining(view, tx)),
@@ -83,11 +83,11 @@ pub(super) fn advance(view: &View<'_>, tx: &Transaction) -> Step {
             None => wait_for_observation(view, tx, "processes"),
             Some(Status::Absent | Status::Exited) => Err(on_candidate_exit(view, tx)),
             Some(Status::Running) => match phase {
-                Phase::Warming => advance_warming(view, tx, release.policy()),
-                Phase::Fencing => advance_fencing(view, tx, release.policy()),
-                Phase::Leasing => advance_leasing(view, tx, release.policy()),
-                Phase::AwaitingReady => advance_awaiting_ready(view, tx, release.policy()),
-                Phase::Routing => advance_routing(view, tx, release.policy()),
+                Phase::Warming => advance_warming(view, tx, release.policy),
+                Phase::Fencing => advance_fencing(view, tx, release.policy),
+                Phase::Leasing => advance_leasing(view, tx, release.policy),
+                Phase::AwaitingReady => advance_awaiting_ready(view, tx, release.policy),
+                Phase::Routing => advance_routing(view, tx, release.policy),
                 _ => advance_committing(view, tx, release),
             },
         },
@@ -95,9 +95,9 @@ pub(super) fn advance(view: &View<'_>, tx: &Transaction) -> Step {
     let mut step = step.unwrap_or_else(|step| step);
     if let Step::Wait(wait) = &mut step
         && tx.crashed_with_lease()
-        && !wait.reasons().iter().any(|wait_reason| matches!(wait_reason, WaitReason::Operator(_)))
+        && !wait.reasons.iter().any(|wait_reason| matches!(wait_reason, WaitReason::Operator(_)))
     {
-        wait.reasons_mut().push(WaitReason::Operator(tx.id.clone()));
+        wait.reasons.push(WaitReason::Operator(tx.id.clone()));
     }
     step
 }
@@ -112,10 +112,10 @@ fn advance_build(view: &View<'_>, tx: &Transaction) -> PhaseResult {
         None => Step::Do(Effect::Build(tx.id.clone())),
         Some(BuildProgress::Running) => Wait::on(WaitReason::Building, POLL_INTERVAL),
         Some(BuildProgress::Failed(reason)) => abort_step(view, tx, Failure::Build(truncate_message(reason))),
-        Some(BuildProgress::Sealed(release)) => view.write_transaction(tx, |state, tx| {
-            tx.set_release(Some(*release));
-            tx.set_phase_started_at(view.now);
-            if tx.kind == Operation::Deploy && is_deployed(state, release.id()) {
+        Some(BuildProgress::Built(release)) => view.write_transaction(tx, |state, tx| {
+            tx.release = Some(*release);
+            tx.phase_started_at = view.now;
+            if tx.kind == Operation::Deploy && is_deployed(state, release.id) {
                 tx.phase = Phase::Complete;
                 tx.outcome = Some(Outcome::Unchanged);
             }
@@ -125,8 +125,8 @@ fn advance_build(view: &View<'_>, tx: &Transaction) -> PhaseResult {
 
 /// Returns whether `release` is currently deployed. A service that is down does not count.
 fn is_deployed(state: &TargetState, release: Digest) -> bool {
-    let current = state.serving().map(|current| current.release());
-    current.or(state.site.map(|site| site.current())).is_some_and(|release_spec| release_spec.id() == release)
+    let current = state.serving().map(|current| current.release);
+    current.or(state.site.map(|site| site.current)).is_some_and(|release_spec| release_spec.id == release)
 }
 
 /// Installs the built release and waits until nothing blocks its start.
@@ -136,10 +136,10 @@ fn advance_preparing(view: &View<'_>, tx: &Transaction, release: ReleaseSpec) ->
     };
     if tx.kind == Operation::Rollback && release.is_site() {
         site::check_rollback(view, tx, release, releases)?;
-    } else if !releases.contains(&release.id()) {
-        return enforce_deadline(view, tx, Step::Do(Effect::Install(release.id())));
+    } else if !releases.contains(&release.id) {
+        return enforce_deadline(view, tx, Step::Do(Effect::Install(release.id)));
     }
-    let stop_first = release.policy().strategy() == Rollout::StopFirst && release.is_service();
+    let stop_first = release.policy.strategy == Rollout::StopFirst && release.is_service();
     check_blockers(view, tx, |unmet| stop_first || unmet.before_start)?;
     odin::check_verdict(view, tx)?;
     if stop_first {
@@ -163,9 +163,9 @@ fn advance_starting(view: &View<'_>, tx: &Transaction, release: ReleaseSpec) -> 
         Some(Status::Exited) => return Ok(on_candidate_exit(view, tx)),
         Some(Status::Absent) => {}
     }
-    let remaining = tx.start_delay().saturating_sub(view.now.since(&tx.phase_started_at()));
+    let remaining = tx.start_delay.saturating_sub(view.now.since(&tx.phase_started_at));
     if !remaining.is_zero() {
-        return Ok(Wait::on(WaitReason::Pause(tx.start_delay()), remaining));
+        return Ok(Wait::on(WaitReason::Pause(tx.start_delay), remaining));
     }
     if tx.kind == Operation::Restart {
         recovery::check_brake(view)?;
@@ -173,15 +173,15 @@ fn advance_starting(view: &View<'_>, tx: &Transaction, release: ReleaseSpec) -> 
     if !tx.has_taken_over() {
         check_dependencies(view, |unmet| unmet.before_start).map_err(|blocked| extend_deadline(view, tx, blocked))?;
     }
-    if release.policy().strategy() == Rollout::StopFirst && view.has_stray_process() != Some(false) {
+    if release.policy.strategy == Rollout::StopFirst && view.has_stray_process() != Some(false) {
         return enforce_deadline(view, tx, Wait::on(WaitReason::ProcessStopping, POLL_INTERVAL));
     }
     let Some(backend) = tx.candidate_backend() else {
-        let port_index = match find_free_port(view, release.policy().port_count()) {
+        let port_index = match find_free_port(view, release.policy.port_count) {
             Ok(port_index) => port_index,
             Err(step) => return enforce_deadline(view, tx, step),
         };
-        return Ok(view.write_transaction(tx, |_, tx| tx.set_port_index(Some(port_index))));
+        return Ok(view.write_transaction(tx, |_, tx| tx.port_index = Some(port_index)));
     };
     // The list of processes published for Odin includes their addresses, so wait for it only after choosing one.
     if tx.kind != Operation::Restart && reconcile::is_published(view) != Some(true) {
@@ -190,7 +190,7 @@ fn advance_starting(view: &View<'_>, tx: &Transaction, release: ReleaseSpec) -> 
     if is_overdue(view, tx) && can_fall_back(view, tx) {
         return Ok(next_attempt(view, tx, Backoff::Skip));
     }
-    enforce_deadline(view, tx, Step::Do(Effect::Start { member: backend, release: release.id() }))
+    enforce_deadline(view, tx, Step::Do(Effect::Start { member: backend, release: release.id }))
 }
 
 /// Waits for the candidate to answer a probe, then takes over from the current process.
@@ -198,7 +198,7 @@ fn advance_warming(view: &View<'_>, tx: &Transaction, policy: RolloutPolicy) -> 
     if !tx.has_taken_over() {
         check_blockers(view, tx, |_| true)?;
     }
-    if policy.has_route() {
+    if policy.has_route {
         check_route(view, tx)?;
     }
     handover::check_snapshot(view, tx)?;
@@ -226,7 +226,7 @@ fn advance_fencing(view: &View<'_>, tx: &Transaction, policy: RolloutPolicy) -> 
     if reconcile::has_lease(view.state) && view.if_fresh(&view.observed.lease) != Some(&WriteLease::Free) {
         return enforce_deadline(view, tx, Wait::on(WaitReason::Phase(tx.kind, tx.phase), POLL_INTERVAL));
     }
-    if policy.needs_lease() && tx.is_reversible() {
+    if policy.needs_lease && tx.is_reversible() {
         check_migration(view, tx)?;
         handover::check_snapshot(view, tx)?;
     }
@@ -234,9 +234,9 @@ fn advance_fencing(view: &View<'_>, tx: &Transaction, policy: RolloutPolicy) -> 
     odin::check_verdict(view, tx)?;
     Ok(view.write_transaction(tx, |state, tx| {
         tx.enter_phase(Phase::Leasing, view.now);
-        if policy.needs_lease() {
+        if policy.needs_lease {
             state.set_lease_holder(tx.instance, view.now);
-            tx.set_may_have_written(true);
+            tx.may_have_written = true;
         }
     }))
 }
@@ -268,7 +268,7 @@ fn check_migration(view: &View<'_>, tx: &Transaction) -> Result<(), Step> {
 /// Waits until the lease on disk names the candidate.
 fn advance_leasing(view: &View<'_>, tx: &Transaction, policy: RolloutPolicy) -> PhaseResult {
     let granted = view.state.lease.grant().map(WriteLease::Granted);
-    if policy.needs_lease() && view.if_fresh(&view.observed.lease).copied() != granted {
+    if policy.needs_lease && view.if_fresh(&view.observed.lease).copied() != granted {
         return enforce_deadline(view, tx, Wait::on(WaitReason::Phase(tx.kind, tx.phase), POLL_INTERVAL));
     }
     Ok(view.write_transaction(tx, |_, tx| tx.enter_phase(Phase::AwaitingReady, view.now)))
@@ -287,29 +287,29 @@ fn advance_routing(view: &View<'_>, tx: &Transaction, policy: RolloutPolicy) -> 
 
 /// Checks the candidate once more and records it as the process in service.
 fn advance_committing(view: &View<'_>, tx: &Transaction, release: ReleaseSpec) -> PhaseResult {
-    check_serving(view, tx, release.policy())?;
+    check_serving(view, tx, release.policy)?;
     let Some(backend) = tx.candidate_backend() else { return Ok(on_candidate_exit(view, tx)) };
     Ok(view.write_transaction(tx, |state, tx| {
         tx.enter_phase(Phase::Complete, view.now);
         tx.outcome = Some(Outcome::Succeeded);
-        tx.replaced = state.current().map(|old| old.backend());
-        state.set_current(Some(DeployedInstance::new(backend, release, view.now)));
+        tx.replaced = state.current.map(|old| old.backend);
+        state.current = Some(DeployedInstance { backend, release, serving_since: view.now });
         state.site = None;
         // A restart must not undo a concurrent `idunn down`.
         if tx.kind != Operation::Restart {
-            state.set_down_since(None);
+            state.down_since = None;
             state.reset_crash_history();
         }
     }))
 }
 
 fn advance_aborting(view: &View<'_>, tx: &Transaction) -> PhaseResult {
-    if let Some(release) = tx.release().filter(|release| release.is_site()) {
+    if let Some(release) = tx.release.filter(|release| release.is_site()) {
         return site::advance_aborting(view, tx, release);
     }
     // A candidate without an address was never started. One that is still unobservable at the deadline may be running;
     // it is then stopped as a stray process once observed, before any other process starts.
-    let stop_waiting = tx.port_index().is_none() || is_overdue(view, tx);
+    let stop_waiting = tx.port_index.is_none() || is_overdue(view, tx);
     Ok(match view.status(tx.instance) {
         None if !stop_waiting => Wait::on(WaitReason::Unknown("processes"), POLL_INTERVAL),
         Some(Status::Running) => Wait::on(WaitReason::ProcessStopping, POLL_INTERVAL),
@@ -335,7 +335,7 @@ pub(super) fn truncate_message(text: &str) -> String {
 
 /// Gives the transaction control of the target's processes, lease and route. Supersedes any restart in progress.
 pub(super) fn take_over_target(view: &View<'_>, state: &mut TargetState, tx: &mut Transaction) {
-    tx.set_took_over_at(Some(view.now));
+    tx.took_over_at = Some(view.now);
     state.clear_lease_holder(view.now);
     if let Some(restart) = &mut state.restart
         && restart.outcome.is_none()
@@ -366,14 +366,14 @@ fn check_blockers(
 }
 
 fn check_deployment_brakes(view: &View<'_>) -> Result<(), Step> {
-    let Some(brakes) = view.if_fresh(view.observed.deployment_brakes()) else {
+    let Some(brakes) = view.if_fresh(&view.observed.deployment_brakes) else {
         return Err(Wait::on(WaitReason::Unknown("the deployment stop"), POLL_INTERVAL));
     };
     block_on_any(brakes.iter().filter(|brake| !brake.is_clear()).cloned().map(WaitReason::Stopped))
 }
 
 fn check_dependencies(view: &View<'_>, is_required: impl Fn(&UnmetDependency) -> bool) -> Result<(), Step> {
-    let Some(unmet) = view.if_fresh(view.observed.unmet_dependencies()) else {
+    let Some(unmet) = view.if_fresh(&view.observed.unmet_dependencies) else {
         return Err(Wait::on(WaitReason::Unknown("the providers of required capabilities"), POLL_INTERVAL));
     };
     block_on_any(unmet.iter().filter(|unmet| is_required(unmet)).cloned().map(WaitReason::Missing))
@@ -383,10 +383,12 @@ fn check_dependencies(view: &View<'_>, is_required: impl Fn(&UnmetDependency) ->
 pub(super) fn extend_deadline(view: &View<'_>, tx: &Transaction, blocked: Step) -> Step {
     let half_timeout = phase_timeout(tx).unwrap_or(POLL_INTERVAL) / 2;
     match blocked {
-        Step::Wait(_) if view.now.since(&tx.phase_started_at()) >= half_timeout => {
-            view.write_transaction(tx, |_, tx| tx.set_phase_started_at(view.now))
+        Step::Wait(_) if view.now.since(&tx.phase_started_at) >= half_timeout => {
+            view.write_transaction(tx, |_, tx| tx.phase_started_at = view.now)
         }
-        Step::Wait(wait) => Step::Wait(Wait { wake: wait.requeue_after().map(|wake| wake.min(half_timeout)), ..wait }),
+        Step::Wait(wait) => {
+            Step::Wait(Wait { requeue_after: wait.requeue_after.map(|wake| wake.min(half_timeout)), ..wait })
+        }
         step => step,
     }
 }
@@ -400,9 +402,9 @@ fn block_on_any(blockers: impl Iterator<Item = WaitReason>) -> Result<(), Step> 
 fn check_route(view: &View<'_>, tx: &Transaction) -> Result<(), Step> {
     let Some(backend) = tx.candidate_backend() else { return Err(on_candidate_exit(view, tx)) };
     let preflights = view.observed.preflights.iter().filter(|preflight| preflight.revision == view.state.revision);
-    match preflights.map(|preflight| preflight.value()).find(|preflight| preflight.backend() == backend) {
+    match preflights.map(|preflight| &preflight.value).find(|preflight| preflight.backend == backend) {
         None => Err(enforce_deadline(view, tx, Step::Do(Effect::Preflight(backend)))?),
-        Some(preflight) => match preflight.rejection() {
+        Some(preflight) => match &preflight.rejection {
             Some(reason) if tx.is_reversible() => Err(abort_step(view, tx, Failure::Route(truncate_message(reason)))),
             // If the transaction cannot be aborted, the routing phase keeps retrying the route.
             _ => Ok(()),
@@ -412,34 +414,34 @@ fn check_route(view: &View<'_>, tx: &Transaction) -> Result<(), Step> {
 
 /// Checks that the candidate is ready, through the proxy if the service has a route.
 fn check_serving(view: &View<'_>, tx: &Transaction, policy: RolloutPolicy) -> Result<(), Step> {
-    if policy.has_route() && view.if_fresh(&view.observed.route) != Some(&tx.candidate_backend()) {
+    if policy.has_route && view.if_fresh(&view.observed.route) != Some(&tx.candidate_backend()) {
         return Err(enforce_deadline(view, tx, Wait::on(WaitReason::Phase(tx.kind, tx.phase), POLL_INTERVAL))?);
     }
-    let via = if policy.has_route() { Via::Route } else { Via::Private };
+    let via = if policy.has_route { Via::Route } else { Via::Private };
     probe(view, tx, via, |report| is_ready(view, policy, report))
 }
 
 /// Returns whether the candidate has started up and does not claim a write lease.
 fn is_warm(policy: RolloutPolicy, report: ReportedStatus) -> bool {
-    report.lease_epoch().is_none()
-        && (report.health == Health::Warming || (!policy.needs_lease() && report.health == Health::Active))
+    report.lease_epoch.is_none()
+        && (report.health == Health::Warming || (!policy.needs_lease && report.health == Health::Active))
 }
 
 /// Returns whether the candidate is serving and, if it needs the write lease, holds the latest grant (`epoch`).
 fn is_ready(view: &View<'_>, policy: RolloutPolicy, report: ReportedStatus) -> bool {
-    report.health == Health::Active && report.lease_epoch() == policy.needs_lease().then_some(view.state.lease.epoch)
+    report.health == Health::Active && report.lease_epoch == policy.needs_lease.then_some(view.state.lease.epoch)
 }
 
 /// Probes the candidate until a recent response satisfies `accept`.
 fn probe(view: &View<'_>, tx: &Transaction, via: Via, accept: impl Fn(ReportedStatus) -> bool) -> Result<(), Step> {
     let Some(backend) = tx.candidate_backend() else { return Err(on_candidate_exit(view, tx)) };
     let send_probe = Step::Do(Effect::probe(backend, via));
-    let probes = view.observed.probe_results().iter().filter(|probe| probe.revision == view.state.revision);
-    let last_probe = probes.map(|probe| probe.value()).find(|probe| probe.instance == tx.instance && probe.via == via);
+    let probes = view.observed.probe_results.iter().filter(|probe| probe.revision == view.state.revision);
+    let last_probe = probes.map(|probe| &probe.value).find(|probe| probe.instance == tx.instance && probe.via == via);
     let Some(last_probe) = last_probe else { return Err(send_probe) };
-    let age = view.now.since(&last_probe.sent_at());
-    let reports_failure = last_probe.response().as_ref().is_ok_and(|report| report.health == Health::Failed);
-    let wait_reason = match last_probe.response() {
+    let age = view.now.since(&last_probe.sent_at);
+    let reports_failure = last_probe.response.as_ref().is_ok_and(|report| report.health == Health::Failed);
+    let wait_reason = match &last_probe.response {
         Ok(report) if age <= PROBE_RESULT_TTL && accept(*report) => return Ok(()),
         _ if can_fall_back(view, tx) && (reports_failure || is_overdue(view, tx)) => {
             return Err(next_attempt(view, tx, Backoff::Skip));
@@ -465,8 +467,8 @@ pub(super) fn can_abort_safely(view: &View<'_>, tx: &Transaction) -> bool {
     // On a retry, an earlier attempt may already have received traffic.
     let never_routed = tx.attempt == 1
         && matches!(tx.phase, Phase::Leasing | Phase::AwaitingReady)
-        && tx.release().is_some_and(|release| release.policy().has_route());
-    let writes_to_copy = view.if_fresh(view.observed.writes_to_copy()) == Some(&true);
+        && tx.release.is_some_and(|release| release.policy.has_route);
+    let writes_to_copy = view.if_fresh(&view.observed.writes_to_copy) == Some(&true);
     tx.is_reversible()
         || handover::can_undo(view, tx)
         || (never_routed && tx.kind != Operation::Restart && writes_to_copy)
@@ -482,7 +484,7 @@ pub(super) fn enforce_deadline(view: &View<'_>, tx: &Transaction, step: Step) ->
     }
     Ok(match step {
         Step::Wait(mut wait) if tx.kind != Operation::Restart => {
-            wait.reasons_mut().push(WaitReason::Operator(tx.id.clone()));
+            wait.reasons.push(WaitReason::Operator(tx.id.clone()));
             Step::Wait(wait)
         }
         step => step,
@@ -495,20 +497,20 @@ fn wait_for_observation(view: &View<'_>, tx: &Transaction, subject: &'static str
 
 /// Returns whether the current phase has exceeded its timeout.
 pub(super) fn is_overdue(view: &View<'_>, tx: &Transaction) -> bool {
-    phase_timeout(tx).is_some_and(|timeout| view.now.since(&tx.phase_started_at()) >= timeout)
+    phase_timeout(tx).is_some_and(|timeout| view.now.since(&tx.phase_started_at) >= timeout)
 }
 
 /// Returns the current phase's timeout, or `None` until the release is built.
 fn phase_timeout(tx: &Transaction) -> Option<Duration> {
-    let deadlines = tx.release()?.policy().deadlines;
+    let deadlines = tx.release?.policy.deadlines;
     Some(match tx.phase {
         Phase::Preparing => deadlines.installing,
-        Phase::Starting => tx.start_delay() + deadlines.starting,
+        Phase::Starting => tx.start_delay + deadlines.starting,
         Phase::Warming => deadlines.warming,
         Phase::Fencing | Phase::Leasing => deadlines.fencing,
         Phase::AwaitingReady => deadlines.ready,
         Phase::Routing | Phase::Committing => deadlines.routing,
-        Phase::Draining => tx.release()?.policy().drain_timeout() + deadlines.routing,
+        Phase::Draining => tx.release?.policy.drain_timeout + deadlines.routing,
         Phase::Stopping => deadlines.fencing,
         Phase::Aborting | Phase::Removing | Phase::Complete => deadlines.aborting,
     })
@@ -516,7 +518,7 @@ fn phase_timeout(tx: &Transaction) -> Option<Duration> {
 
 /// Handles the candidate's exit. Aborts if that is safe and the cause was not a reboot; otherwise starts a new attempt.
 fn on_candidate_exit(view: &View<'_>, tx: &Transaction) -> Step {
-    let rebooted = tx.phase_started_at().boot != view.now.boot;
+    let rebooted = tx.phase_started_at.boot != view.now.boot;
     if rebooted || can_fall_back(view, tx) {
         next_attempt(view, tx, Backoff::Skip)
     } else if can_abort_safely(view, tx) {
@@ -547,11 +549,11 @@ fn next_attempt(view: &View<'_>, tx: &Transaction, backoff: Backoff) -> Step {
         }
         tx.attempt += 1;
         tx.instance = Transaction::next_instance(state, &tx.id);
-        tx.set_port_index(None);
-        tx.set_start_delay(match backoff {
+        tx.port_index = None;
+        tx.start_delay = match backoff {
             Backoff::Apply => recovery::record_restart(&mut state.restarts, view.now),
             Backoff::Skip => Duration::ZERO,
-        });
+        };
         tx.enter_phase(Phase::Starting, view.now);
     })
 }
@@ -571,9 +573,9 @@ pub(super) fn abort(state: &mut TargetState, tx: &mut Transaction, failure: Fail
     }
     if tx.kind == Operation::Down {
         // Aborting `Down` brings the service back up.
-        state.set_down_since(None);
+        state.down_since = None;
     }
-    tx.outcome = Some(match tx.took_over_at() {
+    tx.outcome = Some(match tx.took_over_at {
         None => Outcome::FailedBeforeFencing(failure),
         Some(_) => Outcome::FailedAfterFencing(failure),
     });

@@ -43,7 +43,7 @@ impl<'a> View<'a> {
     /// Returns the observation if it was made at the current state revision.
     pub(super) fn if_fresh<T>(&self, observation: &'a Observation<T>) -> Option<&'a T> {
         let observation = observation.as_ref()?;
-        (observation.revision == self.state.revision).then(|| observation.value())
+        (observation.revision == self.state.revision).then(|| &observation.value)
     }
 
     /// Returns the status of a process, or `None` if processes could not be observed.
@@ -51,7 +51,7 @@ impl<'a> View<'a> {
         let processes = self.if_fresh(&self.observed.processes)?;
         Some(match processes.iter().find(|process| process.instance == instance) {
             None => Status::Absent,
-            Some(process) if process.is_running() => Status::Running,
+            Some(process) if process.is_running => Status::Running,
             Some(_) => Status::Exited,
         })
     }
@@ -64,16 +64,16 @@ impl<'a> View<'a> {
     /// Returns whether a process is running that is not allowed to run, or `None` if processes could not be observed.
     pub(super) fn has_stray_process(&self) -> Option<bool> {
         let processes = self.if_fresh(&self.observed.processes)?;
-        Some(processes.iter().any(|process| process.is_running() && !reconcile::may_run(self.state, process.instance)))
+        Some(processes.iter().any(|process| process.is_running && !reconcile::may_run(self.state, process.instance)))
     }
 
     /// Returns the delay before checking a draining process again, or `None` if draining is finished: it has timed out,
     /// or all clients have disconnected and no new connection can be in flight.
     pub(super) fn drain_poll_delay(&self, tx: &Transaction, instance: Digest) -> Option<Duration> {
-        let elapsed = self.now.since(&tx.phase_started_at());
-        let remaining = tx.release()?.policy().drain_timeout().saturating_sub(elapsed);
+        let elapsed = self.now.since(&tx.phase_started_at);
+        let remaining = tx.release?.policy.drain_timeout.saturating_sub(elapsed);
         let grace = CONNECT_GRACE_PERIOD.saturating_sub(elapsed);
-        let drained = self.if_fresh(self.observed.drained_instance()) == Some(&instance) && grace.is_zero();
+        let drained = self.if_fresh(&self.observed.drained_instance) == Some(&instance) && grace.is_zero();
         if drained || remaining.is_zero() {
             return None;
         }
@@ -104,19 +104,19 @@ impl<'a> View<'a> {
 
     /// Returns the attempts at `effect` since the last state change.
     pub(super) fn attempts(&self, effect: &Effect) -> Option<&'a Attempts> {
-        let attempts = self.observed.attempts().iter().filter(|attempts| attempts.revision == self.state.revision);
-        attempts.map(|attempts| attempts.value()).find(|attempts| attempts.effect == *effect)
+        let attempts = self.observed.attempts.iter().filter(|attempts| attempts.revision == self.state.revision);
+        attempts.map(|attempts| &attempts.value).find(|attempts| attempts.effect == *effect)
     }
 
     /// Returns the remaining backoff of an effect that was already attempted. A health probe (`Challenge`) that ran
     /// without an error may be repeated immediately.
     pub(super) fn backoff(&self, effect: &Effect) -> Option<Wait> {
         let attempts = self.attempts(effect)?;
-        if attempts.error.is_none() && matches!(effect, Effect::Challenge { .. }) {
+        if attempts.error.is_none() && matches!(effect, Effect::Probe { .. }) {
             return None;
         }
-        let backoff = INITIAL_BACKOFF.saturating_mul(1 << attempts.count().saturating_sub(1).min(10)).min(MAX_BACKOFF);
-        let remaining = backoff.saturating_sub(self.now.since(&attempts.last_attempt_at()));
+        let backoff = INITIAL_BACKOFF.saturating_mul(1 << attempts.count.saturating_sub(1).min(10)).min(MAX_BACKOFF);
+        let remaining = backoff.saturating_sub(self.now.since(&attempts.last_attempt_at));
         // Report cleanup in the status only if it fails.
         let is_cleanup = matches!(effect, Effect::Prune(_) | Effect::RemoveWorkspace(_));
         let reason = (!is_cleanup || attempts.error.is_some())

@@ -32,7 +32,7 @@ impl RoleNames {
             Role::Service => ("gamecult.provider_health_identity", "gamecult-provider-health-identity"),
             Role::Idunn => ("idunn.service_identity", "idunn-service-identity"),
             Role::Odin => ("odin.topology_identity", "odin-topology-identity"),
-            Role::Activation => return Err(io::Error::other("an instance key has no key file")),
+            Role::Instance => return Err(io::Error::other("an instance key has no key file")),
         };
         Ok(Self { schema_prefix, record_key })
     }

@@ -255,7 +255,7 @@ impl Shared {
 
 impl Identity {
     fn is_named_by(&self, lease: &Lease) -> bool {
-        (&lease.target, lease.spec_digest(), lease.certificate_digest(), lease.instance)
+        (&lease.target, lease.expected, lease.activation, lease.instance)
             == (&self.target, self.spec_digest, self.certificate_digest, self.instance)
     }
 }

@@ -17,9 +17,7 @@
 //!
 //! `docs/idunn/wire-format.md` specifies the protocol for services in other languages.
 
-mod accessors;
 pub mod cultlib;
-mod deprecated;
 mod digest;
 mod lease;
 mod name;
@@ -32,7 +30,6 @@ mod startup_config;
 mod verify;
 mod wire;
 
-pub use deprecated::*;
 pub use digest::{Digest, ParseDigestError};
 pub use lease::{GrantError, LeaseFile, NoLease, WriteGuard, WriteLease};
 pub use name::{Name, ParseNameError};

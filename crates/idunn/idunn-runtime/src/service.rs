@@ -68,7 +68,7 @@ impl Service {
     /// If the configuration is inconsistent, or the write lease cannot be watched.
     pub fn new(startup_config: StartupConfig) -> Result<Self, ServiceError> {
         let startup_config = startup_config.validated()?;
-        let (spec, certificate) = (startup_config.bundle.spec(), startup_config.bundle.certificate());
+        let (spec, certificate) = (&startup_config.bundle.spec, &startup_config.bundle.certificate);
         let certificate_digest = certificate.digest();
         let lease = match startup_config.write_lease.clone() {
             Some(path) => WriteLease::managed(path, spec, certificate_digest, certificate.instance)
@@ -113,7 +113,7 @@ impl Service {
     /// If the request is invalid. An HTTP service should respond with status 400.
     pub fn answer(&self, request: &[u8]) -> Result<Vec<u8>, RequestError> {
         let identity = self.identity.as_ref().ok_or(RequestError::Standalone)?;
-        let target = &identity.startup_config.bundle.spec().target;
+        let target = &identity.startup_config.bundle.spec.target;
         wire::build_response(request, target, |id| identity.sign_report(id, self.lease.current()))
     }
 
@@ -167,7 +167,7 @@ impl Identity {
     /// Builds a report that echoes the probe's nonce and identifies this process by the spec and certificate that Idunn
     /// gave it. Both the service's long-lived key and this process's own key sign the report.
     fn sign_report(&self, nonce: &str, lease: Option<Digest>) -> HealthReport {
-        let (spec, certificate) = (self.startup_config.bundle.spec(), self.startup_config.bundle.certificate());
+        let (spec, certificate) = (&self.startup_config.bundle.spec, &self.startup_config.bundle.certificate);
         let (health, detail, sequence) = {
             let mut status = self.status.lock().unwrap_or_else(PoisonError::into_inner);
             status.sequence += 1;
@@ -177,7 +177,7 @@ impl Identity {
         let endpoint = spec.route.as_ref().zip(self.startup_config.address);
         let report = HealthReport {
             target: spec.target.clone(),
-            expected: certificate.spec_digest(),
+            expected: certificate.expected,
             plan: spec.plan,
             incarnation: spec.incarnation,
             release: spec.release,
@@ -200,6 +200,6 @@ impl Identity {
             activation_signer: certificate.signer,
             activation_signature: Vec::new(),
         };
-        report.signed(&self.startup_config.service_key, self.startup_config.instance_key())
+        report.signed(&self.startup_config.service_key, &self.startup_config.instance_key)
     }
 }

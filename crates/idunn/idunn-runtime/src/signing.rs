@@ -31,7 +31,8 @@ pub enum Role {
     /// A service's long-lived key.
     Service,
     /// A key generated for one process. Idunn does not retain it.
-    Activation,
+    #[serde(rename = "activation")]
+    Instance,
     /// The discovery service, which signs its readiness reports.
     Odin,
 }
@@ -42,7 +43,7 @@ impl Role {
         match self {
             Self::Idunn => ("idunn.service-identity.id.v1\0", "idunn.service-identity.signature.v1\0"),
             Self::Service => ("gamecult.provider-health.identity.v1\0", "gamecult.provider-health.signature.v1\0"),
-            Self::Activation => ("idunn.runtime-activation.id.v1\0", "idunn.runtime-activation.signature.v1\0"),
+            Self::Instance => ("idunn.runtime-activation.id.v1\0", "idunn.runtime-activation.signature.v1\0"),
             Self::Odin => ("odin.topology-identity.id.v1\0", "odin.topology-identity.signature.v1\0"),
         }
     }

@@ -34,9 +34,9 @@ const MAX_SECRET_BYTES: u64 = 4096;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IdentityBundle {
     /// The release and configuration that the process should run.
-    pub expected: ProcessSpec,
+    pub spec: ProcessSpec,
     /// The daemon's signed record of this process's ID and public key.
-    pub activation: InstanceCertificate,
+    pub certificate: InstanceCertificate,
 }
 
 impl IdentityBundle {
@@ -45,8 +45,8 @@ impl IdentityBundle {
     /// # Errors
     /// When they cannot be written.
     pub fn write(&self, directory: &Path) -> Result<(), cultcache::CommitError> {
-        write_record(directory, "expected.cc", self.expected.target.as_str(), &self.expected)?;
-        write_record(directory, "activation.cc", self.expected.target.as_str(), &self.activation)
+        write_record(directory, "expected.cc", self.spec.target.as_str(), &self.spec)?;
+        write_record(directory, "activation.cc", self.spec.target.as_str(), &self.certificate)
     }
 
     /// Reads the records from a directory.
@@ -56,10 +56,10 @@ impl IdentityBundle {
     pub fn read(directory: &Path) -> Result<Self, StartupConfigError> {
         let spec: ProcessSpec = read_single_record(&directory.join("expected.cc"))?;
         let certificate: InstanceCertificate = read_single_record(&directory.join("activation.cc"))?;
-        if certificate.spec_digest() != spec.digest() {
+        if certificate.expected != spec.digest() {
             return Err(StartupConfigError::Mismatch("the activation belongs to another incarnation"));
         }
-        Ok(Self { expected: spec, activation: certificate })
+        Ok(Self { spec, certificate })
     }
 }
 
@@ -92,7 +92,7 @@ pub struct StartupConfig {
     /// The service's long-lived key.
     pub service_key: SigningKey,
     /// This instance's key.
-    pub activation_key: SigningKey,
+    pub instance_key: SigningKey,
     /// The listening address, if the service has a route.
     pub address: Option<SocketAddr>,
     /// The socket for health probes, if the service has no route.
@@ -167,7 +167,7 @@ impl StartupConfig {
         Self {
             bundle,
             service_key: SigningKey::from_file_bytes(&identity, Role::Service)?,
-            activation_key: SigningKey::from_seed(Role::Instance, seed),
+            instance_key: SigningKey::from_seed(Role::Instance, seed),
             address: address_from_environment()?,
             socket: std::env::var_os(PROBE_SOCKET_ENV).map(PathBuf::from),
             write_lease: std::env::var_os(WRITE_LEASE_ENV).map(PathBuf::from),
@@ -177,8 +177,8 @@ impl StartupConfig {
 
     /// Checks consistency early, which gives a clearer error than a failed health probe later.
     pub(crate) fn validated(self) -> Result<Self, StartupConfigError> {
-        let (spec, certificate) = (self.bundle.spec(), self.bundle.certificate());
-        let problem = if self.activation_key.id() != certificate.signer {
+        let (spec, certificate) = (&self.bundle.spec, &self.bundle.certificate);
+        let problem = if self.instance_key.id() != certificate.signer {
             "the activation key belongs to another instance"
         } else if self.service_key.id() != spec.signer {
             "the service's key is not the one that the operator bound"

@@ -21,7 +21,8 @@ pub struct Challenge {
     /// An unpredictable value that the first word of [`HealthReport::detail`] must repeat.
     pub nonce: String,
     /// The creation time, in Unix milliseconds.
-    pub asked_at: u64,
+    #[serde(rename = "asked_at")]
+    pub sent_at: u64,
 }
 
 impl Challenge {
@@ -30,7 +31,7 @@ impl Challenge {
     /// # Errors
     /// If the system's random number generator fails.
     pub fn new(subject: &str, now: u64) -> io::Result<Self> {
-        Ok(Self { nonce: format!("{subject}:{}", Digest::of(new_seed()?).hex()), asked_at: now })
+        Ok(Self { nonce: format!("{subject}:{}", Digest::of(new_seed()?).hex()), sent_at: now })
     }
 }
 
@@ -107,19 +108,19 @@ impl ReportVerifier<'_> {
     fn check_identity(&self, report: &HealthReport, findings: &mut Findings) {
         let (spec, certificate) = (self.expected, self.activation);
         let digest = spec.digest();
-        findings.check_eq("activation-witness", &digest, &certificate.spec_digest());
+        findings.check_eq("activation-witness", &digest, &certificate.expected);
         findings.check_eq("target", &spec.target, &report.target);
-        findings.check_eq("expected-projection", &digest, &report.spec_digest());
+        findings.check_eq("expected-projection", &digest, &report.expected);
         findings.check_eq("plan-id", &spec.plan, &report.plan);
         findings.check_eq("incarnation-id", &spec.incarnation, &report.incarnation);
         findings.check_eq("release-id", &spec.release, &report.release);
-        findings.check_eq("activation", &certificate.digest(), &report.certificate_digest());
+        findings.check_eq("activation", &certificate.digest(), &report.activation);
         findings.check_option_eq("state-generation", &spec.state_generation, &report.state_generation);
         findings.check_option_eq("state-contract", &spec.state_contract, &report.state_contract);
         findings.check_eq("runtime-id", &spec.runtime, &report.runtime);
         findings.check_eq("instance-id", &certificate.instance, &report.instance);
         findings.check_eq("health-contract", &spec.health_contract, &report.health_contract);
-        let endpoint = spec.route.as_ref().map(|route| route.private_endpoint());
+        let endpoint = spec.route.as_ref().map(|route| &route.candidate_endpoint);
         findings.check_option_eq("bound-endpoint", &endpoint, &report.bound_endpoint.as_deref());
         findings.check_option_eq("projected-write-lease", &self.lease, &report.lease);
     }
@@ -137,7 +138,7 @@ impl ReportVerifier<'_> {
         }
         findings.check_eq("signer-identity", &spec.signer, &IdentityId::of(Role::Service, &anchor.public_key));
         findings.check_eq("signer-identity", &spec.signer, &report.signer);
-        findings.check_eq("activation-signer", &certificate.signer, &report.instance_signer());
+        findings.check_eq("activation-signer", &certificate.signer, &report.activation_signer);
         if !report.is_signed_by_service(&anchor.public_key) {
             findings.add("signature", "the service's", "another");
         }
@@ -168,12 +169,8 @@ impl ReportVerifier<'_> {
             findings.add("sequence", format!("more than {}", self.after_sequence), report.sequence);
         }
         let Some(challenge) = self.challenge else { return };
-        if observed_at < challenge.asked_at {
-            findings.add(
-                "observed-at",
-                "after the question",
-                format!("{} ms before", challenge.asked_at - observed_at),
-            );
+        if observed_at < challenge.sent_at {
+            findings.add("observed-at", "after the question", format!("{} ms before", challenge.sent_at - observed_at));
         }
         findings.check_eq("challenge", &challenge.nonce.as_str(), &echoed_nonce(report, &challenge.nonce));
     }
@@ -202,7 +199,7 @@ fn echoed_nonce<'a>(report: &'a HealthReport, nonce: &str) -> &'a str {
     let word = report.detail.split(' ').next().unwrap_or_default();
     match word.split_once(':') {
         Some(("route-observation", rest)) if rest == nonce => rest,
-        Some(("idunn-warming", rest)) if rest == nonce && report.health() == Health::Warming => rest,
+        Some(("idunn-warming", rest)) if rest == nonce && report.state == Health::Warming => rest,
         _ => word,
     }
 }

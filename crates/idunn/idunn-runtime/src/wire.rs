@@ -36,7 +36,7 @@ pub enum RequestError {
     MessageId,
     /// The service runs without Idunn and has no health report.
     #[error("this service runs without Idunn")]
-    Alone,
+    Standalone,
 }
 
 /// The reason that a response is invalid.

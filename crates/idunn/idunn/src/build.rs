@@ -8,8 +8,6 @@ pub mod input;
 pub mod runner;
 mod work;
 
-pub use crate::deprecated::build::*;
-
 use crate::build::input::Inputs;
 use crate::build::runner::log::Log;
 use crate::config::binding::Binding;
@@ -59,7 +57,8 @@ pub struct BuiltRelease {
     /// The recipe and binding.
     pub plan: Plan,
     /// The selected commit.
-    pub facts: SourceCommit,
+    #[serde(rename = "facts")]
+    pub commit: SourceCommit,
     /// The release's id.
     pub release: Digest,
     /// The list of artifacts.
@@ -215,7 +214,7 @@ impl Builds {
 
     /// Makes an installed release the result of a deployment, without building. Rollbacks use this.
     pub(crate) fn reuse(&self, deployment_id: &Name, built: &BuiltRelease) -> io::Result<()> {
-        let message = format!("reusing release {} of commit {}", built.release, built.commit().revision);
+        let message = format!("reusing release {} of commit {}", built.release, built.commit.revision);
         self.finish_without_building(deployment_id, &message, Progress::Sealed(Box::new(built.clone())))
     }
 

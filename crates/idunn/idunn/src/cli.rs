@@ -27,8 +27,6 @@ mod snapshot_requests;
 mod status;
 pub mod validate;
 
-pub use crate::deprecated::cli::*;
-
 use crate::config::bindings::{BindingError, Bindings};
 use crate::config::document::Problems;
 use crate::daemon::{self, Drivers, NginxOptions, ServeError};
@@ -245,7 +243,7 @@ impl Context {
     ) -> Result<(idunn_promotion::TargetState, std::sync::Arc<crate::build::BuiltRelease>)> {
         let target = parse_name(target)?;
         let state = self.state_store.target(&target)?;
-        let Some((current, state)) = state.as_ref().and_then(|state| state.current()).zip(state) else {
+        let Some((current, state)) = state.as_ref().and_then(|state| state.current).zip(state) else {
             if self.bindings.of(&target)?.workload.driver == crate::config::binding::WorkloadDriver::StaticRelease {
                 return Err(CommandError::Other(format!("{target} has no deployed service: it is a static site")));
             }
@@ -253,7 +251,7 @@ impl Context {
                 "{target} has no deployed service: `idunn up {target}` deploys one"
             )));
         };
-        Ok((state, self.release_store.get(&target, &current.release().id())?))
+        Ok((state, self.release_store.get(&target, &current.release.id)?))
     }
 
     /// Whether the daemon is running.

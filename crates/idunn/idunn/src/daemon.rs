@@ -79,15 +79,15 @@ pub struct Options {
     /// The interval for polling for operator requests.
     pub notice: Duration,
     /// The interval for rechecking idle targets.
-    pub look_again: Duration,
+    pub resync_interval: Duration,
     /// The time between SIGTERM and SIGKILL when stopping a process.
     pub stop_grace: Duration,
     /// The maximum number of concurrent builds.
-    pub builds_at_once: usize,
+    pub max_concurrent_builds: usize,
     /// The maximum number of queued builds.
-    pub builds_waiting: usize,
+    pub max_queued_builds: usize,
     /// The maximum size of a file that is downloaded for a build.
-    pub most_input_bytes: u64,
+    pub max_input_bytes: u64,
     /// The number of build logs to keep.
     pub retain_logs: usize,
     /// The number of past deployments, restarts and incidents to keep.

@@ -21,13 +21,11 @@
 //! The [`daemon`] drives these stages, following the decisions of `idunn-promotion`. The [`cli`] sends it requests
 //! through the [`store`].
 
-mod accessors;
 pub mod build;
 pub mod cli;
 pub mod config;
 pub mod daemon;
 mod delegation;
-mod deprecated;
 mod fleet;
 pub mod odin;
 pub mod provision;
@@ -40,5 +38,3 @@ pub mod store;
 pub mod system;
 mod util;
 pub mod workload;
-
-pub use deprecated::modules::*;

@@ -24,8 +24,6 @@ pub(crate) mod server;
 mod tests;
 mod types;
 
-pub use crate::deprecated::odin::*;
-
 pub(crate) use assignment::Provider;
 pub use order::{OrderError, PlannedStart, StartOrder, TargetInterfaces, order};
 pub use prober::Prober;
@@ -99,18 +97,17 @@ impl<'a> Registry<'a> {
         daemon_key: PublicKey,
     ) -> Self {
         let deployed: BTreeSet<Digest> =
-            states.filter_map(TargetState::serving).map(|deployed| deployed.backend().instance).collect();
+            states.filter_map(TargetState::serving).map(|deployed| deployed.backend.instance).collect();
         let mut instances = read_instances(registry_records);
         // Prefer the daemon's own records, which can be newer than the published registry.
         for entry in &mut instances {
-            let ProcessSpec { target, release, dependencies, .. } = entry.spec();
+            let ProcessSpec { target, release, dependencies, .. } = &entry.spec;
             let has_external =
                 dependencies.iter().any(|dependency| dependency.kind == DependencyKind::ExternalOperatorBinding);
             let built = has_external.then(|| releases.get(target, release).ok()).flatten();
-            entry.set_is_current(
-                entry.certificate().as_ref().is_some_and(|certificate| deployed.contains(&certificate.instance)),
-            );
-            entry.set_external_providers(built.map(|built| external_providers(&built.plan)).unwrap_or_default());
+            entry.is_current =
+                entry.certificate.as_ref().is_some_and(|certificate| deployed.contains(&certificate.instance));
+            entry.external_providers = built.map(|built| external_providers(&built.plan)).unwrap_or_default();
         }
         let hosts = Hosts::read(&drivers.paths().registry());
         Self { instances, worker_access: WorkerAccess::Direct(releases, drivers), daemon_key, hosts }
@@ -125,9 +122,9 @@ impl<'a> Registry<'a> {
     /// providers, and reuses recent results.
     pub fn check_readiness(&self, prober: &Prober, target: Option<&Name>) -> Vec<InstanceStatus> {
         let is_selected = |entry: &Name| target.is_none_or(|target| entry == target);
-        let selected = || self.instances.iter().filter(|entry| is_selected(&entry.spec().target));
-        let mut targets = self.transitive_providers(selected().flat_map(|entry| &entry.spec().dependencies));
-        targets.extend(selected().map(|entry| &entry.spec().target));
+        let selected = || self.instances.iter().filter(|entry| is_selected(&entry.spec.target));
+        let mut targets = self.transitive_providers(selected().flat_map(|entry| &entry.spec.dependencies));
+        targets.extend(selected().map(|entry| &entry.spec.target));
         let (_, mut statuses) = self.probe(prober, &targets, &BTreeMap::new());
         statuses.retain(|entry| is_selected(&entry.target));
         statuses
@@ -150,10 +147,10 @@ impl<'a> Registry<'a> {
     ) -> (Observations, Vec<InstanceStatus>) {
         let instances = &self.instances;
         let involved: Vec<&RegisteredInstance> =
-            instances.iter().filter(|entry| targets.contains(&entry.spec().target)).collect();
+            instances.iter().filter(|entry| targets.contains(&entry.spec.target)).collect();
         let external = involved
             .iter()
-            .flat_map(|entry| entry.external_providers().values())
+            .flat_map(|entry| entry.external_providers.values())
             .chain(extra_providers.values())
             .collect();
         let observed = prober.observe(instances, &involved, &external, &|entry| self.connect_probe_socket(entry));
@@ -164,9 +161,9 @@ impl<'a> Registry<'a> {
 
     /// Connects to a service without a route.
     fn connect_probe_socket(&self, entry: &RegisteredInstance) -> Result<UnixStream, String> {
-        let ProcessSpec { target, release, .. } = entry.spec();
+        let ProcessSpec { target, release, .. } = &entry.spec;
         // The certificate ("activation") is published once the process has been seen running.
-        let certificate = entry.certificate().as_ref().ok_or("it has no activation")?;
+        let certificate = entry.certificate.as_ref().ok_or("it has no activation")?;
         let (releases, drivers) = match self.worker_access {
             WorkerAccess::Direct(releases, drivers) => (releases, drivers),
             WorkerAccess::Relayed(registry) => {
@@ -187,10 +184,10 @@ impl<'a> Registry<'a> {
         let mut involved = BTreeSet::new();
         let mut pending: Vec<&Dependency> = dependencies.into_iter().collect();
         while let Some(dependency) = pending.pop() {
-            for entry in self.instances.iter().filter(|entry| entry.is_current()) {
-                let provides = entry.spec().capabilities.iter().any(|offered| satisfies(offered, dependency));
-                if provides && involved.insert(&entry.spec().target) {
-                    pending.extend(entry.spec().dependencies.iter().filter(|dependency| is_required(dependency)));
+            for entry in self.instances.iter().filter(|entry| entry.is_current) {
+                let provides = entry.spec.capabilities.iter().any(|offered| satisfies(offered, dependency));
+                if provides && involved.insert(&entry.spec.target) {
+                    pending.extend(entry.spec.dependencies.iter().filter(|dependency| is_required(dependency)));
                 }
             }
         }
@@ -207,16 +204,16 @@ fn read_instances(registry_records: &Snapshot) -> Vec<RegisteredInstance> {
         let context: InstanceContext = registry_records.get(&key).ok().flatten().unwrap_or_default();
         RegisteredInstance {
             // Whether this instance is the one in service.
-            admitted: certificate
+            is_current: certificate
                 .as_ref()
                 .is_some_and(|certificate| context.current_instance == Some(certificate.instance)),
             // The instance's exclusive right to write the service's data.
             lease: registry_records.get::<Lease>(&key).ok().flatten(),
             // The service's public key.
             anchor: registry_records.get(&TrustAnchor::key(&spec.target)).ok().flatten(),
-            outside: context.external.into_iter().collect(),
-            activation: certificate,
-            expected: spec,
+            external_providers: context.external.into_iter().collect(),
+            certificate,
+            spec,
         }
     };
     selected.map(instance).collect()

@@ -16,7 +16,6 @@ mod removal;
 #[cfg(test)]
 mod tests;
 
-pub use crate::deprecated::provision::*;
 pub(crate) use identity::read_trust_anchor;
 
 use crate::config::binding::{Binding, SERVICE_KEY_ENV, WorkloadDriver};

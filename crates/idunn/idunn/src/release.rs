@@ -15,7 +15,6 @@ mod tests;
 
 use crate::config::document::text::{LeafName, RelativePath, Revision};
 use crate::config::recipe::Artifact;
-pub use crate::deprecated::release::*;
 use crate::system::disk::WriteBudget;
 use crate::util::atomic_file::replace_file;
 pub(crate) use content::digest;

@@ -13,7 +13,6 @@ pub mod l4;
 pub mod nginx;
 mod serving;
 
-pub use crate::deprecated::route::*;
 pub use serving::Serving;
 
 use crate::config::binding::Binding;
@@ -139,7 +138,8 @@ pub struct RouteEntry {
     /// The name of the route on this host.
     pub route: Name,
     /// The address that clients connect to.
-    pub stable: SocketAddr,
+    #[serde(rename = "stable")]
+    pub listen_address: SocketAddr,
     /// The instance that serves them.
     pub instance: Digest,
     /// The instance's private address.
@@ -149,15 +149,18 @@ pub struct RouteEntry {
 impl RouteEntry {
     /// Rejects a route that forwards to itself.
     fn validate(&self) -> Result<(), Error> {
-        if self.stable == self.backend {
-            return Err(Error::Refused(format!("route {} would forward {} to itself", self.route, self.stable)));
+        if self.listen_address == self.backend {
+            return Err(Error::Refused(format!(
+                "route {} would forward {} to itself",
+                self.route, self.listen_address
+            )));
         }
         Ok(())
     }
 
     /// Builds the error for a stable endpoint that cannot be bound.
     fn bind_error(&self, error: &io::Error) -> Error {
-        let Self { route, stable, .. } = self;
+        let Self { route, listen_address: stable, .. } = self;
         Error::Refused(format!(
             "route {route} cannot be served at {stable}: {error}; `ss -lntup` shows the listener. If it is this \
              target's previous route, run `idunn down TARGET` first"

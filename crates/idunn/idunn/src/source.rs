@@ -12,8 +12,6 @@ mod ssh;
 mod tests;
 mod tree;
 
-pub use crate::deprecated::source::*;
-
 use crate::config::binding::{Repository, Selection};
 use crate::config::document::text::{Origin, RelativePath, Revision};
 use crate::system::command::Deadline;

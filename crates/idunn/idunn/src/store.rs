@@ -18,8 +18,6 @@ pub(crate) mod reports;
 #[cfg(test)]
 mod tests;
 
-pub use crate::deprecated::store::*;
-
 pub(crate) use history::release_changes;
 pub use history::{History, HistoryEntry};
 pub(crate) use incidents::IncidentEntry;

@@ -17,8 +17,6 @@ pub mod supervisor;
 pub mod systemd;
 mod users;
 
-pub use crate::deprecated::workload::*;
-
 pub use crate::system::cgroup::Limits;
 
 use idunn_runtime::{Digest, Name};
@@ -271,7 +269,8 @@ pub enum ProcessExit {
     /// It was terminated by this signal.
     Signal(i32),
     /// The status is unknown, because the process that monitored it (its keeper) was killed too.
-    Unseen,
+    #[serde(rename = "unseen")]
+    Unknown,
 }
 
 impl fmt::Display for ProcessExit {
@@ -279,7 +278,7 @@ impl fmt::Display for ProcessExit {
         match self {
             Self::Code(code) => write!(f, "exited with code {code}"),
             Self::Signal(signal) => write!(f, "was terminated by signal {signal}"),
-            Self::Unseen => f.write_str("was killed together with its keeper"),
+            Self::Unknown => f.write_str("was killed together with its keeper"),
         }
     }
 }

@@ -23,16 +23,16 @@ struct Scenario {
 
 /// A service that writes no data, and so needs no lease (the exclusive right to write).
 fn stateless_policy() -> RolloutPolicy {
-    RolloutPolicy { leased: false, ..stateful_policy() }
+    RolloutPolicy { needs_lease: false, ..stateful_policy() }
 }
 
 /// A service that is not behind the proxy, of which only one process may run.
 fn worker_policy() -> RolloutPolicy {
-    RolloutPolicy { routed: false, rollout: Rollout::StopFirst, ..stateful_policy() }
+    RolloutPolicy { has_route: false, strategy: Rollout::StopFirst, ..stateful_policy() }
 }
 
 fn site_policy() -> RolloutPolicy {
-    RolloutPolicy { product: TargetType::Site, routed: false, leased: false, ..stateful_policy() }
+    RolloutPolicy { target_type: TargetType::Site, has_route: false, needs_lease: false, ..stateful_policy() }
 }
 
 fn deploy(sim: &mut Simulation, behavior: Behavior, policy: RolloutPolicy) {
@@ -294,7 +294,7 @@ fn inject(sim: &mut Simulation, event: Event) -> Fault {
             sim.world.reboot();
             None
         }
-        Event::KillCurrent => sim.world.state.current().map(|current| current.backend().instance),
+        Event::KillCurrent => sim.world.state.current.map(|current| current.backend.instance),
         Event::KillCandidate => sim.world.active_transaction().map(|candidate| candidate.instance),
     };
     if let Some(instance) = instance {

@@ -41,9 +41,9 @@ fn deploy_with_verdict(phase: Phase, verdict: Verdict) -> Simulation {
 fn an_outage_before_fencing_holds_the_deployment_but_not_crash_recovery() {
     for phase in [Phase::Preparing, Phase::Warming] {
         let mut sim = deploy_with_verdict(phase, outage());
-        let crashed = sim.world.state.current().unwrap().backend().instance;
+        let crashed = sim.world.state.current.unwrap().backend.instance;
         sim.world.kill_instance(crashed);
-        sim.run_until(|world| world.state.current().unwrap().backend().instance != crashed);
+        sim.run_until(|world| world.state.current.unwrap().backend.instance != crashed);
         assert_eq!((deployment(&sim).phase, sim.world.deployed_release()), (phase, Some(0)));
         sim.world.verdict = Some(Verdict::Ready);
         sim.run_until(|world| world.deployed_release() == Some(1));
@@ -55,7 +55,7 @@ fn an_unconfirmed_deployment_is_rolled_back_while_it_is_reversible() {
     for (phase, verdict) in [(Phase::Fencing, outage()), (Phase::Warming, not_confirmed())] {
         let world = deploy_with_verdict(phase, verdict).world;
         assert_eq!((world.deployed_release(), &world.state.deployment), (Some(0), &None));
-        assert_eq!(world.lease_record.unwrap().instance, world.state.current().unwrap().backend().instance);
+        assert_eq!(world.lease_record.unwrap().instance, world.state.current.unwrap().backend.instance);
     }
 }
 
@@ -63,7 +63,7 @@ fn an_unconfirmed_deployment_is_rolled_back_while_it_is_reversible() {
 fn a_leased_candidate_gets_no_route_until_odin_reports_it_ready() {
     for verdict in [outage(), running_but_not_ready(), not_confirmed()] {
         let mut sim = deploy_with_verdict(Phase::Leasing, verdict);
-        assert_eq!(sim.world.route, Some(sim.world.state.current().unwrap().backend()));
+        assert_eq!(sim.world.route, Some(sim.world.state.current.unwrap().backend));
         assert_eq!(sim.world.state.incidents[0].condition, Condition::OperatorRequired(deployment(&sim).id.clone()));
         sim.world.verdict = Some(Verdict::Ready);
         sim.run_until(|world| world.deployed_release() == Some(1));

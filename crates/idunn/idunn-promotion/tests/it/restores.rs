@@ -45,7 +45,7 @@ impl Operator {
     }
 
     fn current(&self) -> Digest {
-        self.sim.world.state.current_release().unwrap().id()
+        self.sim.world.state.current_release().unwrap().id
     }
 
     fn previous(&self) -> Option<Digest> {
@@ -160,7 +160,7 @@ impl Operator {
                 _ => {}
             }
             let step = sim.step_once(random_fault, true)?;
-            if let Step::Wait(Wait { wake: Some(delay), .. }) = step {
+            if let Step::Wait(Wait { requeue_after: Some(delay), .. }) = step {
                 sim.world.advance_clock(delay);
             }
         }

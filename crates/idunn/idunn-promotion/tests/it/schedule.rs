@@ -60,7 +60,7 @@ impl Stats {
     fn record_outcomes(&mut self, old: &TargetState, new: &TargetState) {
         for (old, new) in [(&old.deployment, &new.deployment), (&old.restart, &new.restart)] {
             let Some(tx) = old.as_ref().filter(|_| new.is_none()) else { continue };
-            let is_static_site = tx.release().is_some_and(|release| release.is_site());
+            let is_static_site = tx.release.is_some_and(|release| release.is_site());
             let counter = match (&tx.outcome, tx.kind) {
                 (Some(Outcome::Unchanged), _) => &mut self.unchanged,
                 (Some(Outcome::Succeeded), Operation::Down) => &mut self.down,
@@ -123,7 +123,7 @@ impl Simulation {
         self.submitted_commands += 1;
         let id: Name = format!("up-{}", self.submitted_commands).parse().unwrap();
         self.log(|_| format!("operator: {kind:?} {id}"));
-        let request = Request { id, kind, by: String::new(), at: self.world.now };
+        let request = Request { id, kind, requested_by: String::new(), at: self.world.now };
         if let Ok(state) = self.world.state.submit(request, MAX_QUEUED_COMMANDS) {
             self.world.state = state;
         }
@@ -218,13 +218,13 @@ impl Simulation {
         let (mut consecutive_effects, mut resynced) = (0, false);
         for _ in 0..MAX_STEPS_TO_CONVERGE {
             match self.step_once(&mut inject, false)? {
-                Step::Wait(Wait { wake: None, .. }) if resynced => return self.world.check_converged(),
+                Step::Wait(Wait { requeue_after: None, .. }) if resynced => return self.world.check_converged(),
                 // Simulate the daemon's periodic resync.
-                Step::Wait(Wait { wake: None, .. }) => {
+                Step::Wait(Wait { requeue_after: None, .. }) => {
                     resynced = true;
                     self.world.advance_clock(Duration::from_secs(60));
                 }
-                Step::Wait(Wait { wake: Some(delay), .. }) => {
+                Step::Wait(Wait { requeue_after: Some(delay), .. }) => {
                     consecutive_effects = 0;
                     self.world.advance_clock(delay.max(Duration::from_millis(1)));
                 }
@@ -245,7 +245,7 @@ impl Simulation {
             if condition(&self.world) {
                 return;
             }
-            if let Step::Wait(Wait { wake: Some(delay), .. }) = self.step() {
+            if let Step::Wait(Wait { requeue_after: Some(delay), .. }) = self.step() {
                 self.world.advance_clock(delay);
             }
         }
@@ -304,7 +304,7 @@ fn run_random_operations(sim: &mut Simulation) -> Result<(), String> {
             inject_host_fault(sim);
         }
         let step = sim.step_once(random_fault, true)?;
-        if let Step::Wait(Wait { wake: delay, .. }) = step {
+        if let Step::Wait(Wait { requeue_after: delay, .. }) = step {
             let delay = delay.unwrap_or(Duration::from_secs(1));
             sim.world.advance_clock(if sim.random.one_in(4) { delay / 3 } else { delay });
         }
@@ -379,11 +379,11 @@ fn inject_host_fault(sim: &mut Simulation) {
 fn random_policy(random: &mut Random) -> RolloutPolicy {
     let rollouts = [Rollout::Fenced, Rollout::Fenced, Rollout::Overlap, Rollout::StopFirst];
     RolloutPolicy {
-        product: if random.one_in(6) { TargetType::Site } else { TargetType::Service },
-        routed: !random.one_in(6),
-        leased: !random.one_in(4),
-        rollout: rollouts[random.below(rollouts.len())],
-        slots: if random.one_in(3) { 3 } else { 2 },
+        target_type: if random.one_in(6) { TargetType::Site } else { TargetType::Service },
+        has_route: !random.one_in(6),
+        needs_lease: !random.one_in(4),
+        strategy: rollouts[random.below(rollouts.len())],
+        port_count: if random.one_in(3) { 3 } else { 2 },
         ..stateful_policy()
     }
 }
@@ -400,6 +400,6 @@ fn describe(old: &TargetState, step: &Step) -> String {
         }
         Step::Do(Effect::Publish(_)) => "do Publish".to_owned(),
         Step::Do(effect) => format!("do {effect:?}"),
-        Step::Wait(wait) => format!("wait {:?} on {:?}", wait.requeue_after(), wait.reasons()),
+        Step::Wait(wait) => format!("wait {:?} on {:?}", wait.requeue_after, &wait.reasons),
     }
 }

@@ -42,7 +42,7 @@ pub(super) fn run_until_phase(sim: &mut Simulation, phase: Phase) {
 /// An unmet dependency on another service's interface, `entries`. With `before_start`, it blocks the candidate's start;
 /// otherwise it blocks only the takeover from the old process.
 pub(super) fn unmet_dependency(before_start: bool) -> UnmetDependency {
-    UnmetDependency { capability: "entries".parse().unwrap(), before_start, why: String::new(), help: None }
+    UnmetDependency { capability: "entries".parse().unwrap(), before_start, reason: String::new(), help: None }
 }
 
 fn waits_for_dependency(sim: &mut Simulation) -> bool {
@@ -59,7 +59,7 @@ fn peek_next_step(sim: &mut Simulation) -> Step {
 
 fn wait_reasons(step: Step) -> Vec<WaitReason> {
     match step {
-        Step::Wait(wait) => wait.reasons().to_vec(),
+        Step::Wait(wait) => wait.reasons.to_vec(),
         step => panic!("the daemon should wait: {step:?}"),
     }
 }
@@ -67,7 +67,7 @@ fn wait_reasons(step: Step) -> Vec<WaitReason> {
 /// Runs the daemon until it waits, and returns the reasons.
 fn run_until_waiting(sim: &mut Simulation) -> Vec<WaitReason> {
     for _ in 0..100 {
-        if let Step::Wait(Wait { on: reasons, .. }) = sim.step() {
+        if let Step::Wait(Wait { reasons, .. }) = sim.step() {
             return reasons;
         }
     }
@@ -81,7 +81,7 @@ fn process_is_registered_as_started_only_after_it_is_observed() {
     run_until_phase(&mut sim, Phase::Starting);
     // The candidate is published for service discovery only once it has an address.
     for _ in 0..100 {
-        if deployment(&sim).port_index().is_some() {
+        if deployment(&sim).port_index.is_some() {
             break;
         }
         sim.step();
@@ -94,9 +94,9 @@ fn process_is_registered_as_started_only_after_it_is_observed() {
             .find(|registry_entry| registry_entry.instance == instance)
             .unwrap()
     };
-    assert!(!registry_entry(&sim).has_started());
+    assert!(!registry_entry(&sim).has_started);
     run_until_phase(&mut sim, Phase::Warming);
-    assert!(registry_entry(&sim).has_started());
+    assert!(registry_entry(&sim).has_started);
 }
 
 #[test]
@@ -105,22 +105,28 @@ fn stale_or_mismatched_probe_results_do_not_count_as_ready() {
     deploy(&mut sim, Behavior::Good, stateful_policy());
     run_until_phase(&mut sim, Phase::AwaitingReady);
     let (revision, sent_at) = (sim.world.state.revision, sim.world.now);
-    let old = sim.world.state.current().unwrap().backend().instance;
-    let response = Ok(ReportedStatus { health: Health::Active, epoch: Some(sim.world.state.lease.epoch) });
-    let expired = ProbeResult::new(deployment(&sim).instance, Via::Private, sent_at, response, 0);
+    let old = sim.world.state.current.unwrap().backend.instance;
+    let response = Ok(ReportedStatus { health: Health::Active, lease_epoch: Some(sim.world.state.lease.epoch) });
+    let expired = ProbeResult {
+        instance: deployment(&sim).instance,
+        via: Via::Private,
+        sent_at,
+        response,
+        consecutive_failures: 0,
+    };
     // A probe result is valid for 30 seconds from when the probe was sent (`asked`).
     sim.world.advance_clock(Duration::from_secs(31));
-    let current = ProbeResult { asked: sim.world.now, ..expired.clone() };
-    let without_lease = Ok(ReportedStatus { health: Health::Active, epoch: None });
+    let current = ProbeResult { sent_at: sim.world.now, ..expired.clone() };
+    let without_lease = Ok(ReportedStatus { health: Health::Active, lease_epoch: None });
     for (case, revision, probe_result, accepted) in [
         ("the right answer", revision, current.clone(), true),
         ("from the previous process", revision, ProbeResult { instance: old, ..current.clone() }, false),
         ("from before the phase", revision - 1, current.clone(), false),
         ("half a minute old", revision, expired, false),
         ("over the wrong path", revision, ProbeResult { via: Via::Route, ..current.clone() }, false),
-        ("without the lease", revision, ProbeResult { said: without_lease, ..current }, false),
+        ("without the lease", revision, ProbeResult { response: without_lease, ..current }, false),
     ] {
-        sim.memory.observed.set_probe_results(vec![Versioned::new(revision, probe_result)]);
+        sim.memory.observed.probe_results = vec![Versioned { revision, value: probe_result }];
         let step = peek_next_step(&mut sim);
         assert_eq!(matches!(step, Step::Write(_)), accepted, "{case}: {step:?}");
     }
@@ -160,7 +166,7 @@ fn draining_ends_early_when_all_clients_disconnect() {
 #[test]
 fn candidate_gets_lease_and_route_only_in_their_phases() {
     let mut sim = with_deployed_release(stateful_policy());
-    let old = sim.world.state.current().unwrap().backend();
+    let old = sim.world.state.current.unwrap().backend;
     deploy(&mut sim, Behavior::Good, stateful_policy());
     for phase in [Phase::Starting, Phase::Warming, Phase::Fencing, Phase::Leasing] {
         run_until_phase(&mut sim, phase);
@@ -177,7 +183,7 @@ fn route_and_lease_match_the_current_process() {
     let mut sim = with_deployed_release(stateful_policy());
     deploy(&mut sim, Behavior::Good, stateful_policy());
     run_until_phase(&mut sim, Phase::Complete);
-    let current = sim.world.state.current().unwrap().backend();
+    let current = sim.world.state.current.unwrap().backend;
     assert_eq!(sim.world.route, Some(current));
     assert_eq!(sim.world.lease_record.map(|lease| lease.instance), Some(current.instance));
 }
@@ -203,10 +209,10 @@ fn unmet_dependency_blocks_promotion_and_is_reported() {
 fn process_does_not_start_until_bootstrap_dependencies_are_met() {
     let mut sim = with_deployed_release(stateful_policy());
     for (rollout, before_start) in [(Rollout::Fenced, true), (Rollout::StopFirst, false)] {
-        let old = sim.world.state.current().unwrap().backend().instance;
+        let old = sim.world.state.current.unwrap().backend.instance;
         sim.world.unmet_dependencies = vec![unmet_dependency(before_start)];
-        deploy(&mut sim, Behavior::Good, RolloutPolicy { rollout, routed: false, ..stateful_policy() });
-        sim.run_until(|world| world.state.deployment.as_ref().is_some_and(|tx| tx.release().is_some()));
+        deploy(&mut sim, Behavior::Good, RolloutPolicy { strategy: rollout, has_route: false, ..stateful_policy() });
+        sim.run_until(|world| world.state.deployment.as_ref().is_some_and(|tx| tx.release.is_some()));
         for _ in 0..100 {
             assert!(waits_for_dependency(&mut sim));
             assert!(sim.world.is_running(old) && !sim.world.is_running(deployment(&sim).instance));
@@ -214,7 +220,7 @@ fn process_does_not_start_until_bootstrap_dependencies_are_met() {
         }
         sim.world.unmet_dependencies.clear();
         sim.converge();
-        assert_ne!(sim.world.state.current().unwrap().backend().instance, old);
+        assert_ne!(sim.world.state.current.unwrap().backend.instance, old);
     }
 }
 
@@ -230,7 +236,7 @@ fn deployment_waits_for_a_lagging_proxy_and_reports_it() {
         match sim.step() {
             Step::Wait(wait) => {
                 let reports_lag =
-                    wait.reasons().iter().any(|reason| matches!(reason, WaitReason::Tried(Effect::Route(_), None)));
+                    wait.reasons.iter().any(|reason| matches!(reason, WaitReason::Tried(Effect::Route(_), None)));
                 assert!(reports_lag, "{wait:?}");
                 sim.world.advance_clock(Duration::from_secs(1));
             }
@@ -247,7 +253,7 @@ fn deployment_waits_for_a_lagging_proxy_and_reports_it() {
 fn exited_process_is_not_removed_while_routed() {
     let mut sim = with_deployed_release(stateful_policy());
     let old = sim.world.route.unwrap().instance;
-    deploy(&mut sim, Behavior::Good, RolloutPolicy { routed: false, ..stateful_policy() });
+    deploy(&mut sim, Behavior::Good, RolloutPolicy { has_route: false, ..stateful_policy() });
     let mut withdraw_attempts = 0;
     for _ in 0..200 {
         let fail_withdrawals = |_: &mut Simulation, step: &Step| match step {
@@ -256,7 +262,7 @@ fn exited_process_is_not_removed_while_routed() {
         };
         match sim.step_once(fail_withdrawals, false).unwrap() {
             Step::Do(Effect::RemoveRoute) => withdraw_attempts += 1,
-            Step::Wait(wait) => sim.world.advance_clock(wait.requeue_after().unwrap()),
+            Step::Wait(wait) => sim.world.advance_clock(wait.requeue_after.unwrap()),
             step => assert_ne!(step, Step::Do(Effect::Remove(old))),
         }
     }
@@ -280,10 +286,10 @@ fn same_release_crash_recovery_works_while_the_deployment_brake_is_engaged() {
     sim.world.deployment_brake =
         Some(operator_brake(BrakeState::Engaged { by: "eve".to_owned(), reason: "audit".to_owned() }));
     deploy(&mut sim, Behavior::Good, stateful_policy());
-    let old = sim.world.state.current().unwrap();
-    sim.world.kill_instance(old.backend().instance);
-    sim.run_until(|world| world.state.current().unwrap().backend().instance != old.backend().instance);
-    assert_eq!(sim.world.state.current().unwrap().release(), old.release());
+    let old = sim.world.state.current.unwrap();
+    sim.world.kill_instance(old.backend.instance);
+    sim.run_until(|world| world.state.current.unwrap().backend.instance != old.backend.instance);
+    assert_eq!(sim.world.state.current.unwrap().release, old.release);
     let reasons = run_until_waiting(&mut sim);
     let brake_reason = reasons.iter().find(|reason| matches!(reason, WaitReason::Stopped(_))).unwrap();
     assert_eq!(brake_reason.to_string(), "the operator's stop was engaged by \"eve\": audit");
@@ -312,14 +318,14 @@ fn unreadable_brakes_block_restarts_and_deployments() {
 fn odin_outage_blocks_deployments_but_not_restarts() {
     let mut sim = with_deployed_release(stateful_policy());
     sim.world.odin_reachable = false;
-    let old = sim.world.state.current().unwrap().backend();
+    let old = sim.world.state.current.unwrap().backend;
     sim.world.kill_instance(old.instance);
     sim.run_until(|world| world.route.is_some_and(|route| route != old) && world.state.restart.is_none());
     let serving = sim.world.route;
     deploy(&mut sim, Behavior::Good, stateful_policy());
     let reasons = (0..20).map(|_| run_until_waiting(&mut sim)).last().unwrap();
     assert!(reasons.iter().any(|reason| matches!(reason, WaitReason::Unknown(_))), "{reasons:?}");
-    assert_eq!((sim.world.route, deployment(&sim).took_over_at()), (serving, None));
+    assert_eq!((sim.world.route, deployment(&sim).took_over_at), (serving, None));
 }
 
 #[test]
@@ -343,7 +349,7 @@ fn old_process_keeps_the_route_until_the_candidate_is_ready() {
 #[test]
 fn restored_stale_lease_and_route_are_replaced() {
     let mut sim = with_deployed_release(stateful_policy());
-    let (old, lease) = (sim.world.state.current().unwrap().backend(), sim.world.lease_record.unwrap());
+    let (old, lease) = (sim.world.state.current.unwrap().backend, sim.world.lease_record.unwrap());
     deploy(&mut sim, Behavior::Good, stateful_policy());
     sim.converge();
     // Simulate restoring the route and lease files from an old backup.
@@ -355,15 +361,15 @@ fn restored_stale_lease_and_route_are_replaced() {
 #[test]
 fn service_stays_down_until_the_next_deployment() {
     let mut sim = with_deployed_release(stateful_policy());
-    let old = sim.world.state.current().unwrap();
+    let old = sim.world.state.current.unwrap();
     assert!(matches!(sim.world.state.check_removal(), Err(idunn_promotion::CommandRejected::Up(_))));
     sim.submit(Operation::Down);
     sim.run_until(|world| world.state.is_down());
     // The process keeps running, with its lease, while it drains.
     sim.run_until(|world| world.route.is_none());
-    assert!(sim.world.is_running(old.backend().instance) && sim.world.lease_record.is_some());
+    assert!(sim.world.is_running(old.backend.instance) && sim.world.lease_record.is_some());
     sim.converge();
-    assert!(!sim.world.is_running(old.backend().instance) && sim.world.lease_record.is_none());
+    assert!(!sim.world.is_running(old.backend.instance) && sim.world.lease_record.is_none());
     assert_eq!(sim.world.state.check_removal(), Ok(()));
     sim.world.reboot();
     sim.converge();
@@ -371,8 +377,8 @@ fn service_stays_down_until_the_next_deployment() {
     // The existing release is reused.
     sim.submit(Operation::Deploy);
     sim.converge();
-    let new = sim.world.state.current().unwrap();
-    assert_eq!((new.release(), sim.world.route), (old.release(), Some(new.backend())));
+    let new = sim.world.state.current.unwrap();
+    assert_eq!((new.release, sim.world.route), (old.release, Some(new.backend)));
 }
 
 #[test]
@@ -387,7 +393,7 @@ fn deployment_times_out_if_processes_are_unobservable() {
         match next(&sim.world.state, &sim.memory.observed, sim.world.now) {
             Step::Write(state) => sim.world.state = *state,
             Step::Do(effect) => sim.world.apply(&effect, &mut sim.memory).unwrap(),
-            Step::Wait(wait) => sim.world.advance_clock(wait.requeue_after().unwrap()),
+            Step::Wait(wait) => sim.world.advance_clock(wait.requeue_after.unwrap()),
         }
         if sim.world.state.deployment.is_none() {
             break;
@@ -416,7 +422,7 @@ fn unobservable_shutdown_opens_an_incident() {
         match next(&sim.world.state, &sim.memory.observed, sim.world.now) {
             Step::Write(state) => sim.world.state = *state,
             Step::Do(effect) => sim.world.apply(&effect, &mut sim.memory).unwrap(),
-            Step::Wait(wait) => sim.world.advance_clock(wait.requeue_after().unwrap()),
+            Step::Wait(wait) => sim.world.advance_clock(wait.requeue_after.unwrap()),
         }
         if !sim.world.state.incidents.is_empty() {
             break;
@@ -437,10 +443,10 @@ fn run_for_minutes(sim: &mut Simulation, minutes: u64) {
 #[test]
 fn hung_service_is_restarted_but_a_brief_stall_is_tolerated() {
     let mut sim = with_deployed_release(stateful_policy());
-    let old = sim.world.state.current().unwrap();
+    let old = sim.world.state.current.unwrap();
     sim.world.stall_probes();
     run_for_minutes(&mut sim, 10);
-    assert_eq!(sim.world.state.current(), Some(old));
+    assert_eq!(sim.world.state.current, Some(old));
 
     sim.world.hang_oldest_process();
     sim.world.lifecycle_brake =
@@ -448,21 +454,21 @@ fn hung_service_is_restarted_but_a_brief_stall_is_tolerated() {
     run_for_minutes(&mut sim, 10);
     let reasons = run_until_waiting(&mut sim);
     assert!(reasons.iter().any(|reason| matches!(reason, WaitReason::Braked(_))), "{reasons:?}");
-    assert!(sim.world.is_running(old.backend().instance), "the process should keep running while the brake is engaged");
+    assert!(sim.world.is_running(old.backend.instance), "the process should keep running while the brake is engaged");
 
     sim.world.lifecycle_brake = operator_brake(BrakeState::Clear);
     sim.run_until(|world| world.state.restart.is_some());
     assert_eq!(sim.world.state.incidents[0].condition, Condition::Unresponsive);
     sim.converge();
-    let new = sim.world.state.current().unwrap();
-    assert_eq!((new.release(), new.backend() == old.backend()), (old.release(), false));
+    let new = sim.world.state.current.unwrap();
+    assert_eq!((new.release, new.backend == old.backend), (old.release, false));
 }
 
 #[test]
 fn worker_needs_no_route_and_never_overlaps() {
-    let worker = RolloutPolicy { routed: false, rollout: Rollout::StopFirst, ..stateful_policy() };
+    let worker = RolloutPolicy { has_route: false, strategy: Rollout::StopFirst, ..stateful_policy() };
     let mut sim = with_deployed_release(worker);
-    let old = sim.world.state.current().unwrap().backend();
+    let old = sim.world.state.current.unwrap().backend;
     deploy(&mut sim, Behavior::Good, worker);
     run_until_phase(&mut sim, Phase::Warming);
     assert!(!sim.world.is_running(old.instance));
@@ -501,7 +507,7 @@ fn incident_stays_open_while_the_candidate_crash_loops() {
 
 #[test]
 fn the_first_crash_with_the_lease_requires_an_operator() {
-    let mut sim = with_deployed_release(RolloutPolicy { slots: 3, ..stateful_policy() });
+    let mut sim = with_deployed_release(RolloutPolicy { port_count: 3, ..stateful_policy() });
     deploy(&mut sim, Behavior::ExitsWithLease, stateful_policy());
     sim.run_until(|world| !world.state.incidents.is_empty());
     let Transaction { id, attempt, .. } = deployment(&sim).clone();
@@ -514,12 +520,12 @@ fn the_first_crash_with_the_lease_requires_an_operator() {
 #[test]
 fn a_restart_request_that_an_older_daemon_began_is_completed() {
     let mut sim = with_deployed_release(stateful_policy());
-    let before = sim.world.state.current().unwrap();
+    let before = sim.world.state.current.unwrap();
     deploy(&mut sim, Behavior::Good, stateful_policy());
     run_until_phase(&mut sim, Phase::Preparing);
     // Older daemons stored an operator's restart like this, without converting it to `Redeploy`.
     sim.world.state.deployment.as_mut().unwrap().kind = Operation::Restart;
     sim.converge();
-    let after = sim.world.state.current().unwrap();
-    assert!(after.release() == before.release() && after.backend() != before.backend());
+    let after = sim.world.state.current.unwrap();
+    assert!(after.release == before.release && after.backend != before.backend);
 }

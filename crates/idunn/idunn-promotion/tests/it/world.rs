@@ -183,7 +183,7 @@ pub(super) struct DaemonMemory {
 }
 
 pub(super) fn operator_brake(brake_state: BrakeState) -> Brake {
-    Brake { owner: BrakeOwner::Operator, reading: brake_state, clear: String::new() }
+    Brake { owner: BrakeOwner::Operator, state: brake_state, clear_command: String::new() }
 }
 
 impl World {
@@ -223,13 +223,13 @@ impl World {
         let mut release = [1; 32];
         release[..8].copy_from_slice(&(self.built_releases.len() as u64).to_le_bytes());
         let release = Digest::from_bytes(release);
-        self.built_releases.push(Release { spec: ReleaseSpec::new(release, release, policy), behavior });
+        self.built_releases.push(Release { spec: ReleaseSpec { id: release, plan: release, policy }, behavior });
     }
 
     /// Returns the index of the deployed release, in the order added.
     pub(super) fn deployed_release(&self) -> Option<usize> {
         let deployed = self.state.current_release()?;
-        self.built_releases.iter().position(|built| built.spec.id() == deployed.id())
+        self.built_releases.iter().position(|built| built.spec.id == deployed.id)
     }
 
     pub(super) fn add_random_release(&mut self, random: &mut Random, policy: RolloutPolicy) {
@@ -305,14 +305,14 @@ impl World {
 
 /// Returns the deployment that must migrate data for `release`. The current release needs no migration.
 fn migrating_deployment(state: &TargetState, release: Digest, behavior: Behavior) -> Option<&Transaction> {
-    let is_new_release = state.current().is_some_and(|current| current.release().id() != release);
+    let is_new_release = state.current.is_some_and(|current| current.release.id != release);
     let release_migrates =
         matches!(behavior, Behavior::Migrates | Behavior::CannotMigrate | Behavior::FailsAfterMigration);
     state.deployment.as_ref().filter(|tx| {
         is_new_release
             && release_migrates
             && tx.phase.is_advancing()
-            && tx.release().is_some_and(|release_spec| release_spec.id() == release)
+            && tx.release.is_some_and(|release_spec| release_spec.id == release)
     })
 }
 
@@ -320,14 +320,14 @@ fn migrating_deployment(state: &TargetState, release: Digest, behavior: Behavior
 /// two ports (`slots`) for its old and new processes.
 pub(super) fn stateful_policy() -> RolloutPolicy {
     RolloutPolicy {
-        product: TargetType::Service,
-        routed: true,
-        leased: true,
-        rollout: Rollout::Fenced,
-        slots: 2,
-        retain: 2,
+        target_type: TargetType::Service,
+        has_route: true,
+        needs_lease: true,
+        strategy: Rollout::Fenced,
+        port_count: 2,
+        retained_releases: 2,
         deadlines: Deadlines::default(),
-        drain: Duration::from_secs(15),
+        drain_timeout: Duration::from_secs(15),
     }
 }
 
@@ -339,10 +339,15 @@ pub(super) fn record_attempt(
     error: Option<String>,
     now: Time,
 ) {
-    let attempts = memory.observed.attempts_mut();
+    let attempts = &mut memory.observed.attempts;
     attempts.retain(|old| old.revision == revision);
-    match attempts.iter_mut().find(|old| old.value().effect == *effect) {
-        Some(old) => old.set_value(Attempts::new(effect.clone(), old.value().count() + 1, now, error)),
-        None => attempts.push(Versioned::new(revision, Attempts::new(effect.clone(), 1, now, error))),
+    match attempts.iter_mut().find(|old| old.value.effect == *effect) {
+        Some(old) => {
+            old.value = Attempts { effect: effect.clone(), count: old.value.count + 1, last_attempt_at: now, error }
+        }
+        None => attempts.push(Versioned {
+            revision,
+            value: Attempts { effect: effect.clone(), count: 1, last_attempt_at: now, error },
+        }),
     }
 }

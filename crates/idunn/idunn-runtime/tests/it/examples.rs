@@ -49,7 +49,7 @@ impl Instance {
         let spec = ProcessSpec { route, ..spec };
         let key = instance_key().public_key();
         let certificate = InstanceCertificate::issue(&spec, Digest::of(instance), key, unix_millis(), &idunn_key());
-        let (bundle, directory) = (IdentityBundle::new(spec, certificate), root.join(instance));
+        let (bundle, directory) = (IdentityBundle { spec, certificate }, root.join(instance));
         std::fs::create_dir(&directory).unwrap();
         bundle.write(&directory).unwrap();
         // This is the seed of `instance_key()`.
@@ -62,7 +62,7 @@ impl Instance {
 
     /// Waits for a valid health report with the given health and lease.
     fn wait_for_report(&self, service_key: &SigningKey, health: Health, lease: Option<Digest>) -> HealthReport {
-        let (spec, certificate) = (self.bundle.spec(), self.bundle.certificate());
+        let (spec, certificate) = (&self.bundle.spec, &self.bundle.certificate);
         let anchor =
             idunn_runtime::TrustAnchor { public_key: service_key.public_key(), signer: service_key.id(), ..anchor() };
         eventually_blocking("a valid health report", || {
@@ -83,7 +83,7 @@ impl Instance {
                 limits,
             };
             let failed_checks = verifier.failed_checks(&report);
-            if failed_checks.is_empty() && report.health() == health {
+            if failed_checks.is_empty() && report.state == health {
                 Ok(report)
             } else {
                 Err(format!("{failed_checks:?}"))
@@ -139,7 +139,7 @@ fn a_ledger_changes_its_writer_without_losing_an_acknowledged_entry() {
     let lease_file = LeaseFile::new(&path, name("ledger"), None);
     let grant = |instance: &Instance, epoch| {
         let warming = instance.wait_for_report(&key, Health::Warming, None);
-        let lease = Lease::issue(instance.bundle.spec(), instance.bundle.certificate(), &warming, epoch, unix_millis());
+        let lease = Lease::issue(&instance.bundle.spec, &instance.bundle.certificate, &warming, epoch, unix_millis());
         eventually_blocking("the grant", || lease_file.grant(&lease));
         instance.wait_for_report(&key, Health::Active, Some(lease.digest()));
     };

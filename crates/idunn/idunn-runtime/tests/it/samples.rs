@@ -103,7 +103,7 @@ pub(crate) fn unsigned_report() -> HealthReport {
         state_contract: spec.state_contract,
         runtime: spec.runtime,
         instance: certificate.instance,
-        bound_endpoint: spec.route.map(|route| route.private_endpoint().to_owned()),
+        bound_endpoint: spec.route.map(|route| route.candidate_endpoint.to_owned()),
         capabilities: spec.capabilities,
         health_contract: spec.health_contract,
         state: Health::Warming,
@@ -134,9 +134,9 @@ pub(crate) fn startup_config(instance: &str, lease: &Path) -> StartupConfig {
     let spec = spec();
     let certificate = issue_certificate(&spec, instance);
     StartupConfig {
-        bundle: IdentityBundle::new(spec, certificate),
+        bundle: IdentityBundle { spec, certificate },
         service_key: service_key(),
-        activation_key: instance_key(),
+        instance_key: instance_key(),
         address: Some("127.0.0.1:18840".parse().unwrap()),
         socket: None,
         write_lease: Some(lease.to_owned()),

@@ -33,8 +33,8 @@ fn report_verifies_and_carries_the_health() {
         let response = service.answer(&request(&challenge.nonce, &ledger)).unwrap();
         let report = parse_response(&ledger, &challenge.nonce, &response).unwrap();
         let verifier = ReportVerifier {
-            expected: bundle.spec(),
-            activation: bundle.certificate(),
+            expected: &bundle.spec,
+            activation: &bundle.certificate,
             anchor: &anchor,
             lease: None,
             challenge: Some(&challenge),
@@ -43,10 +43,7 @@ fn report_verifies_and_carries_the_health() {
             limits: Limits::default(),
         };
         assert_eq!(verifier.failed_checks(&report), []);
-        assert_eq!(
-            (report.health(), report.detail),
-            (health, format!("{} {detail}", challenge.nonce).trim().to_owned())
-        );
+        assert_eq!((report.state, report.detail), (health, format!("{} {detail}", challenge.nonce).trim().to_owned()));
         after_sequence = report.sequence;
     }
 }
@@ -92,7 +89,7 @@ fn invalid_requests_are_rejected() {
     // `OtherQuestion` means that the response has a different nonce than the request.
     assert!(matches!(parse_response(&name("other"), "other-nonce", &other), Err(ResponseError::OtherQuestion)));
     // `Alone` means that the service runs without the daemon, and so has no report to give.
-    assert!(matches!(Service::standalone().answer(&request("nonce", &ledger)), Err(RequestError::Alone)));
+    assert!(matches!(Service::standalone().answer(&request("nonce", &ledger)), Err(RequestError::Standalone)));
 }
 
 #[test]
@@ -105,7 +102,7 @@ fn a_service_over_tcp_answers_in_frames() {
     std::thread::scope(|scope| {
         scope.spawn(|| service.answer_frames(&mut listener.accept().unwrap().0).unwrap());
         assert_eq!(
-            request_health_report(&endpoint, &name("ledger"), &challenge, WAIT_TIMEOUT).unwrap().health(),
+            request_health_report(&endpoint, &name("ledger"), &challenge, WAIT_TIMEOUT).unwrap().state,
             Health::Warming
         );
     });
@@ -126,7 +123,7 @@ fn an_rudp_service_answers_a_probe() {
         });
         let challenge = Challenge::new("route", unix_millis()).unwrap();
         let report = request_health_report(&endpoint, &name("ledger"), &challenge, WAIT_TIMEOUT).unwrap();
-        assert_eq!(report.health(), Health::Warming);
+        assert_eq!(report.state, Health::Warming);
     });
 }
 
@@ -150,7 +147,7 @@ fn udp_requests_are_retransmitted_and_never_amplified() {
         });
         let challenge = Challenge::new("route", unix_millis()).unwrap();
         assert_eq!(
-            request_health_report(&endpoint, &name("ledger"), &challenge, WAIT_TIMEOUT).unwrap().health(),
+            request_health_report(&endpoint, &name("ledger"), &challenge, WAIT_TIMEOUT).unwrap().state,
             Health::Warming
         );
     });
@@ -161,8 +158,8 @@ fn worker_answers_probes_on_its_unix_socket() {
     let directory = tempfile::tempdir().unwrap();
     let (socket, base) =
         (directory.path().join("probe.sock"), startup_config("instance", &directory.path().join("lease.cc")));
-    let spec = ProcessSpec { route: None, ..base.bundle.spec().clone() };
-    let bundle = IdentityBundle::new(spec.clone(), issue_certificate(&spec, "instance"));
+    let spec = ProcessSpec { route: None, ..base.bundle.spec.clone() };
+    let bundle = IdentityBundle { spec: spec.clone(), certificate: issue_certificate(&spec, "instance") };
     let service =
         Service::new(StartupConfig { bundle: bundle.clone(), address: None, socket: Some(socket.clone()), ..base })
             .unwrap();
@@ -172,8 +169,8 @@ fn worker_answers_probes_on_its_unix_socket() {
         request_health_report_over(UnixStream::connect(&socket).unwrap(), &name("ledger"), &challenge, WAIT_TIMEOUT)
             .unwrap();
     let verifier = ReportVerifier {
-        expected: bundle.spec(),
-        activation: bundle.certificate(),
+        expected: &bundle.spec,
+        activation: &bundle.certificate,
         anchor: &anchor(),
         lease: None,
         challenge: Some(&challenge),
@@ -220,7 +217,7 @@ fn inconsistent_configuration_is_rejected() {
         other => panic!("{other:?}"),
     };
     // `activation_key` must be this process's own key, and `service_key` the one that the operator configured.
-    assert!(error_for(StartupConfig { activation_key: service_key(), ..valid() }).contains("another instance"));
+    assert!(error_for(StartupConfig { instance_key: service_key(), ..valid() }).contains("another instance"));
     assert!(error_for(StartupConfig { service_key: instance_key(), ..valid() }).contains("operator bound"));
     assert!(error_for(StartupConfig { address: None, ..valid() }).contains("address"));
     assert!(error_for(StartupConfig { write_lease: None, ..valid() }).contains("lease"));

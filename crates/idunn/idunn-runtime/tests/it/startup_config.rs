@@ -7,7 +7,7 @@ use idunn_runtime::{IdentityBundle, StartupConfigError};
 #[test]
 fn bundle_round_trips_and_writing_is_idempotent() {
     let directory = tempfile::tempdir().unwrap();
-    let bundle = IdentityBundle::new(spec(), certificate());
+    let bundle = IdentityBundle { spec: spec(), certificate: certificate() };
     for _ in 0..2 {
         bundle.write(directory.path()).unwrap();
         assert_eq!(IdentityBundle::read(directory.path()).unwrap(), bundle);
@@ -22,6 +22,8 @@ fn missing_or_mismatched_bundle_is_rejected() {
     // Changing any field changes the spec's digest.
     let mut other = spec();
     other.needs_write_lease = false;
-    IdentityBundle::new(spec(), issue_certificate(&other, "instance")).write(directory.path()).unwrap();
+    IdentityBundle { spec: spec(), certificate: issue_certificate(&other, "instance") }
+        .write(directory.path())
+        .unwrap();
     assert!(matches!(IdentityBundle::read(directory.path()), Err(StartupConfigError::Mismatch(_))));
 }

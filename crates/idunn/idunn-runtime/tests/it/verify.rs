@@ -37,7 +37,7 @@ impl Default for Expectations {
             spec: spec(),
             certificate: certificate(),
             anchor: anchor(),
-            challenge: Challenge { nonce: NONCE.to_owned(), asked_at: BASE_TIME_MILLIS + 900 },
+            challenge: Challenge { nonce: NONCE.to_owned(), sent_at: BASE_TIME_MILLIS + 900 },
             lease: None,
             after_sequence: 0,
             now: BASE_TIME_MILLIS + 1500,
@@ -88,11 +88,11 @@ fn every_field_is_checked() {
     type Mutation = fn(&mut HealthReport);
     let mutations: [(&str, Mutation); 17] = [
         ("target", |report| report.target = name("other")),
-        ("expected-projection", |report| report.set_spec_digest(Digest::of("other"))),
+        ("expected-projection", |report| report.expected = Digest::of("other")),
         ("plan-id", |report| report.plan = Digest::of("other")),
         ("incarnation-id", |report| report.incarnation = Digest::of("other")),
         ("release-id", |report| report.release = Digest::of("other")),
-        ("activation", |report| report.set_certificate_digest(Digest::of("other"))),
+        ("activation", |report| report.activation = Digest::of("other")),
         ("state-generation", |report| report.state_generation = None),
         ("state-contract", |report| report.state_contract = Some(Digest::of("other"))),
         ("runtime-id", |report| report.runtime = name("other")),
@@ -101,7 +101,7 @@ fn every_field_is_checked() {
         ("bound-endpoint", |report| report.bound_endpoint = None),
         ("projected-write-lease", |report| report.lease = Some(Digest::of("stolen"))),
         ("signer-identity", |report| report.signer = idunn_key().id()),
-        ("activation-signer", |report| report.set_instance_signer(idunn_key().id())),
+        ("activation-signer", |report| report.activation_signer = idunn_key().id()),
         ("expected-capability-000-missing", |report| report.capabilities.clear()),
         ("challenge", |report| report.detail = "another:nonce".to_owned()),
     ];
@@ -162,7 +162,7 @@ fn replayed_and_stale_reports_are_rejected() {
         failed_checks(Expectations { now: BASE_TIME_MILLIS - 1001, ..Expectations::default() }),
         ["observed-at"]
     );
-    let later = Challenge { nonce: NONCE.to_owned(), asked_at: BASE_TIME_MILLIS + 1001 };
+    let later = Challenge { nonce: NONCE.to_owned(), sent_at: BASE_TIME_MILLIS + 1001 };
     assert_eq!(failed_checks(Expectations { challenge: later, ..Expectations::default() }), ["observed-at"]);
     let (one, other) =
         (Challenge::new("route", BASE_TIME_MILLIS).unwrap(), Challenge::new("route", BASE_TIME_MILLIS).unwrap());

@@ -226,7 +226,7 @@ impl Build<'_> {
     /// Whether `release` is intact, and a new build would have the same inputs.
     fn has_same_artifacts(&self, release: &BuiltRelease, plan: &Plan, commit: &SourceCommit) -> bool {
         let (old, new) = (release.plan.binding(), self.binding);
-        release.commit().revision == commit.revision
+        release.commit.revision == commit.revision
             && release.plan.recipe().text() == plan.recipe().text()
             && (&old.repository, &old.runners, old.release_root())
                 == (&new.repository, &new.runners, new.release_root())
@@ -271,7 +271,7 @@ impl Build<'_> {
         let repository = &self.binding.repository;
         let (commit, recipe) = match self.current {
             Some(current) if self.commit == CommitChoice::Current => {
-                (current.commit().clone(), current.plan.recipe().text().as_bytes().to_vec())
+                (current.commit.clone(), current.plan.recipe().text().as_bytes().to_vec())
             }
             _ => {
                 self.report_progress(log, &format!("fetching {}", repository.origin));
@@ -420,7 +420,7 @@ impl Build<'_> {
             artifacts,
         };
         let release = release::write_manifest(&self.workspace.release(), &manifest)?;
-        let built = BuiltRelease { plan, facts: commit, release, manifest };
+        let built = BuiltRelease { plan, commit, release, manifest };
         self.workspace.write(BUILT_RECORD, &built)?;
         Ok(built)
     }

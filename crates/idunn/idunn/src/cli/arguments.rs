@@ -9,7 +9,6 @@ pub use super::init::Init;
 use super::{CommandError, Result};
 use crate::config::bindings::host_name;
 use crate::daemon::{self, Drivers, NginxOptions};
-pub use crate::deprecated::arguments::*;
 use crate::system::paths::Paths;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use std::net::SocketAddr;
@@ -290,12 +289,12 @@ impl Serve {
             listen: self.listen,
             // The intervals for polling for requests, and for rechecking idle targets.
             notice: Duration::from_millis(self.notice_millis),
-            look_again: Duration::from_secs(self.look_again_seconds),
+            resync_interval: Duration::from_secs(self.look_again_seconds),
             stop_grace: Duration::from_secs(self.stop_grace_seconds),
-            builds_at_once: self.builds.max(1),
-            builds_waiting: self.builds_waiting,
+            max_concurrent_builds: self.builds.max(1),
+            max_queued_builds: self.builds_waiting,
             // The size limit of a file that a build downloads, converted from MiB.
-            most_input_bytes: self.most_input << 20,
+            max_input_bytes: self.most_input << 20,
             retain_logs: self.retain_logs.max(1),
             retain_history: self.retain_history.max(1),
         })

@@ -87,7 +87,7 @@ fn wait_for_jobs(ctx: &Context, target: &Name, timeout: Duration) -> Result<()> 
     let mut announced = None;
     loop {
         let (state, built) = ctx.deployed_service(target.as_str())?;
-        let report = state.serving().and_then(|current| ctx.drivers.report(&built, &current.backend().instance).ok());
+        let report = state.serving().and_then(|current| ctx.drivers.report(&built, &current.backend.instance).ok());
         let Some(job) = report.and_then(|report| report.running_jobs.first().map(|job| sanitize(job))) else {
             return Ok(());
         };

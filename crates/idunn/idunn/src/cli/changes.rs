@@ -71,7 +71,7 @@ impl UnappliedChange {
 pub(super) fn unapplied_changes(ctx: &Context, state: &TargetState) -> Vec<UnappliedChange> {
     let target = &state.target;
     let Some(release) = state.current_release() else { return Vec::new() };
-    let Ok(built) = ctx.release_store.get(target, &release.id()) else { return Vec::new() };
+    let Ok(built) = ctx.release_store.get(target, &release.id) else { return Vec::new() };
     let mut changes = Vec::from_iter(binding_change(ctx, &built.plan));
     if release.is_service() {
         let subcommand = if changes.is_empty() && !state.is_down() { "restart" } else { "apply" };
@@ -188,7 +188,7 @@ pub(super) fn describe_commit(ctx: &Context, target: &Name, deployment: &Transac
     if !matches!(deployment.kind, Operation::Deploy | Operation::Redeploy) {
         return None;
     }
-    let commit = ctx.release_store.summary(target, &deployment.release()?.id()).ok()?.revision;
+    let commit = ctx.release_store.summary(target, &deployment.release?.id).ok()?.revision;
     let mut text = format!("uses commit {commit}\n");
     if let Some(rollback) = Changes::of(&ctx.paths, target).rolled_back_by(&commit, Some(&deployment.id)) {
         text += &format!(

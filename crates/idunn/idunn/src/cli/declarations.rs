@@ -19,8 +19,8 @@ const MIRROR_TIMEOUT: Duration = Duration::from_secs(2);
 /// Returns the warnings for the release in service. There are none if this user cannot read its files.
 pub(super) fn warnings(ctx: &Context, state: &TargetState) -> Vec<String> {
     let release = match (state.serving(), state.site) {
-        (Some(current), _) => current.release().id(),
-        (None, Some(site)) => site.current().id(),
+        (Some(current), _) => current.release.id,
+        (None, Some(site)) => site.current.id,
         (None, None) => return Vec::new(),
     };
     let Ok(built) = ctx.release_store.get(&state.target, &release) else { return Vec::new() };
@@ -59,5 +59,5 @@ fn read_files(ctx: &Context, built: &BuiltRelease) -> Result<Vec<Vec<u8>>, BoxEr
     }
     let deadline = Deadline::new(MIRROR_TIMEOUT, CancelToken::default());
     let sources = Sources::open(&ctx.paths.mirrors())?;
-    Ok(sources.read_files(&binding.target, &binding.repository, &built.facts.revision, &paths, &deadline)?)
+    Ok(sources.read_files(&binding.target, &binding.repository, &built.commit.revision, &paths, &deadline)?)
 }

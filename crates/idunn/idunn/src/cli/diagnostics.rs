@@ -35,14 +35,14 @@ pub(super) fn unavailable_reason(ctx: &Context, state: &TargetState) -> Option<S
         return None;
     }
     if let Some(current) = state.serving() {
-        let built = ctx.release_store.get(&state.target, &current.release().id()).ok()?;
+        let built = ctx.release_store.get(&state.target, &current.release.id).ok()?;
         // A failed observation does not mean that the process has exited.
-        let observed = ctx.drivers.workload(built.plan.binding()).ok()?.observe(&current.backend().instance).ok()?;
+        let observed = ctx.drivers.workload(built.plan.binding()).ok()?.observe(&current.backend.instance).ok()?;
         let is_running = matches!(observed, Observed::Running(_));
         return (!is_running).then(|| "no process of the admitted release is running".to_owned());
     }
     // A static site is served through a symlink, which must point to its current release.
-    let release = state.site?.current().id();
+    let release = state.site?.current.id;
     let built = ctx.release_store.get(&state.target, &release).ok()?;
     let binding = built.plan.binding();
     let (link, expected) = (binding.current_link(), binding.release_root().as_path().join(release.hex()));
@@ -97,7 +97,7 @@ pub(super) fn last_output(ctx: &Context, target: &Name, deployment: &Transaction
     };
     let output = match failure {
         Failure::Exited(_) | Failure::Unhealthy => {
-            instance_output(ctx, target, &deployment.release()?.id(), &deployment.instance)?
+            instance_output(ctx, target, &deployment.release?.id, &deployment.instance)?
         }
         Failure::Build(_) => last_step_output(ctx, &deployment.id)?,
         _ => return None,
@@ -136,8 +136,8 @@ fn instance_output(ctx: &Context, target: &Name, release: &Digest, instance: &Di
 pub(super) fn service_warnings(ctx: &Context, state: &TargetState) -> Vec<String> {
     let target = &state.target;
     let Some(current) = state.serving() else { return Vec::new() };
-    let Ok(built) = ctx.release_store.get(target, &current.release().id()) else { return Vec::new() };
-    let (binding, instance) = (built.plan.binding(), current.backend().instance);
+    let Ok(built) = ctx.release_store.get(target, &current.release.id) else { return Vec::new() };
+    let (binding, instance) = (built.plan.binding(), current.backend.instance);
     // A `[service]` has no supervisor to ask.
     let reported = ctx.drivers.workload(binding).ok().and_then(|driver| control::problems(&*driver, &instance).ok());
     let mut warnings: Vec<String> =
@@ -198,15 +198,15 @@ fn secret_warnings(plan: &Plan) -> Vec<String> {
 /// Warns that a candidate has had the lease without the protection of a snapshot.
 pub(super) fn missing_snapshot_warning(ctx: &Context, target: &Name, deployment: &Transaction) -> Option<String> {
     let reason = Records::of(&ctx.paths, target).snapshot_failure(&deployment.id)?;
-    deployment.may_have_written().then(|| {
+    deployment.may_have_written.then(|| {
         format!("{} ran without a snapshot, so its writes cannot be undone: {}", deployment.id, sanitize(&reason))
     })
 }
 
 /// Describes the automatic certificates of the current release that are missing, or whose renewal has failed.
 pub(super) fn certificate_warning(ctx: &Context, state: &TargetState) -> Option<String> {
-    let release = state.serving().map(|current| current.release()).or(state.site.map(|site| site.current()))?;
-    let built = ctx.release_store.get(&state.target, &release.id()).ok()?;
+    let release = state.serving().map(|current| current.release).or(state.site.map(|site| site.current))?;
+    let built = ctx.release_store.get(&state.target, &release.id).ok()?;
     let certificates = ManagedCertificate::all_of(&ctx.paths, built.plan.binding());
     let problems: Vec<String> =
         certificates.iter().filter_map(|certificate| certificate.problem(&state.target)).collect();
@@ -217,10 +217,10 @@ pub(super) fn certificate_warning(ctx: &Context, state: &TargetState) -> Option<
 pub(super) fn interruption_warnings(ctx: &Context, target: &Name, deployment: &Transaction) -> Vec<String> {
     let read = || {
         let stopped = match deployment.kind {
-            Operation::Down => ctx.state_store.target(target).ok()??.current()?.backend(),
+            Operation::Down => ctx.state_store.target(target).ok()??.current?.backend,
             _ => deployment.replaced?,
         };
-        let release = deployment.release()?.id();
+        let release = deployment.release?.id;
         Some((
             instance_output(ctx, target, &release, &stopped.instance)?,
             ctx.release_store.get(target, &release).ok()?,
@@ -254,7 +254,7 @@ pub(super) fn uncovered_database(recipe: &Recipe) -> Option<&'static str> {
 
 /// Warns that a failed deployment may have left an external database changed.
 pub(super) fn database_warning(ctx: &Context, target: &Name, deployment: &Transaction) -> Option<String> {
-    let built = ctx.release_store.get(target, &deployment.release()?.id()).ok()?;
+    let built = ctx.release_store.get(target, &deployment.release?.id).ok()?;
     let records = Records::of(&ctx.paths, target);
     let is_backup = matches!(find_request(&records, &deployment.id), Some(Request::Backup));
     if is_backup {
@@ -284,7 +284,7 @@ pub(super) fn reclaimed_snapshots_warning(ctx: &Context, target: &Name, deployme
 
 /// Warns if the copies of the state for the next deployment would not fit on the disk.
 pub(super) fn snapshot_space_warning(ctx: &Context, state: &TargetState) -> Option<String> {
-    let built = ctx.release_store.get(&state.target, &state.current()?.release().id()).ok()?;
+    let built = ctx.release_store.get(&state.target, &state.current?.release.id).ok()?;
     let plan = &built.plan;
     let snapshots = Snapshots::of(plan.binding());
     let is_required =
@@ -298,7 +298,7 @@ pub(super) fn snapshot_space_warning(ctx: &Context, state: &TargetState) -> Opti
 
 /// Describes the newest backup of a service that has one or should have one.
 pub(super) fn describe_newest_backup(ctx: &Context, state: &TargetState) -> Option<String> {
-    let built = ctx.release_store.get(&state.target, &state.current()?.release().id()).ok()?;
+    let built = ctx.release_store.get(&state.target, &state.current?.release.id).ok()?;
     let settings = built.plan.binding().backup();
     let backup = match Snapshots::of(built.plan.binding()).newest_backup() {
         Ok(Some(backup)) => backup,

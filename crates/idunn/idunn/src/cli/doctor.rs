@@ -236,7 +236,7 @@ fn check_target(ctx: &Context, state: &TargetState, statuses: &[InstanceStatus],
         findings.add_target_error(state, advice);
     }
     if let Some(notice) =
-        state.serving().and_then(|current| diagnostics::unenforced_lease_warning(ctx, target, &current.release().id()))
+        state.serving().and_then(|current| diagnostics::unenforced_lease_warning(ctx, target, &current.release.id))
     {
         findings.add_warning(target.as_str(), notice);
     }
@@ -252,15 +252,15 @@ fn check_target(ctx: &Context, state: &TargetState, statuses: &[InstanceStatus],
     for warning in super::declarations::warnings(ctx, state) {
         findings.add_warning(target.as_str(), format!("in {target}, {warning}"));
     }
-    let restart_times = state.restarts.recent_times();
+    let restart_times = &state.restarts.recent_times;
     let recent_restarts =
         now().map_or(0, |now| restart_times.iter().filter(|time| now.since(time) < RESTART_WINDOW).count());
     if recent_restarts > 1 && state.incidents.is_empty() {
         let reason = format!("restarted {recent_restarts} times in the last hour; see `idunn logs {target}`");
         findings.add_target_error(state, reason);
     }
-    let LiveStatus { waiting, unseen: observation_errors, .. } = LiveStatus::of(&ctx.paths.live(target), state);
-    for Waiting { what: description, command } in waiting {
+    let LiveStatus { waiting, observation_errors, .. } = LiveStatus::of(&ctx.paths.live(target), state);
+    for Waiting { description, command } in waiting {
         if let Some(command) = command {
             findings.add_warning(target.as_str(), format!("{description}; try `{command}`"));
         }
@@ -273,9 +273,9 @@ fn check_target(ctx: &Context, state: &TargetState, statuses: &[InstanceStatus],
         observation_errors.into_iter().chain(unavailable_reason).chain(diagnostics::missing_binding_advice(ctx, state));
     problems.for_each(|problem| findings.add_target_error(state, problem));
     for status in
-        statuses.iter().filter(|status| is_idle && status.target == *target && status.is_current() && !status.ready)
+        statuses.iter().filter(|status| is_idle && status.target == *target && status.is_current && !status.ready)
     {
-        let reason: Vec<String> = status.failed_checks().iter().map(ToString::to_string).collect();
+        let reason: Vec<String> = status.failed_checks.iter().map(ToString::to_string).collect();
         findings.add_target_error(state, format!("the service is not ready: {}", reason.join("; ")));
     }
 }
@@ -290,11 +290,11 @@ fn check_binding(binding: &Document<Binding>, drivers: &Drivers, findings: &mut 
         findings.add(problem.fatal, subject, problem.text);
     }
     for brake in brakes::deployment(binding).into_iter().filter(|brake| !brake.is_clear()) {
-        findings.add_warning(subject, format!("{brake}; try `{}`", brake.clear_command()));
+        findings.add_warning(subject, format!("{brake}; try `{}`", &brake.clear_command));
     }
     // The lifecycle brake pauses automatic restarts.
     let brake = brakes::lifecycle(binding);
     if !brake.is_clear() {
-        findings.add_warning(subject, format!("{brake}; try `{}`", brake.clear_command()));
+        findings.add_warning(subject, format!("{brake}; try `{}`", &brake.clear_command));
     }
 }

@@ -169,7 +169,7 @@ impl DeploymentProgress {
         self.result = if succeeded { DeploymentResult::Succeeded } else { DeploymentResult::Failed };
         // If the lease is not enforced, even a process that never held it could have written data. A port is assigned
         // just before the process starts.
-        let started_without_lease = deployment.port_index().is_some() && !deployment.may_have_written();
+        let started_without_lease = deployment.port_index.is_some() && !deployment.may_have_written;
         let caveat = match self.lease_warning.take() {
             Some(warning) if !succeeded && started_without_lease => {
                 format!("          the state may have changed, because {warning}\n")
@@ -193,7 +193,7 @@ impl DeploymentProgress {
     }
 
     fn status_text(&self) -> String {
-        let reasons: Vec<&str> = self.waiting.iter().map(|waiting| waiting.description()).collect();
+        let reasons: Vec<&str> = self.waiting.iter().map(|waiting| &waiting.description).collect();
         if reasons.is_empty() { self.phase.to_owned() } else { format!("{}: {}", self.phase, reasons.join("; ")) }
     }
 
@@ -217,9 +217,9 @@ impl DeploymentProgress {
             },
         };
         if self.lease_warning.is_none()
-            && let Some(release) = active.or(finished.as_ref()).and_then(|deployment| deployment.release())
+            && let Some(release) = active.or(finished.as_ref()).and_then(|deployment| deployment.release)
         {
-            self.lease_warning = diagnostics::unenforced_lease_warning(ctx, &target, &release.id());
+            self.lease_warning = diagnostics::unenforced_lease_warning(ctx, &target, &release.id);
         }
         let mut output = String::new();
         if !self.commit_reported
@@ -259,7 +259,7 @@ impl DeploymentProgress {
             self.wait_reported = false;
         } else if !self.wait_reported && self.waiting_since.elapsed() >= MIN_REPORTED_WAIT {
             self.wait_reported = true;
-            for Waiting { what: description, command } in &self.waiting {
+            for Waiting { description, command } in &self.waiting {
                 let help = command.as_ref().map(|command| format!("  (try: {command})")).unwrap_or_default();
                 output += &format!("{elapsed_secs:7.1}s  {} {phase}: {description}{help}\n", self.id);
             }
@@ -271,11 +271,11 @@ impl DeploymentProgress {
 /// Names the commit that a successful rollback restored.
 fn rollback_commit(ctx: &Context, target: &Name, deployment: &Transaction) -> Option<String> {
     let release = deployment
-        .release()
+        .release
         .filter(|_| deployment.kind == Operation::Rollback && deployment.outcome == Some(Outcome::Succeeded))?;
     Some(format!(
         "          rolled back to commit {}\n",
-        ctx.release_store.get(target, &release.id()).ok()?.commit().revision
+        ctx.release_store.get(target, &release.id).ok()?.commit.revision
     ))
 }
 
@@ -284,7 +284,7 @@ pub(super) fn describe_operation(ctx: &Context, target: &Name, tx: &Transaction)
     let records = Records::of(&ctx.paths, target);
     match (diagnostics::find_request(&records, &tx.id), tx.kind) {
         // A candidate gets the lease only once the backup is complete.
-        (Some(Request::Backup), _) if tx.may_have_written() && tx.outcome != Some(Outcome::Succeeded) => {
+        (Some(Request::Backup), _) if tx.may_have_written && tx.outcome != Some(Outcome::Succeeded) => {
             "restart after backup"
         }
         (Some(Request::Backup), _) => "backup",
@@ -321,7 +321,7 @@ pub(super) fn describe_phase(phase: Phase) -> &'static str {
 pub(super) fn describe_outcome(ctx: &Context, deployment: &Transaction) -> String {
     let was_undone = |target| Records::of(&ctx.paths, &target).was_undone(&deployment.id);
     let was_database_undone = |target| Records::of(&ctx.paths, &target).was_database_undone(&deployment.id);
-    let description = match (deployment.kind, deployment.took_over_at()) {
+    let description = match (deployment.kind, deployment.took_over_at) {
         (Operation::Down, _) => "`idunn status` shows whether the service is still running",
         (Operation::Remove, _) => "the removal may be partial",
         (_, None) => "the running release was not changed",
@@ -332,7 +332,7 @@ pub(super) fn describe_outcome(ctx: &Context, deployment: &Transaction) -> Strin
                 "the candidate served no request, and the state was restored from its snapshot"
             }
         }
-        _ if deployment.may_have_written() => "the candidate held the write lease, and its writes were not undone",
+        _ if deployment.may_have_written => "the candidate held the write lease, and its writes were not undone",
         _ => "the previous state was restored",
     };
     match &deployment.outcome {

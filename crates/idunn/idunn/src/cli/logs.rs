@@ -169,7 +169,7 @@ fn read_instance(
     let Ok(bundle) = idunn_runtime::IdentityBundle::read(&ctx.paths.instance(target, &instance)) else {
         return Ok(None);
     };
-    let built = ctx.release_store.get(target, &bundle.spec().release)?;
+    let built = ctx.release_store.get(target, &bundle.spec.release)?;
     let driver = ctx.drivers.workload(built.plan.binding());
     let tail = driver.and_then(|driver| driver.logs(&instance, max_bytes));
     let tail = tail.map_err(|error| CommandError::Other(runtime::error_chain(&error)))?;
@@ -190,8 +190,8 @@ fn read_replaced_instance(ctx: &Context, target: &Name, max_bytes: usize) -> Res
 /// Returns the target's current instances, newest first.
 fn current_instances(state: &TargetState) -> impl Iterator<Item = Digest> {
     // A deployment or restart (a transaction) can have a process only once it has been assigned a port.
-    let started = state.transactions().filter(|tx| tx.port_index().is_some()).map(|tx| tx.instance);
-    started.chain(state.current().map(|current| current.backend().instance))
+    let started = state.transactions().filter(|tx| tx.port_index.is_some()).map(|tx| tx.instance);
+    started.chain(state.current.map(|current| current.backend.instance))
 }
 
 /// Returns the length of the longest suffix of `old` that is a prefix of `new`.

@@ -37,7 +37,7 @@ pub(super) fn up(ctx: &Context, interrupt: &InterruptHandler, targets: &[Name], 
     deployed.extend(remote_providers(ctx, &interfaces));
     let order = order(&interfaces, &deployed)?;
     already_deployed.iter().try_for_each(|target| print(&format!("{target} is already admitted, skipping\n")))?;
-    for (redundant, provider) in order.redundant_providers() {
+    for (redundant, provider) in &order.redundant_providers {
         print(&format!("{redundant} is skipped: {provider} already provides the same shared capabilities\n"))?;
     }
     let (started, timeout) = (Instant::now(), Duration::from_secs(options.timeout_seconds));
@@ -82,7 +82,7 @@ fn deployed_targets(ctx: &Context, states: &BTreeMap<String, TargetState>) -> Ve
     let mut deployed = Vec::new();
     for state in states.values() {
         // An unreadable release must not block other targets. It counts as providing nothing.
-        let release = state.serving().map(|current| current.release().id());
+        let release = state.serving().map(|current| current.release.id);
         let built = release.and_then(|release| ctx.release_store.get(&state.target, &release).ok());
         deployed.extend(built.map(|built| interfaces_of(&built.plan)));
     }
@@ -112,7 +112,7 @@ fn remote_providers(ctx: &Context, local: &[TargetInterfaces]) -> Vec<TargetInte
 /// down, it stays down.
 pub(super) fn missing_odin(ctx: &Context) -> Result<Option<Name>> {
     let Some(odin) = client::configured_target(&ctx.paths).map_err(CommandError::Other)? else { return Ok(None) };
-    Ok(ctx.state_store.target(&odin)?.is_none_or(|state| state.current().is_none() && !state.is_down()).then_some(odin))
+    Ok(ctx.state_store.target(&odin)?.is_none_or(|state| state.current.is_none() && !state.is_down()).then_some(odin))
 }
 
 /// Returns the configured services that `target` needs and that have never been deployed. A service that an operator
@@ -127,7 +127,7 @@ pub(super) fn missing_providers(ctx: &Context, target: &Name) -> Result<Vec<Name
             && !claimed.contains(*name)
             && states
                 .get(name.as_str())
-                .is_none_or(|state| state.current().is_none() && state.site.is_none() && !state.is_down())
+                .is_none_or(|state| state.current.is_none() && state.site.is_none() && !state.is_down())
     };
     let undeployed: Vec<&Name> = bindings.iter().map(|binding| &binding.target).filter(is_new).collect();
     if undeployed.is_empty() {
@@ -208,8 +208,12 @@ mod tests {
         ] {
             let mut state = TargetState::new(parse_name("ledger"), now);
             for (index, kind) in requests.iter().enumerate() {
-                let request =
-                    Request { id: parse_name(&format!("request-{index}")), kind: *kind, by: String::new(), at: now };
+                let request = Request {
+                    id: parse_name(&format!("request-{index}")),
+                    kind: *kind,
+                    requested_by: String::new(),
+                    at: now,
+                };
                 state = state.submit(request, 2).unwrap();
             }
             assert_eq!(pending_deployment(&state), expected.map(parse_name), "queued: {requests:?}");

@@ -52,8 +52,8 @@ fn find(ctx: &Context, id: &Name) -> Result<RequestStatus> {
         }
         if ctx.daemon_is_running() {
             let live = LiveStatus::of(&ctx.paths.live(&state.target), state);
-            status.waiting.extend(live.waiting.iter().map(|waiting| waiting.description().to_owned()));
-            status.waiting.extend(live.observation_errors().iter().cloned());
+            status.waiting.extend(live.waiting.iter().map(|waiting| waiting.description.to_owned()));
+            status.waiting.extend(live.observation_errors.iter().cloned());
         } else {
             status.waiting.push("the daemon; start `idunn serve`".to_owned());
         }
@@ -78,6 +78,6 @@ fn describe(ctx: &Context, id: &Name, target: &Name, transaction: Option<&Transa
         Some(finished) if finished.outcome.is_some() => ("finished", follow::describe_outcome(ctx, finished)),
         Some(running) => ("running", follow::describe_phase(running.phase).to_owned()),
     };
-    let release = transaction.and_then(|transaction| Some(transaction.release()?.id()));
+    let release = transaction.and_then(|transaction| Some(transaction.release?.id));
     RequestStatus { id: id.clone(), target: target.clone(), state, description, release, waiting: Vec::new() }
 }

@@ -111,7 +111,7 @@ pub(super) fn request_change_with(
     match ctx.state_store.target(&target)? {
         // Look up the binding only to get an error if the target's name is misspelt.
         None => drop(ctx.bindings.of(&target)?),
-        Some(state) if kind == Operation::Rollback && state.current().is_some() => check_idle(&state)?,
+        Some(state) if kind == Operation::Rollback && state.current.is_some() => check_idle(&state)?,
         Some(_) => {}
     }
     prepare()?;
@@ -127,7 +127,7 @@ pub(super) fn request_change_with(
 fn check_idle(state: &TargetState) -> Result<()> {
     let command =
         match (state.deployment.as_ref().filter(|deployment| deployment.phase.is_advancing()), state.queue.first()) {
-            (Some(deployment), _) if deployment.may_have_written() => {
+            (Some(deployment), _) if deployment.may_have_written => {
                 format!("expire {} --accept-writes", deployment.id)
             }
             (Some(deployment), _) if deployment.has_taken_over() => format!("expire {}", deployment.id),
@@ -150,7 +150,7 @@ pub(super) fn check_secrets(
     let state = ctx.state_store.target(&parse_name(target)?)?;
     let Some(state) = state.filter(|state| state.queue.is_empty()) else { return Ok(()) };
     let Some(current) = state.serving() else { return Ok(()) };
-    let built = ctx.release_store.get(&state.target, &current.release().id())?;
+    let built = ctx.release_store.get(&state.target, &current.release.id)?;
     read(&state, &built.plan).map(drop).map_err(|error| {
         CommandError::Other(format!("{error}; fix that, or edit the binding and run `idunn apply {target}`"))
     })
@@ -234,7 +234,7 @@ fn submit_as(ctx: &Context, id: Name, target: &Name, kind: Operation, requested_
         let submitted_at = now()?;
         let state = state.unwrap_or_else(|| TargetState::new(target.clone(), submitted_at));
         Ok(state.submit(
-            Request { id: id.clone(), kind, by: requested_by.to_owned(), at: submitted_at },
+            Request { id: id.clone(), kind, requested_by: requested_by.to_owned(), at: submitted_at },
             MAX_QUEUED_REQUESTS,
         )?)
     })?;

@@ -98,11 +98,11 @@ fn rollback_for(ctx: &Context, state: &TargetState, current: &BuiltRelease, sour
     let commit = description.commit.as_ref().ok_or_else(|| refuse("no release had used that state".to_owned()))?;
     let history = ctx.history.list()?;
     let past = history.iter().filter(|entry| entry.target == *target).map(|entry| &entry.transaction);
-    let deployed: Vec<Digest> = release_changes(past).filter_map(|tx| Some(tx.release()?.id())).collect();
+    let deployed: Vec<Digest> = release_changes(past).filter_map(|tx| Some(tx.release?.id)).collect();
     let installed_commit = |release: &Digest| {
         let built = ctx.release_store.get(target, release).ok()?;
         let is_installed = built.plan.binding().release_root().as_path().join(release.hex()).is_dir();
-        is_installed.then(|| built.commit().revision.to_string())
+        is_installed.then(|| built.commit.revision.to_string())
     };
     let selected = select_release(commit, current.release, description.release, &deployed, installed_commit);
     let release = selected.ok_or_else(|| {
@@ -133,7 +133,7 @@ fn describe_database(source: &Source, releases: [&BuiltRelease; 2]) -> String {
 
 /// Says that restored data comes from another commit than the current release's.
 fn describe_other_commit(source: &Source, current: &BuiltRelease, is_down: bool) -> String {
-    let current_commit = current.commit().revision.as_str();
+    let current_commit = current.commit.revision.as_str();
     let snapshot_commit = source.description.as_ref().and_then(|description| description.commit.as_deref());
     let Some(commit) = restore_warning(snapshot_commit, current_commit) else { return String::new() };
     let migration = match (current.plan.recipe().has_step_before_release(), is_down) {
@@ -162,7 +162,7 @@ fn restore_before_first_deployment(ctx: &Context, binding: &Document<Binding>, s
     let _lock = lock_target(&ctx.paths, target)?;
     let check_not_deployed = || {
         check_idle(ctx, target)?;
-        if ctx.state_store.target(target)?.is_some_and(|state| state.current().is_some()) {
+        if ctx.state_store.target(target)?.is_some_and(|state| state.current.is_some()) {
             return Err(CommandError::Other(format!("{target} has been deployed meanwhile; try again")));
         }
         Ok(())
@@ -223,8 +223,8 @@ fn describe_dropped_variables(left: &BuiltRelease, current: &BuiltRelease) -> St
 
 fn describe_kept_state(left: &BuiltRelease, current: &BuiltRelease) -> Result<String> {
     let target = current.plan.target();
-    let left_commit = left.commit().revision.as_str();
-    let commit = current.commit().revision.as_str();
+    let left_commit = left.commit.revision.as_str();
+    let commit = current.commit.revision.as_str();
     let recipe = left.plan.recipe();
     let has_data = recipe.needs_write_lease() || recipe.has_external_database();
     if !has_data {

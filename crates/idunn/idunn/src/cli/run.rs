@@ -81,7 +81,7 @@ pub(super) fn run(ctx: &Context, options: Run) -> Result<u8> {
     Ok(match exit_status {
         ProcessExit::Code(code) => u8::try_from(code).unwrap_or(EXIT_FAILURE),
         ProcessExit::Signal(signal) => u8::try_from(EXIT_SIGNAL_BASE.saturating_add(signal)).unwrap_or(EXIT_FAILURE),
-        ProcessExit::Unseen => EXIT_FAILURE,
+        ProcessExit::Unknown => EXIT_FAILURE,
     })
 }
 
@@ -106,7 +106,7 @@ impl Sandbox {
                 )));
             }
             let driver = ctx.drivers.workload(built.plan.binding()).map_err(other)?;
-            if let Some(instance) = state.serving().map(|current| current.backend().instance)
+            if let Some(instance) = state.serving().map(|current| current.backend.instance)
                 && state.controlling_transaction().is_none()
                 && matches!(driver.observe(&instance), Ok(Observed::Running(_)))
             {

@@ -39,7 +39,7 @@ pub(super) struct Service {
 impl Service {
     pub(super) fn find(ctx: &Context, target: &str) -> Result<Self> {
         let name = parse_name(target)?;
-        if ctx.state_store.target(&name)?.is_none_or(|state| state.current().is_none()) {
+        if ctx.state_store.target(&name)?.is_none_or(|state| state.current.is_none()) {
             let binding = ctx.bindings.of(&name)?;
             if !binding.is_site() {
                 return Ok(Self { binding, deployed: None });

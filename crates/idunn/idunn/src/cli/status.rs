@@ -169,7 +169,7 @@ fn target_status<'a>(
     should_probe: bool,
 ) -> TargetStatus<'a> {
     let live = LiveStatus::of(&ctx.paths.live(&state.target), state);
-    let unavailable_reason = (should_probe || !live.observation_errors().is_empty())
+    let unavailable_reason = (should_probe || !live.observation_errors.is_empty())
         .then(|| diagnostics::unavailable_reason(ctx, state))
         .flatten();
     let (commit, missing_binding) = (deployed_commit(ctx, state), diagnostics::missing_binding_advice(ctx, state));
@@ -192,15 +192,15 @@ fn target_status<'a>(
 /// Returns the current release of a service or site, and the time at which it was deployed or taken down.
 fn deployed_release(state: &TargetState) -> Option<(ReleaseSpec, u64)> {
     let since =
-        |current: idunn_promotion::DeployedInstance| state.down_since().unwrap_or(current.serving_since()).unix_millis;
-    let service = state.current().map(|current| (current.release(), since(current)));
-    service.or(state.site.map(|site| (site.current(), site.since.unix_millis)))
+        |current: idunn_promotion::DeployedInstance| state.down_since.unwrap_or(current.serving_since).unix_millis;
+    let service = state.current.map(|current| (current.release, since(current)));
+    service.or(state.site.map(|site| (site.current, site.since.unix_millis)))
 }
 
 /// The deployed commit.
 fn deployed_commit(ctx: &Context, state: &TargetState) -> Option<String> {
     let (release, _) = deployed_release(state)?;
-    ctx.release_store.summary(&state.target, &release.id()).ok().map(|summary| summary.revision.to_string())
+    ctx.release_store.summary(&state.target, &release.id).ok().map(|summary| summary.revision.to_string())
 }
 
 fn write_table(targets: Vec<TargetStatus<'_>>, text: &mut String) -> Result<()> {
@@ -244,8 +244,8 @@ fn describe_activity(status: &TargetStatus<'_>) -> String {
     notes.extend(diagnostics::crash_with_lease_advice(status.state));
 
     let mut activity = follow::summary(status.state);
-    let first_wait = status.live.waiting.first().map(|waiting| waiting.description());
-    let first_error = status.live.observation_errors().first().map(String::as_str);
+    let first_wait = status.live.waiting.first().map(|waiting| &waiting.description);
+    let first_error = status.live.observation_errors.first().map(String::as_str);
     if let Some(blocker) = first_wait.or(first_error) {
         if !activity.is_empty() {
             activity += ": ";
@@ -265,12 +265,12 @@ fn state_label(status: &TargetStatus<'_>) -> &'static str {
     if !state.incidents.is_empty() || !status.failures.is_empty() {
         "incident"
     } else if state.is_down() {
-        if state.current().is_some() { "down" } else { "removed" }
+        if state.current.is_some() { "down" } else { "removed" }
     } else if state.restart.is_some() {
         "restarting"
     } else if status.unavailable_reason.is_some() {
         "gone"
-    } else if state.current().is_some() {
+    } else if state.current.is_some() {
         "serving"
     } else if state.site.is_some() {
         "shown" // A published static site.
@@ -295,13 +295,13 @@ fn write_details(ctx: &Context, status: TargetStatus<'_>, text: &mut String) -> 
         .for_each(|problem| write_field("problem", problem));
     if let Some((release, unix_ms)) = deployed_release(state) {
         write_field("commit", status.commit.unwrap_or_else(|| "unknown".to_owned()));
-        write_field("release", format!("{}, for {}", release.id(), age_of(unix_ms)));
+        write_field("release", format!("{}, for {}", release.id, age_of(unix_ms)));
     }
     for change in status.changes {
         write_field("change", change.text);
     }
-    if let Some(current) = state.current() {
-        write_field("process", current.backend().instance.to_string());
+    if let Some(current) = state.current {
+        write_field("process", current.backend.instance.to_string());
     }
     if let Some(backup) = diagnostics::describe_newest_backup(ctx, state) {
         write_field("backup", backup);
@@ -313,27 +313,22 @@ fn write_details(ctx: &Context, status: TargetStatus<'_>, text: &mut String) -> 
     for tx in state.transactions() {
         write_field(
             "in progress",
-            format!(
-                "{} {}, for {}",
-                tx.id,
-                follow::describe_phase(tx.phase),
-                age_of(tx.phase_started_at().unix_millis)
-            ),
+            format!("{} {}, for {}", tx.id, follow::describe_phase(tx.phase), age_of(tx.phase_started_at.unix_millis)),
         );
     }
     for request in &state.queue {
         write_field(
             "waiting",
-            format!("{}, requested by {} {} ago", request.id, request.requested_by(), age_of(request.at.unix_millis)),
+            format!("{}, requested by {} {} ago", request.id, &request.requested_by, age_of(request.at.unix_millis)),
         );
     }
     for waiting in &status.live.waiting {
-        write_field("waits for", waiting.description().to_owned());
+        write_field("waits for", waiting.description.to_owned());
         if let Some(command) = &waiting.command {
             write_field("  try", command.clone());
         }
     }
-    for error in status.live.observation_errors() {
+    for error in &status.live.observation_errors {
         write_field("unknown", error.clone());
     }
     let history = ctx.history.list()?;

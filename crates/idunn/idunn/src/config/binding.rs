@@ -21,8 +21,6 @@ mod tests;
 mod upstream;
 pub(crate) mod web;
 
-pub use crate::deprecated::binding::*;
-
 use crate::config::document::extension::{add_fields, add_value};
 use crate::config::document::text::{
     AbsolutePath, Branch, Endpoint, EnvironmentName, FirewallSet, GroupName, IpAddress, LeafName, Login, NameText,

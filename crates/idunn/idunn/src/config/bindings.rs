@@ -3,8 +3,6 @@
 //!
 //! Bindings control what is deployed, so only root and the current user may have write access to them.
 
-pub use crate::deprecated::bindings::*;
-
 use crate::config::binding::{Binding, check_together};
 use crate::config::document::{self, Document, Problem, Problems};
 use crate::store::{ReleaseStore, StateStore};
@@ -162,9 +160,9 @@ pub(crate) fn check_against_running(
 ) -> Result<(), String> {
     let states = state_store.targets().map_err(|error| runtime::error_chain(&error))?.records;
     for state in states.values().filter(|state| state.target != binding.target) {
-        let release = state.serving().map(|current| current.release()).or(state.site.map(|site| site.current()));
+        let release = state.serving().map(|current| current.release).or(state.site.map(|site| site.current));
         if let Some(release) = release
-            && let Ok(other) = releases.get(&state.target, &release.id())
+            && let Ok(other) = releases.get(&state.target, &release.id)
         {
             check_together(&[other.plan.binding(), binding]).map_err(|problems| {
                 format!("the binding conflicts with the running release of {}: {problems}", state.target)

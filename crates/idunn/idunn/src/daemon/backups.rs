@@ -46,11 +46,11 @@ impl BackupSchedule {
             return;
         };
         let blocked_since = self.blocked_since.get_or_insert_with(Instant::now);
-        if blocked_since.elapsed() < daemon.options.resync_interval() {
+        if blocked_since.elapsed() < daemon.options.resync_interval {
             return;
         }
         *blocked_since = Instant::now();
-        if let Err(error) = report_if_due(daemon, state, unmet.reason()) {
+        if let Err(error) = report_if_due(daemon, state, &unmet.reason) {
             tracing::warn!(target = %state.target, "cannot report a delayed backup: {}", runtime::error_chain(&*error));
         }
     }
@@ -58,13 +58,13 @@ impl BackupSchedule {
     /// Requests a backup if one is due and the service is up and idle. Returns the time until the next.
     pub(super) fn tick(&mut self, daemon: &Daemon, state: &TargetState) -> Option<Duration> {
         let is_idle = state.transactions().next().is_none() && state.queue.is_empty();
-        let release = state.serving().filter(|_| is_idle)?.release();
+        let release = state.serving().filter(|_| is_idle)?.release;
         let now = (unix_millis() / 1000).saturating_sub(START_DELAY_SECONDS);
-        if self.release != Some(release.id()) {
-            let built = daemon.release_store.get(&state.target, &release.id()).ok()?;
+        if self.release != Some(release.id) {
+            let built = daemon.release_store.get(&state.target, &release.id).ok()?;
             let binding = built.plan.binding();
-            let schedule = binding.backup().schedule.filter(|_| release.policy().needs_lease());
-            self.release = Some(release.id());
+            let schedule = binding.backup().schedule.filter(|_| release.policy.needs_lease);
+            self.release = Some(release.id);
             self.next = schedule.map(|schedule| {
                 // Count from the last backup, to catch up on one that fell due while the daemon was stopped.
                 let last = Snapshots::of(binding).newest_backup().unwrap_or_default();
@@ -96,14 +96,14 @@ impl BackupSchedule {
 
 fn report_if_due(daemon: &Daemon, state: &TargetState, reason: &str) -> Result<(), BoxError> {
     let target = &state.target;
-    let Some(current) = state.serving().filter(|current| current.release().policy().needs_lease()) else {
+    let Some(current) = state.serving().filter(|current| current.release.policy.needs_lease) else {
         return Ok(());
     };
-    let built = daemon.release_store.get(target, &current.release().id())?;
+    let built = daemon.release_store.get(target, &current.release.id)?;
     let binding = built.plan.binding();
     let Some(schedule) = binding.backup().schedule else { return Ok(()) };
     let newest = Snapshots::of(binding).newest_backup()?;
-    let last_millis = newest.map_or(current.serving_since().unix_millis, |backup| backup.unix_millis);
+    let last_millis = newest.map_or(current.serving_since.unix_millis, |backup| backup.unix_millis);
     if schedule.next_after(last_millis / 1000) > unix_millis() / 1000 {
         return Ok(());
     }
@@ -116,9 +116,9 @@ fn report_if_due(daemon: &Daemon, state: &TargetState, reason: &str) -> Result<(
 fn waits_for_job(daemon: &Daemon, state: &TargetState, waited_seconds: u64) -> bool {
     let check = || {
         let current = state.serving()?;
-        let built = daemon.release_store.get(&state.target, &current.release().id()).ok()?;
+        let built = daemon.release_store.get(&state.target, &current.release.id).ok()?;
         let longest_run = built.plan.recipe().program.as_ref()?.jobs.values().map(|job| job.timeout_seconds).max()?;
-        let report = daemon.drivers.report(&built, &current.backend().instance).ok()?;
+        let report = daemon.drivers.report(&built, &current.backend.instance).ok()?;
         Some(!report.running_jobs.is_empty() && waited_seconds <= longest_run.into())
     };
     check().unwrap_or(false)
@@ -128,7 +128,8 @@ fn waits_for_job(daemon: &Daemon, state: &TargetState, waited_seconds: u64) -> b
 fn request_backup(daemon: &Daemon, state: &TargetState) -> Result<bool, BoxError> {
     let (id, records) = (new_request_id(&state.target)?, Records::of(&daemon.options.paths, &state.target));
     records.set_request(&id, &restore_point::Request::Backup)?;
-    let request = Request { id: id.clone(), kind: Operation::Restart, by: SCHEDULE_REQUESTER.to_owned(), at: now()? };
+    let request =
+        Request { id: id.clone(), kind: Operation::Restart, requested_by: SCHEDULE_REQUESTER.to_owned(), at: now()? };
     let is_queued = daemon.state_store.replace(Some(state), &state.submit(request, MAX_QUEUED_REQUESTS)?)?;
     if !is_queued {
         records.remove_request(&id)?;

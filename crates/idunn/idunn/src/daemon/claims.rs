@@ -36,7 +36,8 @@ impl Daemon {
         if serves_writer(state) || !needs_lease(deployment) {
             return Vec::new();
         }
-        let unmet = |why: String| UnmetDependency { capability: target.clone(), before_start: true, why, help: None };
+        let unmet =
+            |why: String| UnmetDependency { capability: target.clone(), before_start: true, reason: why, help: None };
         // Read the file, because `hosts` may not have its latest entries.
         let config = match self.fleet_config() {
             Ok(config) if config.independent_targets.contains(target) => return Vec::new(),
@@ -91,9 +92,9 @@ impl Daemon {
 }
 
 fn serves_writer(state: &TargetState) -> bool {
-    state.serving().is_some_and(|current| current.release().policy().needs_lease())
+    state.serving().is_some_and(|current| current.release.policy.needs_lease)
 }
 
 fn needs_lease(tx: &Transaction) -> bool {
-    tx.release().is_some_and(|release| release.policy().needs_lease())
+    tx.release.is_some_and(|release| release.policy.needs_lease)
 }

@@ -140,7 +140,7 @@ impl Daemon {
         let admitted =
             current.as_ref().and_then(|current| secret_copies::admitted(paths, state, &current.plan).ok().flatten());
         let changes_only_secrets = current.as_ref().is_some_and(|current| {
-            current.commit().revision == built.commit().revision
+            current.commit.revision == built.commit.revision
                 && current.plan.binding().text() == built.plan.binding().text()
         });
         // A new commit or binding may itself be the cause of a failure. Those of a rollback have served before.
@@ -188,10 +188,10 @@ impl Daemon {
                 let commit_of =
                     |release: Digest| self.release_store.summary(target, &release).ok().map(|summary| summary.revision);
                 let rolled_back = match state.current_release() {
-                    Some(left) if tx.kind == Operation::Rollback => commit_of(left.id()),
+                    Some(left) if tx.kind == Operation::Rollback => commit_of(left.id),
                     _ => None,
                 };
-                if let Some(commit) = tx.release().and_then(|release| commit_of(release.id())) {
+                if let Some(commit) = tx.release.and_then(|release| commit_of(release.id)) {
                     changes.set_commit(&tx.id, &commit, rolled_back)?;
                 }
             }
@@ -217,7 +217,7 @@ impl Daemon {
             let past = history.iter().filter(|entry| entry.target == *target).map(|entry| &entry.transaction);
             let mut previous_commit = None;
             for tx in release_changes(past.chain(&state.deployment)) {
-                let summary = tx.release().and_then(|release| self.release_store.summary(target, &release.id()).ok());
+                let summary = tx.release.and_then(|release| self.release_store.summary(target, &release.id).ok());
                 let commit = summary.map(|summary| summary.revision);
                 if let Some(commit) = &commit {
                     let rolled_back = if tx.kind == Operation::Rollback { previous_commit } else { None };
@@ -232,12 +232,12 @@ impl Daemon {
     /// Makes the copy for a process that an earlier release of Idunn started, once the files match its fingerprint.
     pub(super) fn adopt_secrets(&self, state: &TargetState) -> Result<(), BoxError> {
         let paths = &self.options.paths;
-        let Some(current) = state.current() else { return Ok(()) };
-        let copy = SecretCopy::of_instance(paths, &state.target, &current.backend().instance);
+        let Some(current) = state.current else { return Ok(()) };
+        let copy = SecretCopy::of_instance(paths, &state.target, &current.backend.instance);
         if copy.exists()? {
             return Ok(());
         }
-        let secrets = secrets::read(&self.release_store.get(&state.target, &current.release().id())?.plan)?;
+        let secrets = secrets::read(&self.release_store.get(&state.target, &current.release.id)?.plan)?;
         if secret_copies::is_admitted(paths, state, &secrets) == Some(true) {
             copy.write(&secrets)?;
         }
@@ -247,7 +247,7 @@ impl Daemon {
     /// Whether a secret file is known to differ from the copy that the current process has.
     pub(super) fn secrets_changed(&self, state: &TargetState) -> bool {
         let compare = || {
-            let built = self.release_store.get(&state.target, &state.serving()?.release().id()).ok()?;
+            let built = self.release_store.get(&state.target, &state.serving()?.release.id).ok()?;
             secret_copies::is_admitted(&self.options.paths, state, &secrets::read(&built.plan).ok()?)
         };
         compare() == Some(false)
@@ -255,7 +255,7 @@ impl Daemon {
 
     /// Returns the record of the current release, if there is one and it is readable.
     pub(super) fn current_build(&self, state: &TargetState) -> Option<Arc<BuiltRelease>> {
-        self.release_store.get(&state.target, &state.current_release()?.id()).ok()
+        self.release_store.get(&state.target, &state.current_release()?.id).ok()
     }
 }
 

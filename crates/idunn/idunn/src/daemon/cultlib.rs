@@ -62,8 +62,8 @@ impl Daemon {
                 continue;
             }
             let bundle = IdentityBundle::read(&directory)?;
-            let built = self.release_store.get(target, &bundle.spec().release)?;
-            match self.drivers.workload(built.plan.binding())?.observe(&bundle.certificate().instance) {
+            let built = self.release_store.get(target, &bundle.spec.release)?;
+            match self.drivers.workload(built.plan.binding())?.observe(&bundle.certificate.instance) {
                 Ok(Observed::Running(_)) | Err(workload::Error::Unsettled(..)) => return Ok(true),
                 Ok(_) => {}
                 Err(error) => return Err(error.into()),

@@ -103,11 +103,11 @@ pub(super) fn run(daemon: &Daemon) {
 impl Watcher {
     /// Checks the disk of every service, and returns the errors that affect only one.
     fn check_all(&mut self, daemon: &Daemon) -> Result<Vec<String>, BoxError> {
-        let listing_interval = daemon.options.resync_interval() / LISTINGS_PER_RESYNC;
+        let listing_interval = daemon.options.resync_interval / LISTINGS_PER_RESYNC;
         if self.listed_at.is_none_or(|time| time.elapsed() >= listing_interval) {
             self.list_services(daemon)?;
         }
-        let grace = daemon.options.resync_interval().saturating_mul(GRACE_RESYNCS);
+        let grace = daemon.options.resync_interval.saturating_mul(GRACE_RESYNCS);
         let mut errors = Vec::new();
         let mut low_since = BTreeMap::new();
         // Each disk loses at most one copy before it is measured again.
@@ -143,9 +143,9 @@ impl Watcher {
 
     fn list_services(&mut self, daemon: &Daemon) -> Result<(), BoxError> {
         let service = |state: &TargetState| {
-            let current = state.serving().filter(|current| current.release().policy().needs_lease())?;
+            let current = state.serving().filter(|current| current.release.policy.needs_lease)?;
             // The monitor reports an unreadable release.
-            let built = daemon.release_store.get(&state.target, &current.release().id()).ok()?;
+            let built = daemon.release_store.get(&state.target, &current.release.id).ok()?;
             Some(Service { target: state.target.clone(), snapshots: Snapshots::of(built.plan.binding()) })
         };
         let states = daemon.state_store.targets()?.records;

@@ -55,7 +55,7 @@ impl Daemon {
     pub(super) fn perform(&self, state: &TargetState, effect: &Effect) -> Result<EffectOutput, BoxError> {
         match effect {
             // Send a health probe, directly or through the proxy.
-            Effect::Challenge { member: backend, via } => {
+            Effect::Probe { backend, via } => {
                 return Ok(EffectOutput::Probe(self.probe(state, *backend, *via)?));
             }
             Effect::Preflight(backend) => return Ok(EffectOutput::Preflight(self.preflight(state, *backend)?)),
@@ -66,7 +66,7 @@ impl Daemon {
                 roots.iter().try_for_each(|root| root.prune(release))?;
             }
             Effect::RemoveWorkspace(id) => self.builds.remove_workspace(id)?,
-            Effect::Start { member: backend, release } => self.start_instance(state, *backend, release)?,
+            Effect::Start { backend, release } => self.start_instance(state, *backend, release)?,
             Effect::Stop(instance) => {
                 let built = self.release_of(state, instance)?;
                 let grace = self.options.stop_grace + built.plan.recipe().worker_stop_time();
@@ -105,7 +105,7 @@ impl Daemon {
                 }
             }
             // Publish a static site by switching its symlink.
-            Effect::Flip(release) => {
+            Effect::SwitchSymlink(release) => {
                 let built = self.release_store.get(&state.target, release)?;
                 self.set_site_route(&state.target, Some(&built))?;
                 symlink_switch(&built).apply()?;
@@ -141,7 +141,7 @@ impl Daemon {
     /// The release that a process was started from.
     pub(super) fn release_of(&self, state: &TargetState, instance: &Digest) -> Result<Arc<BuiltRelease>, BoxError> {
         let bundle = IdentityBundle::read(&self.options.paths.instance(&state.target, instance))?;
-        Ok(self.release_store.get(&state.target, &bundle.spec().release)?)
+        Ok(self.release_store.get(&state.target, &bundle.spec.release)?)
     }
 
     /// Starts the build of a deployment. Checks the host first, so that missing resources fail before a long build.
@@ -205,7 +205,7 @@ impl Daemon {
         }
         // The trust anchor is the service's long-term public key.
         let anchor = read_trust_anchor(binding)?;
-        let mut spec = instance::process_spec(&built, backend.port_index(), anchor.signer);
+        let mut spec = instance::process_spec(&built, backend.port_index, anchor.signer);
         self.assign_providers(state, &backend.instance, &mut spec);
         let provider_variables = crate::workload::providers::endpoint_variables(&spec);
         let uses_cultlib = instance::cultlib::is_used_by(&built.plan);
@@ -217,7 +217,7 @@ impl Daemon {
         let key = SigningKey::from_seed(Role::Instance, &instance_key_seed).public_key();
         let certificate = InstanceCertificate::issue(&spec, backend.instance, key, unix_millis(), &self.signing_key);
         let bundle = self.options.paths.instance(&state.target, &backend.instance);
-        self.write_bundle(&bundle, &IdentityBundle::new(spec, certificate))?;
+        self.write_bundle(&bundle, &IdentityBundle { spec, certificate })?;
         let secrets = self.load_secrets(state, &built, &backend.instance)?;
         if built.plan.recipe().state.is_some() && built.plan.recipe().program.is_none() {
             allow_reading(&binding.state_root());
@@ -270,8 +270,8 @@ impl Daemon {
         match route::firewall::check(binding).and_then(|()| {
             driver.preflight_serving(&route_entry, &route::Serving::prepare(&self.options.paths, &built)?)
         }) {
-            Ok(()) => Ok(Preflight::new(backend, None)),
-            Err(route::Error::Refused(reason)) => Ok(Preflight::new(backend, Some(reason))),
+            Ok(()) => Ok(Preflight { backend, rejection: None }),
+            Err(route::Error::Refused(reason)) => Ok(Preflight { backend, rejection: Some(reason) }),
             Err(error) => Err(error.into()),
         }
     }
@@ -323,7 +323,7 @@ impl Daemon {
     /// Verifies the process's identity, gives it write access to the state directory, and writes the lease record.
     fn grant_lease(&self, state: &TargetState, grant: Grant) -> Result<(), BoxError> {
         let bundle = IdentityBundle::read(&self.options.paths.instance(&state.target, &grant.instance))?;
-        let built = self.release_store.get(&state.target, &bundle.spec().release)?;
+        let built = self.release_store.get(&state.target, &bundle.spec.release)?;
         let file = lease_file(&built);
         if file.current()?.is_none() && self.had_cultlib_grant(&state.target, &grant.instance)? {
             tracing::warn!(target = %state.target, "stopping a CultLib process, because its lease record is missing");
@@ -347,7 +347,7 @@ impl Daemon {
             }
         }
         self.hand_over_state(state, &built, &grant.instance)?;
-        let (spec, certificate) = (bundle.spec(), bundle.certificate());
+        let (spec, certificate) = (&bundle.spec, &bundle.certificate);
         if spec.is_for_cultlib() {
             self.mark_cultlib_writer(&state.target, &grant.instance)?;
         }
@@ -363,7 +363,7 @@ impl Daemon {
     /// invalid response is a result, not an error.
     fn probe(&self, state: &TargetState, backend: Backend, via: Via) -> Result<ProbeResult, BoxError> {
         let bundle = IdentityBundle::read(&self.options.paths.instance(&state.target, &backend.instance))?;
-        let built = self.release_store.get(&state.target, &bundle.spec().release)?;
+        let built = self.release_store.get(&state.target, &bundle.spec.release)?;
         let held_lease = lease_file(&built).current().ok().flatten().filter(|lease| lease.instance == backend.instance);
         let granted_epoch = held_lease.map(|lease| lease.epoch);
         let (mut delays, started) = (RETRY_DELAYS_MILLIS.into_iter(), Instant::now());
@@ -380,19 +380,18 @@ impl Daemon {
             let supervised = built.plan.recipe().program.is_some();
             let response = match response {
                 // Idunn's supervisor, which runs ordinary programs, reports one that is not healthy yet as degraded.
-                Ok((report, _)) if supervised && convert_health(report.health()) == Health::Degraded => {
+                Ok((report, _)) if supervised && convert_health(report.state) == Health::Degraded => {
                     let (_nonce, reason) = report.detail.split_once(' ').unwrap_or_default();
                     Err(reason.to_owned())
                 }
-                Ok((report, epoch)) => Ok(ReportedStatus { health: convert_health(report.health()), epoch }),
+                Ok((report, epoch)) => Ok(ReportedStatus { health: convert_health(report.state), lease_epoch: epoch }),
                 Err(error) => Err(runtime::error_chain(&*error)),
             };
             let reflects_lease = response.as_ref().is_ok_and(|response| {
-                response.lease_epoch() == granted_epoch
-                    && (granted_epoch.is_none() || response.health != Health::Warming)
+                response.lease_epoch == granted_epoch && (granted_epoch.is_none() || response.health != Health::Warming)
             });
             // CultLib accepts a lease only if it names one of the process's last 64 warming reports.
-            let may_retry = !supervised && !bundle.spec().is_for_cultlib();
+            let may_retry = !supervised && !bundle.spec.is_for_cultlib();
             let should_retry = !reflects_lease && may_retry && started.elapsed() < RETRY_WINDOW;
             match delays.next().filter(|_| should_retry) {
                 Some(delay) => std::thread::sleep(Duration::from_millis(delay)),
@@ -400,7 +399,13 @@ impl Daemon {
                     let failed = response.as_ref().is_ok_and(|response| response.health == Health::Failed);
                     // The caller adds this to the count of earlier failures.
                     let failure_count = u32::from(unresponsive || failed);
-                    return Ok(ProbeResult::new(backend.instance, via, sent_at, response, failure_count));
+                    return Ok(ProbeResult {
+                        instance: backend.instance,
+                        via,
+                        sent_at,
+                        response,
+                        consecutive_failures: failure_count,
+                    });
                 }
             }
         }
@@ -418,7 +423,7 @@ impl Daemon {
         }
         match published_report(built, bundle) {
             // A process that waits for its lease may answer no challenge, and expects the lease to name this report.
-            Some((report, None)) if bundle.spec().needs_write_lease => Ok((report, None)),
+            Some((report, None)) if bundle.spec.needs_write_lease => Ok((report, None)),
             published => self.challenge(built, bundle, via).or_else(|error| published.ok_or(error)),
         }
     }
@@ -430,11 +435,11 @@ impl Daemon {
         bundle: &IdentityBundle,
         via: Via,
     ) -> Result<(idunn_runtime::HealthReport, Option<u64>), BoxError> {
-        let (spec, certificate) = (bundle.spec(), bundle.certificate());
+        let (spec, certificate) = (&bundle.spec, &bundle.certificate);
         let challenge = Challenge::new("idunn", unix_millis())?;
         let report = match (&spec.route, via) {
             (Some(route), Via::Private) => {
-                request_health_report(route.private_endpoint(), &spec.target, &challenge, PROBE_TIMEOUT)?
+                request_health_report(&route.candidate_endpoint, &spec.target, &challenge, PROBE_TIMEOUT)?
             }
             (Some(route), Via::Route) => {
                 request_health_report(&route.stable_endpoint, &spec.target, &challenge, PROBE_TIMEOUT)?
@@ -471,13 +476,13 @@ fn published_report(
     built: &BuiltRelease,
     bundle: &IdentityBundle,
 ) -> Option<(idunn_runtime::HealthReport, Option<u64>)> {
-    let report = presence::latest(bundle.spec(), bundle.certificate())?;
-    let lease = if bundle.spec().needs_write_lease { lease_file(built).current().ok()? } else { None };
-    let granted = lease.filter(|lease| lease.instance == bundle.certificate().instance);
+    let report = presence::latest(&bundle.spec, &bundle.certificate)?;
+    let lease = if bundle.spec.needs_write_lease { lease_file(built).current().ok()? } else { None };
+    let granted = lease.filter(|lease| lease.instance == bundle.certificate.instance);
     let anchor = read_trust_anchor(built.plan.binding()).ok()?;
     let verifier = ReportVerifier {
-        expected: bundle.spec(),
-        activation: bundle.certificate(),
+        expected: &bundle.spec,
+        activation: &bundle.certificate,
         anchor: &anchor,
         lease: granted.as_ref().map(Lease::digest),
         challenge: None,

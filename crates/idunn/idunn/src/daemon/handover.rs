@@ -32,16 +32,16 @@ pub(super) enum AwaitedEvent {
 impl AwaitedEvent {
     /// Returns the event that the service waits for, and since when.
     pub(super) fn of(state: &TargetState, observed: &Observed) -> Option<(Self, Time)> {
-        if observed.lease.as_ref().is_some_and(|lease| *lease.value() == WriteLease::Locked) {
+        if observed.lease.as_ref().is_some_and(|lease| lease.value == WriteLease::Locked) {
             return Some((Self::LeaseUnlocked, state.lease.since));
         }
         // Check the last health probe of each unfinished deployment or restart.
         state.transactions().find_map(|tx| {
-            let probe = observed.probe_results().iter().find(|probe| probe.value().instance == tx.instance)?;
-            match (tx.phase, probe.value().response()) {
+            let probe = observed.probe_results.iter().find(|probe| probe.value.instance == tx.instance)?;
+            match (tx.phase, &probe.value.response) {
                 (_, Ok(report)) if report.health == Health::Active => None,
-                (Phase::Warming, Err(_)) => Some((Self::CandidateWarmedUp(tx.instance), tx.phase_started_at())),
-                (Phase::AwaitingReady, _) => Some((Self::CandidateReady(tx.instance), tx.phase_started_at())),
+                (Phase::Warming, Err(_)) => Some((Self::CandidateWarmedUp(tx.instance), tx.phase_started_at)),
+                (Phase::AwaitingReady, _) => Some((Self::CandidateReady(tx.instance), tx.phase_started_at)),
                 _ => None,
             }
         })
@@ -60,13 +60,13 @@ impl Daemon {
             AwaitedEvent::CandidateReady(instance) => (instance, &[Active]),
         };
         let bundle = IdentityBundle::read(&self.options.paths.instance(&state.target, &instance))?;
-        if matches!(awaited, AwaitedEvent::CandidateReady(_)) && bundle.spec().is_for_cultlib() {
+        if matches!(awaited, AwaitedEvent::CandidateReady(_)) && bundle.spec.is_for_cultlib() {
             // CultLib remembers 64 warming reports. Fast polling would displace the one that the lease names.
             return Ok(false);
         }
-        let built = self.release_store.get(&state.target, &bundle.spec().release)?;
+        let built = self.release_store.get(&state.target, &bundle.spec.release)?;
         let (report, _) = self.verified_report(&built, &bundle, Via::Private)?;
-        Ok(accepted_health.contains(&report.health()) || released_messages::is_held(&report.detail))
+        Ok(accepted_health.contains(&report.state) || released_messages::is_held(&report.detail))
     }
 
     /// Makes the state writable for the recorded holder of the lease, and read-only for the service's other processes.

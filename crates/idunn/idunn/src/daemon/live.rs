@@ -18,14 +18,16 @@ pub struct LiveStatus {
     /// The conditions that the target is waiting for.
     pub waiting: Vec<Waiting>,
     /// Observations that failed. Decisions that depend on them are postponed.
-    pub unseen: Vec<String>,
+    #[serde(rename = "unseen")]
+    pub observation_errors: Vec<String>,
 }
 
 /// A condition that a target is waiting for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Waiting {
     /// A description of the condition, for the operator.
-    pub what: String,
+    #[serde(rename = "what")]
+    pub description: String,
     /// A command that may resolve it.
     pub command: Option<String>,
 }
@@ -59,7 +61,8 @@ impl StatusWriter {
         observation_errors: &[String],
     ) -> bool {
         let revision = state.map_or(0, |state| state.revision);
-        let status = LiveStatus { revision, waiting: waiting.to_vec(), unseen: observation_errors.to_vec() };
+        let status =
+            LiveStatus { revision, waiting: waiting.to_vec(), observation_errors: observation_errors.to_vec() };
         let changed = self.last_status.as_ref() != Some(&status);
         if changed || !self.is_written {
             let result = self.write(&status);

@@ -80,8 +80,7 @@ fn render_metrics(state_store: &StateStore, failures: &[FailureRecord], counters
         states.values().map(|state| (format!("{{target=\"{}\"}}", state.target), value(state))).collect()
     };
     // A target that the operator took down does not count as deployed.
-    let current =
-        per_target(&|state| u64::from(!state.is_down() && (state.current().is_some() || state.site.is_some())));
+    let current = per_target(&|state| u64::from(!state.is_down() && (state.current.is_some() || state.site.is_some())));
     write_family("idunn_target_admitted", "gauge", "Whether a release of the target is admitted.", &current);
     let deploying = per_target(&|state| u64::from(state.deployment.as_ref().is_some_and(|tx| tx.phase.is_advancing())));
     write_family("idunn_target_deploying", "gauge", "Whether a deployment is in progress.", &deploying);

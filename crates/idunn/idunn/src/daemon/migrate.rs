@@ -68,12 +68,10 @@ impl Daemon {
         state: &TargetState,
         deployment: &Transaction,
     ) -> Result<Result<DataTransition, String>, BoxError> {
-        let Some(release) = deployment.release() else { return Ok(Ok(DataTransition::Keeps)) };
-        let previous = state
-            .current()
-            .map(|current| self.release_store.get(&state.target, &current.release().id()))
-            .transpose()?;
-        let next = self.release_store.get(&state.target, &release.id())?;
+        let Some(release) = deployment.release else { return Ok(Ok(DataTransition::Keeps)) };
+        let previous =
+            state.current.map(|current| self.release_store.get(&state.target, &current.release.id)).transpose()?;
+        let next = self.release_store.get(&state.target, &release.id)?;
         Ok(data_transition(previous.as_ref().map(|previous| &previous.plan), &next.plan))
     }
 
@@ -217,8 +215,8 @@ impl Daemon {
     /// Adds the file that records the generation to the current release's data, if an older version of Idunn wrote
     /// none.
     pub(super) fn ensure_generation_marker(&self, state: &TargetState) -> Result<(), BoxError> {
-        let Some(current) = state.current() else { return Ok(()) };
-        let built = self.release_store.get(&state.target, &current.release().id())?;
+        let Some(current) = state.current else { return Ok(()) };
+        let built = self.release_store.get(&state.target, &current.release.id)?;
         let root = built.plan.binding().state_root();
         match &built.plan.recipe().state {
             Some(declared) if GenerationMarker::read(root.as_path())?.is_none() => {

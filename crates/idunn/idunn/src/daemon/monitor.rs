@@ -41,7 +41,7 @@ pub(super) fn run(daemon: &Arc<Daemon>) {
             errors.iter().for_each(|error| tracing::warn!("cannot monitor services: {error}"));
             last_errors = errors;
         }
-        daemon.monitor_signal.wait(&[], daemon.options.resync_interval() / PASSES_PER_RESYNC);
+        daemon.monitor_signal.wait(&[], daemon.options.resync_interval / PASSES_PER_RESYNC);
     }
 }
 
@@ -53,9 +53,9 @@ fn check_all(
     let open = daemon.incidents.open_failures()?;
     let mut errors = Vec::new();
     for state in daemon.state_store.targets()?.records.values() {
-        let Some(current) = state.current() else { continue };
+        let Some(current) = state.current else { continue };
         let mut check = || -> Result<(), BoxError> {
-            let built = daemon.release_store.get(&state.target, &current.release().id())?;
+            let built = daemon.release_store.get(&state.target, &current.release.id)?;
             let checked = check_program(daemon, state, &built, &open);
             backup_commands.entry(state.target.clone()).or_default().tick(daemon, &built)?;
             checked
@@ -78,7 +78,7 @@ fn check_program(
         if state.controlling_transaction().is_some() {
             return None;
         }
-        state.serving().map(|current| current.backend().instance)
+        state.serving().map(|current| current.backend.instance)
     };
     let Some((program, instance)) = built.plan.recipe().program.as_ref().zip(settled_instance(state)) else {
         return Ok(());

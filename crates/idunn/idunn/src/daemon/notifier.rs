@@ -31,7 +31,7 @@ pub(super) fn run(daemon: &Daemon) {
             tracing::warn!("incidents: {}", runtime::error_chain(&*error));
             true
         });
-        let resync_interval = daemon.options.resync_interval();
+        let resync_interval = daemon.options.resync_interval;
         daemon.notifier_signal.wait(&[], if needs_retry { RETRY_INTERVAL } else { resync_interval });
     }
 }

@@ -41,7 +41,7 @@ impl ObservationPass {
     /// Wraps a successful observation. For a failed one, saves the error under `subject` and returns `None`.
     pub(super) fn record<T>(&mut self, revision: u64, subject: &str, value: Result<T, BoxError>) -> Observation<T> {
         match value {
-            Ok(value) => Some(Versioned::new(revision, value)),
+            Ok(value) => Some(Versioned { revision, value }),
             Err(error) => {
                 self.errors.push(format!("{subject}: {}", runtime::error_chain(&*error)));
                 None
@@ -75,28 +75,24 @@ impl Daemon {
             workspaces: observation.record(revision, "workspaces", self.target_workspaces(&state.target)),
             // The service discovery entries, followed by the assessment of the new process by Odin, the discovery
             // service.
-            projection: observation.record(revision, "the projection", self.observe_registry(state, &releases_in_use)),
-            odin: self.odin_verdict(state).map(|value| Versioned::new(revision, value)),
+            registry: observation.record(revision, "the projection", self.observe_registry(state, &releases_in_use)),
+            odin: self.odin_verdict(state).map(|value| Versioned { revision, value }),
             ..Observed::default()
         };
         let drained = state.draining().filter(|drained| self.is_drained(state, *drained).unwrap_or_default());
-        observed.set_drained_instance(drained.map(|drained| Versioned::new(revision, drained.instance)));
+        observed.drained_instance = drained.map(|drained| Versioned { revision, value: drained.instance });
         if let Some(deployment) = &state.deployment {
-            let progress =
-                if deployment.release().is_none() { self.build_progress(state, &deployment.id) } else { None };
+            let progress = if deployment.release.is_none() { self.build_progress(state, &deployment.id) } else { None };
             let build = |progress| Build { transaction: deployment.id.clone(), progress };
-            observed.build = progress.map(|progress| Versioned::new(revision, build(progress)));
+            observed.build = progress.map(|progress| Versioned { revision, value: build(progress) });
             if let Some(built) =
-                deployment.release().and_then(|release| self.release_store.get(&state.target, &release.id()).ok())
+                deployment.release.and_then(|release| self.release_store.get(&state.target, &release.id).ok())
                 && !deployment.has_taken_over()
             {
-                observed.set_unmet_dependencies(observation.record(
-                    revision,
-                    "providers",
-                    self.unmet_dependencies(state, &built),
-                ));
-                observed
-                    .set_deployment_brakes(Some(Versioned::new(revision, brakes::deployment(built.plan.binding()))));
+                observed.unmet_dependencies =
+                    observation.record(revision, "providers", self.unmet_dependencies(state, &built));
+                observed.deployment_brakes =
+                    Some(Versioned { revision, value: brakes::deployment(built.plan.binding()) });
             }
         }
         // Data is migrated in the `Fencing` phase, after the old process has lost write access.
@@ -106,19 +102,19 @@ impl Daemon {
         if let Some(deployment) = state
             .deployment
             .as_ref()
-            .filter(|deployment| deployment.may_have_written() && deployment.phase.is_advancing())
+            .filter(|deployment| deployment.may_have_written && deployment.phase.is_advancing())
         {
-            observed.set_writes_to_copy(observation.record(revision, "the state", self.migrates(state, deployment)));
+            observed.writes_to_copy = observation.record(revision, "the state", self.migrates(state, deployment));
         }
         let current = state
             .restart
             .as_ref()
-            .and_then(|restart| restart.release())
-            .or(state.current().map(|deployed| deployed.release()));
+            .and_then(|restart| restart.release)
+            .or(state.current.map(|deployed| deployed.release));
         if let Some(built) =
-            current.and_then(|release| releases_in_use.iter().find(|built| built.release == release.id()))
+            current.and_then(|release| releases_in_use.iter().find(|built| built.release == release.id))
         {
-            observed.set_lifecycle_brake(Some(Versioned::new(revision, brakes::lifecycle(built.plan.binding()))));
+            observed.lifecycle_brake = Some(Versioned { revision, value: brakes::lifecycle(built.plan.binding()) });
         }
         observation.observed = observed;
         observation
@@ -138,11 +134,11 @@ impl Daemon {
             match self.drivers.workload(built.plan.binding())?.observe(&instance)? {
                 workload::Observed::Running(process) => {
                     running.push(PidFd::open(process.id)?.ok_or("a process is exiting")?);
-                    processes.push(Process { instance, runs: true });
+                    processes.push(Process { instance, is_running: true });
                 }
                 // The process's identity files exist, but it has not been started yet.
                 workload::Observed::Absent if state.transactions().any(|operation| operation.instance == instance) => {}
-                _ => processes.push(Process { instance, runs: false }),
+                _ => processes.push(Process { instance, is_running: false }),
             }
         }
         Ok((processes, running))
@@ -195,14 +191,16 @@ impl Daemon {
                 let reachable = self.firewall_is_open(state, &route_entry.instance)?;
                 let instance =
                     if reachable { route_entry.instance } else { Digest::of("placeholder: blocked by the firewall") };
-                backends.push(Backend::new(instance, port_index));
+                backends.push(Backend { instance, port_index });
             }
         }
         Ok(match backends[..] {
             [] => None,
             [backend] => Some(backend),
             // A target must have one route. The placeholder makes the daemon set it again and withdraw the others.
-            [..] => Some(Backend::new(Digest::of("placeholder: several routes"), INVALID_PORT_INDEX)),
+            [..] => {
+                Some(Backend { instance: Digest::of("placeholder: several routes"), port_index: INVALID_PORT_INDEX })
+            }
         })
     }
 
@@ -225,17 +223,17 @@ impl Daemon {
                 .deployment
                 .as_ref()
                 .filter(|deployment| deployment.kind == Operation::Rollback && deployment.phase == Phase::Preparing);
-            if let Some(release_spec) = rollback.and_then(|deployment| deployment.release()) {
+            if let Some(release_spec) = rollback.and_then(|deployment| deployment.release) {
                 // Never roll back to a release that was modified on disk.
-                releases.retain(|release| *release != release_spec.id() || root.verify(release).is_ok());
+                releases.retain(|release| *release != release_spec.id || root.verify(release).is_ok());
             }
         }
-        if let Some(current) = state.current().map(|deployed| deployed.release())
-            && releases.len() > current.policy().retained_releases().into()
+        if let Some(current) = state.current.map(|deployed| deployed.release)
+            && releases.len() > current.policy.retained_releases.into()
         {
             // Pruning keeps the head of the list. Failed releases must not displace the one that a rollback needs.
-            let previous = self.previous_release(state, &current.id()).ok().flatten();
-            releases.sort_by_key(|release| *release != current.id() && Some(*release) != previous);
+            let previous = self.previous_release(state, &current.id).ok().flatten();
+            releases.sort_by_key(|release| *release != current.id && Some(*release) != previous);
         }
         Ok(releases)
     }
@@ -262,7 +260,7 @@ impl Daemon {
                     (Err(reason), _) => BuildProgress::Failed(reason),
                     (_, Err(error)) => BuildProgress::Failed(runtime::error_chain(&*error)),
                     (Ok(release), Ok(())) => match self.release_store.put(&built) {
-                        Ok(()) => BuildProgress::Sealed(release),
+                        Ok(()) => BuildProgress::Built(release),
                         Err(error) => BuildProgress::Failed(runtime::error_chain(&error)),
                     },
                 }
@@ -297,6 +295,6 @@ pub(super) fn symlink_switch(built: &BuiltRelease) -> SymlinkSwitch {
 
 /// Records an attempt, replacing any earlier attempt of the same effect.
 pub(super) fn record_attempt(attempts: &mut Vec<Versioned<Attempts>>, new: Versioned<Attempts>) {
-    attempts.retain(|old| old.revision == new.revision && old.value().effect != new.value().effect);
+    attempts.retain(|old| old.revision == new.revision && old.value.effect != new.value.effect);
     attempts.push(new);
 }

@@ -14,9 +14,9 @@ impl Daemon {
     /// needs a verdict, the host does not run Odin, or Odin itself is being deployed.
     pub(super) fn odin_verdict(&self, state: &TargetState) -> Option<Verdict> {
         let deployment = state.deployment.as_ref()?;
-        let release = deployment.release().filter(|release| release.is_service())?;
+        let release = deployment.release.filter(|release| release.is_service())?;
         // `idunn restart` does not change the dependency graph, so it needs no verdict.
-        let is_restart = state.serving().is_some_and(|deployed| deployed.release().id() == release.id());
+        let is_restart = state.serving().is_some_and(|deployed| deployed.release.id == release.id);
         // A verdict matters from the build until the new process is ready, except while that process is being started
         // or given write access.
         if is_restart
@@ -47,7 +47,7 @@ impl Daemon {
         Some(Verdict::Unavailable(UnmetDependency {
             capability,
             before_start: true,
-            why: reason,
+            reason,
             help: Some(suggested_command),
         }))
     }

@@ -19,11 +19,11 @@ const MAX_LOG_BYTES: usize = 64 << 10;
 /// external database. `was_undone` says whether its snapshot was restored.
 pub(crate) fn may_have_changed_database(plan: &Plan, tx: &Transaction, was_undone: bool) -> bool {
     let recipe = plan.recipe();
-    let has_started = tx.port_index().is_some();
+    let has_started = tx.port_index.is_some();
     // A trial run and a program without state run the step before any snapshot protects the database.
     let ran_without_lease = has_started && (has_trial_run(plan) || !recipe.needs_write_lease());
     let was_loaded = was_undone && recipe.database_commands().is_some();
-    recipe.has_step_before_release() && (ran_without_lease || tx.may_have_written() && !was_loaded)
+    recipe.has_step_before_release() && (ran_without_lease || tx.may_have_written && !was_loaded)
 }
 
 impl Daemon {
@@ -41,8 +41,8 @@ impl Daemon {
                 failure.is_none() && !(keeps_backups && *cause == Cause::BackupCommand)
             });
         }
-        let Some(release) = tx.release().filter(|release| release.is_service()) else { return Ok(()) };
-        let built = self.release_store.get(target, &release.id())?;
+        let Some(release) = tx.release.filter(|release| release.is_service()) else { return Ok(()) };
+        let built = self.release_store.get(target, &release.id)?;
         let records = Records::of(&self.options.paths, target);
         if matches!(records.request(&tx.id)?, Some(Request::Backup)) {
             self.record_backup(&built, tx, failure)?;
@@ -69,8 +69,8 @@ impl Daemon {
             self.open_incident(target, Cause::Database, text)?;
         }
         // A process without the lease stops its tasks only later, and is checked when it is removed.
-        let replaced = state.serving().filter(|old| failure.is_none() && old.release().policy().needs_lease());
-        replaced.map_or(Ok(()), |old| self.record_interrupted_tasks(state, &old.backend().instance))
+        let replaced = state.serving().filter(|old| failure.is_none() && old.release.policy.needs_lease);
+        replaced.map_or(Ok(()), |old| self.record_interrupted_tasks(state, &old.backend.instance))
     }
 
     fn record_backup(&self, built: &BuiltRelease, tx: &Transaction, failure: Option<&Failure>) -> Result<(), BoxError> {
@@ -82,7 +82,7 @@ impl Daemon {
         }
         match failure {
             None | Some(Failure::Cancelled(_)) => Ok(()),
-            Some(_) if tx.by != SCHEDULE_REQUESTER => Ok(()),
+            Some(_) if tx.requested_by != SCHEDULE_REQUESTER => Ok(()),
             Some(failure) => self.record_failed_backup(target, &failure.to_string()),
         }
     }

@@ -34,7 +34,7 @@ impl Daemon {
                 }
             }
             let is_rendezvous = presence::is_rendezvous(dependency.interface());
-            let reason = match resolved.unresolved_reason() {
+            let reason = match &resolved.unresolved_reason {
                 Some(reason) => Some(reason.to_string()),
                 None if is_rendezvous => rendezvous_problem(&registry, dependency, &resolved.providers),
                 None => None,
@@ -46,11 +46,11 @@ impl Daemon {
                 || instance::cultlib::is_used_by(&built.plan);
             missing.push(UnmetDependency {
                 before_start: dependency.startup == Startup::BeforeStart || needs_endpoint,
-                why: format!(
+                reason: format!(
                     "it needs {} as {} {}: {reason}",
                     dependency.capability, dependency.schema, dependency.compatibility
                 ),
-                help: resolved.unresolved_reason().as_ref().and_then(odin::UnresolvedReason::help),
+                help: resolved.unresolved_reason.as_ref().and_then(odin::UnresolvedReason::help),
                 capability: dependency.capability.clone(),
             });
         }
@@ -66,8 +66,8 @@ impl Daemon {
             return;
         }
         let registry = self.registry().ok();
-        let previous = state.current().and_then(|current| {
-            IdentityBundle::read(&self.options.paths.instance(&state.target, &current.backend().instance)).ok()
+        let previous = state.current.and_then(|current| {
+            IdentityBundle::read(&self.options.paths.instance(&state.target, &current.backend.instance)).ok()
         });
         let records = Records::of(&self.options.paths, &state.target);
         let may_change = state.deployment.as_ref().is_some_and(|deployment| {
@@ -77,7 +77,7 @@ impl Daemon {
             if dependency.kind == DependencyKind::ExternalOperatorBinding {
                 return dependency.clone();
             }
-            let assigned = previous.as_ref().and_then(|bundle| Provider::assigned_in(bundle.spec(), dependency));
+            let assigned = previous.as_ref().and_then(|bundle| Provider::assigned_in(&bundle.spec, dependency));
             let assigned = match assigned {
                 Some(assigned) if !may_change => {
                     // A local provider may have been deployed again.

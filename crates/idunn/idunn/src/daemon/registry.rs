@@ -89,7 +89,7 @@ impl Daemon {
             entries.push(RegistryEntry {
                 release,
                 instance,
-                activated: has_started,
+                has_started,
                 epoch: if is_stale { Some(0) } else { epoch },
             });
         }
@@ -147,16 +147,16 @@ impl Daemon {
     /// Collects the records to publish for one instance. They come from the process's identity files
     /// (`IdentityBundle`), or are derived from the release if the process has not been started yet.
     fn records_of(&self, state: &TargetState, entry: RegistryEntry) -> Result<InstanceRecords, BoxError> {
-        let RegistryEntry { release, instance, activated: has_started, epoch } = entry;
+        let RegistryEntry { release, instance, has_started, epoch } = entry;
         let built = self.release_store.get(&state.target, &release)?;
         let anchor = read_trust_anchor(built.plan.binding())?;
         let (spec, certificate) = match IdentityBundle::read(&self.options.paths.instance(&state.target, &instance)) {
-            Ok(IdentityBundle { expected: spec, activation: certificate }) => (spec, Some(certificate)),
+            Ok(IdentityBundle { spec, certificate }) => (spec, Some(certificate)),
             Err(_) if !has_started => {
                 // Find the port that the unfinished deployment or restart has assigned to its new process.
                 let candidates = state.transactions().filter_map(idunn_promotion::Transaction::candidate_backend);
                 let backend = candidates.into_iter().find(|backend| backend.instance == instance);
-                let port_index = backend.ok_or("the candidate has no address yet")?.port_index();
+                let port_index = backend.ok_or("the candidate has no address yet")?.port_index;
                 let mut spec = instance::process_spec(&built, port_index, anchor.signer);
                 if instance::cultlib::is_used_by(&built.plan) {
                     spec = instance::cultlib::adapt_spec(spec, &built.plan)?;
@@ -190,7 +190,7 @@ impl Daemon {
 }
 
 fn current_instance(state: &TargetState) -> Option<Digest> {
-    state.serving().map(|current| current.backend().instance)
+    state.serving().map(|current| current.backend.instance)
 }
 
 struct InstanceRecords {

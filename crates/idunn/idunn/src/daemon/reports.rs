@@ -54,11 +54,11 @@ impl PendingReports {
         }
         let documents = [
             ("presence", report.bytes()),
-            ("expected", bundle.spec().bytes()),
-            ("activation", bundle.certificate().bytes()),
+            ("expected", bundle.spec.bytes()),
+            ("activation", bundle.certificate.bytes()),
             ("anchor", read_trust_anchor(built.plan.binding())?.bytes()),
         ];
-        self.add(state, "service", format!("{:?}", report.health()).to_lowercase(), &documents);
+        self.add(state, "service", format!("{:?}", report.state).to_lowercase(), &documents);
         Ok(())
     }
 
@@ -79,8 +79,7 @@ impl Daemon {
             _ => false,
         };
         // Restarts and scheduled backups must not displace the reports that admitted the release.
-        let is_restart =
-            old_state.serving().map(|current| current.release().id()) == new.release().map(|release| release.id());
+        let is_restart = old_state.serving().map(|current| current.release.id) == new.release.map(|release| release.id);
         if !needs_reports || new.phase <= old.phase || is_restart {
             return Ok(());
         }

@@ -25,7 +25,7 @@ impl Daemon {
             .chain(state.deployment.clone())
             .filter(|deployment| deployment.outcome == Some(Outcome::Succeeded))
             .filter_map(|deployment| {
-                Some((deployment.kind, deployment.release().filter(|release_spec| release_spec.is_service())?.id()))
+                Some((deployment.kind, deployment.release.filter(|release_spec| release_spec.is_service())?.id))
             })
             .collect();
         let was_forced =
@@ -34,7 +34,7 @@ impl Daemon {
         let differs = |earlier: Arc<BuiltRelease>| {
             was_forced
                 || earlier.plan.id() != current_build.plan.id()
-                || earlier.commit().revision != current_build.commit().revision
+                || earlier.commit.revision != current_build.commit.revision
         };
         let mut releases = deployed.into_iter().rev().map(|(_, release)| release);
         Ok(releases
@@ -47,7 +47,7 @@ impl Daemon {
         let rollback_error =
             |cause: &str| format!("cannot roll back: {cause}; revert the commit and run `idunn up {}`", state.target);
         let current =
-            self.release_store.get(&state.target, &state.current().ok_or("no service is admitted")?.release().id())?;
+            self.release_store.get(&state.target, &state.current.ok_or("no service is admitted")?.release.id)?;
         let previous = match Records::of(&self.options.paths, &state.target).selected_release(id)? {
             Some(release) => release,
             None => self

@@ -29,9 +29,9 @@ pub(super) struct Schedule(Option<(Instant, JoinHandle<()>)>);
 impl Schedule {
     /// Starts a poll if one is due, and returns the time until the next. Polls only a target that is up and idle.
     pub(super) fn tick(&mut self, daemon: &Arc<Daemon>, state: &TargetState) -> Option<Duration> {
-        let release = state.serving().map(|current| current.release()).or(state.site.map(|site| site.current()));
+        let release = state.serving().map(|current| current.release).or(state.site.map(|site| site.current));
         let release = release.filter(|_| state.deployment.is_none() && state.queue.is_empty())?;
-        let built = daemon.release_store.get(&state.target, &release.id()).ok()?;
+        let built = daemon.release_store.get(&state.target, &release.id).ok()?;
         let interval = built.plan.binding().repository.poll_seconds.map(|seconds| Duration::from_secs(seconds.into()));
         let request = request_file(daemon, &state.target);
         let is_running = self.0.as_ref().is_some_and(|(_, thread)| !thread.is_finished());
@@ -94,8 +94,12 @@ fn poll(daemon: &Daemon, state: &TargetState, is_requested: bool) -> Result<(), 
     let was_rolled_back = Changes::of(paths, target).rolled_back_by(&commit, None).is_some();
     if !already_built && !was_rolled_back {
         let requester = if is_requested { "webhook" } else { "schedule" };
-        let request =
-            Request { id: new_request_id(target)?, kind: Operation::Deploy, by: requester.to_owned(), at: now()? };
+        let request = Request {
+            id: new_request_id(target)?,
+            kind: Operation::Deploy,
+            requested_by: requester.to_owned(),
+            at: now()?,
+        };
         // A request that an operator made during the fetch takes precedence. The next poll decides again.
         if !daemon.state_store.replace(Some(state), &state.submit(request, MAX_QUEUED_REQUESTS)?)? {
             return if is_requested { Ok(request_poll(daemon, target)?) } else { Ok(()) };

@@ -84,13 +84,13 @@ impl Daemon {
             sources: sources.clone(),
             inputs: input::Inputs {
                 root: root.join("inputs"),
-                maximum_bytes: options.max_input_bytes(),
+                maximum_bytes: options.max_input_bytes,
                 // Use the host's CA certificates.
                 authorities: None,
             },
             cgroups: crate::system::cgroup::Cgroups::open("/sys/fs/cgroup".as_ref(), "idunn-builds").ok(),
-            at_once: options.max_concurrent_builds(),
-            waiting: options.max_queued_builds(),
+            at_once: options.max_concurrent_builds,
+            waiting: options.max_queued_builds,
         });
         let builds = builds.map_err(directory_error)?;
         let registry_path = paths.registry();
@@ -165,7 +165,7 @@ impl Daemon {
             let name = entry.file_name();
             let Some(instance) = name.to_str().and_then(|name| format!("sha256-{name}").parse().ok()) else { continue };
             let bundle = IdentityBundle::read(&entry.path())?;
-            instances.push((instance, self.release_store.get(target, &bundle.spec().release)?));
+            instances.push((instance, self.release_store.get(target, &bundle.spec.release)?));
         }
         instances.sort_by_key(|(instance, _)| *instance);
         Ok(instances)
@@ -206,11 +206,11 @@ impl Daemon {
         };
         let states = self.state_store.targets()?.records.into_values().filter(|state| state.target != *plan.target());
         let conflicts = states.filter_map(|state| {
-            let other = self.release_store.get(&state.target, &state.serving()?.release().id()).ok()?;
+            let other = self.release_store.get(&state.target, &state.serving()?.release.id).ok()?;
             let (own, theirs) = (plan.recipe(), other.plan.recipe());
             let Conflict { capability, reason } = find_conflict(own, theirs).or_else(|| find_conflict(theirs, own))?;
             let message = format!("it conflicts with {} over {capability}: {reason}", state.target);
-            Some(UnmetDependency { capability, before_start: true, why: message, help: None })
+            Some(UnmetDependency { capability, before_start: true, reason: message, help: None })
         });
         Ok(conflicts.collect())
     }
@@ -219,10 +219,10 @@ impl Daemon {
 /// Returns the IDs of the releases that a state refers to.
 pub(super) fn referenced_ids(state: &TargetState) -> Vec<Digest> {
     // Transactions are the deployments and restarts in progress.
-    let transactions = state.transactions().filter_map(|tx| tx.release());
-    let site = state.site.into_iter().flat_map(|site| [Some(site.current()), site.previous()]).flatten();
-    let current = state.current().map(|current| current.release());
-    transactions.chain(current).chain(site).map(|release| release.id()).collect()
+    let transactions = state.transactions().filter_map(|tx| tx.release);
+    let site = state.site.into_iter().flat_map(|site| [Some(site.current), site.previous]).flatten();
+    let current = state.current.map(|current| current.release);
+    transactions.chain(current).chain(site).map(|release| release.id).collect()
 }
 
 /// Returns the lease file of a release. It has the same group as the state directory.

@@ -122,8 +122,8 @@ impl Snapshotter {
             return;
         }
         let expire = || -> Result<_, BoxError> {
-            let Some(current) = state.current() else { return Ok(Vec::new()) };
-            let built = daemon.release_store.get(&state.target, &current.release().id())?;
+            let Some(current) = state.current else { return Ok(Vec::new()) };
+            let built = daemon.release_store.get(&state.target, &current.release.id)?;
             let is_in_use = Records::of(&daemon.options.paths, &state.target).restore_point()?.is_some();
             if is_in_use || !built.plan.recipe().needs_write_lease() {
                 return Ok(Vec::new());
@@ -180,7 +180,7 @@ fn failure(state: &TargetState, error: &BoxError) -> StateCopy {
 impl Daemon {
     /// Returns whether a deployment takes a snapshot. One that migrates needs none, because it leaves the old state alone.
     pub(super) fn takes_snapshot(&self, state: &TargetState, tx: &Transaction) -> Result<bool, BoxError> {
-        let Some(release) = tx.release().filter(|release| release.policy().needs_lease() && tx.is_reversible()) else {
+        let Some(release) = tx.release.filter(|release| release.policy.needs_lease && tx.is_reversible()) else {
             return Ok(false);
         };
         if Records::of(&self.options.paths, &state.target).request(&tx.id)?.is_some()
@@ -188,7 +188,7 @@ impl Daemon {
         {
             return Ok(true);
         }
-        let built = self.release_store.get(&state.target, &release.id())?;
+        let built = self.release_store.get(&state.target, &release.id)?;
         let policy = built.plan.binding().snapshot_policy(built.plan.recipe());
         Ok(policy != SnapshotPolicy::Off && !self.migrates(state, tx)?)
     }
@@ -196,7 +196,7 @@ impl Daemon {
     /// Checks that a release can use the state that was restored before the target's first deployment.
     pub(super) fn check_initial_restore(&self, state: &TargetState, built: &BuiltRelease) -> Result<(), BoxError> {
         let target = &state.target;
-        if state.current().is_some() {
+        if state.current.is_some() {
             return Ok(());
         }
         let Some(restore) = Records::of(&self.options.paths, target).initial_restore()? else { return Ok(()) };
@@ -213,7 +213,7 @@ impl Daemon {
 
     /// Returns the database dump that the target's first deployment must load.
     fn initial_dump(&self, state: &TargetState) -> io::Result<Option<PathBuf>> {
-        if state.current().is_some() {
+        if state.current.is_some() {
             return Ok(None);
         }
         let records = Records::of(&self.options.paths, &state.target);
@@ -224,7 +224,7 @@ impl Daemon {
     /// that has served, with the binding that it was built with, so the operator could not opt out.
     fn requires_snapshot(&self, state: &TargetState, tx: &Transaction) -> Result<bool, BoxError> {
         let built = self.release_of(state, &tx.instance)?;
-        let is_current = state.current().is_some_and(|current| current.release().id() == built.release);
+        let is_current = state.current.is_some_and(|current| current.release.id == built.release);
         let policy = built.plan.binding().snapshot_policy(built.plan.recipe());
         Ok(policy == SnapshotPolicy::Required && !is_current && tx.kind != Operation::Rollback)
     }
@@ -265,7 +265,7 @@ impl Daemon {
         let built = self.release_of(state, &tx.instance)?;
         if let Some(Request::Restore(source)) = Records::of(&self.options.paths, &state.target).request(&tx.id)? {
             check_restorable(&source, &built.plan)?;
-            let current = state.serving().map(|current| self.release_store.get(&state.target, &current.release().id()));
+            let current = state.serving().map(|current| self.release_store.get(&state.target, &current.release.id));
             if current.transpose()?.iter().chain([&built]).any(|built| built.plan.recipe().program.is_none()) {
                 return Err(must_be_down(&state.target).into());
             }
@@ -341,10 +341,8 @@ impl Daemon {
     fn take_snapshot(&self, state: &TargetState, tx: &Transaction, mut mirror: Option<Mirror>) -> Result<(), BoxError> {
         let (built, records) = (self.release_of(state, &tx.instance)?, Records::of(&self.options.paths, &state.target));
         let (snapshots, request) = (Snapshots::of(built.plan.binding()), records.request(&tx.id)?);
-        let current = state
-            .current()
-            .map(|current| self.release_store.get(&state.target, &current.release().id()))
-            .transpose()?;
+        let current =
+            state.current.map(|current| self.release_store.get(&state.target, &current.release.id)).transpose()?;
         // A restore may return to a release from before the recipe had commands for its database.
         let restoring_from = if request.is_some() { current.as_ref() } else { None };
         let database_release =
@@ -361,7 +359,7 @@ impl Daemon {
                 Some(Request::Restore(_)) => Kind::Replaced,
             };
             let changes_commit =
-                current.as_ref().is_some_and(|current| current.commit().revision != built.commit().revision);
+                current.as_ref().is_some_and(|current| current.commit.revision != built.commit.revision);
             snapshots.with_room(&demand, report, || {
                 let mirror = mirror.take().map_or_else(|| snapshots.begin(&tx.id), Ok)?;
                 if changes_commit && tx.kind != Operation::Rollback {

@@ -57,9 +57,9 @@ impl Daemon {
     /// Returns whether a candidate waits between `before_release` and its program. Without a route, nothing else keeps
     /// the program from doing work that an undo would discard.
     fn holds_program(&self, state: &TargetState, tx: &Transaction) -> Result<bool, BoxError> {
-        let Some(release) = tx.release().filter(|release| release.policy().needs_lease()) else { return Ok(false) };
-        Ok(!release.policy().has_route()
-            && self.release_store.get(&state.target, &release.id())?.plan.recipe().has_step_before_release()
+        let Some(release) = tx.release.filter(|release| release.policy.needs_lease) else { return Ok(false) };
+        Ok(!release.policy.has_route
+            && self.release_store.get(&state.target, &release.id)?.plan.recipe().has_step_before_release()
             && !matches!(Records::of(&self.options.paths, &state.target).request(&tx.id)?, Some(Request::Backup)))
     }
 
@@ -90,7 +90,7 @@ impl Daemon {
     /// Lets only the admitted instance run workers, jobs and commands. A candidate must not, because its writes may
     /// still be undone.
     pub(super) fn mark_admitted(&self, state: &TargetState) -> Result<(), BoxError> {
-        let admitted = state.current().map(|current| current.backend().instance);
+        let admitted = state.current.map(|current| current.backend.instance);
         let mut instances = self.instances(&state.target)?;
         instances.sort_by_key(|(instance, _)| Some(*instance) == admitted);
         for (instance, _) in instances.iter().filter(|(_, built)| built.plan.recipe().program.is_some()) {
@@ -109,10 +109,10 @@ impl Daemon {
         let check = || {
             let tx = state.deployment.as_ref().filter(|tx| tx.phase == Phase::Warming && !tx.has_taken_over())?;
             let current = state.serving()?;
-            let built = self.release_store.get(&state.target, &current.release().id()).ok()?;
+            let built = self.release_store.get(&state.target, &current.release.id).ok()?;
             let driver = self.drivers.workload(built.plan.binding()).ok()?;
-            let age = control::oldest_work(&*driver, &current.backend().instance).ok()??;
-            Some(age >= SLOW_WORK_AGE.min(now().ok()?.since(&tx.phase_started_at())))
+            let age = control::oldest_work(&*driver, &current.backend.instance).ok()??;
+            Some(age >= SLOW_WORK_AGE.min(now().ok()?.since(&tx.phase_started_at)))
         };
         check().unwrap_or(false)
     }
@@ -124,7 +124,7 @@ impl Daemon {
             let history = self.history.list().ok()?;
             let past = history.iter().filter(|past| past.target == state.target).map(|past| &past.transaction);
             let last = release_changes(past.chain(&state.deployment)).last()?;
-            let (now, admitted_at) = (now().ok()?, last.phase_started_at());
+            let (now, admitted_at) = (now().ok()?, last.phase_started_at);
             let is_recent = now.boot == admitted_at.boot && now.since(&admitted_at) < NEW_RELEASE_PERIOD;
             Some(is_recent && last.kind != Operation::Rollback)
         };

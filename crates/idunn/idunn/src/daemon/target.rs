@@ -134,7 +134,7 @@ impl Reconciler {
                 let result = self.snapshotter.perform(&self.daemon, &self.signal, &state, action);
                 super::failpoints::crash_point("done");
                 let failed = handover.as_ref().filter(|_| result.is_err());
-                if let Some(reported) = failed.and_then(|handover| report_failure(&state, handover.value(), now)) {
+                if let Some(reported) = failed.and_then(|handover| report_failure(&state, &handover.value, now)) {
                     self.commit_state(&state, &reported)?;
                 }
                 return result;
@@ -146,21 +146,21 @@ impl Reconciler {
             Step::Wait(wait) => {
                 let wake_after = if observation.errors.is_empty() {
                     self.error_backoff = INITIAL_BACKOFF;
-                    wait.requeue_after()
+                    wait.requeue_after
                 } else {
                     let delay = self.error_backoff;
                     self.error_backoff = (delay * 2).min(MAX_BACKOFF);
-                    Some(wait.requeue_after().map_or(delay, |wake_after| wake_after.min(delay)))
+                    Some(wait.requeue_after.map_or(delay, |wake_after| wake_after.min(delay)))
                 };
                 let reported_errors =
                     if self.error_backoff > ERROR_REPORT_DELAY { &observation.errors[..] } else { &[] };
                 self.status_writer.update(
                     Some(&state),
-                    &self.status_messages(&state, wait.reasons().to_vec()),
+                    &self.status_messages(&state, wait.reasons.to_vec()),
                     reported_errors,
                 );
                 self.web_tasks.tick(&self.daemon, &state);
-                self.backup_schedule.report_delay(&self.daemon, &state, wait.reasons());
+                self.backup_schedule.report_delay(&self.daemon, &state, &wait.reasons);
                 let scheduled =
                     [self.schedule.tick(&self.daemon, &state), self.backup_schedule.tick(&self.daemon, &state)];
                 let wake_after = scheduled.into_iter().flatten().chain(wake_after).min();
@@ -180,13 +180,13 @@ impl Reconciler {
     fn add_effect_results(&mut self, revision: u64, observed: &mut Observed) {
         self.attempts.retain(|attempt| attempt.revision == revision);
         let is_running = |instance| match &observed.processes {
-            Some(seen) => seen.value().iter().any(|process| process.is_running() && process.instance == instance),
+            Some(seen) => seen.value.iter().any(|process| process.is_running && process.instance == instance),
             None => true,
         };
-        self.probe_results.retain(|probe| probe.revision == revision || is_running(probe.value().instance));
+        self.probe_results.retain(|probe| probe.revision == revision || is_running(probe.value.instance));
         self.preflights.retain(|preflight| preflight.revision == revision);
-        observed.attempts_mut().clone_from(&self.attempts);
-        observed.probe_results_mut().clone_from(&self.probe_results);
+        observed.attempts.clone_from(&self.attempts);
+        observed.probe_results.clone_from(&self.probe_results);
         observed.preflights.clone_from(&self.preflights);
     }
 
@@ -248,7 +248,7 @@ impl Reconciler {
         // Show this effect in `idunn status`, unless that would hide something more useful. A new health probe
         // (`Challenge`) would hide the process's last response, and a queued effect would hide the one that is running.
         let is_queued = self.background.as_ref().is_some_and(|background| background.effect != effect);
-        if !is_queued && !matches!(effect, Effect::Challenge { .. }) {
+        if !is_queued && !matches!(effect, Effect::Probe { .. }) {
             self.status_writer.update(
                 Some(state),
                 &self.status_messages(state, vec![WaitReason::Tried(effect.clone(), None)]),
@@ -270,22 +270,22 @@ impl Reconciler {
             Ok(EffectOutput::Nothing) => None,
             Ok(EffectOutput::Probe(probe)) => {
                 let is_same_probe = |earlier: &Versioned<ProbeResult>| {
-                    (earlier.value().instance, earlier.value().via) == (probe.instance, probe.via)
+                    (earlier.value.instance, earlier.value.via) == (probe.instance, probe.via)
                 };
                 let previous = self
                     .probe_results
                     .iter()
                     .position(is_same_probe)
                     .map(|index| self.probe_results.swap_remove(index));
-                self.probe_results.push(Versioned::new(
-                    state.revision,
-                    probe.with_previous_failures(previous.as_ref().map(Versioned::value)),
-                ));
+                self.probe_results.push(Versioned {
+                    revision: state.revision,
+                    value: probe.with_previous_failures(previous.as_ref().map(|value| &value.value)),
+                });
                 None
             }
             Ok(EffectOutput::Preflight(preflight)) => {
-                self.preflights.retain(|earlier| earlier.value().backend() != preflight.backend());
-                self.preflights.push(Versioned::new(state.revision, preflight));
+                self.preflights.retain(|earlier| earlier.value.backend != preflight.backend);
+                self.preflights.push(Versioned { revision: state.revision, value: preflight });
                 None
             }
             Err(error) => Some(runtime::error_chain(&*error)),
@@ -293,7 +293,7 @@ impl Reconciler {
         self.log_failure(&effect, error.as_deref());
         let attempt_count = self.attempt_count(&effect) + 1;
         let attempted_at = super::shared::now().unwrap_or(now);
-        self.record_attempt(state, Attempts::new(effect, attempt_count, attempted_at, error));
+        self.record_attempt(state, Attempts { effect, count: attempt_count, last_attempt_at: attempted_at, error });
     }
 
     /// Starts a slow effect on a thread, unless one is already running. Records a high attempt count meanwhile, so that
@@ -324,7 +324,7 @@ impl Reconciler {
             // Another effect is running, so retry soon.
             Some(_) => 1,
         };
-        self.record_attempt(state, Attempts::new(effect, attempt_count, now, None));
+        self.record_attempt(state, Attempts { effect, count: attempt_count, last_attempt_at: now, error: None });
     }
 
     /// Collects the result of the background effect, if it has finished.
@@ -341,18 +341,15 @@ impl Reconciler {
         let BackgroundEffect { effect, attempt_count, .. } = background;
         self.daemon.counters.effects.fetch_add(1, Ordering::Relaxed);
         self.log_failure(&effect, error.as_deref());
-        self.record_attempt(state, Attempts::new(effect, attempt_count, now, error));
+        self.record_attempt(state, Attempts { effect, count: attempt_count, last_attempt_at: now, error });
     }
 
     fn attempt_count(&self, effect: &Effect) -> u32 {
-        self.attempts
-            .iter()
-            .find(|attempt| attempt.value().effect == *effect)
-            .map_or(0, |attempt| attempt.value().count())
+        self.attempts.iter().find(|attempt| attempt.value.effect == *effect).map_or(0, |attempt| attempt.value.count)
     }
 
     fn record_attempt(&mut self, state: &TargetState, attempt: Attempts) {
-        record_attempt(&mut self.attempts, Versioned::new(state.revision, attempt));
+        record_attempt(&mut self.attempts, Versioned { revision: state.revision, value: attempt });
     }
 
     fn log_failure(&self, effect: &Effect, error: Option<&str>) {
@@ -378,7 +375,7 @@ impl Reconciler {
                 (WaitReason::Tried(effect, None), _) => effect.to_string(),
                 _ => reason.to_string(),
             };
-            super::live::Waiting { what: description, command: reason.command() }
+            super::live::Waiting { description, command: reason.command() }
         };
         reasons.into_iter().map(describe).collect()
     }
@@ -392,7 +389,7 @@ impl Reconciler {
         wake_after: Option<Duration>,
         observation: &ObservationPass,
     ) {
-        let resync_interval = self.daemon.options.resync_interval();
+        let resync_interval = self.daemon.options.resync_interval;
         let timeout = wake_after.unwrap_or(Duration::MAX).min(resync_interval) / super::failpoints::time_scale();
         // The interval grows by 2 ms for each second already waited.
         let interval = (waited / 500).clamp(MIN_HANDOVER_POLL_INTERVAL, MAX_HANDOVER_POLL_INTERVAL);
@@ -400,7 +397,7 @@ impl Reconciler {
         while !self.signal.wait(&observation.running, interval.min(timeout)) && started.elapsed() < timeout {
             if self.daemon.has_happened(state, awaited).unwrap_or(false) {
                 if let AwaitedEvent::CandidateWarmedUp(instance) | AwaitedEvent::CandidateReady(instance) = awaited {
-                    self.probe_results.retain(|probe| probe.value().instance != instance);
+                    self.probe_results.retain(|probe| probe.value.instance != instance);
                 }
                 return;
             }
@@ -409,12 +406,12 @@ impl Reconciler {
 
     /// Sleeps until a process exits, the record changes, the build makes progress, or the timeout expires.
     fn wait(&self, wake_after: Option<Duration>, observation: &ObservationPass) {
-        let resync_interval = self.daemon.options.resync_interval();
+        let resync_interval = self.daemon.options.resync_interval;
         let mut remaining = wake_after.map_or(resync_interval, |wake_after| wake_after.min(resync_interval))
             / super::failpoints::time_scale();
         let building =
-            observation.observed.build.as_ref().filter(|build| build.value().progress == BuildProgress::Running);
-        let Some(build) = building.map(|build| &build.value().transaction) else {
+            observation.observed.build.as_ref().filter(|build| build.value.progress == BuildProgress::Running);
+        let Some(build) = building.map(|build| &build.value.transaction) else {
             self.signal.wait(&observation.running, remaining);
             return;
         };

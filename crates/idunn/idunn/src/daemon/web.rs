@@ -37,15 +37,15 @@ impl WebTasks {
     }
 
     fn run(&mut self, daemon: &Arc<Daemon>, state: &TargetState) -> Result<(), BoxError> {
-        let release = state.serving().map(|current| current.release()).or(state.site.map(|site| site.current()));
-        let built = release.map(|release| daemon.release_store.get(&state.target, &release.id())).transpose()?;
+        let release = state.serving().map(|current| current.release).or(state.site.map(|site| site.current));
+        let built = release.map(|release| daemon.release_store.get(&state.target, &release.id)).transpose()?;
         // A deployment of a site sets the route itself.
         if state.deployment.as_ref().is_none_or(|deployment| !deployment.phase.is_advancing()) {
             daemon.set_site_route(&state.target, built.as_deref())?;
         }
-        let stopped = if state.is_down() { state.current() } else { None };
+        let stopped = if state.is_down() { state.current } else { None };
         let stopped =
-            stopped.map(|current| daemon.release_store.get(&state.target, &current.release().id())).transpose()?;
+            stopped.map(|current| daemon.release_store.get(&state.target, &current.release.id)).transpose()?;
         daemon.set_maintenance_route(&state.target, stopped.as_deref().filter(|built| daemon.can_answer_for(built)))?;
         let Some(built) = built else { return Ok(()) };
         if self.order.as_ref().is_some_and(|order| !order.is_finished()) {

@@ -68,7 +68,7 @@ impl Registry<'_> {
 
     /// Whether another consumer uses `provider`, and one of the two dependencies is `private`.
     fn is_taken(&self, provider: &Name, consumer: &Name, dependency: &Dependency) -> bool {
-        let others = self.instances.iter().map(RegisteredInstance::spec).filter(|spec| spec.target != *consumer);
+        let others = self.instances.iter().map(|value| &value.spec).filter(|spec| spec.target != *consumer);
         others.flat_map(|spec| &spec.dependencies).any(|other| {
             other.provider.as_ref() == Some(provider)
                 && other.interface() == dependency.interface()
@@ -97,15 +97,15 @@ impl Registry<'_> {
     pub(crate) fn service_statuses(&self, prober: &Prober) -> Vec<ServiceStatus> {
         let targets = self.current_specs().map(|spec| &spec.target).collect();
         let (_, statuses) = self.probe(prober, &targets, &BTreeMap::new());
-        let current = self.instances.iter().zip(statuses).filter(|(instance, _)| instance.is_current());
+        let current = self.instances.iter().zip(statuses).filter(|(instance, _)| instance.is_current);
         let services = current.map(|(instance, status)| ServiceStatus {
             target: status.target.clone(),
             expected: status.expected,
-            stable_endpoint: instance.spec().route.as_ref().map(|route| route.stable_endpoint.clone()),
+            stable_endpoint: instance.spec.route.as_ref().map(|route| route.stable_endpoint.clone()),
             capabilities: status.capabilities.iter().filter(|offered| self.is_shared(offered)).cloned().collect(),
-            present: status.is_verified(),
-            healthy: status.failed_checks().iter().all(|check| check.code.starts_with("dependency-")),
-            problem: status.failed_checks().first().map(ToString::to_string),
+            present: status.is_verified,
+            healthy: status.failed_checks.iter().all(|check| check.code.starts_with("dependency-")),
+            problem: status.failed_checks.first().map(ToString::to_string),
         });
         services.collect()
     }
@@ -119,6 +119,6 @@ impl Registry<'_> {
     }
 
     fn current_specs(&self) -> impl Iterator<Item = &ProcessSpec> {
-        self.instances.iter().filter(|instance| instance.is_current()).map(RegisteredInstance::spec)
+        self.instances.iter().filter(|instance| instance.is_current).map(|value| &value.spec)
     }
 }

@@ -73,7 +73,7 @@ impl Client {
             command: format!("idunn {subcommand} {odin}"),
         };
         let state = state_store.target(odin).map_err(|error| outage(&runtime::error_chain(&error), "status"))?;
-        let instance = state.and_then(|state| Some(state.serving()?.backend().instance));
+        let instance = state.and_then(|state| Some(state.serving()?.backend.instance));
         let instance = instance.ok_or_else(|| outage(&format!("the target {odin} is not up"), "up"))?;
         let last_failure = || self.last_failure.lock();
         if let Some((failed_instance, failed_at, outage)) = &*last_failure()
@@ -92,7 +92,7 @@ impl Client {
 /// from its identity files in `bundle_dir`.
 fn fetch(bundle_dir: &Path, target: &Name) -> http::Result<Report> {
     let bundle = IdentityBundle::read(bundle_dir)?;
-    let address = bundle.spec().route.as_ref().and_then(|route| route.private_endpoint().strip_prefix("http://"));
+    let address = bundle.spec.route.as_ref().and_then(|route| route.candidate_endpoint.strip_prefix("http://"));
     let address = address.ok_or("its target has no HTTP route")?;
     let path = format!("/report/{target}/{}", Digest::of(new_seed()?).hex());
     let stream = TcpStream::connect_timeout(&address.parse()?, REQUEST_TIMEOUT)?;
@@ -106,11 +106,11 @@ fn fetch(bundle_dir: &Path, target: &Name) -> http::Result<Report> {
     let body = String::from_utf8(response.body(MAX_RESPONSE_BYTES).map_err(describe)?)?;
     match response.status_line.split(' ').nth(1).unwrap_or_default() {
         "200" => {
-            let mut report = Report::verify(&body, &path, &bundle.certificate().public_key)?;
+            let mut report = Report::verify(&body, &path, &bundle.certificate.public_key)?;
             report.documents = vec![
                 ("path", path.as_bytes().to_vec()),
                 ("response", body.into_bytes()),
-                ("activation", bundle.certificate().bytes()),
+                ("activation", bundle.certificate.bytes()),
             ];
             Ok(report)
         }

@@ -25,7 +25,7 @@ pub struct StartOrder {
     /// Groups of targets that can start concurrently. Each group depends only on earlier ones.
     pub rounds: Vec<Vec<PlannedStart>>,
     /// Redundant providers of shared infrastructure, each paired with the provider that is used instead.
-    pub spare: Vec<(Name, Name)>,
+    pub redundant_providers: Vec<(Name, Name)>,
 }
 
 /// A target to start.
@@ -71,7 +71,7 @@ pub fn order(services: &[TargetInterfaces], deployed: &[TargetInterfaces]) -> Re
     for (index, service) in services.iter().enumerate() {
         let others = || services.iter().enumerate().filter(move |(other, _)| *other != index).map(|(_, other)| other);
         match service.find_substitute(deployed.iter().chain(to_start.iter().copied()), others) {
-            Some(other) => order.spare.push((service.target.clone(), other.clone())),
+            Some(other) => order.redundant_providers.push((service.target.clone(), other.clone())),
             None => to_start.push(service),
         }
     }

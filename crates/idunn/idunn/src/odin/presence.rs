@@ -24,7 +24,7 @@ pub(crate) fn is_rendezvous((capability, schema, compatibility): (&Name, &Name, 
 
 /// Returns the limits on the age of a published report.
 pub(crate) fn limits(report: &HealthReport) -> Limits {
-    match report.health() {
+    match report.state {
         Health::Warming => Limits { age: MAX_WARMING_AGE, ..Limits::default() },
         _ => Limits::default(),
     }

@@ -73,7 +73,7 @@ impl Prober {
         let mut processes = Vec::new();
         for instance in involved {
             let uncached =
-                certificate_digest(instance).filter(|certificate| !observed.responses().contains_key(certificate));
+                certificate_digest(instance).filter(|certificate| !observed.responses.contains_key(certificate));
             processes.extend(uncached.map(|certificate| (*instance, certificate)));
         }
         // No lock is held while probing, so a slow process delays only the callers that depend on it.
@@ -85,7 +85,7 @@ impl Prober {
             })
         });
         let uncached_providers: Vec<&&ExternalProvider> =
-            external.iter().filter(|provider| !observed.external_checks().contains_key(provider)).collect();
+            external.iter().filter(|provider| !observed.external_checks.contains_key(provider)).collect();
         let health_checks = parallel_map(&uncached_providers, MAX_CONCURRENT_PROBES, |provider| {
             check_deadline().and_then(|()| probe_external(provider).map_err(|reason| reason.to_string()))
         });
@@ -95,14 +95,14 @@ impl Prober {
                 response.as_ref().ok().filter(|response| instance.is_proved_by(response, unix_millis()))
             {
                 let highest = cache.sequences.entry(certificate).or_default();
-                *highest = verified.report().sequence.max(*highest);
+                *highest = verified.report.sequence.max(*highest);
             }
             cache.responses.insert(certificate, (started, response.clone()));
-            observed.responses_mut().insert(certificate, response);
+            observed.responses.insert(certificate, response);
         }
         for (provider, health) in uncached_providers.into_iter().zip(health_checks) {
             cache.external.insert((*provider).clone(), (started, health.clone()));
-            observed.external_checks_mut().insert((*provider).clone(), health);
+            observed.external_checks.insert((*provider).clone(), health);
         }
         observed
     }
@@ -116,10 +116,18 @@ impl Prober {
             current_certificates.contains(certificate) && probed_at.elapsed() < self.ttl
         });
         cache.external.retain(|_, (probed_at, _)| probed_at.elapsed() < self.ttl);
-        Observations::new(
-            cache.responses.iter().map(|(certificate, (_, response))| (*certificate, response.clone())).collect(),
-            cache.external.iter().map(|(external, (_, health))| (external.clone(), health.clone())).collect(),
-        )
+        Observations {
+            responses: cache
+                .responses
+                .iter()
+                .map(|(certificate, (_, response))| (*certificate, response.clone()))
+                .collect(),
+            external_checks: cache
+                .external
+                .iter()
+                .map(|(external, (_, health))| (external.clone(), health.clone()))
+                .collect(),
+        }
     }
 
     fn cache(&self) -> MutexGuard<'_, Cache> {
@@ -129,7 +137,7 @@ impl Prober {
 }
 
 fn certificate_digest(instance: &RegisteredInstance) -> Option<Digest> {
-    instance.certificate().as_ref().map(idunn_runtime::InstanceCertificate::digest)
+    instance.certificate.as_ref().map(idunn_runtime::InstanceCertificate::digest)
 }
 
 /// Requests a signed health report. To be valid, its sequence number must be greater than `after_sequence`.
@@ -140,18 +148,18 @@ fn probe_process(
 ) -> Result<ProbeResponse, String> {
     // A fresh nonce, labelled with the name of the discovery service.
     let challenge = Challenge::new("odin", unix_millis()).map_err(|error| error.to_string())?;
-    let target = &instance.spec().target;
-    let report = match &instance.spec().route {
-        Some(route) => request_health_report(route.private_endpoint(), target, &challenge, PROBE_TIMEOUT),
+    let target = &instance.spec.target;
+    let report = match &instance.spec.route {
+        Some(route) => request_health_report(&route.candidate_endpoint, target, &challenge, PROBE_TIMEOUT),
         None => request_health_report_over(connect(instance)?, target, &challenge, PROBE_TIMEOUT),
     };
     let report = report.map_err(|error| runtime::error_chain(&error))?;
-    Ok(ProbeResponse::new(report, challenge, after_sequence))
+    Ok(ProbeResponse { report, challenge, after_sequence })
 }
 
 /// Returns the report that a process has published to Odin.
 fn published_response(instance: &RegisteredInstance) -> Option<ProbeResponse> {
-    presence::latest(instance.spec(), instance.certificate().as_ref()?).map(ProbeResponse::published)
+    presence::latest(&instance.spec, instance.certificate.as_ref()?).map(ProbeResponse::published)
 }
 
 /// Checks an external provider with an HTTP request, or with a TCP connection if it has no health path.

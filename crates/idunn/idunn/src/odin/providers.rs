@@ -25,7 +25,7 @@ pub struct Offer<'a> {
 pub enum UnresolvedReason {
     /// No deployed target provides the capability with this schema and version.
     #[error("no admitted target provides it")]
-    Nobody,
+    NoProvider,
     /// The provider's capacity is too small.
     #[error("{provider} provides it, but only with capacity {capacity}")]
     Capacity {
@@ -86,14 +86,14 @@ pub fn providers<'a>(
     consumer: &Name,
     deployed: &[Offer<'a>],
 ) -> Result<Vec<&'a Name>, UnresolvedReason> {
-    let (mut ready_providers, mut reason) = (Vec::new(), UnresolvedReason::Nobody);
+    let (mut ready_providers, mut reason) = (Vec::new(), UnresolvedReason::NoProvider);
     for offer in deployed.iter().filter(|offer| offer.target != consumer) {
         let Some(offered) = offer.capabilities.iter().find(|offered| offered.interface() == dependency.interface())
         else {
             continue;
         };
         if offered.capacity < dependency.minimum_capacity {
-            if reason == UnresolvedReason::Nobody {
+            if reason == UnresolvedReason::NoProvider {
                 reason = UnresolvedReason::Capacity { provider: offer.target.clone(), capacity: offered.capacity };
             }
         } else if offer.ready {

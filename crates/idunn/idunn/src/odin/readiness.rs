@@ -51,9 +51,9 @@ pub(super) fn check_across_hosts(
     loop {
         let offers = offers(instances, &statuses);
         let has_unmet_dependency = |instance: &RegisteredInstance| {
-            let mut required = instance.spec().dependencies.iter().filter(|dependency| is_required(dependency));
+            let mut required = instance.spec.dependencies.iter().filter(|dependency| is_required(dependency));
             required.any(|dependency| {
-                resolve(dependency, &instance.spec().target, instance.external_providers(), &offers, observed, hosts)
+                resolve(dependency, &instance.spec.target, &instance.external_providers, &offers, observed, hosts)
                     .is_err()
             })
         };
@@ -70,9 +70,9 @@ pub(super) fn check_across_hosts(
         .iter()
         .map(|instance| {
             ResolvedDependency::across_hosts(
-                &instance.spec().target,
-                &instance.spec().dependencies,
-                instance.external_providers(),
+                &instance.spec.target,
+                &instance.spec.dependencies,
+                &instance.external_providers,
                 &offers,
                 observed,
                 hosts,
@@ -83,8 +83,8 @@ pub(super) fn check_across_hosts(
     for (status, resolved) in statuses.iter_mut().zip(resolved) {
         let required =
             resolved.iter().enumerate().filter(|(_, dependency)| dependency.kind != DependencyKind::Optional);
-        status.failed_checks_mut().extend(required.filter_map(|(index, dependency)| {
-            let reason = dependency.unresolved_reason().as_ref()?.to_string();
+        status.failed_checks.extend(required.filter_map(|(index, dependency)| {
+            let reason = dependency.unresolved_reason.as_ref()?.to_string();
             Some(failed_check(
                 &format!("dependency-{index:03}-provider"),
                 dependency.capability.to_string(),
@@ -98,11 +98,11 @@ pub(super) fn check_across_hosts(
 
 /// Returns the capabilities and readiness of the current instances.
 pub fn offers<'a>(instances: &'a [RegisteredInstance], statuses: &[InstanceStatus]) -> Vec<Offer<'a>> {
-    let deployed = instances.iter().zip(statuses).filter(|(instance, _)| instance.is_current());
+    let deployed = instances.iter().zip(statuses).filter(|(instance, _)| instance.is_current);
     let offer = |(instance, status): (&'a RegisteredInstance, &InstanceStatus)| Offer {
-        target: &instance.spec().target,
-        capabilities: &instance.spec().capabilities,
-        dependencies: &instance.spec().dependencies,
+        target: &instance.spec.target,
+        capabilities: &instance.spec.capabilities,
+        dependencies: &instance.spec.dependencies,
         ready: status.ready,
     };
     deployed.map(offer).collect()
@@ -123,7 +123,7 @@ fn resolve(
     let provider = dependency.provider.as_ref().ok_or(UnresolvedReason::NoProvider)?;
     // Match by interface, because the spec of a CultLib service has another `provider_authority`.
     let configured = external.iter().find(|(configured, _)| configured.interface() == dependency.interface());
-    let health_check = configured.and_then(|(_, external)| observed.external_checks().get(external));
+    let health_check = configured.and_then(|(_, external)| observed.external_checks.get(external));
     match health_check {
         Some(Ok(())) => Ok(vec![provider.clone()]),
         Some(Err(reason)) => Err(UnresolvedReason::Outside { provider: provider.clone(), why: sanitize(reason) }),
@@ -188,7 +188,7 @@ impl ResolvedDependency {
                 minimum_capacity: dependency.minimum_capacity,
                 startup: dependency.startup,
                 // The reason that there is no provider.
-                lacks: resolution.as_ref().err().cloned(),
+                unresolved_reason: resolution.as_ref().err().cloned(),
                 providers: resolution.unwrap_or_default(),
             }
         };
@@ -199,70 +199,54 @@ impl ResolvedDependency {
 impl RegisteredInstance {
     /// Returns the status without regard to dependencies.
     fn own_status(&self, observed: &Observations, daemon_key: &PublicKey, now: u64) -> InstanceStatus {
-        let ProcessSpec { target, release, source_revision, capabilities, .. } = self.spec();
+        let ProcessSpec { target, release, source_revision, capabilities, .. } = &self.spec;
         let mut status = InstanceStatus {
             target: target.clone(),
-            expected: self.spec().digest(),
+            expected: self.spec.digest(),
             release: *release,
             revision: source_revision.clone(),
-            admitted: self.is_current(),
-            instance: self.certificate().as_ref().map(|certificate| certificate.instance),
-            present: false,
+            is_current: self.is_current,
+            instance: self.certificate.as_ref().map(|certificate| certificate.instance),
+            is_verified: false,
             ready: false,
             health: None,
             capabilities: capabilities.clone(),
             dependencies: Vec::new(),
-            disagreements: Vec::new(),
+            failed_checks: Vec::new(),
         };
-        let Some(certificate) = self.certificate() else {
-            status.failed_checks_mut().push(failed_check(
-                CERTIFICATE_MISSING_CHECK,
-                "a process that was seen to run",
-                None,
-            ));
+        let Some(certificate) = &self.certificate else {
+            status.failed_checks.push(failed_check(CERTIFICATE_MISSING_CHECK, "a process that was seen to run", None));
             return status;
         };
         if !certificate.is_issued_by(daemon_key) {
-            status.failed_checks_mut().push(failed_check(
-                CERTIFICATE_ISSUER_CHECK,
-                "this Idunn",
-                Some("another".to_owned()),
-            ));
+            status.failed_checks.push(failed_check(CERTIFICATE_ISSUER_CHECK, "this Idunn", Some("another".to_owned())));
         }
         let mut detail = String::new();
         let not_probed = || Err("it was not probed".to_owned());
-        match observed.responses().get(&certificate.digest()).cloned().unwrap_or_else(not_probed) {
+        match observed.responses.get(&certificate.digest()).cloned().unwrap_or_else(not_probed) {
             Ok(response) => {
-                status.health = Some(response.report().health());
+                status.health = Some(response.report.state);
                 // The first word is the nonce.
-                detail.extend(response.report().detail.split_once(' ').map(|(_, text)| format!(" ({text})")));
-                status.failed_checks_mut().extend(self.verify(certificate, &response, now));
+                detail.extend(response.report.detail.split_once(' ').map(|(_, text)| format!(" ({text})")));
+                status.failed_checks.extend(self.verify(certificate, &response, now));
             }
             Err(reason) => {
-                status.failed_checks_mut().push(failed_check(
-                    HEALTH_REPORT_MISSING_CHECK,
-                    "a signed presence",
-                    Some(reason),
-                ));
+                status.failed_checks.push(failed_check(HEALTH_REPORT_MISSING_CHECK, "a signed presence", Some(reason)));
             }
         }
-        status.set_is_verified(status.failed_checks().iter().all(affects_only_readiness));
-        if self.spec().needs_write_lease && self.lease_of(certificate).is_none() {
-            status.failed_checks_mut().push(failed_check(LEASE_CHECK, "one for this process", None));
+        status.is_verified = status.failed_checks.iter().all(affects_only_readiness);
+        if self.spec.needs_write_lease && self.lease_of(certificate).is_none() {
+            status.failed_checks.push(failed_check(LEASE_CHECK, "one for this process", None));
         }
         if let Some(health) = status.health.filter(|health| *health != Health::Active) {
-            status.failed_checks_mut().push(failed_check(
-                "health",
-                "active",
-                Some(health_name(health).to_owned() + &detail),
-            ));
+            status.failed_checks.push(failed_check("health", "active", Some(health_name(health).to_owned() + &detail)));
         }
-        status.ready = status.failed_checks().is_empty();
+        status.ready = status.failed_checks.is_empty();
         status
     }
 
     fn lease_of(&self, certificate: &InstanceCertificate) -> Option<&Lease> {
-        self.lease.as_ref().filter(|lease| lease.certificate_digest() == certificate.digest())
+        self.lease.as_ref().filter(|lease| lease.activation == certificate.digest())
     }
 
     /// Verifies a health report and returns the failed checks.
@@ -272,7 +256,7 @@ impl RegisteredInstance {
             return vec![failed_check("trust-anchor", "one for its presence", None)];
         };
         let verifier = ReportVerifier {
-            expected: self.spec(),
+            expected: &self.spec,
             activation: certificate,
             anchor,
             lease: self.lease_of(certificate).map(Lease::digest),
@@ -283,16 +267,16 @@ impl RegisteredInstance {
         };
         let sanitized = |item: FailedCheck| FailedCheck { observed: item.observed.as_deref().map(sanitize), ..item };
         let verifier = if response.is_published() {
-            ReportVerifier { challenge: None, limits: presence::limits(response.report()), ..verifier }
+            ReportVerifier { challenge: None, limits: presence::limits(&response.report), ..verifier }
         } else {
             verifier
         };
-        verifier.failed_checks(response.report()).into_iter().map(sanitized).collect()
+        verifier.failed_checks(&response.report).into_iter().map(sanitized).collect()
     }
 
     /// Whether the response proves the identity of the process.
     pub(super) fn is_proved_by(&self, response: &ProbeResponse, now: u64) -> bool {
-        let failed_checks = self.certificate().as_ref().map(|certificate| self.verify(certificate, response, now));
+        let failed_checks = self.certificate.as_ref().map(|certificate| self.verify(certificate, response, now));
         failed_checks.is_some_and(|failed_checks| failed_checks.iter().all(affects_only_readiness))
     }
 }
@@ -319,14 +303,14 @@ impl InstanceStatus {
     /// Whether the current process reports a lease that is not the published one.
     pub(crate) fn has_unpublished_lease(&self) -> bool {
         let is_other_lease = |check: &FailedCheck| check.code == LEASE_CHECK && check.observed.is_some();
-        self.is_current() && self.failed_checks().iter().any(is_other_lease)
+        self.is_current && self.failed_checks.iter().any(is_other_lease)
     }
 }
 
 impl fmt::Display for InstanceStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let role = if self.is_current() { "admitted" } else { "candidate" };
-        let status = match (self.is_verified(), self.ready) {
+        let role = if self.is_current { "admitted" } else { "candidate" };
+        let status = match (self.is_verified, self.ready) {
             (_, true) => "expected, present and ready",
             (true, false) => "expected and present, not ready",
             (false, false) => "expected, not present",
@@ -339,12 +323,12 @@ impl fmt::Display for InstanceStatus {
             let ResolvedDependency { capability, schema, compatibility, providers, .. } = dependency;
             let names: Vec<&str> = providers.iter().map(Name::as_str).collect();
             let resolution = dependency
-                .unresolved_reason()
+                .unresolved_reason
                 .as_ref()
                 .map_or_else(|| format!("provided by {}", names.join(", ")), UnresolvedReason::to_string);
             let kind = if dependency.kind == DependencyKind::Optional { "can use" } else { "needs" };
             writeln!(f, "  {kind} {capability} as {schema} {compatibility}: {resolution}")?;
         }
-        self.failed_checks().iter().try_for_each(|item| writeln!(f, "  mismatch in {item}"))
+        self.failed_checks.iter().try_for_each(|item| writeln!(f, "  mismatch in {item}"))
     }
 }

@@ -26,13 +26,12 @@ pub(crate) fn run(registry_path: &Path) -> Result<()> {
     let read_registry = || -> Result<Registry<'_>> {
         let registry_records = file.read()?;
         let issuer = registry_records.get::<Issuer>(Issuer::KEY)?.map(|issuer| issuer.public_key);
-        let daemon_key =
-            issuer.filter(|key| startup_config.bundle.certificate().is_issued_by(key)).ok_or_else(|| {
-                format!(
-                    "{} is missing or belongs to another daemon: check `IDUNN_ROOT` and `workload.read_only_paths`",
-                    registry_path.display()
-                )
-            })?;
+        let daemon_key = issuer.filter(|key| startup_config.bundle.certificate.is_issued_by(key)).ok_or_else(|| {
+            format!(
+                "{} is missing or belongs to another daemon: check `IDUNN_ROOT` and `workload.read_only_paths`",
+                registry_path.display()
+            )
+        })?;
         Ok(Registry {
             instances: read_instances(&registry_records),
             worker_access: WorkerAccess::Relayed(registry_path),
@@ -41,7 +40,7 @@ pub(crate) fn run(registry_path: &Path) -> Result<()> {
         })
     };
     read_registry()?;
-    if let Some(address) = rendezvous::address(startup_config.bundle.spec())? {
+    if let Some(address) = rendezvous::address(&startup_config.bundle.spec)? {
         let registry = open_registry();
         std::thread::Builder::new()
             .name("rendezvous".to_owned())
@@ -61,7 +60,7 @@ pub(crate) fn run(registry_path: &Path) -> Result<()> {
             ["", "hosts.json"] => Response::ok(follower.to_json()?, true),
             ["", "report", target, _nonce] => {
                 let statuses = read_registry()?.check_readiness(&fresh_prober, Some(&target.parse()?));
-                Response::text(report::sign(&statuses, path, startup_config.instance_key()))
+                Response::text(report::sign(&statuses, path, &startup_config.instance_key))
             }
             _ => Response::not_found("use /catalogue, /catalogue.json, /hosts.json or /healthz\n"),
         })

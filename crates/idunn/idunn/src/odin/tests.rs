@@ -91,7 +91,7 @@ fn service(target: &str, provides: &[Capability], needs: &[Dependency], process:
     };
     let instance_public_key = instance_key().public_key();
     RegisteredInstance {
-        activation: Some(InstanceCertificate::issue(
+        certificate: Some(InstanceCertificate::issue(
             &spec,
             Digest::of(process),
             instance_public_key,
@@ -102,15 +102,15 @@ fn service(target: &str, provides: &[Capability], needs: &[Dependency], process:
         // The service's public key.
         anchor: Some(TrustAnchor::for_service(name(target), runtime, service_key().public_key(), NOW)),
         // The process is in service and has no external providers.
-        admitted: true,
-        outside: BTreeMap::new(),
-        expected: spec,
+        is_current: true,
+        external_providers: BTreeMap::new(),
+        spec,
     }
 }
 
 /// Returns a signed health report of an instance.
 fn report_of(instance: &RegisteredInstance, state: Health) -> HealthReport {
-    let (spec, certificate) = (instance.spec().clone(), instance.certificate().clone().unwrap());
+    let (spec, certificate) = (instance.spec.clone(), instance.certificate.clone().unwrap());
     let report = HealthReport {
         expected: spec.digest(),
         target: spec.target,
@@ -122,7 +122,7 @@ fn report_of(instance: &RegisteredInstance, state: Health) -> HealthReport {
         state_contract: spec.state_contract,
         runtime: spec.runtime,
         instance: certificate.instance,
-        bound_endpoint: spec.route.map(|route| route.private_endpoint().to_owned()),
+        bound_endpoint: spec.route.map(|route| route.candidate_endpoint.to_owned()),
         capabilities: spec.capabilities,
         health_contract: spec.health_contract,
         state,
@@ -140,8 +140,8 @@ fn report_of(instance: &RegisteredInstance, state: Health) -> HealthReport {
 }
 
 fn response(report: HealthReport, after_sequence: u64) -> Result<ProbeResponse, String> {
-    let challenge = Challenge { nonce: NONCE.to_owned(), asked_at: NOW };
-    Ok(ProbeResponse::new(report, challenge, after_sequence))
+    let challenge = Challenge { nonce: NONCE.to_owned(), sent_at: NOW };
+    Ok(ProbeResponse { report, challenge, after_sequence })
 }
 
 /// Checks readiness one second after each instance reported the corresponding health.
@@ -155,20 +155,25 @@ fn statuses_for_responses<'a>(
     responses: impl Iterator<Item = (&'a RegisteredInstance, Result<ProbeResponse, String>)>,
     now: u64,
 ) -> Vec<InstanceStatus> {
-    let result = responses.map(|(entry, result)| (entry.certificate().as_ref().unwrap().digest(), result)).collect();
-    check_readiness(instances, &Observations::new(result, BTreeMap::new()), &daemon_key().public_key(), now)
+    let result = responses.map(|(entry, result)| (entry.certificate.as_ref().unwrap().digest(), result)).collect();
+    check_readiness(
+        instances,
+        &Observations { responses: result, external_checks: BTreeMap::new() },
+        &daemon_key().public_key(),
+        now,
+    )
 }
 
 fn failed_check_codes(status: &InstanceStatus) -> Vec<&str> {
-    status.failed_checks().iter().map(|entry| entry.code.as_str()).collect()
+    status.failed_checks.iter().map(|entry| entry.code.as_str()).collect()
 }
 
 #[test]
 fn verification_requires_a_certificate_and_a_signed_response() {
     let ledger = service("ledger", &[], &[], "first");
-    let not_started = RegisteredInstance { activation: None, ..ledger.clone() };
+    let not_started = RegisteredInstance { certificate: None, ..ledger.clone() };
     let forged = RegisteredInstance {
-        activation: Some(InstanceCertificate { issued_at: 0, ..ledger.certificate().clone().unwrap() }),
+        certificate: Some(InstanceCertificate { issued_at: 0, ..ledger.certificate.clone().unwrap() }),
         ..ledger.clone()
     };
     for (entry, reply, is_verified, expected) in [
@@ -180,7 +185,7 @@ fn verification_requires_a_certificate_and_a_signed_response() {
     ] {
         let reply = reply.map(|health| (entry, response(report_of(entry, health), 0)));
         let status = &statuses_for_responses(std::slice::from_ref(entry), reply.into_iter(), NOW)[0];
-        assert_eq!((status.is_verified(), failed_check_codes(status)), (is_verified, expected.to_vec()));
+        assert_eq!((status.is_verified, failed_check_codes(status)), (is_verified, expected.to_vec()));
         assert_eq!(status.ready, expected.is_empty());
     }
 }
@@ -202,7 +207,7 @@ fn rejects_replayed_and_stale_responses() {
         let reply = std::iter::once((entry, response(old.clone(), last_sequence)));
         let status = &statuses_for_responses(std::slice::from_ref(entry), reply, now)[0];
         assert_eq!(failed_check_codes(status), expected);
-        assert_eq!((status.is_verified(), status.ready), (expected.is_empty(), expected.is_empty()));
+        assert_eq!((status.is_verified, status.ready), (expected.is_empty(), expected.is_empty()));
     }
 }
 
@@ -212,23 +217,23 @@ fn sequence_must_increase_until_the_prober_restarts() {
     let address = listener.local_addr().unwrap();
     let mut ledger = service("ledger", &[], &[], "first");
     let endpoint = Transport::Tcp.endpoint(address);
-    ledger.spec_mut().route = ledger.spec().route.clone().map(|route| Route {
+    ledger.spec.route = ledger.spec.route.clone().map(|route| Route {
         transport: Transport::Tcp,
         candidate_endpoint: endpoint,
         ..route
     });
     let instance_public_key = instance_key().public_key();
     let certificate =
-        InstanceCertificate::issue(ledger.spec(), Digest::of("first"), instance_public_key, NOW, &daemon_key());
-    ledger.set_certificate(Some(certificate.clone()));
-    let bundle = IdentityBundle::new(ledger.spec().clone(), certificate);
+        InstanceCertificate::issue(&ledger.spec, Digest::of("first"), instance_public_key, NOW, &daemon_key());
+    ledger.certificate = Some(certificate.clone());
+    let bundle = IdentityBundle { spec: ledger.spec.clone(), certificate };
     let start_service = move || {
         let (service_key, instance_key) = (service_key(), instance_key());
         let bundle = bundle.clone();
         let startup_config = StartupConfig {
             bundle,
             service_key,
-            activation_key: instance_key,
+            instance_key,
             address: Some(address),
             socket: None,
             write_lease: None,
@@ -265,7 +270,7 @@ fn sequence_must_increase_until_the_prober_restarts() {
 fn a_slow_probe_does_not_block_other_callers() {
     let worker = |target| {
         let mut worker = service(target, &[], &[], target);
-        worker.spec_mut().route = None;
+        worker.spec.route = None;
         worker
     };
     let instances = [worker("slow"), worker("quick")];
@@ -282,10 +287,10 @@ fn a_slow_probe_does_not_block_other_callers() {
         started_rx.recv().unwrap();
         let quick_results =
             prober.observe(&instances, &[&instances[1]], &BTreeSet::new(), &|_| Err("quick".to_owned()));
-        assert_eq!(quick_results.responses().values().cloned().map(Result::unwrap_err).collect::<Vec<_>>(), ["quick"]);
+        assert_eq!(quick_results.responses.values().cloned().map(Result::unwrap_err).collect::<Vec<_>>(), ["quick"]);
         resume_tx.send(()).unwrap();
         assert_eq!(
-            observed.join().unwrap().responses().values().cloned().map(Result::unwrap_err).collect::<Vec<_>>(),
+            observed.join().unwrap().responses.values().cloned().map(Result::unwrap_err).collect::<Vec<_>>(),
             ["slow"]
         );
     });
@@ -294,19 +299,19 @@ fn a_slow_probe_does_not_block_other_callers() {
 #[test]
 fn a_writer_is_ready_only_with_the_published_lease() {
     let mut ledger = service("ledger", &[], &[], "first");
-    ledger.spec_mut().needs_write_lease = true;
+    ledger.spec.needs_write_lease = true;
     let instance_public_key = instance_key().public_key();
     let certificate =
-        InstanceCertificate::issue(ledger.spec(), Digest::of("first"), instance_public_key, NOW, &daemon_key());
-    ledger.set_certificate(Some(certificate.clone()));
+        InstanceCertificate::issue(&ledger.spec, Digest::of("first"), instance_public_key, NOW, &daemon_key());
+    ledger.certificate = Some(certificate.clone());
     let warming = report_of(&ledger, Health::Warming);
-    let lease = |epoch| Some(Lease::issue(ledger.spec(), &certificate, &warming, epoch, NOW));
+    let lease = |epoch| Some(Lease::issue(&ledger.spec, &certificate, &warming, epoch, NOW));
     let with_lease = |lease| RegisteredInstance { lease, ..ledger.clone() };
     for (published, held, ready) in [(None, None, false), (lease(1), lease(1), true), (lease(2), lease(1), false)] {
         let reply = response(report_of(&with_lease(held), Health::Active), 0);
         let instances = [with_lease(published)];
         let status = &statuses_for_responses(&instances, std::iter::once((&instances[0], reply)), NOW)[0];
-        assert!(status.is_verified());
+        assert!(status.is_verified);
         assert_eq!(status.ready, ready);
         assert_eq!(failed_check_codes(status).contains(&"projected-write-lease"), !ready);
     }
@@ -329,7 +334,7 @@ fn resolves_each_dependency_kind() {
     use Health::{Active, Warming};
     let db = |capacity| service("db", &[capability("sql", capacity)], &[], "db");
     let consumer = |target, kind| service(target, &[], &[dependency_on(kind, "sql")], target);
-    let candidate = RegisteredInstance { admitted: false, ..db(2) };
+    let candidate = RegisteredInstance { is_current: false, ..db(2) };
     let other_version = Capability { compatibility: "2".to_owned(), ..capability("sql", 2) };
     for (label, others, health, kinds, ready) in [
         (
@@ -380,14 +385,13 @@ fn external_dependencies_require_a_passing_health_check() {
     let dependency = dependency_on(DependencyKind::ExternalOperatorBinding, "mail");
     let external = ExternalProvider { endpoint: "tcp://10.0.0.1:25".to_owned(), health_path: None };
     let mut consumer = service("user", &[], std::slice::from_ref(&dependency), "user");
-    let reply =
-        [(consumer.certificate().as_ref().unwrap().digest(), response(report_of(&consumer, Health::Active), 0))];
+    let reply = [(consumer.certificate.as_ref().unwrap().digest(), response(report_of(&consumer, Health::Active), 0))];
     let is_ready = |consumer: &RegisteredInstance, health_checks| {
-        let observed = Observations::new(reply.clone().into(), health_checks);
+        let observed = Observations { responses: reply.clone().into(), external_checks: health_checks };
         check_readiness(std::slice::from_ref(consumer), &observed, &daemon_key().public_key(), NOW)[0].ready
     };
     assert!(!is_ready(&consumer, BTreeMap::new()));
-    consumer.external_providers_mut().insert(dependency, external.clone());
+    consumer.external_providers.insert(dependency, external.clone());
     assert!(!is_ready(&consumer, BTreeMap::new()));
     assert!(!is_ready(&consumer, [(external.clone(), Err("refused".to_owned()))].into()));
     assert!(is_ready(&consumer, [(external, Ok(()))].into()));
@@ -448,8 +452,8 @@ fn skips_redundant_shared_providers() {
         order(&[interfaces("app", &[], &[(kind, "discovery")]), provider("odin-2")], deployed).unwrap()
     };
     let redundant = [(name("odin-2"), name("odin"))];
-    assert_eq!(order(SharedInfrastructure, &[provider("odin")]).redundant_providers(), redundant);
-    assert_eq!(order(SharedInfrastructure, &[]).redundant_providers(), []);
-    assert_eq!(order(Required, &[provider("odin")]).redundant_providers(), []);
-    assert_eq!(order(Private, &[provider("odin")]).redundant_providers(), []);
+    assert_eq!(&order(SharedInfrastructure, &[provider("odin")]).redundant_providers, redundant);
+    assert_eq!(&order(SharedInfrastructure, &[]).redundant_providers, []);
+    assert_eq!(&order(Required, &[provider("odin")]).redundant_providers, []);
+    assert_eq!(&order(Private, &[provider("odin")]).redundant_providers, []);
 }

@@ -15,17 +15,17 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Clone, Debug)]
 pub struct RegisteredInstance {
     /// The release and configuration that the process should run.
-    pub expected: ProcessSpec,
+    pub spec: ProcessSpec,
     /// The daemon's certificate for the process's key, once the process has been seen running.
-    pub activation: Option<InstanceCertificate>,
+    pub certificate: Option<InstanceCertificate>,
     /// That process's exclusive right to write the service's data, if it has been granted.
     pub lease: Option<Lease>,
     /// The key that must sign its health reports.
     pub anchor: Option<TrustAnchor>,
     /// Whether the process is in service. A candidate that is still being deployed provides no capabilities yet.
-    pub admitted: bool,
+    pub is_current: bool,
     /// The external provider of each external dependency.
-    pub outside: BTreeMap<Dependency, ExternalProvider>,
+    pub external_providers: BTreeMap<Dependency, ExternalProvider>,
 }
 
 /// A provider that Idunn does not manage, as configured by the operator.
@@ -41,7 +41,7 @@ pub struct ExternalProvider {
 #[derive(Clone, Debug)]
 pub struct ProbeResponse {
     /// The signed response.
-    pub presence: HealthReport,
+    pub report: HealthReport,
     /// The probe's nonce and the time at which it was sent.
     pub challenge: Challenge,
     /// The highest sequence number seen earlier for this certificate, or 0 if none is known.
@@ -51,7 +51,7 @@ pub struct ProbeResponse {
 impl ProbeResponse {
     /// Wraps a report that the process published to Odin. It answers no challenge, and may be read repeatedly.
     pub(super) fn published(report: HealthReport) -> Self {
-        Self::new(report, Challenge { nonce: String::new(), asked_at: 0 }, 0)
+        Self { report, challenge: Challenge { nonce: String::new(), sent_at: 0 }, after_sequence: 0 }
     }
 
     pub(super) fn is_published(&self) -> bool {
@@ -63,9 +63,9 @@ impl ProbeResponse {
 #[derive(Clone, Debug, Default)]
 pub struct Observations {
     /// Health reports, by certificate digest.
-    pub heard: BTreeMap<Digest, Result<ProbeResponse, String>>,
+    pub responses: BTreeMap<Digest, Result<ProbeResponse, String>>,
     /// Health check results of external providers.
-    pub reached: BTreeMap<ExternalProvider, Result<(), String>>,
+    pub external_checks: BTreeMap<ExternalProvider, Result<(), String>>,
 }
 
 /// The status of one instance.
@@ -80,11 +80,13 @@ pub struct InstanceStatus {
     /// The commit that the release was built from.
     pub revision: String,
     /// Whether the process is in service, as opposed to a candidate that is still being deployed.
-    pub admitted: bool,
+    #[serde(rename = "admitted")]
+    pub is_current: bool,
     /// The instance ID, once the process has been observed.
     pub instance: Option<Digest>,
     /// Whether the process has proved its identity.
-    pub present: bool,
+    #[serde(rename = "present")]
+    pub is_verified: bool,
     /// Whether the process is healthy, has no failed checks, and all its required dependencies are ready.
     pub ready: bool,
     /// The health that the process reports.
@@ -94,7 +96,8 @@ pub struct InstanceStatus {
     /// Its dependencies and their providers.
     pub dependencies: Vec<ResolvedDependency>,
     /// All differences between the expected and the observed state.
-    pub disagreements: Vec<FailedCheck>,
+    #[serde(rename = "disagreements")]
+    pub failed_checks: Vec<FailedCheck>,
 }
 
 /// A dependency and its current providers.
@@ -115,5 +118,6 @@ pub struct ResolvedDependency {
     /// The providers that are ready.
     pub providers: Vec<Name>,
     /// The reason that there is no provider.
-    pub lacks: Option<UnresolvedReason>,
+    #[serde(rename = "lacks")]
+    pub unresolved_reason: Option<UnresolvedReason>,
 }

@@ -290,7 +290,7 @@ impl Status {
             for brake in &observed_brakes {
                 print(&brake.to_string())?;
                 if !brake.is_clear() {
-                    print(&format!("  try: {}", brake.clear_command()))?;
+                    print(&format!("  try: {}", &brake.clear_command))?;
                 }
             }
             return Ok(success_if(observed_brakes.iter().all(Brake::is_clear)));
@@ -431,7 +431,8 @@ fn request_removal(state_store: &StateStore, target: &Name) -> Result<()> {
         return Err("removal needs a running daemon: start `idunn serve`".into());
     }
     let (id, submitted_at) = (new_request_id(target)?, now()?);
-    let request = Request { id: id.clone(), kind: Operation::Remove, by: accounts::caller(), at: submitted_at };
+    let request =
+        Request { id: id.clone(), kind: Operation::Remove, requested_by: accounts::caller(), at: submitted_at };
     let submitted = state_store.change::<Box<dyn Error>>(target, |state| {
         let state = state.ok_or("its record has just been removed")?;
         // A queue limit of 1 rejects the removal if another request is waiting.

@@ -43,7 +43,7 @@ pub(super) fn requirements(binding: &Binding, drivers: &Drivers) -> Vec<Requirem
 /// port.
 fn check_route(binding: &Binding, drivers: &Drivers) -> Result<(), route::Error> {
     route::firewall::check(binding)?;
-    let placeholder = Backend::new(Digest::of("preflight"), 0);
+    let placeholder = Backend { instance: Digest::of("preflight"), port_index: 0 };
     let mut route_entry = instance::route_entry(binding, placeholder);
     // A site has no private port, and nginx rejects port 0.
     if let Some(route_entry) = route_entry.as_mut().filter(|_| binding.is_site()) {

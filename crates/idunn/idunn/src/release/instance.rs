@@ -31,7 +31,7 @@ const MAX_TASKS: u32 = 4096;
 
 /// Summarizes a release for the deployment state machine.
 pub fn release_spec(built: &BuiltRelease) -> Result<ReleaseSpec, String> {
-    Ok(ReleaseSpec::new(built.release, built.plan.id(), rollout_policy(&built.plan)?))
+    Ok(ReleaseSpec { id: built.release, plan: built.plan.id(), policy: rollout_policy(&built.plan)? })
 }
 
 fn rollout_policy(plan: &Plan) -> Result<RolloutPolicy, String> {
@@ -59,33 +59,33 @@ fn rollout_policy(plan: &Plan) -> Result<RolloutPolicy, String> {
     let worker_stop_time = plan.recipe().worker_stop_time();
     Ok(RolloutPolicy {
         // The kind of target.
-        product: if is_static_site { TargetType::Site } else { TargetType::Service },
-        routed: service_route.is_some(),
+        target_type: if is_static_site { TargetType::Site } else { TargetType::Service },
+        has_route: service_route.is_some(),
         // Whether a process needs the write lease, the exclusive right to write the service's data.
-        leased: plan.recipe().needs_write_lease(),
-        rollout: match (binding.rollout.strategy, binding.rollout.overlap) {
+        needs_lease: plan.recipe().needs_write_lease(),
+        strategy: match (binding.rollout.strategy, binding.rollout.overlap) {
             (Strategy::StopThenStart, _) => Rollout::StopFirst,
             (_, true) => Rollout::Overlap,
             // Start the new process, then stop the old one or revoke its write access before switching.
             _ => Rollout::Fenced,
         },
         // The number of private ports.
-        slots: port_count.and_then(|ports| u8::try_from(ports).ok()).unwrap_or(u8::MAX),
-        retain: u8::try_from(binding.rollout.retain_releases).unwrap_or(u8::MAX),
+        port_count: port_count.and_then(|ports| u8::try_from(ports).ok()).unwrap_or(u8::MAX),
+        retained_releases: u8::try_from(binding.rollout.retain_releases).unwrap_or(u8::MAX),
         deadlines: Deadlines {
             installing: seconds(deadlines.installing),
             starting: seconds(deadlines.starting),
             // For the new process to answer its first health probe.
             warming: seconds(deadlines.warming),
             // For the old process to release the write lease.
-            letting_go: seconds(deadlines.letting_go) + worker_stop_time,
+            lease_release: seconds(deadlines.letting_go) + worker_stop_time,
             // For revoking write access from all processes.
             fencing: seconds(deadlines.fencing) + worker_stop_time,
             ready: seconds(deadlines.ready),
             routing: seconds(deadlines.routing),
             aborting: seconds(deadlines.aborting),
         },
-        drain: seconds(binding.rollout.drain_seconds),
+        drain_timeout: seconds(binding.rollout.drain_seconds),
     })
 }
 
@@ -111,9 +111,9 @@ pub fn port_index(binding: &Binding, address: SocketAddr) -> Option<u8> {
 pub fn route_entry(binding: &Binding, backend: Backend) -> Option<crate::route::RouteEntry> {
     Some(crate::route::RouteEntry {
         route: binding.route_id()?.clone(),
-        stable: binding.route.as_ref()?.stable_endpoint.address().into(),
+        listen_address: binding.route.as_ref()?.stable_endpoint.address().into(),
         instance: backend.instance,
-        backend: address(binding, backend.port_index())?,
+        backend: address(binding, backend.port_index)?,
     })
 }
 
@@ -137,7 +137,7 @@ pub fn process_spec(built: &BuiltRelease, port_index: u8, signer: IdentityId) ->
         incarnation: Digest::of(format!("idunn.incarnation.v1\0{}\0{}", plan.id(), built.release)),
         release: built.release,
         source_repository: binding.repository.origin.to_string(),
-        source_revision: built.commit().revision.to_string(),
+        source_revision: built.commit.revision.to_string(),
         recipe: Digest::of(recipe.text()),
         // The service's name across hosts.
         runtime: binding.runtime_id().clone(),
@@ -245,7 +245,7 @@ pub fn launch(built: &BuiltRelease, config: InstanceConfig<'_>) -> Result<Launch
     let workload = &binding.workload;
     let (name, digest) = executable(built).ok_or("the release has no program to start")?;
     let (backend, instance_key_seed) = (config.member, config.activation_key);
-    let (instance, port_index) = (backend.instance, backend.port_index());
+    let (instance, port_index) = (backend.instance, backend.port_index);
     let mut environment: BTreeMap<String, String> =
         workload.environment.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
     environment.insert(IDENTITY_BUNDLE_ENV.to_owned(), config.bundle.display().to_string());

@@ -3,8 +3,6 @@
 //! A switch is idempotent. It copies the operator's host-specific ("carried") file into the release and then renames a
 //! new symlink over the old one, so readers always see one complete release.
 
-pub use crate::deprecated::link::*;
-
 use durable_files::{AtomicFile, Durability, sync_parent};
 use idunn_runtime::Digest;
 use rustix::fs::{Mode, OFlags};

@@ -85,8 +85,8 @@ impl SecretCopy {
 
 /// Returns the admitted secrets of a service, whose current release has `plan`.
 pub(crate) fn admitted(paths: &Paths, state: &TargetState, plan: &Plan) -> io::Result<Option<Secrets>> {
-    let Some(current) = state.current() else { return Ok(None) };
-    SecretCopy::of_instance(paths, &state.target, &current.backend().instance).read(plan)
+    let Some(current) = state.current else { return Ok(None) };
+    SecretCopy::of_instance(paths, &state.target, &current.backend.instance).read(plan)
 }
 
 /// Like [`admitted`], but reads the files if there is no copy.
@@ -121,7 +121,7 @@ pub(crate) fn tried_versions(paths: &Paths, target: &Name, instance: &Digest) ->
 
 /// Returns whether the process in service was started with `secrets`, if that is known.
 pub(crate) fn is_admitted(paths: &Paths, state: &TargetState, secrets: &Secrets) -> Option<bool> {
-    let directory = paths.instance(&state.target, &state.current()?.backend().instance);
+    let directory = paths.instance(&state.target, &state.current?.backend.instance);
     Some(fs::read(directory.join(FINGERPRINT_FILE)).ok()? == fingerprint(secrets).as_bytes())
 }
 

@@ -75,7 +75,7 @@ impl Fixture<'_> {
     fn route_entry(&self, route: &str, index: usize) -> RouteEntry {
         let Instance { name, address, .. } = &self.instances[index];
         let route = route.parse().expect("the name is valid");
-        RouteEntry { route, stable: self.listen_address, instance: Digest::of(name), backend: *address }
+        RouteEntry { route, listen_address: self.listen_address, instance: Digest::of(name), backend: *address }
     }
 }
 
@@ -288,14 +288,14 @@ fn test_lifecycle(fixture: &Fixture<'_>) {
     assert_eq!(expect_ok("the same after a restart", driver.set(&second)), Changed::No);
     assert_eq!(expect_ok("list", driver.routes()), std::slice::from_ref(route));
 
-    let moved = RouteEntry { stable: free_address(), ..second.clone() };
+    let moved = RouteEntry { listen_address: free_address(), ..second.clone() };
     assert_eq!(expect_ok("another endpoint", driver.set(&moved)), Changed::Yes);
-    assert_eq!(expect_ok("request", send_request(moved.listen_address())), "new");
+    assert_eq!(expect_ok("request", send_request(moved.listen_address)), "new");
     assert_refused(send_request(fixture.listen_address));
 
     assert_eq!(expect_ok("withdraw", driver.withdraw(route)), Changed::Yes);
     assert_eq!(observe_settled(driver, route), None);
-    assert_refused(send_request(moved.listen_address()));
+    assert_refused(send_request(moved.listen_address));
     assert_eq!(expect_ok("a second withdrawal", driver.withdraw(route)), Changed::No);
 }
 
@@ -387,12 +387,12 @@ fn test_draining(fixture: &Fixture<'_>) {
 
 fn test_independent_routes(fixture: &Fixture<'_>) {
     let (driver, first) = (&*fixture.driver, fixture.route_entry("first", OLD));
-    let second = RouteEntry { stable: free_address(), ..fixture.route_entry("second", NEW) };
+    let second = RouteEntry { listen_address: free_address(), ..fixture.route_entry("second", NEW) };
     expect_ok("one route", driver.set(&first));
     expect_ok("another route", driver.set(&second));
     assert_eq!(expect_ok("list", driver.routes()), [first.route.clone(), second.route.clone()]);
     expect_ok("withdraw", driver.withdraw(&first.route));
-    assert_eq!(expect_ok("request", fixture.protocol.send_request(second.listen_address())), "new");
+    assert_eq!(expect_ok("request", fixture.protocol.send_request(second.listen_address)), "new");
     assert_eq!(observe_settled(driver, &second.route).as_ref(), Some(&second));
     expect_ok("withdraw", driver.withdraw(&second.route));
 }

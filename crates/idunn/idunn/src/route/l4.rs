@@ -16,8 +16,6 @@ mod process;
 mod tcp;
 mod udp;
 
-pub use crate::deprecated::l4::*;
-
 pub use process::{PROXY_SUBCOMMAND, run_proxy};
 
 use super::{Changed, Error, Route, RouteEntry, Serving};
@@ -43,7 +41,8 @@ const ROUTE_FILE: &str = "route";
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Limits {
     /// The maximum number of concurrent connections. Further ones wait in the listen backlog.
-    pub most_connections: u32,
+    #[serde(rename = "most_connections")]
+    pub max_connections: u32,
     /// How long a new connection waits for a listening backend before it is closed.
     pub wait: Duration,
     /// How long a connection may stay on a former backend. It also closes when that instance stops, after the binding's
@@ -56,7 +55,7 @@ pub struct Limits {
 impl Default for Limits {
     fn default() -> Self {
         let [wait, drain, idle] = [30, 86_400, 120].map(Duration::from_secs);
-        Self { most_connections: 4096, wait, drain, idle }
+        Self { max_connections: 4096, wait, drain, idle }
     }
 }
 
@@ -64,9 +63,11 @@ impl Default for Limits {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Kind {
     /// Connections over TCP.
-    Connections,
+    #[serde(rename = "Connections")]
+    Tcp,
     /// Datagrams over UDP.
-    Datagrams,
+    #[serde(rename = "Datagrams")]
+    Udp,
 }
 
 /// The settings of the driver.
@@ -165,8 +166,8 @@ impl Route for L4ProxyDriver {
     fn preflight(&self, route_entry: &RouteEntry) -> Result<(), Error> {
         route_entry.validate()?;
         match self.observe(&route_entry.route)? {
-            Some(current) if current.listen_address() == route_entry.listen_address() => Ok(()),
-            _ => Endpoint::bind(self.0.kind, route_entry.listen_address())
+            Some(current) if current.listen_address == route_entry.listen_address => Ok(()),
+            _ => Endpoint::bind(self.0.kind, route_entry.listen_address)
                 .map(drop)
                 .map_err(|error| route_entry.bind_error(&error)),
         }
@@ -183,7 +184,7 @@ impl Route for L4ProxyDriver {
         route_entry.validate()?;
         match self.observe(&route_entry.route)? {
             Some(current) if current == *route_entry => return Ok(Changed::No),
-            Some(current) if current.listen_address() == route_entry.listen_address() => {}
+            Some(current) if current.listen_address == route_entry.listen_address => {}
             Some(_) => {
                 self.withdraw(&route_entry.route)?;
                 self.start_proxy(route_entry, serving.is_http)?;

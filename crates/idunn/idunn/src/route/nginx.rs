@@ -242,8 +242,8 @@ impl Route for Nginx {
     fn preflight_serving(&self, route_entry: &RouteEntry, serving: &Serving) -> Result<(), Error> {
         route_entry.validate()?;
         let _lock = self.lock()?;
-        let RouteEntry { route, stable, .. } = route_entry;
-        if self.observe(route)?.is_none_or(|current| current.listen_address() != *stable) {
+        let RouteEntry { route, listen_address: stable, .. } = route_entry;
+        if self.observe(route)?.is_none_or(|current| current.listen_address != *stable) {
             // `nginx -t` does not detect an address in use.
             TcpListener::bind(stable).map_err(|error| route_entry.bind_error(&error))?;
         }

@@ -123,7 +123,7 @@ impl RouteEntry {
     pub(crate) fn for_site(binding: &Binding, plan: Digest) -> Option<Self> {
         Some(Self {
             route: binding.route_id()?.clone(),
-            stable: binding.route.as_ref()?.stable_endpoint.address().into(),
+            listen_address: binding.route.as_ref()?.stable_endpoint.address().into(),
             instance: plan,
             backend: (Ipv4Addr::UNSPECIFIED, 0).into(),
         })

@@ -241,7 +241,7 @@ impl Snapshots {
             id: id.clone(),
             kind,
             unix_millis: unix_millis(),
-            commit: last_user.map(|built| built.commit().revision.to_string()),
+            commit: last_user.map(|built| built.commit.revision.to_string()),
             release: last_user.map(|built| built.release),
         };
         replace_file(&self.partial(id).join(DESCRIPTION_FILE), 0o600, &serde_json::to_vec(&description)?)?;

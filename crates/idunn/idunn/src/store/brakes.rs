@@ -70,7 +70,7 @@ pub fn deployment(binding: &Binding) -> Vec<Brake> {
         };
         // Stewards need not be able to read the binding.
         let clear_command = file.clear_command(&binding.target, &file.selector_flags());
-        Brake { owner: BrakeOwner::Steward(steward.user.to_string()), reading: brake_state, clear: clear_command }
+        Brake { owner: BrakeOwner::Steward(steward.user.to_string()), state: brake_state, clear_command }
     });
     std::iter::once(operator).chain(steward).collect()
 }
@@ -176,7 +176,11 @@ impl BrakeFile {
     /// Reads an operator's brake, which must belong to root or to the daemon's user.
     fn read_as_operator(&self, target: &Name) -> Brake {
         let brake_state = self.read(&[0, rustix::process::geteuid().as_raw()]);
-        Brake { owner: BrakeOwner::Operator, reading: brake_state, clear: self.clear_command(target, target.as_str()) }
+        Brake {
+            owner: BrakeOwner::Operator,
+            state: brake_state,
+            clear_command: self.clear_command(target, target.as_str()),
+        }
     }
 
     fn load(&self, owners: &[u32]) -> Result<Option<BrakeRecord>, String> {

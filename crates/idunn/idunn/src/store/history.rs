@@ -52,12 +52,8 @@ impl History {
     /// Idempotent.
     pub fn add(&self, entry: &HistoryEntry) -> Result<(), StoreError> {
         // The key sorts by time, and uses only fields that are fixed once a transaction has finished.
-        let key = format!(
-            "{:020}.{}.{}",
-            entry.transaction.phase_started_at().unix_millis,
-            entry.target,
-            entry.transaction.id
-        );
+        let key =
+            format!("{:020}.{}.{}", entry.transaction.phase_started_at.unix_millis, entry.target, entry.transaction.id);
         loop {
             let snapshot = self.file.read()?;
             let mut change = snapshot.change();
@@ -89,7 +85,7 @@ pub(crate) fn release_changes<'a>(
     transactions
         .into_iter()
         .filter(|tx| tx.outcome == Some(Outcome::Succeeded))
-        .filter(move |tx| tx.release().is_some_and(|release| current.replace(release.id()) != Some(release.id())))
+        .filter(move |tx| tx.release.is_some_and(|release| current.replace(release.id) != Some(release.id)))
 }
 
 /// Returns the target and ID of each target's last changes of release.

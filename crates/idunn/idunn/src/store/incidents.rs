@@ -21,7 +21,8 @@ pub struct IncidentRecord {
     /// When it was closed, as Unix time in milliseconds.
     pub closed_at: Option<u64>,
     /// Whether a notification was sent for the current status.
-    pub told: bool,
+    #[serde(rename = "told")]
+    pub is_notified: bool,
 }
 
 impl Record for IncidentRecord {
@@ -32,7 +33,7 @@ impl Record for IncidentRecord {
 impl IncidentRecord {
     /// Creates the record of an open incident for which no notification has been sent.
     pub(crate) fn new(target: Name, incident: Incident) -> Self {
-        Self { target, incident, closed_at: None, told: false }
+        Self { target, incident, closed_at: None, is_notified: false }
     }
 
     /// Describes the incident for an operator.
@@ -74,7 +75,7 @@ impl Logged for IncidentRecord {
     }
 
     fn is_finished(&self) -> bool {
-        self.closed_at.is_some() && self.is_notified()
+        self.closed_at.is_some() && self.is_notified
     }
 }
 
@@ -118,7 +119,7 @@ impl IncidentEntry {
 
     pub(crate) fn is_notified(&self) -> bool {
         match self {
-            Self::State(record) => record.is_notified(),
+            Self::State(record) => record.is_notified,
             Self::Failure(record) => record.is_notified,
         }
     }
@@ -179,7 +180,7 @@ impl Incidents {
                 continue;
             };
             if !target_state.incidents.contains(&record.incident) {
-                changed.push(IncidentRecord { closed_at: Some(now_millis), told: false, ..record.clone() });
+                changed.push(IncidentRecord { closed_at: Some(now_millis), is_notified: false, ..record.clone() });
             }
         }
         self.put(&changed)
@@ -187,7 +188,7 @@ impl Incidents {
 
     /// Records that a notification was sent for the incident's current status.
     pub fn mark_notified(&self, record: &IncidentRecord) -> Result<(), StoreError> {
-        self.put(&[IncidentRecord { told: true, ..record.clone() }])
+        self.put(&[IncidentRecord { is_notified: true, ..record.clone() }])
     }
 
     /// Like [`Self::mark_notified`], for an incident of either kind.

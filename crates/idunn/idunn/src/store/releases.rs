@@ -63,7 +63,7 @@ impl ReleaseStore {
         let snapshot = file.read()?;
         let mut change = snapshot.change();
         change.put(RECORD_KEY, built)?;
-        change.put(RECORD_KEY, &Summary { revision: built.commit().revision.clone() })?;
+        change.put(RECORD_KEY, &Summary { revision: built.commit.revision.clone() })?;
         file.commit(change)?;
         Ok(())
     }

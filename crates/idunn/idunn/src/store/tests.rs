@@ -22,40 +22,40 @@ fn time(second: u64) -> Time {
 
 fn release(target_type: TargetType, rollout: Rollout) -> ReleaseSpec {
     let policy = RolloutPolicy {
-        product: target_type,
-        routed: true,
+        target_type,
+        has_route: true,
         // The service needs the write lease, the exclusive right to write its data.
-        leased: true,
-        rollout,
+        needs_lease: true,
+        strategy: rollout,
         // The number of private ports, and of releases to keep.
-        slots: 3,
-        retain: 2,
+        port_count: 3,
+        retained_releases: 2,
         deadlines: Deadlines::default(),
-        drain: Duration::from_millis(1500),
+        drain_timeout: Duration::from_millis(1500),
     };
-    ReleaseSpec::new(Digest::of("release"), Digest::of("plan"), policy)
+    ReleaseSpec { id: Digest::of("release"), plan: Digest::of("plan"), policy }
 }
 
 /// Returns the record of one operation on a service, such as a deployment or restart.
 fn transaction(kind: Operation, phase: Phase, outcome: Option<Outcome>) -> Transaction {
-    let backend = Backend::new(Digest::of("old"), 1);
+    let backend = Backend { instance: Digest::of("old"), port_index: 1 };
     Transaction {
         id: name("ledger-1"),
         kind,
-        by: "operator".to_owned(),
+        requested_by: "operator".to_owned(),
         phase,
-        since: time(3),
+        phase_started_at: time(3),
         // The built release.
-        sealed: Some(release(TargetType::Service, Rollout::Fenced)),
+        release: Some(release(TargetType::Service, Rollout::Fenced)),
         attempt: 2,
         instance: Digest::of("new"),
         // The index of the new process's port.
-        slot: Some(2),
+        port_index: Some(2),
         // The restart backoff.
-        pause: Duration::from_secs(5),
+        start_delay: Duration::from_secs(5),
         // When the deployment took over from the old process.
-        taken: Some(time(2)),
-        leased: true,
+        took_over_at: Some(time(2)),
+        may_have_written: true,
         replaced: Some(backend),
         outcome,
     }
@@ -72,8 +72,8 @@ fn states_match_the_golden_file() {
         Operation::Down,
         Operation::Remove,
     ];
-    let request = |kind| Request { id: name("ledger-2"), kind, by: "operator".to_owned(), at: time(4) };
-    let backend = Backend::new(Digest::of("old"), 1);
+    let request = |kind| Request { id: name("ledger-2"), kind, requested_by: "operator".to_owned(), at: time(4) };
+    let backend = Backend { instance: Digest::of("old"), port_index: 1 };
     let conditions = [Condition::CrashLoop, Condition::OperatorRequired(name("ledger-1")), Condition::Unresponsive];
     let populated = TargetState {
         revision: 7,
@@ -81,12 +81,16 @@ fn states_match_the_golden_file() {
         deployment: Some(transaction(Operation::Deploy, Phase::Routing, None)),
         restart: Some(transaction(Operation::Restart, Phase::Complete, Some(Outcome::Succeeded))),
         // The process in service.
-        admitted: Some(DeployedInstance::new(backend, release(TargetType::Service, Rollout::Overlap), time(5))),
-        down: Some(time(6)),
-        site: Some(Site::new(release(TargetType::Site, Rollout::StopFirst), None, time(7))),
+        current: Some(DeployedInstance {
+            backend,
+            release: release(TargetType::Service, Rollout::Overlap),
+            serving_since: time(5),
+        }),
+        down_since: Some(time(6)),
+        site: Some(Site { current: release(TargetType::Site, Rollout::StopFirst), previous: None, since: time(7) }),
         lease: Lease { epoch: 4, holder: Some(Digest::of("old")), since: time(8) },
         // `charged` holds the times of recent restarts.
-        restarts: Restarts { streak: 2, charged: vec![time(9)] },
+        restarts: Restarts { streak: 2, recent_times: vec![time(9)] },
         incidents: conditions.map(|condition| Incident { condition, opened: time(10) }).to_vec(),
         ..empty.clone()
     };
@@ -132,7 +136,7 @@ fn history_matches_the_golden_file() {
 fn incidents_and_summaries_match_the_golden_files() {
     let incident = Incident { condition: Condition::Unresponsive, opened: time(1) };
     // `told` means that the operator was notified.
-    golden::check(&[IncidentRecord { target: name("ledger"), incident, closed_at: Some(2), told: true }]);
+    golden::check(&[IncidentRecord { target: name("ledger"), incident, closed_at: Some(2), is_notified: true }]);
     golden::check(&[Summary { revision: "1".repeat(40).parse().unwrap() }]);
 }
 
@@ -144,8 +148,8 @@ fn backups_neither_evict_nor_count_as_a_change_of_release() {
         [("shop", "one"), ("shop", "two")].into_iter().chain([("shop", "two"), ("wiki", "one")].repeat(4));
     for (second, (target, commit)) in (0..).zip(deployments) {
         let mut transaction = transaction(Operation::Redeploy, Phase::Complete, Some(Outcome::Succeeded));
-        (transaction.id, transaction.since) = (name(&format!("{target}-{second}")), time(second));
-        transaction.sealed = transaction.sealed.map(|release| ReleaseSpec { release: Digest::of(commit), ..release });
+        (transaction.id, transaction.phase_started_at) = (name(&format!("{target}-{second}")), time(second));
+        transaction.release = transaction.release.map(|release| ReleaseSpec { id: Digest::of(commit), ..release });
         history.add(&HistoryEntry { target: name(target), ended: time(second), transaction }).unwrap();
     }
     let entries = history.list().unwrap();

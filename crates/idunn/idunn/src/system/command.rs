@@ -3,8 +3,6 @@
 #[cfg(test)]
 mod tests;
 
-pub use crate::deprecated::command::*;
-
 use os_linux::child::{ChildLimits, confine};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;

@@ -9,7 +9,5 @@ mod keeper;
 mod records;
 mod sandbox;
 
-pub use crate::deprecated::process::*;
-
 pub use driver::{Options, ProcessDriver};
 pub use keeper::{KEEPER_SUBCOMMAND, run_keeper};

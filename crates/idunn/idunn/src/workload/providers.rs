@@ -26,6 +26,6 @@ pub(super) fn latest_variables(paths: &Paths, built: &BuiltRelease) -> io::Resul
         bundles.extend(IdentityBundle::read(&entry?.path()).ok());
     }
     let latest =
-        bundles.iter().max_by_key(|bundle| (bundle.spec().release == built.release, bundle.certificate().issued_at));
-    Ok(latest.map(|bundle| endpoint_variables(bundle.spec())).unwrap_or_default())
+        bundles.iter().max_by_key(|bundle| (bundle.spec.release == built.release, bundle.certificate.issued_at));
+    Ok(latest.map(|bundle| endpoint_variables(&bundle.spec)).unwrap_or_default())
 }

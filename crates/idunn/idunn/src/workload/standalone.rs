@@ -119,7 +119,7 @@ fn launch(
     let release = binding.release_root().as_path().join(built.release.hex());
     // The sandbox has no identity, so the release stands in for the directory of its records.
     let config = InstanceConfig {
-        member: Backend::new(instance, 0),
+        member: Backend { instance, port_index: 0 },
         bundle: &release,
         release: release.clone(),
         activation_key: [0; 32],
@@ -160,7 +160,7 @@ fn command_secrets(paths: &Paths, built: &BuiltRelease) -> io::Result<Secrets> {
     {
         return Ok(secrets);
     }
-    if state.current().is_some_and(|current| current.release().id() == built.release) {
+    if state.current.is_some_and(|current| current.release.id == built.release) {
         return secret_copies::admitted_or_files(paths, &state, &built.plan);
     }
     secrets::read(&built.plan)

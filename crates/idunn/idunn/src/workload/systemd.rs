@@ -5,8 +5,6 @@
 
 mod unit;
 
-pub use crate::deprecated::systemd::*;
-
 use super::descriptors::{KeyFiles, is_descriptor};
 use super::inspector::ProcessInspector;
 use super::{Error, Launch, Observed, ProcessExit, StartOptions, Workload, users};

@@ -133,7 +133,7 @@ fn a_commit_becomes_an_installed_release() {
     let installed = releases.path(&built.release);
     assert_eq!(fs::read_to_string(installed.join("pages/index.html")).unwrap(), "hello");
     let output = Command::new(installed.join(built.plan.executable().unwrap())).output().unwrap().stdout;
-    assert_eq!(String::from_utf8(output).unwrap().trim(), built.commit().revision.as_str());
+    assert_eq!(String::from_utf8(output).unwrap().trim(), built.commit.revision.as_str());
     // After a restart, the finished build is found and not repeated.
     let restarted = fixture.new_queue();
     fixture.start_build(&restarted, &deployment_id).unwrap();

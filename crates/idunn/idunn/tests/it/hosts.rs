@@ -319,7 +319,7 @@ mod long {
         let bundle =
             idunn_runtime::IdentityBundle::read(&env.path("var/lib/idunn/instances/app").join(restarted.hex()))
                 .unwrap();
-        let dependency = bundle.spec().dependencies.first().unwrap();
+        let dependency = bundle.spec.dependencies.first().unwrap();
         assert_eq!(dependency.provider.as_ref().unwrap().as_str(), "b");
     }
 

@@ -49,7 +49,8 @@ fn a_connection_waits_for_an_instance_that_does_not_listen_yet() {
     let driver = ProxyHarness { directory: directory.path().join("proxies"), protocol: Kind::Tcp }.open();
     let (stable, backend) = (free_address(), free_address());
     let route: idunn_runtime::Name = "waits".parse().unwrap();
-    let route_entry = RouteEntry { route: route.clone(), stable, instance: Digest::of("later"), backend };
+    let route_entry =
+        RouteEntry { route: route.clone(), listen_address: stable, instance: Digest::of("later"), backend };
     assert_eq!(driver.set(&route_entry).unwrap(), Changed::Yes);
     let mut client = TcpStream::connect(stable).unwrap();
     client.write_all(b"early").unwrap();
@@ -69,7 +70,9 @@ fn idle_udp_flows_expire_under_traffic() {
     let instance = UdpSocket::bind("127.0.0.1:0").unwrap();
     let (stable, backend) = (free_address(), instance.local_addr().unwrap());
     let route: idunn_runtime::Name = "talks".parse().unwrap();
-    driver.set(&RouteEntry { route: route.clone(), stable, instance: Digest::of("one"), backend }).unwrap();
+    driver
+        .set(&RouteEntry { route: route.clone(), listen_address: stable, instance: Digest::of("one"), backend })
+        .unwrap();
     let client = || {
         let client = UdpSocket::bind("127.0.0.1:0").unwrap();
         client.connect(stable).unwrap();
@@ -92,7 +95,7 @@ fn a_killed_proxy_is_detected_and_restarted() {
     let driver = ProxyHarness { directory: directory.path().to_owned(), protocol: Kind::Tcp }.open();
     let route: idunn_runtime::Name = "killed".parse().unwrap();
     let (stable, backend) = (free_address(), free_address());
-    let route_entry = RouteEntry { route: route.clone(), stable, instance: Digest::of("one"), backend };
+    let route_entry = RouteEntry { route: route.clone(), listen_address: stable, instance: Digest::of("one"), backend };
     driver.set(&route_entry).unwrap();
     let proxy_directory = std::fs::read_dir(directory.path()).unwrap().next().unwrap().unwrap().path();
     let proxies = find_by_argument(proxy_directory.to_str().unwrap()).unwrap();

@@ -127,7 +127,7 @@ impl TestNginx {
     /// Returns a route from a free client-facing address to a backend on which nothing listens.
     fn route_entry(&self) -> RouteEntry {
         let route = "lantern".parse().unwrap();
-        RouteEntry { route, stable: free_address(), instance: Digest::of("one"), backend: free_address() }
+        RouteEntry { route, listen_address: free_address(), instance: Digest::of("one"), backend: free_address() }
     }
 }
 

@@ -30,16 +30,16 @@ fn check_records(fixture: &str, target: &str, history_line: &str, enforces_lease
     assert!(Command::new("cp").args(["-r", &fixture]).arg(&directory).status().unwrap().success());
     env.assert_succeeds_with(&["status", target], history_line);
 
-    let spec = IdentityBundle::read(&directory.join("bundle")).unwrap().spec().clone();
-    let current = StateStore::new(&directory).target(&spec.target).unwrap().unwrap().current().unwrap();
-    let built = ReleaseStore::new(&directory).get(&spec.target, &current.release().id()).unwrap();
-    assert_eq!(instance::release_spec(&built).unwrap(), current.release());
-    assert_eq!(instance::process_spec(&built, current.backend().port_index(), spec.signer), spec);
+    let spec = IdentityBundle::read(&directory.join("bundle")).unwrap().spec.clone();
+    let current = StateStore::new(&directory).target(&spec.target).unwrap().unwrap().current.unwrap();
+    let built = ReleaseStore::new(&directory).get(&spec.target, &current.release.id).unwrap();
+    assert_eq!(instance::release_spec(&built).unwrap(), current.release);
+    assert_eq!(instance::process_spec(&built, current.backend.port_index, spec.signer), spec);
 
     let recipe = Document::read("recipe", built.plan.recipe().text().as_bytes()).unwrap();
     let binding = Document::read("binding", built.plan.binding().text().as_bytes()).unwrap();
     let plan = admit(&recipe, &binding).unwrap();
-    assert_eq!((plan.id(), plan.enforces_lease()), (current.release().plan, enforces_lease));
+    assert_eq!((plan.id(), plan.enforces_lease()), (current.release.plan, enforces_lease));
     plan
 }
 

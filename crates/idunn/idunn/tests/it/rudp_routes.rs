@@ -38,7 +38,12 @@ fn start_backend(name: &'static str) -> (SocketAddr, mpsc::Sender<()>) {
 }
 
 fn route_entry(stable: SocketAddr, backend: SocketAddr) -> RouteEntry {
-    RouteEntry { route: "mesh".parse().unwrap(), stable, instance: Digest::of(backend.to_string()), backend }
+    RouteEntry {
+        route: "mesh".parse().unwrap(),
+        listen_address: stable,
+        instance: Digest::of(backend.to_string()),
+        backend,
+    }
 }
 
 fn subscribe(stable: SocketAddr, expected_backend: &str) -> Client {

@@ -27,25 +27,31 @@ impl World {
             }
             Effect::Prune(release) => self.releases.retain(|existing| existing != release),
             Effect::RemoveWorkspace(id) => self.workspaces.retain(|existing| existing != id),
-            Effect::Start { member: backend, release } => self.start(*backend, *release)?,
+            Effect::Start { backend, release } => self.start(*backend, *release)?,
             Effect::Stop(instance) => self.kill_instance(*instance),
             Effect::Remove(instance) => {
                 self.processes.retain(|process| process.is_running || process.backend.instance != *instance);
             }
             // A health probe.
-            Effect::Challenge { member: backend, via } => {
+            Effect::Probe { backend, via } => {
                 let response = self.probe(*backend, *via).ok_or("no response".to_owned());
                 let failure_count =
                     u32::from(response.as_ref().map_or(true, |response| response.health == Health::Failed));
-                let result = ProbeResult::new(backend.instance, *via, self.now, response, failure_count);
-                let results = memory.observed.probe_results_mut();
+                let result = ProbeResult {
+                    instance: backend.instance,
+                    via: *via,
+                    sent_at: self.now,
+                    response,
+                    consecutive_failures: failure_count,
+                };
+                let results = &mut memory.observed.probe_results;
                 let is_same_probe =
-                    |old: &Versioned<ProbeResult>| (old.value().instance, old.value().via) == (backend.instance, *via);
+                    |old: &Versioned<ProbeResult>| (old.value.instance, old.value.via) == (backend.instance, *via);
                 let before = results.iter().position(is_same_probe).map(|index| results.swap_remove(index));
-                results.push(Versioned::new(
+                results.push(Versioned {
                     revision,
-                    result.with_previous_failures(before.as_ref().map(Versioned::value)),
-                ));
+                    value: result.with_previous_failures(before.as_ref().map(|value| &value.value)),
+                });
             }
             Effect::Migrate(instance) => self.migrate(*instance)?,
             &Effect::RevokeLease => self.lease_record = None,
@@ -61,13 +67,13 @@ impl World {
                     self.processes.iter().find(|process| process.backend == *backend).map(|process| process.behavior);
                 let refused = (behavior == Some(Behavior::RouteRefused)).then(String::new);
                 let preflights = &mut memory.observed.preflights;
-                preflights.retain(|old| old.revision == revision && old.value().backend() != *backend);
-                preflights.push(Versioned::new(revision, Preflight::new(*backend, refused)));
+                preflights.retain(|old| old.revision == revision && old.value.backend != *backend);
+                preflights.push(Versioned { revision, value: Preflight { backend: *backend, rejection: refused } });
             }
             Effect::Route(backend) => self.set_route(*backend)?,
             &Effect::RemoveRoute => self.route = None,
             // Switches a static site's symlink.
-            Effect::Flip(release) => self.link = Some(*release),
+            Effect::SwitchSymlink(release) => self.link = Some(*release),
             Effect::Publish(registry) => self.registry.clone_from(registry),
         }
         self.check_invariants()
@@ -77,14 +83,14 @@ impl World {
         if self.processes.iter().any(|process| process.backend.instance == backend.instance) {
             return Ok(());
         }
-        let built = self.built_releases.iter().find(|built| built.spec.id() == release).unwrap();
+        let built = self.built_releases.iter().find(|built| built.spec.id == release).unwrap();
         if self.state.is_down() && self.state.deployment.is_none() {
             return Err("a process was started although the service is down".to_owned());
         }
         if !self.releases.contains(&release) {
             return Err("a release was started that is not installed".to_owned());
         }
-        let stops_first = |release| self.policy_of(release).strategy() == Rollout::StopFirst;
+        let stops_first = |release| self.policy_of(release).strategy == Rollout::StopFirst;
         let mut others = self.processes.iter().filter(|process| process.is_running);
         if stops_first(release) && others.any(|process| process.was_routed || stops_first(process.release)) {
             return Err("a stop-first process overlapped with another".to_owned());
@@ -135,10 +141,10 @@ impl World {
             .find(|process| process.is_running && process.backend == backend)
             .map(|process| process.release);
         // With the `Fenced` strategy, an old process may keep running only if revoking its lease stops its writes.
-        let exclusive = new_release.is_some_and(|release| self.policy_of(release).strategy() == Rollout::Fenced);
+        let exclusive = new_release.is_some_and(|release| self.policy_of(release).strategy == Rollout::Fenced);
         let other =
             self.processes.iter().find(|other| other.is_running && other.was_routed && other.backend != backend);
-        if let Some(other) = other.filter(|other| exclusive && !self.policy_of(other.release).needs_lease()) {
+        if let Some(other) = other.filter(|other| exclusive && !self.policy_of(other.release).needs_lease) {
             return Err(format!("{:?} serves concurrently with {:?}, which cannot be fenced", backend, other.backend));
         }
         for process in &mut self.processes {
@@ -148,6 +154,6 @@ impl World {
     }
 
     fn policy_of(&self, release: Digest) -> RolloutPolicy {
-        self.built_releases.iter().find(|built| built.spec.id() == release).unwrap().spec.policy()
+        self.built_releases.iter().find(|built| built.spec.id == release).unwrap().spec.policy
     }
 }

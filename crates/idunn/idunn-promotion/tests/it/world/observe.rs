@@ -38,11 +38,11 @@ impl World {
                 None if is_locked && self.bug != DriverBug::HidesHeldLock => WriteLease::Locked,
                 None => WriteLease::Free,
             };
-            observed.lease = Some(Versioned::new(revision, value));
+            observed.lease = Some(Versioned { revision, value });
         }
         if is_delivered(&mut || observed.processes = None) {
             let process =
-                |process: &SimProcess| Process { instance: process.backend.instance, runs: process.is_running };
+                |process: &SimProcess| Process { instance: process.backend.instance, is_running: process.is_running };
             set_list_observation(&mut observed.processes, revision, self.processes.iter().map(process));
         }
         if is_delivered(&mut || observed.route = None) {
@@ -50,70 +50,68 @@ impl World {
                 && !self.route.is_some_and(|route| {
                     self.processes.iter().any(|process| process.is_running && process.backend == route)
                 });
-            observed.route = Some(Versioned::new(revision, self.route.filter(|_| !hidden)));
+            observed.route = Some(Versioned { revision, value: self.route.filter(|_| !hidden) });
         }
         if is_delivered(&mut || observed.link = None) {
-            observed.link = Some(Versioned::new(revision, self.link));
+            observed.link = Some(Versioned { revision, value: self.link });
         }
         if is_delivered(&mut || observed.releases = None) {
             set_list_observation(&mut observed.releases, revision, self.releases.iter().copied());
         }
-        if is_delivered(&mut || observed.set_registry(None)) {
-            set_list_observation(observed.registry_mut(), revision, self.registry.iter().copied());
+        if is_delivered(&mut || observed.registry = None) {
+            set_list_observation(&mut observed.registry, revision, self.registry.iter().copied());
         }
-        if is_delivered(&mut || observed.set_deployment_brakes(None)) {
-            set_list_observation(observed.deployment_brakes_mut(), revision, self.deployment_brake.iter().cloned());
+        if is_delivered(&mut || observed.deployment_brakes = None) {
+            set_list_observation(&mut observed.deployment_brakes, revision, self.deployment_brake.iter().cloned());
         }
-        if is_delivered(&mut || observed.set_lifecycle_brake(None)) {
-            observed.set_lifecycle_brake(Some(Versioned::new(revision, self.lifecycle_brake.clone())));
+        if is_delivered(&mut || observed.lifecycle_brake = None) {
+            observed.lifecycle_brake = Some(Versioned { revision, value: self.lifecycle_brake.clone() });
         }
         if is_delivered(&mut || observed.workspaces = None) {
             set_list_observation(&mut observed.workspaces, revision, self.workspaces.iter().cloned());
         }
         if is_delivered(&mut || observed.migration = None) {
-            observed.migration = Some(Versioned::new(revision, self.migration()));
-            observed.set_writes_to_copy(Some(Versioned::new(revision, self.candidate_migrates())));
+            observed.migration = Some(Versioned { revision, value: self.migration() });
+            observed.writes_to_copy = Some(Versioned { revision, value: self.candidate_migrates() });
         }
         if self.snapshots.are_enabled && is_delivered(&mut || memory.handover = None) {
             memory.handover = Some(self.observe_handover());
         }
         let drained = self.state.draining().filter(|_| self.clients_disconnected);
-        observed.set_drained_instance(drained.map(|backend| Versioned::new(revision, backend.instance)));
+        observed.drained_instance = drained.map(|backend| Versioned { revision, value: backend.instance });
         // Odin, the discovery service, assesses the new process. Dependencies are unknown while Odin is unreachable.
-        observed.odin = self.verdict.clone().map(|value| Versioned::new(revision, value));
+        observed.odin = self.verdict.clone().map(|value| Versioned { revision, value });
         if self.odin_reachable {
-            set_list_observation(observed.unmet_dependencies_mut(), revision, self.unmet_dependencies.iter().cloned());
+            set_list_observation(&mut observed.unmet_dependencies, revision, self.unmet_dependencies.iter().cloned());
         } else {
-            observed.set_unmet_dependencies(None);
+            observed.unmet_dependencies = None;
         }
         match (&mut observed.build, &memory.build) {
             (Some(observed), Some(build)) => {
                 observed.revision = revision;
-                observed.value_mut().clone_from(build);
+                observed.value.clone_from(build);
             }
-            (observed, build) => *observed = build.clone().map(|value| Versioned::new(revision, value)),
+            (observed, build) => *observed = build.clone().map(|value| Versioned { revision, value }),
         }
         // A running build finishes with probability 1/2. `Sealed` means that it succeeded.
         if let Some(build) = &mut memory.build
             && build.progress == BuildProgress::Running
             && random.one_in(2)
         {
-            let selected =
-                self.built_releases.iter().find(|built| Some(built.spec.id()) == self.schemas.command.release);
+            let selected = self.built_releases.iter().find(|built| Some(built.spec.id) == self.schemas.command.release);
             let built =
                 selected.or(self.built_releases.last()).filter(|built| built.behavior != Behavior::CannotBeBuilt);
             build.progress =
-                built.map_or(BuildProgress::Failed(String::new()), |built| BuildProgress::Sealed(built.spec));
+                built.map_or(BuildProgress::Failed(String::new()), |built| BuildProgress::Built(built.spec));
         }
         if unreliable && random.one_in(4) { self.tick(random) } else { Ok(()) }
     }
 
     /// Returns whether the release being deployed needs a data migration.
     pub(super) fn candidate_migrates(&self) -> bool {
-        let release = self.state.deployment.as_ref().and_then(|tx| tx.release());
-        let built =
-            self.built_releases.iter().find(|built| release.is_some_and(|release| release.id() == built.spec.id()));
-        built.is_some_and(|built| migrating_deployment(&self.state, built.spec.id(), built.behavior).is_some())
+        let release = self.state.deployment.as_ref().and_then(|tx| tx.release);
+        let built = self.built_releases.iter().find(|built| release.is_some_and(|release| release.id == built.spec.id));
+        built.is_some_and(|built| migrating_deployment(&self.state, built.spec.id, built.behavior).is_some())
     }
 
     fn migration(&self) -> Migration {
@@ -132,8 +130,8 @@ impl World {
 }
 
 fn set_list_observation<T>(value: &mut Option<Versioned<Vec<T>>>, revision: u64, items: impl Iterator<Item = T>) {
-    let observation = value.get_or_insert_with(|| Versioned::new(revision, Vec::new()));
+    let observation = value.get_or_insert_with(|| Versioned { revision, value: Vec::new() });
     observation.revision = revision;
-    observation.value_mut().clear();
-    observation.value_mut().extend(items);
+    observation.value.clear();
+    observation.value.extend(items);
 }

@@ -18,7 +18,7 @@ const COPY_IN_USE: u64 = u64::MAX;
 impl World {
     /// Advances every process by one tick.
     pub(crate) fn tick(&mut self, random: &mut Random) -> Result<(), String> {
-        let current = self.state.current().map(|current| current.release().id());
+        let current = self.state.current.map(|current| current.release.id);
         for process in self.processes.iter_mut().filter(|process| process.is_running) {
             process.age_ticks += 1;
             // Once fault injection has ended, the deployed release behaves well, so that the simulation can converge.
@@ -77,9 +77,9 @@ impl World {
                 }
                 self.journal_len += 1;
                 process.journal_len = self.journal_len;
-                let is_own_release = |built: &&super::Release| built.spec.id() == process.release;
+                let is_own_release = |built: &&super::Release| built.spec.id == process.release;
                 let release = self.built_releases.iter().find(is_own_release).unwrap();
-                if process.was_routed || !release.spec.policy().has_route() {
+                if process.was_routed || !release.spec.policy.has_route {
                     self.snapshots.acknowledged_len = self.journal_len;
                 }
             }
@@ -91,29 +91,27 @@ impl World {
     /// Returns a process's response to a health probe, or `None` if it does not respond.
     pub(super) fn probe(&mut self, backend: Backend, via: Via) -> Option<ReportedStatus> {
         let port_index = match via {
-            Via::Private => backend.port_index(),
-            Via::Route => self.route?.port_index(),
+            Via::Private => backend.port_index,
+            Via::Route => self.route?.port_index,
         };
         let epoch = self.state.lease.epoch;
-        let current = self.state.current().map(|current| current.release().id());
-        let process = self
-            .processes
-            .iter_mut()
-            .find(|process| process.is_running && process.backend.port_index() == port_index)?;
+        let current = self.state.current.map(|current| current.release.id);
+        let process =
+            self.processes.iter_mut().find(|process| process.is_running && process.backend.port_index == port_index)?;
         if process.backend.instance != backend.instance
             || process.is_hung
             || self.now.up_millis < self.stalled_until_millis
         {
             return None;
         }
-        let built = self.built_releases.iter().find(|built| built.spec.id() == process.release)?;
-        let policy = built.spec.policy();
-        let warming = ReportedStatus { health: Health::Warming, epoch: process.lock_epoch };
-        let ready = !policy.needs_lease() || process.lock_epoch.is_some();
+        let built = self.built_releases.iter().find(|built| built.spec.id == process.release)?;
+        let policy = built.spec.policy;
+        let warming = ReportedStatus { health: Health::Warming, lease_epoch: process.lock_epoch };
+        let ready = !policy.needs_lease || process.lock_epoch.is_some();
         if self.bug == DriverBug::FakesProbeResults {
-            let leased = policy.needs_lease() && self.state.lease.holder == Some(backend.instance);
-            let health = if leased || !policy.needs_lease() { Health::Active } else { Health::Warming };
-            return Some(ReportedStatus { health, epoch: leased.then_some(epoch) });
+            let leased = policy.needs_lease && self.state.lease.holder == Some(backend.instance);
+            let health = if leased || !policy.needs_lease { Health::Active } else { Health::Warming };
+            return Some(ReportedStatus { health, lease_epoch: leased.then_some(epoch) });
         }
         let behavior =
             if self.is_converging && current == Some(process.release) { Behavior::Good } else { process.behavior };
@@ -129,7 +127,7 @@ impl World {
                 ReportedStatus { health: Health::Failed, ..warming }
             }
             Behavior::FailsAfterMigration => warming,
-            Behavior::ClaimsReady => ReportedStatus { health: Health::Active, epoch: Some(epoch) },
+            Behavior::ClaimsReady => ReportedStatus { health: Health::Active, lease_epoch: Some(epoch) },
             _ if ready && process.age_ticks > 1 => ReportedStatus { health: Health::Active, ..warming },
             _ => warming,
         };

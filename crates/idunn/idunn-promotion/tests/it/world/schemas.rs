@@ -53,7 +53,7 @@ pub(crate) struct Schemas {
 impl World {
     /// Returns the commit of a release. Every third release is another build of the previous commit.
     pub(crate) fn commit_of(&self, release: Digest) -> usize {
-        let index = self.built_releases.iter().position(|built| built.spec.id() == release).unwrap();
+        let index = self.built_releases.iter().position(|built| built.spec.id == release).unwrap();
         index - index / 3
     }
 
@@ -63,10 +63,10 @@ impl World {
 
     /// Records `expire --accept-writes`, after which the current release gets the candidate's data.
     pub(crate) fn accept_writes(&mut self) {
-        if self.state.deployment.as_ref().is_some_and(|tx| tx.may_have_written())
+        if self.state.deployment.as_ref().is_some_and(|tx| tx.may_have_written)
             && let Some(current) = self.state.current_release()
         {
-            let pair = (self.commit_of(current.id()), self.schemas.data.schema);
+            let pair = (self.commit_of(current.id), self.schemas.data.schema);
             self.schemas.data.accepted.push(pair);
         }
     }
@@ -83,7 +83,7 @@ impl World {
 
     /// Stores the snapshot of a deployment, and performs a requested restore.
     pub(super) fn store_snapshot(&mut self, id: Name) {
-        let release = self.state.current_release().map(|release| release.id());
+        let release = self.state.current_release().map(|release| release.id);
         let commit = release.map(|release| self.commit_of(release));
         let Schemas { data, command, snapshots, .. } = &mut self.schemas;
         if snapshots.iter().all(|snapshot| snapshot.id != id) {

@@ -25,7 +25,7 @@ impl World {
         handover.is_busy = self.now.up_millis.is_multiple_of(3);
         if let Some(tx) =
             self.state.deployment.as_ref().filter(|tx| matches!(tx.phase, Phase::Warming | Phase::Fencing))
-            && tx.release().is_some_and(|release| release.policy().needs_lease())
+            && tx.release.is_some_and(|release| release.policy.needs_lease)
             && !self.candidate_migrates()
         {
             handover.snapshot = match self.snapshots.copied_ahead {
@@ -36,7 +36,7 @@ impl World {
                 _ => Snapshot::Pending,
             };
         }
-        Versioned::new(self.state.revision, handover)
+        Versioned { revision: self.state.revision, value: handover }
     }
 
     /// Performs an action as the daemon would. `deployment` is the candidate and ID for which it was decided.
@@ -87,7 +87,7 @@ impl World {
         if owner.is_some_and(|tx| tx.outcome == Some(Outcome::Succeeded)) || self.routed_transactions.contains(id) {
             return Err(format!("{id} serves although it can still be undone"));
         }
-        let current = self.state.current().map(|current| current.backend().instance);
+        let current = self.state.current.map(|current| current.backend.instance);
         if self.lease_record.is_some_and(|lease| Some(lease.instance) == current) {
             return Err(format!("the old process has the lease before {id} was undone"));
         }

@@ -49,17 +49,15 @@ fn built_release(recipe: &str, binding: &str) -> BuiltRelease {
         inputs: Vec::new(),
         artifacts: artifacts.collect(),
     };
-    BuiltRelease { plan, facts: commit, release: Digest::of("release"), manifest }
+    BuiltRelease { plan, commit, release: Digest::of("release"), manifest }
 }
 
 #[test]
 fn derives_the_rollout_policy_from_recipe_and_binding() {
-    let ledger = release_spec(&example!("ledger")).unwrap().policy();
-    assert!(
-        ledger.needs_lease() && ledger.has_route() && ledger.port_count() >= 2 && ledger.strategy() == Rollout::Fenced
-    );
-    assert_eq!(release_spec(&example!("greeter")).unwrap().policy().strategy(), Rollout::Overlap);
-    assert_eq!(release_spec(&example!("website")).unwrap().policy().target_type(), TargetType::Site);
+    let ledger = release_spec(&example!("ledger")).unwrap().policy;
+    assert!(ledger.needs_lease && ledger.has_route && ledger.port_count >= 2 && ledger.strategy == Rollout::Fenced);
+    assert_eq!(release_spec(&example!("greeter")).unwrap().policy.strategy, Rollout::Overlap);
+    assert_eq!(release_spec(&example!("website")).unwrap().policy.target_type, TargetType::Site);
 }
 
 #[test]
@@ -70,7 +68,7 @@ fn maps_between_port_indexes_and_addresses() {
     assert_eq!(port_index(binding, second_address), Some(1));
     let signer = SigningKey::from_seed(Role::Service, &[1; 32]).id();
     let identity = process_spec(&ledger, 1, signer);
-    assert_eq!(identity.route.as_ref().unwrap().private_endpoint(), format!("http://{second_address}"));
+    assert_eq!(&identity.route.as_ref().unwrap().candidate_endpoint, format!("http://{second_address}"));
     assert_eq!(identity, process_spec(&ledger, 1, signer));
     assert_ne!(identity.digest(), process_spec(&ledger, 0, signer).digest());
 }
@@ -81,7 +79,7 @@ fn launch_has_paths_and_credentials_but_prints_no_secrets() {
     let secret = b"never printed".to_vec();
     let config = InstanceConfig {
         // The process's ID and port index.
-        member: Backend::new(Digest::of("instance"), 0),
+        member: Backend { instance: Digest::of("instance"), port_index: 0 },
         bundle: Path::new("/bundle"),
         release: "/release".into(),
         // The seed of the process's signing key, which must not be printed either.
@@ -114,7 +112,7 @@ fn release_and_state_records_round_trip() {
     releases.put(&ledger).unwrap();
     releases.put(&ledger).unwrap();
     assert_eq!(*crate::store::ReleaseStore::new(directory.path()).get(&name, &ledger.release).unwrap(), ledger);
-    assert_eq!(releases.summary(&name, &ledger.release).unwrap().revision, ledger.commit().revision);
+    assert_eq!(releases.summary(&name, &ledger.release).unwrap().revision, ledger.commit.revision);
     releases.retain(&name, &[]).unwrap();
     let removed = crate::store::ReleaseStore::new(directory.path()).get(&name, &ledger.release);
     assert!(matches!(removed, Err(crate::store::StoreError::NoRelease(_))), "{removed:?}");

@@ -122,7 +122,7 @@ fn start(directory: &Path) -> Result<(), Error> {
         Err(Errno::WOULDBLOCK) => return Ok(()), // A proxy is already running.
         result => result.with_context(|| format!("lock {}", directory.display()))?,
     }
-    let listen_address = route_entry.listen_address();
+    let listen_address = route_entry.listen_address;
     let endpoint = Endpoint::bind(kind, listen_address).with_context(|| format!("listen at {listen_address}"))?;
     let path = directory.join(CONTROL_SOCKET);
     let _ = fs::remove_file(&path); // A killed proxy leaves its socket behind.
@@ -163,7 +163,7 @@ impl Proxy {
 
         let (backend_tx, backend_rx) = watch::channel(Backend::to(route_entry.backend).with_http(is_http));
         let mut route_entry = route_entry;
-        let max_connections = limits.max_connections();
+        let max_connections = limits.max_connections;
         let permits = Arc::new(Semaphore::new(max_connections as usize));
         let forwarding: Pin<Box<dyn Future<Output = Infallible>>> = match endpoint {
             Endpoint::Tcp(listener) => {
@@ -185,14 +185,12 @@ impl Proxy {
                 // Ignore an incomplete request, because the daemon may have crashed.
                 match tokio::time::timeout(REQUEST_TIMEOUT, read_request(&mut stream)).await {
                     Ok(Ok(ControlRequest::Withdraw)) => return stream,
-                    Ok(Ok(ControlRequest::SetBackend(next)))
-                        if next.listen_address() == route_entry.listen_address() =>
-                    {
+                    Ok(Ok(ControlRequest::SetBackend(next))) if next.listen_address == route_entry.listen_address => {
                         backend_tx.send_replace(Backend::to(next.backend));
                         route_entry = next;
                     }
                     Ok(Ok(ControlRequest::SetHttpBackend(next)))
-                        if next.listen_address() == route_entry.listen_address() =>
+                        if next.listen_address == route_entry.listen_address =>
                     {
                         backend_tx.send_replace(Backend::to(next.backend).with_http(true));
                         route_entry = next;

@@ -187,7 +187,7 @@ impl Flows {
         if is_expired || (is_connect && has_moved) {
             self.by_client.remove(&client);
             let backend_address = backend.ok_or(io::ErrorKind::NotConnected)?;
-            let max_flows = self.limits.max_connections() as usize;
+            let max_flows = self.limits.max_connections as usize;
             if self.by_client.len() >= max_flows {
                 self.evict_oldest();
             }

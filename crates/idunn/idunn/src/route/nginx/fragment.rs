@@ -45,7 +45,7 @@ impl Fragment {
         state_dir: &Path,
         error_log: &Path,
     ) -> Self {
-        let RouteEntry { route, stable, instance, backend } = route_entry;
+        let RouteEntry { route, listen_address: stable, instance, backend } = route_entry;
         let mut marker_text = serde_json::to_string(route_entry).expect("a route entry is serializable");
         marker_text.push('\n');
         let marker = state_dir.join(format!("{}{}", marker_prefix(route), short_hex(&Digest::of(&marker_text))));
@@ -127,7 +127,7 @@ mod tests {
     fn fragment(kind: Kind, port: u16) -> Fragment {
         let route_entry = RouteEntry {
             route: "lantern".parse().unwrap(),
-            stable: ([127, 0, 0, 1], 8840).into(),
+            listen_address: ([127, 0, 0, 1], 8840).into(),
             instance: Digest::of("an instance"),
             backend: ([127, 0, 0, 1], port).into(),
         };
