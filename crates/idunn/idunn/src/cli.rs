@@ -4,8 +4,7 @@
 //! connect to the daemon: they read and update its files on disk. Each target has two configuration files: a recipe
 //! (build instructions in its repository) and a binding (the operator's settings on this host).
 
-mod added_flags;
-pub mod arguments;
+pub(crate) mod arguments;
 mod backup;
 mod changes;
 mod declarations;
@@ -34,11 +33,10 @@ use crate::odin::OrderError;
 use crate::source::SourceError;
 use crate::store::{History, Incidents, ReleaseStore, StateStore, StoreError};
 use arguments::{Arguments, Command, Output};
-use clap::{ArgMatches, CommandFactory, FromArgMatches, Subcommand};
+use clap::Parser;
 use idunn_promotion::{CommandRejected, Operation};
 use idunn_runtime::{Name, ParseNameError};
 use std::io::{self, Write};
-use std::path::PathBuf;
 use std::process::ExitCode;
 
 /// The exit code of a failed command.
@@ -78,83 +76,9 @@ enum CommandError {
 
 type Result<T> = std::result::Result<T, CommandError>;
 
-// The subcommands that are not part of the public `Command`, which is exhaustive. A doc comment here would replace the
-// program's description in `--help`.
-#[derive(Subcommand)]
-enum AddedCommand {
-    /// Run a command in the sandbox of a service's running release
-    ///
-    /// The command gets the program's variables, secrets, working directory and state, and a terminal if this command
-    /// has one. It is stopped with the program. While the program is down or crashing, the command holds the write
-    /// lease itself. Exits with the command's exit code.
-    Run(run::Run),
-    /// Back up a service's state, or list or delete its snapshots
-    ///
-    /// A running service is restarted for the backup, with the same write pause as in a deployment. The command first
-    /// waits for running jobs, unless `--no-wait` is given.
-    Backup(backup::Backup),
-    /// Replace a service's state with a snapshot, and keep the replaced state as another
-    ///
-    /// The recipe's `before_release` runs on the restored state. On a new host, restore before the first `idunn up`.
-    Restore(restore::Restore),
-    /// List the signed reports that allowed a target's deployments; `--output json` includes their bytes
-    Reports(reports::Reports),
-    /// Apply a changed binding, variables and secrets to the commit in service
-    ///
-    /// Unlike `idunn up`, it selects no new commit, so it does not undo a rollback. It starts a service that is down.
-    Apply(arguments::Change),
-    /// Change the variables and secrets of a program; `idunn apply` then applies them
-    #[command(subcommand)]
-    Env(env::Env),
-    /// Accept a `git push` over SSH and deploy it; this is the forced command of a key in `authorized_keys`
-    Receive(receive::Receive),
-}
-
 /// Runs `idunn` with the arguments of this process.
 pub fn main() -> ExitCode {
-    let command = added_flags::add_to(AddedCommand::augment_subcommands(Arguments::command()));
-    exit_code(dispatch_matches(&command.get_matches()))
-}
-
-/// Handles the added flags and subcommands, and passes the others to [`dispatch`].
-fn dispatch_matches(matches: &ArgMatches) -> Result<u8> {
-    let root = &added_flags::root(matches)?;
-    let node = matches.get_one("node").cloned().unwrap_or_else(crate::config::bindings::host_name);
-    let ctx = Context::new(crate::system::paths::Paths::below(root), node);
-    let as_json = matches.get_one("output") == Some(&Output::Json);
-    if let Some(("status", flags)) = matches.subcommand()
-        && let Some(id) = flags.get_one::<String>("request")
-    {
-        return request_status::print_request(&ctx, id, as_json);
-    }
-    if let Some(("validate", flags)) = matches.subcommand()
-        && let Some(recipe) = flags.get_one::<PathBuf>("recipe")
-    {
-        let binding = flags.get_one::<PathBuf>("binding").map(PathBuf::as_path);
-        return validate::print_pair(recipe, binding, &ctx.paths.bindings(), as_json);
-    }
-    if !matches.subcommand_name().is_some_and(AddedCommand::has_subcommand) {
-        let arguments = Arguments::from_arg_matches(matches).unwrap_or_else(|error| error.exit());
-        return dispatch(Arguments { root: root.clone(), ..arguments });
-    }
-    match AddedCommand::from_arg_matches(matches).unwrap_or_else(|error| error.exit()) {
-        AddedCommand::Run(options) => run::run(&ctx, options),
-        AddedCommand::Backup(options) => backup::backup(&ctx, &options, as_json),
-        AddedCommand::Restore(options) => restore::restore(&ctx, &options),
-        AddedCommand::Reports(options) => reports::print_reports(&ctx, &options, as_json),
-        AddedCommand::Apply(options) => changes::apply(&ctx, &options),
-        AddedCommand::Env(command) => env::env(&ctx, command),
-        AddedCommand::Receive(options) => receive::receive(&ctx, root, &options),
-    }
-}
-
-/// Runs one of the subcommands in [`Command`].
-pub fn run(arguments: Arguments) -> ExitCode {
-    exit_code(dispatch(arguments))
-}
-
-fn exit_code(result: Result<u8>) -> ExitCode {
-    match result {
+    match dispatch(Arguments::parse()) {
         Ok(code) => ExitCode::from(code),
         // The reader closed the pipe, as `head` does.
         Err(CommandError::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
@@ -168,20 +92,22 @@ fn exit_code(result: Result<u8>) -> ExitCode {
 /// Runs the subcommand and returns its exit code.
 fn dispatch(arguments: Arguments) -> Result<u8> {
     let as_json = arguments.output == Output::Json;
-    let ctx = Context::new(arguments.paths(), arguments.node());
+    let root = arguments.root()?;
+    let ctx = Context::new(crate::system::paths::Paths::below(&root), arguments.node());
     if let Some(request) = delegate::request_for(&ctx, &arguments.command, as_json)? {
         return delegate::run(&ctx, &request);
     }
     match arguments.command {
         Command::Serve(options) => {
-            options.init_logging().map_err(|error| CommandError::Other(error.to_string()))?;
+            runtime::logging::init(options.log_format, &options.log)
+                .map_err(|error| CommandError::Other(error.to_string()))?;
             match daemon::serve(options.into_options(ctx.paths, arguments.node)?)? {}
         }
         Command::Up(up) => requests::up(&ctx, &up),
         Command::Down(down) => requests::request_change(Operation::Down, &ctx, &down),
         Command::Rollback(rollback) => restore::rollback(&ctx, &rollback),
         Command::Restart(restart) => requests::request_change(Operation::Restart, &ctx, &restart),
-        Command::Init(options) => init::init(&ctx, &arguments.root, &options),
+        Command::Init(options) => init::init(&ctx, &root, &options),
         // Odin is the service discovery server. It reports the readiness of the processes in the registry file.
         Command::Odin => crate::odin::server::run(&ctx.paths.registry())
             .map(|()| 0)
@@ -189,18 +115,29 @@ fn dispatch(arguments: Arguments) -> Result<u8> {
         Command::Cancel(options) => requests::cancel(&ctx, &options),
         // Abandons a deployment that is too far along to be cancelled.
         Command::Expire(options) => requests::expire(&ctx, &options),
+        Command::Status { request: Some(id), .. } => request_status::print_request(&ctx, &id, as_json),
         // The flag `--incarnations` adds the status of each process (instance).
-        Command::Status { target, incarnations: show_instances } => {
+        Command::Status { target, incarnations: show_instances, request: None } => {
             status::print_status(&ctx, target.as_deref(), show_instances, as_json)
         }
         Command::Incidents { all } => status::print_incidents(&ctx, all, as_json),
         Command::Logs(logs) => logs::print_logs(&ctx, &logs),
         Command::Doctor(options) => doctor::doctor(&ctx, &options, as_json),
-        Command::Validate { files } => {
+        Command::Validate { recipe: Some(recipe), binding, .. } => {
+            validate::print_pair(&recipe, binding.as_deref(), &ctx.paths.bindings(), as_json)
+        }
+        Command::Validate { files, .. } => {
             let bindings = ctx.paths.bindings();
             let paths = if files.is_empty() { std::slice::from_ref(&bindings) } else { &files };
             validate::print_files(paths, &bindings, as_json)
         }
+        Command::Run(options) => run::run(&ctx, options),
+        Command::Backup(options) => backup::backup(&ctx, &options, as_json),
+        Command::Restore(options) => restore::restore(&ctx, &options),
+        Command::Reports(options) => reports::print_reports(&ctx, &options, as_json),
+        Command::Apply(options) => changes::apply(&ctx, &options),
+        Command::Env(command) => env::env(&ctx, command),
+        Command::Receive(options) => receive::receive(&ctx, &root, &options),
     }
 }
 

@@ -103,7 +103,6 @@ impl ReleaseError {
 /// Fails if the artifact is missing, links outside the tree, contains special files, or has an unexpected digest.
 pub(crate) fn collect(
     artifact: &Artifact,
-    executable_members: &BTreeSet<RelativePath>,
     tree: &Path,
     release_dir: &Path,
     budget: &WriteBudget,
@@ -116,10 +115,10 @@ pub(crate) fn collect(
         return Err(invalid(format!("{} is a symlink that points outside the source", artifact.source)));
     }
     let destination = release_dir.join(artifact.destination.as_str());
-    let copied = if executable_members.is_empty() {
+    let copied = if artifact.executable_members.is_empty() {
         content::copy(&source, &destination, artifact.executable, budget)
     } else {
-        content::copy_with_executables(&source, &destination, executable_members, budget)
+        content::copy_with_executables(&source, &destination, &artifact.executable_members, budget)
     };
     let digest = copied.map_err(|error| invalid(format!("{}: {error}", artifact.source)))?;
     let expected = artifact.expected_sha256.as_ref().map(|expected| expected.digest());

@@ -188,7 +188,6 @@ impl Build<'_> {
             state_directories::replace_with_links(&recipe, artifact, &self.runner_tree(runner))?;
             artifacts.push(release::collect(
                 artifact,
-                &recipe.executable_members(artifact),
                 &self.runner_tree(runner),
                 &release_dir,
                 &self.write_budget(limit_mib),
@@ -324,17 +323,8 @@ impl Build<'_> {
             state_directories::replace_with_links(recipe, artifact, &tree)?;
         }
         let budget = self.write_budget(self.binding.repository.maximum_mebibytes);
-        let collected: Result<Vec<ManifestArtifact>, _> = artifacts
-            .map(|artifact| {
-                release::collect(
-                    artifact,
-                    &recipe.executable_members(artifact),
-                    &tree,
-                    &self.workspace.release(),
-                    &budget,
-                )
-            })
-            .collect();
+        let collected: Result<Vec<ManifestArtifact>, _> =
+            artifacts.map(|artifact| release::collect(artifact, &tree, &self.workspace.release(), &budget)).collect();
         release::remove(&tree)?;
         Ok(collected?)
     }

@@ -6,17 +6,17 @@
 //! site. Odin is the discovery service, which reports readiness.
 
 pub use super::init::Init;
-use super::{CommandError, Result};
+use super::{CommandError, Result, backup, env, receive, reports, restore, run};
 use crate::config::bindings::host_name;
 use crate::daemon::{self, Drivers, NginxOptions};
 use crate::system::paths::Paths;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Deploys services and static sites from Git to this host.
-#[derive(Debug, Parser)]
+#[derive(Parser)]
 #[command(name = "idunn", version, arg_required_else_help = true)]
 pub struct Arguments {
     /// Prefix for `etc/idunn`, `var/lib/idunn` and `run/idunn`
@@ -24,13 +24,16 @@ pub struct Arguments {
     /// It does not apply to the paths in bindings or to their defaults under `/srv`, `/etc/gamecult` and
     /// `/var/lib/gamecult`.
     #[arg(long, global = true, env = "IDUNN_ROOT", default_value = "/", value_name = "DIRECTORY")]
-    pub root: PathBuf,
+    root: PathBuf,
     /// Name of this host, matched against `placement.nodes` in bindings [default: the host name]
     #[arg(long, global = true, env = "IDUNN_NODE", value_name = "NAME")]
     pub node: Option<String>,
     /// Output format
     #[arg(short, long, global = true, value_enum, default_value_t)]
     pub output: Output,
+    /// Select the root by the daemon's state file, `ROOT/var/lib/idunn/control.cc`
+    #[arg(long, global = true, value_name = "FILE")]
+    state_store: Option<PathBuf>,
     /// The subcommand.
     #[command(subcommand)]
     pub command: Command,
@@ -47,7 +50,7 @@ pub enum Output {
 }
 
 /// The subcommand.
-#[derive(Debug, Subcommand)]
+#[derive(Subcommand)]
 pub enum Command {
     /// Run the daemon
     Serve(Box<Serve>),
@@ -69,6 +72,9 @@ pub enum Command {
         /// Probe every process, and show its readiness, capabilities and dependencies
         #[arg(long)]
         incarnations: bool,
+        /// Show one queued, running or finished request, such as a deployment
+        #[arg(long = "command", value_name = "ID", conflicts_with_all = ["target", "incarnations"])]
+        request: Option<String>,
     },
     /// Cancel a deployment that has not begun to take over from the running release
     Cancel(DeploymentSelector),
@@ -80,6 +86,12 @@ pub enum Command {
     Validate {
         /// Files, or directories of `*.toml` files [default: this host's bindings]
         files: Vec<PathBuf>,
+        /// Validate this recipe
+        #[arg(long, value_name = "FILE", conflicts_with = "files")]
+        recipe: Option<PathBuf>,
+        /// Check that this binding admits the recipe
+        #[arg(long, value_name = "FILE", requires = "recipe", conflicts_with = "files")]
+        binding: Option<PathBuf>,
     },
     /// List open incidents
     Incidents {
@@ -97,6 +109,32 @@ pub enum Command {
     Init(Box<Init>),
     /// Run Odin as a managed service; the recipe from `idunn init --odin` starts this
     Odin,
+    /// Run a command in the sandbox of a service's running release
+    ///
+    /// The command gets the program's variables, secrets, working directory and state, and a terminal if this command
+    /// has one. It is stopped with the program. While the program is down or crashing, the command holds the write
+    /// lease itself. Exits with the command's exit code.
+    Run(run::Run),
+    /// Back up a service's state, or list or delete its snapshots
+    ///
+    /// A running service is restarted for the backup, with the same write pause as in a deployment. The command first
+    /// waits for running jobs, unless `--no-wait` is given.
+    Backup(backup::Backup),
+    /// Replace a service's state with a snapshot, and keep the replaced state as another
+    ///
+    /// The recipe's `before_release` runs on the restored state. On a new host, restore before the first `idunn up`.
+    Restore(restore::Restore),
+    /// List the signed reports that allowed a target's deployments; `--output json` includes their bytes
+    Reports(reports::Reports),
+    /// Apply a changed binding, variables and secrets to the commit in service
+    ///
+    /// Unlike `idunn up`, it selects no new commit, so it does not undo a rollback. It starts a service that is down.
+    Apply(Change),
+    /// Change the variables and secrets of a program; `idunn apply` then applies them
+    #[command(subcommand)]
+    Env(env::Env),
+    /// Accept a `git push` over SSH and deploy it; this is the forced command of a key in `authorized_keys`
+    Receive(receive::Receive),
 }
 
 /// `idunn up`
@@ -234,8 +272,27 @@ pub struct Serve {
 }
 
 impl Arguments {
-    pub(super) fn paths(&self) -> Paths {
-        Paths::below(&self.root)
+    /// Returns the root that `--root` and `--state-store` select.
+    ///
+    /// The state file cannot be elsewhere, because `idunn-provision` finds it by the root to check that a target is down.
+    pub(super) fn root(&self) -> Result<PathBuf> {
+        let Some(store) = &self.state_store else { return Ok(self.root.clone()) };
+        let store = std::path::absolute(store)?;
+        let store_below = |root: &Path| Paths::below(root).state.join("control.cc");
+        let expected = std::path::absolute(store_below(&self.root))?;
+        if store == expected {
+            return Ok(self.root.clone());
+        }
+        if self.root == Path::new("/")
+            && let Some(implied) = store.ancestors().find(|ancestor| store_below(ancestor) == store)
+        {
+            return Ok(implied.to_owned());
+        }
+        Err(CommandError::Other(format!(
+            "`--state-store` must be `var/lib/idunn/control.cc` below the root: omit it to use {} \
+             (see docs/idunn/upstream.md)",
+            expected.display()
+        )))
     }
 
     pub(super) fn node(&self) -> String {
@@ -271,15 +328,6 @@ impl DriverOptions {
 }
 
 impl Serve {
-    pub(super) fn init_logging(&self) -> std::result::Result<(), runtime::logging::Error> {
-        // Filters may use the former module names.
-        let filter = self
-            .log
-            .replace("idunn::service::act", "idunn::daemon::effects")
-            .replace("idunn::service", "idunn::daemon");
-        runtime::logging::init(self.log_format, &filter)
-    }
-
     pub(super) fn into_options(self, paths: Paths, node: Option<String>) -> Result<daemon::Options> {
         Ok(daemon::Options {
             paths,

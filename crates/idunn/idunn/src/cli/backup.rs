@@ -75,7 +75,7 @@ fn describe_backup(built: &BuiltRelease, snapshots: &Snapshots, id: &Name) -> St
     if let Some(gap) = diagnostics::uncovered_database(recipe) {
         text += &format!("warning: the backup does not cover {gap}\n");
     }
-    if !built.plan.binding().backup().command.is_empty() {
+    if !built.plan.binding().backup.command.is_empty() {
         text += &format!("the daemon runs `backup.command`; `idunn status {}` shows the result\n", built.plan.target());
     }
     text + &format!("the backup {id} is in {}\n", snapshots.files(id).display())

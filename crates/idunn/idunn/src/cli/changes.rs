@@ -159,7 +159,7 @@ pub(super) fn rejected_variables(
     let (state, built) = ctx.deployed_service(binding.target.as_str()).ok()?;
     let records = Changes::of(&ctx.paths, &state.target);
     // The first variables are a change of the binding, which names their file.
-    if built.plan.binding().environment_file() != binding.environment_file() {
+    if built.plan.binding().workload.environment_file != binding.workload.environment_file {
         let id = records.rejected_by(&binding_version(binding))?;
         return Some((id, variables.keys().map(ToString::to_string).collect()));
     }
@@ -178,7 +178,8 @@ pub(super) fn variables_advice(ctx: &Context, target: &str, file: &Path) -> Stri
     if state.is_down() {
         return format!("`idunn apply {target}` applies the change and starts the service");
     }
-    let reads_file = built.plan.binding().environment_file().is_some_and(|admitted| admitted.as_path() == file);
+    let reads_file =
+        built.plan.binding().workload.environment_file.as_ref().is_some_and(|admitted| admitted.as_path() == file);
     let subcommand = if reads_file { "restart" } else { "apply" };
     format!("`idunn {subcommand} {target}` applies the change to the commit in service")
 }

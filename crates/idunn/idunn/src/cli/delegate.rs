@@ -31,6 +31,7 @@ pub(super) fn request_for(ctx: &Context, command: &Command, as_json: bool) -> Re
         Command::Up(up) => (&up.selector, Action::Up { again: up.again, wait: wait(up.no_wait, up.timeout_seconds) }),
         Command::Restart(change) => (&change.target, Action::Restart(wait(change.no_wait, change.timeout_seconds))),
         Command::Rollback(_) => return refuse("revert the commit, and deploy that"),
+        Command::Status { request: Some(_), .. } => return Ok(None),
         Command::Status { target: Some(target), .. } => (target, Action::Status { as_json }),
         Command::Status { target: None, .. } => return refuse("name a target whose `deploy.users` lists you"),
         Command::Logs(logs) if logs.follow => return refuse("remove `--follow`"),

@@ -187,7 +187,7 @@ fn secret_warnings(plan: &Plan) -> Vec<String> {
             ));
         }
     }
-    if let Some(path) = plan.binding().environment_file()
+    if let Some(path) = &plan.binding().workload.environment_file
         && path.as_path().metadata().is_ok_and(|metadata| metadata.mode() & 0o077 != 0)
     {
         warnings.push(format!("other users can access the variables of {target}: run `chmod 0600 {path}`"));
@@ -299,11 +299,11 @@ pub(super) fn snapshot_space_warning(ctx: &Context, state: &TargetState) -> Opti
 /// Describes the newest backup of a service that has one or should have one.
 pub(super) fn describe_newest_backup(ctx: &Context, state: &TargetState) -> Option<String> {
     let built = ctx.release_store.get(&state.target, &state.current?.release.id).ok()?;
-    let settings = built.plan.binding().backup();
+    let settings = &built.plan.binding().backup;
     let backup = match Snapshots::of(built.plan.binding()).newest_backup() {
         Ok(Some(backup)) => backup,
-        Ok(None) => return settings.schedule.map(|_| "none".to_owned()),
-        Err(error) => return settings.schedule.map(|_| format!("unknown: {error}")),
+        Ok(None) => return settings.schedule.as_ref().map(|_| "none".to_owned()),
+        Err(error) => return settings.schedule.as_ref().map(|_| format!("unknown: {error}")),
     };
     let copied = Records::of(&ctx.paths, &state.target).copied_backup();
     let copy = match copied {

@@ -80,7 +80,7 @@ pub(super) fn env(ctx: &Context, command: Env) -> Result<u8> {
             change(ctx, &target, &changes)
         }
         Env::List { target } => {
-            let Some(path) = program_binding(ctx, &target)?.environment_file() else { return Ok(0) };
+            let Some(path) = program_binding(ctx, &target)?.workload.environment_file.clone() else { return Ok(0) };
             let names: String =
                 EnvironmentFile::read(path.as_path())?.variables().keys().map(|name| format!("{name}\n")).collect();
             print(&names).map(|()| 0)
@@ -159,7 +159,7 @@ fn change(ctx: &Context, target: &str, changes: &Changes) -> Result<u8> {
     DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
     let _lock = lock_file(File::open(&directory)?, &Deadline::new(LOCK_TIMEOUT, CancelToken::default()))?;
     let binding = program_binding(ctx, target)?;
-    let (path, edited_binding) = match binding.environment_file() {
+    let (path, edited_binding) = match binding.workload.environment_file.clone() {
         Some(path) => (path, None),
         None => default_file(&directory, &binding).map(|(path, edited)| (path, Some(edited)))?,
     };

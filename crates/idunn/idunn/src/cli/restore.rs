@@ -210,8 +210,8 @@ pub(super) fn rollback(ctx: &Context, options: &Change) -> Result<u8> {
 /// Warns if a rollback has returned to a binding without the file of variables. The first `idunn env set` adds that file
 /// to the binding, so the operator may not know that the variables belong to a release.
 fn describe_dropped_variables(left: &BuiltRelease, current: &BuiltRelease) -> String {
-    let Some(file) = left.plan.binding().environment_file() else { return String::new() };
-    if current.plan.binding().environment_file().as_ref() == Some(&file) {
+    let Some(file) = &left.plan.binding().workload.environment_file else { return String::new() };
+    if current.plan.binding().workload.environment_file.as_ref() == Some(file) {
         return String::new();
     }
     format!(

@@ -323,7 +323,7 @@ impl Comparison<'_> {
         let accepts_any = self.recipe.program.is_some();
         let optional =
             granted.iter().copied().filter(|name| accepts_any || service.optional_environment.contains(name));
-        let has_file = self.binding.environment_file().is_some();
+        let has_file = self.binding.workload.environment_file.is_some();
         self.binding_problems.add_if(
             has_file && !accepts_any,
             &["workload", "environment_file"],
@@ -348,8 +348,8 @@ impl Comparison<'_> {
         self.binding_problems.add_if(!service.route_required, &["route"], "is set, but the recipe asks for no route");
         let is_http = route.stable_endpoint.is_http();
         let transport_matches = is_http == (service.transport == Transport::Http)
-            && route.stable_endpoint.is_udp() == (service.transport == Transport::Udp)
-            && route.stable_endpoint.is_rudp() == self.recipe.uses_rudp();
+            && route.stable_endpoint.is_udp() == matches!(service.transport, Transport::Udp | Transport::Rudp)
+            && route.stable_endpoint.is_rudp() == (service.transport == Transport::Rudp);
         self.binding_problems.add_if(
             !transport_matches,
             &["route", "stable_endpoint"],

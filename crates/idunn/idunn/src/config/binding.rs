@@ -11,7 +11,6 @@
 //! Build sandboxes are called *runners*. Files that end in `.cc` are Idunn's binary record files.
 
 mod backup;
-mod deploy;
 mod environment;
 mod paths;
 mod rules;
@@ -21,10 +20,9 @@ mod tests;
 mod upstream;
 pub(crate) mod web;
 
-use crate::config::document::extension::{add_fields, add_value};
 use crate::config::document::text::{
-    AbsolutePath, Branch, Endpoint, EnvironmentName, FirewallSet, GroupName, IpAddress, LeafName, Login, NameText,
-    Origin, PublicUrl, RelativePath, Revision, Sha256, TagPattern, UrlPath, UserAndGroup, Word,
+    AbsolutePath, Branch, Endpoint, EnvironmentName, FirewallSet, GroupName, HostName, IpAddress, LeafName, Login,
+    NameText, Origin, PublicUrl, RelativePath, Revision, Sha256, TagPattern, UrlPath, UserAndGroup, Word,
 };
 pub(crate) use backup::SnapshotPolicy;
 use idunn_runtime::Name;
@@ -34,6 +32,10 @@ pub use runner::{Runner, RunnerDriver, StepPermission};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+
+const DEFAULT_FENCING_SECONDS: u32 = 120;
+const DEFAULT_READY_SECONDS: u32 = 300;
+const DEFAULT_ROUTING_SECONDS: u32 = 120;
 
 /// The version of the binding format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -45,7 +47,7 @@ pub enum BindingSchema {
 
 /// The host's configuration of one target. It contains no secrets; `secret_files` refers to them by path.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(deny_unknown_fields, transform = add_fields::<backup::BackupField>, transform = add_fields::<deploy::DeployField>)]
+#[serde(deny_unknown_fields)]
 pub struct Binding {
     /// The format version of this file.
     pub schema: BindingSchema,
@@ -87,11 +89,28 @@ pub struct Binding {
     pub external_capabilities: Vec<ExternalCapability>,
     /// The destinations of incident notifications.
     pub incidents: Option<Incidents>,
+    /// Snapshots and backups of the service's state.
+    #[serde(default)]
+    pub(crate) backup: backup::Backup,
+    /// The users and the forge that may deploy the target.
+    #[serde(default)]
+    pub(crate) deploy: Deploy,
+}
+
+/// The users and the forge that may deploy a target. None of them can change its binding.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Deploy {
+    /// The users who may run `idunn up`, `restart`, `status` and `logs` for the target.
+    #[serde(default)]
+    pub(crate) users: Vec<Login>,
+    /// A file with the secret with which a forge signs its requests to `/hooks/<target>`.
+    pub(crate) webhook_secret_file: Option<AbsolutePath>,
 }
 
 /// The source repository and the rules for selecting a commit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(deny_unknown_fields, transform = add_fields::<upstream::RepositoryFields>)]
+#[serde(deny_unknown_fields)]
 pub struct Repository {
     /// The URL or local path of the repository.
     pub origin: Origin,
@@ -137,6 +156,9 @@ pub struct Repository {
     /// The maximum size of the unpacked source, in MiB.
     #[serde(default = "two_gibibytes")]
     pub maximum_mebibytes: u32,
+    /// Marks a binding in upstream's format, in which every runner with a network may use external inputs.
+    /// Idunn does not use the directory.
+    pub(crate) checkout: Option<AbsolutePath>,
 }
 
 /// The policy for selecting the commit to deploy.
@@ -162,8 +184,7 @@ pub struct Gitlink {
 
 /// How and where a target runs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(deny_unknown_fields, transform = add_fields::<environment::EnvironmentFileField>)]
-#[schemars(transform = add_fields::<upstream::WorkloadFields>)]
+#[serde(deny_unknown_fields)]
 pub struct Workload {
     /// The driver that runs the target.
     pub driver: WorkloadDriver,
@@ -223,6 +244,10 @@ pub struct Workload {
     pub current_link: Option<AbsolutePath>,
     /// A host-specific file to copy into each static release.
     pub carry: Option<Carry>,
+    /// A private file of `NAME=value` lines, which a `[program]` gets as variables. `idunn env` edits it.
+    pub(crate) environment_file: Option<AbsolutePath>,
+    /// The isolation of a service.
+    pub(crate) hardening: Option<Hardening>,
 }
 
 /// The driver that runs a target.
@@ -235,6 +260,14 @@ pub enum WorkloadDriver {
     SystemdTransient,
     /// No process. A symlink points to the release that a web server serves.
     StaticRelease,
+}
+
+/// The isolation of a service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Hardening {
+    /// The sandbox of the workload driver, which is also the default.
+    Strict,
 }
 
 /// The network access of a process.
@@ -273,8 +306,7 @@ pub struct RuntimeIdentity {
 
 /// The route through which clients reach a service or site.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(deny_unknown_fields, transform = add_fields::<web::WebFields>)]
-#[schemars(transform = add_fields::<upstream::RouteFields>)]
+#[serde(deny_unknown_fields)]
 pub struct Route {
     /// The proxy that forwards client traffic.
     #[serde(default)]
@@ -307,12 +339,29 @@ pub struct Route {
     pub tls_certificate_file: Option<AbsolutePath>,
     /// The PEM private key for an `https://` `public_url`.
     pub tls_key_file: Option<AbsolutePath>,
+    /// Obtains and renews the certificate of `public_url`. Setting it accepts the authority's terms of service.
+    pub(crate) acme: Option<web::Acme>,
+    /// The port on which HTTP requests are redirected to an `https://` `public_url`. Defaults to 80 with `acme`, and to
+    /// none without.
+    #[schemars(range(min = 1))]
+    pub(crate) redirect_port: Option<u16>,
+    /// Further host names that are served like `public_url`.
+    #[serde(default)]
+    pub(crate) aliases: Vec<HostName>,
+    /// Host names whose requests are redirected to `public_url`.
+    #[serde(default)]
+    pub(crate) redirect_from: Vec<HostName>,
+    /// An HTML file that the public host names serve, with status 503, while the service is down.
+    pub(crate) maintenance_page: Option<AbsolutePath>,
+    /// The address on which instances listen. Must be `127.0.0.1`.
+    pub(crate) private_host: Option<IpAddress>,
+    /// The systemd unit of nginx in upstream's bindings. Idunn signals the process in `--nginx-pid-file` instead.
+    pub(crate) reload_unit: Option<LeafName>,
 }
 
 /// The proxy that forwards client traffic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-#[schemars(transform = add_value("nginx-stream-udp", "Upstream's UDP driver, which selects `l4`."))]
 pub enum RouteDriver {
     /// nginx as a TCP proxy.
     NginxStreamTcp,
@@ -320,8 +369,9 @@ pub enum RouteDriver {
     NginxHttp,
     /// Idunn's built-in TCP and UDP proxy.
     #[default]
-    #[serde(alias = "nginx-stream-udp")]
     L4,
+    /// Upstream's UDP driver, which selects `l4`.
+    NginxStreamUdp,
 }
 
 /// The location of the write lease, which lets one process at a time write state.
@@ -384,8 +434,7 @@ pub enum Strategy {
 
 /// The timeout of each deployment phase, in seconds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
-#[schemars(deny_unknown_fields, transform = add_fields::<upstream::DeadlineFields>)]
+#[serde(deny_unknown_fields, default)]
 pub struct Deadlines {
     /// The timeout for installing the built release.
     #[schemars(range(min = 1))]
@@ -400,20 +449,43 @@ pub struct Deadlines {
     #[schemars(range(min = 1))]
     pub letting_go: u32,
     /// The timeout for revoking write access from all processes.
-    #[schemars(range(min = 1))]
-    pub fencing: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1), extend("default" = DEFAULT_FENCING_SECONDS))]
+    fencing: Option<u32>,
     /// The timeout of the state migration, during which writes are paused.
     #[schemars(range(min = 1))]
     pub migrating: u32,
     /// The timeout for the new process to become ready.
-    #[schemars(range(min = 1))]
-    pub ready: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1), extend("default" = DEFAULT_READY_SECONDS))]
+    ready: Option<u32>,
     /// The timeout for moving the route to the new process.
-    #[schemars(range(min = 1))]
-    pub routing: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1), extend("default" = DEFAULT_ROUTING_SECONDS))]
+    routing: Option<u32>,
     /// The timeout for cleaning up after a failed deployment.
     #[schemars(range(min = 1))]
     pub aborting: u32,
+    /// Another name for `fencing`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 86_400))]
+    fencing_seconds: Option<u32>,
+    /// The minimum of `fencing`, which is also the timeout for granting the write lease.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 86_400))]
+    leasing_seconds: Option<u32>,
+    /// Another name for `ready`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 86_400))]
+    awaiting_ready_seconds: Option<u32>,
+    /// Another name for `routing`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 86_400))]
+    routing_seconds: Option<u32>,
+    /// The minimum of `routing`, which is also the timeout of the final readiness check.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 86_400))]
+    committing_seconds: Option<u32>,
 }
 
 /// The host that runs a target.
@@ -478,12 +550,36 @@ impl Default for Deadlines {
             starting: 120,
             warming: 300,
             letting_go: 10,
-            fencing: 120,
+            fencing: None,
             migrating: 600,
-            ready: 300,
-            routing: 120,
+            ready: None,
+            routing: None,
             aborting: 300,
+            fencing_seconds: None,
+            leasing_seconds: None,
+            awaiting_ready_seconds: None,
+            routing_seconds: None,
+            committing_seconds: None,
         }
+    }
+}
+
+impl Deadlines {
+    /// Returns the timeout for revoking write access, under either of its names.
+    pub(crate) fn fencing(&self) -> u32 {
+        let seconds = self.fencing_seconds.or(self.fencing).unwrap_or(DEFAULT_FENCING_SECONDS);
+        seconds.max(self.leasing_seconds.unwrap_or(0))
+    }
+
+    /// Returns the timeout for becoming ready, under either of its names.
+    pub(crate) fn ready(&self) -> u32 {
+        self.awaiting_ready_seconds.or(self.ready).unwrap_or(DEFAULT_READY_SECONDS)
+    }
+
+    /// Returns the timeout for moving the route, under either of its names.
+    pub(crate) fn routing(&self) -> u32 {
+        let seconds = self.routing_seconds.or(self.routing).unwrap_or(DEFAULT_ROUTING_SECONDS);
+        seconds.max(self.committing_seconds.unwrap_or(0))
     }
 }
 

@@ -3,7 +3,6 @@
 //!
 //! [`Document::read`] checks the syntax, then the type's JSON Schema, and finally the type's own rules ([`Strict`]).
 
-pub(crate) mod extension;
 mod structure;
 #[cfg(test)]
 mod tests;
@@ -111,14 +110,8 @@ pub trait Strict: DeserializeOwned + JsonSchema {
     /// Reports invalid or inconsistent values.
     fn check(&self, findings: &mut Findings);
 
-    /// Reports invalid or inconsistent values among the fields that only the document's text holds.
-    fn check_document(_document: &Document<Self>, _findings: &mut Findings) {}
-
     /// Expands shorthand into the fields that it stands for, and reports fields that conflict with it.
     fn expand(&mut self, _findings: &mut Findings) {}
-
-    /// Applies the fields of `text` that are other names for the type's own.
-    fn apply_aliases(&mut self, _text: &str) {}
 
     /// Reports known but unsupported features in a text that violates the schema. They replace the schema's errors.
     fn find_unsupported(_text: &str, _findings: &mut Findings) {}
@@ -141,7 +134,6 @@ impl<T: Strict> Document<T> {
         let document = Self::read_frozen(name, bytes)?;
         let mut findings = Findings::default();
         document.value.check(&mut findings);
-        T::check_document(&document, &mut findings);
         let problems = findings.in_file(name, &document.text);
         if problems.is_empty() { Ok(document) } else { Err(sorted(problems)) }
     }
@@ -183,7 +175,6 @@ impl<T: Strict> Document<T> {
         }
         let mut value: T = toml::from_str(text).map_err(|error| Problems(vec![to_problem(&error)]))?;
         let mut findings = Findings::default();
-        value.apply_aliases(text);
         value.expand(&mut findings);
         if !findings.0.is_empty() {
             return Err(sorted(findings.in_file(name, text)));

@@ -13,9 +13,8 @@ mod tests;
 mod upstream;
 mod web;
 
-use crate::config::document::extension::{add_fields, add_value};
 use crate::config::document::text::{
-    EnvironmentName, HttpsUrl, LeafName, NameText, Program, RelativePath, Sha256, Word,
+    EnvironmentName, HttpsUrl, LeafName, NameText, Program, RelativePath, ServedDirectory, Sha256, Word,
 };
 use idunn_runtime::Name;
 pub(crate) use program::ExternalDatabase;
@@ -138,7 +137,7 @@ pub struct ExternalInput {
 
 /// A file or directory in the release.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(deny_unknown_fields, transform = add_fields::<upstream::ArtifactFields>)]
+#[serde(deny_unknown_fields)]
 pub struct Artifact {
     /// The name by which other fields refer to the artifact.
     #[schemars(with = "NameText")]
@@ -157,6 +156,9 @@ pub struct Artifact {
     /// Whether the file is executable.
     #[serde(default)]
     pub executable: bool,
+    /// The only executable files of a directory, relative to it. If omitted, each file keeps its executable bit.
+    #[serde(default)]
+    pub(crate) executable_members: BTreeSet<RelativePath>,
 }
 
 /// The origin of an artifact.
@@ -218,17 +220,17 @@ pub enum Argument {
 /// The protocol of a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-#[schemars(transform = add_value("rudp", "The reliable UDP protocol of CultMesh."))]
 pub enum Transport {
     /// HTTP/1.1.
     Http,
     /// Any protocol over TCP.
     Tcp,
     /// Any protocol over UDP. Presence requests arrive on the same socket.
-    #[serde(alias = "rudp")]
     Udp,
     /// No client traffic.
     Private,
+    /// The reliable UDP protocol of CultMesh.
+    Rudp,
 }
 
 /// The health reporting settings of a service.
@@ -242,11 +244,16 @@ pub struct Health {
 
 /// Static files that a web server serves.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(deny_unknown_fields, transform = add_fields::<web::SiteFields>)]
+#[serde(deny_unknown_fields)]
 pub struct StaticRelease {
     /// The artifact to publish.
     #[schemars(with = "NameText")]
     pub artifact: Name,
+    /// Directories of the artifact in which the previous release's files stay available.
+    #[serde(default)]
+    pub(crate) keep_previous: Vec<RelativePath>,
+    /// The page for paths that match no file, such as `index.html` for a site that routes in the browser.
+    pub(crate) fallback: Option<ServedDirectory>,
 }
 
 /// The persistent state of a service, stored in the binding's `state_root`.
@@ -307,13 +314,15 @@ pub struct StateSlot {
 /// The storage format of a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-#[schemars(transform = add_value("external-directory", "A directory of files in any format."))]
 pub enum SlotKind {
     /// A CultCache file.
     CultcacheFile,
     /// Any other format.
-    #[serde(alias = "external-directory")]
     ExternalFile,
+    /// A directory of files in any format.
+    // The digest of the state contract, which running processes sign, does not tell the two external kinds apart.
+    #[serde(rename(serialize = "external-file"))]
+    ExternalDirectory,
 }
 
 /// The process that may write a slot.

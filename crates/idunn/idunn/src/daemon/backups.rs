@@ -63,7 +63,7 @@ impl BackupSchedule {
         if self.release != Some(release.id) {
             let built = daemon.release_store.get(&state.target, &release.id).ok()?;
             let binding = built.plan.binding();
-            let schedule = binding.backup().schedule.filter(|_| release.policy.needs_lease);
+            let schedule = binding.backup.schedule.as_ref().filter(|_| release.policy.needs_lease);
             self.release = Some(release.id);
             self.next = schedule.map(|schedule| {
                 // Count from the last backup, to catch up on one that fell due while the daemon was stopped.
@@ -101,7 +101,7 @@ fn report_if_due(daemon: &Daemon, state: &TargetState, reason: &str) -> Result<(
     };
     let built = daemon.release_store.get(target, &current.release.id)?;
     let binding = built.plan.binding();
-    let Some(schedule) = binding.backup().schedule else { return Ok(()) };
+    let Some(schedule) = binding.backup.schedule.as_ref() else { return Ok(()) };
     let newest = Snapshots::of(binding).newest_backup()?;
     let last_millis = newest.map_or(current.serving_since.unix_millis, |backup| backup.unix_millis);
     if schedule.next_after(last_millis / 1000) > unix_millis() / 1000 {

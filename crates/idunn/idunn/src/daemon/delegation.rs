@@ -107,6 +107,5 @@ fn serve(daemon: &Daemon, client: &UnixStream, uid: u32) -> Result<Reply, BoxErr
 fn is_allowed(binding: &Document<Binding>, uid: u32) -> bool {
     let has_uid = |login: &str| accounts::user(login).is_ok_and(|ids| ids.is_some_and(|(known, _)| known == uid));
     // `idunn up` reads such a name as a profile, which has other targets.
-    !binding.target.as_str().starts_with("profile:")
-        && binding.deploy().users.iter().any(|login| has_uid(login.as_str()))
+    !binding.target.as_str().starts_with("profile:") && binding.deploy.users.iter().any(|login| has_uid(login.as_str()))
 }

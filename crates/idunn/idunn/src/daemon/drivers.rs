@@ -127,7 +127,7 @@ impl Drivers {
     pub fn route(&self, binding: &Binding) -> Result<Option<Arc<dyn Route>>, route::Error> {
         let Some(route_config) = &binding.route else { return Ok(None) };
         let nginx_kind = match route_config.driver {
-            RouteDriver::L4 => None,
+            RouteDriver::L4 | RouteDriver::NginxStreamUdp => None,
             RouteDriver::NginxHttp => Some(Kind::Http),
             RouteDriver::NginxStreamTcp => Some(Kind::Stream),
         };

@@ -50,7 +50,7 @@ impl Daemon {
             // A restart after a crash changes nothing that could resolve an incident.
         } else if failure.is_none() {
             records.clear_initial_restore()?;
-            let settings = built.plan.binding().backup();
+            let settings = &built.plan.binding().backup;
             self.close_incidents(target, |cause| match cause {
                 Cause::Backup => settings.schedule.is_none(),
                 Cause::BackupCommand => settings.command.is_empty(),

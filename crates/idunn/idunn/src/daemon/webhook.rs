@@ -47,7 +47,7 @@ fn authenticate(daemon: &Daemon, target: &str, request: &Request) -> Result<Name
     if [SIGNATURE_HEADER, TOKEN_HEADER, STANDARD_SIGNATURE_HEADER].iter().all(|name| request.header(name).is_none()) {
         return Err("it has no header `X-Hub-Signature-256`, `X-Gitlab-Token` or `Webhook-Signature`".into());
     }
-    let path = daemon.bindings.of(&target)?.deploy().webhook_secret_file;
+    let path = daemon.bindings.of(&target)?.deploy.webhook_secret_file.clone();
     let path = path.ok_or_else(|| format!("the binding of {target} has no `deploy.webhook_secret_file`"))?;
     let secret = read_bounded(path.as_path()).map_err(|error| format!("cannot read {path}: {error}"))?;
     let secret = secret.trim_ascii();

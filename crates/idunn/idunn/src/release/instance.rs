@@ -80,9 +80,9 @@ fn rollout_policy(plan: &Plan) -> Result<RolloutPolicy, String> {
             // For the old process to release the write lease.
             lease_release: seconds(deadlines.letting_go) + worker_stop_time,
             // For revoking write access from all processes.
-            fencing: seconds(deadlines.fencing) + worker_stop_time,
-            ready: seconds(deadlines.ready),
-            routing: seconds(deadlines.routing),
+            fencing: seconds(deadlines.fencing()) + worker_stop_time,
+            ready: seconds(deadlines.ready()),
+            routing: seconds(deadlines.routing()),
             aborting: seconds(deadlines.aborting),
         },
         drain_timeout: seconds(binding.rollout.drain_seconds),
@@ -125,7 +125,7 @@ pub fn process_spec(built: &BuiltRelease, port_index: u8, signer: IdentityId) ->
     let transport = service.map_or(Transport::Private, |service| match service.transport {
         recipe::Transport::Http => Transport::Http,
         recipe::Transport::Tcp => Transport::Tcp,
-        recipe::Transport::Udp if recipe.uses_rudp() => Transport::Rudp,
+        recipe::Transport::Rudp => Transport::Rudp,
         recipe::Transport::Udp => Transport::Udp,
         recipe::Transport::Private => Transport::Private,
     });

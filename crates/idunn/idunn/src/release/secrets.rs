@@ -57,7 +57,11 @@ fn read_variables_secret(plan: &Plan) -> io::Result<Option<(EnvironmentName, Vec
 
 /// Returns the file from which [`read`] takes a secret.
 pub(crate) fn source(plan: &Plan, name: &EnvironmentName) -> Option<AbsolutePath> {
-    if name.as_str() == VARIABLES_SECRET { plan.binding().environment_file() } else { plan.secret_files().remove(name) }
+    if name.as_str() == VARIABLES_SECRET {
+        plan.binding().workload.environment_file.clone()
+    } else {
+        plan.secret_files().remove(name)
+    }
 }
 
 pub(super) fn read_file(name: &EnvironmentName, path: &AbsolutePath) -> io::Result<Vec<u8>> {
@@ -67,7 +71,7 @@ pub(super) fn read_file(name: &EnvironmentName, path: &AbsolutePath) -> io::Resu
 
 /// Reads the binding's `environment_file`, if it has one, and checks that the program gets its required variables.
 pub(crate) fn read_variables(plan: &Plan) -> io::Result<Option<BTreeMap<EnvironmentName, String>>> {
-    let Some(path) = plan.binding().environment_file() else { return Ok(None) };
+    let Some(path) = &plan.binding().workload.environment_file else { return Ok(None) };
     let mut variables = EnvironmentFile::read(path.as_path())?.variables();
     variables.retain(|name, _| !is_set_by_idunn(name));
     check_required_variables(plan, &variables)?;

@@ -141,7 +141,7 @@ impl Snapshots {
             target: binding.target.clone(),
             root: binding.snapshot_root(),
             state_root: binding.state_root().as_path().to_owned(),
-            is_configured: binding.backup().directory.is_some(),
+            is_configured: binding.backup.directory.is_some(),
         }
     }
 
@@ -292,7 +292,7 @@ impl Snapshots {
     /// Unlists the snapshots beyond the binding's retention, and returns all temporary directories for deletion. No
     /// snapshot may be in progress.
     pub(crate) fn expire(&self, binding: &Document<Binding>) -> io::Result<Vec<PathBuf>> {
-        let (settings, snapshots) = (binding.backup(), self.list()?);
+        let (settings, snapshots) = (&binding.backup, self.list()?);
         for (kind, retained) in
             [(Kind::Deployment, settings.retain_deployments), (Kind::Backup, settings.retain_backups)]
         {

@@ -149,7 +149,7 @@ impl Changes {
 /// therefore untried again once a file that it names has been corrected.
 pub(crate) fn binding_version(binding: &Document<Binding>) -> Digest {
     let mut text = binding.text().to_owned();
-    for path in binding.workload.secret_files.values().cloned().chain(binding.environment_file()) {
+    for path in binding.workload.secret_files.values().cloned().chain(binding.workload.environment_file.clone()) {
         let modified = path.as_path().metadata().and_then(|metadata| metadata.modified()).ok();
         let since_epoch = modified.and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
         text += &format!("\0{}", since_epoch.unwrap_or_default().as_nanos());

@@ -222,6 +222,7 @@ impl BindingWriter {
         let scheme = match transport.unwrap_or(Transport::Http) {
             Transport::Http => "http",
             Transport::Udp => "udp",
+            Transport::Rudp => "rudp",
             Transport::Tcp | Transport::Private => "tcp",
         };
         self.set_string("route.stable_endpoint", format!("{scheme}://{stable_address}"));

@@ -1,22 +1,15 @@
 //! The `[backup]` table of a binding: where snapshots of a service's state are stored, when, and for how long.
 
 use super::Binding;
+use crate::config::document::Findings;
 use crate::config::document::text::{AbsolutePath, ScheduleText, Word};
-use crate::config::document::{Document, Findings};
 use crate::config::recipe::Recipe;
 use schemars::JsonSchema;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 
-/// The top-level field that holds the table.
-#[derive(Default, Deserialize, JsonSchema)]
-pub(super) struct BackupField {
-    /// Snapshots and backups of the service's state.
-    backup: Option<Backup>,
-}
-
 /// Snapshots and backups of a service's state.
-#[derive(Clone, Debug, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Backup {
     /// Whether a deployment copies the state, for its trial run and to undo a failed start. If absent, it is true for a
@@ -68,10 +61,10 @@ pub(crate) enum SnapshotPolicy {
     Required,
 }
 
-impl Document<Binding> {
+impl Binding {
     /// Returns how deployments of `recipe` use snapshots.
     pub(crate) fn snapshot_policy(&self, recipe: &Recipe) -> SnapshotPolicy {
-        match self.backup().before_deployment {
+        match self.backup.before_deployment {
             Some(false) => SnapshotPolicy::Off,
             None if !recipe.has_step_before_release() && recipe.database_commands().is_none() => {
                 SnapshotPolicy::IfPossible
@@ -80,27 +73,20 @@ impl Document<Binding> {
         }
     }
 
-    /// Returns the `[backup]` table, or its defaults.
-    pub(crate) fn backup(&self) -> Backup {
-        self.extension::<BackupField>(&[]).backup.unwrap_or_default()
-    }
-
     pub(super) fn check_backup(&self, findings: &mut Findings) {
         let is_relative =
-            self.backup().command.first().is_some_and(|word| word.as_str().parse::<AbsolutePath>().is_err());
+            self.backup.command.first().is_some_and(|word| word.as_str().parse::<AbsolutePath>().is_err());
         findings.add_if(is_relative, &["backup", "command"], "must begin with the absolute path of a program");
     }
 
     /// Returns the directory of the target's snapshots.
     pub(crate) fn snapshot_root(&self) -> PathBuf {
-        match self.backup().directory {
+        match &self.backup.directory {
             Some(directory) => directory.as_path().join(super::paths::file_name(&self.target)),
             None => self.default_snapshot_root(),
         }
     }
-}
 
-impl Binding {
     /// Returns the directory of the target's snapshots unless `backup.directory` is set.
     pub(crate) fn default_snapshot_root(&self) -> PathBuf {
         self.state_root().as_path().with_added_extension("snapshots")

@@ -3,30 +3,18 @@
 use super::Binding;
 use crate::config::document::text::AbsolutePath;
 use crate::config::document::{Document, Findings};
-use schemars::JsonSchema;
-use serde::Deserialize;
 
-/// The field of `[workload]` that [`super::Workload`] lacks.
-#[derive(Default, Deserialize, JsonSchema)]
-pub(super) struct EnvironmentFileField {
-    /// A private file of `NAME=value` lines, which a `[program]` gets as variables. `idunn env` edits it.
-    environment_file: Option<AbsolutePath>,
-}
-
-impl Document<Binding> {
-    /// Returns `workload.environment_file`.
-    pub(crate) fn environment_file(&self) -> Option<AbsolutePath> {
-        self.extension::<EnvironmentFileField>(&["workload"]).environment_file
-    }
-
+impl Binding {
     pub(super) fn check_environment_file(&self, findings: &mut Findings) {
         findings.add_if(
-            self.is_site() && self.environment_file().is_some(),
+            self.is_site() && self.workload.environment_file.is_some(),
             &["workload", "environment_file"],
             "applies only to services: a site's build gets `runners.NAME.environment`",
         );
     }
+}
 
+impl Document<Binding> {
     /// Returns the binding with `workload.environment_file` added and all other text unchanged, if it finds a place.
     pub(crate) fn with_environment_file(&self, path: &AbsolutePath) -> Option<Self> {
         let line = format!("environment_file = \"{path}\"\n");
@@ -41,6 +29,6 @@ impl Document<Binding> {
             }
         }
         let mut parsed = candidates.iter().filter_map(|text| Self::read(self.name(), text.as_bytes()).ok());
-        parsed.find(|edited| edited.environment_file().as_ref() == Some(path))
+        parsed.find(|edited| edited.workload.environment_file.as_ref() == Some(path))
     }
 }

@@ -77,7 +77,7 @@ impl Binding {
     pub fn route_config(&self) -> Option<AbsolutePath> {
         let route = self.route.as_ref()?;
         let kind = match route.driver {
-            RouteDriver::L4 => return None,
+            RouteDriver::L4 | RouteDriver::NginxStreamUdp => return None,
             RouteDriver::NginxHttp => "http",
             RouteDriver::NginxStreamTcp => "stream",
         };

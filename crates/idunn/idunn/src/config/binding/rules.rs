@@ -63,17 +63,10 @@ impl Strict for Binding {
             findings.add_if(no_destination, &["incidents"], "set `webhook_file` or `command`");
         }
         self.check_paths(findings);
-    }
-
-    fn check_document(document: &Document<Self>, findings: &mut Findings) {
-        document.check_web(findings);
-        document.check_backup(findings);
-        document.check_environment_file(findings);
-        document.check_upstream_fields(findings);
-    }
-
-    fn apply_aliases(&mut self, text: &str) {
-        self.deadlines.apply_upstream_fields(text);
+        self.check_web(findings);
+        self.check_backup(findings);
+        self.check_environment_file(findings);
+        self.check_upstream_fields(findings);
     }
 
     fn find_unsupported(text: &str, findings: &mut Findings) {
@@ -177,7 +170,7 @@ impl Binding {
             &["route", "stable_endpoint"],
             "must begin with `http://` for the driver `nginx-http`",
         );
-        let is_l4 = route.driver == RouteDriver::L4;
+        let is_l4 = matches!(route.driver, RouteDriver::L4 | RouteDriver::NginxStreamUdp);
         let is_udp = route.stable_endpoint.is_udp();
         let path = ["route", "stable_endpoint"];
         let message = "UDP requires the driver `l4`, because nginx drops UDP sessions on every reload";

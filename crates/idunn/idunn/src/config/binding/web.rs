@@ -1,36 +1,17 @@
-//! The fields of a binding's `[route]` for host names, automatic certificates and redirects, and the rules for TLS and
-//! for the routes of static sites.
+//! The host names, automatic certificates and redirects of a binding's `[route]`, and the rules for TLS and for the
+//! routes of static sites.
 
-use super::{Binding, RouteDriver, WorkloadDriver, parse_default};
+use super::{Binding, Route, RouteDriver, WorkloadDriver, parse_default};
+use crate::config::document::Findings;
 use crate::config::document::text::{AbsolutePath, HostName, HttpsUrl};
-use crate::config::document::{Document, Findings};
 use schemars::JsonSchema;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 /// The port on which certificate authorities request the response to a challenge.
 const HTTP_PORT: u16 = 80;
 
 /// The most host names of one route.
 const MAX_HOST_NAMES: usize = 32;
-
-/// The fields of `[route]` that [`super::Route`] lacks.
-#[derive(Default, Deserialize, JsonSchema)]
-pub(super) struct WebFields {
-    /// Obtains and renews the certificate of `public_url`. Setting it accepts the authority's terms of service.
-    acme: Option<Acme>,
-    /// The port on which HTTP requests are redirected to an `https://` `public_url`. Defaults to 80 with `acme`, and to
-    /// none without.
-    #[schemars(range(min = 1))]
-    redirect_port: Option<u16>,
-    /// Further host names that are served like `public_url`.
-    #[serde(default)]
-    aliases: Vec<HostName>,
-    /// Host names whose requests are redirected to `public_url`.
-    #[serde(default)]
-    redirect_from: Vec<HostName>,
-    /// An HTML file that the public host names serve, with status 503, while the service is down.
-    maintenance_page: Option<AbsolutePath>,
-}
 
 /// A host name of a route.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,7 +23,7 @@ pub(crate) struct PublicName {
 }
 
 /// A certificate authority that implements ACME.
-#[derive(Clone, Debug, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Acme {
     /// The URL of the authority's directory. Defaults to Let's Encrypt.
@@ -61,27 +42,25 @@ impl Binding {
     pub(crate) fn is_site(&self) -> bool {
         self.workload.driver == WorkloadDriver::StaticRelease
     }
-}
 
-impl Document<Binding> {
     /// Returns `route.acme`.
-    pub(crate) fn acme(&self) -> Option<Acme> {
-        self.extension::<WebFields>(&["route"]).acme
+    pub(crate) fn acme(&self) -> Option<&Acme> {
+        self.route.as_ref()?.acme.as_ref()
     }
 
     /// Returns the port of the redirect from HTTP, if there is one.
     pub(crate) fn redirect_port(&self) -> Option<u16> {
-        let fields = self.extension::<WebFields>(&["route"]);
-        fields.redirect_port.or(fields.acme.map(|_| HTTP_PORT))
+        let route = self.route.as_ref()?;
+        route.redirect_port.or(route.acme.as_ref().map(|_| HTTP_PORT))
     }
 
     /// Returns the host name of `public_url`, followed by the route's other names.
     pub(crate) fn public_names(&self) -> Vec<PublicName> {
-        let Some(url) = self.route.as_ref().and_then(|route| route.public_url.as_ref()) else { return Vec::new() };
-        let fields = self.extension::<WebFields>(&["route"]);
+        let Some(route) = &self.route else { return Vec::new() };
+        let Some(url) = &route.public_url else { return Vec::new() };
         let served =
-            [url.parts().1].into_iter().chain(fields.aliases.iter().map(HostName::as_str)).map(|name| (name, false));
-        let redirected = fields.redirect_from.iter().map(|name| (name.as_str(), true));
+            [url.parts().1].into_iter().chain(route.aliases.iter().map(HostName::as_str)).map(|name| (name, false));
+        let redirected = route.redirect_from.iter().map(|name| (name.as_str(), true));
         let normalize = |(name, is_redirected): (&str, bool)| PublicName {
             name: name.trim_end_matches('.').to_ascii_lowercase(),
             is_redirected,
@@ -90,8 +69,8 @@ impl Document<Binding> {
     }
 
     /// Returns `route.maintenance_page`.
-    pub(crate) fn maintenance_page(&self) -> Option<AbsolutePath> {
-        self.extension::<WebFields>(&["route"]).maintenance_page
+    pub(crate) fn maintenance_page(&self) -> Option<&AbsolutePath> {
+        self.route.as_ref()?.maintenance_page.as_ref()
     }
 
     /// Whether one of this route's further names is also a name of `other`.
@@ -99,16 +78,16 @@ impl Document<Binding> {
         self.public_names().iter().skip(1).any(|own| other.public_names().iter().any(|theirs| theirs.name == own.name))
     }
 
-    fn check_public_names(&self, has_public_url: bool, findings: &mut Findings) {
-        let fields = self.extension::<WebFields>(&["route"]);
+    fn check_public_names(&self, route: &Route, findings: &mut Findings) {
+        let has_public_url = route.public_url.is_some();
         for (is_set, field) in [
-            (!fields.aliases.is_empty(), "aliases"),
-            (!fields.redirect_from.is_empty(), "redirect_from"),
-            (fields.maintenance_page.is_some(), "maintenance_page"),
+            (!route.aliases.is_empty(), "aliases"),
+            (!route.redirect_from.is_empty(), "redirect_from"),
+            (route.maintenance_page.is_some(), "maintenance_page"),
         ] {
             findings.add_if(is_set && !has_public_url, &["route", field], "requires `public_url`");
         }
-        let is_unused = fields.maintenance_page.is_some() && self.is_site();
+        let is_unused = route.maintenance_page.is_some() && self.is_site();
         findings.add_if(is_unused, &["route", "maintenance_page"], "applies only to services, not to static releases");
         let names = self.public_names();
         findings.add_if(names.len() > MAX_HOST_NAMES, &["route"], "has more than 32 host names");
@@ -117,7 +96,7 @@ impl Document<Binding> {
         findings.add_if(distinct.len() < names.len(), &["route"], message);
         let has_address = names.iter().skip(1).any(|public| public.name.parse::<std::net::IpAddr>().is_ok());
         findings.add_if(
-            has_address && fields.acme.is_some(),
+            has_address && route.acme.is_some(),
             &["route"],
             "must have host names, not addresses, for `acme`",
         );
@@ -125,7 +104,7 @@ impl Document<Binding> {
 
     pub(super) fn check_web(&self, findings: &mut Findings) {
         let Some(route) = &self.route else { return };
-        self.check_public_names(route.public_url.is_some(), findings);
+        self.check_public_names(route, findings);
         let mut reject_if = |invalid, field, message| findings.add_if(invalid, &["route", field], message);
         let public_url = route.public_url.as_ref().map(|url| url.parts());
         let has_tls = public_url.is_some_and(|(has_tls, ..)| has_tls);

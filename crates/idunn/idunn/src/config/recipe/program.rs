@@ -9,11 +9,10 @@ use super::{
     Argument, Artifact, Health, Migration, PREVIOUS_STATE_ROOT, Recipe, Recovery, STATE_ROOT, Service, SlotKind,
     SlotStartup, SourceKind, State, StateSlot, Step, StepPhase, Transport, Writer, current_directory,
 };
-use crate::config::document::extension::add_fields;
+use crate::config::document::Findings;
 use crate::config::document::text::{
     EnvironmentName, HostHeader, NameText, RelativePath, ScheduleText, ServedDirectory, UrlPath, UrlPrefix, Word,
 };
-use crate::config::document::{Document, Findings};
 use idunn_runtime::Name;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -142,29 +141,6 @@ pub struct Job {
     pub timeout_seconds: u32,
 }
 
-/// The fields of `[program.health]` that [`HealthCheck`] lacks.
-#[derive(Default, Deserialize, JsonSchema)]
-struct HealthFields {
-    /// The `Host` header of HTTP checks. Defaults to the host of the binding's `route.public_url`.
-    host: Option<HostHeader>,
-    /// The share of responses with a 5xx status that opens an incident. Defaults to 5; with 0, none opens.
-    #[schemars(range(max = 100))]
-    server_error_percent: Option<u32>,
-}
-
-impl Document<Recipe> {
-    /// Returns `program.health.host`.
-    pub(crate) fn health_host(&self) -> Option<HostHeader> {
-        self.extension::<HealthFields>(&["program", "health"]).host
-    }
-
-    /// Returns `program.health.server_error_percent` or its default.
-    pub(crate) fn server_error_percent(&self) -> u32 {
-        let fields = self.extension::<HealthFields>(&["program", "health"]);
-        fields.server_error_percent.unwrap_or(DEFAULT_SERVER_ERROR_PERCENT)
-    }
-}
-
 /// The state migration of a supervised program.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -178,8 +154,7 @@ pub struct ProgramMigration {
 
 /// The health check of a supervised program.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
-#[schemars(deny_unknown_fields, transform = add_fields::<HealthFields>)]
+#[serde(deny_unknown_fields, default)]
 pub struct HealthCheck {
     /// A path for which `GET` must return a status from 200 to 399.
     pub http: Option<UrlPath>,
@@ -194,15 +169,36 @@ pub struct HealthCheck {
     /// The timeout of one check.
     #[schemars(range(min = 1, max = 60))]
     pub timeout_seconds: u32,
+    /// The `Host` header of HTTP checks. Defaults to the host of the binding's `route.public_url`.
+    #[serde(skip_serializing)]
+    pub(crate) host: Option<HostHeader>,
+    /// The share of responses with a 5xx status that opens an incident. Defaults to 5; with 0, none opens.
+    #[schemars(range(max = 100))]
+    #[serde(skip_serializing)]
+    pub(crate) server_error_percent: Option<u32>,
 }
 
 impl Default for HealthCheck {
     fn default() -> Self {
-        Self { http: None, command: Vec::new(), start_seconds: 60, interval_seconds: 10, timeout_seconds: 2 }
+        Self {
+            http: None,
+            command: Vec::new(),
+            start_seconds: 60,
+            interval_seconds: 10,
+            timeout_seconds: 2,
+            host: None,
+            server_error_percent: None,
+        }
     }
 }
 
 impl Recipe {
+    /// Returns `program.health.server_error_percent` or its default.
+    pub(crate) fn server_error_percent(&self) -> u32 {
+        let percent = self.program.as_ref().and_then(|program| program.health.server_error_percent);
+        percent.unwrap_or(DEFAULT_SERVER_ERROR_PERCENT)
+    }
+
     /// Returns whether `program.before_release` is set.
     pub(crate) fn has_step_before_release(&self) -> bool {
         self.program.as_ref().is_some_and(|program| !program.before_release.is_empty())
@@ -258,6 +254,7 @@ impl Recipe {
                 destination: parse_literal("app"),
                 expected_sha256: None,
                 executable: false,
+                executable_members: BTreeSet::new(),
             });
         }
         if let Some(generation) = program.state {
@@ -296,6 +293,7 @@ impl Recipe {
             destination: parse_literal(ARTIFACT),
             expected_sha256: None,
             executable: true,
+            executable_members: BTreeSet::new(),
         });
         Migration {
             executable_artifact: parse_literal(ARTIFACT),
@@ -318,7 +316,7 @@ impl Recipe {
         reject_if(program.command.is_empty(), "command", "name the program to run");
         reject_if(program.state.is_some() && self.state.is_some(), "state", "cannot be combined with `[state]`");
         reject_if(
-            program.transport == Transport::Udp,
+            matches!(program.transport, Transport::Udp | Transport::Rudp),
             "transport",
             "the supervisor does not proxy UDP: use `[service]`",
         );

@@ -8,17 +8,13 @@ use super::{
     Argument, DependencyKind, DependencyStartup, Migration, PREVIOUS_STATE_ROOT, Recipe, STATE_ROOT, SlotStartup,
     SourceKind, State, Transport, Writer,
 };
-use crate::config::document::{Document, Findings, Strict};
+use crate::config::document::{Findings, Strict};
 use crate::release::MANIFEST;
 use idunn_runtime::Name;
 
 impl Strict for Recipe {
     fn expand(&mut self, findings: &mut Findings) {
         self.expand_program(findings);
-    }
-
-    fn check_document(document: &Document<Self>, findings: &mut Findings) {
-        document.check_upstream_fields(findings);
     }
 
     fn check(&self, findings: &mut Findings) {
@@ -43,6 +39,7 @@ impl Strict for Recipe {
             }
         }
         self.check_state(findings);
+        self.check_upstream_fields(findings);
         for (index, dependency) in self.dependencies.iter().enumerate() {
             let starts_too_late = dependency.kind == DependencyKind::Bootstrap
                 && dependency.startup == Some(DependencyStartup::BeforePromotion);

@@ -1,21 +1,8 @@
 //! The recipe's fields for web serving: static files, and the assets that outlive their release.
 
 use super::Recipe;
-use crate::config::document::Document;
 use crate::config::document::text::{RelativePath, ServedDirectory};
-use schemars::JsonSchema;
-use serde::Deserialize;
 use std::path::{Path, PathBuf};
-
-/// The fields of `[static_release]` that [`super::StaticRelease`] lacks.
-#[derive(Default, Deserialize, JsonSchema)]
-pub(super) struct SiteFields {
-    /// Directories of the artifact in which the previous release's files stay available.
-    #[serde(default)]
-    keep_previous: Vec<RelativePath>,
-    /// The page for paths that match no file, such as `index.html` for a site that routes in the browser.
-    fallback: Option<ServedDirectory>,
-}
 
 impl Recipe {
     /// Returns the directory of a release that holds the site, or the program's files. It is relative to the release,
@@ -28,19 +15,18 @@ impl Recipe {
         };
         Path::new(artifact.map_or("", |artifact| artifact.destination.as_str()))
     }
-}
 
-impl Document<Recipe> {
     /// Returns `static_release.fallback`.
-    pub(crate) fn site_fallback(&self) -> Option<ServedDirectory> {
-        self.extension::<SiteFields>(&["static_release"]).fallback
+    pub(crate) fn site_fallback(&self) -> Option<&ServedDirectory> {
+        self.static_release.as_ref()?.fallback.as_ref()
     }
 
     /// Returns the directories of `keep_previous`, relative to the release.
     pub(crate) fn kept_directories(&self) -> Vec<PathBuf> {
-        let directories = match &self.program {
-            Some(program) => program.keep_previous.clone(),
-            None => self.extension::<SiteFields>(&["static_release"]).keep_previous,
+        let directories = match (&self.program, &self.static_release) {
+            (Some(program), _) => &program.keep_previous,
+            (None, Some(site)) => &site.keep_previous,
+            (None, None) => return Vec::new(),
         };
         let below_content = |directory: &RelativePath| match directory.as_str() {
             "." => self.content_directory().to_owned(),

@@ -168,6 +168,7 @@ pub(crate) fn wrap(
     launch.read_write.extend(start.trial_copy.clone());
     let public_url = binding.route.as_ref().and_then(|route| route.public_url.as_ref());
     let public_host = public_url.map(|url| url.parts().1.to_owned());
+    let health_host = program.health.host.as_ref().map(|host| host.to_string()).or(public_host);
     let served_names = binding.public_names().into_iter().filter(|public| !public.is_redirected);
     let config = Config {
         program,
@@ -175,7 +176,7 @@ pub(crate) fn wrap(
         state: recipe.state.as_ref().map(|_| binding.state_root().as_path().to_owned()),
         needs_lease: recipe.needs_write_lease(),
         start,
-        health_host: recipe.health_host().map(|host| host.to_string()).or(public_host),
+        health_host,
         host_names: served_names.map(|public| public.name).collect(),
         has_network: binding.workload.network != Network::None,
         bundle: bundle.to_owned(),

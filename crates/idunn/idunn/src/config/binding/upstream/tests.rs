@@ -95,12 +95,12 @@ fn upstream_fields_survive_in_a_stored_plan() {
     let stored = serde_json::to_string(&parse_and_admit(RECIPE, BINDING).unwrap()).unwrap();
     let plan: Plan = serde_json::from_str(&stored).unwrap();
     let recipe = plan.recipe();
-    assert!(recipe.uses_rudp());
-    assert!(recipe.executable_members(&recipe.artifacts[0]).is_empty());
-    assert_eq!(recipe.executable_members(&recipe.artifacts[1]).first().unwrap().as_str(), "bin/render");
+    assert_eq!(recipe.service.as_ref().unwrap().transport, crate::config::recipe::Transport::Rudp);
+    assert!(recipe.artifacts[0].executable_members.is_empty());
+    assert_eq!(recipe.artifacts[1].executable_members.first().unwrap().as_str(), "bin/render");
     let binding = plan.binding();
-    assert_eq!(binding.route.as_ref().unwrap().driver, RouteDriver::L4);
-    assert_eq!([binding.deadlines.fencing, binding.deadlines.ready, binding.deadlines.routing], [7, 9, 13]);
+    assert_eq!(binding.route.as_ref().unwrap().driver, RouteDriver::NginxStreamUdp);
+    assert_eq!([binding.deadlines.fencing(), binding.deadlines.ready(), binding.deadlines.routing()], [7, 9, 13]);
     let noted: Vec<String> = binding.upstream_notes().into_iter().map(|note| note.field).collect();
     assert_eq!(noted, ["repository.checkout", "route.driver"]);
 }
