@@ -27,10 +27,10 @@ pub enum Durability {
 /// # Errors
 /// When it is not installed.
 pub fn mke2fs() -> io::Result<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let directories = std::env::split_paths(&path).chain(["/usr/sbin".into(), "/sbin".into()]);
-    let found = directories.map(|directory| directory.join("mke2fs")).find(|program| program.is_file());
-    found.ok_or_else(|| io::Error::other("mke2fs is not installed on the host; install the package e2fsprogs"))
+    let mut path = std::env::var_os("PATH").unwrap_or_default();
+    path.push(":/usr/sbin:/sbin");
+    which::which_in("mke2fs", Some(path), "/")
+        .map_err(|_| io::Error::other("mke2fs is not installed on the host; install the package e2fsprogs"))
 }
 
 /// Creates a file system that fills `image`. The image must contain only zeros, and it stays sparse.

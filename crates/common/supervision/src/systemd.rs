@@ -6,8 +6,7 @@ use rustix::time::{ClockId, clock_gettime};
 use std::collections::HashMap;
 use std::io;
 use std::time::Duration;
-use zbus::blocking::{Connection, connection};
-use zbus::zvariant::{DynamicType, OwnedObjectPath, OwnedValue, Value};
+use zbus::{Connection, DynamicType, OwnedObjectPath, OwnedVariant, Variant, block_on, connection};
 
 const BUS_NAME: &str = "org.freedesktop.systemd1";
 const MANAGER_INTERFACE: &str = "org.freedesktop.systemd1.Manager";
@@ -90,7 +89,7 @@ impl Bus {
         match &*connection {
             Some(connection) => Ok(connection.clone()),
             None => {
-                let new = connection::Builder::system()?.method_timeout(self.timeout).build()?;
+                let new = block_on(connection::Builder::system().method_timeout(self.timeout).build())?;
                 Ok(connection.insert(new).clone())
             }
         }
@@ -99,11 +98,13 @@ impl Bus {
     fn call<B, R>(&self, path: &str, interface: &str, method: &str, body: &B) -> zbus::Result<R>
     where
         B: serde::Serialize + DynamicType,
-        R: for<'d> zbus::zvariant::DynamicDeserialize<'d>,
+        R: for<'d> zbus::wire::DynamicDeserialize<'d>,
     {
         let result = self
             .connection()
-            .and_then(|connection| connection.call_method(Some(BUS_NAME), path, Some(interface), method, body))
+            .and_then(|connection| {
+                block_on(connection.call_method(Some(BUS_NAME), path, Some(interface), method, body))
+            })
             .and_then(|reply| reply.body().deserialize());
         if matches!(result, Err(zbus::Error::InputOutput(_))) {
             *self.connection.lock() = None;
@@ -114,14 +115,14 @@ impl Bus {
     fn call_manager<B, R>(&self, method: &str, body: &B) -> zbus::Result<R>
     where
         B: serde::Serialize + DynamicType,
-        R: for<'d> zbus::zvariant::DynamicDeserialize<'d>,
+        R: for<'d> zbus::wire::DynamicDeserialize<'d>,
     {
         self.call(MANAGER_PATH, MANAGER_INTERFACE, method, body)
     }
 
     /// The major version.
     pub fn version(&self) -> Result<u32, Error> {
-        let version: zbus::Result<OwnedValue> =
+        let version: zbus::Result<OwnedVariant> =
             self.call(MANAGER_PATH, PROPERTIES_INTERFACE, "Get", &(MANAGER_INTERFACE, "Version"));
         let version = version.map_err(|error| bus_error("ask systemd for its version".to_owned(), error))?;
         let text = String::try_from(version).unwrap_or_default();
@@ -131,8 +132,8 @@ impl Bus {
     }
 
     /// Starts a transient unit.
-    pub fn start_transient(&self, unit: &str, properties: Vec<(&str, Value<'_>)>) -> Result<(), Error> {
-        let auxiliary_units: Vec<(&str, Vec<(&str, Value<'_>)>)> = Vec::new();
+    pub fn start_transient(&self, unit: &str, properties: Vec<(&str, Variant<'_>)>) -> Result<(), Error> {
+        let auxiliary_units: Vec<(&str, Vec<(&str, Variant<'_>)>)> = Vec::new();
         check_start_job(unit, self.call_manager("StartTransientUnit", &(unit, "fail", properties, auxiliary_units)))
     }
 
@@ -159,7 +160,7 @@ impl Bus {
             result => result.map_err(|error| bus_error(action(), error))?,
         };
         // An empty interface name selects all interfaces.
-        let properties: HashMap<String, OwnedValue> =
+        let properties: HashMap<String, OwnedVariant> =
             match self.call(path.as_str(), PROPERTIES_INTERFACE, "GetAll", &"") {
                 Err(error) if is_no_such_unit(&error) => return Ok(None),
                 result => result.map_err(|error| bus_error(action(), error))?,
@@ -212,18 +213,18 @@ impl Bus {
 }
 
 /// A unit's properties. One that is missing or has an unexpected type reads as its default.
-struct Properties(HashMap<String, OwnedValue>);
+struct Properties(HashMap<String, OwnedVariant>);
 
 impl Properties {
     /// Whether the unit has a pending job, that is, a nonzero job ID.
     fn has_job(&self) -> bool {
         match self.0.get("Job").map(|job| &**job) {
-            Some(Value::Structure(job)) => !matches!(job.fields().first(), Some(Value::U32(0))),
+            Some(Variant::Structure(job)) => !matches!(job.fields().first(), Some(Variant::U32(0))),
             _ => false,
         }
     }
 
-    fn take<T: TryFrom<OwnedValue> + Default>(&mut self, name: &str) -> T {
+    fn take<T: TryFrom<OwnedVariant> + Default>(&mut self, name: &str) -> T {
         self.0.remove(name).and_then(|value| T::try_from(value).ok()).unwrap_or_default()
     }
 }

@@ -77,7 +77,6 @@ impl DocumentServer {
     }
 
     /// Whether a client has a subscription, and therefore needs [`publish`](Self::publish).
-    #[doc(hidden)]
     #[must_use]
     pub fn has_subscriptions(&self) -> bool {
         self.subscriptions.values().any(|subscriptions| !subscriptions.is_empty())

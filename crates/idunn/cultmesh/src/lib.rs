@@ -10,7 +10,6 @@
 
 mod client;
 mod document_server;
-#[doc(hidden)]
 pub mod fuzzing;
 mod inbox;
 mod listener;

@@ -9,7 +9,7 @@
 //!
 //! A static site has no process. Deploying it only switches a symlink to the new release.
 //!
-//! Some names are fixed by the stable API: *sealed* refers to a built release, and *admitted* means put into service.
+//! The `serde` names are those of the stored records and of `idunn status --output json`.
 
 use super::Time;
 use cultcache::Record;

@@ -1,5 +1,6 @@
 //! SHA-256 digests, which identify releases, plans and records by content.
 
+use data_encoding::HEXLOWER;
 use ring::digest;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use std::fmt;
@@ -34,9 +35,7 @@ impl Digest {
     /// Returns the hexadecimal digits without the prefix, for file and unit names.
     #[must_use]
     pub fn hex(&self) -> String {
-        // This is a hot path, so avoid calling `format!` per byte.
-        const DIGITS: [char; 16] = ['0', '1', '2', '3', '4', '5', '6', '7', '8', '9', 'a', 'b', 'c', 'd', 'e', 'f'];
-        self.0.iter().flat_map(|byte| [byte >> 4, byte & 15]).map(|digit| DIGITS[usize::from(digit)]).collect()
+        HEXLOWER.encode(&self.0)
     }
 }
 
@@ -62,20 +61,8 @@ impl FromStr for Digest {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let parse = || {
-            let digits = text.strip_prefix(PREFIX)?.as_bytes();
-            let hex_value = |byte: u8| match byte {
-                b'0'..=b'9' => Some(byte - b'0'),
-                b'a'..=b'f' => Some(byte - b'a' + 10),
-                _ => None,
-            };
-            if digits.len() != 64 {
-                return None;
-            }
-            let mut bytes = [0; 32];
-            for (byte, pair) in bytes.iter_mut().zip(digits.as_chunks::<2>().0) {
-                *byte = hex_value(pair[0])? << 4 | hex_value(pair[1])?;
-            }
-            Some(Self(bytes))
+            let bytes = HEXLOWER.decode(text.strip_prefix(PREFIX)?.as_bytes()).ok()?;
+            Some(Self(bytes.try_into().ok()?))
         };
         parse().ok_or_else(|| ParseDigestError(text.chars().take(96).collect()))
     }

@@ -25,7 +25,6 @@ mod probe;
 mod records;
 mod service;
 mod signing;
-pub mod snapshot;
 mod startup_config;
 mod verify;
 mod wire;

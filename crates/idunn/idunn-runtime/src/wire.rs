@@ -7,8 +7,8 @@
 
 use crate::Name;
 use crate::records::HealthReport;
-use crate::snapshot::{Document, ENCODING, REQUEST_SCHEMA, RESPONSE_SCHEMA, Request, Response};
 use cultcache::Record;
+use cultmesh::snapshot::{Document, ENCODING, REQUEST_SCHEMA, RESPONSE_SCHEMA, Request, Response};
 use std::io::{self, Read, Write};
 
 /// The HTTP path to which health probes are posted.

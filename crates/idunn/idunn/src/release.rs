@@ -13,7 +13,7 @@ pub(crate) mod secrets;
 #[cfg(test)]
 mod tests;
 
-use crate::config::document::text::{LeafName, RelativePath, Revision};
+use crate::config::document::text::{LeafName, Revision};
 use crate::config::recipe::Artifact;
 use crate::system::disk::WriteBudget;
 use crate::util::atomic_file::replace_file;
@@ -21,7 +21,6 @@ pub(crate) use content::digest;
 pub use content::{MANIFEST, remove};
 use idunn_runtime::{Digest, Name};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt;

@@ -10,7 +10,7 @@ const DOCUMENT: &str = include_str!("../../../../../docs/idunn/wire-format.md");
 fn hex_block(label: &str) -> Vec<u8> {
     let (_, rest) = DOCUMENT.split_once(&format!("```hex {label}\n")).unwrap();
     let digits: String = rest.split_once("```").unwrap().0.split_whitespace().collect();
-    (0..digits.len()).step_by(2).map(|offset| u8::from_str_radix(&digits[offset..offset + 2], 16).unwrap()).collect()
+    data_encoding::HEXLOWER.decode(digits.as_bytes()).unwrap()
 }
 
 #[test]

@@ -89,6 +89,7 @@ impl Inputs {
     ) -> Result<(), InputError> {
         let io_error = |source| InputError::Io { input: input.id.to_string(), source };
         let download_error = |problem| InputError::Refused { input: input.id.to_string(), problem };
+        // The repository chooses the server, so its response is parsed by an unprivileged process and not by the daemon.
         let mut command = Command::new("curl");
         command.env_clear().env("PATH", "/usr/local/bin:/usr/bin:/bin").stdin(Stdio::null()).current_dir("/");
         command.envs(crate::system::command::proxy_variables());
@@ -137,5 +138,5 @@ fn copy_and_hash(mut reader: impl Read, writer: &mut impl Write) -> io::Result<S
         context.update(&buffer[..bytes_read]);
         writer.write_all(&buffer[..bytes_read])?;
     }
-    Ok(context.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect())
+    Ok(data_encoding::HEXLOWER.encode(context.finish().as_ref()))
 }

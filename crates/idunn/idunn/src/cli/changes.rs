@@ -1,7 +1,7 @@
 //! `idunn apply`, and the reports of configuration that is not in service.
 
 use super::arguments::Change;
-use super::requests::request_change_with;
+use super::requests::submit_change;
 use super::{CommandError, Context, Result, parse_name};
 use crate::config::binding::Binding;
 use crate::config::document::text::EnvironmentName;
@@ -35,7 +35,7 @@ pub(super) fn apply(ctx: &Context, options: &Change) -> Result<u8> {
         )));
     }
     let id = new_request_id(&target)?;
-    request_change_with(Operation::Deploy, ctx, options, &id, || Ok(Records::of(&ctx.paths, &target).keep_commit(&id)?))
+    submit_change(Operation::Deploy, ctx, options, &id, || Ok(Records::of(&ctx.paths, &target).keep_commit(&id)?))
 }
 
 /// A difference between the files and the admitted configuration.

@@ -113,7 +113,7 @@ fn last_step_output(ctx: &Context, deployment: &Name) -> Option<String> {
     log.seek(SeekFrom::Start(log.metadata().ok()?.len().saturating_sub(MAX_OUTPUT_BYTES as u64))).ok()?;
     let mut tail = Vec::new();
     log.read_to_end(&mut tail).ok()?;
-    crate::released_messages::failed_step_output(&String::from_utf8_lossy(&tail)).map(str::to_owned)
+    crate::stored_messages::failed_step_output(&String::from_utf8_lossy(&tail)).map(str::to_owned)
 }
 
 /// Returns the end of an instance's output. `release` selects the driver.
@@ -227,7 +227,7 @@ pub(super) fn interruption_warnings(ctx: &Context, target: &Name, deployment: &T
         ))
     };
     let Some((output, built)) = read() else { return Vec::new() };
-    let cut_requests = crate::released_messages::cut_requests(&output).map(|count| {
+    let cut_requests = crate::stored_messages::cut_requests(&output).map(|count| {
         let requests = if count == 1 { "request was" } else { "requests were" };
         format!(
             "{count} {requests} cut off when the old program stopped: `deadlines.letting_go` gives requests more time"

@@ -281,7 +281,7 @@ fn check_target(ctx: &Context, state: &TargetState, statuses: &[InstanceStatus],
 }
 
 fn is_installed(program: &str) -> bool {
-    ["/usr/local/bin", "/usr/bin", "/bin"].iter().any(|directory| Path::new(directory).join(program).exists())
+    which::which_in(program, Some("/usr/local/bin:/usr/bin:/bin"), "/").is_ok()
 }
 
 fn check_binding(binding: &Document<Binding>, drivers: &Drivers, findings: &mut Findings) {

@@ -140,8 +140,6 @@ struct TargetStatus {
     commit: Option<String>,
     #[serde(rename = "absent")]
     unavailable_reason: Option<String>,
-    /// An earlier version of the daemon omits it.
-    #[serde(default)]
     rolled_back: Vec<String>,
     state: TargetState,
 }

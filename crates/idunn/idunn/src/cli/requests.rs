@@ -74,7 +74,7 @@ pub(super) fn up(ctx: &Context, options: &Up) -> Result<u8> {
 /// Requests a rollback, a restart or a shutdown.
 pub(super) fn request_change(kind: Operation, ctx: &Context, options: &Change) -> Result<u8> {
     let id = new_request_id(&parse_name(&options.target)?)?;
-    request_change_with(kind, ctx, options, &id, || {
+    submit_change(kind, ctx, options, &id, || {
         if kind == Operation::Rollback {
             warn_before_rollback(ctx, options);
         }
@@ -98,8 +98,8 @@ fn warn_before_rollback(ctx: &Context, options: &Change) {
     }
 }
 
-/// Like [`request_change`], for a request with this ID. Calls `prepare` just before it is queued.
-pub(super) fn request_change_with(
+/// Submits a request with this ID. Calls `prepare` just before it is queued.
+pub(super) fn submit_change(
     kind: Operation,
     ctx: &Context,
     options: &Change,

@@ -2,7 +2,7 @@
 //! the two no longer belong together.
 
 use super::arguments::Change;
-use super::requests::{request_change, request_change_with};
+use super::requests::{request_change, submit_change};
 use super::snapshot_requests::{self, Progress, Rollback, Service, check_idle};
 use super::{CommandError, Context, Result, diagnostics, print};
 use crate::build::BuiltRelease;
@@ -80,7 +80,7 @@ pub(super) fn restore(ctx: &Context, options: &Restore) -> Result<u8> {
         Some(rollback) => {
             let id = new_request_id(target)?;
             let select = || rollback.select(&Records::of(&ctx.paths, target), &id);
-            request_change_with(Operation::Rollback, ctx, &options.change, &id, select)
+            submit_change(Operation::Rollback, ctx, &options.change, &id, select)
         }
     }
 }

@@ -4,7 +4,7 @@
 //! process holds the write lease. For a service that is down, the command does the work and holds the lease's lock.
 
 use super::arguments::Change;
-use super::requests::{check_secrets, request_change_with};
+use super::requests::{check_secrets, submit_change};
 use super::{CommandError, Context, Result, other, parse_name};
 use crate::build::BuiltRelease;
 use crate::config::binding::Binding;
@@ -87,7 +87,7 @@ pub(super) fn perform(
     }
     let id = new_request_id(&state.target)?;
     let kind = if release.is_some() { Operation::Rollback } else { Operation::Restart };
-    let exit_code = request_change_with(kind, ctx, change, &id, || {
+    let exit_code = submit_change(kind, ctx, change, &id, || {
         let records = Records::of(&ctx.paths, &state.target);
         release.map_or(Ok(()), |release| release.select(&records, &id))?;
         Ok(records.set_request(&id, request)?)

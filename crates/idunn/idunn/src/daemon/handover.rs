@@ -9,9 +9,9 @@ use super::shared::{BoxError, Daemon};
 use crate::build::BuiltRelease;
 use crate::config::document::text::AbsolutePath;
 use crate::release;
-use crate::released_messages;
 use crate::route;
 use crate::state::access::{self, Access};
+use crate::stored_messages;
 use crate::util::atomic_file::volatile_file;
 use crate::workload;
 use crate::workload::supervisor::SUCCESSOR_FILE;
@@ -66,7 +66,7 @@ impl Daemon {
         }
         let built = self.release_store.get(&state.target, &bundle.spec.release)?;
         let (report, _) = self.verified_report(&built, &bundle, Via::Private)?;
-        Ok(accepted_health.contains(&report.state) || released_messages::is_held(&report.detail))
+        Ok(accepted_health.contains(&report.state) || stored_messages::is_held(&report.detail))
     }
 
     /// Makes the state writable for the recorded holder of the lease, and read-only for the service's other processes.

@@ -30,7 +30,7 @@ pub(super) fn run(daemon: &Daemon, listener: &TcpListener) {
     // Use a separate prober, so that HTTP clients cannot delay deployment decisions.
     let prober = Prober::default();
     let max_bytes = |path: &str| path.starts_with(webhook::PATH_PREFIX).then_some(webhook::MAX_REQUEST_BYTES);
-    http::serve_requests(listener, max_bytes, |request| {
+    http::serve(listener, max_bytes, |request| {
         let path = request.path.as_str();
         if let Some(target) = path.strip_prefix(webhook::PATH_PREFIX) {
             return webhook::respond(daemon, target, request);

@@ -9,12 +9,15 @@ use crate::config::bindings::{BindingError, check_trusted};
 use crate::store::IncidentEntry;
 use crate::system::command::{CancelToken, Deadline};
 use idunn_runtime::unix_millis;
+use reqwest::header::CONTENT_TYPE;
+use reqwest::{NoProxy, Proxy, Url};
 use serde_json::{Value, json};
 use std::fs;
 use std::io::Write;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
+use transport::{http_client, roots, tls};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// Discord rejects a longer message.
@@ -99,19 +102,30 @@ fn notify(channels: &binding::Incidents, record: &IncidentEntry) -> Result<(), B
     Ok(())
 }
 
-/// Posts a message to the URL in `file`.
+/// Posts a message to the URL in `file`. The URL is a secret, so no error contains it, and no redirect is followed.
 fn post_webhook(file: &Path, message: &str) -> Result<(), BoxError> {
     let url = fs::read_to_string(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
-    // Pass the URL and body on stdin, because other users can read command lines.
-    let escape = |text: &str| text.trim().replace('\\', "\\\\").replace('"', "\\\"");
-    let curl_config = format!(
-        "url = \"{}\"\nheader = \"Content-Type: application/json\"\ndata-binary = \"{}\"\n",
-        escape(&url),
-        escape(message)
-    );
-    let mut command = Command::new("curl");
-    command.args(["--disable", "--fail", "--silent", "--output", "/dev/null", "--config", "-"]);
-    run_with_stdin(&mut command, curl_config.as_bytes())
+    let url: Url = url.trim().parse().map_err(|error| format!("{} has no valid URL: {error}", file.display()))?;
+    let mut builder = http_client::builder(tls::client(roots::host())).user_agent(http_client::USER_AGENT);
+    if let Some(proxy) = proxy_for(&url) {
+        builder = builder.proxy(Proxy::all(proxy).map_err(reqwest::Error::without_url)?.no_proxy(NoProxy::from_env()));
+    }
+    let client = builder.timeout(NOTIFY_TIMEOUT).build()?;
+    let request = client.post(url).header(CONTENT_TYPE, "application/json").body(message.to_owned());
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let result = runtime.block_on(async { request.send().await?.error_for_status().map(drop) });
+    // Do not wait for a name lookup that has outlasted the timeout.
+    runtime.shutdown_background();
+    Ok(result.map_err(reqwest::Error::without_url)?)
+}
+
+/// Returns the daemon's proxy for a URL. The variables have the same precedence as for Git.
+fn proxy_for(url: &Url) -> Option<String> {
+    let names: &[&str] = match url.scheme() {
+        "https" => &["https_proxy", "HTTPS_PROXY", "all_proxy", "ALL_PROXY"],
+        _ => &["http_proxy", "all_proxy", "ALL_PROXY"],
+    };
+    names.iter().filter_map(|name| std::env::var(name).ok()).find(|proxy| !proxy.is_empty())
 }
 
 fn run_with_stdin(command: &mut Command, input: &[u8]) -> Result<(), BoxError> {
@@ -143,6 +157,7 @@ fn wait_for_exit(child: &mut Child) -> Result<(), BoxError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::util::http::{self, Response};
     use idunn_promotion::{Condition, Incident};
 
     #[test]
@@ -155,6 +170,29 @@ mod tests {
             let channels: binding::Incidents = toml::from_str(&text).unwrap();
             assert_eq!(notify(&channels, &record).is_ok(), delivered, "{program}");
         }
+    }
+
+    #[test]
+    fn a_webhook_gets_the_message_and_its_url_stays_secret() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        std::thread::spawn(move || {
+            http::serve(
+                &listener,
+                |_| None,
+                |request| {
+                    let is_json = request.header("content-type") == Some("application/json");
+                    let is_expected = is_json && request.path == "/hook?token=hidden" && request.body == "{}";
+                    Ok(if is_expected { Response::text("ok\n") } else { Response::forbidden("no\n") })
+                },
+            )
+        });
+        let directory = test_support::tempdir();
+        let file = directory.path().join("url");
+        fs::write(&file, format!("http://{address}/hook?token=hidden\n")).unwrap();
+        post_webhook(&file, "{}").unwrap();
+        let error = runtime::error_chain(&*post_webhook(&file, "[]").unwrap_err());
+        assert!(error.contains("403") && !error.contains("hidden"), "{error}");
     }
 
     #[test]

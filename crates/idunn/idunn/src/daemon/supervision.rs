@@ -3,10 +3,10 @@
 use super::shared::{BoxError, Daemon, now};
 use crate::build::BuiltRelease;
 use crate::config::binding::SnapshotPolicy;
-use crate::released_messages;
 use crate::state::restore_point::{Records, Request};
 use crate::state::snapshots::Snapshots;
 use crate::store::release_changes;
+use crate::stored_messages;
 use crate::util::atomic_file::volatile_file;
 use crate::workload::supervisor::{ADMITTED_FILE, PROCEED_FILE, Start, control, has_trial_run};
 use idunn_promotion::{Operation, Phase, TargetState, Transaction, Via};
@@ -76,7 +76,7 @@ impl Daemon {
             let is_held = || -> Result<bool, BoxError> {
                 let (built, bundle) = (self.release_of(state, &tx.instance)?, IdentityBundle::read(&directory)?);
                 let (report, _) = self.verified_report(&built, &bundle, Via::Private)?;
-                Ok(released_messages::is_held(&report.detail))
+                Ok(stored_messages::is_held(&report.detail))
             };
             // A supervisor that does not answer has not started the program either.
             return Ok(!is_held().unwrap_or(false));

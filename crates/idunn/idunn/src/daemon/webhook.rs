@@ -14,7 +14,7 @@ use ring::hmac;
 
 pub(super) const PATH_PREFIX: &str = "/hooks/";
 /// The limit on a request. A forge lists the commits of a push in it.
-pub(super) const MAX_REQUEST_BYTES: u64 = 4 << 20;
+pub(super) const MAX_REQUEST_BYTES: usize = 4 << 20;
 
 /// The header that GitHub, Gitea and Forgejo send.
 const SIGNATURE_HEADER: &str = "x-hub-signature-256";
@@ -82,7 +82,7 @@ fn has_standard_signature(secret: &[u8], request: &Request) -> bool {
         let key = hmac::Key::new(hmac::HMAC_SHA256, &BASE64_STANDARD.decode(secret.strip_prefix(b"whsec_")?).ok()?);
         let prefix = format!("{}.{}.", request.header("webhook-id")?, request.header("webhook-timestamp")?);
         // Hash the body once, however many signatures the request has.
-        let expected = hmac::sign(&key, &[prefix.as_bytes(), request.body.as_slice()].concat());
+        let expected = hmac::sign(&key, &[prefix.as_bytes(), &request.body[..]].concat());
         let expected = format!("v1,{}", BASE64_STANDARD.encode(expected.as_ref()));
         let mut signatures = request.header(STANDARD_SIGNATURE_HEADER)?.split(' ');
         Some(signatures.any(|signature| is_same_secret(expected.as_bytes(), signature.as_bytes())))

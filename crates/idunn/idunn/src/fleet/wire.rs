@@ -2,7 +2,7 @@
 
 use super::{Document, Fleet};
 use crate::util::http::Result;
-use idunn_runtime::snapshot::{self, REQUEST_SCHEMA, Request, Response};
+use cultmesh::snapshot::{self, REQUEST_SCHEMA, Request, Response};
 use idunn_runtime::{IdentityId, SigningKey};
 
 /// Encodes a request for all documents.

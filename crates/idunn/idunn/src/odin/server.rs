@@ -50,20 +50,25 @@ pub(crate) fn run(registry_path: &Path) -> Result<()> {
     let polling_follower = follower.clone();
     std::thread::Builder::new().name("follower".to_owned()).spawn(move || polling_follower.run())?;
     let (caching_prober, fresh_prober) = (Prober::default(), Prober::new(Duration::ZERO));
-    http::serve(&TcpListener::bind((Ipv4Addr::LOCALHOST, port))?, |path, _| {
-        let as_json = path == "/catalogue.json";
-        Ok(match path.split('/').collect::<Vec<_>>()[..] {
-            ["", "healthz"] => read_registry().map(|_| Response::text("ok\n"))?,
-            ["", "catalogue" | "catalogue.json"] => {
-                Response::ok(catalogue(&read_registry()?.check_readiness(&caching_prober, None), as_json), as_json)
-            }
-            ["", "hosts.json"] => Response::ok(follower.to_json()?, true),
-            ["", "report", target, _nonce] => {
-                let statuses = read_registry()?.check_readiness(&fresh_prober, Some(&target.parse()?));
-                Response::text(report::sign(&statuses, path, &startup_config.instance_key))
-            }
-            _ => Response::not_found("use /catalogue, /catalogue.json, /hosts.json or /healthz\n"),
-        })
-    });
+    http::serve(
+        &TcpListener::bind((Ipv4Addr::LOCALHOST, port))?,
+        |_| None,
+        |request| {
+            let path = request.path.as_str();
+            let as_json = path == "/catalogue.json";
+            Ok(match path.split('/').collect::<Vec<_>>()[..] {
+                ["", "healthz"] => read_registry().map(|_| Response::text("ok\n"))?,
+                ["", "catalogue" | "catalogue.json"] => {
+                    Response::ok(catalogue(&read_registry()?.check_readiness(&caching_prober, None), as_json), as_json)
+                }
+                ["", "hosts.json"] => Response::ok(follower.to_json()?, true),
+                ["", "report", target, _nonce] => {
+                    let statuses = read_registry()?.check_readiness(&fresh_prober, Some(&target.parse()?));
+                    Response::text(report::sign(&statuses, path, &startup_config.instance_key))
+                }
+                _ => Response::not_found("use /catalogue, /catalogue.json, /hosts.json or /healthz\n"),
+            })
+        },
+    );
     Ok(())
 }

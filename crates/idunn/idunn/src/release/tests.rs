@@ -6,7 +6,6 @@ use crate::config::recipe::Artifact;
 use crate::system::command::CancelToken;
 use crate::system::disk::WriteBudget;
 use idunn_runtime::Digest;
-use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
@@ -39,16 +38,9 @@ fn build_release(directory: &Path, deployment_id: &str) -> Digest {
     let _ = symlink("deep/index.html", tree.join("www/start"));
     fs::write(tree.join("program"), "#!/bin/sh\n").unwrap();
     fs::create_dir(&release).unwrap();
-    let www =
-        collect(&artifact("www", "www", ""), &BTreeSet::new(), &tree, &release, &WriteBudget::unlimited()).unwrap();
-    let program = collect(
-        &artifact("program", "run", "executable = true"),
-        &BTreeSet::new(),
-        &tree,
-        &release,
-        &WriteBudget::unlimited(),
-    )
-    .unwrap();
+    let www = collect(&artifact("www", "www", ""), &tree, &release, &WriteBudget::unlimited()).unwrap();
+    let program =
+        collect(&artifact("program", "run", "executable = true"), &tree, &release, &WriteBudget::unlimited()).unwrap();
     assert_eq!(program.digest, Digest::of("#!/bin/sh\n"));
     write_manifest(&release, &manifest(deployment_id, vec![www, program])).unwrap()
 }
@@ -120,9 +112,7 @@ fn rejects_invalid_artifacts() {
     let created = std::process::Command::new("mkfifo").arg(tree.join("pipe")).status().unwrap();
     assert!(created.success());
     let empty_budget = WriteBudget::new(0, CancelToken::default());
-    let error = collect(&artifact("file", "small", ""), &BTreeSet::new(), &tree, &release, &empty_budget)
-        .unwrap_err()
-        .to_string();
+    let error = collect(&artifact("file", "small", ""), &tree, &release, &empty_budget).unwrap_err().to_string();
     assert!(error.contains("exceeds the size limit"), "{error}");
     let wrong_digest = format!("expected_sha256 = {:?}", "0".repeat(64));
     for (source, extra, expected) in [
@@ -134,7 +124,6 @@ fn rejects_invalid_artifacts() {
     ] {
         let error = collect(
             &artifact(source, &format!("to-{}", source.replace('/', "-")), extra),
-            &BTreeSet::new(),
             &tree,
             &release,
             &WriteBudget::unlimited(),
@@ -154,8 +143,8 @@ fn only_the_listed_members_are_executable() {
     fs::set_permissions(root.join("tools/other"), fs::Permissions::from_mode(0o755)).unwrap();
     symlink("other", root.join("tools/link")).unwrap();
     let collect_with = |member: &str, destination: &str| {
-        let members = BTreeSet::from([member.parse().unwrap()]);
-        collect(&artifact("tools", destination, ""), &members, root, root, &WriteBudget::unlimited())
+        let members = format!("executable_members = [{member:?}]");
+        collect(&artifact("tools", destination, &members), root, root, &WriteBudget::unlimited())
     };
     let collected = collect_with("bin/listed", "copy").unwrap();
     assert_eq!(collected.digest, super::digest(&root.join("copy")).unwrap());

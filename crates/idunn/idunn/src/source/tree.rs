@@ -130,7 +130,7 @@ impl BlobVerifier {
     }
 
     fn check(self, entry: &Entry) -> Result<(), SourceError> {
-        let id: String = self.context.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+        let id = data_encoding::HEXLOWER.encode(self.context.finish().as_ref());
         let mismatch = || SourceError::Refused(format!("the content of {} is not what was committed", entry.path));
         if id == entry.id.as_str() { Ok(()) } else { Err(mismatch()) }
     }

@@ -1,15 +1,22 @@
-//! A minimal HTTP server for Idunn's health, metrics and status endpoints. It serves one request per connection, with
-//! limits on size and time.
+//! The HTTP server of Idunn's health, metrics and status endpoints, whose handlers block. Each of its threads serves one
+//! request at a time, with limits on size and time.
 
 use crate::util::parallel::parallel_map;
-use std::io::{self, BufRead, BufReader, Read, Write};
+use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
+use hyper::body::{Bytes, Incoming};
+use hyper::header::{CONNECTION, CONTENT_TYPE, HeaderValue};
+use hyper::service::service_fn;
+use hyper::{HeaderMap, StatusCode};
 use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
-use transport::blocking::DeadlineStream;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout_at};
+use transport::http_server::Config;
 
 const TEXT: &str = "text/plain; version=0.0.4";
-/// The default limit on a request, including its body.
-const MAX_REQUEST_BYTES: u64 = 8 << 10;
+const MAX_HEADER_BYTES: u32 = 8 << 10;
+/// The default limit on the body of a request.
+const MAX_BODY_BYTES: usize = 8 << 10;
 /// The time to send a request, and again to receive the response.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay after `accept` fails, for example for lack of file descriptors.
@@ -21,19 +28,18 @@ pub(crate) type Result<T> = std::result::Result<T, Box<dyn std::error::Error + S
 
 pub(crate) struct Request {
     pub(crate) path: String,
-    /// The names are in lower case.
-    headers: Vec<(String, String)>,
-    pub(crate) body: Vec<u8>,
+    headers: HeaderMap,
+    pub(crate) body: Bytes,
 }
 
 impl Request {
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
-        self.headers.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
+        std::str::from_utf8(self.headers.get(name)?.as_bytes()).ok()
     }
 }
 
 pub(crate) struct Response {
-    status: &'static str,
+    status: StatusCode,
     content_type: &'static str,
     body: Vec<u8>,
 }
@@ -44,15 +50,15 @@ impl Response {
     }
 
     pub(crate) fn bytes(body: Vec<u8>, content_type: &'static str) -> Self {
-        Self { status: "200 OK", content_type, body }
+        Self { status: StatusCode::OK, content_type, body }
     }
 
     pub(crate) fn bad_request(body: &str) -> Self {
-        Self { status: "400 Bad Request", ..Self::text(body) }
+        Self { status: StatusCode::BAD_REQUEST, ..Self::text(body) }
     }
 
     pub(crate) fn forbidden(body: &str) -> Self {
-        Self { status: "403 Forbidden", ..Self::text(body) }
+        Self { status: StatusCode::FORBIDDEN, ..Self::text(body) }
     }
 
     pub(crate) fn text(body: impl Into<String>) -> Self {
@@ -60,78 +66,86 @@ impl Response {
     }
 
     pub(crate) fn not_found(body: &str) -> Self {
-        Self { status: "404 Not Found", ..Self::text(body) }
+        Self { status: StatusCode::NOT_FOUND, ..Self::text(body) }
+    }
+
+    fn into_http(self) -> hyper::Response<Full<Bytes>> {
+        let mut response = hyper::Response::new(Full::from(self.body));
+        *response.status_mut() = self.status;
+        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(self.content_type));
+        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        response
     }
 }
 
-/// Serves until the process exits. `handler` gets the request's path and body; its error becomes a 503.
-pub(crate) fn serve(listener: &TcpListener, handler: impl Fn(&str, &[u8]) -> Result<Response> + Sync) {
-    serve_requests(listener, |_| None, |request| handler(&request.path, &request.body));
-}
-
-/// Like [`serve`], with the request's headers. `max_bytes` may give a path another limit than the default.
-pub(crate) fn serve_requests(
+/// Serves until the process exits. An error of `handler` becomes a 503. `max_body_bytes` may give a path another limit
+/// than the default.
+pub(crate) fn serve(
     listener: &TcpListener,
-    max_bytes: fn(&str) -> Option<u64>,
+    max_body_bytes: fn(&str) -> Option<usize>,
     handler: impl Fn(&Request) -> Result<Response> + Sync,
 ) {
     parallel_map(&[(); WORKER_THREADS], WORKER_THREADS, |()| {
         for client in listener.incoming() {
-            if client.is_err() {
+            let Ok(client) = client else {
                 std::thread::sleep(ACCEPT_BACKOFF);
-            }
-            if let Err(error) = client.and_then(|client| respond(&client, max_bytes, &handler)) {
+                continue;
+            };
+            if let Err(error) = serve_connection(client, max_body_bytes, &handler) {
                 tracing::debug!("an HTTP request failed: {error}");
             }
         }
     });
 }
 
-fn respond(
-    client: &TcpStream,
-    max_bytes: fn(&str) -> Option<u64>,
-    handler: impl Fn(&Request) -> Result<Response>,
-) -> io::Result<()> {
-    let mut head = BufReader::new(DeadlineStream::new(client, CLIENT_TIMEOUT)).take(MAX_REQUEST_BYTES);
-    let mut line = String::new();
-    head.read_line(&mut line)?;
-    let mut request =
-        Request { path: line.split(' ').nth(1).unwrap_or_default().to_owned(), headers: Vec::new(), body: Vec::new() };
-    line.clear();
-    // The headers end with a line that contains only CRLF.
-    while head.read_line(&mut line)? > 2 {
-        request
-            .headers
-            .extend(line.split_once(':').map(|(name, value)| (name.to_ascii_lowercase(), value.trim().to_owned())));
-        line.clear();
-    }
-    let has_large_headers = head.limit() == 0 && !line.ends_with('\n');
-    let body_length = request.header("content-length").and_then(|value| value.parse().ok()).unwrap_or(0);
-    let max_body_length = max_bytes(&request.path).unwrap_or(head.limit());
-    head.set_limit(max_body_length.min(body_length));
-    head.read_to_end(&mut request.body)?;
-    let unavailable = |error: Box<dyn std::error::Error + Send + Sync>| Response {
-        status: "503 Service Unavailable",
+fn serve_connection(
+    client: TcpStream,
+    max_body_bytes: fn(&str) -> Option<usize>,
+    handler: &(dyn Fn(&Request) -> Result<Response> + Sync),
+) -> Result<()> {
+    let request_deadline = Instant::now() + CLIENT_TIMEOUT;
+    let response_is_ready = &Notify::new();
+    let service = service_fn(|request| async move {
+        let response = timeout_at(request_deadline, respond(request, max_body_bytes, handler)).await??;
+        response_is_ready.notify_one();
+        Result::Ok(response.into_http())
+    });
+    let response_timeout = async {
+        response_is_ready.notified().await;
+        sleep(CLIENT_TIMEOUT).await;
+    };
+    client.set_nonblocking(true)?;
+    let config = Config::new().header_timeout(CLIENT_TIMEOUT).max_header_bytes(MAX_HEADER_BYTES).half_close();
+    // The connection has a runtime of its own, so that the handler blocks no other.
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+        tokio::select! {
+            result = config.serve_http1(tokio::net::TcpStream::from_std(client)?, service) => result,
+            () = response_timeout => Err("the client did not receive the response in time".into()),
+        }
+    })
+}
+
+/// Reads the body and calls the handler. A timeout can interrupt only the reading.
+async fn respond(
+    request: hyper::Request<Incoming>,
+    max_body_bytes: fn(&str) -> Option<usize>,
+    handler: &(dyn Fn(&Request) -> Result<Response> + Sync),
+) -> Result<Response> {
+    let (head, body) = request.into_parts();
+    let path = head.uri.path_and_query().map_or("", |path| path.as_str()).to_owned();
+    let limit = max_body_bytes(&path).unwrap_or(MAX_BODY_BYTES);
+    let body = match Limited::new(body, limit).collect().await {
+        Ok(body) => body.to_bytes(),
+        Err(error) if error.is::<LengthLimitError>() => {
+            let text = format!("the body may have {limit} bytes\n");
+            return Ok(Response { status: StatusCode::PAYLOAD_TOO_LARGE, ..Response::text(text) });
+        }
+        Err(error) => return Err(error),
+    };
+    Ok(handler(&Request { path, headers: head.headers, body }).unwrap_or_else(|error| Response {
+        status: StatusCode::SERVICE_UNAVAILABLE,
         ..Response::text(runtime::error_chain(&*error) + "\n")
-    };
-    let Response { status, content_type, body } = if has_large_headers {
-        Response {
-            status: "431 Request Header Fields Too Large",
-            ..Response::text(format!("the headers may have {MAX_REQUEST_BYTES} bytes\n"))
-        }
-    } else if body_length > max_body_length {
-        Response {
-            status: "413 Content Too Large",
-            ..Response::text(format!("the body may have {max_body_length} bytes\n"))
-        }
-    } else {
-        handler(&request).unwrap_or_else(unavailable)
-    };
-    let length = body.len();
-    let head = format!(
-        "HTTP/1.1 {status}\r\nContent-Type: {content_type}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n"
-    );
-    DeadlineStream::new(client, CLIENT_TIMEOUT).write_all(&[head.into_bytes(), body].concat())
+    }))
 }
 
 #[cfg(test)]
@@ -143,9 +157,35 @@ mod tests {
     fn slow_and_large_headers_are_refused() {
         let socket = TcpListener::bind("127.0.0.1:0").unwrap();
         let listener = HttpListener::new("the status server", socket.local_addr().unwrap());
-        let listeners = [listener.limits(CLIENT_TIMEOUT.as_secs(), MAX_REQUEST_BYTES as usize)];
-        std::thread::spawn(move || serve(&socket, |_, _| Ok(Response::text("ok\n"))));
+        let listeners = [listener.limits(CLIENT_TIMEOUT.as_secs(), MAX_HEADER_BYTES as usize)];
+        std::thread::spawn(move || serve(&socket, |_| None, |_| Ok(Response::text("ok\n"))));
         http_listeners::check_large_headers(&listeners);
         http_listeners::check_slow_headers(&listeners);
+    }
+
+    #[test]
+    fn the_body_is_limited_and_the_handler_may_be_slow() {
+        let socket = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = socket.local_addr().unwrap();
+        std::thread::spawn(move || {
+            serve(
+                &socket,
+                |_| Some(4),
+                |_| {
+                    std::thread::sleep(CLIENT_TIMEOUT + Duration::from_millis(100));
+                    Ok(Response::text("ok\n"))
+                },
+            )
+        });
+        let post = |length: usize, body: &str| {
+            let mut client = TcpStream::connect(address).unwrap();
+            client.set_read_timeout(Some(test_support::WAIT_TIMEOUT)).unwrap();
+            let request = format!("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: {length}\r\n\r\n{body}");
+            std::io::Write::write_all(&mut client, request.as_bytes()).unwrap();
+            std::io::read_to_string(client).unwrap()
+        };
+        assert!(post(4, "four").ends_with("\r\n\r\nok\n"));
+        assert!(post(5, "large").starts_with("HTTP/1.1 413"));
+        assert_eq!(post(4, "cut"), "");
     }
 }

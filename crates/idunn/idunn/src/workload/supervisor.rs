@@ -27,7 +27,7 @@ pub(crate) use config::{
 pub(crate) use standalone::STANDALONE_ARGUMENT;
 
 use crate::config::recipe::Recipe;
-use crate::released_messages::{self, CUT_PREFIX, HEALTHY_PREFIX, HELD_DETAIL};
+use crate::stored_messages::{self, CUT_PREFIX, HEALTHY_PREFIX, HELD_DETAIL};
 use activity::Activity;
 use child::Child;
 use config::Config;
@@ -89,7 +89,7 @@ pub(crate) fn interrupted_tasks(log: &str, recipe: &Recipe) -> Vec<(String, Stri
         let message = format!("{worker} was killed after SIGTERM: `workers.{name}.stop_seconds` gives it more time");
         (worker, message)
     });
-    let interrupted = released_messages::interrupted_tasks(log);
+    let interrupted = stored_messages::interrupted_tasks(log);
     jobs.chain(workers).filter(|(task, _)| interrupted.contains(&task.as_str())).collect()
 }
 

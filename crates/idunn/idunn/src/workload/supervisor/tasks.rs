@@ -11,7 +11,7 @@ use super::control::{Completion, PendingCommand, reply};
 use super::report::{Recorder, describe_job, describe_worker};
 use crate::config::document::text::Word;
 use crate::config::recipe::Job;
-use crate::released_messages::INTERRUPTED_PREFIX;
+use crate::stored_messages::INTERRUPTED_PREFIX;
 use crate::workload::ProcessExit;
 use rustix::process::{Pid, Signal};
 use std::os::unix::process::CommandExt;

@@ -6,7 +6,7 @@ use crate::workload::{DEFAULT_OPEN_FILES_LIMIT, Launch, Network, StartOptions, s
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use zbus::zvariant::{Fd, Value};
+use zbus::{Fd, Variant};
 
 /// The first systemd version that supports all the properties used here.
 pub(super) const MIN_VERSION: u32 = 250;
@@ -33,7 +33,7 @@ pub(super) fn properties(
     secrets_dir: &Path,
     stop_timeout: Duration,
     has_memory_controller: bool,
-) -> Vec<(&'static str, Value<'static>)> {
+) -> Vec<(&'static str, Variant<'static>)> {
     let path_string = |path: &Path| path.display().to_string();
     let (mut hidden_read_only, read_only) = partition_hidden(&launch.read_only);
     let (hidden_executable, _) = partition_hidden(std::slice::from_ref(&launch.executable));
@@ -66,7 +66,7 @@ pub(super) fn properties(
     let limits = &launch.limits;
 
     let mut properties = vec![
-        ("Description", Value::from(format!("Idunn {} {}", launch.target, launch.instance))),
+        ("Description", Variant::from(format!("Idunn {} {}", launch.target, launch.instance))),
         ("Type", "exec".into()),
         // Pass the arguments literally, without expanding `$NAME`.
         ("ExecStartEx", vec![(program, command, vec!["no-env-expand".to_owned()])].into()),
@@ -127,7 +127,7 @@ pub(super) fn properties(
 }
 
 /// The properties for [`StartOptions`]. systemd appends to a list property that is given twice.
-pub(super) fn optional_properties(options: &StartOptions) -> Vec<(&'static str, Value<'static>)> {
+pub(super) fn optional_properties(options: &StartOptions) -> Vec<(&'static str, Variant<'static>)> {
     const SYSTEMD_HARD_LIMIT: u64 = 524_288;
     let mut properties = vec![
         ("LimitNOFILE", options.open_files.unwrap_or(SYSTEMD_HARD_LIMIT).into()),
@@ -143,22 +143,22 @@ pub(super) fn optional_properties(options: &StartOptions) -> Vec<(&'static str, 
 }
 
 /// The properties that pass the open signing keys to the unit.
-pub(super) fn key_properties(keys: KeyFiles) -> [(&'static str, Value<'static>); 3] {
+pub(super) fn key_properties(keys: KeyFiles) -> [(&'static str, Variant<'static>); 3] {
     [
-        ("StandardInputFileDescriptor", Value::Fd(Fd::from(OwnedFd::from(keys.stdin)))),
-        ("StandardErrorFileDescriptor", Value::Fd(Fd::from(OwnedFd::from(keys.stderr)))),
+        ("StandardInputFileDescriptor", Variant::Fd(Fd::from(OwnedFd::from(keys.stdin)))),
+        ("StandardErrorFileDescriptor", Variant::Fd(Fd::from(OwnedFd::from(keys.stderr)))),
         ("StandardOutput", "journal".into()),
     ]
 }
 
 /// The mounts of scratch directories. systemd resolves the source of a bind mount on the host, where no tmpfs covers it.
-pub(super) fn scratch_properties(directories: &[PathBuf]) -> Vec<(&'static str, Value<'static>)> {
+pub(super) fn scratch_properties(directories: &[PathBuf]) -> Vec<(&'static str, Variant<'static>)> {
     let mut properties = Vec::new();
     for (index, directory) in directories.iter().enumerate() {
         let path = directory.display().to_string();
         let original = scratch::original(index).display().to_string();
-        properties.push(("BindReadOnlyPaths", Value::from(vec![(path.clone(), original, false, MS_REC)])));
-        properties.push(("TemporaryFileSystem", Value::from(vec![(path, scratch::MOUNT_OPTIONS.to_owned())])));
+        properties.push(("BindReadOnlyPaths", Variant::from(vec![(path.clone(), original, false, MS_REC)])));
+        properties.push(("TemporaryFileSystem", Variant::from(vec![(path, scratch::MOUNT_OPTIONS.to_owned())])));
     }
     properties
 }
