@@ -7,7 +7,7 @@ use std::os::fd::OwnedFd;
 /// Flags of a message's header.
 pub mod flag {
     /// The message is a request.
-    pub const REQUEST: u16 = 1;
+    pub(crate) const REQUEST: u16 = 1;
     /// The kernel acknowledges the request.
     pub const ACK: u16 = 4;
     /// The request fails if the object exists.

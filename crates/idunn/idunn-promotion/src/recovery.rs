@@ -12,7 +12,7 @@ use super::{
 use std::time::Duration;
 
 /// Number of restarts within an hour that opens an incident (an alert for the operator). Restarts continue regardless.
-pub const CRASH_LOOP_THRESHOLD: usize = 6;
+pub(crate) const CRASH_LOOP_THRESHOLD: usize = 6;
 
 const INITIAL_RESTART_BACKOFF: Duration = Duration::from_secs(5);
 const MAX_RESTART_BACKOFF: Duration = Duration::from_secs(300);
@@ -111,7 +111,7 @@ enum Liveness {
 /// Evaluates the liveness probes of a running process. They use the process's own address, so that a proxy failure
 /// cannot cause a restart.
 fn check_liveness(view: &View<'_>, backend: Backend) -> Liveness {
-    let send_probe = Liveness::Undecided(Step::Do(Effect::probe(backend, Via::Private)));
+    let send_probe = Liveness::Undecided(Step::Do(Effect::Probe { backend, via: Via::Private }));
     let mut probes = view.observed.probe_results.iter().map(|probe| &probe.value);
     let last_probe = probes.find(|probe| probe.instance == backend.instance && probe.via == Via::Private);
     let Some(last_probe) = last_probe else { return send_probe };

@@ -48,7 +48,7 @@ pub(super) fn switch_symlink(view: &View<'_>, tx: &Transaction, release: Release
     match view.if_fresh(&view.observed.link) {
         None => enforce_deadline(view, tx, Wait::on(WaitReason::Unknown("the link"), POLL_INTERVAL)),
         Some(linked_release) if *linked_release == Some(release.id) => Ok(commit(view, tx, release)),
-        Some(_) => enforce_deadline(view, tx, Step::Do(Effect::switch_symlink(release.id))),
+        Some(_) => enforce_deadline(view, tx, Step::Do(Effect::SwitchSymlink(release.id))),
     }
 }
 

@@ -68,16 +68,6 @@ pub enum Effect {
     Publish(Vec<RegistryEntry>),
 }
 
-impl Effect {
-    pub(super) fn switch_symlink(release: Digest) -> Self {
-        Self::SwitchSymlink(release)
-    }
-
-    pub(super) fn probe(backend: Backend, via: Via) -> Self {
-        Self::Probe { member: backend, via }
-    }
-}
-
 /// One process in the registry: the list of expected processes published for Odin, the discovery service. Status
 /// messages call this list the projection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -160,7 +150,7 @@ impl WaitReason {
     /// Returns a command that resolves the wait, if there is one.
     pub fn command(&self) -> Option<String> {
         match self {
-            Self::Stopped(brake) | Self::Braked(brake) => Some(brake.clear_command.to_owned()),
+            Self::Stopped(brake) | Self::Braked(brake) => Some(brake.clear_command.clone()),
             Self::Missing(missing) => missing.help.clone(),
             Self::Operator(id) => Some(format!("idunn expire {id} --accept-writes")),
             _ => None,

@@ -190,7 +190,7 @@ fn advance_starting(view: &View<'_>, tx: &Transaction, release: ReleaseSpec) -> 
     if is_overdue(view, tx) && can_fall_back(view, tx) {
         return Ok(next_attempt(view, tx, Backoff::Skip));
     }
-    enforce_deadline(view, tx, Step::Do(Effect::Start { member: backend, release: release.id }))
+    enforce_deadline(view, tx, Step::Do(Effect::Start { backend, release: release.id }))
 }
 
 /// Waits for the candidate to answer a probe, then takes over from the current process.
@@ -435,7 +435,7 @@ fn is_ready(view: &View<'_>, policy: RolloutPolicy, report: ReportedStatus) -> b
 /// Probes the candidate until a recent response satisfies `accept`.
 fn probe(view: &View<'_>, tx: &Transaction, via: Via, accept: impl Fn(ReportedStatus) -> bool) -> Result<(), Step> {
     let Some(backend) = tx.candidate_backend() else { return Err(on_candidate_exit(view, tx)) };
-    let send_probe = Step::Do(Effect::probe(backend, via));
+    let send_probe = Step::Do(Effect::Probe { backend, via });
     let probes = view.observed.probe_results.iter().filter(|probe| probe.revision == view.state.revision);
     let last_probe = probes.map(|probe| &probe.value).find(|probe| probe.instance == tx.instance && probe.via == via);
     let Some(last_probe) = last_probe else { return Err(send_probe) };

@@ -43,7 +43,7 @@ impl<'a> View<'a> {
     /// Returns the observation if it was made at the current state revision.
     pub(super) fn if_fresh<T>(&self, observation: &'a Observation<T>) -> Option<&'a T> {
         let observation = observation.as_ref()?;
-        (observation.revision == self.state.revision).then(|| &observation.value)
+        (observation.revision == self.state.revision).then_some(&observation.value)
     }
 
     /// Returns the status of a process, or `None` if processes could not be observed.

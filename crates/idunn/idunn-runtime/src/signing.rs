@@ -291,7 +291,7 @@ impl SigningKey {
     ///
     /// # Errors
     /// When they hold no key of this role.
-    pub fn from_file_bytes(bytes: &[u8], role: Role) -> Result<Self, KeyFileError> {
+    pub(crate) fn from_file_bytes(bytes: &[u8], role: Role) -> Result<Self, KeyFileError> {
         if cultlib::is_key_file(bytes) {
             return cultlib::parse_key(bytes, role).map_err(|_| KeyFileError::Malformed { role });
         }

@@ -120,7 +120,7 @@ impl ReportVerifier<'_> {
         findings.check_eq("runtime-id", &spec.runtime, &report.runtime);
         findings.check_eq("instance-id", &certificate.instance, &report.instance);
         findings.check_eq("health-contract", &spec.health_contract, &report.health_contract);
-        let endpoint = spec.route.as_ref().map(|route| &route.candidate_endpoint);
+        let endpoint = spec.route.as_ref().map(|route| route.candidate_endpoint.as_str());
         findings.check_option_eq("bound-endpoint", &endpoint, &report.bound_endpoint.as_deref());
         findings.check_option_eq("projected-write-lease", &self.lease, &report.lease);
     }

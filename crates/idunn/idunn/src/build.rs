@@ -5,7 +5,7 @@
 //! from the binding, the operator's configuration file.
 
 pub mod input;
-pub mod runner;
+pub(crate) mod runner;
 mod work;
 
 use crate::build::input::Inputs;
@@ -208,7 +208,7 @@ impl Builds {
     }
 
     /// Marks a build as failed without running it, and writes the reason to its log.
-    pub fn mark_failed(&self, deployment_id: &Name, reason: String) -> io::Result<()> {
+    pub(crate) fn mark_failed(&self, deployment_id: &Name, reason: String) -> io::Result<()> {
         self.finish_without_building(deployment_id, &reason, Progress::Failed(reason.clone()))
     }
 

@@ -24,7 +24,7 @@ mod restore;
 mod run;
 mod snapshot_requests;
 mod status;
-pub mod validate;
+pub(crate) mod validate;
 
 use crate::config::bindings::{BindingError, Bindings};
 use crate::config::document::Problems;
@@ -40,7 +40,7 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 /// The exit code of a failed command.
-pub const EXIT_FAILURE: u8 = 1;
+pub(crate) const EXIT_FAILURE: u8 = 1;
 /// The exit code when `idunn up` stops waiting while the deployment continues.
 pub const EXIT_IN_PROGRESS: u8 = 3;
 

@@ -5,10 +5,10 @@
 
 pub mod admission;
 pub mod binding;
-pub mod bindings;
+pub(crate) mod bindings;
 pub(crate) mod declarations;
 pub mod document;
 pub(crate) mod environment_file;
 pub mod plan;
-pub mod recipe;
+pub(crate) mod recipe;
 pub(crate) mod schedule;

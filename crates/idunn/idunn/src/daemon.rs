@@ -41,12 +41,14 @@ mod target;
 mod web;
 mod webhook;
 
-pub use drivers::{Drivers, NginxOptions};
+pub(crate) use drivers::Drivers;
+pub(crate) use drivers::NginxOptions;
 pub(crate) use features::supports_apply;
-pub use live::{LiveStatus, Waiting};
+pub(crate) use live::LiveStatus;
+pub(crate) use live::Waiting;
 pub(crate) use outcomes::may_have_changed_database;
 pub(crate) use shared::lease_file;
-pub use shared::now;
+pub(crate) use shared::now;
 
 use crate::store::{StateStore, StoreError};
 use crate::system::paths::Paths;
@@ -65,7 +67,7 @@ use target::Reconciler;
 
 /// The daemon's settings and limits.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub(crate) struct Options {
     /// The base directories.
     pub paths: Paths,
     /// The name of this host in the targets' configuration files.
@@ -96,7 +98,7 @@ pub struct Options {
 
 /// An error from starting the daemon.
 #[derive(Debug, thiserror::Error)]
-pub enum ServeError {
+pub(crate) enum ServeError {
     /// Another daemon holds the lock.
     #[error("another daemon serves these targets")]
     Claimed(#[source] cultcache::LockError),
@@ -132,7 +134,7 @@ pub enum ServeError {
 ///
 /// # Errors
 /// Fails if the daemon cannot start.
-pub fn serve(options: Options) -> Result<Infallible, ServeError> {
+pub(crate) fn serve(options: Options) -> Result<Infallible, ServeError> {
     let Paths { state: state_dir, runtime: runtime_dir, .. } = options.paths.clone();
     options.paths.create_directories()?;
     let status_dir = runtime_dir.join("live");

@@ -24,10 +24,10 @@
 pub mod build;
 pub mod cli;
 pub mod config;
-pub mod daemon;
+mod daemon;
 mod delegation;
 mod fleet;
-pub mod odin;
+mod odin;
 pub mod provision;
 pub mod release;
 pub mod route;

@@ -25,14 +25,12 @@ mod tests;
 mod types;
 
 pub(crate) use assignment::Provider;
-pub use order::{OrderError, PlannedStart, StartOrder, TargetInterfaces, order};
-pub use prober::Prober;
+pub(crate) use order::{OrderError, PlannedStart, TargetInterfaces, order};
+pub(crate) use prober::Prober;
 pub(crate) use providers::satisfies;
-pub use providers::{Offer, UnresolvedReason, is_required, providers};
-pub use readiness::{check_readiness, offers};
-pub use types::{
-    ExternalProvider, InstanceStatus, Observations, ProbeResponse, RegisteredInstance, ResolvedDependency,
-};
+pub(crate) use providers::{UnresolvedReason, is_required, providers};
+pub(crate) use readiness::offers;
+pub(crate) use types::{ExternalProvider, InstanceStatus, Observations, RegisteredInstance, ResolvedDependency};
 
 use crate::config::binding::ExternalCapability;
 use crate::config::plan::Plan;
@@ -55,7 +53,7 @@ use std::path::Path;
 pub(crate) const CAPABILITY: &str = "odin.verse-rendezvous";
 
 /// A snapshot of all instances on a host.
-pub struct Registry<'a> {
+pub(crate) struct Registry<'a> {
     instances: Vec<RegisteredInstance>,
     worker_access: WorkerAccess<'a>,
     daemon_key: PublicKey,
@@ -89,7 +87,7 @@ impl Record for InstanceContext {
 impl<'a> Registry<'a> {
     /// Reads the registry of the daemon whose public key is `daemon_key`. `states` identifies the current instances,
     /// `releases` supplies the external providers, and `drivers` connects to services without a route.
-    pub fn read<'s>(
+    pub(crate) fn read<'s>(
         registry_records: &Snapshot,
         states: impl Iterator<Item = &'s TargetState>,
         releases: &'a ReleaseStore,
@@ -120,7 +118,7 @@ impl<'a> Registry<'a> {
 
     /// Returns the status of the instances of one target, or of all targets. Probes only those and their transitive
     /// providers, and reuses recent results.
-    pub fn check_readiness(&self, prober: &Prober, target: Option<&Name>) -> Vec<InstanceStatus> {
+    pub(crate) fn check_readiness(&self, prober: &Prober, target: Option<&Name>) -> Vec<InstanceStatus> {
         let is_selected = |entry: &Name| target.is_none_or(|target| entry == target);
         let selected = || self.instances.iter().filter(|entry| is_selected(&entry.spec.target));
         let mut targets = self.transitive_providers(selected().flat_map(|entry| &entry.spec.dependencies));
@@ -131,12 +129,12 @@ impl<'a> Registry<'a> {
     }
 
     /// Resolves the required dependencies in a release's configuration.
-    pub fn resolve(&self, prober: &Prober, plan: &Plan) -> Vec<ResolvedDependency> {
+    pub(crate) fn resolve(&self, prober: &Prober, plan: &Plan) -> Vec<ResolvedDependency> {
         let (mut dependencies, external) = (instance::dependencies(plan), external_providers(plan));
         dependencies.retain(is_required);
         let (observed, statuses) = self.probe(prober, &self.transitive_providers(&dependencies), &external);
         let offers = offers(&self.instances, &statuses);
-        ResolvedDependency::across_hosts(plan.target(), &dependencies, &external, &offers, &observed, &self.hosts)
+        ResolvedDependency::resolve_all(plan.target(), &dependencies, &external, &offers, &observed, &self.hosts)
     }
 
     fn probe(
@@ -154,8 +152,7 @@ impl<'a> Registry<'a> {
             .chain(extra_providers.values())
             .collect();
         let observed = prober.observe(instances, &involved, &external, &|entry| self.connect_probe_socket(entry));
-        let statuses =
-            readiness::check_across_hosts(instances, &observed, &self.hosts, &self.daemon_key, unix_millis());
+        let statuses = readiness::check_readiness(instances, &observed, &self.hosts, &self.daemon_key, unix_millis());
         (observed, statuses)
     }
 
@@ -220,7 +217,7 @@ fn read_instances(registry_records: &Snapshot) -> Vec<RegisteredInstance> {
 }
 
 /// Formats the status of each instance as text or JSON. The output calls instances "incarnations".
-pub fn catalogue(statuses: &[InstanceStatus], as_json: bool) -> String {
+pub(crate) fn catalogue(statuses: &[InstanceStatus], as_json: bool) -> String {
     if as_json {
         let text = serde_json::to_string_pretty(&serde_json::json!({ "incarnations": statuses }));
         return text.expect("the catalogue is serializable") + "\n";

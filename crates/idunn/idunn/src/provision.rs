@@ -76,7 +76,7 @@ enum RequirementStatus {
 
 /// A missing or misconfigured host resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HostProblem {
+pub(crate) struct HostProblem {
     /// Whether it would make a deployment fail.
     pub fatal: bool,
     /// The description and a suggested fix.
@@ -84,7 +84,7 @@ pub struct HostProblem {
 }
 
 /// Checks the host resources that a binding needs, without changing anything.
-pub fn check_host(binding: &Binding, drivers: &Drivers) -> Vec<HostProblem> {
+pub(crate) fn check_host(binding: &Binding, drivers: &Drivers) -> Vec<HostProblem> {
     let mut requirements = requirements(binding);
     requirements.extend(drivers::requirements(binding, drivers));
     let to_problem = |requirement: Requirement| {

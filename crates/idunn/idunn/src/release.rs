@@ -6,7 +6,7 @@
 
 mod content;
 pub mod instance;
-pub mod link;
+pub(crate) mod link;
 pub(crate) mod reuse;
 pub(crate) mod secret_copies;
 pub(crate) mod secrets;
@@ -17,8 +17,9 @@ use crate::config::document::text::{LeafName, Revision};
 use crate::config::recipe::Artifact;
 use crate::system::disk::WriteBudget;
 use crate::util::atomic_file::replace_file;
+pub(crate) use content::MANIFEST;
 pub(crate) use content::digest;
-pub use content::{MANIFEST, remove};
+pub use content::remove;
 use idunn_runtime::{Digest, Name};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, Permissions};
@@ -128,7 +129,7 @@ pub(crate) fn collect(
 }
 
 /// Syncs the artifacts to disk, writes the manifest, and returns the release ID.
-pub fn write_manifest(release_dir: &Path, manifest: &Manifest) -> Result<Digest, ReleaseError> {
+pub(crate) fn write_manifest(release_dir: &Path, manifest: &Manifest) -> Result<Digest, ReleaseError> {
     let text = serde_json::to_vec_pretty(manifest).expect("a manifest is JSON");
     let write = || {
         content::sync(release_dir)?;

@@ -29,14 +29,14 @@ pub trait Route: Send + Sync {
     ///
     /// # Errors
     /// Returns [`Error::Refused`] with the reason if it could not.
-    fn preflight(&self, route_entry: &RouteEntry) -> Result<(), Error>;
+    fn preflight(&self, route_entry: &RouteEntry, serving: &Serving) -> Result<(), Error>;
 
     /// Forwards new connections to this instance. Returns once the proxy has applied the change. Existing connections
     /// continue until they close or the proxy's drain timeout expires.
     ///
     /// # Errors
     /// Fails if the change is not confirmed. The caller should retry.
-    fn set(&self, route_entry: &RouteEntry) -> Result<Changed, Error>;
+    fn set(&self, route_entry: &RouteEntry, serving: &Serving) -> Result<Changed, Error>;
 
     /// Removes the route, so that its endpoint accepts no more connections.
     ///
@@ -51,44 +51,10 @@ pub trait Route: Send + Sync {
     fn observe(&self, route: &Name) -> Result<Option<RouteEntry>, Error>;
 
     /// Whether a former backend is known to have no client connections left.
-    fn is_left(&self, _former: &RouteEntry) -> bool {
-        false
-    }
+    fn is_left(&self, former: &RouteEntry) -> bool;
 
     /// Lists all routes, including inactive ones that still have files.
     fn routes(&self) -> Result<Vec<Name>, Error>;
-
-    /// Like [`Route::preflight`], with an optional virtual host.
-    ///
-    /// # Errors
-    /// As [`Route::preflight`]. The default implementation refuses a virtual host.
-    fn preflight_with(&self, route_entry: &RouteEntry, host: Option<&VirtualHost>) -> Result<(), Error> {
-        host.map_or_else(|| self.preflight(route_entry), VirtualHost::unsupported)
-    }
-
-    /// Like [`Route::set`], with an optional virtual host, which must be the same for every call about one instance.
-    ///
-    /// # Errors
-    /// As [`Route::set`]. The default implementation refuses a virtual host.
-    fn set_with(&self, route_entry: &RouteEntry, host: Option<&VirtualHost>) -> Result<Changed, Error> {
-        host.map_or_else(|| self.set(route_entry), VirtualHost::unsupported)
-    }
-
-    /// Like [`Route::preflight`], with HTTP settings.
-    ///
-    /// # Errors
-    /// As [`Route::preflight_with`], to which the default implementation passes the virtual host.
-    fn preflight_serving(&self, route_entry: &RouteEntry, serving: &Serving) -> Result<(), Error> {
-        self.preflight_with(route_entry, serving.host.as_ref())
-    }
-
-    /// Like [`Route::set`], with HTTP settings.
-    ///
-    /// # Errors
-    /// As [`Route::set_with`], to which the default implementation passes the virtual host.
-    fn set_serving(&self, route_entry: &RouteEntry, serving: &Serving) -> Result<Changed, Error> {
-        self.set_with(route_entry, serving.host.as_ref())
-    }
 
     /// Makes the proxy read its certificates again. The default implementation, for a proxy without TLS, does nothing.
     ///
@@ -101,7 +67,7 @@ pub trait Route: Send + Sync {
 
 /// A host name under which a route is served in addition to its stable endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct VirtualHost {
+pub(crate) struct VirtualHost {
     name: String,
     addresses: Vec<SocketAddr>,
     /// The certificate chain and the private key.
@@ -110,7 +76,7 @@ pub struct VirtualHost {
 
 impl VirtualHost {
     /// The virtual host of a binding's `route.public_url`.
-    pub fn of(binding: &Binding) -> Option<Self> {
+    pub(crate) fn of(binding: &Binding) -> Option<Self> {
         let route = binding.route.as_ref()?;
         let (_, name, port) = route.public_url.as_ref()?.parts();
         let ips = route.public_addresses.iter().filter_map(|ip| ip.as_str().parse().ok());

@@ -78,7 +78,7 @@ impl SourceError {
 }
 
 /// Returns the paths of a target's mirrors below `root`.
-pub fn mirrors(root: &Path, target: &Name, repository: &Repository) -> Vec<PathBuf> {
+pub(crate) fn mirrors(root: &Path, target: &Name, repository: &Repository) -> Vec<PathBuf> {
     let origins = std::iter::once(&repository.origin).chain(repository.gitlinks.values().map(|link| &link.origin));
     origins.map(|origin| mirror_path(root, target, repository, origin)).collect()
 }
@@ -153,7 +153,7 @@ impl Sources {
     ///
     /// # Errors
     /// Fails if the source cannot be fetched or written, is too large, or is corrupt.
-    pub fn materialize(
+    pub(crate) fn materialize(
         &self,
         target: &Name,
         repository: &Repository,

@@ -5,7 +5,7 @@
 //! update the record of a target (a service or static site) by compare-and-swap. Large immutable data is stored
 //! separately, in one file per release.
 
-pub mod brakes;
+pub(crate) mod brakes;
 pub(crate) mod changes;
 pub(crate) mod exit_log;
 pub(crate) mod failures;
@@ -19,7 +19,7 @@ pub(crate) mod reports;
 mod tests;
 
 pub(crate) use history::release_changes;
-pub use history::{History, HistoryEntry};
+pub(crate) use history::{History, HistoryEntry};
 pub(crate) use incidents::IncidentEntry;
 pub use incidents::{IncidentRecord, Incidents};
 pub use releases::{ReleaseStore, Summary};
@@ -109,7 +109,7 @@ impl StateStore {
     }
 
     /// Whether a daemon holds the lock. Also true if that cannot be checked, as on a read-only disk.
-    pub fn has_daemon(&self) -> bool {
+    pub(crate) fn has_daemon(&self) -> bool {
         let options = cultcache::Options { lock_wait: std::time::Duration::ZERO, ..cultcache::Options::default() };
         match File::new(self.0.file.path(), options).lock_directory() {
             Ok(_) => false,
@@ -132,7 +132,7 @@ impl StateStore {
     }
 
     /// Returns the states of all targets, and the records that cannot be read.
-    pub fn targets(&self) -> Result<Listing<TargetState>, StoreError> {
+    pub(crate) fn targets(&self) -> Result<Listing<TargetState>, StoreError> {
         Ok(self.0.read()?.list())
     }
 

@@ -1,7 +1,7 @@
 //! Operating system facilities: accounts, cgroups, subprocesses, disk space and file locations.
 
-pub mod accounts;
-pub mod cgroup;
+pub(crate) mod accounts;
+pub(crate) mod cgroup;
 pub mod command;
 pub(crate) mod disk;
 pub mod paths;

@@ -32,10 +32,10 @@ use std::time::Duration;
 pub(crate) use users::DYNAMIC_USERS;
 
 /// The variable with the directory of a service's credentials, as in systemd.
-pub const CREDENTIALS_DIRECTORY: &str = "CREDENTIALS_DIRECTORY";
+pub(crate) const CREDENTIALS_DIRECTORY: &str = "CREDENTIALS_DIRECTORY";
 
 /// The variable with the address on which a service must listen.
-pub const LISTEN_ADDRESS_ENV: &str = "GAMECULT_IDUNN_CANDIDATE_BIND";
+pub(crate) const LISTEN_ADDRESS_ENV: &str = "GAMECULT_IDUNN_CANDIDATE_BIND";
 
 /// The default `PATH` of services, as in systemd.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin";
@@ -52,30 +52,7 @@ pub trait Workload: Send + Sync {
     ///
     /// # Errors
     /// Returns [`Error::Refused`] if retrying cannot help.
-    fn start(&self, launch: &Launch) -> Result<(), Error>;
-
-    /// Like [`Workload::start`], with options.
-    ///
-    /// # Errors
-    /// As [`Workload::start`]. The default implementation refuses every option.
-    fn start_with(&self, launch: &Launch, options: &StartOptions) -> Result<(), Error> {
-        if *options != StartOptions::default() {
-            return Err(Error::Refused("this driver supports neither `enforce_lease` nor `open_files`".to_owned()));
-        }
-        self.start(launch)
-    }
-
-    /// Like [`Workload::start_with`], and covers each of the read-only directories in `scratch` with a private tmpfs.
-    /// The directory with index N stays readable at `/tmp/.idunn-original-N`.
-    ///
-    /// # Errors
-    /// As [`Workload::start_with`]. The default implementation refuses every directory.
-    fn start_with_scratch(&self, launch: &Launch, options: &StartOptions, scratch: &[PathBuf]) -> Result<(), Error> {
-        if !scratch.is_empty() {
-            return Err(Error::Refused("this driver does not support `scratch_directories`".to_owned()));
-        }
-        self.start_with(launch, options)
-    }
+    fn start(&self, launch: &Launch, options: &StartOptions) -> Result<(), Error>;
 
     /// Returns the current state of an instance.
     ///
@@ -109,6 +86,9 @@ pub struct StartOptions {
     pub open_files: Option<u64>,
     /// An entry of [`Launch::read_only`] that must be a mount of its own, so that it can be made writable later.
     pub remountable: Option<PathBuf>,
+    /// Read-only directories that are each covered with a private tmpfs. The directory with index N stays readable at
+    /// `/tmp/.idunn-original-N`.
+    pub scratch: Vec<PathBuf>,
 }
 
 /// The command, environment and sandbox of one instance.

@@ -400,6 +400,6 @@ fn describe(old: &TargetState, step: &Step) -> String {
         }
         Step::Do(Effect::Publish(_)) => "do Publish".to_owned(),
         Step::Do(effect) => format!("do {effect:?}"),
-        Step::Wait(wait) => format!("wait {:?} on {:?}", wait.requeue_after, &wait.reasons),
+        Step::Wait(wait) => format!("wait {:?} on {:?}", wait.requeue_after, wait.reasons),
     }
 }

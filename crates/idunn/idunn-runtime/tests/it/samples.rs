@@ -103,7 +103,7 @@ pub(crate) fn unsigned_report() -> HealthReport {
         state_contract: spec.state_contract,
         runtime: spec.runtime,
         instance: certificate.instance,
-        bound_endpoint: spec.route.map(|route| route.candidate_endpoint.to_owned()),
+        bound_endpoint: spec.route.map(|route| route.candidate_endpoint),
         capabilities: spec.capabilities,
         health_contract: spec.health_contract,
         state: Health::Warming,

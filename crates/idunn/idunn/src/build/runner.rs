@@ -5,7 +5,7 @@
 
 mod disk;
 mod engine;
-pub mod log;
+pub(crate) mod log;
 mod sandbox;
 #[cfg(test)]
 mod tests;
@@ -34,7 +34,7 @@ const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/s
 
 /// The name and host directories of one run of a step.
 #[derive(Clone, Copy, Debug)]
-pub struct StepPaths<'a> {
+pub(crate) struct StepPaths<'a> {
     /// A name that is unique among concurrent runs.
     pub name: &'a str,
     /// The source tree, mounted at `/workspace` and owned by the runner's user.
@@ -47,7 +47,7 @@ pub struct StepPaths<'a> {
 
 /// A step did not succeed.
 #[derive(Debug, thiserror::Error)]
-pub enum StepError {
+pub(crate) enum StepError {
     /// Its program failed.
     #[error("it {0}")]
     Failed(String),
@@ -100,7 +100,7 @@ impl Job<'_> {
 ///
 /// # Errors
 /// Fails if the sandbox cannot be created, or the step fails, exceeds a limit or is cancelled.
-pub fn run(
+pub(crate) fn run(
     runner: &Runner,
     step: &Step,
     commit_variable: Option<(&EnvironmentName, &Revision)>,
@@ -258,7 +258,7 @@ pub(crate) fn set_owner(path: &Path, (uid, gid): (u32, u32)) -> io::Result<()> {
 ///
 /// # Errors
 /// Returns the problem and a suggested fix.
-pub fn check(runner: &Runner) -> Result<(), String> {
+pub(crate) fn check(runner: &Runner) -> Result<(), String> {
     match runner.driver {
         RunnerDriver::Sandbox => sandbox::check(runner),
         RunnerDriver::Docker => engine::check("docker"),

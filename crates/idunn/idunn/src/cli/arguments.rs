@@ -5,7 +5,7 @@
 //! a state generation is a version of that data's format. A carried file is a host file that is copied into a static
 //! site. Odin is the discovery service, which reports readiness.
 
-pub use super::init::Init;
+pub(crate) use super::init::Init;
 use super::{CommandError, Result, backup, env, receive, reports, restore, run};
 use crate::config::bindings::host_name;
 use crate::daemon::{self, Drivers, NginxOptions};
@@ -18,7 +18,7 @@ use std::time::Duration;
 /// Deploys services and static sites from Git to this host.
 #[derive(Parser)]
 #[command(name = "idunn", version, arg_required_else_help = true)]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// Prefix for `etc/idunn`, `var/lib/idunn` and `run/idunn`
     ///
     /// It does not apply to the paths in bindings or to their defaults under `/srv`, `/etc/gamecult` and
@@ -27,21 +27,21 @@ pub struct Arguments {
     root: PathBuf,
     /// Name of this host, matched against `placement.nodes` in bindings [default: the host name]
     #[arg(long, global = true, env = "IDUNN_NODE", value_name = "NAME")]
-    pub node: Option<String>,
+    pub(crate) node: Option<String>,
     /// Output format
     #[arg(short, long, global = true, value_enum, default_value_t)]
-    pub output: Output,
+    pub(crate) output: Output,
     /// Select the root by the daemon's state file, `ROOT/var/lib/idunn/control.cc`
     #[arg(long, global = true, value_name = "FILE")]
     state_store: Option<PathBuf>,
     /// The subcommand.
     #[command(subcommand)]
-    pub command: Command,
+    pub(crate) command: Command,
 }
 
 /// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub enum Output {
+pub(crate) enum Output {
     /// Human-readable text.
     #[default]
     Human,
@@ -51,7 +51,7 @@ pub enum Output {
 
 /// The subcommand.
 #[derive(Subcommand)]
-pub enum Command {
+pub(crate) enum Command {
     /// Run the daemon
     Serve(Box<Serve>),
     /// Build and deploy a target
@@ -139,136 +139,136 @@ pub enum Command {
 
 /// `idunn up`
 #[derive(Debug, Args)]
-pub struct Up {
+pub(crate) struct Up {
     /// A target, or `profile:NAME` for the profile's undeployed targets in dependency order
-    pub selector: String,
+    pub(crate) selector: String,
     /// Deploy the target even if nothing has changed
     #[arg(long)]
-    pub again: bool,
+    pub(crate) again: bool,
     /// Queue the request and return immediately
     #[arg(long)]
-    pub no_wait: bool,
+    pub(crate) no_wait: bool,
     /// How long to wait for the result; the deployment continues afterwards
     #[arg(long, default_value_t = 1800, value_name = "SECONDS")]
-    pub timeout_seconds: u64,
+    pub(crate) timeout_seconds: u64,
     /// Name to record as the requester [default: the current user]
     #[arg(long, value_name = "NAME")]
-    pub requested_by: Option<String>,
+    pub(crate) requested_by: Option<String>,
 }
 
 /// `idunn apply`, `idunn rollback`, `idunn restart` and `idunn down`
 #[derive(Debug, Args)]
-pub struct Change {
+pub(crate) struct Change {
     /// The target
-    pub target: String,
+    pub(crate) target: String,
     /// Queue the request and return immediately
     #[arg(long)]
-    pub no_wait: bool,
+    pub(crate) no_wait: bool,
     /// How long to wait for the result
     #[arg(long, default_value_t = 300, value_name = "SECONDS")]
-    pub timeout_seconds: u64,
+    pub(crate) timeout_seconds: u64,
     /// Name to record as the requester [default: the current user]
     #[arg(long, value_name = "NAME")]
-    pub requested_by: Option<String>,
+    pub(crate) requested_by: Option<String>,
 }
 
 /// Selects the deployment for `idunn cancel` and `idunn expire`.
 #[derive(Debug, Args)]
-pub struct DeploymentSelector {
+pub(crate) struct DeploymentSelector {
     /// A deployment ID from `idunn up` or `idunn status`, or a target name
-    pub deployment: String,
+    pub(crate) deployment: String,
     /// Name to record as the requester [default: the current user]
     #[arg(long, value_name = "NAME")]
-    pub requested_by: Option<String>,
+    pub(crate) requested_by: Option<String>,
 }
 
 /// `idunn expire`
 #[derive(Debug, Args)]
-pub struct Expire {
+pub(crate) struct Expire {
     /// The deployment to abandon.
     #[command(flatten)]
-    pub order: DeploymentSelector,
+    pub(crate) order: DeploymentSelector,
     /// Restore the old release even if the new one may have written incompatible state
     #[arg(long)]
-    pub accept_writes: bool,
+    pub(crate) accept_writes: bool,
 }
 
 /// `idunn logs`
 #[derive(Debug, Args)]
-pub struct Logs {
+pub(crate) struct Logs {
     /// The target
-    pub target: String,
+    pub(crate) target: String,
     /// Keep printing new output
     #[arg(short, long)]
-    pub follow: bool,
+    pub(crate) follow: bool,
     /// Print only the build log
     #[arg(long, conflicts_with = "service")]
-    pub build: bool,
+    pub(crate) build: bool,
     /// Print only the service log
     #[arg(long)]
-    pub service: bool,
+    pub(crate) service: bool,
     /// Maximum amount to print from the end of each log
     #[arg(long, default_value_t = 64, value_name = "KIBIBYTES")]
-    pub most: usize,
+    pub(crate) most: usize,
 }
 
 /// Host settings for the workload and route drivers.
 #[derive(Debug, Args)]
-pub struct DriverOptions {
+pub(crate) struct DriverOptions {
     /// Path of the `idunn-keeper` helper [default: in the directory of this executable]
     #[arg(long, env = "IDUNN_KEEPER", value_name = "FILE")]
-    pub keeper: Option<PathBuf>,
+    pub(crate) keeper: Option<PathBuf>,
     /// Main configuration file of nginx
     #[arg(long, env = "IDUNN_NGINX_CONFIGURATION", default_value = "/etc/nginx/nginx.conf", value_name = "FILE")]
-    pub nginx_configuration: PathBuf,
+    pub(crate) nginx_configuration: PathBuf,
     /// PID file of nginx
     #[arg(long, env = "IDUNN_NGINX_PID_FILE", default_value = "/run/nginx.pid", value_name = "FILE")]
-    pub nginx_pid_file: PathBuf,
+    pub(crate) nginx_pid_file: PathBuf,
     /// File to which nginx logs route errors
     #[arg(long, env = "IDUNN_NGINX_ERROR_LOG", default_value = "/var/log/nginx/error.log", value_name = "FILE")]
-    pub nginx_error_log: PathBuf,
+    pub(crate) nginx_error_log: PathBuf,
 }
 
 /// `idunn serve`
 #[derive(Debug, Args)]
-pub struct Serve {
+pub(crate) struct Serve {
     /// Serve `/healthz`, `/metrics`, `/catalogue` and the fleet documents on this address. They are unauthenticated, so
     /// use a loopback or private address. Signed webhooks arrive at `/hooks/TARGET`
     #[arg(long, env = "IDUNN_LISTEN", value_name = "ADDRESS")]
-    pub listen: Option<SocketAddr>,
+    pub(crate) listen: Option<SocketAddr>,
     /// Host settings for the drivers.
     #[command(flatten)]
-    pub host: DriverOptions,
+    pub(crate) host: DriverOptions,
     /// Interval for polling for new requests
     #[arg(long, default_value_t = 250, value_name = "MILLISECONDS", value_parser = clap::value_parser!(u64).range(10..))]
-    pub notice_millis: u64,
+    pub(crate) notice_millis: u64,
     /// Interval for rechecking idle targets
     #[arg(long, default_value_t = 60, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
-    pub look_again_seconds: u64,
+    pub(crate) look_again_seconds: u64,
     /// Time between SIGTERM and SIGKILL when stopping a process
     #[arg(long, default_value_t = 30, value_name = "SECONDS")]
-    pub stop_grace_seconds: u64,
+    pub(crate) stop_grace_seconds: u64,
     /// Maximum number of concurrent builds
     #[arg(long, default_value_t = 1, value_name = "COUNT")]
-    pub builds: usize,
+    pub(crate) builds: usize,
     /// Maximum number of queued builds
     #[arg(long, default_value_t = 256, value_name = "COUNT")]
-    pub builds_waiting: usize,
+    pub(crate) builds_waiting: usize,
     /// Maximum size of an external input
     #[arg(long, default_value_t = 2048, value_name = "MEBIBYTES")]
-    pub most_input: u64,
+    pub(crate) most_input: u64,
     /// Number of build logs to keep
     #[arg(long, default_value_t = 100, value_name = "COUNT")]
-    pub retain_logs: usize,
+    pub(crate) retain_logs: usize,
     /// Number of past deployments, restarts and incidents to keep
     #[arg(long, default_value_t = 500, value_name = "COUNT")]
-    pub retain_history: usize,
+    pub(crate) retain_history: usize,
     /// Log filter: a level, or `level,module=level`
     #[arg(long, env = "IDUNN_LOG", default_value = "info", value_name = "FILTER")]
-    pub log: String,
+    pub(crate) log: String,
     /// Log format: `human` or `json`
     #[arg(long, env = "IDUNN_LOG_FORMAT", default_value = "human", value_name = "FORMAT")]
-    pub log_format: runtime::logging::Format,
+    pub(crate) log_format: runtime::logging::Format,
 }
 
 impl Arguments {
@@ -335,13 +335,11 @@ impl Serve {
             keeper: self.host.keeper_path()?,
             nginx: self.host.nginx_options(),
             listen: self.listen,
-            // The intervals for polling for requests, and for rechecking idle targets.
             notice: Duration::from_millis(self.notice_millis),
             resync_interval: Duration::from_secs(self.look_again_seconds),
             stop_grace: Duration::from_secs(self.stop_grace_seconds),
             max_concurrent_builds: self.builds.max(1),
             max_queued_builds: self.builds_waiting,
-            // The size limit of a file that a build downloads, converted from MiB.
             max_input_bytes: self.most_input << 20,
             retain_logs: self.retain_logs.max(1),
             retain_history: self.retain_history.max(1),

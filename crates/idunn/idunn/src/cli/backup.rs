@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 const JOB_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Args)]
-pub(super) struct Backup {
+pub(crate) struct Backup {
     #[command(flatten)]
     change: Change,
     /// List the snapshots instead, oldest first

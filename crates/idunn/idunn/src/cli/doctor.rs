@@ -290,11 +290,11 @@ fn check_binding(binding: &Document<Binding>, drivers: &Drivers, findings: &mut 
         findings.add(problem.fatal, subject, problem.text);
     }
     for brake in brakes::deployment(binding).into_iter().filter(|brake| !brake.is_clear()) {
-        findings.add_warning(subject, format!("{brake}; try `{}`", &brake.clear_command));
+        findings.add_warning(subject, format!("{brake}; try `{}`", brake.clear_command));
     }
     // The lifecycle brake pauses automatic restarts.
     let brake = brakes::lifecycle(binding);
     if !brake.is_clear() {
-        findings.add_warning(subject, format!("{brake}; try `{}`", &brake.clear_command));
+        findings.add_warning(subject, format!("{brake}; try `{}`", brake.clear_command));
     }
 }

@@ -23,7 +23,7 @@ use std::time::Duration;
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Subcommand)]
-pub(super) enum Env {
+pub(crate) enum Env {
     /// Set variables
     Set {
         /// The target

@@ -193,7 +193,7 @@ impl DeploymentProgress {
     }
 
     fn status_text(&self) -> String {
-        let reasons: Vec<&str> = self.waiting.iter().map(|waiting| &waiting.description).collect();
+        let reasons: Vec<&str> = self.waiting.iter().map(|waiting| waiting.description.as_str()).collect();
         if reasons.is_empty() { self.phase.to_owned() } else { format!("{}: {}", self.phase, reasons.join("; ")) }
     }
 

@@ -38,7 +38,7 @@ pub(super) const RECIPE_PATH: &str = "deployment/idunn/recipe.toml";
 
 /// `idunn init`
 #[derive(Debug, clap::Args)]
-pub struct Init {
+pub(crate) struct Init {
     /// The project: a Git working tree with at least one commit, or a directory in one
     #[arg(default_value = ".")]
     directory: PathBuf,

@@ -17,7 +17,7 @@ use std::process::{Command, Stdio};
 const SUBCOMMANDS: [&str; 4] = ["up", "restart", "status", "logs"];
 
 #[derive(Args)]
-pub(super) struct Receive {
+pub(crate) struct Receive {
     /// The targets that the key may deploy
     #[arg(required = true, value_name = "TARGET")]
     targets: Vec<Name>,

@@ -6,7 +6,7 @@ use idunn_promotion::Phase;
 use idunn_runtime::unix_millis;
 
 #[derive(clap::Args)]
-pub(super) struct Reports {
+pub(crate) struct Reports {
     /// The target
     target: String,
 }

@@ -52,7 +52,7 @@ fn find(ctx: &Context, id: &Name) -> Result<RequestStatus> {
         }
         if ctx.daemon_is_running() {
             let live = LiveStatus::of(&ctx.paths.live(&state.target), state);
-            status.waiting.extend(live.waiting.iter().map(|waiting| waiting.description.to_owned()));
+            status.waiting.extend(live.waiting.iter().map(|waiting| waiting.description.clone()));
             status.waiting.extend(live.observation_errors.iter().cloned());
         } else {
             status.waiting.push("the daemon; start `idunn serve`".to_owned());

@@ -23,7 +23,7 @@ use std::fs::File;
 use std::path::PathBuf;
 
 #[derive(Args)]
-pub(super) struct Restore {
+pub(crate) struct Restore {
     #[command(flatten)]
     change: Change,
     /// A snapshot from `idunn backup TARGET --list`

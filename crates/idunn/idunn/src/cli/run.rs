@@ -36,7 +36,7 @@ const WINDOW_POLL_INTERVAL: Duration = Duration::from_millis(200);
 const OUTPUT_LINGER: Duration = Duration::from_millis(500);
 
 #[derive(Args)]
-pub(super) struct Run {
+pub(crate) struct Run {
     /// The target
     target: String,
     /// The program and its arguments, in which `${APP_DIRECTORY}` and `${STATE_DIRECTORY}` are replaced

@@ -244,7 +244,7 @@ fn describe_activity(status: &TargetStatus<'_>) -> String {
     notes.extend(diagnostics::crash_with_lease_advice(status.state));
 
     let mut activity = follow::summary(status.state);
-    let first_wait = status.live.waiting.first().map(|waiting| &waiting.description);
+    let first_wait = status.live.waiting.first().map(|waiting| waiting.description.as_str());
     let first_error = status.live.observation_errors.first().map(String::as_str);
     if let Some(blocker) = first_wait.or(first_error) {
         if !activity.is_empty() {
@@ -319,11 +319,11 @@ fn write_details(ctx: &Context, status: TargetStatus<'_>, text: &mut String) -> 
     for request in &state.queue {
         write_field(
             "waiting",
-            format!("{}, requested by {} {} ago", request.id, &request.requested_by, age_of(request.at.unix_millis)),
+            format!("{}, requested by {} {} ago", request.id, request.requested_by, age_of(request.at.unix_millis)),
         );
     }
     for waiting in &status.live.waiting {
-        write_field("waits for", waiting.description.to_owned());
+        write_field("waits for", waiting.description.clone());
         if let Some(command) = &waiting.command {
             write_field("  try", command.clone());
         }

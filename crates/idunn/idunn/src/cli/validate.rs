@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 
 /// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Format {
+pub(crate) enum Format {
     /// Human-readable text.
     #[default]
     Human,
@@ -27,7 +27,7 @@ pub enum Format {
 
 /// The result of validation.
 #[derive(Debug, Serialize)]
-pub struct Report {
+pub(crate) struct Report {
     /// Whether no problem was found.
     pub valid: bool,
     /// How many files were read.
@@ -40,20 +40,15 @@ pub struct Report {
 
 /// A recipe that a binding admits.
 #[derive(Debug, Serialize)]
-pub struct Admitted {
+pub(crate) struct Admitted {
     /// The name of the service or site.
     pub target: String,
     /// The digest of the recipe and the binding together.
     pub plan: Digest,
 }
 
-/// Validates files, or the `*.toml` files in directories. Checks recipes against their bindings, and bindings against
-/// each other. Also checks the permissions of files in `bindings_dir`. Opens no other files.
-pub fn validate(paths: &[PathBuf], bindings_dir: &Path) -> Report {
-    Validator::read(paths, bindings_dir).finish()
-}
-
-/// Runs `idunn validate FILES`.
+/// Runs `idunn validate FILES`, on files or the `*.toml` files in directories. Checks recipes against their bindings,
+/// and bindings against each other. Also checks the permissions of files in `bindings_dir`. Opens no other files.
 pub(super) fn print_files(paths: &[PathBuf], bindings_dir: &Path, as_json: bool) -> super::Result<u8> {
     Validator::read(paths, bindings_dir).print(as_json)
 }
@@ -82,12 +77,12 @@ pub(super) fn print_pair(
 
 impl Report {
     /// Returns 0 if all files are valid, and 1 otherwise.
-    pub fn exit_code(&self) -> u8 {
+    pub(crate) fn exit_code(&self) -> u8 {
         u8::from(!self.valid)
     }
 
     /// Formats the report.
-    pub fn text(&self, format: Format) -> String {
+    pub(crate) fn text(&self, format: Format) -> String {
         if format == Format::Json {
             return serde_json::to_string_pretty(self).expect("a report is JSON") + "\n";
         }

@@ -41,7 +41,7 @@ pub fn admit(recipe: &Document<Recipe>, binding: &Document<Binding>) -> Result<P
 ///
 /// # Errors
 /// Fails like [`admit`], or if the recipe is invalid.
-pub fn admit_commit(revision: &Revision, recipe: &[u8], binding: &Document<Binding>) -> Result<Plan, Problems> {
+pub(crate) fn admit_commit(revision: &Revision, recipe: &[u8], binding: &Document<Binding>) -> Result<Plan, Problems> {
     let repository = &binding.repository;
     let name = format!("{}@{revision}:{}", repository.origin, repository.recipe_path);
     admit(&Document::read(&name, recipe)?, binding)

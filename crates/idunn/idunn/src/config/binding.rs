@@ -26,9 +26,10 @@ use crate::config::document::text::{
 };
 pub(crate) use backup::SnapshotPolicy;
 use idunn_runtime::Name;
-pub use rules::check_together;
+pub(crate) use rules::check_together;
 pub(crate) use rules::{RESERVED_PREFIX, SERVICE_KEY_ENV};
-pub use runner::{Runner, RunnerDriver, StepPermission};
+pub use runner::Runner;
+pub(crate) use runner::{RunnerDriver, StepPermission};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -39,7 +40,7 @@ const DEFAULT_ROUTING_SECONDS: u32 = 120;
 
 /// The version of the binding format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub enum BindingSchema {
+pub(crate) enum BindingSchema {
     /// Version 2.
     #[serde(rename = "gamecult.idunn.operator_binding.v2")]
     V2,
@@ -50,45 +51,45 @@ pub enum BindingSchema {
 #[serde(deny_unknown_fields)]
 pub struct Binding {
     /// The format version of this file.
-    pub schema: BindingSchema,
+    pub(crate) schema: BindingSchema,
     /// The name of the target.
     #[schemars(with = "NameText")]
-    pub target: Name,
+    pub(crate) target: Name,
     /// The profiles that include this target, for `idunn up profile:NAME`.
     #[serde(default)]
     #[schemars(with = "Vec<NameText>")]
-    pub profiles: Vec<Name>,
+    pub(crate) profiles: Vec<Name>,
     /// The source repository and the rules for selecting a commit.
-    pub repository: Repository,
+    pub(crate) repository: Repository,
     /// The build sandboxes, by name.
     #[serde(default)]
     #[schemars(with = "BTreeMap<NameText, Runner>")]
-    pub runners: BTreeMap<Name, Runner>,
+    pub(crate) runners: BTreeMap<Name, Runner>,
     /// The workload driver, paths and resource limits.
-    pub workload: Workload,
+    pub(crate) workload: Workload,
     /// The identity of the running service.
     #[serde(default)]
-    pub runtime_identity: RuntimeIdentity,
+    pub(crate) runtime_identity: RuntimeIdentity,
     /// The route through which clients reach the service.
-    pub route: Option<Route>,
+    pub(crate) route: Option<Route>,
     /// The location of the write lease, which lets one process at a time write state.
-    pub process_write_lease: Option<ProcessWriteLease>,
+    pub(crate) process_write_lease: Option<ProcessWriteLease>,
     /// The brakes that pause deployments and restarts.
     #[serde(default)]
-    pub brakes: Brakes,
+    pub(crate) brakes: Brakes,
     /// Settings for replacing the running release.
     #[serde(default)]
-    pub rollout: Rollout,
+    pub(crate) rollout: Rollout,
     /// The timeout of each deployment phase.
     #[serde(default)]
-    pub deadlines: Deadlines,
+    pub(crate) deadlines: Deadlines,
     /// The host that runs the target, if several hosts share the same bindings.
-    pub placement: Option<Placement>,
+    pub(crate) placement: Option<Placement>,
     /// Providers that Idunn does not manage, for dependencies of kind `external-operator-binding`.
     #[serde(default)]
-    pub external_capabilities: Vec<ExternalCapability>,
+    pub(crate) external_capabilities: Vec<ExternalCapability>,
     /// The destinations of incident notifications.
-    pub incidents: Option<Incidents>,
+    pub(crate) incidents: Option<Incidents>,
     /// Snapshots and backups of the service's state.
     #[serde(default)]
     pub(crate) backup: backup::Backup,
@@ -113,49 +114,49 @@ pub(crate) struct Deploy {
 #[serde(deny_unknown_fields)]
 pub struct Repository {
     /// The URL or local path of the repository.
-    pub origin: Origin,
+    pub(crate) origin: Origin,
     /// The branch that must contain every deployed commit.
     #[serde(default = "main_branch")]
-    pub admitted_ref: Branch,
+    pub(crate) admitted_ref: Branch,
     /// Every deployed commit must be this commit or descend from it.
-    pub minimum_revision: Revision,
+    pub(crate) minimum_revision: Revision,
     /// The policy for selecting the commit to deploy.
     #[serde(default)]
-    pub selection: Selection,
+    pub(crate) selection: Selection,
     /// The commit, for `pinned-object`.
-    pub pinned_revision: Option<Revision>,
+    pub(crate) pinned_revision: Option<Revision>,
     /// The keys that may sign release tags, for `signed-release`: a file with lines `<name> ssh-ed25519 <key>`.
-    pub release_authority_store: Option<AbsolutePath>,
+    pub(crate) release_authority_store: Option<AbsolutePath>,
     /// The pattern of release tags, for `signed-release`. The highest version is deployed.
     #[serde(default = "version_tags")]
-    pub release_tags: TagPattern,
+    pub(crate) release_tags: TagPattern,
     /// The path of the recipe in the repository.
     #[serde(default = "recipe_path")]
-    pub recipe_path: RelativePath,
+    pub(crate) recipe_path: RelativePath,
     /// The submodules, by their paths. They must be exactly those that the recipe requires.
     #[serde(default)]
-    pub gitlinks: BTreeMap<RelativePath, Gitlink>,
+    pub(crate) gitlinks: BTreeMap<RelativePath, Gitlink>,
     /// A file with `user:password` or `user:token` for HTTPS origins. Only root needs to be able to read it.
-    pub credentials_file: Option<AbsolutePath>,
+    pub(crate) credentials_file: Option<AbsolutePath>,
     /// The private key for SSH origins, without a passphrase. Only root needs to be able to read it.
-    pub ssh_key_file: Option<AbsolutePath>,
+    pub(crate) ssh_key_file: Option<AbsolutePath>,
     /// The host keys of SSH origins, in addition to `/etc/ssh/ssh_known_hosts`. Unknown hosts are refused.
-    pub ssh_known_hosts_file: Option<AbsolutePath>,
+    pub(crate) ssh_known_hosts_file: Option<AbsolutePath>,
     /// Whether to fetch the files that Git LFS stores. Requires `git-lfs`.
     #[serde(default)]
-    pub lfs: bool,
+    pub(crate) lfs: bool,
     /// How often the daemon checks for a newly selected commit and deploys it. Never, if absent.
     #[schemars(range(min = 1))]
-    pub poll_seconds: Option<u32>,
+    pub(crate) poll_seconds: Option<u32>,
     /// The `uid:gid` that Git runs as.
     #[serde(default = "default_user")]
-    pub user: UserAndGroup,
+    pub(crate) user: UserAndGroup,
     /// The timeout for fetching and for unpacking the source, in seconds.
     #[serde(default = "ten_minutes")]
-    pub timeout_seconds: u32,
+    pub(crate) timeout_seconds: u32,
     /// The maximum size of the unpacked source, in MiB.
     #[serde(default = "two_gibibytes")]
-    pub maximum_mebibytes: u32,
+    pub(crate) maximum_mebibytes: u32,
     /// Marks a binding in upstream's format, in which every runner with a network may use external inputs.
     /// Idunn does not use the directory.
     pub(crate) checkout: Option<AbsolutePath>,
@@ -164,7 +165,7 @@ pub struct Repository {
 /// The policy for selecting the commit to deploy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum Selection {
+pub(crate) enum Selection {
     /// The commit in `pinned_revision`.
     PinnedObject,
     /// The head of `admitted_ref` at the time of the deployment.
@@ -177,9 +178,9 @@ pub enum Selection {
 /// The source of a submodule.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Gitlink {
+pub(crate) struct Gitlink {
     /// The submodule's repository. `.gitmodules` is ignored.
-    pub origin: Origin,
+    pub(crate) origin: Origin,
 }
 
 /// How and where a target runs.
@@ -187,63 +188,63 @@ pub struct Gitlink {
 #[serde(deny_unknown_fields)]
 pub struct Workload {
     /// The driver that runs the target.
-    pub driver: WorkloadDriver,
+    pub(crate) driver: WorkloadDriver,
     /// The prefix of unit names, for `systemd-transient`. Defaults to the target's name.
     #[schemars(with = "Option<NameText>")]
-    pub unit_prefix: Option<Name>,
+    pub(crate) unit_prefix: Option<Name>,
     /// The directory of installed releases. Defaults to `/srv/<target>/releases`.
-    pub release_root: Option<AbsolutePath>,
+    pub(crate) release_root: Option<AbsolutePath>,
     /// The directory of runtime files, such as the write lease. Defaults to `/srv/<target>/runtime`.
-    pub runtime_root: Option<AbsolutePath>,
+    pub(crate) runtime_root: Option<AbsolutePath>,
     /// The service's state directory. Defaults to `/srv/<target>/state`.
-    pub state_root: Option<AbsolutePath>,
+    pub(crate) state_root: Option<AbsolutePath>,
     /// The state directory of the previous generation, when `state_root` is a new directory. Setting it allows the
     /// recipe's migration, which gets read-only access to it.
-    pub previous_state_root: Option<AbsolutePath>,
+    pub(crate) previous_state_root: Option<AbsolutePath>,
     /// The group that may write state. Without it, the state belongs to the process's own group.
-    pub state_group: Option<GroupName>,
+    pub(crate) state_group: Option<GroupName>,
     /// Mounts the state read-only until the process is granted the write lease. Always on for a `[program]`.
     #[serde(default)]
-    pub enforce_lease: bool,
+    pub(crate) enforce_lease: bool,
     /// The limit on open files. If absent, the soft limit is 65536 or the host's hard limit, whichever is lower.
     #[schemars(range(min = 64, max = 1_048_576))]
-    pub open_files: Option<u32>,
+    pub(crate) open_files: Option<u32>,
     /// The network access of the process.
     #[serde(default)]
-    pub network: Network,
+    pub(crate) network: Network,
     /// Additional paths that the process may read.
     #[serde(default)]
-    pub read_only_paths: Vec<AbsolutePath>,
+    pub(crate) read_only_paths: Vec<AbsolutePath>,
     /// Additional paths that the process may write.
     #[serde(default)]
-    pub read_write_paths: Vec<AbsolutePath>,
+    pub(crate) read_write_paths: Vec<AbsolutePath>,
     /// Devices that the process may use.
     #[serde(default)]
-    pub devices: Vec<AbsolutePath>,
+    pub(crate) devices: Vec<AbsolutePath>,
     /// The memory limit, in MiB.
     #[serde(default = "half_gibibyte")]
     #[schemars(range(min = 1))]
-    pub memory_mebibytes: u32,
+    pub(crate) memory_mebibytes: u32,
     /// The CPU limit, in percent of one CPU.
     #[serde(default = "one_cpu")]
     #[schemars(range(min = 1, max = 100_000))]
-    pub cpu_quota_percent: u32,
+    pub(crate) cpu_quota_percent: u32,
     /// Environment variables of the process.
     #[serde(default)]
-    pub environment: BTreeMap<EnvironmentName, Word>,
+    pub(crate) environment: BTreeMap<EnvironmentName, Word>,
     /// Secret files, by variable name. Each variable holds the path of a copy that the process can read.
     /// `GAMECULT_RUNTIME_PRESENCE_IDENTITY` is the service's signing key and defaults to
     /// `/etc/gamecult/<target>/presence.cc`.
     #[serde(default)]
-    pub secret_files: BTreeMap<EnvironmentName, AbsolutePath>,
+    pub(crate) secret_files: BTreeMap<EnvironmentName, AbsolutePath>,
     /// Values for the recipe's arguments of kind `binding`.
     #[serde(default)]
     #[schemars(with = "BTreeMap<NameText, Word>")]
-    pub argument_bindings: BTreeMap<Name, Word>,
+    pub(crate) argument_bindings: BTreeMap<Name, Word>,
     /// The symlink to the current release, for `static-release`. Defaults to `/srv/<target>/current`.
-    pub current_link: Option<AbsolutePath>,
+    pub(crate) current_link: Option<AbsolutePath>,
     /// A host-specific file to copy into each static release.
-    pub carry: Option<Carry>,
+    pub(crate) carry: Option<Carry>,
     /// A private file of `NAME=value` lines, which a `[program]` gets as variables. `idunn env` edits it.
     pub(crate) environment_file: Option<AbsolutePath>,
     /// The isolation of a service.
@@ -253,7 +254,7 @@ pub struct Workload {
 /// The driver that runs a target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum WorkloadDriver {
+pub(crate) enum WorkloadDriver {
     /// Idunn's built-in process manager.
     Process,
     /// Transient systemd units.
@@ -286,22 +287,22 @@ pub enum Network {
 #[serde(deny_unknown_fields)]
 pub struct Carry {
     /// The path of the file on the host.
-    pub source: AbsolutePath,
+    pub(crate) source: AbsolutePath,
     /// The file name in the release directory.
-    pub destination: LeafName,
+    pub(crate) destination: LeafName,
 }
 
 /// The identity of the running service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct RuntimeIdentity {
+pub(crate) struct RuntimeIdentity {
     /// The name of the service, unique across hosts. Defaults to the target's name.
     #[schemars(with = "Option<NameText>")]
-    pub runtime_id: Option<Name>,
+    pub(crate) runtime_id: Option<Name>,
     /// The ID of the key that must sign presence responses. Defaults to the trust anchor's key.
-    pub expected_signer_identity_id: Option<Sha256>,
+    pub(crate) expected_signer_identity_id: Option<Sha256>,
     /// The file with the service's public key. Defaults to `/etc/gamecult/idunn/anchors/<target>.cc`.
-    pub trust_anchor_store: Option<AbsolutePath>,
+    pub(crate) trust_anchor_store: Option<AbsolutePath>,
 }
 
 /// The route through which clients reach a service or site.
@@ -310,35 +311,35 @@ pub struct RuntimeIdentity {
 pub struct Route {
     /// The proxy that forwards client traffic.
     #[serde(default)]
-    pub driver: RouteDriver,
+    pub(crate) driver: RouteDriver,
     /// The name of the route on this host. Defaults to the target's name.
     #[schemars(with = "Option<NameText>")]
-    pub route_id: Option<Name>,
+    pub(crate) route_id: Option<Name>,
     /// The address that clients connect to.
-    pub stable_endpoint: Endpoint,
+    pub(crate) stable_endpoint: Endpoint,
     /// The first port of the loopback range that is assigned to instances. Required for a service.
     #[serde(default, skip_serializing_if = "is_zero")]
     #[schemars(range(min = 1024))]
-    pub private_port_start: u16,
+    pub(crate) private_port_start: u16,
     /// The last port of that range. It needs at least two ports, because the old and new instances run concurrently.
     #[serde(default, skip_serializing_if = "is_zero")]
     #[schemars(range(min = 1024))]
-    pub private_port_end: u16,
+    pub(crate) private_port_end: u16,
     /// The configuration fragment that nginx includes. Defaults to `/etc/nginx/idunn-routes/<stream or
     /// http>/<route>.conf`.
-    pub config_path: Option<AbsolutePath>,
+    pub(crate) config_path: Option<AbsolutePath>,
     /// An nftables set to which Idunn adds the stable endpoint, as `address . protocol . port`, while the route is
     /// active. If omitted, Idunn does not change the firewall.
-    pub firewall_set: Option<FirewallSet>,
+    pub(crate) firewall_set: Option<FirewallSet>,
     /// A virtual host that serves the route in addition to `stable_endpoint`, for `nginx-http`. Routes can share its port.
-    pub public_url: Option<PublicUrl>,
+    pub(crate) public_url: Option<PublicUrl>,
     /// The addresses on which `public_url` listens; `0.0.0.0` if empty.
     #[serde(default)]
-    pub public_addresses: Vec<IpAddress>,
+    pub(crate) public_addresses: Vec<IpAddress>,
     /// The PEM certificate chain for an `https://` `public_url`.
-    pub tls_certificate_file: Option<AbsolutePath>,
+    pub(crate) tls_certificate_file: Option<AbsolutePath>,
     /// The PEM private key for an `https://` `public_url`.
-    pub tls_key_file: Option<AbsolutePath>,
+    pub(crate) tls_key_file: Option<AbsolutePath>,
     /// Obtains and renews the certificate of `public_url`. Setting it accepts the authority's terms of service.
     pub(crate) acme: Option<web::Acme>,
     /// The port on which HTTP requests are redirected to an `https://` `public_url`. Defaults to 80 with `acme`, and to
@@ -362,7 +363,7 @@ pub struct Route {
 /// The proxy that forwards client traffic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum RouteDriver {
+pub(crate) enum RouteDriver {
     /// nginx as a TCP proxy.
     NginxStreamTcp,
     /// nginx as an HTTP proxy.
@@ -377,53 +378,53 @@ pub enum RouteDriver {
 /// The location of the write lease, which lets one process at a time write state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct ProcessWriteLease {
+pub(crate) struct ProcessWriteLease {
     /// The path of the lease record. Its lock file has the same path with the suffix `.lock`.
-    pub record_path: AbsolutePath,
+    pub(crate) record_path: AbsolutePath,
 }
 
 /// The brakes that pause deployments and restarts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Brakes {
+pub(crate) struct Brakes {
     /// The file that pauses deployments. Defaults to `/var/lib/gamecult/idunn-authority/<target>-deployment.cc`.
-    pub deployment_store: Option<AbsolutePath>,
+    pub(crate) deployment_store: Option<AbsolutePath>,
     /// The file that pauses restarts. Defaults to `/var/lib/gamecult/idunn-authority/<target>-lifecycle.cc`.
-    pub lifecycle_store: Option<AbsolutePath>,
+    pub(crate) lifecycle_store: Option<AbsolutePath>,
     /// A non-root user who may also pause deployments.
-    pub steward: Option<Steward>,
+    pub(crate) steward: Option<Steward>,
 }
 
 /// A non-root user who may pause the deployments of a target.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Steward {
+pub(crate) struct Steward {
     /// The steward's login name.
-    pub user: Login,
+    pub(crate) user: Login,
     /// The steward's brake file, in a dedicated directory that the steward owns.
-    pub store: AbsolutePath,
+    pub(crate) store: AbsolutePath,
 }
 
 /// Settings for replacing the running release.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
-pub struct Rollout {
+pub(crate) struct Rollout {
     /// The order in which instances start and stop.
-    pub strategy: Strategy,
+    pub(crate) strategy: Strategy,
     /// Whether the old and new instances may serve concurrently. Only for services without a write lease.
-    pub overlap: bool,
+    pub(crate) overlap: bool,
     /// How long the old instance may keep serving existing connections after the route has moved.
     #[schemars(range(max = 86_400))]
-    pub drain_seconds: u32,
+    pub(crate) drain_seconds: u32,
     /// How many releases stay installed.
     #[schemars(range(min = 2, max = 100))]
-    pub retain_releases: u32,
+    pub(crate) retain_releases: u32,
 }
 
 /// The order in which instances start and stop.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum Strategy {
+pub(crate) enum Strategy {
     /// Start and verify the new instance, then stop the old one.
     #[default]
     CandidateThenPromote,
@@ -435,26 +436,26 @@ pub enum Strategy {
 /// The timeout of each deployment phase, in seconds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
-pub struct Deadlines {
+pub(crate) struct Deadlines {
     /// The timeout for installing the built release.
     #[schemars(range(min = 1))]
-    pub installing: u32,
+    pub(crate) installing: u32,
     /// The timeout for starting the new process, or for switching the symlink of a static release.
     #[schemars(range(min = 1))]
-    pub starting: u32,
+    pub(crate) starting: u32,
     /// The timeout for the new process to prove its identity.
     #[schemars(range(min = 1))]
-    pub warming: u32,
+    pub(crate) warming: u32,
     /// The time that the old process has to release the write lease before it is stopped.
     #[schemars(range(min = 1))]
-    pub letting_go: u32,
+    pub(crate) letting_go: u32,
     /// The timeout for revoking write access from all processes.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1), extend("default" = DEFAULT_FENCING_SECONDS))]
     fencing: Option<u32>,
     /// The timeout of the state migration, during which writes are paused.
     #[schemars(range(min = 1))]
-    pub migrating: u32,
+    pub(crate) migrating: u32,
     /// The timeout for the new process to become ready.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1), extend("default" = DEFAULT_READY_SECONDS))]
@@ -465,7 +466,7 @@ pub struct Deadlines {
     routing: Option<u32>,
     /// The timeout for cleaning up after a failed deployment.
     #[schemars(range(min = 1))]
-    pub aborting: u32,
+    pub(crate) aborting: u32,
     /// Another name for `fencing`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 86_400))]
@@ -491,39 +492,39 @@ pub struct Deadlines {
 /// The host that runs a target.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Placement {
+pub(crate) struct Placement {
     /// The number of replicas. Must be 1.
     #[serde(default = "one")]
     #[schemars(range(min = 1, max = 1))]
-    pub desired_replicas: u32,
+    pub(crate) desired_replicas: u32,
     /// The name of the host. Must have exactly one entry.
     #[schemars(with = "Vec<NameText>")]
-    pub nodes: Vec<Name>,
+    pub(crate) nodes: Vec<Name>,
 }
 
 /// A capability from a provider that Idunn does not manage.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct ExternalCapability {
+pub(crate) struct ExternalCapability {
     /// The name of the provider.
     #[schemars(with = "NameText")]
-    pub provider_id: Name,
+    pub(crate) provider_id: Name,
     /// The name of the capability.
     #[schemars(with = "NameText")]
-    pub capability: Name,
+    pub(crate) capability: Name,
     /// The schema of its interface.
     #[schemars(with = "NameText")]
-    pub schema: Name,
+    pub(crate) schema: Name,
     /// The version of the schema.
     #[schemars(with = "NameText")]
-    pub compatibility: Name,
+    pub(crate) compatibility: Name,
     /// The provider's capacity, which is compared with a dependency's `minimum_capacity`.
     #[serde(default = "one")]
-    pub capacity: u32,
+    pub(crate) capacity: u32,
     /// The provider's address. It must accept connections before this target is promoted.
-    pub endpoint: Endpoint,
+    pub(crate) endpoint: Endpoint,
     /// For `http://` endpoints, a health check path that must also return a 2xx status.
-    pub health_path: Option<UrlPath>,
+    pub(crate) health_path: Option<UrlPath>,
 }
 
 /// The destinations to notify when an incident opens or closes.
@@ -531,10 +532,10 @@ pub struct ExternalCapability {
 #[serde(deny_unknown_fields)]
 pub struct Incidents {
     /// A file with the URL to which incidents are posted as JSON. It is a separate file because such URLs are secrets.
-    pub webhook_file: Option<AbsolutePath>,
+    pub(crate) webhook_file: Option<AbsolutePath>,
     /// A program and its arguments. It receives each incident as JSON on stdin.
     #[serde(default)]
-    pub command: Vec<Word>,
+    pub(crate) command: Vec<Word>,
 }
 
 impl Default for Rollout {

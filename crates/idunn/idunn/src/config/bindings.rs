@@ -14,14 +14,14 @@ use std::path::{Path, PathBuf};
 
 /// The directory of bindings.
 #[derive(Clone, Debug)]
-pub struct Bindings {
+pub(crate) struct Bindings {
     directory: PathBuf,
     node: String,
 }
 
 /// An error from loading a binding.
 #[derive(Debug, thiserror::Error)]
-pub enum BindingError {
+pub(crate) enum BindingError {
     /// The target has no binding.
     #[error("{directory} has no binding for {target}; known targets: {known}")]
     Unknown {
@@ -60,7 +60,7 @@ pub enum BindingError {
 
 /// The result of loading a bindings directory.
 #[derive(Debug)]
-pub struct LoadedBindings {
+pub(crate) struct LoadedBindings {
     loader: Bindings,
     /// The valid bindings, sorted by file name.
     pub bindings: Vec<Document<Binding>>,
@@ -70,7 +70,7 @@ pub struct LoadedBindings {
 
 impl Bindings {
     /// Creates a loader for `directory` on the host named `node`.
-    pub fn new(directory: PathBuf, node: String) -> Self {
+    pub(crate) fn new(directory: PathBuf, node: String) -> Self {
         Self { directory, node }
     }
 
@@ -78,7 +78,7 @@ impl Bindings {
     ///
     /// # Errors
     /// Fails if the directory cannot be listed or other users can write to it.
-    pub fn all(&self) -> Result<LoadedBindings, BindingError> {
+    pub(crate) fn all(&self) -> Result<LoadedBindings, BindingError> {
         let io_error = |source| BindingError::Io { directory: self.directory.clone(), source };
         let mut files = Vec::new();
         match fs::read_dir(&self.directory) {
@@ -111,7 +111,7 @@ impl Bindings {
     ///
     /// # Errors
     /// Fails if the target has no valid binding for this host.
-    pub fn of(&self, target: &Name) -> Result<Document<Binding>, BindingError> {
+    pub(crate) fn of(&self, target: &Name) -> Result<Document<Binding>, BindingError> {
         self.all()?.of(target).cloned()
     }
 }
@@ -121,7 +121,7 @@ impl LoadedBindings {
     ///
     /// # Errors
     /// Fails if the target has no valid binding for this host.
-    pub fn of(&self, target: &Name) -> Result<&Document<Binding>, BindingError> {
+    pub(crate) fn of(&self, target: &Name) -> Result<&Document<Binding>, BindingError> {
         let fail_if_any = |is_relevant: &dyn Fn(&Problem) -> bool| {
             let problems: Vec<Problem> = self.problems.iter().filter(|problem| is_relevant(problem)).cloned().collect();
             if problems.is_empty() { Ok(()) } else { Err(Problems(problems)) }
@@ -173,7 +173,7 @@ pub(crate) fn check_against_running(
 }
 
 /// Returns the host name in lower case.
-pub fn host_name() -> String {
+pub(crate) fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().to_ascii_lowercase()
 }
 

@@ -19,7 +19,7 @@ use std::path::Path;
 use toml::de::{DeTable, DeValue};
 
 /// The maximum file size. Configuration files are usually a few kilobytes.
-pub const MAX_BYTES: usize = 256 * 1024;
+pub(crate) const MAX_BYTES: usize = 256 * 1024;
 
 /// A problem at one position in a file. Messages never include a value, because it may be a secret.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
@@ -78,14 +78,14 @@ impl Findings {
     }
 
     /// Calls [`Self::add`] if `invalid` is true.
-    pub fn add_if(&mut self, invalid: bool, path: &[&str], message: &str) {
+    pub(crate) fn add_if(&mut self, invalid: bool, path: &[&str], message: &str) {
         if invalid {
             self.add(path, message);
         }
     }
 
     /// Adds an error for each duplicate value. `path` maps an index to its field path.
-    pub fn unique<T: Ord>(&mut self, values: impl IntoIterator<Item = T>, path: impl Fn(&str) -> Vec<String>) {
+    pub(crate) fn unique<T: Ord>(&mut self, values: impl IntoIterator<Item = T>, path: impl Fn(&str) -> Vec<String>) {
         let mut seen = std::collections::BTreeSet::new();
         for (index, value) in values.into_iter().enumerate() {
             if !seen.insert(value) {
@@ -95,7 +95,7 @@ impl Findings {
     }
 
     /// Resolves the field paths to positions in the file.
-    pub fn in_file(self, file: &str, text: &str) -> Vec<Problem> {
+    pub(crate) fn in_file(self, file: &str, text: &str) -> Vec<Problem> {
         let root = DeTable::parse(text).ok();
         let to_located = |(path, message): (Vec<String>, String)| {
             let offset = root.as_ref().map_or(0, |root| locate(root.get_ref(), &path));
@@ -143,7 +143,7 @@ impl<T: Strict> Document<T> {
     ///
     /// # Errors
     /// Returns every syntax and schema error.
-    pub fn read_frozen(name: &str, bytes: &[u8]) -> Result<Self, Problems> {
+    pub(crate) fn read_frozen(name: &str, bytes: &[u8]) -> Result<Self, Problems> {
         let file_error = |message: String| Problems(vec![problem_at(name, "", 0, String::new(), message)]);
         if bytes.len() > MAX_BYTES {
             return Err(file_error(format!("the file has {} bytes, but the limit is {MAX_BYTES}", bytes.len())));
@@ -222,7 +222,8 @@ pub(crate) fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
 }
 
 /// Returns the JSON Schema of a file format, as committed in `schemas/` for editors.
-pub fn json_schema<T: JsonSchema>() -> String {
+#[cfg(test)]
+fn json_schema<T: JsonSchema>() -> String {
     let text = serde_json::to_string_pretty(&*structure::schema::<T>()).expect("a schema is JSON");
     format!("{text}\n")
 }

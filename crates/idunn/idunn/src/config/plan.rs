@@ -101,7 +101,7 @@ impl Plan {
 
     /// Returns the digest of the recipe's `[state]` table, which describes the service's data files. Releases with the
     /// same digest can use the same data.
-    pub fn state_contract(&self) -> Option<Digest> {
+    pub(crate) fn state_contract(&self) -> Option<Digest> {
         let state = State { migration: None, ..self.recipe.state.clone()? };
         Some(Digest::of(serde_json::to_vec(&state).expect("a state contract is JSON")))
     }

@@ -18,7 +18,7 @@ use crate::config::document::text::{
 };
 use idunn_runtime::Name;
 pub(crate) use program::ExternalDatabase;
-pub use program::{HealthCheck, Job, ProgramMigration, SupervisedProgram, Worker};
+pub(crate) use program::{Job, SupervisedProgram};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -30,7 +30,7 @@ pub(crate) const PREVIOUS_STATE_ROOT: &str = "previous_state_root";
 
 /// The version of the recipe format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub enum RecipeSchema {
+pub(crate) enum RecipeSchema {
     /// Version 1.
     #[serde(rename = "gamecult.idunn.target_declaration.v1")]
     V1,
@@ -41,71 +41,71 @@ pub enum RecipeSchema {
 #[serde(deny_unknown_fields)]
 pub struct Recipe {
     /// The format version of this file.
-    pub schema: RecipeSchema,
+    pub(crate) schema: RecipeSchema,
     /// The name that `idunn init` gives the target. A binding may deploy the recipe under any name.
     #[schemars(with = "NameText")]
-    pub target: Name,
+    pub(crate) target: Name,
     /// A variable that is set to the commit ID in every step.
-    pub source_stamp_environment: Option<EnvironmentName>,
+    pub(crate) source_stamp_environment: Option<EnvironmentName>,
     /// The paths of the required submodules.
     #[serde(default)]
-    pub required_gitlinks: Vec<RelativePath>,
+    pub(crate) required_gitlinks: Vec<RelativePath>,
     /// Build and test steps, run in order.
     #[serde(default)]
-    pub steps: Vec<Step>,
+    pub(crate) steps: Vec<Step>,
     /// Files to download into the source tree before the steps run.
     #[serde(default)]
-    pub external_inputs: Vec<ExternalInput>,
+    pub(crate) external_inputs: Vec<ExternalInput>,
     /// The files and directories of the release.
     #[serde(default)]
-    pub artifacts: Vec<Artifact>,
+    pub(crate) artifacts: Vec<Artifact>,
     /// An unmodified program, which Idunn's supervisor runs.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub program: Option<SupervisedProgram>,
+    pub(crate) program: Option<SupervisedProgram>,
     /// A service that implements Idunn's protocol.
-    pub service: Option<Service>,
+    pub(crate) service: Option<Service>,
     /// A static site, which has no process.
-    pub static_release: Option<StaticRelease>,
+    pub(crate) static_release: Option<StaticRelease>,
     /// The service's persistent state.
-    pub state: Option<State>,
+    pub(crate) state: Option<State>,
     /// The capabilities that this target provides to others.
     #[serde(default)]
-    pub provides: Vec<Capability>,
+    pub(crate) provides: Vec<Capability>,
     /// The capabilities that this target needs.
     #[serde(default)]
-    pub dependencies: Vec<Dependency>,
+    pub(crate) dependencies: Vec<Dependency>,
     /// Capabilities whose providers must not run on the same host.
     #[serde(default)]
-    pub conflicts: Vec<Conflict>,
+    pub(crate) conflicts: Vec<Conflict>,
 }
 
 /// A command that runs in a build sandbox.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Step {
+pub(crate) struct Step {
     /// The name of the step in logs and messages.
     #[schemars(with = "NameText")]
-    pub id: Name,
+    pub(crate) id: Name,
     /// A label for messages. It does not affect the order of steps.
     #[serde(default)]
-    pub phase: StepPhase,
+    pub(crate) phase: StepPhase,
     /// The name of a runner in the binding.
     #[schemars(with = "NameText")]
-    pub runner: Name,
+    pub(crate) runner: Name,
     /// The program and its arguments. No shell is involved.
-    pub argv: Vec<Word>,
+    pub(crate) argv: Vec<Word>,
     /// The working directory, relative to the source tree.
     #[serde(default = "current_directory")]
-    pub working_directory: RelativePath,
+    pub(crate) working_directory: RelativePath,
     /// The runner's variables and secrets to pass to the step.
     #[serde(default)]
-    pub required_environment: Vec<EnvironmentName>,
+    pub(crate) required_environment: Vec<EnvironmentName>,
 }
 
 /// The purpose of a step.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum StepPhase {
+pub(crate) enum StepPhase {
     /// Preparation.
     Prepare,
     /// Compilation.
@@ -123,16 +123,16 @@ pub enum StepPhase {
 pub struct ExternalInput {
     /// The name of the input in messages.
     #[schemars(with = "NameText")]
-    pub id: Name,
+    pub(crate) id: Name,
     /// The download URL.
-    pub url: HttpsUrl,
+    pub(crate) url: HttpsUrl,
     /// The expected SHA-256 of the file.
-    pub sha256: Sha256,
+    pub(crate) sha256: Sha256,
     /// The runner whose steps use it.
     #[schemars(with = "NameText")]
-    pub runner: Name,
+    pub(crate) runner: Name,
     /// The file's path, relative to the source tree.
-    pub destination: RelativePath,
+    pub(crate) destination: RelativePath,
 }
 
 /// A file or directory in the release.
@@ -141,21 +141,21 @@ pub struct ExternalInput {
 pub struct Artifact {
     /// The name by which other fields refer to the artifact.
     #[schemars(with = "NameText")]
-    pub id: Name,
+    pub(crate) id: Name,
     /// Whether the artifact is build output or part of the commit.
-    pub source_kind: SourceKind,
+    pub(crate) source_kind: SourceKind,
     /// The runner whose steps produce it, for `runner-output`.
     #[schemars(with = "Option<NameText>")]
-    pub runner: Option<Name>,
+    pub(crate) runner: Option<Name>,
     /// The artifact's path, relative to the source tree.
-    pub source: RelativePath,
+    pub(crate) source: RelativePath,
     /// Its name in the release.
-    pub destination: LeafName,
+    pub(crate) destination: LeafName,
     /// The expected SHA-256 of the artifact, if known in advance.
-    pub expected_sha256: Option<Sha256>,
+    pub(crate) expected_sha256: Option<Sha256>,
     /// Whether the file is executable.
     #[serde(default)]
-    pub executable: bool,
+    pub(crate) executable: bool,
     /// The only executable files of a directory, relative to it. If omitted, each file keeps its executable bit.
     #[serde(default)]
     pub(crate) executable_members: BTreeSet<RelativePath>,
@@ -164,7 +164,7 @@ pub struct Artifact {
 /// The origin of an artifact.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum SourceKind {
+pub(crate) enum SourceKind {
     /// The output of build steps.
     RunnerOutput,
     /// Unmodified files from the commit.
@@ -174,36 +174,36 @@ pub enum SourceKind {
 /// The launch and health settings of a service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Service {
+pub(crate) struct Service {
     /// The artifact to execute.
     #[schemars(with = "NameText")]
-    pub executable_artifact: Name,
+    pub(crate) executable_artifact: Name,
     /// Artifacts that must be installed next to the executable.
     #[serde(default)]
     #[schemars(with = "Vec<NameText>")]
-    pub required_adjacent_artifacts: Vec<Name>,
+    pub(crate) required_adjacent_artifacts: Vec<Name>,
     /// The command-line arguments.
     #[serde(default)]
-    pub arguments: Vec<Argument>,
+    pub(crate) arguments: Vec<Argument>,
     /// The protocol that the service listens with, or `private` if it has no clients.
-    pub transport: Transport,
+    pub(crate) transport: Transport,
     /// Whether clients reach it through a stable route.
     #[serde(default)]
-    pub route_required: bool,
+    pub(crate) route_required: bool,
     /// The health reporting settings.
-    pub health: Health,
+    pub(crate) health: Health,
     /// Variables that the binding must set. Those that Idunn sets need not be listed.
     #[serde(default)]
-    pub required_environment: Vec<EnvironmentName>,
+    pub(crate) required_environment: Vec<EnvironmentName>,
     /// Variables that the binding may set.
     #[serde(default)]
-    pub optional_environment: Vec<EnvironmentName>,
+    pub(crate) optional_environment: Vec<EnvironmentName>,
 }
 
 /// One argument of the service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "kind", rename_all = "kebab-case", deny_unknown_fields)]
-pub enum Argument {
+pub(crate) enum Argument {
     /// A fixed value.
     Literal {
         /// The argument.
@@ -220,7 +220,7 @@ pub enum Argument {
 /// The protocol of a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum Transport {
+pub(crate) enum Transport {
     /// HTTP/1.1.
     Http,
     /// Any protocol over TCP.
@@ -236,19 +236,19 @@ pub enum Transport {
 /// The health reporting settings of a service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Health {
+pub(crate) struct Health {
     /// The health contract that the service's signed presence responses must name.
     #[schemars(with = "NameText")]
-    pub contract: Name,
+    pub(crate) contract: Name,
 }
 
 /// Static files that a web server serves.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct StaticRelease {
+pub(crate) struct StaticRelease {
     /// The artifact to publish.
     #[schemars(with = "NameText")]
-    pub artifact: Name,
+    pub(crate) artifact: Name,
     /// Directories of the artifact in which the previous release's files stay available.
     #[serde(default)]
     pub(crate) keep_previous: Vec<RelativePath>,
@@ -259,62 +259,62 @@ pub struct StaticRelease {
 /// The persistent state of a service, stored in the binding's `state_root`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct State {
+pub(crate) struct State {
     /// The version of the state format. Change it when older releases cannot read the new format.
     #[schemars(with = "NameText")]
-    pub schema_generation: Name,
+    pub(crate) schema_generation: Name,
     /// The files and directories of the state.
-    pub slots: Vec<StateSlot>,
+    pub(crate) slots: Vec<StateSlot>,
     /// The migration from earlier generations.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub migration: Option<Migration>,
+    pub(crate) migration: Option<Migration>,
 }
 
 /// A program that converts the state of an earlier generation. It runs while writes are paused, reads the old state,
 /// and fills an empty directory whose entries then move to the new state root. The old state is not modified.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Migration {
+pub(crate) struct Migration {
     /// The artifact to execute, which may be the service's executable.
     #[schemars(with = "NameText")]
-    pub executable_artifact: Name,
+    pub(crate) executable_artifact: Name,
     /// The generations that the migration accepts.
     #[schemars(with = "Vec<NameText>")]
-    pub from_generations: Vec<Name>,
+    pub(crate) from_generations: Vec<Name>,
     /// The generation that it produces. Must equal `schema_generation`.
     #[schemars(with = "NameText")]
-    pub to_generation: Name,
+    pub(crate) to_generation: Name,
     /// The command-line arguments. The bindings `previous_state_root` and `state_root` are the input and output
     /// directories.
-    pub arguments: Vec<Argument>,
+    pub(crate) arguments: Vec<Argument>,
 }
 
 /// One file or directory of state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct StateSlot {
+pub(crate) struct StateSlot {
     /// The name of the slot.
     #[schemars(with = "NameText")]
-    pub id: Name,
+    pub(crate) id: Name,
     /// The path, relative to the state root.
-    pub relative_path: RelativePath,
+    pub(crate) relative_path: RelativePath,
     /// The storage format.
-    pub kind: SlotKind,
+    pub(crate) kind: SlotKind,
     /// The schema of the content.
     #[schemars(with = "NameText")]
-    pub schema: Name,
+    pub(crate) schema: Name,
     /// The process that may write the slot.
-    pub writer: Writer,
+    pub(crate) writer: Writer,
     /// Whether the slot can be recovered after a loss.
-    pub recovery: Recovery,
+    pub(crate) recovery: Recovery,
     /// When the service opens it.
-    pub startup: SlotStartup,
+    pub(crate) startup: SlotStartup,
 }
 
 /// The storage format of a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum SlotKind {
+pub(crate) enum SlotKind {
     /// A CultCache file.
     CultcacheFile,
     /// Any other format.
@@ -328,7 +328,7 @@ pub enum SlotKind {
 /// The process that may write a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum Writer {
+pub(crate) enum Writer {
     /// The one process that holds the write lease.
     ProcessBoundSingleWriter,
     /// The slot is read-only.
@@ -338,7 +338,7 @@ pub enum Writer {
 /// Whether a slot can be recovered after a loss.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum Recovery {
+pub(crate) enum Recovery {
     /// The data is irreplaceable.
     Preserve,
     /// The service can rebuild the data.
@@ -350,7 +350,7 @@ pub enum Recovery {
 /// When a service opens a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum SlotStartup {
+pub(crate) enum SlotStartup {
     /// After it gets the write lease. It creates the slot if necessary.
     CreateOrOpenAfterWriteLease,
     /// At startup, read-only.
@@ -360,47 +360,47 @@ pub enum SlotStartup {
 /// An interface that a target provides. A dependency must match its capability, schema and compatibility exactly.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Capability {
+pub(crate) struct Capability {
     /// The name of the capability.
     #[schemars(with = "NameText")]
-    pub capability: Name,
+    pub(crate) capability: Name,
     /// The schema of its interface.
     #[schemars(with = "NameText")]
-    pub schema: Name,
+    pub(crate) schema: Name,
     /// The version of the schema.
     #[schemars(with = "NameText")]
-    pub compatibility: Name,
+    pub(crate) compatibility: Name,
     /// The provider's capacity, which is compared with a dependency's `minimum_capacity`.
     #[serde(default = "one")]
-    pub capacity: u32,
+    pub(crate) capacity: u32,
 }
 
 /// A capability that a target needs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Dependency {
+pub(crate) struct Dependency {
     /// The kind of dependency.
-    pub kind: DependencyKind,
+    pub(crate) kind: DependencyKind,
     /// The name of the capability.
     #[schemars(with = "NameText")]
-    pub capability: Name,
+    pub(crate) capability: Name,
     /// The schema of its interface.
     #[schemars(with = "NameText")]
-    pub schema: Name,
+    pub(crate) schema: Name,
     /// The version of the schema.
     #[schemars(with = "NameText")]
-    pub compatibility: Name,
+    pub(crate) compatibility: Name,
     /// The minimum `capacity` of a provider.
     #[serde(default = "one")]
-    pub minimum_capacity: u32,
+    pub(crate) minimum_capacity: u32,
     /// When the provider must be ready. Always `before-start` for `bootstrap`.
-    pub startup: Option<DependencyStartup>,
+    pub(crate) startup: Option<DependencyStartup>,
 }
 
 /// The kind of a dependency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum DependencyKind {
+pub(crate) enum DependencyKind {
     /// Required before the process starts.
     Bootstrap,
     /// Required.
@@ -418,7 +418,7 @@ pub enum DependencyKind {
 /// When the provider of a dependency must be ready.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum DependencyStartup {
+pub(crate) enum DependencyStartup {
     /// Before the process starts.
     BeforeStart,
     /// Before the process is promoted.
@@ -428,17 +428,17 @@ pub enum DependencyStartup {
 /// A capability whose providers must not run on the same host as this target.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Conflict {
+pub(crate) struct Conflict {
     /// The name of the capability.
     #[schemars(with = "NameText")]
-    pub capability: Name,
+    pub(crate) capability: Name,
     /// An explanation for the operator.
-    pub reason: Word,
+    pub(crate) reason: Word,
 }
 
 impl Argument {
     /// Returns the name of a bound argument, or `None` for a literal.
-    pub fn bound(&self) -> Option<&str> {
+    pub(crate) fn bound(&self) -> Option<&str> {
         match self {
             Self::Literal { .. } => None,
             Self::Binding { name } => Some(name.as_str()),
@@ -448,7 +448,7 @@ impl Argument {
 
 impl Recipe {
     /// Whether the service needs a write lease.
-    pub fn needs_write_lease(&self) -> bool {
+    pub(crate) fn needs_write_lease(&self) -> bool {
         let slots = self.state.iter().flat_map(|state| &state.slots);
         slots.into_iter().any(|slot| slot.writer == Writer::ProcessBoundSingleWriter)
     }
@@ -467,14 +467,14 @@ impl Recipe {
 
 impl Step {
     /// Returns the program to run. Always `Some` in a validated recipe.
-    pub fn program(&self) -> Option<Program> {
+    pub(crate) fn program(&self) -> Option<Program> {
         self.argv.first()?.as_str().parse().ok()
     }
 }
 
 impl Dependency {
     /// Returns when the provider must be ready.
-    pub fn startup(&self) -> DependencyStartup {
+    pub(crate) fn startup(&self) -> DependencyStartup {
         match self.kind {
             DependencyKind::Bootstrap => DependencyStartup::BeforeStart,
             _ => self.startup.unwrap_or(DependencyStartup::BeforePromotion),

@@ -37,7 +37,7 @@ impl BackupCommand {
         if !built.plan.recipe().needs_write_lease() || self.0.as_ref().is_some_and(|run| !run.thread.is_finished()) {
             return Ok(());
         }
-        let settings = &built.plan.binding().backup;
+        let settings = built.plan.binding().backup.clone();
         if settings.command.is_empty() {
             return Ok(());
         }

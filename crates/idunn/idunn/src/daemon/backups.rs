@@ -63,7 +63,7 @@ impl BackupSchedule {
         if self.release != Some(release.id) {
             let built = daemon.release_store.get(&state.target, &release.id).ok()?;
             let binding = built.plan.binding();
-            let schedule = binding.backup.schedule.as_ref().filter(|_| release.policy.needs_lease);
+            let schedule = binding.backup.schedule.clone().filter(|_| release.policy.needs_lease);
             self.release = Some(release.id);
             self.next = schedule.map(|schedule| {
                 // Count from the last backup, to catch up on one that fell due while the daemon was stopped.

@@ -34,7 +34,7 @@ const UDP_PROXY_DIRECTORY: &str = "fronts-udp";
 
 /// The host's nginx setup.
 #[derive(Clone, Debug)]
-pub struct NginxOptions {
+pub(crate) struct NginxOptions {
     /// The main configuration file.
     pub configuration: PathBuf,
     /// The PID file.
@@ -44,7 +44,7 @@ pub struct NginxOptions {
 }
 
 /// A cache of open drivers.
-pub struct Drivers {
+pub(crate) struct Drivers {
     paths: Paths,
     helper_path: PathBuf,
     nginx: NginxOptions,
@@ -56,7 +56,7 @@ pub struct Drivers {
 
 impl Drivers {
     /// Creates an empty cache. The drivers store their files under `paths` and start helpers with `helper_path`.
-    pub fn new(paths: Paths, helper_path: PathBuf, nginx: NginxOptions) -> Self {
+    pub(crate) fn new(paths: Paths, helper_path: PathBuf, nginx: NginxOptions) -> Self {
         Self { paths, helper_path, nginx, workloads: Mutex::default(), routes: Mutex::default() }
     }
 
@@ -65,7 +65,7 @@ impl Drivers {
     }
 
     /// Returns the workload driver of a binding.
-    pub fn workload(&self, binding: &Binding) -> Result<Arc<dyn Workload>, workload::Error> {
+    pub(crate) fn workload(&self, binding: &Binding) -> Result<Arc<dyn Workload>, workload::Error> {
         let uses_systemd = binding.workload.driver == WorkloadDriver::SystemdTransient;
         let key = if uses_systemd { binding.unit_prefix().to_string() } else { String::new() };
         let mut open_drivers = self.workloads.lock();
@@ -124,7 +124,7 @@ impl Drivers {
     }
 
     /// Returns the route driver of a binding, if it has a route.
-    pub fn route(&self, binding: &Binding) -> Result<Option<Arc<dyn Route>>, route::Error> {
+    pub(crate) fn route(&self, binding: &Binding) -> Result<Option<Arc<dyn Route>>, route::Error> {
         let Some(route_config) = &binding.route else { return Ok(None) };
         let nginx_kind = match route_config.driver {
             RouteDriver::L4 | RouteDriver::NginxStreamUdp => None,

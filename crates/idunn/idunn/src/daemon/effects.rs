@@ -245,9 +245,9 @@ impl Daemon {
         let options = StartOptions {
             open_files: binding.workload.open_files.map(u64::from),
             remountable: built.plan.enforces_lease().then(|| binding.state_root().as_path().to_owned()),
+            scratch: crate::workload::scratch::directories(built.plan.recipe(), &launch),
         };
-        let scratch = crate::workload::scratch::directories(built.plan.recipe(), &launch);
-        Ok(driver.start_with_scratch(&launch, &options, &scratch)?)
+        Ok(driver.start(&launch, &options)?)
     }
 
     /// Atomically writes the files that tell an instance its identity.
@@ -267,9 +267,9 @@ impl Daemon {
         let binding = built.plan.binding();
         let route = self.drivers.route(binding)?.zip(instance::route_entry(binding, backend));
         let (driver, route_entry) = route.ok_or("there is no route")?;
-        match route::firewall::check(binding).and_then(|()| {
-            driver.preflight_serving(&route_entry, &route::Serving::prepare(&self.options.paths, &built)?)
-        }) {
+        match route::firewall::check(binding)
+            .and_then(|()| driver.preflight(&route_entry, &route::Serving::prepare(&self.options.paths, &built)?))
+        {
             Ok(()) => Ok(Preflight { backend, rejection: None }),
             Err(route::Error::Refused(reason)) => Ok(Preflight { backend, rejection: Some(reason) }),
             Err(error) => Err(error.into()),
@@ -283,7 +283,7 @@ impl Daemon {
         let route = self.drivers.route(binding)?.zip(instance::route_entry(binding, backend));
         let (driver, route_entry) = route.ok_or("there is no route")?;
         self.announce_successor(state, &route_entry)?;
-        driver.set_serving(&route_entry, &route::Serving::prepare(&self.options.paths, &built)?)?;
+        driver.set(&route_entry, &route::Serving::prepare(&self.options.paths, &built)?)?;
         let releases_in_use = self.referenced_releases(state)?;
         self.update_firewall(&releases_in_use, Some(binding))?;
         for (id, other, _) in self.routes(&releases_in_use)? {

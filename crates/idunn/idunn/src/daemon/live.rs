@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 /// The conditions that currently block a target.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LiveStatus {
+pub(crate) struct LiveStatus {
     /// The revision of the state that this describes, or 0 if the state could not be read or written.
     pub revision: u64,
     /// The conditions that the target is waiting for.
@@ -24,7 +24,7 @@ pub struct LiveStatus {
 
 /// A condition that a target is waiting for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Waiting {
+pub(crate) struct Waiting {
     /// A description of the condition, for the operator.
     #[serde(rename = "what")]
     pub description: String,
@@ -34,7 +34,7 @@ pub struct Waiting {
 
 impl LiveStatus {
     /// Reads the status file. Returns an empty status if it is missing or describes another revision.
-    pub fn of(path: &Path, state: &TargetState) -> Self {
+    pub(crate) fn of(path: &Path, state: &TargetState) -> Self {
         let stored: Option<Self> = fs::read(path).ok().and_then(|text| serde_json::from_slice(&text).ok());
         stored.filter(|status| [0, state.revision].contains(&status.revision)).unwrap_or_default()
     }

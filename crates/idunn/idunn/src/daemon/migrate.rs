@@ -13,7 +13,7 @@ use crate::release::instance;
 use crate::state::migration::{DataTransition, GenerationMarker, StagingDir, data_transition, launcher};
 use crate::system::disk::{LOW_SPACE_MESSAGE, is_low_on_space};
 use crate::util::atomic_file::replace_file;
-use crate::workload::{Error, Observed, ProcessExit, Workload};
+use crate::workload::{Error, Observed, ProcessExit, StartOptions, Workload};
 use idunn_promotion::{Migration, Phase, TargetState, Transaction};
 use idunn_runtime::Digest;
 use std::fs;
@@ -130,7 +130,7 @@ impl Daemon {
                         // Run the script through the helper executable, which makes it the owner of its output.
                         launcher::wrap(&mut launch, &self.options.keeper, &job.staging.path())?;
                     }
-                    match job.driver.start(&launch) {
+                    match job.driver.start(&launch, &StartOptions::default()) {
                         Err(Error::Refused(reason)) => return Ok(Some(reason)),
                         result => result?,
                     }

@@ -239,7 +239,7 @@ pub(super) fn create_traversable_directory(path: &std::path::Path) -> io::Result
 }
 
 /// Returns the boot ID, the monotonic time since boot, and the wall-clock time.
-pub fn now() -> io::Result<Time> {
+pub(crate) fn now() -> io::Result<Time> {
     let uptime = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
     let millis = |seconds: i64, nanoseconds: i64| seconds * 1000 + nanoseconds / 1_000_000;
     Ok(Time {

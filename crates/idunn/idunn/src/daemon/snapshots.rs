@@ -57,10 +57,12 @@ impl Snapshotter {
 
         let records = Records::of(&daemon.options.paths, &state.target);
         let point = records.restore_point()?;
-        let mut handover = Handover::default();
-        handover.is_busy = daemon.is_busy(state);
-        handover.is_new_release = daemon.is_new_release(state);
-        handover.trying_changes = daemon.instances_trying_changes(state);
+        let mut handover = Handover {
+            is_busy: daemon.is_busy(state),
+            is_new_release: daemon.is_new_release(state),
+            trying_changes: daemon.instances_trying_changes(state),
+            ..Handover::default()
+        };
         if let Some(tx) = deployment
             && daemon.takes_snapshot(state, tx)?
         {

@@ -279,7 +279,7 @@ impl Reconciler {
                     .map(|index| self.probe_results.swap_remove(index));
                 self.probe_results.push(Versioned {
                     revision: state.revision,
-                    value: probe.with_previous_failures(previous.as_ref().map(|value| &value.value)),
+                    value: probe.with_previous_failures(previous.as_ref().map(|versioned| &versioned.value)),
                 });
                 None
             }

@@ -120,7 +120,7 @@ impl Daemon {
             replace_file(&record, 0o600, binding.text().as_bytes())?;
         }
         if driver.observe(&route_entry.route)?.as_ref() != Some(&route_entry) {
-            driver.set_serving(&route_entry, &Serving::for_maintenance(&self.options.paths, built)?)?;
+            driver.set(&route_entry, &Serving::for_maintenance(&self.options.paths, built)?)?;
         }
         Ok(())
     }
@@ -154,8 +154,8 @@ impl Daemon {
         }
         let serving = Serving::prepare(&self.options.paths, site)?;
         if driver.observe(&route_entry.route)?.as_ref() != Some(&route_entry) {
-            driver.preflight_serving(&route_entry, &serving)?;
-            driver.set_serving(&route_entry, &serving)?;
+            driver.preflight(&route_entry, &serving)?;
+            driver.set(&route_entry, &serving)?;
         }
         Ok(())
     }

@@ -1,8 +1,6 @@
 //! Selects the provider whose endpoint a new process gets, and lists the services that this host offers to others.
 
-use super::{
-    CAPABILITY, Prober, RegisteredInstance, Registry, UnresolvedReason, offers, presence, providers, satisfies,
-};
+use super::{CAPABILITY, Prober, Registry, UnresolvedReason, offers, presence, providers, satisfies};
 use crate::fleet::status::ServiceStatus;
 use idunn_runtime::{Capability, Dependency, DependencyKind, Digest, Name, ProcessSpec};
 use std::collections::BTreeMap;
@@ -68,7 +66,7 @@ impl Registry<'_> {
 
     /// Whether another consumer uses `provider`, and one of the two dependencies is `private`.
     fn is_taken(&self, provider: &Name, consumer: &Name, dependency: &Dependency) -> bool {
-        let others = self.instances.iter().map(|value| &value.spec).filter(|spec| spec.target != *consumer);
+        let others = self.instances.iter().map(|instance| &instance.spec).filter(|spec| spec.target != *consumer);
         others.flat_map(|spec| &spec.dependencies).any(|other| {
             other.provider.as_ref() == Some(provider)
                 && other.interface() == dependency.interface()
@@ -119,6 +117,6 @@ impl Registry<'_> {
     }
 
     fn current_specs(&self) -> impl Iterator<Item = &ProcessSpec> {
-        self.instances.iter().filter(|instance| instance.is_current).map(|value| &value.spec)
+        self.instances.iter().filter(|instance| instance.is_current).map(|instance| &instance.spec)
     }
 }

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 /// The capabilities and dependencies in a target's recipe.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TargetInterfaces {
+pub(crate) struct TargetInterfaces {
     /// The target.
     pub target: Name,
     /// The capabilities that it provides.
@@ -21,7 +21,7 @@ pub struct TargetInterfaces {
 
 /// The start order of a set of targets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct StartOrder {
+pub(crate) struct StartOrder {
     /// Groups of targets that can start concurrently. Each group depends only on earlier ones.
     pub rounds: Vec<Vec<PlannedStart>>,
     /// Redundant providers of shared infrastructure, each paired with the provider that is used instead.
@@ -30,7 +30,7 @@ pub struct StartOrder {
 
 /// A target to start.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PlannedStart {
+pub(crate) struct PlannedStart {
     /// The target.
     pub target: Name,
     /// The capabilities that it needs from other targets in this order, each with its possible providers.
@@ -39,7 +39,7 @@ pub struct PlannedStart {
 
 /// The reason that no start order exists.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum OrderError {
+pub(crate) enum OrderError {
     /// A dependency has no provider.
     #[error(
         "{target} needs {capability} as {schema} {compatibility} with capacity {capacity}, which no admitted \
@@ -66,7 +66,7 @@ pub enum OrderError {
 ///
 /// # Errors
 /// Fails if the dependencies form a cycle or one has no provider.
-pub fn order(services: &[TargetInterfaces], deployed: &[TargetInterfaces]) -> Result<StartOrder, OrderError> {
+pub(crate) fn order(services: &[TargetInterfaces], deployed: &[TargetInterfaces]) -> Result<StartOrder, OrderError> {
     let (mut order, mut to_start) = (StartOrder::default(), Vec::new());
     for (index, service) in services.iter().enumerate() {
         let others = || services.iter().enumerate().filter(move |(other, _)| *other != index).map(|(_, other)| other);

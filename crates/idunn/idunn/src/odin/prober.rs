@@ -27,7 +27,7 @@ const MAX_STATUS_LINE_BYTES: u64 = 256;
 
 /// Sends probes and caches their results.
 #[derive(Debug)]
-pub struct Prober {
+pub(crate) struct Prober {
     cache: Mutex<Cache>,
     /// How long a result is reused.
     ttl: Duration,
@@ -51,13 +51,13 @@ struct Cache {
 
 impl Prober {
     /// Creates a prober that reuses results for `ttl`.
-    pub fn new(ttl: Duration) -> Self {
+    pub(crate) fn new(ttl: Duration) -> Self {
         Self { cache: Mutex::default(), ttl }
     }
 
     /// Probes the `involved` instances and the `external` providers. `connect` opens a connection to a service that has
     /// no network address.
-    pub fn observe(
+    pub(crate) fn observe(
         &self,
         instances: &[RegisteredInstance],
         involved: &[&RegisteredInstance],

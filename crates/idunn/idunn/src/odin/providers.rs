@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 /// The capabilities and dependencies of a deployed target.
 #[derive(Clone, Copy, Debug)]
-pub struct Offer<'a> {
+pub(crate) struct Offer<'a> {
     /// The target.
     pub target: &'a Name,
     /// The capabilities that it provides.
@@ -22,7 +22,7 @@ pub struct Offer<'a> {
 
 /// The reason that a dependency has no provider.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum UnresolvedReason {
+pub(crate) enum UnresolvedReason {
     /// No deployed target provides the capability with this schema and version.
     #[error("no admitted target provides it")]
     NoProvider,
@@ -52,7 +52,7 @@ pub enum UnresolvedReason {
 
 impl UnresolvedReason {
     /// Returns a command that shows more details, if there is one.
-    pub fn help(&self) -> Option<String> {
+    pub(crate) fn help(&self) -> Option<String> {
         match self {
             Self::NotReady(provider) => Some(format!("idunn status {provider}")),
             _ => None,
@@ -73,7 +73,7 @@ pub(crate) fn satisfies(offered: &Capability, dependency: &Dependency) -> bool {
 }
 
 /// Whether a dependency is not optional.
-pub fn is_required(dependency: &Dependency) -> bool {
+pub(crate) fn is_required(dependency: &Dependency) -> bool {
     dependency.kind != DependencyKind::Optional
 }
 
@@ -81,7 +81,7 @@ pub fn is_required(dependency: &Dependency) -> bool {
 ///
 /// # Errors
 /// Fails if no provider is available. Each `private` dependency needs a dedicated one.
-pub fn providers<'a>(
+pub(crate) fn providers<'a>(
     dependency: &Dependency,
     consumer: &Name,
     deployed: &[Offer<'a>],

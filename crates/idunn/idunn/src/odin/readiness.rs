@@ -27,18 +27,8 @@ const CERTIFICATE_MISSING_CHECK: &str = "activation-missing";
 const CERTIFICATE_ISSUER_CHECK: &str = "activation-issuer";
 const HEALTH_REPORT_MISSING_CHECK: &str = "signed-presence-missing";
 
-/// Compares the published instances with the probe results. This is a pure function.
-pub fn check_readiness(
-    instances: &[RegisteredInstance],
-    observed: &Observations,
-    daemon_key: &PublicKey,
-    now: u64,
-) -> Vec<InstanceStatus> {
-    check_across_hosts(instances, observed, &Hosts::default(), daemon_key, now)
-}
-
-/// Like [`check_readiness`], with the providers on other hosts.
-pub(super) fn check_across_hosts(
+/// Compares the published instances with the probe results and the providers on other hosts. This is a pure function.
+pub(super) fn check_readiness(
     instances: &[RegisteredInstance],
     observed: &Observations,
     hosts: &Hosts,
@@ -69,7 +59,7 @@ pub(super) fn check_across_hosts(
     let resolved: Vec<Vec<ResolvedDependency>> = instances
         .iter()
         .map(|instance| {
-            ResolvedDependency::across_hosts(
+            ResolvedDependency::resolve_all(
                 &instance.spec.target,
                 &instance.spec.dependencies,
                 &instance.external_providers,
@@ -97,7 +87,7 @@ pub(super) fn check_across_hosts(
 }
 
 /// Returns the capabilities and readiness of the current instances.
-pub fn offers<'a>(instances: &'a [RegisteredInstance], statuses: &[InstanceStatus]) -> Vec<Offer<'a>> {
+pub(crate) fn offers<'a>(instances: &'a [RegisteredInstance], statuses: &[InstanceStatus]) -> Vec<Offer<'a>> {
     let deployed = instances.iter().zip(statuses).filter(|(instance, _)| instance.is_current);
     let offer = |(instance, status): (&'a RegisteredInstance, &InstanceStatus)| Offer {
         target: &instance.spec.target,
@@ -158,19 +148,8 @@ fn resolve_managed(
 }
 
 impl ResolvedDependency {
-    /// Resolves each dependency of the target `consumer`.
-    pub fn all(
-        consumer: &Name,
-        dependencies: &BTreeSet<Dependency>,
-        external: &BTreeMap<Dependency, ExternalProvider>,
-        offers: &[Offer<'_>],
-        observed: &Observations,
-    ) -> Vec<Self> {
-        Self::across_hosts(consumer, dependencies, external, offers, observed, &Hosts::default())
-    }
-
-    /// Like [`Self::all`], with the providers on other hosts.
-    pub(super) fn across_hosts(
+    /// Resolves each dependency of the target `consumer`, also with the providers on other hosts.
+    pub(super) fn resolve_all(
         consumer: &Name,
         dependencies: &BTreeSet<Dependency>,
         external: &BTreeMap<Dependency, ExternalProvider>,

@@ -7,6 +7,7 @@
 //! In field names and check codes, `expected` is the spec, `activation` is the certificate, and `presence` is the
 //! health report.
 
+use super::types::ProbeResponse;
 use super::*;
 use idunn_runtime::{
     Algorithm, Capability, Challenge, Health, HealthReport, IdentityBundle, Role, Route, Service, SigningKey, Startup,
@@ -16,6 +17,16 @@ use parking_lot::Mutex;
 use std::net::TcpListener;
 use std::sync::mpsc;
 use std::time::Duration;
+
+/// Checks the instances of a host that knows no other.
+fn check_readiness(
+    instances: &[RegisteredInstance],
+    observed: &Observations,
+    daemon_key: &PublicKey,
+    now: u64,
+) -> Vec<InstanceStatus> {
+    readiness::check_readiness(instances, observed, &Hosts::default(), daemon_key, now)
+}
 
 const NOW: u64 = 1_767_323_045_678;
 const NONCE: &str = "odin:5f1c8a0e";
@@ -122,7 +133,7 @@ fn report_of(instance: &RegisteredInstance, state: Health) -> HealthReport {
         state_contract: spec.state_contract,
         runtime: spec.runtime,
         instance: certificate.instance,
-        bound_endpoint: spec.route.map(|route| route.candidate_endpoint.to_owned()),
+        bound_endpoint: spec.route.map(|route| route.candidate_endpoint),
         capabilities: spec.capabilities,
         health_contract: spec.health_contract,
         state,

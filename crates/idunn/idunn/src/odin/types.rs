@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// One instance, as Idunn publishes it.
 #[derive(Clone, Debug)]
-pub struct RegisteredInstance {
+pub(crate) struct RegisteredInstance {
     /// The release and configuration that the process should run.
     pub spec: ProcessSpec,
     /// The daemon's certificate for the process's key, once the process has been seen running.
@@ -30,7 +30,7 @@ pub struct RegisteredInstance {
 
 /// A provider that Idunn does not manage, as configured by the operator.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct ExternalProvider {
+pub(crate) struct ExternalProvider {
     /// `http://` or `tcp://`, an address and a port.
     pub endpoint: String,
     /// The path of its HTTP health check.
@@ -39,7 +39,7 @@ pub struct ExternalProvider {
 
 /// A process's response to a health probe.
 #[derive(Clone, Debug)]
-pub struct ProbeResponse {
+pub(crate) struct ProbeResponse {
     /// The signed response.
     pub report: HealthReport,
     /// The probe's nonce and the time at which it was sent.
@@ -61,7 +61,7 @@ impl ProbeResponse {
 
 /// The results of a round of probes.
 #[derive(Clone, Debug, Default)]
-pub struct Observations {
+pub(crate) struct Observations {
     /// Health reports, by certificate digest.
     pub responses: BTreeMap<Digest, Result<ProbeResponse, String>>,
     /// Health check results of external providers.
@@ -70,7 +70,7 @@ pub struct Observations {
 
 /// The status of one instance.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct InstanceStatus {
+pub(crate) struct InstanceStatus {
     /// The target.
     pub target: Name,
     /// The digest of the instance's `ProcessSpec`, which distinguishes the instances of a target.
@@ -102,7 +102,7 @@ pub struct InstanceStatus {
 
 /// A dependency and its current providers.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct ResolvedDependency {
+pub(crate) struct ResolvedDependency {
     /// The kind of dependency.
     pub kind: DependencyKind,
     /// The name of the capability.

@@ -290,7 +290,7 @@ impl Status {
             for brake in &observed_brakes {
                 print(&brake.to_string())?;
                 if !brake.is_clear() {
-                    print(&format!("  try: {}", &brake.clear_command))?;
+                    print(&format!("  try: {}", brake.clear_command))?;
                 }
             }
             return Ok(success_if(observed_brakes.iter().all(Brake::is_clear)));

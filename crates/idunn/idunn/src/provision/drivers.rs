@@ -56,7 +56,7 @@ fn check_route(binding: &Binding, drivers: &Drivers) -> Result<(), route::Error>
     });
     let host = route::VirtualHost::of(binding).filter(|_| !uses_acme);
     match drivers.route(binding)?.zip(route_entry) {
-        Some((driver, route_entry)) => driver.preflight_with(&route_entry, host.as_ref()),
+        Some((driver, route_entry)) => driver.preflight(&route_entry, &route::Serving::for_host(host)),
         None => Ok(()),
     }
 }

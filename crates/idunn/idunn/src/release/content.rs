@@ -15,7 +15,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, symlink};
 use std::path::{Component, Path, PathBuf};
 
 /// The name of the manifest in a release.
-pub const MANIFEST: &str = ".idunn-release.json";
+pub(crate) const MANIFEST: &str = ".idunn-release.json";
 pub(super) const MAX_DEPTH: usize = 64;
 const SYNC_THREADS: usize = 16;
 const MAX_MANIFEST_BYTES: u64 = 16 << 20;

@@ -58,10 +58,8 @@ fn rollout_policy(plan: &Plan) -> Result<RolloutPolicy, String> {
     let deadlines = &binding.deadlines;
     let worker_stop_time = plan.recipe().worker_stop_time();
     Ok(RolloutPolicy {
-        // The kind of target.
         target_type: if is_static_site { TargetType::Site } else { TargetType::Service },
         has_route: service_route.is_some(),
-        // Whether a process needs the write lease, the exclusive right to write the service's data.
         needs_lease: plan.recipe().needs_write_lease(),
         strategy: match (binding.rollout.strategy, binding.rollout.overlap) {
             (Strategy::StopThenStart, _) => Rollout::StopFirst,
@@ -69,7 +67,6 @@ fn rollout_policy(plan: &Plan) -> Result<RolloutPolicy, String> {
             // Start the new process, then stop the old one or revoke its write access before switching.
             _ => Rollout::Fenced,
         },
-        // The number of private ports.
         port_count: port_count.and_then(|ports| u8::try_from(ports).ok()).unwrap_or(u8::MAX),
         retained_releases: u8::try_from(binding.rollout.retain_releases).unwrap_or(u8::MAX),
         deadlines: Deadlines {
@@ -77,7 +74,6 @@ fn rollout_policy(plan: &Plan) -> Result<RolloutPolicy, String> {
             starting: seconds(deadlines.starting),
             // For the new process to answer its first health probe.
             warming: seconds(deadlines.warming),
-            // For the old process to release the write lease.
             lease_release: seconds(deadlines.letting_go) + worker_stop_time,
             // For revoking write access from all processes.
             fencing: seconds(deadlines.fencing()) + worker_stop_time,
@@ -90,25 +86,25 @@ fn rollout_policy(plan: &Plan) -> Result<RolloutPolicy, String> {
 }
 
 /// Returns the private address for a port index.
-pub fn address(binding: &Binding, port_index: u8) -> Option<SocketAddr> {
+pub(crate) fn address(binding: &Binding, port_index: u8) -> Option<SocketAddr> {
     let route = binding.route.as_ref()?;
     Some((Ipv4Addr::LOCALHOST, route.private_port_start + u16::from(port_index)).into())
 }
 
 /// Returns the probe socket of a service without a route. The path is in its private `/tmp`, so no other process can
 /// bind it.
-pub fn probe_socket(instance: &Digest) -> PathBuf {
+pub(crate) fn probe_socket(instance: &Digest) -> PathBuf {
     format!("/tmp/idunn-{}", &instance.hex()[..16]).into()
 }
 
 /// Returns the port index of a private address.
-pub fn port_index(binding: &Binding, address: SocketAddr) -> Option<u8> {
+pub(crate) fn port_index(binding: &Binding, address: SocketAddr) -> Option<u8> {
     let route = binding.route.as_ref()?;
     address.port().checked_sub(route.private_port_start).and_then(|index| u8::try_from(index).ok())
 }
 
 /// Returns the route entry that forwards to `backend`, or `None` if the binding has no route.
-pub fn route_entry(binding: &Binding, backend: Backend) -> Option<crate::route::RouteEntry> {
+pub(crate) fn route_entry(binding: &Binding, backend: Backend) -> Option<crate::route::RouteEntry> {
     Some(crate::route::RouteEntry {
         route: binding.route_id()?.clone(),
         listen_address: binding.route.as_ref()?.stable_endpoint.address().into(),
@@ -162,7 +158,7 @@ pub fn process_spec(built: &BuiltRelease, port_index: u8, signer: IdentityId) ->
 }
 
 /// Returns the capabilities that a release provides.
-pub fn capabilities(plan: &Plan) -> BTreeSet<Capability> {
+pub(crate) fn capabilities(plan: &Plan) -> BTreeSet<Capability> {
     let provided = plan.recipe().provides.iter().map(|provided| Capability {
         capability: provided.capability.clone(),
         schema: provided.schema.clone(),
@@ -173,7 +169,7 @@ pub fn capabilities(plan: &Plan) -> BTreeSet<Capability> {
 }
 
 /// Returns the dependencies of a release.
-pub fn dependencies(plan: &Plan) -> BTreeSet<Dependency> {
+pub(crate) fn dependencies(plan: &Plan) -> BTreeSet<Dependency> {
     plan.recipe().dependencies.iter().map(|declared| dependency(plan.binding(), declared)).collect()
 }
 
@@ -223,7 +219,7 @@ fn find_artifact<'a>(built: &BuiltRelease, name: &'a str) -> Option<(&'a str, Di
 
 /// The per-instance inputs of [`launch`].
 #[derive(Debug)]
-pub struct InstanceConfig<'a> {
+pub(crate) struct InstanceConfig<'a> {
     /// The instance ID and its port index.
     pub member: Backend,
     /// The directory of the files that tell the instance its identity.
@@ -240,7 +236,7 @@ pub struct InstanceConfig<'a> {
 ///
 /// # Errors
 /// Fails if the release has no program.
-pub fn launch(built: &BuiltRelease, config: InstanceConfig<'_>) -> Result<Launch, String> {
+pub(crate) fn launch(built: &BuiltRelease, config: InstanceConfig<'_>) -> Result<Launch, String> {
     let (plan, binding) = (&built.plan, built.plan.binding());
     let workload = &binding.workload;
     let (name, digest) = executable(built).ok_or("the release has no program to start")?;
@@ -295,7 +291,7 @@ pub fn launch(built: &BuiltRelease, config: InstanceConfig<'_>) -> Result<Launch
 }
 
 /// Derives the instance ID of the process that migrates the data for a new instance (the candidate).
-pub fn migration_instance_id(candidate: &Digest) -> Digest {
+pub(crate) fn migration_instance_id(candidate: &Digest) -> Digest {
     Digest::of(format!("idunn.migration.v1\0{candidate}"))
 }
 
@@ -351,12 +347,12 @@ fn limits(workload: &Workload) -> Limits {
 ///
 /// # Errors
 /// Fails if no randomness is available or the target's name is too long.
-pub fn new_request_id(target: &Name) -> io::Result<Name> {
+pub(crate) fn new_request_id(target: &Name) -> io::Result<Name> {
     let suffix = &Digest::of(new_seed()?).hex()[..8];
     format!("{target}-{suffix}").parse().map_err(io::Error::other)
 }
 
 /// Extracts the target's name from a request ID.
-pub fn target_of(request_id: &Name) -> Option<Name> {
+pub(crate) fn target_of(request_id: &Name) -> Option<Name> {
     request_id.as_str().rsplit_once('-')?.0.parse().ok()
 }

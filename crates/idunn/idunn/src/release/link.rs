@@ -16,7 +16,7 @@ const MAX_CARRIED_BYTES: u64 = 16 << 20;
 
 /// The parameters for switching the symlink to a release.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SymlinkSwitch {
+pub(crate) struct SymlinkSwitch {
     /// Directory of the installed releases.
     pub releases: PathBuf,
     /// The name of the release's directory in `releases`.
@@ -29,7 +29,7 @@ pub struct SymlinkSwitch {
 
 /// A host-specific file that is served with a release but is not covered by its digest.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Carry {
+pub(crate) struct Carry {
     /// The path of the file on the host.
     pub source: PathBuf,
     /// Its name in the release.
@@ -38,7 +38,7 @@ pub struct Carry {
 
 /// An error from reading or switching the symlink.
 #[derive(Debug, thiserror::Error)]
-pub enum Error {
+pub(crate) enum Error {
     /// The path is occupied by a file that Idunn did not create.
     #[error("{path} is {what}, not a link to a release in {releases}; move it away by hand")]
     Foreign {
@@ -72,7 +72,7 @@ impl SymlinkSwitch {
     ///
     /// # Errors
     /// Returns [`Error::Foreign`] if the path is not a symlink to a release.
-    pub fn observe(&self) -> Result<Option<String>, Error> {
+    pub(crate) fn observe(&self) -> Result<Option<String>, Error> {
         let path = &self.current;
         let foreign = |description: String| Error::Foreign {
             path: path.clone(),
@@ -94,7 +94,7 @@ impl SymlinkSwitch {
     }
 
     /// Points the symlink to the release and returns the digest of the carried file. The symlink is switched last.
-    pub fn apply(&self) -> Result<Option<Digest>, Error> {
+    pub(crate) fn apply(&self) -> Result<Option<Digest>, Error> {
         let release = self.releases.join(&self.release);
         if !fs::symlink_metadata(&release).is_ok_and(|metadata| metadata.is_dir()) {
             return Err(Error::NoRelease(release));
@@ -115,7 +115,7 @@ impl SymlinkSwitch {
 
 impl Carry {
     /// Whether a release has the current content of the carried file.
-    pub fn is_in(&self, release: &Path) -> bool {
+    pub(crate) fn is_in(&self, release: &Path) -> bool {
         self.read().is_ok_and(|bytes| fs::read(release.join(&self.destination)).is_ok_and(|carried| carried == bytes))
     }
 

@@ -6,7 +6,7 @@
 //! A route forwards a fixed address (`stable`) to one backend, and a `RouteEntry` is that assignment. `preflight` is a
 //! dry run of `set`, and `withdraw` removes the route.
 
-use super::{Changed, Error, Route, RouteEntry};
+use super::{Changed, Error, Route, RouteEntry, Serving};
 use idunn_runtime::{Digest, Name};
 use parking_lot::Mutex;
 use std::any::Any;
@@ -277,19 +277,19 @@ fn test_lifecycle(fixture: &Fixture<'_>) {
     let route = &first.route;
     assert_eq!(observe_settled(driver, route), None);
     assert_eq!(expect_ok("a withdrawal of nothing", driver.withdraw(route)), Changed::No);
-    assert_eq!(expect_ok("set", driver.set(&first)), Changed::Yes);
-    assert_eq!(expect_ok("the same again", driver.set(&first)), Changed::No);
+    assert_eq!(expect_ok("set", driver.set(&first, &Serving::default())), Changed::Yes);
+    assert_eq!(expect_ok("the same again", driver.set(&first, &Serving::default())), Changed::No);
     assert_eq!(expect_ok("request", send_request(fixture.listen_address)), "old");
-    assert_eq!(expect_ok("switch", driver.set(&second)), Changed::Yes);
+    assert_eq!(expect_ok("switch", driver.set(&second, &Serving::default())), Changed::Yes);
     assert_eq!(expect_ok("request", send_request(fixture.listen_address)), "new");
 
     let driver = &*fixture.harness.open();
     assert_eq!(observe_settled(driver, route).as_ref(), Some(&second), "the route should survive a restart");
-    assert_eq!(expect_ok("the same after a restart", driver.set(&second)), Changed::No);
+    assert_eq!(expect_ok("the same after a restart", driver.set(&second, &Serving::default())), Changed::No);
     assert_eq!(expect_ok("list", driver.routes()), std::slice::from_ref(route));
 
     let moved = RouteEntry { listen_address: free_address(), ..second.clone() };
-    assert_eq!(expect_ok("another endpoint", driver.set(&moved)), Changed::Yes);
+    assert_eq!(expect_ok("another endpoint", driver.set(&moved, &Serving::default())), Changed::Yes);
     assert_eq!(expect_ok("request", send_request(moved.listen_address)), "new");
     assert_refused(send_request(fixture.listen_address));
 
@@ -301,19 +301,19 @@ fn test_lifecycle(fixture: &Fixture<'_>) {
 
 fn test_preflight(fixture: &Fixture<'_>) {
     let (driver, route_entry) = (&*fixture.driver, fixture.route_entry("preflight", OLD));
-    expect_ok("a preflight", driver.preflight(&route_entry));
+    expect_ok("a preflight", driver.preflight(&route_entry, &Serving::default()));
     assert_eq!(observe_settled(driver, &route_entry.route), None);
     assert!(expect_ok("list", driver.routes()).is_empty(), "a preflight should create no route");
 
     let occupant = expect_ok("bind", fixture.protocol.occupy(fixture.listen_address));
-    let refused = driver.preflight(&route_entry);
+    let refused = driver.preflight(&route_entry, &Serving::default());
     let address = fixture.listen_address.to_string();
     assert!(matches!(&refused, Err(Error::Refused(text)) if text.contains(&address)), "{refused:?}");
     drop(occupant);
 
-    expect_ok("set", driver.set(&route_entry));
+    expect_ok("set", driver.set(&route_entry, &Serving::default()));
     let next = fixture.route_entry("preflight", NEW);
-    expect_ok("a preflight of a switch", driver.preflight(&next));
+    expect_ok("a preflight of a switch", driver.preflight(&next, &Serving::default()));
     assert_eq!(
         observe_settled(driver, &route_entry.route),
         Some(route_entry),
@@ -324,7 +324,7 @@ fn test_preflight(fixture: &Fixture<'_>) {
 
 fn test_repeated_switches(fixture: &Fixture<'_>) {
     let (driver, listen_address) = (&*fixture.driver, fixture.listen_address);
-    expect_ok("set", driver.set(&fixture.route_entry("switches", OLD)));
+    expect_ok("set", driver.set(&fixture.route_entry("switches", OLD), &Serving::default()));
     let stop = AtomicBool::new(false);
     let request_count = std::thread::scope(|scope| {
         let clients: Vec<_> = (0..2)
@@ -343,7 +343,7 @@ fn test_repeated_switches(fixture: &Fixture<'_>) {
         let switched = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             for switch in 1..=SWITCH_COUNT {
                 let route_entry = fixture.route_entry("switches", switch % 2);
-                assert_eq!(expect_ok("switch", driver.set(&route_entry)), Changed::Yes);
+                assert_eq!(expect_ok("switch", driver.set(&route_entry, &Serving::default())), Changed::Yes);
                 let response = expect_ok("request", fixture.protocol.send_request(listen_address));
                 assert_eq!(response, fixture.instances[switch % 2].name, "the new backend should respond");
             }
@@ -362,11 +362,11 @@ fn test_repeated_switches(fixture: &Fixture<'_>) {
 
 fn test_draining(fixture: &Fixture<'_>) {
     let (driver, listen_address) = (&*fixture.driver, fixture.listen_address);
-    expect_ok("set", driver.set(&fixture.route_entry("drain", OLD)));
+    expect_ok("set", driver.set(&fixture.route_entry("drain", OLD), &Serving::default()));
     if fixture.protocol == Protocol::Udp {
         let client = expect_ok("a client", udp_client(listen_address));
         assert_eq!(expect_ok("request", exchange_datagram(&client)), "old");
-        expect_ok("switch", driver.set(&fixture.route_entry("drain", NEW)));
+        expect_ok("switch", driver.set(&fixture.route_entry("drain", NEW), &Serving::default()));
         assert_eq!(expect_ok("a request of the same client", exchange_datagram(&client)), "old");
         assert_eq!(expect_ok("a request of another client", fixture.protocol.send_request(listen_address)), "new");
         expect_ok("withdraw", driver.withdraw(&fixture.route_entry("drain", OLD).route));
@@ -378,7 +378,7 @@ fn test_draining(fixture: &Fixture<'_>) {
         assert!(start.elapsed() < TIMEOUT, "the slow request never came");
         std::thread::sleep(POLL_INTERVAL);
     }
-    expect_ok("switch", driver.set(&fixture.route_entry("drain", NEW)));
+    expect_ok("switch", driver.set(&fixture.route_entry("drain", NEW), &Serving::default()));
     assert_eq!(expect_ok("request", send_request(listen_address, "/")), "new");
     old.unblock_slow.store(true, Ordering::SeqCst);
     assert_eq!(expect_ok("the slow request", expect_ok("its thread", slow_request.join())), "old");
@@ -388,8 +388,8 @@ fn test_draining(fixture: &Fixture<'_>) {
 fn test_independent_routes(fixture: &Fixture<'_>) {
     let (driver, first) = (&*fixture.driver, fixture.route_entry("first", OLD));
     let second = RouteEntry { listen_address: free_address(), ..fixture.route_entry("second", NEW) };
-    expect_ok("one route", driver.set(&first));
-    expect_ok("another route", driver.set(&second));
+    expect_ok("one route", driver.set(&first, &Serving::default()));
+    expect_ok("another route", driver.set(&second, &Serving::default()));
     assert_eq!(expect_ok("list", driver.routes()), [first.route.clone(), second.route.clone()]);
     expect_ok("withdraw", driver.withdraw(&first.route));
     assert_eq!(expect_ok("request", fixture.protocol.send_request(second.listen_address)), "new");

@@ -36,7 +36,7 @@ pub struct Firewall(Mutex<BTreeMap<FirewallSet, (Instant, Elements)>>);
 ///
 /// # Errors
 /// Fails if it does not. The message shows the rules to add.
-pub fn check(binding: &Binding) -> Result<(), Error> {
+pub(crate) fn check(binding: &Binding) -> Result<(), Error> {
     match binding.route.as_ref().and_then(|route| route.firewall_set.as_ref()) {
         Some(set) if read_set(set)?.is_none() => Err(Error::Refused(missing_set_message(set))),
         _ => Ok(()),

@@ -163,7 +163,10 @@ impl L4ProxyDriver {
 }
 
 impl Route for L4ProxyDriver {
-    fn preflight(&self, route_entry: &RouteEntry) -> Result<(), Error> {
+    fn preflight(&self, route_entry: &RouteEntry, serving: &Serving) -> Result<(), Error> {
+        if let Some(host) = &serving.host {
+            return host.unsupported();
+        }
         route_entry.validate()?;
         match self.observe(&route_entry.route)? {
             Some(current) if current.listen_address == route_entry.listen_address => Ok(()),
@@ -173,11 +176,7 @@ impl Route for L4ProxyDriver {
         }
     }
 
-    fn set(&self, route_entry: &RouteEntry) -> Result<Changed, Error> {
-        self.set_serving(route_entry, &Serving::default())
-    }
-
-    fn set_serving(&self, route_entry: &RouteEntry, serving: &Serving) -> Result<Changed, Error> {
+    fn set(&self, route_entry: &RouteEntry, serving: &Serving) -> Result<Changed, Error> {
         if let Some(host) = &serving.host {
             return host.unsupported();
         }

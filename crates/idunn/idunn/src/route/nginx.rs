@@ -11,7 +11,7 @@ mod fragment;
 mod web;
 mod workers;
 
-use super::{Changed, Error, Route, RouteEntry, Serving, VirtualHost};
+use super::{Changed, Error, Route, RouteEntry, Serving};
 use crate::system::command::{CancelToken, Deadline, lock_file};
 use crate::system::helper;
 use crate::util::atomic_file::replace_file;
@@ -231,15 +231,7 @@ impl Nginx {
 }
 
 impl Route for Nginx {
-    fn preflight(&self, route_entry: &RouteEntry) -> Result<(), Error> {
-        self.preflight_with(route_entry, None)
-    }
-
-    fn preflight_with(&self, route_entry: &RouteEntry, host: Option<&VirtualHost>) -> Result<(), Error> {
-        self.preflight_serving(route_entry, &Serving { host: host.cloned(), ..Serving::default() })
-    }
-
-    fn preflight_serving(&self, route_entry: &RouteEntry, serving: &Serving) -> Result<(), Error> {
+    fn preflight(&self, route_entry: &RouteEntry, serving: &Serving) -> Result<(), Error> {
         route_entry.validate()?;
         let _lock = self.lock()?;
         let RouteEntry { route, listen_address: stable, .. } = route_entry;
@@ -261,20 +253,12 @@ impl Route for Nginx {
         self.workers.require_master().map(drop)
     }
 
-    fn set(&self, route_entry: &RouteEntry) -> Result<Changed, Error> {
-        self.set_with(route_entry, None)
-    }
-
-    fn set_with(&self, route_entry: &RouteEntry, host: Option<&VirtualHost>) -> Result<Changed, Error> {
-        self.set_serving(route_entry, &Serving { host: host.cloned(), ..Serving::default() })
-    }
-
     fn reload_certificates(&self) -> Result<(), Error> {
         let _lock = self.lock()?;
         self.workers.reload()
     }
 
-    fn set_serving(&self, route_entry: &RouteEntry, serving: &Serving) -> Result<Changed, Error> {
+    fn set(&self, route_entry: &RouteEntry, serving: &Serving) -> Result<Changed, Error> {
         route_entry.validate()?;
         let _lock = self.lock()?;
         let (route, fragment) = (&route_entry.route, self.fragment(route_entry, serving));

@@ -56,6 +56,11 @@ pub(super) struct Maintenance {
 }
 
 impl Serving {
+    /// Returns settings that consist of only a virtual host.
+    pub(crate) fn for_host(host: Option<VirtualHost>) -> Self {
+        Self { host, ..Self::default() }
+    }
+
     /// Returns the settings of a release's route. Creates a provisional certificate if an automatic one is missing.
     pub(crate) fn prepare(paths: &Paths, built: &BuiltRelease) -> Result<Self, Error> {
         let (recipe, binding) = (built.plan.recipe(), built.plan.binding());

@@ -11,8 +11,8 @@ mod staging;
 #[cfg(test)]
 mod tests;
 
-pub use marker::GenerationMarker;
-pub use staging::StagingDir;
+pub(crate) use marker::GenerationMarker;
+pub(crate) use staging::StagingDir;
 
 use crate::config::document::text::AbsolutePath;
 use crate::config::plan::Plan;
@@ -20,7 +20,7 @@ use idunn_runtime::Name;
 
 /// How a new release gets its state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DataTransition {
+pub(crate) enum DataTransition {
     /// The release uses compatible existing state, or starts without any.
     Keeps,
     /// The release migrates the previous state into a new directory.
@@ -31,7 +31,7 @@ pub enum DataTransition {
 ///
 /// # Errors
 /// Fails if the state is incompatible or its generation is unknown. The message suggests a fix.
-pub fn data_transition(current_plan: Option<&Plan>, new_plan: &Plan) -> Result<DataTransition, String> {
+pub(crate) fn data_transition(current_plan: Option<&Plan>, new_plan: &Plan) -> Result<DataTransition, String> {
     let Some(state) = &new_plan.recipe().state else { return Ok(DataTransition::Keeps) };
     let current_plan = current_plan.filter(|current_plan| current_plan.recipe().state.is_some());
     let (root, expected) = (new_plan.binding().state_root(), &state.schema_generation);

@@ -28,7 +28,7 @@ const RECORD_KEY: &str = "stop";
 /// The operations that a brake pauses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Scope {
+pub(crate) enum Scope {
     /// Deployments and rollbacks: the deployment brake.
     Deployment,
     /// Automatic restarts of the current release: the lifecycle brake.
@@ -57,7 +57,7 @@ impl cultcache::Record for BrakeRecord {
 }
 
 /// Reads a binding's deployment brakes: the operator's, and the steward's if there is one.
-pub fn deployment(binding: &Binding) -> Vec<Brake> {
+pub(crate) fn deployment(binding: &Binding) -> Vec<Brake> {
     let file = |path: &Path| BrakeFile::new(path, Scope::Deployment, binding.runtime_id().clone());
     let operator = file(binding.deployment_brake().as_path()).read_as_operator(&binding.target);
     let steward = binding.brakes.steward.as_ref().map(|steward| {
@@ -76,14 +76,14 @@ pub fn deployment(binding: &Binding) -> Vec<Brake> {
 }
 
 /// Reads a binding's lifecycle brake, which pauses automatic restarts.
-pub fn lifecycle(binding: &Binding) -> Brake {
+pub(crate) fn lifecycle(binding: &Binding) -> Brake {
     let file = BrakeFile::new(binding.lifecycle_brake().as_path(), Scope::Restart, binding.runtime_id().clone());
     file.read_as_operator(&binding.target)
 }
 
 /// A brake file, which need not exist.
 #[derive(Clone, Debug)]
-pub struct BrakeFile {
+pub(crate) struct BrakeFile {
     path: PathBuf,
     scope: Scope,
     service_id: Name,
@@ -91,7 +91,7 @@ pub struct BrakeFile {
 
 /// An error from changing a brake.
 #[derive(Debug, thiserror::Error)]
-pub enum BrakeError {
+pub(crate) enum BrakeError {
     /// The directory is missing, or is not exclusively the caller's.
     #[error("{0}; only the owner of a brake can engage or clear it")]
     Directory(String),
@@ -118,12 +118,12 @@ pub enum BrakeError {
 
 impl BrakeFile {
     /// Creates a handle without opening the file.
-    pub fn new(path: impl Into<PathBuf>, scope: Scope, service_id: Name) -> Self {
+    pub(crate) fn new(path: impl Into<PathBuf>, scope: Scope, service_id: Name) -> Self {
         Self { path: path.into(), scope, service_id }
     }
 
     /// Reads the brake. The file must belong to one of `owners`.
-    pub fn read(&self, owners: &[u32]) -> BrakeState {
+    pub(crate) fn read(&self, owners: &[u32]) -> BrakeState {
         match self.load(owners) {
             Ok(None) => BrakeState::Absent,
             Ok(Some(BrakeRecord { engaged: true, by: changed_by, reason, .. })) => {
@@ -135,7 +135,7 @@ impl BrakeFile {
     }
 
     /// Engages the brake. It takes effect at the next step that can be paused.
-    pub fn engage(&self, changed_by: &str, reason: &str) -> Result<(), BrakeError> {
+    pub(crate) fn engage(&self, changed_by: &str, reason: &str) -> Result<(), BrakeError> {
         let owner = self.check_own_directory()?;
         let previous =
             self.load(&[owner]).map_err(|cause| BrakeError::Unreadable { path: self.path.clone(), why: cause })?;
@@ -143,7 +143,7 @@ impl BrakeFile {
     }
 
     /// Clears the brake. An invalid file is renamed, and its new path is returned.
-    pub fn clear(&self, changed_by: &str, reason: &str) -> Result<Option<PathBuf>, BrakeError> {
+    pub(crate) fn clear(&self, changed_by: &str, reason: &str) -> Result<Option<PathBuf>, BrakeError> {
         let owner = self.check_own_directory()?;
         let (previous, backup) = match self.load(&[owner]) {
             Ok(previous) => (previous, None),

@@ -16,7 +16,7 @@ const RETAINED_CHANGES: usize = 8;
 
 /// A finished transaction.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct HistoryEntry {
+pub(crate) struct HistoryEntry {
     /// Its target.
     pub target: Name,
     /// When it was removed from the target's state.
@@ -32,25 +32,25 @@ impl Record for HistoryEntry {
 
 /// The file `history.cc`, a key-value file of the `cultcache` library.
 #[derive(Debug)]
-pub struct History {
+pub(crate) struct History {
     file: File,
     capacity: usize,
 }
 
 impl History {
     /// Creates a handle that retains `capacity` transactions, without opening the file.
-    pub fn new(state_dir: &Path, capacity: usize) -> Self {
+    pub(crate) fn new(state_dir: &Path, capacity: usize) -> Self {
         Self { file: File::new(state_dir.join("history.cc"), cultcache::Options::default()), capacity }
     }
 
     /// Lists the entries, oldest first. Skips unreadable ones.
-    pub fn list(&self) -> Result<Vec<HistoryEntry>, StoreError> {
+    pub(crate) fn list(&self) -> Result<Vec<HistoryEntry>, StoreError> {
         Ok(self.file.read()?.list::<HistoryEntry>().records.into_values().collect())
     }
 
     /// Adds an entry and evicts the oldest ones beyond the capacity, except each target's last changes of release.
     /// Idempotent.
-    pub fn add(&self, entry: &HistoryEntry) -> Result<(), StoreError> {
+    pub(crate) fn add(&self, entry: &HistoryEntry) -> Result<(), StoreError> {
         // The key sorts by time, and uses only fields that are fixed once a transaction has finished.
         let key =
             format!("{:020}.{}.{}", entry.transaction.phase_started_at.unix_millis, entry.target, entry.transaction.id);

@@ -187,7 +187,7 @@ impl Incidents {
     }
 
     /// Records that a notification was sent for the incident's current status.
-    pub fn mark_notified(&self, record: &IncidentRecord) -> Result<(), StoreError> {
+    pub(crate) fn mark_notified(&self, record: &IncidentRecord) -> Result<(), StoreError> {
         self.put(&[IncidentRecord { is_notified: true, ..record.clone() }])
     }
 

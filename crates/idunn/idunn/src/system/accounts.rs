@@ -1,4 +1,4 @@
 //! Looks up users and groups in `/etc/passwd` and `/etc/group`.
 
 pub(crate) use supervision::accounts::users;
-pub use supervision::accounts::{caller, group, login, user};
+pub(crate) use supervision::accounts::{caller, group, login, user};

@@ -92,7 +92,7 @@ impl Group {
     }
 
     /// Opens `cgroup.procs` for a child that cannot open it itself. The child joins by writing `0`.
-    pub fn open_procs_file(&self) -> io::Result<fs::File> {
+    pub(crate) fn open_procs_file(&self) -> io::Result<fs::File> {
         fs::File::options().write(true).open(self.0.join(PROCS_FILE))
     }
 }

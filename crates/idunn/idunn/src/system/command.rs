@@ -54,7 +54,7 @@ pub struct Deadline {
 
 /// The reason that an operation was interrupted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Interruption {
+pub(crate) enum Interruption {
     /// The operation was cancelled.
     #[error("it was cancelled")]
     Cancelled,

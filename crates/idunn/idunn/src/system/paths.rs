@@ -41,7 +41,7 @@ impl Paths {
     }
 
     /// Creates the state and runtime directories. Other users can traverse them, but not list them.
-    pub fn create_directories(&self) -> io::Result<()> {
+    pub(crate) fn create_directories(&self) -> io::Result<()> {
         for path in [&self.state, &self.runtime] {
             let created =
                 fs::DirBuilder::new().recursive(true).mode(0o711).create(path).and_then(|()| restrict_access(path));
@@ -55,7 +55,7 @@ impl Paths {
     ///
     /// # Errors
     /// Fails if the disk is full or not writable.
-    pub fn check_free_space(&self) -> io::Result<()> {
+    pub(crate) fn check_free_space(&self) -> io::Result<()> {
         if !self.state.exists() {
             // No records exist yet.
             return Ok(());
@@ -74,7 +74,7 @@ impl Paths {
     }
 
     /// The directory of bindings: the operator's configuration, one file for each target.
-    pub fn bindings(&self) -> PathBuf {
+    pub(crate) fn bindings(&self) -> PathBuf {
         self.configuration.join("bindings")
     }
 
@@ -104,22 +104,22 @@ impl Paths {
     }
 
     /// The directory of build workspaces, mirrors and logs.
-    pub fn builds(&self) -> PathBuf {
+    pub(crate) fn builds(&self) -> PathBuf {
         self.state.join("builds")
     }
 
     /// The mirrors of repositories.
-    pub fn mirrors(&self) -> PathBuf {
+    pub(crate) fn mirrors(&self) -> PathBuf {
         self.builds().join("mirrors")
     }
 
     /// The logs of builds.
-    pub fn build_logs(&self) -> PathBuf {
+    pub(crate) fn build_logs(&self) -> PathBuf {
         self.builds().join("logs")
     }
 
     /// The output of a target's most recently exited processes.
-    pub fn exit_log(&self, target: &Name) -> PathBuf {
+    pub(crate) fn exit_log(&self, target: &Name) -> PathBuf {
         self.state.join("last-words").join(format!("{target}.log"))
     }
 

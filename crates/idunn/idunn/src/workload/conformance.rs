@@ -6,7 +6,7 @@
 //! A workload driver starts, observes and stops sandboxed processes. A `Launch` describes one such process, an
 //! instance.
 
-use super::{Error, Launch, Limits, Network, Observed, Process, ProcessExit, Secret, Workload};
+use super::{Error, Launch, Limits, Network, Observed, Process, ProcessExit, Secret, StartOptions, Workload};
 use idunn_runtime::Digest;
 use os_linux::process::find_by_argument;
 use std::collections::BTreeMap;
@@ -110,7 +110,7 @@ impl Fixture<'_> {
     /// Runs a launch to completion and returns its exit status and output.
     fn run_to_exit(&self, launch: &Launch) -> (ProcessExit, String) {
         let driver = self.harness.open();
-        expect_ok("start", driver.start(launch));
+        expect_ok("start", driver.start(launch, &StartOptions::default()));
         let exit_status = wait_for_exit(&*driver, &launch.instance);
         let text = expect_ok("read logs", driver.logs(&launch.instance, MAX_LOG_BYTES));
         expect_ok("remove", driver.remove(&launch.instance));
@@ -179,15 +179,15 @@ fn test_lifecycle(fixture: &Fixture<'_>) {
     launch.listen = Some(([127, 0, 0, 1], 18840).into());
     let instance = launch.instance;
     let driver = fixture.harness.open();
-    expect_ok("start", driver.start(&launch));
+    expect_ok("start", driver.start(&launch, &StartOptions::default()));
     let process = expect_running(&*driver, &instance);
     assert_eq!(process.executable, launch.executable_digest, "the service should run the launched executable");
     wait_for_output(&*driver, &instance, "at 127.0.0.1:18840\n");
 
-    expect_ok("a second start", driver.start(&launch));
+    expect_ok("a second start", driver.start(&launch, &StartOptions::default()));
     drop(driver);
     let driver = fixture.harness.open();
-    expect_ok("a start after a restart", driver.start(&launch));
+    expect_ok("a start after a restart", driver.start(&launch, &StartOptions::default()));
     assert_eq!(expect_running(&*driver, &instance), process, "the same process should still be running");
     assert_eq!(expect_ok("list", driver.instances()), [instance]);
     assert!(matches!(driver.remove(&instance), Err(Error::Running(_))), "removing a running instance should fail");
@@ -196,7 +196,7 @@ fn test_lifecycle(fixture: &Fixture<'_>) {
     assert_eq!(wait_for_exit(&*driver, &instance), ProcessExit::Code(0));
     expect_ok("a stop after the end", driver.stop(&instance, LONG_GRACE));
     wait_for_output(&*driver, &instance, "bye\n");
-    expect_ok("a start after the end", driver.start(&launch));
+    expect_ok("a start after the end", driver.start(&launch, &StartOptions::default()));
     assert_eq!(wait_for_exit(&*driver, &instance), ProcessExit::Code(0), "an exited instance should not start again");
     expect_ok("remove", driver.remove(&instance));
     assert_eq!(observe_settled(&*driver, &instance), Observed::Absent);
@@ -205,7 +205,7 @@ fn test_lifecycle(fixture: &Fixture<'_>) {
 fn test_exit_status(fixture: &Fixture<'_>) {
     for (text, expected) in [("exit 7", ProcessExit::Code(7)), ("kill -KILL $$", ProcessExit::Signal(9))] {
         let launch = script(text);
-        expect_ok("start", fixture.harness.open().start(&launch));
+        expect_ok("start", fixture.harness.open().start(&launch, &StartOptions::default()));
         let driver = fixture.harness.open();
         assert_eq!(wait_for_exit(&*driver, &launch.instance), expected, "{text}");
         expect_ok("remove", driver.remove(&launch.instance));
@@ -215,7 +215,7 @@ fn test_exit_status(fixture: &Fixture<'_>) {
 fn test_forced_stop(fixture: &Fixture<'_>) {
     let launch = script("trap '' TERM; echo ready; while :; do sleep 0.05; done");
     let driver = fixture.harness.open();
-    expect_ok("start", driver.start(&launch));
+    expect_ok("start", driver.start(&launch, &StartOptions::default()));
     wait_for_output(&*driver, &launch.instance, "ready");
     let exit_status = wait_until("the service to be killed", || {
         expect_ok("stop", driver.stop(&launch.instance, Duration::from_secs(1)));
@@ -233,7 +233,7 @@ fn test_descendants(fixture: &Fixture<'_>) {
     let marker = format!("{}.5", 100_000 + u32::from(script("").instance.as_bytes()[0]) + std::process::id());
     let launch = script(&format!("trap '' HUP; (sleep {marker} &) ; setsid sleep {marker} & echo ready; wait"));
     let driver = fixture.harness.open();
-    expect_ok("start", driver.start(&launch));
+    expect_ok("start", driver.start(&launch, &StartOptions::default()));
     wait_until("its processes", || (expect_ok("processes", find_by_argument(&marker)).len() == 2).then_some(()));
     expect_ok("stop", driver.stop(&launch.instance, Duration::ZERO));
     wait_for_exit(&*driver, &launch.instance);
@@ -250,7 +250,7 @@ fn test_credentials(fixture: &Fixture<'_>) {
     launch.credentials.insert("instance-key".to_owned(), Secret::new([0, 255]));
     assert!(!format!("{launch:?}").contains(SECRET), "Debug output should hide secrets");
     let driver = fixture.harness.open();
-    expect_ok("start", driver.start(&launch));
+    expect_ok("start", driver.start(&launch, &StartOptions::default()));
     wait_for_output(&*driver, &launch.instance, "ready");
     let output = expect_ok("read logs", driver.logs(&launch.instance, MAX_LOG_BYTES));
     assert_eq!(String::from_utf8_lossy(&output), format!("{}\n400\n2\nready\n", SECRET.len()));
@@ -273,7 +273,7 @@ fn test_key_descriptors(fixture: &Fixture<'_>) {
     launch.credentials.insert(instance_key.to_owned(), Secret::new("first\n"));
     launch.credentials.insert(service_key.to_owned(), Secret::new("second\n"));
     let driver = fixture.harness.open();
-    expect_ok("start", driver.start(&launch));
+    expect_ok("start", driver.start(&launch, &StartOptions::default()));
     wait_for_output(&*driver, &launch.instance, &format!("2 {instance_key}:{service_key}\n"));
     // The service inspects the files on SIGTERM, after the driver has finished its start.
     expect_ok("stop", driver.stop(&launch.instance, LONG_GRACE));
@@ -340,7 +340,7 @@ fn test_private_socket(fixture: &Fixture<'_>) {
     );
     launch.network = Network::None;
     let driver = fixture.harness.open();
-    expect_ok("start", driver.start(&launch));
+    expect_ok("start", driver.start(&launch, &StartOptions::default()));
     let id = expect_running(&*driver, &launch.instance).id;
     let process = expect_ok("the process", os_linux::process::Process::open(id)).expect("it waits for a connection");
     let mut connection = wait_until("the socket", || process.connect(Path::new("/tmp/own")).ok());
@@ -360,7 +360,7 @@ fn test_digest_mismatch(fixture: &Fixture<'_>) {
     let mut launch = script("echo no");
     launch.executable_digest = Digest::of("another program");
     let driver = fixture.harness.open();
-    let refused = driver.start(&launch);
+    let refused = driver.start(&launch, &StartOptions::default());
     assert!(matches!(&refused, Err(Error::Refused(text)) if text.contains(SHELL)), "{refused:?}");
     assert_eq!(observe_settled(&*driver, &launch.instance), Observed::Absent);
 }
@@ -378,7 +378,7 @@ fn test_start_errors(fixture: &Fixture<'_>) {
         let mut launch = script("echo no");
         change(&mut launch, missing.clone());
         // Some drivers detect the error only after the process has exited.
-        let output = match driver.start(&launch) {
+        let output = match driver.start(&launch, &StartOptions::default()) {
             Err(error) => format!("{error:?}"),
             Ok(()) => {
                 assert_ne!(wait_for_exit(&*driver, &launch.instance), ProcessExit::Code(0));

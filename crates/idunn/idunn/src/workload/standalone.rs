@@ -53,10 +53,11 @@ impl Standalone {
         let sandbox = Self { driver, instance, _lock: lock_target(paths, target)? };
         sandbox.stop()?;
         let binding = built.plan.binding();
-        let options = StartOptions { open_files: binding.workload.open_files.map(u64::from), remountable: None };
         let launch = launch(paths, built, instance, helper_path, state_access)?;
         let scratch = super::scratch::directories(built.plan.recipe(), &launch);
-        sandbox.driver.start_with_scratch(&launch, &options, &scratch).map_err(io::Error::other)?;
+        let options =
+            StartOptions { open_files: binding.workload.open_files.map(u64::from), remountable: None, scratch };
+        sandbox.driver.start(&launch, &options).map_err(io::Error::other)?;
         let uid = retry(|| match sandbox.driver.observe(&instance).map_err(io::Error::other)? {
             Observed::Running(process) => Ok(process.uid),
             _ => Err(io::Error::other("the sandbox did not start")),

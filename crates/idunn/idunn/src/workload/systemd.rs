@@ -202,15 +202,7 @@ impl Workload for SystemdDriver {
         Ok(warnings)
     }
 
-    fn start(&self, launch: &Launch) -> Result<(), Error> {
-        self.start_with(launch, &StartOptions::default())
-    }
-
-    fn start_with(&self, launch: &Launch, options: &StartOptions) -> Result<(), Error> {
-        self.start_with_scratch(launch, options, &[])
-    }
-
-    fn start_with_scratch(&self, launch: &Launch, options: &StartOptions, scratch: &[PathBuf]) -> Result<(), Error> {
+    fn start(&self, launch: &Launch, options: &StartOptions) -> Result<(), Error> {
         launch.validate()?;
         if self.read_record(&launch.instance)?.is_some() {
             return Ok(());
@@ -229,7 +221,7 @@ impl Workload for SystemdDriver {
         if let Some(keys) = keys {
             properties.extend(unit::key_properties(keys));
         }
-        properties.extend(unit::scratch_properties(scratch));
+        properties.extend(unit::scratch_properties(&options.scratch));
         if let Err(error) = self.bus.start_transient(&unit, properties).map_err(Error::from) {
             if matches!(error, Error::Refused(_)) {
                 // systemd rejected the unit, so remove the record to allow another attempt.

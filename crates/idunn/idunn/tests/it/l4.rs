@@ -5,7 +5,7 @@
 
 use idunn::route::conformance::{self, Harness, free_address};
 use idunn::route::l4::{Kind, L4ProxyDriver, Limits, Options};
-use idunn::route::{Changed, Route, RouteEntry};
+use idunn::route::{Changed, Route, RouteEntry, Serving};
 use idunn_runtime::Digest;
 use os_linux::process::{Process, find_by_argument};
 use std::io::{Read, Write};
@@ -51,7 +51,7 @@ fn a_connection_waits_for_an_instance_that_does_not_listen_yet() {
     let route: idunn_runtime::Name = "waits".parse().unwrap();
     let route_entry =
         RouteEntry { route: route.clone(), listen_address: stable, instance: Digest::of("later"), backend };
-    assert_eq!(driver.set(&route_entry).unwrap(), Changed::Yes);
+    assert_eq!(driver.set(&route_entry, &Serving::default()).unwrap(), Changed::Yes);
     let mut client = TcpStream::connect(stable).unwrap();
     client.write_all(b"early").unwrap();
     let (mut instance, _) = TcpListener::bind(backend).unwrap().accept().unwrap();
@@ -71,7 +71,10 @@ fn idle_udp_flows_expire_under_traffic() {
     let (stable, backend) = (free_address(), instance.local_addr().unwrap());
     let route: idunn_runtime::Name = "talks".parse().unwrap();
     driver
-        .set(&RouteEntry { route: route.clone(), listen_address: stable, instance: Digest::of("one"), backend })
+        .set(
+            &RouteEntry { route: route.clone(), listen_address: stable, instance: Digest::of("one"), backend },
+            &Serving::default(),
+        )
         .unwrap();
     let client = || {
         let client = UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -96,7 +99,7 @@ fn a_killed_proxy_is_detected_and_restarted() {
     let route: idunn_runtime::Name = "killed".parse().unwrap();
     let (stable, backend) = (free_address(), free_address());
     let route_entry = RouteEntry { route: route.clone(), listen_address: stable, instance: Digest::of("one"), backend };
-    driver.set(&route_entry).unwrap();
+    driver.set(&route_entry, &Serving::default()).unwrap();
     let proxy_directory = std::fs::read_dir(directory.path()).unwrap().next().unwrap().unwrap().path();
     let proxies = find_by_argument(proxy_directory.to_str().unwrap()).unwrap();
     assert_eq!(proxies.len(), 1);
@@ -105,7 +108,7 @@ fn a_killed_proxy_is_detected_and_restarted() {
     assert!(proxy.wait_ended(test_support::WAIT_TIMEOUT).unwrap());
     assert_eq!(driver.observe(&route).unwrap(), None);
     assert_eq!(driver.routes().unwrap(), std::slice::from_ref(&route), "the dead proxy's route should still be listed");
-    assert_eq!(driver.set(&route_entry).unwrap(), Changed::Yes);
+    assert_eq!(driver.set(&route_entry, &Serving::default()).unwrap(), Changed::Yes);
     assert_eq!(driver.observe(&route).unwrap(), Some(route_entry));
     driver.withdraw(&route).unwrap();
 }

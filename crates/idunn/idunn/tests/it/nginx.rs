@@ -5,7 +5,7 @@
 
 use idunn::route::conformance::{self, Harness, free_address};
 use idunn::route::nginx::{Kind, Nginx, Options};
-use idunn::route::{Error, Route, RouteEntry};
+use idunn::route::{Error, Route, RouteEntry, Serving};
 use idunn_runtime::Digest;
 use std::fs;
 use std::path::Path;
@@ -164,7 +164,9 @@ fn refusal_message(result: Result<impl std::fmt::Debug, Error>) -> String {
 fn a_stopped_nginx_is_an_error_and_nothing_is_written() {
     let host = TestNginx::new(Kind::Stream, INCLUDES, InitialState::Stopped);
     let (driver, route_entry) = (host.open(), host.route_entry());
-    for result in [driver.preflight(&route_entry), driver.set(&route_entry).map(drop)] {
+    for result in
+        [driver.preflight(&route_entry, &Serving::default()), driver.set(&route_entry, &Serving::default()).map(drop)]
+    {
         let text = runtime::error_chain(&result.unwrap_err());
         assert!(text.contains("is not running") && text.contains("systemctl start nginx"), "{text}");
     }
@@ -179,7 +181,7 @@ fn preflight_rejects_invalid_configuration_and_a_missing_include() {
     {
         let host = TestNginx::new(Kind::Stream, block, InitialState::Stopped);
         let (driver, route_entry) = (host.open(), host.route_entry());
-        let text = refusal_message(driver.preflight(&route_entry));
+        let text = refusal_message(driver.preflight(&route_entry, &Serving::default()));
         assert!(text.contains(expected), "{text}");
         assert_eq!(fs::read_dir(host.path().join("fragments")).unwrap().count(), 0);
     }

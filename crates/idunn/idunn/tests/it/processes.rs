@@ -4,7 +4,7 @@
 
 use idunn::workload::conformance::{self, Harness, script};
 use idunn::workload::process::{Options, ProcessDriver};
-use idunn::workload::{Observed, ProcessExit, Workload};
+use idunn::workload::{Observed, ProcessExit, StartOptions, Workload};
 use os_linux::process::{Process, find_by_argument};
 use std::path::{Path, PathBuf};
 use test_support::eventually_blocking;
@@ -45,7 +45,7 @@ fn killing_the_keeper_kills_the_service() {
     // A sleep duration that no other process has as an argument.
     let marker = format!("{}.75", 200_000 + std::process::id());
     let launch = script(&format!("trap '' TERM; sleep {marker} & wait"));
-    driver.start(&launch).unwrap();
+    driver.start(&launch, &StartOptions::default()).unwrap();
     eventually_blocking("the service's child", || find_by_argument(&marker).unwrap().first().copied().ok_or(()));
 
     let instance_directory = directory.path().join(launch.instance.hex());
@@ -79,7 +79,7 @@ fn cgroup_limits_apply_to_the_whole_service() {
     ] {
         let mut launch = script(&text);
         launch.limits.cpu_percent = 20;
-        driver.start(&launch).unwrap();
+        driver.start(&launch, &StartOptions::default()).unwrap();
         let cgroup = Path::new("/sys/fs/cgroup/idunn").join(launch.instance.hex());
         let read = |file: &str| std::fs::read_to_string(cgroup.join(file)).unwrap_or_default();
         let read_counter = |file: &str, name: &str| {

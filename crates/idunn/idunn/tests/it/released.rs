@@ -13,6 +13,7 @@ use idunn::config::admission::admit;
 use idunn::config::document::Document;
 use idunn::config::plan::Plan;
 use idunn::release::instance;
+use idunn::route::Serving;
 use idunn::route::conformance::Harness;
 use idunn::store::{ReleaseStore, StateStore};
 use idunn_runtime::IdentityBundle;
@@ -86,7 +87,7 @@ fn a_released_nginx_route_is_recognized_and_can_be_moved() {
     assert!(entry.instance.hex().starts_with("1ffde3f6"));
     assert_eq!(entry.backend.port(), first_port + 2);
     entry.backend.set_port(first_port + 1);
-    driver.set(&entry).unwrap();
+    driver.set(&entry, &Serving::default()).unwrap();
     assert_eq!(driver.observe(&route).unwrap(), Some(entry));
     assert!(!nginx.path().join("state").join(MARKER).exists());
 }

@@ -3,7 +3,7 @@
 use cultmesh::{Catalog, Client, Document, DocumentServer, Error, Peer, Request};
 use idunn::route::conformance::free_address;
 use idunn::route::l4::{Kind, L4ProxyDriver, Options};
-use idunn::route::{Route, RouteEntry};
+use idunn::route::{Route, RouteEntry, Serving};
 use idunn_runtime::Digest;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::mpsc::{self, TryRecvError};
@@ -57,8 +57,8 @@ fn check_route_change(driver: &dyn Route) {
     let stable = free_address();
     let set = |backend| {
         let entry = route_entry(stable, backend);
-        driver.preflight(&entry).unwrap();
-        driver.set(&entry).unwrap();
+        driver.preflight(&entry, &Serving::default()).unwrap();
+        driver.set(&entry, &Serving::default()).unwrap();
     };
     let (old, _old_guard) = start_backend("old");
     let (new, _new_guard) = start_backend("new");
@@ -90,11 +90,11 @@ fn l4_moves_a_plain_udp_client_when_the_old_backend_exits() {
     let [old, new, client] = [(); 3].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
     old.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     new.set_nonblocking(true).unwrap();
-    driver.set(&route_entry(stable, old.local_addr().unwrap())).unwrap();
+    driver.set(&route_entry(stable, old.local_addr().unwrap()), &Serving::default()).unwrap();
     client.send_to(b"?", stable).unwrap();
     old.recv_from(&mut [0; 1]).unwrap();
     let entry = route_entry(stable, new.local_addr().unwrap());
-    driver.set(&entry).unwrap();
+    driver.set(&entry, &Serving::default()).unwrap();
     drop(old);
     eventually_blocking("a datagram at the new backend", || {
         client.send_to(b"?", stable).unwrap();

@@ -50,7 +50,7 @@ impl World {
                 let before = results.iter().position(is_same_probe).map(|index| results.swap_remove(index));
                 results.push(Versioned {
                     revision,
-                    value: result.with_previous_failures(before.as_ref().map(|value| &value.value)),
+                    value: result.with_previous_failures(before.as_ref().map(|versioned| &versioned.value)),
                 });
             }
             Effect::Migrate(instance) => self.migrate(*instance)?,

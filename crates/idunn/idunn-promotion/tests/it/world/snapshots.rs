@@ -20,9 +20,11 @@ pub(crate) struct Snapshots {
 
 impl World {
     pub(super) fn observe_handover(&self) -> Versioned<Handover> {
-        let mut handover = Handover::default();
-        handover.restore_point = self.snapshots.restore_point.clone().map(|(id, _)| id);
-        handover.is_busy = self.now.up_millis.is_multiple_of(3);
+        let mut handover = Handover {
+            restore_point: self.snapshots.restore_point.clone().map(|(id, _)| id),
+            is_busy: self.now.up_millis.is_multiple_of(3),
+            ..Handover::default()
+        };
         if let Some(tx) =
             self.state.deployment.as_ref().filter(|tx| matches!(tx.phase, Phase::Warming | Phase::Fencing))
             && tx.release.is_some_and(|release| release.policy.needs_lease)

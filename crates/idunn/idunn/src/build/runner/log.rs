@@ -7,11 +7,11 @@ use std::path::Path;
 
 /// An open build log.
 #[derive(Debug)]
-pub struct Log(File);
+pub(crate) struct Log(File);
 
 impl Log {
     /// Creates a log, replacing any existing one.
-    pub fn create(path: &Path) -> io::Result<Self> {
+    pub(crate) fn create(path: &Path) -> io::Result<Self> {
         // Unlink the old file first, so that its readers are not affected and a symlink is not followed.
         match std::fs::remove_file(path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -21,7 +21,7 @@ impl Log {
     }
 
     /// Writes a status line.
-    pub fn write_status(&mut self, text: &str) {
+    pub(crate) fn write_status(&mut self, text: &str) {
         // A failure to write the log must not fail the build.
         let _ = writeln!(self.0, "==> {text}");
     }

@@ -3,9 +3,13 @@
 //! The command checks recipes (a repository's build instructions) and bindings (the operator's configuration). Each
 //! matching pair counts as one plan.
 
-use super::{Format, validate};
+use super::{Format, Report, Validator};
 use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+
+fn validate(paths: &[PathBuf], bindings_dir: &Path) -> Report {
+    Validator::read(paths, bindings_dir).finish()
+}
 
 fn example(path: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("examples").join(path)

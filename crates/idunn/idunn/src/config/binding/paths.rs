@@ -12,12 +12,12 @@ const BRAKE_DIRECTORY: &str = "/var/lib/gamecult/idunn-authority";
 
 impl Binding {
     /// The directory of installed releases.
-    pub fn release_root(&self) -> AbsolutePath {
+    pub(crate) fn release_root(&self) -> AbsolutePath {
         self.workload.release_root.clone().unwrap_or_else(|| self.default_path("/srv", "/releases"))
     }
 
     /// The directory of runtime files, such as the write lease.
-    pub fn runtime_root(&self) -> AbsolutePath {
+    pub(crate) fn runtime_root(&self) -> AbsolutePath {
         self.workload.runtime_root.clone().unwrap_or_else(|| self.default_path("/srv", "/runtime"))
     }
 
@@ -27,23 +27,23 @@ impl Binding {
     }
 
     /// The symlink to the current static release.
-    pub fn current_link(&self) -> AbsolutePath {
+    pub(crate) fn current_link(&self) -> AbsolutePath {
         self.workload.current_link.clone().unwrap_or_else(|| self.default_path("/srv", "/current"))
     }
 
     /// The file that names the one process that may write the service's data (the holder of the write lease).
-    pub fn write_lease_record(&self) -> AbsolutePath {
+    pub(crate) fn write_lease_record(&self) -> AbsolutePath {
         let configured = self.process_write_lease.as_ref().map(|lease| lease.record_path.clone());
         configured.unwrap_or_else(|| self.runtime_root().below("write-lease.cc"))
     }
 
     /// The file with which the operator pauses deployments.
-    pub fn deployment_brake(&self) -> AbsolutePath {
+    pub(crate) fn deployment_brake(&self) -> AbsolutePath {
         self.brakes.deployment_store.clone().unwrap_or_else(|| self.default_path(BRAKE_DIRECTORY, "-deployment.cc"))
     }
 
     /// The file with which the operator pauses automatic restarts.
-    pub fn lifecycle_brake(&self) -> AbsolutePath {
+    pub(crate) fn lifecycle_brake(&self) -> AbsolutePath {
         self.brakes.lifecycle_store.clone().unwrap_or_else(|| self.default_path(BRAKE_DIRECTORY, "-lifecycle.cc"))
     }
 
@@ -54,27 +54,27 @@ impl Binding {
     }
 
     /// The signing key of the service, when `secret_files` does not name it.
-    pub fn service_key_file(&self) -> AbsolutePath {
+    pub(crate) fn service_key_file(&self) -> AbsolutePath {
         self.default_path("/etc/gamecult", "/presence.cc")
     }
 
     /// The name of the service, unique across hosts.
-    pub fn runtime_id(&self) -> &Name {
+    pub(crate) fn runtime_id(&self) -> &Name {
         self.runtime_identity.runtime_id.as_ref().unwrap_or(&self.target)
     }
 
     /// The prefix of the target's systemd unit names.
-    pub fn unit_prefix(&self) -> &Name {
+    pub(crate) fn unit_prefix(&self) -> &Name {
         self.workload.unit_prefix.as_ref().unwrap_or(&self.target)
     }
 
     /// The name of the target's proxy route, if it has one.
-    pub fn route_id(&self) -> Option<&Name> {
+    pub(crate) fn route_id(&self) -> Option<&Name> {
         self.route.as_ref().map(|route| route.route_id.as_ref().unwrap_or(&self.target))
     }
 
     /// The route's nginx configuration fragment, if it uses nginx.
-    pub fn route_config(&self) -> Option<AbsolutePath> {
+    pub(crate) fn route_config(&self) -> Option<AbsolutePath> {
         let route = self.route.as_ref()?;
         let kind = match route.driver {
             RouteDriver::L4 | RouteDriver::NginxStreamUdp => return None,
@@ -87,7 +87,7 @@ impl Binding {
     }
 
     /// The cache directory of the build sandbox named `runner`.
-    pub fn runner_cache(&self, runner: &Name) -> AbsolutePath {
+    pub(crate) fn runner_cache(&self, runner: &Name) -> AbsolutePath {
         let configured = self.runners.get(runner).and_then(|runner| runner.cache_root.clone());
         configured.unwrap_or_else(|| self.default_path("/var/cache/idunn", &format!("/{}", file_name(runner))))
     }

@@ -355,7 +355,7 @@ fn is_nested(one: &AbsolutePath, other: &AbsolutePath) -> bool {
 ///
 /// # Errors
 /// Reports each conflict against the later of the two bindings.
-pub fn check_together(bindings: &[&Document<Binding>]) -> Result<(), Problems> {
+pub(crate) fn check_together(bindings: &[&Document<Binding>]) -> Result<(), Problems> {
     let mut problems = Vec::new();
     for (index, binding) in bindings.iter().enumerate() {
         let mut findings = Findings::default();

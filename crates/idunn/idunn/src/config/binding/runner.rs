@@ -15,60 +15,60 @@ use std::collections::BTreeMap;
 pub struct Runner {
     /// The sandbox implementation.
     #[serde(default)]
-    pub driver: RunnerDriver,
+    pub(crate) driver: RunnerDriver,
     /// The image, for `docker` and `podman`.
-    pub image: Option<ImageReference>,
+    pub(crate) image: Option<ImageReference>,
     /// Host directories to mount read-only, for `sandbox`.
     #[serde(default = "system_root")]
-    pub root: Vec<AbsolutePath>,
+    pub(crate) root: Vec<AbsolutePath>,
     /// The `uid:gid` that steps run as.
     #[serde(default = "default_user")]
-    pub user: UserAndGroup,
+    pub(crate) user: UserAndGroup,
     /// The permissions of steps.
     #[serde(default = "default_affordances")]
-    pub affordances: Vec<StepPermission>,
+    pub(crate) affordances: Vec<StepPermission>,
     /// The build cache directory, mounted at `/cache`. Requires the affordance `build-cache`.
-    pub cache_root: Option<AbsolutePath>,
+    pub(crate) cache_root: Option<AbsolutePath>,
     /// The programs that a step may run.
-    pub allowed_programs: Vec<Program>,
+    pub(crate) allowed_programs: Vec<Program>,
     /// Environment variables that steps may request.
     #[serde(default)]
-    pub environment: BTreeMap<EnvironmentName, Word>,
+    pub(crate) environment: BTreeMap<EnvironmentName, Word>,
     /// Secret files that steps may request. Each variable holds the file's path in the sandbox.
     #[serde(default)]
-    pub secret_files: BTreeMap<EnvironmentName, AbsolutePath>,
+    pub(crate) secret_files: BTreeMap<EnvironmentName, AbsolutePath>,
     /// The network of steps: `host` for `sandbox`, or a Docker or Podman network. No network if omitted.
     #[schemars(with = "Option<NameText>")]
-    pub network_profile: Option<Name>,
+    pub(crate) network_profile: Option<Name>,
     /// The memory limit, in MiB.
     #[serde(default = "two_gibibytes")]
     #[schemars(range(min = 16))]
-    pub memory_mebibytes: u32,
+    pub(crate) memory_mebibytes: u32,
     /// The CPU limit, in percent of one CPU.
     #[serde(default = "two_cpus")]
     #[schemars(range(min = 1, max = 100_000))]
-    pub cpu_quota_percent: u32,
+    pub(crate) cpu_quota_percent: u32,
     /// The maximum number of processes and threads.
     #[serde(default = "default_pids_limit")]
     #[schemars(range(min = 1))]
-    pub pids_limit: u32,
+    pub(crate) pids_limit: u32,
     /// The size of the tmpfs at `/tmp`, in MiB.
     #[serde(default = "half_gibibyte")]
     #[schemars(range(min = 1))]
-    pub tmpfs_mebibytes: u32,
+    pub(crate) tmpfs_mebibytes: u32,
     /// The disk limit for the workspace and the cache together, in MiB. It is checked about once a second, and a step
     /// that exceeds it is killed.
     #[serde(default = "sixteen_gibibytes")]
     #[schemars(range(min = 1))]
-    pub disk_mebibytes: u32,
+    pub(crate) disk_mebibytes: u32,
     /// The timeout of one step, in seconds.
     #[serde(default = "half_hour")]
     #[schemars(range(min = 1))]
-    pub timeout_seconds: u32,
+    pub(crate) timeout_seconds: u32,
     /// The maximum log size of one step, in MiB. Further output is counted and dropped.
     #[serde(default = "default_log_mebibytes")]
     #[schemars(range(min = 1))]
-    pub log_mebibytes: u32,
+    pub(crate) log_mebibytes: u32,
 }
 
 impl Runner {
@@ -81,7 +81,7 @@ impl Runner {
 /// The sandbox implementation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum RunnerDriver {
+pub(crate) enum RunnerDriver {
     /// Bubblewrap, using the host's programs.
     #[default]
     Sandbox,
@@ -94,7 +94,7 @@ pub enum RunnerDriver {
 /// A permission of build steps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum StepPermission {
+pub(crate) enum StepPermission {
     /// Read the source.
     SourceRead,
     /// Write files that become artifacts.

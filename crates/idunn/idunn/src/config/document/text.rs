@@ -161,7 +161,7 @@ impl UserAndGroup {
 
 impl Endpoint {
     /// Returns whether the scheme is `http`, and the socket address.
-    pub fn parts(&self) -> (bool, SocketAddrV4) {
+    pub(crate) fn parts(&self) -> (bool, SocketAddrV4) {
         parse_endpoint(&self.0).expect("validated on construction")
     }
 
@@ -177,7 +177,7 @@ impl Endpoint {
     }
 
     /// Whether the scheme is `udp` or `rudp`.
-    pub fn is_udp(&self) -> bool {
+    pub(crate) fn is_udp(&self) -> bool {
         self.0.starts_with("udp://") || self.is_rudp()
     }
 
@@ -196,14 +196,14 @@ impl Sha256 {
 
 impl PublicUrl {
     /// Whether it uses TLS, its host name, and its port.
-    pub fn parts(&self) -> (bool, &str, u16) {
+    pub(crate) fn parts(&self) -> (bool, &str, u16) {
         parse_public_url(&self.0).expect("it was validated")
     }
 }
 
 impl Origin {
     /// Whether Git reaches it over SSH.
-    pub fn is_ssh(&self) -> bool {
+    pub(crate) fn is_ssh(&self) -> bool {
         is_ssh(&self.0)
     }
 

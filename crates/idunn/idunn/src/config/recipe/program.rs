@@ -32,59 +32,59 @@ const DEFAULT_SERVER_ERROR_PERCENT: u32 = 5;
 /// replaced in every command except those of `build`, in `directory` and in the values of variables.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct SupervisedProgram {
+pub(crate) struct SupervisedProgram {
     /// The program and its arguments. No shell is involved.
-    pub command: Vec<Word>,
+    pub(crate) command: Vec<Word>,
     /// Build commands, run in order by the runner `build` after any `[[steps]]`.
     #[serde(default)]
-    pub build: Vec<Vec<Word>>,
+    pub(crate) build: Vec<Vec<Word>>,
     /// The working directory. Defaults to the state directory if there is state, else to `${APP_DIRECTORY}`.
-    pub directory: Option<Word>,
+    pub(crate) directory: Option<Word>,
     /// Default values of variables. The binding overrides them.
     #[serde(default)]
-    pub environment: BTreeMap<EnvironmentName, Word>,
+    pub(crate) environment: BTreeMap<EnvironmentName, Word>,
     /// Variables that the binding must set.
     #[serde(default)]
-    pub required_environment: Vec<EnvironmentName>,
+    pub(crate) required_environment: Vec<EnvironmentName>,
     /// Entries of the binding's `secret_files` whose variable holds the file's content instead of its path.
     #[serde(default)]
-    pub secret_values: Vec<EnvironmentName>,
+    pub(crate) secret_values: Vec<EnvironmentName>,
     /// The generation of the program's state. Setting it gives the program a state directory and a write lease.
     #[schemars(with = "Option<NameText>")]
-    pub state: Option<Name>,
+    pub(crate) state: Option<Name>,
     /// Converts the state of an earlier generation to the one in `state`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub migration: Option<ProgramMigration>,
+    pub(crate) migration: Option<ProgramMigration>,
     /// The protocol on `PORT`: `http`, `tcp`, or `private` for a worker without a route.
     #[serde(default = "default_transport")]
-    pub transport: Transport,
+    pub(crate) transport: Transport,
     /// The health check. By default, `GET /` must not return a server error, a TCP program must accept connections,
     /// and a worker only has to keep running.
     #[serde(default)]
-    pub health: HealthCheck,
+    pub(crate) health: HealthCheck,
     /// Whether a new release with state must first become healthy on a temporary copy of the state while the old
     /// release still serves. Defaults to true, except for workers and with `external_database`.
-    pub trial: Option<bool>,
+    pub(crate) trial: Option<bool>,
     /// A command that must exit with 0 before a deployment starts the program, such as a database migration.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub before_release: Vec<Word>,
+    pub(crate) before_release: Vec<Word>,
     /// Processes that run beside the program, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(with = "BTreeMap<NameText, Worker>")]
-    pub workers: BTreeMap<Name, Worker>,
+    pub(crate) workers: BTreeMap<Name, Worker>,
     /// Commands that run on a schedule, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(with = "BTreeMap<NameText, Job>")]
-    pub jobs: BTreeMap<Name, Job>,
+    pub(crate) jobs: BTreeMap<Name, Job>,
     /// The directory of the repository in which `build` runs, and that becomes `${APP_DIRECTORY}`. Defaults to the root.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub source_directory: Option<RelativePath>,
+    pub(crate) source_directory: Option<RelativePath>,
     /// Directories below `${APP_DIRECTORY}` that an `nginx-http` route serves itself, by URL path.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub static_files: BTreeMap<UrlPrefix, ServedDirectory>,
+    pub(crate) static_files: BTreeMap<UrlPrefix, ServedDirectory>,
     /// Directories below `${APP_DIRECTORY}` in which the previous release's files stay available.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub keep_previous: Vec<RelativePath>,
+    pub(crate) keep_previous: Vec<RelativePath>,
     /// Directories below `${APP_DIRECTORY}` of which each instance gets a writable copy in memory.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) scratch_directories: Vec<ServedDirectory>,
@@ -118,9 +118,9 @@ impl SupervisedProgram {
 /// A process that runs beside a supervised program, and is restarted when it exits.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Worker {
+pub(crate) struct Worker {
     /// The program and its arguments. No shell is involved.
-    pub command: Vec<Word>,
+    pub(crate) command: Vec<Word>,
     /// The time between SIGTERM and SIGKILL. Defaults to the program's. With state, requests are held meanwhile.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 3600))]
@@ -130,45 +130,45 @@ pub struct Worker {
 /// A command that runs on a schedule beside a supervised program.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Job {
+pub(crate) struct Job {
     /// The program and its arguments. No shell is involved.
-    pub command: Vec<Word>,
+    pub(crate) command: Vec<Word>,
     /// Five cron fields in UTC, a descriptor such as `@daily`, or an interval such as `@every 10m`.
-    pub schedule: ScheduleText,
+    pub(crate) schedule: ScheduleText,
     /// The time after which a run is killed.
     #[serde(default = "one_hour")]
     #[schemars(range(min = 1, max = 604_800))]
-    pub timeout_seconds: u32,
+    pub(crate) timeout_seconds: u32,
 }
 
 /// The state migration of a supervised program.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct ProgramMigration {
+pub(crate) struct ProgramMigration {
     /// The generations that the script accepts.
     #[schemars(with = "Vec<NameText>")]
-    pub from: Vec<Name>,
+    pub(crate) from: Vec<Name>,
     /// A script in the repository. Its arguments are the old state directory, read-only, and an empty one to fill.
-    pub script: RelativePath,
+    pub(crate) script: RelativePath,
 }
 
 /// The health check of a supervised program.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
-pub struct HealthCheck {
+pub(crate) struct HealthCheck {
     /// A path for which `GET` must return a status from 200 to 399.
-    pub http: Option<UrlPath>,
+    pub(crate) http: Option<UrlPath>,
     /// A command that must exit with 0. It gets the program's variables and working directory.
-    pub command: Vec<Word>,
+    pub(crate) command: Vec<Word>,
     /// The time that the program has to pass its first check.
     #[schemars(range(min = 1, max = 3600))]
-    pub start_seconds: u32,
+    pub(crate) start_seconds: u32,
     /// The time between checks once the program is healthy.
     #[schemars(range(min = 1, max = 3600))]
-    pub interval_seconds: u32,
+    pub(crate) interval_seconds: u32,
     /// The timeout of one check.
     #[schemars(range(min = 1, max = 60))]
-    pub timeout_seconds: u32,
+    pub(crate) timeout_seconds: u32,
     /// The `Host` header of HTTP checks. Defaults to the host of the binding's `route.public_url`.
     #[serde(skip_serializing)]
     pub(crate) host: Option<HostHeader>,

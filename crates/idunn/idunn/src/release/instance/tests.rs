@@ -68,7 +68,7 @@ fn maps_between_port_indexes_and_addresses() {
     assert_eq!(port_index(binding, second_address), Some(1));
     let signer = SigningKey::from_seed(Role::Service, &[1; 32]).id();
     let identity = process_spec(&ledger, 1, signer);
-    assert_eq!(&identity.route.as_ref().unwrap().candidate_endpoint, format!("http://{second_address}"));
+    assert_eq!(identity.route.as_ref().unwrap().candidate_endpoint, format!("http://{second_address}"));
     assert_eq!(identity, process_spec(&ledger, 1, signer));
     assert_ne!(identity.digest(), process_spec(&ledger, 0, signer).digest());
 }

@@ -23,7 +23,7 @@ const MAX_BYTES: u64 = 256;
 
 /// The content of a marker file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct GenerationMarker {
+pub(crate) struct GenerationMarker {
     /// The generation of the state.
     pub generation: Name,
     /// Whether only a migration has written to the state, so that it can safely be recreated.
@@ -35,7 +35,7 @@ impl GenerationMarker {
     ///
     /// # Errors
     /// Fails if the marker is unreadable or invalid.
-    pub fn read(root: &Path) -> io::Result<Option<Self>> {
+    pub(crate) fn read(root: &Path) -> io::Result<Option<Self>> {
         // Any member of the data directory's group could have replaced the file with a symlink or a FIFO.
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let directory = openat(CWD, root, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty());
@@ -60,7 +60,7 @@ impl GenerationMarker {
     }
 
     /// Writes the marker to a state root, unless it is already current.
-    pub fn write(&self, root: &Path) -> io::Result<()> {
+    pub(crate) fn write(&self, root: &Path) -> io::Result<()> {
         if Self::read(root).is_ok_and(|existing| existing.as_ref() == Some(self)) {
             return Ok(());
         }

@@ -31,19 +31,19 @@ const COMPLETE_SUFFIX: &str = "-whole";
 
 /// The output directory of one migration.
 #[derive(Clone, Debug)]
-pub struct StagingDir {
+pub(crate) struct StagingDir {
     root: PathBuf,
     name: String,
 }
 
 impl StagingDir {
     /// Returns the staging directory of a migration, without creating it.
-    pub fn of(root: &Path, migration: &Digest) -> Self {
+    pub(crate) fn of(root: &Path, migration: &Digest) -> Self {
         Self { root: root.to_owned(), name: format!("{RESERVED_PREFIX}{}", &migration.hex()[..16]) }
     }
 
     /// Returns the path to pass to the migration program.
-    pub fn path(&self) -> PathBuf {
+    pub(crate) fn path(&self) -> PathBuf {
         self.root.join(&self.name)
     }
 
@@ -51,7 +51,7 @@ impl StagingDir {
     ///
     /// # Errors
     /// Fails if it already contains state or is not writable.
-    pub fn check(root: &Path) -> io::Result<()> {
+    pub(crate) fn check(root: &Path) -> io::Result<()> {
         let (path, root_fd) = (root.display(), open_directory(CWD, root)?);
         if !is_unused(&root_fd, root)? {
             return Err(io::Error::other(format!(
@@ -64,7 +64,7 @@ impl StagingDir {
 
     /// Removes the output of earlier migrations, unless a service has written to it. Must be called before the
     /// new process starts, because it might open those files.
-    pub fn clear(root: &Path) -> io::Result<()> {
+    pub(crate) fn clear(root: &Path) -> io::Result<()> {
         let root_fd = open_directory(CWD, root)?;
         if !is_unused(&root_fd, root)? {
             return Ok(());
@@ -78,7 +78,7 @@ impl StagingDir {
 
     /// Creates an empty staging directory with the owner and mode of the state root. Returns false if the root already
     /// contains state.
-    pub fn create(&self) -> io::Result<bool> {
+    pub(crate) fn create(&self) -> io::Result<bool> {
         let root = open_directory(CWD, &self.root)?;
         if GenerationMarker::read(&self.root)?.is_some() || !is_unused(&root, &self.root)? {
             return Ok(false);
@@ -95,7 +95,7 @@ impl StagingDir {
     }
 
     /// Whether the output is complete and only has to be moved.
-    pub fn is_complete(&self) -> io::Result<bool> {
+    pub(crate) fn is_complete(&self) -> io::Result<bool> {
         match open_directory(open_directory(CWD, &self.root)?, self.complete_name()) {
             Err(Errno::NOENT) => Ok(false),
             result => Ok(result.map(|_| true)?),
@@ -104,7 +104,7 @@ impl StagingDir {
 
     /// Durably moves the output into the state root and records its generation. Resumes an interrupted call. Returns
     /// false if an entry of the same name already exists.
-    pub fn commit(&self, generation: &Name) -> io::Result<bool> {
+    pub(crate) fn commit(&self, generation: &Name) -> io::Result<bool> {
         let (root, complete_name) = (open_directory(CWD, &self.root)?, self.complete_name());
         let marker = GenerationMarker { generation: generation.clone(), untouched: true };
         if !self.is_complete()? {
@@ -139,7 +139,7 @@ impl StagingDir {
     }
 
     /// Removes the output of an unfinished migration.
-    pub fn remove(&self) -> io::Result<()> {
+    pub(crate) fn remove(&self) -> io::Result<()> {
         [self.path(), self.root.join(self.complete_name())].iter().try_for_each(|path| {
             match os_linux::tree::remove(path) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

@@ -141,7 +141,7 @@ fn reads_a_bindings_brakes_with_their_clear_commands() {
     file.engage("ada", "a reason").unwrap();
     let [operator, steward] = &deployment(&binding)[..] else { panic!("there should be two brakes") };
     assert_eq!(operator.to_string(), "the operator's stop was engaged by \"ada\": a reason");
-    assert_eq!(&operator.clear_command, "idunn-provision deployment-brake-clear greeter");
+    assert_eq!(operator.clear_command, "idunn-provision deployment-brake-clear greeter");
     assert!(!steward.is_clear() && steward.to_string().contains("this host has no user no-such-user"), "{steward}");
     assert!(lifecycle(&binding).is_clear());
     assert!(lifecycle(&binding).clear_command.starts_with("idunn-provision lifecycle-brake-release"));

@@ -211,15 +211,7 @@ impl Workload for ProcessDriver {
         Ok(warnings)
     }
 
-    fn start(&self, launch: &Launch) -> Result<(), Error> {
-        self.start_with(launch, &StartOptions::default())
-    }
-
-    fn start_with(&self, launch: &Launch, options: &StartOptions) -> Result<(), Error> {
-        self.start_with_scratch(launch, options, &[])
-    }
-
-    fn start_with_scratch(&self, launch: &Launch, options: &StartOptions, scratch: &[PathBuf]) -> Result<(), Error> {
+    fn start(&self, launch: &Launch, options: &StartOptions) -> Result<(), Error> {
         launch.validate()?;
         let directory = self.directory(&launch.instance);
         if !matches!(directory.record(), Ok(None)) {
@@ -247,7 +239,7 @@ impl Workload for ProcessDriver {
             gid,
             cgroup,
             open_files: options.open_files,
-            scratch: scratch.to_vec(),
+            scratch: options.scratch.clone(),
             max_output_bytes: self.options.most_output_bytes,
             max_tmpfs_bytes: self.options.most_temporary_bytes,
         };
