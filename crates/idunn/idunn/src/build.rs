@@ -119,7 +119,7 @@ struct BuildRequest {
 
 /// The commit that a deployment builds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum CommitChoice {
+pub enum CommitChoice {
     /// The one that the binding selects in the repository.
     Selected,
     /// That of the current release.
@@ -128,7 +128,7 @@ pub(crate) enum CommitChoice {
 
 /// How much of the current release a deployment may reuse if its inputs are unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reuse {
+pub enum Reuse {
     /// The release itself, so that nothing is deployed.
     Release,
     /// Its artifacts, in a new release.
@@ -155,23 +155,11 @@ impl Builds {
     /// Queues the build of a deployment, unless it is already queued, running or complete. A failed build is retried.
     ///
     /// The new release must be compatible with the stored data of the `current` release. If the inputs are unchanged,
-    /// the result is the `current` release, unless `force` is set.
+    /// the result is the `current` release, as far as `reuse` allows.
     ///
     /// # Errors
     /// Fails if the queue is full or no thread can be spawned.
     pub fn start(
-        &self,
-        deployment_id: &Name,
-        binding: &Document<Binding>,
-        current: Option<Arc<BuiltRelease>>,
-        force: bool,
-    ) -> Result<(), StartError> {
-        let reuse = if force { Reuse::Nothing } else { Reuse::Release };
-        self.enqueue(deployment_id, binding, current, reuse, CommitChoice::Selected)
-    }
-
-    /// Like [`Self::start`], with a finer choice of what to reuse.
-    pub(crate) fn enqueue(
         &self,
         deployment_id: &Name,
         binding: &Document<Binding>,

@@ -183,7 +183,7 @@ impl Daemon {
         } else {
             Reuse::Release
         };
-        Ok(self.builds.enqueue(id, &binding, current, reuse, commit)?)
+        Ok(self.builds.start(id, &binding, current, reuse, commit)?)
     }
 
     fn install(&self, state: &TargetState, release: &Digest) -> Result<(), BoxError> {

@@ -54,7 +54,7 @@ fn send_pending(daemon: &Daemon) -> Result<bool, BoxError> {
             Err(error) => Err(error.into()),
         };
         match result {
-            Ok(()) => daemon.incidents.mark_entry_notified(&record)?,
+            Ok(()) => daemon.incidents.mark_notified(&record)?,
             Err(error) => {
                 needs_retry = true;
                 tracing::warn!(target = %record.target(), "cannot send the incident notification: {}", runtime::error_chain(&*error));

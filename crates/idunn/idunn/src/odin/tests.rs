@@ -463,8 +463,8 @@ fn skips_redundant_shared_providers() {
         order(&[interfaces("app", &[], &[(kind, "discovery")]), provider("odin-2")], deployed).unwrap()
     };
     let redundant = [(name("odin-2"), name("odin"))];
-    assert_eq!(&order(SharedInfrastructure, &[provider("odin")]).redundant_providers, redundant);
-    assert_eq!(&order(SharedInfrastructure, &[]).redundant_providers, []);
-    assert_eq!(&order(Required, &[provider("odin")]).redundant_providers, []);
-    assert_eq!(&order(Private, &[provider("odin")]).redundant_providers, []);
+    assert_eq!(order(SharedInfrastructure, &[provider("odin")]).redundant_providers, redundant);
+    assert_eq!(order(SharedInfrastructure, &[]).redundant_providers, []);
+    assert_eq!(order(Required, &[provider("odin")]).redundant_providers, []);
+    assert_eq!(order(Private, &[provider("odin")]).redundant_providers, []);
 }

@@ -162,6 +162,27 @@ mod tests {
     use super::*;
 
     #[test]
+    fn released_secrets_open_and_their_rejected_change_is_recognized() {
+        let fixture = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/released-configuration");
+        let directory = test_support::tempdir();
+        let paths = Paths { state: directory.path().join("state"), ..Paths::below(directory.path()) };
+        assert!(std::process::Command::new("cp").args(["-r", fixture]).arg(&paths.state).status().unwrap().success());
+        let target = "app".parse().unwrap();
+        let state = crate::store::StateStore::new(&paths.state).target(&target).unwrap().unwrap();
+        let copy = SecretCopy::of_instance(&paths, &target, &state.current.unwrap().backend.instance);
+        let key = fs::read(paths.state.join("presence.cc")).unwrap();
+        let admitted = copy.decrypt(&fs::read(&copy.path).unwrap(), &key).unwrap();
+        let variables: EnvironmentName = crate::release::secrets::VARIABLES_SECRET.parse().unwrap();
+        assert_eq!(admitted[&variables], br#"{"POOL":"5"}"#);
+        assert_eq!(is_admitted(&paths, &state, &admitted), Some(true));
+
+        let mut rejected = admitted.clone();
+        rejected.insert(variables, br#"{"POOL":"5x"}"#.to_vec());
+        let versions = changed_versions(&rejected, Some(&admitted));
+        assert!(Changes::of(&paths, &target).rejected_by(&versions[0].1).is_some());
+    }
+
+    #[test]
     fn a_copy_opens_only_with_its_key_and_for_its_owner() {
         let directory = test_support::tempdir();
         let copy_for = |owner: &str| SecretCopy { path: directory.path().join("copy"), owner: Digest::of(owner) };

@@ -125,7 +125,7 @@ mod tests {
         let opened = incidents.entries().unwrap().remove(0);
         assert!(!incidents.close_failures(&target, |cause| *cause == Cause::Reads, now).unwrap());
         assert!(incidents.close_failures(&target, |cause| *cause == Cause::Backup, now).unwrap());
-        incidents.mark_entry_notified(&opened).unwrap();
+        incidents.mark_notified(&opened).unwrap();
         let [closed] = &incidents.entries().unwrap()[..] else { panic!("expected one incident") };
         assert_eq!(
             (closed.text().as_str(), closed.closed_at().is_some(), closed.is_notified()),

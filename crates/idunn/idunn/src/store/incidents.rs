@@ -187,14 +187,9 @@ impl Incidents {
     }
 
     /// Records that a notification was sent for the incident's current status.
-    pub(crate) fn mark_notified(&self, record: &IncidentRecord) -> Result<(), StoreError> {
-        self.put(&[IncidentRecord { is_notified: true, ..record.clone() }])
-    }
-
-    /// Like [`Self::mark_notified`], for an incident of either kind.
-    pub(crate) fn mark_entry_notified(&self, entry: &IncidentEntry) -> Result<(), StoreError> {
+    pub(crate) fn mark_notified(&self, entry: &IncidentEntry) -> Result<(), StoreError> {
         match entry {
-            IncidentEntry::State(record) => self.mark_notified(record),
+            IncidentEntry::State(record) => self.put(&[IncidentRecord { is_notified: true, ..record.clone() }]),
             // Another thread may have closed the incident meanwhile, which needs a notification of its own.
             IncidentEntry::Failure(notified) => {
                 let mark = |existing: &[FailureRecord]| {

@@ -4,7 +4,7 @@
 //! deployment, and its progress is `Sealed` once it has succeeded.
 
 use idunn::build::input::Inputs;
-use idunn::build::{Builds, Options, Progress, StartError};
+use idunn::build::{Builds, CommitChoice, Options, Progress, Reuse, StartError};
 use idunn::config::binding::Binding;
 use idunn::config::document::Document;
 use idunn::release::InstalledReleases;
@@ -87,8 +87,7 @@ impl Fixture {
     }
 
     fn start_build(&self, builds: &Builds, deployment_id: &Name) -> Result<(), StartError> {
-        let (current_release, force) = (None, false);
-        builds.start(deployment_id, &self.binding, current_release, force)
+        builds.start(deployment_id, &self.binding, None, Reuse::Release, CommitChoice::Selected)
     }
 
     fn wait_for_build(&self, builds: &Builds, deployment_id: &Name) -> Progress {

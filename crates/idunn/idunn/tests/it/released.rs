@@ -1,6 +1,8 @@
 //! Compatibility with what earlier releases wrote when they deployed a service. `golden/released-host` has the records of
 //! 45c3fca for a `[service]`. `golden/released-program` has those of d549371 for a `[program]` from `idunn init`.
 //! `golden/released-nginx` has those of 47379f5f for such a program behind nginx, with its route and a backup.
+//! `golden/released-configuration` has those of 1256c201 for a program with variables, upstream's fields, a rollback and
+//! a rejected change. Its `presence.cc` is a key that was made for the fixture.
 //!
 //! The current code must read those records and derive the same release spec, process spec and plan ID from them. The
 //! plan consists of the repository's build instructions (recipe) and the operator's configuration (binding), which must
@@ -22,13 +24,20 @@ use test_support::{eventually_blocking, reserve_ports};
 
 const NGINX_FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/released-nginx");
 
-/// Checks the records in a fixture, and returns the plan of the deployed release.
-fn check_records(fixture: &str, target: &str, history_line: &str, enforces_lease: bool) -> Plan {
+/// Returns a host whose state directory is a copy of a fixture.
+fn with_records(fixture: &str) -> TestEnv {
     let env = TestEnv::new(reserve_ports(1));
     let directory = env.path("var/lib/idunn");
     std::fs::create_dir_all(&directory).unwrap();
     let fixture = format!("{}/tests/golden/{fixture}/.", env!("CARGO_MANIFEST_DIR"));
     assert!(Command::new("cp").args(["-r", &fixture]).arg(&directory).status().unwrap().success());
+    env
+}
+
+/// Checks the records in a fixture, and returns the plan of the deployed release.
+fn check_records(fixture: &str, target: &str, history_line: &str, enforces_lease: bool) -> Plan {
+    let env = with_records(fixture);
+    let directory = env.path("var/lib/idunn");
     env.assert_succeeds_with(&["status", target], history_line);
 
     let spec = IdentityBundle::read(&directory.join("bundle")).unwrap().spec.clone();
@@ -47,6 +56,18 @@ fn check_records(fixture: &str, target: &str, history_line: &str, enforces_lease
 #[test]
 fn released_recipes_bindings_and_records_keep_their_meaning() {
     check_records("released-host", "ledger", "ledger-cf2249f8 is admitted", false);
+}
+
+#[test]
+fn a_released_configuration_keeps_its_records_and_its_json_status() {
+    check_records("released-configuration", "app", "is admitted", true);
+    let env = with_records("released-configuration");
+    let released: serde_json::Value = serde_json::from_str(&env.read("var/lib/idunn/status.json")).unwrap();
+    let status = env.target_status("app");
+    for field in ["state", "commit", "rolled_back"] {
+        assert!(!status[field].is_null(), "{field}");
+        assert_eq!(status[field], released["targets"][0][field], "{field}");
+    }
 }
 
 #[test]
