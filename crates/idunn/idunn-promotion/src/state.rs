@@ -169,8 +169,8 @@ pub enum Operation {
     Remove,
 }
 
-/// The phase of a transaction. A deployment or restart advances from `Sealing` to `Committing`, or moves to `Aborting`
-/// on failure. [`Operation::Down`] uses `Draining` and `Ending`, and [`Operation::Remove`] uses `Removing`.
+/// The phase of a transaction. A deployment or restart advances from `Preparing` to `Committing`, or moves to
+/// `Aborting` on failure. [`Operation::Down`] uses `Draining` and `Stopping`, and [`Operation::Remove`] uses `Removing`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Phase {
     /// The release is built and installed.

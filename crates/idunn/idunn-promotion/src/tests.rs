@@ -94,7 +94,7 @@ fn invalid_commands_are_rejected_with_a_suggested_fix() {
     let aborted = started.expire(&name("up-1"), "ann", Writes::Accept, now).unwrap();
     let outcome = aborted.deployment.as_ref().unwrap().outcome.clone();
     assert_eq!(outcome, Some(Outcome::FailedAfterFencing(Failure::Cancelled("ann".to_owned()))));
-    // `Ending` means that the deployment is already aborting.
+    // `CommandRejected::Ending` means that the deployment is already aborting.
     assert_eq!(aborted.cancel(&name("up-1"), "ann", now), Err(CommandRejected::Ending(name("up-1"))));
 }
 

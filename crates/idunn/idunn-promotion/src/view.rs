@@ -108,7 +108,7 @@ impl<'a> View<'a> {
         attempts.map(|attempts| &attempts.value).find(|attempts| attempts.effect == *effect)
     }
 
-    /// Returns the remaining backoff of an effect that was already attempted. A health probe (`Challenge`) that ran
+    /// Returns the remaining backoff of an effect that was already attempted. A health probe that ran
     /// without an error may be repeated immediately.
     pub(super) fn backoff(&self, effect: &Effect) -> Option<Wait> {
         let attempts = self.attempts(effect)?;

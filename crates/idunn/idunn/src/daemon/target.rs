@@ -246,7 +246,7 @@ impl Reconciler {
 
     fn perform(&mut self, state: &TargetState, effect: Effect, now: Time) {
         // Show this effect in `idunn status`, unless that would hide something more useful. A new health probe
-        // (`Challenge`) would hide the process's last response, and a queued effect would hide the one that is running.
+        // would hide the process's last response, and a queued effect would hide the one that is running.
         let is_queued = self.background.as_ref().is_some_and(|background| background.effect != effect);
         if !is_queued && !matches!(effect, Effect::Probe { .. }) {
             self.status_writer.update(

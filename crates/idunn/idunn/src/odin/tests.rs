@@ -4,7 +4,7 @@
 //! for it. The process is *verified* if its identity matches, and *ready* if no check fails. The *lease* is the
 //! exclusive right to write a service's data.
 //!
-//! In field names and check codes, `expected` is the spec, `activation` is the certificate, and `presence` is the
+//! In reports and check codes, `expected` is the spec, `activation` is the certificate, and `presence` is the
 //! health report.
 
 use super::types::ProbeResponse;

@@ -1,7 +1,7 @@
 //! The inputs and results of readiness checks: the processes (instances) in the service discovery registry, their
 //! responses to probes, and the status derived from both. A target is a service.
 //!
-//! The field names of [`InstanceStatus`] and [`ResolvedDependency`] are keys in the JSON output.
+//! The `serde` names of the fields of [`InstanceStatus`] and [`ResolvedDependency`] are keys in the JSON output.
 
 use super::providers::UnresolvedReason;
 use idunn_runtime::{

@@ -1,0 +1,1 @@
+“²cultcache.store.v1‘—µidunn.identity_key.v1²idunn.identity_key¸idunn.identity_key.v1.v1µidunn.identity_key.v1Ù>{"schema":"idunn.identity_key.v1","type":"idunn.identity_key"}‘µidunn.identity_key.v1‘”£keyµidunn.identity_key.v1¸2027-01-09T01:26:48.043ZÄA“µidunn.identity_key.v1§serviceÄ ¶4¢ ³Ñwôo$ôhwùtv¸§Ü9hêÈÊ¥£W

@@ -1,0 +1,51 @@
+ì≤cultcache.store.v1íó∂idunn.built_release.v1≥idunn.built_releaseπidunn.built_release.v1.v1∂idunn.built_release.v1Ÿ@{"schema":"idunn.built_release.v1","type":"idunn.built_release"}ë∂idunn.built_release.v1êó∏idunn.release_summary.v1µidunn.release_summaryªidunn.release_summary.v1.v1∏idunn.release_summary.v1ŸD{"schema":"idunn.release_summary.v1","type":"idunn.release_summary"}ë∏idunn.release_summary.v1êíîßrelease∂idunn.built_release.v1∏2027-01-09T01:26:51.999Z≈	…ï∂idunn.built_release.v1îŸ_/tmp/released-host/origin@4347fb5483cdc1edf936967f8eb3a7781b36fa1f:deployment/idunn/recipe.toml⁄"schema = "gamecult.idunn.target_declaration.v1"
+target = "app"
+
+[program]
+command = ["python3", "${APP_DIRECTORY}/app.py"]
+health = { http = "/", host = "app.test", server_error_percent = 10 }
+
+[[artifacts]]
+id = "app"
+source_kind = "worktree-tree"
+source = "."
+destination = "app"
+executable_members = ["app.py"]
+
+[state]
+schema_generation = "v1"
+
+[[state.slots]]
+id = "state"
+relative_path = "."
+kind = "external-directory"
+schema = "v1"
+writer = "process-bound-single-writer"
+recovery = "preserve"
+startup = "create-or-open-after-write-lease"
+Ÿ./tmp/released-host/etc/idunn/bindings/app.toml⁄schema = "gamecult.idunn.operator_binding.v2"
+target = "app"
+repository.origin = "/tmp/released-host/origin"
+repository.minimum_revision = "eb0be142feb5530b7bc74b9177c4e3c02c086f22"
+workload.driver = "process"
+workload.state_group = "nogroup"
+workload.enforce_lease = true
+backup.before_deployment = true
+route.stable_endpoint = "http://127.0.0.1:33665"
+route.private_port_start = 33666
+route.private_port_end = 33668
+workload.release_root = "/tmp/released-host/srv/app/releases"
+workload.state_root = "/tmp/released-host/srv/app/state"
+workload.runtime_root = "/tmp/released-host/srv/app/runtime"
+workload.secret_files.GAMECULT_RUNTIME_PRESENCE_IDENTITY = "/tmp/released-host/srv/app/presence.cc"
+runtime_identity.trust_anchor_store = "/tmp/released-host/srv/app/anchor.cc"
+brakes.deployment_store = "/tmp/released-host/srv/app/deployment-brake.cc"
+brakes.lifecycle_store = "/tmp/released-host/srv/app/lifecycle-brake.cc"
+repository.checkout = "/tmp/released-host/checkout"
+workload.hardening = "strict"
+route.private_host = "127.0.0.1"
+backup.retain_backups = 3
+deploy.users = ["nobody"]
+deadlines = { fencing_seconds = 50, leasing_seconds = 70, awaiting_ready_seconds = 90, routing = 110, committing_seconds = 130 }
+workload.environment_file = "/tmp/released-host/etc/idunn/environment/app.env"
+ñŸ(4347fb5483cdc1edf936967f8eb3a7781b36fa1fŸ(f81f5efdf30f72f9edcfc1f807eb31219b984dabŸ(5ec72f364f5e541773fe7eb738913b19f58f0129Ÿ(4347fb5483cdc1edf936967f8eb3a7781b36fa1f¿êŸGsha256-4501c4b6f01a5254d62216d1163720aabdbb56cc9248a9510e4829a0faa17137ó∑idunn.sealed_release.v1¨app-722f6eeb£appŸGsha256-1ab544ea38bb7384e4481c326cb1ecbd5a1f719af8051937fa5e1925bbdc7f57Ÿ(4347fb5483cdc1edf936967f8eb3a7781b36fa1fêëì£app£appŸGsha256-7217279eca7e1a61986a39b5cbaae95a3d16f2b9fc36d4e9e674755d6f776477îßrelease∏idunn.release_summary.v1∏2027-01-09T01:26:51.999ZƒDí∏idunn.release_summary.v1Ÿ(4347fb5483cdc1edf936967f8eb3a7781b36fa1f
