@@ -31,7 +31,8 @@ pub enum Role {
     /// A service's long-lived key.
     Service,
     /// A key generated for one process. Idunn does not retain it.
-    Activation,
+    #[serde(rename = "activation")]
+    Instance,
     /// The discovery service, which signs its readiness reports.
     Odin,
 }
@@ -42,7 +43,7 @@ impl Role {
         match self {
             Self::Idunn => ("idunn.service-identity.id.v1\0", "idunn.service-identity.signature.v1\0"),
             Self::Service => ("gamecult.provider-health.identity.v1\0", "gamecult.provider-health.signature.v1\0"),
-            Self::Activation => ("idunn.runtime-activation.id.v1\0", "idunn.runtime-activation.signature.v1\0"),
+            Self::Instance => ("idunn.runtime-activation.id.v1\0", "idunn.runtime-activation.signature.v1\0"),
             Self::Odin => ("odin.topology-identity.id.v1\0", "odin.topology-identity.signature.v1\0"),
         }
     }
@@ -290,7 +291,7 @@ impl SigningKey {
     ///
     /// # Errors
     /// When they hold no key of this role.
-    pub fn from_file_bytes(bytes: &[u8], role: Role) -> Result<Self, KeyFileError> {
+    pub(crate) fn from_file_bytes(bytes: &[u8], role: Role) -> Result<Self, KeyFileError> {
         if cultlib::is_key_file(bytes) {
             return cultlib::parse_key(bytes, role).map_err(|_| KeyFileError::Malformed { role });
         }

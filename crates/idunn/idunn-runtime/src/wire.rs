@@ -7,8 +7,8 @@
 
 use crate::Name;
 use crate::records::HealthReport;
-use crate::snapshot::{Document, ENCODING, REQUEST_SCHEMA, RESPONSE_SCHEMA, Request, Response};
 use cultcache::Record;
+use cultmesh::snapshot::{Document, ENCODING, REQUEST_SCHEMA, RESPONSE_SCHEMA, Request, Response};
 use std::io::{self, Read, Write};
 
 /// The HTTP path to which health probes are posted.
@@ -36,7 +36,7 @@ pub enum RequestError {
     MessageId,
     /// The service runs without Idunn and has no health report.
     #[error("this service runs without Idunn")]
-    Alone,
+    Standalone,
 }
 
 /// The reason that a response is invalid.

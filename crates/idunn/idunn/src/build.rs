@@ -5,10 +5,8 @@
 //! from the binding, the operator's configuration file.
 
 pub mod input;
-pub mod runner;
+pub(crate) mod runner;
 mod work;
-
-pub use crate::deprecated::build::*;
 
 use crate::build::input::Inputs;
 use crate::build::runner::log::Log;
@@ -59,7 +57,8 @@ pub struct BuiltRelease {
     /// The recipe and binding.
     pub plan: Plan,
     /// The selected commit.
-    pub facts: SourceCommit,
+    #[serde(rename = "facts")]
+    pub commit: SourceCommit,
     /// The release's id.
     pub release: Digest,
     /// The list of artifacts.
@@ -120,7 +119,7 @@ struct BuildRequest {
 
 /// The commit that a deployment builds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum CommitChoice {
+pub enum CommitChoice {
     /// The one that the binding selects in the repository.
     Selected,
     /// That of the current release.
@@ -129,7 +128,7 @@ pub(crate) enum CommitChoice {
 
 /// How much of the current release a deployment may reuse if its inputs are unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reuse {
+pub enum Reuse {
     /// The release itself, so that nothing is deployed.
     Release,
     /// Its artifacts, in a new release.
@@ -156,23 +155,11 @@ impl Builds {
     /// Queues the build of a deployment, unless it is already queued, running or complete. A failed build is retried.
     ///
     /// The new release must be compatible with the stored data of the `current` release. If the inputs are unchanged,
-    /// the result is the `current` release, unless `force` is set.
+    /// the result is the `current` release, as far as `reuse` allows.
     ///
     /// # Errors
     /// Fails if the queue is full or no thread can be spawned.
     pub fn start(
-        &self,
-        deployment_id: &Name,
-        binding: &Document<Binding>,
-        current: Option<Arc<BuiltRelease>>,
-        force: bool,
-    ) -> Result<(), StartError> {
-        let reuse = if force { Reuse::Nothing } else { Reuse::Release };
-        self.enqueue(deployment_id, binding, current, reuse, CommitChoice::Selected)
-    }
-
-    /// Like [`Self::start`], with a finer choice of what to reuse.
-    pub(crate) fn enqueue(
         &self,
         deployment_id: &Name,
         binding: &Document<Binding>,
@@ -209,13 +196,13 @@ impl Builds {
     }
 
     /// Marks a build as failed without running it, and writes the reason to its log.
-    pub fn mark_failed(&self, deployment_id: &Name, reason: String) -> io::Result<()> {
+    pub(crate) fn mark_failed(&self, deployment_id: &Name, reason: String) -> io::Result<()> {
         self.finish_without_building(deployment_id, &reason, Progress::Failed(reason.clone()))
     }
 
     /// Makes an installed release the result of a deployment, without building. Rollbacks use this.
     pub(crate) fn reuse(&self, deployment_id: &Name, built: &BuiltRelease) -> io::Result<()> {
-        let message = format!("reusing release {} of commit {}", built.release, built.commit().revision);
+        let message = format!("reusing release {} of commit {}", built.release, built.commit.revision);
         self.finish_without_building(deployment_id, &message, Progress::Sealed(Box::new(built.clone())))
     }
 

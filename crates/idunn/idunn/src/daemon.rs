@@ -41,12 +41,14 @@ mod target;
 mod web;
 mod webhook;
 
-pub use drivers::{Drivers, NginxOptions};
+pub(crate) use drivers::Drivers;
+pub(crate) use drivers::NginxOptions;
 pub(crate) use features::supports_apply;
-pub use live::{LiveStatus, Waiting};
+pub(crate) use live::LiveStatus;
+pub(crate) use live::Waiting;
 pub(crate) use outcomes::may_have_changed_database;
 pub(crate) use shared::lease_file;
-pub use shared::now;
+pub(crate) use shared::now;
 
 use crate::store::{StateStore, StoreError};
 use crate::system::paths::Paths;
@@ -65,7 +67,7 @@ use target::Reconciler;
 
 /// The daemon's settings and limits.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub(crate) struct Options {
     /// The base directories.
     pub paths: Paths,
     /// The name of this host in the targets' configuration files.
@@ -79,15 +81,15 @@ pub struct Options {
     /// The interval for polling for operator requests.
     pub notice: Duration,
     /// The interval for rechecking idle targets.
-    pub look_again: Duration,
+    pub resync_interval: Duration,
     /// The time between SIGTERM and SIGKILL when stopping a process.
     pub stop_grace: Duration,
     /// The maximum number of concurrent builds.
-    pub builds_at_once: usize,
+    pub max_concurrent_builds: usize,
     /// The maximum number of queued builds.
-    pub builds_waiting: usize,
+    pub max_queued_builds: usize,
     /// The maximum size of a file that is downloaded for a build.
-    pub most_input_bytes: u64,
+    pub max_input_bytes: u64,
     /// The number of build logs to keep.
     pub retain_logs: usize,
     /// The number of past deployments, restarts and incidents to keep.
@@ -96,7 +98,7 @@ pub struct Options {
 
 /// An error from starting the daemon.
 #[derive(Debug, thiserror::Error)]
-pub enum ServeError {
+pub(crate) enum ServeError {
     /// Another daemon holds the lock.
     #[error("another daemon serves these targets")]
     Claimed(#[source] cultcache::LockError),
@@ -132,7 +134,7 @@ pub enum ServeError {
 ///
 /// # Errors
 /// Fails if the daemon cannot start.
-pub fn serve(options: Options) -> Result<Infallible, ServeError> {
+pub(crate) fn serve(options: Options) -> Result<Infallible, ServeError> {
     let Paths { state: state_dir, runtime: runtime_dir, .. } = options.paths.clone();
     options.paths.create_directories()?;
     let status_dir = runtime_dir.join("live");

@@ -21,24 +21,20 @@
 //! The [`daemon`] drives these stages, following the decisions of `idunn-promotion`. The [`cli`] sends it requests
 //! through the [`store`].
 
-mod accessors;
 pub mod build;
 pub mod cli;
 pub mod config;
-pub mod daemon;
+mod daemon;
 mod delegation;
-mod deprecated;
 mod fleet;
-pub mod odin;
+mod odin;
 pub mod provision;
 pub mod release;
-mod released_messages;
 pub mod route;
 pub mod source;
 pub mod state;
 pub mod store;
+mod stored_messages;
 pub mod system;
 mod util;
 pub mod workload;
-
-pub use deprecated::modules::*;

@@ -16,7 +16,6 @@ mod removal;
 #[cfg(test)]
 mod tests;
 
-pub use crate::deprecated::provision::*;
 pub(crate) use identity::read_trust_anchor;
 
 use crate::config::binding::{Binding, SERVICE_KEY_ENV, WorkloadDriver};
@@ -77,7 +76,7 @@ enum RequirementStatus {
 
 /// A missing or misconfigured host resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HostProblem {
+pub(crate) struct HostProblem {
     /// Whether it would make a deployment fail.
     pub fatal: bool,
     /// The description and a suggested fix.
@@ -85,7 +84,7 @@ pub struct HostProblem {
 }
 
 /// Checks the host resources that a binding needs, without changing anything.
-pub fn check_host(binding: &Binding, drivers: &Drivers) -> Vec<HostProblem> {
+pub(crate) fn check_host(binding: &Binding, drivers: &Drivers) -> Vec<HostProblem> {
     let mut requirements = requirements(binding);
     requirements.extend(drivers::requirements(binding, drivers));
     let to_problem = |requirement: Requirement| {

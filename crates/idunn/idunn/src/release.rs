@@ -6,23 +6,22 @@
 
 mod content;
 pub mod instance;
-pub mod link;
+pub(crate) mod link;
 pub(crate) mod reuse;
 pub(crate) mod secret_copies;
 pub(crate) mod secrets;
 #[cfg(test)]
 mod tests;
 
-use crate::config::document::text::{LeafName, RelativePath, Revision};
+use crate::config::document::text::{LeafName, Revision};
 use crate::config::recipe::Artifact;
-pub use crate::deprecated::release::*;
 use crate::system::disk::WriteBudget;
 use crate::util::atomic_file::replace_file;
+pub(crate) use content::MANIFEST;
 pub(crate) use content::digest;
-pub use content::{MANIFEST, remove};
+pub use content::remove;
 use idunn_runtime::{Digest, Name};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
@@ -104,7 +103,6 @@ impl ReleaseError {
 /// Fails if the artifact is missing, links outside the tree, contains special files, or has an unexpected digest.
 pub(crate) fn collect(
     artifact: &Artifact,
-    executable_members: &BTreeSet<RelativePath>,
     tree: &Path,
     release_dir: &Path,
     budget: &WriteBudget,
@@ -117,10 +115,10 @@ pub(crate) fn collect(
         return Err(invalid(format!("{} is a symlink that points outside the source", artifact.source)));
     }
     let destination = release_dir.join(artifact.destination.as_str());
-    let copied = if executable_members.is_empty() {
+    let copied = if artifact.executable_members.is_empty() {
         content::copy(&source, &destination, artifact.executable, budget)
     } else {
-        content::copy_with_executables(&source, &destination, executable_members, budget)
+        content::copy_with_executables(&source, &destination, &artifact.executable_members, budget)
     };
     let digest = copied.map_err(|error| invalid(format!("{}: {error}", artifact.source)))?;
     let expected = artifact.expected_sha256.as_ref().map(|expected| expected.digest());
@@ -131,7 +129,7 @@ pub(crate) fn collect(
 }
 
 /// Syncs the artifacts to disk, writes the manifest, and returns the release ID.
-pub fn write_manifest(release_dir: &Path, manifest: &Manifest) -> Result<Digest, ReleaseError> {
+pub(crate) fn write_manifest(release_dir: &Path, manifest: &Manifest) -> Result<Digest, ReleaseError> {
     let text = serde_json::to_vec_pretty(manifest).expect("a manifest is JSON");
     let write = || {
         content::sync(release_dir)?;

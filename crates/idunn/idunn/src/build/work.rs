@@ -188,7 +188,6 @@ impl Build<'_> {
             state_directories::replace_with_links(&recipe, artifact, &self.runner_tree(runner))?;
             artifacts.push(release::collect(
                 artifact,
-                &recipe.executable_members(artifact),
                 &self.runner_tree(runner),
                 &release_dir,
                 &self.write_budget(limit_mib),
@@ -226,7 +225,7 @@ impl Build<'_> {
     /// Whether `release` is intact, and a new build would have the same inputs.
     fn has_same_artifacts(&self, release: &BuiltRelease, plan: &Plan, commit: &SourceCommit) -> bool {
         let (old, new) = (release.plan.binding(), self.binding);
-        release.commit().revision == commit.revision
+        release.commit.revision == commit.revision
             && release.plan.recipe().text() == plan.recipe().text()
             && (&old.repository, &old.runners, old.release_root())
                 == (&new.repository, &new.runners, new.release_root())
@@ -271,7 +270,7 @@ impl Build<'_> {
         let repository = &self.binding.repository;
         let (commit, recipe) = match self.current {
             Some(current) if self.commit == CommitChoice::Current => {
-                (current.commit().clone(), current.plan.recipe().text().as_bytes().to_vec())
+                (current.commit.clone(), current.plan.recipe().text().as_bytes().to_vec())
             }
             _ => {
                 self.report_progress(log, &format!("fetching {}", repository.origin));
@@ -324,17 +323,8 @@ impl Build<'_> {
             state_directories::replace_with_links(recipe, artifact, &tree)?;
         }
         let budget = self.write_budget(self.binding.repository.maximum_mebibytes);
-        let collected: Result<Vec<ManifestArtifact>, _> = artifacts
-            .map(|artifact| {
-                release::collect(
-                    artifact,
-                    &recipe.executable_members(artifact),
-                    &tree,
-                    &self.workspace.release(),
-                    &budget,
-                )
-            })
-            .collect();
+        let collected: Result<Vec<ManifestArtifact>, _> =
+            artifacts.map(|artifact| release::collect(artifact, &tree, &self.workspace.release(), &budget)).collect();
         release::remove(&tree)?;
         Ok(collected?)
     }
@@ -420,7 +410,7 @@ impl Build<'_> {
             artifacts,
         };
         let release = release::write_manifest(&self.workspace.release(), &manifest)?;
-        let built = BuiltRelease { plan, facts: commit, release, manifest };
+        let built = BuiltRelease { plan, commit, release, manifest };
         self.workspace.write(BUILT_RECORD, &built)?;
         Ok(built)
     }

@@ -5,41 +5,43 @@
 //! a state generation is a version of that data's format. A carried file is a host file that is copied into a static
 //! site. Odin is the discovery service, which reports readiness.
 
-pub use super::init::Init;
-use super::{CommandError, Result};
+pub(crate) use super::init::Init;
+use super::{CommandError, Result, backup, env, receive, reports, restore, run};
 use crate::config::bindings::host_name;
 use crate::daemon::{self, Drivers, NginxOptions};
-pub use crate::deprecated::arguments::*;
 use crate::system::paths::Paths;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Deploys services and static sites from Git to this host.
-#[derive(Debug, Parser)]
+#[derive(Parser)]
 #[command(name = "idunn", version, arg_required_else_help = true)]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// Prefix for `etc/idunn`, `var/lib/idunn` and `run/idunn`
     ///
     /// It does not apply to the paths in bindings or to their defaults under `/srv`, `/etc/gamecult` and
     /// `/var/lib/gamecult`.
     #[arg(long, global = true, env = "IDUNN_ROOT", default_value = "/", value_name = "DIRECTORY")]
-    pub root: PathBuf,
+    root: PathBuf,
     /// Name of this host, matched against `placement.nodes` in bindings [default: the host name]
     #[arg(long, global = true, env = "IDUNN_NODE", value_name = "NAME")]
-    pub node: Option<String>,
+    pub(crate) node: Option<String>,
     /// Output format
     #[arg(short, long, global = true, value_enum, default_value_t)]
-    pub output: Output,
+    pub(crate) output: Output,
+    /// Select the root by the daemon's state file, `ROOT/var/lib/idunn/control.cc`
+    #[arg(long, global = true, value_name = "FILE")]
+    state_store: Option<PathBuf>,
     /// The subcommand.
     #[command(subcommand)]
-    pub command: Command,
+    pub(crate) command: Command,
 }
 
 /// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub enum Output {
+pub(crate) enum Output {
     /// Human-readable text.
     #[default]
     Human,
@@ -48,8 +50,8 @@ pub enum Output {
 }
 
 /// The subcommand.
-#[derive(Debug, Subcommand)]
-pub enum Command {
+#[derive(Subcommand)]
+pub(crate) enum Command {
     /// Run the daemon
     Serve(Box<Serve>),
     /// Build and deploy a target
@@ -70,6 +72,9 @@ pub enum Command {
         /// Probe every process, and show its readiness, capabilities and dependencies
         #[arg(long)]
         incarnations: bool,
+        /// Show one queued, running or finished request, such as a deployment
+        #[arg(long = "command", value_name = "ID", conflicts_with_all = ["target", "incarnations"])]
+        request: Option<String>,
     },
     /// Cancel a deployment that has not begun to take over from the running release
     Cancel(DeploymentSelector),
@@ -81,6 +86,12 @@ pub enum Command {
     Validate {
         /// Files, or directories of `*.toml` files [default: this host's bindings]
         files: Vec<PathBuf>,
+        /// Validate this recipe
+        #[arg(long, value_name = "FILE", conflicts_with = "files")]
+        recipe: Option<PathBuf>,
+        /// Check that this binding admits the recipe
+        #[arg(long, value_name = "FILE", requires = "recipe", conflicts_with = "files")]
+        binding: Option<PathBuf>,
     },
     /// List open incidents
     Incidents {
@@ -98,145 +109,190 @@ pub enum Command {
     Init(Box<Init>),
     /// Run Odin as a managed service; the recipe from `idunn init --odin` starts this
     Odin,
+    /// Run a command in the sandbox of a service's running release
+    ///
+    /// The command gets the program's variables, secrets, working directory and state, and a terminal if this command
+    /// has one. It is stopped with the program. While the program is down or crashing, the command holds the write
+    /// lease itself. Exits with the command's exit code.
+    Run(run::Run),
+    /// Back up a service's state, or list or delete its snapshots
+    ///
+    /// A running service is restarted for the backup, with the same write pause as in a deployment. The command first
+    /// waits for running jobs, unless `--no-wait` is given.
+    Backup(backup::Backup),
+    /// Replace a service's state with a snapshot, and keep the replaced state as another
+    ///
+    /// The recipe's `before_release` runs on the restored state. On a new host, restore before the first `idunn up`.
+    Restore(restore::Restore),
+    /// List the signed reports that allowed a target's deployments; `--output json` includes their bytes
+    Reports(reports::Reports),
+    /// Apply a changed binding, variables and secrets to the commit in service
+    ///
+    /// Unlike `idunn up`, it selects no new commit, so it does not undo a rollback. It starts a service that is down.
+    Apply(Change),
+    /// Change the variables and secrets of a program; `idunn apply` then applies them
+    #[command(subcommand)]
+    Env(env::Env),
+    /// Accept a `git push` over SSH and deploy it; this is the forced command of a key in `authorized_keys`
+    Receive(receive::Receive),
 }
 
 /// `idunn up`
 #[derive(Debug, Args)]
-pub struct Up {
+pub(crate) struct Up {
     /// A target, or `profile:NAME` for the profile's undeployed targets in dependency order
-    pub selector: String,
+    pub(crate) selector: String,
     /// Deploy the target even if nothing has changed
     #[arg(long)]
-    pub again: bool,
+    pub(crate) again: bool,
     /// Queue the request and return immediately
     #[arg(long)]
-    pub no_wait: bool,
+    pub(crate) no_wait: bool,
     /// How long to wait for the result; the deployment continues afterwards
     #[arg(long, default_value_t = 1800, value_name = "SECONDS")]
-    pub timeout_seconds: u64,
+    pub(crate) timeout_seconds: u64,
     /// Name to record as the requester [default: the current user]
     #[arg(long, value_name = "NAME")]
-    pub requested_by: Option<String>,
+    pub(crate) requested_by: Option<String>,
 }
 
 /// `idunn apply`, `idunn rollback`, `idunn restart` and `idunn down`
 #[derive(Debug, Args)]
-pub struct Change {
+pub(crate) struct Change {
     /// The target
-    pub target: String,
+    pub(crate) target: String,
     /// Queue the request and return immediately
     #[arg(long)]
-    pub no_wait: bool,
+    pub(crate) no_wait: bool,
     /// How long to wait for the result
     #[arg(long, default_value_t = 300, value_name = "SECONDS")]
-    pub timeout_seconds: u64,
+    pub(crate) timeout_seconds: u64,
     /// Name to record as the requester [default: the current user]
     #[arg(long, value_name = "NAME")]
-    pub requested_by: Option<String>,
+    pub(crate) requested_by: Option<String>,
 }
 
 /// Selects the deployment for `idunn cancel` and `idunn expire`.
 #[derive(Debug, Args)]
-pub struct DeploymentSelector {
+pub(crate) struct DeploymentSelector {
     /// A deployment ID from `idunn up` or `idunn status`, or a target name
-    pub deployment: String,
+    pub(crate) deployment: String,
     /// Name to record as the requester [default: the current user]
     #[arg(long, value_name = "NAME")]
-    pub requested_by: Option<String>,
+    pub(crate) requested_by: Option<String>,
 }
 
 /// `idunn expire`
 #[derive(Debug, Args)]
-pub struct Expire {
+pub(crate) struct Expire {
     /// The deployment to abandon.
     #[command(flatten)]
-    pub order: DeploymentSelector,
+    pub(crate) order: DeploymentSelector,
     /// Restore the old release even if the new one may have written incompatible state
     #[arg(long)]
-    pub accept_writes: bool,
+    pub(crate) accept_writes: bool,
 }
 
 /// `idunn logs`
 #[derive(Debug, Args)]
-pub struct Logs {
+pub(crate) struct Logs {
     /// The target
-    pub target: String,
+    pub(crate) target: String,
     /// Keep printing new output
     #[arg(short, long)]
-    pub follow: bool,
+    pub(crate) follow: bool,
     /// Print only the build log
     #[arg(long, conflicts_with = "service")]
-    pub build: bool,
+    pub(crate) build: bool,
     /// Print only the service log
     #[arg(long)]
-    pub service: bool,
+    pub(crate) service: bool,
     /// Maximum amount to print from the end of each log
     #[arg(long, default_value_t = 64, value_name = "KIBIBYTES")]
-    pub most: usize,
+    pub(crate) most: usize,
 }
 
 /// Host settings for the workload and route drivers.
 #[derive(Debug, Args)]
-pub struct DriverOptions {
+pub(crate) struct DriverOptions {
     /// Path of the `idunn-keeper` helper [default: in the directory of this executable]
     #[arg(long, env = "IDUNN_KEEPER", value_name = "FILE")]
-    pub keeper: Option<PathBuf>,
+    pub(crate) keeper: Option<PathBuf>,
     /// Main configuration file of nginx
     #[arg(long, env = "IDUNN_NGINX_CONFIGURATION", default_value = "/etc/nginx/nginx.conf", value_name = "FILE")]
-    pub nginx_configuration: PathBuf,
+    pub(crate) nginx_configuration: PathBuf,
     /// PID file of nginx
     #[arg(long, env = "IDUNN_NGINX_PID_FILE", default_value = "/run/nginx.pid", value_name = "FILE")]
-    pub nginx_pid_file: PathBuf,
+    pub(crate) nginx_pid_file: PathBuf,
     /// File to which nginx logs route errors
     #[arg(long, env = "IDUNN_NGINX_ERROR_LOG", default_value = "/var/log/nginx/error.log", value_name = "FILE")]
-    pub nginx_error_log: PathBuf,
+    pub(crate) nginx_error_log: PathBuf,
 }
 
 /// `idunn serve`
 #[derive(Debug, Args)]
-pub struct Serve {
+pub(crate) struct Serve {
     /// Serve `/healthz`, `/metrics`, `/catalogue` and the fleet documents on this address. They are unauthenticated, so
     /// use a loopback or private address. Signed webhooks arrive at `/hooks/TARGET`
     #[arg(long, env = "IDUNN_LISTEN", value_name = "ADDRESS")]
-    pub listen: Option<SocketAddr>,
+    pub(crate) listen: Option<SocketAddr>,
     /// Host settings for the drivers.
     #[command(flatten)]
-    pub host: DriverOptions,
+    pub(crate) host: DriverOptions,
     /// Interval for polling for new requests
     #[arg(long, default_value_t = 250, value_name = "MILLISECONDS", value_parser = clap::value_parser!(u64).range(10..))]
-    pub notice_millis: u64,
+    pub(crate) notice_millis: u64,
     /// Interval for rechecking idle targets
     #[arg(long, default_value_t = 60, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
-    pub look_again_seconds: u64,
+    pub(crate) look_again_seconds: u64,
     /// Time between SIGTERM and SIGKILL when stopping a process
     #[arg(long, default_value_t = 30, value_name = "SECONDS")]
-    pub stop_grace_seconds: u64,
+    pub(crate) stop_grace_seconds: u64,
     /// Maximum number of concurrent builds
     #[arg(long, default_value_t = 1, value_name = "COUNT")]
-    pub builds: usize,
+    pub(crate) builds: usize,
     /// Maximum number of queued builds
     #[arg(long, default_value_t = 256, value_name = "COUNT")]
-    pub builds_waiting: usize,
+    pub(crate) builds_waiting: usize,
     /// Maximum size of an external input
     #[arg(long, default_value_t = 2048, value_name = "MEBIBYTES")]
-    pub most_input: u64,
+    pub(crate) most_input: u64,
     /// Number of build logs to keep
     #[arg(long, default_value_t = 100, value_name = "COUNT")]
-    pub retain_logs: usize,
+    pub(crate) retain_logs: usize,
     /// Number of past deployments, restarts and incidents to keep
     #[arg(long, default_value_t = 500, value_name = "COUNT")]
-    pub retain_history: usize,
+    pub(crate) retain_history: usize,
     /// Log filter: a level, or `level,module=level`
     #[arg(long, env = "IDUNN_LOG", default_value = "info", value_name = "FILTER")]
-    pub log: String,
+    pub(crate) log: String,
     /// Log format: `human` or `json`
     #[arg(long, env = "IDUNN_LOG_FORMAT", default_value = "human", value_name = "FORMAT")]
-    pub log_format: runtime::logging::Format,
+    pub(crate) log_format: runtime::logging::Format,
 }
 
 impl Arguments {
-    pub(super) fn paths(&self) -> Paths {
-        Paths::below(&self.root)
+    /// Returns the root that `--root` and `--state-store` select.
+    ///
+    /// The state file cannot be elsewhere, because `idunn-provision` finds it by the root to check that a target is down.
+    pub(super) fn root(&self) -> Result<PathBuf> {
+        let Some(store) = &self.state_store else { return Ok(self.root.clone()) };
+        let store = std::path::absolute(store)?;
+        let store_below = |root: &Path| Paths::below(root).state.join("control.cc");
+        let expected = std::path::absolute(store_below(&self.root))?;
+        if store == expected {
+            return Ok(self.root.clone());
+        }
+        if self.root == Path::new("/")
+            && let Some(implied) = store.ancestors().find(|ancestor| store_below(ancestor) == store)
+        {
+            return Ok(implied.to_owned());
+        }
+        Err(CommandError::Other(format!(
+            "`--state-store` must be `var/lib/idunn/control.cc` below the root: omit it to use {} \
+             (see docs/idunn/upstream.md)",
+            expected.display()
+        )))
     }
 
     pub(super) fn node(&self) -> String {
@@ -272,15 +328,6 @@ impl DriverOptions {
 }
 
 impl Serve {
-    pub(super) fn init_logging(&self) -> std::result::Result<(), runtime::logging::Error> {
-        // Filters may use the former module names.
-        let filter = self
-            .log
-            .replace("idunn::service::act", "idunn::daemon::effects")
-            .replace("idunn::service", "idunn::daemon");
-        runtime::logging::init(self.log_format, &filter)
-    }
-
     pub(super) fn into_options(self, paths: Paths, node: Option<String>) -> Result<daemon::Options> {
         Ok(daemon::Options {
             paths,
@@ -288,14 +335,12 @@ impl Serve {
             keeper: self.host.keeper_path()?,
             nginx: self.host.nginx_options(),
             listen: self.listen,
-            // The intervals for polling for requests, and for rechecking idle targets.
             notice: Duration::from_millis(self.notice_millis),
-            look_again: Duration::from_secs(self.look_again_seconds),
+            resync_interval: Duration::from_secs(self.look_again_seconds),
             stop_grace: Duration::from_secs(self.stop_grace_seconds),
-            builds_at_once: self.builds.max(1),
-            builds_waiting: self.builds_waiting,
-            // The size limit of a file that a build downloads, converted from MiB.
-            most_input_bytes: self.most_input << 20,
+            max_concurrent_builds: self.builds.max(1),
+            max_queued_builds: self.builds_waiting,
+            max_input_bytes: self.most_input << 20,
             retain_logs: self.retain_logs.max(1),
             retain_history: self.retain_history.max(1),
         })

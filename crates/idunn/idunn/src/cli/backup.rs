@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 const JOB_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Args)]
-pub(super) struct Backup {
+pub(crate) struct Backup {
     #[command(flatten)]
     change: Change,
     /// List the snapshots instead, oldest first
@@ -75,7 +75,7 @@ fn describe_backup(built: &BuiltRelease, snapshots: &Snapshots, id: &Name) -> St
     if let Some(gap) = diagnostics::uncovered_database(recipe) {
         text += &format!("warning: the backup does not cover {gap}\n");
     }
-    if !built.plan.binding().backup().command.is_empty() {
+    if !built.plan.binding().backup.command.is_empty() {
         text += &format!("the daemon runs `backup.command`; `idunn status {}` shows the result\n", built.plan.target());
     }
     text + &format!("the backup {id} is in {}\n", snapshots.files(id).display())
@@ -87,7 +87,7 @@ fn wait_for_jobs(ctx: &Context, target: &Name, timeout: Duration) -> Result<()> 
     let mut announced = None;
     loop {
         let (state, built) = ctx.deployed_service(target.as_str())?;
-        let report = state.serving().and_then(|current| ctx.drivers.report(&built, &current.backend().instance).ok());
+        let report = state.serving().and_then(|current| ctx.drivers.report(&built, &current.backend.instance).ok());
         let Some(job) = report.and_then(|report| report.running_jobs.first().map(|job| sanitize(job))) else {
             return Ok(());
         };

@@ -1,7 +1,7 @@
 //! `idunn apply`, and the reports of configuration that is not in service.
 
 use super::arguments::Change;
-use super::requests::request_change_with;
+use super::requests::submit_change;
 use super::{CommandError, Context, Result, parse_name};
 use crate::config::binding::Binding;
 use crate::config::document::text::EnvironmentName;
@@ -35,7 +35,7 @@ pub(super) fn apply(ctx: &Context, options: &Change) -> Result<u8> {
         )));
     }
     let id = new_request_id(&target)?;
-    request_change_with(Operation::Deploy, ctx, options, &id, || Ok(Records::of(&ctx.paths, &target).keep_commit(&id)?))
+    submit_change(Operation::Deploy, ctx, options, &id, || Ok(Records::of(&ctx.paths, &target).keep_commit(&id)?))
 }
 
 /// A difference between the files and the admitted configuration.
@@ -71,7 +71,7 @@ impl UnappliedChange {
 pub(super) fn unapplied_changes(ctx: &Context, state: &TargetState) -> Vec<UnappliedChange> {
     let target = &state.target;
     let Some(release) = state.current_release() else { return Vec::new() };
-    let Ok(built) = ctx.release_store.get(target, &release.id()) else { return Vec::new() };
+    let Ok(built) = ctx.release_store.get(target, &release.id) else { return Vec::new() };
     let mut changes = Vec::from_iter(binding_change(ctx, &built.plan));
     if release.is_service() {
         let subcommand = if changes.is_empty() && !state.is_down() { "restart" } else { "apply" };
@@ -159,7 +159,7 @@ pub(super) fn rejected_variables(
     let (state, built) = ctx.deployed_service(binding.target.as_str()).ok()?;
     let records = Changes::of(&ctx.paths, &state.target);
     // The first variables are a change of the binding, which names their file.
-    if built.plan.binding().environment_file() != binding.environment_file() {
+    if built.plan.binding().workload.environment_file != binding.workload.environment_file {
         let id = records.rejected_by(&binding_version(binding))?;
         return Some((id, variables.keys().map(ToString::to_string).collect()));
     }
@@ -178,7 +178,8 @@ pub(super) fn variables_advice(ctx: &Context, target: &str, file: &Path) -> Stri
     if state.is_down() {
         return format!("`idunn apply {target}` applies the change and starts the service");
     }
-    let reads_file = built.plan.binding().environment_file().is_some_and(|admitted| admitted.as_path() == file);
+    let reads_file =
+        built.plan.binding().workload.environment_file.as_ref().is_some_and(|admitted| admitted.as_path() == file);
     let subcommand = if reads_file { "restart" } else { "apply" };
     format!("`idunn {subcommand} {target}` applies the change to the commit in service")
 }
@@ -188,7 +189,7 @@ pub(super) fn describe_commit(ctx: &Context, target: &Name, deployment: &Transac
     if !matches!(deployment.kind, Operation::Deploy | Operation::Redeploy) {
         return None;
     }
-    let commit = ctx.release_store.summary(target, &deployment.release()?.id()).ok()?.revision;
+    let commit = ctx.release_store.summary(target, &deployment.release?.id).ok()?.revision;
     let mut text = format!("uses commit {commit}\n");
     if let Some(rollback) = Changes::of(&ctx.paths, target).rolled_back_by(&commit, Some(&deployment.id)) {
         text += &format!(

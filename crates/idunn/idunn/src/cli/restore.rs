@@ -2,7 +2,7 @@
 //! the two no longer belong together.
 
 use super::arguments::Change;
-use super::requests::{request_change, request_change_with};
+use super::requests::{request_change, submit_change};
 use super::snapshot_requests::{self, Progress, Rollback, Service, check_idle};
 use super::{CommandError, Context, Result, diagnostics, print};
 use crate::build::BuiltRelease;
@@ -23,7 +23,7 @@ use std::fs::File;
 use std::path::PathBuf;
 
 #[derive(Args)]
-pub(super) struct Restore {
+pub(crate) struct Restore {
     #[command(flatten)]
     change: Change,
     /// A snapshot from `idunn backup TARGET --list`
@@ -80,7 +80,7 @@ pub(super) fn restore(ctx: &Context, options: &Restore) -> Result<u8> {
         Some(rollback) => {
             let id = new_request_id(target)?;
             let select = || rollback.select(&Records::of(&ctx.paths, target), &id);
-            request_change_with(Operation::Rollback, ctx, &options.change, &id, select)
+            submit_change(Operation::Rollback, ctx, &options.change, &id, select)
         }
     }
 }
@@ -98,11 +98,11 @@ fn rollback_for(ctx: &Context, state: &TargetState, current: &BuiltRelease, sour
     let commit = description.commit.as_ref().ok_or_else(|| refuse("no release had used that state".to_owned()))?;
     let history = ctx.history.list()?;
     let past = history.iter().filter(|entry| entry.target == *target).map(|entry| &entry.transaction);
-    let deployed: Vec<Digest> = release_changes(past).filter_map(|tx| Some(tx.release()?.id())).collect();
+    let deployed: Vec<Digest> = release_changes(past).filter_map(|tx| Some(tx.release?.id)).collect();
     let installed_commit = |release: &Digest| {
         let built = ctx.release_store.get(target, release).ok()?;
         let is_installed = built.plan.binding().release_root().as_path().join(release.hex()).is_dir();
-        is_installed.then(|| built.commit().revision.to_string())
+        is_installed.then(|| built.commit.revision.to_string())
     };
     let selected = select_release(commit, current.release, description.release, &deployed, installed_commit);
     let release = selected.ok_or_else(|| {
@@ -133,7 +133,7 @@ fn describe_database(source: &Source, releases: [&BuiltRelease; 2]) -> String {
 
 /// Says that restored data comes from another commit than the current release's.
 fn describe_other_commit(source: &Source, current: &BuiltRelease, is_down: bool) -> String {
-    let current_commit = current.commit().revision.as_str();
+    let current_commit = current.commit.revision.as_str();
     let snapshot_commit = source.description.as_ref().and_then(|description| description.commit.as_deref());
     let Some(commit) = restore_warning(snapshot_commit, current_commit) else { return String::new() };
     let migration = match (current.plan.recipe().has_step_before_release(), is_down) {
@@ -162,7 +162,7 @@ fn restore_before_first_deployment(ctx: &Context, binding: &Document<Binding>, s
     let _lock = lock_target(&ctx.paths, target)?;
     let check_not_deployed = || {
         check_idle(ctx, target)?;
-        if ctx.state_store.target(target)?.is_some_and(|state| state.current().is_some()) {
+        if ctx.state_store.target(target)?.is_some_and(|state| state.current.is_some()) {
             return Err(CommandError::Other(format!("{target} has been deployed meanwhile; try again")));
         }
         Ok(())
@@ -210,8 +210,8 @@ pub(super) fn rollback(ctx: &Context, options: &Change) -> Result<u8> {
 /// Warns if a rollback has returned to a binding without the file of variables. The first `idunn env set` adds that file
 /// to the binding, so the operator may not know that the variables belong to a release.
 fn describe_dropped_variables(left: &BuiltRelease, current: &BuiltRelease) -> String {
-    let Some(file) = left.plan.binding().environment_file() else { return String::new() };
-    if current.plan.binding().environment_file().as_ref() == Some(&file) {
+    let Some(file) = &left.plan.binding().workload.environment_file else { return String::new() };
+    if current.plan.binding().workload.environment_file.as_ref() == Some(file) {
         return String::new();
     }
     format!(
@@ -223,8 +223,8 @@ fn describe_dropped_variables(left: &BuiltRelease, current: &BuiltRelease) -> St
 
 fn describe_kept_state(left: &BuiltRelease, current: &BuiltRelease) -> Result<String> {
     let target = current.plan.target();
-    let left_commit = left.commit().revision.as_str();
-    let commit = current.commit().revision.as_str();
+    let left_commit = left.commit.revision.as_str();
+    let commit = current.commit.revision.as_str();
     let recipe = left.plan.recipe();
     let has_data = recipe.needs_write_lease() || recipe.has_external_database();
     if !has_data {

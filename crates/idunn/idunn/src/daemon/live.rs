@@ -12,27 +12,29 @@ use std::path::{Path, PathBuf};
 
 /// The conditions that currently block a target.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LiveStatus {
+pub(crate) struct LiveStatus {
     /// The revision of the state that this describes, or 0 if the state could not be read or written.
     pub revision: u64,
     /// The conditions that the target is waiting for.
     pub waiting: Vec<Waiting>,
     /// Observations that failed. Decisions that depend on them are postponed.
-    pub unseen: Vec<String>,
+    #[serde(rename = "unseen")]
+    pub observation_errors: Vec<String>,
 }
 
 /// A condition that a target is waiting for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Waiting {
+pub(crate) struct Waiting {
     /// A description of the condition, for the operator.
-    pub what: String,
+    #[serde(rename = "what")]
+    pub description: String,
     /// A command that may resolve it.
     pub command: Option<String>,
 }
 
 impl LiveStatus {
     /// Reads the status file. Returns an empty status if it is missing or describes another revision.
-    pub fn of(path: &Path, state: &TargetState) -> Self {
+    pub(crate) fn of(path: &Path, state: &TargetState) -> Self {
         let stored: Option<Self> = fs::read(path).ok().and_then(|text| serde_json::from_slice(&text).ok());
         stored.filter(|status| [0, state.revision].contains(&status.revision)).unwrap_or_default()
     }
@@ -59,7 +61,8 @@ impl StatusWriter {
         observation_errors: &[String],
     ) -> bool {
         let revision = state.map_or(0, |state| state.revision);
-        let status = LiveStatus { revision, waiting: waiting.to_vec(), unseen: observation_errors.to_vec() };
+        let status =
+            LiveStatus { revision, waiting: waiting.to_vec(), observation_errors: observation_errors.to_vec() };
         let changed = self.last_status.as_ref() != Some(&status);
         if changed || !self.is_written {
             let result = self.write(&status);

@@ -13,7 +13,7 @@ use crate::release::instance;
 use crate::state::migration::{DataTransition, GenerationMarker, StagingDir, data_transition, launcher};
 use crate::system::disk::{LOW_SPACE_MESSAGE, is_low_on_space};
 use crate::util::atomic_file::replace_file;
-use crate::workload::{Error, Observed, ProcessExit, Workload};
+use crate::workload::{Error, Observed, ProcessExit, StartOptions, Workload};
 use idunn_promotion::{Migration, Phase, TargetState, Transaction};
 use idunn_runtime::Digest;
 use std::fs;
@@ -68,12 +68,10 @@ impl Daemon {
         state: &TargetState,
         deployment: &Transaction,
     ) -> Result<Result<DataTransition, String>, BoxError> {
-        let Some(release) = deployment.release() else { return Ok(Ok(DataTransition::Keeps)) };
-        let previous = state
-            .current()
-            .map(|current| self.release_store.get(&state.target, &current.release().id()))
-            .transpose()?;
-        let next = self.release_store.get(&state.target, &release.id())?;
+        let Some(release) = deployment.release else { return Ok(Ok(DataTransition::Keeps)) };
+        let previous =
+            state.current.map(|current| self.release_store.get(&state.target, &current.release.id)).transpose()?;
+        let next = self.release_store.get(&state.target, &release.id)?;
         Ok(data_transition(previous.as_ref().map(|previous| &previous.plan), &next.plan))
     }
 
@@ -132,7 +130,7 @@ impl Daemon {
                         // Run the script through the helper executable, which makes it the owner of its output.
                         launcher::wrap(&mut launch, &self.options.keeper, &job.staging.path())?;
                     }
-                    match job.driver.start(&launch) {
+                    match job.driver.start(&launch, &StartOptions::default()) {
                         Err(Error::Refused(reason)) => return Ok(Some(reason)),
                         result => result?,
                     }
@@ -217,8 +215,8 @@ impl Daemon {
     /// Adds the file that records the generation to the current release's data, if an older version of Idunn wrote
     /// none.
     pub(super) fn ensure_generation_marker(&self, state: &TargetState) -> Result<(), BoxError> {
-        let Some(current) = state.current() else { return Ok(()) };
-        let built = self.release_store.get(&state.target, &current.release().id())?;
+        let Some(current) = state.current else { return Ok(()) };
+        let built = self.release_store.get(&state.target, &current.release.id)?;
         let root = built.plan.binding().state_root();
         match &built.plan.recipe().state {
             Some(declared) if GenerationMarker::read(root.as_path())?.is_none() => {

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 /// The capabilities and dependencies of a deployed target.
 #[derive(Clone, Copy, Debug)]
-pub struct Offer<'a> {
+pub(crate) struct Offer<'a> {
     /// The target.
     pub target: &'a Name,
     /// The capabilities that it provides.
@@ -22,10 +22,10 @@ pub struct Offer<'a> {
 
 /// The reason that a dependency has no provider.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum UnresolvedReason {
+pub(crate) enum UnresolvedReason {
     /// No deployed target provides the capability with this schema and version.
     #[error("no admitted target provides it")]
-    Nobody,
+    NoProvider,
     /// The provider's capacity is too small.
     #[error("{provider} provides it, but only with capacity {capacity}")]
     Capacity {
@@ -52,7 +52,7 @@ pub enum UnresolvedReason {
 
 impl UnresolvedReason {
     /// Returns a command that shows more details, if there is one.
-    pub fn help(&self) -> Option<String> {
+    pub(crate) fn help(&self) -> Option<String> {
         match self {
             Self::NotReady(provider) => Some(format!("idunn status {provider}")),
             _ => None,
@@ -73,7 +73,7 @@ pub(crate) fn satisfies(offered: &Capability, dependency: &Dependency) -> bool {
 }
 
 /// Whether a dependency is not optional.
-pub fn is_required(dependency: &Dependency) -> bool {
+pub(crate) fn is_required(dependency: &Dependency) -> bool {
     dependency.kind != DependencyKind::Optional
 }
 
@@ -81,19 +81,19 @@ pub fn is_required(dependency: &Dependency) -> bool {
 ///
 /// # Errors
 /// Fails if no provider is available. Each `private` dependency needs a dedicated one.
-pub fn providers<'a>(
+pub(crate) fn providers<'a>(
     dependency: &Dependency,
     consumer: &Name,
     deployed: &[Offer<'a>],
 ) -> Result<Vec<&'a Name>, UnresolvedReason> {
-    let (mut ready_providers, mut reason) = (Vec::new(), UnresolvedReason::Nobody);
+    let (mut ready_providers, mut reason) = (Vec::new(), UnresolvedReason::NoProvider);
     for offer in deployed.iter().filter(|offer| offer.target != consumer) {
         let Some(offered) = offer.capabilities.iter().find(|offered| offered.interface() == dependency.interface())
         else {
             continue;
         };
         if offered.capacity < dependency.minimum_capacity {
-            if reason == UnresolvedReason::Nobody {
+            if reason == UnresolvedReason::NoProvider {
                 reason = UnresolvedReason::Capacity { provider: offer.target.clone(), capacity: offered.capacity };
             }
         } else if offer.ready {

@@ -26,13 +26,12 @@ pub(crate) fn run(registry_path: &Path) -> Result<()> {
     let read_registry = || -> Result<Registry<'_>> {
         let registry_records = file.read()?;
         let issuer = registry_records.get::<Issuer>(Issuer::KEY)?.map(|issuer| issuer.public_key);
-        let daemon_key =
-            issuer.filter(|key| startup_config.bundle.certificate().is_issued_by(key)).ok_or_else(|| {
-                format!(
-                    "{} is missing or belongs to another daemon: check `IDUNN_ROOT` and `workload.read_only_paths`",
-                    registry_path.display()
-                )
-            })?;
+        let daemon_key = issuer.filter(|key| startup_config.bundle.certificate.is_issued_by(key)).ok_or_else(|| {
+            format!(
+                "{} is missing or belongs to another daemon: check `IDUNN_ROOT` and `workload.read_only_paths`",
+                registry_path.display()
+            )
+        })?;
         Ok(Registry {
             instances: read_instances(&registry_records),
             worker_access: WorkerAccess::Relayed(registry_path),
@@ -41,7 +40,7 @@ pub(crate) fn run(registry_path: &Path) -> Result<()> {
         })
     };
     read_registry()?;
-    if let Some(address) = rendezvous::address(startup_config.bundle.spec())? {
+    if let Some(address) = rendezvous::address(&startup_config.bundle.spec)? {
         let registry = open_registry();
         std::thread::Builder::new()
             .name("rendezvous".to_owned())
@@ -51,20 +50,25 @@ pub(crate) fn run(registry_path: &Path) -> Result<()> {
     let polling_follower = follower.clone();
     std::thread::Builder::new().name("follower".to_owned()).spawn(move || polling_follower.run())?;
     let (caching_prober, fresh_prober) = (Prober::default(), Prober::new(Duration::ZERO));
-    http::serve(&TcpListener::bind((Ipv4Addr::LOCALHOST, port))?, |path, _| {
-        let as_json = path == "/catalogue.json";
-        Ok(match path.split('/').collect::<Vec<_>>()[..] {
-            ["", "healthz"] => read_registry().map(|_| Response::text("ok\n"))?,
-            ["", "catalogue" | "catalogue.json"] => {
-                Response::ok(catalogue(&read_registry()?.check_readiness(&caching_prober, None), as_json), as_json)
-            }
-            ["", "hosts.json"] => Response::ok(follower.to_json()?, true),
-            ["", "report", target, _nonce] => {
-                let statuses = read_registry()?.check_readiness(&fresh_prober, Some(&target.parse()?));
-                Response::text(report::sign(&statuses, path, startup_config.instance_key()))
-            }
-            _ => Response::not_found("use /catalogue, /catalogue.json, /hosts.json or /healthz\n"),
-        })
-    });
+    http::serve(
+        &TcpListener::bind((Ipv4Addr::LOCALHOST, port))?,
+        |_| None,
+        |request| {
+            let path = request.path.as_str();
+            let as_json = path == "/catalogue.json";
+            Ok(match path.split('/').collect::<Vec<_>>()[..] {
+                ["", "healthz"] => read_registry().map(|_| Response::text("ok\n"))?,
+                ["", "catalogue" | "catalogue.json"] => {
+                    Response::ok(catalogue(&read_registry()?.check_readiness(&caching_prober, None), as_json), as_json)
+                }
+                ["", "hosts.json"] => Response::ok(follower.to_json()?, true),
+                ["", "report", target, _nonce] => {
+                    let statuses = read_registry()?.check_readiness(&fresh_prober, Some(&target.parse()?));
+                    Response::text(report::sign(&statuses, path, &startup_config.instance_key))
+                }
+                _ => Response::not_found("use /catalogue, /catalogue.json, /hosts.json or /healthz\n"),
+            })
+        },
+    );
     Ok(())
 }

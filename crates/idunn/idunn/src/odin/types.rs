@@ -1,7 +1,7 @@
 //! The inputs and results of readiness checks: the processes (instances) in the service discovery registry, their
 //! responses to probes, and the status derived from both. A target is a service.
 //!
-//! The field names of [`InstanceStatus`] and [`ResolvedDependency`] are keys in the JSON output.
+//! The `serde` names of the fields of [`InstanceStatus`] and [`ResolvedDependency`] are keys in the JSON output.
 
 use super::providers::UnresolvedReason;
 use idunn_runtime::{
@@ -13,24 +13,24 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// One instance, as Idunn publishes it.
 #[derive(Clone, Debug)]
-pub struct RegisteredInstance {
+pub(crate) struct RegisteredInstance {
     /// The release and configuration that the process should run.
-    pub expected: ProcessSpec,
+    pub spec: ProcessSpec,
     /// The daemon's certificate for the process's key, once the process has been seen running.
-    pub activation: Option<InstanceCertificate>,
+    pub certificate: Option<InstanceCertificate>,
     /// That process's exclusive right to write the service's data, if it has been granted.
     pub lease: Option<Lease>,
     /// The key that must sign its health reports.
     pub anchor: Option<TrustAnchor>,
     /// Whether the process is in service. A candidate that is still being deployed provides no capabilities yet.
-    pub admitted: bool,
+    pub is_current: bool,
     /// The external provider of each external dependency.
-    pub outside: BTreeMap<Dependency, ExternalProvider>,
+    pub external_providers: BTreeMap<Dependency, ExternalProvider>,
 }
 
 /// A provider that Idunn does not manage, as configured by the operator.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct ExternalProvider {
+pub(crate) struct ExternalProvider {
     /// `http://` or `tcp://`, an address and a port.
     pub endpoint: String,
     /// The path of its HTTP health check.
@@ -39,9 +39,9 @@ pub struct ExternalProvider {
 
 /// A process's response to a health probe.
 #[derive(Clone, Debug)]
-pub struct ProbeResponse {
+pub(crate) struct ProbeResponse {
     /// The signed response.
-    pub presence: HealthReport,
+    pub report: HealthReport,
     /// The probe's nonce and the time at which it was sent.
     pub challenge: Challenge,
     /// The highest sequence number seen earlier for this certificate, or 0 if none is known.
@@ -51,7 +51,7 @@ pub struct ProbeResponse {
 impl ProbeResponse {
     /// Wraps a report that the process published to Odin. It answers no challenge, and may be read repeatedly.
     pub(super) fn published(report: HealthReport) -> Self {
-        Self::new(report, Challenge { nonce: String::new(), asked_at: 0 }, 0)
+        Self { report, challenge: Challenge { nonce: String::new(), sent_at: 0 }, after_sequence: 0 }
     }
 
     pub(super) fn is_published(&self) -> bool {
@@ -61,16 +61,16 @@ impl ProbeResponse {
 
 /// The results of a round of probes.
 #[derive(Clone, Debug, Default)]
-pub struct Observations {
+pub(crate) struct Observations {
     /// Health reports, by certificate digest.
-    pub heard: BTreeMap<Digest, Result<ProbeResponse, String>>,
+    pub responses: BTreeMap<Digest, Result<ProbeResponse, String>>,
     /// Health check results of external providers.
-    pub reached: BTreeMap<ExternalProvider, Result<(), String>>,
+    pub external_checks: BTreeMap<ExternalProvider, Result<(), String>>,
 }
 
 /// The status of one instance.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct InstanceStatus {
+pub(crate) struct InstanceStatus {
     /// The target.
     pub target: Name,
     /// The digest of the instance's `ProcessSpec`, which distinguishes the instances of a target.
@@ -80,11 +80,13 @@ pub struct InstanceStatus {
     /// The commit that the release was built from.
     pub revision: String,
     /// Whether the process is in service, as opposed to a candidate that is still being deployed.
-    pub admitted: bool,
+    #[serde(rename = "admitted")]
+    pub is_current: bool,
     /// The instance ID, once the process has been observed.
     pub instance: Option<Digest>,
     /// Whether the process has proved its identity.
-    pub present: bool,
+    #[serde(rename = "present")]
+    pub is_verified: bool,
     /// Whether the process is healthy, has no failed checks, and all its required dependencies are ready.
     pub ready: bool,
     /// The health that the process reports.
@@ -94,12 +96,13 @@ pub struct InstanceStatus {
     /// Its dependencies and their providers.
     pub dependencies: Vec<ResolvedDependency>,
     /// All differences between the expected and the observed state.
-    pub disagreements: Vec<FailedCheck>,
+    #[serde(rename = "disagreements")]
+    pub failed_checks: Vec<FailedCheck>,
 }
 
 /// A dependency and its current providers.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct ResolvedDependency {
+pub(crate) struct ResolvedDependency {
     /// The kind of dependency.
     pub kind: DependencyKind,
     /// The name of the capability.
@@ -115,5 +118,6 @@ pub struct ResolvedDependency {
     /// The providers that are ready.
     pub providers: Vec<Name>,
     /// The reason that there is no provider.
-    pub lacks: Option<UnresolvedReason>,
+    #[serde(rename = "lacks")]
+    pub unresolved_reason: Option<UnresolvedReason>,
 }

@@ -141,7 +141,7 @@ impl Snapshots {
             target: binding.target.clone(),
             root: binding.snapshot_root(),
             state_root: binding.state_root().as_path().to_owned(),
-            is_configured: binding.backup().directory.is_some(),
+            is_configured: binding.backup.directory.is_some(),
         }
     }
 
@@ -241,7 +241,7 @@ impl Snapshots {
             id: id.clone(),
             kind,
             unix_millis: unix_millis(),
-            commit: last_user.map(|built| built.commit().revision.to_string()),
+            commit: last_user.map(|built| built.commit.revision.to_string()),
             release: last_user.map(|built| built.release),
         };
         replace_file(&self.partial(id).join(DESCRIPTION_FILE), 0o600, &serde_json::to_vec(&description)?)?;
@@ -292,7 +292,7 @@ impl Snapshots {
     /// Unlists the snapshots beyond the binding's retention, and returns all temporary directories for deletion. No
     /// snapshot may be in progress.
     pub(crate) fn expire(&self, binding: &Document<Binding>) -> io::Result<Vec<PathBuf>> {
-        let (settings, snapshots) = (binding.backup(), self.list()?);
+        let (settings, snapshots) = (&binding.backup, self.list()?);
         for (kind, retained) in
             [(Kind::Deployment, settings.retain_deployments), (Kind::Backup, settings.retain_backups)]
         {

@@ -3,8 +3,6 @@
 #[cfg(test)]
 mod tests;
 
-pub use crate::deprecated::command::*;
-
 use os_linux::child::{ChildLimits, confine};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
@@ -56,7 +54,7 @@ pub struct Deadline {
 
 /// The reason that an operation was interrupted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Interruption {
+pub(crate) enum Interruption {
     /// The operation was cancelled.
     #[error("it was cancelled")]
     Cancelled,

@@ -53,10 +53,11 @@ impl Standalone {
         let sandbox = Self { driver, instance, _lock: lock_target(paths, target)? };
         sandbox.stop()?;
         let binding = built.plan.binding();
-        let options = StartOptions { open_files: binding.workload.open_files.map(u64::from), remountable: None };
         let launch = launch(paths, built, instance, helper_path, state_access)?;
         let scratch = super::scratch::directories(built.plan.recipe(), &launch);
-        sandbox.driver.start_with_scratch(&launch, &options, &scratch).map_err(io::Error::other)?;
+        let options =
+            StartOptions { open_files: binding.workload.open_files.map(u64::from), remountable: None, scratch };
+        sandbox.driver.start(&launch, &options).map_err(io::Error::other)?;
         let uid = retry(|| match sandbox.driver.observe(&instance).map_err(io::Error::other)? {
             Observed::Running(process) => Ok(process.uid),
             _ => Err(io::Error::other("the sandbox did not start")),
@@ -119,7 +120,7 @@ fn launch(
     let release = binding.release_root().as_path().join(built.release.hex());
     // The sandbox has no identity, so the release stands in for the directory of its records.
     let config = InstanceConfig {
-        member: Backend::new(instance, 0),
+        member: Backend { instance, port_index: 0 },
         bundle: &release,
         release: release.clone(),
         activation_key: [0; 32],
@@ -160,7 +161,7 @@ fn command_secrets(paths: &Paths, built: &BuiltRelease) -> io::Result<Secrets> {
     {
         return Ok(secrets);
     }
-    if state.current().is_some_and(|current| current.release().id() == built.release) {
+    if state.current.is_some_and(|current| current.release.id == built.release) {
         return secret_copies::admitted_or_files(paths, &state, &built.plan);
     }
     secrets::read(&built.plan)

@@ -4,7 +4,7 @@
 //! deployment, and its progress is `Sealed` once it has succeeded.
 
 use idunn::build::input::Inputs;
-use idunn::build::{Builds, Options, Progress, StartError};
+use idunn::build::{Builds, CommitChoice, Options, Progress, Reuse, StartError};
 use idunn::config::binding::Binding;
 use idunn::config::document::Document;
 use idunn::release::InstalledReleases;
@@ -87,8 +87,7 @@ impl Fixture {
     }
 
     fn start_build(&self, builds: &Builds, deployment_id: &Name) -> Result<(), StartError> {
-        let (current_release, force) = (None, false);
-        builds.start(deployment_id, &self.binding, current_release, force)
+        builds.start(deployment_id, &self.binding, None, Reuse::Release, CommitChoice::Selected)
     }
 
     fn wait_for_build(&self, builds: &Builds, deployment_id: &Name) -> Progress {
@@ -133,7 +132,7 @@ fn a_commit_becomes_an_installed_release() {
     let installed = releases.path(&built.release);
     assert_eq!(fs::read_to_string(installed.join("pages/index.html")).unwrap(), "hello");
     let output = Command::new(installed.join(built.plan.executable().unwrap())).output().unwrap().stdout;
-    assert_eq!(String::from_utf8(output).unwrap().trim(), built.commit().revision.as_str());
+    assert_eq!(String::from_utf8(output).unwrap().trim(), built.commit.revision.as_str());
     // After a restart, the finished build is found and not repeated.
     let restarted = fixture.new_queue();
     fixture.start_build(&restarted, &deployment_id).unwrap();

@@ -1,6 +1,8 @@
 //! Compatibility with what earlier releases wrote when they deployed a service. `golden/released-host` has the records of
 //! 45c3fca for a `[service]`. `golden/released-program` has those of d549371 for a `[program]` from `idunn init`.
 //! `golden/released-nginx` has those of 47379f5f for such a program behind nginx, with its route and a backup.
+//! `golden/released-configuration` has those of 1256c201 for a program with variables, upstream's fields, a rollback and
+//! a rejected change. Its `presence.cc` is a key that was made for the fixture.
 //!
 //! The current code must read those records and derive the same release spec, process spec and plan ID from them. The
 //! plan consists of the repository's build instructions (recipe) and the operator's configuration (binding), which must
@@ -13,6 +15,7 @@ use idunn::config::admission::admit;
 use idunn::config::document::Document;
 use idunn::config::plan::Plan;
 use idunn::release::instance;
+use idunn::route::Serving;
 use idunn::route::conformance::Harness;
 use idunn::store::{ReleaseStore, StateStore};
 use idunn_runtime::IdentityBundle;
@@ -21,31 +24,50 @@ use test_support::{eventually_blocking, reserve_ports};
 
 const NGINX_FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/released-nginx");
 
-/// Checks the records in a fixture, and returns the plan of the deployed release.
-fn check_records(fixture: &str, target: &str, history_line: &str, enforces_lease: bool) -> Plan {
+/// Returns a host whose state directory is a copy of a fixture.
+fn with_records(fixture: &str) -> TestEnv {
     let env = TestEnv::new(reserve_ports(1));
     let directory = env.path("var/lib/idunn");
     std::fs::create_dir_all(&directory).unwrap();
     let fixture = format!("{}/tests/golden/{fixture}/.", env!("CARGO_MANIFEST_DIR"));
     assert!(Command::new("cp").args(["-r", &fixture]).arg(&directory).status().unwrap().success());
+    env
+}
+
+/// Checks the records in a fixture, and returns the plan of the deployed release.
+fn check_records(fixture: &str, target: &str, history_line: &str, enforces_lease: bool) -> Plan {
+    let env = with_records(fixture);
+    let directory = env.path("var/lib/idunn");
     env.assert_succeeds_with(&["status", target], history_line);
 
-    let spec = IdentityBundle::read(&directory.join("bundle")).unwrap().spec().clone();
-    let current = StateStore::new(&directory).target(&spec.target).unwrap().unwrap().current().unwrap();
-    let built = ReleaseStore::new(&directory).get(&spec.target, &current.release().id()).unwrap();
-    assert_eq!(instance::release_spec(&built).unwrap(), current.release());
-    assert_eq!(instance::process_spec(&built, current.backend().port_index(), spec.signer), spec);
+    let spec = IdentityBundle::read(&directory.join("bundle")).unwrap().spec.clone();
+    let current = StateStore::new(&directory).target(&spec.target).unwrap().unwrap().current.unwrap();
+    let built = ReleaseStore::new(&directory).get(&spec.target, &current.release.id).unwrap();
+    assert_eq!(instance::release_spec(&built).unwrap(), current.release);
+    assert_eq!(instance::process_spec(&built, current.backend.port_index, spec.signer), spec);
 
     let recipe = Document::read("recipe", built.plan.recipe().text().as_bytes()).unwrap();
     let binding = Document::read("binding", built.plan.binding().text().as_bytes()).unwrap();
     let plan = admit(&recipe, &binding).unwrap();
-    assert_eq!((plan.id(), plan.enforces_lease()), (current.release().plan, enforces_lease));
+    assert_eq!((plan.id(), plan.enforces_lease()), (current.release.plan, enforces_lease));
     plan
 }
 
 #[test]
 fn released_recipes_bindings_and_records_keep_their_meaning() {
     check_records("released-host", "ledger", "ledger-cf2249f8 is admitted", false);
+}
+
+#[test]
+fn a_released_configuration_keeps_its_records_and_its_json_status() {
+    check_records("released-configuration", "app", "is admitted", true);
+    let env = with_records("released-configuration");
+    let released: serde_json::Value = serde_json::from_str(&env.read("var/lib/idunn/status.json")).unwrap();
+    let status = env.target_status("app");
+    for field in ["state", "commit", "rolled_back"] {
+        assert!(!status[field].is_null(), "{field}");
+        assert_eq!(status[field], released["targets"][0][field], "{field}");
+    }
 }
 
 #[test]
@@ -86,7 +108,7 @@ fn a_released_nginx_route_is_recognized_and_can_be_moved() {
     assert!(entry.instance.hex().starts_with("1ffde3f6"));
     assert_eq!(entry.backend.port(), first_port + 2);
     entry.backend.set_port(first_port + 1);
-    driver.set(&entry).unwrap();
+    driver.set(&entry, &Serving::default()).unwrap();
     assert_eq!(driver.observe(&route).unwrap(), Some(entry));
     assert!(!nginx.path().join("state").join(MARKER).exists());
 }
