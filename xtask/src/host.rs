@@ -33,8 +33,6 @@ const ARM64_TOOLCHAIN: [Package; 2] = [
 const PACKAGES: &[Package] = &[
     NATIVE_QEMU,
     Package { name: "e2fsprogs", files: &["/usr/sbin/mke2fs", "/sbin/mke2fs"] },
-    Package { name: "protobuf-compiler", files: &["/usr/bin/protoc", "/usr/local/bin/protoc"] },
-    Package { name: "libprotobuf-dev", files: &["/usr/include/google/protobuf/descriptor.proto"] },
     Package { name: "etcd-server", files: &["/usr/bin/etcd"] },
     Package { name: "postgresql", files: &["/usr/bin/pg_ctlcluster"] },
     Package { name: "pgbouncer", files: &["/usr/sbin/pgbouncer"] },
@@ -109,8 +107,8 @@ const FRAMEWORK_PACKAGES: [Package; 9] = [
 /// The packages that the cluster demo needs.
 const CLUSTER_DEMO_PACKAGES: [&str; 5] = [NATIVE_QEMU.name, "e2fsprogs", "python3-pip", "busybox-static", "xz-utils"];
 
-/// The packages that build jemalloc and the etcd driver, which are part of every build of the whole workspace.
-const BUILD_PACKAGES: [&str; 3] = ["make", "protobuf-compiler", "libprotobuf-dev"];
+/// The packages that build jemalloc, which is part of every build of the whole workspace.
+const BUILD_PACKAGES: [&str; 1] = ["make"];
 
 /// The packages for the demo of Idunn, the deployment daemon.
 const IDUNN_DEMO_PACKAGES: [&str; 3] = ["bubblewrap", "git", "nginx"];

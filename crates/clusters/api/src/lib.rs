@@ -19,6 +19,7 @@ pub mod market;
 pub mod requests;
 mod resource;
 mod rules;
+pub mod scaling;
 pub mod short_names;
 pub mod site;
 pub mod sleep;

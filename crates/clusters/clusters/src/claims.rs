@@ -224,7 +224,7 @@ impl NodeClaimReconciler {
             };
         }
         if let MachineState::Lost { reason } = state {
-            let hint = if node_api::released_messages::is_failed_webhook_call(&reason) { WEBHOOK_HINT } else { "" };
+            let hint = if node_api::wire_messages::is_failed_webhook_call(&reason) { WEBHOOK_HINT } else { "" };
             return self.mark_failed(workspace, claim, false, &format!("the machine was lost: {reason}{hint}")).await;
         }
         let join_timeout = self.options.join_timeout;

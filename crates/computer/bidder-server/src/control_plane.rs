@@ -129,7 +129,7 @@ impl ControlPlane {
         let root = Arc::new(RootWriter { application, client: self.client() });
         self.bidder.get_or_init(|| (Arc::downgrade(&bidder), Arc::downgrade(&root)));
         self.server.spawn_event_expiry(tasks);
-        self.server.spawn_on(Listener::from(listener).with_drain(self.drain), tasks);
+        self.server.spawn(Listener::from(listener).with_drain(self.drain), tasks);
         // The handlers have only a weak reference, because the writer refers to their server.
         tasks.on_shutdown("MarketBidder writer", async move { drop(root) });
     }

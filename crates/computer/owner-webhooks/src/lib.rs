@@ -181,11 +181,7 @@ impl gateway::Webhooks for OwnerWebhooks {
         Ok(Some(WebhookStatus::new(&url, last_error).with_author(record.author)))
     }
 
-    async fn put(&self, account: &Account, url: &Url) -> gateway::Result<()> {
-        self.put_with_author(account, url, &account.did).await
-    }
-
-    async fn put_with_author(&self, account: &Account, url: &Url, author: &Did) -> gateway::Result<()> {
+    async fn put(&self, account: &Account, url: &Url, author: &Did) -> gateway::Result<()> {
         let id = self.account_id(account).await?;
         let test = Notification::test();
         if !self.outboxes.lock().entry(id.clone()).or_default().admit(&test, Instant::now()) {

@@ -170,7 +170,7 @@ async fn start(config: Config, tasks: &mut TaskSet) -> Result<()> {
     });
     application.finish_startup();
     checks.serve(&server, tasks);
-    server.spawn_on(Listener::from(listener), tasks);
+    server.spawn(Listener::from(listener), tasks);
     Ok(())
 }
 

@@ -22,7 +22,7 @@ pub static KEY_WRAPPER: LazyLock<Arc<TransitWrapper>> = LazyLock::new(Arc::defau
 
 /// Reads the keys of a plain or wrapped key file. The last one is the primary key.
 pub fn read_keys(key_file: &Path) -> Result<Vec<vault::Key>, EncryptionError> {
-    vault::read_key_file_with(key_file, &**KEY_WRAPPER)
+    vault::read_key_file(key_file, Some(&**KEY_WRAPPER))
 }
 
 /// If the key file is wrapped, waits up to `timeout` for OpenBao to decrypt it. Later reads then need no request.

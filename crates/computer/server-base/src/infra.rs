@@ -19,7 +19,7 @@ pub fn start(
     tasks: &mut TaskSet,
 ) -> infra::Handle {
     let options = infra::Options::new(rentals.contracts().network().sources().unwrap_or_default().streams());
-    infra::start_with_vaults(infra::Dependencies { client, informers, rentals, public_url }, vaults, options, tasks)
+    infra::start(infra::Dependencies { client, informers, rentals, public_url }, vaults, options, tasks)
 }
 
 /// Returns the OAuth scopes for Infra records, and for the AtprotoRecords of the operator's `collections`.

@@ -40,7 +40,13 @@ impl MachineConfig {
         self.validate()?;
         let agent = self.agent.locate(cache_dir, self.architecture)?;
         let defaults = HostOptions::new(state_dir, cache_dir, agent).with_architecture(self.architecture);
-        let mut options = HostOptions { kernel_source: self.kernel.clone(), egress: self.egress.clone(), ..defaults };
+        let mut options = HostOptions {
+            kernel_source: self.kernel.clone(),
+            cpu_features: self.cpu,
+            memory_overcommit: self.memory_overcommit,
+            egress: self.egress.clone(),
+            ..defaults
+        };
         options.acceleration = self.acceleration;
         if let Some(qemu) = &self.qemu {
             options.qemu.clone_from(qemu);
@@ -63,8 +69,7 @@ impl MachineConfig {
             let device = std::fs::File::options().read(true).write(true).open("/dev/kvm");
             device.context("--acceleration kvm needs /dev/kvm; load the module, and join the group kvm")?;
         }
-        let provider = HostProvider::open_with(options, self.cpu).await.context("cannot start the VM provider")?;
-        provider.set_memory_overcommit(self.memory_overcommit);
+        let provider = HostProvider::open(options).await.context("cannot start the VM provider")?;
         Ok(Arc::new(provider))
     }
 }

@@ -145,9 +145,8 @@ impl BoundGateway {
         options.renting = market.map(|market| market.gateway_service);
         options.ssh = ssh.as_ref().map(|ssh| ssh.key_routes.clone());
         let url = origin(&options.public_url);
-        let admission = gateway::start_on(listener, control_plane, vault, options, tasks)
-            .await
-            .context("cannot start the gateway")?;
+        let admission =
+            gateway::start(listener, control_plane, vault, options, tasks).await.context("cannot start the gateway")?;
         if let Some(ssh) = ssh {
             ssh.start(core, admission.clone(), tasks)?;
         }

@@ -169,7 +169,7 @@ fn serve_protocols(core: &Core, link: &Link, endpoint: &Endpoint, guest_routes: 
     let replica = core.ownership.replica().cloned();
     let routes = owners::add_route(routes, credentials, replica, link.server_key.clone(), tasks.shutdown().clone());
     endpoint.serve(links::http::ALPN, links::http::server(routes));
-    endpoint.serve(remote_disks::ALPN, core.nodes.rented_disks.handler_within(link.admission.clone()));
+    endpoint.serve(remote_disks::ALPN, core.nodes.rented_disks.handler(Some(link.admission.clone())));
 }
 
 /// Accepts connections at the server's ticket until `tasks` shuts down. With `guest_routes`, it also serves the calls

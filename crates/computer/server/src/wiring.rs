@@ -121,7 +121,7 @@ impl Core {
         tasks: &mut TaskSet,
     ) -> Result<Self> {
         // This locks the files that rented nodes have attached, so it must precede the cleanup of the image store.
-        let rented_disks = RemoteDisks::open_with(&config.state_dir, config.machines.egress.bandwidth)
+        let rented_disks = RemoteDisks::open(&config.state_dir, config.machines.egress.bandwidth)
             .await
             .context("cannot open the disks of rented nodes")?;
         let images = crate::images::prepare_store(&config).await?;
@@ -340,15 +340,9 @@ impl Core {
             [kinds::definitions(), external_secrets::definitions(), volumes::snapshots::definitions()].concat();
         let mut options = controllers::Options::new(definitions, api.logical_clusters.certificate_authority());
         options.root_ca_updates = Some(api.server.key_updates().ca_bundle());
-        let gate = Arc::new(deploy::controller::readiness_gate(informers));
-        controllers::run_with_readiness_gate(
-            &api.client,
-            informers,
-            options,
-            config.clusters.wake_timeout,
-            gate,
-            tasks,
-        );
+        options.readiness_gate = Some(controllers::ReadinessGate::new(deploy::controller::readiness_gate(informers)));
+        options.wake_timeout = Some(config.clusters.wake_timeout);
+        controllers::run(&api.client, informers, options, tasks);
         api.server.observe_controllers(informers, tasks);
         let vaults = api.secrets.vaults.clone();
         external_secrets::start(&api.client, informers, vaults, config.external_secrets.clone(), tasks);
@@ -373,7 +367,7 @@ impl Core {
         let Self { config, api, nodes, .. } = self;
         crate::volume_sizes::start(informers, api.tunnels.clone(), tasks);
         let copier = self.transfers.volume_copier();
-        let options = config.volumes.clone().with_inventory(api.inventory.clone());
+        let options = volumes::Options { records: api.inventory.clone(), ..config.volumes.clone() };
         let hosts = self.node_hosts();
         let volume_attacher = hosts.route_disks(attacher.clone(), tasks);
         let overflow = crate::images::start_overflow(config, api.server.registry(), tasks);
@@ -388,11 +382,11 @@ impl Core {
         let machine_index = MachineIndex::new(&informers.of());
         let images = Arc::new(images.with_other_hosts(hosts.image_hosts(machine_index.clone())));
         api.node_services.publish(NodeServices {
-            volumes: volumes::start_with_limits(
+            volumes: volumes::start(
                 &api.client,
                 informers,
                 volume_attacher,
-                Some(copier),
+                copier,
                 options,
                 api.settings.account_limits(),
                 tasks,

@@ -251,8 +251,8 @@ impl Transfers {
         let (store, vault) = (self.registry.store().clone(), self.external_vault.clone());
         let volumes = self.volumes.clone();
         let archive = match id.map(|id| self.backup_omissions.start(id)) {
-            Some(record) => backup::server::backup_with_omissions(store, vault, volumes, key, record).await,
-            None => backup::server::backup_with_vault(store, vault, volumes, key).await,
+            Some(record) => backup::server::backup(store, vault, volumes, key, Some(Box::new(record))).await,
+            None => backup::server::backup(store, vault, volumes, key, None).await,
         };
         archive.map_err(api_error)
     }

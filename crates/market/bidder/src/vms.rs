@@ -307,7 +307,7 @@ fn termination_reason(reason: VmEndReason) -> TerminationReason {
 
 /// Returns the settings of the node that a request asks for, or `None` if it is for a plain VM.
 pub(crate) fn node_settings(vm: &Vm) -> Option<LinkBoot> {
-    cloud_config::recognise_for(&vm.user_data, vm.architecture()?)
+    cloud_config::recognise(&vm.user_data, vm.architecture()?)
 }
 
 /// Determines the workload of a request, or explains why this bidder cannot serve it.
@@ -351,7 +351,7 @@ mod tests {
             agent_sha256: "0".repeat(64),
             relay_ca_pem: None,
         };
-        Vm { user_data: cloud_config::render(&link).unwrap(), ..Vm::default() }
+        Vm { user_data: cloud_config::render(&link, node_api::Architecture::Amd64).unwrap(), ..Vm::default() }
     }
 
     #[test]

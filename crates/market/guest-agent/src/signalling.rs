@@ -97,7 +97,7 @@ impl Session {
             tracing::warn!(%error, "the bidder did not forward a UDP port");
             None
         });
-        let socket = Socket::bind(self.offer.stun_server.as_deref()).await?;
+        let socket = Socket::bind(None, self.offer.stun_server.as_deref()).await?;
         Peer::answer(&self.offer.sdp, self.certificate.clone(), socket, forwarded)
     }
 

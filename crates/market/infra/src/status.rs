@@ -109,7 +109,7 @@ pub(crate) struct ContractStatus {
     /// An explanation of the phase.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) message: Option<String>,
-    /// The name of the VM in the run request commands.
+    /// The name of the VM in the `vm` commands.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) rental: Option<String>,
     /// The DID of the bidder that has won.

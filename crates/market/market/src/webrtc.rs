@@ -39,7 +39,7 @@ impl Network {
 
     async fn bind_webrtc_socket(&self, address: Option<Ipv4Addr>) -> Result<Socket> {
         let stun_server = self.webrtc.stun_server.lock().clone();
-        Socket::bind_to(address, stun_server.as_deref()).await.map_err(connection_error)
+        Socket::bind(address, stun_server.as_deref()).await.map_err(connection_error)
     }
 
     /// Runs a negotiated connection to an untrusted peer.

@@ -86,7 +86,6 @@ impl Rentals {
 mod tests {
     use super::*;
     use crate::WebRtcTunnel;
-    use ingress_relay::GuestTunnels;
 
     const PATH: &str = "/etc/socialweb-guest-agent/tunnels.json";
 
@@ -96,9 +95,8 @@ mod tests {
             let (mut config, mut request) = (CloudConfig::default(), Request::new("vm"));
             request.tunnels.push(Tunnel { tag: "web".into(), port: 80, server: server.map(String::from) });
             configure(&mut config, &request, default.as_ref())?;
-            // The guest agent reads the file with this type.
-            let file: GuestTunnels = serde_json::from_str(config.file(PATH).unwrap()).unwrap();
-            Ok(file.tunnels.iter().map(|tunnel| tunnel.server.to_string()).collect())
+            let file = tunnels::Config::parse(config.file(PATH).unwrap()).unwrap();
+            Ok(file.tunnels.into_iter().filter_map(|tunnel| tunnel.server).collect())
         };
         let default = || Some(RelayUrl::localhost(8080));
         assert_eq!(render(None, default()).unwrap(), ["http://localhost:8080"]);

@@ -44,7 +44,7 @@ pub(crate) fn build(
     let vm = Vm {
         // `role` becomes part of the subject of the VM's workload token, so it must be unique.
         role: format!("node-{}", request.id),
-        user_data: node_api::cloud_config::render_for(&boot, agent.architecture).map_err(|error| error.to_string())?,
+        user_data: node_api::cloud_config::render(&boot, agent.architecture).map_err(|error| error.to_string())?,
         cpus: Some(request.cpus),
         mem: Some(format_size(request.memory_mib)),
         disk: provision_options.disk_mib.map(format_size),

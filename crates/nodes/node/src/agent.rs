@@ -99,7 +99,7 @@ async fn run_tasks(platform: Platform) -> Result<Infallible, BoxError> {
     let identity = join::obtain_certificate(&config, secret).await?;
     let transport = Arc::new(NodeTransport::new(config.clone(), identity)?);
     let client_options = ClientOptions { user_agent: "socialweb-node", ..ClientOptions::default() };
-    let client = Client::with_options(transport.clone(), config.cluster.as_str(), client_options);
+    let client = Client::new(transport.clone(), config.cluster.as_str()).with_limits(client_options);
     let machine = MachineInfo::observe(node_ip.to_string(), init::STATE_DIR);
     let node = JoinedNode {
         config,

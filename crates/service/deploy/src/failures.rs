@@ -37,7 +37,7 @@ impl Failure {
     /// Whether this failure of the scaler keeps the Pod with this name from getting a node.
     pub(crate) fn blocks_pod(&self, name: &str) -> bool {
         !POD_OBSTACLES.contains(&self.reason.as_str())
-            || api::released_messages::is_about_pod(&self.message, NAMESPACE, name)
+            || api::stored_messages::is_about_pod(&self.message, NAMESPACE, name)
     }
 }
 

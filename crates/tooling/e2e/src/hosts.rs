@@ -75,7 +75,7 @@ pub fn with_hub_without_vms(test: impl FnOnce(&Hub) -> Result<()>) -> Result<()>
 fn fill_kernel_cache() -> Result<()> {
     let (artifacts, state_dir) = (Artifacts::from_environment()?, tempfile::tempdir()?);
     let mut command = Command::new(&artifacts.program);
-    command.arg("prepare-host").env("SOCIALWEB_AGENT", &artifacts.agent).env("SOCIALWEB_STATE", state_dir.path());
+    command.args(["host", "prepare"]).env("SOCIALWEB_AGENT", &artifacts.agent).env("SOCIALWEB_STATE", state_dir.path());
     program::run(&mut command, b"", 2 * WAIT_TIMEOUT)?.ok().map(drop)
 }
 

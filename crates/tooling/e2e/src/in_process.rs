@@ -5,7 +5,6 @@ use crate::wait::WAIT_TIMEOUT;
 use anyhow::{Context, Result};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use server::Providers;
 use std::path::Path;
 use std::thread;
 use std::time::Duration;
@@ -34,16 +33,15 @@ impl InProcess {
     pub(crate) fn server(flags: &[String], log_file: &Path) -> Result<Self> {
         Self::start(log_file, async || {
             let config = socialweb_computer::server_config(flags)?;
-            let options = socialweb_computer::server_options(flags)?;
-            Ok(server::start_with(config, options, Providers::default()).await?.stop().boxed())
+            Ok(server::start(config).await?.stop().boxed())
         })
     }
 
     /// Starts a bidder with the flags of `bidder run`.
     pub(crate) fn bidder(flags: &[String], log_file: &Path) -> Result<Self> {
         Self::start(log_file, async || {
-            let (config, options) = socialweb_computer::bidder_config(flags)?;
-            Ok(server::bidder::start(&config, &options, Providers::default()).await?.stop().boxed())
+            let config = socialweb_computer::bidder_config(flags)?;
+            Ok(bidder_server::start(&config).await?.stop().boxed())
         })
     }
 

@@ -155,7 +155,7 @@ impl RentalEnv {
 
     /// Runs a shell command in a rented VM, through `vm ssh`. A nonzero exit status is not an error.
     pub fn ssh(&self, name: &str, command: &str) -> Result<CommandOutput> {
-        self.run(&["run", "request", "ssh", name, "--", command], b"")
+        self.run(&["vm", "ssh", name, "--", command], b"")
     }
 
     /// Runs the tenant's CLI with arguments that may contain spaces, and with enough time to boot a VM.

@@ -36,7 +36,7 @@ impl SharedFiles {
     /// Starts a replica for the first time. `mount` replaces the shared directory `clusters`.
     pub fn start_replica(&self, replica: &TestEnv, mount: Option<&Path>) -> Result<()> {
         if !fs::exists(&self.key_file)? {
-            replica.run(&["key", "generate", &self.key_file])?;
+            replica.run(&["admin", "key", "generate", &self.key_file])?;
         }
         let link = server::state(replica.directory()).join("clusters");
         std::os::unix::fs::symlink(mount.unwrap_or(&self.clusters), link)?;
@@ -80,7 +80,7 @@ pub fn clients_of(kubectl: &Kubectl, addresses: &[SocketAddr]) -> Result<Vec<Cli
 
 /// The replicas that the `status` command lists, or none if it fails.
 fn status(replica: &TestEnv) -> Vec<Value> {
-    let status = replica.run(&["status", "-o", "json"]).unwrap_or_default();
+    let status = replica.run(&["admin", "status", "-o", "json"]).unwrap_or_default();
     let status: Value = serde_json::from_str(&status).unwrap_or_default();
     status["replicas"].as_array().cloned().unwrap_or_default()
 }

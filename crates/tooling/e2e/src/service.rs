@@ -39,7 +39,7 @@ impl Candidate {
 
     /// Returns the command line that upgrades to it.
     pub fn upgrade(&self) -> String {
-        format!("upgrade --binary {} --sha256 {}", self.path.display(), self.sha256)
+        format!("service upgrade --binary {} --sha256 {}", self.path.display(), self.sha256)
     }
 }
 
@@ -143,7 +143,7 @@ impl ServiceHost {
 
     /// Returns the HostProcess objects that `service list` prints for a role and a type, such as `VM`.
     pub fn processes(&self, role: &str, type_: &str) -> Result<Vec<Value>> {
-        let mut processes: Vec<Value> = serde_json::from_value(self.json("units list")?["processes"].take())?;
+        let mut processes: Vec<Value> = serde_json::from_value(self.json("service list")?["processes"].take())?;
         processes.retain(|process| process["spec"]["role"] == role && process["spec"]["type"] == type_);
         Ok(processes)
     }
@@ -208,10 +208,10 @@ impl ServiceHost {
         );
         // The command asks for the disk, the guest image and vouches. It rejects `large` and `/no/image`.
         let answers = format!("large\n40Gi\n/no/image\nnone\n{}\n\n", network.account(TENANT_HANDLE)?.handle);
-        let install = format!("install bidder --guided --config-file {}", self.write("bidder.toml", &config)?);
+        let install = format!("service install bidder --guided --config-file {}", self.write("bidder.toml", &config)?);
         self.run_with_input(&install, "--root", &self.root, answers.as_bytes())?.ok()?;
         ensure!(account.records("sh.tangled.graph.vouch")?.len() == 1, "the bidder has not vouched");
-        let summary = self.run("install bidder")?.ok()?;
+        let summary = self.run("service install bidder")?.ok()?;
         ensure!(summary.contains("is already running") && summary.contains("bidder vouch ACCOUNT"), "{summary}");
         let status = self.run_program("bidder status", "--state-dir", &self.state("bidder"))?.ok()?;
         ensure!(status.contains(&account.did.to_string()), "the bidder has not signed in: {status}");
@@ -228,7 +228,7 @@ impl Drop for ServiceHost {
             if let Ok(log) = fs::read_to_string(self.path(&format!("/var/log/socialweb-computer/{role}/server.log"))) {
                 eprintln!("--- log of the {role}:\n{log}");
             }
-            if let Err(error) = self.run(&format!("uninstall {id} --kill-vms")).and_then(CommandOutput::ok) {
+            if let Err(error) = self.run(&format!("service uninstall {id} --kill-vms")).and_then(CommandOutput::ok) {
                 eprintln!("cannot uninstall the {role}: {error:#}");
             }
         }

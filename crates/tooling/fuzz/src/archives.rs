@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 use backup::archive::{Kind, Reader, Record, Writer};
-use backup::volumes::{Attachments, Limits, Volumes};
+use backup::volumes::{Attachments, ChangeRequest, Changes, Limits, Volumes};
 use backup::{Disk, Result};
 use flate2::Compression;
 use flate2::read::DeflateDecoder;
@@ -75,8 +75,8 @@ pub(crate) fn run(input: &[u8]) {
     let disk = Disk { state_dir, min_free_bytes: 0, shutdown: Shutdown::new() };
     let runtime = crate::paused_runtime();
     let _guard = runtime.enter();
-    if let Ok(summary) = backup::server::restore(open(), &Memory::default(), &disk) {
-        assert_eq!(backup::server::verify(open()).ok(), Some(summary));
+    if let Ok(report) = backup::server::restore(&mut open(), &Memory::default(), &disk, &[]) {
+        assert_eq!(backup::server::inspect(&mut open()).ok().map(|inspected| inspected.summary), Some(report.summary));
     }
     let _ = import_volumes(open(), disk);
     let file_count = directory.path().read_dir().expect("the directory is readable").count();
@@ -118,6 +118,14 @@ impl Attachments for NoNodes {
     }
 
     async fn copy_writes(&self, _: &str, _: &[(PathBuf, Arc<File>)]) -> io::Result<Vec<PathBuf>> {
+        Ok(Vec::new())
+    }
+
+    async fn clusters_with_nodes(&self) -> io::Result<Vec<String>> {
+        Ok(Vec::new())
+    }
+
+    async fn take_changes(&self, _: &str, _: &[ChangeRequest], _: u64) -> io::Result<Vec<(PathBuf, Changes)>> {
         Ok(Vec::new())
     }
 }

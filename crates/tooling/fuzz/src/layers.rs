@@ -25,7 +25,7 @@ pub(crate) fn run(input: &[u8]) {
 
     let file = memory_file();
     file.write_all_at(&blobs[0], 0).expect("the file is writable");
-    let _ = Archive::open(file, &options).and_then(|archive| archive.images(&options));
+    let _ = Archive::open(file, &options).and_then(|archive| archive.images(node_api::Architecture::NATIVE, &options));
 
     let mut layers = Vec::new();
     for blob in &blobs {

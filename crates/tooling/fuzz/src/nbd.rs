@@ -31,7 +31,9 @@ pub(crate) fn run(input: &[u8]) {
     let (requests, replies) = (parts[0], parts.get(1).copied().unwrap_or_default());
     let directory = crate::scratch_directory();
     crate::paused_runtime().block_on(async {
-        let disks = RemoteDisks::open(directory.path()).await.expect("the server starts");
+        let disks = RemoteDisks::open(directory.path(), compute_api::BandwidthLimits::default())
+            .await
+            .expect("the server starts");
         let writable = serve(&disks, &directory.path().join("volume"), DiskAccess::ReadWrite, requests).await;
         assert_eq!(writable.len(), DISK_BYTES, "the size of a disk has changed");
         let read_only = serve(&disks, &directory.path().join("image"), DiskAccess::ReadOnly, requests).await;
@@ -60,8 +62,6 @@ async fn forward(requests: &[u8], replies: &[u8], has_write_cache: bool) {
     let mut first_stream = Some(replies);
     let connect = || std::future::ready(Ok(join(first_stream.take().unwrap_or(&[0]), sink())));
     let socket = join(from_kernel, sink());
-    let _ = match has_write_cache {
-        true => client::forward_with_write_cache(socket, "token", connect).await,
-        false => client::forward(socket, "token", connect).await,
-    };
+    let mode = if has_write_cache { client::Mode::WriteBack } else { client::Mode::WriteThrough };
+    let _ = client::forward(socket, "token", mode, connect).await;
 }

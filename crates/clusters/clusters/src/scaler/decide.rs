@@ -449,7 +449,7 @@ impl Planner<'_> {
     fn summarize(&mut self) {
         let mut blocked = std::mem::take(&mut self.decision.scale_out.blocked);
         if let Some((pod, obstacle)) = blocked.first() {
-            let subject = api::released_messages::pod_subject(namespace(&pod.metadata), name(&pod.metadata));
+            let subject = api::stored_messages::pod_subject(namespace(&pod.metadata), name(&pod.metadata));
             let message = format!("{subject} is pending: {obstacle}");
             self.set_status(matches!(obstacle, Obstacle::BackingOff { .. }), obstacle.reason(), message);
         }

@@ -56,7 +56,7 @@ pub(super) struct Notice {
 impl Notice {
     /// The message for the Cluster's status and Events.
     pub(super) fn message_with_pod(&self) -> String {
-        let subject = api::released_messages::pod_subject(namespace(&self.pod.metadata), name(&self.pod.metadata));
+        let subject = api::stored_messages::pod_subject(namespace(&self.pod.metadata), name(&self.pod.metadata));
         format!("{subject}: {}", self.message)
     }
 }

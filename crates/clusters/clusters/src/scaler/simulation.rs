@@ -160,13 +160,16 @@ pub(super) fn termination_deadline(pod: &Pod) -> Option<i64> {
 /// Whether [`new_node`] has a label with this key. The scaler starts no node for a Pod that needs another label.
 pub(crate) fn is_label_of_new_nodes(key: &str) -> bool {
     let is_ceiling = CEILING_LABELS.iter().any(|(_, label)| *label == key);
-    is_ceiling || key == SIZE_LABEL || key == POD_LIMIT_LABEL || node_api::node_labels("").contains_key(key)
+    is_ceiling
+        || key == SIZE_LABEL
+        || key == POD_LIMIT_LABEL
+        || node_api::node_labels("", node_api::Architecture::Amd64).contains_key(key)
 }
 
 /// The Node that the agent of a new machine registers.
 pub(super) fn new_node(name: &str, machine_type: MachineType, settings: &Settings) -> Arc<Node> {
     let MachineType { size, architecture } = machine_type;
-    let mut labels = node_api::node_labels_for(name, architecture);
+    let mut labels = node_api::node_labels(name, architecture);
     labels.insert(SIZE_LABEL.to_owned(), size.to_label());
     labels.extend(settings.node_labels());
     let allocatable =

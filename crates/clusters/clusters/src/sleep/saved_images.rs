@@ -73,6 +73,10 @@ mod tests {
 
     #[async_trait]
     impl ImageKeeper for SlowKeeper {
+        async fn find_on_host(&self, _: &str, _: BTreeSet<String>) -> std::io::Result<BTreeSet<String>> {
+            Ok(BTreeSet::new())
+        }
+
         async fn keep(&self, _: &str, images: Vec<RunningImage>) -> Result<(), KeepError> {
             timeout(Duration::from_secs(20), sleep_until(self.copied_at)).await.map_err(|_| KeepError::Copying)?;
             *self.kept.lock() = images;

@@ -89,7 +89,7 @@ pub async fn check_link_discovery(link: &links::Options) -> Option<Finding> {
 
 /// Asks a `--stun-server` for this host's address.
 pub async fn check_stun(server: &str) -> Finding {
-    let socket = data_channels::Socket::bind(Some(server)).await;
+    let socket = data_channels::Socket::bind(None, Some(server)).await;
     match socket.ok().and_then(|socket| socket.public_address()) {
         Some(address) => Finding::ok("stun-server", format!("{server} sees this host at {}", address.ip())),
         // Clients and VMs on other hosts may still reach it.

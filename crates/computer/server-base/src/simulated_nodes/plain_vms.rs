@@ -25,6 +25,10 @@ impl SimulatedVms {
 
 #[async_trait]
 impl VmProvider for SimulatedVms {
+    fn boots_other_images(&self) -> bool {
+        false
+    }
+
     async fn start_vm(&self, request: &VmRequest) -> Result<(), ProvisionError> {
         let path = self.directory.join(&request.id.0);
         if path.exists() {

@@ -118,7 +118,7 @@ impl Api {
             .connect(cluster_objects(), api::VAULT, Arc::new(secrets.clone()))
             .connect(cluster_objects(), api::requests::SUBRESOURCE, request_logs.clone())
             .connect(kinds::gateways(), kinds::BIDDERS_SUBRESOURCE, bidders)
-            .connect(pods(), "log", streams::log_with_retained(&tunnels, Arc::new(ArchiveReader(logs.clone()))))
+            .connect(pods(), "log", streams::log(&tunnels, Arc::new(ArchiveReader(logs.clone()))))
             .connect(pods(), "exec", streams::exec(&tunnels))
             .connect(pods(), "attach", streams::attach(&tunnels))
             .connect(pods(), "portforward", streams::port_forward(&tunnels))
@@ -130,7 +130,7 @@ impl Api {
             .build();
         // The stored limits must apply to the first request.
         let settings = LiveSettings::start(config, application, &server, tasks).await?;
-        server.spawn_on(listener.socket, tasks);
+        server.spawn(listener.socket, tasks);
 
         let client = Client::wildcard(Arc::new(server.local(controller_user())));
         let inventory = crate::inventory::open(config, &storage.store).await;

@@ -14,7 +14,7 @@ use api::{Cluster, Workspace};
 use async_trait::async_trait;
 use atproto::{Did, Handle, Secret};
 use controller_runtime::{CallBudget, Client, Patch, Transport};
-use gateway::{Account, ControlPlane, ErrorKind, MemberAccess, Result};
+use gateway::{Account, AccountDirectory, ControlPlane, ErrorKind, MemberAccess, Result};
 use serde_json::json;
 use server_base::accounts::OwnedAccounts;
 use server_base::kubeconfig;
@@ -60,21 +60,47 @@ fn logical_cluster(cluster: &Cluster) -> &str {
 }
 
 #[async_trait]
-impl ControlPlane for LocalControlPlane {
+impl AccountDirectory for LocalControlPlane {
     async fn account(&self, did: &Did) -> Result<Option<Account>> {
         Ok(self.accounts.get(did.as_str()).await?.map(|workspace| to_account(did, &workspace)))
     }
 
+    async fn owned_account_dids(&self) -> Result<Vec<Did>> {
+        Ok(self.owned_accounts.list().await.iter().filter_map(|workspace| workspace.did()?.parse().ok()).collect())
+    }
+
+    async fn denial(&self, did: &Did) -> Result<Option<Denial>> {
+        Ok(self.accounts.denial(did.as_str()).await?)
+    }
+
+    fn workspace_client(&self, account: &Account) -> Client {
+        self.accounts.workspace_client(account.did.as_str())
+    }
+
+    async fn all_clusters(&self, account: &Account) -> Result<Vec<Cluster>> {
+        let logical_clusters = self.usage.registry.account_clusters(&self.account_id(account).await?).await?;
+        let workspaces: std::collections::BTreeSet<_> =
+            logical_clusters.iter().map(|name| api::account::workspace_of(name)).collect();
+        let (client, mut clusters) = (self.workspace_client(account), Vec::new());
+        for workspace in workspaces {
+            clusters.extend(client.cluster(workspace).list::<Cluster>("", &Default::default()).await?);
+        }
+        Ok(clusters)
+    }
+
+    fn root_client(&self) -> Client {
+        self.root.clone()
+    }
+}
+
+#[async_trait]
+impl ControlPlane for LocalControlPlane {
     async fn ensure_account(&self, did: &Did, handle: Option<&Handle>) -> Result<Account> {
         Ok(to_account(did, &self.accounts.ensure(did.as_str(), handle.map(Handle::as_str)).await?))
     }
 
     async fn account_dids(&self) -> Result<Vec<Did>> {
         Ok(self.accounts.list().await?.iter().filter_map(|workspace| workspace.did()?.parse().ok()).collect())
-    }
-
-    async fn owned_account_dids(&self) -> Result<Vec<Did>> {
-        Ok(self.owned_accounts.list().await.iter().filter_map(|workspace| workspace.did()?.parse().ok()).collect())
     }
 
     async fn usage(&self, account: &Account) -> Result<AccountUsage> {
@@ -100,10 +126,6 @@ impl ControlPlane for LocalControlPlane {
         Ok(self.accounts.call_budget(account.did.as_str()).await?)
     }
 
-    async fn denial(&self, did: &Did) -> Result<Option<Denial>> {
-        Ok(self.accounts.denial(did.as_str()).await?)
-    }
-
     async fn deny(&self, did: &Did, reason: Denial) -> Result<()> {
         Ok(self.accounts.deny(did.as_str(), reason).await?)
     }
@@ -112,41 +134,22 @@ impl ControlPlane for LocalControlPlane {
         Ok(self.accounts.lift_denial(did.as_str(), Denial::User).await?)
     }
 
-    fn workspace_client(&self, account: &Account) -> Client {
-        self.accounts.workspace_client(account.did.as_str())
-    }
-
-    async fn all_clusters(&self, account: &Account) -> Result<Vec<Cluster>> {
-        let logical_clusters = self.usage.registry.account_clusters(&self.account_id(account).await?).await?;
-        let workspaces: std::collections::BTreeSet<_> =
-            logical_clusters.iter().map(|name| api::account::workspace_of(name)).collect();
-        let (client, mut clusters) = (self.workspace_client(account), Vec::new());
-        for workspace in workspaces {
-            clusters.extend(client.cluster(workspace).list::<Cluster>("", &Default::default()).await?);
-        }
-        Ok(clusters)
-    }
-
     fn owner_client(&self, account: &Account, cluster: &Cluster) -> Client {
         let logical_name = logical_cluster(cluster);
         Client::new(Arc::new(self.accounts.owner_transport(logical_name, account.did.as_str())), logical_name)
     }
 
-    fn owner_transport(&self, account: &Account, cluster: &Cluster) -> Option<Arc<dyn Transport>> {
-        Some(Arc::new(self.accounts.owner_transport(logical_cluster(cluster), account.did.as_str())))
+    fn owner_transport(&self, account: &Account, cluster: &Cluster) -> Arc<dyn Transport> {
+        Arc::new(self.accounts.owner_transport(logical_cluster(cluster), account.did.as_str()))
     }
 
-    fn member_access(&self) -> Option<Arc<dyn MemberAccess>> {
+    fn member_access(&self) -> Arc<dyn MemberAccess> {
         let members = Members {
             accounts: self.accounts.clone(),
             api_origin: self.api_origin.clone(),
             ca_pem: self.ca_pem.clone(),
         };
-        Some(Arc::new(members))
-    }
-
-    fn root_client(&self) -> Option<Client> {
-        Some(self.root.clone())
+        Arc::new(members)
     }
 
     fn server_url(&self, account: &Account, cluster_name: &str) -> String {

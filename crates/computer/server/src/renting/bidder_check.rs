@@ -52,7 +52,7 @@ pub(super) fn register(
             };
             let mut calls = Vec::new();
             let mut uncalled = Vec::from_iter(omission);
-            for probe in network.try_probe_bidders().await {
+            for probe in network.probe_bidders().await {
                 match probe {
                     Ok(market::BidderProbe { bidder, is_configured, heartbeat_at, failure, .. }) => {
                         calls.push(Call { bidder, is_configured, heartbeat_at, failure });

@@ -118,10 +118,6 @@ impl Workload for ShardWorkload {
         self.start_leader(shards).await
     }
 
-    fn follows_shards(&self) -> bool {
-        true
-    }
-
     async fn shrink(&mut self, shards: Shards) -> Result<(), BoxError> {
         self.core.ownership.set_loaded(shards);
         if !shards.contains(Shard::ROOT) {

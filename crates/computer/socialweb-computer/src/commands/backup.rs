@@ -216,7 +216,7 @@ pub(crate) async fn restore(paths: &Paths, output: Format, options: RestoreOptio
     };
     let status = StatusLine::start(if options.verify_only { "verifying the backup" } else { "restoring the backup" });
     let report = match &state_dir {
-        None => runtime::spawn_blocking(move || Ok((backup::server::inspect_from(&mut *records)?, Vec::new()))).await?,
+        None => runtime::spawn_blocking(move || Ok((backup::server::inspect(&mut *records)?, Vec::new()))).await?,
         Some(state_dir) => restore_into(state_dir, key_file, records, purpose, origin).await,
     };
     drop(status);
@@ -330,7 +330,7 @@ async fn extract(
     };
     // All handles of the store are dropped here, so it is closed before its directory is moved.
     let target = store.clone();
-    let restore = move || backup::server::restore_from(&mut *records, &*target, &disk, &skipped_prefixes);
+    let restore = move || backup::server::restore(&mut *records, &*target, &disk, &skipped_prefixes);
     let report = runtime::spawn_blocking(restore).await??;
     if let Purpose::Replacement { server, generation, created_at } = purpose {
         transfers::backups::record_predecessor(&*store, server, generation, created_at).await?;

@@ -13,8 +13,7 @@ use std::time::Instant;
 pub(crate) async fn run(paths: &Paths, output: Format, vm_flags: MachineOptions) -> Result<ExitCode> {
     let started = Instant::now();
     let options = serve::host_options(paths, &vm_flags)?;
-    let prepare =
-        move || microvm::prepare_with(&options, server_base::machines::default_node_size(), vm_flags.cpu.features());
+    let prepare = move || microvm::prepare_host(&options, server_base::machines::default_node_size());
     let status = StatusLine::start("preparing the guest kernel and the VM snapshot");
     let snapshot_error = tokio::task::spawn_blocking(prepare).await??;
     drop(status);

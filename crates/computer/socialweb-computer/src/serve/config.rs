@@ -43,7 +43,6 @@ pub(crate) fn server_config(paths: &Paths, mut flags: ServeOptions) -> Result<Co
     let state_dir = paths.state()?;
     let mut volumes = volumes::Options::new(state_dir.clone());
     volumes.max_cluster_bytes = bytes(flags.max_cluster_storage);
-    volumes.account_limits = flags.account_limits.limits().resources();
     let mut external_secrets = external_secrets::Options::default();
     external_secrets.allowed_networks.clone_from(&flags.secret_store_networks);
     let clusters = clusters(&flags);

@@ -51,7 +51,8 @@ impl Client {
 
         let expected_candidates = usize::from(forwarded.is_some());
         let certificate = data_channels::generate_certificate().unwrap();
-        let (guest, answer) = Peer::answer(&offer, certificate, Socket::bind(None).await.unwrap(), forwarded).unwrap();
+        let (guest, answer) =
+            Peer::answer(&offer, certificate, Socket::bind(None, None).await.unwrap(), forwarded).unwrap();
         assert_eq!(answer.lines().filter(|line| is_candidate(line)).count(), expected_candidates);
         let mut transports = Transports::default();
         transports.add("failed", |_| async { Err("unreachable".into()) });

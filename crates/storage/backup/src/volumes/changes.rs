@@ -100,7 +100,7 @@ impl Volumes {
         marks.retain(|marks| is_image_name(&marks.name));
         let (requests, free_bytes) = blocking(move || {
             let request = |Marks { name, since, next }| {
-                Ok(ChangeRequest::new(directory.join(name), since, next, Arc::new(disk.scratch_file()?)))
+                Ok(ChangeRequest { file: directory.join(name), since, next, copy: Arc::new(disk.scratch_file()?) })
             };
             let requests = marks.into_iter().map(request).collect::<Result<Vec<_>>>()?;
             Ok((requests, content::free_bytes(&File::open(&disk.state_dir)?)?.saturating_sub(disk.min_free_bytes)))

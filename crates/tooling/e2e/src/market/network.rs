@@ -49,7 +49,8 @@ impl Network {
 
     /// Starts the servers on free ports, with the accounts and records in `directory`.
     pub fn stored(directory: &Path) -> Result<Self> {
-        let store = block_on(server::encryption::open_store(directory, None))?;
+        let store =
+            block_on(server_base::encryption::open_store(directory, None, store::embedded::Options::default()))?;
         Self::on_store(store, Ipv4Addr::LOCALHOST, |_| ())
     }
 

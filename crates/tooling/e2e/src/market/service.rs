@@ -33,7 +33,7 @@ impl Launch {
     }
 }
 
-/// A `socialweb-computer run ROLE` in a temporary working directory. Dropping it kills the process.
+/// A bidder or a link relay in a temporary working directory. Dropping it kills the process.
 pub(super) struct Service {
     program: PathBuf,
     role: &'static str,
@@ -73,7 +73,8 @@ impl Service {
         let log_offset = self.log().len();
         let log = File::options().create(true).append(true).open(self.log_file())?;
         let mut command = self.command();
-        command.args(["run", self.role]).args(&self.launch.flags).args(extra_flags);
+        let subcommand = if self.role == "relay" { "link" } else { "run" };
+        command.args([self.role, subcommand]).args(&self.launch.flags).args(extra_flags);
         let mut slot = self.child.borrow_mut();
         let child = slot.insert(command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?);
         let (ready_pattern, mut matched) = (Regex::new(ready_pattern)?, None);

@@ -282,10 +282,7 @@ fn flags_that_would_waste_money_are_refused() -> Result<()> {
         let directory = tempfile::tempdir()?;
         let state_flag = format!("--state={}", directory.path().display());
         let flags = Vec::from_iter(line.split(' ').chain([state_flag.as_str()]));
-        let validate = || {
-            let cloud = socialweb_computer::server_options(&flags)?.cloud.context("no cloud")?;
-            cloud.validate(&socialweb_computer::server_config(&flags)?)
-        };
+        let validate = || socialweb_computer::server_config(&flags)?.validate();
         Ok(format!("{:#}", validate().err().with_context(|| format!("{line} is accepted"))?))
     };
     let capped = "--cloud=hetzner --cloud-region=fsn1 --cloud-max-nodes=1";

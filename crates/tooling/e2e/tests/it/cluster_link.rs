@@ -62,11 +62,11 @@ fn invalid_link_and_relay_flags_are_explained() -> Result<()> {
         (format!("serve --link-relay {address}"), "starts with https://"),
         (format!("serve --link-relay http://user:password@{address}"), "no credentials"),
         (format!("serve --link-relay https://{address} --link-relay-ca key.pem"), "no private key"),
-        (format!("run relay --listen {address}"), "Address already in use"),
-        (format!("run relay --listen {address} --tls-cert key.pem"), "--tls-key"),
-        (format!("run relay --listen {address} --tls-cert key.pem --tls-key key.pem"), "cannot load key.pem"),
-        (format!("run relay --listen {address} --client-rate-limit 8Gi"), "4095Mi"),
-        (format!("run relay --listen {address} --admit k8s.example.com"), "kubectl get clusterlink"),
+        (format!("relay link --listen {address}"), "Address already in use"),
+        (format!("relay link --listen {address} --tls-cert key.pem"), "--tls-key"),
+        (format!("relay link --listen {address} --tls-cert key.pem --tls-key key.pem"), "cannot load key.pem"),
+        (format!("relay link --listen {address} --client-rate-limit 8Gi"), "4095Mi"),
+        (format!("relay link --listen {address} --admit k8s.example.com"), "kubectl get clusterlink"),
     ] {
         let mut command = std::process::Command::new(&program);
         command.args(line.split(' ')).current_dir(&directory).env("SOCIALWEB_STATE", directory.path());

@@ -63,10 +63,10 @@ fn a_merged_kubeconfig_follows_the_server_to_another_address() -> Result<()> {
 #[test]
 fn an_unreadable_state_directory_is_not_reported_as_a_stopped_server() -> Result<()> {
     let (program, state_dir) = (Artifacts::from_environment()?.program, tempfile::tempdir()?);
-    let stopped = Command::new(&program).arg("status").arg("--state").arg(state_dir.path()).output()?;
+    let stopped = Command::new(&program).args(["admin", "status"]).arg("--state").arg(state_dir.path()).output()?;
     ensure!(stopped.status.code() == Some(3), "expected the exit code for a stopped server: {stopped:?}");
     fs::set_permissions(state_dir.path(), Permissions::from_mode(0o000))?;
-    for arguments in [&["status"][..], &["cluster", "list"]] {
+    for arguments in [&["admin", "status"][..], &["cluster", "list"]] {
         let mut command = Command::new("setpriv");
         if fs::read_dir(state_dir.path()).is_ok() {
             // Root ignores file modes unless it drops its capabilities.

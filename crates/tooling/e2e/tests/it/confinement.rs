@@ -23,8 +23,9 @@ fn run_on_host(script: &str) -> Result<Vec<u8>> {
 }
 
 fn prepare_host(artifacts: &Artifacts) -> Result<()> {
-    let output = Command::new(&artifacts.program).args(["prepare-host", "--agent"]).arg(&artifacts.agent).output()?;
-    ensure!(output.status.success(), "prepare-host failed: {output:?}");
+    let output =
+        Command::new(&artifacts.program).args(["host", "prepare", "--agent"]).arg(&artifacts.agent).output()?;
+    ensure!(output.status.success(), "host prepare failed: {output:?}");
     Ok(())
 }
 
@@ -96,7 +97,7 @@ fn check_egress(artifacts: Artifacts) -> Result<()> {
     ensure!(fs::metadata(&vmm_proc_dir)?.uid() >= 0x7000_0000, "the VMM's UID is not in the range reserved for VMs");
     ensure!(
         check_host_finding(&env, &artifacts.agent, "isolation")?["severity"] == "ok",
-        "check-host reports incomplete isolation"
+        "host check reports incomplete isolation"
     );
     let has_cgroup = fs::read_to_string(vmm_proc_dir.join("cgroup"))?.contains("/socialweb-sw-");
     let limits = check_host_finding(&env, &artifacts.agent, "cgroup limits")?;
@@ -167,7 +168,7 @@ fn check_vmm_sandbox(env: &TestEnv) -> Result<PathBuf> {
 /// Runs `host check` and returns the finding with this name.
 fn check_host_finding(env: &TestEnv, agent: &Path, name: &str) -> Result<Value> {
     let agent = format!("--agent={}", agent.display());
-    let findings: Vec<Value> = serde_json::from_str(&env.run(&["check-host", "-o=json", &agent])?)?;
+    let findings: Vec<Value> = serde_json::from_str(&env.run(&["host", "check", "-o=json", &agent])?)?;
     findings.into_iter().find(|finding| finding["name"] == name).context("no such finding")
 }
 
@@ -190,7 +191,7 @@ fn a_gateway_or_bidder_that_cannot_confine_vms_needs_a_flag() -> Result<()> {
     let network = e2e::gateway::local_network()?;
     let (gateway, plc) = ("--gateway-listen=127.0.0.1:0", format!("--plc-url={}", network.plc_url()));
     let bidder = format!(
-        "run bidder --cpus=1 --memory=1Gi --disk=20Gi --local-repository=127.0.0.1:0 --link-relay={}",
+        "bidder run --cpus=1 --memory=1Gi --disk=20Gi --local-repository=127.0.0.1:0 --link-relay={}",
         network.relay_url()
     );
     for server in [format!("serve {gateway}"), bidder] {
@@ -199,7 +200,7 @@ fn a_gateway_or_bidder_that_cannot_confine_vms_needs_a_flag() -> Result<()> {
             ensure!(message.contains(expected), "{server}: {message}");
         }
     }
-    let findings = run("check-host")?;
+    let findings = run("host check")?;
     ensure!(findings.contains("warning  user namespaces: user.max_user_namespaces=0"), "{findings}");
 
     for flags in [&[][..], &[gateway, &plc, "--max-local-nodes=0"], &[gateway, &plc, "--allow-unconfined-vms"]] {

@@ -54,8 +54,8 @@ fn up_is_idempotent_and_a_restart_keeps_addresses_accounts_and_logins() -> Resul
     ensure!(cli.json("whoami")?["limits"]["clusters"] == 3);
     cli.output("cluster create kept")?;
     cli.output("cluster stop kept")?;
-    ensure!(cli.run("status")?.output.contains("For the server of `dev up`, pass --state"));
-    ensure!(cli.json("status --state state/socialweb-computer/dev")?["clusters"] == 1);
+    ensure!(cli.run("admin status")?.output.contains("For the server of `dev up`, pass --state"));
+    ensure!(cli.json("admin status --state state/socialweb-computer/dev")?["clusters"] == 1);
 
     // Running `dev down` on a copy of the state files must not stop the original daemon.
     let (process, copy) = (daemon(&first)?, cli.home().join("copy/dev"));

@@ -81,7 +81,7 @@ fn an_old_store_is_encrypted_and_its_key_is_rotated() -> Result<()> {
     // The fixture's port may be in use, so pick a free one. Debug logging gives secrets more chances to leak.
     let env = TestEnv::with_mode(Mode::ChildProcess, &["--listen", "127.0.0.1:0", "--log", "debug"])?;
     let run_key_command = |arguments: &[&str]| -> Result<Value> {
-        Ok(serde_json::from_str(&env.run(&[&["key", "-o", "json"], arguments].concat())?)?)
+        Ok(serde_json::from_str(&env.run(&[&["admin", "key", "-o", "json"], arguments].concat())?)?)
     };
     // Replace the state directory with the fixture, which has the clusters `custom`, `empty` and `shop`.
     env.crash();
@@ -102,8 +102,8 @@ fn an_old_store_is_encrypted_and_its_key_is_rotated() -> Result<()> {
     let built_in_role = env.kubectl("empty")?.get("clusterrole/cluster-admin")?;
     let old_key_id =
         run_key_command(&["status"])?["keys"][0]["id"].as_str().context("no key was generated")?.to_owned();
-    expect_error(&env, &["key", "rotate"], "Stop the running server")?;
-    expect_error(&env, &["key", "retire", &old_key_id], "rotate the key first")?;
+    expect_error(&env, &["admin", "key", "rotate"], "Stop the running server")?;
+    expect_error(&env, &["admin", "key", "retire", &old_key_id], "rotate the key first")?;
     apply_secret(&env, "empty")?;
     env.crash();
     check_no_readable_secrets(&env)?;
@@ -130,7 +130,7 @@ fn the_server_starts_only_with_its_external_key_file() -> Result<()> {
         ["right", "wrong"].map(|name| key_dir.path().join(name).display().to_string());
     for file in [&correct_key_file, &wrong_key_file] {
         ensure!(
-            Command::new(&artifacts.program).args(["key", "generate", file]).output()?.status.success(),
+            Command::new(&artifacts.program).args(["admin", "key", "generate", file]).output()?.status.success(),
             "cannot generate {file}"
         );
     }
@@ -142,7 +142,7 @@ fn the_server_starts_only_with_its_external_key_file() -> Result<()> {
     check_no_readable_secrets(&env)?;
 
     let files_before = store_files(&env)?;
-    expect_error(&env, &["key", "generate", &correct_key_file], "already exists")?;
+    expect_error(&env, &["admin", "key", "generate", &correct_key_file], "already exists")?;
     expect_error(&env, &["serve", "--no-prepare"], "encryption.key does not exist")?;
     let serve_with_wrong_key = ["serve", "--no-prepare", "--encryption-key-file", &wrong_key_file];
     expect_error(&env, &serve_with_wrong_key, "contains only")?;

@@ -272,16 +272,16 @@ mod long {
         for version in ["first", "second"] {
             registry.save(&push_echo_image(&env, &registry, version)?, path("saved").as_ref(), "localhost/app:1")?;
             run_on_host(env.directory(), "gzip -1f saved")?;
-            env.run(&["image", "import", &path("saved.gz")])?;
+            env.run(&["admin", "image", "import", &path("saved.gz")])?;
             create_pod(&kubectl, version, json!({"image": "localhost/app:1", "imagePullPolicy": "Never"}))?;
             expect_output(&kubectl, version, version)?;
         }
-        let list: Value = serde_json::from_str(&env.run(&["image", "list", "-o", "json"])?)?;
+        let list: Value = serde_json::from_str(&env.run(&["admin", "image", "list", "-o", "json"])?)?;
         ensure!(
             list[0]["name"] == "localhost/app:1" && list[0]["inUse"] == true && list[1]["name"] == IMAGE,
             "wrong image list: {list}"
         );
-        env.run(&["image", "remove", IMAGE])?;
+        env.run(&["admin", "image", "remove", IMAGE])?;
         create_pod(&kubectl, "removed", json!({"image": IMAGE, "imagePullPolicy": "Never"}))?;
         expect_event(&kubectl, "removed", "ErrImageNeverPull", "not present")?;
 
@@ -292,7 +292,7 @@ mod long {
             "unexpected error: {error}"
         );
         env.start()?;
-        ensure!(env.run(&["image", "list"])?.contains(IMAGE), "--image did not restore the removed image");
+        ensure!(env.run(&["admin", "image", "list"])?.contains(IMAGE), "--image did not restore the removed image");
         clean_up(env, &["imports"])
     }
 }

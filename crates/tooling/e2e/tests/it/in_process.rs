@@ -4,7 +4,7 @@ use anyhow::{Context, Result};
 use e2e::gateway::local_network;
 use e2e::stores::Postgres;
 use e2e::{WAIT_TIMEOUT, until};
-use server::{Handle, Providers};
+use server::Handle;
 use std::future::poll_fn;
 use std::net::{Ipv4Addr, TcpStream};
 use std::task::Poll;
@@ -48,8 +48,9 @@ impl Fixture {
 
     /// Starts the server, and drops the future once it has been polled `max_polls` times. Also returns the polls.
     fn start(&self, max_polls: usize) -> Result<(Option<Handle>, usize)> {
-        let config = socialweb_computer::server_config(&self.flags)?;
-        let mut start = Box::pin(server::start(config, Providers::simulated(&self.directory.path().join("nodes"))));
+        let mut config = socialweb_computer::server_config(&self.flags)?;
+        config.providers = server_base::simulated_nodes::providers(&self.directory.path().join("nodes"));
+        let mut start = Box::pin(server::start(config));
         let mut polls = 0;
         let limited = poll_fn(move |context| {
             polls += 1;

@@ -86,17 +86,24 @@ fn check_host_names(env: &TestEnv, owner: &Tenant, rival: &Tenant) -> Result<()>
     custom.expect("/", 404, "no Ingress matches")?;
 
     let grant = |tenant: &Tenant| {
-        env.run(&["ingress", "grant", &custom.host, "--cluster", tenant.site.host.trim_end_matches(".localhost")])
+        env.run(&[
+            "admin",
+            "ingress",
+            "grant",
+            &custom.host,
+            "--cluster",
+            tenant.site.host.trim_end_matches(".localhost"),
+        ])
     };
     grant(owner)?;
     custom.wait_for("/", 200, "owner")?;
     let error = grant(rival).err().context("the host was granted twice")?;
     ensure!(format!("{error:#}").contains("already granted"), "unexpected error: {error:#}");
     let rival_cluster = rival.site.host.trim_end_matches(".localhost");
-    let error = env.run(&["ingress", "grant", &owner.site.host, "--cluster", rival_cluster]).err();
+    let error = env.run(&["admin", "ingress", "grant", &owner.site.host, "--cluster", rival_cluster]).err();
     ensure!(format!("{error:?}").contains("is in the subdomain of cluster"), "unexpected result: {error:?}");
-    ensure!(env.run(&["ingress", "list"])?.contains(&custom.host), "the grant is not listed");
-    env.run(&["ingress", "revoke", &custom.host])?;
+    ensure!(env.run(&["admin", "ingress", "list"])?.contains(&custom.host), "the grant is not listed");
+    env.run(&["admin", "ingress", "revoke", &custom.host])?;
     custom.wait_for("/", 404, "no Ingress matches")
 }
 

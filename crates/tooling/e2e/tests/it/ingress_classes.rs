@@ -61,7 +61,7 @@ fn check_restricting_annotation(kubectl: &Kubectl, site: &Site) -> Result<()> {
 }
 
 fn check_fork(env: &TestEnv, source: &Kubectl, site: &Site) -> Result<()> {
-    env.run(&["ingress", "grant", "shop.example", "--cluster", &source.logical_cluster()?])?;
+    env.run(&["admin", "ingress", "grant", "shop.example", "--cluster", &source.logical_cluster()?])?;
     for (name, host) in [("blog", format!("blog.{}", site.host)), ("shop", "shop.example".to_owned())] {
         create(source, name, &format!("{host}/*"), &[])?;
         source.until(&format!("ingress/{name}"), |ingress| *address(ingress) == site.host)?;

@@ -77,7 +77,7 @@ fn publish_to_mirror(root: &Path) -> Result<()> {
                 [ $part != image ] || echo 'Depends: linux-binary-99 (= 99), linux-modules-99 (= 99)'
             done
         } | xz > mirror/dists/test/$index
-        for tool in curl gpgv tar xz; do ln -s $(command -v $tool) tools; done
+        for tool in gpgv tar xz; do ln -s $(command -v $tool) tools; done
         trap 'gpgconf --kill gpg-agent' EXIT
         gpg --batch --passphrase '' --quick-generate-key mirror ed25519 sign never
         gpg --export > keyring.gpg
@@ -98,7 +98,7 @@ mod long {
         let root = directory.path();
         let refresh_command = || {
             let mut command = Command::new(&artifacts.program);
-            command.args(["refresh-kernel", "--cache", "cache"]).current_dir(root);
+            command.args(["host", "refresh-kernel", "--cache", "cache"]).current_dir(root);
             command
         };
         run_ok(&mut refresh_command())?;

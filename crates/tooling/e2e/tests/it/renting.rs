@@ -155,7 +155,8 @@ fn a_pod_runs_on_a_rented_vm_and_the_cluster_returns_to_zero() -> Result<()> {
     assert_eq!(private_text.find(&records), None);
 
     let user_data = string(&market.tenant.records(VM_COLLECTION)?[0]["value"]["user_data"])?;
-    let boot = node_api::cloud_config::recognise(&user_data).context("the user data is not a node's")?;
+    let boot = node_api::cloud_config::recognise(&user_data, node_api::Architecture::Amd64)
+        .context("the user data is not a node's")?;
     let options = atproto::HttpOptions {
         max_response_bytes: 256 << 20,
         timeout: WAIT_TIMEOUT,

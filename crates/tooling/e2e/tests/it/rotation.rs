@@ -11,7 +11,7 @@ const KEYS: [&[&str]; 3] = [&["token-key"], &["serving-ca"], &["client-ca", "--c
 const MOUNTED: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
 fn pki(env: &TestEnv, action: &str, key: &[&str]) -> Result<String> {
-    env.run(&[&["pki", action], key].concat())
+    env.run(&[&["admin", "pki", action], key].concat())
 }
 
 fn expect_refusal(env: &TestEnv, action: &str, key: &[&str], expected: &str) -> Result<()> {

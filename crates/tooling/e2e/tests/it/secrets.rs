@@ -147,16 +147,16 @@ fn only_the_owner_and_the_operator_reach_a_vault() -> Result<()> {
     kubectl.run_with(&request, body)?.expect_error("You must be logged in")?;
     env.root_kubectl().run(&[&workspace, "get", "--raw", &url])?.expect_error("MethodNotAllowed")?;
 
-    env.run(&["account", "suspend", first.did.as_str()])?;
+    env.run(&["admin", "account", "suspend", first.did.as_str()])?;
     assert_eq!(read(&owner, "ci", "db")?, "403 IdentityRevoked");
-    env.run(&["account", "resume", first.did.as_str()])?;
+    env.run(&["admin", "account", "resume", first.did.as_str()])?;
     assert_eq!(gateway.call(&owner, "getSecret", &secret)?["data"]["password"], PASSWORD);
     gateway.call(&owner, "revokeIdentity", &json!({}))?;
     assert_eq!(read(&owner, "ci", "db")?, "403 IdentityRevoked");
 
     gateway.call(&other, "putSecret", &secret)?;
     assert_eq!(lifecycle::stored_secrets(env)?, 2);
-    env.run(&["account", "delete", first.did.as_str(), "--yes"])?;
+    env.run(&["admin", "account", "delete", first.did.as_str(), "--yes"])?;
     assert_eq!(lifecycle::stored_secrets(env)?, 1);
     assert_eq!(read(&other, "ci", "db")?, "200");
     gateway.env.teardown()

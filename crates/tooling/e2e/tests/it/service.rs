@@ -72,10 +72,10 @@ fn install_with_nodes(artifacts: &Artifacts, gateway_address: &str, settings: &s
     );
     let host = ServiceHost::staged(artifacts.clone())?;
     // A service does not inherit the proxy variables that the download of the kernel may need.
-    host.operate(&format!("prepare-host --agent {agent}"))?;
+    host.operate(&format!("host prepare --agent {agent}"))?;
     let config = host.write("gateway.toml", &config)?;
     let installed =
-        host.json(&format!("install gateway --config-file {config} --cache {}", shared_cache()?.display()))?;
+        host.json(&format!("service install gateway --config-file {config} --cache {}", shared_cache()?.display()))?;
     Ok((host, digest(&installed["current"])?))
 }
 
@@ -146,14 +146,14 @@ fn expect_echo(session: &mut Streaming, line: &str) -> Result<()> {
 
 pub(crate) fn install_gateway(host: &ServiceHost) -> Result<Value> {
     let config = host.write("gateway.toml", "no-prepare = true\ngateway-listen = '127.0.0.1:0'\n")?;
-    host.json(&format!("install gateway --config-file {config}"))
+    host.json(&format!("service install gateway --config-file {config}"))
 }
 
 #[test]
 fn install_is_idempotent_and_uninstall_keeps_the_data() -> Result<()> {
     let host = ServiceHost::staged(Artifacts::from_environment()?)?;
     let install_with =
-        |config: &str| host.run(&format!("install gateway --config-file {}", host.write("a.toml", config)?));
+        |config: &str| host.run(&format!("service install gateway --config-file {}", host.write("a.toml", config)?));
     install_with("\ngateway_listen = 1")?.expect_error("a.toml:2: unknown key \"gateway_listen\"; did you mean")?;
     ensure!(!host.path("/").exists(), "an invalid configuration created files");
     let confinement = install_gateway(&host)?["confinement"].take();
@@ -162,7 +162,7 @@ fn install_is_idempotent_and_uninstall_keeps_the_data() -> Result<()> {
     let server = host.process("gateway", "Server")?;
     ensure!(install_gateway(&host)?["changed"] == false, "a repeated installation changed something");
     install_with("hold = 'soon'")?.expect_error("a.toml:1: invalid value 'soon' for 'hold'")?;
-    host.run("install gateway --user nobody")?.expect_error("uninstall gateway")?;
+    host.run("service install gateway --user nobody")?.expect_error("uninstall gateway")?;
     ensure!(host.process("gateway", "Server")?.id() == server.id(), "the server was restarted");
 
     let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
@@ -171,27 +171,27 @@ fn install_is_idempotent_and_uninstall_keeps_the_data() -> Result<()> {
     ensure!(message.contains("free the port"), "the server's error is missing: {message}");
 
     host.with_bidder(|| {
-        host.run("rollback")?.expect_error("add `gateway` or `bidder`")?;
+        host.run("service rollback")?.expect_error("add `gateway` or `bidder`")?;
         let kubectl = host.root_kubectl("bidder");
         until("the bidder's HostProcess objects", WAIT_TIMEOUT, || Ok(kubectl.names(&["hostprocesses"])?.len() == 2))?;
-        host.run("uninstall bidder --purge")?.ok().map(drop)
+        host.run("service uninstall bidder --purge")?.ok().map(drop)
     })?;
 
     let supervisor = host.process("gateway", "Supervisor")?;
-    host.run("uninstall gateway")?.ok()?;
+    host.run("service uninstall gateway")?.ok()?;
     ensure!(supervisor.wait_ended(Duration::ZERO)?, "the supervisor is still running");
-    ensure!(host.json("uninstall gateway")?["wasInstalled"] == false, "the gateway is still installed");
-    host.run("install gateway")?.ok()?;
+    ensure!(host.json("service uninstall gateway")?["wasInstalled"] == false, "the gateway is still installed");
+    host.run("service install gateway")?.ok()?;
     ensure!(host.operate("cluster list")?.contains("kept"), "the cluster is lost");
 
     // With an external store, `store` is a file that names it.
-    host.run("uninstall gateway")?.ok()?;
+    host.run("service uninstall gateway")?.ok()?;
     let (store, key_file) = (host.state("gateway").join("store"), host.state("gateway").join("encryption.key"));
     fs::remove_dir_all(&store)?;
     fs::write(&store, "postgres://database.test/clusters\n")?;
-    host.run("uninstall gateway --purge")?.expect_error("the external store cannot be read")?;
+    host.run("service uninstall gateway --purge")?.expect_error("the external store cannot be read")?;
     fs::remove_file(key_file)?;
-    let outcome = host.json("uninstall gateway --purge")?;
+    let outcome = host.json("service uninstall gateway --purge")?;
     ensure!(outcome["kept"] == serde_json::json!([]) && !host.state("gateway").exists(), "files remain: {outcome}");
     Ok(())
 }
@@ -229,7 +229,7 @@ mod long {
         expect_serving(&next.sha256)?;
 
         // The failed upgrade has not replaced the previous release.
-        host.run("rollback")?.ok()?;
+        host.run("service rollback")?.ok()?;
         expect_serving(first)?;
         traffic.finish()?;
         host.crash_server()?;
@@ -238,14 +238,14 @@ mod long {
         kubectl.get("configmap/written-by-next")?;
         expect_same_container(kubectl, &container)?;
         ensure!(host.process("gateway", "VM")?.id() == vm.id(), "the VM was replaced");
-        until("a clean audit", WAIT_TIMEOUT, || Ok(host.run("units audit")?.status.success()))
-            .or_else(|_| host.run("units audit")?.ok().map(drop))?;
+        until("a clean audit", WAIT_TIMEOUT, || Ok(host.run("service audit")?.status.success()))
+            .or_else(|_| host.run("service audit")?.ok().map(drop))?;
         let pids = |objects: &[Value]| {
             let mut pids: Vec<_> = objects.iter().map(|object| object["status"]["pid"].as_u64()).collect();
             pids.sort_unstable();
             pids
         };
-        let listed: Vec<Value> = serde_json::from_value(host.json("units list")?["processes"].take())?;
+        let listed: Vec<Value> = serde_json::from_value(host.json("service list")?["processes"].take())?;
         ensure!(listed.len() == 5, "expected the supervisor, the server, a VM, its network and its switch: {listed:?}");
         until("the HostProcess objects", WAIT_TIMEOUT, || {
             Ok(pids(&root_kubectl.list(&["hostprocesses"])?) == pids(&listed))
@@ -262,8 +262,8 @@ mod long {
         // An inherited port closes with its Service, although the supervisor holds a duplicate.
         kubectl.run_ok(&["delete", "service/public"])?;
         until("the LoadBalancer's port to close", WAIT_TIMEOUT, || Ok(is_closed(&balancer)))?;
-        host.run("uninstall gateway")?.expect_error("--kill-vms")?;
-        host.run("uninstall gateway --purge --kill-vms")?.ok()?;
+        host.run("service uninstall gateway")?.expect_error("--kill-vms")?;
+        host.run("service uninstall gateway --purge --kill-vms")?.ok()?;
         ensure!(vm.wait_ended(Duration::ZERO)?, "the VM is still running");
         ensure!(cache.exists() && !host.state("gateway").exists(), "--purge must delete only the default directories");
         Ok(())
@@ -274,13 +274,14 @@ mod long {
         let host = ServiceHost::staged(Artifacts::from_environment()?)?;
         let first = digest(&install_gateway(&host)?["current"])?;
         let (server, load) = (host.process("gateway", "Server")?, start_load(&host)?);
-        host.run("rollback")?.expect_error("no previous release")?;
+        host.run("service rollback")?.expect_error("no previous release")?;
         // Release 0.1.0 exits like this, because it does not know the command.
         let old = host.script("old", "echo 'error: unrecognized subcommand' >&2; exit 2")?;
-        host.run(&format!("upgrade --binary {} --sha256 {first}", old.path.display()))?
+        host.run(&format!("service upgrade --binary {} --sha256 {first}", old.path.display()))?
             .expect_error("has the SHA-256")?;
-        host.run(&old.upgrade())?.expect_error("nor open an encrypted store")?;
-        let check = r#"case "$*" in *--check) echo '{"version": "9.0.0", "stateFormat": 99}'; exit;; esac"#;
+        host.run(&old.upgrade())?.expect_error("too old to run the gateway")?;
+        let report = r#"{"version": "9.0.0", "stateFormat": 99, "privateClusters": true}"#;
+        let check = format!(r#"case "$*" in *--check) echo '{report}'; exit;; esac"#);
         let newer = host.script("newer", &format!("{check}\nexec \"$PROGRAM\" \"$@\""))?;
         host.run(&newer.upgrade())?.expect_error("a rollback will need a backup")?;
         ensure!(host.process("gateway", "Server")?.id() == server.id(), "a refused release restarted the server");
@@ -293,25 +294,25 @@ mod long {
 
         host.run(&format!("{} --allow-format-change", newer.upgrade()))?.ok()?;
         // The script has executed another file than the release.
-        let audit = host.run("units audit")?;
+        let audit = host.run("service audit")?;
         ensure!(!audit.status.success() && audit.output.contains("which is not release 9.0.0"), "{audit:?}");
         let server = host.process("gateway", "Server")?;
-        let message = host.run("rollback")?.expect_error("but the state has format 99")?;
+        let message = host.run("service rollback")?.expect_error("but the state has format 99")?;
         ensure!(message.contains("service stop gateway") && message.contains("backup"), "no way out: {message}");
         // The flag does not override the previous release's own check of the store's header.
         let store = File::options().read(true).write(true).open(host.state("gateway").join("store/store.redb"))?;
         let mut format = [0; 4];
         store.read_exact_at(&mut format, STORE_FORMAT_OFFSET)?;
         store.write_all_at(&99_u32.to_be_bytes(), STORE_FORMAT_OFFSET)?;
-        host.run("rollback --allow-format-change")?.expect_error("the data file has format 99")?;
+        host.run("service rollback --allow-format-change")?.expect_error("the data file has format 99")?;
         ensure!(host.process("gateway", "Server")?.id() == server.id(), "a refused rollback restarted the server");
         load.finish()?;
 
         // The way out that the message describes. Restoring the header stands for restoring a backup.
-        host.run("units stop gateway")?.ok()?;
+        host.run("service stop gateway")?.ok()?;
         ensure!(is_closed(&host.site("address")?), "a stopped server's port is open");
         store.write_all_at(&format, STORE_FORMAT_OFFSET)?;
-        host.run("rollback --allow-format-change")?.ok()?;
+        host.run("service rollback --allow-format-change")?.ok()?;
         host.expect_release(&first)?;
 
         // An upgrade that is killed after it has moved the link leaves this state.
@@ -322,31 +323,21 @@ mod long {
             digest(&host.json(&newer.upgrade())?["previous"])? == first,
             "the interrupted upgrade was not completed"
         );
-        host.run("uninstall gateway --purge")?.ok().map(drop)
+        host.run("service uninstall gateway --purge")?.ok().map(drop)
     }
 
     #[test]
-    fn a_release_that_cannot_open_private_clusters_is_refused_while_there_is_one() -> Result<()> {
+    fn a_release_that_cannot_open_private_clusters_is_refused() -> Result<()> {
         let host = ServiceHost::staged(Artifacts::from_environment()?)?;
         install_gateway(&host)?;
-        // Release 0.1.4 prints this report.
-        let check = r#"case "$*" in *--check) echo '{"version": "0.1.4", "stateFormat": 2}'; exit;; esac"#;
-        let old = host.script("old", &format!("{check}\nexec \"$PROGRAM\" \"$@\""))?;
-        host.run(&old.upgrade())?.ok()?;
-        host.run("rollback")?.ok()?;
-        host.operate("cluster create shop --access private")?;
         let server = host.process("gateway", "Server")?;
-        for command in ["rollback", "rollback --allow-format-change", old.upgrade().as_str()] {
-            let message = host.run(command)?.expect_error("These clusters are private: shop in root")?;
-            ensure!(message.contains("cluster update NAME --access public"), "no way out: {message}");
+        let check = r#"case "$*" in *--check) echo '{"version": "0.1.3", "stateFormat": 2}'; exit;; esac"#;
+        let old = host.script("old", &format!("{check}\nexec \"$PROGRAM\" \"$@\""))?;
+        for flag in ["", " --allow-format-change"] {
+            host.run(&format!("{}{flag}", old.upgrade()))?.expect_error("it is too old")?;
         }
-        ensure!(host.process("gateway", "Server")?.id() == server.id(), "a refused rollback restarted the server");
-
-        host.operate("cluster update shop --access public")?;
-        host.run("units stop gateway")?.ok()?;
-        host.run("rollback")?.expect_error("private clusters cannot be listed")?;
-        host.run("rollback --allow-format-change")?.ok()?;
-        host.run("uninstall gateway --purge")?.ok().map(drop)
+        ensure!(host.process("gateway", "Server")?.id() == server.id(), "a refused release restarted the server");
+        host.run("service uninstall gateway --purge")?.ok().map(drop)
     }
 
     #[test]
@@ -364,6 +355,6 @@ mod long {
         until("the next server", WAIT_TIMEOUT, || Ok(host.process("gateway", "Server").is_ok()))?;
         crate::applications::wait_for_event(&kubectl, "Restarting", "gateway-server")?;
         ensure!(host.process("gateway", "Supervisor")?.id() == supervisor.id(), "the supervisor was replaced");
-        host.run("uninstall gateway --purge")?.ok().map(drop)
+        host.run("service uninstall gateway --purge")?.ok().map(drop)
     }
 }

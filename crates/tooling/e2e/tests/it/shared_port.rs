@@ -79,7 +79,7 @@ async fn start_link_proxy(ticket: Ticket, relay_ca_pem: String) -> Result<u16> {
         ..links::Options::default()
     };
     let (host, address) = (format!("link.{DOMAIN}"), Ipv4Addr::LOCALHOST.into());
-    let endpoint = Endpoint::bind_with_local_relay(SecretKey::generate(), options, &host, address).await?;
+    let endpoint = Endpoint::bind_server(SecretKey::generate(), options, Some((&host, address))).await?;
     let listener = tokio::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
     let port = listener.local_addr()?.port();
     tokio::spawn(links::dumbpipe::proxy(listener, endpoint.client(ticket)));

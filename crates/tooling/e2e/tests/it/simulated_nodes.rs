@@ -134,14 +134,14 @@ mod long {
         let store = start_store(&kubectl, "store", "data")?;
         let backup = env.directory().join("server.backup").display().to_string();
         env.run(&["cluster", "fork", "source", "fork"])?;
-        env.run(&["backup", &backup])?;
+        env.run(&["admin", "backup", &backup])?;
         request(&store, "PUT", "0")?;
         assert_eq!(read_number(&start_store(&env.kubectl("fork")?, "in-fork", "data")?)?, last);
 
         let mut restored = TestEnv::without_server(e2e::Artifacts::from_environment()?, &[])?;
         restored.set_mode(Mode::InProcess)?;
         let key = env.directory().join("state/encryption.key");
-        restored.run(&["restore", &backup, &format!("--encryption-key-file={}", key.display()), "--drill"])?;
+        restored.run(&["admin", "restore", &backup, &format!("--encryption-key-file={}", key.display()), "--drill"])?;
         std::fs::copy(key, restored.directory().join("state/encryption.key"))?;
         restored.start()?;
         restored.run(&["cluster", "start", "source"])?;

@@ -59,11 +59,11 @@ mod long {
         kubectl.run_ok(&["create", "secret", "generic", "login", &format!("--from-literal=value={SECRET}")])?;
         check_cluster(&kubectl, "on-embedded")?;
         let secret = kubectl.get("secret/login")?;
-        expect_error(&env, &["store", "migrate", "--to", &etcd_url], "Stop the running server")?;
+        expect_error(&env, &["admin", "store", "migrate", "--to", &etcd_url], "Stop the running server")?;
 
         env.crash();
         expect_error(&env, &["serve", "--store", &etcd_url], "holds an embedded store")?;
-        env.run(&["store", "migrate", "--to", &etcd_url])?;
+        env.run(&["admin", "store", "migrate", "--to", &etcd_url])?;
         expect_error(&env, &["serve"], "pass that store's URL")?;
         expect_error(&env, &["serve", "--store", &etcd.url_for(&etcd.addresses(), "typo")], "there is no store")?;
         start(&mut env, &["--store", &etcd_url], &kubectl)?;
@@ -72,12 +72,12 @@ mod long {
         let secret = kubectl.get("secret/login")?;
         expect_error(
             &env,
-            &["store", "migrate", "--from", &etcd_url, "--to", &postgres_url],
+            &["admin", "store", "migrate", "--from", &etcd_url, "--to", &postgres_url],
             "Stop the running server",
         )?;
 
         env.crash();
-        env.run(&["store", "migrate", "--from", &etcd_url, "--to", &postgres_url])?;
+        env.run(&["admin", "store", "migrate", "--from", &etcd_url, "--to", &postgres_url])?;
         expect_error(&env, &["serve", "--store", &etcd_url], "was migrated to postgres://")?;
         start(&mut env, &["--store", &postgres_url], &kubectl)?;
         check_old_version(&kubectl, &secret)?;
@@ -87,9 +87,9 @@ mod long {
         until("the server to reconnect", WAIT_TIMEOUT, || Ok(kubectl.run(&["get", "secret/login"])?.status.success()))?;
 
         env.crash();
-        env.run(&["store", "migrate", "--from", &postgres_url, "--to", "embedded"])?;
-        expect_error(&env, &["store", "migrate", "--from", &etcd_url, "--to", "embedded"], "not empty")?;
-        expect_error(&env, &["store", "migrate", "--to", &postgres_url], "not empty")?;
+        env.run(&["admin", "store", "migrate", "--from", &postgres_url, "--to", "embedded"])?;
+        expect_error(&env, &["admin", "store", "migrate", "--from", &etcd_url, "--to", "embedded"], "not empty")?;
+        expect_error(&env, &["admin", "store", "migrate", "--to", &postgres_url], "not empty")?;
         start(&mut env, &[], &kubectl)?;
         check_old_version(&kubectl, &secret)?;
         check_cluster(&kubectl, "on-embedded-again")?;
@@ -115,7 +115,7 @@ mod long {
             ensure!((postgres.execute(&sql)? == "t") == is_readable, "{text}");
         }
 
-        expect_error(&env, &["key", "rotate", "--store", &url], "Stop the running server")?;
+        expect_error(&env, &["admin", "key", "rotate", "--store", &url], "Stop the running server")?;
         env.crash();
         let (key_file, saved) = (env.directory().join("state/encryption.key"), directory.path().join("old.key"));
         fs::rename(&key_file, &saved)?;
@@ -123,10 +123,18 @@ mod long {
         ensure!(!key_file.exists(), "a key was generated for a store that has data");
         fs::copy(&saved, &key_file)?;
 
-        expect_error(&env, &["key", "status"], "pass that store's URL")?;
-        let status: Value = serde_json::from_str(&env.run(&["key", "rotate", "--store", &url, "-o", "json"])?)?;
+        expect_error(&env, &["admin", "key", "status"], "pass that store's URL")?;
+        let status: Value =
+            serde_json::from_str(&env.run(&["admin", "key", "rotate", "--store", &url, "-o", "json"])?)?;
         ensure!(status["keys"][0]["state"] == "unused" && status["keys"][1]["state"] == "active", "{status}");
-        env.run(&["key", "retire", status["keys"][0]["id"].as_str().context("the key has no ID")?, "--store", &url])?;
+        env.run(&[
+            "admin",
+            "key",
+            "retire",
+            status["keys"][0]["id"].as_str().context("the key has no ID")?,
+            "--store",
+            &url,
+        ])?;
         let saved = saved.to_str().context("the path is not UTF-8")?;
         expect_error(&env, &["serve", "--store", &url, "--encryption-key-file", saved], "contains only")?;
         start(&mut env, &["--store", &url], &kubectl)?;

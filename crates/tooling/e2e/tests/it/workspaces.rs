@@ -204,7 +204,7 @@ mod long {
         let inner = create_cluster(&root, &path, "ci")?;
         at(&inner, &format!("{path}:ci:clusters"))?.run_ok(&["create", "configmap", "inner"])?;
         at(&root, &path)?.wait(&["cluster/ci"], "--for=condition=Ready")?;
-        let status: Value = serde_json::from_str(&env.run(&["status", "-o", "json"])?)?;
+        let status: Value = serde_json::from_str(&env.run(&["admin", "status", "-o", "json"])?)?;
         ensure!(status["clusters"] == 1, "{status}");
 
         // A user's finalizer on a descendant does not block the deletion.

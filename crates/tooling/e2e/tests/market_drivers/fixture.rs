@@ -245,10 +245,10 @@ struct FakeVms {
 
 #[async_trait::async_trait]
 impl VmHost for FakeVms {
-    fn check(&self, vm: &Vm) -> Result<(), String> {
+    fn check(&self, vm: &Vm) -> Result<(), bidder::HostRefusal> {
         assert_ne!(vm.role, PANICS_IN_CHECK, "a deliberate panic");
         if vm.role == REFUSED_AT_FIRST && self.refusals.fetch_add(1, Ordering::SeqCst) < 2 {
-            return Err("the guest image is loading; try again in a few seconds".into());
+            return Err(bidder::HostRefusal::Declined("the guest image is loading; try again in a few seconds".into()));
         }
         Ok(())
     }

@@ -24,7 +24,7 @@ const RECOVERY_WRITES: u32 = 3;
 pub(super) async fn register(node: &Node) -> Result<String, BoxError> {
     let name = &node.options.name;
     let pod_cidr = &node.options.pod_cidr;
-    let mut labels = node_api::node_labels_for(name, Architecture::NATIVE);
+    let mut labels = node_api::node_labels(name, Architecture::NATIVE);
     labels.extend(node.options.labels.clone());
     let object = json!({
         "metadata": {"name": name, "labels": labels},

@@ -79,8 +79,7 @@ impl Link {
 
     async fn use_api_proxy(&self, files: &[SecretFile]) -> Result<(BootConfig, JoinSecret), BoxError> {
         let (mut config, secret) = parse_secret_files(files)?;
-        let follower =
-            Follower::start_with_credential(self.gateway.clone(), config.cluster.clone(), link_credential(files)).await;
+        let follower = Follower::start(self.gateway.clone(), config.cluster.clone(), link_credential(files)).await;
         runtime::spawn(follower.run());
         let listener = tokio::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         config.server = format!("https://{}", listener.local_addr()?);

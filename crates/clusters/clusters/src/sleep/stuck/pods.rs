@@ -1,7 +1,7 @@
 //! Reads from a Pod whether it has run, and why its node cannot start it.
 
 use k8s_openapi::api::core::v1::{ContainerStateWaiting, ContainerStatus, Pod, Taint};
-use node_api::released_messages::{self, ImageFailure};
+use node_api::wire_messages::{self, ImageFailure};
 use scheduling::taints::UNSCHEDULABLE;
 
 fn containers(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
@@ -41,8 +41,7 @@ pub(super) fn tolerates_cordon(pod: &Pod) -> bool {
 pub(super) fn reports_missing_reference(pod: &Pod) -> bool {
     containers(pod).filter_map(waiting_state).any(|waiting| {
         let message = waiting.message.as_deref().unwrap_or_default();
-        waiting.reason.as_deref() == Some("CreateContainerConfigError")
-            && released_messages::is_missing_reference(message)
+        waiting.reason.as_deref() == Some("CreateContainerConfigError") && wire_messages::is_missing_reference(message)
     })
 }
 
@@ -52,7 +51,7 @@ pub(super) fn configuration_failure(pod: &Pod) -> Option<String> {
         let waiting = waiting_state(status)?;
         let message = waiting.message.as_deref()?;
         let is_permanent = waiting.reason.as_deref() == Some("CreateContainerConfigError")
-            && released_messages::is_invalid_configuration(message);
+            && wire_messages::is_invalid_configuration(message);
         is_permanent.then(|| format!("a valid configuration of container {}: {message}", status.name))
     })
 }
@@ -66,7 +65,7 @@ pub(super) fn image_failure(pod: &Pod) -> Option<String> {
             return None;
         }
         let message = waiting.message.as_deref()?;
-        let description = match released_messages::image_failure(message)? {
+        let description = match wire_messages::image_failure(message)? {
             ImageFailure::InvalidName => "whose name is invalid",
             ImageFailure::NotFound => "which does not exist",
             ImageFailure::Denied => "which does not exist or needs a pull secret",

@@ -110,11 +110,11 @@ pub(crate) fn select_images(
 ) -> Result<Vec<ArchivedImage>> {
     if selected.is_none()
         && crate::program::is_client()
-        && let Ok(images) = archive.images_for(Architecture::default(), options)
+        && let Ok(images) = archive.images(Architecture::default(), options)
     {
         return Ok(images);
     }
-    Ok(archive.images_for(selected.unwrap_or(Architecture::NATIVE), options)?)
+    Ok(archive.images(selected.unwrap_or(Architecture::NATIVE), options)?)
 }
 
 /// Describes the blobs of an archive. Blocks.

@@ -138,10 +138,8 @@ pub(super) async fn print_config(
         .write_if_changed(rental_client::ssh::known_hosts(&rental, name)?)?;
 
     let program = std::env::current_exe().context("cannot find this program")?;
-    // The alias also works if `socialweb-computer` is replaced with an earlier release.
-    let command = if crate::program::is_client() { "vm proxy" } else { "run request proxy" };
     let mut words = vec![program.display().to_string()];
-    words.extend(command.split(' ').chain([name]).map(String::from));
+    words.extend(["vm", "proxy", name].map(String::from));
     words.extend(backend.flags());
     if flags.transport == Transport::Webrtc {
         super::webrtc::ssh_tag(&rental)?;

@@ -52,7 +52,7 @@ impl Tunnel {
             Some(server) => Some(server.clone()),
             None => backend.stun_server().await?,
         };
-        let socket = Socket::bind(stun_server.as_deref()).await.map_err(anyhow::Error::from_boxed)?;
+        let socket = Socket::bind(None, stun_server.as_deref()).await.map_err(anyhow::Error::from_boxed)?;
         let (offer, sdp) = Offer::new(socket, tag).map_err(anyhow::Error::from_boxed)?;
         let has_address = |description: &str| description.contains("a=candidate:");
         let has_own_address = has_address(&sdp);

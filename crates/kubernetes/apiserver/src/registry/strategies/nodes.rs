@@ -125,7 +125,7 @@ fn set_from_claim(node: &mut Value, claim: &NodeClaim) -> Result<(), ApiError> {
         .ok_or_else(|| ApiError::unavailable("the node's NodeClaim does not show its provider yet; try again"))?;
     let is_rented = !claimed_labels.is_empty();
     let architecture = Architecture::from_labels(claim.metadata.labels.as_ref());
-    claimed_labels.extend(node_api::node_labels_for(&claim.spec.node_name, architecture));
+    claimed_labels.extend(node_api::node_labels(&claim.spec.node_name, architecture));
     let scheduling_labels =
         SCHEDULING_LABELS.iter().filter_map(|key| claim.metadata.labels.as_ref()?.get_key_value(*key));
     claimed_labels.extend(scheduling_labels.map(|(key, value)| (key.clone(), value.clone())));

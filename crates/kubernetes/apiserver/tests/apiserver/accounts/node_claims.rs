@@ -283,7 +283,7 @@ async fn the_server_describes_a_rented_node() {
     set_claim_status(&env, rented_status("Confirmed")).await;
 
     let created = post(&node, NODES, forged).await.expect(201);
-    let mut labels = node_api::node_labels(NODE);
+    let mut labels = node_api::node_labels(NODE, node_api::Architecture::Amd64);
     let claimed = [(PROVIDER_LABEL, "market"), (BIDDER_LABEL, "bidder"), ("socialweb.computer/pods-per-node", "7")];
     labels.extend(claimed.map(|(key, value)| (key.to_owned(), value.to_owned())));
     assert_eq!(created["metadata"]["labels"], json!(labels));

@@ -98,7 +98,7 @@ impl<'a> Application<'a> {
             journal.retry(format_args!("get a kubeconfig of {cluster}"), || session.call("getKubeconfig", &input))?;
         let file = tempfile::NamedTempFile::new_in(&deployment.directory)?;
         std::fs::write(&file, string(&issued["kubeconfig"])?)?;
-        let client = server::kubeconfig::client(file.path())?;
+        let client = server_base::kubeconfig::client(file.path())?;
         Ok(Self {
             cluster: cluster.to_owned(),
             logical_cluster,

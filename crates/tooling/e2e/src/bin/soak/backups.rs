@@ -64,7 +64,7 @@ fn restore(deployment: &Deployment, host: &Host, state_dir: &Path) -> Result<Val
 }
 
 fn list_config_maps(state_dir: &Path) -> Result<BTreeSet<String>> {
-    let store = store::Embedded::open(server::stores::store_path(state_dir), store::embedded::Options::default())?;
+    let store = store::Embedded::open(server_base::stores::store_path(state_dir), store::embedded::Options::default())?;
     let range = block_on(store.range(&KeyRange::prefix(CONFIG_MAP_PREFIX), RangeOptions::default()))?;
     Ok(range.entries.iter().map(|entry| String::from_utf8_lossy(&entry.key).into_owned()).collect())
 }

@@ -23,7 +23,8 @@ use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use serde_json::{Value, json};
-use server::{ReplicaStatus, files};
+use server::ReplicaStatus;
+use server_base::files;
 use simulated_node::Simulator;
 use std::fs;
 use std::net::Ipv4Addr;
@@ -80,7 +81,7 @@ pub(crate) struct Host {
 impl Host {
     /// Returns a client with the operator's credential, on a new connection.
     pub(crate) fn operator(&self) -> Result<Client> {
-        server::kubeconfig::client(&self.disk.path.join(files::ADMIN_KUBECONFIG))
+        server_base::kubeconfig::client(&self.disk.path.join(files::ADMIN_KUBECONFIG))
     }
 
     /// Sends the operator's request to back up or to restore. It may take as long as a whole step.

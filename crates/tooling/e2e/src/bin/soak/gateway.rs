@@ -65,7 +65,7 @@ impl Session {
         let text = journal.retry("get a workspace kubeconfig", || self.workspace_kubeconfig())?;
         let kubeconfig = tempfile::NamedTempFile::new_in(directory)?;
         std::fs::write(&kubeconfig, text)?;
-        server::kubeconfig::client(kubeconfig.path())
+        server_base::kubeconfig::client(kubeconfig.path())
     }
 
     fn workspace_kubeconfig(&self) -> Result<String> {

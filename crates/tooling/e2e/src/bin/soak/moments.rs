@@ -75,7 +75,7 @@ pub(crate) struct Auditor<'a> {
 impl<'a> Auditor<'a> {
     pub(crate) fn new(deployment: &'a Deployment) -> Result<Self> {
         let location = Location::parse(&deployment.repository.path.to_string_lossy(), &S3Options::default())?;
-        let keys = server::encryption::read_keys(&deployment.directory.join("key"))?;
+        let keys = server_base::encryption::read_keys(&deployment.directory.join("key"))?;
         let scratch =
             Disk { state_dir: deployment.directory.clone(), min_free_bytes: 0, shutdown: runtime::Shutdown::new() };
         let repository = Repository::open(&location, keys, scratch)?.read_only();

@@ -30,7 +30,7 @@ pub(crate) fn take(deployment: &Deployment, contracts: u64) -> Result<Sample> {
         }
         sample.add(Gauge { kind: Kind::MemoryBytes, owner, group: String::new() }, host.process.anonymous_bytes()?);
         count_files(&mut sample, name, &host.disk.path)?;
-        if server::stores::store_path(&host.disk.path).is_dir() {
+        if server_base::stores::store_path(&host.disk.path).is_dir() {
             count_embedded_keys(&mut sample, host)?;
         }
     }
@@ -73,7 +73,7 @@ fn count_embedded_keys(sample: &mut Sample, host: &Host) -> Result<()> {
     let directory = tempfile::tempdir()?;
     let copy = directory.path().join("store");
     host.process.signal_all(Signal::STOP)?;
-    let copied = Command::new("cp").arg("-r").arg(server::stores::store_path(&host.disk.path)).arg(&copy).status();
+    let copied = Command::new("cp").arg("-r").arg(server_base::stores::store_path(&host.disk.path)).arg(&copy).status();
     host.process.signal_all(Signal::CONT)?;
     ensure!(copied?.success(), "cannot copy the store of {}", host.process.name);
     count_keys(sample, &host.process.name, &store::Embedded::open(&copy, store::embedded::Options::default())?)

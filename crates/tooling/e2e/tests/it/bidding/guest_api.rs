@@ -162,15 +162,18 @@ impl Fixture {
 
     /// Requests a VM of the default size, which is half of the bidder's capacity.
     fn request(&self, name: &str) -> Result<()> {
-        let user_data = node_api::cloud_config::render(&LinkBoot {
-            version: LinkBoot::VERSION,
-            ticket: self.ticket.clone(),
-            contract: name.into(),
-            audience: GRANTED_AUDIENCE.into(),
-            agent_url: "https://gateway.test/agent".into(),
-            agent_sha256: "0".repeat(64),
-            relay_ca_pem: None,
-        })?;
+        let user_data = node_api::cloud_config::render(
+            &LinkBoot {
+                version: LinkBoot::VERSION,
+                ticket: self.ticket.clone(),
+                contract: name.into(),
+                audience: GRANTED_AUDIENCE.into(),
+                agent_url: "https://gateway.test/agent".into(),
+                agent_sha256: "0".repeat(64),
+                relay_ca_pem: None,
+            },
+            node_api::Architecture::Amd64,
+        )?;
         let mut spec = Spec::new(name.into(), Vm { role: name.into(), user_data, ..Vm::default() });
         spec.token_audiences.push(GRANTED_AUDIENCE.into());
         Ok(block_on(self.contracts.request(&self.tenant, spec, BTreeMap::new()))?)

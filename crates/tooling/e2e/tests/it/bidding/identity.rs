@@ -106,7 +106,7 @@ mod long {
         let before = bidder.status()?;
         assert_eq!(before["operators"], json!([]), "the operator has not confirmed the bidder yet");
         let did = string(&before["did"])?;
-        market.cli.output(&format!("identity associate {did}"))?;
+        market.cli.output(&format!("market identity associate {did}"))?;
 
         bidder.stop()?;
         bidder.start()?;

@@ -80,7 +80,7 @@ fn a_restore_gives_the_state_that_doctor_promises_after_each_step() -> Result<()
         Err(_) => rounds(2, 10),
     };
     // The harness keeps a socket for each port of a stopped server.
-    server::file_limit::raise();
+    server_base::file_limit::raise();
     let first_seed = seed();
     let next_index = AtomicU64::new(0);
     let totals = Mutex::new(BTreeMap::<Outcome, usize>::new());

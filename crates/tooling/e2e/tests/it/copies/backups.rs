@@ -58,13 +58,13 @@ mod long {
         until("the counter", WAIT_TIMEOUT, || Ok(counter(&kubectl, "writer", "b")? > 0))?;
         let counted = counter(&kubectl, "writer", "b")?;
         let (backup, key) = (file(&env, "server.backup"), file(&env, "copy.key"));
-        let acknowledged = under_api_load(&kubectl, || env.run(&["backup", &backup]).map(drop))?;
+        let acknowledged = under_api_load(&kubectl, || env.run(&["admin", "backup", &backup]).map(drop))?;
         let after_backup = counter(&kubectl, "writer", "b")?;
         until("the original to keep writing", WAIT_TIMEOUT, || Ok(counter(&kubectl, "writer", "b")? > after_backup))?;
         fs::copy(env.directory().join("state/encryption.key"), &key)?;
         let key_flag = format!("--encryption-key-file={key}");
-        expect_error(env.run(&["restore", &backup, &key_flag]), "is not empty")?;
-        env.run(&["restore", &backup, &key_flag, "--verify-only"])?;
+        expect_error(env.run(&["admin", "restore", &backup, &key_flag]), "is not empty")?;
+        env.run(&["admin", "restore", &backup, &key_flag, "--verify-only"])?;
         env.run(&["cluster", "delete", "app"])?;
 
         let restored = TestEnv::new(Artifacts::from_environment()?, &[&key_flag])?;
@@ -76,18 +76,18 @@ mod long {
         altered[bytes.len() / 2] ^= 1;
         for (content, expected) in [(&bytes[..bytes.len() - 1], "is truncated"), (&altered[..], "is damaged")] {
             fs::write(&damaged, content)?;
-            expect_error(restored.run(&["restore", &damaged, &key_flag]), expected)?;
+            expect_error(restored.run(&["admin", "restore", &damaged, &key_flag]), expected)?;
         }
-        env.run(&["key", "generate", &other_key])?;
+        env.run(&["admin", "key", "generate", &other_key])?;
         expect_error(
-            restored.run(&["restore", &backup, "--encryption-key-file", &other_key]),
+            restored.run(&["admin", "restore", &backup, "--encryption-key-file", &other_key]),
             "encrypted with the key",
         )?;
-        expect_error(restored.run(&["restore", &backup]), "--encryption-key-file")?;
+        expect_error(restored.run(&["admin", "restore", &backup]), "--encryption-key-file")?;
         ensure!(!state.exists(), "a refused restore left files");
 
-        restored.run(&["restore", &backup, &key_flag])?;
-        ensure!(restored.run(&["image", "list"])?.contains("busybox"), "the imported image is missing");
+        restored.run(&["admin", "restore", &backup, &key_flag])?;
+        ensure!(restored.run(&["admin", "image", "list"])?.contains("busybox"), "the imported image is missing");
         restored.start()?;
         let address = |env: &TestEnv| fs::read_to_string(env.directory().join("state/address"));
         assert_ne!(address(&restored)?, address(&env)?);
@@ -141,7 +141,7 @@ mod long {
                 }
                 anyhow::Ok(())
             });
-            let result = env.run(&["backup", &backup]);
+            let result = env.run(&["admin", "backup", &backup]);
             stop.store(true, Ordering::SeqCst);
             writer.join().ok().context("the writer panicked")?.map(|()| result)
         })?;
@@ -149,7 +149,7 @@ mod long {
         expect_error(result, &format!("warning: the backup lacks {path}: volume"))?;
 
         let key_flag = format!("--encryption-key-file={}", file(&env, "state/encryption.key"));
-        let report = env.run(&["restore", &backup, &key_flag, "--verify-only", "-o=json"])?;
+        let report = env.run(&["admin", "restore", &backup, &key_flag, "--verify-only", "-o=json"])?;
         let report: serde_json::Value = serde_json::from_str(&report)?;
         assert_eq!((&report["content"]["volumes"], &report["omissions"][0]["path"]), (&1.into(), &path.into()));
         env.teardown()

@@ -66,10 +66,10 @@ pub(super) fn write_archive_with(path: &str, spec: &Value, records: impl IntoIte
 /// Lists the store keys and cluster directories whose names contain `text`. The keys are read from a backup.
 fn traces(env: &TestEnv, text: &str) -> Result<Vec<String>> {
     let (path, state) = (file(env, "traces.backup"), env.directory().join("state"));
-    env.run(&["backup", &path])?;
+    env.run(&["admin", "backup", &path])?;
     let mut reader = Reader::open(File::open(&path)?)?;
     fs::remove_file(path)?;
-    reader.decrypt_with(&vault::read_key_file(&state.join("encryption.key"))?)?;
+    reader.decrypt_with(&vault::read_key_file(&state.join("encryption.key"), None)?)?;
     let directories = fs::read_dir(state.join("clusters")).into_iter().flatten().flatten();
     let mut names: Vec<String> = directories.map(|entry| format!("directory {:?}", entry.file_name())).collect();
     while let Some(record) = reader.next_record()? {
@@ -126,7 +126,7 @@ fn an_invalid_archive_is_rejected_with_its_cause_and_leaves_nothing() -> Result<
     let bytes = fs::read(&path)?;
     fs::write(&path, &bytes[..bytes.len() - 1])?;
     expect_error(env.run(&["cluster", "import", &path, "rejected"]), "truncated")?;
-    expect_error(env.run(&["restore", &path]), "use `cluster import`")?;
+    expect_error(env.run(&["admin", "restore", &path]), "use `cluster import`")?;
     assert_eq!(traces(&env, "rejected")?, [""; 0]);
     env.teardown()
 }

@@ -42,7 +42,12 @@ fn marked_value(kind: KeyKind, current: Option<&[u8]>) -> Result<Vec<u8>> {
 /// Applies `ops` to the store of a stopped server, and returns all of its private keys.
 fn update_store(env: &TestEnv, ops: Vec<Op>) -> Result<Entries> {
     block_on(async {
-        let store = server::encryption::open_store(&env.directory().join("state"), None).await?;
+        let store = server_base::encryption::open_store(
+            &env.directory().join("state"),
+            None,
+            store::embedded::Options::default(),
+        )
+        .await?;
         if !ops.is_empty() {
             store.commit(Txn { conditions: Vec::new(), ops }).await?;
         }

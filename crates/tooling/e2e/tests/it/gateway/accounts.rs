@@ -26,7 +26,7 @@ fn try_each_sign_in(gateway: &GatewayEnv, user: &User) -> Result<[String; 3]> {
 }
 
 fn run_account_command(gateway: &GatewayEnv, arguments: &[&str]) -> Result<Value> {
-    Ok(serde_json::from_str(&gateway.env.run(&[&["account", "-o=json"], arguments].concat())?)?)
+    Ok(serde_json::from_str(&gateway.env.run(&[&["admin", "account", "-o=json"], arguments].concat())?)?)
 }
 
 /// Publishes `author`'s opinion of `subject`, replacing any earlier one. `kind` is `vouch` or `denounce`.
@@ -61,10 +61,10 @@ fn the_operator_limits_suspends_resumes_and_deletes_an_account() -> Result<()> {
     let (kubectl, _) = gateway.cluster(&session, "ci")?;
     let above_limit = User::create(&network, "second.test")?;
     assert_eq!(gateway.outcome(&above_limit.tokens(), "listClusters", &json!({}))?, "403 Forbidden");
-    assert!(gateway.env.run(&["account", "list"])?.contains(&format!("{HANDLE}   {}   Active", user.did)));
+    assert!(gateway.env.run(&["admin", "account", "list"])?.contains(&format!("{HANDLE}   {}   Active", user.did)));
 
     run_account_command(&gateway, &["set-limits", "@First.Test", "--clusters=1", "--volume-size=2Gi"])?;
-    assert!(gateway.env.run(&["account", "get", HANDLE])?.contains("1 of 1\n  ci (Ready)"));
+    assert!(gateway.env.run(&["admin", "account", "get", HANDLE])?.contains("1 of 1\n  ci (Ready)"));
     assert_eq!(gateway.outcome(&session, "createCluster", &json!({"name": "second"}))?, "403 Forbidden");
     run_account_command(&gateway, &["set-limits", HANDLE, "--reset=clusters"])?;
     gateway.call(&session, "createCluster", &json!({"name": "second"}))?;

@@ -31,7 +31,7 @@ fn check_rentals(program: &Path) -> Result<()> {
     let (status, output) = command.wait(WAIT_TIMEOUT)?;
     ensure!(status.success(), "{output}");
 
-    let relay = env.cli().stream("run ingress-relay --listen 127.0.0.1:0 --log error")?;
+    let relay = env.cli().stream("relay ingress --listen 127.0.0.1:0 --log error")?;
     let line = relay.wait_for_rest_of_line("The ingress relay ", WAIT_TIMEOUT)?;
     tunnel["transport"] = "opentunnel".into();
     let mut relay_tunnel = tunnel.clone();

@@ -24,7 +24,7 @@ fn policy_check_accepts_the_example_and_names_a_mistake() -> Result<()> {
     let cli = Cli::new(Artifacts::from_environment()?)?;
     let (example, file) =
         (include_str!("../../../../../../examples/market-policy.yaml"), cli.home().join("policy.yaml"));
-    let command = "policy check policy.yaml";
+    let command = "market policy check policy.yaml";
     std::fs::write(&file, example)?;
     assert_eq!(cli.output(command)?.trim(), "the policy is valid");
     std::fs::write(&file, example.replace("id: size", "id: cpus"))?;
@@ -77,24 +77,24 @@ mod long {
         let (cli, bidder, operator) = (&market.cli, &market.bidders[0], market.network.account("operator.test")?);
         let as_operator = |command| run_as(cli, &market.network, "operator.test", command)?.ok();
         let agents = || -> Result<_> {
-            Ok(serde_json::from_str::<Value>(&as_operator("identity show -o json")?)?["agents"].take())
+            Ok(serde_json::from_str::<Value>(&as_operator("market identity show -o json")?)?["agents"].take())
         };
 
-        cli.run("vouch add missing.test")?.expect_error("check the spelling")?;
-        cli.run("vouch add tenant1.test")?.expect_error("your own account")?;
-        assert_eq!(cli.output("vouch add @Operator.test")?.trim(), "tenant1.test vouches for operator.test");
+        cli.run("market vouch add missing.test")?.expect_error("check the spelling")?;
+        cli.run("market vouch add tenant1.test")?.expect_error("your own account")?;
+        assert_eq!(cli.output("market vouch add @Operator.test")?.trim(), "tenant1.test vouches for operator.test");
         assert_eq!(
-            cli.json("vouch list")?,
+            cli.json("market vouch list")?,
             json!([{"did": operator.did, "handle": "operator.test", "confirmed": false}])
         );
-        as_operator("vouch add tenant1.test")?;
-        assert_eq!(cli.json("vouch list")?[0]["confirmed"], true);
+        as_operator("market vouch add tenant1.test")?;
+        assert_eq!(cli.json("market vouch list")?[0]["confirmed"], true);
 
-        as_operator("identity associate bidder1.test")?;
+        as_operator("market identity associate bidder1.test")?;
         assert_eq!(agents()?[0]["confirmed"], false);
         // A running bidder would keep its old identity document in its cache for five minutes.
         bidder.stop()?;
-        run_as(cli, &market.network, "bidder1.test", "identity agent-of add operator.test")?.ok()?;
+        run_as(cli, &market.network, "bidder1.test", "market identity agent-of add operator.test")?.ok()?;
         bidder.start()?;
         assert_eq!(agents()?, json!([{"did": bidder.account.did, "handle": "bidder1.test", "confirmed": true}]));
 
@@ -103,22 +103,22 @@ mod long {
         wait_for_record::<Receipt>(&bidder.account)?;
         cli.output("cluster delete rented")?;
 
-        as_operator("identity dissociate bidder1.test")?;
+        as_operator("market identity dissociate bidder1.test")?;
         assert_eq!(agents()?, json!([]));
-        cli.output("vouch remove operator.test")?;
-        assert!(cli.output("vouch list")?.starts_with("no vouches"));
+        cli.output("market vouch remove operator.test")?;
+        assert!(cli.output("market vouch list")?.starts_with("no vouches"));
         market.teardown()
     }
 
     #[test]
     fn naming_an_operator_on_the_reference_pds_needs_an_emailed_code() -> Result<()> {
         let (cli, network) = (Cli::new(Artifacts::from_environment()?)?, Network::reference(1)?);
-        let (agent, command) = (network.account("bidder1.test")?, "identity agent-of add tenant1.test");
-        run_as(&cli, &network, "tenant1.test", "identity associate bidder1.test")?.ok()?;
+        let (agent, command) = (network.account("bidder1.test")?, "market identity agent-of add tenant1.test");
+        run_as(&cli, &network, "tenant1.test", "market identity associate bidder1.test")?.ok()?;
         run_as(&cli, &network, &agent.handle, command)?.expect_error("--email-token CODE")?;
         let code = network.reference.as_ref().context("no reference PDS")?.emailed_code()?;
         run_as(&cli, &network, &agent.handle, &format!("{command} --email-token {code}"))?.ok()?;
-        let shown = run_as(&cli, &network, &agent.handle, "identity show")?.ok()?;
+        let shown = run_as(&cli, &network, &agent.handle, "market identity show")?.ok()?;
         ensure!(shown.lines().any(|line| line.starts_with("tenant1.test") && line.ends_with("yes")), "{shown}");
         Ok(())
     }

@@ -27,7 +27,7 @@ fn the_servers_own_openbao_starts_before_the_store() -> Result<()> {
     let mut flags = server_flags()?;
     flags.push(format!("--openbao-unseal-key-file={}", unseal_key.display()));
     env.crash();
-    env.run(&[&["key", "wrap"], &as_strs(&flags)[..]].concat())?;
+    env.run(&[&["admin", "key", "wrap"], &as_strs(&flags)[..]].concat())?;
     assert_eq!(vault_openbao::find_server(&env.directory().join("state/openbao"))?, None);
 
     let moved = env.directory().join("moved");
@@ -38,7 +38,7 @@ fn the_servers_own_openbao_starts_before_the_store() -> Result<()> {
     env.set_flags(&as_strs(&flags));
     env.start()?;
     check_secret(&env)?;
-    assert!(env.run(&["key", "status"])?.contains("socialweb-transit/store"));
+    assert!(env.run(&["admin", "key", "status"])?.contains("socialweb-transit/store"));
     env.teardown()
 }
 
@@ -48,7 +48,7 @@ mod long {
     #[test]
     fn a_remote_server_wraps_an_existing_key_until_it_is_unwrapped() -> Result<()> {
         let ((env, plain), bao) = (start()?, OpenBao::start_with_tls()?);
-        let wrap = "key wrap --transit-key=transit/socialweb";
+        let wrap = "admin key wrap --transit-key=transit/socialweb";
         let flags = approle_flags(&bao)?;
         bao.cli.run("secrets enable transit")?;
         expect_failure(&env, wrap, &flags, "transit/encrypt/socialweb");
@@ -60,15 +60,15 @@ mod long {
         assert!(!key_file(&env)?.contains(first_key));
 
         env.crash();
-        env.run(&["key", "rotate"])?;
-        let status: Value = serde_json::from_str(&env.run(&["key", "status", "--output=json"])?)?;
+        env.run(&["admin", "key", "rotate"])?;
+        let status: Value = serde_json::from_str(&env.run(&["admin", "key", "status", "--output=json"])?)?;
         assert_eq!(
             (&status["keys"][1]["state"], &status["wrappedBy"]["transitKey"]),
             (&json!("active"), &json!("transit/socialweb"))
         );
 
         bao.seal()?;
-        expect_failure(&env, "key status", &[], "is sealed");
+        expect_failure(&env, "admin key status", &[], "is sealed");
         expect_failure(&env, "serve --openbao-wait=1s", &[], "is sealed");
         std::thread::scope(|scope| {
             let log = env.directory().join("serve.log");
@@ -84,13 +84,14 @@ mod long {
         check_secret(&env)?;
 
         let path = |name: &str| env.directory().join(name).to_string_lossy().into_owned();
-        let verify =
-            |key: &str| env.run(&["restore", &path("backup"), "--verify-only", "--encryption-key-file", &path(key)]);
-        env.run(&["backup", &path("backup")])?;
+        let verify = |key: &str| {
+            env.run(&["admin", "restore", &path("backup"), "--verify-only", "--encryption-key-file", &path(key)])
+        };
+        env.run(&["admin", "backup", &path("backup")])?;
         verify("state/encryption.key")?;
-        env.run(&["key", "unwrap", "--to", &path("copy.key")])?;
-        expect_failure(&env, "key unwrap --to", &[path("copy.key")], "already exists");
-        env.run(&["key", "unwrap"])?;
+        env.run(&["admin", "key", "unwrap", "--to", &path("copy.key")])?;
+        expect_failure(&env, "admin key unwrap --to", &[path("copy.key")], "already exists");
+        env.run(&["admin", "key", "unwrap"])?;
         assert!(key_file(&env)?.starts_with(&plain));
 
         drop(bao);

@@ -48,9 +48,9 @@ mod long {
         let (backup, key) =
             (gateway.env.directory().join("backup"), gateway.env.directory().join("state/encryption.key"));
         let (backup, key_flag) = (backup.to_string_lossy(), format!("--encryption-key-file={}", key.display()));
-        gateway.env.run(&["backup", &backup])?;
+        gateway.env.run(&["admin", "backup", &backup])?;
         let restored = new_env()?;
-        restored.run(&["restore", &backup, &key_flag])?;
+        restored.run(&["admin", "restore", &backup, &key_flag])?;
         expect_failure(&restored, "serve", &with(&remote, &key_flag), "holds the secrets of another server");
         let restored = restart(restored, std::slice::from_ref(&key_flag))?;
         assert!(is_signed_in(&restored, &session)?);
@@ -67,8 +67,8 @@ mod long {
         let root = gateway.env.root_kubectl();
         until("the HostProcess", WAIT_TIMEOUT, || Ok(!root.names(&["hostprocesses"])?.is_empty()))?;
         let (backup, restored) = (format!("{backup}-2"), new_env()?);
-        gateway.env.run(&["backup", &backup])?;
-        restored.run(&["restore", &backup, &key_flag])?;
+        gateway.env.run(&["admin", "backup", &backup])?;
+        restored.run(&["admin", "restore", &backup, &key_flag])?;
         let restored = restart(restored, &[key_flag])?;
         let root = restored.env.root_kubectl();
         until("the removal of the restored HostProcess", WAIT_TIMEOUT, || {

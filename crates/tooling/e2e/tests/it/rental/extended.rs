@@ -95,7 +95,7 @@ fn the_time_to_the_first_byte_is_measured_against_the_boot() -> Result<()> {
 
     let env = RentalEnv::start(&[])?;
     let started = Instant::now();
-    let command = env.cli().stream("run request --quiet --ready-timeout 15m -- echo first-byte")?;
+    let command = env.cli().stream("vm run --quiet --ready-timeout 15m -- echo first-byte")?;
     command.wait_for_output("first-byte", timeout())?;
     let first_byte = started.elapsed();
     ensure!(command.wait(timeout())?.0.success());

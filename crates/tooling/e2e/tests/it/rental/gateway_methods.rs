@@ -59,6 +59,6 @@ fn rentals_are_private_limited_and_end_at_expiry_or_suspension() -> Result<()> {
 
     request(&env, "web")?;
     e2e::until("the VM", e2e::rental::timeout(), has_vm)?;
-    env.run(&["account", "suspend", env.tenant.did.as_str(), "--state", &state], b"")?.ok()?;
+    env.run(&["admin", "account", "suspend", env.tenant.did.as_str(), "--state", &state], b"")?.ok()?;
     env.teardown()
 }

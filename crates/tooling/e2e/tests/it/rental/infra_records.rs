@@ -50,7 +50,7 @@ mod long {
         kubectl
             .until("infra/shop", |object| object["status"]["contracts"][0]["addresses"][0]["address"].is_string())?;
         ensure!(kubectl.get("infra/shop")?["status"]["contracts"][0]["expiresAt"] == string(&vm["expiresAt"])?);
-        ensure!(env.machines()?.len() == 2 && env.cli().output("run request list")?.contains("job-web"));
+        ensure!(env.machines()?.len() == 2 && env.cli().output("vm list")?.contains("job-web"));
         let login =
             ["vm", "ssh", "--transport=webrtc", "--atproto-allow-network=127.0.0.0/8", "shop-web", "--", "true"];
         env.run(&login, b"")?.ok()?;
@@ -87,7 +87,7 @@ mod long {
         kubectl.run_ok(&["patch", "infra/shop", "--type=json", "-p", &patch])?;
         env.market()?.wait_for_winner()?;
         let server = &env.market()?.gateway.env;
-        server.run(&["account", "delete", tenant.did.as_str(), "--yes"])?;
+        server.run(&["admin", "account", "delete", tenant.did.as_str(), "--yes"])?;
         until("the removal of the account", WAIT_TIMEOUT, || {
             Ok(server.root_kubectl().names(&["workspaces"])?.is_empty())
         })?;

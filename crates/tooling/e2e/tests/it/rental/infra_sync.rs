@@ -189,7 +189,7 @@ impl Fixture<'_> {
             (record["ttlSeconds"], record["createdAt"]) = (json!(60), json!("2020-01-01T00:00:00Z"));
         })?;
         wait_for_record(self.tenant, EPHEMERAL, "old", |record| record["status"]["endReason"] == "deadline")?;
-        ensure!(!self.market.cli.output("run request list")?.contains("-web"), "a VM was requested");
+        ensure!(!self.market.cli.output("vm list")?.contains("-web"), "a VM was requested");
 
         delete_record(self.tenant, "early")?;
         until("the deletion of the object", WAIT_TIMEOUT, || Ok(!self.exists("infra/early")?))

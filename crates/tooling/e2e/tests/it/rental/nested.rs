@@ -13,9 +13,9 @@ use serde_json::Value;
 
 /// Rents the VM `outer`, which rents the VM `inner`. Returns the former.
 fn rent_nested(env: &RentalEnv) -> Result<Machine> {
-    env.run(&["run", "request", "--name=outer", "--hold", "--expires-in=2h", "--allow-renting"], b"")?.ok()?;
+    env.run(&["vm", "run", "--name=outer", "--hold", "--expires-in=2h", "--allow-renting"], b"")?.ok()?;
     let outer = env.machines()?.pop().context("there is no VM")?;
-    let output = env.ssh("outer", "socialweb-computer run request --name=inner --hold -- 'echo $((6 * 7))'")?.ok()?;
+    let output = env.ssh("outer", "socialweb-computer vm run --name=inner --hold -- 'echo $((6 * 7))'")?.ok()?;
     assert_eq!(output.trim(), "42");
     assert_eq!(env.machines()?.len(), 2);
 

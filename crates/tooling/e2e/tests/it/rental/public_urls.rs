@@ -73,7 +73,7 @@ fn check_page(further_checks: fn(&RentalEnv, &str) -> Result<()>) -> Result<()> 
     assert_eq!(get(&web, "/?a=1&a=2")?.body, "hello from the guest");
     assert_eq!(get(&web, "/binary")?.body, [0xff, 0, 0xfe][..]);
     wait_for_status(&closed, "/", 502)?;
-    let list = env.cli().output("run request list")?;
+    let list = env.cli().output("vm list")?;
     ensure!(list.contains(&format!("web={web}")), "{list}");
 
     // The URL goes away with the guest agent, and returns unchanged with it.
@@ -91,7 +91,7 @@ fn check_page(further_checks: fn(&RentalEnv, &str) -> Result<()>) -> Result<()> 
 #[test]
 fn a_bidders_repository_and_a_local_port_get_public_urls() -> Result<()> {
     let market = Market::start(0)?;
-    let relay = market.cli.stream("run ingress-relay --listen 127.0.0.1:0 --log error")?;
+    let relay = market.cli.stream("relay ingress --listen 127.0.0.1:0 --log error")?;
     let line = relay.wait_for_rest_of_line("The ingress relay ", WAIT_TIMEOUT)?;
     let relay_url = line.split_whitespace().next().context("the relay printed no URL")?;
 
@@ -125,7 +125,7 @@ fn a_bidders_repository_and_a_local_port_get_public_urls() -> Result<()> {
 
     // `expose` publishes the repository's local port under a second URL, which its key file keeps stable.
     let address = string(&bound_exposure(&bidder, "repository")?["status"]["address"])?;
-    let expose = format!("run expose {address} --ingress-relay {relay_url} --key-file expose.key");
+    let expose = format!("expose {address} --ingress-relay {relay_url} --key-file expose.key");
     let mut urls = Vec::new();
     for _ in 0..2 {
         let client = market.cli.stream(&expose)?;

@@ -58,7 +58,7 @@ impl<'a> Requests<'a> {
         let mut process = if self.account_flags.is_empty() {
             self.env.cli().client_command(if line.starts_with('-') { "vm run" } else { "vm" })
         } else {
-            self.env.cli().command("run request")
+            self.env.cli().command(if line.starts_with('-') { "vm run" } else { "vm" })
         };
         process.args(self.arguments(line, command));
         process

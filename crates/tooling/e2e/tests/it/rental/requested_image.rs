@@ -39,7 +39,7 @@ impl ServedImage {
 
     pub(super) fn check_wrong_digest_gets_no_bid(&self, env: &RentalEnv) -> Result<()> {
         let image = format!("--image={}/image.json@{}", self.url, "0".repeat(64));
-        env.run(&["run", "request", &image, "--", "true"], b"")?.expect_error("not the requested")?;
+        env.run(&["vm", "run", &image, "--", "true"], b"")?.expect_error("not the requested")?;
         ensure!(env.machines()?.is_empty());
         Ok(())
     }

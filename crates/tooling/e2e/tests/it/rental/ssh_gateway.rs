@@ -217,9 +217,9 @@ mod long {
         ssh.expect_failure("-i key", user, 1, "Check that a bidder is online, or request a smaller VM")?;
 
         let did = market.tenant.did.as_str();
-        gateway.env.run(&["account", "suspend", did])?;
+        gateway.env.run(&["admin", "account", "suspend", did])?;
         ssh.expect_failure("-i key", user, 1, "this account is suspended")?;
-        gateway.env.run(&["account", "resume", did])?;
+        gateway.env.run(&["admin", "account", "resume", did])?;
         gateway.call(&market.sign_in(user)?, "revokeIdentity", &json!({}))?;
         ssh.expect_failure("-i key", user, 1, "credentials were revoked")?;
         // The gateway deletes the MarketIdentity when it revokes the tokens. It keeps them until the failed rental's

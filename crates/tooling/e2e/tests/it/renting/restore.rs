@@ -16,7 +16,9 @@ fn restore(market: &Market, restore_flags: &[&str]) -> Result<TestEnv> {
     let mut copy = TestEnv::without_server(Artifacts::from_environment()?, &flags)?;
     copy.set_mode(Mode::ChildProcess)?;
     let key = original.join("state/encryption.key");
-    copy.run(&[&["restore", &backup, &format!("--encryption-key-file={}", key.display())], restore_flags].concat())?;
+    copy.run(
+        &[&["admin", "restore", &backup, &format!("--encryption-key-file={}", key.display())], restore_flags].concat(),
+    )?;
     std::fs::copy(key, copy.directory().join("state/encryption.key"))?;
     Ok(copy)
 }
@@ -41,7 +43,7 @@ mod long {
         // Unlike a cookie, this token is not tied to the gateway's port.
         let login = market.gateway.device_login(&market.session, &market.tenant.handle)?;
         let backup = market.gateway.env.directory().join("server.backup");
-        market.gateway.env.run(&["backup", &backup.to_string_lossy()])?;
+        market.gateway.env.run(&["admin", "backup", &backup.to_string_lossy()])?;
         market.gateway.call(&market.session, "releaseVm", &json!({"name": "vm"}))?;
         until("the deletion of the request", WAIT_TIMEOUT, || Ok(market.tenant.records(VM_COLLECTION)?.is_empty()))?;
 

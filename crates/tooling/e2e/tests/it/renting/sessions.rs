@@ -67,7 +67,7 @@ mod long {
         let root = market.gateway.env.root_kubectl();
         assert_eq!((market.machines()?.len(), root.names(&["marketidentities"])?.len()), (1, 1));
 
-        market.gateway.env.run(&["account", "delete", market.tenant.did.as_str(), "--yes"])?;
+        market.gateway.env.run(&["admin", "account", "delete", market.tenant.did.as_str(), "--yes"])?;
         until("the deletion of the signing key", WAIT_TIMEOUT, || Ok(root.names(&["marketidentities"])?.is_empty()))?;
         market.wait_for_no_machines()?;
         let paths = with_gateway_vault(&market, async |vault| Ok(vault.list("").await?))?;

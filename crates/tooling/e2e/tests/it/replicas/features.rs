@@ -52,7 +52,7 @@ mod long {
         let identity = whoami(&forwarded)?;
         ensure!(identity.contains("X509SHA256=") && identity == whoami(&direct)?, "{identity}");
 
-        let status = other.env.run(&["status"])?;
+        let status = other.env.run(&["admin", "status"])?;
         let row = status.lines().find(|line| line.contains(&home.address.to_string())).unwrap_or_default();
         ensure!(row.split_whitespace().skip(2).take(3).eq(["Ready", "32", "1"]), "{status}");
 

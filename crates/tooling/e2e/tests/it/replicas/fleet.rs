@@ -173,7 +173,7 @@ impl Replica {
 
     /// Whether `/readyz` fails because the replica has no lease.
     pub(super) fn reports_lost_store(&self) -> bool {
-        let Err(error) = self.env.run(&["status"]) else { return false };
+        let Err(error) = self.env.run(&["admin", "status"]) else { return false };
         let message = error.to_string();
         message.contains("not ready") && message.contains("cannot reach the store")
     }

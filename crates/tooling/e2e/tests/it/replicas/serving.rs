@@ -195,7 +195,7 @@ mod long {
         // The volume is attached to a VM of the owner.
         volumes::shell(kubectl, "main", "echo a row on another host > /data/file; sync")?;
         let backup = other.directory().join("server.backup").display().to_string();
-        other.run(&["backup", &backup]).context("the backup is incomplete")?;
+        other.run(&["admin", "backup", &backup]).context("the backup is incomplete")?;
         other.run(&["cluster", "fork", "shop", "copy", "--stopped"])?;
         let copy = string(&other.root_kubectl().get("cluster/copy")?["status"]["logicalCluster"])?;
         let mut images = std::fs::read_dir(other.directory().join("state/clusters").join(copy).join("volumes"))?;
@@ -203,8 +203,11 @@ mod long {
         let row = b"a row on another host";
         ensure!(image.windows(row.len()).any(|window| window == row), "the fork's volume lacks the row");
 
-        other.run(&["image", "remove", e2e::IMAGE])?;
-        ensure!(!fleet.replicas[owner].env.run(&["image", "list"])?.contains("busybox"), "the images are not shared");
+        other.run(&["admin", "image", "remove", e2e::IMAGE])?;
+        ensure!(
+            !fleet.replicas[owner].env.run(&["admin", "image", "list"])?.contains("busybox"),
+            "the images are not shared"
+        );
         for name in ["copy", "shop"] {
             other.run(&["cluster", "delete", name])?;
         }

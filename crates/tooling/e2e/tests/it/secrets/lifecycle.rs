@@ -22,10 +22,10 @@ fn records(mut reader: Reader<File>) -> Result<Vec<Record>> {
 /// Counts the secrets of all clusters in the store, including any that no cluster owns. They are read from a backup.
 pub(super) fn stored_secrets(env: &TestEnv) -> Result<usize> {
     let path = file(env, "count.backup");
-    env.run(&["backup", &path])?;
+    env.run(&["admin", "backup", &path])?;
     let mut reader = Reader::open(File::open(&path)?)?;
     fs::remove_file(path)?;
-    reader.decrypt_with(&vault::read_key_file(&env.directory().join("state/encryption.key"))?)?;
+    reader.decrypt_with(&vault::read_key_file(&env.directory().join("state/encryption.key"), None)?)?;
     let is_secret =
         |record: &Record| matches!(record, Record::Entry(entry) if entry.key.starts_with(b"vault/clusters/"));
     Ok(records(reader)?.into_iter().filter(is_secret).count())
@@ -91,11 +91,11 @@ fn copies_have_the_vault_and_a_deletion_removes_it() -> Result<()> {
     assert_eq!(stored_secrets(&env)?, 3);
 
     let (backup, key) = (file(&env, "server.backup"), file(&env, "state/encryption.key"));
-    run(&env, &format!("backup {backup}"))?;
+    run(&env, &format!("admin backup {backup}"))?;
     let key_flag = format!("--encryption-key-file={key}");
     let mut restored = TestEnv::without_server(Artifacts::from_environment()?, &[&key_flag])?;
     restored.set_mode(Mode::InProcess)?;
-    restored.run(&["restore", &backup, &key_flag])?;
+    restored.run(&["admin", "restore", &backup, &key_flag])?;
     restored.start()?;
     assert_eq!(content(&restored, "source")?, original);
     restored.teardown()?;

@@ -76,7 +76,7 @@ mod long {
         let container = container_status(&shop.kubectl)?;
         shop.switch_with_session(&next.upgrade(), &next.sha256)?;
         traffic.expect_no_errors()?;
-        shop.host.run("rollback")?.ok()?;
+        shop.host.run("service rollback")?.ok()?;
         shop.kubectl.run_ok(&["exec", "deployment/site", "--", "true"])?;
         traffic.expect_no_errors()?;
         traffic.finish()?;

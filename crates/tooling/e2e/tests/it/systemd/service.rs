@@ -50,7 +50,7 @@ fn expect_account(host: &ServiceHost, role: &str) -> Result<()> {
 }
 
 fn install_and_upgrade(host: &ServiceHost) -> Result<()> {
-    let installed = host.json("install gateway")?;
+    let installed = host.json("service install gateway")?;
     println!("installed: {installed}");
     let first = digest(&installed["current"])?;
     ensure!(
@@ -60,8 +60,8 @@ fn install_and_upgrade(host: &ServiceHost) -> Result<()> {
     let warnings = shell(&format!("systemd-analyze verify --man=no {UNIT}"))?;
     ensure!(!warnings.contains("socialweb"), "the unit is invalid: {warnings}");
     expect_account(host, "gateway")?;
-    ensure!(host.json("install gateway")?["changed"] == false, "a repeated installation changed something");
-    host.run(&format!("install gateway --config-file {}", host.write("gateway.toml", CONFIG)?))?.ok()?;
+    ensure!(host.json("service install gateway")?["changed"] == false, "a repeated installation changed something");
+    host.run(&format!("service install gateway --config-file {}", host.write("gateway.toml", CONFIG)?))?.ok()?;
     host.operate("cluster create kept")?;
 
     // This process stands for a VM, which is in the unit's cgroup and must outlive the server.
@@ -83,35 +83,35 @@ fn install_and_upgrade(host: &ServiceHost) -> Result<()> {
     host.run(&format!("{} --timeout 10", hanging.upgrade()))?.expect_error("The switch was undone")?;
     expect_serving(&next.sha256)?;
 
-    println!("{}", host.run("rollback")?.ok()?);
+    println!("{}", host.run("service rollback")?.ok()?);
     expect_serving(&first)?;
     host.crash_server()?;
     load.finish()?;
 
     ensure!(bystander.try_wait()?.is_none(), "a restart killed another process of the unit");
-    let audit = host.run("units audit")?;
+    let audit = host.run("service audit")?;
     ensure!(!audit.status.success() && audit.output.contains("sleep, and is neither"), "{audit:?}");
     bystander.kill()?;
     bystander.wait()?;
     host.with_bidder(|| {
         expect_account(host, "bidder")?;
-        host.run("units restart bidder")?.ok()?;
-        println!("{}{}", host.run("units list")?.ok()?, host.run("units audit")?.ok()?);
-        host.run("uninstall bidder --purge")?.ok().map(drop)
+        host.run("service restart bidder")?.ok()?;
+        println!("{}{}", host.run("service list")?.ok()?, host.run("service audit")?.ok()?);
+        host.run("service uninstall bidder --purge")?.ok().map(drop)
     })
 }
 
 fn uninstall(host: &ServiceHost) -> Result<()> {
     let api = host.site("address")?;
-    println!("{}", host.run("uninstall gateway")?.ok()?);
+    println!("{}", host.run("service uninstall gateway")?.ok()?);
     ensure!(is_closed(&api), "the API's port is still open");
     ensure!(shell(&format!("systemctl show --value -p LoadState {UNIT}"))? == "not-found", "the unit remains");
 
     // The kept account, configuration and state also work under the supervisor.
-    host.run("install gateway --manager supervisor")?.ok()?;
+    host.run("service install gateway --manager supervisor")?.ok()?;
     expect_account(host, "gateway")?;
     ensure!(host.operate("cluster list")?.contains("kept"), "the cluster is lost");
-    host.run("uninstall gateway --purge")?.ok()?;
+    host.run("service uninstall gateway --purge")?.ok()?;
     let remains = shell("find /etc /opt /run /var -name '*socialweb*'; grep socialweb /etc/passwd /etc/group; true")?;
     ensure!(remains.is_empty(), "--purge has left: {remains}");
     Ok(())

@@ -116,7 +116,7 @@ fn check_server(env: &TestEnv) -> Result<(Kubectl, String)> {
         }
     }
     let account =
-        |handle| anyhow::Ok(serde_json::from_str::<Value>(&env.run(&["account", "get", handle, "-o=json"])?)?);
+        |handle| anyhow::Ok(serde_json::from_str::<Value>(&env.run(&["admin", "account", "get", handle, "-o=json"])?)?);
     let (first, second) = (account("first.test")?, account("second.test")?);
     assert_eq!((&first["limits"]["nodes"], &first["usage"]["volumeBytes"]), (&json!(7), &json!(16 << 20)), "{first}");
     assert_eq!(second["state"], "Suspended", "{second}");
@@ -216,7 +216,7 @@ mod long {
         let (original, state) = (env.directory().join("original"), env.directory().join("state"));
         unpack_state(&original)?;
         let key_flag = format!("--encryption-key-file={}", original.join("encryption.key").display());
-        env.run(&["restore", &format!("{FIXTURES}/server.backup"), &key_flag])?;
+        env.run(&["admin", "restore", &format!("{FIXTURES}/server.backup"), &key_flag])?;
         fs::copy(original.join("encryption.key"), state.join("encryption.key"))?;
         env.start()?;
         check_server(&env)?;

@@ -46,7 +46,7 @@ pub(super) async fn read(name: &str, architecture: Architecture) -> Result<Image
         .connect_timeout(options.connect_timeout);
     let client = Client { transport: &Http(http.build()?), options: &options, warn: &drop };
     let mut remote = client.resolve(&reference, &[]).await?;
-    let id = remote.contents_for(architecture).await?.id;
+    let id = remote.contents(architecture).await?.id;
     // The parsed configuration has neither the ports nor the health check, so this downloads the original.
     let file = Arc::new(tempfile::tempfile()?);
     remote.download(&Layer { digest: id.clone(), size: 0, diff_id: id }, file.clone()).await?;

@@ -136,7 +136,7 @@ impl Deployment {
 
 /// Reads a replica's shards from its state directory, because the command `status` also lists every account's clusters.
 pub(super) fn read_shards(replica: &TestEnv) -> Result<Shards> {
-    let file = replica.directory().join("state").join(server::files::REPLICAS);
+    let file = replica.directory().join("state").join(server_base::files::REPLICAS);
     let members: Vec<ReplicaStatus> = serde_json::from_slice(&fs::read(file)?)?;
     Ok(members.iter().find(|member| member.local).context("a replica has lost its lease")?.shards)
 }

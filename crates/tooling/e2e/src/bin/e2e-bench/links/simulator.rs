@@ -21,7 +21,7 @@ pub(crate) struct Options {
 
 /// Serves the directory until stdin closes, so that the nodes do not outlive the benchmark.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    server::file_limit::raise();
+    server_base::file_limit::raise();
     tracing::dispatcher::set_global_default(e2e::file_log(&options.directory.join(LOG_FILE))?)?;
     let _simulator = Simulator::start(&options.directory)?;
     println!("{READY_PREFIX}{}", std::process::id());

@@ -42,6 +42,10 @@ struct FakeVms {
 
 #[async_trait]
 impl VmProvider for FakeVms {
+    fn boots_other_images(&self) -> bool {
+        false
+    }
+
     async fn start_vm(&self, request: &VmRequest) -> Result<(), ProvisionError> {
         self.vms.lock().insert(request.id.clone(), (request.clone(), VmState::Running));
         Ok(())

@@ -68,7 +68,7 @@ pub(super) fn write_row(volume_file: &Path, number: u64) -> Result<()> {
 /// Reads the state of a server that is not running. A start would cost much more CPU time.
 pub(super) fn read_stored(state_dir: &Path) -> Result<State> {
     block_on(async {
-        let store = server::encryption::open_store(state_dir, None).await?;
+        let store = server_base::encryption::open_store(state_dir, None, store::embedded::Options::default()).await?;
         let cluster = first_object(&*store, format!("r/{}/clusters/root/_/{CLUSTER}", api::GROUP)).await?;
         let Some(cluster) = cluster.filter(|cluster| cluster["metadata"]["deletionTimestamp"].is_null()) else {
             return Ok(None);

@@ -62,6 +62,10 @@ impl Attachments for Node {
         }
         Ok(answers)
     }
+
+    async fn clusters_with_nodes(&self) -> io::Result<Vec<String>> {
+        Ok(Vec::new())
+    }
 }
 
 struct Server<'a> {

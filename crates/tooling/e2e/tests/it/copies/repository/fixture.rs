@@ -7,7 +7,7 @@ use backup::archive::{Record, RecordSource};
 use backup::repository::{
     BackupInfo, BackupReader, Listing, Location, Pruned, Repository, Retention, S3Options, Source, Verification,
 };
-use backup::volumes::{Attachments, Volumes};
+use backup::volumes::{Attachments, ChangeRequest, Changes, Volumes};
 use e2e::{S3Server, WAIT_TIMEOUT};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::{self, File};
@@ -49,6 +49,14 @@ impl Attachments for SlowNode {
 
     async fn copy_writes(&self, _: &str, copies: &[(PathBuf, Arc<File>)]) -> io::Result<Vec<PathBuf>> {
         Ok(copies.iter().map(|(path, _)| path.clone()).collect())
+    }
+
+    async fn clusters_with_nodes(&self) -> io::Result<Vec<String>> {
+        Ok(Vec::new())
+    }
+
+    async fn take_changes(&self, _: &str, _: &[ChangeRequest], _: u64) -> io::Result<Vec<(PathBuf, Changes)>> {
+        Ok(Vec::new())
     }
 }
 
@@ -185,7 +193,7 @@ impl<'a> Fixture<'a> {
     pub(super) fn restore_reader(&self, mut reader: impl RecordSource) -> Result<Files> {
         let (target, _context) = (tempfile::tempdir()?, self.runtime.enter());
         let store = Memory::default();
-        backup::server::restore_from(&mut reader, &store, &disk(target.path()), &[])?;
+        backup::server::restore(&mut reader, &store, &disk(target.path()), &[])?;
         ensure!(self.block_on(store.get(b"secret", None))?.is_some_and(|entry| entry.value == "hunter2"));
         read_files(target.path())
     }

@@ -254,7 +254,7 @@ fn copies_hold_the_volume_and_a_changed_volume_or_a_deleted_node_starts_cold() -
     suspend(&env)?;
     let [archive, backup] = ["archive", "backup"].map(|name| env.directory().join(name).display().to_string());
     env.run(&["cluster", "export", CLUSTER, &archive])?;
-    env.run(&["backup", &backup])?;
+    env.run(&["admin", "backup", &backup])?;
     for command in [["cluster", "fork", CLUSTER, "copy"], ["cluster", "import", &archive, "copy"]] {
         env.run(&command)?;
         check_copy(&env.kubectl("copy")?)?;
@@ -274,7 +274,7 @@ fn copies_hold_the_volume_and_a_changed_volume_or_a_deleted_node_starts_cold() -
 
     let key_flag = format!("--encryption-key-file={}", env.directory().join("state/encryption.key").display());
     let restored = TestEnv::without_server(Artifacts::from_environment()?, &[&key_flag])?;
-    restored.run(&["restore", &backup, &key_flag])?;
+    restored.run(&["admin", "restore", &backup, &key_flag])?;
     restored.start()?;
     restored.run(&["cluster", "wake", CLUSTER])?;
     let restored_kubectl = restored.kubectl(CLUSTER)?;

@@ -77,7 +77,11 @@ impl Recording {
             return Ok(None);
         }
         let values = serde_json::from_slice(&fs::read(file)?)?;
-        let store = block_on(server::encryption::open_store(&directory.join("atproto"), None))?;
+        let store = block_on(server_base::encryption::open_store(
+            &directory.join("atproto"),
+            None,
+            store::embedded::Options::default(),
+        ))?;
         let listeners = block_on(Listeners::loopback())?;
         let network = block_on(LocalNetwork::start(store, listeners, Options::for_tests()))?;
         Ok(Some(Self { values, directory: directory.to_owned(), network }))
