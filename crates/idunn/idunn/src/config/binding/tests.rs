@@ -131,6 +131,8 @@ fn the_environment_file_is_added_to_a_binding_with_tables() {
     let text = format!("{LEDGER}\n[deadlines]\nready = 9\n");
     let binding = crate::config::document::Document::<super::Binding>::read("ledger", text.as_bytes()).unwrap();
     let edited = binding.with_environment_file(&"/etc/ledger.env".parse().unwrap()).unwrap();
-    assert_eq!(*edited, *binding);
+    let mut expected = (*binding).clone();
+    expected.workload.environment_file = "/etc/ledger.env".parse().ok();
+    assert_eq!(*edited, expected);
     assert_eq!(edited.text().lines().count(), text.lines().count() + 1);
 }
