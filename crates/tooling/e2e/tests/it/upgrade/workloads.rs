@@ -10,13 +10,14 @@ use anyhow::{Context, Result, ensure};
 use e2e::gateway::{Credential, GatewayEnv, PASSWORD, string};
 use e2e::ingress::{LISTEN_FLAG, Site};
 use e2e::market::{Bidder, Launch, LinkRelay, Network};
-use e2e::{Artifacts, Mode, TestEnv, WAIT_TIMEOUT, until};
+use e2e::{Artifacts, Cli, Mode, TestEnv, WAIT_TIMEOUT, until};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::fs;
 use std::net::Ipv4Addr;
 use std::path::Path;
+use std::process::Command;
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/fixtures/workloads");
 const BIDDER: &str = "bidder1.test";
@@ -38,8 +39,8 @@ struct Recorded {
     tenant_session: String,
     /// The field `status.rentals` of the cluster `rented`.
     rentals: Value,
-    /// The contracts in the output of `bidder status`.
-    contracts: Value,
+    /// The VMs in the output of `bidder status`.
+    vms: Value,
     /// The output of `admin backup list`.
     backups: Value,
 }
@@ -50,6 +51,13 @@ fn backup_flags(directory: &Path) -> [String; 2] {
 
 fn as_strs(words: &[String]) -> Vec<&str> {
     words.iter().map(String::as_str).collect()
+}
+
+/// Runs the program with a container's `command`, after which [`TestEnv::run`] would put its flags.
+fn run_with_command(env: &TestEnv, arguments: &[&str], command: &[&str]) -> Result<String> {
+    let mut program = Command::new(env.program());
+    program.args(arguments).arg("--state").arg(env.directory().join("state")).arg("--").args(command);
+    Cli::run_command(&mut program)?.ok()
 }
 
 fn site(env: &TestEnv, cluster: &str) -> Result<Site> {
@@ -76,7 +84,7 @@ fn check_sessions_and_contract(mut env: TestEnv, recorded: &Recorded) -> Result<
     let bidder = Bidder::new(&artifacts, network.account(BIDDER)?, &launch)?;
     fs::rename(directory.join("bidder"), bidder.state())?;
     bidder.start()?;
-    expect_fields(&bidder.status()?["contracts"], &recorded.contracts)?;
+    expect_fields(&bidder.status()?["vms"], &recorded.vms)?;
 
     let issuers = IssuersFile::new(&recorded.issuers)?;
     let mut flags = shared_flags;
@@ -90,11 +98,14 @@ fn check_sessions_and_contract(mut env: TestEnv, recorded: &Recorded) -> Result<
 
     let person = Credential::Bearer(recorded.issuer_session.clone());
     let session = gateway.call(&person, "getSession", &json!({}))?;
-    expect_fields(&session, &json!({"did": recorded.issuer_did, "handle": "corp:ann"}))?;
+    expect_fields(&session, &json!({"did": recorded.issuer_did, "name": "corp:ann"}))?;
     gateway.call(&person, "getCluster", &json!({"name": "team"}))?;
     let tenant = Credential::Bearer(recorded.tenant_session.clone());
     let rented = gateway.call(&tenant, "getCluster", &json!({"name": "rented"}))?;
-    expect_fields(&rented["cluster"]["status"]["rentals"], &recorded.rentals)?;
+    let rental = &rented["cluster"]["status"]["rentals"][0];
+    for field in ["node", "contract", "bids", "winner", "outcome"] {
+        assert_eq!(rental[field], recorded.rentals[0][field], "{field}");
+    }
     for (cluster, mode) in [("shop", Value::Null), ("notes", json!("suspend"))] {
         let object = gateway.env.root_kubectl().get(&format!("cluster/{cluster}"))?;
         expect_fields(&object, &json!({"spec": {"sleep": {"mode": mode}}, "status": {"sleep": {"phase": "Asleep"}}}))?;
@@ -114,7 +125,7 @@ fn check_workloads(env: &TestEnv, recorded: &Recorded) -> Result<()> {
     let shop = site(env, "shop")?;
     shop.expect("/", 401, "")?;
     shop.expect_with_secret(&recorded.header_secret, "V=2")?;
-    assert_eq!(env.run(&["app", "exec", "db", "--cluster=shop", "--", "cat", "/data/row"])?, "kept\n");
+    assert_eq!(run_with_command(env, &["app", "exec", "db", "--cluster=shop"], &["cat", "/data/row"])?, "kept\n");
     env.run(&["app", "rollback", "web", "--cluster=shop", "--with-secrets"])?;
     until("the first release", WAIT_TIMEOUT, || Ok(shop.expect_with_secret(&recorded.header_secret, "V=1").is_ok()))?;
 

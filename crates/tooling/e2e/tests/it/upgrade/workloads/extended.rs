@@ -1,6 +1,6 @@
 //! Records an archive of `fixtures/workloads` with the program of a release.
 
-use super::{FIXTURES, Recorded, as_strs, backup_flags, site};
+use super::{FIXTURES, Recorded, as_strs, backup_flags, run_with_command, site};
 use crate::copies::restores::run_json;
 use crate::issuers::mock::{Issuer, Product};
 use crate::issuers::{self, IssuersFile};
@@ -9,7 +9,7 @@ use anyhow::{Result, bail, ensure};
 use e2e::gateway::{Credential, GatewayEnv, string};
 use e2e::ingress::LISTEN_FLAG;
 use e2e::market::{Launch, LinkRelay, Market, MarketOptions, Network, TENANT_HANDLE};
-use e2e::{Artifacts, IMAGE, Mode, TestEnv};
+use e2e::{Artifacts, IMAGE, Mode, TestEnv, WAIT_TIMEOUT, until};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use std::fs;
@@ -56,17 +56,16 @@ fn record_project(env: &TestEnv) -> Result<String> {
         write_project(&directory, &file, "page")?;
         env.run(&["deploy", &directory.display().to_string(), "--access=private"])?;
     }
-    env.run(&["app", "exec", "db", "--cluster=shop", "--", "sh", "-c", "echo kept > /data/row"])?;
+    run_with_command(env, &["app", "exec", "db", "--cluster=shop"], &["sh", "-c", "echo kept > /data/row"])?;
     let secret = env.run(&["cluster", "access", "create-secret", "shop", "monitor"])?;
     env.run(&["cluster", "sleep", "shop"])?;
     Ok(secret.trim().to_owned())
 }
 
 fn record_suspended_cluster(env: &TestEnv) -> Result<()> {
-    let command = ["--", "simulated-kv", "80", "/data"];
-    let mut deploy = Command::new(env.program());
-    deploy.args(["deploy", IMAGE, "--name=notes", "--port=80", "--volume=/data", "--sleep-mode=suspend"]);
-    ensure!(deploy.arg("--state").arg(env.directory().join("state")).args(command).status()?.success());
+    let deploy =
+        ["deploy", IMAGE, "--from=registry", "--name=notes", "--port=80", "--volume=/data", "--sleep-mode=suspend"];
+    run_with_command(env, &deploy, &["simulated-kv", "80", "/data"])?;
     site(env, "notes")?.put("/row", "kept")?;
     env.run(&["cluster", "sleep", "notes"])?;
     ensure!(env.directory().join("simulated/suspended").read_dir()?.count() == 1, "the node is not suspended");
@@ -116,6 +115,11 @@ fn record_the_workloads_of_a_release() -> Result<()> {
     let rented = market.cluster("rented", &[])?;
     rented.run_ok(&["run", "worker", "--image", IMAGE])?;
     rented.until("pod/worker", |pod| pod["status"]["phase"] == "Running")?;
+    let rentals = || {
+        let mut output = gateway.call(&market.session, "getCluster", &json!({"name": "rented"}))?;
+        anyhow::Ok(output["cluster"]["status"]["rentals"].take())
+    };
+    until("the rental", WAIT_TIMEOUT, || Ok(rentals()?[0]["winner"].is_string()))?;
     env.run(&["admin", "backup", "create"])?;
 
     let recorded = Recorded {
@@ -125,12 +129,12 @@ fn record_the_workloads_of_a_release() -> Result<()> {
         issuer_session: device_token(gateway, &person, &json!({}))?,
         issuer_did: issuers::did_of(gateway, &person)?,
         tenant_session: device_token(gateway, &market.session, &json!({"handle": TENANT_HANDLE}))?,
-        rentals: market.cli.json("cluster get rented")?["status"]["rentals"].take(),
-        contracts: bidder.status()?["contracts"].take(),
+        rentals: rentals()?,
+        vms: bidder.status()?["vms"].take(),
         backups: run_json(env, &["admin", "backup", "list"])?,
         time: Timestamp::now(),
     };
-    ensure!(recorded.rentals[0].is_object() && recorded.contracts[0].is_object(), "no contract is live");
+    ensure!(recorded.rentals[0].is_object() && recorded.vms[0].is_object(), "no contract is live");
     env.crash();
     bidder.crash();
     fs::write(directory.join("recorded.json"), serde_json::to_vec_pretty(&recorded)?)?;
