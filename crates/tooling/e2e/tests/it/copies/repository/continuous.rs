@@ -208,9 +208,7 @@ pub(super) fn every_moment_restores_what_the_server_held(fixture: Fixture<'_>) -
     ensure!(server.fixture.list()?.backups.is_empty(), "a checkpoint is listed as a backup");
 
     // Pruning leaves the last checkpoint and the moments after it.
-    let mut retention = Retention::default();
-    retention.window = Some(Duration::ZERO);
-    retention.grace_period = Duration::ZERO;
+    let retention = Retention { window: Some(Duration::ZERO), grace_period: Duration::ZERO, ..Retention::default() };
     server.fixture.prune(retention)?;
     // A run deletes only the checkpoints that had expired by the second in which it took the lock.
     server.fixture.prune(retention)?;
