@@ -39,7 +39,7 @@ impl Registration {
     /// Parses JSON, or YAML with any number of documents.
     pub(crate) fn from_manifest(manifest: &str) -> Result<Vec<Self>, Error> {
         let mut registrations = Vec::new();
-        for (document, number) in serde_yaml_ng::Deserializer::from_str(manifest).zip(1..) {
+        for (document, number) in yaml_serde::Deserializer::from_str(manifest).zip(1..) {
             let invalid = |reason: &str| Error::Manifest(format!("document {number}: {reason}"));
             let crd = Value::deserialize(document).map_err(|error| invalid(&error.to_string()))?;
             if crd.is_null() {

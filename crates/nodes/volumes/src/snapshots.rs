@@ -36,7 +36,7 @@ pub fn crds() -> Vec<Value> {
 }
 
 fn embedded_specs() -> Vec<Value> {
-    serde_yaml_ng::from_str(include_str!("snapshots/crds.yaml")).expect("the embedded CRDs are valid YAML")
+    yaml_serde::from_str(include_str!("snapshots/crds.yaml")).expect("the embedded CRDs are valid YAML")
 }
 
 /// Returns the kinds that [`crds`] define.

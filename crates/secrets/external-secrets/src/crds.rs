@@ -63,7 +63,7 @@ fn crd(kind: &str, short_name: &str, scope: &str, schema: &Value, columns: &Valu
 }
 
 fn load_schema(yaml: &str) -> Value {
-    let mut schema: Value = serde_yaml_ng::from_str(yaml).expect("the embedded schema is valid YAML");
+    let mut schema: Value = yaml_serde::from_str(yaml).expect("the embedded schema is valid YAML");
     let string = |description: &str| json!({"type": "string", "description": description});
     schema["properties"]["status"]["properties"]["conditions"] = json!({
         "type": "array", "description": "The Ready condition reports success, or the cause of a failure.",

@@ -21,7 +21,7 @@ pub struct Access {
 impl Access {
     /// Parses a kubeconfig of the form that [`render`] writes. All other fields are dropped.
     pub fn parse(text: &str) -> Option<Self> {
-        let config: Value = serde_yaml_ng::from_str(text).ok()?;
+        let config: Value = yaml_serde::from_str(text).ok()?;
         let decode = |value: &Value| String::from_utf8(STANDARD.decode(value.as_str()?).ok()?).ok();
         let cluster = &config["clusters"][0]["cluster"];
         let user = &config["users"][0]["user"];
@@ -57,17 +57,17 @@ pub fn render_with_user(name: &str, url: &str, ca_pem: &str, user: &str, user_se
         "contexts": [{"name": name, "context": {"cluster": name, "user": format!("{user}@{name}")}}],
         "current-context": name,
     });
-    serde_yaml_ng::to_value(value).and_then(to_yaml).expect("a JSON value is valid YAML")
+    yaml_serde::to_value(value).and_then(to_yaml).expect("a JSON value is valid YAML")
 }
 
 /// Serializes a kubeconfig for kubectl, whose YAML 1.1 parser reads unquoted strings such as `no` as booleans.
-pub fn to_yaml(mut config: serde_yaml_ng::Value) -> serde_yaml_ng::Result<String> {
+pub fn to_yaml(mut config: yaml_serde::Value) -> yaml_serde::Result<String> {
     const BOOLEANS: [&str; 6] = ["y", "n", "yes", "no", "on", "off"];
     const BOOLEAN_FIELDS: [&str; 4] =
         ["insecure-skip-tls-verify", "disable-compression", "provideClusterInfo", "colors"];
     // The emitter has no option to quote a string, but it quotes one that has control characters.
-    fn force_quotes(value: &mut serde_yaml_ng::Value) {
-        use serde_yaml_ng::Value::{Mapping, Sequence, String};
+    fn force_quotes(value: &mut yaml_serde::Value) {
+        use yaml_serde::Value::{Mapping, Sequence, String};
         match value {
             String(text) if BOOLEANS.contains(&text.to_lowercase().as_str()) => text.push_str("\0\0"),
             Sequence(items) => items.iter_mut().for_each(force_quotes),
@@ -79,7 +79,7 @@ pub fn to_yaml(mut config: serde_yaml_ng::Value) -> serde_yaml_ng::Result<String
         }
     }
     force_quotes(&mut config);
-    Ok(serde_yaml_ng::to_string(&config)?.replace("\\0\\0\"\n", "\"\n"))
+    Ok(yaml_serde::to_string(&config)?.replace("\\0\\0\"\n", "\"\n"))
 }
 
 /// Fails if the user may not read `path`. Callers check this first, so that they do not mistake a permission error for
@@ -97,7 +97,7 @@ pub fn check_permission(path: &Path) -> Result<()> {
 /// Whether the kubeconfig at `path` has this server URL and CA certificate.
 pub fn matches_server(path: &Path, url: &str, ca_pem: &str) -> bool {
     let text = std::fs::read_to_string(path).unwrap_or_default();
-    let config: Value = serde_yaml_ng::from_str(&text).unwrap_or_default();
+    let config: Value = yaml_serde::from_str(&text).unwrap_or_default();
     let cluster = &config["clusters"][0]["cluster"];
     cluster["server"] == url && cluster["certificate-authority-data"] == STANDARD.encode(ca_pem)
 }

@@ -132,7 +132,7 @@ pub(crate) fn client(kubeconfig: &str) -> Result<Client> {
 
 /// Returns the connection options and the workspace if the URL names one.
 fn parse_kubeconfig(kubeconfig: &str) -> Result<(HttpOptions, Option<String>)> {
-    let config: Value = serde_yaml_ng::from_str(kubeconfig)?;
+    let config: Value = yaml_serde::from_str(kubeconfig)?;
     let decode = |value: &Value| -> Result<String> {
         Ok(String::from_utf8(STANDARD.decode(value.as_str().context("invalid kubeconfig")?)?)?)
     };

@@ -61,7 +61,7 @@ pub(crate) async fn run(paths: &Paths, output: Format, command: ControlCommand) 
         }
         ControlCommand::Kubeconfig => {
             let text = std::fs::read_to_string(paths.admin_kubeconfig()?)?;
-            output.print(&serde_yaml_ng::from_str::<serde_json::Value>(&text)?, || text.clone())?;
+            output.print(&yaml_serde::from_str::<serde_json::Value>(&text)?, || text.clone())?;
             return Ok(ExitCode::SUCCESS);
         }
     }

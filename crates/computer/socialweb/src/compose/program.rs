@@ -93,7 +93,7 @@ fn run(mut command: Command, findings: &mut Findings) -> Result<Document> {
     // Compose doubles every `$` of its output.
     let text = String::from_utf8_lossy(&output.stdout).replace("$$", "$");
     ensure!(!text.contains(": !!binary "), "a variable is not UTF-8 text; save the project's dotenv files as UTF-8");
-    serde_yaml_ng::from_str(&with_indentation_indicators(&text))
+    yaml_serde::from_str(&with_indentation_indicators(&text))
         .context("cannot use the output of `docker compose config`")
 }
 

@@ -5,10 +5,10 @@ use crate::platform;
 use anyhow::{Context, Result, bail, ensure};
 use durable_files::{AtomicFile, Durability};
 use serde::Deserialize;
-use serde_yaml_ng::Value;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
+use yaml_serde::Value;
 
 const MAX_FILE_BYTES: u64 = 16 << 20;
 /// Each list of a kubeconfig, and the key under which its entries have their settings.
@@ -100,7 +100,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<String> {
 
 fn parse_single_document(text: &str) -> Result<Value> {
     let mut config = Value::Null;
-    for document in serde_yaml_ng::Deserializer::from_str(text) {
+    for document in yaml_serde::Deserializer::from_str(text) {
         let document = Value::deserialize(document)?;
         if !document.is_null() {
             ensure!(config.is_null(), "it has more than one YAML document");

@@ -2,8 +2,8 @@
 
 use super::merge::{decode, edit_file, parse};
 use anyhow::Result;
-use serde_yaml_ng::Value;
 use std::path::{Path, PathBuf};
+use yaml_serde::Value;
 
 /// Identifies the kubeconfig entries of one cluster.
 pub(crate) struct ClusterIdentity<'a> {
@@ -105,8 +105,8 @@ mod tests {
             ("dev", "https://a.example:6443/clusters/dev-ffffffff", false),
             ("dev", "https://a.example:6443/clusters/root", false),
         ] {
-            let entry = serde_yaml_ng::from_str(&format!("{{name: '{name}', cluster: {{server: '{server}'}}}}"));
-            let context = serde_yaml_ng::from_str(&format!("context: {{cluster: '{name}', user: 'admin@{name}'}}"));
+            let entry = yaml_serde::from_str(&format!("{{name: '{name}', cluster: {{server: '{server}'}}}}"));
+            let context = yaml_serde::from_str(&format!("context: {{cluster: '{name}', user: 'admin@{name}'}}"));
             assert_eq!(DEV.matches(&entry.unwrap(), &[context.unwrap()]), expected, "{name} {server}");
         }
     }

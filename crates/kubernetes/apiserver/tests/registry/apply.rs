@@ -4,7 +4,7 @@ use crate::support::*;
 use serde_json::{Value, json};
 
 async fn apply(harness: &Harness, path: &str, query: &str, body: Value) -> TestResponse {
-    let body = serde_yaml_ng::to_string(&body).unwrap();
+    let body = yaml_serde::to_string(&body).unwrap();
     harness.send("a", &format!("patch {path}?{query}"), &[("content-type", "application/apply-patch+yaml")], body).await
 }
 

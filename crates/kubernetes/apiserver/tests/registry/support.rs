@@ -187,7 +187,7 @@ impl Harness {
                 let media_type = response.headers()["content-type"].to_str().unwrap().to_owned();
                 let bytes = response.into_body().collect().await.unwrap().to_bytes();
                 let body = match media_type.as_str() {
-                    "application/yaml" => serde_yaml_ng::from_slice(&bytes).unwrap(),
+                    "application/yaml" => yaml_serde::from_slice(&bytes).unwrap(),
                     protobuf::MEDIA_TYPE => protobuf::decode(&bytes).unwrap(),
                     _ => serde_json::from_slice(&bytes).unwrap(),
                 };

@@ -29,7 +29,7 @@ fn link_boot(agent_url: &str) -> LinkBoot {
 
 /// Parses the cloud-config as YAML, and returns the path and content of each file.
 fn written_files(boot: &LinkBoot) -> Vec<(String, String)> {
-    let document: serde_json::Value = serde_yaml_ng::from_str(&render(boot, Architecture::Amd64).unwrap()).unwrap();
+    let document: serde_json::Value = yaml_serde::from_str(&render(boot, Architecture::Amd64).unwrap()).unwrap();
     let text = |value: &serde_json::Value| value.as_str().unwrap().to_owned();
     let files = document["write_files"].as_array().unwrap();
     files.iter().map(|file| (text(&file["path"]), text(&file["content"]))).collect()
@@ -163,7 +163,7 @@ fn a_failed_unit_of_a_cloud_node_reports_the_end_of_its_log() {
     assert_eq!(failure_report::token_in(&user_data), Some("0123"));
 
     let dir = tempfile::tempdir().unwrap();
-    let document: serde_json::Value = serde_yaml_ng::from_str(&user_data).unwrap();
+    let document: serde_json::Value = yaml_serde::from_str(&user_data).unwrap();
     for file in document["write_files"].as_array().unwrap() {
         let name = file["path"].as_str().unwrap().rsplit('/').next().unwrap();
         let content = file["content"].as_str().unwrap().replace("/etc/socialweb/node/", "./");

@@ -126,7 +126,7 @@ fn call_sprig(name: &str, arguments: &[Value], budget: &Budget) -> Result<Value>
             from_json(serde_json::from_str(text).map_err(|_| invalid())?)
         }
         ("toYaml", [value]) => {
-            let yaml = serde_yaml_ng::to_string(&to_json(value)).map_err(|_| invalid())?;
+            let yaml = yaml_serde::to_string(&to_json(value)).map_err(|_| invalid())?;
             yaml.strip_suffix('\n').unwrap_or(&yaml).into()
         }
         ("default", [_, value]) if value.is_truthy() => value.clone(),

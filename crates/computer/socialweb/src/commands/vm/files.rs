@@ -5,9 +5,9 @@ use atproto::Secret;
 use market_protocol::cloud_config::CloudConfig;
 use rental_client::SecretFile;
 use russh::keys::PublicKey;
-use serde_yaml_ng::Value;
 use std::io::Read;
 use std::path::Path;
+use yaml_serde::Value;
 
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
@@ -71,7 +71,7 @@ pub(super) fn parse_public_keys(text: &str) -> Result<Vec<String>> {
 /// Parses a JSON or YAML list of secret files.
 pub(super) fn parse_secrets(text: &str) -> Result<Vec<SecretFile>> {
     // YAML parsers reject some JSON, such as surrogate pairs. Both parsers' messages can quote the input.
-    let document: Value = serde_json::from_str(text).or_else(|_| serde_yaml_ng::from_str(text)).map_err(|error| {
+    let document: Value = serde_json::from_str(text).or_else(|_| yaml_serde::from_str(text)).map_err(|error| {
         let place = error.location().map(|place| format!(" at line {}, column {}", place.line(), place.column()));
         anyhow!(
             "invalid JSON or YAML{}; check for tabs, non-breaking spaces, missing quotes and repeated keys",

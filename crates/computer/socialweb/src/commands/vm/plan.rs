@@ -104,7 +104,7 @@ impl Plan {
     pub(super) fn print(&self, output: Format) -> Result<()> {
         let describe = |file: &SecretFile| json!({"path": file.path, "mode": file.mode, "bytes": file.value.len()});
         let plan = json!({"request": self.request, "secrets": self.secrets.iter().map(describe).collect::<Vec<_>>()});
-        let yaml = serde_yaml_ng::to_string(&plan)?;
+        let yaml = yaml_serde::to_string(&plan)?;
         output.print(&plan, || yaml)
     }
 }

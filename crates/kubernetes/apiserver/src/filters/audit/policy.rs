@@ -89,7 +89,7 @@ pub(crate) struct Decision {
 impl Policy {
     /// Parses and validates a policy in YAML or JSON.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        let policy: Self = serde_yaml_ng::from_str(text).map_err(|error| error.to_string())?;
+        let policy: Self = yaml_serde::from_str(text).map_err(|error| error.to_string())?;
         if policy.api_version != "audit.k8s.io/v1" || policy.kind != "Policy" {
             return Err(format!("{} {} is not an audit.k8s.io/v1 Policy", policy.api_version, policy.kind));
         }

@@ -38,7 +38,7 @@ fn cmd(profile: &Path, line: &str) -> Result<CommandOutput> {
 
 /// Returns a kubectl for Linux that runs the kubeconfig's exec plugin through Wine.
 fn kubectl_for(profile: &Path, kubeconfig: &Path) -> Result<Kubectl> {
-    let mut config: Value = serde_yaml_ng::from_slice(&fs::read(kubeconfig)?)?;
+    let mut config: Value = yaml_serde::from_slice(&fs::read(kubeconfig)?)?;
     let exec = &mut config["users"][0]["user"]["exec"];
     let program = std::mem::replace(&mut exec["command"], json!("wine"));
     exec["args"].as_array_mut().context("the kubeconfig has no exec plugin")?.insert(0, program);
@@ -68,8 +68,8 @@ fn an_exec_kubeconfig_is_merged_renewed_and_removed() -> Result<()> {
     ensure!(kubectl.output(&["auth", "whoami"])?.contains(&did));
 
     cmd(&profile, "socialweb cluster delete ci")?.ok()?;
-    let remaining: Value = serde_yaml_ng::from_slice(&fs::read(&kubeconfig)?)?;
-    assert_eq!(remaining["contexts"], serde_yaml_ng::from_str::<Value>(OTHER_KUBECONFIG)?["contexts"]);
+    let remaining: Value = yaml_serde::from_slice(&fs::read(&kubeconfig)?)?;
+    assert_eq!(remaining["contexts"], yaml_serde::from_str::<Value>(OTHER_KUBECONFIG)?["contexts"]);
     fixture.gateway.env.teardown()
 }
 

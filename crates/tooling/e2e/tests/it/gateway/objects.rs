@@ -21,7 +21,7 @@ fn any_object_can_be_read_and_edited_but_not_from_a_stale_copy() -> Result<()> {
     let mut role = read(&path)?;
     role["metadata"]["labels"] = json!({"edited": "once"});
     let update = |manifest: &Value, dry_run: bool| {
-        let input = json!({"cluster": "ci", "manifest": serde_yaml_ng::to_string(manifest)?, "dryRun": dry_run});
+        let input = json!({"cluster": "ci", "manifest": yaml_serde::to_string(manifest)?, "dryRun": dry_run});
         gateway.outcome(&session, "updateObject", &input)
     };
     assert_eq!(update(&role, true)?, "200");

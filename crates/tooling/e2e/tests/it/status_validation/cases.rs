@@ -61,7 +61,7 @@ pub(super) struct Case {
 
 pub(super) fn load<T: DeserializeOwned>(name: &str) -> Result<T> {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/status_validation").join(name);
-    serde_yaml_ng::from_slice(&std::fs::read(&file)?).with_context(|| format!("cannot parse {}", file.display()))
+    yaml_serde::from_slice(&std::fs::read(&file)?).with_context(|| format!("cannot parse {}", file.display()))
 }
 
 impl Subject {

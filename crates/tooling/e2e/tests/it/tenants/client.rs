@@ -50,7 +50,7 @@ impl Api {
     }
 
     pub(super) fn from_kubeconfig(text: &str) -> Result<Self> {
-        let config: Value = serde_yaml_ng::from_str(text)?;
+        let config: Value = yaml_serde::from_str(text)?;
         let (cluster, user) = (&config["clusters"][0]["cluster"], &config["users"][0]["user"]);
         let url: http::Uri = cluster["server"].as_str().context("the kubeconfig has no server")?.parse()?;
         let server = format!("https://{}", url.authority().context("the server has no host")?);

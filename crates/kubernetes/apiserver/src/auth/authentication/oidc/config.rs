@@ -96,7 +96,7 @@ pub(super) struct Extra {
 
 /// Parses and validates the file, which is YAML or JSON.
 pub(super) fn parse(text: &str) -> Result<Vec<JwtAuthenticator>, String> {
-    let file: File = serde_yaml_ng::from_str(text).map_err(|error| error.to_string())?;
+    let file: File = yaml_serde::from_str(text).map_err(|error| error.to_string())?;
     if !VERSIONS.contains(&file.api_version.as_str()) || file.kind != "AuthenticationConfiguration" {
         return Err(format!(
             "{} {} is not an AuthenticationConfiguration of {}",

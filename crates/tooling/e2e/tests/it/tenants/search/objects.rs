@@ -36,7 +36,7 @@ pub(super) struct GrownField {
 /// Returns a case for each selected field, and another with false booleans where its elements have any.
 pub(super) fn generate(scene: &Scene, is_selected: impl Fn(&str) -> bool) -> Result<Vec<GrownField>> {
     let account = &scene.heavy;
-    let examples: Value = serde_yaml_ng::from_str(&std::fs::read_to_string(EXAMPLES)?)?;
+    let examples: Value = yaml_serde::from_str(&std::fs::read_to_string(EXAMPLES)?)?;
     let mut cases = Vec::new();
     for field in fields::list([(Scope::Cluster, &account.cluster), (Scope::Workspace, &account.workspace)])? {
         if !is_selected(&field.name) {
