@@ -142,7 +142,13 @@ async fn respond(
         }
         Err(error) => return Err(error),
     };
-    Ok(handler(&Request { path, headers: head.headers, body }).unwrap_or_else(|error| Response {
+    let request = Request { path, headers: head.headers, body };
+    // A call to systemd blocks on a runtime of its own, which panics on a thread that already runs one.
+    let outcome = std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().spawn_scoped(scope, || handler(&request))?;
+        thread.join().unwrap_or_else(|_| Err("the handler has panicked".into()))
+    });
+    Ok(outcome.unwrap_or_else(|error| Response {
         status: StatusCode::SERVICE_UNAVAILABLE,
         ..Response::text(runtime::error_chain(&*error) + "\n")
     }))
@@ -161,6 +167,20 @@ mod tests {
         std::thread::spawn(move || serve(&socket, |_| None, |_| Ok(Response::text("ok\n"))));
         http_listeners::check_large_headers(&listeners);
         http_listeners::check_slow_headers(&listeners);
+    }
+
+    #[test]
+    fn the_handler_may_block_on_another_runtime() {
+        let socket = TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut client = TcpStream::connect(socket.local_addr().unwrap()).unwrap();
+        let handler = |_: &Request| {
+            let runtime = tokio::runtime::Builder::new_current_thread().build()?;
+            Ok(runtime.block_on(async { Response::text("ok\n") }))
+        };
+        std::thread::spawn(move || serve(&socket, |_| None, handler));
+        client.set_read_timeout(Some(test_support::WAIT_TIMEOUT)).unwrap();
+        std::io::Write::write_all(&mut client, b"GET / HTTP/1.0\r\n\r\n").unwrap();
+        assert!(std::io::read_to_string(client).unwrap().ends_with("\r\n\r\nok\n"));
     }
 
     #[test]
