@@ -30,6 +30,10 @@ pub const ALPN: &[u8] = b"DUMBPIPEV0";
 /// that of a node's quiet disks. QUIC pings each connection every few seconds, so an idle node should have only one.
 pub(crate) const SHARED_ALPN: &[u8] = b"socialweb/pipe/3";
 
+/// The same protocol with any number of streams, but of no other kind. Endpoints only accept it: an adopted node keeps
+/// its agent through every upgrade, and that of release 0.1.4 would otherwise need a connection for each stream.
+pub(crate) const MULTIPLEXED_ALPN: &[u8] = b"socialweb/pipe/1";
+
 /// The time that the client may keep its direction open after the server has closed the other one.
 const HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -117,14 +117,15 @@ impl Server {
 
     pub(crate) fn register(&self, alpn: &'static [u8], protocol: Protocol) {
         let mut protocols = self.protocols.lock();
-        // dumbpipe is a TCP forwarding protocol with one stream per connection. Also serve our multi-stream variant.
+        // dumbpipe is a TCP forwarding protocol with one stream per connection. Also serve our multi-stream variants.
         if alpn == dumbpipe::ALPN {
+            protocols.insert(dumbpipe::MULTIPLEXED_ALPN, protocol.clone());
             protocols.insert(dumbpipe::SHARED_ALPN, protocol.clone());
         }
         protocols.insert(alpn, protocol);
         // TLS selects the first entry that the client offers, so the probe goes first, and dumbpipe last.
         let mut alpns: Vec<_> = protocols.keys().map(|alpn| alpn.to_vec()).collect();
-        alpns.sort_by_key(|alpn| alpn == dumbpipe::ALPN);
+        alpns.sort_by_key(|alpn| (alpn == dumbpipe::ALPN, alpn == dumbpipe::MULTIPLEXED_ALPN));
         alpns.insert(0, probe::ALPN.to_vec());
         if let Some(iroh) = self.socket.get() {
             iroh.set_alpns(alpns);

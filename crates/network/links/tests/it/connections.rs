@@ -153,3 +153,15 @@ async fn a_stream_on_the_connection_of_the_pipes_reaches_the_protocol_that_it_na
     ping(&mut stream).await.unwrap();
     assert_eq!(server.usage().connections, 1);
 }
+
+#[tokio::test]
+async fn an_adopted_agent_of_release_0_1_4_keeps_its_pipes_on_one_connection() {
+    let server = bind(links::testing::options()).await;
+    server.serve(links::dumbpipe::ALPN, echo);
+    let client = links::testing::endpoint().await.client(server.ticket());
+    let mut first = client.open(b"socialweb/pipe/1").await.unwrap();
+    let mut second = client.open(b"socialweb/pipe/1").await.unwrap();
+    ping(&mut first).await.unwrap();
+    ping(&mut second).await.unwrap();
+    assert_eq!(server.usage().connections, 1);
+}
