@@ -11,10 +11,12 @@ mod locks;
 mod membership;
 mod migration;
 mod pauses;
+mod private_clusters;
 
 pub(crate) use self::identity::shared_secret;
 pub(crate) use self::membership::Membership;
 pub use self::migration::reserve_first_start;
+pub(crate) use self::private_clusters::PrivateClusterGuard;
 
 use crate::config::Config;
 use anyhow::{Context, Result, anyhow};

@@ -13,7 +13,7 @@ use crate::config::Config;
 use crate::config::api::ApiConfig;
 use crate::ingress_warnings::{GatewayWarnings, IngressWarnings};
 use crate::node_services::{self, NodeServicePublisher};
-use crate::replication::Replication;
+use crate::replication::{PrivateClusterGuard, Replication};
 use crate::retained_logs::ArchiveReader;
 use crate::settings::LiveSettings;
 use crate::sleep_warnings::SleepWarnings;
@@ -87,6 +87,9 @@ impl Api {
         profile.registry = registry_options(config, tunnels.clone());
         if config.cloud.is_none() {
             profile.registry.strategies.push(Arc::new(CloudWarnings));
+        }
+        if let Some(replication) = replication {
+            profile.registry.strategies.push(Arc::new(PrivateClusterGuard(replication.replica.clone())));
         }
         let default_crds = [external_secrets::crds(), volumes::snapshots::crds()].concat();
         let mut builder = profile.open(storage.store.clone()).await?.default_crds(default_crds).await?;

@@ -99,13 +99,18 @@ fn describe(value: &Value) -> String {
     }
 }
 
-/// Requires that the other replicas have all [`CAPABILITIES`].
+/// Whether a replica has all [`CAPABILITIES`].
+pub(super) fn is_supported(member: &Member) -> bool {
+    CAPABILITIES.iter().all(|key| member.shared_flags.contains_key(*key))
+}
+
+/// Requires that the other replicas are [supported](is_supported).
 pub(super) struct SupportedRelease;
 
 #[async_trait]
 impl Requirement for SupportedRelease {
     async fn violation(&self, _: &str, member: &Member) -> Option<String> {
-        if CAPABILITIES.iter().all(|key| member.shared_flags.contains_key(*key)) {
+        if is_supported(member) {
             return None;
         }
         Some("its release is too old to run beside this one. Stop all replicas of that release first".to_owned())

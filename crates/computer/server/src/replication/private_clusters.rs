@@ -1,8 +1,9 @@
-//! Refuses to make a cluster private while a replica of an earlier release runs.
+//! Refuses to make a cluster private while a replica of an unsupported release runs.
 //!
-//! Such a replica cannot open a private cluster, but it would go on serving one whose nodes are already connected to it.
+//! This replica does not start beside such a one, but cannot keep one from starting later. That replica cannot open a private
+//! cluster, but it would go on serving one whose nodes are already connected to it.
 
-use super::flags::HAS_PRIVATE_CLUSTERS;
+use super::flags::is_supported;
 use api::access::AccessMode;
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
@@ -26,7 +27,7 @@ impl PrivateClusterGuard {
         if !becomes_private {
             return Ok(());
         }
-        if self.0.table().members.values().all(|member| member.shared_flags.contains_key(HAS_PRIVATE_CLUSTERS)) {
+        if self.0.table().members.values().all(is_supported) {
             return Ok(());
         }
         let reason = "a replica of this server is too old for private clusters; ask the operator to finish the upgrade";
