@@ -48,7 +48,7 @@ pub(crate) async fn backup(paths: &Paths, output: Format, options: BackupOptions
 }
 
 async fn backup_to_file(paths: &Paths, output: Format, path: &Path) -> Result<ExitCode> {
-    super::cluster::connect(paths).await?;
+    super::cluster::wait_for_server(paths).await?;
     let (saved, omissions) = TransferClient::local(paths)?.backup(path).await?;
     let (file, key_id) = (path.display(), saved.header.key_id.unwrap_or_default());
     output.print(&json!({"file": path, "bytes": saved.bytes, "keyId": key_id, "omissions": omissions}), || {

@@ -21,8 +21,7 @@ mod wake;
 pub mod workspace;
 
 pub(super) use backend::Backend;
-pub use backend::connect;
-pub use backend::connect_inside;
+pub use backend::{connect, connect_inside, wait_for_server};
 pub(super) use backups::{continuous_backup_start, restore_from_backup};
 pub(super) use target::has_local_server;
 pub(super) use wake::wake_and_wait;

@@ -260,6 +260,13 @@ impl Backend {
 
 /// Waits until the local server responds, and returns a client for the root workspace.
 pub async fn connect(paths: &Paths) -> Result<Client> {
+    let client = wait_for_server(paths).await?;
+    require_supported(&client).await?;
+    Ok(client)
+}
+
+/// Like [`connect`], for a server of any release. A backup must be possible before the upgrade of one that is too old.
+pub async fn wait_for_server(paths: &Paths) -> Result<Client> {
     let server = crate::program::local_server()?;
     let path = paths.admin_kubeconfig()?;
     let started = Instant::now();
@@ -271,10 +278,7 @@ pub async fn connect(paths: &Paths) -> Result<Client> {
             Err(error) => Err(error),
         };
         let cause = match response {
-            Ok(client) => {
-                require_supported(&client).await?;
-                return Ok(client);
-            }
+            Ok(client) => return Ok(client),
             Err(cause) => cause,
         };
         if started.elapsed() >= LAUNCH_TIMEOUT {
