@@ -7,14 +7,16 @@ use std::path::PathBuf;
 use std::process::Command;
 
 /// The crates that other programs embed, and those whose types they expose. Only their doc links are checked.
-const DOCUMENTED_CRATES: [&str; 8] = [
+const DOCUMENTED_CRATES: [&str; 10] = [
     "api-values",
     "apimachinery",
     "apiserver",
+    "atproto-server",
     "control-plane",
     "controller-runtime",
+    "cultmesh",
     "idunn-runtime",
-    "server",
+    "rental",
     "store",
 ];
 const RUSTDOC_SCRIPT: &str = "xtask/src/check/rustdoc.sh";

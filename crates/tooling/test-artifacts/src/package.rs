@@ -9,7 +9,7 @@ use std::process::Command;
 
 const NAME: &str = "socialweb-computer";
 const VERSION: &str = env!("CARGO_PKG_VERSION");
-const KERNEL_FETCH_DEPENDENCIES: &str = "ca-certificates, curl, debian-archive-keyring, gpgv, xz-utils";
+const KERNEL_FETCH_DEPENDENCIES: &str = "ca-certificates, debian-archive-keyring, gpgv, xz-utils";
 pub(crate) const LICENSE: &str = include_str!("../../../../LICENSE");
 /// The directory below the prefix in which the server looks for the client's archives.
 const DOWNLOADS_DIR: &str = "share/socialweb-computer/downloads";

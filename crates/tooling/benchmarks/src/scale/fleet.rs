@@ -33,7 +33,7 @@ impl Fleet {
     /// Starts a node for each request of `serve --test-simulated-nodes DIRECTORY`.
     pub(super) fn serve(directory: &Path) -> Result<Self> {
         let mut fleet = Self::new();
-        let options = simulated_node::Options { pod_starts: Some(fleet.reporter.clone()), ..Default::default() };
+        let options = simulated_node::Options { pod_starts: Some(fleet.reporter.clone()) };
         fleet.simulator = Some(Simulator::start_with(directory, options)?);
         Ok(fleet)
     }
