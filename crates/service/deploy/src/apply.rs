@@ -18,7 +18,7 @@ use serde_json::Value;
 use std::sync::OnceLock;
 
 pub(crate) const SLEEP_AFTER_SECONDS: i32 = 15 * 60;
-/// Clients of version 0.1.4 refuse some settings unless a run reports this number.
+/// Clients of version 0.1.5 refuse some settings unless a run reports this number.
 const SETTINGS_VERSION: u32 = 2;
 
 /// The result of a run.

@@ -7,7 +7,7 @@ use replicas::{Member, Requirement};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// The keys from which a replica of release 0.1.4 learns that this one has the checks of the start, accepts nodes at its
+/// The keys from which a replica of release 0.1.5 learns that this one has the checks of the start, accepts nodes at its
 /// own endpoint, and enforces the access settings of clusters. Every supported release has all of them.
 const CAPABILITIES: [&str; 3] = ["start-checks", "accepts-links", "private-clusters"];
 /// The key that names a replica's release. Defaults can differ between releases, so only replicas with

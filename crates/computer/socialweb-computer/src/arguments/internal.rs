@@ -4,7 +4,7 @@ use super::Command;
 use clap::Subcommand;
 use std::ffi::OsString;
 
-/// The words with which release 0.1.4 begins a stored command line, and the command that they stand for.
+/// The words with which release 0.1.5 begins a stored command line, and the command that they stand for.
 ///
 /// That release writes `run service` into units, also when it upgrades to this one, and checks a new executable with it.
 /// Its `vm ssh-config` has written `run request proxy` into OpenSSH configurations, which no upgrade can rewrite.

@@ -47,7 +47,7 @@ impl Operation {
 pub(super) struct LastBackup {
     pub(super) id: String,
     pub(super) started_at: Timestamp,
-    /// Only replicas of version 0.1.4 read it, and they require it.
+    /// Only replicas of version 0.1.5 read it, and they require it.
     pub(super) omitted_files: usize,
     #[serde(default)]
     pub(super) key_id: String,

@@ -79,7 +79,7 @@ TasksMax=infinity
     )
 }
 
-/// Returns an installed unit with the current names of the commands. Release 0.1.4 writes other names, also when it
+/// Returns an installed unit with the current names of the commands. Release 0.1.5 writes other names, also when it
 /// upgrades to this one. They work until the next switch rewrites the file.
 pub(super) fn with_current_commands(unit: &str) -> String {
     unit.replace("`socialweb-computer install ", "`socialweb-computer service install ")
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_unit_of_release_0_1_4_has_the_same_definition() {
+    fn a_unit_of_release_0_1_5_has_the_same_definition() {
         let arguments = ["service", "run", "gateway", "--config-file", "/c"].map(String::from).into();
         let spec =
             ServiceSpec { program: "/p".into(), arguments, user: "u".into(), home: "/".into(), vm_resources: None };

@@ -7,7 +7,7 @@ use e2e::service::ServiceHost;
 use e2e::{Artifacts, WAIT_TIMEOUT, until};
 use std::path::PathBuf;
 
-/// The directory with the `socialweb-computer` and the `socialweb-node` of an earlier release, from 47379f5f on.
+/// The directory with the `socialweb-computer` and the `socialweb-node` of the previous release.
 const EARLIER_RELEASE: &str = "E2E_EARLIER_RELEASE";
 
 #[test]

@@ -55,7 +55,7 @@ mod extended {
     use std::path::PathBuf;
     use std::time::Duration;
 
-    /// The directory with the programs of an earlier release. The replicas get only flags that f7d8b917 has.
+    /// The directory with the programs of the previous release.
     const EARLIER_RELEASE: &str = "E2E_EARLIER_RELEASE";
     const GRACE_PERIOD_FLAG: &str = "--market-grace-period=40s";
     /// It exceeds the grace period, so a replica that does not understand the node's heartbeats would replace it.
