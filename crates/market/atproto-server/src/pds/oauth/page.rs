@@ -6,7 +6,7 @@ use atproto::Url;
 use atproto::oauth::scope::Scope;
 use axum::http::{StatusCode, header};
 use axum::response::{Html, IntoResponse, Response};
-use maud::{DOCTYPE, Html, html};
+use maud::{DOCTYPE, html};
 
 pub(super) const STYLESHEET_PATH: &str = "/oauth/page.css";
 
@@ -51,7 +51,7 @@ pub(super) fn expired() -> Response {
     layout(StatusCode::BAD_REQUEST, "This sign-in has expired", html! { p { "Go back to the app and start again." } })
 }
 
-fn describe(scope: &Scope) -> Html {
+fn describe(scope: &Scope) -> maud::Html {
     let names = |names: &[String], wildcard: &str| {
         html! {
             @if names.iter().any(|name| name == "*") { strong { (wildcard) } } @else { code { (names.join(", ")) } }
@@ -70,7 +70,7 @@ fn describe(scope: &Scope) -> Html {
     }
 }
 
-fn layout(status: StatusCode, title: &str, content: Html) -> Response {
+fn layout(status: StatusCode, title: &str, content: maud::Html) -> Response {
     let page = html! {
         (DOCTYPE)
         html lang="en" {
