@@ -1,8 +1,8 @@
-# Generated and locked. See README.md.
+# Generated. See README.md.
 apiVersion: apis.kcp.io/v1alpha1
 kind: APIResourceSchema
 metadata:
-  name: v1alpha1-1.atprotorecords.socialweb.computer
+  name: v1alpha1-67402ce4.atprotorecords.socialweb.computer
 spec:
   group: socialweb.computer
   names:

@@ -1,8 +1,8 @@
-# Generated and locked. See README.md.
+# Generated. See README.md.
 apiVersion: apis.kcp.io/v1alpha1
 kind: APIResourceSchema
 metadata:
-  name: v1alpha1-1.clusterlinks.socialweb.computer
+  name: v1alpha1-9da3e995.clusterlinks.socialweb.computer
 spec:
   group: socialweb.computer
   names:

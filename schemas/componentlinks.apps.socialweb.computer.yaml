@@ -1,8 +1,8 @@
-# Generated and locked. See README.md.
+# Generated. See README.md.
 apiVersion: apis.kcp.io/v1alpha1
 kind: APIResourceSchema
 metadata:
-  name: v1alpha1-1.componentlinks.apps.socialweb.computer
+  name: v1alpha1-93439cdc.componentlinks.apps.socialweb.computer
 spec:
   group: apps.socialweb.computer
   names:

@@ -1,8 +1,8 @@
-# Generated and locked. See README.md.
+# Generated. See README.md.
 apiVersion: apis.kcp.io/v1alpha1
 kind: APIResourceSchema
 metadata:
-  name: v1alpha1-2.computecontracts.market.socialweb.computer
+  name: v1alpha1-bad329d7.computecontracts.market.socialweb.computer
 spec:
   group: market.socialweb.computer
   names:

@@ -1,8 +1,8 @@
-# Generated and locked. See README.md.
+# Generated. See README.md.
 apiVersion: apis.kcp.io/v1alpha1
 kind: APIResourceSchema
 metadata:
-  name: v1alpha1-2.computevms.market.socialweb.computer
+  name: v1alpha1-22253a6d.computevms.market.socialweb.computer
 spec:
   group: market.socialweb.computer
   names:

@@ -1,8 +1,8 @@
-# Generated and locked. See README.md.
+# Generated. See README.md.
 apiVersion: apis.kcp.io/v1alpha1
 kind: APIResourceSchema
 metadata:
-  name: v1alpha1-1.eventsources.socialweb.computer
+  name: v1alpha1-4aea6408.eventsources.socialweb.computer
 spec:
   group: socialweb.computer
   names:

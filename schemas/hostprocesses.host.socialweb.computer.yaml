@@ -1,8 +1,8 @@
-# Generated and locked. See README.md.
+# Generated. See README.md.
 apiVersion: apis.kcp.io/v1alpha1
 kind: APIResourceSchema
 metadata:
-  name: v1alpha1-2.hostprocesses.host.socialweb.computer
+  name: v1alpha1-7ee125ed.hostprocesses.host.socialweb.computer
 spec:
   group: host.socialweb.computer
   names:

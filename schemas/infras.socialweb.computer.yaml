@@ -1,8 +1,8 @@
-# Generated and locked. See README.md.
+# Generated. See README.md.
 apiVersion: apis.kcp.io/v1alpha1
 kind: APIResourceSchema
 metadata:
-  name: v1alpha1-4.infras.socialweb.computer
+  name: v1alpha1-1ae4581d.infras.socialweb.computer
 spec:
   group: socialweb.computer
   names:
@@ -375,7 +375,7 @@ spec:
                     description: "The value of the spec's field when the release was last sent."
                     type: string
                   rental:
-                    description: "The name of the VM in the run request commands."
+                    description: "The name of the VM in the `vm` commands."
                     type: string
                   secretsVersion:
                     description: "The version of the secret that the VM has last confirmed. For a Secret, it is the resourceVersion."

@@ -1,8 +1,8 @@
-# Generated and locked. See README.md.
+# Generated. See README.md.
 apiVersion: apis.kcp.io/v1alpha1
 kind: APIResourceSchema
 metadata:
-  name: v1alpha1-2.marketnetworks.apps.socialweb.computer
+  name: v1alpha1-5f97b005.marketnetworks.apps.socialweb.computer
 spec:
   group: apps.socialweb.computer
   names:
