@@ -132,7 +132,7 @@ fn the_check_rejects_what_the_bidder_would_reject() {
 fn the_check_rejects_an_unusable_firecracker() {
     let check = |keys: &str| {
         let base = "cpus = 1\nmemory = '1Gi'\ndisk = '20Gi'\nlink-relay = 'https://link.test'\naccount = 'bidder.test'";
-        let keys = format!("{base}\nallow-unconfined-vms = true\nfirecracker = '/bin/echo'\n{keys}");
+        let keys = format!("{base}\nfirecracker = '/bin/echo'\n{keys}");
         Directory::with_file(&keys).bidder()?.validate()
     };
     check("vmm = 'qemu'").unwrap();
