@@ -121,12 +121,21 @@ fn check_sessions_and_contract(mut env: TestEnv, recorded: &Recorded) -> Result<
 /// Wakes the sleeping clusters, and returns the project to its first release.
 fn check_workloads(env: &TestEnv, recorded: &Recorded) -> Result<()> {
     let app = run_json(env, &["app", "get", "web", "--cluster=shop"])?;
-    expect_fields(&app["releases"], &recorded.app["releases"])?;
+    // The server has another port now, so it adds releases that have the new URL.
+    let releases = app["releases"].as_array().context("the app has no releases")?;
+    for index in 0..2 {
+        let expected = &recorded.app["releases"][index];
+        let release = releases.iter().find(|release| release["revision"] == expected["revision"]);
+        let release = release.with_context(|| format!("{app} lacks {expected}"))?;
+        for field in ["image", "outcome", "deployedAt"] {
+            assert_eq!(release[field], expected[field], "{field}");
+        }
+    }
     let shop = site(env, "shop")?;
     shop.expect("/", 401, "")?;
     shop.expect_with_secret(&recorded.header_secret, "V=2")?;
     assert_eq!(run_with_command(env, &["app", "exec", "db", "--cluster=shop"], &["cat", "/data/row"])?, "kept\n");
-    env.run(&["app", "rollback", "web", "--cluster=shop", "--with-secrets"])?;
+    env.run(&["app", "rollback", "web", "--cluster=shop", "--to=1", "--with-secrets", "--no-wait"])?;
     until("the first release", WAIT_TIMEOUT, || Ok(shop.expect_with_secret(&recorded.header_secret, "V=1").is_ok()))?;
 
     // The memory of a simulated node is not stored, so this wake starts the Pod again.
