@@ -23,10 +23,11 @@ use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 /// How often `admin.kubeconfig` is reissued.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(86_400);
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const ADMIN_CERTIFICATE_LIFETIME: Duration = Duration::from_secs(7 * 86_400);
 const DEFAULT_LIFETIME_SECS: u64 = 3600;
 const MAX_LIFETIME_SECS: u64 = 7 * 86_400;
@@ -103,12 +104,23 @@ pub fn spawn_renewal(tasks: &mut TaskSet, admin: AdminKubeconfigIssuer, file: Pa
                         None => std::future::pending().await,
                     }
                 };
-                if shutdown.unless_triggered(tokio::time::timeout(RENEWAL_INTERVAL, key_change)).await.is_none() {
-                    return Ok(());
+                tokio::select! {
+                    () = key_change => {}
+                    () = wait_for_renewal_interval() => {}
+                    () = shutdown.triggered() => return Ok(()),
                 }
             }
         }
     });
+}
+
+/// Waits until the wall clock has advanced by [`RENEWAL_INTERVAL`], or has been set back. A timer would notice neither a
+/// correction of the clock nor a pause of the host.
+async fn wait_for_renewal_interval() {
+    let start = SystemTime::now();
+    while start.elapsed().is_ok_and(|elapsed| elapsed < RENEWAL_INTERVAL) {
+        tokio::time::sleep(CLOCK_CHECK_INTERVAL).await;
+    }
 }
 
 /// Handles the `kubeconfig` subresource of a `Cluster` or a `Workspace`, which issues an administrator's client certificate.

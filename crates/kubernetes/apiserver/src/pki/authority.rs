@@ -1,6 +1,6 @@
 //! A certificate authority (CA).
 
-use super::certificate::{self, BACKDATE, CertificateFields, SubjectAltName, Usage};
+use super::certificate::{self, CertificateFields, SubjectAltName, Usage};
 use super::request::ParsedCsr;
 use super::{Binding, Error};
 use base64::Engine as _;
@@ -14,6 +14,9 @@ use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+/// A clock that shows an earlier year is wrong.
+const EARLIEST_YEAR: i32 = 2027;
 
 /// A CA certificate and its private key.
 ///
@@ -182,11 +185,12 @@ fn authority_params(common_name: &str, organisation: &str) -> CertificateParams 
     params
 }
 
+/// A CA outlasts the correction of the clock with which it was created, whether that was ahead or behind.
 fn set_validity(params: &mut CertificateParams, lifetime: Duration) {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let epoch = rcgen::date_time_ymd(1970, 1, 1);
-    params.not_before = epoch + now.saturating_sub(BACKDATE);
-    params.not_after = epoch + (now + lifetime);
+    params.not_before = epoch;
+    params.not_after = (epoch + now).max(rcgen::date_time_ymd(EARLIEST_YEAR, 1, 1)) + lifetime;
 }
 
 /// Encodes one DER block as PEM.

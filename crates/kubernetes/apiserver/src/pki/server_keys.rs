@@ -4,7 +4,7 @@
 
 use super::authority::pem;
 use super::key_set::{self, CERTIFICATE_KEY, KeySet, SIGNER_KEY, STORE_PREFIX, SigningKey};
-use super::{Authority, Error, Leaf, from_pem};
+use super::{Authority, BACKDATE, Error, Leaf, from_pem};
 use crate::options::Options;
 use apimachinery::builtin::base::FRONT_PROXY;
 use futures_util::TryStreamExt as _;
@@ -152,18 +152,13 @@ impl ServerKeys {
         self.state().serving.not_after
     }
 
-    /// When the serving certificate is due for renewal, in Unix seconds.
-    pub(crate) fn renewal_due(&self) -> i64 {
-        self.serving_expiry() - seconds(self.options.serving_renewal)
-    }
-
     /// Renews the serving certificate if it is due. Later handshakes use the new one.
     ///
     /// # Errors
     /// If the store fails. The current certificate then stays in use.
     pub async fn renew_if_due(&self) -> Result<(), Error> {
         let _guard = self.reloading.lock().await;
-        if now() >= self.renewal_due() {
+        if is_renewal_due(self.serving_expiry(), now(), &self.options) {
             let renewed = load_or_issue_serving(&*self.store, &self.current(), &self.options).await?;
             self.state.write().serving = renewed;
         }
@@ -233,8 +228,7 @@ async fn load_or_issue_serving(
     };
     let serving_record = match stored {
         Some(serving_record)
-            if serving_record.names == alt_names
-                && now() < serving_record.not_after - seconds(options.serving_renewal) =>
+            if serving_record.names == alt_names && !is_renewal_due(serving_record.not_after, now(), options) =>
         {
             serving_record
         }
@@ -254,6 +248,12 @@ async fn load_or_issue_serving(
         certified: Arc::new(rustls::sign::CertifiedKey::new(chain, key)),
         not_after: serving_record.not_after,
     })
+}
+
+/// Whether a serving certificate expires soon, or is not valid yet because the clock was ahead when it was issued.
+fn is_renewal_due(not_after: i64, now: i64, options: &Options) -> bool {
+    let not_before = not_after - seconds(options.serving_lifetime) - seconds(BACKDATE);
+    now < not_before || now >= not_after - seconds(options.serving_renewal)
 }
 
 fn issue_serving(

@@ -16,6 +16,7 @@ mod certificates;
 mod ci_runners;
 mod client;
 mod clients;
+mod clock;
 mod cloud_init;
 mod cloud_nodes;
 mod cloud_suite;

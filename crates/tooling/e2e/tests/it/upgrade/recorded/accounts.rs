@@ -43,13 +43,10 @@ pub(super) struct Recording {
 
 /// Returns the command that runs its arguments with a clock that starts shortly after `time`.
 pub(in crate::upgrade) fn launcher_at(time: Timestamp) -> Result<[String; 5]> {
-    let library = format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", std::env::consts::ARCH);
-    // The dynamic linker would only warn.
-    ensure!(Path::new(&library).exists(), "{library} is missing; install the package libfaketime");
     let offset_seconds = time.as_second() + 60 - Timestamp::now().as_second();
     Ok([
         "env".to_owned(),
-        format!("LD_PRELOAD={library}"),
+        format!("LD_PRELOAD={}", crate::clock::faketime_library()?),
         format!("FAKETIME={offset_seconds:+}"),
         "FAKETIME_DONT_FAKE_MONOTONIC=1".to_owned(),
         "NO_FAKE_STAT=1".to_owned(),
