@@ -3,7 +3,9 @@
 use super::tickets::{digest, random_token};
 use crate::Cluster;
 use jiff::Timestamp;
+use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize};
+use std::ops::RangeInclusive;
 
 /// The maximum number of share links and header secrets of one cluster.
 pub(crate) const MAX_CREDENTIALS: usize = 32;
@@ -130,12 +132,31 @@ impl Rules {
     }
 }
 
-/// Whether all servers take `path` for the same one. They differ in how often they decode it, and in their treatment of
-/// `;`, of backslashes and of empty segments.
+/// macOS writes the accents of file names as separate characters.
+const COMBINING_ACCENTS: RangeInclusive<char> = '\u{300}'..='\u{36f}';
+
+/// Whether all servers take `path` for the same one. They differ in how often they decode and normalize it, and in their
+/// treatment of `;`, of backslashes and of empty segments.
 fn is_unambiguous(path: &str) -> bool {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/-._~:@+=,".contains(&byte);
-    let is_relative = |segment: &str| segment == "." || segment.starts_with("..");
-    path.starts_with('/') && path.bytes().all(is_plain) && !path.contains("//") && !path.split('/').any(is_relative)
+    let Some(segments) = path.strip_prefix('/') else { return false };
+    !path.contains("//") && segments.split('/').all(is_name)
+}
+
+/// Whether a segment stays one segment, and no reference to a parent, however a server decodes it.
+fn is_name(segment: &str) -> bool {
+    let Ok(name) = percent_decode_str(segment).decode_utf8() else { return false };
+    // Some symbols outside of ASCII are normalized to a dot or a slash, but no letter or accent is.
+    let is_allowed = |character: char| {
+        character.is_alphabetic()
+            || character.is_ascii_digit()
+            || COMBINING_ACCENTS.contains(&character)
+            || " -._~:@+=,()[]!'&$".contains(character)
+    };
+    let trimmed = name.trim();
+    let is_relative = trimmed == "." || trimmed.starts_with("..");
+    // ASP.NET takes such a segment for a session ID, and removes it with its slash.
+    let is_session_id = name.starts_with('(');
+    name.chars().all(is_allowed) && !is_relative && !is_session_id
 }
 
 fn mistake_in_path(path: &str) -> Option<String> {
@@ -145,7 +166,9 @@ fn mistake_in_path(path: &str) -> Option<String> {
     if path == "/" {
         return Some("the exempt path / would admit all visitors; make the cluster public instead".to_owned());
     }
-    if !is_unambiguous(path) {
+    // Clients would send any other character in several encodings.
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/-._~:@+=,".contains(&byte);
+    if !path.bytes().all(is_plain) || !is_unambiguous(path) {
         return Some(format!(
             "the exempt path {path:?} must start with /, and can have only letters, digits and -._~:@+=, in its \
              segments, as in /webhooks/stripe"
@@ -182,7 +205,16 @@ mod tests {
     #[test]
     fn only_an_unambiguous_path_is_exempt() {
         let rules = with_paths(&["/hooks", "/.well-known/acme-challenge/"]);
-        for path in ["/hooks", "/hooks/", "/hooks/stripe/v1.2", "/.well-known/acme-challenge/a-b_c"] {
+        for path in [
+            "/hooks",
+            "/hooks/",
+            "/hooks/stripe/v1.2",
+            "/.well-known/acme-challenge/a-b_c",
+            "/hooks/annual%20report%20(1).pdf",
+            "/hooks/ann%40corp.test",
+            "/hooks/%C3%BCber/u%CC%88ber",
+            "/hooks/%E5%A0%B1%E5%91%8A",
+        ] {
             assert!(rules.is_exempt(path), "{path}");
         }
         for path in [
@@ -200,6 +232,15 @@ mod tests {
             "/hooks/..\\admin",
             "/hooks//admin",
             "/hooks;/admin",
+            "/hooks/a%2f..%2f..%2fadmin",
+            "/hooks/a%5cb",
+            "/hooks/a%3bb",
+            "/hooks/a%00",
+            "/hooks/a%2",
+            "/hooks/%20../admin",
+            "/hooks/%c0%ae%c0%ae/admin",
+            "/hooks/%ef%bc%8e%ef%bc%8e/admin",
+            "/hooks/(S(a))x",
             "/hooks/\u{ff0e}\u{ff0e}/admin",
         ] {
             assert!(!rules.is_exempt(path), "{path}");
