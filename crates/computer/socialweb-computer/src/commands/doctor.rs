@@ -12,6 +12,8 @@ use std::path::{Path, PathBuf, absolute};
 use std::process::ExitCode;
 
 const SERVER_CHECK: &str = "server";
+/// As in the plugins of Nagios. A usage error has the code 2.
+const UNKNOWN_EXIT_CODE: u8 = 3;
 
 /// The server to examine.
 struct Target {
@@ -69,7 +71,17 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: DoctorOptions) -
     };
     let report = Report::new([server].into_iter().chain(others).collect());
     output.print(&report, || render(&report))?;
-    Ok(if report.passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(exit_code(&report))
+}
+
+fn exit_code(report: &Report) -> ExitCode {
+    if !report.passed {
+        ExitCode::FAILURE
+    } else if report.findings.iter().any(|finding| finding.unknown) {
+        ExitCode::from(UNKNOWN_EXIT_CODE)
+    } else {
+        ExitCode::SUCCESS
+    }
 }
 
 fn explain_silence(target: &Target, state_dir: &Path, subject: &str, reason: &str) -> Finding {
@@ -128,4 +140,21 @@ fn render(report: &Report) -> String {
 /// The summary and the JSON count an unknown finding as a warning.
 fn label(finding: &Finding) -> String {
     if finding.unknown { "unknown".to_owned() } else { finding.severity.to_string() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_observed_results_give_the_exit_code_0() {
+        let warning = Finding::warning("disk", "it is filling up", "free some space");
+        let unknown = Finding::unknown("backups", "the repository does not respond", "check its server");
+        let error = Finding::error("store", "it is full", "free some space");
+        for (findings, expected) in
+            [(vec![warning.clone()], 0), (vec![warning, unknown.clone()], 3), (vec![unknown, error], 1)]
+        {
+            assert_eq!(exit_code(&Report::new(findings)), ExitCode::from(expected));
+        }
+    }
 }

@@ -28,7 +28,13 @@ impl Report {
         let report: Value = serde_json::from_str(&run.output).with_context(|| run.errors.clone())?;
         let findings = Self(serde_json::from_value(report["findings"].clone())?);
         let passed = findings.checks("error").is_empty();
-        ensure!(report["passed"] == passed && run.status.code() == Some((!passed).into()), "{run:?}");
+        let has_unknown = findings.0.iter().any(|finding| finding["unknown"] == true);
+        let exit_code = match (passed, has_unknown) {
+            (false, _) => 1,
+            (true, true) => 3,
+            (true, false) => 0,
+        };
+        ensure!(report["passed"] == passed && run.status.code() == Some(exit_code), "{run:?}");
         ensure!(findings.0.iter().all(|finding| (finding["severity"] == "ok") == finding["fix"].is_null()), "{report}");
         Ok(findings)
     }
