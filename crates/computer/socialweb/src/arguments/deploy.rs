@@ -117,18 +117,20 @@ pub struct DeployOptions {
 #[derive(Args, Debug)]
 pub(crate) struct WaitFlags {
     /// The time in which the release must work, or else it fails
-    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = units::seconds, help_heading = "Rollout")]
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = release_timeout, help_heading = "Rollout")]
     pub(crate) timeout: u32,
     /// Do not request the URL from this host, which may be unable to reach it
     #[arg(long, help_heading = "Rollout")]
     pub(crate) skip_url_check: bool,
 }
 
-impl WaitFlags {
-    /// The timeout within the server's limits.
-    pub(crate) fn release_timeout(&self) -> u32 {
-        self.timeout.clamp(1, deploy::MAX_TIMEOUT_SECONDS)
+fn release_timeout(text: &str) -> Result<u32, String> {
+    let seconds = units::seconds(text)?;
+    if seconds > deploy::MAX_TIMEOUT_SECONDS {
+        return Err(format!("the maximum is {}h", deploy::MAX_TIMEOUT_SECONDS / 3600));
     }
+    // The server's minimum is one second.
+    Ok(seconds.max(1))
 }
 
 /// The origin of an image that is not a file.
@@ -151,5 +153,14 @@ fn parse_volume(text: &str) -> Result<Volume, String> {
             Err("a directory of this host cannot be mounted; give only the path in the container".to_owned())
         }
         Some((path, size)) => Ok(Volume::new(path, Some(units::mebibytes(size)?))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_timeout_above_the_maximum_is_refused() {
+        assert_eq!(super::release_timeout("24h"), Ok(86_400));
+        assert_eq!(super::release_timeout("25h"), Err("the maximum is 24h".to_owned()));
     }
 }

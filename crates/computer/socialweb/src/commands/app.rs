@@ -66,7 +66,7 @@ pub(crate) async fn run(paths: &Paths, output: Format, options: AppOptions) -> R
             let rollback = Rollback {
                 revision: *to,
                 with_secrets: *with_secrets,
-                timeout_seconds: Some(wait.release_timeout()),
+                timeout_seconds: Some(wait.timeout),
                 author: local_user(),
                 ..Rollback::default()
             };

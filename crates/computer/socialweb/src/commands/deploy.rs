@@ -155,7 +155,7 @@ fn settings(options: &DeployOptions, source: &Source) -> Result<Settings> {
     settings.short_name.clone_from(&options.short_name);
     settings.command = (options.reset_command || !options.command.is_empty()).then(|| options.command.clone());
     settings.unset = options.unset.iter().cloned().collect();
-    settings.timeout_seconds = Some(options.wait.release_timeout());
+    settings.timeout_seconds = Some(options.wait.timeout);
     settings.author = local_user();
     settings.normalize_domains();
     Ok(settings)

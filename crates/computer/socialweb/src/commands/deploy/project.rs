@@ -90,7 +90,7 @@ fn reject_container_flags(options: &DeployOptions) -> Result<()> {
 }
 
 fn apply_flags(project: &mut Project, options: &DeployOptions) -> Result<()> {
-    project.timeout_seconds = Some(options.wait.release_timeout());
+    project.timeout_seconds = Some(options.wait.timeout);
     project.author = local_user();
     for service in &mut project.services {
         service.removed_domains.clone_from(&options.unset);
