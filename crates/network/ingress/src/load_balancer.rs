@@ -6,6 +6,7 @@
 
 mod assignment;
 mod forwarder;
+mod internal;
 mod listeners;
 mod ports;
 
@@ -134,6 +135,10 @@ impl LoadBalancerReconciler {
             Ok(()) => Ok(public_port),
             Err(error) => Err(AssignError::Bind(public_port, error.to_string())),
         };
+        let failure = match internal::annotation(service) {
+            Some(key) => AssignError::Internal(key.to_owned()),
+            None => failure.clone(),
+        };
         let ports = service_ports(service).iter().filter(|_| is_served(service));
         let statuses = ports.map(|port| {
             let target = Target { service: ObjectKey::of(cluster.clone(), &service.metadata), port: port.port };
@@ -213,7 +218,7 @@ impl LoadBalancerReconciler {
 /// The Service ports that need a public port.
 fn wanted_targets(cluster: &Arc<str>, services: &[Arc<Service>]) -> Vec<Target> {
     let mut targets = Vec::new();
-    for service in services.iter().filter(|service| is_served(service)) {
+    for service in services.iter().filter(|service| is_served(service) && internal::annotation(service).is_none()) {
         for port in service_ports(service).iter().filter(|port| is_tcp(port)) {
             targets.push(Target { service: ObjectKey::of(cluster.clone(), &service.metadata), port: port.port });
         }

@@ -26,6 +26,10 @@ pub(super) enum AssignError {
     NotTcp,
     #[error("the cluster is private; use `kubectl port-forward`, or ask its admin to open its LoadBalancers")]
     Private,
+    #[error(
+        "{0} asks for an internal load balancer; reach the Service by its name, or remove that to publish it to everyone"
+    )]
+    Internal(String),
     #[error("the limit of {0} LoadBalancer port(s) is reached; delete a Service, or use an Ingress")]
     LimitReached(usize),
     #[error("the server has no free port; ask the operator to extend --load-balancer-ports")]
