@@ -65,6 +65,9 @@ fn an_account_cannot_take_the_host_name_port_or_connections_of_another() -> Resu
     until("the proxy to close the connection without data", WAIT_TIMEOUT, || {
         Ok(load_balancer.send("/")?.read(&mut [0]).unwrap_or(0) == 0)
     })?;
+    rival.kubectl.run_ok(&["annotate", "service/public", "networking.gke.io/load-balancer-type=Internal"])?;
+    wait_for_event(&rival.kubectl, "asks for an internal load balancer")?;
+    until("the port to close", WAIT_TIMEOUT, || Ok(load_balancer.send("/").is_err()))?;
     gateway.call(&rival_login, "deleteCluster", &cluster_name)?;
     gateway.env.wait_for_no_machines()?;
     gateway.env.teardown()
