@@ -22,20 +22,18 @@ pub fn soft_limit() -> usize {
     getrlimit(Resource::Nofile).current.and_then(|limit| limit.try_into().ok()).unwrap_or(usize::MAX)
 }
 
-/// Returns the API server's default options, with limits that leave file descriptors for the store, VMs and outgoing
-/// connections.
-pub fn server_defaults() -> apiserver::Options {
+/// Lowers the API server's limits, so that they leave file descriptors for the store, VMs and outgoing connections.
+pub fn restrict(options: apiserver::Options) -> apiserver::Options {
     let open_files = soft_limit();
-    let defaults = apiserver::Options::default();
-    let max_connections = defaults.max_connections.min(open_files / 2);
-    if max_connections < defaults.max_connections {
+    let max_connections = options.max_connections.min(open_files / 2);
+    if max_connections < options.max_connections {
         tracing::warn!(open_files, max_connections, "the open file limit restricts connections; raise LimitNOFILE");
     }
     apiserver::Options {
         max_connections,
         // Unauthenticated connections, and requests that wait for a webhook, each get an eighth of the descriptors.
-        max_unknown_connections: defaults.max_unknown_connections.min(open_files / 8),
-        max_requests_blocked: defaults.max_requests_blocked.min(open_files / 8),
-        ..defaults
+        max_unknown_connections: options.max_unknown_connections.min(open_files / 8),
+        max_requests_blocked: options.max_requests_blocked.min(open_files / 8),
+        ..options
     }
 }

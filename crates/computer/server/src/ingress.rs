@@ -66,21 +66,17 @@ pub(super) fn start(core: &Core, informers: &Informers, tasks: &mut TaskSet) -> 
 
     // Browsers send cookies to every port of a host, so no cluster may serve the web console's host.
     let console_host = core.config.gateway.as_ref().and_then(|gateway| gateway.public_url.as_ref()?.host_str());
-    let defaults = ingress::Options::default();
+    let configured = config.options.clone();
     let open_files = server_base::file_limit::soft_limit();
     let options = ingress::Options {
-        domain: config.domain.clone().unwrap_or(defaults.domain),
+        domain: config.domain.clone().unwrap_or(configured.domain),
         reserved_hosts: console_host.map(str::to_owned).into_iter().collect(),
-        default_certificate: config.load_certificate()?,
-        trusted_proxies: config.trusted_proxies.clone(),
+        default_certificate: config.load_certificate()?.map(Arc::new),
         load_balancer_address: first_address.ip(),
-        load_balancer_ports: config.load_balancer_ports.clone(),
-        max_ports_per_tenant: config.max_ports_per_tenant,
-        max_connections_per_tenant: config.max_connections_per_tenant,
-        max_connections: defaults.max_connections.min(open_files / 8),
-        max_unassigned_connections: defaults.max_unassigned_connections.min(open_files / 32),
+        max_connections: configured.max_connections.min(open_files / 8),
+        max_unassigned_connections: configured.max_unassigned_connections.min(open_files / 32),
         wake_timeout: core.config.clusters.wake_timeout,
-        ..defaults
+        ..configured
     };
     let (mut listeners, mut ports) = (Vec::new(), Vec::new());
     for (exposure, address) in &exposures {
@@ -95,7 +91,8 @@ pub(super) fn start(core: &Core, informers: &Informers, tasks: &mut TaskSet) -> 
     let mut first_listener = IngressListener::new(SocketAddr::new(first_address.ip(), ports[0]));
     first_listener.is_behind_proxy = config.public_port.is_some();
     // Behind a reverse proxy, a client that is not trusted gets a redirect instead of the app's response.
-    let reaches_apps = !first_listener.is_behind_proxy || config.trusted_proxies.contains(&first_listener.address.ip());
+    let reaches_apps =
+        !first_listener.is_behind_proxy || options.trusted_proxies.contains(&first_listener.address.ip());
     let listener = reaches_apps.then_some(first_listener);
     let url = match config.public_port {
         Some(port) => url_pattern(&options.domain, "https", &[port]),
@@ -172,7 +169,7 @@ pub(crate) fn public_endpoints(config: &Config) -> Vec<SocketAddrV4> {
     let Some(ingress) = &config.ingress else { return Vec::new() };
     // A Pod's connection comes from an address of this host. If that is trusted, the Pod could forge its headers.
     let gateway_proxies = config.gateway.iter().flat_map(|gateway| &gateway.trusted_proxies);
-    let mut proxies = ingress.trusted_proxies.iter().chain(gateway_proxies);
+    let mut proxies = ingress.options.trusted_proxies.iter().chain(gateway_proxies);
     let trusts_host = proxies.any(|proxy| !proxy.is_loopback() && address_guard::is_local((*proxy, HTTPS_PORT).into()));
     let direct = ingress.listen.iter().filter(|_| !trusts_host).filter_map(|address| {
         let ip = match address.ip().to_canonical() {

@@ -5,17 +5,18 @@
 use crate::DefaultCertificate;
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The configuration of [`start`](crate::start).
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Options {
     /// The parent domain of the clusters' subdomains.
     pub domain: String,
     /// Host names that no cluster may serve, such as that of the web console.
     pub reserved_hosts: Vec<String>,
     /// The certificate for host names that have no TLS Secret.
-    pub default_certificate: Option<DefaultCertificate>,
+    pub default_certificate: Option<Arc<DefaultCertificate>>,
     /// Reverse proxies whose `X-Forwarded-*` headers are kept. The limits per client address do not apply to them.
     pub trusted_proxies: Vec<IpAddr>,
     /// The address on which LoadBalancer ports listen.

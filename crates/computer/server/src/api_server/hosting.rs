@@ -166,7 +166,7 @@ fn server_options(
     advertised: SocketAddr,
     public_host: Option<String>,
 ) -> apiserver::Options {
-    let mut options = config.options(server_base::file_limit::server_defaults());
+    let mut options = server_base::file_limit::restrict(config.server_options());
     options.serving_addresses.push(HOST_IP_FROM_GUEST.into());
     options.serving_addresses.push(KUBERNETES_SERVICE_IP.into());
     if !address.ip().is_unspecified() {

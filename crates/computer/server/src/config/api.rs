@@ -18,39 +18,31 @@ pub struct ApiConfig {
     pub listen: Option<SocketAddr>,
     /// Additional host names and IP addresses for the serving certificate.
     pub names: Vec<String>,
-    /// How long an Event is kept after its last update. Zero disables expiry.
-    pub event_lifetime: Duration,
-    /// The AuthenticationConfiguration file.
-    pub authentication_config: Option<PathBuf>,
+    /// The lifetimes, the authentication and the further settings. The server adds its addresses and the audit log.
+    pub options: apiserver::Options,
     /// The audit log.
     pub audit: AuditConfig,
     /// The private networks that webhook URLs may point to.
     pub webhook_networks: Vec<Network>,
     /// The default limits of an account.
     pub account_limits: AccountLimits,
-    /// Replaces the lifetime of node certificates and the maximum lifetime of ServiceAccount tokens.
-    pub credential_lifetime: Option<Duration>,
 }
 
 impl ApiConfig {
     pub(crate) fn validate(&self) -> Result<()> {
         // A pipe can be read only once, so the API server checks it when it opens.
         let is_pipe = |path: &PathBuf| path.metadata().is_ok_and(|file| file.file_type().is_fifo());
-        let mut options = self.options(apiserver::Options::default());
+        let mut options = self.server_options();
         options.authentication_config.take_if(|path| is_pipe(path));
         options.audit.take_if(|audit| is_pipe(&audit.policy));
         ServerBuilder::check_files(&options).context("cannot open the API server")
     }
 
-    pub(crate) fn options(&self, defaults: apiserver::Options) -> apiserver::Options {
+    pub(crate) fn server_options(&self) -> apiserver::Options {
         apiserver::Options {
             shutdown_grace: SHUTDOWN_GRACE,
-            event_lifetime: self.event_lifetime,
-            authentication_config: self.authentication_config.clone(),
             audit: self.audit.policy_options(),
-            node_certificate_lifetime: self.credential_lifetime.unwrap_or(defaults.node_certificate_lifetime),
-            max_token_lifetime: self.credential_lifetime.unwrap_or(defaults.max_token_lifetime),
-            ..defaults
+            ..self.options.clone()
         }
     }
 }

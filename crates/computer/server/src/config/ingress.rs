@@ -3,8 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use gateway::TlsFiles;
 use ingress::{DefaultCertificate, TenantDomains};
-use std::net::{IpAddr, SocketAddr};
-use std::ops::RangeInclusive;
+use std::net::SocketAddr;
 
 /// The configuration of the proxy.
 pub struct IngressConfig {
@@ -14,18 +13,12 @@ pub struct IngressConfig {
     pub domain: Option<String>,
     /// The certificate for hosts without a TLS Secret.
     pub default_certificate: Option<TlsFiles>,
-    /// The reverse proxies whose `X-Forwarded` headers are passed on.
-    pub trusted_proxies: Vec<IpAddr>,
     /// The HTTPS port of the reverse proxies, if visitors reach the Ingresses through them.
     pub public_port: Option<u16>,
     /// Lets tenants claim their own domains with a DNS record.
     pub tenant_domains: Option<TenantDomains>,
-    /// The TCP ports for LoadBalancer Services.
-    pub load_balancer_ports: Option<RangeInclusive<u16>>,
-    /// The maximum number of LoadBalancer ports of one tenant.
-    pub max_ports_per_tenant: usize,
-    /// The maximum number of connections of one tenant.
-    pub max_connections_per_tenant: usize,
+    /// The limits and the further settings. The server fills in those that follow from its other settings.
+    pub options: ingress::Options,
 }
 
 impl IngressConfig {

@@ -20,12 +20,8 @@ pub struct RentingConfig {
     pub settings: RequesterSettings,
     /// The timeouts of the auction and of a node's boot.
     pub profile: RequesterProfile,
-    /// The time for a winning bidder to confirm. The next bid is tried afterwards.
-    pub receipt_timeout_seconds: u32,
-    /// The time for a bidder to report the end of a released VM.
-    pub release_timeout_seconds: u32,
-    /// The lifetime of new contracts.
-    pub lifetime_seconds: u32,
+    /// The timeouts and the lifetime of contracts. The profile has the bid window.
+    pub contracts: market_protocol::requester::Options,
     /// The gateway's URL for rented VMs that download the node agent. The default is its public URL.
     pub agent_url: Option<Url>,
     /// The node agent for rented nodes of another architecture than the local ones. The default is the embedded one.
@@ -73,10 +69,7 @@ impl RentingConfig {
         market_protocol::requester::Options {
             callback: callback.map(origin),
             bid_window: SignedDuration::from_secs(self.profile.bid_window_seconds.into()),
-            receipt_timeout: SignedDuration::from_secs(self.receipt_timeout_seconds.into()),
-            release_timeout: SignedDuration::from_secs(self.release_timeout_seconds.into()),
-            lifetime: SignedDuration::from_secs(self.lifetime_seconds.into()),
-            ..market_protocol::requester::Options::default()
+            ..self.contracts.clone()
         }
     }
 }

@@ -47,7 +47,7 @@ pub(super) fn ports(config: &Config, api_port: u16) -> Vec<Target> {
         targets.extend([of_url("the console", url), Target { is_api: true, ..api }]);
     }
     // The public ports of a reverse proxy are unknown.
-    if let Some(ingress) = config.ingress.as_ref().filter(|ingress| ingress.trusted_proxies.is_empty())
+    if let Some(ingress) = config.ingress.as_ref().filter(|ingress| ingress.options.trusted_proxies.is_empty())
         && let Some(domain) = &ingress.domain
     {
         let console = config.gateway.as_ref().map(|gateway| gateway.listen);

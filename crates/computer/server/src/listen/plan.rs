@@ -83,7 +83,7 @@ fn check_trusted_proxies(config: &Config, address: SocketAddr, routes: &Routes) 
     let ingress = config.ingress.as_ref().filter(|_| routes.has_ingress);
     for (flag, proxies) in [
         ("--gateway-trusted-proxy", gateway.map(|gateway| &gateway.trusted_proxies)),
-        ("--ingress-trusted-proxy", ingress.map(|ingress| &ingress.trusted_proxies)),
+        ("--ingress-trusted-proxy", ingress.map(|ingress| &ingress.options.trusted_proxies)),
     ] {
         let is_this_host = |ip: &&IpAddr| ip.is_loopback() || address_guard::is_local((**ip, address.port()).into());
         if let Some(proxy) = proxies.into_iter().flatten().find(is_this_host) {

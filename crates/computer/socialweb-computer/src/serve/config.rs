@@ -11,6 +11,7 @@ use anyhow::{Context, Result};
 use applications::{MarketSources, RequesterProfile, RequesterSettings, SignIn};
 use atproto::{HandleResolution, HttpOptions, ResolverOptions, Url};
 use gateway::TlsFiles;
+use jiff::SignedDuration;
 use server::config::{
     ApiConfig, AuditConfig, Config, GatewayConfig, ImageConfig, IngressConfig, RentingConfig, ReplicaConfig,
 };
@@ -110,11 +111,22 @@ pub(super) fn log(format: &str, filter: Option<&str>) -> Result<LogConfig> {
 
 fn api(flags: &ServeOptions) -> ApiConfig {
     let audit = &flags.audit;
+    let options = apiserver::Options {
+        event_lifetime: seconds(flags.event_ttl),
+        authentication_config: flags.authentication_config.clone(),
+        ..apiserver::Options::default()
+    };
+    #[cfg(feature = "test-util")]
+    let options = match flags.test_credential_lifetime.map(seconds) {
+        Some(lifetime) => {
+            apiserver::Options { node_certificate_lifetime: lifetime, max_token_lifetime: lifetime, ..options }
+        }
+        None => options,
+    };
     ApiConfig {
         listen: flags.listen,
         names: flags.names.clone(),
-        event_lifetime: seconds(flags.event_ttl),
-        authentication_config: flags.authentication_config.clone(),
+        options,
         audit: AuditConfig {
             policy_and_log: audit.audit_policy_file.clone().zip(audit.audit_log_path.clone()),
             default_log: !audit.no_audit_log,
@@ -123,10 +135,6 @@ fn api(flags: &ServeOptions) -> ApiConfig {
         },
         webhook_networks: flags.webhook_networks.clone(),
         account_limits: flags.account_limits.limits(),
-        #[cfg(feature = "test-util")]
-        credential_lifetime: flags.test_credential_lifetime.map(seconds),
-        #[cfg(not(feature = "test-util"))]
-        credential_lifetime: None,
     }
 }
 
@@ -204,10 +212,13 @@ fn ingress(flags: IngressFlags) -> Option<IngressConfig> {
         listen: flags.ingress_listen,
         domain: flags.ingress_domain,
         default_certificate: tls_files(flags.ingress_tls_cert, flags.ingress_tls_key),
-        trusted_proxies: flags.ingress_trusted_proxy,
-        load_balancer_ports: flags.load_balancer_ports,
-        max_ports_per_tenant: flags.account_max_ports.into(),
-        max_connections_per_tenant: flags.account_max_connections.into(),
+        options: ingress::Options {
+            trusted_proxies: flags.ingress_trusted_proxy,
+            load_balancer_ports: flags.load_balancer_ports,
+            max_ports_per_tenant: flags.account_max_ports.into(),
+            max_connections_per_tenant: flags.account_max_connections.into(),
+            ..ingress::Options::default()
+        },
     })
 }
 
@@ -261,9 +272,12 @@ fn renting(flags: RentingFlags) -> RentingConfig {
             bid_window_seconds: flags.market_bid_window,
             join_timeout_seconds: flags.market_join_timeout,
         },
-        receipt_timeout_seconds: flags.market_receipt_timeout,
-        release_timeout_seconds: flags.market_release_timeout,
-        lifetime_seconds: flags.market_lifetime,
+        contracts: market_protocol::requester::Options {
+            receipt_timeout: SignedDuration::from_secs(flags.market_receipt_timeout.into()),
+            release_timeout: SignedDuration::from_secs(flags.market_release_timeout.into()),
+            lifetime: SignedDuration::from_secs(flags.market_lifetime.into()),
+            ..market_protocol::requester::Options::default()
+        },
         agent_url: flags.market_agent_url,
         foreign_agent: flags.market_foreign_agent,
         ingress_relay: flags.ingress_relay,

@@ -63,7 +63,9 @@ impl Setup {
         let listeners = listeners.chain(dns_listeners.iter().copied());
         let ports: BTreeSet<u16> = listeners.map(|address| address.port()).filter(|port| *port != 0).collect();
         let mut tcp_ports: Vec<String> = ports.iter().map(u16::to_string).collect();
-        tcp_ports.extend(ingress.load_balancer_ports.iter().map(|range| format!("{}-{}", range.start(), range.end())));
+        tcp_ports.extend(
+            ingress.options.load_balancer_ports.iter().map(|range| format!("{}-{}", range.start(), range.end())),
+        );
 
         let mut advice = Vec::new();
         if gateway.admits_nobody() && !config.issuers.has_rules() {

@@ -149,12 +149,12 @@ fn flags_replace_the_keys_of_the_file() {
     let flags = ["--allow-anyone", "--hold=1m", "--name=c", "--name=d", "--encryption-key-file=key"];
     let config = directory.serve(&flags).unwrap();
     assert_eq!(config.clusters.scaling.hold_seconds, 60);
-    assert_eq!(config.api.event_lifetime.as_secs(), 7);
+    assert_eq!(config.api.options.event_lifetime.as_secs(), 7);
     assert_eq!(config.api.names, ["c", "d"]);
     assert!(config.gateway.unwrap().sign_in.anyone);
     // The server changes to the file's directory, which must not affect the path in a flag.
     assert_eq!(config.storage.key_file, Some(std::env::current_dir().unwrap().join("key")));
-    assert_eq!(config.api.authentication_config, Some("a".into()));
+    assert_eq!(config.api.options.authentication_config, Some("a".into()));
 }
 
 #[test]

@@ -80,8 +80,10 @@ async fn only_subdomains_and_exact_hosts_of_their_owner_cause_orders() {
     let [certificate, key] = ["tls.crt", "tls.key"].map(|name| directory.path().join(name));
     std::fs::write(&certificate, issued.cert.pem()).unwrap();
     std::fs::write(&key, issued.signing_key.serialize_pem()).unwrap();
-    let options =
-        Options { default_certificate: DefaultCertificate::load(certificate, key).ok(), ..Options::default() };
+    let options = Options {
+        default_certificate: DefaultCertificate::load(certificate, key).ok().map(Into::into),
+        ..Options::default()
+    };
     let source = RecordingSource::new();
     let proxy = start_with_source(options, &source).await;
     let annotations = [(HOSTS_ANNOTATION.to_owned(), "*.example".to_owned())];

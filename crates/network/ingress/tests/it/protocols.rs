@@ -90,7 +90,7 @@ async fn a_tls_connection_serves_only_the_cluster_that_it_named() {
     assert!(load().unwrap_err().to_string().contains("does not match the certificate"));
     std::fs::write(&key, issued.signing_key.serialize_pem()).unwrap();
 
-    let proxy = Proxy::start(Options { default_certificate: load().ok(), ..Options::default() }).await;
+    let proxy = Proxy::start(Options { default_certificate: load().ok().map(Into::into), ..Options::default() }).await;
     proxy.expose("first", &["node"]).await;
     for (header, expected) in [
         ("Host: first.test", r#""x-forwarded-proto": "https""#),
