@@ -57,7 +57,7 @@ pub(super) fn receive(ctx: &Context, root: &Path, options: &Receive) -> Result<u
     push(ctx, root, target, repository)
 }
 
-/// Receives a push, and deploys the commit that the binding selects unless that serves.
+/// Receives a push. If it changes the deployed refs, deploys the commit that the binding selects unless that serves.
 fn push(ctx: &Context, root: &Path, target: &Name, repository: &Repository) -> Result<u8> {
     let origin = repository.origin.as_str();
     let branch = repository.admitted_ref.as_str();
@@ -70,11 +70,11 @@ fn push(ctx: &Context, root: &Path, target: &Name, repository: &Repository) -> R
     let Some(head) = find_ref(&refs, branch) else {
         return Err(CommandError::Other(format!("{target} deploys {branch}, which does not exist: push that branch")));
     };
-    // A push of another branch must not undo a rollback or a shutdown. A repeated push changes no ref.
-    let is_repeated = refs == refs_before;
+    // A push of another branch must not undo a rollback or a shutdown.
+    let changes_nothing = refs == refs_before;
     let changes_branch = find_ref(&refs_before, branch) != Some(head);
     let changes_releases = repository.selection == Selection::SignedRelease && tags(&refs) != tags(&refs_before);
-    if !is_repeated && !changes_branch && !changes_releases {
+    if !changes_nothing && !changes_branch && !changes_releases {
         eprintln!("idunn: this push changes only other refs than {branch}, so {target} is not deployed");
         return Ok(0);
     }
@@ -91,7 +91,29 @@ fn push(ctx: &Context, root: &Path, target: &Name, repository: &Repository) -> R
             format!("commit {commit:.10}, which `repository.selection` in its binding selects")
         }
     };
-    // A dry run, and a push that Git has rejected, send the same as a repeated push.
+    // A dry run, a repeated push and a push that Git has rejected all look the same here, so none of them may deploy.
+    if changes_nothing {
+        // A target that was never deployed has no status.
+        let status = read_status(ctx, root, target).ok();
+        if let Some(commit) = status.as_ref().and_then(TargetStatus::serving_commit) {
+            let is_selected = match selected {
+                Some(selected) => selected == commit,
+                None => !has_later_release(repository, commit)?,
+            };
+            if is_selected {
+                eprintln!("idunn: {target} already serves {}", describe(commit));
+                return Ok(0);
+            }
+        }
+        let held = match &status {
+            Some(status) => status.reason_to_hold(origin, selected)?,
+            None => None,
+        };
+        let cause = held.unwrap_or_else(|| format!("{target} does not serve the stored commits"));
+        return Err(CommandError::Other(format!(
+            "this push changes no ref and deploys nothing, and {cause}; to deploy, run `ssh HOST up {target}`"
+        )));
+    }
     let selects_new_commit = if repository.selection == Selection::RefHead { changes_branch } else { changes_releases };
     // A target that was never deployed has no status.
     if let Ok(status) = read_status(ctx, root, target) {
@@ -112,7 +134,7 @@ fn push(ctx: &Context, root: &Path, target: &Name, repository: &Repository) -> R
     let exit_code = run(idunn(root, "up", target)?.stdout(io::stderr()))?;
     let failure = format!("the commits are pushed, but {target} does not serve them");
     if exit_code != 0 {
-        eprintln!("idunn: {failure}; another push tries again");
+        eprintln!("idunn: {failure}; `ssh HOST up {target}` tries again");
         return Ok(exit_code);
     }
     let status = read_status(ctx, root, target)?;
@@ -218,6 +240,15 @@ fn find_ref<'a>(refs: &'a str, name: &str) -> Option<&'a str> {
 
 fn tags(refs: &str) -> Vec<&str> {
     refs.lines().filter(|line| line.contains(" refs/tags/")).collect()
+}
+
+/// Returns whether the deployed branch has a release tag that `commit` does not contain.
+fn has_later_release(repository: &Repository, commit: &str) -> io::Result<bool> {
+    let output = Command::new("git")
+        .args(["-C", repository.origin.as_str(), "tag", "--list", "--merged", repository.admitted_ref.as_str()])
+        .args(["--no-merged", commit, "--", repository.release_tags.as_str()])
+        .output()?;
+    Ok(!output.status.success() || !output.stdout.is_empty())
 }
 
 fn is_ancestor(origin: &str, ancestor: &str, commit: &str) -> io::Result<bool> {

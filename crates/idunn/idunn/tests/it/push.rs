@@ -38,12 +38,17 @@ pub(crate) fn env_with_remote() -> TestEnv {
 
 /// Runs `git push`, and returns whether it succeeded and its output.
 pub(crate) fn push(env: &TestEnv, remote: &str) -> (bool, String) {
-    push_refspec(env, remote, "main")
+    push_with(env, remote, "main")
 }
 
-fn push_refspec(env: &TestEnv, remote: &str, refspec: &str) -> (bool, String) {
+/// `arguments` are refspecs and options, separated by spaces.
+fn push_with(env: &TestEnv, remote: &str, arguments: &str) -> (bool, String) {
     let mut command = Command::new("git");
-    command.args(["push", remote, refspec]).current_dir(env.path("origin")).env("GIT_CONFIG_GLOBAL", "/dev/null");
+    command
+        .args(["push", remote])
+        .args(arguments.split(' '))
+        .current_dir(env.path("origin"))
+        .env("GIT_CONFIG_GLOBAL", "/dev/null");
     command.env("GIT_SSH_COMMAND", format!("sh {}", env.path("sshd").display())).env("GIT_SSH_VARIANT", "simple");
     let output = command.output().unwrap();
     (output.status.success(), combined_output(&output))
@@ -77,14 +82,14 @@ fn an_ordinary_users_push_deploys_and_a_broken_commit_prints_its_cause() {
     assert!(!succeeded && output.contains("| no such table") && output.contains("does not serve them"), "{output}");
     assert_eq!(env.write(), "2");
     let (succeeded, output) = push(&env, "host.test:app");
-    assert!(!succeeded && output.contains("| no such table"), "{output}");
+    assert!(!succeeded && output.contains("run `ssh HOST up app`"), "{output}");
     assert!(matches!(as_user(&["status", "app"]), (true, output) if output.contains("state       serving")));
     assert!(matches!(as_user(&["logs", "app"]), (true, output) if output.contains("no such table")));
     assert!(matches!(as_user(&["down", "app"]), (false, output) if output.contains("Permission denied")));
 
     env.run_ok(&["down", "app"]);
     let (succeeded, output) = push(&env, "host.test:app");
-    assert!(!succeeded && output.contains("selects no new commit, and app is down"), "{output}");
+    assert!(!succeeded && output.contains("deploys nothing, and app is down"), "{output}");
 }
 
 #[test]
@@ -97,25 +102,36 @@ fn a_push_succeeds_only_if_the_selected_commit_serves() {
     fs::write(env.path("sshd"), format!("SSH_ORIGINAL_COMMAND=$2 {IDUNN} --root {} receive pages", root.display()))
         .unwrap();
     env.start_daemon();
-    let check = |refspec: &str, should_succeed: bool, text: &str, page: &str| {
-        let (succeeded, output) = push_refspec(&env, "host.test:pages", refspec);
+    let check = |arguments: &str, should_succeed: bool, text: &str, page: &str| {
+        let (succeeded, output) = push_with(&env, "host.test:pages", arguments);
         assert!(succeeded == should_succeed && output.contains(text), "{output}");
         assert_eq!(env.read("current/pages/index.html"), page);
         env.wait_idle("pages");
     };
+    let up_over_ssh = || {
+        let output = Command::new("sh").arg(env.path("sshd")).args(["host.test", "up pages"]).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        env.wait_idle("pages");
+    };
     // The bare copy already has the commit.
-    check("main", true, "is admitted", "one");
+    let (succeeded, output) = push_with(&env, "host.test:pages", "main --dry-run");
+    assert!(!succeeded && output.contains("run `ssh HOST up pages`"), "{output}");
+    assert!(!env.path("current").exists());
+    up_over_ssh();
     check("main", true, "already serves", "one");
 
     let second = env.commit_pages("two");
+    check("main --dry-run", true, "already serves", "one");
     fs::rename(env.path("carried"), env.path("moved")).unwrap();
-    check("main", false, "does not serve them", "one");
-    check("main", false, "does not serve them", "one");
+    check("main", false, "does not serve them; `ssh HOST up pages` tries again", "one");
     fs::rename(env.path("moved"), env.path("carried")).unwrap();
     check("main:refs/heads/feature", true, "only other refs", "one");
-    check("main", true, "is admitted", "two");
+    // The deployment would now succeed. The host cannot tell these two pushes apart.
+    check("main --dry-run", false, "deploys nothing", "one");
+    check("main", false, "deploys nothing", "one");
+    up_over_ssh();
+    check("main", true, "already serves", "two");
 
-    // The host cannot tell `git push --dry-run` from these pushes.
     env.run_ok(&["rollback", "pages"]);
     check("main", false, "was rolled back", "one");
     // Earlier releases of Idunn kept a rollback only in the history.
@@ -145,6 +161,22 @@ fn a_push_succeeds_only_if_the_selected_commit_serves() {
     env.run_ok(&["rollback", "pages"]);
     env.commit_pages("five");
     check("main", false, "was rolled back", "two");
+
+    // With signed releases, only a later release tag makes the commit in service outdated.
+    env.run_ok(&["up", "pages"]);
+    env.wait_idle("pages");
+    fs::write(env.path("signers"), "").unwrap();
+    env.edit(binding, "'pinned-object'", "'signed-release'");
+    env.edit(
+        binding,
+        &format!("pinned_revision = '{third}'"),
+        &format!("release_authority_store = {:?}", env.path("signers")),
+    );
+    git(&env.path("pages.git"), &["tag", "v1", &third]);
+    git(&env.path("pages.git"), &["tag", "nightly", "main"]);
+    check("main --dry-run", true, "already serves", "three");
+    git(&env.path("pages.git"), &["tag", "v2", "main"]);
+    check("main --dry-run", false, "deploys nothing", "three");
 }
 
 #[test]
