@@ -1,11 +1,13 @@
 //! Scheduled backups: requests one at the times in the `backup.schedule` of the deployed release's binding.
 
 use super::shared::{BoxError, Daemon, now};
+use super::supervision::SLOW_WORK_AGE;
 use crate::config::document::text::ScheduleText;
 use crate::release::instance::new_request_id;
 use crate::state::restore_point::{self, Records};
 use crate::state::snapshots::Snapshots;
 use crate::store::failures::Cause;
+use crate::workload::supervisor::control;
 use idunn_promotion::{Operation, Request, TargetState, WaitReason};
 use idunn_runtime::{Digest, unix_millis};
 use std::time::{Duration, Instant};
@@ -16,8 +18,11 @@ const MAX_QUEUED_REQUESTS: usize = 1;
 /// A backup begins this long after its time, so that a job with the same time has started and is waited for.
 const START_DELAY_SECONDS: u64 = 2;
 
-/// How often a backup that is due checks whether the running jobs have ended.
-const JOB_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a backup that is due checks whether the work in flight has ended.
+const WORK_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The longest time that a backup waits for commands and slow requests, which have no timeout of their own.
+const MAX_SLOW_WORK_WAIT_SECONDS: u64 = 3600;
 
 /// The requester that scheduled backups record.
 pub(super) const SCHEDULE_REQUESTER: &str = "schedule";
@@ -29,6 +34,8 @@ pub(super) struct BackupSchedule {
     release: Option<Digest>,
     /// The schedule, and the Unix time in seconds at which the next backup is due.
     next: Option<(ScheduleText, u64)>,
+    /// The Unix time in seconds at which `next` was first computed. A backup that is caught up on has waited since then.
+    loaded_at: u64,
     /// Since when a deployment has waited for a dependency, or when that was last reported.
     blocked_since: Option<Instant>,
 }
@@ -65,6 +72,7 @@ impl BackupSchedule {
             let binding = built.plan.binding();
             let schedule = binding.backup.schedule.clone().filter(|_| release.policy.needs_lease);
             self.release = Some(release.id);
+            self.loaded_at = now;
             self.next = schedule.map(|schedule| {
                 // Count from the last backup, to catch up on one that fell due while the daemon was stopped.
                 let last = Snapshots::of(binding).newest_backup().unwrap_or_default();
@@ -74,8 +82,9 @@ impl BackupSchedule {
         }
         let (schedule, due) = self.next.as_mut()?;
         if *due <= now {
-            if waits_for_job(daemon, state, now - *due) {
-                return Some(JOB_POLL_INTERVAL);
+            let waited_seconds = now.saturating_sub(self.loaded_at.max(*due));
+            if waits_for_job(daemon, state, now - *due) || waits_for_slow_work(daemon, state, waited_seconds) {
+                return Some(WORK_POLL_INTERVAL);
             }
             match request_backup(daemon, state) {
                 // An operator's concurrent request comes first, and wakes this loop.
@@ -122,6 +131,17 @@ fn waits_for_job(daemon: &Daemon, state: &TargetState, waited_seconds: u64) -> b
         Some(!report.running_jobs.is_empty() && waited_seconds <= longest_run.into())
     };
     check().unwrap_or(false)
+}
+
+/// Returns whether a backup should let a command of `idunn run` or a slow request finish, which its restart would end.
+fn waits_for_slow_work(daemon: &Daemon, state: &TargetState, waited_seconds: u64) -> bool {
+    let oldest_work = || {
+        let current = state.serving()?;
+        let built = daemon.release_store.get(&state.target, &current.release.id).ok()?;
+        let driver = daemon.drivers.workload(built.plan.binding()).ok()?;
+        control::oldest_work(&*driver, &current.backend.instance).ok()?
+    };
+    waited_seconds <= MAX_SLOW_WORK_WAIT_SECONDS && oldest_work().is_some_and(|age| age >= SLOW_WORK_AGE)
 }
 
 /// Queues a backup. Returns false if the target's record has changed.

@@ -14,7 +14,7 @@ use idunn_runtime::{Digest, IdentityBundle};
 use std::time::Duration;
 
 /// Work that has been in flight for this long postpones a takeover.
-const SLOW_WORK_AGE: Duration = Duration::from_secs(1);
+pub(super) const SLOW_WORK_AGE: Duration = Duration::from_secs(1);
 /// How long a release counts as new after its deployment.
 const NEW_RELEASE_PERIOD: Duration = Duration::from_secs(600);
 

@@ -15,6 +15,8 @@ use test_support::reserve_ports;
 pub(crate) const RECIPE: &str = "origin/deployment/idunn/recipe.toml";
 /// The line of a generated binding that requires snapshots.
 pub(crate) const SNAPSHOT_SETTING: &str = "backup.before_deployment = true";
+/// The line of a generated binding that schedules backups.
+pub(crate) const SCHEDULE_SETTING: &str = "backup.schedule = \"@daily\"\n";
 pub(crate) const BINDING: &str = "etc/idunn/bindings/app.toml";
 
 /// An HTTP server that counts POST requests in a SQLite database that only its user can read. It has no SIGTERM
@@ -87,6 +89,7 @@ impl TestEnv {
         env
     }
 
+    /// Runs `idunn init`, and removes its backup schedule, which would restart the program of a test that runs at midnight.
     pub(crate) fn init(&self, options: &[&str]) -> String {
         let (origin, listen, private_ports) =
             (self.path("origin"), self.service_address.to_string(), self.service_address.port().to_string());
@@ -102,7 +105,11 @@ impl TestEnv {
         if !options.contains(&"--stateless") {
             arguments.push("--state-group=nogroup");
         }
-        self.run_ok(&[&arguments, options].concat())
+        let output = self.run_ok(&[&arguments, options].concat());
+        if let Ok(binding) = fs::read_to_string(self.path(BINDING)) {
+            fs::write(self.path(BINDING), binding.replace(SCHEDULE_SETTING, "")).unwrap();
+        }
+        output
     }
 
     pub(crate) fn read(&self, file: &str) -> String {

@@ -3,7 +3,7 @@
 //! It writes a recipe (build and run instructions) into the repository and a binding (the operator's configuration) on
 //! the host. `idunn validate` prints "admitted" if they match.
 
-use crate::app::{BINDING, RECIPE};
+use crate::app::{BINDING, RECIPE, SCHEDULE_SETTING};
 use crate::test_env::TestEnv;
 use std::fs;
 
@@ -135,6 +135,39 @@ fn init_turns_the_trial_run_off_for_an_external_database() {
         env.init(&[]);
         assert_eq!(!env.read(RECIPE).contains("\ntrial = false\n"), has_trial, "{}", env.read(RECIPE));
     }
+}
+
+#[test]
+fn init_schedules_backups_only_for_a_program_with_state() {
+    for (file, option, has_backups) in
+        [("app.py", None, true), ("app.py", Some("--stateless"), false), ("index.html", None, false)]
+    {
+        let env = TestEnv::with_files(&[(file, "")]);
+        let origin = env.path("origin");
+        let mut arguments = vec!["init", "--target=app", origin.to_str().unwrap()];
+        arguments.extend(option);
+        env.run_ok(&arguments);
+        let binding = env.read(BINDING);
+        assert_eq!(binding.contains(SCHEDULE_SETTING), has_backups, "{binding}");
+        env.assert_succeeds_with(
+            &["validate", env.path(RECIPE).to_str().unwrap(), env.path(BINDING).to_str().unwrap()],
+            "admitted",
+        );
+    }
+}
+
+#[test]
+fn init_gives_an_rudp_service_an_rudp_endpoint() {
+    let recipe = r#"
+schema = "gamecult.idunn.target_declaration.v1"
+target = "app"
+artifacts = [{ id = "mesh", source_kind = "worktree-tree", source = "mesh", destination = "mesh", executable = true }]
+service = { executable_artifact = "mesh", transport = "rudp", route_required = true, health.contract = "mesh.v1" }
+"#;
+    let env = TestEnv::with_files(&[("mesh", ""), ("deployment/idunn/recipe.toml", recipe)]);
+    env.init(&[]);
+    let binding = env.read(BINDING);
+    assert!(binding.contains(&format!("route.stable_endpoint = \"rudp://{}\"", env.service_address)), "{binding}");
 }
 
 #[test]

@@ -164,6 +164,25 @@ mod long {
     use super::*;
 
     #[test]
+    fn a_scheduled_backup_lets_a_command_finish() {
+        let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
+        env.append(BINDING, "backup.schedule = '@every 10s'\ndeadlines.warming = 12");
+        env.deploy_app();
+        // The command starts between two backups. It outlasts the next one's time, and the 6 s that any restart waits.
+        let wait_for_backups = |count| {
+            test_support::eventually_blocking("a backup", || {
+                let backups = env.snapshots("backup");
+                if backups.len() >= count { Ok(()) } else { Err(backups) }
+            });
+        };
+        wait_for_backups(2);
+        env.wait_idle("app");
+        let count = env.snapshots("backup").len();
+        env.run_ok(&["run", "app", "--", "sleep", "20"]);
+        wait_for_backups(count + 1);
+    }
+
+    #[test]
     fn a_backup_deletes_a_deployments_snapshot_for_room() {
         for is_down in [false, true] {
             let env = TestEnv::with_files(&[("app.py", PYTHON_APP)]);

@@ -155,6 +155,7 @@ impl BindingWriter {
         if recipe.needs_write_lease() {
             self.set("workload.enforce_lease", true);
             self.set("backup.before_deployment", true);
+            self.set_string("backup.schedule", "@daily");
         }
     }
 
