@@ -249,6 +249,17 @@ pub struct Workload {
     pub(crate) environment_file: Option<AbsolutePath>,
     /// The isolation of a service.
     pub(crate) hardening: Option<Hardening>,
+    /// Whether a trial run has no network, none of the host's Unix sockets, and only read access to `read_write_paths`.
+    /// Defaults to true.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    isolate_trial: Option<bool>,
+}
+
+impl Workload {
+    /// Returns `isolate_trial` or its default.
+    pub(crate) fn isolates_trial(&self) -> bool {
+        self.isolate_trial.unwrap_or(true)
+    }
 }
 
 /// The driver that runs a target.

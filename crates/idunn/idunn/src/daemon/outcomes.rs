@@ -20,8 +20,9 @@ const MAX_LOG_BYTES: usize = 64 << 10;
 pub(crate) fn may_have_changed_database(plan: &Plan, tx: &Transaction, was_undone: bool) -> bool {
     let recipe = plan.recipe();
     let has_started = tx.port_index.is_some();
-    // A trial run and a program without state run the step before any snapshot protects the database.
-    let ran_without_lease = has_started && (has_trial_run(plan) || !recipe.needs_write_lease());
+    let has_open_trial = has_trial_run(plan) && !plan.binding().workload.isolates_trial();
+    // Such a trial run and a program without state run the step before any snapshot protects the database.
+    let ran_without_lease = has_started && (has_open_trial || !recipe.needs_write_lease());
     let was_loaded = was_undone && recipe.database_commands().is_some();
     recipe.has_step_before_release() && (ran_without_lease || tx.may_have_written && !was_loaded)
 }

@@ -14,11 +14,14 @@ mod config;
 pub(crate) mod control;
 mod health;
 mod http;
+mod isolation;
 mod listeners;
 mod proxy;
 pub(crate) mod report;
 mod standalone;
+mod startup;
 mod tasks;
+mod trial;
 
 pub(crate) use child::TRIAL_VARIABLE;
 pub(crate) use config::{
@@ -36,6 +39,7 @@ use health::DefaultCheck;
 use idunn_runtime::{Digest, Health, Service};
 use proxy::Proxy;
 use report::{Recorder, describe_job, describe_worker};
+use startup::Startup;
 use std::fs;
 use std::path::Path;
 use std::process::ExitCode;
@@ -44,6 +48,7 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 use tasks::Tasks;
+use trial::Outcome;
 
 /// The subcommand of the helper executable `idunn-keeper` that runs [`main`].
 pub const SUBCOMMAND: &str = "supervise";
@@ -68,6 +73,7 @@ pub fn main(arguments: &[String]) -> ExitCode {
     }
     let result = match arguments {
         [first, config] if first == STANDALONE_ARGUMENT => standalone::run(config),
+        [first, config, state_dir] if first == trial::TRIAL_ARGUMENT => trial::run_helper(config, Path::new(state_dir)),
         _ => Supervisor::new(&arguments.concat()).and_then(|supervisor| supervisor.run()),
     };
     let Err(error) = result else { return ExitCode::SUCCESS };
@@ -121,12 +127,20 @@ impl Supervisor {
 
     fn run(&self) -> Result<()> {
         self.config.reset_scratch_directories()?;
-        let (mut start, later_start) = (&self.config.start, Start::default());
+        let mut start = self.config.start.clone();
         if !self.config.needs_lease {
-            return self.serve(None, start);
+            return self.serve(None, &start);
         }
-        if self.config.start.has_trial {
-            self.run_trials()?;
+        if start.has_trial
+            && let Outcome::Skipped(reason) = self.run_trials()?
+        {
+            let problem = format!(
+                "the trial run was skipped, because this host cannot isolate it ({reason}): allow unprivileged user \
+                 namespaces, or set `workload.isolate_trial = false` in the binding to run it with the network"
+            );
+            eprintln!("idunn: {problem}");
+            self.recorder.record_start_problem(problem);
+            start.sends_request = true;
         }
         self.service.report(Health::Warming, "waiting for the write lease");
         let lease = self.service.lease();
@@ -139,7 +153,7 @@ impl Supervisor {
             {
                 self.proxy.forward_to(None);
                 // The lease comes a second time only after a later deployment has failed.
-                self.serve(Some(guard.lease()), std::mem::replace(&mut start, &later_start))?;
+                self.serve(Some(guard.lease()), &std::mem::take(&mut start))?;
                 self.service.report(Health::Degraded, "the program is stopped: its write lease was revoked");
             }
         }
@@ -148,13 +162,13 @@ impl Supervisor {
     }
 
     /// Checks that the release can start, before the old release is stopped for it.
-    fn run_trials(&self) -> Result<()> {
+    fn run_trials(&self) -> Result<Outcome> {
         if let Some(directory) = &self.config.start.trial_copy {
             let copy = loop {
                 match self.config.state_copy()? {
                     Some(copy) => break copy,
                     None if self.may_continue(None, FAST_POLL_INTERVAL) => {}
-                    None => return Ok(()),
+                    None => return Ok(Outcome::Ended),
                 }
             };
             let trial = || self.run_trial(directory, "a copy of the state");
@@ -162,7 +176,7 @@ impl Supervisor {
                 StateCopy::Consistent => return trial(),
                 // The copy may be at fault. The snapshot still protects the real state.
                 StateCopy::Changing => match trial() {
-                    Ok(()) => return Ok(()),
+                    Ok(outcome) => return Ok(outcome),
                     Err(error) => eprintln!("idunn: {error}; the state kept changing while it was copied"),
                 },
                 StateCopy::Failed(_) => {}
@@ -170,46 +184,33 @@ impl Supervisor {
         }
         let directory = Path::new(TRIAL_STATE_DIR);
         fs::create_dir(directory)?;
-        self.run_trial(directory, "an empty state directory")?;
-        Ok(crate::release::remove(directory)?)
+        let outcome = self.run_trial(directory, "an empty state directory")?;
+        crate::release::remove(directory)?;
+        Ok(outcome)
     }
 
-    fn run_trial(&self, state_dir: &Path, description: &str) -> Result<()> {
+    fn run_trial(&self, state_dir: &Path, description: &str) -> Result<Outcome> {
         eprintln!("idunn: trial run on {description}");
-        let run = || -> Result<()> {
-            if self.run_before_release(Some(state_dir), None)? {
-                let mut child = Child::spawn(&self.config, &self.config.program.command, Some(state_dir))?;
-                self.wait_until_healthy(&mut child, None, DefaultCheck::FirstRequest)?;
-                child.stop(self.config.stop_timeout());
-            }
-            Ok(())
+        let is_isolated = self.config.trial_isolation.is_some();
+        // A program that waits for the network can exceed the deployment's deadline, and then never reports a failure.
+        let prefix = if is_isolated { "trial run without network (`workload.isolate_trial`)" } else { "trial run" };
+        let startup = Startup {
+            config: &self.config,
+            report: &|detail| self.service.report(Health::Degraded, &format!("{prefix}: {detail}")),
+            may_continue: &|interval| self.may_continue(None, interval),
         };
-        let result = run();
+        let result = trial::run(&startup, state_dir);
         // The program may have cached results from the trial's state.
         self.config.reset_scratch_directories()?;
+        if result.is_err() && is_isolated {
+            eprintln!(
+                "idunn: the trial run's network was closed, and `read_write_paths` were read-only; \
+                 `workload.isolate_trial = false` in the binding opens both"
+            );
+        }
         result.map_err(|error| {
             format!("the trial run on {description} failed (`program.trial = false` skips it): {error}").into()
         })
-    }
-
-    /// Runs the step before release, if there is one. Returns false if it had to stop before it finished.
-    fn run_before_release(&self, state_dir: Option<&Path>, lease: Option<Digest>) -> Result<bool> {
-        let command = &self.config.program.before_release;
-        if command.is_empty() {
-            return Ok(true);
-        }
-        eprintln!("idunn: running `before_release`");
-        self.service.report(Health::Degraded, "`before_release` is running");
-        let mut child = Child::spawn(&self.config, command, state_dir)?;
-        while self.may_continue(lease, FAST_POLL_INTERVAL) {
-            match child.exit_status() {
-                Some(super::ProcessExit::Code(0)) => return Ok(true),
-                Some(exit_status) => return Err(format!("`before_release` {exit_status}").into()),
-                None => {}
-            }
-        }
-        child.stop(self.config.stop_timeout());
-        Ok(false)
     }
 
     /// Waits until the daemon can no longer undo this deployment's writes. Returns false if it had to stop first.
@@ -227,7 +228,12 @@ impl Supervisor {
     /// Runs the program until the lease changes or the supervisor is told to stop. No process of it survives this call.
     fn serve(&self, lease: Option<Digest>, start: &Start) -> Result<()> {
         let (started, state_dir) = (Instant::now(), self.config.state.as_deref());
-        if start.is_deployment && !self.run_before_release(state_dir, lease)? {
+        let startup = Startup {
+            config: &self.config,
+            report: &|detail| self.service.report(Health::Degraded, detail),
+            may_continue: &|interval| self.may_continue(lease, interval),
+        };
+        if start.is_deployment && !startup.run_before_release(state_dir)? {
             return Ok(());
         }
         if start.holds_program && !self.wait_for_permission(lease) {
@@ -236,7 +242,7 @@ impl Supervisor {
         let mut child = Child::spawn(&self.config, &self.config.program.command, state_dir)?;
         let mut tasks = Tasks::new(&self.config, &self.activity, &self.recorder, &self.commands);
         let check = if start.sends_request { DefaultCheck::FirstRequest } else { DefaultCheck::Connect };
-        if self.wait_until_healthy(&mut child, lease, check)? {
+        if startup.wait_until_healthy(&mut child, check)? {
             eprintln!("{HEALTHY_PREFIX} in {} ms", started.elapsed().as_millis());
             self.proxy.forward_to(Some(child.address()));
             self.service.report(Health::Active, "");
@@ -258,24 +264,6 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Returns false if the program has to stop before it is healthy.
-    fn wait_until_healthy(&self, child: &mut Child, lease: Option<Digest>, check: DefaultCheck) -> Result<bool> {
-        let (started, start_timeout_secs) = (Instant::now(), self.config.program.health.start_seconds);
-        // Poll less often the longer the start takes: every 5% of the time so far.
-        while self.may_continue(lease, (started.elapsed() / 20).clamp(FAST_POLL_INTERVAL, SLOW_POLL_INTERVAL / 2)) {
-            child.check_running()?;
-            let Err(failure) = health::check(&self.config, child, check) else { return Ok(true) };
-            if started.elapsed().as_secs() >= start_timeout_secs.into() {
-                return Err(format!(
-                    "not healthy after {start_timeout_secs} s (`program.health.start_seconds`): {failure}"
-                )
-                .into());
-            }
-            self.service.report(Health::Degraded, &failure);
-        }
-        Ok(false)
-    }
-
     /// Runs tasks and periodic health checks until the lease changes or the supervisor is told to stop. Fails if the program
     /// exits.
     fn monitor(&self, child: &mut Child, tasks: &mut Tasks<'_>, lease: Option<Digest>) -> Result<()> {
@@ -287,6 +275,7 @@ impl Supervisor {
             if last_check.elapsed().as_secs() < self.config.program.health.interval_seconds.into() {
                 continue;
             }
+            listeners::restrict_to_loopback(child.address().port());
             let is_suspect = self.proxy.is_failing.swap(false, Ordering::Relaxed) || failures > 0;
             let check = if is_suspect { DefaultCheck::Request } else { DefaultCheck::Connect };
             match health::check(&self.config, child, check) {

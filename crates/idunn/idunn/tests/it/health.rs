@@ -3,6 +3,10 @@
 use crate::app::{BINDING, PYTHON_APP, RECIPE};
 use crate::nginx::TestNginx;
 use crate::test_env::TestEnv;
+use crate::web::run_in;
+use os_linux::namespace::{Namespace, within_new};
+use std::io::ErrorKind;
+use std::net::TcpStream;
 use test_support::{eventually_blocking, reserve_ports};
 
 const NOT_FOUND: &str = "else 404";
@@ -49,15 +53,38 @@ fn a_check_sends_the_public_host_name_unless_the_recipe_names_another() {
 }
 
 #[test]
-fn a_program_that_listens_on_all_addresses_is_reported() {
-    let env = TestEnv::with_app(&[("app.py", PYTHON_APP)], &[]);
-    assert!(!env.deploy_app().contains("around its route"));
-    // The socket has the wildcard address, but is bound to the loopback device, so that no other host reaches the test.
-    let listener = "import socket; extra = socket.socket(); extra.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b'lo'); \
-                    extra.bind(('', 0)); extra.listen()";
+fn a_program_on_all_addresses_keeps_its_port_private_and_is_reported_for_another() {
+    if !rustix::process::geteuid().is_root() {
+        test_support::skip!("a network namespace needs root");
+    }
+    within_new(Namespace::Network, || {
+        os_linux::isolation::raise_loopback()?;
+        check_exposure("process");
+        Ok(())
+    })
+    .unwrap();
+}
+
+/// Must run in a network namespace of its own, to which it adds an interface.
+pub(crate) fn check_exposure(driver: &str) {
+    const OUTSIDE_ADDRESS: &str = "192.0.2.1";
+    let app = PYTHON_APP.replace(r#"(("127.0.0.1", "#, r#"(("0.0.0.0", "#);
+    let env = TestEnv::with_app(&[("app.py", &app)], &["--driver", driver]);
+    run_in(&env.path(""), "ip link add outside type veth peer name outside-peer");
+    run_in(&env.path(""), &format!("ip address add {OUTSIDE_ADDRESS}/24 dev outside"));
+    run_in(&env.path(""), "ip link set outside up");
+    let connect = |variable: &str| TcpStream::connect(format!("{OUTSIDE_ADDRESS}:{}", env.get(variable)));
+    let output = env.deploy_app();
+    assert!(!output.contains("around its route"), "{output}");
+    assert_eq!(connect("/PORT").unwrap_err().kind(), ErrorKind::ConnectionRefused);
+
+    let listener =
+        "import socket; extra = socket.create_server(('', 0)); os.environ['EXTRA'] = str(extra.getsockname()[1])";
     env.edit("origin/app.py", "# startup", listener);
     env.commit();
-    assert!(env.deploy_app().contains("the program listens on 0.0.0.0:"));
+    let output = env.deploy_app();
+    assert!(output.contains(&format!("the program listens on 0.0.0.0:{},", env.get("/EXTRA"))), "{output}");
+    connect("/EXTRA").unwrap();
     env.assert_succeeds_with(&["doctor"], "around its route");
 }
 

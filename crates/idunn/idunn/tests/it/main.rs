@@ -43,6 +43,7 @@ mod stopping;
 #[cfg(feature = "systemd")]
 mod systemd;
 mod test_env;
+mod trial;
 mod undo;
 mod upgrade;
 mod upstream_flags;

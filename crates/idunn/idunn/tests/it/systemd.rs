@@ -65,6 +65,15 @@ fn units_have_scratch_directories() {
     crate::scratch::check_private_copies("systemd-transient");
 }
 
+#[test]
+fn units_run_the_trial_in_isolation_and_keep_the_port_private() {
+    if std::env::var_os(REEXEC_VARIABLE).is_none() {
+        return run_under_systemd("/srv");
+    }
+    crate::trial::check_isolation("systemd-transient");
+    crate::health::check_exposure("systemd-transient");
+}
+
 /// Boots systemd, runs the current test again inside it with `TMPDIR` set to `temp_dir`, and asserts that it passes.
 fn run_under_systemd(temp_dir: &str) {
     if !rustix::process::geteuid().is_root() {

@@ -148,7 +148,7 @@ impl AppJson {
                 "note: `scripts.dokku.predeploy` of app.json becomes `program.before_release`; if it generates files of \
                  the release, move it to `program.build`"
             );
-            project.trial_risk = Some("app.json has a `predeploy` script".to_owned());
+            project.reason_to_skip_trial = Some("app.json has a `predeploy` script".to_owned());
             project.before_release = Some(match project.before_release.take() {
                 Some(release) => chain(&predeploy, &release),
                 None => predeploy,

@@ -52,8 +52,8 @@ pub(super) struct DetectedProject {
     pub(super) state_directories: Vec<&'static str>,
     /// The evidence that the project uses an external database.
     pub(super) database: Option<String>,
-    /// Another reason that a trial run could change data outside the state directory.
-    pub(super) trial_risk: Option<String>,
+    /// Another reason that the program may need an external database to start.
+    pub(super) reason_to_skip_trial: Option<String>,
     /// Whether Alembic migrates an SQLite file in the working directory.
     pub(super) migrates_local_file: bool,
     /// Further lines of the `[program]` table.
@@ -155,7 +155,7 @@ fn apply_procfile(detected: &mut DetectedProject, procfile: Procfile, app_json: 
     }
     detected.command = web.or(detected.command.take());
     if release.is_some() {
-        detected.trial_risk = Some("the Procfile has a `release` command".to_owned());
+        detected.reason_to_skip_trial = Some("the Procfile has a `release` command".to_owned());
     }
     detected.before_release = release.or(detected.before_release.take());
     for (name, command) in workers {
@@ -212,7 +212,7 @@ fn program_table(project: &Project, mut detected: DetectedProject, options: &Ini
         lines.push("external_database = {}".to_owned());
     }
     if !options.stateless {
-        lines.extend(trial::recipe_lines(database.or(detected.trial_risk)));
+        lines.extend(database.or(detected.reason_to_skip_trial).as_deref().map(trial::recipe_lines));
         lines.push(r#"state = "v1""#.to_owned());
     }
     if let Some(binary) = detected.binary {

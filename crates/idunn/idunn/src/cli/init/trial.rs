@@ -1,7 +1,6 @@
 //! Decides whether a project's recipe can have a trial run.
 //!
-//! A trial run has a copy of the state directory, but the real variables, secrets and network. It would therefore migrate
-//! and write an external database while the old release holds the lease.
+//! A trial run has no network, so a program that needs an external database to start would always fail it.
 
 use super::{Result, read_text};
 use std::path::Path;
@@ -53,13 +52,7 @@ pub(super) fn find_database_client(directory: &Path) -> Result<Option<String>> {
     Ok(None)
 }
 
-/// Returns the recipe's lines that turn the trial run off because of `risk`. Without one, explains the trial run.
-pub(super) fn recipe_lines(risk: Option<String>) -> Option<String> {
-    if risk.is_none() {
-        eprintln!(
-            "note: each release first runs on a copy of the state, with the real secrets and network; set `trial = \
-             false` in the recipe if its start sends messages or changes an external database"
-        );
-    }
-    risk.map(|risk| format!("# A trial run could change an external database: {risk}.\ntrial = false"))
+/// Returns the recipe's lines that turn the trial run off for `reason`.
+pub(super) fn recipe_lines(reason: &str) -> String {
+    format!("# A trial run could not reach an external database: {reason}.\ntrial = false")
 }

@@ -119,6 +119,7 @@ impl Binding {
             (workload.previous_state_root.is_some(), "previous_state_root"),
             (workload.state_group.is_some(), "state_group"),
             (workload.enforce_lease, "enforce_lease"),
+            (workload.isolate_trial.is_some(), "isolate_trial"),
             (workload.open_files.is_some(), "open_files"),
             (!workload.read_only_paths.is_empty(), "read_only_paths"),
             (!workload.read_write_paths.is_empty(), "read_write_paths"),

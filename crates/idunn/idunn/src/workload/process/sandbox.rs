@@ -3,6 +3,7 @@
 //! A `Launch` holds the service's settings, including the host paths that it may read or write.
 
 use super::keeper::Request;
+use crate::system::user_namespace;
 use crate::workload::descriptors::{KeyFiles, is_descriptor};
 use crate::workload::{DEFAULT_OPEN_FILES_LIMIT, Error, Network, scratch};
 use os_linux::isolation::{drop_privileges, raise_loopback, set_read_only, unshare};
@@ -36,15 +37,8 @@ const DEVICES: [&str; 6] = ["/dev/null", "/dev/zero", "/dev/full", "/dev/random"
 /// Puts future children of this process into a new PID namespace. Without root, this first needs a user namespace,
 /// which maps the user to itself.
 pub(super) fn unshare_pid_namespace() -> Result<(), Error> {
-    let (uid, gid) = (rustix::process::geteuid(), rustix::process::getegid());
-    if !uid.is_root() {
-        let enter = || -> io::Result<()> {
-            unshare(UnshareFlags::NEWUSER)?;
-            fs::write("/proc/self/uid_map", format!("{uid} {uid} 1", uid = uid.as_raw()))?;
-            fs::write("/proc/self/setgroups", "deny")?;
-            fs::write("/proc/self/gid_map", format!("{gid} {gid} 1", gid = gid.as_raw()))
-        };
-        enter().with_context(|| {
+    if !rustix::process::geteuid().is_root() {
+        user_namespace::enter_new().with_context(|| {
             "create a user namespace, without which only root can run services here \
              (see `sysctl kernel.unprivileged_userns_clone user.max_user_namespaces`)"
                 .to_owned()
@@ -148,9 +142,10 @@ fn set_up_mounts(request: &Request) -> Result<(), Error> {
     mount("proc", "/proc", "proc", flags, c"hidepid=2").context("mount the service's own /proc")?;
 
     set_read_only(Path::new("/"), true).context("make the file system read-only")?;
+    // A trial run writes the ID maps of its user namespace in `/proc`. The kernel's settings there belong to root.
     let scratch_paths = WRITABLE_DIRECTORIES
         .iter()
-        .chain(&["/dev/shm"])
+        .chain(&["/dev/shm", "/proc"])
         .map(Path::new)
         .filter(|path| path.is_dir())
         .map(|path| (path, false));

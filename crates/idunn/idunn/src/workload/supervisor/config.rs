@@ -5,6 +5,7 @@
 //! configuration (binding). The write lease is the exclusive right to write the state directory, which the daemon
 //! revokes when it replaces a process.
 
+use super::isolation::Isolation;
 use crate::config::binding::Network;
 use crate::config::plan::Plan;
 use crate::config::recipe::{SupervisedProgram, Transport};
@@ -55,7 +56,7 @@ impl StateCopy {
 }
 
 /// The steps that precede the program. The default, for a restart after a crash or a backup, has none.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Start {
     /// Whether to run `before_release`.
     pub(crate) is_deployment: bool,
@@ -95,6 +96,8 @@ pub(super) struct Config {
     #[serde(rename = "leased")]
     pub(super) needs_lease: bool,
     pub(super) start: Start,
+    /// `None` if the trial run has the same access as the program.
+    pub(super) trial_isolation: Option<Isolation>,
     /// The `Host` header of HTTP checks, if it is not the program's address.
     pub(super) health_host: Option<String>,
     /// The public host names that reach the program.
@@ -176,6 +179,7 @@ pub(crate) fn wrap(
         state: recipe.state.as_ref().map(|_| binding.state_root().as_path().to_owned()),
         needs_lease: recipe.needs_write_lease(),
         start,
+        trial_isolation: Isolation::of(&binding.workload),
         health_host,
         host_names: served_names.map(|public| public.name).collect(),
         has_network: binding.workload.network != Network::None,

@@ -119,7 +119,8 @@ impl Server {
             )
         });
         let results = self.recorder.report().task_results.into_iter();
-        exposed.chain(results.filter_map(|(task, result)| Some(format!("{task} {}", result.err()?)))).collect()
+        let failures = results.filter_map(|(task, result)| Some(format!("{task} {}", result.err()?)));
+        exposed.chain(self.recorder.start_problem()).chain(failures).collect()
     }
 }
 
@@ -128,7 +129,8 @@ pub(crate) fn oldest_work(driver: &dyn Workload, instance: &Digest) -> io::Resul
     receive(DeadlineStream::new(send(driver, instance, &Request::OldestWork, &[])?, QUERY_TIMEOUT))
 }
 
-/// Returns an instance's exposed ports and failing workers and jobs. The text comes from inside the sandbox.
+/// Returns an instance's exposed ports, skipped trial run, and failing workers and jobs. The text comes from inside the
+/// sandbox.
 pub(crate) fn problems(driver: &dyn Workload, instance: &Digest) -> io::Result<Vec<String>> {
     receive(DeadlineStream::new(send(driver, instance, &Request::Problems, &[])?, QUERY_TIMEOUT))
 }

@@ -53,6 +53,7 @@ struct Recorded {
     /// Whether each response was a server error, oldest first.
     reads: VecDeque<bool>,
     writes: VecDeque<bool>,
+    start_problem: Option<String>,
 }
 
 impl Recorder {
@@ -73,6 +74,15 @@ impl Recorder {
         let mut recorded = self.0.lock();
         recorded.running_jobs.remove(task);
         recorded.task_results.insert(task.to_owned(), result);
+    }
+
+    /// Records a problem that did not keep the program from starting, for `idunn up` and `idunn doctor`.
+    pub(super) fn record_start_problem(&self, problem: String) {
+        self.0.lock().start_problem = Some(problem);
+    }
+
+    pub(super) fn start_problem(&self) -> Option<String> {
+        self.0.lock().start_problem.clone()
     }
 
     pub(super) fn report(&self) -> Report {
