@@ -380,4 +380,5 @@ await waitForEvent("#cluster", { name, deleted: true });
 assert(events.every((event) => event.name !== "filtered"));
 assert.deepEqual(await call("revokeIdentity", {}), { revoked: [{ name: "filtered", state: "Revoked" }] });
 await subscriptionEnded;
+assert.deepEqual((await call("revokeAllAccess")).remainingAccess, []);
 console.log(JSON.stringify([...called].sort()));

@@ -1,4 +1,5 @@
-// An owner sees the tokens with their authors, creates and revokes one, and removes a member with all that they left.
+// An owner sees the tokens with their authors, creates and revokes one, removes a member, adopts the token of another,
+// and at last revokes all access.
 
 import assert from "node:assert/strict";
 import type { Page } from "playwright-core";
@@ -20,6 +21,8 @@ import {
 
 /** An administrator, who has created the rule `github`, the share link `reviewer` and an invitation. */
 const { member } = input as typeof input & { member: string };
+/** An administrator, who has created the token `nightly`. */
+const { colleague } = input as typeof input & { colleague: string };
 
 async function statusWith(token: string): Promise<number> {
   const url = `${input.origin}/xrpc/computer.socialweb.gateway.listClusterDetails`;
@@ -47,12 +50,33 @@ async function createAndRevoke(page: Page) {
 async function removeMember(page: Page) {
   await link(page, "Members").click();
   await button(page, `Remove ${member}`).click();
-  await field(page, "Also revoke their tokens, share links, header secrets, webhook and members").check();
   await submitDialog(page, "Remove");
   for (const text of ["github", "reviewer", "Invitation"]) await waitForText(card(page, "Revoked"), text);
+}
+
+async function adoptToken(page: Page) {
+  await button(page, `Remove ${colleague}`).click();
+  await field(page, "Keep what they created, and make it mine").check();
+  await submitDialog(page, "Remove");
+  await waitForText(card(page, "Adopted"), "nightly");
+  await link(page, "Tokens").click();
+  await row(page, "nightly", input.handle).waitFor();
+}
+
+async function revokeAllAccess(page: Page) {
+  await button(page, /^Account/).click();
+  await button(page, "Sign out everywhere").click();
+  await page.getByLabel(/^A session was stolen/).check();
+  await checkPage(page, "revoke-all");
+  await submitDialog(page, "Sign out everywhere");
+  await waitForText(page, "You have signed out");
+  await signIn(page);
   await link(page, "Tokens").click();
   await waitForText(page, "No tokens.");
 }
+
+// A poll can coincide with signing out everywhere.
+const EXPECTED_ERRORS = [/status of 403.*(getSession|list[A-Z]\w+)/];
 
 await runScenario(async (page) => {
   await signIn(page);
@@ -62,4 +86,6 @@ await runScenario(async (page) => {
   await page.setViewportSize({ width: 375, height: 800 });
   await assertFitsScreen(page, "tokens");
   await removeMember(page);
-});
+  await adoptToken(page);
+  await revokeAllAccess(page);
+}, EXPECTED_ERRORS);

@@ -50,6 +50,12 @@ struct Record {
     is_sign_in_reported: bool,
 }
 
+impl Record {
+    fn new(account: &Account, url: &Url, author: Option<Did>) -> Self {
+        Self { url: Secret::new(url.as_str()), did: account.did.clone(), author, is_sign_in_reported: false }
+    }
+}
+
 /// The webhooks of all accounts.
 pub struct OwnerWebhooks {
     vault: Arc<dyn Vault>,
@@ -181,28 +187,35 @@ impl gateway::Webhooks for OwnerWebhooks {
         Ok(Some(WebhookStatus::new(&url, last_error).with_author(record.author)))
     }
 
-    async fn put(&self, account: &Account, url: &Url, author: &Did) -> gateway::Result<()> {
+    async fn send_test(&self, account: &Account, url: &Url) -> gateway::Result<()> {
         let id = self.account_id(account).await?;
         let test = Notification::test();
-        if !self.outboxes.lock().entry(id.clone()).or_default().admit(&test, Instant::now()) {
+        if !self.outboxes.lock().entry(id).or_default().admit(&test, Instant::now()) {
             let message = format!("a webhook can be set {} times an hour; try again later", outbox::MAX_PER_HOUR);
             // A client would repeat a call that is refused with 429 after a second.
             return Err(ErrorKind::Forbidden.with(message));
         }
-        let record = Record {
-            url: Secret::new(url.as_str()),
-            did: account.did.clone(),
-            author: Some(author.clone()),
-            is_sign_in_reported: false,
-        };
-        if let Err(error) = self.post(&record, &test).await {
+        if let Err(error) = self.post(&Record::new(account, url, None), &test).await {
             let message = format!("the webhook is not set, because the test notification failed: {error:#}");
             return Err(ErrorKind::InvalidRequest.with(message));
         }
+        Ok(())
+    }
+
+    async fn put(&self, account: &Account, url: &Url, author: &Did) -> gateway::Result<()> {
+        let id = self.account_id(account).await?;
+        let record = Record::new(account, url, Some(author.clone()));
         self.write(&id, &record, Expected::Any).await.map_err(Error::internal)?;
         // The new webhook has received none of the earlier notifications.
         self.with_outbox(&id, |outbox| outbox.forget_all_but(Kind::Test));
         Ok(())
+    }
+
+    async fn adopt(&self, account: &Account) -> gateway::Result<()> {
+        let id = self.account_id(account).await?;
+        let Some((record, version)) = self.read(&id).await.map_err(Error::internal)? else { return Ok(()) };
+        let record = Record { author: Some(account.did.clone()), ..record };
+        self.write(&id, &record, Expected::Version(version)).await.map_err(Error::internal)
     }
 
     async fn delete(&self, account: &Account) -> gateway::Result<bool> {

@@ -1,5 +1,6 @@
 //! The commands that both programs have.
 
+mod access_report;
 pub mod account;
 pub mod answers;
 mod app;

@@ -158,6 +158,16 @@ pub async fn revoke_credentials(
     Ok(count)
 }
 
+/// Makes the owner the author of a share link or header secret.
+pub async fn adopt_credential(workspace: &Client, cluster: &Cluster, id: &str) -> Result<(), Error> {
+    let edit = |rules: &mut Rules| {
+        for credential in rules.credentials.iter_mut().filter(|credential| credential.id == id) {
+            credential.created_by = None;
+        }
+    };
+    write(workspace, cluster, None, &edit).await.map(drop)
+}
+
 /// Whether an account's policy for previews keeps a new or an existing cluster private.
 pub fn policy_applies(is_fork: bool, has_expiry: bool) -> bool {
     is_fork || has_expiry

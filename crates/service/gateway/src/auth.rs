@@ -39,7 +39,7 @@ pub(crate) enum Access {
     Full,
     /// Like `Full`, but users who blocked their own account may still call with a service token.
     Cleanup,
-    /// Open to every existing account, because the method only revokes credentials.
+    /// Open to the user of every existing account, because the method only revokes credentials.
     Revoke,
     /// Like `Full`, but the caller must be an operator, and have a session.
     Operator,
@@ -272,12 +272,14 @@ pub(crate) async fn authorize(
         }
         return Err(session_ended());
     }
-    if access == Access::Revoke && account.is_some() {
+    let is_token = session.is_some_and(|session| !session.is_sign_in());
+    if access == Access::Revoke && account.is_some() && !is_token {
         return Ok(account);
     }
     match gateway.control_plane.denial(did).await? {
         Some(Denial::User) if matches!(access, Access::Cleanup | Access::Revoke) && session.is_none() => {}
-        Some(Denial::Operator) => return Err(suspended(gateway, did).await?),
+        // The operator's reason is for the owner, who need not be the holder of a token.
+        Some(Denial::Operator) if !is_token => return Err(suspended(gateway, did).await?),
         Some(reason) => return Err(denied(reason)),
         None => {}
     }

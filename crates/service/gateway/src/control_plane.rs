@@ -137,8 +137,17 @@ pub struct Account {
     pub did: Did,
     /// The handle at the last sign-in.
     pub handle: Option<Handle>,
-    /// Changes when the account is suspended or created again, which invalidates its sessions.
+    /// Changes when the account is created again, which invalidates its members and tokens.
+    pub uid: String,
+    /// Starts with `uid`, and also changes when the account is suspended, which invalidates its sessions.
     pub session_epoch: String,
     /// Whether the account is being deleted.
     pub deleting: bool,
+}
+
+impl Account {
+    /// Whether `epoch` is the current or an earlier `session_epoch` of this account, and not one of a deleted account.
+    pub(crate) fn has_had_epoch(&self, epoch: &str) -> bool {
+        epoch.starts_with(&self.uid)
+    }
 }

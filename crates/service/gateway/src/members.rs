@@ -3,9 +3,13 @@
 //! A *member* calls the gateway with their own credential, and selects the owner's account for the request. A *grant*
 //! gives them a role in the whole account or in one cluster.
 
+mod credentials;
+pub(crate) mod removal;
+pub(crate) mod report;
 pub(crate) mod rights;
 pub(crate) mod selection;
 
+use self::report::Entry;
 use crate::cluster::name_of;
 use crate::control_plane::AccountDirectory;
 use crate::issuers::AccessLevel;
@@ -17,6 +21,7 @@ use async_trait::async_trait;
 use atproto::{Did, Handle, Secret};
 use controller_runtime::Transport;
 use jiff::Timestamp;
+use runtime::KeyedGuard;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,7 +50,7 @@ pub(crate) struct Membership {
     /// A member who is removed and added again has another ID, so their earlier registry tokens stay invalid.
     pub(crate) id: String,
     pub(crate) owner: Did,
-    /// The owner's `session_epoch`. A membership ends with the owner's sessions and tokens.
+    /// The owner's `session_epoch` at the first grant. The membership does not apply to an account that is created again.
     pub(crate) owner_epoch: String,
     pub(crate) member: Did,
     /// The member's handle when the last grant was added.
@@ -147,10 +152,48 @@ impl Membership {
         self.id == earlier.id && earlier.grants.iter().all(is_kept)
     }
 
+    /// Describes one of the grants.
+    pub(crate) fn entry(&self, grant: &Grant) -> Entry {
+        let name = self.handle.as_ref().map_or(self.member.as_str(), Handle::as_str);
+        Entry::new("Member", name, grant.cluster_name())
+    }
+
     /// Forgets the grants for the clusters that are not among `clusters`, which must be all of the owner's.
     pub(crate) fn retain_clusters(&mut self, clusters: &[Cluster]) {
         let exists = |granted: &GrantedCluster| clusters.iter().any(|cluster| granted.matches(cluster));
         self.grants.retain(|grant| grant.cluster.as_ref().is_none_or(exists));
+    }
+}
+
+/// An account whose lock is held, so that it gets no new member, kubeconfig or other credential meanwhile.
+pub(crate) struct LockedAccount<'a> {
+    gateway: &'a Gateway,
+    account: &'a Account,
+    /// The clusters that members can use.
+    pub(crate) clusters: Vec<Cluster>,
+    _lock: KeyedGuard<Did>,
+}
+
+impl<'a> LockedAccount<'a> {
+    pub(crate) async fn new(gateway: &'a Gateway, account: &'a Account) -> Result<Self> {
+        let lock = gateway.lock_account(&account.did).await;
+        Ok(Self { gateway, account, clusters: gateway.clusters_of(account).await?, _lock: lock })
+    }
+
+    pub(crate) async fn members(&self) -> Result<Vec<Membership>> {
+        self.gateway.members_in(self.account, &self.clusters).await
+    }
+
+    /// Stores a membership, and makes the account's open streams check their access again.
+    pub(crate) async fn save(&self, membership: &Membership) -> Result<()> {
+        self.gateway.sessions.save_membership(membership).await?;
+        self.gateway.sign_outs.acquire(self.account.did.clone()).value().notify_waiters();
+        Ok(())
+    }
+
+    /// Releases the lock, and returns the clusters.
+    pub(crate) fn unlock(self) -> Vec<Cluster> {
+        self.clusters
     }
 }
 
@@ -216,6 +259,14 @@ impl<C: AccountDirectory + ?Sized> Gateway<C> {
 }
 
 impl Gateway {
+    /// Lists the members who have a grant for the account or for one of `clusters`.
+    pub(crate) async fn members_in(&self, account: &Account, clusters: &[Cluster]) -> Result<Vec<Membership>> {
+        let mut members = self.sessions.members(account).await?;
+        members.iter_mut().for_each(|membership| membership.retain_clusters(clusters));
+        members.retain(|membership| !membership.grants.is_empty());
+        Ok(members)
+    }
+
     /// Returns the owner's account and a membership in it. The error tells a stranger nothing about that account.
     pub(crate) async fn membership(&self, owner: &Did, member: &Did) -> Result<(Account, Membership)> {
         let not_a_member = || {
@@ -224,10 +275,13 @@ impl Gateway {
         };
         let mut membership = self.sessions.membership(owner, member).await?.ok_or_else(not_a_member)?;
         let account = self.control_plane.account(owner).await?;
-        let account = account.filter(|account| account.session_epoch == membership.owner_epoch);
+        let account = account.filter(|account| account.has_had_epoch(&membership.owner_epoch) && !account.deleting);
         let account = account.ok_or_else(not_a_member)?;
-        if account.deleting || self.control_plane.denial(owner).await?.is_some() {
-            return Err(not_a_member());
+        if self.control_plane.denial(owner).await?.is_some() {
+            return Err(ErrorKind::Forbidden.with(format!(
+                "the account {owner} is suspended, or its owner has signed out everywhere; your role applies again \
+                 when the owner can use it"
+            )));
         }
         if membership.grants.iter().any(|grant| grant.cluster.is_some()) {
             membership.retain_clusters(&self.clusters_of(&account).await?);

@@ -4,6 +4,7 @@
 //! JSON body, and a *lexicon* is a method's schema.
 
 pub(crate) mod account;
+pub(crate) mod account_recovery;
 pub(crate) mod apps;
 pub(crate) mod clusters;
 pub(crate) mod commands;

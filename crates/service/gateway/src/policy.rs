@@ -126,6 +126,13 @@ impl PolicyChecker {
         self.rules.borrow().clone()
     }
 
+    /// Returns a receiver that is notified of each later change of the rules.
+    pub(crate) fn watch_rules(&self) -> watch::Receiver<Arc<AccessRules>> {
+        let mut receiver = self.rules.clone();
+        receiver.mark_unchanged();
+        receiver
+    }
+
     /// Fails unless the account is admitted. `verified_handle` is the one from its last sign-in.
     pub(crate) async fn check(&self, did: &Did, verified_handle: Option<&Handle>) -> Result<()> {
         self.check_level(did, verified_handle, AccessLevel::Sessions).await

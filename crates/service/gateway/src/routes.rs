@@ -8,7 +8,7 @@
 
 use crate::auth::Access;
 use crate::methods::{AnonymousCall, Call, account, clusters, device_login, jobs, kubeconfigs, objects, trust, vms};
-use crate::methods::{apps, commands, deploy, health, members, operator, requests, tokens};
+use crate::methods::{account_recovery, apps, commands, deploy, health, members, operator, requests, tokens};
 use crate::private_sites::methods as sites;
 use crate::{Result, backups, downloads, secrets};
 use futures_util::future::BoxFuture;
@@ -126,6 +126,7 @@ pub static ROUTES: &[Route] = &[
     xrpc!(POST, "computer.socialweb.gateway.deleteWebhook", Cleanup, crate::webhooks::delete),
     xrpc!(POST, "computer.socialweb.gateway.deleteSession", Revoke, account::delete_session),
     xrpc!(POST, "computer.socialweb.gateway.deleteOtherSessions", Revoke, account::delete_other_sessions),
+    xrpc!(POST, "computer.socialweb.gateway.revokeAllAccess", Revoke, account_recovery::revoke_all),
     xrpc!(GET, "computer.socialweb.gateway.getCluster", Cleanup, clusters::get),
     xrpc!(GET, "computer.socialweb.gateway.listClusterDetails", Cleanup, clusters::list_details),
     xrpc!(POST, "computer.socialweb.gateway.updateCluster", Full, clusters::update),

@@ -93,6 +93,7 @@ pub async fn start(
     spawn(tasks, "gateway", gateway.clone(), move |gateway| listener::serve(gateway, listener.clone(), tls.clone()));
     spawn(tasks, "gateway expiry", gateway.clone(), expire_periodically);
     spawn(tasks, "gateway sweep", gateway.clone(), sweep::run);
+    spawn(tasks, "gateway admission sweep", gateway.clone(), sweep::check_admissions);
     // Only renting uses the tokens. A gateway without it may be a restored copy of one that still does.
     if gateway.options.renting.is_some() {
         spawn(tasks, "gateway token refresh", gateway.clone(), crate::tokens::refresh_periodically);
@@ -237,14 +238,13 @@ impl Gateway {
         Ok(())
     }
 
-    /// Blocks an account, revokes its certificates and ends its sessions and streams.
+    /// Blocks an account, revokes its certificates and ends its sessions and streams. Its members, invitations and
+    /// tokens are kept, and work again when the block is lifted.
     pub(crate) async fn revoke_account(&self, did: &Did, reason: Denial) -> Result<()> {
         let _lock = self.lock_account(did).await;
         self.control_plane.deny(did, reason).await?;
         tracing::info!(%did, ?reason, "revoked an account's credentials");
-        self.sessions.delete_all(did).await?;
-        self.sessions.delete_members(did).await?;
-        self.sessions.delete_invitations(did).await?;
+        self.sessions.delete_sign_ins(did).await?;
         self.revoke_shared_kubeconfigs(did, None).await?;
         self.finish_sign_out(did).await
     }

@@ -50,8 +50,8 @@ pub(crate) struct Session {
     #[serde(skip)]
     pub(crate) path: String,
     pub(crate) did: Did,
-    /// The account's `session_epoch` at sign-in. Suspending or recreating the account changes its epoch, which
-    /// invalidates this session.
+    /// The account's `session_epoch` at the creation. Recreating the account invalidates every kind, and a suspension
+    /// those that end with a sign-in.
     session_epoch: String,
     pub(crate) kind: SessionKind,
     pub(crate) created_at: Timestamp,
@@ -76,8 +76,19 @@ impl Session {
         matches!(self.kind, SessionKind::Browser | SessionKind::Cli)
     }
 
+    /// Whether it is a sign-in, or the registry token of one.
+    pub(crate) fn ends_with_sign_in(&self) -> bool {
+        self.is_sign_in() || self.registry.as_ref().is_some_and(|scope| scope.session_id.is_some())
+    }
+
+    /// A valid token is still refused while its account is denied.
     pub(crate) fn is_valid_for(&self, account: &Account) -> bool {
-        self.expires_at > Timestamp::now() && self.session_epoch == account.session_epoch
+        let has_valid_epoch = if self.ends_with_sign_in() {
+            self.session_epoch == account.session_epoch
+        } else {
+            account.has_had_epoch(&self.session_epoch)
+        };
+        self.expires_at > Timestamp::now() && has_valid_epoch
     }
 }
 
@@ -160,9 +171,12 @@ impl Sessions {
         Ok(())
     }
 
-    /// Deletes the account's sessions and tokens.
-    pub(crate) async fn delete_all(&self, did: &Did) -> Result<()> {
-        for path in self.credential_paths(&account_key(did)).await? {
+    /// Deletes the account's sessions, and the registry tokens that end with them.
+    pub(crate) async fn delete_sign_ins(&self, did: &Did) -> Result<()> {
+        for token in self.registry_tokens(did).await?.iter().filter(|token| token.ends_with_sign_in()) {
+            self.delete(token).await?;
+        }
+        for path in self.paths(did).await? {
             self.vault.delete(&path, Expected::Any).await?;
         }
         Ok(())
@@ -279,7 +293,8 @@ mod tests {
     pub(super) fn fixture() -> (Sessions, Account) {
         let vault = vault::Embedded::new(Arc::new(store::Memory::new(Default::default())));
         let did = "did:web:a.test".parse().unwrap();
-        (Sessions::new(Arc::new(vault)), Account { did, handle: None, session_epoch: "a".into(), deleting: false })
+        let account = Account { did, handle: None, uid: "a".into(), session_epoch: "a".into(), deleting: false };
+        (Sessions::new(Arc::new(vault)), account)
     }
 
     #[tokio::test]
@@ -311,7 +326,24 @@ mod tests {
             let (token, _) = sessions.create(&account, kind, &limits).await.unwrap();
             let session = sessions.find(token.expose()).await.unwrap().unwrap();
             assert_eq!(session.is_valid_for(&account), is_valid);
-            assert!(!session.is_valid_for(&Account { session_epoch: "b".into(), ..account.clone() }));
+            assert!(!session.is_valid_for(&recreated(&account)));
+        }
+    }
+
+    pub(super) fn recreated(account: &Account) -> Account {
+        Account { uid: "b".into(), session_epoch: "b".into(), ..account.clone() }
+    }
+
+    #[tokio::test]
+    async fn a_suspension_invalidates_only_the_tokens_that_end_with_a_sign_in() {
+        let (sessions, account) = fixture();
+        let suspended_once = Account { session_epoch: "a1".into(), ..account.clone() };
+        let suspended_twice = Account { session_epoch: "a2".into(), ..account };
+        for (session_id, is_valid) in [(None, true), (Some("id".to_owned()), false)] {
+            let scope = registry_tokens::Scope { session_id, ..Default::default() };
+            let (_, token) = sessions.create_registry_token(&suspended_once, scope, Timestamp::MAX, 2).await.unwrap();
+            assert_eq!(token.is_valid_for(&suspended_twice), is_valid);
+            assert!(!token.is_valid_for(&recreated(&suspended_twice)));
         }
     }
 }

@@ -277,7 +277,7 @@ pub(crate) async fn create_session(gateway: &Gateway, account: &Account, lifetim
     let _lock = gateway.lock_account(did).await;
     if gateway.control_plane.denial(did).await? == Some(Denial::User) {
         // A crash during the revocation can have left sessions behind.
-        gateway.sessions.delete_all(did).await?;
+        gateway.sessions.delete_sign_ins(did).await?;
         gateway.control_plane.lift_user_denial(did).await?;
     }
     let limits = Limits { browser_session_lifetime: lifetime, ..gateway.options.limits.clone() };

@@ -33,9 +33,6 @@ pub(crate) async fn run(gateway: Arc<Gateway>) {
     tokio::time::sleep(gateway.options.sweep_interval.min(MAX_INITIAL_DELAY)).await;
     let (mut removed, mut signed_out) = (BTreeSet::new(), BTreeSet::new());
     loop {
-        if let Err(error) = people::revoke_lapsed(&gateway).await {
-            tracing::warn!(%error, "cannot revoke the certificates of people whose sign-in has ended");
-        }
         if let Err(error) = revoke_removed(&gateway, &mut removed).await {
             tracing::warn!(%error, "the tombstone sweep failed");
         }
@@ -62,6 +59,23 @@ pub(crate) async fn run(gateway: Arc<Gateway>) {
             tracing::warn!(%error, "cannot release the handles that are no longer listed");
         }
         tokio::time::sleep(gateway.options.sweep_interval).await;
+    }
+}
+
+/// Revokes the kubeconfigs of the accounts that are no longer admitted, periodically and after each change of the rules.
+pub(crate) async fn check_admissions(gateway: Arc<Gateway>) {
+    let mut rules = gateway.policy.watch_rules();
+    let mut delay = gateway.options.sweep_interval.min(MAX_INITIAL_DELAY);
+    loop {
+        tokio::select! {
+            () = tokio::time::sleep(delay) => {}
+            // Rules that cannot change have no sender, which disables this branch.
+            Ok(()) = rules.changed() => {}
+        }
+        if let Err(error) = people::revoke_lapsed(&gateway).await {
+            tracing::warn!(%error, "cannot revoke the certificates of the accounts that are no longer admitted");
+        }
+        delay = gateway.options.sweep_interval;
     }
 }
 

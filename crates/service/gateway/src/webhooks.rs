@@ -2,9 +2,9 @@
 //!
 //! The path and the query of its URL are a secret: no output, error or audit event contains them.
 
-use crate::auth::Caller;
 use crate::methods::tokens::describe_author;
 use crate::methods::{Call, omit_nulls};
+use crate::service::Gateway;
 use crate::{Account, Error, ErrorKind, Result};
 use async_trait::async_trait;
 use atproto::{Did, Url};
@@ -19,9 +19,14 @@ pub trait Webhooks: Send + Sync + 'static {
     /// Describes the account's webhook, if it has one.
     async fn get(&self, account: &Account) -> Result<Option<WebhookStatus>>;
 
-    /// Sends a test notification to `url`, and makes that the account's webhook if it accepts the notification.
-    /// `author` is the user who sets it.
+    /// Sends a test notification to `url`, and fails unless it is accepted.
+    async fn send_test(&self, account: &Account, url: &Url) -> Result<()>;
+
+    /// Makes `url` the account's webhook. `author` is the user who sets it.
     async fn put(&self, account: &Account, url: &Url, author: &Did) -> Result<()>;
+
+    /// Makes the owner the author of the account's webhook.
+    async fn adopt(&self, account: &Account) -> Result<()>;
 
     /// Removes the account's webhook, and returns whether it had one.
     async fn delete(&self, account: &Account) -> Result<bool>;
@@ -57,14 +62,14 @@ impl WebhookStatus {
     }
 }
 
-pub(crate) fn webhooks(caller: &Caller) -> Result<&dyn Webhooks> {
-    let webhooks = caller.gateway.options.webhooks.as_deref();
+pub(crate) fn webhooks(gateway: &Gateway) -> Result<&dyn Webhooks> {
+    let webhooks = gateway.options.webhooks.as_deref();
     webhooks.ok_or_else(|| ErrorKind::MethodNotImplemented.with("this gateway sends no notifications"))
 }
 
 /// `getWebhook`.
 pub(crate) async fn get(Call { caller, .. }: Call) -> Result<Value> {
-    let Some(status) = webhooks(&caller)?.get(&caller.account).await? else { return Ok(json!({})) };
+    let Some(status) = webhooks(&caller.gateway)?.get(&caller.account).await? else { return Ok(json!({})) };
     let mut output = status.to_json();
     if let Some(author) = &status.author
         && *author != caller.account.did
@@ -81,13 +86,18 @@ pub(crate) async fn put(Call { caller, input }: Call) -> Result<Value> {
         url: String,
     }
     let url = parse_url(&input.parse::<Input>()?.url)?;
-    webhooks(&caller)?.put(&caller.account, &url, caller.user()).await?;
+    let webhooks = webhooks(&caller.gateway)?;
+    webhooks.send_test(&caller.account, &url).await?;
+    let _lock = caller.gateway.lock_account(&caller.account.did).await;
+    // The caller may have been removed during the test.
+    caller.revalidate().await?;
+    webhooks.put(&caller.account, &url, caller.user()).await?;
     Ok(WebhookStatus::new(&url, None).to_json())
 }
 
 /// `deleteWebhook`.
 pub(crate) async fn delete(Call { caller, .. }: Call) -> Result<Value> {
-    Ok(json!({"deleted": webhooks(&caller)?.delete(&caller.account).await?}))
+    Ok(json!({"deleted": webhooks(&caller.gateway)?.delete(&caller.account).await?}))
 }
 
 fn parse_url(text: &str) -> Result<Url> {

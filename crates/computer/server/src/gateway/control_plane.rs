@@ -47,6 +47,7 @@ fn to_account(did: &Did, workspace: &Workspace) -> Account {
     Account {
         did: did.clone(),
         handle: workspace.handle().and_then(|handle| handle.parse().ok()),
+        uid: metadata.uid.clone().unwrap_or_default(),
         // The epoch changes when the account is recreated or suspended, which invalidates its sessions.
         session_epoch: metadata.uid.iter().chain(suspended_at).cloned().collect(),
         deleting: metadata.deletion_timestamp.is_some(),

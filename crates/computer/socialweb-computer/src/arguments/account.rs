@@ -28,7 +28,7 @@ pub(crate) enum AccountCommand {
         #[arg(long, value_name = "TEXT", value_parser = super::abuse::parse_reason, help_heading = "Suspension")]
         reason: Option<String>,
     },
-    /// Let a suspended account sign in again. Revoked credentials stay revoked
+    /// Let a suspended account sign in again. Its members and tokens work again, and its kubeconfigs stay revoked
     Resume(AccountArgument),
     /// Delete an account with all its clusters and volumes. It can sign in again unless it is suspended
     #[command(visible_alias = "rm")]

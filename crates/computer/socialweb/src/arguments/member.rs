@@ -26,13 +26,16 @@ pub(crate) enum MemberCommand {
         /// The only cluster to share [default: the whole account]
         #[arg(long, value_name = "NAME", help_heading = "Rights")]
         cluster: Option<String>,
+        /// Keep the tokens, links and other credentials that a lower role would end, and make them the owner's
+        #[arg(long, help_heading = "Rights")]
+        adopt: bool,
     },
     /// Manage the links with which people become members
     #[command(subcommand)]
     Invitation(super::invitation::InvitationCommand),
     /// List the members and their roles
     List,
-    /// Remove a member, end their credentials, and list what they created that still grants access
+    /// Remove a member, and revoke their credentials and the tokens, links, invitations and webhook that they created
     Remove {
         /// The handle or DID, as `member list` shows them
         #[arg(value_name = "HANDLE", value_parser = AtIdentifier::from_input)]
@@ -40,8 +43,10 @@ pub(crate) enum MemberCommand {
         /// Remove only the role in this cluster [default: every role]
         #[arg(long, value_name = "NAME", help_heading = "Rights")]
         cluster: Option<String>,
-        /// Also revoke their tokens, rules, webhook, share links and header secrets, the members that they added, and
-        /// their name in bindings. It also works after the removal
+        /// Keep what they created, and make it the owner's. They may still know its secrets
+        #[arg(long, conflicts_with = "revoke", help_heading = "Rights")]
+        adopt: bool,
+        /// Also remove the members that they added, and fail if any access remains. It also works after the removal
         #[arg(long, help_heading = "Rights")]
         revoke: bool,
     },

@@ -70,6 +70,12 @@ pub struct LogoutOptions {
     /// With --others, also revoke all registry tokens except that of this session's credential helper
     #[arg(long, requires = "others", help_heading = "Sessions")]
     pub registry_tokens: bool,
+    /// After a theft: sign out everywhere, remove all members, and revoke all tokens, links, SSH keys and the webhook
+    #[arg(long, conflicts_with_all = ["others", "force"], help_heading = "Sessions")]
+    pub revoke_all: bool,
+    /// Confirm --revoke-all, which also deletes your rented VMs
+    #[arg(long, requires = "revoke_all", help_heading = "Sessions")]
+    pub yes: bool,
     /// Remove the saved login even if the gateway cannot end the session
     #[arg(long, help_heading = "Connection")]
     pub force: bool,

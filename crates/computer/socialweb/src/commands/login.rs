@@ -8,6 +8,8 @@ mod renting;
 
 pub(super) use renting::warn_about_sign_in;
 
+use super::access_report::Report;
+use super::answers::Answers;
 use super::cluster::has_local_server;
 use super::sign_in_link;
 use crate::arguments::remote::{LoginOptions, LogoutOptions, RemoteFlags};
@@ -22,6 +24,7 @@ use gateway_protocol::version::Version;
 use renting::Renting;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use std::io::IsTerminal;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -159,6 +162,9 @@ pub(crate) async fn logout(output: Format, options: LogoutOptions) -> Result<Exi
     if options.others {
         return end_other_sessions(output, &session, options.registry_tokens).await;
     }
+    if options.revoke_all {
+        return revoke_all(output, &store, &session, options.yes).await;
+    }
     let revoked = match session.call::<Value>(&Call::procedure(&gateway_nsid("deleteSession"))).await {
         Ok(response) => response["revokedKubeconfigs"].as_u64().unwrap_or(0),
         Err(error) if error_name(&error) == Some("Unauthorized") => 0,
@@ -178,6 +184,26 @@ pub(crate) async fn logout(output: Format, options: LogoutOptions) -> Result<Exi
     Ok(ExitCode::SUCCESS)
 }
 
+async fn revoke_all(output: Format, store: &LoginStore, session: &Session, is_confirmed: bool) -> Result<ExitCode> {
+    const EFFECT: &str = "removes all members, revokes all tokens, links and SSH keys, stops your workloads until \
+                          you sign in again, and deletes your rented VMs";
+    if !is_confirmed {
+        ensure!(std::io::stdin().is_terminal(), "--revoke-all {EFFECT}; pass --yes to confirm");
+        let answer = Answers::default().ask(&format!("This {EFFECT}. Continue? (y/n)"), "n").await?;
+        ensure!(
+            matches!(answer.to_lowercase().as_str(), "y" | "yes"),
+            "nothing was revoked; answer `y`, or pass --yes"
+        );
+    }
+    let report: Report = session.call(&Call::procedure(&gateway_nsid("revokeAllAccess"))).await?;
+    let gateway = &session.login.gateway;
+    store.remove(gateway)?;
+    let text = format!("ended all sessions and kubeconfigs on {gateway}{}", report.render());
+    output.print(&report, || printable(&text))?;
+    ensure!(report.is_complete(), "some access may remain; log in again, and remove what the output lists");
+    Ok(ExitCode::SUCCESS)
+}
+
 async fn end_other_sessions(output: Format, session: &Session, revoke_registry_tokens: bool) -> Result<ExitCode> {
     let input = json!({"revokeRegistryTokens": revoke_registry_tokens});
     let response: Value = session.call(&Call::procedure(&gateway_nsid("deleteOtherSessions")).json(&input)).await?;
@@ -186,7 +212,7 @@ async fn end_other_sessions(output: Format, session: &Session, revoke_registry_t
     // The sessions have ended, so a failed request only omits the note.
     let listed = session.call::<Value>(&Call::query(&gateway_nsid("listTokens"))).await.unwrap_or_default();
     if listed["tokens"][0].is_object() {
-        eprintln!("note: the tokens of pipelines stay valid; check them with `token list`");
+        eprintln!("note: the tokens of pipelines stay valid; if a session was stolen, run `logout --revoke-all`");
     }
     let gateway = &session.login.gateway;
     let fields = json!({"gateway": gateway, "revokedKubeconfigs": kubeconfigs, "revokedRegistryTokens": tokens});

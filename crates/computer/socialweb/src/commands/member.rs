@@ -1,5 +1,6 @@
 //! The `member` commands, which share an account on a gateway, and select a shared one.
 
+use super::access_report::Report;
 use crate::arguments::member::{MemberCommand, MemberOptions};
 use crate::output::{Format, table};
 use crate::program::PROGRAM;
@@ -41,40 +42,7 @@ struct Addition {
     #[serde(flatten)]
     grant: Grant,
     #[serde(flatten)]
-    removal: Removal,
-}
-
-/// The access that is left after a role was removed or lowered.
-#[derive(Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Removal {
-    remaining_access: Vec<RemainingAccess>,
-    unchecked: Vec<String>,
-    /// Set after `--revoke`, and if invitations have ended with the role.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    revoked: Option<Vec<RemainingAccess>>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    repeat: Vec<Repeat>,
-}
-
-/// A removed member whose access in an unchecked cluster is still to be revoked.
-#[derive(Serialize, Deserialize)]
-struct Repeat {
-    member: Did,
-    cluster: String,
-}
-
-#[derive(Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct RemainingAccess {
-    cluster: Option<String>,
-    kind: String,
-    namespace: Option<String>,
-    name: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    id: Option<String>,
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    author_unknown: bool,
+    report: Report,
 }
 
 /// Runs `member`.
@@ -82,11 +50,11 @@ pub(crate) async fn run(output: Format, MemberOptions { remote, command }: Membe
     let store = remote.config.login_store()?;
     let session = Session::new(store.select(remote.selected_gateway()?.as_ref())?)?;
     match command {
-        MemberCommand::Add { member, role, cluster } => {
-            let input = json!({"member": member, "role": role, "cluster": cluster});
+        MemberCommand::Add { member, role, cluster, adopt } => {
+            let input = json!({"member": member, "role": role, "cluster": cluster, "adopt": adopt});
             let added: Addition = session.call(&Call::procedure(&gateway_nsid("addMember")).json(&input)).await?;
             let mut text = render_addition(&added.grant, session.login.selected_account());
-            text.push_str(&render_removal(&added.removal, false));
+            text.push_str(&added.report.render());
             output.print(&added, || printable(&text))?;
         }
         MemberCommand::Invitation(command) => super::invitation::run(output, &session, command).await?,
@@ -98,18 +66,16 @@ pub(crate) async fn run(output: Format, MemberOptions { remote, command }: Membe
             let List { members } = session.call(&Call::query(&gateway_nsid("listMembers"))).await?;
             output.print(&members, || printable(&render_members(&members)))?;
         }
-        MemberCommand::Remove { member, cluster, revoke } => {
-            let mut input = json!({"member": member, "cluster": cluster});
-            if revoke {
-                input["revoke"] = true.into();
-            }
-            let removal: Removal = session.call(&Call::procedure(&gateway_nsid("removeMember")).json(&input)).await?;
+        MemberCommand::Remove { member, cluster, adopt, revoke } => {
+            let input = json!({"member": member, "cluster": cluster, "adopt": adopt, "revoke": revoke});
+            let report: Report = session.call(&Call::procedure(&gateway_nsid("removeMember")).json(&input)).await?;
             let scope = cluster.map(|name| format!(" from the cluster {name}")).unwrap_or_default();
-            let text = format!("removed {member}{scope}{}", render_removal(&removal, revoke));
-            output.print(&removal, || printable(&text))?;
-            if revoke {
-                check_revoked(&removal)?;
-            }
+            let text = format!("removed {member}{scope}{}", report.render());
+            output.print(&report, || printable(&text))?;
+            ensure!(
+                !revoke || report.is_complete(),
+                "the member is removed, but some access may remain; the output lists it, and the clusters to check"
+            );
             let mut login = session.login;
             if scope.is_empty() && [login.account(), login.did.as_str()].contains(&member.to_string().as_str()) {
                 login.switch_to(None, None);
@@ -123,14 +89,6 @@ pub(crate) async fn run(output: Format, MemberOptions { remote, command }: Membe
         MemberCommand::Switch { owner } => switch(output, &store, session, owner).await?,
     }
     Ok(ExitCode::SUCCESS)
-}
-
-fn check_revoked(removal: &Removal) -> Result<()> {
-    ensure!(
-        removal.remaining_access.is_empty() && removal.unchecked.is_empty(),
-        "the member is removed, but some access may remain; the output lists it, and the clusters to check"
-    );
-    Ok(())
 }
 
 async fn memberships(session: &Session) -> Result<Vec<Membership>> {
@@ -209,71 +167,4 @@ fn render_memberships(memberships: &[Membership]) -> String {
         vec![name, entry.role.clone(), cell(&entry.cluster, "(all)"), entry.owner.to_string()]
     };
     table(&["OWNER", "ROLE", "CLUSTER", "DID"], &memberships.iter().map(row).collect::<Vec<_>>())
-}
-
-fn render_access(entries: &[RemainingAccess]) -> String {
-    let row = |entry: &RemainingAccess| {
-        let name = match &entry.id {
-            Some(id) => format!("{} ({id})", entry.name),
-            None if entry.author_unknown => format!("{} (author unknown)", entry.name),
-            None => entry.name.clone(),
-        };
-        vec![cell(&entry.cluster, "-"), entry.kind.clone(), cell(&entry.namespace, "-"), name]
-    };
-    table(&["CLUSTER", "KIND", "NAMESPACE", "NAME"], &entries.iter().map(row).collect::<Vec<_>>())
-}
-
-fn render_removal(removal: &Removal, has_tried_revoke: bool) -> String {
-    let mut text = String::new();
-    let revoked = removal.revoked.as_deref().unwrap_or_default();
-    if !revoked.is_empty() {
-        text.push_str("\nthese are revoked:\n");
-        text.push_str(&render_access(revoked));
-    }
-    if !removal.remaining_access.is_empty() {
-        let advice = if has_tried_revoke {
-            "delete those that you do not need"
-        } else {
-            "delete those that you do not need, or use `member remove --revoke`"
-        };
-        text.push_str(&format!("\nthese still grant access; {advice}:\n"));
-        text.push_str(&render_access(&removal.remaining_access));
-        let commands: Vec<String> = removal.remaining_access.iter().filter_map(removal_command).collect();
-        if has_tried_revoke && !commands.is_empty() {
-            text.push_str(
-                "\nothers may have created these, or depend on them; check each before you run its command:\n",
-            );
-            text.push_str(&commands.join("\n"));
-        }
-    }
-    if !removal.unchecked.is_empty() {
-        let clusters = removal.unchecked.join(", ");
-        text.push_str(&format!(
-            "\nthese clusters could not be read; check their bindings and token Secrets: {clusters}"
-        ));
-    }
-    if !removal.repeat.is_empty() {
-        text.push_str("\nstart those clusters, and run:");
-        for Repeat { member, cluster } in &removal.repeat {
-            text.push_str(&format!("\n  {PROGRAM} member remove {member} --cluster {cluster} --revoke"));
-        }
-    }
-    text
-}
-
-/// Returns the command that removes an entry which `--revoke` has left.
-fn removal_command(entry: &RemainingAccess) -> Option<String> {
-    // The name of a binding may contain almost any character.
-    let name = format!("'{}'", entry.name.replace('\'', r"'\''"));
-    let flag =
-        |flag: &str, value: &Option<String>| value.as_ref().map(|value| format!(" {flag} {value}")).unwrap_or_default();
-    match entry.kind.as_str() {
-        "Member" => Some(format!("  {PROGRAM} member remove {name}{}", flag("--cluster", &entry.cluster))),
-        "ClusterRoleBinding" | "RoleBinding" | "Secret" => {
-            let kind = entry.kind.to_lowercase();
-            let cluster = cell(&entry.cluster, "-");
-            Some(format!("  kubectl delete {kind}/{name}{}  # in {cluster}", flag("-n", &entry.namespace)))
-        }
-        _ => None,
-    }
 }

@@ -1,10 +1,12 @@
-//! Ties each credential to the last sign-in of the person who holds it, if that person uses an issuer.
+//! Ties each credential to the person who holds it: to their admission, their role and, if they use an issuer, their last
+//! sign-in.
 
 use super::Caller;
 use crate::issuers::AccessLevel;
 use crate::service::Gateway;
 use crate::sessions::Session;
 use crate::{ErrorKind, Result};
+use api::account::{Denial, MemberRole};
 use atproto::{Did, Handle};
 use jiff::Timestamp;
 use std::time::Duration;
@@ -12,8 +14,7 @@ use std::time::Duration;
 /// Returns the holder of a credential of the account `did`, and the level that they need for it.
 fn holder_of<'a>(did: &'a Did, session: Option<&'a Session>) -> (&'a Did, AccessLevel) {
     let Some(session) = session else { return (did, AccessLevel::Sessions) };
-    let ends_with_session = session.registry.as_ref().is_some_and(|scope| scope.session_id.is_some());
-    if session.is_sign_in() || ends_with_session {
+    if session.ends_with_sign_in() {
         return (did, AccessLevel::Sessions);
     }
     let creator = session.api.as_ref().and_then(|scope| scope.created_by.as_ref());
@@ -32,7 +33,24 @@ pub(super) async fn check_policy(
         return gateway.policy.check_level(did, handle, level).await;
     }
     gateway.policy.check_level(did, handle, AccessLevel::Members).await?;
-    gateway.policy.people.check(holder, level).await
+    check_creator(gateway, did, holder).await
+}
+
+/// Fails unless the member who has created a token in the account of `owner` could still do so.
+async fn check_creator(gateway: &Gateway, owner: &Did, creator: &Did) -> Result<()> {
+    let membership = gateway.sessions.membership(owner, creator).await?;
+    if membership.is_none_or(|membership| membership.role(None) != Some(MemberRole::Admin)) {
+        return Err(ErrorKind::Forbidden.with(format!(
+            "the token's creator {creator} is no longer an admin of the account; ask its owner to adopt or replace it"
+        )));
+    }
+    if matches!(gateway.control_plane.denial(creator).await?, Some(Denial::Operator | Denial::Tombstone)) {
+        return Err(ErrorKind::Forbidden.with(format!(
+            "the token's creator {creator} is suspended or deleted; ask the account's owner to adopt or replace it"
+        )));
+    }
+    let handle = gateway.control_plane.account(creator).await?.and_then(|account| account.handle);
+    gateway.policy.check_level(creator, handle.as_ref(), AccessLevel::Tokens).await
 }
 
 impl Caller {

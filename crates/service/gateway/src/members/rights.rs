@@ -35,7 +35,8 @@ pub(crate) fn reach(path: &str) -> Reach {
         return Reach::Personal;
     }
     match path.rsplit('.').next().unwrap_or_default() {
-        "getSession" | "deleteSession" | "deleteOtherSessions" | "revokeIdentity" => Reach::Personal,
+        "getSession" | "deleteSession" | "deleteOtherSessions" => Reach::Personal,
+        "revokeIdentity" | "revokeAllAccess" => Reach::Personal,
         "getDeviceLogin" | "approveDeviceLogin" | "listMemberships" => Reach::Personal,
         "getInvitation" | "acceptInvitation" => Reach::Personal,
         "createRegistryToken" | "listRegistryTokens" | "revokeRegistryToken" => Reach::Personal,

@@ -120,7 +120,8 @@ async fn end_sessions(caller: &Caller, sessions: &[Session]) -> Result<Value> {
 }
 
 /// `revokeIdentity`: revokes all of the caller's sessions and kubeconfigs, and blocks the account until they sign in
-/// again in a browser. `name` only selects the cluster that the response lists.
+/// again in a browser. Its members and tokens then work again. `name` only selects the cluster that the response
+/// lists.
 pub(crate) async fn revoke_identity(Call { caller, input }: Call) -> Result<Value> {
     #[derive(Deserialize)]
     struct Revocation {

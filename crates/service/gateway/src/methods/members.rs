@@ -1,15 +1,16 @@
 //! The methods that add, list and remove the members of an account.
 
+mod cluster_objects;
 pub(crate) mod invitations;
-mod remaining_access;
 
 use super::{Call, datetime, omit_nulls};
 use crate::auth::{Caller, resolve_error};
 use crate::cluster::{ClusterName, check_not_draining, name_of};
-use crate::members::{Grant, GrantedCluster, Membership, issuer_prefix};
+use crate::members::removal::{Disposal, Removal};
+use crate::members::report::Report;
+use crate::members::{Grant, GrantedCluster, LockedAccount, Membership};
 use crate::service::Gateway;
 use crate::{Error, ErrorKind, Result};
-use api::Cluster;
 use api::account::MemberRole;
 use atproto::{AtIdentifier, Did, Handle};
 use jiff::Timestamp;
@@ -25,8 +26,11 @@ pub(crate) async fn add(Call { caller, input }: Call) -> Result<Value> {
         member: AtIdentifier,
         role: MemberRole,
         cluster: Option<ClusterName>,
+        #[serde(default)]
+        adopt: bool,
     }
-    let Request { member, role, cluster } = input.parse()?;
+    let Request { member, role, cluster, adopt } = input.parse()?;
+    let disposal = choose_disposal(&caller, adopt, false)?;
     let gateway = &caller.gateway;
     let cluster = match cluster {
         Some(name) => Some(caller.cluster(&name).await?),
@@ -45,11 +49,10 @@ pub(crate) async fn add(Call { caller, input }: Call) -> Result<Value> {
     let cluster = cluster.as_ref().map(GrantedCluster::of);
     let grant = Grant { role, cluster, created_at: Timestamp::now(), created_by, has_earlier_author: false };
 
-    let lock = gateway.lock_account(&caller.account.did).await;
+    let locked = LockedAccount::new(gateway, &caller.account).await?;
     // The caller may have been removed while this call waited.
     caller.revalidate().await?;
-    let clusters = gateway.clusters_of(&caller.account).await?;
-    let existing = current_members(&caller, &clusters).await?;
+    let existing = locked.members().await?;
     let previous = existing.iter().find(|membership| membership.member == identity.did);
     if previous.is_none() && existing.len() >= MAX_MEMBERS {
         let message = format!("an account can have at most {MAX_MEMBERS} members; remove one first");
@@ -68,14 +71,15 @@ pub(crate) async fn add(Call { caller, input }: Call) -> Result<Value> {
         }
         None => membership.grants.push(grant.clone()),
     }
-    let reduced = replace(&caller, previous, &membership, &clusters).await?;
-    drop(lock);
-    tracing::info!(did = %caller.account.did, member = %membership.member, role = role.as_str(), "added a member");
-    let mut output = remaining_access::none();
-    let is_lowered = previous.is_some_and(|previous| !membership.includes(previous));
-    if is_lowered && membership.member != *caller.user() {
-        output = remaining_access::report(&caller, &membership, grant.cluster_name(), &reduced).await?;
-    }
+    let report = if previous.is_some_and(|previous| !membership.includes(previous)) {
+        let scope = grant.cluster_name().map(str::to_owned);
+        apply_removal(&caller, locked, Removal { previous: previous.cloned(), membership, scope }, disposal).await?
+    } else {
+        locked.save(&membership).await?;
+        Report::default()
+    };
+    tracing::info!(did = %caller.account.did, member = %identity.did, role = role.as_str(), "added a member");
+    let mut output = json!(report);
     if let Value::Object(fields) = describe(&identity, &grant) {
         fields.into_iter().for_each(|(name, value)| output[name] = value);
     }
@@ -113,17 +117,18 @@ pub(crate) async fn remove(Call { caller, input }: Call) -> Result<Value> {
         member: AtIdentifier,
         cluster: Option<ClusterName>,
         #[serde(default)]
+        adopt: bool,
+        #[serde(default)]
         revoke: bool,
     }
-    let Request { member, cluster, revoke } = input.parse()?;
-    let gateway = &caller.gateway;
-    let lock = gateway.lock_account(&caller.account.did).await;
+    let Request { member, cluster, adopt, revoke } = input.parse()?;
+    let disposal = choose_disposal(&caller, adopt, revoke)?;
+    let locked = LockedAccount::new(&caller.gateway, &caller.account).await?;
     caller.revalidate().await?;
-    let clusters = gateway.clusters_of(&caller.account).await?;
-    let previous = find_member(&caller, current_members(&caller, &clusters).await?, &member).await?;
+    let previous = find_member(&caller, locked.members().await?, &member).await?;
     let is_leaving = previous.as_ref().is_some_and(|membership| membership.member == *caller.user());
     if is_leaving && revoke {
-        return Err(Error::invalid("a member who leaves cannot revoke; ask an administrator, or omit --revoke"));
+        return Err(Error::invalid("a member who leaves cannot remove others; ask an administrator, or omit --revoke"));
     }
     if let Some(remover) = caller.member.as_ref().filter(|_| !is_leaving) {
         match &cluster {
@@ -131,9 +136,10 @@ pub(crate) async fn remove(Call { caller, input }: Call) -> Result<Value> {
             None => remover.check_account(MemberRole::Admin)?,
         }
     }
+    let scope = cluster.as_deref().map(str::to_owned);
     let Some(previous) = previous else {
-        drop(lock);
-        return report_former_member(&caller, &member, cluster.as_deref(), revoke).await;
+        drop(locked);
+        return remove_former_member(&caller, &member, scope, disposal).await;
     };
     let mut membership = previous.clone();
     match cluster.as_deref() {
@@ -141,59 +147,83 @@ pub(crate) async fn remove(Call { caller, input }: Call) -> Result<Value> {
         None => membership.grants.clear(),
     }
     if membership.grants.len() == previous.grants.len() {
-        let named = clusters.iter().find(|other| Some(name_of(other)) == cluster.as_deref());
-        if revoke && named.is_some_and(|named| previous.role(named.metadata.uid.as_deref()).is_none()) {
-            drop(lock);
-            let member = AtIdentifier::Did(previous.member);
-            return report_former_member(&caller, &member, cluster.as_deref(), revoke).await;
+        let named = locked.clusters.iter().find(|other| Some(name_of(other)) == cluster.as_deref());
+        let has_no_role = named.is_some_and(|named| previous.role(named.metadata.uid.as_deref()).is_none());
+        if has_no_role && !is_leaving {
+            drop(locked);
+            return remove_former_member(&caller, &AtIdentifier::Did(previous.member), scope, disposal).await;
         }
         let message = format!("{member} has no role of its own in this cluster; omit the cluster to remove every role");
         return Err(ErrorKind::NotFound.with(message));
     }
-    let reduced = replace(&caller, Some(&previous), &membership, &clusters).await?;
-    drop(lock);
-    tracing::info!(did = %caller.account.did, member = %membership.member, "removed a member");
-    if is_leaving {
-        return Ok(remaining_access::none());
-    }
-    if revoke {
-        return remaining_access::revoke(&caller, membership, cluster.as_deref(), reduced).await;
-    }
-    remaining_access::report(&caller, &membership, cluster.as_deref(), &reduced).await
+    let did = membership.member.clone();
+    let removal = Removal { previous: Some(previous), membership, scope };
+    let report = apply_removal(&caller, locked, removal, disposal).await?;
+    tracing::info!(did = %caller.account.did, member = %did, ?disposal, "removed a member");
+    Ok(json!(report))
 }
 
-/// Repeats the report for an account that has left or was removed, and fails if the report is empty.
-async fn report_former_member(
+fn choose_disposal(caller: &Caller, adopt: bool, revoke: bool) -> Result<Disposal> {
+    match (adopt, revoke) {
+        (true, true) => Err(Error::invalid("adopt and revoke cannot be combined")),
+        (true, false) if caller.member.is_some() => {
+            Err(ErrorKind::Forbidden
+                .with("only the account's owner can adopt what a member has created; ask the owner"))
+        }
+        (true, false) => Ok(Disposal::Adopt),
+        (false, true) => Ok(Disposal::RevokeWithMembers),
+        (false, false) => Ok(Disposal::Revoke),
+    }
+}
+
+/// Releases the account's lock before it reads the clusters, which may be slow.
+async fn apply_removal(
+    caller: &Caller,
+    locked: LockedAccount<'_>,
+    removal: Removal,
+    disposal: Disposal,
+) -> Result<Report> {
+    let mut report = Report::default();
+    let applied = locked.remove(removal, disposal, caller.user(), &mut report).await?;
+    let clusters = locked.unlock();
+    for removal in &applied {
+        // A member who gives up their own role has lost the right to read the bindings.
+        if removal.membership.member != *caller.user() {
+            cluster_objects::revoke(caller, removal, disposal, &clusters, &mut report).await;
+        }
+    }
+    Ok(report)
+}
+
+/// Repeats the removal of an account that has left or was removed, and fails if that finds nothing.
+async fn remove_former_member(
     caller: &Caller,
     member: &AtIdentifier,
-    scope: Option<&str>,
-    revoke: bool,
+    scope: Option<String>,
+    disposal: Disposal,
 ) -> Result<Value> {
-    let of_scope = scope.map(|name| format!(" of the cluster {name}")).unwrap_or_default();
+    let of_scope = scope.as_ref().map(|name| format!(" of the cluster {name}")).unwrap_or_default();
     let not_a_member = || ErrorKind::NotFound.with(format!("{member} is not a member{of_scope}; see `member list`"));
     let did = look_up(&caller.gateway, member).await.map_err(|_| not_a_member())?.did;
     if did == caller.account.did {
         return Err(not_a_member());
     }
-    let mut clusters = caller.clusters().await?;
-    clusters.retain(|cluster| scope.is_none_or(|name| name == name_of(cluster)));
-    let membership = Membership::new(&caller.account, did);
-    let report = if revoke {
-        remaining_access::revoke(caller, membership, scope, clusters).await?
-    } else {
-        remaining_access::report(caller, &membership, scope, &clusters).await?
-    };
-    if !remaining_access::is_empty(&report) {
-        return Ok(report);
+    let locked = LockedAccount::new(&caller.gateway, &caller.account).await?;
+    caller.revalidate().await?;
+    // The account may have a role outside the scope, or have got one during the lookup.
+    let current = locked.members().await?.into_iter().find(|membership| membership.member == did);
+    let membership = current.unwrap_or_else(|| Membership::new(&caller.account, did));
+    let report = apply_removal(caller, locked, Removal { previous: None, membership, scope }, disposal).await?;
+    if !report.is_empty() {
+        return Ok(json!(report));
     }
-    let unchecked: Vec<&str> = super::elements(&report["unchecked"]).iter().filter_map(Value::as_str).collect();
-    if unchecked.is_empty() {
+    if report.unchecked.is_empty() {
         return Err(not_a_member());
     }
+    let unchecked = Vec::from_iter(report.unchecked).join(", ");
     Err(ErrorKind::NotFound.with(format!(
-        "{member} is not a member{of_scope}, but may have left access in clusters that could not be read: {}; start \
-         them and repeat this",
-        unchecked.join(", ")
+        "{member} is not a member{of_scope}, but may have left access in clusters that could not be read: {unchecked}; \
+         start them and repeat this"
     )))
 }
 
@@ -219,41 +249,10 @@ async fn shown_handle(caller: &Caller, membership: &Membership) -> Result<Option
     Ok(account.and_then(|account| account.handle).or_else(|| membership.handle.clone()))
 }
 
-/// Stores a membership and ends the member's credentials for the clusters in which their role falls. Returns those
-/// clusters. The account's lock must be held, so that no kubeconfig is issued meanwhile.
-async fn replace(
-    caller: &Caller,
-    previous: Option<&Membership>,
-    membership: &Membership,
-    clusters: &[Cluster],
-) -> Result<Vec<Cluster>> {
-    let gateway = &caller.gateway;
-    let mut reduced = Vec::new();
-    // The grant stays listed until its kubeconfigs are revoked, so that the client can repeat the call after a failure.
-    for cluster in clusters {
-        let uid = cluster.metadata.uid.as_deref();
-        if membership.role(uid) < previous.and_then(|previous| previous.role(uid)) {
-            gateway.revoke_issued(cluster, &issuer_prefix(&membership.member)).await?;
-            reduced.push(cluster.clone());
-        }
-    }
-    gateway.sessions.save_membership(membership).await?;
-    gateway.sign_outs.acquire(caller.account.did.clone()).value().notify_waiters();
-    Ok(reduced)
-}
-
-/// Lists the members who have a grant for the account or for one of `clusters`.
-async fn current_members(caller: &Caller, clusters: &[Cluster]) -> Result<Vec<Membership>> {
-    let mut members = caller.gateway.sessions.members(&caller.account).await?;
-    members.iter_mut().for_each(|membership| membership.retain_clusters(clusters));
-    members.retain(|membership| !membership.grants.is_empty());
-    Ok(members)
-}
-
 /// `listMembers`. A member sees the grants that apply to the clusters that they can read.
 pub(crate) async fn list(Call { caller, .. }: Call) -> Result<Value> {
     let mut entries = Vec::new();
-    for membership in current_members(&caller, &caller.clusters().await?).await? {
+    for membership in caller.gateway.members_in(&caller.account, &caller.clusters().await?).await? {
         let handle = shown_handle(&caller, &membership).await?;
         let name = caller.gateway.policy.people.name_of(&membership.member).await?;
         let identity = Identity { did: membership.member.clone(), handle, name };
@@ -269,7 +268,7 @@ pub(crate) async fn list_own(Call { caller, .. }: Call) -> Result<Value> {
     let mut entries = Vec::new();
     for mut membership in gateway.sessions.memberships_of(&caller.account.did).await? {
         let owner = gateway.control_plane.account(&membership.owner).await?;
-        let Some(owner) = owner.filter(|owner| owner.session_epoch == membership.owner_epoch && !owner.deleting) else {
+        let Some(owner) = owner.filter(|owner| owner.has_had_epoch(&membership.owner_epoch) && !owner.deleting) else {
             continue;
         };
         if membership.grants.iter().any(|grant| grant.cluster.is_some()) {

@@ -1,7 +1,7 @@
 //! The methods that create, list and revoke the tokens of pipelines, and exchange OIDC tokens for them.
 
 use super::{AnonymousCall, Call, datetime, omit_nulls};
-use crate::auth::Caller;
+use crate::auth::{Caller, denied};
 use crate::oidc::selection;
 use crate::permissions::Permissions;
 use crate::registry::tokens::{check_name, expiry, public_id};
@@ -96,32 +96,33 @@ pub(crate) async fn revoke(Call { caller, input }: Call) -> Result<Value> {
         id: String,
     }
     let Revocation { id } = input.parse()?;
+    let _lock = caller.gateway.lock_account(&caller.account.did).await;
     let tokens = named_tokens(&caller.gateway, &caller.account).await?;
     let token = tokens.iter().find(|token| public_id(token) == id);
     let token = token.ok_or_else(|| ErrorKind::NotFound.with("this account has no token with this ID"))?;
-    revoke_listed(&caller, token).await?;
+    caller.gateway.revoke_token(&caller.account, token).await?;
     Ok(json!({}))
 }
 
-/// Deletes a token, or a rule with the tokens from its exchanges, and ends their kubeconfigs and transfers.
-pub(super) async fn revoke_listed(caller: &Caller, token: &Session) -> Result<()> {
-    let gateway = &caller.gateway;
-    // No kubeconfig is issued while the lock is held.
-    let _lock = gateway.lock_account(&caller.account.did).await;
-    // The entry stays listed until its credentials are gone, so that the client can repeat the call after a failure.
-    let prefix = token.issuer_prefix();
-    for cluster in gateway.clusters_of(&caller.account).await? {
-        if cluster.test_token().is_some() {
-            gateway.revoke_issued(&cluster, &prefix).await?;
+impl Gateway {
+    /// Deletes a token, or a rule with the tokens from its exchanges, and ends their kubeconfigs and transfers. The
+    /// account's lock must be held, so that no kubeconfig is issued meanwhile.
+    pub(crate) async fn revoke_token(&self, account: &Account, token: &Session) -> Result<()> {
+        // The entry stays listed until its credentials are gone, so that the client can repeat the call after a failure.
+        let prefix = token.issuer_prefix();
+        for cluster in self.clusters_of(account).await? {
+            if cluster.test_token().is_some() {
+                self.revoke_issued(&cluster, &prefix).await?;
+            }
         }
+        delete_exchanged(self, account, token).await?;
+        self.sessions.delete(token).await?;
+        // An exchange may have finished in the meantime. Any later one finds that the rule is gone.
+        delete_exchanged(self, account, token).await?;
+        self.sign_outs.acquire(token.did.clone()).value().notify_waiters();
+        tracing::info!(did = %token.did, id = public_id(token), "revoked a token");
+        Ok(())
     }
-    delete_exchanged(gateway, &caller.account, token).await?;
-    gateway.sessions.delete(token).await?;
-    // An exchange may have finished in the meantime. Any later one finds that the rule is gone.
-    delete_exchanged(gateway, &caller.account, token).await?;
-    gateway.sign_outs.acquire(token.did.clone()).value().notify_waiters();
-    tracing::info!(did = %token.did, id = public_id(token), "revoked a token");
-    Ok(())
 }
 
 /// `exchangeOidcToken`. Any replica serves it, so it cannot use the account's lock.
@@ -146,6 +147,9 @@ pub(crate) async fn exchange(AnonymousCall { gateway, input, .. }: AnonymousCall
     let keys = rule.fetch_keys(gateway.resolver.http()).await?;
     let claims =
         token.verify(&keys).ok_or_else(|| ErrorKind::Unauthorized.with("the issuer has not signed this token"))?;
+    if let Some(reason) = gateway.control_plane.denial(&did).await? {
+        return Err(denied(reason));
+    }
 
     let scope = Scope { oidc: None, rule_id: Some(entry.id().to_owned()), ..scope.clone() };
     let expires_at = entry.expires_at.min(Timestamp::now() + EXCHANGED_LIFETIME);

@@ -137,6 +137,22 @@ impl Sessions {
         self.write(&current.path, &current, Expected::Any).await
     }
 
+    /// Makes the owner the creator of a token, or of a rule and the tokens from its exchanges. The caller holds the
+    /// account's lock.
+    pub(crate) async fn adopt_api_token(&self, account: &Account, listed: &Session) -> Result<()> {
+        let mut tokens = self.api_tokens(account).await?;
+        tokens.retain(|token| token.rule_id() == Some(listed.id()));
+        // The listed entry is last, so that a repeated call finds it after a failure.
+        tokens.push(listed.clone());
+        for mut token in tokens {
+            if let Some(scope) = &mut token.api {
+                scope.created_by = None;
+            }
+            self.write(&token.path, &token, Expected::Any).await?;
+        }
+        Ok(())
+    }
+
     /// Lists an account's valid tokens and rules, oldest first, and deletes the expired ones.
     pub(crate) async fn api_tokens(&self, account: &Account) -> Result<Vec<Session>> {
         let mut tokens = Vec::new();

@@ -57,7 +57,7 @@ impl Invitation {
         let has_creator = self.creator_membership.as_ref().is_none_or(|id| {
             members.iter().any(|member| member.id == *id && member.role(self.cluster_uid()) == Some(MemberRole::Admin))
         });
-        now < self.expires_at && self.owner_epoch == owner.session_epoch && has_cluster && has_creator
+        now < self.expires_at && owner.has_had_epoch(&self.owner_epoch) && has_cluster && has_creator
     }
 }
 
@@ -101,17 +101,18 @@ impl Sessions {
         Ok(self.vault.delete(&invitation.path, Expected::Any).await?)
     }
 
-    pub(crate) async fn delete_invitations(&self, owner: &Did) -> Result<()> {
-        for path in self.invitation_paths(&account_key(owner)).await? {
-            self.vault.delete(&path, Expected::Any).await?;
-        }
-        Ok(())
+    /// Makes the owner the creator of an invitation. The caller holds the lock of the owner's account.
+    pub(crate) async fn adopt_invitation(&self, invitation: &Invitation) -> Result<()> {
+        let mut adopted = invitation.clone();
+        adopted.creator_membership = None;
+        adopted.grant.created_by = None;
+        self.write(&adopted.path, &adopted, Expected::Any).await
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::fixture;
+    use super::super::tests::{fixture, recreated};
     use super::*;
     use crate::members::GrantedCluster;
 
@@ -152,12 +153,7 @@ mod tests {
         let members = [creator("first", MemberRole::Admin)];
         assert!(invitation.is_valid(&owner, &clusters, &members, now));
         assert!(!invitation.is_valid(&owner, &clusters, &members, Timestamp::MAX));
-        assert!(!invitation.is_valid(
-            &Account { session_epoch: "b".into(), ..owner.clone() },
-            &clusters,
-            &members,
-            now
-        ));
+        assert!(!invitation.is_valid(&recreated(&owner), &clusters, &members, now));
         assert!(!invitation.is_valid(&owner, &[cluster("2")], &members, now));
         assert!(!invitation.is_valid(&owner, &clusters, &[creator("first", MemberRole::Edit)], now));
         assert!(!invitation.is_valid(&owner, &clusters, &[creator("second", MemberRole::Admin)], now));

@@ -15,7 +15,7 @@ fn path(prefix: &str, first: &Did, second: &Did) -> String {
 }
 
 impl Sessions {
-    /// Returns a membership, even if it has ended with its owner's sessions.
+    /// Returns a membership, even if its owner's account was deleted.
     pub(crate) async fn membership(&self, owner: &Did, member: &Did) -> Result<Option<Membership>> {
         self.read(&path(PATH_PREFIX, owner, member)).await
     }
@@ -36,28 +36,15 @@ impl Sessions {
 
     /// Lists the members of an account.
     pub(crate) async fn members(&self, owner: &Account) -> Result<Vec<Membership>> {
-        let mut memberships = self.stored_members(&owner.did).await?;
-        memberships.retain(|membership| membership.owner_epoch == owner.session_epoch);
-        Ok(memberships)
-    }
-
-    /// Deletes all memberships in an account. The caller holds its lock.
-    pub(crate) async fn delete_members(&self, owner: &Did) -> Result<()> {
-        for membership in self.stored_members(owner).await? {
-            self.save_membership(&Membership { grants: Vec::new(), ..membership }).await?;
-        }
-        Ok(())
-    }
-
-    async fn stored_members(&self, owner: &Did) -> Result<Vec<Membership>> {
         let mut memberships = Vec::new();
-        for path in self.membership_paths(&account_key(owner)).await? {
+        for path in self.membership_paths(&account_key(&owner.did)).await? {
             memberships.extend(self.membership_at(&path).await?);
         }
+        memberships.retain(|membership| owner.has_had_epoch(&membership.owner_epoch));
         Ok(memberships)
     }
 
-    /// Lists the memberships of a user, including those that have ended with their owner's sessions.
+    /// Lists the memberships of a user, including those in deleted accounts.
     pub(crate) async fn memberships_of(&self, member: &Did) -> Result<Vec<Membership>> {
         let mut memberships = Vec::new();
         for path in self.vault.list(&format!("{INDEX_PREFIX}{}/", account_key(member))).await? {

@@ -2,8 +2,10 @@
 //! its own prefix in the vault, and outlasts a sign-out unless its scope names the session.
 
 use super::{Session, SessionKind, Sessions, account_key, session_path};
-use crate::{Account, ErrorKind, Result, select_account};
+use crate::{Account, Error, ErrorKind, Result, select_account};
 use atproto::{Did, Secret};
+use gateway_protocol::selected_account;
+use gateway_protocol::tokens::account_key_after;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use vault::Expected;
@@ -29,6 +31,10 @@ pub(crate) struct SharedRegistry {
     pub(crate) membership_id: String,
 }
 
+fn too_many_tokens(limit: usize) -> Error {
+    ErrorKind::Forbidden.with(format!("an account can have at most {limit} registry tokens; revoke one first"))
+}
+
 impl Sessions {
     /// Creates a token unless the account has `limit` valid ones. The caller holds the account's lock.
     pub(crate) async fn create_registry_token(
@@ -44,8 +50,7 @@ impl Sessions {
             self.delete(token).await?;
         }
         if valid.len() >= limit {
-            let message = format!("an account can have at most {limit} registry tokens; revoke one first");
-            return Err(ErrorKind::Forbidden.with(message));
+            return Err(too_many_tokens(limit));
         }
         // The credential helper gives the tokens of all sessions the same name.
         let has_name = |token: &&Session| token.registry.as_ref().is_some_and(|other| other.name == scope.name);
@@ -73,7 +78,31 @@ impl Sessions {
 
     /// Returns the token with this secret, even if it has expired.
     pub(crate) async fn find_registry_token(&self, secret: &str) -> Result<Option<Session>> {
-        self.find_below(PATH_PREFIX, TOKEN_PREFIX, secret).await
+        let Some(creator_key) = account_key_after(TOKEN_PREFIX, secret) else { return Ok(None) };
+        if let Some(token) = self.get(&session_path(PATH_PREFIX, creator_key, secret)).await? {
+            return Ok(Some(token));
+        }
+        // An adopted token is stored below the account that its suffix selects.
+        let Some(owner) = selected_account(secret) else { return Ok(None) };
+        self.get(&session_path(PATH_PREFIX, &account_key(&owner), secret)).await
+    }
+
+    /// Moves a member's token to the account of `owner`, unless that has `limit` valid ones. The caller holds its lock.
+    pub(crate) async fn adopt_registry_token(&self, owner: &Account, token: &Session, limit: usize) -> Result<()> {
+        let mut others = self.registry_tokens(&owner.did).await?;
+        others.retain(|other| other.is_valid_for(owner) && other.id() != token.id());
+        if others.len() >= limit {
+            return Err(too_many_tokens(limit));
+        }
+        let adopted = Session {
+            path: format!("{PATH_PREFIX}{}/{}", account_key(&owner.did), token.id()),
+            did: owner.did.clone(),
+            session_epoch: owner.session_epoch.clone(),
+            registry: token.registry.clone().map(|scope| Scope { shared: None, ..scope }),
+            ..token.clone()
+        };
+        self.write(&adopted.path, &adopted, Expected::Any).await?;
+        self.delete(token).await
     }
 
     /// Lists an account's tokens, including expired ones.

@@ -123,7 +123,7 @@ async fn delete_if_stale<C: AccountDirectory + ?Sized>(gateway: &Gateway<C>, pat
     Ok(())
 }
 
-/// Deletes a membership whose owner's account was deleted or blocked, or whose clusters were all deleted.
+/// Deletes a membership whose owner's account was deleted, or whose clusters were all deleted.
 async fn delete_if_ended<C: AccountDirectory + ?Sized>(gateway: &Gateway<C>, path: &str) -> Result<()> {
     let Some(found) = gateway.sessions.membership_at(path).await? else { return Ok(()) };
     if !gateway.owns(&found.owner).await? {
@@ -132,7 +132,7 @@ async fn delete_if_ended<C: AccountDirectory + ?Sized>(gateway: &Gateway<C>, pat
     let _lock = gateway.lock_account(&found.owner).await;
     let Some(mut membership) = gateway.sessions.membership_at(path).await? else { return Ok(()) };
     match gateway.control_plane.account(&membership.owner).await? {
-        Some(owner) if owner.session_epoch == membership.owner_epoch => {
+        Some(owner) if owner.has_had_epoch(&membership.owner_epoch) => {
             membership.retain_clusters(&gateway.clusters_of(&owner).await?);
         }
         _ => membership.grants.clear(),

@@ -1,15 +1,16 @@
-//! Revokes the remaining access of people whose last sign-in at their issuer no longer admits them.
+//! Revokes the remaining access of people whom the policy, or their last sign-in at their issuer, no longer admits.
 //!
-//! The gateway refuses their sessions and tokens at each request, and their certificates expire with the sign-in. That
-//! leaves open kubectl streams, credentials that are derived from a workspace's certificate, and certificates that outlast
-//! a change of the rules. This sweep denies no account, so an outage of an issuer stops no cluster.
+//! The gateway refuses their sessions and tokens at each request, and the certificates of a person from an issuer expire
+//! with the sign-in. That leaves open kubectl streams, credentials that are derived from a workspace's certificate, and
+//! certificates that outlast a change of the rules. This sweep denies no account, so an outage of an issuer stops no cluster.
 
 use super::credentials::page_prefixes;
 use super::isolate;
 use crate::issuers::AccessLevel;
 use crate::service::Gateway;
-use crate::{Account, Result};
+use crate::{Account, ErrorKind, Result};
 use api::Cluster;
+use api::account::CertificateRecord;
 use atproto::Did;
 use jiff::Timestamp;
 use std::time::Duration;
@@ -19,7 +20,7 @@ const VISIT_INTERVAL: Duration = Duration::from_millis(10);
 
 pub(super) async fn revoke_lapsed(gateway: &Gateway) -> Result<()> {
     for did in gateway.control_plane.owned_account_dids().await? {
-        if did.is_from_issuer() {
+        if did.is_from_issuer() || !gateway.policy.rules().policy.anyone {
             isolate(did.as_str(), visit(gateway, &did)).await;
             tokio::time::sleep(VISIT_INTERVAL).await;
         }
@@ -28,13 +29,18 @@ pub(super) async fn revoke_lapsed(gateway: &Gateway) -> Result<()> {
 }
 
 async fn visit(gateway: &Gateway, did: &Did) -> Result<()> {
-    let _lock = gateway.lock_account(did).await;
-    let level = gateway.policy.people.access_level(did).await?;
-    if level == AccessLevel::Sessions || !gateway.owns(did).await? {
+    let Some(account) = gateway.control_plane.account(did).await? else { return Ok(()) };
+    // The policy may ask the server of a voucher, for which the lock must not be held.
+    if !gateway.owns(did).await? || (!did.is_from_issuer() && !is_refused(gateway, &account).await) {
         return Ok(());
     }
-    let Some(account) = gateway.control_plane.account(did).await? else { return Ok(()) };
-    if level == AccessLevel::None {
+    let _lock = gateway.lock_account(did).await;
+    let level = if did.is_from_issuer() { gateway.policy.people.access_level(did).await? } else { AccessLevel::None };
+    if level == AccessLevel::Sessions {
+        return Ok(());
+    }
+    // The sessions of an atproto account are refused at each request, and work again if it is admitted again.
+    if level == AccessLevel::None && did.is_from_issuer() {
         for session in gateway.sessions.list(did).await? {
             gateway.sessions.delete(&session).await?;
         }
@@ -50,6 +56,10 @@ async fn visit(gateway: &Gateway, did: &Did) -> Result<()> {
     let expired_before = if level == AccessLevel::None { Timestamp::MAX } else { Timestamp::now() };
     for cluster in gateway.clusters_of(&account).await? {
         revoke_certificates(gateway, &account, &cluster, did, expired_before).await?;
+        // The gateway refuses the account's members too.
+        if level == AccessLevel::None {
+            gateway.revoke_issued(&cluster, CertificateRecord::MEMBER_PREFIX).await?;
+        }
     }
     for membership in gateway.sessions.memberships_of(did).await? {
         let Some(owner) = gateway.control_plane.account(&membership.owner).await? else { continue };
@@ -58,6 +68,12 @@ async fn visit(gateway: &Gateway, did: &Did) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// An outage of a resolver or of a voucher's server is no refusal.
+async fn is_refused(gateway: &Gateway, account: &Account) -> bool {
+    let decision = gateway.policy.check(&account.did, account.handle.as_ref()).await;
+    decision.is_err_and(|error| error.kind == ErrorKind::Forbidden)
 }
 
 /// Revokes the certificates of `did`, which also ends their open streams.

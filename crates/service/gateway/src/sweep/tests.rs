@@ -63,7 +63,7 @@ fn did(number: usize) -> Did {
 }
 
 fn account(did: &Did) -> Account {
-    Account { did: did.clone(), handle: None, session_epoch: String::new(), deleting: false }
+    Account { did: did.clone(), handle: None, uid: String::new(), session_epoch: String::new(), deleting: false }
 }
 
 struct Fixture {

@@ -209,7 +209,7 @@ fn tokens_are_limited_to_the_registry_and_can_be_revoked() -> Result<()> {
 
     cli.output("logout")?;
     ensure!(!is_accepted(&second)? && is_accepted(&lasting)?, "a logout must end only the helper's token");
-    gateway.call(&owner, "revokeIdentity", &json!({}))?;
+    gateway.call(&owner, "revokeAllAccess", &json!({}))?;
     gateway.sign_in("first.test")?;
     ensure!(!is_accepted(&lasting)?, "a token has outlasted the revocation of the account's credentials");
     fixture.gateway.env.teardown()

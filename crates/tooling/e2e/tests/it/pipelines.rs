@@ -2,6 +2,7 @@
 
 mod apps;
 mod issuer;
+mod lifetimes;
 mod members;
 mod permissions;
 pub(crate) mod projects;

@@ -28,10 +28,11 @@ export interface AccessEntry {
   authorUnknown?: boolean;
 }
 
-/** What still grants access after a role was removed or lowered. */
-export interface RemainingAccess {
+/** What has ended with a role that was removed or lowered, and what still grants access. */
+export interface AccessReport {
   remainingAccess: AccessEntry[];
-  revoked?: AccessEntry[];
+  revoked: AccessEntry[];
+  adopted?: AccessEntry[];
   /** The clusters that could not be read. */
   unchecked: string[];
 }
@@ -39,8 +40,9 @@ export interface RemainingAccess {
 export const members = {
   list: (signal: AbortSignal) => getJson<{ members: Member[] }>(`${GATEWAY}.listMembers`, signal),
   listOwn: (signal: AbortSignal) => getJson<{ memberships: Membership[] }>(`${GATEWAY}.listMemberships`, signal),
-  add: (input: { member: string; role: Role; cluster?: string }) =>
-    postJson<RemainingAccess>(`${GATEWAY}.addMember`, input),
-  remove: ({ did, cluster }: Member, revoke: boolean) =>
-    postJson<RemainingAccess>(`${GATEWAY}.removeMember`, { member: did, cluster, revoke }),
+  add: (input: { member: string; role: Role; cluster?: string; adopt: boolean }) =>
+    postJson<AccessReport>(`${GATEWAY}.addMember`, input),
+  remove: ({ did, cluster }: Member, options: { adopt: boolean; revoke: boolean }) =>
+    postJson<AccessReport>(`${GATEWAY}.removeMember`, { member: did, cluster, ...options }),
+  revokeAllAccess: () => postJson<AccessReport>(`${GATEWAY}.revokeAllAccess`, {}),
 };

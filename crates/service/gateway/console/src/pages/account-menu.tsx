@@ -2,6 +2,7 @@
 
 import type { AccountState } from "../api/account";
 import { type Session, gateway } from "../api/gateway";
+import { members } from "../api/members";
 import { accountName } from "../api/names";
 import { describeRoles } from "../api/roles";
 import { selectOwner, selectedOwner } from "../api/selection";
@@ -10,7 +11,16 @@ import { Button, Checkbox, inputValue } from "../ui/controls";
 import { openDialog } from "../ui/dialog";
 import { Icon } from "../ui/icon";
 import { ThemePicker } from "../ui/theme";
-import { toast } from "../ui/toast";
+import { toast, toastError } from "../ui/toast";
+
+async function revokeAllAccess() {
+  const { remainingAccess, unchecked } = await members.revokeAllAccess();
+  const remaining = remainingAccess.map(({ kind, name }) => `${kind} ${name}`);
+  remaining.push(...unchecked.map((cluster) => `the links of ${cluster}`));
+  if (remaining.length > 0) {
+    toastError(new Error(`These could not be revoked. Sign in again, and remove them: ${remaining.join(", ")}`));
+  }
+}
 
 export function AccountMenu({ session, onSignedOut }: { session: Session; onSignedOut: () => void }) {
   const name = accountName(session, session.did);
@@ -47,17 +57,30 @@ export function AccountMenu({ session, onSignedOut }: { session: Session; onSign
       },
     });
   };
-  const signOutEverywhere = () =>
+  const signOutEverywhere = () => {
+    const form = { revokeAll: false };
     confirm({
       title: "Sign out everywhere?",
       description:
-        "All browser, command-line and SSH sessions end, and all kubeconfigs and registry tokens are revoked. " +
-        "Your nodes are released, so workloads stop until you sign in again. Clusters keep their objects and volumes. " +
+        "All browser, command-line and SSH sessions end, and all kubeconfigs are revoked. " +
+        "Your workloads, members and tokens stop working until you sign in again. " +
+        "Clusters keep their objects and volumes. " +
         "Rented VMs are released and their disks are deleted, which cannot be undone.",
+      fields: () => (
+        <Checkbox state={form} name="revokeAll">
+          A session was stolen: also remove all members, and revoke all tokens, links, SSH keys and the webhook,
+          including those that I created in other accounts
+        </Checkbox>
+      ),
       submitLabel: "Sign out everywhere",
       destructive: true,
-      submit: () => gateway.revokeIdentity().then(onSignedOut),
+      submit: async () => {
+        if (form.revokeAll) await revokeAllAccess();
+        else await gateway.revokeIdentity();
+        onSignedOut();
+      },
     });
+  };
 
   return (
     <>

@@ -1,9 +1,10 @@
 // The Members page: the other accounts that have a role in this account or in one of its clusters.
 
 import type { Account } from "../api/account";
-import { type AccessEntry, type Member, ROLES, type RemainingAccess, type Role, members } from "../api/members";
+import { type AccessEntry, type AccessReport, type Member, ROLES, type Role, members } from "../api/members";
 import { accountName } from "../api/names";
 import { needsRole, needsRoleInAnyCluster } from "../api/roles";
+import { selectedOwner } from "../api/selection";
 import { Fragment, type View, h } from "../core/dom";
 import { Outlet } from "../core/outlet";
 import { Poller } from "../core/poller";
@@ -16,6 +17,7 @@ import { WHOLE_ACCOUNT, createInvitationsCard } from "./member-invitations";
 import { createPreviewPolicyCard } from "./preview-policy";
 
 const POLL_INTERVAL_MS = 10_000;
+const ADOPT_LABEL = "Keep what they created, and make it mine";
 
 const nameOf = (member: Member) => accountName(member, member.did);
 
@@ -24,47 +26,64 @@ export function createMembersPage(lifetime: AbortSignal, account: Account): View
   const scopes = () => [WHOLE_ACCOUNT, ...(account.value?.clusters.map(({ metadata }) => metadata.name) ?? [])];
   const invitations = new Outlet(lifetime);
   const previewPolicyCard = createPreviewPolicyCard(lifetime);
-  let remaining: RemainingAccess | undefined;
+  let report: AccessReport | undefined;
 
   function openAddDialog() {
-    const form = { member: "", role: "view" as Role, scope: WHOLE_ACCOUNT };
+    const form = { member: "", role: "view" as Role, scope: WHOLE_ACCOUNT, adopt: false };
     openDialog({
       title: "Add a member",
       description:
         "With view, they read apps and logs. With edit, they also deploy and read secrets. " +
-        "With admin, they also delete clusters and manage members. Adding a member again changes the role.",
+        "With admin, they also delete clusters and manage members. Adding a member again changes the role. " +
+        "If they lose admin, the tokens, links, invitations and webhook that they created end.",
       fields: () => (
         <>
           <Field id="member" label="Handle" placeholder="bob.example.com" required {...bind(form, "member")} />
           <Select label="Role" options={ROLES} value={form.role} onChange={(role) => (form.role = role)} />
           <Select label="In" options={scopes()} value={form.scope} onChange={(scope) => (form.scope = scope)} />
+          {!selectedOwner && list.value?.members.some(({ role }) => role === "admin") && (
+            <Checkbox state={form} name="adopt">
+              {ADOPT_LABEL}
+            </Checkbox>
+          )}
         </>
       ),
       submitLabel: "Add member",
       submit: async () => {
         const member = form.member.trim().replace(/^@/, "");
         const cluster = form.scope === WHOLE_ACCOUNT ? undefined : form.scope;
-        remaining = await members.add({ member, role: form.role, cluster });
+        report = await members.add({ member, role: form.role, cluster, adopt: form.adopt });
         await list.refresh();
       },
     });
   }
 
   function confirmRemove(member: Member) {
-    const form = { revoke: false };
+    const form = { adopt: false, revoke: false };
     openDialog({
       title: `Remove ${nameOf(member)}?`,
-      description: `They lose ${member.cluster ? `their role in ${member.cluster}` : "all their roles"}. Their kubeconfigs, shells and invitations there end at once.`,
-      fields: () =>
-        member.did !== account.value?.did && (
-          <Checkbox state={form} name="revoke">
-            Also revoke their tokens, share links, header secrets, webhook and members
-          </Checkbox>
-        ),
+      description:
+        `They lose ${member.cluster ? `their role in ${member.cluster}` : "all their roles"}. ` +
+        "Their kubeconfigs and shells there end at once, and so do the tokens, share links, header secrets, " +
+        "invitations and webhook that they created.",
+      fields: () => (
+        <>
+          {!selectedOwner && (
+            <Checkbox state={form} name="adopt">
+              {ADOPT_LABEL}
+            </Checkbox>
+          )}
+          {member.did !== account.value?.did && !form.adopt && (
+            <Checkbox state={form} name="revoke">
+              Also remove the members that they added
+            </Checkbox>
+          )}
+        </>
+      ),
       submitLabel: "Remove",
       destructive: true,
       submit: async () => {
-        remaining = await members.remove(member, form.revoke);
+        report = await members.remove(member, { adopt: form.adopt, revoke: form.revoke && !form.adopt });
         await list.refresh();
       },
     });
@@ -89,7 +108,7 @@ export function createMembersPage(lifetime: AbortSignal, account: Account): View
             Add a member
           </Button>
         </header>
-        {remaining && <Remaining report={remaining} />}
+        {report && <Report report={report} />}
         <Card title="Roles" description="Members sign in as themselves, and use this account within its limits.">
           {whenLoaded(list, (loaded) => (
             <Table
@@ -135,12 +154,17 @@ function AccessTable({ entries }: { entries: AccessEntry[] }) {
   );
 }
 
-function Remaining({ report: { remainingAccess, revoked = [], unchecked } }: { report: RemainingAccess }) {
+function Report({ report: { remainingAccess, revoked, adopted = [], unchecked } }: { report: AccessReport }) {
   return (
     <>
       {revoked.length > 0 && (
         <Card title="Revoked">
           <AccessTable entries={revoked} />
+        </Card>
+      )}
+      {adopted.length > 0 && (
+        <Card title="Adopted" description="These are now yours, and keep working.">
+          <AccessTable entries={adopted} />
         </Card>
       )}
       {remainingAccess.length > 0 && (

@@ -41,11 +41,7 @@ struct Team {
 impl Team {
     async fn read(gateway: &Gateway, owner: Account) -> Result<Self> {
         let clusters = gateway.clusters_of(&owner).await?;
-        let mut members = gateway.sessions.members(&owner).await?;
-        for membership in &mut members {
-            membership.retain_clusters(&clusters);
-        }
-        members.retain(|membership| !membership.grants.is_empty());
+        let members = gateway.members_in(&owner, &clusters).await?;
         Ok(Self { owner, clusters, members })
     }
 
@@ -143,6 +139,8 @@ pub(crate) async fn revoke(Call { caller, input }: Call) -> Result<Value> {
     let Revocation { id } = input.parse()?;
     let unknown =
         || ErrorKind::NotFound.with("this account has no open invitation with this ID; it may have been used");
+    // An adoption would store the invitation again.
+    let _lock = caller.gateway.lock_account(&caller.account.did).await;
     let invitations = visible_invitations(&caller).await?;
     let invitation = invitations.iter().find(|invitation| invitation.id() == id).ok_or_else(unknown)?;
     if !caller.gateway.sessions.delete_invitation(invitation).await? {
@@ -204,8 +202,12 @@ pub(crate) async fn accept(Call { caller, input }: Call) -> Result<Value> {
 async fn find_valid(gateway: &Gateway, secret: &Secret) -> Result<(Invitation, Team)> {
     let invitation = gateway.sessions.find_invitation(secret.expose()).await?.ok_or_else(not_valid)?;
     let owner = gateway.control_plane.account(&invitation.owner).await?.ok_or_else(not_valid)?;
-    if owner.deleting || gateway.control_plane.denial(&owner.did).await?.is_some() {
+    if owner.deleting {
         return Err(not_valid());
+    }
+    if gateway.control_plane.denial(&owner.did).await?.is_some() {
+        return Err(ErrorKind::Forbidden
+            .with("the account is suspended, or its owner has signed out everywhere; try this link again later"));
     }
     let team = Team::read(gateway, owner).await?;
     if team.accepts(&invitation) { Ok((invitation, team)) } else { Err(not_valid()) }

@@ -105,9 +105,10 @@ impl Session {
         Ok(block_on(HttpClient::new(http).send(request))?)
     }
 
-    pub(crate) fn accept_invitation(&self, owner: &str, secret: &str) -> Result<Value> {
-        let url = self.url.join(&format!("/xrpc/computer.socialweb.gateway.acceptInvitation?account={owner}"))?;
-        let request = Request::post(url, "application/json", json!({"invitation": secret}).to_string());
+    /// Calls a procedure in the account of `owner`.
+    pub(crate) fn call_in(&self, owner: &str, method: &str, input: &Value) -> Result<Value> {
+        let url = self.url.join(&format!("/xrpc/computer.socialweb.gateway.{method}?account={owner}"))?;
+        let request = Request::post(url, "application/json", input.to_string());
         output(&self.send(request.header(header::COOKIE, &self.cookie).header(header::ORIGIN, origin(&self.url)))?)
     }
 

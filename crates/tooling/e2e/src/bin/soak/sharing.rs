@@ -66,12 +66,15 @@ fn revoke_all_tokens(owner: &Session) -> Result<()> {
 pub(crate) fn share_with_member(journal: &Journal, owner: &Session, member: &Session, cluster: &str) -> Result<()> {
     let owner_did = journal.retry("get the account's DID", || string(&owner.call("getSession", &json!({}))?["did"]))?;
     let read = || member.try_call("getCluster", &json!({"name": cluster, "account": owner_did}));
-    journal.retry(format_args!("read {cluster} as a member"), || {
+    let token = journal.retry(format_args!("read {cluster} and create a token as a member"), || {
         let created = owner.call("createInvitation", &json!({"role": "view", "cluster": cluster}))?;
         let link = string(&created["url"])?;
-        member.accept_invitation(&owner_did, link.rsplit('/').next().unwrap_or_default())?;
+        member.call_in(&owner_did, "acceptInvitation", &json!({"invitation": link.rsplit('/').next()}))?;
         owner.call("addMember", &json!({"member": PROBE_HANDLE, "role": "edit", "cluster": cluster}))?;
-        output(&read()?)
+        output(&read()?)?;
+        owner.call("addMember", &json!({"member": PROBE_HANDLE, "role": "admin"}))?;
+        revoke_all_tokens(owner)?;
+        string(&member.call_in(&owner_did, "createToken", &json!({"name": "member", "clusters": [cluster]}))?["token"])
     })?;
     journal.retry(format_args!("remove the member of {cluster}"), || {
         let removal = owner.try_call("removeMember", &json!({"member": PROBE_HANDLE}))?;
@@ -80,6 +83,11 @@ pub(crate) fn share_with_member(journal: &Journal, owner: &Session, member: &Ses
         }
         let response = read()?;
         ensure!(response.status == StatusCode::FORBIDDEN, "the removed member gets {}", outcome(&response));
+        let response = owner.try_call_with_token(&token, "getCluster", &json!({"name": cluster}))?;
+        if response.status.is_success() {
+            return Err(Violation("the token of a removed member still works".into()).into());
+        }
+        ensure!(response.status == StatusCode::UNAUTHORIZED, "their token gets {}", outcome(&response));
         Ok(())
     })
 }

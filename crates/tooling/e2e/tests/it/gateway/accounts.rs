@@ -106,6 +106,28 @@ fn the_operator_limits_suspends_resumes_and_deletes_an_account() -> Result<()> {
     gateway.env.teardown()
 }
 
+#[test]
+fn an_account_that_is_no_longer_admitted_loses_its_kubeconfigs() -> Result<()> {
+    let network = local_network()?;
+    let gateway = GatewayEnv::simulated(&network, &["--allow-account=first.test,second.test"])?;
+    let (dropped, kept) = (User::create(&network, HANDLE)?, User::create(&network, "second.test")?);
+    let (dropped_kubectl, _) = gateway.cluster(&dropped.tokens(), "ci")?;
+    let workspace = gateway.call(&dropped.tokens(), "getWorkspaceKubeconfig", &json!({}))?;
+    let workspace_kubectl = gateway.kubectl(&string(&workspace["kubeconfig"])?)?;
+    let (kept_kubectl, _) = gateway.cluster(&kept.tokens(), "ci")?;
+
+    let policy = json!({"signIn": {"accounts": ["second.test"]}});
+    crate::applications::patch(&gateway.env.root_kubectl(), "gateway/gateway", policy)?;
+    for kubectl in [&dropped_kubectl, &workspace_kubectl] {
+        until("the revocation", WAIT_TIMEOUT, || {
+            Ok(kubectl.run(&["get", "--raw", "/api"])?.errors.contains("You must be logged in"))
+        })?;
+    }
+    expect_accepted(&kept_kubectl)?;
+    assert_eq!(run_account_command(&gateway, &["get", dropped.did.as_str()])?["state"], "Active");
+    gateway.env.teardown()
+}
+
 /// Starts a proxy for a PLC directory. While `failure` is not zero, the proxy responds with that status.
 #[expect(clippy::disallowed_methods, reason = "a peer of the code under test")]
 async fn unreliable_directory(directory: Url, failure: Arc<AtomicU16>) -> Result<Url> {

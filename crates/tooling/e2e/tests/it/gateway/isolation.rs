@@ -33,8 +33,8 @@ const PUBLIC_PATHS: [&str; 16] = [
 ];
 
 /// The methods that end the caller's access to its cluster, in the order in which they can be called.
-const CALLED_LAST: [&str; 5] =
-    ["controlPlaneDown", "deleteCluster", "deleteOtherSessions", "deleteSession", "revokeIdentity"];
+const CALLED_LAST: [&str; 6] =
+    ["controlPlaneDown", "deleteCluster", "deleteOtherSessions", "deleteSession", "revokeIdentity", "revokeAllAccess"];
 
 #[test]
 fn two_accounts_with_a_cluster_named_ci_are_isolated_on_every_route() -> Result<()> {
@@ -152,6 +152,7 @@ fn two_accounts_with_a_cluster_named_ci_are_isolated_on_every_route() -> Result<
                         assert_eq!(gateway.outcome(&tokens, method, &json!({"did": other.did}))?, "403 Forbidden");
                         gateway.try_call(&tokens, method, &json!({}))?
                     }
+                    "revokeAllAccess" => gateway.try_call(&tokens, method, &json!({}))?,
                     "deployProject" => {
                         let services = json!([{"name": "worker", "image": {"name": e2e::IMAGE}}]);
                         let project =

@@ -67,7 +67,7 @@ mod long {
             last = invite(json!({"role": "view"}))?;
         }
         assert_eq!(gateway.outcome(&ann, "createInvitation", &json!({"role": "view"}))?, "403 Forbidden");
-        gateway.call(&ann, "revokeIdentity", &json!({}))?;
+        gateway.call(&ann, "revokeAllAccess", &json!({}))?;
         sign_in(gateway, "corp", "ann")?;
         assert_eq!(try_accept(&bob, &last)?, "404 NotFound");
         fixture.gateway.env.teardown()

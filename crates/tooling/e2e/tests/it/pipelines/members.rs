@@ -1,5 +1,6 @@
 //! A colleague uses a shared cluster under their own DID, until the owner removes them. The nodes are simulated.
 
+use super::removal::names;
 use super::{SHOP_SCRIPT, deploy_script, site};
 use crate::copies::restores::BackupDirectory;
 use crate::copies::with_user;
@@ -9,7 +10,7 @@ use atproto::http::Request;
 use e2e::gateway::{Credential, send};
 use e2e::ingress::LISTEN_FLAG;
 use e2e::{Artifacts, Cli, IMAGE, Kubectl, Mode, WAIT_TIMEOUT, archive_with_script, until};
-use serde_json::{Value, json};
+use serde_json::json;
 
 const REFUSED: &str = "You must be logged in";
 const TOKEN_SECRET: &str = "
@@ -78,8 +79,8 @@ fn a_members_access_ends_with_their_role_their_session_their_account_and_the_clu
     let owner_did = fixture.user("first.test")?.did;
     let member = Credential::Bearer(::gateway::select_account(&bearer_token(&fixture)?, Some(&owner_did)));
     gateway.call(&owner, "revokeIdentity", &json!({}))?;
-    let owner = gateway.sign_in("first.test")?;
     assert_eq!(gateway.outcome(&member, "listClusters", &json!({}))?, "403 Forbidden");
+    let owner = gateway.sign_in("first.test")?;
 
     gateway.call(&owner, "addMember", &json!({"member": "second.test", "role": "edit"}))?;
     let issued = gateway.call(&member, "getKubeconfig", &json!({"name": "shop"}))?;
@@ -203,16 +204,16 @@ mod long {
         crate::gateway::read_until(&mut subscription, "SnapshotComplete")?;
 
         let removal = owner.json("member remove second.test")?;
-        let names: Vec<&Value> =
-            removal["remainingAccess"].as_array().into_iter().flatten().map(|e| &e["name"]).collect();
-        assert_eq!((json!(names), &removal["unchecked"]), (json!(["pipeline", "spare", "spare-key"]), &json!([])));
+        assert_eq!(names(&removal["revoked"]), ["pipeline", "laptop"]);
+        assert_eq!(names(&removal["remainingAccess"]), ["spare", "spare-key"]);
+        assert_eq!(removal["unchecked"], json!([]));
         watch.wait(WAIT_TIMEOUT)?;
         crate::gateway::read_until(&mut subscription, "Forbidden")?;
         probe(&viewer)?.expect_error(REFUSED)?;
         probe(&admin)?.expect_error(REFUSED)?;
         probe(&editor)?.expect_error("you are not a member")?;
         derived.run(&["get", "--raw", "/api/v1/pods", &derived_token])?.expect_error(REFUSED)?;
-        assert_eq!(registry_status(&fixture, &registry_token)?, 403);
+        assert_eq!(registry_status(&fixture, &registry_token)?, 401);
 
         owner.output("member add second.test --role view")?;
         assert_eq!(registry_status(&fixture, &registry_token)?, 401, "an earlier credential is valid again");

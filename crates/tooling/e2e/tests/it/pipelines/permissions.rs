@@ -75,7 +75,7 @@ const ROWS: &[(Needs, Option<&str>, &str)] = &[
         NO_TOKEN,
         "openTerminal listAccounts getAccount updateAccount getDoctorReport getAccountRequests",
     ),
-    (Needs::Personal, NO_TOKEN, "deleteOtherSessions deleteSession revokeIdentity"),
+    (Needs::Personal, NO_TOKEN, "deleteOtherSessions deleteSession revokeIdentity revokeAllAccess"),
 ];
 
 fn rows() -> impl Iterator<Item = (Needs, Option<&'static str>, &'static str)> {
@@ -185,7 +185,7 @@ fn a_token_reaches_only_the_routes_and_the_clusters_of_its_scope() -> Result<()>
     }
 
     let token = gateway.call(&session, "createToken", &json!({"name": "last", "clusters": ["*"]}))?;
-    gateway.call(&session, "revokeIdentity", &json!({}))?;
+    gateway.call(&session, "revokeAllAccess", &json!({}))?;
     gateway.sign_in("first.test")?;
     let token = Credential::Bearer(string(&token["token"])?);
     assert_eq!(gateway.outcome(&token, "getSession", &json!({}))?, "401 Unauthorized");

@@ -1,24 +1,50 @@
 //! The owner sees who has created each token, and revokes all that a removed member has left.
 
+use crate::remote_cli::Fixture;
+use anyhow::{Result, bail};
+use e2e::gateway::{Credential, block_on};
+use http::StatusCode;
+use serde_json::Value;
+
+/// Returns a command-line session of `handle` that selects the account of `first.test`.
+pub(super) fn member_session(fixture: &Fixture, handle: &str) -> Result<Credential> {
+    let gateway = &fixture.gateway;
+    fixture.user(handle)?;
+    let Credential::Bearer(session) = gateway.device_login(&gateway.sign_in(handle)?, handle)? else {
+        bail!("a device login has returned no bearer token");
+    };
+    Ok(Credential::Bearer(::gateway::select_account(&session, Some(&fixture.user("first.test")?.did))))
+}
+
+#[expect(clippy::disallowed_methods, reason = "a peer of the code under test")]
+pub(super) fn start_webhook() -> Result<String> {
+    let router = axum::Router::new().fallback(|_notification: String| async { StatusCode::NO_CONTENT });
+    let listener = block_on(tokio::net::TcpListener::bind("127.0.0.1:0"))?;
+    let origin = format!("http://{}", listener.local_addr()?);
+    block_on(async {
+        runtime::spawn(axum::serve(listener, router).into_future());
+    });
+    Ok(origin)
+}
+
+pub(super) fn names(entries: &Value) -> Vec<&str> {
+    entries.as_array().into_iter().flatten().filter_map(|entry| entry["name"].as_str()).collect()
+}
+
 mod long {
+    use super::*;
     use crate::issuers::accept;
-    use crate::remote_cli::Fixture;
-    use anyhow::{Result, bail, ensure};
-    use e2e::gateway::{Credential, block_on, outcome, string};
+    use anyhow::ensure;
+    use e2e::gateway::{outcome, string};
     use e2e::ingress::{LISTEN_FLAG, Site};
     use e2e::{Mode, WAIT_TIMEOUT, until};
-    use http::StatusCode;
-    use serde_json::{Value, json};
+    use serde_json::json;
 
     /// Makes `second.test` an administrator who has created the rule `github`, and returns their credential.
     fn add_administrator(fixture: &Fixture) -> Result<Credential> {
         let gateway = &fixture.gateway;
-        fixture.user("second.test")?;
-        let Credential::Bearer(session) = gateway.device_login(&gateway.sign_in("second.test")?, "second.test")? else {
-            bail!("a device login has returned no bearer token");
-        };
+        let member = member_session(fixture, "second.test")?;
         fixture.cli.output("member add second.test --role admin")?;
-        let member = Credential::Bearer(::gateway::select_account(&session, Some(&fixture.user("first.test")?.did)));
         let oidc = json!({"issuer": "https://ci.test", "claims": {"repository_id": "7"}});
         let rule = json!({"name": "github", "actions": ["deploy"], "clusters": ["pr-*"], "oidc": oidc});
         gateway.call(&member, "createToken", &rule)?;
@@ -31,23 +57,8 @@ mod long {
         string(&fixture.gateway.call(author, "createAccessCredential", &input)?["token"])
     }
 
-    #[expect(clippy::disallowed_methods, reason = "a peer of the code under test")]
-    fn start_webhook() -> Result<String> {
-        let router = axum::Router::new().fallback(|_notification: String| async { StatusCode::NO_CONTENT });
-        let listener = block_on(tokio::net::TcpListener::bind("127.0.0.1:0"))?;
-        let origin = format!("http://{}", listener.local_addr()?);
-        block_on(async {
-            runtime::spawn(axum::serve(listener, router).into_future());
-        });
-        Ok(origin)
-    }
-
-    fn names(entries: &Value) -> Vec<&str> {
-        entries.as_array().into_iter().flatten().filter_map(|entry| entry["name"].as_str()).collect()
-    }
-
     #[test]
-    fn a_removal_lists_and_then_revokes_tokens_rules_the_webhook_members_and_bindings() -> Result<()> {
+    fn a_removal_revokes_tokens_rules_and_the_webhook_and_on_request_members() -> Result<()> {
         let fixture = Fixture::with_mode(Mode::InProcess, &[])?;
         let Fixture { cli, gateway, .. } = &fixture;
         let member = add_administrator(&fixture)?;
@@ -78,19 +89,18 @@ mod long {
         let issued = gateway.call(&token, "getKubeconfig", &json!({"name": "ci-1"}))?;
         let test_kubectl = gateway.kubectl(&string(&issued["kubeconfig"])?)?;
 
-        let listed = cli.json("member remove second.test")?;
-        assert_eq!(
-            names(&listed["remainingAccess"]),
-            ["github", "tests", webhook.as_str(), "third.test", "spare", "shop"]
-        );
         let tokens = cli.output("token list")?;
-        ensure!(tokens.matches("second.test (removed)").count() == 2 && tokens.contains("first.test"), "{tokens}");
-        ensure!(cli.output("webhook get")?.contains("which second.test (removed) has set"));
+        ensure!(tokens.matches("second.test").count() == 2 && tokens.contains("first.test"), "{tokens}");
+        ensure!(cli.output("webhook get")?.contains("which second.test has set"));
         test_kubectl.run_ok(&["get", "--raw", "/api"])?;
+
+        let removal = cli.json("member remove second.test")?;
+        assert_eq!(names(&removal["revoked"]), ["github", "tests", webhook.as_str()]);
+        assert_eq!(names(&removal["remainingAccess"]), ["third.test", "spare", "shop"]);
 
         let owner = fixture.user("first.test")?.tokens();
         let removal = gateway.call(&owner, "removeMember", &json!({"member": "second.test", "revoke": true}))?;
-        assert_eq!(names(&removal["revoked"]), ["github", "tests", webhook.as_str(), "third.test", "team"]);
+        assert_eq!(names(&removal["revoked"]), ["third.test", "team"]);
         assert_eq!(names(&removal["remainingAccess"]), ["spare", "shop"]);
         assert_eq!(names(&cli.json("token list")?), ["own"]);
         assert_eq!([cli.json("webhook get")?, cli.json("member list")?], [json!({}), json!([])]);
@@ -108,6 +118,25 @@ mod long {
         cli.output(&format!("webhook set {webhook}/own"))?;
         cli.run("member remove second.test --revoke")?.expect_error("is not a member")?;
         assert_eq!(cli.json("webhook get")?, json!({"origin": webhook}));
+        fixture.gateway.env.teardown()
+    }
+
+    #[test]
+    fn a_lower_role_takes_a_members_name_only_from_the_bindings_that_they_wrote() -> Result<()> {
+        let fixture = Fixture::with_mode(Mode::InProcess, &[])?;
+        let Fixture { cli, gateway, .. } = &fixture;
+        let member = add_administrator(&fixture)?;
+        let subject = format!("--user={}", fixture.user("second.test")?.did);
+        cli.output("cluster create shop")?;
+        cli.kubectl("owner", "shop")?.run_ok(&["create", "rolebinding", "given", "--clusterrole=view", &subject])?;
+        let (kubectl, _) = gateway.cluster(&member, "shop")?;
+        kubectl.run_ok(&["create", "clusterrolebinding", "taken", "--clusterrole=cluster-admin", &subject])?;
+
+        let lowered = cli.json("member add second.test --role view")?;
+        assert_eq!(names(&lowered["revoked"]), ["github", "taken"]);
+        assert_eq!(names(&lowered["remainingAccess"]), ["given"]);
+        gateway.cluster(&member, "shop")?.0.run(&["get", "secrets"])?.expect_error("forbidden")?;
+        assert_eq!(names(&cli.json("member remove second.test")?["revoked"]), ["given"]);
         fixture.gateway.env.teardown()
     }
 
@@ -162,7 +191,7 @@ mod long {
     }
 
     #[test]
-    fn a_removal_ends_invitations_and_lists_and_then_revokes_share_links_and_header_secrets() -> Result<()> {
+    fn a_removal_ends_invitations_share_links_and_header_secrets() -> Result<()> {
         let fixture = Fixture::with_mode(Mode::InProcess, &[LISTEN_FLAG, "--allow-account=third.test"])?;
         let Fixture { cli, gateway, .. } = &fixture;
         let member = add_administrator(&fixture)?;
@@ -181,31 +210,25 @@ mod long {
         let site = Site::of_cluster(&cli.json("cluster get shop")?)?;
         let link_path = |token: String| format!("/.well-known/socialweb-computer/share?token={token}");
         let own_link = link_path(create_credential(&fixture, &owner, "link", "own")?);
-        let link = link_path(create_credential(&fixture, &member, "link", "reviewer")?);
-        create_credential(&fixture, &member, "secret", "monitor")?;
         let own_invitation = gateway.call(&owner, "createInvitation", &json!({"role": "view"}))?;
 
         // An invitation does not return with its creator's role.
         let earlier = gateway.call(&member, "createInvitation", &json!({"role": "admin"}))?;
         let lowered = cli.json("member add second.test --role edit")?;
-        assert_eq!(
-            lowered["revoked"],
-            json!([{"kind": "Invitation", "name": earlier["id"], "cluster": null, "namespace": null}])
-        );
+        assert_eq!(names(&lowered["revoked"]), ["github", &string(&earlier["id"])?]);
         cli.output("member add second.test --role admin")?;
         assert_eq!(try_accept(&earlier)?, "404 NotFound");
 
+        let link = link_path(create_credential(&fixture, &member, "link", "reviewer")?);
+        create_credential(&fixture, &member, "secret", "monitor")?;
+        site.wait_for(&link, 303, "")?;
         let invitation = gateway.call(&member, "createInvitation", &json!({"role": "view", "cluster": "shop"}))?;
         let printed = cli.output("member remove second.test")?;
         let id = string(&invitation["id"])?;
-        for text in [id.as_str(), "ShareLink", "reviewer", "HeaderSecret", "monitor", "member remove --revoke"] {
+        for text in [id.as_str(), "ShareLink", "reviewer", "HeaderSecret", "monitor", "these are revoked"] {
             ensure!(printed.contains(text), "no {text:?} in: {printed}");
         }
         assert_eq!(try_accept(&invitation)?, "404 NotFound");
-        site.wait_for(&link, 303, "")?;
-
-        let removal = cli.json("member remove second.test --revoke")?;
-        assert_eq!(names(&removal["revoked"]), ["github", "reviewer", "monitor"]);
         let access = gateway.call(&owner, "getClusterAccess", &json!({"cluster": "shop"}))?;
         assert_eq!(names(&access["credentials"]), ["own"]);
         site.wait_for(&link, 403, "was revoked")?;
@@ -216,12 +239,16 @@ mod long {
 
     #[test]
     fn the_console_shows_the_authors_of_tokens_and_revokes_those_of_a_member() -> Result<()> {
-        let fixture = Fixture::with_mode(Mode::InProcess, &[])?;
+        let fixture = Fixture::with_mode(Mode::InProcess, &["--allow-account=third.test"])?;
         let member = add_administrator(&fixture)?;
         fixture.gateway.call(&member, "createCluster", &json!({"name": "shop", "access": "private"}))?;
         create_credential(&fixture, &member, "link", "reviewer")?;
         fixture.gateway.call(&member, "createInvitation", &json!({"role": "view"}))?;
-        crate::console::run_on("tokens", &fixture.gateway, json!({"handle": "first.test", "member": "second.test"}))?;
+        let colleague = member_session(&fixture, "third.test")?;
+        fixture.cli.output("member add third.test --role admin")?;
+        fixture.gateway.call(&colleague, "createToken", &json!({"name": "nightly", "clusters": ["shop"]}))?;
+        let input = json!({"handle": "first.test", "member": "second.test", "colleague": "third.test"});
+        crate::console::run_on("tokens", &fixture.gateway, input)?;
         fixture.gateway.env.teardown()
     }
 }

@@ -229,6 +229,10 @@ mod long {
             gateway.call(&tokens, "revokeIdentity", &json!({}))?;
             Ok(root.names(&["marketidentities"])?.is_empty())
         })?;
+
+        let report = gateway.call(&market.sign_in(user)?, "revokeAllAccess", &json!({}))?;
+        assert_eq!(report["revoked"][0]["kind"], "SshKey", "{report}");
+        ensure!(market.tenant.records(KEY_COLLECTION)?.is_empty(), "a key has outlasted the revocation of all access");
         market.teardown()
     }
 }

@@ -1,0 +1,104 @@
+//! `revokeAllAccess`, which ends all that the thief of a session may have created at the gateway.
+
+use super::Call;
+use crate::Result;
+use crate::auth::Caller;
+use crate::members::removal::{Disposal, Removal};
+use crate::members::report::{Entry, Report};
+use crate::members::{LockedAccount, Membership};
+use api::account::{Denial, MemberRole};
+use atproto::Did;
+use market::Repository;
+use serde_json::{Value, json};
+
+/// Like `revokeIdentity`, but also removes the members, and revokes every credential that the caller can create.
+pub(crate) async fn revoke_all(Call { caller, .. }: Call) -> Result<Value> {
+    let (gateway, did) = (&caller.gateway, &caller.account.did);
+    // The denial is first, so that the thief can create nothing more.
+    {
+        let _lock = gateway.lock_account(did).await;
+        gateway.control_plane.deny(did, Denial::User).await?;
+    }
+    let mut report = Report::default();
+    revoke_in_own_account(&caller, &mut report).await?;
+    // A user whom the operator has suspended must not change the accounts of others.
+    if gateway.control_plane.denial(did).await? != Some(Denial::Operator) {
+        for membership in gateway.sessions.memberships_of(did).await? {
+            let shared = revoke_in_shared_account(&caller, &membership.owner).await?;
+            report.add_shared(&membership.owner, shared);
+        }
+    }
+    remove_ssh_keys(&caller, &mut report).await;
+    // The sessions are last, so that the client can repeat the call after a failure.
+    gateway.revoke_account(did, Denial::User).await?;
+    tracing::info!(%did, revoked = report.revoked.len(), "revoked all access to an account");
+    Ok(json!(report))
+}
+
+async fn revoke_in_own_account(caller: &Caller, report: &mut Report) -> Result<()> {
+    let Caller { gateway, account, .. } = caller;
+    let locked = LockedAccount::new(gateway, account).await?;
+    let clusters = gateway.control_plane.all_clusters(account).await?;
+    for credential in locked.credentials(&clusters, report).await? {
+        locked.revoke(credential, report).await?;
+    }
+    for token in gateway.sessions.registry_tokens(&account.did).await? {
+        gateway.sessions.delete(&token).await?;
+        if let Some(scope) = token.registry.as_ref().filter(|_| token.is_valid_for(account)) {
+            report.revoked.push(Entry::new("RegistryToken", &scope.name, None));
+        }
+    }
+    // The denial has revoked their kubeconfigs.
+    for membership in locked.members().await? {
+        report.revoked.extend(membership.grants.iter().map(|grant| membership.entry(grant)));
+        locked.save(&Membership { grants: Vec::new(), ..membership }).await?;
+    }
+    Ok(())
+}
+
+/// Revokes what the caller has created as an administrator of another account. They keep their role.
+async fn revoke_in_shared_account(caller: &Caller, owner: &Did) -> Result<Report> {
+    let (gateway, did) = (&caller.gateway, &caller.account.did);
+    let mut report = Report::default();
+    let account = gateway.control_plane.account(owner).await?;
+    let Some(account) = account.filter(|account| !account.deleting) else { return Ok(report) };
+    let locked = LockedAccount::new(gateway, &account).await?;
+    let members = locked.members().await?;
+    let grants = members.into_iter().filter(|membership| membership.member == *did).flat_map(|own| own.grants);
+    let mut scopes: Vec<Option<String>> = Vec::new();
+    for grant in grants.filter(|grant| grant.role == MemberRole::Admin) {
+        scopes.push(grant.cluster_name().map(str::to_owned));
+    }
+    for scope in scopes {
+        let removal = Removal { previous: None, membership: Membership::new(&account, did.clone()), scope };
+        locked.remove(removal, Disposal::RevokeWithMembers, did, &mut report).await?;
+    }
+    Ok(report)
+}
+
+/// The keys are in the user's repository, whose outage must not block the sign-out.
+async fn remove_ssh_keys(caller: &Caller, report: &mut Report) {
+    let (gateway, did) = (&caller.gateway, &caller.account.did);
+    let Some(ssh) = gateway.options.ssh.as_ref().filter(|_| !did.is_from_issuer()) else { return };
+    let keys = match ssh.keys(did).await {
+        Ok(keys) => keys,
+        Err(error) => {
+            tracing::warn!(%did, %error, "cannot list the SSH keys to delete");
+            report.add_remaining(Entry::new("SshKey", "(the list could not be read)", None));
+            return;
+        }
+    };
+    let repository = Repository::oauth(gateway.oauth.clone(), did.clone());
+    for key in keys {
+        let name = key["name"].as_str().unwrap_or_default();
+        let rkey = key["rkey"].as_str().unwrap_or_default();
+        let entry = Entry { id: Some(rkey.to_owned()), ..Entry::new("SshKey", name, None) };
+        match ssh.remove_key(&repository, rkey).await {
+            Ok(_) => report.revoked.push(entry),
+            Err(error) => {
+                tracing::warn!(%did, rkey, %error, "cannot delete an SSH key");
+                report.add_remaining(entry);
+            }
+        }
+    }
+}
