@@ -139,7 +139,7 @@ const COMBINING_ACCENTS: RangeInclusive<char> = '\u{300}'..='\u{36f}';
 /// treatment of `;`, of backslashes and of empty segments.
 fn is_unambiguous(path: &str) -> bool {
     let Some(segments) = path.strip_prefix('/') else { return false };
-    !path.contains("//") && segments.split('/').all(is_name)
+    path.is_ascii() && !path.contains("//") && segments.split('/').all(is_name)
 }
 
 /// Whether a segment stays one segment, and no reference to a parent, however a server decodes it.
@@ -236,6 +236,7 @@ mod tests {
             "/hooks/a%5cb",
             "/hooks/a%3bb",
             "/hooks/a%00",
+            "/hooks/\u{12e}\u{12e}\u{12f}admin",
             "/hooks/a%2",
             "/hooks/%20../admin",
             "/hooks/%c0%ae%c0%ae/admin",
