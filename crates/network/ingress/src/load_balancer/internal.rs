@@ -14,14 +14,11 @@ fn is_internal(key: &str, value: &str) -> bool {
     let name = key.rsplit('/').next().unwrap_or(key).to_ascii_lowercase();
     let value = value.trim().to_ascii_lowercase();
     let words: Vec<&str> = name.split('-').collect();
-    let is_about_load_balancer = name.contains("load-balancer")
-        || name.contains("loadbalancer")
-        || key.starts_with("load-balancer.")
-        || words.contains(&"lb");
+    let is_about_load_balancer = key.contains("load-balancer") || key.contains("loadbalancer") || words.contains(&"lb");
     if !is_about_load_balancer {
         return false;
     }
-    let is_switch = words.contains(&"internal") || name.ends_with("disable-public-network");
+    let is_switch = words.contains(&"internal") || name.ends_with("-private") || name == "disable-public-network";
     if is_switch {
         return !["", "false"].contains(&value.as_str());
     }
@@ -40,6 +37,8 @@ mod tests {
             ("service.beta.kubernetes.io/do-loadbalancer-network", "INTERNAL", true),
             ("service.beta.kubernetes.io/alibaba-cloud-loadbalancer-address-type", "intranet", true),
             ("service.kubernetes.io/ibm-load-balancer-cloud-provider-ip-type", "private", true),
+            ("service.beta.kubernetes.io/scw-loadbalancer-private", "true", true),
+            ("oci-network-load-balancer.oraclecloud.com/internal", "true", true),
             ("networking.gke.io/load-balancer-type", "Internal", true),
             ("load-balancer.hetzner.cloud/disable-public-network", "true", true),
             ("service.beta.kubernetes.io/azure-load-balancer-internal", "false", false),
