@@ -9,7 +9,7 @@
 //! The operator's sign-in policy must allow the account, and the account must not be *denied* (blocked). Users can
 //! block their own account with the API method `revokeIdentity`. That is recorded as `Denial::User`.
 
-mod person;
+pub(crate) mod person;
 
 use crate::control_plane::AccountDirectory;
 use crate::members::rights::{self, Reach};

@@ -26,6 +26,7 @@ use vault::Vault;
 
 /// A record in this collection vouches for the DID that is its key.
 const VOUCH_COLLECTION: &str = "sh.tangled.graph.vouch";
+const ABSENT_RECORD_ERRORS: [&str; 4] = ["RecordNotFound", "RepoNotFound", "RepoTakendown", "InvalidRequest"];
 const MAX_VOUCH_BYTES: usize = 64 << 10;
 const VOUCHED_TTL: Duration = Duration::from_secs(30);
 const NOT_VOUCHED_TTL: Duration = Duration::from_secs(2);
@@ -294,7 +295,8 @@ impl PolicyChecker {
             .max_response_bytes(MAX_VOUCH_BYTES);
         match xrpc::Client::new(self.resolver.http().clone(), pds).call::<Value>(&call).await {
             Ok(record) => Ok(record["value"].is_object() && record["value"]["kind"] != "denounce"),
-            Err(xrpc::Error::Status { status, .. }) if matches!(status.as_u16(), 400 | 404) => Ok(false),
+            // A deactivated repository or the 404 of a proxy is an outage, for which the sweep must revoke nothing.
+            Err(xrpc::Error::Status { error, .. }) if ABSENT_RECORD_ERRORS.contains(&error.as_str()) => Ok(false),
             Err(error) => Err(error.into()),
         }
     }

@@ -44,9 +44,14 @@ async fn check_creator(gateway: &Gateway, owner: &Did, creator: &Did) -> Result<
             "the token's creator {creator} is no longer an admin of the account; ask its owner to adopt or replace it"
         )));
     }
+    check_standing(gateway, creator).await
+}
+
+/// Fails if the creator of a token or an invitation is suspended, deleted or no longer admitted.
+pub(crate) async fn check_standing(gateway: &Gateway, creator: &Did) -> Result<()> {
     if matches!(gateway.control_plane.denial(creator).await?, Some(Denial::Operator | Denial::Tombstone)) {
         return Err(ErrorKind::Forbidden.with(format!(
-            "the token's creator {creator} is suspended or deleted; ask the account's owner to adopt or replace it"
+            "its creator {creator} is suspended or deleted; ask the account's owner to adopt or replace it"
         )));
     }
     let handle = gateway.control_plane.account(creator).await?.and_then(|account| account.handle);

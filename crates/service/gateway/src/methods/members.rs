@@ -213,6 +213,11 @@ async fn remove_former_member(
     // The account may have a role outside the scope, or have got one during the lookup.
     let current = locked.members().await?.into_iter().find(|membership| membership.member == did);
     let membership = current.unwrap_or_else(|| Membership::new(&caller.account, did));
+    let is_in_scope = |grant: &Grant| scope.is_none() || grant.cluster_name() == scope.as_deref();
+    if membership.grants.iter().any(is_in_scope) {
+        let did = &membership.member;
+        return Err(Error::invalid(format!("{member} is a member under another handle; remove {did} instead")));
+    }
     let report = apply_removal(caller, locked, Removal { previous: None, membership, scope }, disposal).await?;
     if !report.is_empty() {
         return Ok(json!(report));

@@ -88,6 +88,7 @@ async fn revoke_certificates(
         let holder = record.member().unwrap_or(owner.did.as_str());
         if record.revoked_at.is_none() && holder == did.as_str() && record.not_after < expired_before {
             gateway.control_plane.revoke_certificate(cluster, &record.serial).await?;
+            tracing::info!(%did, serial = record.serial, "revoked a kubeconfig whose holder is no longer admitted");
         }
     }
     Ok(())

@@ -5,7 +5,7 @@
 mod destination;
 
 use super::MAX_MEMBERS;
-use crate::auth::Caller;
+use crate::auth::{Caller, person};
 use crate::cluster::{ClusterName, check_not_draining};
 use crate::members::{Grant, GrantedCluster, Membership};
 use crate::methods::{Call, datetime, omit_nulls};
@@ -208,6 +208,9 @@ async fn find_valid(gateway: &Gateway, secret: &Secret) -> Result<(Invitation, T
     if gateway.control_plane.denial(&owner.did).await?.is_some() {
         return Err(ErrorKind::Forbidden
             .with("the account is suspended, or its owner has signed out everywhere; try this link again later"));
+    }
+    if let Some(creator) = invitation.grant.created_by.as_ref().filter(|creator| **creator != owner.did) {
+        person::check_standing(gateway, creator).await?;
     }
     let team = Team::read(gateway, owner).await?;
     if team.accepts(&invitation) { Ok((invitation, team)) } else { Err(not_valid()) }
