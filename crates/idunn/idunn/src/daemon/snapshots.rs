@@ -367,6 +367,9 @@ impl Daemon {
                 if changes_commit && tx.kind != Operation::Rollback {
                     snapshots.mark_upgrade(&tx.id)?;
                 }
+                if tx.requested_by == super::backups::SCHEDULE_REQUESTER {
+                    snapshots.mark_scheduled(&tx.id)?;
+                }
                 if let Some(built) = database_release {
                     self.dump_database(tx, built, &snapshots.partial_dump(&tx.id))?;
                 }

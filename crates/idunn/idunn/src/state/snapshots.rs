@@ -29,6 +29,8 @@ const FILES_DIRECTORY: &str = "state";
 const DUMP_FILE: &str = "database";
 /// An empty file in the snapshot of a deployment that introduced a new commit and was not undone.
 const UPGRADE_FILE: &str = "upgrade";
+/// An empty file in a backup that the schedule has requested.
+const SCHEDULED_FILE: &str = "scheduled";
 const PARTIAL_PREFIX: &str = ".partial-";
 const TRIAL_PREFIX: &str = ".trial-";
 const REMOVED_PREFIX: &str = ".removed-";
@@ -226,6 +228,11 @@ impl Snapshots {
         File::create(self.partial(id).join(UPGRADE_FILE)).map(drop)
     }
 
+    /// Records that the schedule has requested an incomplete snapshot. [`Self::finish`] makes that durable.
+    pub(crate) fn mark_scheduled(&self, id: &Name) -> io::Result<()> {
+        File::create(self.partial(id).join(SCHEDULED_FILE)).map(drop)
+    }
+
     /// Copies the last changes and stores the snapshot. No process may be able to write the state. `last_user` is
     /// the release that last used it.
     pub(crate) fn finish(
@@ -298,10 +305,14 @@ impl Snapshots {
         {
             let newest_first =
                 snapshots.iter().rev().filter(|snapshot| snapshot.kind == kind).map(|snapshot| &snapshot.id);
-            // Restarts, rollbacks and failed deployments must not displace the state from before a migration.
-            let upgrades: Vec<&Name> =
-                newest_first.clone().filter(|id| self.is_upgrade(id)).take(retained as usize).collect();
-            for expired in newest_first.skip(retained as usize).filter(|id| !upgrades.contains(id)) {
+            // Restarts, rollbacks and failed deployments must not displace the state from before a migration, nor the
+            // schedule a backup that an operator has taken.
+            let is_preferred = |id: &&Name| match kind {
+                Kind::Backup => !self.directory(id).join(SCHEDULED_FILE).exists(),
+                _ => self.is_upgrade(id),
+            };
+            let preferred: Vec<&Name> = newest_first.clone().filter(is_preferred).take(retained as usize).collect();
+            for expired in newest_first.skip(retained as usize).filter(|id| !preferred.contains(id)) {
                 if !self.is_protected(expired) {
                     self.unlist(expired)?;
                 }

@@ -76,6 +76,15 @@ fn scheduled_backups_are_retained_up_to_the_limit() {
         [only] if *only != first && env.path("vault/app").join(only).join("state/data/db").is_file() => Ok(()),
         other => Err(format!("{other:?}")),
     });
+
+    let output = env.run_ok(&["backup", "app"]);
+    let (_, manual) = output.trim_end().rsplit_once(" is in ").unwrap();
+    let mut later = std::collections::BTreeSet::new();
+    eventually_blocking("further scheduled backups", || {
+        later.extend(env.snapshots("backup").pop());
+        if later.len() >= 4 { Ok(()) } else { Err(format!("{later:?}")) }
+    });
+    assert!(std::path::Path::new(manual).is_dir(), "the schedule has displaced {manual}");
 }
 
 #[test]
