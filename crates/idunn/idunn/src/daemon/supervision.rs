@@ -44,6 +44,9 @@ impl Daemon {
         // If the directory cannot be created, the snapshot fails too, which is reported.
         let create_trial = || Snapshots::of(built.plan.binding()).create_trial(instance).ok();
         let trial_copy = (has_trial && uses_copy && self.takes_snapshot(state, tx)?).then(create_trial).flatten();
+        // A rollback has the binding of its release, which the owner can no longer change.
+        let opens_trial = tx.kind == Operation::Rollback
+            && self.bindings.of(&state.target).is_ok_and(|binding| !binding.workload.isolates_trial());
         Ok(Start {
             is_deployment: true,
             // A trial run makes the request where its side effects do not last.
@@ -51,6 +54,7 @@ impl Daemon {
             holds_program: self.holds_program(state, tx)?,
             has_trial,
             trial_copy,
+            opens_trial,
         })
     }
 

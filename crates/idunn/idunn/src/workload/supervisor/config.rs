@@ -68,6 +68,9 @@ pub(crate) struct Start {
     pub(crate) has_trial: bool,
     /// The directory into which the daemon copies the state for the trial run, which otherwise starts on empty state.
     pub(crate) trial_copy: Option<PathBuf>,
+    /// Whether the trial run has no isolation, whatever the release's binding says.
+    #[serde(skip)]
+    pub(crate) opens_trial: bool,
 }
 
 /// Returns whether deployments of a plan begin with a trial run.
@@ -173,13 +176,14 @@ pub(crate) fn wrap(
     let public_host = public_url.map(|url| url.parts().1.to_owned());
     let health_host = program.health.host.as_ref().map(|host| host.to_string()).or(public_host);
     let served_names = binding.public_names().into_iter().filter(|public| !public.is_redirected);
+    let trial_isolation = if start.opens_trial { None } else { Isolation::of(&binding.workload) };
     let config = Config {
         program,
         app: app_dir,
         state: recipe.state.as_ref().map(|_| binding.state_root().as_path().to_owned()),
         needs_lease: recipe.needs_write_lease(),
         start,
-        trial_isolation: Isolation::of(&binding.workload),
+        trial_isolation,
         health_host,
         host_names: served_names.map(|public| public.name).collect(),
         has_network: binding.workload.network != Network::None,
