@@ -91,6 +91,11 @@ pub(crate) fn check_isolation(driver: &str) {
     env.append(BINDING, "workload.isolate_trial = false");
     env.deploy_app();
     assert_eq!(sender.take_mails(), [4, 4, 4]);
+
+    // The binding of the earlier release lacks the setting.
+    env.wait_idle("app");
+    env.run_ok(&["rollback", "app"]);
+    assert_eq!(sender.take_mails(), [4, 4, 4]);
 }
 
 #[test]

@@ -188,9 +188,13 @@ fn a_suspension_or_a_sign_out_everywhere_only_pauses_members_and_tokens() -> Res
     gateway.sign_in("first.test")?;
     expect_access(true)?;
 
+    let link = string(&gateway.call(&member, "createInvitation", &json!({"role": "admin"}))?["url"])?;
+    let invitation = json!({"invitation": link.rsplit('/').next()});
     gateway.env.run(&["admin", "account", "suspend", "second.test"])?;
     assert!(!is_accepted(gateway, &members_token)?);
+    assert_eq!(gateway.outcome(&credentials.invitee, "getInvitation", &invitation)?, "403 Forbidden");
     gateway.env.run(&["admin", "account", "resume", "second.test"])?;
+    gateway.call(&credentials.invitee, "getInvitation", &invitation)?;
     assert!(is_accepted(gateway, &members_token)?);
 
     gateway.env.run(&["admin", "account", "delete", "first.test", "--yes"])?;
