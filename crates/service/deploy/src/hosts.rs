@@ -49,11 +49,14 @@ impl Address {
             return (is_held && address.has_rule(ingress)).then_some(address);
         }
         let own = Self::in_subdomain(cluster, name, ingress)?;
-        let is_in_subdomain = |host: &str| host.split('.').any(api::account::is_logical_cluster_name);
-        if cluster.is_copy() && !hosts_of(ingress).any(is_in_subdomain) {
-            return Self::inherited(cluster, ingress).or(Some(own));
+        if !cluster.is_copy() || own.has_rule(ingress) {
+            return Some(own);
         }
-        Some(own)
+        // A copy serves the names in its source's subdomain at the same place in its own.
+        match hosts_of(ingress).find_map(prefix_in_subdomain) {
+            Some(prefix) => Self::derive(cluster, |subdomain| Some(format!("{prefix}{subdomain}"))),
+            None => Self::inherited(cluster, ingress).or(Some(own)),
+        }
     }
 
     /// The address at which a copy serves the short name of its source.
@@ -72,6 +75,12 @@ impl Address {
         let authority = authority_for(subdomain)?;
         Some(Self { host: authority.split(':').next()?.to_owned(), url: format!("{scheme}://{authority}") })
     }
+}
+
+/// Returns the labels that precede a cluster's subdomain in `host`, each with its dot.
+fn prefix_in_subdomain(host: &str) -> Option<String> {
+    let position = host.split('.').position(api::account::is_logical_cluster_name)?;
+    Some(host.split_inclusive('.').take(position).collect())
 }
 
 /// Returns the hosts of an Ingress's rules.
@@ -122,6 +131,21 @@ pub(crate) mod tests {
         assert_eq!(Address::of(&cluster(), "shop").unwrap().url, "https://shop-1.apps.test:8443");
         assert_eq!(Address::of(&cluster(), "api").unwrap().host, "api.shop-1.apps.test");
         assert!(Address::of(&Cluster::default(), "shop").is_none());
+    }
+
+    #[test]
+    fn an_app_in_a_copy_has_the_place_that_it_had_in_the_subdomain_of_its_source() {
+        let mut copy = cluster();
+        copy.metadata.annotations = Some([(api::ingress::COPY_ANNOTATION.into(), "true".into())].into());
+        for (app, source_host, expected) in [
+            ("site", "site-1a2b3c4d.apps.test", "shop-1.apps.test"),
+            ("api", "api.site-1a2b3c4d.apps.test", "api.shop-1.apps.test"),
+            ("shop", "shop.site-1a2b3c4d.apps.test", "shop.shop-1.apps.test"),
+            ("site", "site.shop-1.apps.test", "site.shop-1.apps.test"),
+        ] {
+            let ingress = serde_json::json!({"spec": {"rules": [{"host": source_host}]}});
+            assert_eq!(Address::of_app(&copy, app, &ingress).unwrap().host, expected, "{source_host}");
+        }
     }
 
     #[test]
