@@ -60,7 +60,7 @@ pub fn render_with_user(name: &str, url: &str, ca_pem: &str, user: &str, user_se
     yaml_serde::to_value(value).and_then(to_yaml).expect("a JSON value is valid YAML")
 }
 
-/// Serializes a kubeconfig for kubectl, whose YAML 1.1 parser reads unquoted strings such as `no` as booleans.
+/// Serializes a kubeconfig for kubectl, whose YAML 1.1 parser reads unquoted strings such as `no` as booleans, and `1_000` as numbers.
 pub fn to_yaml(mut config: yaml_serde::Value) -> yaml_serde::Result<String> {
     const BOOLEANS: [&str; 6] = ["y", "n", "yes", "no", "on", "off"];
     const BOOLEAN_FIELDS: [&str; 4] =
@@ -69,7 +69,9 @@ pub fn to_yaml(mut config: yaml_serde::Value) -> yaml_serde::Result<String> {
     fn force_quotes(value: &mut yaml_serde::Value) {
         use yaml_serde::Value::{Mapping, Sequence, String};
         match value {
-            String(text) if BOOLEANS.contains(&text.to_lowercase().as_str()) => text.push_str("\0\0"),
+            String(text) if BOOLEANS.contains(&text.to_lowercase().as_str()) || may_be_number(text) => {
+                text.push_str("\0\0")
+            }
             Sequence(items) => items.iter_mut().for_each(force_quotes),
             Mapping(fields) => fields
                 .iter_mut()
@@ -80,6 +82,11 @@ pub fn to_yaml(mut config: yaml_serde::Value) -> yaml_serde::Result<String> {
     }
     force_quotes(&mut config);
     Ok(yaml_serde::to_string(&config)?.replace("\\0\\0\"\n", "\"\n"))
+}
+
+fn may_be_number(text: &str) -> bool {
+    let starts_with_digit = text.trim_start_matches(['+', '-', '.']).starts_with(|first: char| first.is_ascii_digit());
+    starts_with_digit && text.chars().all(|character| character.is_ascii_hexdigit() || "_.+-xXoO".contains(character))
 }
 
 /// Fails if the user may not read `path`. Callers check this first, so that they do not mistake a permission error for
@@ -117,4 +124,15 @@ pub fn client(path: &Path) -> Result<Client> {
         Some(workspace.map_or_else(|| client.clone(), |workspace| client.cluster(workspace)))
     };
     parse().with_context(|| format!("{} is not a kubeconfig of this server", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_string_that_kubectl_would_read_as_another_type_is_quoted() {
+        for token in ["no", "1_000", "1_0.5", "0X1F", "-1_0"] {
+            let config = yaml_serde::to_value(serde_json::json!({"token": token})).unwrap();
+            assert_eq!(super::to_yaml(config).unwrap(), format!("token: \"{token}\"\n"));
+        }
+    }
 }
