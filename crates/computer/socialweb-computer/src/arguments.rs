@@ -40,6 +40,7 @@ mod server_settings;
 pub(crate) mod service;
 pub(crate) mod ssh_gateway;
 pub(crate) mod store;
+mod suggestions;
 #[cfg(test)]
 mod tests;
 pub(crate) mod trust;
@@ -85,7 +86,10 @@ fn full_command_tree() -> clap::Command {
 pub(crate) fn parse(words: impl IntoIterator<Item = OsString>) -> Result<(GlobalFlags, Command), clap::Error> {
     let mut words = Vec::from_iter(words);
     internal::replace_stored_spelling(&mut words);
-    let matches = serve::match_words(full_command_tree, &words)?;
+    let matches = serve::match_words(full_command_tree, &words).map_err(|error| {
+        let first_word = words.get(1).and_then(|word| word.to_str()).unwrap_or_default();
+        suggestions::add_subcommands(error, first_word, &full_command_tree())
+    })?;
     let mut command = match matches.subcommand_name() {
         Some(name) if InternalCommand::has_subcommand(name) => InternalCommand::from_arg_matches(&matches)?.into(),
         _ => Command::from_arg_matches(&matches)?,

@@ -93,6 +93,16 @@ fn stored_command_lines_parse() {
 }
 
 #[test]
+fn an_unknown_command_points_to_the_subcommands_of_its_name() {
+    for (line, expected) in
+        [("status", "'admin status'"), ("image import a", "'admin image'"), ("upgrade", "'service upgrade'")]
+    {
+        let message = parse_line(line).unwrap_err().to_string();
+        assert!(message.contains(expected), "{message}");
+    }
+}
+
+#[test]
 fn the_version_flag_prints_the_version() {
     for flag in ["-V", "--version"] {
         let output = parse_line(flag).unwrap_err();
