@@ -135,7 +135,8 @@ mod long {
         let lowered = cli.json("member add second.test --role view")?;
         assert_eq!(names(&lowered["revoked"]), ["github", "taken"]);
         assert_eq!(names(&lowered["remainingAccess"]), ["given"]);
-        gateway.cluster(&member, "shop")?.0.run(&["get", "secrets"])?.expect_error("forbidden")?;
+        let issued = gateway.call(&member, "getKubeconfig", &json!({"name": "shop"}))?;
+        gateway.kubectl(&string(&issued["kubeconfig"])?)?.run(&["get", "secrets"])?.expect_error("forbidden")?;
         assert_eq!(names(&cli.json("member remove second.test")?["revoked"]), ["given"]);
         fixture.gateway.env.teardown()
     }
