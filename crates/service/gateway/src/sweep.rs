@@ -12,7 +12,7 @@
 mod credentials;
 mod people;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use crate::Result;
 use crate::service::Gateway;

@@ -5,7 +5,7 @@ use super::Caller;
 use crate::issuers::AccessLevel;
 use crate::service::Gateway;
 use crate::sessions::Session;
-use crate::{ErrorKind, Result};
+use crate::{AccountDirectory, ErrorKind, Result};
 use api::account::{Denial, MemberRole};
 use atproto::{Did, Handle};
 use jiff::Timestamp;
@@ -37,7 +37,7 @@ pub(super) async fn check_policy(
 }
 
 /// Fails unless the member who has created a token in the account of `owner` could still do so.
-async fn check_creator(gateway: &Gateway, owner: &Did, creator: &Did) -> Result<()> {
+async fn check_creator<C: AccountDirectory + ?Sized>(gateway: &Gateway<C>, owner: &Did, creator: &Did) -> Result<()> {
     let membership = gateway.sessions.membership(owner, creator).await?;
     if membership.is_none_or(|membership| membership.role(None) != Some(MemberRole::Admin)) {
         return Err(ErrorKind::Forbidden.with(format!(
@@ -48,7 +48,7 @@ async fn check_creator(gateway: &Gateway, owner: &Did, creator: &Did) -> Result<
 }
 
 /// Fails if the creator of a token or an invitation is suspended, deleted or no longer admitted.
-pub(crate) async fn check_standing(gateway: &Gateway, creator: &Did) -> Result<()> {
+pub(crate) async fn check_standing<C: AccountDirectory + ?Sized>(gateway: &Gateway<C>, creator: &Did) -> Result<()> {
     if matches!(gateway.control_plane.denial(creator).await?, Some(Denial::Operator | Denial::Tombstone)) {
         return Err(ErrorKind::Forbidden.with(format!(
             "its creator {creator} is suspended or deleted; ask the account's owner to adopt or replace it"
@@ -84,5 +84,29 @@ impl Caller {
         })?;
         let remaining = Duration::try_from(deadline.duration_since(Timestamp::now())).unwrap_or_default();
         Ok(Some(requested.min(remaining)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sweep::tests::{Fixture, did};
+
+    /// An earlier release has kept the tokens of removed members.
+    #[tokio::test]
+    async fn a_stored_token_is_refused_unless_its_creator_is_an_administrator() {
+        let fixture = Fixture::new();
+        let gateway = fixture.gateway("replica", Vec::new()).await;
+        let owner = did(0);
+        let creator: Did = "did:web:member.test".parse().unwrap();
+        let refusal = async || check_creator(&gateway, &owner, &creator).await.unwrap_err().message;
+        assert!(refusal().await.contains("no longer an admin"));
+
+        fixture.add_member(&owner).await;
+        check_creator(&gateway, &owner, &creator).await.unwrap();
+        let mut membership = gateway.sessions.membership(&owner, &creator).await.unwrap().unwrap();
+        membership.grants[0].role = MemberRole::Edit;
+        gateway.sessions.save_membership(&membership).await.unwrap();
+        assert!(refusal().await.contains("no longer an admin"));
     }
 }

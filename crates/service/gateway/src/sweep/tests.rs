@@ -25,7 +25,7 @@ const FOLLOWER: &str = "follower";
 /// The tests make no request: their tokens are not due.
 const UNUSED_URL: &str = "https://gateway.test";
 
-struct FakeDirectory {
+pub(crate) struct FakeDirectory {
     root: Client,
     cached_dids: Vec<Did>,
 }
@@ -58,7 +58,7 @@ impl AccountDirectory for FakeDirectory {
     }
 }
 
-fn did(number: usize) -> Did {
+pub(crate) fn did(number: usize) -> Did {
     format!("did:web:user{number}.test").parse().unwrap()
 }
 
@@ -66,7 +66,7 @@ fn account(did: &Did) -> Account {
     Account { did: did.clone(), handle: None, uid: String::new(), session_epoch: String::new(), deleting: false }
 }
 
-struct Fixture {
+pub(crate) struct Fixture {
     root: Client,
     replicas: Replicas,
     vault: Arc<TestVault>,
@@ -74,7 +74,7 @@ struct Fixture {
 }
 
 impl Fixture {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let inner = vault::Embedded::new(Arc::new(store::Memory::new(Default::default())));
         let vault = Arc::new(TestVault::new(inner));
         let replicas = Replicas::default();
@@ -83,9 +83,10 @@ impl Fixture {
         Self { root, replicas, sessions: Sessions::new(vault.clone()), vault }
     }
 
-    async fn gateway(&self, replica: &str, cached_dids: Vec<Did>) -> Arc<Gateway<FakeDirectory>> {
+    pub(crate) async fn gateway(&self, replica: &str, cached_dids: Vec<Did>) -> Arc<Gateway<FakeDirectory>> {
         let url: Url = UNUSED_URL.parse().unwrap();
         let mut options = Options::new(url.clone(), ResolverOptions::new(url.clone(), HandleResolution::Service(url)));
+        options.policy.anyone = true;
         options.owners = Some(self.replicas.replica(replica));
         let directory = Arc::new(FakeDirectory { root: self.root.clone(), cached_dids });
         Arc::new(Gateway::new(directory, self.vault.clone(), options, Shutdown::new()).await.unwrap())
@@ -107,7 +108,8 @@ impl Fixture {
         self.sessions.create(&account(did), SessionKind::Cli, &limits).await.unwrap();
     }
 
-    async fn add_member(&self, owner: &Did) {
+    /// Makes `did:web:member.test` an administrator.
+    pub(crate) async fn add_member(&self, owner: &Did) {
         let grant = Grant {
             role: MemberRole::Admin,
             cluster: None,

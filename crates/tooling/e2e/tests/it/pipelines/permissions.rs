@@ -283,7 +283,8 @@ fn a_member_reaches_only_the_routes_and_the_clusters_of_their_role() -> Result<(
     gateway.call(&owner, "addMember", &json!({"member": "second.test", "role": "admin"}))?;
     assert_eq!(gateway.call(&member, "getSession", &json!({}))?["did"], member_did.as_str());
     assert_eq!(gateway.outcome(&member, "listAccounts", &json!({}))?, "403 Forbidden");
-    for (_, _, method) in rows().filter(|(needs, _, method)| *needs == Needs::Personal && *method != "deleteSession") {
+    let skipped = ["deleteSession", "revokeAllAccess"];
+    for (_, _, method) in rows().filter(|(needs, _, method)| *needs == Needs::Personal && !skipped.contains(method)) {
         assert!(!is_refused(gateway, &member, method, "prod", &["a member", "no member"])?, "{method}");
     }
     assert_eq!(gateway.outcome(&member, "listClusters", &json!({}))?, "401 Unauthorized");

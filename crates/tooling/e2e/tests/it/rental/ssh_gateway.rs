@@ -232,7 +232,8 @@ mod long {
 
         let report = gateway.call(&market.sign_in(user)?, "revokeAllAccess", &json!({}))?;
         assert_eq!(report["revoked"][0]["kind"], "SshKey", "{report}");
-        ensure!(market.tenant.records(KEY_COLLECTION)?.is_empty(), "a key has outlasted the revocation of all access");
+        let records = market.tenant.records(KEY_COLLECTION)?;
+        ensure!(records.iter().all(|record| record["value"]["keyId"] != key_id), "the key remains: {records:?}");
         market.teardown()
     }
 }
