@@ -338,7 +338,8 @@ fn in_parallel(
 
 fn run_sequences(count: usize, random: &mut StdRng) -> Result<()> {
     let backups = BackupDirectory::new()?;
-    let env = TestEnv::simulated(&[LISTEN_FLAG, &backups.flag()])?;
+    // After the hold, the scaler moves the Pods of an underused node, which the model would take for a restart.
+    let env = TestEnv::simulated(&[LISTEN_FLAG, "--hold=1h", &backups.flag()])?;
     let cli = Cli::new(Artifacts::from_environment()?)?;
     let state_flag = format!("--state {}", env.directory().join("state").display());
     let new_sequence = |index: usize| Sequence {
