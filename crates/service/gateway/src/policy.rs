@@ -26,7 +26,7 @@ use vault::Vault;
 
 /// A record in this collection vouches for the DID that is its key.
 const VOUCH_COLLECTION: &str = "sh.tangled.graph.vouch";
-const ABSENT_RECORD_ERRORS: [&str; 4] = ["RecordNotFound", "RepoNotFound", "RepoTakendown", "InvalidRequest"];
+const ABSENT_RECORD_ERRORS: [&str; 3] = ["RecordNotFound", "RepoNotFound", "RepoTakendown"];
 const MAX_VOUCH_BYTES: usize = 64 << 10;
 const VOUCHED_TTL: Duration = Duration::from_secs(30);
 const NOT_VOUCHED_TTL: Duration = Duration::from_secs(2);

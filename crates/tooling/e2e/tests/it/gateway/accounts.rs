@@ -6,9 +6,10 @@
 //! `revokeIdentity`, users revoke all of their own credentials.
 
 use super::*;
-use atproto::Url;
 use atproto::http::Request;
+use atproto::{Did, Url};
 use e2e::gateway::{PASSWORD, outcome, string};
+use e2e::interop::ReferenceNetwork;
 use e2e::{Mode, until};
 use http::{StatusCode, Uri};
 use serde_json::json;
@@ -31,16 +32,39 @@ fn run_account_command(gateway: &GatewayEnv, arguments: &[&str]) -> Result<Value
 
 /// Publishes `author`'s opinion of `subject`, replacing any earlier one. `kind` is `vouch` or `denounce`.
 pub(super) fn put_vouch(network: &LocalNetwork, author: &User, subject: &User, kind: &str) -> Result<()> {
-    const COLLECTION: &str = "sh.tangled.graph.vouch";
     let pds = xrpc::Client::new(http_client(), network.pds_url().clone());
     let login = xrpc::Call::procedure("com.atproto.server.createSession")
         .json(&json!({"identifier": author.did, "password": PASSWORD}));
     let token = Secret::new(string(&block_on(pds.call::<Value>(&login))?["accessJwt"])?);
-    let put = xrpc::Call::procedure("com.atproto.repo.putRecord").json(&json!({
-        "repo": author.did, "collection": COLLECTION, "rkey": subject.did, "record": {"$type": COLLECTION, "kind": kind},
-    }));
-    block_on(pds.with_bearer(token).call::<Value>(&put))?;
+    block_on(pds.with_bearer(token).call::<Value>(&vouch_call(&author.did, &subject.did, kind)))?;
     Ok(())
+}
+
+fn vouch_call(author: &Did, subject: &Did, kind: &str) -> xrpc::Call {
+    const COLLECTION: &str = "sh.tangled.graph.vouch";
+    xrpc::Call::procedure("com.atproto.repo.putRecord").json(&json!({
+        "repo": author, "collection": COLLECTION, "rkey": subject, "record": {"$type": COLLECTION, "kind": kind},
+    }))
+}
+
+/// The sweep revokes the kubeconfigs of an account that gets 403.
+#[test]
+fn a_deactivated_voucher_is_an_outage_and_no_refusal() -> Result<()> {
+    let network = local_network()?;
+    let vouched = User::create(&network, "vouched.test")?;
+    let reference = ReferenceNetwork::start_with_directory(&["account1.test"], network.plc_url())?;
+    let voucher = &reference.accounts[0];
+    let pds = reference.client(voucher);
+    block_on(pds.call::<Value>(&vouch_call(&voucher.did, &vouched.did, "vouch")))?;
+    let gateway = GatewayEnv::simulated(&network, &[&format!("--allow-vouched-by={}", voucher.did)])?;
+    gateway.call(&vouched.tokens(), "listClusters", &json!({}))?;
+
+    block_on(pds.call::<()>(&xrpc::Call::procedure("com.atproto.server.deactivateAccount").json(&json!({}))))?;
+    // The restart empties the cache of vouches.
+    gateway.env.stop()?;
+    gateway.env.start()?;
+    assert_eq!(gateway.outcome(&vouched.tokens(), "listClusters", &json!({}))?, "503 ClusterUnavailable");
+    gateway.env.teardown()
 }
 
 #[test]

@@ -88,3 +88,25 @@ fn a_renamed_account_keeps_its_access_and_the_next_holder_gets_none() -> Result<
     })?;
     gateway.env.teardown()
 }
+
+#[test]
+fn a_removal_by_a_new_handle_reports_no_success_while_the_role_stays() -> Result<()> {
+    let network = local_network()?;
+    let owner = User::create(&network, "owner.test")?;
+    let member = User::create(&network, "member.test")?;
+    let handles = Handles::default();
+    handles.lock().extend([(owner.did.clone(), "owner.test"), (member.did.clone(), "member.test")]);
+    let directory = block_on(renaming_directory(network.plc_url().clone(), handles.clone()))?;
+    let gateway = GatewayEnv::start(Mode::InProcess, &directory, &directory, &["--allow-anyone"])?;
+    gateway.call(&owner.tokens(), "addMember", &json!({"member": "member.test", "role": "edit"}))?;
+
+    handles.lock().insert(member.did.clone(), "member.example.com");
+    // The restart empties the resolver's cache.
+    gateway.env.stop()?;
+    gateway.env.start()?;
+    let refusal = gateway.try_call(&owner.tokens(), "removeMember", &json!({"member": "member.example.com"}))?;
+    let message = String::from_utf8_lossy(&refusal.body);
+    assert!(message.contains(&format!("remove {} instead", member.did)), "{message}");
+    gateway.call(&owner.tokens(), "removeMember", &json!({"member": member.did}))?;
+    gateway.env.teardown()
+}
