@@ -26,6 +26,7 @@ pub mod sleep;
 pub mod stored_messages;
 pub mod suspension;
 pub mod takedown;
+pub mod volumes;
 mod workspace;
 
 pub use definitions::{KUBECONFIG, USAGE, VAULT, definitions};
