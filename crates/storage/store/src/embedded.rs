@@ -41,6 +41,7 @@ mod batch;
 mod checkpointer;
 mod committer;
 mod evaluate;
+mod expiry;
 mod file;
 mod header;
 mod journal;

@@ -43,6 +43,10 @@ pub struct Options {
     pub history_revisions: u64,
     /// Maximum size of the retained history. Older revisions are compacted.
     pub history_bytes: u64,
+    /// An idle store compacts the revisions that are older than this, if its history exceeds `idle_history_bytes`.
+    pub history_age: Duration,
+    /// The size of the history that is kept at any age.
+    pub idle_history_bytes: u64,
     /// Number of history records removed per batch of background compaction.
     pub trim_step: usize,
     /// Number of history records read per batch for a watch that starts at an old revision.
@@ -83,6 +87,8 @@ impl Default for Options {
             journal_bytes: 2 << 20,
             history_revisions: 50_000,
             history_bytes: 64 << 20,
+            history_age: Duration::from_mins(5),
+            idle_history_bytes: 8 << 20,
             trim_step: 1024,
             replay_step: 256,
             quiet: Duration::from_secs(2),

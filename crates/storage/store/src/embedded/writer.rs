@@ -7,6 +7,7 @@
 
 use super::batch::{CommitBatch, CommitMode, Request};
 use super::checkpointer::{self, DataFileWriter};
+use super::expiry::{HistoryExpiry, Step};
 use super::file::{Directory, store_error};
 use super::recovery;
 use super::schema::State;
@@ -18,8 +19,8 @@ use crate::{Error, Revision};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, timeout};
 
 pub(super) struct Writer {
     shared: Arc<Shared>,
@@ -27,6 +28,7 @@ pub(super) struct Writer {
     write_lock: Arc<WriteLock>,
     requests: mpsc::Receiver<Request>,
     shrinker: Shrinker,
+    history_expiry: HistoryExpiry,
 }
 
 impl Writer {
@@ -36,7 +38,14 @@ impl Writer {
         write_lock: Arc<WriteLock>,
         requests: mpsc::Receiver<Request>,
     ) -> Self {
-        Self { shared, directory, write_lock, requests, shrinker: Shrinker::default() }
+        Self {
+            shared,
+            directory,
+            write_lock,
+            requests,
+            shrinker: Shrinker::default(),
+            history_expiry: HistoryExpiry::default(),
+        }
     }
 
     /// Runs until all senders are dropped and the queue is empty.
@@ -111,7 +120,7 @@ impl Writer {
                 // Not idle yet: a write has happened since the last check.
                 Err(_) if std::mem::take(&mut writer_state.wrote_since_idle_check) => {}
                 Err(_) => {
-                    // An idle store has no timer running.
+                    // An idle store has no timer running, unless its history is large.
                     wait_timeout = Duration::MAX;
                     if self.checkpoint(writer_state).await {
                         // Excess history counts as content until it is trimmed, so check again later.
@@ -119,6 +128,17 @@ impl Writer {
                         if trim_pending {
                             wait_timeout = idle_timeout;
                             continue;
+                        }
+                        match self.next_expiry_step().await {
+                            Step::None => {}
+                            Step::Wait(remaining) => wait_timeout = remaining,
+                            Step::Compact(revision) => {
+                                // Nobody reads the reply. After a failure, the history is found to be large again.
+                                let request = Request::Compact { revision, reply: oneshot::channel().0 };
+                                self.commit_and_reply(writer_state, vec![request]).await;
+                                wait_timeout = idle_timeout;
+                                continue;
+                            }
                         }
                         self.shrink();
                         self.release_memory(writer_state);
@@ -141,6 +161,11 @@ impl Writer {
                 false
             }
         }
+    }
+
+    async fn next_expiry_step(&mut self) -> Step {
+        let Ok(state) = self.shared.read(|snapshot| Ok(snapshot.state)).await else { return Step::None };
+        self.history_expiry.next_step(state, &self.shared.options, Instant::now())
     }
 
     fn shrink(&mut self) {

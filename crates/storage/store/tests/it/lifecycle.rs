@@ -111,6 +111,30 @@ async fn file_shrinks_after_slow_trimming() {
     eventually_true("the data file is replaced", async || old_file.metadata().unwrap().nlink() == 0).await;
 }
 
+#[tokio::test]
+async fn a_deletion_frees_its_space_when_the_history_has_expired() {
+    for (history_age, is_freed) in [(Duration::MAX, false), (Duration::from_millis(50), true)] {
+        let directory = tempfile::tempdir().unwrap();
+        let options = embedded::Options {
+            history_age,
+            idle_history_bytes: 1 << 20,
+            quiet: Duration::from_millis(1),
+            shrink_min_bytes: 1 << 20,
+            ..Default::default()
+        };
+        let store = Embedded::open(directory.path(), options).unwrap();
+        put_all(&store, 0..20, 900_000).await;
+        let before_deletion = store.revision();
+        let range = KeyRange { start: "k/0000001".into(), end: None };
+        store.commit(Txn { conditions: vec![], ops: vec![Op::DeleteRange { range }] }).await.unwrap();
+        if is_freed {
+            eventually_true("the file shrinks", async || store.disk_bytes().unwrap() < 9_000_000).await;
+        }
+        assert_eq!(store.count(&KeyRange::prefix("k/"), None).await, Ok(1));
+        assert_eq!(store.count(&KeyRange::prefix("k/"), Some(before_deletion)).await.is_err(), is_freed);
+    }
+}
+
 mod long {
     use super::*;
 
