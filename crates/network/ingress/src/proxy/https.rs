@@ -4,14 +4,17 @@
 use super::headers::Target;
 use crate::context::Context;
 use crate::error::{Error, text_response};
+use crate::hosts::wildcard_for;
 use crate::listener::Connection;
+use crate::routes::tls_entries;
 use crate::{certificates, stored_routes};
 use bytes::Bytes;
 use controller_runtime::ObjectKey;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use http_body_util::Full;
+use k8s_openapi::api::networking::v1::Ingress;
 
-/// Redirects if the host has a certificate.
+/// Redirects if the host has a certificate. The default is whether `spec.tls` lists the host.
 const REDIRECT_ANNOTATION: &str = "nginx.ingress.kubernetes.io/ssl-redirect";
 /// Redirects in any case, as when a reverse proxy terminates TLS.
 const FORCE_REDIRECT_ANNOTATION: &str = "nginx.ingress.kubernetes.io/force-ssl-redirect";
@@ -88,7 +91,7 @@ pub(super) fn redirect_server_host(context: &Context, target: &Target) -> Option
     redirect(target, context.hosts.server_port(&target.host)?)
 }
 
-/// Redirects a request if the annotations of its Ingress say so.
+/// Redirects a request if its Ingress asks for HTTPS.
 pub(super) async fn redirect_ingress(
     context: &Context,
     ingress: &ObjectKey,
@@ -96,10 +99,10 @@ pub(super) async fn redirect_ingress(
     is_trusted: bool,
 ) -> Option<Response<Full<Bytes>>> {
     let object = context.routes.ingresses.store().get(ingress)?;
-    let annotations = object.metadata.annotations.as_ref()?;
-    let is_set = |key: &str| annotations.get(key).is_some_and(|value| value.eq_ignore_ascii_case("true"));
-    let is_wanted = is_set(FORCE_REDIRECT_ANNOTATION)
-        || (is_set(REDIRECT_ANNOTATION) && certificates::has_tls(context, &ingress.cluster, &target.host).await);
+    let setting = |key: &str| Some(object.metadata.annotations.as_ref()?.get(key)?.eq_ignore_ascii_case("true"));
+    let prefers_https = setting(REDIRECT_ANNOTATION).unwrap_or_else(|| has_tls_entry(&object, &target.host));
+    let is_wanted = setting(FORCE_REDIRECT_ANNOTATION) == Some(true)
+        || (prefers_https && certificates::has_tls(context, &ingress.cluster, &target.host).await);
     // A tenant's own ACME client needs plain HTTP until it has a certificate.
     if !is_wanted || is_challenge(target) {
         return None;
@@ -107,6 +110,14 @@ pub(super) async fn redirect_ingress(
     // Each of this proxy's ports also accepts HTTPS, which need not hold for a reverse proxy.
     let port = if is_trusted { context.public_port } else { target.port().filter(|port| *port != HTTP_PORT) };
     redirect(target, port.unwrap_or(HTTPS_PORT))
+}
+
+/// An entry without hosts covers all hosts of its Ingress.
+fn has_tls_entry(ingress: &Ingress, host: &str) -> bool {
+    tls_entries(ingress).any(|entry| {
+        let hosts = entry.hosts.as_deref().unwrap_or_default();
+        hosts.is_empty() || hosts.iter().any(|listed| listed == host) || hosts.contains(&wildcard_for(host))
+    })
 }
 
 fn redirect(target: &Target, port: u16) -> Option<Response<Full<Bytes>>> {

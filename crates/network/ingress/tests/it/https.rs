@@ -140,7 +140,7 @@ async fn plain_http_serves_challenges_and_redirects_the_servers_names() {
 }
 
 #[tokio::test]
-async fn an_ingress_redirects_only_if_an_annotation_says_so() {
+async fn an_ingress_redirects_if_an_annotation_or_its_tls_entries_say_so() {
     let proxy = start_with_source(Options::default(), &RecordingSource::new()).await;
     proxy.create_service("first", "web", &["node"]).await;
     create_ingress(&proxy, "default", "default.first.test", json!({})).await;
@@ -148,7 +148,22 @@ async fn an_ingress_redirects_only_if_an_annotation_says_so() {
     create_ingress(&proxy, "on", "on.first.test", json!({REDIRECT: "true"})).await;
     create_ingress(&proxy, "no-tls", "*.no-tls.first.test", json!({REDIRECT: "true"})).await;
     create_ingress(&proxy, "forced", "*.forced.first.test", json!({FORCE_REDIRECT: "true"})).await;
+    for (name, tls_host, annotations) in [
+        ("tls", "tls.first.test", json!({})),
+        ("tls-wildcard", "*.first.test", json!({})),
+        ("tls-other", "other.first.test", json!({})),
+        ("tls-off", "tls-off.first.test", json!({REDIRECT: "false"})),
+    ] {
+        let path = json!({"path": "/", "pathType": "Prefix", "backend": backend("web", 80)});
+        let rule = json!({"host": format!("{name}.first.test"), "http": {"paths": [path]}});
+        let spec = json!({"rules": [rule], "tls": [{"hosts": [tls_host]}]});
+        proxy.create::<Ingress>("first", name, json!({"metadata": {"annotations": annotations}, "spec": spec})).await;
+    }
     for (host, path, expected) in [
+        ("tls.first.test", "/", "location: https://tls.first.test/\r\n"),
+        ("tls-wildcard.first.test", "/", "308 Permanent Redirect"),
+        ("tls-other.first.test", "/", "first/node."),
+        ("tls-off.first.test", "/", "first/node."),
         ("default.first.test", "/", "first/node."),
         ("off.first.test", "/", "first/node."),
         ("on.first.test", "/", "308 Permanent Redirect"),
