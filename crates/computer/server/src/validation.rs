@@ -11,6 +11,10 @@ impl Config {
     pub fn validate(&self) -> Result<()> {
         self.log.validate()?;
         self.domain.as_ref().map_or(Ok(()), Domain::validate)?;
+        let admits_anyone = self.gateway.as_ref().is_some_and(|gateway| gateway.sign_in.anyone);
+        if admits_anyone && let Some(domain) = &self.domain {
+            domain.validate_for_strangers(self.ingress.as_ref().and_then(|ingress| ingress.domain.as_deref()))?;
+        }
         self.renting.validate()?;
         self.validate_dependencies()?;
         if let Some(cloud) = &self.cloud {

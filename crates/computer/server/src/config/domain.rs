@@ -2,6 +2,9 @@
 
 use anyhow::{Result, ensure};
 
+/// The top-level domains that are reserved for private use. No browser's block list or public CA knows their names.
+const PRIVATE_SUFFIXES: [&str; 3] = [".internal", ".localhost", ".test"];
+
 /// The domain of a public server.
 #[derive(Clone, Debug)]
 pub struct Domain {
@@ -19,6 +22,18 @@ impl Domain {
         ensure!(
             !is_within(pages, &self.name) && !is_within(&self.name, pages),
             "--pages-domain {pages} overlaps --domain {}; pass a separate domain, or leave the flag out",
+            self.name
+        );
+        Ok(())
+    }
+
+    /// Rejects strangers' pages below the console's domain. `ingress_domain` is the parent of the clusters' host names.
+    pub(crate) fn validate_for_strangers(&self, ingress_domain: Option<&str>) -> Result<()> {
+        let is_private = PRIVATE_SUFFIXES.iter().any(|suffix| self.name.ends_with(suffix));
+        ensure!(
+            is_private || ingress_domain != Some(&self.name),
+            "with --allow-anyone, one stranger's page can put all of {} on the browsers' block lists, including the \
+             console; add --pages-domain with a second registered domain",
             self.name
         );
         Ok(())

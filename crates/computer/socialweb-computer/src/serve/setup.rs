@@ -71,7 +71,7 @@ impl Setup {
         if gateway.admits_nobody() && !config.issuers.has_rules() {
             advice.push("No account can sign in yet. Add --allow-account with your handle.".to_owned());
         }
-        if pages.is_none() && (gateway.sign_in.anyone || !gateway.sign_in.vouched_by.is_empty()) {
+        if pages.is_none() && !gateway.sign_in.vouched_by.is_empty() {
             advice.push(format!(
                 "Accounts that you do not know can publish pages below {0}, and a browser's block list may then flag \
                  all of {0}. Add --pages-domain with a second registered domain.",

@@ -84,6 +84,7 @@ fn the_check_rejects_unusable_names_and_addresses() {
         ("domain = 'a.test'\npages-domain = 'a.test'", "overlaps --domain"),
         ("domain = 'a.test'\npages-domain = 'pages.a.test'", "overlaps --domain"),
         ("domain = 'k8s.a.test'\npages-domain = 'a.test'", "overlaps --domain"),
+        ("domain = 'example.com'\nallow-anyone = true", "add --pages-domain"),
         ("pages-domain = 'a.test'", "keys are missing: domain"),
         ("domain = 'https://a.test'", "without a scheme"),
         ("domain = 'a.test'\ngateway-listen = ':0'", "a port other than 0"),
@@ -93,6 +94,8 @@ fn the_check_rejects_unusable_names_and_addresses() {
     ] {
         assert_error(Directory::with_file(keys).serve(&[]).and_then(|config| config.validate()), expected);
     }
+    let separate = "domain = 'example.com'\npages-domain = 'example.net'\nallow-anyone = true";
+    Directory::with_file(separate).serve(&[]).unwrap().validate().unwrap();
     config("--pages-domain other-k8s.example.test --name ::1 --name *.a.test");
 }
 
@@ -117,14 +120,13 @@ fn the_instructions_name_the_records_the_ports_and_the_url() {
         ("--gateway-listen 10.0.0.1:443", "A (this host's public IPv4 address)"),
         ("--pages-domain pages.test", "*.pages.test A 203.0.113.5"),
         ("--load-balancer-ports 20000-20009", "80, 443, 20000-20009"),
-        ("--allow-anyone", "Add --pages-domain"),
         ("--allow-vouched-by a.test", "Add --pages-domain"),
         ("", "Add --allow-account"),
     ] {
         let text = print(flags, &addresses[..]);
         assert!(text.contains(expected), "{flags}: {text}");
     }
-    assert!(!print("--allow-anyone --pages-domain pages.test", &addresses[..]).contains("Add --"));
+    assert!(!print("--allow-vouched-by a.test --pages-domain pages.test", &addresses[..]).contains("Add --"));
 
     let mut with_name_server = config("--pages-domain pages.test");
     with_name_server.acme_dns_listen = vec!["203.0.113.5:53".parse().unwrap()];
