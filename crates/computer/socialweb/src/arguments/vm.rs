@@ -80,6 +80,9 @@ pub struct VmFlags {
     /// A cloud-config file. It is published permanently, so it must not contain secrets
     #[arg(long, value_name = "FILE")]
     pub(crate) user_data: Option<PathBuf>,
+    /// Publish --user-data without asking
+    #[arg(long, requires = "user_data")]
+    pub(crate) yes: bool,
     /// A file with OpenSSH public keys that may also log in as root
     #[arg(long = "ssh-key", value_name = "FILE")]
     pub(crate) ssh_keys: Vec<PathBuf>,

@@ -26,7 +26,7 @@ use crate::arguments::vm::{
 };
 use crate::output::Format;
 use crate::remote::printable;
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use backend::{Backend, Refused, refused};
 use gateway::Gateway;
 use lifecycle::Lifecycle;
@@ -34,6 +34,7 @@ use openssh::KeyFiles;
 use plan::{Bidders, Plan};
 use rental_client::GuestService;
 use session::Command;
+use std::io::IsTerminal;
 use std::process::ExitCode;
 
 /// The exit code for a request that is invalid or not allowed. Nothing has been rented.
@@ -61,6 +62,18 @@ pub fn exit_code(result: Result<ExitCode>) -> ExitCode {
 /// Prints an error, whose text can come from a gateway or a bidder.
 fn report(error: &anyhow::Error) {
     stdio::note(&format!("error: {}", printable(&format!("{error:#}"))));
+}
+
+/// Asks before user data goes into a public record.
+async fn confirm_publication() -> Result<()> {
+    const EFFECT: &str = "--user-data is published, and copies of it outlast the rental";
+    ensure!(std::io::stdin().is_terminal(), "{EFFECT}; move private files to --secrets, and pass --yes");
+    eprint!("{EFFECT}. Use --secrets for private files. Continue? (y/n) [n]: ");
+    // `Answers` would go on reading, and take the first line that is meant for the VM.
+    let answer = tokio::task::spawn_blocking(|| std::io::stdin().lines().next().transpose()).await??;
+    let is_confirmed = answer.is_some_and(|answer| matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"));
+    ensure!(is_confirmed, "nothing was published; answer `y`, or pass --yes");
+    Ok(())
 }
 
 /// The flags of a command that apply to every backend.
@@ -96,13 +109,11 @@ impl Invocation<'_> {
         let Self { output, quiet, transport, .. } = *self;
         let bidders = resolve_bidders(&vm, &open_backend).await?;
         let plan = Plan::new(&vm, bidders, transport.transport).map_err(refused)?;
-        if vm.user_data.is_some() && !quiet {
-            stdio::note(
-                "warning: --user-data is public, and copies outlast the rental; pass private files with --secrets",
-            );
-        }
         if vm.dry_run {
             return plan.print(output).map(|()| ExitCode::SUCCESS);
+        }
+        if vm.user_data.is_some() && !vm.yes {
+            confirm_publication().await.map_err(refused)?;
         }
         let backend = open_backend().await?;
         let result = Lifecycle::new(&*backend, transport, output, quiet)?.rent(plan, &Command::from(session)).await;

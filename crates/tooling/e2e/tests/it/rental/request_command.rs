@@ -158,7 +158,7 @@ mod long {
         fs::write(home.join("bad.yaml"), "#cloud-config\nruncmd: 5\n")?;
         requests.expect_exit("--user-data bad.yaml", 2, "runcmd must be a list")?;
         fs::write(home.join("good.yaml"), "#cloud-config\nruncmd: [date]\n")?;
-        requests.expect_exit("--user-data good.yaml --dry-run", 0, "copies outlast the rental")?;
+        requests.expect_exit("--user-data good.yaml", 2, "move private files to --secrets, and pass --yes")?;
         fs::write(home.join("bad.json"), r#"[{"path": "relative", "value": "x"}]"#)?;
         requests.expect_exit("--secrets bad.json", 2, "must be absolute")?;
         requests.expect_exit("--tunnel web:80:ngrok", 2, "the transport \"ngrok\" is not supported")?;
