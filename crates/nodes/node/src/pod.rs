@@ -3,6 +3,7 @@
 mod admission;
 mod apps;
 pub(crate) mod claims;
+mod confinement;
 pub(crate) mod context;
 pub(crate) mod disk;
 pub(crate) mod engine;

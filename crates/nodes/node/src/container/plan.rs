@@ -99,7 +99,7 @@ pub(super) fn build_plan(
         image_volumes: image_volumes(spec),
         image_volumes_dir: options.root.join(id).join(IMAGE_VOLUMES_DIR),
         privileged: security.privileged,
-        mask_kernel_paths: !security.privileged && !security.unmasked,
+        mask_kernel_paths: !security.privileged,
         sysctls: validated_sysctls(spec)?,
         process: Process {
             arguments: resolve_arguments(spec, &invocation)?,

@@ -153,8 +153,6 @@ pub struct Security {
     pub no_new_privileges: bool,
     /// Grants all capabilities, makes the kernel's file systems writable and disables path masking.
     pub privileged: bool,
-    /// Paths of `/proc` and `/sys` stay visible (`procMount: Unmasked`).
-    pub unmasked: bool,
     /// The seccomp profile.
     pub seccomp: Seccomp,
 }

@@ -227,8 +227,6 @@ fn pod_uid_cannot_escape_the_cgroup_root() {
 fn privileged_containers_are_unmasked() {
     let default_plan = plan_for(&base_spec());
     assert!(default_plan.mask_kernel_paths && !default_plan.privileged);
-    let unmasked = plan_for(&spec_with(|spec| spec.security.unmasked = true));
-    assert!(!unmasked.mask_kernel_paths && !unmasked.privileged);
     let privileged = plan_for(&spec_with(|spec| spec.security.privileged = true));
     assert!(!privileged.mask_kernel_paths && privileged.privileged);
 }

@@ -267,6 +267,7 @@ async fn build_spec(
 ) -> Result<(ContainerSpec, Invocation), String> {
     let pod = &*job.pod;
     let pod_spec = pod.spec.as_ref().ok_or("the Pod has no spec")?;
+    super::confinement::check(pod_spec, spec).map_err(|error| error.to_string())?;
     let uid = pod.metadata.uid.clone().unwrap_or_default();
     let namespace = pod.metadata.namespace.clone().unwrap_or_default();
     let pod_name = pod.metadata.name.clone().unwrap_or_default();
@@ -405,10 +406,8 @@ fn resolve_security(pod: &Pod, spec: &Container, image: &PreparedImage) -> Resul
         drop_capabilities: names(capabilities.and_then(|settings| settings.drop.as_ref())),
         no_new_privileges: container_level.and_then(|settings| settings.allow_privilege_escalation) == Some(false),
         privileged,
-        unmasked: container_level.and_then(|settings| settings.proc_mount.as_deref()) == Some("Unmasked"),
         seccomp: match profile.map(|profile| profile.type_.as_str()) {
-            // Nodes have no profile files. A container that asks for one must not run unconfined.
-            Some("RuntimeDefault" | "Localhost") if !privileged => Seccomp::RuntimeDefault,
+            Some("RuntimeDefault") if !privileged => Seccomp::RuntimeDefault,
             _ => Seccomp::Unconfined,
         },
     };

@@ -121,9 +121,13 @@ mod long {
     fn a_node_admits_configures_resizes_and_measures_pods() -> Result<()> {
         let env = test_env()?;
         let kubectl = env.cluster("features", &[])?;
-        let applied = kubectl.run_with(&["apply", "-f", "-"], MANIFEST)?;
-        ensure!(applied.errors.contains("\"Localhost\" is not supported"), "no warning: {}", applied.errors);
-        applied.ok()?;
+        kubectl.apply(MANIFEST)?;
+        let overrides = r#"--overrides={"spec": {"hostUsers": false}}"#;
+        let confined = kubectl.run_with(&["run", "confined", "--image=localhost/busybox:1", overrides], "")?;
+        ensure!(confined.errors.contains("false is not supported"), "no warning: {}", confined.errors);
+        let refusal = "--for=jsonpath={.status.containerStatuses[0].state.waiting.reason}=CreateContainerConfigError";
+        kubectl.wait(&["pod/confined"], refusal)?;
+        kubectl.output(&["delete", "pod/confined"])?;
         kubectl.wait(&["pod/resized"], "--for=condition=Ready")?;
         let node = kubectl.output(&["get", "pod/resized", "-o=jsonpath={.spec.nodeName}"])?;
         check_optional_fields(&kubectl)?;

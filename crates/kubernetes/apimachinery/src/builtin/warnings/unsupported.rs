@@ -27,11 +27,12 @@ const fn values(path: &'static str, values: &'static [&'static str], effect: &'s
 }
 
 const NO_SCTP: &str = "nodes carry only TCP and UDP";
+const NO_START: &str = "the Pod will not start";
 const NO_DEVICES: &str = "no devices are allocated";
 
 /// Fields of `PodSpec`.
 pub(super) const POD: &[Unsupported] = &[
-    values("hostUsers", &["false"], "the Pod runs without a user namespace"),
+    values("hostUsers", &["false"], NO_START),
     values("os.name", &["windows"], "nodes run Linux and reject the Pod"),
     field("resourceClaims", NO_DEVICES),
     field("runtimeClassName", "the class's overhead and scheduling apply, but its handler is ignored"),
@@ -49,9 +50,9 @@ pub(super) const POD: &[Unsupported] = &[
 /// Fields that both `PodSpec` and `Container` have.
 pub(super) const POD_OR_CONTAINER: &[Unsupported] = &[
     field("resources.claims", NO_DEVICES),
-    values("securityContext.appArmorProfile.type", &["RuntimeDefault", "Localhost"], "nodes do not use AppArmor"),
+    values("securityContext.appArmorProfile.type", &["RuntimeDefault", "Localhost"], NO_START),
     field("securityContext.seLinuxOptions", "nodes do not use SELinux"),
-    values("securityContext.seccompProfile.type", &["Localhost"], "the RuntimeDefault profile is applied instead"),
+    values("securityContext.seccompProfile.type", &["Localhost"], NO_START),
     field("securityContext.windowsOptions", "nodes run Linux"),
 ];
 
@@ -60,7 +61,8 @@ pub(super) const CONTAINER: &[Unsupported] = &[
     field("lifecycle.postStart|preStop.tcpSocket", "the hook does nothing"),
     values("ports.protocol", &["SCTP"], NO_SCTP),
     values("restartPolicyRules.action", &["RestartAllContainers"], "only this container is restarted"),
-    values("volumeMounts.recursiveReadOnly", &["Enabled", "IfPossible"], "submounts of a hostPath stay writable"),
+    values("volumeMounts.recursiveReadOnly", &["Enabled"], "the container will not start if this mounts a hostPath"),
+    values("volumeMounts.recursiveReadOnly", &["IfPossible"], "submounts of a hostPath stay writable"),
 ];
 
 /// Fields of `ServiceSpec`.

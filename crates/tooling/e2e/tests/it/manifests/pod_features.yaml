@@ -7,7 +7,7 @@ spec:
   hostNetwork: true
   hostAliases: [{ip: 192.0.2.1, hostnames: [aliased]}]
   securityContext:
-    seccompProfile: {type: Localhost, localhostProfile: missing.json}
+    seccompProfile: {type: RuntimeDefault}
   volumes:
     - {name: settings, emptyDir: {}}
     - {name: tools, image: {reference: 'localhost/busybox:1'}}

@@ -82,10 +82,10 @@ fn only_unsupported_values_cause_a_warning() {
     assert_eq!(
         pod(false, "Localhost", "Localhost"),
         [
-            "spec.hostUsers: false is not supported; the Pod runs without a user namespace",
-            "spec.securityContext.appArmorProfile.type: \"Localhost\" is not supported; nodes do not use AppArmor",
+            "spec.hostUsers: false is not supported; the Pod will not start",
+            "spec.securityContext.appArmorProfile.type: \"Localhost\" is not supported; the Pod will not start",
             "spec.initContainers[0].securityContext.seccompProfile.type: \"Localhost\" is not supported; the \
-             RuntimeDefault profile is applied instead",
+             Pod will not start",
         ]
     );
     assert_eq!(
