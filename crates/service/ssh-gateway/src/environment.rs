@@ -8,6 +8,8 @@ const MAX_VARIABLES: usize = 64;
 /// The limit on the total length of the names and values.
 const MAX_BYTES: usize = 8 << 10;
 const MAX_SESSION_NAME_BYTES: usize = 48;
+/// The default of `LC_SESSION` for a file transfer.
+const TRANSFER_SESSION: &str = "files";
 
 /// The variables that have arrived so far.
 #[derive(Default)]
@@ -21,6 +23,8 @@ pub(crate) struct Environment {
 pub(crate) struct Settings {
     /// `LC_SESSION`: the name under which later sessions can reuse the VM.
     pub(crate) session: Option<String>,
+    /// Whether `session` is the default of a file transfer.
+    pub(crate) is_named_by_gateway: bool,
     /// `LC_KEEP_VM`.
     pub(crate) keep: bool,
     /// `LC_VM_NAME`: the public name of the VM.
@@ -33,6 +37,25 @@ pub(crate) struct Settings {
     pub(crate) wants_chat: bool,
     /// The remaining variables.
     pub(crate) forwarded: BTreeMap<String, String>,
+}
+
+impl Settings {
+    /// Whether a variable is set that applies only to a new VM.
+    pub(crate) fn describes_new_vm(&self) -> bool {
+        self.vm_name.is_some() || self.policy.is_some() || !self.policy_args.is_empty()
+    }
+
+    /// Names the VM of a file transfer, so that the files outlast it. Transfers share one VM, unless they describe a new one.
+    pub(crate) fn keep_files(&mut self) {
+        if self.session.is_some() || self.keep {
+            return;
+        }
+        let mut name = TRANSFER_SESSION.to_owned();
+        if self.describes_new_vm() {
+            name = format!("{name}-{}", data_encoding::HEXLOWER.encode(&atproto::random_bytes::<5>()));
+        }
+        (self.session, self.is_named_by_gateway) = (Some(name), true);
+    }
 }
 
 impl Environment {
@@ -66,6 +89,7 @@ impl Environment {
         let mut take = |name: &str| variables.remove(name).filter(|value| !value.is_empty());
         Ok(Settings {
             session: take("LC_SESSION").map(check_session_name).transpose()?,
+            is_named_by_gateway: false,
             keep: take("LC_KEEP_VM").map_or(Ok(false), |value| parse_keep(&value))?,
             vm_name: take("LC_VM_NAME"),
             policy: take("LC_POLICY").map(check_policy).transpose()?,

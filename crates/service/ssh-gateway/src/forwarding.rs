@@ -183,21 +183,17 @@ impl Forwarder {
         targets.insert(name, target.clone());
         let running = (permit, gateway.running_tasks.subscribe(), self.connection.running_sessions.subscribe());
         runtime::spawn(async move {
-            let is_revoked = tokio::select! {
+            tokio::select! {
                 never = lease.keep_alive() => match never {},
-                _ = wait_for_revocation(&gateway, &owner) => true,
-                _ = wait_for_end(&*gateway.vms, lease.rental.clone()) => false,
-                () = tokio::time::sleep(gateway.options.sessions().session_lifetime) => false,
-                () = ended.triggered() => false,
-                () = gateway.shutdown.triggered() => false,
-                () = replicas::wait_for_move(&gateway, &owner) => false,
-            };
-            ended.trigger();
-            if is_revoked {
-                lease.release().await;
-            } else {
-                lease.renew().await;
+                _ = wait_for_revocation(&gateway, &owner) => {}
+                _ = wait_for_end(&*gateway.vms, lease.rental.clone()) => {}
+                () = tokio::time::sleep(gateway.options.sessions().session_lifetime) => {}
+                () = ended.triggered() => {}
+                () = gateway.shutdown.triggered() => {}
+                () = replicas::wait_for_move(&gateway, &owner) => {}
             }
+            ended.trigger();
+            lease.renew().await;
             drop(running);
         });
         Ok(target)

@@ -54,6 +54,17 @@ pub(crate) enum Program {
     Sftp,
 }
 
+impl Program {
+    /// Whether this is the remote end of `sftp`, `scp` or `rsync`.
+    pub(crate) fn copies_files(&self) -> bool {
+        match self {
+            Self::Shell => false,
+            Self::Command(line) => line.starts_with(b"scp ") || line.starts_with(b"rsync --server "),
+            Self::Sftp => true,
+        }
+    }
+}
+
 /// The way in which a program ended.
 pub(crate) enum Exit {
     Code(u32),

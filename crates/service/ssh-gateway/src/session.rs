@@ -30,8 +30,6 @@ pub(crate) enum Abort {
     Disconnected,
     /// The user interrupted the wait for the VM.
     Interrupted,
-    /// The account may no longer rent.
-    Revoked(String),
     Failed(String),
 }
 
@@ -46,7 +44,10 @@ pub(crate) async fn run(
 ) {
     // This is not cancelled when the client leaves, so that each rental that it starts is also released.
     let prepared = async {
-        let (owner, settings) = (identity?, environment.into_settings()?);
+        let (owner, mut settings) = (identity?, environment.into_settings()?);
+        if program.copies_files() {
+            settings.keep_files();
+        }
         gateway.accounts.admit(&owner).await.map_err(|error| error.message)?;
         if replicas::has_moved(gateway, &owner).await {
             return Err(replicas::MOVED.to_owned());
@@ -73,11 +74,6 @@ pub(crate) async fn run(
 
     let mut has_started = false;
     let work = async {
-        if matches!(program, Program::Sftp) && !outlives_session(&settings, true) {
-            client
-                .print("This VM and its files are deleted after the transfer; set LC_SESSION=NAME to keep them")
-                .await;
-        }
         let (rental, guest) = tokio::select! {
             connected = connect(&*gateway.vms, &lease, &settings, client) => connected?,
             () = client.interrupted() => return Err(Abort::Interrupted),
@@ -105,7 +101,7 @@ pub(crate) async fn run(
         result = work => result,
         never = lease.keep_alive() => match never {},
         () = closed.triggered() => Err(Abort::Disconnected),
-        explanation = wait_for_revocation(gateway, owner) => Err(Abort::Revoked(explanation)),
+        explanation = wait_for_revocation(gateway, owner) => Err(Abort::Failed(explanation)),
         () = sleep(lifetime) => Err(Abort::Failed(format!("the session has reached its limit of {}", describe(lifetime)))),
         () = gateway.shutdown.triggered() => Err(Abort::Failed("the gateway is stopping; connect again later".into())),
         () = replicas::wait_for_move(gateway, owner) => Err(Abort::Failed(replicas::MOVED.into())),
@@ -119,7 +115,7 @@ pub(crate) async fn run(
     };
     tracing::info!(%owner, rental = id, "an SSH session ended");
 
-    let must_release = matches!(result, Err(Abort::Revoked(_))) || !outlives_session(&settings, has_started);
+    let must_release = !outlives_session(&settings, has_started);
     let end_lease = async { if must_release { lease.release().await } else { lease.renew().await } };
     tokio::join!(end_lease, finish(client, result, closed));
 }
@@ -167,11 +163,11 @@ fn notices(lease: &Lease, settings: &Settings) -> Vec<String> {
         lines.push("Ignoring LC_ATIRC, which this gateway does not support".to_owned());
     }
     if lease.is_reused {
-        let has_options = settings.vm_name.is_some() || settings.policy.is_some() || !settings.policy_args.is_empty();
+        let has_options = settings.describes_new_vm();
         let remark = if has_options { "; LC_VM_NAME, LC_POLICY and LC_POLICY_ARGS apply only to a new VM" } else { "" };
         lines.push(format!("Reusing VM {name}{remark}"));
     }
-    if settings.keep {
+    if settings.keep || settings.is_named_by_gateway {
         let (duration, session) = (describe(lease.duration), lease.session_name());
         lines.push(format!(
             "Keeping VM {name} for {duration} after this session; return to it with LC_SESSION={session}"
@@ -206,7 +202,7 @@ pub(crate) async fn finish(client: &Client, result: Result<Exit, Abort>, closed:
             Ok(exit) => exit,
             Err(Abort::Disconnected) => return,
             Err(Abort::Interrupted) => Exit::Code(INTERRUPTED_EXIT_CODE),
-            Err(Abort::Revoked(explanation) | Abort::Failed(explanation)) => {
+            Err(Abort::Failed(explanation)) => {
                 let _ = timeout(MESSAGE_TIMEOUT, client.print(&format!("error: {explanation}"))).await;
                 Exit::Code(FAILURE_EXIT_CODE)
             }

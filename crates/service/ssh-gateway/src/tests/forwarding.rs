@@ -54,15 +54,20 @@ async fn scp_and_sftp_copy_files_in_both_directions() {
     let content = "0123456789abcdef".repeat(200_000);
     fs::write(path("original"), &content).unwrap();
     let remote = format!("{USER}@127.0.0.1");
-    let scp = format!("-s -o SetEnv=LC_SESSION=copy original {remote}:{}", path("uploaded").display());
-    outcome(fixture.client("scp").args(scp.split(' ')).spawn().unwrap()).await.expect(0, "", "");
-    fixture.wait_for_phases(&[Ready]).await;
+    let scp = format!("-s original {remote}:{}", path("uploaded").display());
+    outcome(fixture.client("scp").args(scp.split(' ')).spawn().unwrap()).await.expect(
+        0,
+        "",
+        "return to it with LC_SESSION=files",
+    );
+    let legacy = format!("-O original {remote}:{}", path("legacy").display());
+    outcome(fixture.client("scp").args(legacy.split(' ')).spawn().unwrap()).await.expect(0, "", "Reusing VM ssh-files");
 
     fs::write(path("batch"), format!("@get {} downloaded\n", path("uploaded").display())).unwrap();
     let sftp = outcome(fixture.client("sftp").args(["-b", "batch", &remote]).spawn().unwrap()).await;
-    sftp.expect(0, "", "set LC_SESSION=NAME to keep");
+    sftp.expect(0, "", "Reusing VM ssh-files");
     assert!(fs::read_to_string(path("downloaded")).unwrap() == content);
-    fixture.wait_for_phases(&[Ready, Ended]).await;
+    fixture.wait_for_phases(&[Ready]).await;
 }
 
 #[tokio::test]
@@ -97,7 +102,9 @@ async fn a_connection_without_a_session_forwards_to_a_named_vm() {
     assert_eq!(call(&fixture, "socket", "text").await, "TEXT");
 
     *fixture.accounts.refusal.lock() = Some(market::ErrorKind::Forbidden.error("suspended"));
-    fixture.wait_for_phases(&[Ready, Ended]).await;
+    let mut open_stream = UnixStream::connect(fixture.directory.path().join("socket")).await.unwrap();
+    assert_eq!(bounded(open_stream.read(&mut [0])).await.unwrap_or(0), 0, "the refusal ends the connection");
+    fixture.wait_for_phases(&[Ready, Ready]).await;
 }
 
 #[tokio::test]

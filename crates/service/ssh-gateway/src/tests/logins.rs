@@ -50,7 +50,7 @@ async fn other_failures_are_explained_with_exit_code_1() {
 }
 
 #[tokio::test]
-async fn a_refusal_ends_a_session_and_releases_its_vm_but_an_outage_does_not() {
+async fn a_refusal_ends_a_session_but_an_outage_does_not() {
     let fixture = Fixture::start(|options| options.admission_interval = Duration::from_millis(10)).await;
     let mut ssh = fixture.hold("-o SetEnv=LC_SESSION=work").await;
     let _open_input = ssh.stdin.take();
@@ -62,7 +62,8 @@ async fn a_refusal_ends_a_session_and_releases_its_vm_but_an_outage_does_not() {
 
     *fixture.accounts.refusal.lock() = Some(ErrorKind::Forbidden.error("suspended"));
     outcome(ssh).await.expect(1, "", "error: suspended");
-    fixture.wait_for_phases(&[Ended]).await;
+    // The rental service decides whether the account keeps a named VM.
+    fixture.wait_for_phases(&[Ready]).await;
 }
 
 #[tokio::test]
