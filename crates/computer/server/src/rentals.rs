@@ -52,9 +52,21 @@ struct AccountAdmission(apiserver::Accounts);
 #[async_trait]
 impl rental::Admission for AccountAdmission {
     async fn check(&self, owner: &Did) -> rental::Result<()> {
+        self.check_except(owner, None).await
+    }
+
+    /// An owner who has signed out everywhere keeps the VMs and their disks.
+    async fn check_existing(&self, owner: &Did) -> rental::Result<()> {
+        self.check_except(owner, Some(Denial::User)).await
+    }
+}
+
+impl AccountAdmission {
+    async fn check_except(&self, owner: &Did, ignored: Option<Denial>) -> rental::Result<()> {
         let unavailable = |error| ErrorKind::Unavailable.error(error);
         let workspace = self.0.get(owner.as_str()).await.map_err(unavailable)?;
-        let reason = match self.0.denial(owner.as_str()).await.map_err(unavailable)? {
+        let denial = self.0.denial(owner.as_str()).await.map_err(unavailable)?;
+        let reason = match denial.filter(|denial| Some(*denial) != ignored) {
             Some(Denial::User) => "the account's credentials were revoked",
             Some(Denial::Operator) => "the account is suspended",
             Some(Denial::Tombstone) => "the account's DID has been deleted",

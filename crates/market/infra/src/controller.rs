@@ -137,8 +137,10 @@ impl controller_runtime::Key for Key {
 /// The user to whom an account belongs.
 pub(crate) struct Owner {
     pub(crate) did: Did,
-    /// Whether the account is suspended or being deleted.
+    /// Whether the account is suspended, signed out everywhere or being deleted.
     pub(crate) is_suspended: bool,
+    /// Whether the only cause of that is a sign-out everywhere, which releases no VM.
+    pub(crate) is_signed_out: bool,
 }
 
 struct State {
@@ -157,8 +159,10 @@ impl State {
     /// Returns `None` if the account has been deleted, or if its Workspace names no DID.
     fn owner_of(&self, account: &str) -> Option<Owner> {
         let (_, workspace) = self.workspaces.store().indexed(ACCOUNT_INDEX, &ROOT.into(), account).pop()?;
-        let is_suspended = workspace.denial().is_some() || workspace.metadata.deletion_timestamp.is_some();
-        Some(Owner { did: workspace.did()?.parse().ok()?, is_suspended })
+        let is_deleted = workspace.metadata.deletion_timestamp.is_some();
+        let is_suspended = workspace.denial().is_some() || is_deleted;
+        let is_signed_out = workspace.denial() == Some(api::account::Denial::User) && !is_deleted;
+        Some(Owner { did: workspace.did()?.parse().ok()?, is_suspended, is_signed_out })
     }
 
     fn account_of(&self, did: &Did) -> Option<Arc<str>> {

@@ -32,7 +32,7 @@ pub(crate) struct Input<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Permission {
     Rent,
-    /// The gateway is not the record's writer. It keeps the existing VMs, and requests no others.
+    /// The gateway is not the record's writer, or the owner has signed out. It keeps the existing VMs, and requests no others.
     Keep,
     /// The account is suspended or being deleted. Its VMs are released.
     Suspended,

@@ -49,8 +49,11 @@ impl Default for Options {
 /// Decides which accounts may have VMs.
 #[async_trait]
 pub trait Admission: Send + Sync + 'static {
-    /// Runs before each request, and every few seconds while the account has VMs.
-    ///
-    /// An error refuses the request. `Forbidden` also releases the account's VMs.
+    /// Runs before each request. An error refuses the request.
     async fn check(&self, owner: &Did) -> Result<()>;
+
+    /// Runs every few seconds while the account has VMs. `Forbidden` releases them, which deletes their disks.
+    async fn check_existing(&self, owner: &Did) -> Result<()> {
+        self.check(owner).await
+    }
 }

@@ -115,7 +115,9 @@ impl Rentals {
         if self.0.is_suspended.load(Ordering::SeqCst) {
             return Err(ErrorKind::Suspended.error("the operator has suspended renting"));
         }
-        self.check_admission(owner).await?;
+        if let Some(admission) = &self.options().admission {
+            admission.check(owner).await?;
+        }
         let reservation = self.reserve(owner, &request.name)?;
         // A separate task holds the reservation until the writes have ended, even if the caller is cancelled.
         let task = runtime::spawn(async move {
@@ -356,9 +358,9 @@ impl Rentals {
         self.all_stored().into_iter().filter(|stored| stored.owner() == owner).collect()
     }
 
-    pub(crate) async fn check_admission(&self, owner: &Did) -> Result<()> {
+    pub(crate) async fn check_may_keep_vms(&self, owner: &Did) -> Result<()> {
         let Some(admission) = &self.options().admission else { return Ok(()) };
-        admission.check(owner).await
+        admission.check_existing(owner).await
     }
 
     pub(crate) async fn delete(&self, id: &str) -> Result<()> {

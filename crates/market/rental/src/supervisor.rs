@@ -1,4 +1,4 @@
-//! Releases the VMs that have expired or whose owner may no longer rent, and deletes what ended rentals leave behind.
+//! Releases the VMs that have expired or whose owner may no longer have them, and deletes what ended rentals leave behind.
 //!
 //! One task serves all rentals. It has no timer while there are none.
 
@@ -126,7 +126,7 @@ impl Supervisor {
         }
         self.owners_checked_at = Some(Instant::now());
         for owner in all.iter().filter(|stored| stored.is_active()).map(StoredRental::owner).collect::<BTreeSet<_>>() {
-            if let Some(Err(error)) = catch_panic(owner.as_str(), self.rentals.check_admission(owner)).await
+            if let Some(Err(error)) = catch_panic(owner.as_str(), self.rentals.check_may_keep_vms(owner)).await
                 && error.kind == ErrorKind::Forbidden
             {
                 refusals.insert(owner.clone(), error.message);

@@ -174,6 +174,19 @@ impl<C: AccountDirectory + ?Sized> Gateway<C> {
 }
 
 impl Gateway {
+    /// Releases the account's plain VMs, which a sign-out everywhere keeps, and returns their names.
+    pub(crate) async fn release_vms(&self, did: &Did) -> Result<Vec<String>> {
+        let Some(rentals) = self.options.renting.as_ref().and_then(|renting| renting.rentals()) else {
+            return Ok(Vec::new());
+        };
+        let mut names = Vec::new();
+        for rental in rentals.list(did).into_iter().filter(rental::Rental::is_active) {
+            rentals.release(&rental.id).await.map_err(Error::internal)?;
+            names.push(rental.name);
+        }
+        Ok(names)
+    }
+
     /// Returns the `market` field of `getSession`.
     pub(crate) async fn describe_renting(&self, did: &Did) -> Option<Value> {
         if did.is_from_issuer() {

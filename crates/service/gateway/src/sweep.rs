@@ -103,10 +103,14 @@ async fn revoke_removed(gateway: &Gateway, removed: &mut BTreeSet<Did>) -> Resul
             Ok(AccountStatus::Tombstoned) => {
                 isolate(did.as_str(), gateway.revoke_account(&did, Denial::Tombstone)).await
             }
-            Ok(status @ (AccountStatus::Deleted | AccountStatus::TakenDown)) if denial.is_none() => {
+            Ok(status @ (AccountStatus::Deleted | AccountStatus::TakenDown)) => {
                 if previously_removed.contains(&did) {
-                    tracing::warn!(%did, ?status, "revoking an account that its PDS no longer serves");
-                    isolate(did.as_str(), gateway.revoke_account(&did, Denial::User)).await;
+                    if denial.is_none() {
+                        tracing::warn!(%did, ?status, "revoking an account that its PDS no longer serves");
+                        isolate(did.as_str(), gateway.revoke_account(&did, Denial::User)).await;
+                    }
+                    // Nobody else could release them.
+                    isolate(did.as_str(), async { gateway.release_vms(&did).await.map(drop) }).await;
                 }
                 removed.insert(did);
             }

@@ -109,6 +109,7 @@ impl Pass<'_> {
         let rentals: Vec<_> = with_origins.filter(|(origin, _)| origin.uid == self.object.uid()).collect();
         let status = &self.object.status;
         let permission = match &self.owner {
+            Some(owner) if owner.is_signed_out => Permission::Keep,
             Some(owner) if owner.is_suspended => Permission::Suspended,
             Some(_) if status.record.as_ref().is_some_and(|binding| binding.claimed) => Permission::Rent,
             Some(_) if !self.object.kind.has_record() && problem.is_none() => Permission::Rent,

@@ -21,6 +21,8 @@ pub(crate) async fn revoke_all(Call { caller, .. }: Call) -> Result<Value> {
     }
     let mut report = Report::default();
     revoke_in_own_account(&caller, &mut report).await?;
+    // The thief may have the key of any VM, and needs no gateway to use it.
+    report.revoked.extend(gateway.release_vms(did).await?.iter().map(|name| Entry::new("VM", name, None)));
     // A user whom the operator has suspended must not change the accounts of others.
     if gateway.control_plane.denial(did).await? != Some(Denial::Operator) {
         for membership in gateway.sessions.memberships_of(did).await? {

@@ -64,12 +64,11 @@ export function AccountMenu({ session, onSignedOut }: { session: Session; onSign
       description:
         "All browser, command-line and SSH sessions end, and all kubeconfigs are revoked. " +
         "Your workloads, members and tokens stop working until you sign in again. " +
-        "Clusters keep their objects and volumes. " +
-        "Rented VMs are released and their disks are deleted, which cannot be undone.",
+        "Clusters keep their objects and volumes, and rented VMs keep running.",
       fields: () => (
         <Checkbox state={form} name="revokeAll">
-          A session was stolen: also remove all members, and revoke all tokens, links, SSH keys and the webhook,
-          including those that I created in other accounts
+          A session was stolen: also delete all rented VMs, remove all members, and revoke all tokens, links, SSH keys
+          and the webhook, including those that I created in other accounts
         </Checkbox>
       ),
       submitLabel: "Sign out everywhere",

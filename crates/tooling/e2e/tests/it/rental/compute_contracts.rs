@@ -12,6 +12,7 @@ use market_protocol::guest_events::Sender;
 use market_protocol::records::{Accept, Event, Rfp, Vm};
 use serde_json::{Value, json};
 use std::fs;
+use std::time::{Duration, Instant};
 
 const EXAMPLE: &str = include_str!("../../../../../../examples/compute-contract.yaml");
 const CONTRACT: &str = "contract/web";
@@ -91,6 +92,29 @@ impl Fixture {
         until("the deletion of the records", WAIT_TIMEOUT, || Ok(self.contract_records()?.is_empty()))?;
         self.market.teardown()
     }
+}
+
+#[test]
+fn a_sign_out_everywhere_keeps_a_vm_and_the_recovery_from_a_theft_releases_it() -> Result<()> {
+    /// Longer than the interval at which the rental service checks the owners.
+    const OBSERVATION: Duration = Duration::from_secs(7);
+    let fixture = Fixture::start(MarketOptions::simulated(1))?;
+    let Fixture { guests, market, kubectl } = &fixture;
+    kubectl.apply(&manifest("ComputeContract", "web", &json!({})))?;
+    fixture.wait_for(CONTRACT, |status| status["phase"] == "Held")?;
+    let vms = guests.reconcile()?;
+    assert_eq!(vms.len(), 1);
+
+    market.gateway.call(&market.session, "revokeIdentity", &json!({}))?;
+    let signed_out_at = Instant::now();
+    until("the checks of the owner", WAIT_TIMEOUT, || {
+        ensure!(guests.reconcile()? == vms, "the sign-out has released the VM");
+        Ok(signed_out_at.elapsed() > OBSERVATION)
+    })?;
+
+    let report = market.gateway.call(&market.sign_in(&market.tenant.handle)?, "revokeAllAccess", &json!({}))?;
+    assert_eq!(report["revoked"][0]["kind"], "VM", "{report}");
+    fixture.teardown()
 }
 
 #[test]

@@ -22,11 +22,11 @@ fn only_a_named_vm_is_kept_also_after_a_crash_until_a_sign_out_everywhere() -> R
     ensure!(reused.ok()?.trim() == "kept" && env.machines()?.len() == 1);
     ensure!(env.vm("ssh-work")?["expiresAt"].is_string());
 
-    // Signing out everywhere ends a running session, and releases its VM.
+    // The recovery from a stolen session ends a running session, and releases its VM.
     let mut session = ssh.spawn(named, user, "echo; cat", Stdio::piped())?;
     let _open_input = session.stdin.take();
     std::io::Read::read_exact(session.stdout.as_mut().context("stdout is a pipe")?, &mut [0])?;
-    let revoke = atproto::xrpc::Call::procedure("com.publicdomainrelay.temp.cluster.revokeIdentity").json(&json!({}));
+    let revoke = atproto::xrpc::Call::procedure("computer.socialweb.gateway.revokeAllAccess").json(&json!({}));
     output(&env.send_as(&env.cookie, &revoke)?)?;
     let result = finish(session)?;
     ensure!(result.status.code() == Some(1), "{}: {}", result.status, result.errors);
