@@ -153,6 +153,10 @@ fn a_login_does_not_redirect_local_commands_and_an_ambiguous_delete_fails() -> R
     cli.output("cluster delete ci --local")?;
     ensure!(cli.json("cluster list")? == json!([]));
     cli.output(&format!("cluster get ci --gateway {url}"))?;
+
+    cli.output("cluster create only-local")?;
+    gateway.env.run(&["admin", "account", "suspend", "first.test"])?;
+    cli.run("cluster delete only-local")?.expect_error("cannot check whether")?;
     fixture.gateway.env.teardown()
 }
 

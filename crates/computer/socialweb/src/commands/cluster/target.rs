@@ -73,11 +73,7 @@ pub(super) async fn ensure_unambiguous(flags: &RemoteFlags, name: &str) -> Resul
         match Backend::Gateway(Box::new(Session::new(login)?)).find_visible(name).await {
             Ok(None) => {}
             Ok(Some(_)) => bail!("the local server is the default, but {gateway} has a cluster {name:?}; {choice}"),
-            Err(_) if std::io::stdin().is_terminal() => {
-                bail!("cannot check whether {gateway} also has a cluster {name:?}; {choice}")
-            }
-            // A gateway's outage must not break unattended jobs on the local server.
-            Err(_) => eprintln!("warning: cannot check {gateway} for a cluster {name:?}; using the local server"),
+            Err(_) => bail!("cannot check whether {gateway} also has a cluster {name:?}; {choice}"),
         }
     }
     Ok(())
