@@ -27,8 +27,9 @@ pub use monthly_limits::{
 };
 pub(crate) use names::hash;
 pub use names::{
-    ROOT, account_of, cluster_path, is_account_id, is_logical_cluster_name, is_workspace, logical_cluster_name,
-    nested_workspace_name, new_account_id, owning_account, workspace_name, workspace_of, workspace_path,
+    ROOT, account_of, cluster_name_of, cluster_path, is_account_id, is_logical_cluster_name, is_workspace,
+    logical_cluster_name, nested_workspace_name, new_account_id, owning_account, workspace_name, workspace_of,
+    workspace_path,
 };
 pub use usage::{
     ClusterUsage, Month, MonthlyUsage, NodeGroup, NodeUsage, OUTSIDE_CLUSTERS, StorageSize, Traffic, USAGE_PATH,

@@ -18,4 +18,9 @@ impl Cluster {
     pub fn expires_at(&self) -> Option<Timestamp> {
         self.metadata.annotations.as_ref()?.get(EXPIRES_AT_ANNOTATION)?.parse().ok()
     }
+
+    /// Whether the cluster has an expiry or is for tests. The server keeps nothing of it after its deletion.
+    pub fn is_temporary(&self) -> bool {
+        self.expires_at().is_some() || self.test_token().is_some()
+    }
 }

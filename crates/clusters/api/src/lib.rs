@@ -210,6 +210,9 @@ pub struct ClusterStatus {
     /// The public ports of the cluster's LoadBalancer Services.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub load_balancers: Vec<ingress::LoadBalancerPort>,
+    /// The size and the use of each volume.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub volumes: Vec<volumes::VolumeStatus>,
     /// Present while the cluster is asleep or waking.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sleep: Option<sleep::SleepStatus>,

@@ -39,7 +39,7 @@ mod workspaces;
 pub use claims::VolumeFlusher;
 pub use defaults::Defaults;
 pub use hibernation::is_hibernated;
-pub use lifecycle::{ClusterSaver, SaveProgress};
+pub use lifecycle::{ClusterSaver, DeletedClusterKeeper, SaveProgress};
 pub use logs::{ArchivedLog, LogArchive};
 pub use machine_index::MachineIndex;
 pub use options::Options;

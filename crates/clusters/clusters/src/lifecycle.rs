@@ -35,6 +35,13 @@ const POD_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often a deletion checks whether a backup has saved the cluster, until it releases the nodes.
 const SAVE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
+/// Keeps the content of deleted clusters for a restore.
+#[async_trait]
+pub trait DeletedClusterKeeper: Send + Sync {
+    /// Keeps a cluster that has no nodes and is about to be purged, unless it needs no way back. It can be repeated.
+    async fn keep(&self, workspace: &str, cluster: &Cluster) -> Result<(), BoxError>;
+}
+
 pub(crate) struct LifecycleReconciler {
     pub(crate) client: Client,
     pub(crate) clusters: Informer<Cluster>,
@@ -42,6 +49,7 @@ pub(crate) struct LifecycleReconciler {
     pub(crate) accounts: Accounts,
     pub(crate) logical_clusters: Arc<dyn LogicalClusters>,
     pub(crate) saver: Option<Arc<dyn ClusterSaver>>,
+    pub(crate) deleted_keeper: Option<Arc<dyn DeletedClusterKeeper>>,
     pub(crate) options: Arc<Options>,
     pub(crate) defaults: watch::Receiver<Defaults>,
 }
@@ -205,7 +213,8 @@ impl LifecycleReconciler {
         Ok(step)
     }
 
-    /// Lets a backup save the cluster, releases all machines, purges the logical cluster, and then removes the finalizer.
+    /// Lets a backup save the cluster, releases all machines, keeps its content for a restore, purges the logical
+    /// cluster, and then removes the finalizer.
     async fn drain(
         &self,
         workspace: &Client,
@@ -231,6 +240,9 @@ impl LifecycleReconciler {
         }
         if kept == Kept::Data {
             return Ok(Action::After(self.options.observe_interval));
+        }
+        if let Some(keeper) = &self.deleted_keeper {
+            keeper.keep(&key.cluster, &current).await?;
         }
         self.logical_clusters.purge(logical_cluster).await?;
         update_object(workspace, &key.name, uid, |cluster: &mut Cluster| {

@@ -47,6 +47,8 @@ pub struct Clusters {
     pub work_log: Arc<dyn WorkLog>,
     /// Lets a backup save a cluster before its deletion. `None` without continuous backups.
     pub saver: Option<Arc<dyn ClusterSaver>>,
+    /// Keeps deleted clusters for a restore.
+    pub deleted_keeper: Option<Arc<dyn crate::DeletedClusterKeeper>>,
     /// Keep the images and values that ran before a sleep, for the wake.
     pub keepers: Keepers,
     /// The settings that can change while the controllers run.
@@ -112,6 +114,7 @@ impl Clusters {
                     accounts: accounts.clone(),
                     logical_clusters: self.logical_clusters.clone(),
                     saver: self.saver,
+                    deleted_keeper: self.deleted_keeper,
                     options: options.clone(),
                     defaults: defaults.clone(),
                 }),

@@ -8,6 +8,7 @@
 pub mod bucket;
 pub mod certificate_files;
 pub mod dns;
+pub mod full_volumes;
 pub mod headroom;
 pub mod host;
 pub mod issuers;

@@ -36,7 +36,7 @@ impl Phase {
             | "relay-urls" | "replica" | "stun-server" => Some(Self::Process),
             "failover" | "load" => Some(Self::Process),
             "bidders" | "link port" | "replica links" | "suspended-nodes" | "tenant-domains" => Some(Self::Controllers),
-            "relay announcements" => Some(Self::Controllers),
+            "relay announcements" | "volumes" => Some(Self::Controllers),
             "relays" | "server links" => Some(Self::Leader),
             _ => None,
         }

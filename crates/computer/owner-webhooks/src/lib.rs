@@ -6,6 +6,7 @@
 //! This crate is internal.
 
 mod crashes;
+mod full_volumes;
 mod outbox;
 mod sweep;
 
@@ -83,7 +84,7 @@ pub struct Dependencies<'a> {
     pub sweep_interval: Duration,
 }
 
-/// Starts to watch for crashes and lost sign-ins.
+/// Starts to watch for crashes, full volumes and lost sign-ins.
 pub fn start(dependencies: Dependencies<'_>, informers: &Informers, tasks: &mut TaskSet) -> Arc<OwnerWebhooks> {
     let Dependencies { server, vault, ownership, renting, http, sweep_interval } = dependencies;
     let webhooks = Arc::new(OwnerWebhooks {
@@ -95,6 +96,7 @@ pub fn start(dependencies: Dependencies<'_>, informers: &Informers, tasks: &mut 
         shutdown: tasks.shutdown().clone(),
     });
     crashes::watch(&webhooks, informers);
+    full_volumes::watch(&webhooks, informers);
     let sweep = sweep::Sweep {
         webhooks: webhooks.clone(),
         renting,

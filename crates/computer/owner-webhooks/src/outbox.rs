@@ -1,6 +1,7 @@
 //! The notifications of one account: their content, their queue, and the limits on duplicates and on their rate.
 
 use api::account::{LimitState, LimitStatus, Month};
+use api::volumes::VolumeStatus;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use std::collections::VecDeque;
@@ -18,6 +19,7 @@ const MAX_PENDING: usize = 32;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Crash,
+    FullVolume,
     Limit,
     SignIn,
     Test,
@@ -62,6 +64,15 @@ impl Notification {
             "cluster": cluster, "namespace": namespace, "pod": pod, "container": container, "exitCode": exit_code,
         });
         Self::new(Kind::Crash, "crash", &text, details).about((cluster, namespace, workload))
+    }
+
+    pub(super) fn full_volume(cluster: &str, volume: &VolumeStatus) -> Self {
+        let VolumeStatus { namespace, claim, capacity_bytes, used_bytes, .. } = volume;
+        let text = format!("volume {namespace}/{claim} in cluster {cluster}: {}", volume.describe_use());
+        let details = json!({
+            "cluster": cluster, "namespace": namespace, "claim": claim, "used": used_bytes, "limit": capacity_bytes,
+        });
+        Self::new(Kind::FullVolume, "volumeFull", &text, details).about((cluster, namespace, claim, capacity_bytes))
     }
 
     /// Reports that a monthly limit has entered the state `Warning` or `Exhausted`.

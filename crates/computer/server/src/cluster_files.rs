@@ -1,5 +1,6 @@
 //! Deletes a cluster's vault and files together with its objects. The files are its volumes, its retained logs, and the
-//! records of which cached images it may use. The files of an account are those of its registry.
+//! records of which cached images it may use. The files of an account are its registry and its deleted
+//! clusters.
 //!
 //! The objects are stored in an isolated partition of the API server, called a *logical cluster*. During a deletion,
 //! the controller calls `purge` to erase that partition.
@@ -12,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use stored_files::{ClustersDirectory, Inventory};
+use transfers::KeptClusters;
 use vault::clusters::ClusterVaults;
 
 /// A [`LogicalClusters`] wrapper whose `purge` also deletes `clusters/<logical cluster>` in the state directory, and
@@ -21,6 +23,7 @@ pub(super) struct ClusterFileCleanup {
     pub state_dir: PathBuf,
     pub inventory: Inventory,
     pub vaults: ClusterVaults,
+    pub kept: KeptClusters,
 }
 
 #[async_trait]
@@ -35,6 +38,9 @@ impl LogicalClusters for ClusterFileCleanup {
         // Such a name could refer to a directory other than the cluster's own.
         if cluster.is_empty() || cluster.starts_with('.') || cluster.contains('/') {
             return Ok(());
+        }
+        if api::account::is_account_id(cluster) {
+            self.kept.purge_account(cluster).await.map_err(io::Error::other).map_err(cannot_delete_files)?;
         }
         self.inventory.forget_owner(cluster).await.map_err(cannot_delete_files)?;
         let cluster_dir = ClustersDirectory::new(&self.state_dir).path().join(cluster);

@@ -13,6 +13,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use store::Store;
+use stored_files::deleted::DeletedClusters;
 use stored_files::{ClustersDirectory, Inventory};
 
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(900);
@@ -20,6 +21,7 @@ const CLEANUP_INTERVAL: Duration = Duration::from_secs(900);
 struct AccountRegistries {
     accounts: apiserver::Accounts,
     clusters_dir: PathBuf,
+    deleted: DeletedClusters,
     inventory: Inventory,
     objects: apiserver::registry::Registry,
     store: Arc<dyn Store>,
@@ -29,7 +31,10 @@ struct AccountRegistries {
 
 impl AccountRegistries {
     async fn references(&self, registry: &Registry) -> Result<Vec<Reference>, BoxError> {
-        references::find(&self.objects, &*self.store, registry.account(), &self.hosts).await
+        let mut found = references::find(&self.objects, &*self.store, registry.account(), &self.hosts).await?;
+        // A cluster that is deleted meanwhile has its files before it loses its objects.
+        found.extend(references::of_deleted_clusters(&self.deleted, registry.account(), &self.hosts).await?);
+        Ok(found)
     }
 
     async fn clean(&self, registry: &Registry) -> Result<(), BoxError> {
@@ -70,6 +75,7 @@ pub(crate) fn start(core: &Core, hosts: Vec<String>, tasks: &mut TaskSet) -> Arc
     let registries = Arc::new(AccountRegistries {
         accounts: core.api.server.accounts(),
         clusters_dir: ClustersDirectory::new(&core.config.state_dir).path().to_owned(),
+        deleted: DeletedClusters::new(&core.config.state_dir),
         inventory: core.api.inventory.clone(),
         objects: core.api.server.registry(),
         store: core.storage.store.clone(),

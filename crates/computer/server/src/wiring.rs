@@ -307,6 +307,7 @@ impl Core {
         storage.vaults.spawn_controller(&api.client, "gateway", tasks);
         self.transfers.start_backup_schedule(tasks);
         self.transfers.start_cleanup(&self.peers, tasks);
+        self.transfers.start_sweep_of_deleted(tasks);
         self.acme.start_orders(&self.peers, tasks);
         application.finish_startup();
         self.phases.set_started(Phase::Leader, &self.checks, tasks);
@@ -366,6 +367,7 @@ impl Core {
     ) -> Arc<dyn ImageKeeper> {
         let Self { config, api, nodes, .. } = self;
         crate::volume_sizes::start(informers, api.tunnels.clone(), tasks);
+        doctor::full_volumes::register(&self.checks, informers);
         let copier = self.transfers.volume_copier();
         let options = volumes::Options { records: api.inventory.clone(), ..config.volumes.clone() };
         let hosts = self.node_hosts();
@@ -447,6 +449,7 @@ impl Core {
             suspender: Arc::new(suspender),
             work_log: Arc::new(RecordedWork(api.server.registry())),
             saver: self.transfers.cluster_saver(),
+            deleted_keeper: Some(Arc::new(self.transfers.clone())),
             keepers: clusters::Keepers { images: Some(image_keeper), values: Some(Arc::new(value_keeper)) },
             defaults: api.settings.cluster_defaults(),
             options,

@@ -21,8 +21,8 @@ pub(crate) mod webhook;
 pub mod workspace;
 
 pub(crate) use cluster::{
-    ClusterBackupsOptions, ClusterCommand, ClusterOptions, ClusterRestoreOptions, CredentialOptions, ExportOptions,
-    ForkOptions, ImportOptions, KubeconfigOptions, NodeFlags, Setting,
+    ClusterBackupsOptions, ClusterCommand, ClusterOptions, ClusterPurgeOptions, ClusterRestoreOptions,
+    CredentialOptions, ExportOptions, ForkOptions, ImportOptions, KubeconfigOptions, NodeFlags, Setting,
 };
 
 use clap::Subcommand;

@@ -43,6 +43,15 @@ impl gateway::Transfers for Transfers {
         Ok(self.cluster_backups(Requester::Owner, Selection { workspace: Some(&workspace), name: cluster }).await?)
     }
 
+    async fn list_deleted(&self, account: &Account, cluster: Option<&str>) -> Result<Vec<ClusterBackup>> {
+        let workspace = self.account_id(account).await?;
+        Ok(Transfers::list_deleted(self, Selection { workspace: Some(&workspace), name: cluster }).await?)
+    }
+
+    async fn purge_deleted(&self, account: &Account, cluster: &str, backup: Option<&str>) -> Result<Vec<String>> {
+        Ok(Transfers::purge_deleted(self, &self.account_id(account).await?, cluster, backup).await?)
+    }
+
     async fn find_moment(&self, account: &Account, cluster: &str, time: Timestamp) -> Result<ClusterBackup> {
         Ok(self.cluster_at(Requester::Owner, &self.account_id(account).await?, cluster, time).await?)
     }

@@ -15,6 +15,7 @@ mod admission;
 mod archives;
 mod attachments;
 pub mod backups;
+mod deleted;
 mod missing_files;
 mod omissions;
 mod operator;
@@ -25,6 +26,7 @@ mod staging;
 mod volume_copier;
 
 pub use attachments::NodeDisks;
+pub use deleted::KeptClusters;
 
 use crate::backups::{BackupConfig, Backups, DeletionSaver, LastMomentSaver, ReplacementGuard};
 use api::Cluster;
@@ -100,6 +102,7 @@ pub struct Transfers {
     repository: Option<Repository>,
     backups: Option<Arc<Backups>>,
     restores: Arc<restore::Restores>,
+    kept: KeptClusters,
     staging: staging::Staging,
     admission: admission::Admission,
 }
@@ -162,6 +165,7 @@ pub async fn start(config: &Settings<'_>, sources: Sources<'_>, tasks: &mut Task
         repository: backup_target.as_ref().map(|target| target.repository.clone()),
         backups: backup_target.map(|target| Backups::new(target, source, storage.store.clone(), peers)),
         restores,
+        kept: KeptClusters::new(config.state_dir, storage.vault.clone()),
         staging: Default::default(),
         admission: Default::default(),
     };
@@ -291,6 +295,16 @@ impl Transfers {
 
     /// The limits that apply once the files of the cluster `replaced` are gone.
     async fn volume_limits_without(&self, workspace: &str, replaced: Option<&str>) -> Result<Limits, ApiError> {
+        self.volume_limits_after(workspace, replaced, 0).await
+    }
+
+    /// Like [`Self::volume_limits_without`], once `freed_bytes` of the account's other files are gone too.
+    async fn volume_limits_after(
+        &self,
+        workspace: &str,
+        replaced: Option<&str>,
+        freed_bytes: u64,
+    ) -> Result<Limits, ApiError> {
         let mut account_bytes = None;
         if workspace != ROOT {
             let limit = self.registry.account_usage(workspace).await?.limits.volume_bytes;
@@ -298,7 +312,7 @@ impl Transfers {
             clusters.retain(|cluster| Some(cluster.as_str()) != replaced);
             let used = volumes::account_bytes(&self.volume_options.state_dir, workspace, &clusters).await;
             let used = used.map_err(ApiError::internal)?;
-            account_bytes = Some(limit.saturating_sub(used));
+            account_bytes = Some(limit.saturating_sub(used.saturating_sub(freed_bytes)));
         }
         let options = &self.volume_options;
         Ok(Limits { volumes: options.max_cluster_volumes, cluster_bytes: options.max_cluster_bytes, account_bytes })
@@ -313,6 +327,12 @@ impl Transfers {
         let name = cluster.logical_cluster().to_owned();
         let bytes = self.volume_bytes(std::slice::from_ref(&name)).await?;
         self.volume_limits(workspace_of(&name)).await?.check(0, bytes).map_err(api_error)?;
+        self.publish_unchecked(cluster).await
+    }
+
+    /// Like [`Self::publish`], whatever the limits on volumes are.
+    async fn publish_unchecked(&self, cluster: NewCluster) -> Result<Cluster, ApiError> {
+        let name = cluster.logical_cluster().to_owned();
         self.inventory.record_staged(&name).await.map_err(|error| api_error(error.into()))?;
         let published = serde_json::from_value(cluster.publish().await?).map_err(ApiError::internal)?;
         tracing::info!(cluster = name, "created a cluster from a copy");

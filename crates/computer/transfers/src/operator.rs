@@ -7,7 +7,8 @@
 //! | `POST import` | `name`, `stopped`, `defaultSettings` | The archive | `{"cluster": ...}` |
 //! | `GET backup` | `id` | | The archive |
 //! | `GET omissions` | `id` | | `{"omissions": [...]}`, the files that this backup lacks |
-//! | `GET cluster-backups` | `cluster`, `at`, and `workspace` or `all` | | `{"backups": [...]}` |
+//! | `GET cluster-backups` | `cluster`, `at`, `deleted`, and `workspace` or `all` | | `{"backups": [...]}` |
+//! | `POST purge` | `name`, `backup`, `workspace` | | `{"purged": [...]}` |
 //! | `POST restore` | `source`, `sourceWorkspace`, `backup`, `workspace`, `name`, `stopped`, `defaultSettings`, `allowMissingVolumes`, `inPlace` | | `{"cluster": ..., "undoBackup": ...}` |
 //! | `missing-files`, `missing-files/...` | | | See [`crate::missing_files::serve`] |
 //! | `backups`, `backups/...` | | | See [`crate::backups::serve`] |
@@ -71,7 +72,15 @@ impl ConnectHandler for Transfers {
                     return json_response(&json!({"backups": [found.await?]}));
                 }
                 let selection = Selection { workspace, name: info.query("cluster") };
+                if is_set("deleted") {
+                    return json_response(&json!({"backups": self.list_deleted(selection).await?}));
+                }
                 json_response(&json!({"backups": self.cluster_backups(Requester::Operator, selection).await?}))
+            }
+            ("post", "/transfers/purge") => {
+                let workspace = info.query("workspace").unwrap_or(ROOT);
+                let purged = self.purge_deleted(workspace, required("name")?, info.query("backup")).await?;
+                json_response(&json!({"purged": purged}))
             }
             ("post", "/transfers/restore") => {
                 let optional = |name: &str| info.query(name).map(str::to_owned);

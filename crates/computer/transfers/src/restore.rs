@@ -8,6 +8,7 @@
 
 mod access;
 mod catalog;
+mod deleted;
 mod images;
 mod in_place;
 mod moments;
@@ -145,7 +146,7 @@ impl Transfers {
     }
 
     /// Lists the backups of the selected cluster, newest first. Without a name, lists the newest one of each cluster.
-    pub(super) async fn cluster_backups(
+    async fn scheduled_backups(
         &self,
         requester: Requester,
         selection: Selection<'_>,
@@ -168,6 +169,9 @@ impl Transfers {
 
     pub(super) async fn restore(&self, restore: Restore) -> Result<Cluster, ApiError> {
         let Restore { requester, source_workspace, workspace, request, .. } = &restore;
+        if let Some(kept) = self.find_deleted(*requester, source_workspace, request).await? {
+            return self.restore_deleted(kept, restore, false).await;
+        }
         let repository = self.require_repository()?.clone();
         let source = self.find_source(*requester, source_workspace, request).await?;
         let destination = restore.destination();

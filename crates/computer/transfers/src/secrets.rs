@@ -40,18 +40,36 @@ pub(super) fn import(
     runtime: &Handle,
 ) -> Result<Option<Record>, ApiError> {
     let mut count = 0;
-    while let Some(Record::Entry(entry)) = &record {
-        let path = str::from_utf8(&entry.key).ok().and_then(|key| key.strip_prefix(KEY_PREFIX));
-        let path = path.ok_or(Error::Damaged("a record is out of place")).map_err(api_error)?;
+    while let Some(secret @ Record::Entry(_)) = &record {
+        let (path, history) = parse(secret)?;
         count += 1;
         if count > MAX_SECRETS {
             return Err(redacted_api_error(clusters::Error::TooManySecrets));
         }
-        runtime.block_on(vaults.import(cluster, path, &entry.value)).map_err(|error| match error {
+        runtime.block_on(vaults.import(cluster, path, history)).map_err(|error| match error {
             clusters::Error::Vault(_) | clusters::Error::QuotaExceeded { .. } => redacted_api_error(error),
             _ => ApiError::bad_request(format!("the archive's vault is invalid: {error}")),
         })?;
         record = reader.next_record().map_err(api_error)?;
     }
     Ok(record)
+}
+
+/// Stores the records of [`export`], which only this server may have written.
+pub(super) async fn restore(vaults: &ClusterVaults, cluster: &str, records: Vec<Record>) -> Result<(), ApiError> {
+    for record in &records {
+        let (path, history) = parse(record)?;
+        vaults.import(cluster, path, history).await.map_err(redacted_api_error)?;
+    }
+    Ok(())
+}
+
+/// Returns the path and the history of the secret in a record.
+fn parse(record: &Record) -> Result<(&str, &[u8]), ApiError> {
+    if let Record::Entry(entry) = record
+        && let Some(path) = str::from_utf8(&entry.key).ok().and_then(|key| key.strip_prefix(KEY_PREFIX))
+    {
+        return Ok((path, &entry.value));
+    }
+    Err(api_error(Error::Damaged("a record is out of place")))
 }

@@ -69,7 +69,7 @@ pub enum KeepError {
     /// The images do not fit.
     #[error(
         "The images of the Pods exceed the account's storage limit by {excess_mib} MiB. Delete a volume or an image, \
-         or use smaller images"
+         run `cluster purge`, or use smaller images"
     )]
     StorageLimit {
         /// The space that is missing.

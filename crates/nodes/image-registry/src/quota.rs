@@ -32,7 +32,8 @@ impl Storage {
         }
         Err(ErrorKind::LimitExceeded.with(format!(
             "the push exceeds the account's storage limit of {} MiB, because images and volumes would use at least {} \
-             MiB; delete some with `socialweb registry remove`, or ask the operator to raise the limit",
+             MiB; delete some with `socialweb registry remove`, erase a deleted cluster with `socialweb cluster purge`, \
+             or ask the operator to raise the limit",
             self.limit_bytes >> 20,
             needed_bytes.div_ceil(1 << 20),
         )))

@@ -22,13 +22,18 @@ const MAX_NAME_BYTES: usize = 512;
 
 /// Returns the names of an object's images that start with one of `hosts`, without that host.
 pub fn image_names(object: &Value, hosts: &[String]) -> Vec<String> {
+    all_image_names(object).into_iter().filter_map(|reference| own_image_name(reference, hosts)).collect()
+}
+
+/// Returns the names of an object's images, as it states them.
+pub fn all_image_names(object: &Value) -> Vec<&str> {
     let mut images = Vec::new();
     for spec in POD_SPECS.iter().filter_map(|pointer| object.pointer(pointer)) {
         let items = |field: &'static str| spec[field].as_array().into_iter().flatten();
         let containers = ["containers", "initContainers", "ephemeralContainers"].into_iter().flat_map(items);
         let volumes = items("volumes").map(|volume| &volume["image"]["reference"]);
         let references = containers.map(|container| &container["image"]).chain(volumes).filter_map(Value::as_str);
-        images.extend(references.filter_map(|reference| own_image_name(reference, hosts)));
+        images.extend(references);
     }
     images
 }

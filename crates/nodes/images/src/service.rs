@@ -45,7 +45,7 @@ const IMPORTED_HINT: &str = "`imagePullPolicy: Always`, the default for :latest,
 const PULL_SECRET_HINT: &str =
     "it cannot mount the host's images, so it needs an image pull secret with a registry token";
 const STORAGE_LIMIT_HINT: &str = "the account's storage limit has no room for it either; delete a volume or an image, \
-                                  or add an image pull secret with a registry token";
+                                  run `cluster purge`, or add an image pull secret with a registry token";
 
 /// The [`NodeService`] for [`oci::protocol::SERVICE`].
 pub struct ImageService {

@@ -7,12 +7,14 @@
 
 use crate::files::ImageFiles;
 use crate::{Options, suspended_nodes, transfer_charge};
-use api::account::{ROOT, Resources, WorkspaceIndex, account_of};
+use api::account::{ROOT, Resources, WorkspaceIndex, account_of, cluster_name_of, workspace_of};
 use api::{Cluster, Workspace};
 use controller_runtime::{Informers, ObjectKey, Store};
 use image_registry::Registry;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use stored_files::deleted::DeletedClusters;
 use stored_files::{Charge, ClustersDirectory, KEPT_IMAGES_DIRECTORY, Kind, Owner};
 use tokio::sync::watch;
 
@@ -52,6 +54,21 @@ impl Accounts {
     pub(crate) fn limit(&self, account: &str) -> Option<u64> {
         let (_, workspace) = self.workspaces.indexed(ACCOUNT_INDEX, &ROOT.into(), account).pop()?;
         Some(workspace.limits(*self.default_limits.borrow()).volume_bytes)
+    }
+
+    /// Returns the `Cluster` with this ID.
+    pub(crate) fn cluster(&self, logical_cluster: &str) -> Option<Arc<Cluster>> {
+        let workspace = workspace_of(logical_cluster);
+        let candidates = match cluster_name_of(logical_cluster) {
+            Some(name) => Vec::from_iter(self.clusters.get(&ObjectKey::new(workspace, "", name))),
+            None => self.clusters.in_cluster(workspace),
+        };
+        candidates.into_iter().find(|cluster| cluster.status.logical_cluster.as_deref() == Some(logical_cluster))
+    }
+
+    /// Puts the result of a write into the cache.
+    pub(crate) fn observe(&self, workspace: &Arc<str>, cluster: &Cluster) {
+        self.clusters.observe(workspace, cluster);
     }
 
     /// Returns the IDs of the account's clusters.
@@ -127,7 +144,7 @@ pub fn image_overflow_directory(state_dir: &Path) -> PathBuf {
 }
 
 /// Returns all storage that counts toward an account's limit: the [`charged_bytes`] of its clusters, its registry, its
-/// images outside the host's cache, and the temporary files of its export or import.
+/// deleted clusters, its images outside the host's cache, and the temporary files of its export or import.
 pub async fn account_bytes(state_dir: &Path, account: &str, clusters: &[String]) -> io::Result<u64> {
     let directory = state_dir.to_owned();
     let account = account.to_owned();
@@ -138,7 +155,8 @@ pub async fn account_bytes(state_dir: &Path, account: &str, clusters: &[String])
 fn bytes_outside_clusters(state_dir: &Path, account: &str) -> io::Result<u64> {
     let stored_bytes = owner_bytes(state_dir, Owner::Account, account)?;
     let image_bytes = directory_bytes(&image_overflow_directory(state_dir).join(account))?;
-    Ok(stored_bytes + image_bytes + transfer_charge::charged_bytes(state_dir, account)?)
+    let deleted_bytes = DeletedClusters::new(state_dir).charged_bytes(account)?;
+    Ok(stored_bytes + image_bytes + deleted_bytes + transfer_charge::charged_bytes(state_dir, account)?)
 }
 
 /// Whether anything but volumes counts toward an account's limit. No watch reports when that space becomes free.

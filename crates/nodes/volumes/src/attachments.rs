@@ -7,7 +7,9 @@ use crate::Options;
 use crate::controller::patch_claim_status;
 use crate::files::ImageFiles;
 use crate::objects::{self, RESIZE_PENDING, name, quantity};
+use crate::plan::growth::Report;
 use crate::snapshots::objects::is_snapshot_handle;
+use crate::usage::PendingReports;
 use api_values::status::ApiError;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -34,6 +36,7 @@ pub(crate) struct Attachments {
     pub options: Options,
     /// By account.
     pub lookups: KeyedSemaphore<String>,
+    pub reports: Arc<PendingReports>,
 }
 
 #[async_trait]
@@ -62,10 +65,17 @@ impl NodeService for Attachments {
                 json!(Attachment { address: address.map_err(disk_error)?, bytes })
             }
             Request::Detach { .. } => json!(self.attacher.detach(&node.machine, &path).await.map_err(disk_error)?),
-            Request::ReportSize { bytes, .. } => {
+            Request::ReportSize { bytes, usage, .. } => {
                 let size = files.run_blocking(handle, ImageFiles::size_bytes).await.map_err(to_api_error)?;
                 if bytes == size {
                     self.finish_resize(node, handle, bytes).await?;
+                }
+                // The report that precedes a detachment can arrive after the Pod is gone.
+                if let Some(usage) = usage
+                    && self.reports.admit(&node.cluster)
+                    && self.authorize(node, handle).await.is_ok()
+                {
+                    self.reports.add(&node.cluster, handle, Report { bytes, usage });
                 }
                 json!(size)
             }

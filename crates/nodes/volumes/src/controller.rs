@@ -17,6 +17,7 @@ use crate::snapshots::objects::{
     Content, UPSTREAM_CONTENT_FINALIZER, VolumeSnapshot, error_status, is_snapshot_handle,
 };
 use crate::suspended_nodes::SuspendedClusters;
+use crate::usage::PendingReports;
 use api::Cluster;
 use api::account::{account_of, is_account_id};
 use async_trait::async_trait;
@@ -36,7 +37,7 @@ use std::time::Duration;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// How often a cluster is planned again while it waits for a change that no watch reports: the end of its account's
-/// [other charges](has_other_charges), or the return of a missing image.
+/// [other charges](has_other_charges), free space on the host's disk, or the return of a missing image.
 const STORAGE_POLL_INTERVAL: Duration = Duration::from_secs(30);
 const MISSING_MESSAGE: &str = "The host has no image with the volumeHandle of this claim's volume. Ask the operator to run \
                                `doctor`, or restore the cluster from a backup.";
@@ -77,6 +78,7 @@ pub(crate) struct Provisioner {
     pub copies: Queue<ObjectKey>,
     pub limits: StorageLimits,
     pub suspended_clusters: SuspendedClusters,
+    pub reports: Arc<PendingReports>,
     pub accounts: Accounts,
     pub hibernation: Hibernation,
     pub events: EventRecorder,
@@ -151,15 +153,15 @@ impl Provisioner {
             tracing::warn!(%cluster, %error, "cannot record the images of volumes");
             action = Action::After(RETRY_INTERVAL);
         }
-        for step in steps {
+        for step in &steps {
             // The change would make the saved memory unusable. The request wakes the cluster.
             if matches!(step, Step::Expand { .. }) && self.suspended_clusters.contains(cluster) {
                 continue;
             }
-            let Err(error) = self.execute(&client, &files, &step).await else { continue };
+            let Err(error) = self.execute(&client, &files, step).await else { continue };
             action = Action::After(RETRY_INTERVAL);
             let message = runtime::error_chain(&*error);
-            match step {
+            match *step {
                 Step::Provision { claim, .. } | Step::Reserve { owner: Owner::Claim(claim), .. } => {
                     self.events.warning(cluster, claim, PROVISIONING_FAILED, message)
                 }
@@ -176,6 +178,14 @@ impl Provisioner {
                     self.events.warning(cluster, volume, "VolumeFailedDelete", message)
                 }
                 _ => tracing::warn!(%cluster, error = message, "cannot update a volume"),
+            }
+        }
+        match self.track_usage(&client, &inventory, &steps).await {
+            Ok(true) if matches!(action, Action::Done) => action = Action::After(STORAGE_POLL_INTERVAL),
+            Ok(_) => {}
+            Err(error) => {
+                tracing::debug!(%cluster, error = runtime::error_chain(&*error), "cannot record the use of volumes");
+                action = Action::After(RETRY_INTERVAL);
             }
         }
         Ok(action)

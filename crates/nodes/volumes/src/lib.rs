@@ -19,6 +19,7 @@ pub mod snapshots;
 mod stored_messages;
 pub mod suspended_nodes;
 mod transfer_charge;
+mod usage;
 
 pub use accounts::{account_bytes, charged_bytes, image_overflow_directory};
 pub use copies::VolumeCopier;

@@ -7,6 +7,7 @@
 mod contents;
 #[cfg(test)]
 mod copy_tests;
+pub(crate) mod growth;
 mod sources;
 #[cfg(test)]
 mod tests;
@@ -275,7 +276,8 @@ impl Usage {
             let [requested, limit, used] = [bytes, limit, used_elsewhere + self.bytes].map(quantity);
             format!(
                 "{requested} more would exceed the account's volume limit of {limit} ({used} in use across its clusters \
-                 and its registry); delete a volume or an image, or ask the operator to raise the limit"
+                 and its registry); delete a volume or an image, erase a deleted cluster with `cluster purge`, or ask the \
+                 operator to raise the limit"
             )
         } else if self.bytes.saturating_add(bytes) > inventory.max_bytes {
             let [requested, limit, used] = [bytes, inventory.max_bytes, self.bytes].map(quantity);

@@ -12,6 +12,7 @@ use crate::disk_pressure;
 use crate::snapshots::binder;
 use crate::snapshots::objects::{Content, VolumeSnapshot};
 use crate::suspended_nodes::SuspendedClusters;
+use crate::usage::PendingReports;
 use api::account::{Resources, is_account_id};
 use api::{Cluster, Workspace};
 use compute_api::{DiskAttacher, NodeService};
@@ -75,6 +76,9 @@ pub fn start(
     let contents = informers.of::<Content>();
     let controller = Controller::new("volume-provisioner", ControllerOptions::default());
     let queue = controller.queue().clone();
+    let reports = Arc::new(PendingReports::new(queue.clone()));
+    let handler_reports = reports.clone();
+    informers.of::<Cluster>().store().on_change(move |change| handler_reports.forget_deleted(change));
     let copies = copies::start(client, informers, copier, queue, events.clone(), options.clone(), tasks);
     let provisioner = Provisioner {
         client: client.clone(),
@@ -85,6 +89,7 @@ pub fn start(
         copies,
         limits: limits.clone(),
         suspended_clusters: suspended_clusters.clone(),
+        reports: reports.clone(),
         accounts: accounts.clone(),
         hibernation: informers.hibernation().clone(),
         events: events.clone(),
@@ -126,7 +131,7 @@ pub fn start(
         .spawn(tasks, Arc::new(provisioner));
     let (claims, volumes) = (claims.store().clone(), volumes.store().clone());
     let lookups = runtime::KeyedSemaphore::new(crate::attachments::MAX_LOOKUPS_PER_ACCOUNT);
-    Arc::new(Attachments { client: client.clone(), claims, volumes, attacher, events, options, lookups })
+    Arc::new(Attachments { client: client.clone(), claims, volumes, attacher, events, options, lookups, reports })
 }
 
 /// Enqueues every account that has a PVC when the default limits change, because a PVC may be waiting for capacity.

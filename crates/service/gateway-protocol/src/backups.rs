@@ -35,6 +35,9 @@ pub struct ClusterBackup {
     /// The newest periods since `continuous_since` whose states cannot be restored, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub gaps: Vec<BackupGap>,
+    /// Present if this is the last state of a deleted cluster, which the server keeps on its disk until about this time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kept_until: Option<Timestamp>,
 }
 
 /// A period whose states a continuous backup lacks.

@@ -1,4 +1,5 @@
-//! The methods that list the scheduled backups of an account's clusters, and restore a cluster from one.
+//! The methods that list the scheduled backups of an account's clusters, restore a cluster from one, and purge a
+//! deleted cluster.
 
 use crate::cluster::ClusterName;
 use crate::methods::Call;
@@ -34,15 +35,30 @@ pub(crate) async fn list(Call { caller, input }: Call) -> Result<Value> {
     struct List {
         cluster: Option<ClusterName>,
         at: Option<Timestamp>,
+        #[serde(default)]
+        deleted: bool,
     }
-    let List { cluster, at } = input.parse()?;
+    let List { cluster, at, deleted } = input.parse()?;
     let transfers = transfers(&caller.gateway)?;
     let backups = match (cluster.as_deref(), at) {
+        (cluster, None) if deleted => transfers.list_deleted(&caller.account, cluster).await?,
         (cluster, None) => transfers.list_backups(&caller.account, cluster).await?,
         (Some(cluster), Some(time)) => vec![transfers.find_moment(&caller.account, cluster, time).await?],
         (None, Some(_)) => return Err(ErrorKind::InvalidRequest.with("`at` needs `cluster`")),
     };
     Ok(json!({"backups": backups}))
+}
+
+/// `purgeCluster`.
+pub(crate) async fn purge(Call { caller, input }: Call) -> Result<Value> {
+    #[derive(Deserialize)]
+    struct Purge {
+        name: ClusterName,
+        backup: Option<String>,
+    }
+    let Purge { name, backup } = input.parse()?;
+    let purged = transfers(&caller.gateway)?.purge_deleted(&caller.account, &name, backup.as_deref()).await?;
+    Ok(json!({"purged": purged}))
 }
 
 /// `restoreCluster`.

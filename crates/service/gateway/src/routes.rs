@@ -145,6 +145,7 @@ pub static ROUTES: &[Route] = &[
     Route::new(Method::POST, "/xrpc/computer.socialweb.gateway.importCluster", Handler::Import),
     xrpc!(GET, "computer.socialweb.gateway.listBackups", Full, backups::list),
     xrpc!(POST, "computer.socialweb.gateway.restoreCluster", Full, backups::restore),
+    xrpc!(POST, "computer.socialweb.gateway.purgeCluster", Full, backups::purge),
     xrpc!(POST, "computer.socialweb.gateway.getWorkspaceKubeconfig", Full, kubeconfigs::issue_for_workspace),
     xrpc!(GET, "computer.socialweb.gateway.getNodeHistory", Cleanup, clusters::node_history),
     xrpc!(GET, "computer.socialweb.gateway.getRequests", Full, requests::get),

@@ -76,6 +76,12 @@ pub trait Transfers: Send + Sync + 'static {
     /// the newest backup of each cluster, by name.
     async fn list_backups(&self, account: &Account, cluster: Option<&str>) -> Result<Vec<ClusterBackup>>;
 
+    /// Lists the account's deleted clusters that the server keeps, or those with the name `cluster`, newest first.
+    async fn list_deleted(&self, account: &Account, cluster: Option<&str>) -> Result<Vec<ClusterBackup>>;
+
+    /// Erases the account's deleted clusters with this name, or only the one with the ID `backup`. Returns their IDs.
+    async fn purge_deleted(&self, account: &Account, cluster: &str, backup: Option<&str>) -> Result<Vec<String>>;
+
     /// Returns the last moment of the continuous backup that has one of the account's clusters and no write after `time`.
     async fn find_moment(&self, account: &Account, cluster: &str, time: jiff::Timestamp) -> Result<ClusterBackup>;
 

@@ -89,7 +89,7 @@ impl Limits {
         } else if let Some(left) = self.account_bytes.filter(|left| bytes > *left) {
             format!(
                 "the volumes need at least {needed} MiB, but the account's volume limit leaves {} MiB; delete a volume, \
-                 or ask the operator to raise the limit",
+                 erase a deleted cluster with `cluster purge`, or ask the operator to raise the limit",
                 left >> 20
             )
         } else if bytes > self.cluster_bytes {

@@ -172,10 +172,14 @@ impl Volumes {
             tokio::time::sleep(SYNC_INTERVAL).await;
             round += 1;
             let is_requested = self.is_size_check_requested.swap(false, Ordering::Relaxed);
-            if !is_requested && !round.is_multiple_of(SYNCS_PER_SIZE_CHECK) {
-                continue;
+            let checks_sizes = is_requested || round.is_multiple_of(SYNCS_PER_SIZE_CHECK);
+            let mut handles = Vec::new();
+            for (handle, volume) in self.by_handle.lock().iter() {
+                let mount = volume.mount.try_lock().ok().and_then(|mount| mount.clone());
+                if checks_sizes || mount.is_some_and(|mounted| mounted.has_new_usage()) {
+                    handles.push(handle.clone());
+                }
             }
-            let handles: Vec<String> = self.by_handle.lock().keys().cloned().collect();
             for handle in handles {
                 self.sync(&handle).await;
             }
@@ -234,7 +238,8 @@ impl Volumes {
 
     /// Reports the size that the node uses, and returns the size of the volume.
     async fn report_size(&self, handle: &str, mounted: &MountedVolume) -> Result<u64, ClientError> {
-        self.call(&Request::ReportSize { handle: handle.to_owned(), bytes: mounted.size_bytes() }).await
+        let usage = Some(mounted.usage_to_report());
+        self.call(&Request::ReportSize { handle: handle.to_owned(), bytes: mounted.size_bytes(), usage }).await
     }
 
     async fn call<T: DeserializeOwned>(&self, request: &Request) -> Result<T, ClientError> {

@@ -80,6 +80,14 @@ pub fn logical_cluster_name(account: Option<&str>, name: &str, uid: &str) -> Str
     name.chars().take(MAX_LOGICAL_NAME.saturating_sub(suffix.len())).chain(suffix.chars()).collect()
 }
 
+/// Returns the name of the Cluster that has this logical cluster, unless that name may have been shortened.
+pub fn cluster_name_of(logical_cluster: &str) -> Option<&str> {
+    let workspace = workspace_of(logical_cluster);
+    let workspace_length = if workspace == ROOT { 0 } else { workspace.len() + 1 };
+    let length = logical_cluster.len().checked_sub(workspace_length + INSTANCE_DIGITS + 1)?;
+    logical_cluster.get(..length).filter(|_| logical_cluster.len() < MAX_LOGICAL_NAME)
+}
+
 /// Whether `name` has the form that [`logical_cluster_name`] returns, on this server or on another one.
 pub fn is_logical_cluster_name(name: &str) -> bool {
     let without_account = name.rsplit_once('-').filter(|(_, last)| is_account_id(last)).map_or(name, |(rest, _)| rest);
@@ -140,6 +148,7 @@ mod tests {
             for workspace in [ROOT, &account, &nested] {
                 let logical = logical_cluster_name(Some(workspace).filter(|name| *name != ROOT), name, "uid");
                 assert_eq!((workspace_of(&logical), account_of(&logical)), (workspace, owning_account(workspace)));
+                assert!(cluster_name_of(&logical).map_or(logical.len() == MAX_LOGICAL_NAME, |found| found == name));
                 assert!(logical.len() <= MAX_LOGICAL_NAME && !is_workspace(&logical), "{logical}");
             }
         }

@@ -26,6 +26,7 @@ async fn a_teardown_is_refused_only_if_the_node_could_expire_during_its_flush() 
             accounts: Accounts::new(&informers, Defaults::fixed(&options)),
             logical_clusters: Arc::new(UnreachableHost),
             saver: None,
+            deleted_keeper: None,
             defaults: Defaults::fixed(&options),
             options: Arc::new(options),
         };

@@ -142,6 +142,7 @@ impl Api {
             state_dir: state_dir.clone(),
             inventory: inventory.clone(),
             vaults,
+            kept: transfers::KeptClusters::new(state_dir, storage.vault.clone()),
         });
         Ok(Self {
             server,

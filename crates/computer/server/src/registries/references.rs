@@ -9,6 +9,7 @@ use runtime::BoxError;
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 use store::{KeyRange, RangeOptions, Store};
+use stored_files::deleted::DeletedClusters;
 
 const PAGE_SIZE: Option<NonZeroUsize> = NonZeroUsize::new(16);
 const MAX_REFERENCES: usize = 20_000;
@@ -45,6 +46,29 @@ pub(super) async fn find(
         }
     }
     Ok(users.into_iter().filter_map(|(image, user)| Reference::parse(&image, user)).collect())
+}
+
+/// Like [`find`], for the deleted clusters that can still be restored.
+pub(super) async fn of_deleted_clusters(
+    deleted: &DeletedClusters,
+    account: &str,
+    hosts: &[String],
+) -> Result<Vec<Reference>, BoxError> {
+    let (deleted, account, hosts) = (deleted.clone(), account.to_owned(), hosts.to_vec());
+    let read = move || {
+        let mut users = BTreeMap::new();
+        for files in deleted.list(Some(&account))? {
+            let user = format!("the deleted cluster {} (until `cluster purge`)", files.logical_cluster());
+            for image in files.container_images()?.iter().filter_map(|image| own_image_name(image, &hosts)) {
+                users.insert(image, user.clone());
+            }
+            if users.len() > MAX_REFERENCES {
+                return Err(format!("the account's deleted clusters name more than {MAX_REFERENCES} images").into());
+            }
+        }
+        Ok(users.into_iter().filter_map(|(image, user)| Reference::parse(&image, user)).collect())
+    };
+    runtime::spawn_blocking(read).await?
 }
 
 /// Returns the name of a stored object, and the names of its images without their host.

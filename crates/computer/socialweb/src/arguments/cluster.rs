@@ -151,7 +151,24 @@ pub(crate) enum ClusterCommand {
         /// Do not wait for the deletion to finish
         #[arg(long, help_heading = "Waiting")]
         no_wait: bool,
+        /// Erase the data at once. By default, a cluster with volumes can be restored for seven days
+        #[arg(long, conflicts_with = "no_wait", help_heading = "Deletion")]
+        purge: bool,
     },
+    /// Erase a deleted cluster that the server keeps for a restore, which frees its storage
+    Purge(ClusterPurgeOptions),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct ClusterPurgeOptions {
+    /// The name of the deleted cluster. An existing cluster with this name is not affected
+    pub(crate) name: String,
+    /// Erase only this one of `cluster backups NAME` [default: all deleted clusters with the name]
+    #[arg(long, value_name = "ID")]
+    pub(crate) backup: Option<String>,
+    /// Erase a cluster of this account, given as a DID or handle
+    #[arg(long, value_parser = AtIdentifier::from_input, help_heading = "Operator")]
+    pub(crate) account: Option<AtIdentifier>,
 }
 
 #[derive(Args, Debug)]

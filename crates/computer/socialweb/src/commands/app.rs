@@ -14,6 +14,7 @@ use crate::paths::Paths;
 use crate::program::PROGRAM;
 use crate::remote::{gateway_nsid, printable};
 use anyhow::{Result, ensure};
+use api::volumes::VolumeStatus;
 use atproto::xrpc::Call;
 use deploy::{App, AppDetails, AppList, Release, Rollback, Rollout};
 use serde_json::json;
@@ -158,10 +159,17 @@ async fn get(target: &Target, output: Format, name: &str) -> Result<()> {
     let rollout = if details.app.asleep { None } else { Some(target.rollout(name).await?) };
     let mut fields = json!(details);
     fields["rollout"] = json!(rollout);
-    output.print(&fields, || printable(&describe(&details, rollout.as_ref())))
+    let mut volumes = Vec::new();
+    if !details.volumes.is_empty() {
+        volumes = target.backend.get(&target.cluster).await?.status.volumes;
+        let is_mounted = |claim: &String| details.volumes.values().any(|mounted| mounted == claim);
+        volumes.retain(|volume| volume.namespace == deploy::NAMESPACE && is_mounted(&volume.claim));
+        fields["volumeStatuses"] = json!(volumes);
+    }
+    output.print(&fields, || printable(&describe(&details, rollout.as_ref(), &volumes)))
 }
 
-fn describe(details: &AppDetails, rollout: Option<&Rollout>) -> String {
+fn describe(details: &AppDetails, rollout: Option<&Rollout>, volumes: &[VolumeStatus]) -> String {
     let app = &details.app;
     let mut lines = vec![
         format!("name:      {}", app.name),
@@ -185,7 +193,11 @@ fn describe(details: &AppDetails, rollout: Option<&Rollout>) -> String {
     lines.extend(details.port.map(|port| format!("port:      {port}")));
     lines.extend(details.env.iter().map(|(name, value)| format!("variable:  {name}={}", value.escape_debug())));
     lines.extend(details.secrets.iter().map(|name| format!("secret:    {name}")));
-    lines.extend(details.volumes.iter().map(|(path, claim)| format!("volume:    {path} (claim {claim})")));
+    for (path, claim) in &details.volumes {
+        let status = volumes.iter().find(|volume| volume.claim == *claim);
+        let usage = status.map(|volume| format!(": {}", volume.describe_use())).unwrap_or_default();
+        lines.push(format!("volume:    {path} (claim {claim}){usage}"));
+    }
     lines.extend(details.domains.iter().map(|host| format!("host:      {host}")));
     let rows: Vec<_> = details.releases.iter().map(release_row).collect();
     lines.push(String::new());

@@ -124,9 +124,10 @@ pub(crate) async fn run(paths: &Paths, output: Format, mut options: ClusterOptio
             kubeconfigs::revoke(backend, output, &name, &serial).await?
         }
         ClusterCommand::Credential(options) => exec_plugin::run(backend, config, options).await?,
-        ClusterCommand::Delete { name, no_wait, yes, ignore_not_found } => {
-            delete::run(backend, output, &name, delete::Flags { no_wait, yes, ignore_not_found }).await?
+        ClusterCommand::Delete { name, no_wait, yes, ignore_not_found, purge } => {
+            delete::run(backend, paths, output, &name, delete::Flags { no_wait, yes, ignore_not_found, purge }).await?
         }
+        ClusterCommand::Purge(options) => backups::purge(backend, paths, output, options).await?,
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -136,6 +137,7 @@ async fn select_backend(paths: &Paths, options: &ClusterOptions) -> Result<Backe
         ClusterCommand::Delete { name, .. }
         | ClusterCommand::Sleep { name, .. }
         | ClusterCommand::Stop { name, .. } => Some(name.as_str()),
+        ClusterCommand::Purge(options) => Some(options.name.as_str()),
         ClusterCommand::Update { name, nodes, .. } if nodes.access.is_some() => Some(name.as_str()),
         _ => None,
     };
@@ -491,6 +493,9 @@ fn describe(cluster: &Cluster) -> String {
     }
     for api::ingress::LoadBalancerPort { namespace, service, service_port, port } in &status.load_balancers {
         lines.push(format!("load balancer:    port {port} -> {namespace}/{service}:{service_port}"));
+    }
+    for volume in &status.volumes {
+        lines.push(format!("volume:           {}/{}: {}", volume.namespace, volume.claim, volume.describe_use()));
     }
     for condition in &status.conditions {
         lines.push(format!(

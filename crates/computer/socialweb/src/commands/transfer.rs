@@ -143,6 +143,28 @@ impl TransferClient {
         serde_json::from_value(backups).context("the response has an invalid `backups` field")
     }
 
+    /// Erases the deleted clusters with this name, or the one with the ID `backup`. Returns their IDs.
+    pub(crate) async fn purge_cluster(
+        &self,
+        name: &str,
+        backup: Option<&str>,
+        workspace: Option<&str>,
+    ) -> Result<Vec<String>> {
+        let mut parameters = vec![("name", name)];
+        parameters.extend(backup.map(|id| ("backup", id)));
+        parameters.extend(workspace.map(|id| ("workspace", id)));
+        let request = match self.token {
+            None => self.request(Method::POST, "purge", &parameters),
+            Some(_) => {
+                let body: Value = parameters.into_iter().collect();
+                let request = self.request(Method::POST, "purge", &[]);
+                request.header(header::CONTENT_TYPE, "application/json").body(body.to_string())
+            }
+        };
+        let output = read_json(send(request).await?).await?;
+        serde_json::from_value(output["purged"].clone()).context("the response has an invalid `purged` field")
+    }
+
     /// Restores one cluster. `parameters` is an object of strings and booleans, whose null fields are omitted.
     pub async fn restore_cluster(&self, parameters: &Value) -> Result<RestoredCluster> {
         let _status = StatusLine::start("restoring the cluster");

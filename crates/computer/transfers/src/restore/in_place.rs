@@ -31,6 +31,11 @@ impl Transfers {
         if source_workspace != workspace || request.name.as_ref().is_some_and(|name| *name != request.source) {
             return Err(ApiError::bad_request("a restore in place cannot change the cluster's name or workspace"));
         }
+        if let Some(kept) = self.find_deleted(*requester, workspace, request).await? {
+            let cluster = self.restore_deleted(kept, restore, true).await?;
+            self.save_restored_state(cluster.status.logical_cluster.as_deref().unwrap_or_default()).await;
+            return Ok(RestoredCluster { cluster, undo_backup: None });
+        }
         let repository = self.require_repository()?.clone();
         let source = self.find_source(*requester, workspace, request).await?;
         let destination = restore.destination();

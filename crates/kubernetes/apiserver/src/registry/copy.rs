@@ -14,6 +14,7 @@
 //!
 //! Objects keep their UIDs, so owner references and volume bindings stay valid.
 
+mod deleted;
 mod derive;
 mod import;
 mod in_place;

@@ -15,23 +15,28 @@ use crate::events::Recorder;
 use file_system::FileSystem;
 use k8s_openapi::api::core::v1::Pod;
 use node_api::disk::DiskAddress;
-use node_api::volume::{Attachment, Request, SERVICE};
+use node_api::volume::{Attachment, Request, SERVICE, Usage};
 use parking_lot::{Mutex, MutexGuard};
 use raw_device::RawDevice;
 use runtime::{BoxError, error_chain};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The parent of all volume mount points. It is outside the Pod directories, because those are removed recursively.
 const MOUNT_ROOT: &str = "/run/volumes";
 /// How often requested size checks run, and failed detachments are retried.
 const SYNC_INTERVAL: Duration = Duration::from_secs(3);
+/// The same while a volume is mounted, and while one fills. The host must learn of its use in time to expand it.
+const MOUNTED_SYNC_INTERVAL: Duration = Duration::from_secs(1);
+const FILLING_SYNC_INTERVAL: Duration = Duration::from_millis(250);
+/// A volume counts as filling for this long after its use has changed.
+const FILLING_PERIOD: Duration = Duration::from_secs(3);
 /// Sizes are also checked without a request, because a request is lost while the tunnel is down.
-const SYNCS_PER_SIZE_CHECK: u64 = 20;
+const SIZE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 static IS_SIZE_CHECK_REQUESTED: AtomicBool = AtomicBool::new(false);
 
@@ -56,6 +61,13 @@ struct Volume {
     state: Arc<tokio::sync::Mutex<VolumeState>>,
 }
 
+impl Volume {
+    fn has_new_usage(&self) -> bool {
+        let Ok(state) = self.state.try_lock() else { return false };
+        state.usage().is_some_and(|usage| usage.is_news(state.reported_usage))
+    }
+}
+
 #[derive(Default)]
 struct VolumeState {
     /// Set before the attach request is sent, because the request may take effect even if its response is lost.
@@ -63,6 +75,17 @@ struct VolumeState {
     disk: Option<OpenDisk>,
     /// The size that Pods see, to which a file system has been grown since it was mounted.
     size_bytes: u64,
+    /// The use in the last report.
+    reported_usage: Option<Usage>,
+}
+
+impl VolumeState {
+    fn usage(&self) -> Option<Usage> {
+        match self.disk.as_ref()? {
+            OpenDisk::FileSystem(file_system) => file_system.usage().ok(),
+            OpenDisk::Block(_) => None,
+        }
+    }
 }
 
 /// The `volumeMode` of a PersistentVolume.
@@ -124,18 +147,37 @@ impl PersistentVolumes {
     /// Creates an empty set of volumes, and starts the task that expands and detaches them.
     pub(crate) fn start(control_plane: ControlPlane, recorder: Recorder) -> Arc<Self> {
         let volumes = Arc::new(Self { control_plane, recorder, volumes: Mutex::default() });
-        let task_volumes = volumes.clone();
-        runtime::spawn(async move {
-            for round in 1..=u64::MAX {
-                tokio::time::sleep(SYNC_INTERVAL).await;
-                let is_requested = IS_SIZE_CHECK_REQUESTED.swap(false, Ordering::Relaxed);
-                let checks_sizes = is_requested || round.is_multiple_of(SYNCS_PER_SIZE_CHECK);
-                for handle in task_volumes.matching_handles(|volume| checks_sizes || volume.pods.is_empty()) {
-                    task_volumes.sync(&handle).await;
-                }
-            }
-        });
+        runtime::spawn(volumes.clone().sync_periodically());
         volumes
+    }
+
+    async fn sync_periodically(self: Arc<Self>) {
+        let mut checked_at = Instant::now();
+        let mut filled_at: Option<Instant> = None;
+        loop {
+            let is_mounted = !self.matching_handles(|volume| !volume.pods.is_empty()).is_empty();
+            let interval = if filled_at.is_some_and(|time| time.elapsed() < FILLING_PERIOD) {
+                FILLING_SYNC_INTERVAL
+            } else if is_mounted {
+                MOUNTED_SYNC_INTERVAL
+            } else {
+                SYNC_INTERVAL
+            };
+            tokio::time::sleep(interval).await;
+            let is_requested = IS_SIZE_CHECK_REQUESTED.swap(false, Ordering::Relaxed);
+            let checks_sizes = is_requested || checked_at.elapsed() >= SIZE_CHECK_INTERVAL;
+            if checks_sizes {
+                checked_at = Instant::now();
+            }
+            let changed = self.matching_handles(|volume| volume.has_new_usage());
+            if !changed.is_empty() {
+                filled_at = Some(Instant::now());
+            }
+            let others = self.matching_handles(|volume| checks_sizes || volume.pods.is_empty());
+            for handle in BTreeSet::from_iter(changed.into_iter().chain(others)) {
+                self.sync(&handle).await;
+            }
+        }
     }
 
     /// Opens a volume for a Pod and returns its directory or device file. The caller calls [`release`](Self::release)
@@ -212,7 +254,7 @@ impl PersistentVolumes {
         if let Some(disk) = state.disk.clone() {
             // The file system may have been grown at mount time for a Pod that ended before the next sync. Report the
             // size now, so that the claim's resize completes.
-            self.report_size(handle, state.size_bytes).await;
+            self.report_size(handle, state).await;
             blocking(move || disk.close()).await?;
             state.disk = None;
         }
@@ -231,19 +273,22 @@ impl PersistentVolumes {
     /// visible to the VM.
     async fn expand(&self, handle: &str, state: &mut VolumeState) -> Result<(), BoxError> {
         let Some(disk) = state.disk.clone() else { return Ok(()) };
-        if self.report_size(handle, state.size_bytes).await > Some(state.size_bytes) {
+        if self.report_size(handle, state).await > Some(state.size_bytes) {
             let bytes = self.attach(handle).await?.bytes;
             blocking(move || disk.rescan().and_then(|()| disk.grow(bytes))).await?;
             state.size_bytes = bytes;
-            self.report_size(handle, bytes).await;
+            self.report_size(handle, state).await;
         }
         Ok(())
     }
 
-    /// Reports the file system's size. Returns the size of the underlying volume, or `None` if the control plane is
+    /// Reports the file system's size and use. Returns the size of the underlying volume, or `None` if the control plane is
     /// unavailable.
-    async fn report_size(&self, handle: &str, bytes: u64) -> Option<u64> {
-        let size = self.control_plane.call(SERVICE, &Request::ReportSize { handle: handle.to_owned(), bytes }).await;
+    async fn report_size(&self, handle: &str, state: &mut VolumeState) -> Option<u64> {
+        state.reported_usage = state.usage();
+        let request =
+            Request::ReportSize { handle: handle.to_owned(), bytes: state.size_bytes, usage: state.reported_usage };
+        let size = self.control_plane.call(SERVICE, &request).await;
         if size.is_err() {
             request_size_check();
         }

@@ -66,6 +66,7 @@ pub(crate) fn reach(path: &str) -> Reach {
         "getUsage" | "listBackups" => Reach::Account(View),
         "forkCluster" | "createTemporaryCluster" => Reach::Account(Edit),
         "importCluster" | "restoreCluster" | "deleteImage" | "setImageRetention" => Reach::Account(Admin),
+        "purgeCluster" => Reach::Account(Admin),
         "createToken" | "listTokens" | "revokeToken" => Reach::Account(Admin),
         "getWebhook" | "putWebhook" | "deleteWebhook" => Reach::Account(Admin),
 

@@ -22,6 +22,11 @@ pub(crate) async fn get_session(Call { caller, .. }: Call) -> Result<Value> {
         && caller.gateway.is_operator(&caller.account.did, caller.account.handle.as_ref()).await;
     let market = caller.gateway.describe_renting(&caller.account.did).await;
     let has_backups = caller.gateway.options.transfers.as_ref().is_some_and(|transfers| transfers.has_backups());
+    let mut deleted_clusters = 0;
+    if let Some(transfers) = &caller.gateway.options.transfers {
+        // A failing disk must not prevent a sign-in.
+        deleted_clusters = transfers.list_deleted(&caller.account, None).await.map_or(0, |listed| listed.len());
+    }
     let expires_at = caller.session_end().await?;
     let ssh = if caller.account.did.is_from_issuer() { None } else { caller.gateway.options.ssh.as_ref() };
     Ok(omit_nulls(json!({
@@ -32,6 +37,7 @@ pub(crate) async fn get_session(Call { caller, .. }: Call) -> Result<Value> {
         "market": market,
         "ssh": ssh.map(|ssh| ssh.describe()),
         "backups": has_backups.then_some(true),
+        "deletedClusters": (deleted_clusters > 0).then_some(deleted_clusters),
         "operator": is_operator.then_some(true),
         "limits": limits,
         "usage": usage,

@@ -302,6 +302,15 @@ fn the_restore_of_a_cluster_returns_the_removed_images_that_it_needs() -> Result
     let listed = cli.output("registry list")?;
     ensure!(listed.contains("/web ") && !listed.contains("/unused "), "{listed}");
     assert_eq!(file_sizes(&gateway.env, "blobs").len(), blob_count);
+
+    // The server keeps a deleted cluster that has a volume, and no backup may have its images.
+    let kubectl = cli.kubectl("returned.kubeconfig", "shop")?;
+    kubectl.apply(&crate::volumes::claim("data", "16Mi").to_string())?;
+    kubectl.until("pvc/data", |claim| claim["status"]["phase"] == "Bound")?;
+    cli.output("cluster delete shop")?;
+    cli.run("registry remove web")?.expect_error("the deleted cluster")?;
+    cli.output("cluster purge shop")?;
+    cli.output("registry remove web")?;
     fixture.gateway.env.teardown()
 }
 

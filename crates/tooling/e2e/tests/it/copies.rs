@@ -7,6 +7,7 @@ mod bad_archives;
 mod buckets;
 mod charges;
 pub(crate) mod continuous;
+mod deleted;
 mod extended;
 mod in_place;
 mod lineage;

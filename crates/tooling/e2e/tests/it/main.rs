@@ -104,6 +104,7 @@ mod tenants;
 mod tutorials;
 mod upgrade;
 mod versions;
+mod volume_growth;
 mod volumes;
 mod workloads;
 mod workspaces;

@@ -52,7 +52,7 @@ pub(crate) fn wait_for_capacity(kubectl: &Kubectl, claim: &str, size: &str) -> R
 /// Counts the clusters and accounts that have files on the host.
 pub(crate) fn count_cluster_directories(env: &TestEnv) -> usize {
     let entries = fs::read_dir(env.directory().join("state/clusters")).into_iter().flatten().flatten();
-    entries.filter(|entry| entry.path().is_dir()).count()
+    entries.filter(|entry| entry.path().is_dir() && entry.file_name() != ".deleted").count()
 }
 
 /// Counts the volumes' disk image files on the host, across all clusters.

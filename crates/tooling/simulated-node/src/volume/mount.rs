@@ -3,9 +3,9 @@
 
 use super::device::Device;
 use super::{Claim, OpenVolume, format};
-use crate::container::files::{Change, Tree};
+use crate::container::files::{Change, Entry, Tree};
 use crate::machine::Guest;
-use node_api::volume::Attachment;
+use node_api::volume::{Attachment, Usage};
 use parking_lot::Mutex;
 use std::io;
 use std::sync::Arc;
@@ -33,6 +33,7 @@ struct State {
     /// The tree of the last durable commit.
     tree: Mutex<Arc<Tree>>,
     size_bytes: AtomicU64,
+    reported_usage: Mutex<Option<Usage>>,
 }
 
 impl MountedVolume {
@@ -43,7 +44,11 @@ impl MountedVolume {
         guest: Arc<Guest>,
     ) -> io::Result<Self> {
         let (sequence, tree) = format::load(&mut device, attachment.bytes).await?;
-        let state = Arc::new(State { tree: Mutex::new(Arc::new(tree)), size_bytes: attachment.bytes.into() });
+        let state = Arc::new(State {
+            tree: Mutex::new(Arc::new(tree)),
+            size_bytes: attachment.bytes.into(),
+            reported_usage: Mutex::default(),
+        });
         let description = OpenVolume {
             cluster: guest.membership.get().map(|(cluster, _)| cluster.clone()).unwrap_or_default(),
             namespace: claim.namespace,
@@ -86,6 +91,23 @@ impl MountedVolume {
 
     pub(super) fn size_bytes(&self) -> u64 {
         self.state.size_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Counts each file with its length, although only its data is stored.
+    fn usage(&self) -> Usage {
+        let length = |entry: &Entry| if let Entry::File { length, .. } = entry { *length } else { 0 };
+        let used_bytes: u64 = self.state.tree.lock().values().map(length).sum();
+        Usage::new((used_bytes, self.size_bytes().saturating_sub(used_bytes)), (0, 0))
+    }
+
+    pub(super) fn has_new_usage(&self) -> bool {
+        self.usage().is_news(*self.state.reported_usage.lock())
+    }
+
+    pub(super) fn usage_to_report(&self) -> Usage {
+        let usage = self.usage();
+        *self.state.reported_usage.lock() = Some(usage);
+        usage
     }
 
     pub(super) fn grow(&self, bytes: u64) {

@@ -1,10 +1,10 @@
-//! The commands `cluster backups` and `cluster restore`.
+//! The commands `cluster backups`, `cluster restore` and `cluster purge`.
 
 use super::access::warn_about_public_copy;
 use super::backend::Backend;
 use super::copies::client;
 use super::wait_for_new_cluster;
-use crate::arguments::{ClusterBackupsOptions, ClusterRestoreOptions};
+use crate::arguments::{ClusterBackupsOptions, ClusterPurgeOptions, ClusterRestoreOptions};
 use crate::commands::account::find_workspace;
 use crate::output::{Format, table};
 use crate::paths::Paths;
@@ -100,6 +100,9 @@ fn row(backup: &ClusterBackup, workspaces: &[Workspace]) -> Vec<String> {
         None if backup.undoes_restore => "Complete, undoes a restore".to_owned(),
         None => "Complete".to_owned(),
     };
+    if let Some(time) = backup.kept_until {
+        state = format!("Deleted, kept until {time:.0}");
+    }
     if let Some(seconds) = backup.lag_seconds {
         let lag = SignedDuration::from_secs(i64::try_from(seconds).unwrap_or(i64::MAX));
         state = format!("{state}, {lag:#} behind");
@@ -118,6 +121,23 @@ fn row(backup: &ClusterBackup, workspaces: &[Workspace]) -> Vec<String> {
     row
 }
 
+pub(super) async fn purge(
+    backend: &Backend,
+    paths: &Paths,
+    output: Format,
+    options: ClusterPurgeOptions,
+) -> Result<()> {
+    let name = &options.name;
+    let account = find_account(backend, options.account.as_ref()).await?;
+    let workspace = account.as_ref().map(|account| account.id.as_str());
+    let purged = client(backend, paths).await?.purge_cluster(name, options.backup.as_deref(), workspace).await?;
+    ensure!(
+        !purged.is_empty(),
+        "the server keeps no such deleted cluster {name:?}; `{PROGRAM} cluster backups` lists those that it keeps"
+    );
+    output.print(&json!({"purged": purged}), || format!("the deleted cluster {name} is purged"))
+}
+
 pub(super) async fn restore(
     backend: &Backend,
     paths: &Paths,
@@ -129,7 +149,7 @@ pub(super) async fn restore(
     if is_in_place {
         return output.print(&restored, || summary);
     }
-    if let Some(url) = &restored.cluster.status.ingress_url {
+    if let Some(url) = restored.cluster.status.ingress_url.as_ref().filter(|_| restored.cluster.is_copy()) {
         eprintln!(
             "note: the copy has the new subdomain {}; a restore with --in-place keeps the former one",
             printable(url)
@@ -176,7 +196,7 @@ pub(crate) async fn restore_from_backup(
             let newest = newest.with_context(missing)?;
             if options.at.is_some() || newest.continuous_since.is_some() {
                 as_of = format!(" of {:.0}", newest.created_at);
-            } else {
+            } else if newest.kept_until.is_none() {
                 eprintln!("note: using the backup of {:.0}; --backup or --at selects another", newest.created_at);
             }
             newest.id

@@ -1,13 +1,18 @@
-//! `cluster delete`: asks before it destroys volumes or snapshots, deletes the cluster, and removes its kubeconfig contexts.
+//! `cluster delete`: asks before it deletes volumes or snapshots, deletes the cluster, removes its kubeconfig contexts, and
+//! tells how to restore it.
 
 use super::backend::{Backend, Issued, MIN_LOCAL_LIFETIME_SECS, client_inside};
+use super::copies::client;
 use super::{RELEASE_TIMEOUT, poll_interval, release_hint};
 use crate::kubeconfig::{self, ClusterIdentity};
 use crate::output::{Format, Progress};
+use crate::paths::Paths;
+use crate::program::PROGRAM;
 use crate::remote::printable;
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use api::{Cluster, NOT_SAVED, SAVING_CONDITION};
 use controller_runtime::{ApiKind, Client, ListOptions};
+use gateway_protocol::ClusterBackup;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use serde_json::{Value, json};
 use std::io::IsTerminal;
@@ -20,10 +25,11 @@ pub(super) struct Flags {
     pub(super) no_wait: bool,
     pub(super) yes: bool,
     pub(super) ignore_not_found: bool,
+    pub(super) purge: bool,
 }
 
-pub(super) async fn run(backend: &Backend, output: Format, name: &str, flags: Flags) -> Result<()> {
-    let Flags { no_wait, yes, ignore_not_found } = flags;
+pub(super) async fn run(backend: &Backend, paths: &Paths, output: Format, name: &str, flags: Flags) -> Result<()> {
+    let Flags { no_wait, yes, ignore_not_found, purge } = flags;
     let found = if ignore_not_found { backend.find(name).await? } else { Some(backend.get(name).await?) };
     let Some(cluster) = found else {
         return output.print(&json!({"notFound": name}), || format!("there is no cluster {name}"));
@@ -33,9 +39,13 @@ pub(super) async fn run(backend: &Backend, output: Format, name: &str, flags: Fl
         confirm(backend, name, &cluster).await?;
     }
     backend.delete_if_present(name).await?;
-    // A deletion cannot be undone, so the contexts are useless even if the wait fails.
+    // A restored cluster needs new kubeconfigs, so the contexts are useless even if the wait fails.
     remove_contexts(&backend.context_name(name), &cluster);
+    let may_be_kept = !cluster.is_temporary() && !cluster.status.volumes.is_empty();
     if no_wait {
+        if may_be_kept {
+            print_way_back(name);
+        }
         return output.print(&json!({"deleting": name}), || format!("cluster {name} is being deleted"));
     }
     let mut result = json!({"deleted": name});
@@ -43,7 +53,45 @@ pub(super) async fn run(backend: &Backend, output: Format, name: &str, flags: Fl
         eprintln!("warning: cluster {name} was not saved: {}", printable(&message));
         result["notSaved"] = message.into();
     }
+    match find_kept(backend, paths, name, &cluster).await {
+        Ok(Some(kept)) if purge => {
+            let purged = client(backend, paths).await?.purge_cluster(name, Some(&kept.id), None).await;
+            purged.with_context(|| not_purged(name))?;
+        }
+        Ok(Some(kept)) => {
+            result["keptUntil"] = json!(kept.kept_until);
+            print_way_back(name);
+        }
+        Ok(None) if may_be_kept && !purge => {
+            eprintln!("warning: the server has not kept cluster {name} for a restore; its log has the cause");
+        }
+        Err(error) if may_be_kept && purge => return Err(error.context(not_purged(name))),
+        // A token, or a member of only this cluster, may not list the account's deleted clusters.
+        Err(_) if may_be_kept => print_way_back(name),
+        Ok(None) | Err(_) => {}
+    }
     output.print(&result, || format!("cluster {name} is deleted"))
+}
+
+/// Returns the state in which the server keeps a cluster whose deletion has finished.
+async fn find_kept(backend: &Backend, paths: &Paths, name: &str, deleted: &Cluster) -> Result<Option<ClusterBackup>> {
+    let Some(logical_cluster) = deleted.status.logical_cluster.as_deref() else { return Ok(None) };
+    if deleted.is_temporary() {
+        return Ok(None);
+    }
+    let listed = client(backend, paths).await?.cluster_backups(&[("cluster", name), ("deleted", "true")]).await?;
+    Ok(listed.into_iter().find(|backup| backup.kept_until.is_some() && backup.id.ends_with(logical_cluster)))
+}
+
+fn print_way_back(name: &str) {
+    eprintln!(
+        "note: for 7 days, `{PROGRAM} cluster restore {name} --in-place` brings it back; `cluster purge {name}` frees its \
+         storage now"
+    );
+}
+
+fn not_purged(name: &str) -> String {
+    format!("cluster {name} is deleted, but not purged; an admin of the account can run `cluster purge {name}`")
 }
 
 /// Asks the user, unless the cluster is known to have no volumes and no snapshots.

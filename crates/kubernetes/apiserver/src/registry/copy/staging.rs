@@ -72,6 +72,8 @@ pub struct NewCluster {
     /// The Cluster object to create, and its UID.
     pub(super) object: Value,
     uid: String,
+    /// The annotations that the Cluster gets after its validation.
+    pub(super) server_annotations: BTreeMap<String, String>,
     /// Counts the objects toward the account's limit until the cluster is published.
     reservation: Option<Reservation>,
     /// The part of the publishing transaction that completes the cluster's APIBindings and charges its APIExports.
@@ -165,6 +167,7 @@ impl Registry {
             workspace: workspace_record,
             object: json!({"metadata": {"name": name}, "spec": spec}),
             uid,
+            server_annotations: BTreeMap::new(),
             reservation: None,
             binding_txn: Txn::default(),
             is_returning: false,
@@ -341,6 +344,9 @@ impl NewCluster {
             }
             if let Some(time) = self.expires_at {
                 object["metadata"]["annotations"][EXPIRES_AT_ANNOTATION] = format!("{time:.0}").into();
+            }
+            for (key, value) in &self.server_annotations {
+                object["metadata"]["annotations"][key] = value.as_str().into();
             }
             let current = registry.storage().read_state(&target).await?;
             if current.value.is_some() {

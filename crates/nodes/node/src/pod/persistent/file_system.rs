@@ -1,8 +1,9 @@
-//! The ext4 file system of an attached volume. Every function blocks.
+//! The ext4 file system of an attached volume. Its functions block.
 
 use super::remove_device;
 use crate::block;
 use node_api::disk::DiskAddress;
+use node_api::volume::Usage;
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 use std::ffi::CString;
@@ -52,6 +53,14 @@ impl FileSystem {
             fs::rename(temp_dir, &data_dir)?;
         }
         Ok(data_dir)
+    }
+
+    /// The kernel has these counters in memory, so this function does not block.
+    pub(super) fn usage(&self) -> io::Result<Usage> {
+        let stats = rustix::fs::statvfs(&self.mount_point)?;
+        let used_bytes = stats.f_blocks.saturating_sub(stats.f_bfree).saturating_mul(stats.f_frsize);
+        let available_bytes = stats.f_bavail.saturating_mul(stats.f_frsize);
+        Ok(Usage::new((used_bytes, available_bytes), (stats.f_files.saturating_sub(stats.f_ffree), stats.f_ffree)))
     }
 
     pub(super) fn rescan(&self) -> io::Result<()> {

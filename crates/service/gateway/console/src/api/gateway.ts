@@ -26,6 +26,8 @@ export interface Session {
   ssh?: SshEndpoint;
   /** Present if the server takes scheduled backups. */
   backups?: boolean;
+  /** The number of deleted clusters that the server keeps for a restore, if there is any. */
+  deletedClusters?: number;
   /** Present if the account may use the operator's methods. */
   operator?: boolean;
 }
@@ -46,7 +48,19 @@ export interface Cluster extends KubeObject {
     ingressUrl?: string;
     loadBalancers?: { namespace: string; service: string; servicePort: number; port: number }[];
     sleep?: { phase: "Asleep" | "Waking" | "WakeFailed" };
+    volumes?: VolumeStatus[];
   };
+}
+
+export interface VolumeStatus {
+  namespace: string;
+  claim: string;
+  capacityBytes: number;
+  usedBytes?: number;
+  usedPercent?: number;
+  grows?: boolean;
+  /** Present while the volume is nearly full and does not grow: the cause, and the remedy. */
+  full?: string;
 }
 
 export interface Backup {
@@ -63,6 +77,8 @@ export interface Backup {
   lagSeconds?: number;
   /** The newest periods since `continuousSince` whose states cannot be restored. */
   gaps?: { from: string; to: string }[];
+  /** Present if this is the last state of a deleted cluster, which the server keeps until about this time. */
+  keptUntil?: string;
 }
 
 export type AccessMode = "private" | "public";
@@ -157,6 +173,7 @@ export const gateway = {
     getJson<{ backups: Backup[] }>(withQuery(`${GATEWAY}.listBackups`, { cluster, at })),
   restoreCluster: (input: RestoreInput) =>
     postJson<{ undoBackup?: string }>(`${GATEWAY}.restoreCluster`, input, COPY_TIMEOUT_MS),
+  purgeCluster: (name: string, backup: string) => postJson(`${GATEWAY}.purgeCluster`, { name, backup }),
   getNodeHistory: (name: string, signal: AbortSignal) =>
     getJson<NodeHistory>(withQuery(`${GATEWAY}.getNodeHistory`, { name }), signal),
 

@@ -8,6 +8,7 @@ import { formatDate, formatDuration } from "../core/format";
 import { Poller } from "../core/poller";
 import { backupsLink, setTitle } from "../core/router";
 import { Button } from "../ui/controls";
+import { openDialog } from "../ui/dialog";
 import { Age, Badge, Card, whenLoaded } from "../ui/display";
 import { Table } from "../ui/table";
 import { hasCluster } from "./cluster-actions";
@@ -16,7 +17,8 @@ import { openMomentDialog, openRestoreDialog, openRestoreInPlaceDialog } from ".
 /** Each poll makes the server list its backup storage. */
 const POLL_INTERVAL_MS = 60_000;
 
-function statusBadge({ damaged, incomplete, continuousSince }: Backup) {
+function statusBadge({ damaged, incomplete, continuousSince, keptUntil }: Backup) {
+  if (keptUntil) return <Badge label={`Kept until ${formatDate(keptUntil)}`} tone="neutral" />;
   if (damaged) return <Badge label="Damaged" tone="warning" />;
   if (continuousSince) return <Badge label={`Continuous since ${formatDate(continuousSince)}`} tone="neutral" />;
   return incomplete ? <Badge label="Lacks a volume" tone="warning" /> : <Badge label="Complete" tone="good" />;
@@ -43,6 +45,19 @@ export function createBackupList(lifetime: AbortSignal, account: Account, cluste
     Age: ({ createdAt }: Backup) => <Age time={createdAt} />,
     Status: (backup: Backup) => [statusBadge(backup), ...lagAndGaps(backup).map((text) => <p class="hint">{text}</p>)],
   };
+  const openPurgeDialog = ({ cluster: name, id }: Backup) =>
+    openDialog({
+      title: `Purge the deleted cluster ${name}?`,
+      description: "Its objects, vault and volumes are erased, which frees their storage. This cannot be undone.",
+      submitLabel: "Purge cluster",
+      destructive: true,
+      submit: async () => {
+        await gateway.purgeCluster(name, id);
+        await account.refresh();
+        if (account.value?.backups || account.value?.deletedClusters) await listing.refresh();
+        else location.hash = "#/";
+      },
+    });
   const restoreButtons = (backup: Backup) => (
     <div class="wide-actions">
       <Button
@@ -62,6 +77,16 @@ export function createBackupList(lifetime: AbortSignal, account: Account, cluste
       >
         Restore in place
       </Button>
+      {backup.keptUntil && (
+        <Button
+          variant="quiet"
+          aria-label={`Purge ${backup.cluster} (${backup.id})`}
+          onclick={() => openPurgeDialog(backup)}
+          {...needsRole("admin")}
+        >
+          Purge
+        </Button>
+      )}
       {backup.continuousSince && (
         <Button
           variant="quiet"

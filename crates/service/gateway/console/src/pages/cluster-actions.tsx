@@ -87,7 +87,8 @@ export function openDeleteDialog(account: Account, name: string): void {
     title: `Delete ${name}?`,
     description:
       "Its objects, vault, volumes and logs are deleted, and its kubeconfigs stop working. " +
-      (account.value?.backups ? "Its backups remain until they expire." : "This cannot be undone."),
+      "If it has volumes and no expiry, you can restore it for 7 days, and its volumes count toward your limit." +
+      (account.value?.backups ? " Its backups remain until they expire." : ""),
     fields: () => <Field id="name" label={`Type “${name}” to confirm`} {...bind(form, "name")} />,
     submitLabel: "Delete cluster",
     destructive: true,

@@ -93,10 +93,10 @@ function Header({ account, state }: { account: Account; state: AccountState }) {
         <Button icon="file" onclick={() => openImportDialog(account)} {...needsRole("admin")}>
           Import
         </Button>
-        {state.backups && (
+        {(state.backups || !!state.deletedClusters) && (
           <a class="button" href={backupsLink()}>
             <Icon name="clock" />
-            All backups
+            {state.backups ? "All backups" : "Deleted clusters"}
           </a>
         )}
       </div>

@@ -59,7 +59,7 @@ export function createShell(lifetime: AbortSignal, account: Account, callbacks: 
     if (section === "operator" && state.operator) return outlet.render("operator", createOperatorSection);
     const cluster = section === "clusters" && state.clusters.find(({ metadata }) => metadata.name === name);
     if (cluster) return outlet.render(cluster.metadata.uid, (signal) => createClusterPage(signal, account, cluster));
-    if (section === "backups" && state.backups) {
+    if (section === "backups" && (state.backups || state.deletedClusters)) {
       return outlet.render(`backups/${name ?? ""}`, (signal) => createBackupsPage(signal, account, name));
     }
     const { ssh } = state;

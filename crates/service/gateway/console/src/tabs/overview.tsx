@@ -19,6 +19,7 @@ import { Table } from "../ui/table";
 import { Addresses, SleepNotice, SuspensionNotice } from "./addresses";
 import { createNodeChart } from "./node-chart";
 import type { Tab, TabContext } from "./tab";
+import { Volumes } from "./volumes";
 
 const MAX_LISTED_CAUSES = 3;
 const PROVIDER_LABEL = "socialweb.computer/provider";
@@ -32,7 +33,11 @@ function create({ lifetime, account, name, cluster, problems }: TabContext): Vie
   const history = new Poller(lifetime, (signal) => gateway.getNodeHistory(name, signal));
   const chart = createNodeChart(history);
   if (clusterState(cluster()) === "Stopped") {
-    return () => [<Notice tone="neutral">This cluster is stopped. Its objects and volumes are kept.</Notice>, chart()];
+    return () => [
+      <Notice tone="neutral">This cluster is stopped. Its objects and volumes are kept.</Notice>,
+      chart(),
+      <Volumes cluster={cluster()} />,
+    ];
   }
   const nodes = watch(lifetime, name, "Node");
   const pods = watch(lifetime, name, "Pod");
@@ -86,6 +91,7 @@ function create({ lifetime, account, name, cluster, problems }: TabContext): Vie
           <NodeTable cluster={cluster()} nodes={rows} pods={pods.value} />
         ))}
       </Card>
+      <Volumes cluster={cluster()} />
     </>
   );
 }

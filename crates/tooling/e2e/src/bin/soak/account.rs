@@ -180,6 +180,7 @@ impl<'a> Account<'a> {
                 self.applications[fork_index].restore_in_place(&self.deployment.replicas[0])?;
                 self.delete(fork_index)
             }
+            Step::RestoreDeleted => self.restore_deleted(index),
             Step::CheckBackups => check_and_restore(self.deployment, self.journal, &self.applications),
             Step::Preview => self.preview(index),
             Step::Project => self.deploy_project(index),
@@ -305,6 +306,21 @@ impl<'a> Account<'a> {
             let listed = self.session.call("listClusterDetails", &json!({}))?;
             ensure!(listed["clusters"] == json!([]), "the account still has {}", listed["clusters"]);
             Ok(())
+        })?;
+        self.purge_deleted()
+    }
+
+    /// Purges the deleted clusters that the server keeps. They count toward the account's limit.
+    fn purge_deleted(&self) -> Result<()> {
+        if self.deployment.has_other_gateway {
+            return Ok(());
+        }
+        self.journal.retry("purge the deleted clusters", || {
+            let listed = self.session.call("listBackups", &json!({"deleted": true}))?;
+            for kept in listed["backups"].as_array().context("the list has no backups")? {
+                self.session.call("purgeCluster", &json!({"name": kept["cluster"], "backup": kept["id"]}))?;
+            }
+            Ok(())
         })
     }
 
@@ -403,6 +419,33 @@ impl<'a> Account<'a> {
         self.delete(index)
     }
 
+    fn restore_deleted(&mut self, index: usize) -> Result<()> {
+        self.copy(index, Step::Fork)?;
+        let fork_index = self.applications.len() - 1;
+        let source = self.applications[fork_index].cluster.clone();
+        let content = self.applications[fork_index].content.clone();
+        self.delete(fork_index)?;
+        let name = self.new_name("c");
+        let is_restored = self.journal.retry(format_args!("restore the deleted {source} as {name}"), || {
+            let find = |name: &str| self.session.try_call("getCluster", &json!({"name": name}));
+            // The response to an earlier attempt may have been lost.
+            if output(&find(&name)?).is_ok() {
+                return Ok(true);
+            }
+            ensure!(outcome(&find(&source)?) == "404 ClusterNotFound", "its deletion has not finished");
+            let listed = self.session.call("listBackups", &json!({"cluster": source, "deleted": true}))?;
+            // A deleted cluster gives way when a fault fills the disk.
+            let Some(id) = listed["backups"][0]["id"].as_str() else { return Ok(false) };
+            self.session.call("restoreCluster", &json!({"source": source, "backup": id, "name": name})).map(|_| true)
+        })?;
+        if !is_restored {
+            self.journal.record(self.name, format!("the server has not kept {source}"));
+            return Ok(());
+        }
+        let index = self.connect(&name, content)?;
+        self.delete(index)
+    }
+
     /// An account may start only a few restores in an hour. After those, it asks the operator.
     fn restore(&self, replica: &Host, step: Step, source: &str, name: &str) -> Result<()> {
         let mut input = json!({"source": source, "name": name});
@@ -430,6 +473,7 @@ impl<'a> Account<'a> {
         let first_month = current_month();
         application.verify()?;
         self.deployment.ledger.end(&application.logical_cluster);
+        self.purge_deleted()?;
         let input = json!({"name": application.cluster});
         self.journal.retry(format_args!("delete {}", application.cluster), || {
             let response = self.session.try_call("deleteCluster", &input)?;

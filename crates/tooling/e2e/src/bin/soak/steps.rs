@@ -47,6 +47,8 @@ pub(crate) enum Step {
     RestoreMoment,
     /// Restores a fork in place from a new backup. Deletes the fork.
     RestoreInPlace,
+    /// Deletes a fork, and restores it from the files that the server keeps. Deletes the result.
+    RestoreDeleted,
     /// Runs `doctor`, and restores the whole server as a drill.
     CheckBackups,
     TakeOffline,
@@ -55,7 +57,7 @@ pub(crate) enum Step {
     Delete,
 }
 
-pub(crate) const STEP_WEIGHTS: [(Step, u32); 29] = [
+pub(crate) const STEP_WEIGHTS: [(Step, u32); 30] = [
     (Step::Create, 2),
     (Step::Write, 2),
     (Step::Record, 2),
@@ -81,6 +83,7 @@ pub(crate) const STEP_WEIGHTS: [(Step, u32); 29] = [
     (Step::BackUp, 1),
     (Step::RestoreMoment, 1),
     (Step::RestoreInPlace, 1),
+    (Step::RestoreDeleted, 1),
     (Step::CheckBackups, 1),
     (Step::TakeOffline, 1),
     (Step::ReachLimit, 1),
@@ -99,6 +102,7 @@ impl Step {
                 | Self::BackUp
                 | Self::RestoreMoment
                 | Self::RestoreInPlace
+                | Self::RestoreDeleted
         )
     }
 

@@ -117,7 +117,7 @@ fn an_owners_restore_leaves_the_old_or_the_new_content_after_a_crash() -> Result
     ensure!(output.contains(&format!("restored from backup {backup}")), "{output}");
     ensure!(output.contains("and is Stopped") && output.contains("has the replaced content"), "{output}");
 
-    cli.output("cluster delete shop")?;
+    cli.output("cluster delete shop --purge")?;
     cli.output(&format!("cluster restore shop --in-place --backup {backup} --stopped"))?;
     assert_eq!(cli.json("cluster get shop")?["status"]["logicalCluster"], logical_cluster);
     fixture.gateway.env.teardown()

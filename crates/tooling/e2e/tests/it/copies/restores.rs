@@ -108,7 +108,7 @@ mod long {
         fs::remove_file(&source_image)?;
         env.run(&["admin", "missing-files", "--forget"])?;
         let second = back_up(&env)?;
-        env.run(&["cluster", "delete", "shop"])?;
+        env.run(&["cluster", "delete", "shop", "--purge"])?;
         let listed = run_json(&env, &["cluster", "backups", "shop"])?;
         assert_eq!([&listed[0]["id"], &listed[1]["id"]], [&json!(second), &json!(first)]);
 
@@ -155,7 +155,7 @@ mod long {
         assert_eq!(listed, json!([{"id": backup, "createdAt": created_at, "cluster": "shop", "incomplete": false}]));
         cli.run("cluster backups --all")?.expect_error("is for the operator")?;
         cli.run("cluster restore shop --as second")?.expect_error("volume limit")?;
-        cli.output("cluster delete shop")?;
+        cli.output("cluster delete shop --purge")?;
         cli.output("cluster restore shop")?;
         ensure!(fs::read(image(env, &cli.json("cluster get shop")?)?)? == content, "the volume differs");
         assert_eq!(cli.output("secret get shop db --key password")?, "mine");
@@ -181,7 +181,7 @@ mod long {
 
         // A suspended account gets no cluster, but the operator can restore one into root.
         let (owner, input) = (fixture.user("first.test")?.tokens(), json!({"source": "shop"}));
-        cli.output("cluster delete shop")?;
+        cli.output("cluster delete shop --purge")?;
         env.run(&["admin", "account", "suspend", "first.test"])?;
         for method in ["listBackups", "restoreCluster"] {
             assert_eq!(gateway.outcome(&owner, method, &input)?, "403 IdentityRevoked");

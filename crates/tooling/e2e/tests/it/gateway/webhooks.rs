@@ -122,6 +122,23 @@ fn an_owner_hears_of_a_crash_once_and_of_limits_beside_a_slow_webhook() -> Resul
     fixture.gateway.env.teardown()
 }
 
+#[test]
+fn an_owner_hears_of_a_volume_that_is_full_at_the_limit_of_the_account() -> Result<()> {
+    let receiver = Receiver::start()?;
+    let fixture = Fixture::with_mode(Mode::InProcess, &["--account-max-volume-size=96Mi"])?;
+    let cli = &fixture.cli;
+    cli.output(&format!("webhook set {}", receiver.url("first")))?;
+    cli.output("cluster create shop")?;
+    let kubectl = cli.kubectl("shop.kubeconfig", "shop")?;
+    crate::volume_growth::start_writer(&kubectl, "64Mi")?;
+    crate::volumes::shell(&kubectl, "writer", "truncate -s 95M /data/file")?;
+    let full = receiver.wait_for("first", "volumeFull", 1)?;
+    ensure!(full["cluster"] == "shop" && full["claim"] == "data" && full["limit"] == 96 << 20, "{full}");
+    ensure!(full["text"].to_string().contains("the account is at its volume limit"), "{full}");
+    cli.output("cluster delete shop")?;
+    fixture.gateway.env.teardown()
+}
+
 mod long {
     use super::*;
 

@@ -60,7 +60,7 @@ const ROWS: &[(Needs, Option<&str>, &str)] = &[
     (Needs::Account("view"), NO_TOKEN, "getUsage listBackups"),
     (Needs::Account("edit"), NO_TOKEN, "forkCluster"),
     (Needs::Account("edit"), Some("test"), "createTemporaryCluster"),
-    (Needs::Account("admin"), NO_TOKEN, "importCluster restoreCluster deleteImage setImageRetention"),
+    (Needs::Account("admin"), NO_TOKEN, "importCluster restoreCluster purgeCluster deleteImage setImageRetention"),
     (Needs::Account("admin"), NO_TOKEN, "createToken listTokens revokeToken getWebhook putWebhook deleteWebhook"),
     (Needs::Owner, NO_TOKEN, "getWorkspaceKubeconfig"),
     (Needs::Cluster("admin"), NO_TOKEN, "controlPlaneDown"),

@@ -99,6 +99,14 @@ mod long {
         create(&create_at(&owner, &format!("{top}:again"))?, &large)?;
         create_at(&owner, &format!("{top}:again:deep"))?;
         create(&owner, &cluster("third"))?;
+
+        // The account can see, restore and purge the cluster that was deleted with its workspace.
+        let (_, session) = sign_in()?;
+        annotate("max-clusters=3")?;
+        annotate("max-stored-bytes=1Mi")?;
+        annotate("max-volume-bytes=128Mi")?;
+        gateway.call(&session, "restoreCluster", &json!({"source": "ci", "name": "returned"}))?;
+        ensure!(gateway.call(&session, "purgeCluster", &json!({"name": "ci"}))?["purged"][0].is_string());
         gateway.env.teardown()
     }
 

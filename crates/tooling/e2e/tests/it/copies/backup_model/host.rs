@@ -165,7 +165,7 @@ impl Host {
             let is_created = self.run(&["cluster", "create", CLUSTER])?.status.success();
             if !is_created {
                 // A restore can give a cluster that has no volume yet, or is being deleted.
-                self.run(&["cluster", "delete", CLUSTER])?;
+                self.run(&["cluster", "delete", CLUSTER, "--purge"])?;
             }
             Ok(is_created)
         })?;

@@ -124,7 +124,7 @@ impl Sequence {
             }
             Action::DeleteCluster => {
                 self.ensure_cluster()?;
-                self.host.run(&["cluster", "delete", CLUSTER])?.ok()?;
+                self.host.run(&["cluster", "delete", CLUSTER, "--purge"])?.ok()?;
                 self.host.forget_cluster();
                 self.start_epoch(None);
             }

@@ -339,7 +339,10 @@ fn node_requests() -> Result<Vec<(&'static str, Value)>> {
     });
     let volumes = std::iter::successors(Some(Volume::Attach { handle: handle() }), |request| match request {
         Volume::Attach { .. } => Some(Volume::Detach { handle: handle() }),
-        Volume::Detach { .. } => Some(Volume::ReportSize { handle: handle(), bytes: 1 }),
+        Volume::Detach { .. } => {
+            let usage = Some(node_api::volume::Usage { used_bytes: 1, percent: 100 });
+            Some(Volume::ReportSize { handle: handle(), bytes: 1, usage })
+        }
         Volume::ReportSize { .. } => None,
     });
     let mut requests = vec![(node_api::mesh::SERVICE, json!({}))];
