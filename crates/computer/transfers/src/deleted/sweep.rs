@@ -92,14 +92,15 @@ impl Transfers {
 
     async fn sweep_one(&self, files: &DeletedFiles, elapsed: Duration) -> Result<(), ApiError> {
         let age = with_files(files, DeletedFiles::age).await?.saturating_add(elapsed);
+        // This comes first, so that a directory with a corrupt record expires too.
+        if !elapsed.is_zero() && !is_expired(age) {
+            with_files(files, move |files| files.set_age(age)).await?;
+        }
         if is_expired(age) || self.is_left_over(files).await? {
             tracing::info!(id = files.id, age_hours = age.as_secs() / 3600, "purging a deleted cluster");
-            return self.kept.purge(files).await;
+            self.kept.purge(files).await?;
         }
-        if elapsed.is_zero() {
-            return Ok(());
-        }
-        with_files(files, move |files| files.set_age(age)).await
+        Ok(())
     }
 
     /// Whether a crash has interrupted the purge of this directory, or has preceded it after a restore in place.

@@ -101,8 +101,8 @@ mod long {
         env.run(&["cluster", "delete", "shop"])?;
         env.run(&["cluster", "restore", "shop", "--in-place"])?;
         let kubectl = env.kubectl("shop")?;
-        kubectl.wait(&["pod", "writer"], "--for=condition=Ready")?;
-        assert_eq!(shell(&kubectl, "writer", "cat /data/end")?, "end");
+        start(&kubectl, &pod("reader", "data"))?;
+        assert_eq!(shell(&kubectl, "reader", "cat /data/end")?, "end");
         env.run(&["cluster", "delete", "shop"])?;
         env.teardown()
     }
