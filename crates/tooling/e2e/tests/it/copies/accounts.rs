@@ -46,7 +46,7 @@ mod long {
         import()?.expect_error("spec.nodes.cpus")?;
         cli.output("cluster import made.cluster fourth --default-settings")?;
         cli.run("cluster fork fourth fifth")?.expect_error("maximum of 4 cluster(s)")?;
-        cli.output("cluster delete imported")?;
+        cli.output("cluster delete imported --purge")?;
         cli.run("cluster fork fourth fifth")?.expect_error("limit of 2Mi for stored objects")?;
         // The failed copies have been refunded.
         cli.output("cluster fork source fifth")?;

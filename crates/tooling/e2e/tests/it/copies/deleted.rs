@@ -146,6 +146,7 @@ fn only_seven_days_of_uptime_purge_a_cluster_and_a_crash_leaves_nothing_over() -
     for name in ["expired", "interrupted", "recent", "returned"] {
         create(&env, name, &[], "16Mi")?;
     }
+    env.run(&["cluster", "stop", "recent"])?;
     env.root_kubectl().run_ok(&["delete", "clusters", "--all"])?;
     assert_eq!(kept_names(&env)?, ["expired", "interrupted", "recent", "returned"]);
     let [expired, interrupted, recent, returned] = &directories(&env)?[..] else { unreachable!() };
@@ -167,7 +168,8 @@ fn only_seven_days_of_uptime_purge_a_cluster_and_a_crash_leaves_nothing_over() -
 
     env.start()?;
     until("the sweep", WAIT_TIMEOUT, || Ok(kept_names(&env)? == ["recent"]))?;
-    env.run(&["cluster", "restore", "recent", "--in-place"])?;
+    let output = env.run(&["cluster", "restore", "recent", "--in-place"])?;
+    ensure!(output.contains("and is Stopped"), "{output}");
     assert_eq!(run_json(&env, &["admin", "missing-files"])?["missing"], json!([]));
     env.teardown()
 }
